@@ -94,11 +94,11 @@ pub fn tolerates(toleration: &DeviceToleration, taint: &DeviceTaint) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use crate::json;
 
     #[test]
     fn names_of_claims() {
-        let pod: Pod = serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "d"},
+        let pod: Pod = crate::object::typed(&json!({"metadata": {"name": "p", "namespace": "d"},
             "spec": {"containers": [], "resourceClaims": [{"name": "own", "resourceClaimName": "c"},
                 {"name": "made", "resourceClaimTemplateName": "t"}, {"name": "idle", "resourceClaimTemplateName": "t"},
                 {"name": "late", "resourceClaimTemplateName": "t"}]},
@@ -117,7 +117,7 @@ mod tests {
     #[test]
     fn tolerations() {
         let taint: DeviceTaint =
-            serde_json::from_value(json!({"key": "k", "value": "v", "effect": "NoExecute"})).unwrap();
+            crate::object::typed(&json!({"key": "k", "value": "v", "effect": "NoExecute"})).unwrap();
         for (toleration, covers) in [
             (json!({"operator": "Exists"}), true),
             (json!({"key": "k", "value": "v"}), true),
@@ -126,7 +126,7 @@ mod tests {
             (json!({"key": "other", "operator": "Exists"}), false),
         ] {
             assert_eq!(
-                tolerates(&serde_json::from_value(toleration.clone()).unwrap(), &taint),
+                tolerates(&crate::object::typed(&toleration.clone()).unwrap(), &taint),
                 covers,
                 "{toleration}"
             );

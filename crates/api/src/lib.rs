@@ -3,7 +3,7 @@
 //!
 //! Pure: no async, no files, no sockets, no clock.
 //!
-//! An object of the API server is a JSON value that a schema describes, and no struct: what nobody knows can be
+//! An object of the API server is a JSON [`Value`] that a schema describes, and no struct: what nobody knows can be
 //! reported before it is dropped, and custom resources can take the same path. Clients of the API, in this process
 //! too, use the structs of `k8s-openapi`.
 #![warn(missing_docs)]
@@ -27,12 +27,9 @@ pub mod schema;
 pub mod selector;
 pub mod status;
 pub mod taints;
+pub mod value;
 pub mod volumes;
 pub mod yaml;
 
 pub use object::Object;
-
-/// A dynamic JSON value; the API server keeps every object in this form.
-pub type Value = serde_json::Value;
-/// The map inside an object [`Value`].
-pub type Map = serde_json::Map<String, Value>;
+pub use value::{Map, Text, Value};

@@ -31,22 +31,28 @@ pub fn api_version(group: &str, version: &str) -> String {
 /// # Errors
 /// When the value is no such object.
 pub fn typed<K: DeserializeOwned>(value: &Value) -> serde_json::Result<K> {
-    serde_json::from_str(&value.to_string())
+    serde_json::from_str(&value.to_string()).map_err(without_place)
+}
+
+/// Line and column are those of a text that nobody has seen.
+fn without_place(error: serde_json::Error) -> serde_json::Error {
+    let (text, place) = (error.to_string(), format!(" at line {} column {}", error.line(), error.column()));
+    serde::de::Error::custom(text.strip_suffix(&place).unwrap_or(&text))
 }
 
 /// A dynamic value out of a typed object; by way of text as [`typed`], and for the same reason.
 ///
 /// # Panics
 /// When the type has no form in JSON, which no object of the API is.
-pub fn value_of<K: Serialize>(object: &K) -> Value {
+pub fn value_of<K: Serialize + ?Sized>(object: &K) -> Value {
     let text = serde_json::to_vec(object).expect("a typed object is always JSON");
-    serde_json::from_slice(&text).expect("what was written can be read")
+    Value::from_json(&text).expect("what was written can be read")
 }
 
 impl Object {
     /// An object without content.
     pub fn new(api_version: &str, kind: &str) -> Self {
-        Object(serde_json::json!({"apiVersion": api_version, "kind": kind, "metadata": {}}))
+        Object(crate::json!({"apiVersion": api_version, "kind": kind, "metadata": {}}))
     }
     /// `apiVersion`, empty when absent.
     pub fn api_version(&self) -> &str {
@@ -74,7 +80,7 @@ impl Object {
         if value.is_null() || value.as_str() == Some("") {
             self.metadata_mut().remove(key);
         } else {
-            self.metadata_mut().insert(key.to_owned(), value);
+            self.metadata_mut().insert(key, value);
         }
     }
     /// `metadata.name`.
@@ -129,7 +135,7 @@ impl Object {
         let Some(Value::Object(map)) = self.metadata().and_then(|m| m.get(key)) else {
             return BTreeMap::new();
         };
-        map.iter().filter_map(|(k, v)| Some((k.clone(), v.as_str()?.to_owned()))).collect()
+        map.iter().filter_map(|(k, v)| Some((k.into(), v.as_str()?.to_owned()))).collect()
     }
     /// The value at a path of field names.
     pub fn get(&self, path: &[&str]) -> Option<&Value> {
@@ -148,15 +154,15 @@ impl Object {
         let mut at = &mut self.0;
         for key in parents {
             let map = as_map(at);
-            at = map.entry(*key).or_insert_with(|| Value::Object(Map::new()));
+            at = map.get_or_insert_with(key, || Value::Object(Map::new()));
         }
-        as_map(at).insert((*last).to_owned(), value.into());
+        as_map(at).insert(*last, value.into());
     }
     /// Removes and gives the value at a path of field names.
     pub fn remove(&mut self, path: &[&str]) -> Option<Value> {
         let (last, parents) = path.split_last()?;
         let parent = parents.iter().try_fold(&mut self.0, |value, key| value.get_mut(key))?;
-        parent.as_object_mut()?.remove(*last)
+        parent.as_object_mut()?.remove(last)
     }
 }
 
@@ -169,13 +175,19 @@ fn as_map(value: &mut Value) -> &mut Map {
 
 /// The object below `key`, made when absent or of another type.
 pub fn child_mut<'a>(value: &'a mut Value, key: &str) -> &'a mut Map {
-    as_map(as_map(value).entry(key).or_insert_with(|| Value::Object(Map::new())))
+    as_map(as_map(value).get_or_insert_with(key, || Value::Object(Map::new())))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use crate::json;
+
+    #[test]
+    fn a_fault_of_a_typed_object_has_no_place() {
+        let fault = typed::<Vec<String>>(&json!(["a", 7])).unwrap_err();
+        assert_eq!(fault.to_string(), "invalid type: integer `7`, expected a string");
+    }
 
     #[test]
     fn paths() {

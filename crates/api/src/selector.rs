@@ -44,6 +44,12 @@ pub trait Labels {
     fn label(&self, key: &str) -> Option<&str>;
 }
 
+impl Labels for crate::Map {
+    fn label(&self, key: &str) -> Option<&str> {
+        self.get(key)?.as_str()
+    }
+}
+
 impl Labels for BTreeMap<String, String> {
     fn label(&self, key: &str) -> Option<&str> {
         self.get(key).map(String::as_str)
@@ -132,7 +138,8 @@ impl LabelSelector {
         if let Some(Value::Object(labels)) = value.get("matchLabels") {
             for (key, value) in labels {
                 let value = value.as_str().unwrap_or_default().to_owned();
-                out.requirements.push(Requirement { key: key.clone(), operator: Operator::In(vec![value]) });
+                out.requirements
+                    .push(Requirement { key: key.to_string(), operator: Operator::In(vec![value]) });
             }
         }
         if let Some(Value::Array(expressions)) = value.get("matchExpressions") {
@@ -446,9 +453,9 @@ mod tests {
     fn null_selects_nothing_and_empty_everything() {
         let have = labels(&[("a", "b")]);
         assert!(!LabelSelector::from_value(&Value::Null).expect("null").matches(&have));
-        assert!(LabelSelector::from_value(&serde_json::json!({})).expect("empty").matches(&have));
+        assert!(LabelSelector::from_value(&crate::json!({})).expect("empty").matches(&have));
         let expression =
-            serde_json::json!({"matchExpressions": [{"key": "a", "operator": "NotIn", "values": ["b"]}]});
+            crate::json!({"matchExpressions": [{"key": "a", "operator": "NotIn", "values": ["b"]}]});
         assert!(!LabelSelector::from_value(&expression).expect("expression").matches(&have));
     }
 

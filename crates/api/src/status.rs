@@ -1,8 +1,7 @@
 //! `Status`: what every API failure becomes. Codes, reasons and texts are those of upstream's
 //! `apimachinery/pkg/api/errors`, since clients decide by them.
 
-use crate::field;
-use crate::{Map, Value};
+use crate::{Map, Value, field};
 use std::borrow::Cow;
 use std::fmt;
 
@@ -250,22 +249,22 @@ impl Status {
     /// The `v1.Status` object.
     pub fn to_value(&self) -> Value {
         let mut out = Map::new();
-        out.insert("kind".into(), "Status".into());
-        out.insert("apiVersion".into(), "v1".into());
-        out.insert("metadata".into(), Value::Object(Map::new()));
-        out.insert("status".into(), if self.is_success() { "Success" } else { "Failure" }.into());
+        out.insert("kind", "Status".into());
+        out.insert("apiVersion", "v1".into());
+        out.insert("metadata", Value::Object(Map::new()));
+        out.insert("status", if self.is_success() { "Success" } else { "Failure" }.into());
         let mut put = |key: &str, value: &str| {
             if !value.is_empty() {
-                out.insert(key.to_owned(), value.into());
+                out.insert(key, value.into());
             }
         };
         put("message", &self.message);
         put("reason", &self.reason);
         if let Some(details) = self.details() {
-            out.insert("details".into(), details);
+            out.insert("details", details);
         }
         if !self.is_success() {
-            out.insert("code".into(), self.code.into());
+            out.insert("code", self.code.into());
         }
         Value::Object(out)
     }
@@ -300,14 +299,14 @@ impl Status {
         let texts = [("name", &self.name), ("group", &self.group), ("kind", &self.kind), ("uid", &self.uid)];
         for (key, value) in texts {
             if !value.is_empty() {
-                details.insert(key.into(), value.as_str().into());
+                details.insert(key, value.as_str().into());
             }
         }
         if !self.causes.is_empty() {
-            details.insert("causes".into(), self.causes.iter().map(Cause::to_value).collect());
+            details.insert("causes", self.causes.iter().map(Cause::to_value).collect());
         }
         if self.retry_after_seconds > 0 {
-            details.insert("retryAfterSeconds".into(), self.retry_after_seconds.into());
+            details.insert("retryAfterSeconds", self.retry_after_seconds.into());
         }
         (!details.is_empty()).then_some(Value::Object(details))
     }
@@ -318,7 +317,7 @@ impl Cause {
         let mut out = Map::new();
         for (key, value) in [("reason", &self.reason), ("message", &self.message), ("field", &self.field)] {
             if !value.is_empty() {
-                out.insert(key.into(), value.as_str().into());
+                out.insert(key, value.as_str().into());
             }
         }
         Value::Object(out)
@@ -328,7 +327,7 @@ impl Cause {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use crate::json;
 
     #[test]
     fn shapes() {

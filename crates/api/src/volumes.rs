@@ -139,13 +139,13 @@ pub fn choose<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, json};
+    use crate::{Value, json};
 
     fn volume(name: &str, size: &str, more: Value) -> Arc<PersistentVolume> {
         let mut volume = json!({"metadata": {"name": name}, "status": {"phase": "Available"},
             "spec": {"capacity": {"storage": size}, "accessModes": ["ReadWriteOnce"], "storageClassName": "disk"}});
         crate::patch::merge_patch(&mut volume, &more);
-        Arc::new(serde_json::from_value(volume).unwrap())
+        Arc::new(crate::object::typed(&volume).unwrap())
     }
 
     #[test]
@@ -164,7 +164,7 @@ mod tests {
             let mut claim = json!({"metadata": {"name": name, "namespace": "d", "uid": "u"}, "spec": {
                 "accessModes": ["ReadWriteOnce"], "storageClassName": "disk", "resources": {"requests": {"storage": "1500Mi"}}}});
             crate::patch::merge_patch(&mut claim, &json!({ "spec": more }));
-            serde_json::from_value::<PersistentVolumeClaim>(claim).unwrap()
+            crate::object::typed::<PersistentVolumeClaim>(&claim).unwrap()
         };
         let chosen = |claim: &PersistentVolumeClaim, may_take: bool| {
             let found = choose(volumes.iter(), claim, may_take, |_| true);

@@ -4,8 +4,7 @@
 //! everything but metadata, of which it may change labels and annotations.
 
 use isopod_api::field::{self, ErrorList};
-use isopod_api::{Value, object};
-use serde_json::json;
+use isopod_api::{Value, json, object};
 
 use crate::definition::{list, text};
 
@@ -191,10 +190,10 @@ fn restore_metadata(sent: &Value, object: &mut Value, rules: [(&str, MetaRule); 
                 return Err(field::aggregate(&faults));
             }
         }
-        metadata.insert(key.to_owned(), new.clone());
+        metadata.insert(key, new.clone());
     }
     if let Some(map) = object.as_object_mut() {
-        map.insert("metadata".to_owned(), Value::Object(metadata));
+        map.insert("metadata", Value::Object(metadata));
     }
     Ok(())
 }

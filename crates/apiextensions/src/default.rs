@@ -14,7 +14,7 @@ pub fn default(value: &mut Value, schema: &Structural) {
                 let Some(default) = &property.default else { continue };
                 let absent = map.get(name).is_none_or(|now| now.is_null() && !property.nullable);
                 if absent {
-                    map.insert(name.to_owned(), (**default).clone());
+                    map.insert(name, (**default).clone());
                 }
             }
             for (name, inner) in map.iter_mut() {
@@ -58,7 +58,7 @@ pub fn has_defaults(schema: &Structural) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn defaults_are_filled_in_from_the_outside_in() {

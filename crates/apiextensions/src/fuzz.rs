@@ -3,8 +3,7 @@
 //! Random text is hardly ever a schema, so the input is taken for instructions to build one. Not part of the product: only
 //! built with the feature `fuzzing`, or for tests.
 
-use isopod_api::Value;
-use serde_json::json;
+use isopod_api::{Value, json};
 
 use crate::{Part, Version, definition};
 

@@ -181,7 +181,7 @@ fn bracket(text: &str) -> Option<Step> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn paths_lead_to_values() {

@@ -73,7 +73,7 @@ fn twice(values: &[Value]) -> impl Iterator<Item = usize> + '_ {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn items_that_stand_twice_are_told() {

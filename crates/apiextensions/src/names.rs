@@ -5,9 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use isopod_api::Value;
 use isopod_api::object::child_mut;
-use serde_json::json;
+use isopod_api::{Value, json};
 
 use crate::definition::{api_approval, is_condition_true, list, text};
 
@@ -72,7 +71,7 @@ pub fn settle(definition: &Value, taken: &Taken<'_>, now: &Value) -> Option<Valu
     }
     take(&mut accepted, &wanted, "categories");
     let mut new = definition.clone();
-    child_mut(&mut new, "status").insert("acceptedNames".to_owned(), accepted);
+    child_mut(&mut new, "status").insert("acceptedNames", accepted);
     let names: Condition = match conflict {
         Some((reason, message)) => ("NamesAccepted", "False", reason, message),
         None => ("NamesAccepted", "True", "NoConflicts", "no conflicts found".to_owned()),
@@ -105,14 +104,14 @@ pub fn settle(definition: &Value, taken: &Taken<'_>, now: &Value) -> Option<Valu
 fn take(accepted: &mut Value, wanted: &Value, key: &str) {
     let Some(map) = accepted.as_object_mut() else { return };
     match wanted.get(key) {
-        Some(name) => map.insert(key.to_owned(), name.clone()),
+        Some(name) => map.insert(key, name.clone()),
         None => map.remove(key),
     };
 }
 
 /// Sets a condition of a definition; its time changes with its status alone.
 pub fn set_condition(definition: &mut Value, (ty, status, reason, message): &Condition, now: &Value) {
-    let conditions = child_mut(definition, "status").entry("conditions").or_insert_with(|| json!([]));
+    let conditions = child_mut(definition, "status").get_or_insert_with("conditions", || json!([]));
     if !conditions.is_array() {
         *conditions = json!([]);
     }

@@ -38,7 +38,7 @@ impl Packed {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn values_come_out_as_they_went_in() {

@@ -102,7 +102,7 @@ pub fn prune_nulls(value: &mut Value, schema: Option<&Structural>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn unknown_fields_go() {

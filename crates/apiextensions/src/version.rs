@@ -269,7 +269,7 @@ fn columns(columns: &[Value]) -> Vec<Column> {
                 "" => format!("Custom resource definition column (in JSONPath format): {path}"),
                 own => own.to_owned(),
             };
-            let definition = serde_json::json!({"name": text(column, "name"), "type": text(column, "type"),
+            let definition = isopod_api::json!({"name": text(column, "name"), "type": text(column, "type"),
                 "format": text(column, "format"), "description": description,
                 "priority": column.get("priority").and_then(Value::as_i64).unwrap_or(0)});
             Some(Column { definition, path: JsonPath::parse(path)? })
@@ -281,7 +281,7 @@ fn columns(columns: &[Value]) -> Vec<Column> {
 /// What a version shows that says nothing.
 fn age() -> Vec<Column> {
     let path = ".metadata.creationTimestamp";
-    let definition = serde_json::json!({"name": "Age", "type": "date", "format": "", "priority": 0,
+    let definition = isopod_api::json!({"name": "Age", "type": "date", "format": "", "priority": 0,
         "description": "Time since the object was created."});
     JsonPath::parse(path).map(|path| Column { definition, path }).into_iter().collect()
 }

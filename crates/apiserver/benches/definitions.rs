@@ -10,8 +10,7 @@ mod support;
 use std::time::{Duration, Instant};
 
 use http_body_util::BodyExt as _;
-use isopod_api::Value;
-use serde_json::json;
+use isopod_api::{Value, json};
 use support::Caller;
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";

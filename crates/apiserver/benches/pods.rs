@@ -7,7 +7,7 @@
 #[path = "../tests/api/support/mod.rs"]
 mod support;
 
-use serde_json::json;
+use isopod_api::json;
 use std::time::Instant;
 use support::Caller;
 

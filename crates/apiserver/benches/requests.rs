@@ -10,8 +10,8 @@ mod support;
 use std::time::Instant;
 
 use http_body_util::BodyExt as _;
+use isopod_api::json;
 use isopod_apiserver::net::in_process::Service;
-use serde_json::json;
 use tower::Service as _;
 
 const OBJECTS: usize = 10_000;

@@ -11,7 +11,7 @@ mod support;
 
 use std::time::Instant;
 
-use serde_json::json;
+use isopod_api::json;
 use server::{Hook, allow, patch};
 use support::Caller;
 

@@ -18,7 +18,7 @@ pub(crate) async fn serve(write: &Write<'_>, part: Part, document: &[u8]) -> Res
     let mut change = |current: &Value| applied(write, part, current, &config);
     let mut absent = || {
         let mut object = applied(write, part, &Value::Null, &config)?;
-        child_mut(&mut object, "metadata").insert("name".to_owned(), write.name.into());
+        child_mut(&mut object, "metadata").insert("name", write.name.into());
         Ok(object)
     };
     let may_create = part == Part::Object;
@@ -95,8 +95,8 @@ pub(crate) fn applied(
     let result = request.over(&live).map_err(|conflicts| conflict_status(&conflicts))?;
     let mut object = result.object;
     if let Some(map) = object.as_object_mut() {
-        map.insert("apiVersion".to_owned(), api_version.as_str().into());
-        map.insert("kind".to_owned(), form.kind.as_ref().into());
+        map.insert("apiVersion", api_version.as_str().into());
+        map.insert("kind", form.kind.as_ref().into());
     }
     form.default(&mut object);
     resource.to_storage(object)
@@ -146,7 +146,7 @@ impl Write<'_> {
         let records = child_mut(&mut shown, "metadata").remove("managedFields");
         let metadata = child_mut(new, "metadata");
         match records {
-            Some(records) => metadata.insert("managedFields".to_owned(), records),
+            Some(records) => metadata.insert("managedFields", records),
             None => metadata.remove("managedFields"),
         };
     }

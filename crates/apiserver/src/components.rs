@@ -7,8 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http_body_util::{BodyExt as _, Limited};
-use isopod_api::Value;
-use serde_json::json;
+use isopod_api::{Value, json};
 
 use crate::cache::Prepared;
 use crate::context::Ctx;

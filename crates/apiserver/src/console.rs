@@ -7,8 +7,8 @@ use std::io::Read as _;
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, header};
+use isopod_api::json;
 use isopod_api::status::Status;
-use serde_json::json;
 
 use crate::authn::{console_token, x509};
 use crate::body::Body;

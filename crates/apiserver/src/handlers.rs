@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use isopod_api::object::child_mut;
 use isopod_api::status::Status;
-use isopod_api::{Value, codec};
-use serde_json::json;
+use isopod_api::{Value, codec, json};
 
 use crate::body::RequestBody;
 use crate::cache::Filter;
@@ -190,7 +189,7 @@ impl ApiServer {
             if meta.get("uid").and_then(Value::as_str).is_some_and(|u| !u.is_empty()) {
                 return Err(resource.not_found(&ctx.info.name));
             }
-            meta.insert("name".to_owned(), ctx.info.name.as_str().into());
+            meta.insert("name", ctx.info.name.as_str().into());
             meta.remove("resourceVersion");
             Ok(new)
         };
@@ -323,7 +322,7 @@ fn projected(project: Option<Project>, sent: Value, current: &Value, ctx: &Ctx) 
     let meta = child_mut(&mut new, "metadata");
     for key in ["resourceVersion", "uid", "name", "namespace"] {
         match sent.get("metadata").and_then(|m| m.get(key)) {
-            Some(value) => meta.insert(key.to_owned(), value.clone()),
+            Some(value) => meta.insert(key, value.clone()),
             None => meta.remove(key),
         };
     }

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use isopod_api::json;
 use isopod_api::status::Status;
-use serde_json::json;
 
 use crate::context::Ctx;
 use crate::respond::{self, Answer};
@@ -53,7 +53,7 @@ pub(crate) async fn serve(server: &Arc<ApiServer>, ctx: &Arc<Ctx>) -> Answer {
     }
 }
 
-fn version() -> serde_json::Value {
+fn version() -> isopod_api::Value {
     json!({
         "major": "1", "minor": "36", "emulationMajor": "1", "emulationMinor": "36",
         "minCompatibilityMajor": "1", "minCompatibilityMinor": "35",

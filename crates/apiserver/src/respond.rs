@@ -5,11 +5,10 @@ use std::sync::Arc;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use http::{HeaderValue, Response, StatusCode, header};
-use isopod_api::Value;
 use isopod_api::codec::{self, proto};
 use isopod_api::object::api_version;
 use isopod_api::status::Status;
-use serde_json::json;
+use isopod_api::{Value, json};
 
 use crate::body::Body;
 use crate::cache::{Entry, Json};
@@ -42,7 +41,7 @@ pub(crate) fn text(code: u16, text: impl Into<String>) -> Response<Body> {
 
 /// A JSON response.
 pub(crate) fn json_value(code: u16, value: &Value) -> Response<Body> {
-    with_body(code, "application/json", Body::full(serde_json::to_vec(value).expect("values serialise")))
+    with_body(code, "application/json", Body::full(value.to_json()))
 }
 
 /// A failure (or success) as the client asked to read it; JSON if its wish cannot be met.
@@ -66,7 +65,7 @@ pub(crate) fn expired_page(headers: &http::HeaderMap, token: &str) -> Response<B
 fn status_value(headers: &http::HeaderMap, status: &Status, value: Value) -> Response<Body> {
     let media = negotiate::objects(headers).map_or(Media::Json, |a| a.media);
     let body = match media {
-        Media::Json => serde_json::to_vec(&value).expect("values serialise"),
+        Media::Json => value.to_json(),
         Media::Yaml => codec::encode(&value, media, meta_schema("Status")),
         Media::Protobuf => proto::encode_as(meta_schema("Status"), "v1", "Status", &value),
     };
@@ -174,7 +173,7 @@ pub(crate) fn value_response(
 pub(crate) fn encode(value: &Value, accept: &Accept, resource: &Resource) -> Bytes {
     match accept.media {
         Media::Json if accept.pretty => serde_json::to_vec_pretty(value).expect("values serialise").into(),
-        Media::Json => serde_json::to_vec(value).expect("values serialise").into(),
+        Media::Json => value.to_json().into(),
         Media::Yaml => codec::encode(value, Media::Yaml, &resource.form.schema).into(),
         Media::Protobuf => encode_proto(value, resource).into(),
     }

@@ -1,9 +1,8 @@
 //! Server-side tables: what `kubectl get` shows.
 
-use isopod_api::Value;
 use isopod_api::object::api_version;
+use isopod_api::{Value, json};
 use isopod_rules::kinds::{AGE, Column, age};
-use serde_json::json;
 
 use crate::context::Ctx;
 use crate::registry::Resource;

@@ -9,9 +9,9 @@ mod webhook;
 use std::io::Write;
 use std::sync::Arc;
 
+use isopod_api::json;
 use isopod_apiserver::layers::PeerCertificates;
 use parking_lot::Mutex;
-use serde_json::json;
 use support::{Caller, guarded_server};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_util::sync::CancellationToken;

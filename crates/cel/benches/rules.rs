@@ -5,8 +5,8 @@
 use std::hint::black_box;
 use std::time::Instant;
 
+use isopod_api::json;
 use isopod_cel::{Budget, Environment, Sizes, Type, Value, Variables, limits};
-use serde_json::json;
 
 /// A short rule, and two of those that Gateway API has.
 const RULES: [(&str, &str); 3] = [

@@ -3,7 +3,7 @@
 //! Random text is hardly ever an expression, so the input is taken for words to put together. Not part of the product: only
 //! built with the feature `fuzzing`, or for tests.
 
-use serde_json::json;
+use isopod_api::json;
 
 use crate::{Budget, Environment, Sizes, Type, Value, Variables, limits};
 

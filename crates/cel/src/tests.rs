@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use serde_json::{Value as Json, json};
+use isopod_api::{Value as Json, json};
 
 use crate::*;
 

@@ -105,9 +105,9 @@ pub fn from_tls(
 }
 
 fn certificate_auth(cert_pem: &str, key_pem: &str) -> AuthInfo {
-    let value = serde_json::json!({
+    let value = isopod_api::json!({
         "client-certificate-data": STANDARD.encode(cert_pem),
         "client-key-data": STANDARD.encode(key_pem),
     });
-    serde_json::from_value(value).expect("the two fields are of the type's own names")
+    isopod_api::object::typed(&value).expect("the two fields are of the type's own names")
 }

@@ -295,7 +295,7 @@ async fn create(client: &kube::Client, event: &Event) {
 /// Counts an event up. Gives the one that was created in its stead, if it was gone.
 async fn update(client: &kube::Client, mut event: Event) -> Option<Event> {
     let name = event.metadata.name.clone().unwrap_or_default();
-    let patch = Patch::Merge(serde_json::json!({
+    let patch = Patch::Merge(isopod_api::json!({
         "count": event.count,
         "lastTimestamp": event.last_timestamp,
         "message": event.message,
@@ -354,7 +354,7 @@ mod tests {
             async move {
                 let method = request.method().clone();
                 let body = request.into_body().collect().await?.to_bytes();
-                let event: serde_json::Value = serde_json::from_slice(&body)?;
+                let event: isopod_api::Value = serde_json::from_slice(&body)?;
                 {
                     let mut seen = seen.lock();
                     seen.0 += 1;

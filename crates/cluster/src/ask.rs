@@ -97,11 +97,11 @@ pub(crate) async fn bundle(join: &Join) -> Result<Bundle, Error> {
 }
 
 /// Fetches an object that the token lets its holder see.
-pub(crate) async fn get(join: &Join, path: &str) -> Result<serde_json::Value, Error> {
+pub(crate) async fn get(join: &Join, path: &str) -> Result<isopod_api::Value, Error> {
     tokio::time::timeout(TIME_MAX, ask(join, path)).await.context("no answer within 30 s")?
 }
 
-async fn ask(join: &Join, path: &str) -> Result<serde_json::Value, Error> {
+async fn ask(join: &Join, path: &str) -> Result<isopod_api::Value, Error> {
     let url: http::Uri = join.server.parse().context("--server is not a URL like https://HOST:6443")?;
     let (Some("https"), Some(host)) = (url.scheme_str(), url.host()) else {
         return Err(refused("--server is not a URL like https://HOST:6443"));

@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn servers_by_their_endpoints() {
-        let slice = serde_json::from_value(serde_json::json!({"metadata": {}, "addressType": "IPv4",
+        let slice = isopod_api::object::typed(&isopod_api::json!({"metadata": {}, "addressType": "IPv4",
             "ports": [{"name": "https", "port": 6443}],
             "endpoints": [{"addresses": ["192.0.2.2"]}, {"addresses": ["192.0.2.1"]}]}));
         let found = urls(&slice.expect("a slice"));

@@ -88,7 +88,7 @@ async fn become_node(join: &Join, node: &str, data_dir: &Path, kubelet_dir: &Pat
     let path = format!("/api/v1/namespaces/{NAMESPACE}/configmaps/{NAME}");
     let told = ask::get(join, &path).await?;
     let settings =
-        NodeSettings::read(&serde_json::from_value(told).context("the answer is not a ConfigMap")?)?;
+        NodeSettings::read(&isopod_api::object::typed(&told).context("the answer is not a ConfigMap")?)?;
     let joined = Joined { node: node.to_owned(), servers: vec![join.server.clone()], settings };
     let mut config = joined.config()?;
     config.auth_info.token = Some(join.token.bearer().into());

@@ -65,13 +65,12 @@ impl NodeSettings {
 
     /// Reads the ConfigMap.
     pub(crate) fn read(map: &ConfigMap) -> Result<Self, Error> {
-        let data = serde_json::to_value(&map.data).context("settings")?;
-        serde_json::from_value(data).context(format!("ConfigMap {NAME} is of another version"))
+        let data = isopod_api::object::value_of(&map.data);
+        isopod_api::object::typed(&data).context(format!("ConfigMap {NAME} is of another version"))
     }
 
     fn object(&self) -> Result<ConfigMap, Error> {
-        let data =
-            serde_json::from_value(serde_json::to_value(self).context("settings")?).context("settings")?;
+        let data = isopod_api::object::typed(&isopod_api::object::value_of(self)).context("settings")?;
         let metadata = ObjectMeta { name: Some(NAME.to_owned()), ..ObjectMeta::default() };
         Ok(ConfigMap { metadata, data: Some(data), ..ConfigMap::default() })
     }

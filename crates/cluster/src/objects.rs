@@ -1,10 +1,10 @@
 //! Objects of any kind as they are written in JSON: what is done here is too little for types of each.
 
+use isopod_api::Value;
 use kube::Api;
 use kube::api::PostParams;
 use kube::core::DynamicObject;
 use kube::discovery::ApiResource;
-use serde_json::Value;
 
 /// The objects of a kind; `namespace` is for kinds that have one, and without it all are meant.
 pub(crate) fn api(
@@ -36,6 +36,6 @@ pub(crate) async fn create(client: &kube::Client, object: &Value) -> Result<Dyna
         &text(&object["kind"]),
         object["metadata"]["namespace"].as_str(),
     );
-    let object = serde_json::from_value(object.clone()).map_err(kube::Error::SerdeError)?;
+    let object = isopod_api::object::typed(object).map_err(kube::Error::SerdeError)?;
     api.create(&PostParams::default(), &object).await
 }

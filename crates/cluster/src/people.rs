@@ -16,11 +16,11 @@ mod rights;
 
 use std::time::Duration;
 
+use isopod_api::json;
 use k8s_openapi::api::authentication::v1::{BoundObjectReference, TokenRequest, TokenRequestSpec};
 use k8s_openapi::api::core::v1::ServiceAccount;
 use kube::Api;
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams};
-use serde_json::json;
 
 use crate::error::{Context, Error, refused};
 use crate::objects::{api, create};

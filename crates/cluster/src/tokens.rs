@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::time::Duration;
 
+use isopod_api::{Value, json};
 use isopod_pki::shared::{Bundle, Settings};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::{Api, DeleteParams, ListParams};
-use serde_json::{Value, json};
 
 use crate::error::{Context, Error, refused};
 use crate::objects::create;

@@ -8,9 +8,8 @@ use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use isopod_api::{Map, Value, yaml};
+use isopod_api::{Map, Value, json, yaml};
 use nix::unistd::geteuid;
-use serde_json::json;
 
 use crate::error::{Context, Error, refused};
 
@@ -146,7 +145,7 @@ fn write(path: &Path, config: Map) -> Result<(), Error> {
 }
 
 fn named<'a>(config: &'a mut Map, list: &str) -> Result<&'a mut Vec<Value>, Error> {
-    let entry = config.entry(list).or_insert(Value::Null);
+    let entry = config.get_or_insert_with(list, Value::default);
     if entry.is_null() {
         *entry = json!([]);
     }
@@ -166,8 +165,8 @@ fn add(path: &Path, ours: &Ours) -> Result<(), Error> {
     let reads_files = owner(path).is_none_or(|(user, _)| user == geteuid().as_raw());
     let before = read(path)?;
     let mut after = before.clone();
-    after.entry("apiVersion").or_insert_with(|| "v1".into());
-    after.entry("kind").or_insert_with(|| "Config".into());
+    after.get_or_insert_with("apiVersion", || "v1".into());
+    after.get_or_insert_with("kind", || "Config".into());
     for (list, item) in LISTS.into_iter().zip(ours.items(reads_files)?) {
         let items = named(&mut after, list)?;
         match items.iter_mut().find(|item| is_ours(item)) {
@@ -176,7 +175,7 @@ fn add(path: &Path, ours: &Ours) -> Result<(), Error> {
         }
     }
     if after.get("current-context").and_then(Value::as_str).unwrap_or_default().is_empty() {
-        after.insert("current-context".to_owned(), NAME.into());
+        after.insert("current-context", NAME.into());
     }
     if after == before { Ok(()) } else { write(path, after) }
 }
@@ -191,7 +190,7 @@ fn remove(path: &Path) -> Result<(), Error> {
         }
     }
     if after.get("current-context").and_then(Value::as_str) == Some(NAME) {
-        after.insert("current-context".to_owned(), "".into());
+        after.insert("current-context", "".into());
     }
     if after == before { Ok(()) } else { write(path, after) }
 }

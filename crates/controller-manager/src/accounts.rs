@@ -153,9 +153,9 @@ mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
 
     use http::{Request, Response};
+    use isopod_api::json;
     use isopod_client::SystemClock;
     use parking_lot::Mutex;
-    use serde_json::json;
 
     use super::*;
 

@@ -9,10 +9,10 @@ use std::time::Instant;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use isopod_api::Value;
 use isopod_client::{Change, Expectations, Informer, ObjectKey, WorkQueue};
 use isopod_reconcile::meta::Meta;
 use isopod_reconcile::plan::{Object, Plan, Resource, Write};
-use serde_json::Value;
 use tracing::{debug, error};
 
 use crate::context::Context;

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use futures::{FutureExt, StreamExt};
+use isopod_api::Value;
 use isopod_client::{EventRecorder, EventType};
 use isopod_reconcile::plan::{Action, ApiError, Event, Guard, Outcome, Plan, Step, Tail, Write};
-use serde_json::Value;
 use tracing::debug;
 
 use crate::request;

@@ -6,10 +6,10 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use isopod_api::Value;
 use isopod_client::ObjectKey;
 use isopod_reconcile::plan::{Resource, Write};
 use parking_lot::Mutex;
-use serde_json::Value;
 use tokio::time::Instant;
 
 /// As long as for other expectations: a store that was set back to an older state never reaches the version.
@@ -59,9 +59,9 @@ impl OwnWrites {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use isopod_api::json;
     use isopod_reconcile::plan::Action;
     use k8s_openapi::api::batch::v1::{CronJob, Job};
-    use serde_json::json;
     use std::sync::Arc;
 
     #[tokio::test(start_paused = true)]
@@ -71,8 +71,8 @@ mod tests {
         let own = OwnWrites::new(Resource::of::<CronJob>(), move |_| Some((*shown.lock()).to_owned()));
         let key = ObjectKey::new("d", "c");
         let meta = json!({"metadata": {"name": "c", "namespace": "d"}});
-        let job: Job = serde_json::from_value(meta.clone()).unwrap();
-        let cron: CronJob = serde_json::from_value(json!({"metadata": meta["metadata"],
+        let job: Job = isopod_api::object::typed(&meta.clone()).unwrap();
+        let cron: CronJob = isopod_api::object::typed(&json!({"metadata": meta["metadata"],
             "spec": {"schedule": "", "jobTemplate": {}}}))
         .unwrap();
         let made = json!({"metadata": {"resourceVersion": "10"}});

@@ -1,9 +1,9 @@
 //! One write of a plan as one request.
 
 use http::{Method, Request};
+use isopod_api::json;
 use isopod_reconcile::plan::{ApiError, PatchKind, Propagation, Target, Write};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use serde_json::json;
 
 /// Bytes that need no escape in a path segment.
 fn push_segment(path: &mut String, segment: &str) {
@@ -126,7 +126,7 @@ pub(crate) async fn described(
     client: &kube::Client,
     group: &str,
     version: &str,
-) -> Result<serde_json::Value, ApiError> {
+) -> Result<isopod_api::Value, ApiError> {
     let mut path = "/openapi/v3/apis/".to_owned();
     push_segment(&mut path, group);
     path.push('/');

@@ -31,7 +31,7 @@ pub(crate) struct ConsoleArgs {
 /// Exchanges the certificate that the client shows for a token.
 async fn exchange(client: &kube::Client, seconds: u64) -> Result<String> {
     let request = http::Request::post(format!("/console/token?seconds={seconds}")).body(Vec::new())?;
-    let answer: serde_json::Value = client.request(request).await.context("log in")?;
+    let answer: isopod_api::Value = client.request(request).await.context("log in")?;
     Ok(answer["token"].as_str().context("the server gives no token")?.to_owned())
 }
 

@@ -3,11 +3,11 @@
 use crate::cli::DemoArgs;
 use anyhow::{Context, Result, bail};
 use clap::Args;
+use isopod_api::json;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{Pod, Service};
 use kube::Api;
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams};
-use serde_json::json;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -72,7 +72,7 @@ async fn answer(stream: TcpStream, name: &str) -> std::io::Result<()> {
     stream.shutdown().await
 }
 
-fn deployment() -> serde_json::Value {
+fn deployment() -> isopod_api::Value {
     json!({
         "apiVersion": "apps/v1", "kind": "Deployment",
         "metadata": {"name": NAME, "namespace": NAMESPACE, "labels": {"app": NAME}},
@@ -99,7 +99,7 @@ fn deployment() -> serde_json::Value {
     })
 }
 
-fn service() -> serde_json::Value {
+fn service() -> isopod_api::Value {
     json!({
         "apiVersion": "v1", "kind": "Service",
         "metadata": {"name": NAME, "namespace": NAMESPACE, "labels": {"app": NAME}},

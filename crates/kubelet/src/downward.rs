@@ -147,7 +147,8 @@ spec:
                 container_name: None,
             };
             let node: Node =
-                serde_json::from_value(serde_json::json!({"status": {"allocatable": {"cpu": "2"}}})).unwrap();
+                isopod_api::object::typed(&isopod_api::json!({"status": {"allocatable": {"cpu": "2"}}}))
+                    .unwrap();
             super::resource(&s, &pod(), "c", &node).unwrap()
         };
         assert_eq!(get("requests.cpu", "1"), "1");

@@ -106,9 +106,9 @@ mod tests {
             asked
         });
         let run = |scheme: &str| {
-            let headers = serde_json::json!([{"name": "Authorization", "value": "secret"}]);
-            let action = serde_json::json!({"port": port, "scheme": scheme, "httpHeaders": headers});
-            let action: HTTPGetAction = serde_json::from_value(action).unwrap();
+            let headers = isopod_api::json!([{"name": "Authorization", "value": "secret"}]);
+            let action = isopod_api::json!({"port": port, "scheme": scheme, "httpHeaders": headers});
+            let action: HTTPGetAction = isopod_api::object::typed(&action).unwrap();
             async move { http(&action, &Container::default(), "127.0.0.1", Duration::from_secs(5)).await }
         };
         assert_eq!(run("HTTP").await, Ok(false));

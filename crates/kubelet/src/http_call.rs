@@ -169,8 +169,8 @@ mod tests {
 
     fn action(port: u16, path: &str, headers: &[(&str, &str)]) -> HTTPGetAction {
         let headers: Vec<_> =
-            headers.iter().map(|(name, value)| serde_json::json!({"name": name, "value": value})).collect();
-        serde_json::from_value(serde_json::json!({"port": port, "path": path, "httpHeaders": headers}))
+            headers.iter().map(|(name, value)| isopod_api::json!({"name": name, "value": value})).collect();
+        isopod_api::object::typed(&isopod_api::json!({"port": port, "path": path, "httpHeaders": headers}))
             .unwrap()
     }
 
@@ -287,7 +287,7 @@ mod tests {
             "Get \"http://127.0.0.1:{port}/x\": dial tcp 127.0.0.1:{port}: connect: connection refused"
         );
         assert_eq!(ask(&action(port, "/x", &[])).await, Err(Failure::Unanswered(text)));
-        let named: HTTPGetAction = serde_json::from_value(serde_json::json!({"port": "web"})).unwrap();
+        let named: HTTPGetAction = isopod_api::object::typed(&isopod_api::json!({"port": "web"})).unwrap();
         let missing = ask(&named).await.unwrap_err();
         assert!(
             matches!(&missing, Failure::Unclear(text) if text.contains("\"web\" not found")),

@@ -339,16 +339,16 @@ mod tests {
         let mut node = node();
         let none = [("x.com/gpu".to_owned(), Quantity("0".into()))];
         node.status.get_or_insert_default().allocatable.get_or_insert_default().extend(none);
-        let pod = |status: serde_json::Value| {
-            let resources = serde_json::json!({"requests": {"x.com/gpu": "1"}});
-            let spec = serde_json::json!({"containers": [{"name": "c", "resources": resources}]});
-            serde_json::from_value(serde_json::json!({"spec": spec, "status": status})).unwrap()
+        let pod = |status: isopod_api::Value| {
+            let resources = isopod_api::json!({"requests": {"x.com/gpu": "1"}});
+            let spec = isopod_api::json!({"containers": [{"name": "c", "resources": resources}]});
+            isopod_api::object::typed(&isopod_api::json!({"spec": spec, "status": status})).unwrap()
         };
-        assert_eq!(check(&pod(serde_json::json!({})), &node, &[]), "OutOfx.com/gpu");
+        assert_eq!(check(&pod(isopod_api::json!({})), &node, &[]), "OutOfx.com/gpu");
         let mapping =
-            serde_json::json!({"containerName": "c", "resourceName": "x.com/gpu", "requestName": "r"});
-        let claim = serde_json::json!({"resourceClaimName": "k", "requestMappings": [mapping]});
-        assert_eq!(check(&pod(serde_json::json!({"extendedResourceClaimStatus": claim})), &node, &[]), "ok");
+            isopod_api::json!({"containerName": "c", "resourceName": "x.com/gpu", "requestName": "r"});
+        let claim = isopod_api::json!({"resourceClaimName": "k", "requestMappings": [mapping]});
+        assert_eq!(check(&pod(isopod_api::json!({"extendedResourceClaimStatus": claim})), &node, &[]), "ok");
     }
 
     #[test]
@@ -365,8 +365,8 @@ mod tests {
         tainted.spec.get_or_insert_default().taints = Some(vec![taint("k", "7", "NoExecute")]);
         assert_eq!(check(&pod("0", None), &tainted, &[]), "TaintToleration");
         let mut p = pod("0", None);
-        let toleration = serde_json::json!([{"key": "k", "operator": "Gt", "value": "5"}]);
-        p.spec.get_or_insert_default().tolerations = serde_json::from_value(toleration).unwrap();
+        let toleration = isopod_api::json!([{"key": "k", "operator": "Gt", "value": "5"}]);
+        p.spec.get_or_insert_default().tolerations = isopod_api::object::typed(&toleration).unwrap();
         assert_eq!(check(&p, &tainted, &[]), "ok");
     }
 }

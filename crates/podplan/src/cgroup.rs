@@ -182,10 +182,10 @@ mod tests {
         assert_eq!((weight(102), weight(256), weight(1024), weight(2048)), (17, 35, 100, 174));
         assert_eq!(qos_parent("Guaranteed"), "/kubepods");
         let swap = |requests: &str, limits: &str| {
-            let amounts = |text: &str| serde_json::json!({"memory": text});
-            let resources = serde_json::json!({"requests": amounts(requests), "limits": amounts(limits)});
-            let spec = serde_json::json!({"containers": [{"name": "c", "resources": resources}]});
-            let pod: Pod = serde_json::from_value(serde_json::json!({"spec": spec})).unwrap();
+            let amounts = |text: &str| isopod_api::json!({"memory": text});
+            let resources = isopod_api::json!({"requests": amounts(requests), "limits": amounts(limits)});
+            let spec = isopod_api::json!({"containers": [{"name": "c", "resources": resources}]});
+            let pod: Pod = isopod_api::object::typed(&isopod_api::json!({"spec": spec})).unwrap();
             swap_bytes(&pod, &spec::main(&pod)[0], 1000, 500)
         };
         assert_eq!(

@@ -116,10 +116,11 @@ pub fn growth(claim: &PersistentVolumeClaim, volume: &PersistentVolume, here: i6
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, from_value, json};
+    use isopod_api::object::typed;
+    use isopod_api::{Value, json};
 
     fn driver(spec: Value) -> CSIDriver {
-        from_value(json!({"metadata": {"name": "d"}, "spec": spec})).unwrap()
+        typed(&json!({"metadata": {"name": "d"}, "spec": spec})).unwrap()
     }
 
     #[test]
@@ -148,11 +149,9 @@ mod tests {
     fn grown_volumes() {
         let check = |known: &str, status: &str, size: &str, here: i64| {
             let statuses = if status.is_empty() { json!({}) } else { json!({"storage": status}) };
-            let claim =
-                from_value(json!({"metadata": {"name": "c"}, "status": {"capacity": {"storage": known},
+            let claim = typed(&json!({"metadata": {"name": "c"}, "status": {"capacity": {"storage": known},
                 "allocatedResources": {"storage": size}, "allocatedResourceStatuses": statuses}}));
-            let volume =
-                from_value(json!({"metadata": {"name": "v"}, "spec": {"capacity": {"storage": size}}}));
+            let volume = typed(&json!({"metadata": {"name": "v"}, "spec": {"capacity": {"storage": size}}}));
             growth(&claim.unwrap(), &volume.unwrap(), here).map(|g| (g.to_bytes, g.told))
         };
         let gi = 1 << 30;
@@ -163,7 +162,7 @@ mod tests {
         assert_eq!(check("1Gi", "", "2Gi", gi), None);
         let old = json!({"metadata": {"name": "c"}, "status": {"capacity": {"storage": "1Gi"}}});
         let volume = json!({"metadata": {"name": "v"}, "spec": {"capacity": {"storage": "2Gi"}}});
-        let grown = growth(&from_value(old).unwrap(), &from_value(volume).unwrap(), gi);
+        let grown = growth(&typed(&old).unwrap(), &typed(&volume).unwrap(), gi);
         assert_eq!(grown, Some(Growth { to_bytes: 2 * gi, told: true }), "the resizer is an old one");
         // Another node has told the claim.
         assert_eq!(check("2Gi", "", "2Gi", gi), Some((2 * gi, false)));

@@ -122,12 +122,12 @@ pub fn message(r: Resource, threshold: i64, available: i64, c: &Candidate<'_>) -
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     fn pod(name: &str, priority: i32, memory: &str) -> Pod {
         let containers = json!([{"name": "c", "resources": {"requests": {"memory": memory}}}]);
         let spec = json!({"priority": priority, "containers": containers});
-        serde_json::from_value(json!({"metadata": {"name": name}, "spec": spec})).unwrap()
+        isopod_api::object::typed(&json!({"metadata": {"name": name}, "spec": spec})).unwrap()
     }
 
     /// The order in which they go, one after the other.

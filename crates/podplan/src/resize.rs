@@ -6,9 +6,9 @@
 
 use std::collections::BTreeMap;
 
+use isopod_api::json;
 use k8s_openapi::api::core::v1::{Container, Node, Pod, PodStatus, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use serde_json::json;
 
 use crate::resources::{self, Amounts};
 use crate::{reserve, spec};
@@ -220,7 +220,7 @@ mod tests {
     use super::*;
 
     fn pod(cpu: &str, memory: &str) -> Pod {
-        serde_json::from_value(serde_json::json!({"metadata": {}, "spec": {"containers": [
+        isopod_api::object::typed(&isopod_api::json!({"metadata": {}, "spec": {"containers": [
             {"name": "c", "resizePolicy": [{"resourceName": "memory", "restartPolicy": "RestartContainer"}],
              "resources": {"requests": {"cpu": cpu, "memory": memory}, "limits": {"memory": memory}}}]}}))
         .expect("it is a pod")
@@ -228,8 +228,8 @@ mod tests {
 
     #[test]
     fn room_of_the_node() {
-        let node: Node = serde_json::from_value(
-            serde_json::json!({"metadata": {}, "status": {"allocatable": {"cpu": "2", "memory": "1Gi"}}}),
+        let node: Node = isopod_api::object::typed(
+            &isopod_api::json!({"metadata": {}, "status": {"allocatable": {"cpu": "2", "memory": "1Gi"}}}),
         )
         .expect("it is a node");
         let other = pod("1", "100Mi");
@@ -264,7 +264,7 @@ mod tests {
             let containers = json!([{"name": "c", "resizePolicy": policy},
                 {"name": "d", "resources": {"limits": {"cpu": "1", "memory": "1Mi"}}}]);
             let spec = json!({"resources": resources, "containers": containers, "overhead": {"cpu": "100m"}});
-            serde_json::from_value::<Pod>(json!({"metadata": {"generation": 2}, "spec": spec}))
+            isopod_api::object::typed::<Pod>(&json!({"metadata": {"generation": 2}, "spec": spec}))
                 .expect("it is a pod")
         };
         let (a, b) = (pod("1", "64Mi"), pod("2", "96Mi"));
@@ -277,7 +277,7 @@ mod tests {
         assert_eq!(wanted(&with(&b, &from)), from);
         let status = told(&a);
         assert_eq!(
-            serde_json::to_value(&status).expect("it is JSON"),
+            json!(status),
             json!({"requests": {"cpu": "1100m"}, "limits": {"cpu": "1100m", "memory": "64Mi"}})
         );
         let status = PodStatus {

@@ -75,7 +75,8 @@ fn label(options: &SELinuxOptions, files: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, from_value, json};
+    use isopod_api::object::typed;
+    use isopod_api::{Value, json};
 
     fn check(of_pod: Value, of_container: Value, mode: &str, can: bool) -> Result<Option<String>, String> {
         let mounts = json!([{"name": "v", "mountPath": "/v"}]);
@@ -83,9 +84,9 @@ mod tests {
             {"name": "a", "volumeMounts": mounts},
             {"name": "b", "volumeMounts": mounts, "securityContext": {"seLinuxOptions": of_container}},
             {"name": "c", "securityContext": {"seLinuxOptions": {"level": "s0:c9"}}}]}});
-        let driver = from_value(json!({"spec": {"seLinuxMount": can}})).unwrap();
+        let driver = typed(&json!({"spec": {"seLinuxMount": can}})).unwrap();
         let files = "system_u:object_r:container_file_t:s0";
-        mount_context(&from_value(pod).unwrap(), "v", Some(&driver), &[mode.to_owned()], files)
+        mount_context(&typed(&pod).unwrap(), "v", Some(&driver), &[mode.to_owned()], files)
             .map_err(|error| error.to_string())
     }
 
@@ -102,12 +103,12 @@ mod tests {
         assert!(refused.starts_with("multiple SELinux labels found: system_u:"), "{refused}");
 
         let pod = |policy: Value| {
-            from_value(json!({"spec": {
+            typed(&json!({"spec": {
                 "securityContext": {"seLinuxOptions": level(), "seLinuxChangePolicy": policy},
                 "containers": [{"name": "a", "volumeMounts": [{"name": "v", "mountPath": "/v"}]}]}}))
             .unwrap()
         };
-        let driver: CSIDriver = from_value(json!({"spec": {"seLinuxMount": true}})).unwrap();
+        let driver: CSIDriver = typed(&json!({"spec": {"seLinuxMount": true}})).unwrap();
         let context = |policy: Value, mode: &str| {
             mount_context(&pod(policy), "v", Some(&driver), &[mode.to_owned()], "u:r:t:s0").unwrap()
         };

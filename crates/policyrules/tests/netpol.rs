@@ -87,7 +87,7 @@ impl Node {
         let mut slices: Vec<EndpointSlice> = Vec::new();
         for action in actions {
             let Write::Create { body, .. } = &action.write else { panic!("{action:?}") };
-            slices.push(serde_json::from_value(body.value()).unwrap());
+            slices.push(serde_json::from_str(&body.to_string()).unwrap());
         }
         for at in 0..self.slices.max(slices.len()) {
             let slice = (namespace.to_owned(), format!("slice {at}"));

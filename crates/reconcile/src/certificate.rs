@@ -230,11 +230,13 @@ pub fn kept_until(request: &CertificateSigningRequest) -> Option<Timestamp> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     fn request(signer: &str, user: &str, usages: &[&str]) -> CertificateSigningRequest {
-        serde_json::from_value(json!({"metadata": {"name": "r", "creationTimestamp": "2026-01-01T00:00:00Z"},
-            "spec": {"request": "", "signerName": signer, "username": user, "usages": usages}}))
+        isopod_api::object::typed(
+            &json!({"metadata": {"name": "r", "creationTimestamp": "2026-01-01T00:00:00Z"},
+            "spec": {"request": "", "signerName": signer, "username": user, "usages": usages}}),
+        )
         .unwrap()
     }
 
@@ -272,7 +274,7 @@ mod tests {
         let taken = |user: &str, ready: &str| {
             let conditions = json!([{"type": "Ready", "status": ready}]);
             let node: Node =
-                serde_json::from_value(json!({"metadata": {}, "status": {"conditions": conditions}}))
+                isopod_api::object::typed(&json!({"metadata": {}, "status": {"conditions": conditions}}))
                     .unwrap();
             let node = std::sync::Arc::new(node);
             let find = |name: &str| (name == "a").then(|| node.clone());

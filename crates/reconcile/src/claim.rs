@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use serde_json::json;
+use isopod_api::json;
 
 use crate::meta::{Meta, alive, controller_ref};
 use crate::plan::{Action, Object, PatchKind, Step, Target, Tolerate};

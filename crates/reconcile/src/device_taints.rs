@@ -84,12 +84,12 @@ pub fn reconcile(
 mod tests {
     use super::*;
     use crate::plan::describe;
-    use serde_json::{Value, json};
+    use isopod_api::{Value, json};
 
     #[test]
     fn pods_leave_devices_that_they_do_not_tolerate() {
         let pod: Pod =
-            serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "d", "uid": "u"},
+            isopod_api::object::typed(&json!({"metadata": {"name": "p", "namespace": "d", "uid": "u"},
             "spec": {"containers": [], "nodeName": "n"}}))
             .unwrap();
         let now = Timestamp::from_second(100).unwrap();
@@ -100,8 +100,8 @@ mod tests {
                 "allocation": {"devices": {"results": [result]}}}});
             let slice = json!({"spec": {"driver": "x", "pool": {"name": "q", "generation": 1, "resourceSliceCount": 1},
                 "devices": [{"name": "v", "taints": [taint]}]}});
-            let slice: Arc<ResourceSlice> = Arc::new(serde_json::from_value(slice).unwrap());
-            let claim = Arc::new(serde_json::from_value(claim).unwrap());
+            let slice: Arc<ResourceSlice> = Arc::new(isopod_api::object::typed(&slice).unwrap());
+            let claim = Arc::new(isopod_api::object::typed(&claim).unwrap());
             let plan = reconcile(&pod, &[claim], |_, _| vec![slice.clone()], scheduled, now);
             describe(&plan)
                 .lines()

@@ -190,11 +190,11 @@ fn write(
 mod tests {
     use super::*;
     use crate::plan::Write;
-    use serde_json::json;
+    use isopod_api::json;
 
     fn pod(name: &str, ready: bool) -> Arc<Pod> {
         Arc::new(
-            serde_json::from_value(json!({
+            isopod_api::object::typed(&json!({
                 "metadata": {"name": name, "namespace": "d", "ownerReferences": [
                     {"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "rs", "uid": "rs", "controller": true}]},
                 "status": {"conditions": [{"type": "Ready", "status": if ready {"True"} else {"False"}}]},
@@ -203,8 +203,8 @@ mod tests {
         )
     }
 
-    fn run(spec: serde_json::Value, disrupted: serde_json::Value) -> (i64, i64, i64, String) {
-        let budget = serde_json::from_value(json!({
+    fn run(spec: isopod_api::Value, disrupted: isopod_api::Value) -> (i64, i64, i64, String) {
+        let budget = isopod_api::object::typed(&json!({
             "metadata": {"name": "b", "namespace": "d", "generation": 1}, "spec": spec,
             "status": {"disruptedPods": disrupted, "currentHealthy": 0, "desiredHealthy": 0, "expectedPods": 0,
                 "disruptionsAllowed": 0},

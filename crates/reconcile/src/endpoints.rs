@@ -217,10 +217,10 @@ fn cut<'a>(lists: impl Iterator<Item = &'a mut Option<Vec<EndpointAddress>>>, to
 mod tests {
     use super::*;
     use expect_test::expect;
-    use serde_json::json;
+    use isopod_api::json;
 
     fn service() -> Service {
-        serde_json::from_value(json!({
+        isopod_api::object::typed(&json!({
             "metadata": {"name": "web", "namespace": "d", "uid": "s"},
             "spec": {"clusterIP": "10.43.0.5", "selector": {"app": "web"},
                 "ports": [{"name": "a", "port": 80, "targetPort": 8080}, {"name": "b", "port": 81, "targetPort": 8081}]},
@@ -235,13 +235,13 @@ mod tests {
             "status": {"phase": "Running", "podIP": format!("10.42.{}.{}", number / 250, number % 250),
                 "conditions": [{"type": "Ready", "status": if ready {"True"} else {"False"}}]},
         });
-        Arc::new(serde_json::from_value(value).unwrap())
+        Arc::new(isopod_api::object::typed(&value).unwrap())
     }
 
     fn wanted(pods: &[Arc<Pod>]) -> Endpoints {
         let plan = reconcile(Some(&service()), pods, None);
         let crate::plan::Write::Create { body, .. } = &plan.actions().next().unwrap().write else { panic!() };
-        serde_json::from_value(body.value()).unwrap()
+        isopod_api::object::typed(&body.value()).unwrap()
     }
 
     #[test]

@@ -132,19 +132,19 @@ fn template(endpoints: &Endpoints, family: &str) -> Template {
 mod tests {
     use super::*;
     use crate::plan::describe;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn mirrors_only_what_nobody_selects() {
-        let endpoints: Endpoints = serde_json::from_value(json!({
+        let endpoints: Endpoints = isopod_api::object::typed(&json!({
             "metadata": {"name": "db", "namespace": "d", "uid": "e"},
             "subsets": [{"addresses": [{"ip": "192.0.2.1"}, {"ip": "2001:db8::1"}, {"ip": "no"}],
                 "ports": [{"port": 5432}]}],
         }))
         .unwrap();
-        let service = |selector: serde_json::Value| -> Service {
-            serde_json::from_value(
-                json!({"metadata": {"name": "db", "namespace": "d"}, "spec": {"selector": selector}}),
+        let service = |selector: isopod_api::Value| -> Service {
+            isopod_api::object::typed(
+                &json!({"metadata": {"name": "db", "namespace": "d"}, "spec": {"selector": selector}}),
             )
             .unwrap()
         };

@@ -57,12 +57,12 @@ pub fn reconcile(pod: &Pod, find: impl Fn(&str) -> Option<PersistentVolumeClaim>
 mod tests {
     use super::*;
     use crate::plan::describe;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn a_claim_for_each_volume_that_lacks_one() {
         let volume = |name: &str| json!({"name": name, "ephemeral": {"volumeClaimTemplate": {"spec": {"accessModes": ["ReadWriteOnce"]}}}});
-        let pod: Pod = serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "d", "uid": "u"},
+        let pod: Pod = isopod_api::object::typed(&json!({"metadata": {"name": "p", "namespace": "d", "uid": "u"},
             "spec": {"containers": [], "volumes": [volume("new"), volume("own"), volume("taken"), {"name": "x"}]}}))
         .unwrap();
         let claim = |owner: Option<&Pod>| PersistentVolumeClaim {

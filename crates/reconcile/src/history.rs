@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use isopod_api::object::{typed, value_of};
+use isopod_api::{Value, json};
 use k8s_openapi::api::apps::v1::ControllerRevision;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::apimachinery::pkg::runtime::RawExtension;
-use serde_json::{Value, json};
 
 use crate::meta::{Meta, controller_ref};
 use crate::plan::{Action, Object};
@@ -28,7 +28,7 @@ pub fn data(template: &PodTemplateSpec) -> Value {
 
 /// Hash of a revision's data.
 pub fn hash(data: &Value, collisions: Option<i32>) -> String {
-    let mut bytes = serde_json::to_vec(data).expect("a JSON value is always JSON");
+    let mut bytes = data.to_json();
     if let Some(count) = collisions {
         bytes.extend_from_slice(&count.to_le_bytes());
     }
@@ -37,14 +37,14 @@ pub fn hash(data: &Value, collisions: Option<i32>) -> String {
 
 /// The template that a revision stores.
 pub fn template(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
-    let mut value = revision.data.as_ref()?.0.pointer("/spec/template")?.clone();
+    let mut value = value_of(revision.data.as_ref()?).pointer_mut("/spec/template")?.take();
     value.as_object_mut()?.remove("$patch");
     typed(&value).ok()
 }
 
 /// Whether a revision stores these data.
 pub fn holds(revision: &ControllerRevision, data: &Value) -> bool {
-    revision.data.as_ref().is_some_and(|have| have.0 == *data || semantically_equal(&have.0, data))
+    revision.data.as_ref().map(value_of).is_some_and(|have| have == *data || semantically_equal(&have, data))
 }
 
 /// The number after the highest.
@@ -75,7 +75,7 @@ pub fn make<O: Object>(
             owner_references: Some(vec![controller_ref(owner)]),
             ..ObjectMeta::default()
         },
-        data: Some(RawExtension(data)),
+        data: Some(typed::<RawExtension>(&data).expect("it holds any JSON")),
         revision: number,
     }
 }

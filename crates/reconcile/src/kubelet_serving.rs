@@ -88,17 +88,17 @@ pub fn judge_names<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     fn node(name: &str, addresses: &[&str]) -> Node {
         let addresses: Vec<_> =
             addresses.iter().map(|a| json!({"type": "InternalIP", "address": a})).collect();
-        serde_json::from_value(json!({"metadata": {"name": name}, "status": {"addresses": addresses}}))
+        isopod_api::object::typed(&json!({"metadata": {"name": name}, "status": {"addresses": addresses}}))
             .unwrap()
     }
 
     fn verdict(author: &str, dns: &[&str], addresses: &[&str]) -> String {
-        let request = serde_json::from_value(json!({"metadata": {}, "spec": {"request": "",
+        let request = isopod_api::object::typed(&json!({"metadata": {}, "spec": {"request": "",
             "signerName": KUBELET_SERVING, "username": author, "groups": ["system:nodes"],
             "usages": ["digital signature", "server auth"]}}))
         .unwrap();
@@ -142,7 +142,7 @@ mod tests {
 
     #[test]
     fn a_node_of_the_control_plane_shares_its_address_with_the_api_server() {
-        let request = serde_json::from_value(json!({"metadata": {}, "spec": {"request": "",
+        let request = isopod_api::object::typed(&json!({"metadata": {}, "spec": {"request": "",
             "signerName": KUBELET_SERVING, "username": "system:node:a", "groups": ["system:nodes"],
             "usages": ["digital signature", "server auth"]}}))
         .unwrap();
@@ -163,7 +163,7 @@ mod tests {
 
     #[test]
     fn a_node_that_is_named_like_an_api_server_waits() {
-        let request = serde_json::from_value(json!({"metadata": {}, "spec": {"request": "",
+        let request = isopod_api::object::typed(&json!({"metadata": {}, "spec": {"request": "",
             "signerName": KUBELET_SERVING, "username": "system:node:kubernetes", "groups": ["system:nodes"],
             "usages": ["digital signature", "server auth"]}}))
         .unwrap();

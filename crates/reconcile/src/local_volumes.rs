@@ -3,6 +3,7 @@
 //! The directory is made by the kubelet of the node when the first pod mounts it, and removed by it when the volume was
 //! released. So a volume here is an object of the kind `local`, tied to its node.
 
+use isopod_api::json;
 use isopod_api::volumes::SELECTED_NODE;
 use k8s_openapi::api::core::v1::{
     LocalVolumeSource, Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, ObjectReference,
@@ -10,7 +11,6 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use serde_json::json;
 
 use crate::meta::{Meta, reference, set_annotation};
 use crate::plan::{Action, Event, PatchKind, Plan, Tail, Target, Tolerate};
@@ -29,7 +29,7 @@ pub fn class() -> StorageClass {
         "provisioner": NAME, "reclaimPolicy": "Delete", "volumeBindingMode": "WaitForFirstConsumer",
         "allowVolumeExpansion": true,
     });
-    serde_json::from_value(class).expect("a class")
+    isopod_api::object::typed(&class).expect("a class")
 }
 
 /// Makes the class, unless `there` is one. One that does not say whether its volumes grow is told that they do; who
@@ -155,19 +155,19 @@ pub fn to_delete(volume: &PersistentVolume) -> Option<&str> {
 mod tests {
     use super::*;
     use crate::plan::{Write, describe};
-    use serde_json::Value;
+    use isopod_api::Value;
 
     fn claim(spec: Value) -> PersistentVolumeClaim {
         let mut claim = json!({"metadata": {"name": "data", "namespace": "d", "uid": "u",
             "annotations": {PROVISIONER: NAME}}, "spec": {"accessModes": ["ReadWriteOnce"],
             "resources": {"requests": {"storage": "1Gi"}}}});
         isopod_api::patch::merge_patch(&mut claim["spec"], &spec);
-        serde_json::from_value(claim).unwrap()
+        isopod_api::object::typed(&claim).unwrap()
     }
 
     fn node(root: Option<&str>) -> Node {
         let node = json!({"metadata": {"name": "n", "labels": {HOSTNAME: "host"}, "annotations": {DIRECTORY: root}}});
-        let mut node: Node = serde_json::from_value(node).unwrap_or_default();
+        let mut node: Node = isopod_api::object::typed(&node).unwrap_or_default();
         if root.is_none() {
             node.metadata.name = Some("n".into());
         }
@@ -178,7 +178,7 @@ mod tests {
     fn a_claim_gets_a_directory_on_the_node_of_its_pod() {
         let plan = provision(&claim(json!({})), &class(), Some(&node(Some("/data"))));
         let Write::Create { body, .. } = &plan.actions().next().expect("one write").write else { panic!() };
-        let mut made: PersistentVolume = serde_json::from_value(body.value()).unwrap();
+        let mut made: PersistentVolume = isopod_api::object::typed(&body.value()).unwrap();
         let spec = made.spec.clone().unwrap();
         assert_eq!(spec.local.map(|local| local.path).as_deref(), Some("/data/pvc-u"));
         assert_eq!(spec.capacity.unwrap()["storage"].0, "1Gi");

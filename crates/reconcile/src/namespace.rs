@@ -220,10 +220,10 @@ mod tests {
     use super::*;
     use crate::plan::{Outcome, Write, describe};
     use expect_test::expect;
-    use serde_json::json;
+    use isopod_api::json;
 
     fn namespace() -> Namespace {
-        serde_json::from_value(json!({
+        isopod_api::object::typed(&json!({
             "metadata": {"name": "a", "uid": "u", "deletionTimestamp": "2026-01-01T00:00:00Z"},
             "spec": {"finalizers": ["kubernetes"]}, "status": {"phase": "Terminating"},
         }))

@@ -148,7 +148,7 @@ fn template(namespace: &Namespace, (family, labels): (String, String)) -> Templa
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use isopod_api::{Value, json};
 
     use super::*;
     use crate::plan::{Step, Write};
@@ -159,13 +159,13 @@ mod tests {
         let pod = json!({"metadata": {"name": name, "labels": {"app": app, "kubernetes.io/service-name": "web"}},
             "spec": {"containers": [{"name": "a", "ports": ports}, {"name": "b", "ports": [{"name": "http", "containerPort": 90}]}]},
             "status": {"podIPs": ips}});
-        Arc::new(serde_json::from_value(pod).unwrap())
+        Arc::new(isopod_api::object::typed(&pod).unwrap())
     }
 
     /// Writes as a word, the annotation and the addresses; what was written becomes what there is.
     fn write(pods: &[Arc<Pod>], slices: &mut Vec<Arc<EndpointSlice>>) -> Vec<String> {
         let namespace: Namespace =
-            serde_json::from_value(json!({"metadata": {"name": "ns", "uid": "u"}})).unwrap();
+            isopod_api::object::typed(&json!({"metadata": {"name": "ns", "uid": "u"}})).unwrap();
         let mut told = Vec::new();
         let view = View { wanted: !pods.is_empty(), pods: pods.to_vec(), slices: slices.clone() };
         for step in reconcile(&namespace, &view).steps {
@@ -181,7 +181,7 @@ mod tests {
                     }
                     other => panic!("{other:?}"),
                 };
-                let mut slice: EndpointSlice = serde_json::from_value(body).unwrap();
+                let mut slice: EndpointSlice = isopod_api::object::typed(&body).unwrap();
                 assert_eq!(slice.labels().get("kubernetes.io/service-name"), None);
                 let labels: BTreeMap<String, String> =
                     serde_json::from_str(&slice.annotations()[POD_LABELS]).unwrap();
@@ -233,9 +233,9 @@ mod tests {
         let dns = json!({"metadata": {"name": "dns", "labels": {MANAGED_BY: "isopod-dns", "kubernetes.io/service-name": "kube-dns"}},
             "addressType": "IPv4", "endpoints": [{"addresses": ["10.42.0.1"], "nodeName": "a"}],
             "ports": [{"name": "dns", "port": 53, "protocol": "UDP"}]});
-        let dns: EndpointSlice = serde_json::from_value(dns).unwrap();
+        let dns: EndpointSlice = isopod_api::object::typed(&dns).unwrap();
         let namespace: Namespace =
-            serde_json::from_value(json!({"metadata": {"name": "kube-system"}})).unwrap();
+            isopod_api::object::typed(&json!({"metadata": {"name": "kube-system"}})).unwrap();
         let mut view = View { wanted: true, pods: Vec::new(), slices: vec![Arc::new(dns)] };
         let plan = reconcile(&namespace, &view);
         let [Step::All(actions)] = &plan.steps[..] else { panic!("{:?}", plan.steps) };

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use isopod_api::json;
 use k8s_openapi::api::core::v1::Node;
-use serde_json::json;
 
 use crate::meta::{Meta, reference};
 use crate::plan::{Action, Event, PatchKind, Plan, Target};
@@ -237,8 +237,10 @@ mod tests {
     use crate::plan::describe;
 
     fn node(name: &str, cidr: Option<&str>) -> Node {
-        serde_json::from_value(json!({"metadata": {"name": name, "uid": name}, "spec": {"podCIDR": cidr}}))
-            .unwrap()
+        isopod_api::object::typed(
+            &json!({"metadata": {"name": name, "uid": name}, "spec": {"podCIDR": cidr}}),
+        )
+        .unwrap()
     }
 
     fn range(text: &str) -> Range {

@@ -5,12 +5,12 @@
 
 use std::time::Duration;
 
+use isopod_api::Value;
 use k8s_openapi::Metadata;
 use k8s_openapi::api::autoscaling::v1::Scale;
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::Serialize;
-use serde_json::Value;
 
 /// Every typed object with ordinary metadata.
 pub trait Object: Metadata<Ty = ObjectMeta> + Serialize {}

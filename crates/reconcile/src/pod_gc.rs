@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use isopod_api::json;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod};
-use serde_json::json;
 
 use crate::meta::{Meta, time, until};
 use crate::node_lifecycle::taints;
@@ -142,7 +142,7 @@ mod tests {
         if deleting {
             value["metadata"]["deletionTimestamp"] = json!("1970-01-01T00:00:00Z");
         }
-        Arc::new(serde_json::from_value(value).unwrap())
+        Arc::new(isopod_api::object::typed(&value).unwrap())
     }
 
     #[test]

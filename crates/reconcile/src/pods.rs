@@ -178,14 +178,14 @@ pub fn delete<O: Object>(owner: &O, pod: &Pod) -> Action {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     fn pod(
         name: &str,
         node: &str,
         phase: &str,
         ready_at: Option<&str>,
-        extra: serde_json::Value,
+        extra: isopod_api::Value,
     ) -> Arc<Pod> {
         let mut value = json!({
             "metadata": {"name": name, "uid": name, "creationTimestamp": "2026-01-01T00:00:00Z"},
@@ -199,7 +199,7 @@ mod tests {
         if !extra.is_null() {
             value["metadata"]["annotations"] = extra;
         }
-        Arc::new(serde_json::from_value(value).unwrap())
+        Arc::new(isopod_api::object::typed(&value).unwrap())
     }
 
     #[test]

@@ -250,11 +250,11 @@ mod tests {
     use super::*;
     use crate::plan::{ApiError, Outcome, Write, describe};
     use expect_test::{Expect, expect};
-    use serde_json::json;
+    use isopod_api::json;
 
     fn set(replicas: i32) -> Arc<ReplicaSet> {
         Arc::new(
-            serde_json::from_value(json!({
+            isopod_api::object::typed(&json!({
                 "metadata": {"name": "web", "namespace": "d", "uid": "u1", "generation": 2},
                 "spec": {"replicas": replicas, "selector": {"matchLabels": {"app": "web"}},
                     "template": {"metadata": {"labels": {"app": "web"}}, "spec": {"containers": []}}},
@@ -268,7 +268,7 @@ mod tests {
             json!([{"apiVersion":"apps/v1","kind":"ReplicaSet","name":"web","uid":uid,"controller":true}])
         });
         Arc::new(
-            serde_json::from_value(json!({
+            isopod_api::object::typed(&json!({
                 "metadata": {"name": name, "namespace": "d", "uid": name, "labels": {"app": app},
                     "ownerReferences": owners.unwrap_or(json!([]))},
                 "spec": {"containers": [], "nodeName": "n"},

@@ -5,10 +5,10 @@
 use std::sync::Arc;
 
 use isopod_api::devices::{PROTECTION, allocation, claim_name, claims_of, is_made_for, is_reserved_for};
+use isopod_api::{Value, json};
 use k8s_openapi::api::core::v1::{Pod, PodResourceClaim};
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimConsumerReference, ResourceClaimTemplate};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use serde_json::{Value, json};
 
 use crate::meta::{Meta, alive, controller_ref, reference, set_annotation};
 use crate::plan::{Action, Event, Guard, Outcome, PatchKind, Plan, Resource, Tail, Target};
@@ -219,7 +219,7 @@ fn release(claim: &ResourceClaim, users: Vec<ResourceClaimConsumerReference>, gu
         plan.then = Some(Box::new(|outcome: &Outcome| {
             let answer = outcome.results.first().and_then(|answer| answer.as_ref().ok());
             let claim =
-                answer.and_then(|answer| serde_json::from_value::<ResourceClaim>(answer.clone()).ok());
+                answer.and_then(|answer| isopod_api::object::typed::<ResourceClaim>(&answer.clone()).ok());
             claim.as_ref().map_or_else(Plan::nothing, unprotect)
         }));
     }
@@ -247,13 +247,13 @@ mod tests {
         let mut pod = json!({"metadata": {"name": "p", "namespace": "d", "uid": "u"}, "spec": {"containers": [],
             "resourceClaims": [{"name": "gpu", "resourceClaimTemplateName": "t"}]}});
         isopod_api::patch::merge_patch(&mut pod, &more);
-        serde_json::from_value(pod).unwrap()
+        isopod_api::object::typed(&pod).unwrap()
     }
 
     fn claim(more: Value) -> Arc<ResourceClaim> {
         let mut claim = json!({"metadata": {"name": "c", "namespace": "d", "uid": "c"}, "spec": {}});
         isopod_api::patch::merge_patch(&mut claim, &more);
-        Arc::new(serde_json::from_value(claim).unwrap())
+        Arc::new(isopod_api::object::typed(&claim).unwrap())
     }
 
     fn owned() -> Value {
@@ -289,8 +289,8 @@ mod tests {
 
     #[test]
     fn a_pod_gets_the_claims_that_its_templates_describe() {
-        let template: ResourceClaimTemplate = serde_json::from_value(
-            json!({"metadata": {"name": "t", "namespace": "d"}, "spec": {"spec": {}}}),
+        let template: ResourceClaimTemplate = isopod_api::object::typed(
+            &json!({"metadata": {"name": "t", "namespace": "d"}, "spec": {"spec": {}}}),
         )
         .unwrap();
         let template = Arc::new(template);

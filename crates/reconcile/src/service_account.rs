@@ -77,10 +77,10 @@ pub fn root_ca(namespace: &Namespace, current: Option<&ConfigMap>, bundle: &str)
 mod tests {
     use super::*;
     use crate::plan::describe;
-    use serde_json::json;
+    use isopod_api::json;
 
     fn namespace(phase: &str) -> Namespace {
-        serde_json::from_value(json!({"metadata": {"name": "a"}, "status": {"phase": phase}})).unwrap()
+        isopod_api::object::typed(&json!({"metadata": {"name": "a"}, "status": {"phase": phase}})).unwrap()
     }
 
     #[test]

@@ -12,9 +12,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use isopod_api::json;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use serde_json::json;
 
 use crate::meta::{Meta, key, reference};
 use crate::plan::{Action, Event, PatchKind, Plan, Tail, Target, Tolerate};
@@ -225,13 +225,13 @@ pub fn facts(node: &Node) -> (bool, Vec<IpAddr>) {
 mod tests {
     use super::*;
     use crate::plan::describe;
-    use serde_json::Value;
+    use isopod_api::Value;
 
     fn node(name: &str, ready: &str, labels: Value, addresses: &[(&str, &str)]) -> Arc<Node> {
         let addresses: Vec<_> = addresses.iter().map(|(t, a)| json!({"type": t, "address": a})).collect();
         let node = json!({"metadata": {"name": name, "labels": labels},
             "status": {"conditions": [{"type": "Ready", "status": ready}], "addresses": addresses}});
-        Arc::new(serde_json::from_value(node).unwrap())
+        Arc::new(isopod_api::object::typed(&node).unwrap())
     }
 
     /// Three that take traffic, of which one has both families and one an address outside; two that take none.
@@ -257,7 +257,7 @@ mod tests {
                 service[part][name] = value.clone();
             }
         }
-        serde_json::from_value(service).unwrap()
+        isopod_api::object::typed(&service).unwrap()
     }
 
     fn with_addresses(ips: &[&str]) -> Value {
@@ -290,7 +290,7 @@ mod tests {
     #[test]
     fn addresses_of_the_nodes_that_take_traffic() {
         let slice = |node: &str, ready: bool| json!({"addresses": ["10.42.0.1"], "nodeName": node, "conditions": {"ready": ready}});
-        let slice: EndpointSlice = serde_json::from_value(json!({
+        let slice: EndpointSlice = isopod_api::object::typed(&json!({
             "addressType": "IPv4", "endpoints": [slice("a", false), slice("b", true), slice("inner", true)],
         }))
         .unwrap();
@@ -360,7 +360,7 @@ mod tests {
             other.metadata.name = Some(name.to_owned());
             other.metadata.uid = Some(name.to_owned());
             other.metadata.creation_timestamp =
-                serde_json::from_value(json!(format!("2026-01-0{day}T00:00:00Z"))).unwrap();
+                isopod_api::object::typed(&json!(format!("2026-01-0{day}T00:00:00Z"))).unwrap();
             Arc::new(other)
         };
         let two_ports = json!({"spec": {"ports": [{"port": 443}, {"port": 80, "protocol": "TCP"}]}});

@@ -73,20 +73,20 @@ pub fn classes_of(claim: &PersistentVolumeClaim) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     fn claim(deleted: bool, finalizers: &[&str]) -> PersistentVolumeClaim {
         let mut claim = json!({"metadata": {"name": "c", "namespace": "d", "finalizers": finalizers}});
         if deleted {
             claim["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
         }
-        serde_json::from_value(claim).unwrap()
+        isopod_api::object::typed(&claim).unwrap()
     }
 
     fn after(claim: &PersistentVolumeClaim, in_use: bool) -> Option<Vec<String>> {
         let plan = reconcile(claim, CLAIM, in_use);
         let crate::plan::Write::Update { body, .. } = &plan.actions().next()?.write else { return None };
-        serde_json::from_value(body.value()["metadata"]["finalizers"].clone()).ok()
+        isopod_api::object::typed(&body.value()["metadata"]["finalizers"].clone()).ok()
     }
 
     #[test]
@@ -105,7 +105,7 @@ mod tests {
                 {"name": "scratch", "ephemeral": {}}, {"name": "b", "emptyDir": {}}]);
             let pod = json!({"metadata": {"name": "p"}, "status": {"phase": phase},
                 "spec": {"containers": [], "nodeName": node, "volumes": volumes}});
-            claims_of(&serde_json::from_value(pod).unwrap())
+            claims_of(&isopod_api::object::typed(&pod).unwrap())
         };
         assert_eq!(pod("", "Pending"), Vec::<String>::new());
         assert_eq!(pod("n", "Running"), ["data", "p-scratch"]);

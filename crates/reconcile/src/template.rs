@@ -3,10 +3,10 @@
 //! The hash is FNV-1a over the template's JSON, in upstream's vowel-free alphabet; its bytes need not equal
 //! upstream's, since an existing ReplicaSet is recognised by its template and never by its hash.
 
+use isopod_api::Value;
 use isopod_api::object::value_of;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use serde::Serialize;
-use serde_json::Value;
 
 /// Label that tells the ReplicaSets of a Deployment apart.
 pub const POD_TEMPLATE_HASH: &str = "pod-template-hash";
@@ -76,10 +76,10 @@ fn prune(value: &mut Value) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     fn template(value: Value) -> PodTemplateSpec {
-        serde_json::from_value(value).unwrap()
+        isopod_api::object::typed(&value).unwrap()
     }
 
     #[test]

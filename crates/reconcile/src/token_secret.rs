@@ -69,23 +69,23 @@ pub fn reconcile(
 mod tests {
     use super::*;
     use crate::plan::describe;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn filled_once_and_deleted_with_the_account() {
-        let secret: Secret = serde_json::from_value(json!({
+        let secret: Secret = isopod_api::object::typed(&json!({
             "metadata": {"name": "t", "namespace": "d", "annotations": {ACCOUNT_NAME: "bot"}}, "type": TYPE,
         }))
         .unwrap();
         let account: ServiceAccount =
-            serde_json::from_value(json!({"metadata": {"name": "bot", "namespace": "d", "uid": "u"}}))
+            isopod_api::object::typed(&json!({"metadata": {"name": "bot", "namespace": "d", "uid": "u"}}))
                 .unwrap();
         let run = |secret: &Secret, account: Option<&ServiceAccount>| {
             reconcile(secret, account, Some("PEM"), |_| Ok("jwt".to_owned())).unwrap()
         };
         let plan = run(&secret, Some(&account));
         let crate::plan::Write::Update { body, .. } = &plan.actions().next().unwrap().write else { panic!() };
-        let filled: Secret = serde_json::from_value(body.value()).unwrap();
+        let filled: Secret = isopod_api::object::typed(&body.value()).unwrap();
         assert_eq!(filled.data.as_ref().unwrap()["token"].0, b"jwt");
         assert_eq!(describe(&run(&filled, Some(&account))), "");
         assert_eq!(describe(&run(&filled, None)), "delete secrets/t\n");

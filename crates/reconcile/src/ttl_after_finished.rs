@@ -36,11 +36,11 @@ pub fn reconcile(job: &Job, now: Timestamp) -> Plan {
 mod tests {
     use super::*;
     use crate::plan::describe;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn waits_then_deletes() {
-        let job: Job = serde_json::from_value(json!({
+        let job: Job = isopod_api::object::typed(&json!({
             "metadata": {"name": "j", "namespace": "d", "uid": "u"},
             "spec": {"ttlSecondsAfterFinished": 10, "template": {}},
             "status": {"conditions": [

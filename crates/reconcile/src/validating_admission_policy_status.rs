@@ -34,12 +34,12 @@ pub fn reconcile(policy: &ValidatingAdmissionPolicy, found: Vec<(String, String)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn once_for_each_change() {
         let policy = |generation: i64, observed: i64| -> ValidatingAdmissionPolicy {
-            serde_json::from_value(json!({"metadata": {"name": "p", "generation": generation},
+            isopod_api::object::typed(&json!({"metadata": {"name": "p", "generation": generation},
                 "status": {"observedGeneration": observed}}))
             .unwrap()
         };

@@ -3,9 +3,9 @@
 //! Volumes of drivers grow by the driver's resizer, which watches claims itself; this controller says that it waits for
 //! it. Directories of nodes grow at once, since their size is a figure. Matches upstream's pkg/controller/volume/expand.
 
+use isopod_api::json;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
-use serde_json::json;
 
 use isopod_api::quantity::Quantity;
 
@@ -101,20 +101,20 @@ fn grow(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Plan {
 mod tests {
     use super::*;
     use crate::plan::{Write, describe};
-    use serde_json::Value;
+    use isopod_api::Value;
 
     fn claim(asked: &str, has: &str) -> PersistentVolumeClaim {
         let claim = json!({"metadata": {"name": "data", "namespace": "d", "uid": "u"},
             "spec": {"resources": {"requests": {"storage": asked}}},
             "status": {"phase": "Bound", "capacity": {"storage": has}}});
-        serde_json::from_value(claim).unwrap()
+        isopod_api::object::typed(&claim).unwrap()
     }
 
     fn volume(by: &str, source: Value) -> PersistentVolume {
         let mut volume = json!({"metadata": {"name": "v", "annotations": {PROVISIONED_BY: by}},
             "spec": {"capacity": {"storage": "1Gi"}, "claimRef": {"uid": "u"}}});
         isopod_api::patch::merge_patch(&mut volume["spec"], &source);
-        serde_json::from_value(volume).unwrap()
+        isopod_api::object::typed(&volume).unwrap()
     }
 
     #[test]

@@ -2,12 +2,12 @@
 //! are supported, and their limits.
 
 use crate::ExtenderConfig;
+use isopod_api::json;
 use isopod_client::{ElectionSettings, LeaderElectionConfig};
 use isopod_scheduling::Profile;
 use isopod_scheduling::plugins::{ProfileOptions, Switch, Weight, profile};
 use isopod_scheduling::queue::Backoff;
 use serde::Deserialize;
-use serde_json::json;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -69,7 +69,7 @@ struct File {
     #[serde(default)]
     leader_election: FileElection,
     #[serde(default)]
-    client_connection: Option<serde_json::Value>,
+    client_connection: Option<isopod_api::Value>,
     #[serde(default)]
     parallelism: Option<u32>,
     #[serde(default)]
@@ -151,7 +151,7 @@ struct Named {
 #[serde(deny_unknown_fields)]
 struct PluginConfig {
     name: String,
-    args: serde_json::Map<String, serde_json::Value>,
+    args: isopod_api::Map,
 }
 
 /// The extension points that profiles may name.
@@ -205,11 +205,11 @@ fn switches(plugins: &BTreeMap<String, Point>) -> Vec<Switch> {
 }
 
 /// Arguments by plugin, without the type that upstream writes into them.
-fn args(config: Vec<PluginConfig>) -> BTreeMap<String, serde_json::Value> {
-    let plain = |mut args: serde_json::Map<String, serde_json::Value>| {
+fn args(config: Vec<PluginConfig>) -> BTreeMap<String, isopod_api::Value> {
+    let plain = |mut args: isopod_api::Map| {
         args.remove("apiVersion");
         args.remove("kind");
-        serde_json::Value::Object(args)
+        isopod_api::Value::Object(args)
     };
     config.into_iter().map(|plugin| (plugin.name, plain(plugin.args))).collect()
 }
@@ -312,7 +312,7 @@ impl Config {
             if !ignored.is_empty() {
                 let fit = options.args.entry("NodeResourcesFit".into()).or_insert_with(|| json!({}));
                 if let Some(fit) = fit.as_object_mut() {
-                    let all = fit.entry("ignoredResources").or_insert_with(|| json!([]));
+                    let all = fit.get_or_insert_with("ignoredResources", || json!([]));
                     all.as_array_mut()
                         .into_iter()
                         .for_each(|all| all.extend(ignored.iter().map(|name| json!(name))));

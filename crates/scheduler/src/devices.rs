@@ -2,6 +2,7 @@
 
 use crate::Scheduler;
 use isopod_api::devices::{PROTECTION, allocation, claims_of, is_reserved_for};
+use isopod_api::json;
 use isopod_client::{Clock, EventType, SystemClock, object_reference};
 use isopod_scheduling::PodInfo;
 use isopod_scheduling::devices::Grant;
@@ -10,7 +11,6 @@ use k8s_openapi::api::resource::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams};
-use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 use tracing::warn;
@@ -318,7 +318,7 @@ async fn write(
 mod tests {
     use super::*;
 
-    fn claim(conditions: serde_json::Value) -> ResourceClaim {
+    fn claim(conditions: isopod_api::Value) -> ResourceClaim {
         let at = json!({"driver": "d", "pool": "p", "device": "v"});
         let mut result = at.clone();
         let mut device = at;
@@ -326,7 +326,7 @@ mod tests {
         result["bindingConditions"] = json!(["attached"]);
         result["bindingFailureConditions"] = json!(["failed"]);
         device["conditions"] = conditions;
-        serde_json::from_value(json!({"metadata": {"name": "c"}, "spec": {}, "status": {
+        isopod_api::object::typed(&json!({"metadata": {"name": "c"}, "spec": {}, "status": {
             "allocation": {"allocationTimestamp": "2020-01-01T00:00:00Z", "devices": {"results": [result]}},
             "devices": [device]}}))
         .expect("a claim")

@@ -8,6 +8,7 @@
 
 use crate::Scheduler;
 use crate::state::{Decision, State};
+use isopod_api::json;
 use isopod_client::{Change, Clock, SystemClock};
 use isopod_scheduling::gangs::{Gang, group_of};
 use isopod_scheduling::plugins::GangScheduling;
@@ -16,7 +17,6 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::scheduling::v1alpha2::PodGroup;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::api::{Api, Patch, PatchParams};
-use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 use tracing::debug;

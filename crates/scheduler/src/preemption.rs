@@ -1,11 +1,11 @@
 //! Pods that have to leave their node for one of higher priority.
 
 use crate::Scheduler;
+use isopod_api::json;
 use isopod_client::{Clock, EventType, SystemClock, object_reference};
 use isopod_scheduling::PodInfo;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{Api, DeleteParams, Preconditions};
-use serde_json::json;
 use tracing::warn;
 
 impl Scheduler {

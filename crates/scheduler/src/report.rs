@@ -1,11 +1,11 @@
 //! What the scheduler tells: bindings, events, the PodScheduled condition.
 
 use crate::{Scheduler, metrics, plugin_metrics};
+use isopod_api::json;
 use isopod_client::{Clock, EventType, SystemClock, object_reference};
 use isopod_scheduling::PodInfo;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{Api, Patch, PatchParams};
-use serde_json::json;
 use std::sync::Arc;
 use tokio::time::Instant;
 use tracing::{debug, warn};
@@ -102,14 +102,14 @@ impl Scheduler {
     }
 
     /// Changes the status of this very pod, not of one that has its name by now.
-    pub(crate) async fn write_status(&self, pod: &PodInfo, status: serde_json::Value) -> kube::Result<()> {
+    pub(crate) async fn write_status(&self, pod: &PodInfo, status: isopod_api::Value) -> kube::Result<()> {
         let patch = json!({"metadata": {"uid": pod.uid}, "status": status});
         let api: Api<Pod> = Api::namespaced(self.client.clone(), pod.namespace());
         api.patch_status(pod.name(), &PatchParams::default(), &Patch::Strategic(patch)).await.map(|_| ())
     }
 
     /// The same where a failure changes nothing.
-    pub(crate) async fn patch_status(&self, pod: &PodInfo, status: serde_json::Value) {
+    pub(crate) async fn patch_status(&self, pod: &PodInfo, status: isopod_api::Value) {
         if let Err(error) = self.write_status(pod, status).await {
             debug!(namespace = pod.namespace(), name = pod.name(), %error, "status not written");
         }

@@ -425,13 +425,13 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use isopod_api::json;
     use isopod_scheduling::plugins::{ProfileOptions, profile};
-    use serde_json::json;
 
     fn pod(node: &str, phase: &str) -> Arc<Pod> {
         let pod = json!({"metadata": {"name": "p", "namespace": "d", "uid": "u"},
             "spec": {"containers": [], "nodeName": node}, "status": {"phase": phase}});
-        Arc::new(serde_json::from_value(pod).expect("a pod"))
+        Arc::new(isopod_api::object::typed(&pod).expect("a pod"))
     }
     fn state() -> State {
         State::new(vec![profile(&ProfileOptions::default()).expect("a profile")], Backoff::default(), true)
@@ -458,7 +458,7 @@ mod tests {
             let phase = if bound { "Bound" } else { "Pending" };
             let claim = json!({"metadata": {"name": "c", "namespace": "d"}, "spec": {"volumeName": "v"},
                 "status": {"phase": phase}});
-            Arc::new(serde_json::from_value(claim).expect("a claim"))
+            Arc::new(isopod_api::object::typed(&claim).expect("a claim"))
         };
         let mut state = state();
         state.pod_changed(&Change::Added(pod("", "Pending")), Duration::ZERO);

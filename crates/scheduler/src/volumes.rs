@@ -1,13 +1,13 @@
 //! Volumes for claims that waited for their pod to have a node.
 
 use crate::Scheduler;
+use isopod_api::json;
 use isopod_api::volumes::SELECTED_NODE;
 use isopod_client::object_reference;
 use isopod_scheduling::PodInfo;
 use isopod_scheduling::storage::Taking;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::api::{Api, Patch, PatchParams, PostParams};
-use serde_json::json;
 use std::time::Duration;
 
 /// How long a volume may take to be made (upstream's `bindTimeoutSeconds`).

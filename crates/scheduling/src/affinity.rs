@@ -115,7 +115,7 @@ mod tests {
 
     #[test]
     fn terms_are_alternatives_and_an_empty_one_matches_nothing() {
-        let spec: PodSpec = serde_json::from_value(serde_json::json!({
+        let spec: PodSpec = isopod_api::object::typed(&isopod_api::json!({
             "containers": [], "nodeSelector": {"disk": "ssd"},
             "affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [
                 {}, {"matchExpressions": [{"key": "cores", "operator": "Gt", "values": ["3"]}]},

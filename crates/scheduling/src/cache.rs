@@ -253,7 +253,7 @@ mod tests {
     use super::*;
 
     fn pod(uid: &str, cpu: &str) -> Arc<PodInfo> {
-        let pod = serde_json::from_value(serde_json::json!({"metadata": {"uid": uid},
+        let pod = isopod_api::object::typed(&isopod_api::json!({"metadata": {"uid": uid},
             "spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": cpu}}}]}}));
         Arc::new(PodInfo::new(Arc::new(pod.expect("a pod"))))
     }

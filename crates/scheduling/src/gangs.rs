@@ -102,19 +102,19 @@ mod tests {
     use super::*;
     use crate::Queue;
     use crate::queue::Backoff;
-    use serde_json::{Value, json};
+    use isopod_api::{Value, json};
     use std::sync::Arc;
     use std::time::Duration;
 
     fn group(policy: Value) -> PodGroup {
         let group =
             json!({"metadata": {"name": "g", "namespace": "n"}, "spec": {"schedulingPolicy": policy}});
-        serde_json::from_value(group).expect("a group")
+        isopod_api::object::typed(&group).expect("a group")
     }
     fn pod(uid: &str, namespace: &str) -> PodInfo {
         let pod = json!({"metadata": {"name": uid, "uid": uid, "namespace": namespace},
             "spec": {"containers": [], "schedulingGroup": {"podGroupName": "g"}}});
-        PodInfo::new(Arc::new(serde_json::from_value(pod).expect("a pod")))
+        PodInfo::new(Arc::new(isopod_api::object::typed(&pod).expect("a pod")))
     }
 
     #[test]

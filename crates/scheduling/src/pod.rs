@@ -170,7 +170,7 @@ impl PodInfo {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn a_pod_that_is_being_resized_holds_what_it_had() {
@@ -180,7 +180,7 @@ mod tests {
             let status = json!({"conditions": conditions, "allocatedResources": {"cpu": "1"},
                 "resources": {"requests": {"cpu": "2"}}});
             let pod = json!({"metadata": {}, "spec": {"containers": [container]}, "status": status});
-            let pod: Pod = serde_json::from_value(pod).expect("a pod");
+            let pod: Pod = isopod_api::object::typed(&pod).expect("a pod");
             PodInfo::new(Arc::new(pod)).requests.milli_cpu
         };
         assert_eq!(asks("PodResizeInProgress", "", "1"), 2000);

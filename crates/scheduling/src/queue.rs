@@ -306,12 +306,12 @@ impl Queue {
 mod tests {
     use super::*;
     use crate::plugins::{ProfileOptions, profile};
-    use serde_json::json;
+    use isopod_api::json;
 
     fn pod(uid: &str, priority: i32, gates: &[&str]) -> Arc<PodInfo> {
         let gates: Vec<_> = gates.iter().map(|g| json!({"name": g})).collect();
         let pod = json!({"metadata": {"name": uid, "uid": uid}, "spec": {"containers": [], "priority": priority, "schedulingGates": gates}});
-        Arc::new(PodInfo::new(Arc::new(serde_json::from_value(pod).expect("a pod"))))
+        Arc::new(PodInfo::new(Arc::new(isopod_api::object::typed(&pod).expect("a pod"))))
     }
     fn at(seconds: u64) -> Instant {
         Duration::from_secs(seconds)

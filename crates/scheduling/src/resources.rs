@@ -152,11 +152,11 @@ pub fn pod_requests(spec: &PodSpec, assume_defaults: bool) -> Resources {
 mod tests {
     use super::*;
 
-    fn spec(json: serde_json::Value) -> PodSpec {
-        serde_json::from_value(json).expect("a pod spec")
+    fn spec(json: isopod_api::Value) -> PodSpec {
+        isopod_api::object::typed(&json).expect("a pod spec")
     }
-    fn c(cpu: &str) -> serde_json::Value {
-        serde_json::json!({"name": "c", "resources": {"requests": {"cpu": cpu}}})
+    fn c(cpu: &str) -> isopod_api::Value {
+        isopod_api::json!({"name": "c", "resources": {"requests": {"cpu": cpu}}})
     }
 
     #[test]
@@ -164,14 +164,14 @@ mod tests {
         let mut sidecar = c("100m");
         sidecar["restartPolicy"] = "Always".into();
         let s = spec(
-            serde_json::json!({"containers": [c("200m"), c("300m")], "initContainers": [sidecar, c("1")]}),
+            isopod_api::json!({"containers": [c("200m"), c("300m")], "initContainers": [sidecar, c("1")]}),
         );
         assert_eq!(pod_requests(&s, false).milli_cpu, 1100);
         let s = spec(
-            serde_json::json!({"containers": [c("200m")], "initContainers": [c("100m")], "overhead": {"cpu": "5m"}}),
+            isopod_api::json!({"containers": [c("200m")], "initContainers": [c("100m")], "overhead": {"cpu": "5m"}}),
         );
         assert_eq!(pod_requests(&s, false).milli_cpu, 205);
-        let s = spec(serde_json::json!({"containers": [{"name": "c"}]}));
+        let s = spec(isopod_api::json!({"containers": [{"name": "c"}]}));
         assert_eq!(pod_requests(&s, false), Resources::default());
         assert_eq!(pod_requests(&s, true).memory, DEFAULT_MEMORY);
     }

@@ -164,12 +164,12 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use http_body_util::BodyExt;
+    use isopod_api::{Value, json};
     use isopod_client::ManualClock;
     use isopod_pki::tls::{Clients, ServingCertificate, server_config};
     use isopod_pki::{Identity, Leaf};
     use jiff::Timestamp;
     use kube::client::Body;
-    use serde_json::{Value, json};
 
     use super::*;
     use crate::Memory;

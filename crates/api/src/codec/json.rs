@@ -5,7 +5,7 @@
 
 use super::{PROBLEMS_MAX, scalar, zero};
 use crate::schema::{ElementId, Ty, TypeId, Types};
-use crate::{Map, Value};
+use crate::{Map, Text, Value};
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use std::fmt;
 
@@ -16,7 +16,7 @@ const NESTING_MAX: usize = 130;
 /// A step of the way to the value being read.
 enum Step<'t> {
     Field { owner: TypeId, name: &'t str },
-    Key(String),
+    Key(Text),
     Index(usize),
 }
 
@@ -147,7 +147,7 @@ impl<'c, 't> Seed<'c, 't> {
     fn string<E: Error>(self, text: &str) -> Result<Value, E> {
         let read = match self.ty {
             Ty::String | Ty::IntOrString | Ty::Any | Ty::Json | Ty::Raw | Ty::FieldsV1 => {
-                return Ok(Value::String(text.to_owned()));
+                return Ok(Value::from(text));
             }
             Ty::Quantity => scalar::quantity(text),
             Ty::Time => scalar::time(text),
@@ -239,13 +239,6 @@ impl<'de> Visitor<'de> for Seed<'_, '_> {
 
     fn visit_str<E: Error>(self, text: &str) -> Result<Value, E> {
         self.string(text)
-    }
-
-    fn visit_string<E: Error>(self, text: String) -> Result<Value, E> {
-        match self.ty {
-            Ty::String | Ty::IntOrString | Ty::Any | Ty::Json => Ok(Value::String(text)),
-            _ => self.string(&text),
-        }
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, access: A) -> Result<Value, A::Error> {
@@ -345,7 +338,7 @@ fn read_any<'de, A: MapAccess<'de>>(context: &mut Context<'_>, mut access: A) ->
 /// Reads a value of which the schema says nothing.
 fn read_free<'de, A: MapAccess<'de>>(
     context: &mut Context<'_>,
-    key: String,
+    key: Text,
     map: &mut Map,
     access: &mut A,
 ) -> Result<(), A::Error> {
@@ -384,7 +377,7 @@ fn read_struct<'de, A: MapAccess<'de>>(
                 let value = access.next_value_seed(Seed::new(context, Ty::String))?;
                 context.steps.pop();
                 if value.as_str().is_some_and(|text| !text.is_empty()) {
-                    map.insert(name.to_owned(), value);
+                    map.insert(name, value);
                 }
                 continue;
             }
@@ -411,7 +404,7 @@ fn read_struct<'de, A: MapAccess<'de>>(
             map.remove(name);
         } else {
             seen |= 1 << position;
-            map.insert(name.to_owned(), value);
+            map.insert(name, value);
         }
     }
     for (position, number) in numbers.iter().enumerate() {
@@ -426,26 +419,22 @@ fn read_struct<'de, A: MapAccess<'de>>(
 struct Key;
 
 impl<'de> DeserializeSeed<'de> for Key {
-    type Value = String;
+    type Value = Text;
 
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<String, D::Error> {
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Text, D::Error> {
         deserializer.deserialize_str(self)
     }
 }
 
 impl Visitor<'_> for Key {
-    type Value = String;
+    type Value = Text;
 
     fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str("a key")
     }
 
-    fn visit_str<E: Error>(self, text: &str) -> Result<String, E> {
-        Ok(text.to_owned())
-    }
-
-    fn visit_string<E: Error>(self, text: String) -> Result<String, E> {
-        Ok(text)
+    fn visit_str<E: Error>(self, text: &str) -> Result<Text, E> {
+        Ok(text.into())
     }
 }
 
@@ -459,7 +448,7 @@ struct Name<'t> {
 enum FieldName {
     Known(usize),
     TypeMeta(&'static str),
-    Unknown(String),
+    Unknown(Text),
 }
 
 impl<'de> DeserializeSeed<'de> for Name<'_> {
@@ -482,7 +471,7 @@ impl Visitor<'_> for Name<'_> {
             (Some(position), _) => FieldName::Known(position),
             (None, "kind") if self.is_kind => FieldName::TypeMeta("kind"),
             (None, "apiVersion") if self.is_kind => FieldName::TypeMeta("apiVersion"),
-            (None, text) => FieldName::Unknown(text.to_owned()),
+            (None, text) => FieldName::Unknown(text.into()),
         })
     }
 }

@@ -183,7 +183,7 @@ fn twice(duplicates: &[String]) -> Option<String> {
 pub fn normalize(value: Value, schema: &Schema, validation: FieldValidation) -> Result<Decoded, DecodeError> {
     let schema = schema.reading();
     let mut context = json::Context::new(schema.root().types, validation != FieldValidation::Ignore);
-    let read = json::Seed::new(&mut context, schema.root().ty).deserialize(value);
+    let read = json::Seed::new(&mut context, schema.root().ty).deserialize(&value);
     finish(read.map_err(|error| json_syntax(&error)), context, validation)
 }
 
@@ -234,7 +234,7 @@ pub fn peek(bytes: &[u8], media: MediaType) -> Result<(String, String), DecodeEr
             let json = bytes.starts_with(b"{").then(|| serde_json::from_slice(bytes).ok()).flatten();
             let read = || {
                 let read = yaml::read(bytes).map_err(|error| error.to_string())?;
-                let meta = serde_json::from_value(read.value).map_err(|error| error.to_string());
+                let meta = crate::object::typed(&read.value).map_err(|error| error.to_string());
                 // All their names are of ASCII, so that the character is not meant.
                 let named = |name: &Option<String>| name.as_ref().is_none_or(|name| name.is_ascii());
                 let fits = |meta: &TypeMeta| named(&meta.api_version) && named(&meta.kind);
@@ -256,7 +256,7 @@ pub fn peek(bytes: &[u8], media: MediaType) -> Result<(String, String), DecodeEr
 /// Encodes one object. Values that are no object of the kind leave out what does not fit (protobuf only).
 pub fn encode(value: &Value, media: MediaType, schema: &Schema) -> Vec<u8> {
     match media {
-        MediaType::Json => serde_json::to_vec(value).expect("a value is always writable as JSON"),
+        MediaType::Json => value.to_json(),
         MediaType::Yaml => yaml::to_string(value).into_bytes(),
         MediaType::Protobuf => proto::encode_object(schema, value),
     }

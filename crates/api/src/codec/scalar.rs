@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 /// Canonical form of a quantity.
 pub(crate) fn quantity(text: &str) -> Result<Value, String> {
     let parsed = text.trim().parse::<Quantity>();
-    parsed.map(|q| Value::String(q.to_string())).map_err(|error| error.to_string())
+    parsed.map(|q| Value::from(q.to_string())).map_err(|error| error.to_string())
 }
 
 /// Canonical form of base64 text.
@@ -21,7 +21,7 @@ pub(crate) fn bytes(text: &str) -> Result<Value, String> {
         false => text.into(),
     };
     match STANDARD.decode(joined.as_bytes()) {
-        Ok(_) => Ok(Value::String(joined.into_owned())),
+        Ok(_) => Ok(Value::from(joined)),
         Err(base64::DecodeError::InvalidByte(at, _) | base64::DecodeError::InvalidLastSymbol(at, _)) => {
             Err(format!("illegal base64 data at input byte {at}"))
         }
@@ -42,7 +42,7 @@ pub(crate) fn to_base64(bytes: &[u8]) -> String {
 /// Canonical form of a time with seconds; the zero time is null.
 pub(crate) fn time(text: &str) -> Result<Value, String> {
     if is_canonical_time(text) {
-        return Ok(if text == ZERO_TIME { Value::Null } else { Value::String(text.to_owned()) });
+        return Ok(if text == ZERO_TIME { Value::Null } else { Value::from(text) });
     }
     let timestamp = parse_time(text, "2006-01-02T15:04:05Z07:00")?;
     Ok(format_time(timestamp.as_second()))
@@ -88,7 +88,7 @@ fn parse_time(text: &str, layout: &str) -> Result<jiff::Timestamp, String> {
 /// A time by its seconds since 1970; null for the zero time.
 pub(crate) fn format_time(seconds: i64) -> Value {
     match jiff::Timestamp::from_second(seconds) {
-        Ok(timestamp) if seconds != ZERO_TIME_SECONDS => Value::String(timestamp.to_string()),
+        Ok(timestamp) if seconds != ZERO_TIME_SECONDS => Value::from(timestamp.to_string()),
         _ => Value::Null,
     }
 }
@@ -97,7 +97,7 @@ pub(crate) fn format_time(seconds: i64) -> Value {
 pub(crate) fn format_micro_time(seconds: i64, nanos: i32) -> Value {
     match jiff::Timestamp::new(seconds, nanos) {
         Ok(timestamp) if seconds != ZERO_TIME_SECONDS => {
-            Value::String(timestamp.strftime("%Y-%m-%dT%H:%M:%S.%6fZ").to_string())
+            Value::from(timestamp.strftime("%Y-%m-%dT%H:%M:%S.%6fZ").to_string())
         }
         _ => Value::Null,
     }

@@ -1,8 +1,7 @@
 //! Tests of `codec`.
 
 use super::*;
-use crate::facts;
-use serde_json::json;
+use crate::{facts, json};
 
 fn schema(group: &str, version: &str, kind: &str) -> Schema {
     facts::builtin().kind(group, version, kind).unwrap().schema.clone()

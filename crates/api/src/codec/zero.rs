@@ -9,7 +9,7 @@ pub(crate) fn zero(types: &Types, ty: Ty) -> Value {
         Ty::Bool => Value::Bool(false),
         Ty::Int32 | Ty::Int64 | Ty::IntOrString => Value::from(0),
         Ty::Double => Value::from(0),
-        Ty::String => Value::String(String::new()),
+        Ty::String => Value::from(""),
         Ty::Quantity => Value::String("0".into()),
         Ty::Struct(id) => zero_struct(types, id),
         _ => Value::Null,
@@ -27,7 +27,7 @@ fn zero_struct(types: &Types, id: TypeId) -> Value {
 /// Adds to `map` what upstream writes for an absent field, if anything.
 pub(crate) fn fill(types: &Types, def: &FieldDef, map: &mut Map) {
     if let Some(value) = absent(types, def) {
-        map.insert(types.str(def.json).to_owned(), value);
+        map.insert(types.str(def.json), value);
     }
 }
 
@@ -69,7 +69,7 @@ pub(super) fn settle(types: &Types, ty: Ty, value: &mut Value) {
             let element = types.element(element);
             map.values_mut().for_each(|value| settle(types, element, value));
         }
-        (Ty::Bytes, value @ Value::Null) => *value = Value::String(String::new()),
+        (Ty::Bytes, value @ Value::Null) => *value = Value::from(""),
         _ => {}
     }
 }

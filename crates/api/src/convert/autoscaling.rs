@@ -1,8 +1,7 @@
 //! Horizontal pod autoscalers: v1 knows one metric, the average CPU use; what else v2 says travels in annotations.
 
 use crate::defaults::{CPU_UTILIZATION_DEFAULT, cpu_metric};
-use crate::{Map, Value};
-use serde_json::json;
+use crate::{Map, Value, json};
 
 const METRICS: &str = "autoscaling.alpha.kubernetes.io/metrics";
 const CURRENT_METRICS: &str = "autoscaling.alpha.kubernetes.io/current-metrics";
@@ -32,7 +31,7 @@ pub(super) fn to_v2(autoscaler: &mut Map) {
             if let Some(value) =
                 text.as_ref().and_then(Value::as_str).and_then(|t| serde_json::from_str(t).ok())
             {
-                noted.insert(name.into(), value);
+                noted.insert(name, value);
             }
         }
     }
@@ -50,9 +49,9 @@ pub(super) fn to_v2(autoscaler: &mut Map) {
     if metrics.is_empty() {
         metrics.push(cpu_metric(CPU_UTILIZATION_DEFAULT));
     }
-    spec.insert("metrics".into(), Value::Array(metrics));
+    spec.insert("metrics", Value::Array(metrics));
     if let Some(behavior) = noted.remove(BEHAVIOR) {
-        spec.insert("behavior".into(), with_initials(behavior, false));
+        spec.insert("behavior", with_initials(behavior, false));
     }
     let status = object(autoscaler, "status");
     let percent = status.remove("currentCPUUtilizationPercentage");
@@ -62,8 +61,8 @@ pub(super) fn to_v2(autoscaler: &mut Map) {
         })],
         _ => current.into_iter().map(|metric| metric_to_v2(metric, true)).collect(),
     };
-    status.insert("currentMetrics".into(), Value::Array(current));
-    status.insert("conditions".into(), Value::Array(conditions));
+    status.insert("currentMetrics", Value::Array(current));
+    status.insert("conditions", Value::Array(conditions));
 }
 
 pub(super) fn to_v1(autoscaler: &mut Map) {
@@ -78,7 +77,7 @@ pub(super) fn to_v1(autoscaler: &mut Map) {
         }
     }
     if let Some(percent) = percent {
-        spec.insert("targetCPUUtilizationPercentage".into(), percent.into());
+        spec.insert("targetCPUUtilizationPercentage", percent.into());
     }
     if let Some(behavior) = spec.remove("behavior").filter(Value::is_object) {
         noted.push((BEHAVIOR, with_initials(behavior, true)));
@@ -86,7 +85,7 @@ pub(super) fn to_v1(autoscaler: &mut Map) {
     let status = object(autoscaler, "status");
     let current = take_list(status, "currentMetrics");
     if let Some(percent) = current.iter().find_map(|metric| cpu_percent(metric, "current")) {
-        status.insert("currentCPUUtilizationPercentage".into(), percent.into());
+        status.insert("currentCPUUtilizationPercentage", percent.into());
     }
     let conditions = take_list(status, "conditions");
     let current: Vec<Value> = current.into_iter().map(|metric| metric_to_v1(metric, true)).collect();
@@ -145,7 +144,7 @@ fn metric_to_v2(metric: Value, status: bool) -> Value {
     let mut amount = Map::new();
     for (from, to) in amounts(kind, status) {
         if let Some(value) = old.remove(from).filter(|value| !value.is_null()) {
-            amount.insert(to.into(), value);
+            amount.insert(to, value);
         }
     }
     if !status {
@@ -158,21 +157,21 @@ fn metric_to_v2(metric: Value, status: bool) -> Value {
         if target == "AverageValue" {
             amount.remove("value");
         }
-        amount.insert("type".into(), target.into());
+        amount.insert("type", target.into());
     }
     let mut new = Map::new();
     if let Some(described) = old.remove("target") {
-        new.insert("describedObject".into(), described);
+        new.insert("describedObject", described);
     }
     if let Some(name) = old.remove("metricName") {
         let selector = old.remove("selector").or_else(|| old.remove("metricSelector"));
         let mut identifier = Map::from_iter([("name".to_owned(), name)]);
         identifier.extend(selector.map(|selector| ("selector".to_owned(), selector)));
-        new.insert("metric".into(), Value::Object(identifier));
+        new.insert("metric", Value::Object(identifier));
     }
     new.extend(old);
-    new.insert(if status { "current" } else { "target" }.into(), Value::Object(amount));
-    metric.insert(kind.into(), Value::Object(new));
+    new.insert(if status { "current" } else { "target" }, Value::Object(amount));
+    metric.insert(kind, Value::Object(new));
     Value::Object(metric)
 }
 
@@ -184,7 +183,7 @@ fn metric_to_v1(metric: Value, status: bool) -> Value {
     if let Some(Value::Object(mut amount)) = new.remove(if status { "current" } else { "target" }) {
         for (to, from) in amounts(kind, status).into_iter().filter(|(to, _)| !to.is_empty()) {
             if let Some(value) = amount.remove(from).filter(|value| !value.is_null()) {
-                old.insert(to.into(), value);
+                old.insert(to, value);
             }
         }
         // Required there, though nothing says it in v2.
@@ -195,21 +194,21 @@ fn metric_to_v1(metric: Value, status: bool) -> Value {
             _ => "",
         };
         if !required.is_empty() {
-            old.entry(required).or_insert_with(|| "0".into());
+            old.get_or_insert_with(required, || "0".into());
         }
     }
     if let Some(described) = new.remove("describedObject") {
-        old.insert("target".into(), described);
+        old.insert("target", described);
     }
     if let Some(Value::Object(mut identifier)) = new.remove("metric") {
-        old.insert("metricName".into(), identifier.remove("name").unwrap_or_default());
+        old.insert("metricName", identifier.remove("name").unwrap_or_default());
         if let Some(selector) = identifier.remove("selector") {
             let name = if kind == "external" { "metricSelector" } else { "selector" };
-            old.insert(name.into(), selector);
+            old.insert(name, selector);
         }
     }
     old.extend(new);
-    metric.insert(kind.into(), Value::Object(old));
+    metric.insert(kind, Value::Object(old));
     Value::Object(metric)
 }
 

@@ -40,7 +40,7 @@ pub fn convert(mut value: Value, group: &str, version: &str) -> Result<Value, Co
         .ok_or_else(|| ConvertError::UnknownKind { api_version: api_version.clone(), kind: kind.clone() })?;
     let (from_group, from_version) = object::split_api_version(&from);
     if let Some(map) = value.as_object_mut() {
-        map.insert("apiVersion".into(), api_version.into());
+        map.insert("apiVersion", api_version.into());
         reshape(map, &kind, (from_group, from_version), (group, version));
     }
     Ok(codec::normalize(value, &target.schema, FieldValidation::Ignore)?.value)
@@ -64,8 +64,8 @@ fn reshape(map: &mut Map, kind: &str, from: (&str, &str), to: (&str, &str)) {
 fn rename_fields(map: &mut Map, names: &[(&str, &str)], forward: bool) {
     for (left, right) in names {
         let (from, to) = if forward { (left, right) } else { (right, left) };
-        if let Some(value) = map.remove(*from) {
-            map.insert((*to).to_owned(), value);
+        if let Some(value) = map.remove(from) {
+            map.insert(*to, value);
         }
     }
 }

@@ -32,12 +32,12 @@ fn nest_exact(request: &mut Map) {
     let mut exact = Map::new();
     for name in EXACT {
         if let Some(value) = request.remove(name) {
-            exact.insert(name.to_owned(), value);
+            exact.insert(name, value);
         }
     }
     let named = exact.get("deviceClassName").and_then(Value::as_str).is_some_and(|name| !name.is_empty());
     if named || exact.len() > 1 {
-        request.insert("exactly".into(), Value::Object(exact));
+        request.insert("exactly", Value::Object(exact));
     }
 }
 
@@ -57,5 +57,5 @@ fn wrap_basic(device: &mut Map) {
     let name = device.remove("name");
     let basic = std::mem::take(device);
     device.extend(name.map(|name| ("name".to_owned(), name)));
-    device.insert("basic".into(), Value::Object(basic));
+    device.insert("basic", Value::Object(basic));
 }

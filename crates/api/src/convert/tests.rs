@@ -1,7 +1,7 @@
 //! Tests of `convert`.
 
 use super::*;
-use serde_json::json;
+use crate::json;
 
 /// Decodes canonically, converts there and back, and gives what is there.
 fn there_and_back(value: Value, to: (&str, &str)) -> Value {

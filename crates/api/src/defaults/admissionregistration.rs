@@ -1,8 +1,7 @@
 //! Defaults of the admissionregistration.k8s.io group.
 
 use super::{Hook, object_or_new, set};
-use crate::Map;
-use serde_json::json;
+use crate::{Map, json};
 
 pub(super) fn hook(name: &str) -> Option<Hook> {
     Some(match name {

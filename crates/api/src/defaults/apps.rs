@@ -47,7 +47,7 @@ fn stateful_set(stateful: &mut Map) {
     set(spec, "podManagementPolicy", "OrderedReady");
     let strategy = object_or_new(spec, "updateStrategy");
     if missing(strategy, "type") {
-        strategy.insert("type".into(), "RollingUpdate".into());
+        strategy.insert("type", "RollingUpdate".into());
         object_or_new(strategy, "rollingUpdate");
     }
     if text(strategy, "type") == "RollingUpdate"

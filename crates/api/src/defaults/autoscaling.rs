@@ -1,8 +1,7 @@
 //! Defaults of the autoscaling group.
 
 use super::{Hook, is_empty, object, object_or_new, set};
-use crate::{Map, Value};
-use serde_json::json;
+use crate::{Map, Value, json};
 
 /// Average CPU use that autoscalers aim at which name no metric, in percent.
 pub(crate) const CPU_UTILIZATION_DEFAULT: i64 = 80;
@@ -21,7 +20,7 @@ fn v2(autoscaler: &mut Map) {
     let spec = object_or_new(autoscaler, "spec");
     set(spec, "minReplicas", 1);
     if is_empty(spec, "metrics") {
-        spec.insert("metrics".into(), json!([cpu_metric(CPU_UTILIZATION_DEFAULT)]));
+        spec.insert("metrics", json!([cpu_metric(CPU_UTILIZATION_DEFAULT)]));
     }
     if let Some(behavior) = object(spec, "behavior") {
         let up = object_or_new(behavior, "scaleUp");

@@ -14,7 +14,7 @@ pub(super) fn hook(name: &str) -> Option<Hook> {
 fn job(job: &mut Map) {
     let spec = object_or_new(job, "spec");
     if missing(spec, "completions") && missing(spec, "parallelism") {
-        spec.insert("completions".into(), 1.into());
+        spec.insert("completions", 1.into());
     }
     set(spec, "parallelism", 1);
     let limit = if missing(spec, "backoffLimitPerIndex") { 6 } else { i32::MAX };
@@ -35,7 +35,7 @@ fn job(job: &mut Map) {
     if let Some(labels) = labels.filter(Value::is_object)
         && is_empty(metadata, "labels")
     {
-        metadata.insert("labels".into(), labels);
+        metadata.insert("labels", labels);
     }
 }
 

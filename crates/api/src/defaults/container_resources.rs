@@ -2,7 +2,7 @@
 
 use super::{is_empty, object, object_or_new, objects, set, text};
 use crate::quantity::Quantity;
-use crate::{Map, Value};
+use crate::{Map, Text, Value};
 use std::collections::BTreeMap;
 
 /// Requests of a container that names a limit only are that limit.
@@ -49,13 +49,13 @@ const HUGE_PAGES: &str = "hugepages-";
 
 /// What the containers of a pod need together: all containers and sidecars at once, or at its turn an init container
 /// with the sidecars before it, whichever is more.
-fn aggregate(spec: &mut Map, which: &str) -> BTreeMap<String, Quantity> {
+fn aggregate(spec: &mut Map, which: &str) -> BTreeMap<Text, Quantity> {
     let mut sum = BTreeMap::new();
     for container in objects(spec, "containers") {
         add(&mut sum, &amounts(container, which));
     }
     let mut sidecars = BTreeMap::new();
-    let mut peak: BTreeMap<String, Quantity> = BTreeMap::new();
+    let mut peak: BTreeMap<Text, Quantity> = BTreeMap::new();
     for container in objects(spec, "initContainers") {
         let own = amounts(container, which);
         let mut now = sidecars.clone();
@@ -76,14 +76,14 @@ fn aggregate(spec: &mut Map, which: &str) -> BTreeMap<String, Quantity> {
     sum
 }
 
-fn add(sum: &mut BTreeMap<String, Quantity>, amounts: &BTreeMap<String, Quantity>) {
+fn add(sum: &mut BTreeMap<Text, Quantity>, amounts: &BTreeMap<Text, Quantity>) {
     for (name, amount) in amounts {
         sum.entry(name.clone()).and_modify(|total| *total = total.add(*amount)).or_insert(*amount);
     }
 }
 
-fn amounts(container: &Map, which: &str) -> BTreeMap<String, Quantity> {
+fn amounts(container: &Map, which: &str) -> BTreeMap<Text, Quantity> {
     let amounts = container.get("resources").and_then(|resources| resources.get(which));
-    let parse = |(name, amount): (&String, &Value)| Some((name.clone(), amount.as_str()?.parse().ok()?));
+    let parse = |(name, amount): (&Text, &Value)| Some((name.clone(), amount.as_str()?.parse().ok()?));
     amounts.and_then(Value::as_object).into_iter().flatten().filter_map(parse).collect()
 }

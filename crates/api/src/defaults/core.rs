@@ -3,8 +3,7 @@
 use super::{
     Hook, container_resources, is_empty, missing, object, object_or_new, objects, set, set_number, text,
 };
-use crate::{Map, Value};
-use serde_json::json;
+use crate::{Map, Value, json};
 
 pub(super) fn hook(name: &str) -> Option<Hook> {
     Some(match name {
@@ -65,8 +64,8 @@ fn pod_spec(spec: &mut Map) {
     let account = if missing(spec, "serviceAccountName") { "serviceAccount" } else { "serviceAccountName" };
     let account = text(spec, account).to_owned();
     if !account.is_empty() {
-        spec.insert("serviceAccount".into(), account.as_str().into());
-        spec.insert("serviceAccountName".into(), account.into());
+        spec.insert("serviceAccount", account.as_str().into());
+        spec.insert("serviceAccountName", account.into());
     }
 }
 
@@ -118,7 +117,7 @@ fn is_repository(name: &str) -> bool {
 
 fn volume(volume: &mut Map) {
     if volume.iter().all(|(key, value)| key == "name" || value.is_null()) {
-        volume.insert("emptyDir".into(), json!({}));
+        volume.insert("emptyDir", json!({}));
     }
     if let Some(image) = object(volume, "image") {
         let policy = pull_policy(text(image, "reference"));
@@ -162,7 +161,7 @@ fn service(service: &mut Map) {
         let target = port.get("targetPort");
         if target.is_none_or(|target| target.is_null() || *target == 0 || *target == "") {
             let number = port.get("port").cloned().unwrap_or_else(|| 0.into());
-            port.insert("targetPort".into(), number);
+            port.insert("targetPort", number);
         }
     }
     let kind = text(spec, "type").to_owned();
@@ -189,11 +188,11 @@ fn replication_controller(controller: &mut Map) {
     let labels = template.and_then(|template| template.pointer("/metadata/labels")).cloned();
     let Some(labels) = labels.filter(Value::is_object) else { return };
     if let Some(spec) = object(controller, "spec").filter(|spec| is_empty(spec, "selector")) {
-        spec.insert("selector".into(), labels.clone());
+        spec.insert("selector", labels.clone());
     }
     let metadata = object_or_new(controller, "metadata");
     if is_empty(metadata, "labels") {
-        metadata.insert("labels".into(), labels);
+        metadata.insert("labels", labels);
     }
 }
 
@@ -218,7 +217,7 @@ fn namespace(namespace: &mut Map) {
     let metadata = object_or_new(namespace, "metadata");
     let name = text(metadata, "name").to_owned();
     if !name.is_empty() {
-        object_or_new(metadata, "labels").insert("kubernetes.io/metadata.name".into(), name.into());
+        object_or_new(metadata, "labels").insert("kubernetes.io/metadata.name", name.into());
     }
 }
 
@@ -229,10 +228,10 @@ fn same_first(map: &mut Map, one: &str, all: &str, item: fn(&str) -> Value) {
     match first {
         Some(first) if single.is_empty() => {
             let first = first.get("ip").cloned().unwrap_or(first);
-            map.insert(one.to_owned(), first);
+            map.insert(one, first);
         }
         first if !single.is_empty() && first != Some(item(&single)) => {
-            map.insert(all.to_owned(), Value::Array(vec![item(&single)]));
+            map.insert(all, Value::Array(vec![item(&single)]));
         }
         _ => {}
     }

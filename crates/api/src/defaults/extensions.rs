@@ -2,8 +2,7 @@
 //! flowcontrol.apiserver.k8s.io, authentication.k8s.io.
 
 use super::{Hook, object, object_or_new, set, set_number, text};
-use crate::Map;
-use serde_json::json;
+use crate::{Map, json};
 
 pub(super) fn hook(package: &str, name: &str) -> Option<Hook> {
     Some(match (package.split('/').next()?, name) {

@@ -149,7 +149,7 @@ fn walk_struct(types: &Types, plan: Option<&Plan>, id: TypeId, map: &mut Map) {
             _ => {
                 let value: Value = serde_json::from_str(default).expect("a declared default is JSON");
                 if !zero::omitted(types, def, &value) {
-                    map.insert(name.to_owned(), value);
+                    map.insert(name, value);
                 }
             }
         }
@@ -177,21 +177,21 @@ fn missing(map: &Map, key: &str) -> bool {
 /// Sets a field that holds nothing.
 fn set(map: &mut Map, key: &str, value: impl Into<Value>) {
     if missing(map, key) {
-        map.insert(key.to_owned(), value.into());
+        map.insert(key, value.into());
     }
 }
 
 /// Sets a text that is empty or absent, where upstream writes it in either case.
 fn set_text(map: &mut Map, key: &str, value: &str) {
     if text(map, key).is_empty() {
-        map.insert(key.to_owned(), value.into());
+        map.insert(key, value.into());
     }
 }
 
 /// Sets a number that is absent or zero, where upstream takes zero for absent.
 fn set_number(map: &mut Map, key: &str, value: i64) {
     if missing(map, key) || map.get(key).and_then(Value::as_i64) == Some(0) {
-        map.insert(key.to_owned(), value.into());
+        map.insert(key, value.into());
     }
 }
 
@@ -213,7 +213,7 @@ fn object<'m>(map: &'m mut Map, key: &str) -> Option<&'m mut Map> {
 
 /// The object below a key, made when absent.
 pub(crate) fn object_or_new<'m>(map: &'m mut Map, key: &str) -> &'m mut Map {
-    let value = map.entry(key).or_insert(Value::Null);
+    let value = map.get_or_insert_with(key, Value::default);
     if !value.is_object() {
         *value = Value::Object(Map::new());
     }

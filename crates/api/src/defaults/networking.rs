@@ -1,8 +1,7 @@
 //! Defaults of the networking.k8s.io, discovery.k8s.io and scheduling.k8s.io groups.
 
 use super::{Hook, is_empty, object, object_or_new, objects, set};
-use crate::Map;
-use serde_json::json;
+use crate::{Map, json};
 
 pub(super) fn hook(package: &str, name: &str) -> Option<Hook> {
     Some(match (package, name) {
@@ -22,7 +21,7 @@ fn network_policy(policy: &mut Map) {
     let spec = object_or_new(policy, "spec");
     if is_empty(spec, "policyTypes") {
         let types = if is_empty(spec, "egress") { json!(["Ingress"]) } else { json!(["Ingress", "Egress"]) };
-        spec.insert("policyTypes".into(), types);
+        spec.insert("policyTypes", types);
     }
 }
 

@@ -1,8 +1,7 @@
 //! Defaults of the storage.k8s.io and resource.k8s.io groups.
 
 use super::{Hook, is_empty, object_or_new, set, set_number, text};
-use crate::Map;
-use serde_json::json;
+use crate::{Map, json};
 
 pub(super) fn hook(package: &str, name: &str) -> Option<Hook> {
     Some(match (package.split('/').next()?, name) {
@@ -27,7 +26,7 @@ fn csi_driver(driver: &mut Map) {
     }
     set(spec, "fsGroupPolicy", "ReadWriteOnceWithFSType");
     if is_empty(spec, "volumeLifecycleModes") {
-        spec.insert("volumeLifecycleModes".into(), json!(["Persistent"]));
+        spec.insert("volumeLifecycleModes", json!(["Persistent"]));
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::codec::{self, FieldValidation, MediaType};
-use serde_json::json;
+use crate::json;
 
 /// Decodes YAML of a kind, defaults it and gives the field at `path` back.
 fn check(group: &str, kind: &str, yaml: &str, path: &str) -> Value {

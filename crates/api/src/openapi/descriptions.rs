@@ -30,13 +30,13 @@ impl<'t> Texts<'t> {
         let Some(definition) = definition.as_object_mut() else { return };
         let kind = name.rsplit('.').next().unwrap_or(name);
         if let Some(item) = kind.strip_suffix("List") {
-            definition.insert("description".into(), format!("{kind} holds objects of kind {item}.").into());
+            definition.insert("description", format!("{kind} holds objects of kind {item}.").into());
         }
         let known = self.0.get(name).or_else(|| self.0.get(&*stable(name)?));
         let Some(known) = known else { return };
         let (text, fields): (Value, Map) = serde_json::from_str(known).expect("the build has written it");
         if !text.is_null() {
-            definition.insert("description".into(), text);
+            definition.insert("description", text);
         }
         let Some(properties) = definition.get_mut("properties").and_then(Value::as_object_mut) else {
             return;
@@ -45,7 +45,7 @@ impl<'t> Texts<'t> {
             if let Some(property) = properties.get_mut(&name).and_then(Value::as_object_mut)
                 && !text.is_null()
             {
-                property.insert("description".into(), text);
+                property.insert("description", text);
             }
         }
     }

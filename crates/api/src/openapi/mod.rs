@@ -8,9 +8,8 @@ mod descriptions;
 
 use crate::facts::{self, KindFacts, ResourceFacts};
 use crate::schema::{Field, ListType, Node, Ty, TypeId, Types};
-use crate::{Map, Value};
+use crate::{Map, Value, json};
 use descriptions::Texts;
-use serde_json::json;
 use std::collections::{BTreeSet, HashMap};
 
 /// Which OpenAPI a document is written in.
@@ -148,25 +147,25 @@ impl Builder<'_> {
     fn definition(&mut self, node: Node<'_>) -> Value {
         let mut properties = Map::new();
         if node.is_kind() {
-            properties.insert("apiVersion".into(), json!({"type": "string"}));
-            properties.insert("kind".into(), json!({"type": "string"}));
+            properties.insert("apiVersion", json!({"type": "string"}));
+            properties.insert("kind", json!({"type": "string"}));
         }
         let mut required = Vec::new();
         for field in node.fields() {
             if field.is_required() {
                 required.push(Value::from(field.json()));
             }
-            properties.insert(field.json().to_owned(), self.property(field));
+            properties.insert(field.json(), self.property(field));
         }
         let mut definition = Map::from_iter([("type".to_owned(), Value::from("object"))]);
         if !properties.is_empty() {
-            definition.insert("properties".into(), Value::Object(properties));
+            definition.insert("properties", Value::Object(properties));
         }
         if !required.is_empty() {
-            definition.insert("required".into(), Value::Array(required));
+            definition.insert("required", Value::Array(required));
         }
         if node.is_atomic_struct() {
-            definition.insert("x-kubernetes-map-type".into(), "atomic".into());
+            definition.insert("x-kubernetes-map-type", "atomic".into());
         }
         Value::Object(definition)
     }
@@ -180,16 +179,16 @@ impl Builder<'_> {
                 _ => Some(&mut *map),
             };
             if let Some(target) = target.filter(|target| target.get("type") == Some(&json!("string"))) {
-                target.insert("enum".into(), values.collect());
+                target.insert("enum", values.collect());
             }
         }
         if let Some(default) = field.default().and_then(|text| serde_json::from_str(text).ok()) {
-            map.insert("default".into(), default);
+            map.insert("default", default);
         } else if self.flavor == Flavor::V3
             && !field.is_pointer()
             && let Some(default) = zero(field)
         {
-            map.insert("default".into(), default);
+            map.insert("default", default);
         }
         if field.declares_list_type() {
             let name = match field.list_type() {
@@ -197,30 +196,30 @@ impl Builder<'_> {
                 ListType::Set => "set",
                 ListType::Map => "map",
             };
-            map.insert("x-kubernetes-list-type".into(), name.into());
+            map.insert("x-kubernetes-list-type", name.into());
         }
         let keys: Vec<&str> = field.list_keys().collect();
         if !keys.is_empty() {
-            map.insert("x-kubernetes-list-map-keys".into(), keys.into());
+            map.insert("x-kubernetes-list-map-keys", keys.into());
         }
         if field.is_atomic_map() {
-            map.insert("x-kubernetes-map-type".into(), "atomic".into());
+            map.insert("x-kubernetes-map-type", "atomic".into());
         }
         let strategies = [(field.patch_merges(), "merge"), (field.patch_replaces(), "replace")];
         let retain = (field.patch_retains_keys(), "retainKeys");
         let strategy: Vec<&str> =
             strategies.into_iter().chain([retain]).filter(|(on, _)| *on).map(|(_, name)| name).collect();
         if !strategy.is_empty() {
-            map.insert("x-kubernetes-patch-strategy".into(), strategy.join(",").into());
+            map.insert("x-kubernetes-patch-strategy", strategy.join(",").into());
         }
         if let Some(key) = field.patch_merge_key() {
-            map.insert("x-kubernetes-patch-merge-key".into(), key.into());
+            map.insert("x-kubernetes-patch-merge-key", key.into());
         }
         // In OpenAPI 3.0, what stands beside a reference is ignored.
         if self.flavor == Flavor::V3
             && let Some(reference) = map.remove("$ref")
         {
-            map.insert("allOf".into(), json!([{ "$ref": reference }]));
+            map.insert("allOf", json!([{ "$ref": reference }]));
         }
         property
     }
@@ -257,12 +256,12 @@ impl Builder<'_> {
             && let Some(map) = element.as_object_mut()
         {
             if let Some(reference) = map.remove("$ref") {
-                map.insert("allOf".into(), json!([{ "$ref": reference }]));
+                map.insert("allOf", json!([{ "$ref": reference }]));
                 if matches!(node.ty(), Ty::Struct(_)) {
-                    map.insert("default".into(), json!({}));
+                    map.insert("default", json!({}));
                 }
             } else if node.ty() == Ty::String {
-                map.insert("default".into(), "".into());
+                map.insert("default", "".into());
             }
         }
         element

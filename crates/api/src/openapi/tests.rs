@@ -5,7 +5,7 @@ use super::*;
 fn definitions<'r>(resources: impl Iterator<Item = &'r ResourceFacts>, flavor: Flavor) -> Map {
     let mut all = Map::new();
     define(resources, &[("autoscaling", "v1", "Scale")], flavor, &mut |name, definition| {
-        assert!(all.insert(name.to_owned(), definition).is_none(), "{name} is defined twice");
+        assert!(all.insert(name, definition).is_none(), "{name} is defined twice");
     });
     all
 }
@@ -42,7 +42,7 @@ fn whole_document() {
     assert_eq!(all["io.k8s.api.core.v1.PodSpec"]["required"], json!(["containers"]));
     assert_eq!(all["io.k8s.api.apps.v1.Deployment"]["properties"]["kind"]["type"], "string");
     let without = all.iter().filter(|(_, definition)| definition.get("description").is_none());
-    let without: Vec<&String> = without.map(|(name, _)| name).collect();
+    let without: Vec<_> = without.map(|(name, _)| name).collect();
     assert!(without.len() < 40, "{} without documentation: {without:?}", without.len());
 }
 

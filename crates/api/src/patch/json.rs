@@ -183,7 +183,7 @@ fn remove(document: &mut Value, path: &str, operation: &str) -> Result<Value, Pa
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use crate::json;
 
     #[test]
     fn operations() {

@@ -16,7 +16,7 @@ pub fn merge_patch(target: &mut Value, patch: &Value) {
         if value.is_null() {
             map.remove(key);
         } else {
-            merge_patch(map.entry(key.as_str()).or_insert(Value::Null), value);
+            merge_patch(map.get_or_insert_with(key.as_str(), Value::default), value);
         }
     }
 }
@@ -24,7 +24,7 @@ pub fn merge_patch(target: &mut Value, patch: &Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use crate::json;
 
     /// The examples of RFC 7386, appendix A.
     #[test]

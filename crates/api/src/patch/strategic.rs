@@ -43,7 +43,7 @@ fn merge_map(node: Option<Node<'_>>, mut original: Map, mut patch: Map) -> Resul
         };
     }
     retain_keys(&mut original, &mut patch)?;
-    let ordered: Vec<String> = patch.keys().filter(|key| key.starts_with(SET_ORDER)).cloned().collect();
+    let ordered: Vec<_> = patch.keys().filter(|key| key.starts_with(SET_ORDER)).cloned().collect();
     for key in ordered {
         let order = patch.remove(&key).unwrap_or_default();
         set_order(node, &mut original, &mut patch, &key[SET_ORDER.len()..], order)?;
@@ -131,7 +131,7 @@ fn set_order(
     let new = match patch.remove(name) {
         Some(Value::Array(items)) => Some(items),
         Some(other) => {
-            patch.insert(name.to_owned(), other);
+            patch.insert(name, other);
             return Ok(());
         }
         None => None,
@@ -154,7 +154,7 @@ fn set_order(
         },
         (None, None) => return Ok(()),
     };
-    original.insert(name.to_owned(), Value::Array(in_order(merged, &order, &server_order, key)));
+    original.insert(name, Value::Array(in_order(merged, &order, &server_order, key)));
     Ok(())
 }
 
@@ -297,14 +297,14 @@ fn without_directives(value: Value) -> Option<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use crate::json;
 
     fn check(document: Value, patch: Value, expected: Value) {
         let facts = crate::facts::builtin().kind("apps", "v1", "Deployment").unwrap();
         let mut got = document;
         match strategic_merge_patch(&facts.schema, &mut got, &patch) {
             Ok(()) => assert_eq!(got, expected, "patch {patch}"),
-            Err(error) => assert_eq!(Value::String(error.to_string()), expected, "patch {patch}"),
+            Err(error) => assert_eq!(Value::from(error.to_string()), expected, "patch {patch}"),
         }
     }
 

@@ -1,10 +1,9 @@
 //! Tests of `yaml`. The right values are those that `sigs.k8s.io/yaml` 1.6 gives for the same bytes.
 
 use super::*;
-use crate::Value;
+use crate::{Value, json};
 use isopod_testkit::saved;
 use serde::Deserialize;
-use serde_json::json;
 
 fn as_json(bytes: &[u8]) -> String {
     match read(bytes) {

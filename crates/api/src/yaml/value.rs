@@ -39,7 +39,7 @@ fn value(node: Node, duplicates: &mut Vec<String>) -> Result<Value, Error> {
                 return Err(Error::new(node.line, format!("{text} is no number of JSON")));
             }
             Scalar::Float(number) => float(number),
-            Scalar::Text => Value::String(text),
+            Scalar::Text => Value::from(text),
         },
         Data::List(items) => {
             Value::Array(items.into_iter().map(|item| value(item, duplicates)).collect::<Result<_, _>>()?)

@@ -1,9 +1,8 @@
 //! Whether a schema is structural: every field is declared outside `allOf`, `anyOf`, `oneOf` and `not`, and these add
 //! no structure.
 
-use isopod_api::Value;
 use isopod_api::field::{Error, ErrorList, Path};
-use serde_json::json;
+use isopod_api::{Value, json};
 
 use super::{list, part, text};
 

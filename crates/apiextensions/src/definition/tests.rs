@@ -1,7 +1,7 @@
 //! Tests of `definition`.
 
 use super::*;
-use serde_json::json;
+use isopod_api::json;
 
 fn definition(schema: Value) -> Value {
     json!({"metadata": {"name": "widgets.example.com"}, "spec": {"group": "example.com", "scope": "Cluster",

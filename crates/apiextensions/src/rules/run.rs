@@ -172,8 +172,7 @@ impl Run {
                     }
                 }
                 for (name, rules) in &rules.properties {
-                    let (Some(value), Some(property)) = (map.get(&**name), schema.properties.get(name))
-                    else {
+                    let (Some(value), Some(property)) = (map.get(name), schema.properties.get(name)) else {
                         continue;
                     };
                     let before = old.and_then(|old| old.get(&**name));

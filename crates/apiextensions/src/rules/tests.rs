@@ -37,7 +37,7 @@ fn groups(text: &str) -> Vec<Group<'_>> {
 impl Group<'_> {
     fn with(&self, rule: &str) -> Value {
         let mut schema = self.schema.clone();
-        schema["x-kubernetes-validations"] = serde_json::json!([{"rule": rule.replace('↵', "\n")}]);
+        schema["x-kubernetes-validations"] = isopod_api::json!([{"rule": rule.replace('↵', "\n")}]);
         schema
     }
 
@@ -115,7 +115,7 @@ fn rules_say_what_they_say_upstream() {
 
 #[test]
 fn unchanged_values_are_not_judged_anew() {
-    let source = serde_json::json!({"type": "object", "properties": {
+    let source = isopod_api::json!({"type": "object", "properties": {
         "odd": {"type": "integer", "x-kubernetes-validations": [{"rule": "self % 2 == 1", "message": "must be odd"}]},
         "list": {"type": "array", "items": {"type": "object", "properties": {"n": {"type": "integer",
             "x-kubernetes-validations": [{"rule": "self > 0"}]}}}},
@@ -129,7 +129,7 @@ fn unchanged_values_are_not_judged_anew() {
     let said = |new: Value, old: Option<Value>| -> Vec<String> {
         rules.validate(&schema, &new, old.as_ref()).iter().map(ToString::to_string).collect()
     };
-    let bad = serde_json::json!({"odd": 2, "list": [{"n": 0}], "keyed": [{"k": "a", "n": 1}], "first": 2});
+    let bad = isopod_api::json!({"odd": 2, "list": [{"n": 0}], "keyed": [{"k": "a", "n": 1}], "first": 2});
     let all = [
         "first: Invalid value: 2: begins with one",
         "list[0].n: Invalid value: 0: failed rule: self > 0",
@@ -139,8 +139,8 @@ fn unchanged_values_are_not_judged_anew() {
     assert_eq!(said(bad.clone(), Some(bad.clone())), Vec::<String>::new());
     let mut changed = bad.clone();
     changed["odd"] = 4.into();
-    changed["list"] = serde_json::json!([{"n": 0}, {"n": 1}]);
-    changed["keyed"] = serde_json::json!([{"k": "b", "n": 0}, {"k": "a", "n": 0}]);
+    changed["list"] = isopod_api::json!([{"n": 0}, {"n": 1}]);
+    changed["keyed"] = isopod_api::json!([{"k": "b", "n": 0}, {"k": "a", "n": 0}]);
     let told = [
         "keyed[1].n: Forbidden: failed rule: self.n >= oldSelf.n",
         "list[0].n: Invalid value: 0: failed rule: self > 0",
@@ -153,8 +153,8 @@ fn unchanged_values_are_not_judged_anew() {
 #[test]
 fn what_was_stored_unchecked_can_be_changed() {
     let run = |rules: &[&str], new: &Value, old: Option<&Value>| {
-        let rules: Vec<Value> = rules.iter().map(|rule| serde_json::json!({"rule": rule})).collect();
-        let source = serde_json::json!({"type": "object", "x-kubernetes-validations": rules, "properties": {
+        let rules: Vec<Value> = rules.iter().map(|rule| isopod_api::json!({"rule": rule})).collect();
+        let source = isopod_api::json!({"type": "object", "x-kubernetes-validations": rules, "properties": {
             "spec": {"type": "object", "properties": {"a": {"type": "integer"}, "b": {"type": "integer"}}},
             "status": {"type": "object", "properties": {"a": {"type": "integer"}}}}});
         let schema = Structural::new(&source);
@@ -162,10 +162,10 @@ fn what_was_stored_unchecked_can_be_changed() {
         rules.validate(&schema, new, old).len()
     };
     let object = |revision: &str, spec: Value, status: i64| {
-        serde_json::json!({"apiVersion": "example.com/v1", "kind": "A", "spec": spec, "status": {"a": status},
+        isopod_api::json!({"apiVersion": "example.com/v1", "kind": "A", "spec": spec, "status": {"a": status},
             "metadata": {"name": "a", "resourceVersion": revision, "labels": {"revision": revision}}})
     };
-    let (empty, one) = (serde_json::json!({}), serde_json::json!({"a": 1}));
+    let (empty, one) = (isopod_api::json!({}), isopod_api::json!({"a": 1}));
     let old = object("1", empty.clone(), 1);
     let (labelled, reported, changed) =
         (object("2", empty.clone(), 1), object("2", empty, 2), object("2", one, 1));

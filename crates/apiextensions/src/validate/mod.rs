@@ -360,7 +360,7 @@ fn check_fields(
         }
     }
     let required = checks.into_iter().flat_map(|checks| &checks.required);
-    for name in required.filter(|name| !map.contains_key(&***name)) {
+    for name in required.filter(|name| !map.contains_key(name)) {
         outcome.faults.push(Fault {
             way: Some(format!("{way}.{name}")),
             kind: ErrorKind::Required,

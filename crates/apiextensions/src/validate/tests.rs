@@ -1,7 +1,7 @@
 //! Tests of `validate`.
 
 use super::*;
-use serde_json::json;
+use isopod_api::json;
 
 fn told(schema: Value, value: Value, old: Option<Value>) -> Vec<String> {
     let schema = Structural::new(&json!({"type": "object", "properties": {"a": schema}}));

@@ -14,13 +14,12 @@ use http::{HeaderMap, Method, Request, Response, Uri, header};
 use hyper::body::Incoming;
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use isopod_api::Value;
 use isopod_api::status::Status;
+use isopod_api::{Value, json};
 use isopod_rules::apiservices::{Reference, endpoints};
 use parking_lot::Mutex;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
-use serde_json::json;
 use tokio_rustls::client::TlsStream;
 use tokio_util::sync::CancellationToken;
 
@@ -262,7 +261,7 @@ impl Aggregator {
         let service = services.objects.get(&format!("{}/{}", to.namespace, to.name));
         let prefix = format!("{}/", to.namespace);
         let own = slices.objects.with_prefix(&prefix);
-        let own = own.filter(|slice| slice.labels.get("kubernetes.io/service-name") == Some(&to.name));
+        let own = own.filter(|slice| slice.labels["kubernetes.io/service-name"] == to.name);
         Ok(Place {
             service: service.map(|entry| entry.object()),
             slices: own.map(|entry| entry.object()).collect(),

@@ -142,7 +142,7 @@ mod tests {
         let user = User { username: "jane".into(), groups: vec!["a".into(), "b".into()], ..User::default() };
         let object =
             ObjectReference { resource: "pods".into(), namespace: "ns".into(), ..Default::default() };
-        let status = serde_json::json!({"metadata": {}, "code": 200});
+        let status = isopod_api::json!({"metadata": {}, "code": 200});
         let time = micro_time("2026-01-02T03:04:05.678901234Z".parse().expect("a time"));
         let none = BTreeMap::new();
         let event = Event {

@@ -3,14 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use isopod_api::Value;
 use isopod_api::facts::Name;
 use isopod_api::identity::UserInfo;
 use isopod_api::status::Status;
+use isopod_api::{Value, json};
 use isopod_client::Clock;
 use isopod_rules::audit::{Judgement, Level, Stage, carries_credentials};
 use parking_lot::Mutex;
-use serde_json::json;
 
 use super::event::{Event, ObjectReference, User, micro_time};
 use super::log::{Format, Writer};

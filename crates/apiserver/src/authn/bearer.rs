@@ -138,7 +138,7 @@ mod tests {
     use super::*;
     use crate::authn::service_account::{Bound, TokenSpec};
     use crate::authn::tests_support::{Fixed, parts, pki};
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn where_a_token_stands() {

@@ -77,7 +77,7 @@ fn equal_in_constant_time(left: &[u8], right: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use isopod_api::json;
 
     use super::*;
 

@@ -4,10 +4,9 @@
 //! token for another: none outlives what it was made of. It is signed with the key of service accounts, so that every API
 //! server of the cluster takes it; its issuer and its audience are a name that nobody else trusts.
 
-use isopod_api::Value;
 use isopod_api::identity::UserInfo;
+use isopod_api::{Value, json};
 use jiff::Timestamp;
-use serde_json::json;
 
 use super::keys::KeyError;
 use super::{ServiceAccountTokens, jwt, service_account, x509};

@@ -5,8 +5,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use isopod_api::Value;
-use serde_json::json;
+use isopod_api::{Value, json};
 
 use super::keys::{KeyError, SigningKey, VerifyingKey};
 

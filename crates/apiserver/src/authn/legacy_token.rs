@@ -5,10 +5,9 @@
 //! holds it, letter by letter, and the account is the one it was made for: deleting the Secret revokes it.
 
 use base64::Engine as _;
-use isopod_api::Value;
 use isopod_api::identity::UserInfo;
+use isopod_api::{Value, json};
 use jiff::Timestamp;
-use serde_json::json;
 
 use super::jwt;
 use super::keys::KeyError;

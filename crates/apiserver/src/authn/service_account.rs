@@ -5,11 +5,10 @@
 
 use std::collections::HashSet;
 
-use isopod_api::Value;
 use isopod_api::identity::UserInfo;
+use isopod_api::{Value, json};
 use jiff::Timestamp;
 use parking_lot::Mutex;
-use serde_json::json;
 use sha2::{Digest, Sha256};
 
 use super::keys::{KeyError, SigningKey, VerifyingKey};

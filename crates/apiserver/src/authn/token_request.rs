@@ -6,12 +6,12 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use isopod_api::field::{Error, Path};
 use isopod_api::identity::GROUP_NODES;
+use isopod_api::json;
 use isopod_api::status::Status;
 use isopod_api::{Value, object::split_api_version};
 use isopod_client::Clock;
 use isopod_rules::admission::node_may_request_token;
 use jiff::Timestamp;
-use serde_json::json;
 
 use super::service_account::{Bound, TokenSpec};
 use super::{ServiceAccountTokens, extended};

@@ -1,10 +1,9 @@
 //! `TokenReview`: whom a token stands for; `SelfSubjectReview`: who the client itself is.
 
 use async_trait::async_trait;
-use isopod_api::Value;
 use isopod_api::identity::UserInfo;
 use isopod_api::status::Status;
-use serde_json::json;
+use isopod_api::{Value, json};
 
 use super::BearerTokens;
 use super::service_account::Accepted;

@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use isopod_api::identity::{GROUP_AUTHENTICATED, GROUP_UNAUTHENTICATED, USER_ANONYMOUS, UserInfo};
+use isopod_api::json;
 use isopod_api::object::typed;
 use k8s_openapi::api::authentication::v1::TokenReviewStatus;
 use parking_lot::Mutex;
-use serde_json::json;
 
 use super::service_account::Accepted;
 use crate::layers::{AuthenticationError, Objects};

@@ -168,7 +168,7 @@ impl Authorizer for Configured {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use isopod_api::json;
 
     use super::*;
     use crate::reload::LOOK;

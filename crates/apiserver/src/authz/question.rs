@@ -3,10 +3,9 @@
 //! Selectors go along as requirements. As upstream, one that a review cannot express is left out: what is asked is then at
 //! least as much as what the request does.
 
-use isopod_api::Value;
 use isopod_api::identity::UserInfo;
 use isopod_api::selector::{FieldSelector, LabelSelector, Operator};
-use serde_json::json;
+use isopod_api::{Value, json};
 
 use crate::layers::Attributes;
 

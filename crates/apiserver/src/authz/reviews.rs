@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use isopod_api::Value;
 use isopod_api::field::{Error, Path};
 use isopod_api::identity::UserInfo;
 use isopod_api::selector::LabelSelector;
 use isopod_api::status::Status;
-use serde_json::json;
+use isopod_api::{Value, json};
 
 use crate::layers::{Attributes, Authorizer, Decision, Layers, VirtualRequest, VirtualResource};
 
@@ -106,7 +105,7 @@ fn user_of(spec: &Value) -> UserInfo {
         extra: extra
             .into_iter()
             .flatten()
-            .map(|(key, values)| (key.to_lowercase(), list(values)))
+            .map(|(key, values)| (key.as_str().to_lowercase(), list(values)))
             .collect::<BTreeMap<_, _>>(),
     }
 }

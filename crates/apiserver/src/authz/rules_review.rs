@@ -3,12 +3,11 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use isopod_api::Value;
 use isopod_api::field::{Error, Path};
 use isopod_api::identity::GROUP_MASTERS;
 use isopod_api::status::Status;
+use isopod_api::{Value, json};
 use isopod_rules::rbac::{Rule, escalation};
-use serde_json::json;
 
 use super::{Configuration, Rbac};
 use crate::layers::{VirtualRequest, VirtualResource};

@@ -5,12 +5,11 @@
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-use isopod_api::Value;
 use isopod_api::identity::UserInfo;
 use isopod_api::object::typed;
+use isopod_api::{Value, json};
 use k8s_openapi::api::authorization::v1::SubjectAccessReviewStatus;
 use prometheus::{HistogramVec, IntCounterVec, histogram_opts, opts};
-use serde_json::json;
 
 use super::conditions::{Condition, hold};
 use super::question;

@@ -1,8 +1,7 @@
 //! `kube-system/extension-apiserver-authentication`: tells extension API servers whose certificates to trust.
 
-use isopod_api::Value;
 use isopod_api::status::Status;
-use serde_json::json;
+use isopod_api::{Value, json};
 
 use crate::authn::Config;
 use crate::layers::Objects;

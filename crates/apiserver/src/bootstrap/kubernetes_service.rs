@@ -6,10 +6,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use isopod_api::Value;
 use isopod_api::status::Status;
+use isopod_api::{Value, json};
 use isopod_kv::{LeaseGrantRequest, PutRequest, RangeRequest};
-use serde_json::json;
 
 use super::Tools;
 use crate::layers::Objects;

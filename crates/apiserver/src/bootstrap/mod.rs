@@ -11,9 +11,9 @@ mod rbac;
 
 use std::sync::Arc;
 
+use isopod_api::json;
 use isopod_api::status::Status;
 use isopod_client::clock::Clock;
-use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;

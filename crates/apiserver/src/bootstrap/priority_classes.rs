@@ -1,7 +1,7 @@
 //! The two priority classes of the system's own pods.
 
+use isopod_api::json;
 use isopod_api::status::Status;
-use serde_json::json;
 
 use crate::layers::Objects;
 

@@ -1,10 +1,10 @@
 //! One object as the cache holds it, and one change as watchers get it.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use isopod_api::Value;
+use isopod_api::value::write_text;
+use isopod_api::{Map, Text, Value};
 
 use super::ordered::Keyed;
 use crate::registry::Form;
@@ -19,17 +19,20 @@ pub struct Template {
     head: usize,
 }
 
+/// Room for most objects. A template lasts no longer than its write.
+const BYTES_USUAL: usize = 4096;
+
 const REVISION_KEY: &[u8] = b"\"resourceVersion\":\"";
 
 impl Template {
     /// Serialises an object in the order kind, apiVersion, metadata, everything else.
     pub fn new(object: &Value) -> Template {
-        let mut out = Vec::with_capacity(1024);
-        let text = |key: &str| object.get(key).cloned().unwrap_or(Value::String(String::new()));
+        let mut out = Vec::with_capacity(BYTES_USUAL);
+        let text = |key: &str| object[key].as_str().unwrap_or_default();
         out.extend_from_slice(b"{\"kind\":");
-        write(&mut out, &text("kind"));
+        write_text(&mut out, text("kind"));
         out.extend_from_slice(b",\"apiVersion\":");
-        write(&mut out, &text("apiVersion"));
+        write_text(&mut out, text("apiVersion"));
         out.push(b',');
         let head = out.len();
         out.extend_from_slice(b"\"metadata\":{");
@@ -69,14 +72,10 @@ impl Template {
     }
 }
 
-fn write(out: &mut Vec<u8>, value: &Value) {
-    serde_json::to_writer(out, value).expect("a value serialises into memory");
-}
-
 fn write_pair(out: &mut Vec<u8>, key: &str, value: &Value) {
-    serde_json::to_writer(&mut *out, key).expect("a text serialises into memory");
+    write_text(out, key);
     out.push(b':');
-    write(out, value);
+    value.write(out);
 }
 
 /// Ready-to-send JSON of an object that knows where its resourceVersion stands.
@@ -118,9 +117,9 @@ pub struct Entry {
     /// The object, in the storage version.
     pub json: Json,
     /// `metadata.labels`, for selectors.
-    pub labels: BTreeMap<String, String>,
+    pub labels: Map,
     /// Values of the form's selectable fields, in its order.
-    fields: Box<[Box<str>]>,
+    fields: Box<[Text]>,
 }
 
 impl Keyed for Entry {
@@ -133,21 +132,14 @@ impl Keyed for Entry {
 #[derive(Debug, Clone)]
 pub struct Prepared {
     template: Template,
-    labels: BTreeMap<String, String>,
-    fields: Box<[Box<str>]>,
+    labels: Map,
+    fields: Box<[Text]>,
 }
 
 impl Prepared {
     /// Serialises an object and takes out what selectors ask for.
     pub fn new(object: &Value, form: &Form) -> Prepared {
-        let labels = object
-            .get("metadata")
-            .and_then(|m| m.get("labels"))
-            .and_then(Value::as_object)
-            .into_iter()
-            .flatten()
-            .filter_map(|(k, v)| Some((k.clone(), v.as_str()?.to_owned())))
-            .collect();
+        let labels = object["metadata"]["labels"].as_object().cloned().unwrap_or_default();
         Prepared { template: Template::new(object), labels, fields: form.selected(object) }
     }
 
@@ -180,7 +172,7 @@ impl Entry {
 
     /// The object as a value.
     pub fn object(&self) -> Value {
-        serde_json::from_slice(self.json.bytes()).expect("the cache serialised this itself")
+        Value::from_json(self.json.bytes()).expect("the cache serialised this itself")
     }
 }
 
@@ -225,7 +217,7 @@ impl Event {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn revision_is_put_in_and_replaced() {

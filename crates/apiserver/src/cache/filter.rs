@@ -103,8 +103,7 @@ impl Filter {
     pub fn matches(&self, entry: &Entry, form: &Form) -> bool {
         (self.namespace.is_empty() || entry.name().0 == self.namespace)
             && (self.labels.is_everything() || self.labels.matches(&entry.labels))
-            && (self.fields.is_everything()
-                || self.fields.matches(|f| Cow::Owned(entry.field(form, f).to_owned())))
+            && (self.fields.is_everything() || self.fields.matches(|f| Cow::Borrowed(entry.field(form, f))))
     }
 
     /// What a change is under this filter; `None` if it concerns nothing in view.

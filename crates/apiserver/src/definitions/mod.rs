@@ -9,12 +9,11 @@ mod kind;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use isopod_api::Value;
 use isopod_api::status::Status;
+use isopod_api::{Value, json};
 use isopod_apiextensions::definition::is_condition_true;
 use isopod_apiextensions::names::{Taken, settle};
 use isopod_client::clock::Clock;
-use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
 use crate::cache::{Filter, Snapshot};

@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
 use http::{HeaderValue, Response, header};
-use isopod_api::Value;
 use isopod_api::facts::Name;
-use serde_json::json;
+use isopod_api::{Value, json};
 use sha2::Digest as _;
 
 use crate::aggregator::Aggregator;

@@ -1,11 +1,10 @@
 //! The discovery documents of old: `APIVersions`, `APIGroupList`, `APIGroup`, `APIResourceList`.
 
 use base64::Engine as _;
-use isopod_api::Value;
 use isopod_api::facts::Name;
 use isopod_api::object::api_version;
 use isopod_api::status::Status;
-use serde_json::json;
+use isopod_api::{Value, json};
 use sha2::Digest as _;
 
 use crate::registry::Resource;

@@ -5,14 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
-use isopod_api::Value;
 use isopod_api::object::child_mut;
 use isopod_api::status::Status;
+use isopod_api::{Value, json};
 use isopod_client::clock::Clock;
 use isopod_rules::flowcontrol::bootstrap::{flow_schemas, mended, priority_levels};
 use isopod_rules::flowcontrol::level::PriorityLevel;
 use isopod_rules::flowcontrol::schema::FlowSchema;
-use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
 use super::Flow;
@@ -130,7 +129,7 @@ fn dangling(mut schema: Value, level: &str, exists: bool, now: &Value) -> Option
         if exists { ("False", "Found", "exists") } else { ("True", "NotFound", "does not exist") };
     let condition = json!({"type": "Dangling", "status": status, "reason": reason, "lastTransitionTime": now,
         "message": format!("its priority level {level:?} {does}")});
-    let conditions = child_mut(&mut schema, "status").entry("conditions").or_insert_with(|| json!([]));
+    let conditions = child_mut(&mut schema, "status").get_or_insert_with("conditions", || json!([]));
     let list = conditions.as_array_mut()?;
     match list.iter_mut().find(|c| c["type"] == "Dangling") {
         Some(old) if old["status"] == status && old["message"] == condition["message"] => return None,

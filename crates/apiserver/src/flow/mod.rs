@@ -238,7 +238,7 @@ mod tests {
     use crate::limits;
     use crate::request_info::RequestInfo;
     use isopod_api::identity::{GROUP_MASTERS, UserInfo};
-    use serde_json::json;
+    use isopod_api::json;
 
     const READ: Kind = Kind { read_only: true, watch: false };
 

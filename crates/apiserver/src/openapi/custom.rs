@@ -5,8 +5,7 @@
 use std::sync::Arc;
 
 use isopod_api::openapi::Flavor;
-use isopod_api::{Map, Value};
-use serde_json::json;
+use isopod_api::{Map, Value, json};
 use sha2::Digest as _;
 
 use crate::registry::{Resource, Served};

@@ -87,7 +87,7 @@ fn extensions(message: &mut Message, tag: u32, object: &Map) {
     }
 }
 
-fn object(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
+fn object(value: &Value) -> impl Iterator<Item = (&isopod_api::Text, &Value)> {
     value.as_object().into_iter().flatten()
 }
 
@@ -262,7 +262,7 @@ fn schema(value: &Value) -> Message {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn a_small_document() {

@@ -17,8 +17,7 @@ use std::sync::Arc;
 use http::{HeaderValue, Response, header};
 use isopod_api::facts::Name;
 use isopod_api::status::Status;
-use isopod_api::{Map, Value};
-use serde_json::json;
+use isopod_api::{Map, Value, json};
 use sha2::Digest as _;
 
 use crate::GIT_VERSION;

@@ -270,7 +270,7 @@ impl Documents {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn parts_make_a_document() {

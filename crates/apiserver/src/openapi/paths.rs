@@ -1,8 +1,7 @@
 //! The `paths` of the OpenAPI documents, made from the served resources and their verbs.
 
 use isopod_api::openapi::{Flavor, model_name};
-use isopod_api::{Map, Value};
-use serde_json::json;
+use isopod_api::{Map, Value, json};
 
 use super::custom;
 use crate::registry::Resource;
@@ -69,8 +68,7 @@ impl Operation<'_> {
             "delete" | "deletecollection" => "delete",
             _ => return,
         };
-        let item =
-            paths.entry(path.to_owned()).or_insert_with(|| json!({"parameters": self.path_parameters(path)}));
+        let item = paths.get_or_insert_with(path, || json!({"parameters": self.path_parameters(path)}));
         item[method] = self.describe(path);
     }
 

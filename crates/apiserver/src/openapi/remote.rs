@@ -6,9 +6,8 @@ use bytes::Bytes;
 use http::header;
 use http_body_util::BodyExt as _;
 use isopod_api::status::Status;
-use isopod_api::{Map, Value};
+use isopod_api::{Map, Value, json};
 use isopod_rules::apiservices::openapi::add;
-use serde_json::json;
 
 use super::packed::Packer;
 use super::parts::{Format, Part};

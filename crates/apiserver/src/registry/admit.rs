@@ -8,9 +8,8 @@ use std::sync::{Arc, OnceLock};
 use isopod_api::codec::{self, FieldValidation};
 use isopod_api::facts::SubresourceFacts;
 use isopod_api::status::Status;
-use isopod_api::{Value, defaults, facts, object};
+use isopod_api::{Value, defaults, facts, json, object};
 use isopod_rules::admission::{Particulars, Reinvocation, Request, Target};
-use serde_json::json;
 
 use super::Resource;
 use super::create::generate_name;
@@ -104,8 +103,8 @@ impl Versions<'_> {
         };
         let mut object = normal.map_err(Status::internal)?.value;
         if let Some(map) = object.as_object_mut() {
-            map.insert("apiVersion".to_owned(), wanted.into());
-            map.insert("kind".to_owned(), kind.into());
+            map.insert("apiVersion", wanted.into());
+            map.insert("kind", kind.into());
         }
         match resource {
             Some(resource) => {

@@ -102,7 +102,7 @@ impl Conversion {
     async fn ask(&self, review: &Value) -> Result<Value, String> {
         let endpoint = self.endpoint.as_ref().map_err(Clone::clone)?;
         let objects = self.objects.upgrade().ok_or("the server is stopping")?;
-        let body = serde_json::to_vec(review).expect("a value serialises into memory");
+        let body = review.to_json();
         let deadline = Instant::now() + TIMEOUT;
         let answer = endpoint.post(&*objects, body.into(), deadline, ANSWER_BYTES_MAX).await;
         answer.map_err(|failure| failure.to_string())

@@ -58,14 +58,14 @@ impl Write<'_> {
         let Some(prefix) = prefix else { return self.create_named(object).await };
         for _ in 1..limits::GENERATE_NAME_RETRIES_MAX {
             let mut attempt = object.clone();
-            child_mut(&mut attempt, "metadata").insert("name".to_owned(), generate_name(&prefix).into());
+            child_mut(&mut attempt, "metadata").insert("name", generate_name(&prefix).into());
             match self.create_named(attempt).await {
                 Err(status) if status.reason == "AlreadyExists" => {}
                 result => return result,
             }
         }
         let name = generate_name(&prefix);
-        child_mut(&mut object, "metadata").insert("name".to_owned(), name.as_str().into());
+        child_mut(&mut object, "metadata").insert("name", name.as_str().into());
         let facts = &self.resource.facts;
         self.create_named(object).await.map_err(|status| match &*status.reason {
             "AlreadyExists" => Status::generate_name_conflict(&facts.group, &facts.plural, &name),

@@ -127,8 +127,8 @@ fn decode_by(
     ctx.suspect(decoded.lookalike);
     let mut object = decoded.value;
     if let Some(map) = object.as_object_mut() {
-        map.insert("apiVersion".to_owned(), wanted.into());
-        map.insert("kind".to_owned(), kind.into());
+        map.insert("apiVersion", wanted.into());
+        map.insert("kind", kind.into());
     }
     ctx.audit_request(&object);
     Ok(object)

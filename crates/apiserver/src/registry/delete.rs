@@ -7,9 +7,8 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use isopod_api::field::{Error, Path};
 use isopod_api::object::child_mut;
 use isopod_api::status::Status;
-use isopod_api::{Map, Value};
+use isopod_api::{Map, Value, json};
 use isopod_rules::kinds::meta::{FINALIZER_FOREGROUND, FINALIZER_ORPHAN};
-use serde_json::json;
 
 use super::list::Page;
 use super::storage::{Current, Outcome, set_revision};
@@ -203,13 +202,13 @@ impl Write<'_> {
         } else if held || grace > 0 || stored.form.is_namespace() {
             set_deletion(meta, self.ctx.now, grace);
             if let Some(generation) = meta.get("generation").and_then(Value::as_i64).filter(|g| *g > 0) {
-                meta.insert("generation".to_owned(), (generation + 1).into());
+                meta.insert("generation", (generation + 1).into());
             }
         } else {
             return false;
         }
         if stored.form.is_namespace() {
-            child_mut(object, "status").insert("phase".to_owned(), "Terminating".into());
+            child_mut(object, "status").insert("phase", "Terminating".into());
         }
         !is_finished(object, &stored.form)
     }
@@ -244,8 +243,8 @@ enum Step {
 
 fn set_deletion(meta: &mut Map, now: jiff::Timestamp, grace: i64) {
     let at = now.checked_add(jiff::SignedDuration::from_secs(grace)).unwrap_or(now);
-    meta.insert("deletionTimestamp".to_owned(), timestamp(at));
-    meta.insert("deletionGracePeriodSeconds".to_owned(), json!(grace));
+    meta.insert("deletionTimestamp", timestamp(at));
+    meta.insert("deletionGracePeriodSeconds", json!(grace));
 }
 
 /// Sets the garbage collector's finalizers as the policy asks.
@@ -273,6 +272,6 @@ fn set_propagation(meta: &mut Map, policy: Option<&str>, orphan_by_default: bool
     if finalizers.is_empty() {
         meta.remove("finalizers");
     } else {
-        meta.insert("finalizers".to_owned(), finalizers.into());
+        meta.insert("finalizers", finalizers.into());
     }
 }

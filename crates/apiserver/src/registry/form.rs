@@ -14,7 +14,7 @@ use isopod_api::facts::{Name, ResourceFacts};
 use isopod_api::field::ErrorList;
 use isopod_api::schema::Schema;
 use isopod_api::status::Status;
-use isopod_api::{Value, defaults, object};
+use isopod_api::{Text, Value, defaults, object};
 use isopod_apiextensions::{Part, Selectable, Version};
 use isopod_rules::kinds::{AGE, Column, NAME, Strategy, age, meta, strategy};
 use isopod_rules::managedfields::Versions;
@@ -250,7 +250,7 @@ impl Form {
                 .map_err(|e| Status::bad_request(e.to_string()));
         };
         if let Some(map) = object.as_object_mut() {
-            map.insert("apiVersion".to_owned(), self.api_version().into());
+            map.insert("apiVersion", self.api_version().into());
         }
         version.prune(&mut object).map_err(|e| Status::bad_request(e.to_string()))?;
         Ok(object)
@@ -310,7 +310,7 @@ impl Form {
             let mut named = object.clone();
             let metadata = object::child_mut(&mut named, "metadata");
             let namespaced = metadata.get("namespace").is_some();
-            metadata.entry("name").or_insert_with(|| "fakename".into());
+            metadata.get_or_insert_with("name", || "fakename".into());
             meta::validate(&named, namespaced, meta::path_segment)
         })
     }
@@ -321,9 +321,9 @@ impl Form {
     }
 
     /// What field selectors ask of an object beside its name and namespace, by [`Form::position`].
-    pub fn selected(&self, object: &Value) -> Box<[Box<str>]> {
+    pub fn selected(&self, object: &Value) -> Box<[Text]> {
         if let Some(custom) = &self.custom {
-            return custom.selectable.iter().map(|field| field.text(object)).collect();
+            return custom.selectable.iter().map(|field| (*field.text(object)).into()).collect();
         }
         let fields = self.strategy.selectable.iter();
         fields.map(|(label, _)| self.strategy.field(object, label).unwrap_or_default().into()).collect()
@@ -416,7 +416,7 @@ impl Versions for Form {
             return None;
         }
         let mut object = object.clone();
-        object.as_object_mut()?.insert("apiVersion".to_owned(), api_version.into());
+        object.as_object_mut()?.insert("apiVersion", api_version.into());
         known.prune(&mut object).ok()?;
         Some(object)
     }
@@ -424,7 +424,7 @@ impl Versions for Form {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use isopod_api::json;
 
     use super::*;
     use crate::authn::tests_support::Fixed;

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use isopod_api::json;
 use isopod_api::status::Status;
 use isopod_kv::RangeRequest;
-use serde_json::json;
 
 use super::storage::store_error;
 use super::{Registry, Resource};
@@ -42,7 +42,7 @@ impl Token {
     fn decode(text: &str, prefix: &str) -> Result<Token, Status> {
         let bad = |why: &str| Status::bad_request(format!("continue key is not valid: {why}"));
         let bytes = URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).map_err(|e| bad(&e.to_string()))?;
-        let token: serde_json::Value = serde_json::from_slice(&bytes).map_err(|e| bad(&e.to_string()))?;
+        let token: isopod_api::Value = serde_json::from_slice(&bytes).map_err(|e| bad(&e.to_string()))?;
         if token["v"] != "meta.k8s.io/v1" {
             return Err(bad("server does not recognize this encoded version"));
         }

@@ -117,8 +117,8 @@ impl Write<'_> {
         decoded.warnings.into_iter().for_each(|w| self.ctx.warn(w));
         let mut object = decoded.value;
         if let Some(map) = object.as_object_mut() {
-            map.insert("apiVersion".to_owned(), wanted.0.into());
-            map.insert("kind".to_owned(), wanted.1.into());
+            map.insert("apiVersion", wanted.0.into());
+            map.insert("kind", wanted.1.into());
         }
         form.default(&mut object);
         self.resource.to_storage(object)

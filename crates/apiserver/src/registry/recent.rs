@@ -48,7 +48,7 @@ mod tests {
     use super::*;
     use crate::cache::Prepared;
     use crate::registry::Form;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn an_object_is_read_once_until_it_changes() {

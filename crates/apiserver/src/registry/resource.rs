@@ -179,11 +179,7 @@ impl Stored {
 
     /// The bytes to store for an object. Its resourceVersion is not part of them.
     pub fn encode(&self, store_key: &str, object: &Value) -> Result<Vec<u8>, Status> {
-        let plain = if self.json {
-            serde_json::to_vec(object).expect("a value serialises into memory")
-        } else {
-            self.form.encode_proto(object)
-        };
+        let plain = if self.json { object.to_json() } else { self.form.encode_proto(object) };
         match &self.sealing {
             Some(sealing) => sealing.seal(store_key, plain).map_err(Status::internal),
             None => Ok(plain),

@@ -49,8 +49,7 @@ pub fn store_error(error: &isopod_kv::Error) -> Status {
 
 /// Puts the revision into an object's metadata.
 pub fn set_revision(object: &mut Value, revision: i64) {
-    isopod_api::object::child_mut(object, "metadata")
-        .insert("resourceVersion".to_owned(), revision.to_string().into());
+    isopod_api::object::child_mut(object, "metadata").insert("resourceVersion", revision.to_string().into());
 }
 
 /// One object's key-value as the store has it now.

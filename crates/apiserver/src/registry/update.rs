@@ -141,7 +141,7 @@ impl Write<'_> {
         self.check_named(name_of(new))?;
         let meta = child_mut(new, "metadata");
         self.settle_namespace(meta)?;
-        meta.insert("name".to_owned(), self.name.into());
+        meta.insert("name", self.name.into());
         Ok(())
     }
 
@@ -158,7 +158,7 @@ impl Write<'_> {
                 Err(Status::invalid(stored.group(), stored.kind(), self.name, &[error]))
             }
             "" | "0" => {
-                meta.insert("resourceVersion".to_owned(), current.to_string().into());
+                meta.insert("resourceVersion", current.to_string().into());
                 Ok(())
             }
             asked if asked.parse() == Ok(current) => Ok(()),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use isopod_api::field::ErrorList;
 use isopod_api::object::child_mut;
 use isopod_api::status::Status;
-use isopod_api::{Map, Value};
+use isopod_api::{Map, Text, Value};
 use isopod_rules::kinds::{gates, inert, meta};
 
 use super::Resource;
@@ -96,10 +96,10 @@ impl Write<'_> {
     pub fn fill_metadata(&self, object: &mut Value) -> Result<(), Status> {
         self.clean_metadata(object)?;
         let meta = child_mut(object, "metadata");
-        meta.insert("uid".to_owned(), uuid::Uuid::new_v4().to_string().into());
-        meta.insert("creationTimestamp".to_owned(), timestamp(self.ctx.now));
+        meta.insert("uid", uuid::Uuid::new_v4().to_string().into());
+        meta.insert("creationTimestamp", timestamp(self.ctx.now));
         if self.resource.stored.form.strategy.generation {
-            meta.insert("generation".to_owned(), 1.into());
+            meta.insert("generation", 1.into());
         }
         Ok(())
     }
@@ -117,7 +117,7 @@ impl Write<'_> {
                 "the namespace of the provided object does not match the namespace sent on the request",
             ));
         }
-        meta.insert("namespace".to_owned(), self.namespace.into());
+        meta.insert("namespace", self.namespace.into());
         Ok(())
     }
 
@@ -158,7 +158,7 @@ impl Write<'_> {
             }
             Part::Status => {
                 // What else was sent counts for nothing.
-                let own = |key: &String| matches!(key.as_str(), "status" | "metadata");
+                let own = |key: &str| matches!(key, "status" | "metadata");
                 if let Some(new) = new.as_object_mut() {
                     new.retain(|key, _| own(key));
                     let rest = old.as_object().into_iter().flatten().filter(|(key, _)| !own(key));
@@ -278,11 +278,11 @@ fn carry_metadata(new: &mut Value, old: &Value) {
         if meta.get(key).is_none_or(Value::is_null)
             && let Some(value) = was(key)
         {
-            meta.insert(key.to_owned(), value);
+            meta.insert(key, value);
         }
     }
     match was("generation") {
-        Some(generation) => meta.insert("generation".to_owned(), generation),
+        Some(generation) => meta.insert("generation", generation),
         None => meta.remove("generation"),
     };
 }
@@ -295,7 +295,7 @@ pub fn carry(new: &mut Value, old: &Value, key: &str) {
 fn put_or_remove(object: &mut Value, key: &str, value: Option<Value>) {
     let Some(map) = object.as_object_mut() else { return };
     match value {
-        Some(value) => map.insert(key.to_owned(), value),
+        Some(value) => map.insert(key, value),
         None => map.remove(key),
     };
 }
@@ -305,12 +305,12 @@ fn bump_generation(new: &mut Value, old: &Value, counts: bool, status_counts: bo
     if counts && !content(new, status_counts).eq(content(old, status_counts)) {
         let generation =
             old.get("metadata").and_then(|m| m.get("generation")).and_then(Value::as_i64).unwrap_or(0);
-        child_mut(new, "metadata").insert("generation".to_owned(), (generation + 1).into());
+        child_mut(new, "metadata").insert("generation", (generation + 1).into());
     }
 }
 
 /// The fields of an object that its generation tells of, by name.
-fn content(object: &Value, with_status: bool) -> impl Iterator<Item = (&String, &Value)> {
+fn content(object: &Value, with_status: bool) -> impl Iterator<Item = (&Text, &Value)> {
     let fields = object.as_object().into_iter().flatten();
     fields.filter(move |(key, _)| match key.as_str() {
         "metadata" | "apiVersion" | "kind" => false,

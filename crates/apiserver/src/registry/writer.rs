@@ -208,8 +208,8 @@ impl Objects for Writer {
         let own = self.own(group, resource)?;
         let stored = &own.resource.stored;
         if let Some(map) = object.as_object_mut() {
-            map.insert("apiVersion".to_owned(), stored.form.api_version().into());
-            map.insert("kind".to_owned(), stored.kind().into());
+            map.insert("apiVersion", stored.form.api_version().into());
+            map.insert("kind", stored.kind().into());
         }
         let normal = stored.form.normalize(object, own.options.field_validation);
         let normal =

@@ -5,10 +5,9 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
-use isopod_api::Value;
 use isopod_api::status::Status;
+use isopod_api::{Value, json};
 use rand::Rng as _;
-use serde_json::json;
 
 use super::{Allocator, families};
 

@@ -5,10 +5,9 @@
 
 use std::net::IpAddr;
 
-use isopod_api::Value;
 use isopod_api::field::{Error, ErrorList, Path};
 use isopod_api::object::child_mut;
-use serde_json::json;
+use isopod_api::{Value, json};
 
 /// Name of a family as `spec.ipFamilies` has it.
 pub(crate) fn name(is_ipv6: bool) -> &'static str {
@@ -88,8 +87,8 @@ pub(crate) fn settle(
         families.push(name(families[0] == "IPv4").to_owned());
     }
     let spec = child_mut(service, "spec");
-    spec.insert("ipFamilies".to_owned(), json!(families));
-    spec.insert("ipFamilyPolicy".to_owned(), json!(policy));
+    spec.insert("ipFamilies", json!(families));
+    spec.insert("ipFamilyPolicy", json!(policy));
     Ok(())
 }
 

@@ -15,12 +15,11 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use ipnet::IpNet;
 
-use isopod_api::Value;
 use isopod_api::field::{Error, Path};
 use isopod_api::object::child_mut;
 use isopod_api::status::Status;
+use isopod_api::{Value, json};
 use isopod_rules::kinds::service::{needs_cluster_ip, needs_health_check_port, needs_node_ports};
-use serde_json::json;
 
 use crate::config::Config;
 use crate::layers::{Objects, Rollback, Rollbacks};
@@ -114,12 +113,12 @@ impl Allocator {
         let spec = child_mut(service, "spec");
         let single = spec.get("clusterIP").and_then(Value::as_str).unwrap_or_default().to_owned();
         if spec.get("clusterIPs").and_then(Value::as_array).is_none_or(Vec::is_empty) && !single.is_empty() {
-            spec.insert("clusterIPs".to_owned(), json!([single]));
+            spec.insert("clusterIPs", json!([single]));
         }
         let settled = families::settle(service, old, &self.families());
         settled.map_err(|errors| Status::invalid("", "Service", text(service, "name"), &errors))?;
         if service["spec"]["clusterIPs"][0] == "None" {
-            child_mut(service, "spec").insert("clusterIP".to_owned(), "None".into());
+            child_mut(service, "spec").insert("clusterIP", "None".into());
             return Ok(());
         }
         let had: Vec<String> = old.map(cluster_ips).unwrap_or_default();
@@ -172,8 +171,8 @@ impl Allocator {
         }
         let spec = child_mut(service, "spec");
         if let Some(first) = ips.first() {
-            spec.insert("clusterIP".to_owned(), first.as_str().into());
-            spec.insert("clusterIPs".to_owned(), json!(ips));
+            spec.insert("clusterIP", first.as_str().into());
+            spec.insert("clusterIPs", json!(ips));
         }
         Ok(())
     }
@@ -284,7 +283,7 @@ fn fill_ports(
     if health_open {
         let got = bitmap.take_any()?;
         taken.push(got);
-        child_mut(service, "spec").insert("healthCheckNodePort".to_owned(), got.into());
+        child_mut(service, "spec").insert("healthCheckNodePort", got.into());
     }
     Ok(())
 }

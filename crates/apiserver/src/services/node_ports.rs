@@ -5,10 +5,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use isopod_api::codec::proto;
+use isopod_api::json;
 use isopod_api::status::Status;
 use isopod_kv::{Compare, PutRequest, TxnRequest};
 use rand::Rng as _;
-use serde_json::json;
 
 use super::Allocator;
 use crate::limits;

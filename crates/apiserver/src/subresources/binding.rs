@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
-use isopod_api::Value;
 use isopod_api::field::{Error, Path};
 use isopod_api::object::child_mut;
 use isopod_api::status::Status;
-use serde_json::json;
+use isopod_api::{Value, json};
 
 use crate::body::RequestBody;
 use crate::context::{Ctx, timestamp};
@@ -21,7 +20,7 @@ use crate::server::ApiServer;
 /// Sets a condition of an object's status by its type; the transition time moves only with the status.
 pub(super) fn set_condition(object: &mut Value, mut condition: Value) {
     let status = child_mut(object, "status");
-    let list = status.entry("conditions").or_insert_with(|| json!([]));
+    let list = status.get_or_insert_with("conditions", || json!([]));
     let Some(list) = list.as_array_mut() else { return };
     match list.iter_mut().find(|c| c["type"] == condition["type"]) {
         Some(old) => {
@@ -54,7 +53,7 @@ fn assigned(pod: &Value, binding: &Value, node: &str, ctx: &Ctx) -> Result<Value
         return conflict(format!("pod {name} has non-empty .spec.schedulingGates"));
     }
     let mut new = pod.clone();
-    child_mut(&mut new, "spec").insert("nodeName".to_owned(), node.into());
+    child_mut(&mut new, "spec").insert("nodeName", node.into());
     for field in ["annotations", "labels"] {
         if let Some(added) = binding["metadata"][field].as_object() {
             let meta = new.get_mut("metadata").expect("a stored pod has metadata");

@@ -49,7 +49,7 @@ pub(super) fn containers(sent: &Value, current: &Value, _: &Ctx) -> Result<Value
         }
     }
     let mut pod = current.clone();
-    child_mut(&mut pod, "spec").insert(field.to_owned(), new.to_vec().into());
+    child_mut(&mut pod, "spec").insert(field, new.to_vec().into());
     Ok(pod)
 }
 
@@ -66,7 +66,7 @@ pub(super) fn resize(sent: &Value, current: &Value, _: &Ctx) -> Result<Value, St
     let mut pod = current.clone();
     // A client that does not know the field drops it, and means nothing by it.
     if let Some(level) = sent["spec"].get("resources") {
-        child_mut(&mut pod, "spec").insert("resources".to_owned(), level.clone());
+        child_mut(&mut pod, "spec").insert("resources", level.clone());
     }
     for field in ["containers", "initContainers"] {
         let Some(containers) = pod["spec"].get_mut(field).and_then(Value::as_array_mut) else { continue };
@@ -74,7 +74,7 @@ pub(super) fn resize(sent: &Value, current: &Value, _: &Ctx) -> Result<Value, St
             for key in ["resources", "resizePolicy"] {
                 if let Some(map) = container.as_object_mut() {
                     match wanted.get(key) {
-                        Some(value) => map.insert(key.to_owned(), value.clone()),
+                        Some(value) => map.insert(key, value.clone()),
                         None => map.remove(key),
                     };
                 }
@@ -96,7 +96,7 @@ fn reordered(field: &str, old: &[Value], new: &[Value]) -> Vec<Error> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use isopod_api::json;
 
     use super::*;
 

@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
-use isopod_api::Value;
 use isopod_api::object::child_mut;
 use isopod_api::selector::LabelSelector;
 use isopod_api::status::Status;
-use serde_json::json;
+use isopod_api::{Value, json};
 
 use super::binding::set_condition;
 use crate::body::RequestBody;
@@ -150,8 +149,8 @@ async fn take(
             return Err(Status::too_many_requests(REFUSED, 0).cause("DisruptionBudget", &cause, ""));
         }
         let status = child_mut(&mut budget, "status");
-        status.insert("disruptionsAllowed".to_owned(), (allowed - 1).into());
-        let pods = status.entry("disruptedPods").or_insert_with(|| json!({}));
+        status.insert("disruptionsAllowed", (allowed - 1).into());
+        let pods = status.get_or_insert_with("disruptedPods", || json!({}));
         pods[pod_name] = timestamp(ctx.now);
         Ok(if dry_run { None } else { Some(budget) })
     };

@@ -82,7 +82,7 @@ pub(crate) async fn create_binding(
 
 /// The answer to a successful POST that stores nothing of its own.
 fn success(ctx: &Ctx, resource: &Resource) -> Answer {
-    let status = serde_json::json!({"kind": "Status", "apiVersion": "v1", "metadata": {},
+    let status = isopod_api::json!({"kind": "Status", "apiVersion": "v1", "metadata": {},
         "status": "Success", "code": 201});
     ctx.audit_response(&status);
     Ok(respond::value_response(201, &status, &respond::accept(ctx)?, resource))

@@ -6,9 +6,8 @@ use isopod_api::field::{Error, Path};
 use isopod_api::object::child_mut;
 use isopod_api::selector::LabelSelector;
 use isopod_api::status::Status;
-use isopod_api::{Value, codec, patch};
+use isopod_api::{Value, codec, json, patch};
 use isopod_apiextensions::at;
-use serde_json::json;
 
 use crate::body::RequestBody;
 use crate::context::Ctx;
@@ -116,7 +115,7 @@ pub(crate) fn rescaled(
     let meta = child_mut(&mut new, "metadata");
     for key in ["resourceVersion", "uid", "name", "namespace"] {
         match scale["metadata"].get(key).filter(|v| v.as_str().is_some_and(|t| !t.is_empty())) {
-            Some(value) => meta.insert(key.to_owned(), value.clone()),
+            Some(value) => meta.insert(key, value.clone()),
             None => meta.remove(key),
         };
     }

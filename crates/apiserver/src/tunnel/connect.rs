@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use isopod_api::Value;
 use isopod_api::status::Status;
-use serde_json::json;
+use isopod_api::{Value, json};
 
 use crate::context::Ctx;
 use crate::layers::Operation;

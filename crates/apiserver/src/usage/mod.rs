@@ -10,10 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::{FutureExt as _, StreamExt as _};
-use isopod_api::Value;
 use isopod_api::quantity::{Format, Quantity};
 use isopod_api::status::Status;
-use serde_json::json;
+use isopod_api::{Value, json};
 
 use crate::cache::ordered::Keyed as _;
 use crate::cache::{Entry, Prepared};

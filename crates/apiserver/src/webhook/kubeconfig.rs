@@ -10,11 +10,10 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::HeaderValue;
-use isopod_api::{Value, yaml};
+use isopod_api::{Value, json, yaml};
 use isopod_client::connect::ConnectError;
 use isopod_pki::Leaf;
 use rustls::pki_types::ServerName;
-use serde_json::json;
 
 use super::connection::Connections;
 use super::{Endpoint, Place};

@@ -97,7 +97,7 @@ async fn resolve(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use isopod_api::json;
 
     use super::*;
     use crate::authn::tests_support::Fixed;

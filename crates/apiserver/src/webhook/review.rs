@@ -106,7 +106,7 @@ fn status_of(review: &Value, mut answer: Value) -> Result<Value, Failure> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use isopod_api::json;
 
     use super::*;
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use crate::support::{Caller, server};
 use http_body_util::BodyExt as _;
 use isopod_api::facts::{ResourceFacts, builtin};
+use isopod_api::json;
 use isopod_apiserver::registry::{Form, Registry, Resource};
-use serde_json::json;
 
 const WIDGETS: &str = "/apis/example.com/v1/namespaces/default/widgets";
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use crate::custom_resources::established;
 use crate::support::{Answer, Caller, guarded_server, guarded_server_with};
+use isopod_api::{Value, json};
 use isopod_apiserver::{ApiServer, audit};
-use serde_json::{Value, json};
 
 const GROUP: &str = "/apis/admissionregistration.k8s.io/v1";
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/shop/deployments";

@@ -4,9 +4,8 @@
 use std::time::{Duration, Instant};
 
 use http_body_util::BodyExt as _;
-use isopod_api::Value;
+use isopod_api::{Value, json};
 use isopod_apiserver::layers::PeerCertificates;
-use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_util::sync::CancellationToken;
 

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use crate::support::memory_store::MemoryStore;
 use crate::support::{Caller, Everyone, NOTED, config, server_of};
+use isopod_api::{Value, json};
 use isopod_apiserver::ApiServer;
 use isopod_apiserver::audit;
 use isopod_apiserver::layers::{Layers, PeerCertificates};
-use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_util::sync::CancellationToken;
 

@@ -3,10 +3,9 @@
 
 use std::sync::Arc;
 
-use isopod_api::Value;
+use isopod_api::{Value, json};
 use isopod_apiserver::ApiServer;
 use isopod_apiserver::authz::Configuration;
-use serde_json::json;
 
 use crate::support::reviewer::{Manner, Reviewer};
 use crate::support::{Caller, guarded_server_with};

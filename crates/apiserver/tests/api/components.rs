@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use crate::support::memory_store::MemoryStore;
 use crate::support::{Caller, config, server, server_of};
+use isopod_api::{Value, json};
 use isopod_apiserver::Controllers;
 use isopod_pki::tls::{Clients, ServingCertificate};
-use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 /// A component that gives one answer over TLS, with a certificate that nobody signed.

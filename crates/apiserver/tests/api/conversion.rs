@@ -7,9 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http_body_util::BodyExt as _;
-use isopod_api::Value;
+use isopod_api::{Value, json};
 use isopod_apiserver::ApiServer;
-use serde_json::json;
 
 use crate::custom_resources::established;
 use crate::support::extension::{ADDRESS, in_a_network};

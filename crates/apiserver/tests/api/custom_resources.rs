@@ -7,8 +7,7 @@ use std::time::Duration;
 use crate::support::memory_store::MemoryStore;
 use crate::support::{Answer, Caller, guarded_server, server, server_on};
 use http_body_util::BodyExt as _;
-use isopod_api::Value;
-use serde_json::json;
+use isopod_api::{Value, json};
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const WIDGETS: &str = "/apis/example.com/v1/namespaces/default/widgets";

@@ -4,9 +4,8 @@
 use crate::custom_resources::established;
 use crate::support::{Caller, server};
 use base64::Engine as _;
-use isopod_api::Value;
 use isopod_api::object::api_version;
-use serde_json::json;
+use isopod_api::{Value, json};
 use sha2::Digest as _;
 
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";

@@ -5,11 +5,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use isopod_api::{Value, json};
 use isopod_apiserver::egress::Egress;
 use isopod_pki::tls::{Clients, ServingCertificate, server_config};
 use isopod_pki::{Authority, Identity};
 use parking_lot::Mutex;
-use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream, UnixListener};
 

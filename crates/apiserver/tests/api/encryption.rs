@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use crate::support::memory_store::MemoryStore;
 use crate::support::{Caller, config, server_of};
+use isopod_api::json;
 use isopod_apiserver::ApiServer;
 use isopod_apiserver::registry::encryption;
 use isopod_kv::{RangeRequest, Store as _};
-use serde_json::json;
 
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";

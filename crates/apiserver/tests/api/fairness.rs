@@ -8,9 +8,9 @@ use crate::support::memory_store::MemoryStore;
 use crate::support::{Answer, Caller, config, server_of};
 use async_trait::async_trait;
 use isopod_api::identity::UserInfo;
+use isopod_api::json;
 use isopod_apiserver::layers::{Attributes, Authorizer, Decision};
 use parking_lot::Mutex;
-use serde_json::json;
 use tokio::sync::Semaphore;
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
@@ -114,7 +114,7 @@ async fn stored_objects_are_followed() {
     let server = crate::support::server().await;
     let admin = Caller::new(&server);
     let base = "/apis/flowcontrol.apiserver.k8s.io/v1";
-    let names = |list: &serde_json::Value| -> Vec<String> {
+    let names = |list: &isopod_api::Value| -> Vec<String> {
         let items = list["items"].as_array().unwrap();
         items.iter().map(|i| i["metadata"]["name"].as_str().unwrap().to_owned()).collect()
     };
@@ -142,7 +142,7 @@ async fn stored_objects_are_followed() {
     })
     .await;
     let path = format!("{base}/flowschemas/catch-all");
-    assert_eq!(admin.delete(&path, &serde_json::Value::Null).await.code, 200);
+    assert_eq!(admin.delete(&path, &isopod_api::Value::Null).await.code, 200);
     let change = json!({"spec": {"matchingPrecedence": 9}});
     let exempt = format!("{base}/flowschemas/exempt");
     assert_eq!(admin.patch(&exempt, "merge-patch+json", &change).await.code, 200);

@@ -3,8 +3,7 @@
 
 use crate::custom_resources::established;
 use crate::support::{Answer, Caller, server};
-use isopod_api::Value;
-use serde_json::json;
+use isopod_api::{Value, json};
 
 const GROUP: &str = "mygroup.example.com";
 

@@ -5,9 +5,8 @@ use std::sync::Arc;
 
 use crate::support::memory_store::MemoryStore;
 use crate::support::{Caller, config, server_of};
-use isopod_api::Value;
+use isopod_api::{Value, json};
 use isopod_apiserver::{ApiServer, Gate, Gates};
-use serde_json::json;
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 

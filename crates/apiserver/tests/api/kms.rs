@@ -5,11 +5,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use isopod_api::json;
 use isopod_apiserver::ApiServer;
 use isopod_apiserver::registry::encryption;
 use isopod_kv::{RangeRequest, Store as _};
 use isopod_testkit::kms::{KmsPlugin, Manner};
-use serde_json::json;
 
 use crate::support::memory_store::MemoryStore;
 use crate::support::{Caller, config, server_of};

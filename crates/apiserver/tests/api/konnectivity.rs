@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use futures::StreamExt as _;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use isopod_api::json;
 use isopod_plugins::Bytes;
 use isopod_plugins::konnectivity::{CloseResponse, Data, DialResponse, PROXY, Packet, Payload};
 use parking_lot::Mutex;
 use prost::Message as _;
-use serde_json::json;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;

@@ -3,9 +3,8 @@
 
 use crate::support::memory_store::MemoryStore;
 use crate::support::{Caller, config, server, server_of};
-use isopod_api::Value;
+use isopod_api::{Value, json};
 use isopod_apiserver::RuntimeConfig;
-use serde_json::json;
 
 #[tokio::test]
 async fn an_object_of_the_cluster_loses_its_namespace() {

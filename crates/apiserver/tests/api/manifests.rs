@@ -8,8 +8,7 @@ use crate::custom_resources;
 use crate::support::{Caller, guarded_server, server};
 use isopod_api::facts::builtin;
 use isopod_api::object::split_api_version;
-use isopod_api::{Value, codec, schema};
-use serde_json::json;
+use isopod_api::{Value, codec, json, schema};
 
 /// The objects of a file, those of lists one by one.
 fn objects(text: &str) -> Vec<Value> {

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
 
 use crate::support::{Caller, server};
-use serde_json::json;
+use isopod_api::json;
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 

@@ -4,8 +4,7 @@
 
 use std::time::Duration;
 
-use isopod_api::Value;
-use serde_json::json;
+use isopod_api::{Value, json};
 
 use crate::custom_resources::established;
 use crate::support::{Answer, Caller, server};

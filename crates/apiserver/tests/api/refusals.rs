@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use crate::support::{Caller, guarded_server, guarded_server_with};
+use isopod_api::json;
 use isopod_apiserver::ApiServer;
 use isopod_apiserver::layers::PeerCertificates;
-use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_util::sync::CancellationToken;
 

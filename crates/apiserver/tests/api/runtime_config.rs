@@ -7,10 +7,9 @@ use crate::support::memory_store::MemoryStore;
 use crate::support::{Caller, config, guarded_server_with, server, server_of};
 use isopod_api::codec::proto;
 use isopod_api::facts::builtin;
-use isopod_api::{Value, object};
+use isopod_api::{Value, json, object};
 use isopod_apiserver::{ApiServer, RuntimeConfig};
 use isopod_kv::{RangeRequest, Store as _};
-use serde_json::json;
 
 async fn serving(store: &Arc<MemoryStore>, entries: &[&str]) -> Arc<ApiServer> {
     let mut config = config();

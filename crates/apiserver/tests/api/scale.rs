@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
 
 use crate::support::{Caller, server};
-use serde_json::json;
+use isopod_api::json;
 
 #[tokio::test]
 async fn who_applies_a_scale_owns_the_number() {

@@ -2,8 +2,7 @@
 //! CustomResourceConversionWebhook and AdmissionWebhook ask at once, and do not wait for what follows from a change.
 #![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
 
-use isopod_api::Value;
-use serde_json::json;
+use isopod_api::{Value, json};
 
 use crate::custom_resources::established;
 use crate::support::{Caller, server};

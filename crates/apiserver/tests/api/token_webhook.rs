@@ -5,10 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http_body_util::{BodyExt as _, Full};
-use isopod_api::Value;
+use isopod_api::{Value, json};
 use isopod_apiserver::ApiServer;
 use isopod_apiserver::authn::webhook::TokenWebhook;
-use serde_json::json;
 
 use crate::support::reviewer::{Manner, Reviewer};
 use crate::support::{Caller, guarded_server_with};

@@ -3,8 +3,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use isopod_api::Value;
-use serde_json::json;
+use isopod_api::{Value, json};
 
 use crate::support::{Caller, guarded_server_with};
 

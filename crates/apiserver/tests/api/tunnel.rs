@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use crate::support::memory_store::MemoryStore;
 use crate::support::{Caller, Everyone, config, server_of};
+use isopod_api::json;
 use isopod_apiserver::ApiServer;
 use isopod_apiserver::layers::PeerCertificates;
-use serde_json::json;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, DuplexStream};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;

@@ -3,7 +3,7 @@
 
 use crate::support::Caller;
 use crate::tunnel::cluster;
-use serde_json::json;
+use isopod_api::json;
 
 const GROUP: &str = "/apis/metrics.k8s.io/v1beta1";
 

@@ -137,7 +137,7 @@ pub(crate) fn identity(item: &Value<'_>, told: Told<'_>, work: &mut Work) -> Res
         (Told::Keyed(keys), Value::Map(map)) => {
             for key in keys {
                 let value = match &map.entries {
-                    Entries::Lying(map) => map.get(&**key).map(|value| shown(&json::plain(value))),
+                    Entries::Lying(map) => map.get(key).map(|value| shown(&json::plain(value))),
                     Entries::Made(map, _) | Entries::Open(map) => {
                         let key = Key::new(&Value::String((**key).into()));
                         key.and_then(|key| map.get(&key)).map(shown)

@@ -115,7 +115,7 @@ pub(super) fn field<'v>(
         return value.map(|(value, schema)| seen(value, Some(schema))).transpose();
     }
     let Some(name) = escape::unescape(name) else { return Ok(None) };
-    let value = map.get(&*name).filter(|value| !value.is_null()).zip(schema::property(schema, &name));
+    let value = map.get(&name).filter(|value| !value.is_null()).zip(schema::property(schema, &name));
     value.map(|(value, schema)| seen(value, Some(schema))).transpose()
 }
 
@@ -125,7 +125,7 @@ pub(super) fn keys<'v>(map: &'v JsonMap, schema: Option<&'v dyn Schema>) -> Vec<
         return map.keys().map(|key| Value::String(key.as_str().into())).collect();
     };
     let known = map.keys().filter(|key| of_field(schema, key).is_some());
-    let escaped = |key: &'v String| match is_object(schema).then(|| escape::escape(key)).flatten() {
+    let escaped = |key: &'v isopod_api::Text| match is_object(schema).then(|| escape::escape(key)).flatten() {
         Some(std::borrow::Cow::Owned(escaped)) => Value::text(escaped),
         _ => Value::String(key.as_str().into()),
     };

@@ -4,9 +4,9 @@
 //! know no such time where the API calls it required: in `metav1.Condition` and in the series of an Event. Anybody who
 //! may write a status can leave it out, and one such object would end the watch of its whole kind.
 
+use isopod_api::Value;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 use serde_json::value::RawValue;
 
 /// What Go's zero time is.
@@ -98,7 +98,7 @@ fn set(value: &mut Value, time: &str) -> bool {
     let Value::Object(fields) = value else { return false };
     let missing = fields.get(time).is_none_or(Value::is_null);
     if missing {
-        fields.insert(time.to_owned(), ZERO_TIME.into());
+        fields.insert(time, ZERO_TIME.into());
     }
     missing
 }

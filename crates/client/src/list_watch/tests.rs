@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use http::{Request, Response};
 use isopod_api::identity::UserInfo;
+use isopod_api::{Value, json};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::client::Body;
 use parking_lot::Mutex;
-use serde_json::{Value, json};
 
 use super::*;
 

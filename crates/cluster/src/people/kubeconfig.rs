@@ -2,9 +2,8 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use isopod_api::yaml;
+use isopod_api::{json, yaml};
 use kube::api::ListParams;
-use serde_json::json;
 
 use super::Login;
 use crate::error::{Context, Error};

@@ -1,8 +1,9 @@
 //! What people may do, as it stands in the cluster's bindings, whoever made those.
 
+use isopod_api::json;
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams, Preconditions};
 use kube::core::DynamicObject;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::{NAMESPACE, is};
 use crate::error::{Context, Error, refused};
@@ -97,7 +98,7 @@ pub(super) async fn role_kind(
     Err(refused(format!("there is no role {role}: `kubectl get clusterroles` lists what there is")))
 }
 
-pub(super) fn binding(name: &str, role: &str, role_kind: &str, namespace: Option<&str>) -> Value {
+pub(super) fn binding(name: &str, role: &str, role_kind: &str, namespace: Option<&str>) -> isopod_api::Value {
     let mut binding = json!({
         "apiVersion": RBAC,
         "kind": if namespace.is_some() { "RoleBinding" } else { "ClusterRoleBinding" },
@@ -115,8 +116,8 @@ pub(super) fn binding(name: &str, role: &str, role_kind: &str, namespace: Option
 mod tests {
     use super::*;
 
-    fn object(value: Value) -> DynamicObject {
-        serde_json::from_value(value).expect("an object")
+    fn object(value: isopod_api::Value) -> DynamicObject {
+        isopod_api::object::typed(&value).expect("an object")
     }
 
     #[test]

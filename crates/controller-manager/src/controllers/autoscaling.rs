@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use futures::FutureExt;
+use isopod_api::Value;
 use isopod_api::selector::LabelSelector;
 use isopod_client::{Change, Informer, ObjectKey};
 use isopod_reconcile::autoscaling::{
@@ -18,7 +19,6 @@ use k8s_openapi::api::autoscaling::v1::Scale;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
-use serde_json::Value;
 
 use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running};

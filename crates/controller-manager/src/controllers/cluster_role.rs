@@ -1,12 +1,12 @@
 //! ClusterRoles that are the sum of others.
 
 use isopod_api::object::value_of;
+use isopod_api::{Value, json};
 use isopod_client::ObjectKey;
 use isopod_reconcile::meta::Meta;
 use isopod_reconcile::plan::{Action, PatchKind, Plan, Target};
 use isopod_rules::rbac::aggregate::aggregated_rules;
 use k8s_openapi::api::rbac::v1::ClusterRole;
-use serde_json::{Value, json};
 
 use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running};

@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use isopod_api::object::{typed, value_of};
+use isopod_api::{Value, json};
 use isopod_client::{Change, Informer, ObjectKey, WorkQueue};
 use isopod_reconcile::meta::Meta;
 use isopod_reconcile::plan::{Action, Plan, Resource, Target};
 use isopod_reconcile::pods as podview;
 use isopod_rules::quota;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ResourceQuota, Service};
-use serde_json::{Value, json};
 
 use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running};

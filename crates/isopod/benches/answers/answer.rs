@@ -26,7 +26,7 @@ impl Answer {
         scrub(&mut body, &sent.to_string(), &uid);
         if body["metadata"].is_object() {
             let metadata = child_mut(&mut body, "metadata");
-            OWN.iter().for_each(|key| _ = metadata.remove(*key));
+            OWN.iter().for_each(|key| _ = metadata.remove(key));
             if let Some(managed) = metadata.remove("managedFields") {
                 metadata.insert("managedFields".to_owned(), by_manager(&managed));
             }
@@ -95,7 +95,7 @@ fn by_manager(managed: &Value) -> Value {
         let name = [text("manager"), text("operation"), text("apiVersion"), text("subresource")].join(" ");
         out.insert(name, record["fieldsV1"].clone());
     }
-    serde_json::to_value(out).unwrap_or_default()
+    isopod_api::json!(out)
 }
 
 /// Replaces what a server has chosen.
@@ -113,10 +113,10 @@ fn scrub(value: &mut Value, sent: &str, uid: &str) {
         }
         Value::Array(list) => list.iter_mut().for_each(|value| scrub(value, sent, uid)),
         Value::String(text) if text.starts_with(SERVICES) && !sent.contains(text.as_str()) => {
-            *text = "an address".to_owned();
+            *text = "an address".into();
         }
         Value::String(text) if text.parse::<jiff::Timestamp>().is_ok() && !sent.contains(text.as_str()) => {
-            *text = "a time".to_owned();
+            *text = "a time".into();
         }
         Value::String(text) => *text = text.replace(uid, "its uid"),
         _ => {}
@@ -127,7 +127,7 @@ fn differing(ours: &Value, theirs: &Value, at: &str, out: &mut Vec<String>) {
     match (ours, theirs) {
         _ if ours == theirs => {}
         (Value::Object(one), Value::Object(other)) => {
-            for key in one.keys().chain(other.keys().filter(|key| !one.contains_key(*key))) {
+            for key in one.keys().chain(other.keys().filter(|key| !one.contains_key(key))) {
                 differing(&ours[key.as_str()], &theirs[key.as_str()], &format!("{at}/{key}"), out);
             }
         }

@@ -1,7 +1,6 @@
 //! Small changes of an object: a field removed, emptied, of a wrong type, out of range, or with the value of another.
 
-use isopod_api::Value;
-use serde_json::json;
+use isopod_api::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
@@ -73,7 +72,7 @@ impl Pool {
             Value::Object(map) => {
                 for (key, value) in map {
                     if let Some(text) = value.as_str() {
-                        self.0.entry(key.clone()).or_default().insert(text.to_owned());
+                        self.0.entry(key.to_string()).or_default().insert(text.to_owned());
                     }
                     self.add(value);
                 }

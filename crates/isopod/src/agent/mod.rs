@@ -262,7 +262,7 @@ fn label_control_plane(
     shutdown: &CancellationToken,
 ) {
     let (node, stop) = (node.to_owned(), shutdown.clone());
-    let label = serde_json::json!({"metadata": {"labels": {"node-role.kubernetes.io/control-plane": ""}}});
+    let label = isopod_api::json!({"metadata": {"labels": {"node-role.kubernetes.io/control-plane": ""}}});
     parts.spawn(async move {
         let api: kube::Api<NodeObject> = kube::Api::all(client.clone());
         let mut watch = isopod_client::Watch::<NodeObject>::object(client, None, &node);

@@ -162,7 +162,7 @@ fn show_status(status: &FileStatus, output: Output) -> String {
              \"Version\" : \"{version}\"\n"
         ),
         Output::Json => {
-            let json = serde_json::json!({
+            let json = isopod_api::json!({
                 "hash": hash, "revision": revision, "totalKey": total_keys, "totalSize": total_bytes,
                 "version": version,
             });
@@ -183,7 +183,7 @@ fn show_hash(hash: &FileHash, output: Output) -> String {
             "\"Hash\" : {hash}\n\"Hash revision\" : {hash_revision}\n\"Compact revision\" : {compact_revision}\n"
         ),
         Output::Json => {
-            let json = serde_json::json!({
+            let json = isopod_api::json!({
                 "hash": hash, "hashRevision": hash_revision, "compactRevision": compact_revision,
             });
             format!("{json}\n")

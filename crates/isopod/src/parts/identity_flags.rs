@@ -2,13 +2,12 @@
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
-use isopod_api::duration;
 use isopod_api::yaml::{self, Document};
+use isopod_api::{Value, duration, json};
 use isopod_apiserver::authn::oidc::{self, Issuers};
 use isopod_apiserver::authn::webhook::{self, TokenWebhook};
 use isopod_apiserver::authz::Configuration;
 use serde::Deserialize;
-use serde_json::{Value, json};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -2,8 +2,8 @@
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
+use isopod_api::{Value, json};
 use isopod_apiserver::authn::oidc::{ALGORITHMS, Issuers};
-use serde_json::{Value, json};
 use std::path::PathBuf;
 
 /// The flags.

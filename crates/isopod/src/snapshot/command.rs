@@ -219,8 +219,8 @@ impl Row {
         }
     }
 
-    fn json(&self) -> serde_json::Value {
-        serde_json::json!({
+    fn json(&self) -> isopod_api::Value {
+        isopod_api::json!({
             "name": self.name, "time": self.time, "bytes": self.bytes, "revision": self.revision,
             "place": self.place,
         })

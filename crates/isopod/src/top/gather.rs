@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use isopod_api::Value;
 use isopod_api::quantity::Quantity;
 use isopod_client::{Clock, Informer, Informers, SystemClock};
 use k8s_openapi::api::core::v1::{Event, Node, Pod};
-use serde_json::Value;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 

@@ -88,7 +88,7 @@ pub async fn bootstrap(kubeconfig: &Path, first: &Path, node: &str, directory: &
     for user in &mut file.auth_infos {
         user.auth_info = Some(own.clone());
     }
-    let file = serde_json::to_value(&file).map_err(|error| unusable("the kubeconfig")(&error))?;
+    let file = isopod_api::object::value_of(&file);
     Ok(isopod_pki::write_private(kubeconfig, isopod_api::yaml::to_string(&file).as_bytes())?)
 }
 

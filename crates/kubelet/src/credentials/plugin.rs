@@ -156,7 +156,7 @@ mod tests {
     const VERSION: &str = "credentialprovider.kubelet.k8s.io/v1";
 
     async fn run(script: &str, limit: Duration) -> Result<Response, String> {
-        let provider: Provider = serde_json::from_value(serde_json::json!({
+        let provider: Provider = isopod_api::object::typed(&isopod_api::json!({
             "apiVersion": VERSION, "args": ["-c", script, "plugin"], "env": [{"name": "SECRET", "value": "s3cret"}],
         }))
         .unwrap();

@@ -1,5 +1,6 @@
 //! Growing a volume on the node after its claim was expanded, and telling the claim how that goes, as upstream.
 
+use isopod_api::{Value, json};
 use isopod_plugins::csi::{
     Capability, CapacityRange, NODE_EXPAND_VOLUME, NodeExpandVolumeRequest, NodeExpandVolumeResponse,
 };
@@ -9,7 +10,6 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimCon
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::Api;
 use kube::api::{Patch, PatchParams};
-use serde_json::{Value, json};
 
 use super::driver::{Capabilities, Driver};
 use super::mount::{Source, Wanted};

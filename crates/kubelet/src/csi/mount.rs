@@ -362,16 +362,16 @@ impl Work<'_> {
     /// Tokens of the pod's service account, for the audiences that the driver asks for.
     async fn tokens(&self) -> Result<Option<(String, String)>, String> {
         let asked = self.about.as_ref().and_then(|d| d.spec.token_requests.as_deref()).unwrap_or_default();
-        let mut tokens = serde_json::Map::new();
+        let mut tokens = isopod_api::Map::new();
         for request in asked {
             let audience = request.audience.as_str();
             let held = self.kubelet.tokens.held(self.wanted.pod, audience, request.expiration_seconds).await;
             let held = held.map_err(|e| format!("failed to get service account token attributes: {e}"))?;
             let expires = held.expires.to_string();
-            let token = serde_json::json!({"token": held.token, "expirationTimestamp": expires});
+            let token = isopod_api::json!({"token": held.token, "expirationTimestamp": expires});
             tokens.insert(audience.to_owned(), token);
         }
-        let text = serde_json::Value::Object(tokens).to_string();
+        let text = isopod_api::Value::Object(tokens).to_string();
         Ok((!asked.is_empty()).then(|| ("csi.storage.k8s.io/serviceAccount.tokens".to_owned(), text)))
     }
 }

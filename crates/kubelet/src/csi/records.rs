@@ -9,7 +9,7 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use serde_json::json;
+use isopod_api::json;
 
 const DATA: &str = "vol_data.json";
 const PLUGIN: &str = "kubernetes.io~csi";

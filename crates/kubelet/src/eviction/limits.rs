@@ -41,14 +41,14 @@ fn is_held(p: &PodShared) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn critical_and_static_pods_stay() {
-        let held = |priority: i32, limits: serde_json::Value, is_static: bool| {
+        let held = |priority: i32, limits: isopod_api::Value, is_static: bool| {
             let containers = json!([{"name": "c", "resources": {"limits": limits}}]);
             let pod = json!({"spec": {"priority": priority, "containers": containers}});
-            is_held(&PodShared::new(Arc::new(serde_json::from_value(pod).unwrap()), is_static))
+            is_held(&PodShared::new(Arc::new(isopod_api::object::typed(&pod).unwrap()), is_static))
         };
         let limits = json!({"ephemeral-storage": "1Ki"});
         assert!(held(1_000_000_000, limits.clone(), false) && !held(0, json!({}), false));

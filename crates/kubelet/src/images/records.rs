@@ -194,7 +194,7 @@ mod tests {
         let record = records.pulled("sha256:1").unwrap().unwrap();
         assert_eq!(record.credential_mapping["r.example/a"].kubernetes_secrets[0].name, "s");
         records.write_pulled(record).unwrap();
-        let json = |text: &str| serde_json::from_str::<serde_json::Value>(text).unwrap();
+        let json = |text: &str| serde_json::from_str::<isopod_api::Value>(text).unwrap();
         assert_eq!(json(&std::fs::read_to_string(&file).unwrap()), json(UPSTREAM));
         // One that cannot be read is an error where its image is asked for, and no more than that.
         std::fs::write(file.with_file_name(file_name("sha256:2")), "{").unwrap();

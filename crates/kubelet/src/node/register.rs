@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use isopod_api::json;
 use k8s_openapi::api::core::v1::{Node, NodeSpec};
 use kube::Api;
 use kube::api::{Patch, PatchParams, PostParams};
-use serde_json::json;
 
 use super::facts;
 use crate::kubelet::Kubelet;

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use isopod_api::object::value_of;
+use isopod_api::{Map, Value, json};
 use isopod_cri::v1;
 use isopod_podplan::restart_all;
 use jiff::{SignedDuration, Timestamp};
@@ -15,7 +16,6 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::Api;
 use kube::api::{Patch, PatchParams};
-use serde_json::{Map, Value, json};
 use tokio::sync::Notify;
 
 use super::{facts, register};
@@ -285,16 +285,16 @@ async fn write(
 
 /// A strategic merge patch of the status: what is new, has changed or is gone. A node that others have made may have no
 /// status.
-fn difference(old: Option<&NodeStatus>, new: &NodeStatus) -> Map<String, Value> {
+fn difference(old: Option<&NodeStatus>, new: &NodeStatus) -> Map {
     let (before, after) = (old.map_or(Value::Null, value_of), value_of(new));
     let Value::Object(after) = after else { return Map::new() };
     changes(before.as_object().unwrap_or(&Map::new()), after)
 }
 
 /// Maps merge key by key, so what is gone has to be named: a resource that an operator took from the node, for one.
-fn changes(before: &Map<String, Value>, after: Map<String, Value>) -> Map<String, Value> {
-    let gone = before.keys().filter(|key| !after.contains_key(*key));
-    let mut out: Map<String, Value> = gone.map(|key| (key.clone(), Value::Null)).collect();
+fn changes(before: &Map, after: Map) -> Map {
+    let gone = before.keys().filter(|key| !after.contains_key(key));
+    let mut out: Map = gone.map(|key| (key.clone(), Value::Null)).collect();
     for (key, value) in after {
         let value = match (before.get(&key), value) {
             (Some(known), value) if *known == value => continue,

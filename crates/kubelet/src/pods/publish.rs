@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use isopod_api::object::value_of;
+use isopod_api::{Map, Value, json};
 use isopod_podplan::conditions::RESIZE;
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodStatus};
 use kube::Api;
 use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
-use serde_json::{Map, Value, json};
 use tokio::sync::watch;
 
 use crate::kubelet::Kubelet;
@@ -113,7 +113,7 @@ fn gone(error: &kube::Error) -> bool {
 }
 
 /// A strategic merge patch of the status: what changed, and `null` for what went.
-pub(crate) fn difference(from: &PodStatus, to: &PodStatus) -> Map<String, Value> {
+pub(crate) fn difference(from: &PodStatus, to: &PodStatus) -> Map {
     let (Value::Object(old), Value::Object(new)) = (value_of(from), value_of(to)) else {
         return Map::new();
     };
@@ -131,7 +131,7 @@ pub(crate) fn difference(from: &PodStatus, to: &PodStatus) -> Map<String, Value>
         };
         out.insert(key.clone(), patch);
     }
-    for key in old.keys().filter(|k| !new.contains_key(*k)) {
+    for key in old.keys().filter(|k| !new.contains_key(k)) {
         out.insert(key.clone(), Value::Null);
     }
     out
@@ -146,7 +146,7 @@ fn conditions(from: Option<&[PodCondition]>, to: Option<&[PodCondition]>) -> Val
         if let (Some(old), Value::Object(map)) = (from.iter().find(|o| o.type_ == c.type_), &mut value) {
             for (key, gone) in [("reason", old.reason.is_some()), ("message", old.message.is_some())] {
                 if gone {
-                    map.entry(key).or_insert(Value::Null);
+                    map.get_or_insert_with(key, Value::default);
                 }
             }
         }
@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     fn status(v: Value) -> PodStatus {
-        serde_json::from_value(v).unwrap()
+        isopod_api::object::typed(&v).unwrap()
     }
 
     #[test]

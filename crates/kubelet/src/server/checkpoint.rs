@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use http::{Response, StatusCode};
+use isopod_api::json;
 use isopod_cri::v1;
 use isopod_podplan::observed::ContainerState;
 use isopod_podplan::spec;
-use serde_json::json;
 
 use super::{Body, Query, plain};
 use crate::kubelet::Kubelet;

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::Response;
+use isopod_api::{Value, json};
 use isopod_podplan::reserve;
 use isopod_podplan::resources::Amounts;
 use isopod_podplan::thresholds::Threshold;
-use serde_json::{Value, json};
 
 use super::{Body, json as answer};
 use crate::config::Config;

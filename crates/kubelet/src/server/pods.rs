@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use http::Response;
+use isopod_api::json;
 use k8s_openapi::api::core::v1::Pod;
-use serde_json::json;
 
 use super::{Body, json as answer};
 use crate::kubelet::Kubelet;

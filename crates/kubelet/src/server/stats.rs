@@ -6,10 +6,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use http::Response;
+use isopod_api::{Map, Value, json};
 use isopod_cri::v1;
 use jiff::Timestamp;
 use parking_lot::Mutex;
-use serde_json::{Map, Value, json};
 
 use super::{Body, volumes};
 use crate::kubelet::Kubelet;
@@ -78,7 +78,7 @@ fn time(nanos: i64) -> Value {
 fn without_nulls(value: Value) -> Value {
     match value {
         Value::Object(map) => {
-            let kept: Map<String, Value> =
+            let kept: Map =
                 map.into_iter().map(|(k, v)| (k, without_nulls(v))).filter(|(_, v)| !v.is_null()).collect();
             if kept.is_empty() { Value::Null } else { Value::Object(kept) }
         }

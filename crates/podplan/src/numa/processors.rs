@@ -315,7 +315,7 @@ impl Processors {
 mod tests {
     use super::super::topology::machines::*;
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     fn set(text: &str) -> CpuSet {
         text.parse().unwrap()
@@ -334,8 +334,8 @@ mod tests {
         let count = |cpu: &str, limit: &str| {
             let amounts = |cpu: &str| json!({"cpu": cpu, "memory": "1Gi"});
             let resources = json!({"requests": amounts(cpu), "limits": amounts(limit)});
-            let pod: Pod = serde_json::from_value(
-                json!({"spec": {"containers": [{"name": "c", "resources": resources}]}}),
+            let pod: Pod = isopod_api::object::typed(
+                &json!({"spec": {"containers": [{"name": "c", "resources": resources}]}}),
             )
             .unwrap();
             wanted(&pod, &spec::main(&pod)[0])

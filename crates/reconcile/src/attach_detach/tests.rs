@@ -1,7 +1,7 @@
 //! One node with one volume, from pass to pass.
 
 use expect_test::{Expect, expect};
-use serde_json::{Value, json};
+use isopod_api::{Value, json};
 
 use super::*;
 use crate::meta::plus_seconds;
@@ -10,26 +10,26 @@ use crate::plan::describe;
 fn volume(mode: &str) -> Volume {
     let volume = json!({"metadata": {"name": "pv"}, "spec": {"accessModes": [mode],
         "csi": {"driver": "d.example", "volumeHandle": "7"}}});
-    Volume::of(&serde_json::from_value(volume).unwrap()).unwrap()
+    Volume::of(&isopod_api::object::typed(&volume).unwrap()).unwrap()
 }
 
 fn node(more: Value) -> Node {
     let mut node = json!({"metadata": {"name": "n", "resourceVersion": "5", "annotations": {MANAGED: "true"}},
         "status": {"conditions": [{"type": "Ready", "status": "True"}]}});
     isopod_api::patch::merge_patch(&mut node, &more);
-    serde_json::from_value(node).unwrap()
+    isopod_api::object::typed(&node).unwrap()
 }
 
 fn pod(name: &str) -> Arc<Pod> {
     let pod =
         json!({"metadata": {"name": name, "namespace": "d"}, "spec": {"containers": [], "nodeName": "n"}});
-    Arc::new(serde_json::from_value(pod).unwrap())
+    Arc::new(isopod_api::object::typed(&pod).unwrap())
 }
 
 fn attachment(status: Value) -> Arc<VolumeAttachment> {
     let attachment = json!({"metadata": {"name": volume("ReadWriteOnce").attachment("n")}, "status": status,
         "spec": {"attacher": "d.example", "nodeName": "n", "source": {"persistentVolumeName": "pv"}}});
-    Arc::new(serde_json::from_value(attachment).unwrap())
+    Arc::new(isopod_api::object::typed(&attachment).unwrap())
 }
 
 /// One node through its life.
@@ -78,7 +78,7 @@ fn names_are_those_that_kubelets_and_attachers_look_for() {
     assert!(!volume.exclusive);
     let foreign = json!({"metadata": {"name": "theirs"}, "spec": {"attacher": "d.example", "nodeName": "n",
         "source": {"persistentVolumeName": "pv"}}});
-    let foreign: VolumeAttachment = serde_json::from_value(foreign).unwrap();
+    let foreign: VolumeAttachment = isopod_api::object::typed(&foreign).unwrap();
     let reporting = node(json!({"status": {"volumesAttached": [{"name": IN_USE, "devicePath": ""}]}}));
     assert_eq!(attached(&foreign, None, Some(&reporting)), None);
     let own = attached(&attachment(json!(null)), None, Some(&reporting)).expect("the status tells");
@@ -206,7 +206,7 @@ fn pods_need_volumes_until_their_last_container_ends() {
         let pod = json!({"metadata": {"name": "p", "deletionTimestamp": deleted},
             "spec": {"containers": [], "nodeName": "n"}, "status": {"phase": phase, "containerStatuses": [
                 {"name": "c", "image": "", "imageID": "", "ready": false, "restartCount": 0, "state": state}]}});
-        needs_volumes(&serde_json::from_value(pod).unwrap())
+        needs_volumes(&isopod_api::object::typed(&pod).unwrap())
     };
     let ended = json!({"terminated": {"exitCode": 0}});
     assert!(needs("Running", false, ended.clone()), "it may start again");
@@ -218,13 +218,13 @@ fn pods_need_volumes_until_their_last_container_ends() {
 #[test]
 fn volumes_that_drivers_have_taken_over() {
     let source = json!({"awsElasticBlockStore": {"volumeID": "vol-1"}});
-    let old = serde_json::from_value(json!({"metadata": {"name": "pv"}, "spec": source})).unwrap();
+    let old = isopod_api::object::typed(&json!({"metadata": {"name": "pv"}, "spec": source})).unwrap();
     let persistent = Volume::of(&old).unwrap();
     assert_eq!((persistent.name.as_str(), persistent.driver.as_str()), ("pv", "ebs.csi.aws.com"));
 
     let pod = json!({"metadata": {"name": "p", "namespace": "d"}, "spec": {"containers": [], "volumes": [
         {"name": "v", "awsElasticBlockStore": {"volumeID": "vol-1"}}, {"name": "w", "emptyDir": {}}]}});
-    let pod: Arc<Pod> = Arc::new(serde_json::from_value(pod).unwrap());
+    let pod: Arc<Pod> = Arc::new(isopod_api::object::typed(&pod).unwrap());
     let [own] = Volume::of_pod(&pod).try_into().unwrap();
     assert_eq!(own.in_status(), persistent.in_status());
     let node = node(json!({}));
@@ -242,6 +242,6 @@ fn volumes_that_drivers_have_taken_over() {
     let source = &body.value()["spec"]["source"];
     assert_eq!(source["inlineVolumeSpec"]["csi"]["volumeHandle"], "vol-1");
     assert!(source["persistentVolumeName"].is_null());
-    let there = serde_json::from_value(body.value().clone()).unwrap();
+    let there = isopod_api::object::typed(&body.value().clone()).unwrap();
     assert_eq!(attached(&there, None, None), Some(own));
 }

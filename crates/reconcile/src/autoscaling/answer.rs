@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use isopod_api::Value;
 use isopod_api::quantity::Quantity;
 use isopod_api::selector::LabelSelector;
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::{CrossVersionObjectReference, MetricSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector as ApiSelector;
-use serde_json::Value;
 
 /// Span of a custom metric that names none.
 const WINDOW_DEFAULT: Duration = Duration::from_secs(60);
@@ -237,10 +237,10 @@ fn custom(item: &Value) -> Option<(String, Sample)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     fn metric(value: Value) -> MetricSpec {
-        serde_json::from_value(value).unwrap()
+        isopod_api::object::typed(&value).unwrap()
     }
 
     #[test]

@@ -71,7 +71,7 @@ fn of_containers(spec: &PodSpec, resource: &str) -> Option<i64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     /// Requests of the pod itself, of its containers (`main`, `side`), and of its init containers, of which the second is
     /// a sidecar; in thousandths of a core, without one where it is negative.
@@ -87,7 +87,7 @@ mod tests {
         let [main, side] = containers.map(requests);
         let spec = json!({"resources": requests(own), "initContainers": init.collect::<Vec<_>>(),
             "containers": [{"name": "main", "resources": main}, {"name": "side", "resources": side}]});
-        serde_json::from_value(json!({"metadata": {"name": "web"}, "spec": spec})).unwrap()
+        isopod_api::object::typed(&json!({"metadata": {"name": "web"}, "spec": spec})).unwrap()
     }
 
     /// Arguments of [`pod`], the container that is asked for, and the answer.
@@ -117,7 +117,7 @@ mod tests {
         let memory_alone = |containers, init: &[i64]| {
             let mut pod = pod(-1, containers, init);
             let spec = pod.spec.as_mut().unwrap();
-            spec.resources = serde_json::from_value(json!({"requests": {"memory": "1Gi"}})).unwrap();
+            spec.resources = isopod_api::object::typed(&json!({"requests": {"memory": "1Gi"}})).unwrap();
             pod
         };
         let milli = |pod: &Pod| of_pod(pod, "cpu", None);
@@ -126,7 +126,7 @@ mod tests {
         let missing = "missing pod-level request for cpu in Pod web";
         assert_eq!(milli(&memory_alone([-1, -1], &[])), Err(missing.to_owned()));
         let mut sandboxed = pod(800, [100, 50], &[]);
-        sandboxed.spec.as_mut().unwrap().overhead = serde_json::from_value(json!({"cpu": "7m"})).unwrap();
+        sandboxed.spec.as_mut().unwrap().overhead = isopod_api::object::typed(&json!({"cpu": "7m"})).unwrap();
         assert_eq!(milli(&sandboxed), Ok(807));
     }
 }

@@ -4,7 +4,7 @@ use super::*;
 use crate::meta::plus_seconds;
 use crate::plan::{Write, describe};
 use expect_test::{Expect, expect};
-use serde_json::{Value, json};
+use isopod_api::{Value, json};
 
 fn now() -> Timestamp {
     "2026-01-01T01:00:00Z".parse().unwrap()
@@ -19,13 +19,13 @@ fn autoscaler(extra: Value) -> HorizontalPodAutoscaler {
     for (key, value) in extra.as_object().unwrap() {
         spec[key] = value.clone();
     }
-    serde_json::from_value(json!({"metadata": {"name": "web", "namespace": "d"}, "spec": spec})).unwrap()
+    isopod_api::object::typed(&json!({"metadata": {"name": "web", "namespace": "d"}, "spec": spec})).unwrap()
 }
 
 fn scale(replicas: i32, selector: &str) -> Scale {
     let status = json!({"replicas": replicas, "selector": selector});
-    serde_json::from_value(
-        json!({"metadata": {"name": "web"}, "spec": {"replicas": replicas}, "status": status}),
+    isopod_api::object::typed(
+        &json!({"metadata": {"name": "web"}, "spec": {"replicas": replicas}, "status": status}),
     )
     .unwrap()
 }
@@ -41,7 +41,7 @@ fn busy(pods: i32, milli: i64) -> Seen {
             "status": {"phase": "Running", "startTime": at,
                 "conditions": [{"type": "Ready", "status": "True", "lastTransitionTime": at}]},
         });
-        Arc::new(serde_json::from_value::<Pod>(pod).unwrap())
+        Arc::new(isopod_api::object::typed::<Pod>(&pod).unwrap())
     };
     let sample = Sample { value: milli, at: now(), window: Duration::from_secs(15) };
     let samples = names.iter().map(|name| (name.clone(), sample)).collect();
@@ -233,7 +233,7 @@ fn a_pass_that_changes_nothing_writes_nothing() {
         let plan = decision.conclude(Ok(()), &mut memory);
         assert_eq!(plan.actions().count(), writes, "{}", describe(&plan));
         if let Some(Write::Update { body, .. }) = plan.actions().next().map(|action| &action.write) {
-            autoscaler = serde_json::from_value(body.value()).unwrap();
+            autoscaler = isopod_api::object::typed(&body.value()).unwrap();
         }
     }
 }

@@ -1,7 +1,7 @@
 //! CronJobs by table.
 
 use expect_test::{Expect, expect};
-use serde_json::{Value, json};
+use isopod_api::{Value, json};
 
 use super::*;
 use crate::plan::{Outcome, describe};
@@ -15,13 +15,13 @@ fn cron(spec: Value, status: Value) -> Arc<CronJob> {
     for (key, inner) in spec.as_object().unwrap() {
         value["spec"][key] = inner.clone();
     }
-    Arc::new(serde_json::from_value(value).unwrap())
+    Arc::new(isopod_api::object::typed(&value).unwrap())
 }
 
 fn job(name: &str, condition: Option<&str>) -> Arc<Job> {
     let conditions = condition.map(|kind| json!([{"type": kind, "status": "True"}])).unwrap_or(json!([]));
     Arc::new(
-        serde_json::from_value(json!({
+        isopod_api::object::typed(&json!({
             "metadata": {"name": name, "namespace": "d", "uid": name}, "spec": {"template": {}},
             "status": {"conditions": conditions, "startTime": "2026-01-01T00:00:00Z",
                 "completionTime": "2026-01-01T00:01:00Z"},

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use isopod_api::json;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, DaemonSetSpec};
 use k8s_openapi::api::core::v1::Pod;
-use serde_json::json;
 
 use crate::history::{self, REVISION_HASH};
 use crate::meta::{Meta, set_label};

@@ -1,7 +1,7 @@
 //! DaemonSets in a world where pods run as soon as they exist.
 
 use expect_test::{Expect, expect};
-use serde_json::{Value, json};
+use isopod_api::{Value, json};
 
 use super::*;
 use crate::plan::Write;
@@ -18,12 +18,12 @@ struct World {
 fn node(name: &str, extra: Value) -> Arc<Node> {
     let mut value = json!({"metadata": {"name": name}, "spec": {}});
     value["spec"] = extra;
-    Arc::new(serde_json::from_value(value).unwrap())
+    Arc::new(isopod_api::object::typed(&value).unwrap())
 }
 
 fn world(strategy: Value) -> World {
     World {
-        set: serde_json::from_value(json!({
+        set: isopod_api::object::typed(&json!({
             "metadata": {"name": "ds", "namespace": "d", "uid": "u", "generation": 1},
             "spec": {"selector": {"matchLabels": {"a": "b"}}, "updateStrategy": strategy,
                 "template": {"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "c", "image": "v1"}]}}},
@@ -66,7 +66,7 @@ impl World {
     fn write(&mut self, write: &Write) {
         match write {
             Write::Create { body, target } if target.resource.plural == "pods" => {
-                let mut pod: Pod = serde_json::from_value(body.value()).unwrap();
+                let mut pod: Pod = isopod_api::object::typed(&body.value()).unwrap();
                 let on = target_node(&pod);
                 let name = format!("ds-{}", self.made);
                 self.made += 1;
@@ -75,16 +75,16 @@ impl World {
                 pod.metadata.name = Some(name.clone());
                 pod.metadata.uid = Some(name);
                 pod.spec.as_mut().unwrap().node_name = Some(on);
-                pod.status = serde_json::from_value(json!({"phase": "Running", "conditions": [
+                pod.status = isopod_api::object::typed(&json!({"phase": "Running", "conditions": [
                     {"type": "Ready", "status": "True", "lastTransitionTime": "2026-01-01T00:00:00Z"}]}))
                 .unwrap();
                 self.pods.push(Arc::new(pod));
             }
             Write::Create { body, .. } => {
-                self.revisions.push(Arc::new(serde_json::from_value(body.value()).unwrap()));
+                self.revisions.push(Arc::new(isopod_api::object::typed(&body.value()).unwrap()));
             }
             Write::Update { body, target, .. } if target.resource.plural == "controllerrevisions" => {
-                let new: ControllerRevision = serde_json::from_value(body.value()).unwrap();
+                let new: ControllerRevision = isopod_api::object::typed(&body.value()).unwrap();
                 self.revisions.retain(|old| old.name() != new.name());
                 self.revisions.push(Arc::new(new));
             }
@@ -99,7 +99,7 @@ impl World {
                     s["updatedNumberScheduled"],
                     s["numberMisscheduled"]
                 );
-                self.set = serde_json::from_value(body.value()).unwrap();
+                self.set = isopod_api::object::typed(&body.value()).unwrap();
             }
             Write::Delete { target, .. } => {
                 self.log += &format!("delete {}\n", target.name.replace(|c: char| !c.is_ascii(), ""));

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use expect_test::{Expect, expect};
-use serde_json::{Value, json};
+use isopod_api::{Value, json};
 
 use super::*;
 use crate::plan::{ApiError, Outcome, Write};
@@ -20,7 +20,7 @@ struct World {
 
 fn world(replicas: i32, strategy: Value) -> World {
     World {
-        deployment: serde_json::from_value(json!({
+        deployment: isopod_api::object::typed(&json!({
             "metadata": {"name": "web", "namespace": "d", "uid": "u", "generation": 1},
             "spec": {"replicas": replicas, "selector": {"matchLabels": {"app": "web"}}, "strategy": strategy,
                 "revisionHistoryLimit": 2, "progressDeadlineSeconds": 600,
@@ -82,7 +82,7 @@ impl World {
     fn write(&mut self, write: &Write) -> Result<Value, ApiError> {
         match write {
             Write::Create { body, .. } => {
-                let mut set: ReplicaSet = serde_json::from_value(body.value()).unwrap();
+                let mut set: ReplicaSet = isopod_api::object::typed(&body.value()).unwrap();
                 let name = set.name().to_owned();
                 if self.sets.contains_key(&name) {
                     return Err(ApiError {
@@ -99,11 +99,11 @@ impl World {
             }
             Write::Update { target, subresource, body } if target.resource.plural == "replicasets" => {
                 assert_eq!(*subresource, None);
-                self.sets.insert(target.name.clone(), serde_json::from_value(body.value()).unwrap());
+                self.sets.insert(target.name.clone(), isopod_api::object::typed(&body.value()).unwrap());
             }
             Write::Update { subresource, body, .. } => {
                 assert_eq!(*subresource, Some("status"));
-                self.deployment = serde_json::from_value(body.value()).unwrap();
+                self.deployment = isopod_api::object::typed(&body.value()).unwrap();
                 let status = self.deployment.status.as_ref().unwrap();
                 let progress = conditions::get(status, "Progressing");
                 let reason = progress.and_then(|c| c.reason.clone()).unwrap_or_default();

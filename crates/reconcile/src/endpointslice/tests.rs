@@ -1,12 +1,12 @@
 //! Slices for Services, by table.
 
 use expect_test::{Expect, expect};
-use serde_json::json;
+use isopod_api::json;
 
 use super::*;
 use crate::plan::{Step, Write};
 
-fn service(extra: serde_json::Value) -> Service {
+fn service(extra: isopod_api::Value) -> Service {
     let mut value = json!({
         "metadata": {"name": "web", "namespace": "d", "uid": "s", "labels": {"team": "x"}},
         "spec": {"clusterIP": "10.43.0.5", "ipFamilies": ["IPv4"], "selector": {"app": "web"},
@@ -15,7 +15,7 @@ fn service(extra: serde_json::Value) -> Service {
     for (key, inner) in extra.as_object().unwrap() {
         value["spec"][key] = inner.clone();
     }
-    serde_json::from_value(value).unwrap()
+    isopod_api::object::typed(&value).unwrap()
 }
 
 fn pod(number: usize, ready: bool, deleting: bool) -> Arc<Pod> {
@@ -29,7 +29,7 @@ fn pod(number: usize, ready: bool, deleting: bool) -> Arc<Pod> {
     if deleting {
         value["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
     }
-    Arc::new(serde_json::from_value(value).unwrap())
+    Arc::new(isopod_api::object::typed(&value).unwrap())
 }
 
 fn run(
@@ -52,7 +52,7 @@ fn run(
                 }
                 other => panic!("{other:?}"),
             };
-            out.push((verb.to_owned(), serde_json::from_value(body.value()).unwrap()));
+            out.push((verb.to_owned(), isopod_api::object::typed(&body.value()).unwrap()));
         }
     }
     out

@@ -151,19 +151,19 @@ pub(super) fn spread(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     fn node(zone: &str, processors: &str, label: &str) -> Arc<Node> {
         let value = json!({"metadata": {"labels": {ZONE: zone, label: ""}}, "status": {
             "allocatable": {"cpu": processors}, "conditions": [{"type": "Ready", "status": "True"}]}});
-        Arc::new(serde_json::from_value(value).expect("a node"))
+        Arc::new(isopod_api::object::typed(&value).expect("a node"))
     }
 
     fn endpoints(zones: &str) -> Vec<Endpoint> {
         let all = zones.chars().enumerate().map(|(number, zone)| {
             json!({"addresses": [format!("10.42.0.{number}")], "zone": zone.to_string(), "conditions": {"ready": true}})
         });
-        all.map(|value| serde_json::from_value(value).expect("an endpoint")).collect()
+        all.map(|value| isopod_api::object::typed(&value).expect("an endpoint")).collect()
     }
 
     /// The zones that use the endpoints, in their order, or why there are none.

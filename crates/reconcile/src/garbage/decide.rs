@@ -1,7 +1,7 @@
 //! What to do with one object, from fresh reads.
 
+use isopod_api::{Value, json};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
-use serde_json::{Value, json};
 
 use super::{FOREGROUND, ORPHAN};
 use crate::plan::{Action, PatchKind, Propagation, Target, Tolerate};
@@ -143,7 +143,7 @@ mod tests {
         for (key, inner) in extra.as_object().unwrap() {
             value[key] = inner.clone();
         }
-        serde_json::from_value(value).unwrap()
+        isopod_api::object::typed(&value).unwrap()
     }
 
     fn observe(graph: &mut Graph, meta: &ObjectMeta) -> (Vec<String>, Vec<String>) {

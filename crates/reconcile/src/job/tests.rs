@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use expect_test::{Expect, expect};
-use serde_json::{Value, json};
+use isopod_api::{Value, json};
 
 use super::*;
 use crate::plan::{ApiError, Outcome, Write};
@@ -28,7 +28,7 @@ fn world(spec: Value) -> World {
         value["spec"][key] = inner.clone();
     }
     World {
-        job: serde_json::from_value(value).unwrap(),
+        job: isopod_api::object::typed(&value).unwrap(),
         pods: vec![],
         now: "2026-01-01T00:00:00Z".parse().unwrap(),
         made: 0,
@@ -61,13 +61,13 @@ impl World {
     fn write(&mut self, write: &Write) -> Result<Value, ApiError> {
         match write {
             Write::Create { body, .. } => {
-                let mut pod: Pod = serde_json::from_value(body.value()).unwrap();
+                let mut pod: Pod = isopod_api::object::typed(&body.value()).unwrap();
                 let name = format!("{}{}", pod.metadata.generate_name.as_deref().unwrap(), self.made);
                 self.made += 1;
                 let _ = writeln!(self.log, "create {name}");
                 pod.metadata.uid = Some(name.clone());
                 pod.metadata.name = Some(name);
-                pod.status = Some(serde_json::from_value(json!({"phase": "Running"})).unwrap());
+                pod.status = Some(isopod_api::object::typed(&json!({"phase": "Running"})).unwrap());
                 self.pods.push(pod);
             }
             Write::Update { body, .. } => {
@@ -91,7 +91,7 @@ impl World {
                     status["failedIndexes"].as_str().unwrap_or("-"),
                     conditions.join(" "),
                 );
-                self.job = serde_json::from_value(body.value()).unwrap();
+                self.job = isopod_api::object::typed(&body.value()).unwrap();
             }
             Write::Patch { target, .. } => {
                 let _ = writeln!(self.log, "release {}", target.name);
@@ -117,8 +117,8 @@ impl World {
     fn end(&mut self, name: &str, phase: &str, exit: i32) {
         let now = crate::meta::time(self.now);
         let pod = self.pods.iter_mut().find(|pod| pod.name() == name).unwrap();
-        let finished = serde_json::to_value(now).unwrap();
-        pod.status = serde_json::from_value(json!({"phase": phase, "containerStatuses": [{
+        let finished = json!(now);
+        pod.status = isopod_api::object::typed(&json!({"phase": phase, "containerStatuses": [{
             "name": "c", "ready": false, "restartCount": 0, "image": "", "imageID": "",
             "state": {"terminated": {"exitCode": exit, "finishedAt": finished}}}]}))
         .unwrap();
@@ -248,7 +248,7 @@ fn failure_policy_ends_or_ignores() {
     w.settle();
     w.end("j-0", "Failed", 1);
     w.pods[0].status.as_mut().unwrap().conditions =
-        serde_json::from_value(json!([{"type": "DisruptionTarget", "status": "True"}])).unwrap();
+        isopod_api::object::typed(&json!([{"type": "DisruptionTarget", "status": "True"}])).unwrap();
     w.log.clear();
     w.check(expect![[r#"
         create j-1

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use isopod_api::json;
 use k8s_openapi::api::batch::v1::{Job, JobCondition, JobStatus, UncountedTerminatedPods};
 use k8s_openapi::api::core::v1::Pod;
-use serde_json::json;
 
 use super::policy::{self, Verdict};
 use super::{Pass, TRACKING, is_tracked, new_condition};

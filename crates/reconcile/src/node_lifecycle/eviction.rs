@@ -5,10 +5,10 @@
 
 use std::time::Duration;
 
+use isopod_api::json;
 use isopod_api::taints::tolerates;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod, Toleration};
-use serde_json::json;
 
 use super::taints;
 use crate::meta::{Meta, plus_seconds, reference, time, until};
@@ -106,8 +106,8 @@ mod tests {
     use super::*;
     use expect_test::expect;
 
-    fn pod(tolerations: serde_json::Value) -> Pod {
-        serde_json::from_value(json!({
+    fn pod(tolerations: isopod_api::Value) -> Pod {
+        isopod_api::object::typed(&json!({
             "metadata": {"name": "p", "namespace": "d", "uid": "u"},
             "spec": {"containers": [], "tolerations": tolerations}, "status": {"phase": "Running"},
         }))
@@ -115,7 +115,7 @@ mod tests {
     }
 
     fn node() -> Node {
-        serde_json::from_value(json!({"metadata": {"name": "n"}, "spec": {"taints": [
+        isopod_api::object::typed(&json!({"metadata": {"name": "n"}, "spec": {"taints": [
             {"key": taints::UNREACHABLE, "effect": "NoExecute", "timeAdded": "1970-01-01T00:00:00Z"}]}}))
         .unwrap()
     }
@@ -123,7 +123,7 @@ mod tests {
     #[test]
     fn eviction_waits_for_the_toleration_to_end() {
         let now = plus_seconds(Timestamp::UNIX_EPOCH, 100);
-        let unreachable = |seconds: serde_json::Value| {
+        let unreachable = |seconds: isopod_api::Value| {
             json!([{"key": taints::UNREACHABLE, "operator": "Exists", "effect": "NoExecute",
                 "tolerationSeconds": seconds}])
         };
@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn a_taint_without_a_time_counts_from_when_it_was_seen() {
-        let node: Node = serde_json::from_value(json!({"metadata": {"name": "n"}, "spec": {"taints": [
+        let node: Node = isopod_api::object::typed(&json!({"metadata": {"name": "n"}, "spec": {"taints": [
             {"key": "k", "effect": "NoExecute"}]}}))
         .unwrap();
         let pod = pod(json!([{"key": "k", "operator": "Exists", "tolerationSeconds": 5}]));

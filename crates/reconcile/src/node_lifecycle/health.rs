@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use isopod_api::json;
 use isopod_api::object::typed;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Pod, PodCondition};
-use serde_json::json;
 
 use super::taints::{self, NOT_READY, UNREACHABLE, condition_status};
 use super::zones::{Limiter, ZoneState, state};
@@ -374,7 +374,7 @@ mod tests {
             })
             .collect();
         Arc::new(
-            serde_json::from_value(json!({
+            isopod_api::object::typed(&json!({
                 "metadata": {"name": name, "uid": name, "resourceVersion": "1"},
                 "status": {"conditions": conditions},
             }))
@@ -384,7 +384,7 @@ mod tests {
 
     fn pod() -> Arc<Pod> {
         Arc::new(
-            serde_json::from_value(json!({
+            isopod_api::object::typed(&json!({
                 "metadata": {"name": "p", "namespace": "d", "uid": "p"},
                 "status": {"conditions": [{"type": "Ready", "status": "True"}]},
             }))
@@ -411,16 +411,16 @@ mod tests {
         text
     }
 
-    fn write(nodes: &mut [Arc<Node>], write: &Write) -> serde_json::Value {
+    fn write(nodes: &mut [Arc<Node>], write: &Write) -> isopod_api::Value {
         let Some(node) = nodes.iter_mut().find(|node| node.name() == write.target().name) else {
             return json!(null);
         };
         match write {
-            Write::Update { body, .. } => *node = Arc::new(serde_json::from_value(body.value()).unwrap()),
+            Write::Update { body, .. } => *node = Arc::new(isopod_api::object::typed(&body.value()).unwrap()),
             Write::Patch { body, .. } => {
                 let mut copy = node.as_ref().clone();
                 copy.spec.get_or_insert_default().taints =
-                    serde_json::from_value(body.value()["spec"]["taints"].clone()).unwrap();
+                    isopod_api::object::typed(&body.value()["spec"]["taints"].clone()).unwrap();
                 *node = Arc::new(copy);
             }
             other => panic!("{other:?}"),
@@ -437,7 +437,7 @@ mod tests {
             let lease = |name: &str| {
                 let at = if silent.contains(&name) { START } else { now };
                 let lease: Lease =
-                    serde_json::from_value(json!({"spec": {"renewTime": format!("{at:.6}")}})).unwrap();
+                    isopod_api::object::typed(&json!({"spec": {"renewTime": format!("{at:.6}")}})).unwrap();
                 Some(Arc::new(lease))
             };
             let pods = |name: &str| if name == "a" { vec![pod()] } else { vec![] };

@@ -1,8 +1,8 @@
 //! Taints that follow from a node's conditions.
 
+use isopod_api::json;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Taint};
-use serde_json::json;
 
 use crate::meta::{Meta, time};
 use crate::plan::{Action, PatchKind, Plan, Target, Tolerate};
@@ -121,8 +121,8 @@ mod tests {
     use crate::plan::describe;
     use expect_test::expect;
 
-    fn node(ready: &str, taints: serde_json::Value) -> Node {
-        serde_json::from_value(json!({
+    fn node(ready: &str, taints: isopod_api::Value) -> Node {
+        isopod_api::object::typed(&json!({
             "metadata": {"name": "n", "resourceVersion": "7"},
             "spec": {"taints": taints, "unschedulable": ready == "True"},
             "status": {"conditions": [{"type": "Ready", "status": ready}]},

@@ -1,7 +1,7 @@
 //! StatefulSets in a world where pods become ready one pass after they are made.
 
 use expect_test::{Expect, expect};
-use serde_json::{Value, json};
+use isopod_api::{Value, json};
 
 use super::*;
 use crate::plan::Write;
@@ -26,7 +26,7 @@ fn world(extra: Value) -> World {
         value["spec"][key] = inner.clone();
     }
     World {
-        set: serde_json::from_value(value).unwrap(),
+        set: isopod_api::object::typed(&value).unwrap(),
         pods: BTreeMap::new(),
         claims: BTreeMap::new(),
         revisions: vec![],
@@ -54,7 +54,7 @@ impl World {
             for pod in self.pods.values_mut() {
                 let status = json!({"phase": "Running", "conditions": [
                     {"type": "Ready", "status": "True", "lastTransitionTime": "2026-01-01T00:00:00Z"}]});
-                let new = Some(serde_json::from_value(status).unwrap());
+                let new = Some(isopod_api::object::typed(&status).unwrap());
                 moved |= pod.status != new;
                 pod.status = new;
             }
@@ -69,26 +69,26 @@ impl World {
         let plural = write.target().resource.plural.clone();
         match write {
             Write::Create { body, target } if plural == "pods" => {
-                let mut pod: Pod = serde_json::from_value(body.value()).unwrap();
+                let mut pod: Pod = isopod_api::object::typed(&body.value()).unwrap();
                 let image = pod.spec.as_ref().unwrap().containers[0].image.clone().unwrap();
                 self.log += &format!("create {} {image}\n", target.name);
                 pod.metadata.uid = Some(format!("uid-{}", target.name));
-                pod.status = serde_json::from_value(json!({"phase": "Pending"})).unwrap();
+                pod.status = isopod_api::object::typed(&json!({"phase": "Pending"})).unwrap();
                 self.pods.insert(target.name.clone(), pod);
             }
             Write::Create { body, target } if plural == "persistentvolumeclaims" => {
                 self.log += &format!("claim {}\n", target.name);
                 self.claims
-                    .insert(target.name.clone(), Arc::new(serde_json::from_value(body.value()).unwrap()));
+                    .insert(target.name.clone(), Arc::new(isopod_api::object::typed(&body.value()).unwrap()));
             }
             Write::Update { body, target, .. } if plural == "persistentvolumeclaims" => {
                 let owners = &body.value()["metadata"]["ownerReferences"];
                 self.log += &format!("claim {} owned by {}\n", target.name, owners[0]["name"]);
                 self.claims
-                    .insert(target.name.clone(), Arc::new(serde_json::from_value(body.value()).unwrap()));
+                    .insert(target.name.clone(), Arc::new(isopod_api::object::typed(&body.value()).unwrap()));
             }
             Write::Create { body, .. } => {
-                self.revisions.push(Arc::new(serde_json::from_value(body.value()).unwrap()));
+                self.revisions.push(Arc::new(isopod_api::object::typed(&body.value()).unwrap()));
             }
             Write::Update { body, .. } => {
                 let s = &body.value()["status"];
@@ -101,7 +101,7 @@ impl World {
                     s["updatedReplicas"],
                     if same { "done" } else { "rolling" }
                 );
-                self.set = serde_json::from_value(body.value()).unwrap();
+                self.set = isopod_api::object::typed(&body.value()).unwrap();
             }
             Write::Delete { target, .. } => {
                 self.log += &format!("delete {}\n", target.name);

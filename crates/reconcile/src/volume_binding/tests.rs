@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::plan::{Step, Write, describe};
-use serde_json::{Value, json};
+use isopod_api::{Value, json};
 
 #[derive(Default)]
 struct World {
@@ -13,7 +13,7 @@ struct World {
 }
 
 fn object<T: serde::de::DeserializeOwned>(value: Value) -> Arc<T> {
-    Arc::new(serde_json::from_value(value).unwrap())
+    Arc::new(isopod_api::object::typed(&value).unwrap())
 }
 
 fn claim_of(name: &str, spec: Value) -> Arc<PersistentVolumeClaim> {

@@ -40,7 +40,7 @@ fn admit(request: &mut Request<'_>, view: &View) -> Result<(), Status> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use isopod_api::{Value, json};
 
     use super::super::tests_support::Change;
     use super::*;

@@ -1,9 +1,8 @@
 //! DefaultTolerationSeconds: a pod that says nothing else stays five minutes on a node that is not ready or not
 //! reachable.
 
-use isopod_api::Value;
 use isopod_api::status::Status;
-use serde_json::json;
+use isopod_api::{Value, json};
 
 use super::value::{items, push, text};
 use super::{Operation, Plugin, Request, View};

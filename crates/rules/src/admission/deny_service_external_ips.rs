@@ -32,7 +32,7 @@ fn validate(request: &mut Request<'_>, _view: &View) -> Result<(), Status> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use isopod_api::{Value, json};
 
     use super::super::tests_support::Change;
     use super::*;

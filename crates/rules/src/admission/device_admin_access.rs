@@ -79,7 +79,7 @@ fn validate(request: &mut Request<'_>, view: &View) -> Result<(), Status> {
 mod tests {
     use super::super::tests_support::Change;
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     fn verdict(change: Change<'_>, label: &str) -> String {
         let namespace = json!({"metadata": {"name": "ns", "labels": {LABEL: label}}});

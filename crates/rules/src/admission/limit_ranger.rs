@@ -1,9 +1,8 @@
 //! LimitRanger: LimitRanges give containers their default requests and limits, and bound what may be asked for.
 
-use isopod_api::Value;
 use isopod_api::quantity::Quantity;
 use isopod_api::status::Status;
-use serde_json::json;
+use isopod_api::{Value, json};
 
 use super::value::{items, list, text};
 use super::{Operation, Plugin, Query, Request, View};
@@ -69,7 +68,7 @@ fn set_defaults(container: &mut Value, defaults: &Value, field: &str) -> Vec<Str
     for (resource, amount) in defaults.as_object().into_iter().flatten() {
         if container.pointer(&format!("/resources/{field}")).and_then(|have| have.get(resource)).is_none() {
             container["resources"][field][resource] = amount.clone();
-            set.push(resource.clone());
+            set.push(resource.into());
         }
     }
     set.sort();

@@ -241,7 +241,7 @@ impl Labels for LabelsOf<'_> {
 #[cfg(test)]
 mod tests {
     use isopod_api::identity::UserInfo;
-    use serde_json::json;
+    use isopod_api::json;
 
     use super::super::Particulars;
     use super::*;

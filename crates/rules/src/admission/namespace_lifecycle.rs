@@ -57,7 +57,7 @@ fn admit(request: &mut Request<'_>, view: &View) -> Result<(), Status> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use isopod_api::json;
 
     use super::super::tests_support::Change;
     use super::*;

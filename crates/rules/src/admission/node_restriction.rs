@@ -123,8 +123,8 @@ fn empty(list: &Value) -> bool {
 fn changed_labels<'a>(new: &'a Value, old: &'a Value) -> BTreeSet<&'a str> {
     let labels = |value: &'a Value| value.pointer("/metadata/labels").and_then(Value::as_object);
     let keys = labels(new).into_iter().chain(labels(old)).flat_map(|labels| labels.keys());
-    keys.map(String::as_str)
-        .filter(|key| labels(new).and_then(|l| l.get(*key)) != labels(old).and_then(|l| l.get(*key)))
+    keys.map(|key| key.as_str())
+        .filter(|key| labels(new).and_then(|l| l.get(key)) != labels(old).and_then(|l| l.get(key)))
         .collect()
 }
 
@@ -258,7 +258,7 @@ pub fn token<'a>(
 #[cfg(test)]
 mod tests {
     use isopod_api::identity::UserInfo;
-    use serde_json::json;
+    use isopod_api::json;
 
     use super::super::tests_support::Change;
     use super::*;

@@ -165,7 +165,7 @@ fn eviction(request: &Request<'_>, node: &str, view: &View) -> Result<(), Status
 #[cfg(test)]
 mod tests {
     use isopod_api::identity::{GROUP_NODES, UserInfo};
-    use serde_json::json;
+    use isopod_api::json;
 
     use super::super::node_restriction::PLUGIN;
     use super::super::tests_support::Change;

@@ -51,7 +51,7 @@ fn validate(request: &mut Request<'_>, view: &View) -> Result<(), Status> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use isopod_api::json;
 
     use super::super::tests_support::Change;
     use super::*;

@@ -1,8 +1,7 @@
 //! Priority: a pod's priority and preemption policy come from its PriorityClass, or the default one.
 
-use isopod_api::Value;
 use isopod_api::status::Status;
-use serde_json::json;
+use isopod_api::{Value, json};
 
 use super::value::text;
 use super::{Operation, Plugin, Query, Request, View};

@@ -1,8 +1,7 @@
 //! What an `AdmissionRequest` says of a request, but for the objects: webhooks are sent it, expressions see it as
 //! `request`.
 
-use isopod_api::Value;
-use serde_json::json;
+use isopod_api::{Value, json};
 
 use super::{Request, Target};
 

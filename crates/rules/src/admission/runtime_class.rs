@@ -1,8 +1,7 @@
 //! RuntimeClass: a pod gets its class's overhead, node selector and tolerations.
 
-use isopod_api::Value;
 use isopod_api::status::Status;
-use serde_json::json;
+use isopod_api::{Value, json};
 
 use super::value::{has, items, list, push, text};
 use super::{Operation, Plugin, Query, Request, View};

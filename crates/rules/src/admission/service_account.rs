@@ -1,8 +1,7 @@
 //! ServiceAccount: every pod runs as a service account, with that account's token and pull secrets at hand.
 
-use isopod_api::Value;
 use isopod_api::status::Status;
-use serde_json::json;
+use isopod_api::{Value, json};
 
 use super::value::{annotation, at, containers, items, list, push, text};
 use super::{Operation, Plugin, Query, Request, View};

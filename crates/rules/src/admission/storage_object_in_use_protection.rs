@@ -1,7 +1,7 @@
 //! StorageObjectInUseProtection: claims and volumes get the finalizer that keeps them while they are in use.
 
+use isopod_api::json;
 use isopod_api::status::Status;
-use serde_json::json;
 
 use super::value::{items, push};
 use super::{Operation, Plugin, Request, View};

@@ -1,7 +1,7 @@
 //! TaintNodesByCondition: a new node takes no pods until it was seen ready.
 
+use isopod_api::json;
 use isopod_api::status::Status;
-use serde_json::json;
 
 use super::value::{list, push, text};
 use super::{Operation, Plugin, Request, View};

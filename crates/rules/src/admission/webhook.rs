@@ -127,7 +127,7 @@ pub fn denial(webhook: &str, result: &Value) -> Status {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use isopod_api::json;
 
     use super::super::tests_support::Change;
     use super::*;

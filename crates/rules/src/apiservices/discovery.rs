@@ -2,8 +2,7 @@
 //!
 //! Everything is copied field by field: clients read one document about all servers, which nobody's garbage may spoil.
 
-use isopod_api::{Map, Value};
-use serde_json::json;
+use isopod_api::{Map, Value, json};
 
 /// What aggregated discovery shows of a version, out of the `APIResourceList` that every server has.
 pub fn entry(list: &Value, group: &str, version: &str) -> Result<Value, String> {
@@ -50,9 +49,9 @@ pub fn entry(list: &Value, group: &str, version: &str) -> Result<Value, String> 
         }
     }
     let mut entry = Map::new();
-    entry.insert("version".to_owned(), version.into());
+    entry.insert("version", version.into());
     if !resources.is_empty() {
-        entry.insert("resources".to_owned(), resources.into());
+        entry.insert("resources", resources.into());
     }
     Ok(entry.into())
 }

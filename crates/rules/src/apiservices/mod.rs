@@ -9,10 +9,9 @@ pub mod openapi;
 
 use std::net::IpAddr;
 
-use isopod_api::Value;
 use isopod_api::facts::builtin;
 use isopod_api::object::child_mut;
-use serde_json::json;
+use isopod_api::{Value, json};
 
 /// The group of APIServices. Its own requests are never passed on, so that a wrong one can be mended.
 pub const GROUP: &str = "apiregistration.k8s.io";
@@ -168,7 +167,7 @@ impl Available {
     /// Writes the condition into an APIService.
     pub fn set(&self, service: &mut Value, now: &Value) {
         let status = if self.status { "True" } else { "False" };
-        let conditions = child_mut(service, "status").entry("conditions").or_insert_with(|| json!([]));
+        let conditions = child_mut(service, "status").get_or_insert_with("conditions", || json!([]));
         let Some(conditions) = conditions.as_array_mut() else { return };
         let place = conditions.iter().position(|condition| condition["type"] == "Available");
         let since = place.map(|at| &conditions[at]).filter(|known| known["status"] == status);

@@ -39,12 +39,12 @@ pub fn part(document: &Value, group: &str, version: &str) -> Option<Value> {
     refer(&mut paths, &new_name);
     let renamed = definitions.into_iter().map(|(name, mut definition)| {
         refer(&mut definition, &new_name);
-        (new_name(&name).unwrap_or(name), definition)
+        (new_name(&name).unwrap_or(name.into()), definition)
     });
     let definitions: Map = renamed.collect();
     let mut part = Map::new();
-    part.insert("paths".to_owned(), paths);
-    part.insert("definitions".to_owned(), definitions.into());
+    part.insert("paths", paths);
+    part.insert("definitions", definitions.into());
     Some(part.into())
 }
 
@@ -68,11 +68,11 @@ pub fn add(document: &mut Value, part: Value) {
     let new_name = |name: &str| renamed.iter().find(|(old, _)| old == name).map(|(_, new)| new.clone());
     for (name, mut definition) in definitions {
         refer(&mut definition, &new_name);
-        known.insert(new_name(&name).unwrap_or(name), definition);
+        known.insert(new_name(&name).unwrap_or(name.into()), definition);
     }
     paths.iter_mut().for_each(|(_, item)| refer(item, &new_name));
     if let Some(known) = document.get_mut("paths").and_then(Value::as_object_mut) {
-        known.append(&mut paths);
+        known.extend(paths);
     }
 }
 
@@ -113,7 +113,7 @@ fn refer(value: &mut Value, new_name: &impl Fn(&str) -> Option<String>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn only_what_belongs_to_the_version_and_under_names_of_its_own() {

@@ -1,7 +1,7 @@
 //! Policies: the default, how rules fit, and what is refused.
 
 use isopod_api::identity::GROUP_NODES;
-use serde_json::json;
+use isopod_api::json;
 
 use super::*;
 

@@ -4,8 +4,7 @@
 //! are kept as they are here for as long as their annotation says so, and an administrator may change them after
 //! taking it away.
 
-use isopod_api::Value;
-use serde_json::json;
+use isopod_api::{Value, json};
 
 /// Says whether a suggested object is kept as it is here.
 pub const AUTO_UPDATE: &str = "apf.kubernetes.io/autoupdate-spec";

@@ -114,7 +114,7 @@ pub fn seats(levels: &[PriorityLevel], total: u32) -> Vec<Seats> {
 mod tests {
     use super::*;
     use crate::flowcontrol::bootstrap;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn seats_by_share() {

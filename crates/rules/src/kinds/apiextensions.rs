@@ -1,9 +1,8 @@
 //! Definitions of custom resources.
 
-use isopod_api::Value;
 use isopod_api::object::child_mut;
+use isopod_api::{Value, json};
 use isopod_apiextensions::{definition, formats, names};
-use serde_json::json;
 
 use super::columns::{CREATED_AT, NAME, created_at_row};
 use super::{Context, Strategy};
@@ -35,17 +34,17 @@ fn note_storage_version(definition: &mut Value) {
     let Some(name) = storage.map(|version| version["name"].clone()) else { return };
     let status = child_mut(definition, "status");
     if !status.get("storedVersions").is_some_and(Value::is_array) {
-        status.insert("storedVersions".to_owned(), json!([]));
+        status.insert("storedVersions", json!([]));
     }
-    let stored = &mut status["storedVersions"];
-    if let Some(stored) = stored.as_array_mut().filter(|stored| !stored.contains(&name)) {
+    let stored = status.get_mut("storedVersions").and_then(Value::as_array_mut);
+    if let Some(stored) = stored.filter(|stored| !stored.contains(&name)) {
         stored.push(name);
     }
 }
 
 /// Has a definition wait for the deletion of its objects.
 fn mark(definition: &mut Value, context: &Context<'_>) {
-    let finalizers = child_mut(definition, "metadata").entry("finalizers").or_insert_with(|| json!([]));
+    let finalizers = child_mut(definition, "metadata").get_or_insert_with("finalizers", || json!([]));
     if let Some(finalizers) = finalizers.as_array_mut()
         && !finalizers.iter().any(|finalizer| finalizer == definition::CLEANUP_FINALIZER)
     {

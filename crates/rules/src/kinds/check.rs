@@ -297,7 +297,7 @@ pub(super) fn texts(errors: &ErrorList) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn places_and_faults() {

@@ -1,9 +1,8 @@
 //! Columns of server-side tables, and the short durations they show.
 
-use isopod_api::Value;
 use isopod_api::selector::LabelSelector;
+use isopod_api::{Value, json};
 use jiff::Timestamp;
-use serde_json::json;
 
 use super::shared::{at, list_at, str_at};
 
@@ -95,7 +94,7 @@ pub(super) fn or_none(object: &Value, path: &str) -> Value {
 pub(super) fn or_unset(object: &Value, path: &str) -> String {
     match at(object, path) {
         None | Some(Value::Null) => "<unset>".to_owned(),
-        Some(Value::String(text)) => text.clone(),
+        Some(Value::String(text)) => text.to_string(),
         Some(other) => other.to_string(),
     }
 }

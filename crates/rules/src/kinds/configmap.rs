@@ -74,7 +74,7 @@ pub(super) fn immutable(new: &Value, old: &Value, fields: &[&str]) -> ErrorList 
 mod tests {
     use super::*;
     use crate::kinds::check::texts;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn faults() {

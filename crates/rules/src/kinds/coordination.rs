@@ -92,11 +92,11 @@ fn semantic(version: &str) -> Option<[u64; 3]> {
 mod tests {
     use super::*;
     use crate::kinds::check::texts;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn candidates() {
-        let of = |spec: serde_json::Value| {
+        let of = |spec: isopod_api::Value| {
             texts(&check(&json!({"spec": spec}), |candidate| candidate_rules(&candidate)))
         };
         let strategy = "OldestEmulationVersion";

@@ -213,7 +213,7 @@ fn remove(object: &mut Value, field: &str) {
         Some(value) if !rest.is_empty() => {
             let filled = value.as_object().is_some_and(|map| !map.is_empty());
             remove(value, rest);
-            if filled && value.as_object().is_some_and(serde_json::Map::is_empty) {
+            if filled && value.as_object().is_some_and(isopod_api::Map::is_empty) {
                 map.remove(name);
             }
         }
@@ -262,7 +262,7 @@ fn compares(spec: &Value) -> bool {
 mod tests {
     use super::*;
     use crate::kinds::check::texts;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn gates_have_names() {

@@ -94,7 +94,7 @@ fn same_content(new: &Value, old: &Value) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn only_what_has_no_effect_is_told() {

@@ -50,7 +50,7 @@ fn cells(object: &Value, parts: &[Value]) -> Vec<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn a_pod_uses_what_its_containers_use() {

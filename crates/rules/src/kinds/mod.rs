@@ -279,7 +279,7 @@ mod tests {
         let mut seen = std::collections::BTreeSet::new();
         for s in TABLE.iter().flat_map(|f| f.iter()) {
             assert!(seen.insert((s.group, s.kind)), "{s:?} stands twice");
-            let cells = (s.row)(&serde_json::json!({}), jiff::Timestamp::UNIX_EPOCH);
+            let cells = (s.row)(&isopod_api::json!({}), jiff::Timestamp::UNIX_EPOCH);
             assert_eq!(cells.len(), s.columns.len(), "cells of {s:?}");
         }
     }
@@ -287,7 +287,7 @@ mod tests {
     /// Which labels and finalizers of a request to `status` count is up to the kind, and clients rely on either.
     #[test]
     fn metadata_that_come_with_a_status() {
-        use serde_json::json;
+        use isopod_api::json;
         let old = json!({"metadata": {"labels": {"a": "old"}, "ownerReferences": [{"name": "a"}]}});
         let sent = json!({"metadata": {"labels": {"a": "new"}, "finalizers": ["a.b/c"]}});
         let outcome = |group, kind| {
@@ -319,7 +319,7 @@ mod tests {
     /// Rules see objects that a decoder let through, yet an absent or empty part must never break them.
     #[test]
     fn rules_survive_hollow_objects() {
-        use serde_json::json;
+        use isopod_api::json;
         let hollow = [
             json!({}),
             json!({"metadata": {}, "spec": {}, "status": {}}),

@@ -1,9 +1,8 @@
 //! Namespaces: the phase, and the finalizer that keeps one until it is empty.
 
-use isopod_api::Value;
 use isopod_api::field::{Error, Path};
 use isopod_api::object::child_mut;
-use serde_json::json;
+use isopod_api::{Value, json};
 
 use super::check::{At, check, check_update};
 use super::columns::Column;
@@ -40,7 +39,7 @@ fn prepare_for_create(namespace: &mut Value, _: &Context<'_>) {
     if !finalizers.iter().any(|f| f == FINALIZER_KUBERNETES) {
         finalizers.push(FINALIZER_KUBERNETES.into());
     }
-    child_mut(namespace, "spec").insert("finalizers".to_owned(), finalizers.into());
+    child_mut(namespace, "spec").insert("finalizers", finalizers.into());
     set_name_label(namespace);
 }
 
@@ -48,7 +47,7 @@ fn set_name_label(namespace: &mut Value) {
     let Some(meta) = namespace.get_mut("metadata") else { return };
     if let Some(name) = meta.get("name").and_then(Value::as_str).filter(|n| !n.is_empty()).map(str::to_owned)
     {
-        child_mut(meta, "labels").insert(LABEL_NAME.to_owned(), name.into());
+        child_mut(meta, "labels").insert(LABEL_NAME, name.into());
     }
 }
 

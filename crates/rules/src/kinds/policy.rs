@@ -65,7 +65,7 @@ fn status(budget: &At<'_>) {
 mod tests {
     use super::*;
     use crate::kinds::check::texts;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn names_fit_a_path() {

@@ -167,11 +167,11 @@ fn stays(new: &At<'_>, old: &At<'_>) {
 mod tests {
     use super::*;
     use crate::kinds::check::texts;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn groups() {
-        let of = |policy: serde_json::Value| {
+        let of = |policy: isopod_api::Value| {
             let template = json!({"name": "t", "schedulingPolicy": policy});
             let workload = json!({"spec": {"podGroupTemplates": [template]}});
             texts(&check(&workload, |workload| workload_rules(&workload)))
@@ -194,7 +194,7 @@ mod tests {
     #[test]
     fn faults() {
         let class = |name: &str, value: i64| json!({"metadata": {"name": name}, "value": value});
-        let create = |object: serde_json::Value| texts(&check(&object, |class| rules(&class)));
+        let create = |object: isopod_api::Value| texts(&check(&object, |class| rules(&class)));
         assert_eq!(create(class("a", 5)), Vec::<String>::new());
         assert_eq!(create(class("system-node-critical", 2_000_001_000)), Vec::<String>::new());
         let mut with_policy = class("a", 5);

@@ -59,7 +59,7 @@ fn validate(secret: &Value, _: &Context<'_>) -> ErrorList {
         _ => &[],
     };
     for key in required {
-        if !data.is_some_and(|d| d.contains_key(*key)) {
+        if !data.is_some_and(|d| d.contains_key(key)) {
             errors.push(Error::required(&path.key(key), ""));
         }
     }
@@ -121,7 +121,7 @@ fn validate_update(new: &Value, old: &Value, context: &Context<'_>) -> ErrorList
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn string_data_is_merged() {

@@ -28,7 +28,7 @@ fn name_secrets(account: &mut Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn secrets_have_names_alone() {

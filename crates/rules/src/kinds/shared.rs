@@ -9,7 +9,11 @@ use super::Context;
 
 /// The value at a dotted path.
 pub(super) fn at<'v>(object: &'v Value, path: &str) -> Option<&'v Value> {
-    path.split('.').try_fold(object, |value, key| value.get(key))
+    // Paths are too short for the search that `split` sets up.
+    match path.bytes().position(|byte| byte == b'.') {
+        Some(dot) => at(object.get(&path[..dot])?, &path[dot + 1..]),
+        None => object.get(path),
+    }
 }
 
 /// The text at a dotted path as a field selector sees it: numbers and booleans in their JSON form, absent
@@ -53,7 +57,7 @@ pub(super) fn keep_metadata(new: &mut Value, old: &Value, _: &Context<'_>) {
 pub(super) fn keep(new: &mut Value, old: &Value, key: &str) {
     let Some(metadata) = new.get_mut("metadata").and_then(Value::as_object_mut) else { return };
     match old.get("metadata").and_then(|metadata| metadata.get(key)) {
-        Some(value) => metadata.insert(key.to_owned(), value.clone()),
+        Some(value) => metadata.insert(key, value.clone()),
         None => metadata.remove(key),
     };
 }
@@ -61,5 +65,5 @@ pub(super) fn keep(new: &mut Value, old: &Value, key: &str) {
 /// A map of texts, empty when it is none.
 pub(super) fn text_map(map: &Value) -> BTreeMap<String, String> {
     let entries = map.as_object().into_iter().flatten();
-    entries.filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned()))).collect()
+    entries.filter_map(|(key, value)| Some((key.into(), value.as_str()?.to_owned()))).collect()
 }

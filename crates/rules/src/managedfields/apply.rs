@@ -198,7 +198,7 @@ fn normal(object: Value, schema: &Schema) -> Value {
             let mut value = decoded.value;
             for key in ["apiVersion", "kind"] {
                 if let (Some(map), Some(text)) = (value.as_object_mut(), object.get(key)) {
-                    map.insert(key.to_owned(), text.clone());
+                    map.insert(key, text.clone());
                 }
             }
             value
@@ -250,7 +250,7 @@ pub fn conflict_status(conflicts: &[Conflict]) -> Status {
 mod tests {
     use super::super::versions::tests_support::BuiltIn;
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     fn who(manager: &str) -> Who<'_> {
         Who { manager, apply: true, api_version: "apps/v1", subresource: "", time: "2026-01-01T00:00:00Z" }

@@ -50,7 +50,7 @@ fn printed(value: &Value, typed: bool) -> String {
     };
     match value {
         Value::Null => "<nil>".to_owned(),
-        Value::String(text) => text.clone(),
+        Value::String(text) => text.to_string(),
         Value::Array(list) if typed => {
             format!("[]interface {{}}{{{}}}", list.iter().map(each).collect::<Vec<_>>().join(", "))
         }
@@ -151,7 +151,7 @@ fn missing_key<'t>(field: Field<'t>, element: Node<'t>, item: &Value) -> Option<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn a_deployment() {

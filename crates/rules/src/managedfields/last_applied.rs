@@ -37,7 +37,7 @@ pub(super) fn renew(object: &mut Value, config: &Value) {
         own.remove(ANNOTATION);
     }
     let Some(annotations) = object["metadata"]["annotations"].as_object_mut() else { return };
-    annotations.insert(ANNOTATION.to_owned(), format!("{config}\n").into());
+    annotations.insert(ANNOTATION, format!("{config}\n").into());
     let bytes = annotations.iter().map(|(key, value)| key.len() + value.as_str().map_or(0, str::len));
     if bytes.sum::<usize>() > ANNOTATIONS_BYTES_MAX {
         annotations.remove(ANNOTATION);

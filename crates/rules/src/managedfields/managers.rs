@@ -1,7 +1,6 @@
 //! The list of managers of an object: `metadata.managedFields`.
 
-use isopod_api::Value;
-use serde_json::json;
+use isopod_api::{Value, json};
 
 use super::reconcile;
 use super::set::FieldSet;
@@ -98,9 +97,11 @@ pub struct Managers(pub(super) Vec<Managed>);
 impl Managers {
     /// Reads `metadata.managedFields`; `None` if an entry is malformed.
     pub fn of(object: &Value) -> Option<Managers> {
-        let Some(list) = object.get("metadata").and_then(|m| m.get("managedFields")) else {
-            return Some(Managers::default());
-        };
+        object["metadata"].get("managedFields").map_or_else(|| Some(Managers::default()), Managers::read)
+    }
+
+    /// The same of the list itself.
+    pub(super) fn read(list: &Value) -> Option<Managers> {
         let mut out = Vec::new();
         for entry in list.as_array()? {
             let text = |key: &str| entry.get(key).and_then(Value::as_str).unwrap_or_default().to_owned();
@@ -145,18 +146,13 @@ impl Managers {
     /// Writes `metadata.managedFields`.
     pub(super) fn write(mut self, object: &mut Value) {
         self.0.retain(|m| !m.fields.is_empty());
-        self.0.sort_by(|a, b| {
-            let key = |m: &Managed| {
-                (!m.apply, m.time.clone(), m.manager.clone(), m.api_version.clone(), m.subresource.clone())
-            };
-            key(a).cmp(&key(b))
-        });
+        self.0.sort_by(|a, b| (!a.apply, &a.time, a.identity()).cmp(&(!b.apply, &b.time, b.identity())));
         let meta = isopod_api::object::child_mut(object, "metadata");
         if self.0.is_empty() {
             meta.remove("managedFields");
         } else {
             let list: Vec<Value> = self.0.iter().map(Managed::to_value).collect();
-            meta.insert("managedFields".to_owned(), list.into());
+            meta.insert("managedFields", list.into());
         }
     }
 

@@ -1,8 +1,8 @@
 //! Merging an applied configuration into an object, and removing fields from an object.
 
-use isopod_api::{Map, Value};
+use isopod_api::{Map, Text, Value};
 
-use super::set::FieldSet;
+use super::set::{FieldSet, field_element};
 use super::walk::{Shape, item_element, shape_of_key, shape_of_node, shape_of_values, value_element};
 
 /// What `live` becomes when `config` is applied over it.
@@ -43,14 +43,14 @@ fn put(out: &mut Map, key: &str, value: &Value, shape: Shape<'_>) {
         Some(old) => merged(old, value, shape),
         None => value.clone(),
     };
-    out.insert(key.to_owned(), new);
+    out.insert(key, new);
 }
 
 /// Items of both lists: the applied ones in the configuration's order, items of others before the next
 /// applied one, as structured-merge-diff orders them.
-fn merged_items(live: &[Value], config: &[Value], key: impl Fn(&Value) -> String, shape: Shape<'_>) -> Value {
-    let live_keys: Vec<String> = live.iter().map(&key).collect();
-    let config_keys: Vec<String> = config.iter().map(&key).collect();
+fn merged_items(live: &[Value], config: &[Value], key: impl Fn(&Value) -> Text, shape: Shape<'_>) -> Value {
+    let live_keys: Vec<Text> = live.iter().map(&key).collect();
+    let config_keys: Vec<Text> = config.iter().map(&key).collect();
     let mut shared = config_keys.iter().filter(|k| live_keys.contains(k)).peekable();
     let mut out = Vec::with_capacity(live.len() + config.len());
     let (mut at_live, mut at_config) = (0, 0);
@@ -86,28 +86,24 @@ fn merged_items(live: &[Value], config: &[Value], key: impl Fn(&Value) -> String
 
 /// Removes from a value the paths in `gone`; items and maps below which `kept` has something stay.
 pub(super) fn removed(value: &mut Value, shape: Shape<'_>, gone: &FieldSet, kept: &FieldSet) {
-    let nothing = FieldSet::default();
     match (shape, value) {
         (Shape::Struct(_) | Shape::Map(_), Value::Object(map)) => {
-            let keys: Vec<String> = map.keys().cloned().collect();
+            let keys: Vec<_> = map.keys().cloned().collect();
             for key in keys {
                 let shape = match shape {
                     Shape::Struct(node) => shape_of_key(node, &key).unwrap_or(Shape::Leaf),
                     Shape::Map(node) => shape_of_values(node),
                     _ => Shape::Leaf,
                 };
-                let element = format!("f:{key}");
-                let below = gone.below(&element);
-                if below.is_none() {
-                    continue;
-                }
-                let keeps = kept.below(&element).unwrap_or(&nothing);
+                let element = field_element(&key);
+                let Some(below) = gone.below(&element) else { continue };
+                let keeps = kept.below(&element).unwrap_or_default();
                 if gone.has(&element) && keeps.is_empty() && !kept.has(&element) {
                     map.remove(&key);
                     continue;
                 }
-                let (Some(child), Some(below)) = (map.get_mut(&key), below) else { continue };
-                removed(child, shape, below, keeps);
+                let Some(child) = map.get_mut(&key) else { continue };
+                removed(child, shape, &below, &keeps);
                 let empty = match &*child {
                     Value::Object(map) => map.is_empty(),
                     Value::Array(list) => list.is_empty(),
@@ -125,11 +121,11 @@ pub(super) fn removed(value: &mut Value, shape: Shape<'_>, gone: &FieldSet, kept
             list.retain_mut(|item| {
                 let name = item_element(field, element, item);
                 let Some(below) = gone.below(&name) else { return true };
-                let keeps = kept.below(&name).unwrap_or(&nothing);
+                let keeps = kept.below(&name).unwrap_or_default();
                 if gone.has(&name) && keeps.is_empty() && !kept.has(&name) {
                     return false;
                 }
-                removed(item, shape_of_node(element), below, keeps);
+                removed(item, shape_of_node(element), &below, &keeps);
                 true
             });
         }
@@ -140,7 +136,7 @@ pub(super) fn removed(value: &mut Value, shape: Shape<'_>, gone: &FieldSet, kept
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn order_of_items() {

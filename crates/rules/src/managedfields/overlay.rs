@@ -62,7 +62,7 @@ fn find_atomic(value: &Value, node: Node<'_>, field: Option<Field<'_>>, path: &s
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn a_deployment() {

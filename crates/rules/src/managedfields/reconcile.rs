@@ -20,37 +20,43 @@ fn below<'t>(shape: Shape<'t>, element: &str) -> Option<Shape<'t>> {
     }
 }
 
-/// Makes one field of the parts of what is one value as a whole.
-pub(super) fn join(set: &mut FieldSet, shape: Shape<'_>) {
-    for (element, entry) in set.entries() {
-        match below(shape, element) {
-            _ if entry.below.is_empty() => {}
-            Some(Shape::Leaf) => *entry = Entry { member: true, below: FieldSet::default() },
-            Some(shape) => join(&mut entry.below, shape),
-            None => {}
+/// Makes one field of the parts of what is one value as a whole; tells whether there were any.
+pub(super) fn join(set: &mut FieldSet, shape: Shape<'_>) -> bool {
+    set.revise(|element, entry| {
+        if entry.below.is_empty() {
+            return false;
         }
-    }
+        match below(shape, element) {
+            Some(Shape::Leaf) => {
+                *entry = Entry { member: true, below: FieldSet::default() };
+                true
+            }
+            Some(shape) => join(&mut entry.below, shape),
+            None => false,
+        }
+    })
 }
 
-/// Makes items of lists that a set has as one field, though their items are fields of their own.
-pub(super) fn itemise(set: &mut FieldSet, value: &Value, shape: Shape<'_>) {
+/// Makes items of lists that a set has as one field, though their items are fields of their own; tells whether there were
+/// any.
+pub(super) fn itemise(set: &mut FieldSet, value: &Value, shape: Shape<'_>) -> bool {
     let children = children(value, shape);
-    for (element, entry) in set.entries() {
-        let Some((value, shape)) = children.get(element) else { continue };
-        if !entry.below.is_empty() {
-            itemise(&mut entry.below, value, *shape);
-        } else if matches!(shape, Shape::Set | Shape::Items(..)) {
-            fields(value, *shape, &mut entry.below);
+    set.revise(|element, entry| match children.get(element) {
+        Some((value, shape)) if !entry.below.is_empty() => itemise(&mut entry.below, value, *shape),
+        Some((value, shape @ (Shape::Set | Shape::Items(..)))) => {
+            entry.below = fields(value, *shape);
+            true
         }
-    }
+        _ => false,
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
-    fn check(change: impl Fn(&mut FieldSet, Shape<'_>), before: Value, want: Value) {
+    fn check(change: impl Fn(&mut FieldSet, Shape<'_>) -> bool, before: Value, want: Value) {
         let schema = &isopod_api::facts::builtin().kind("apps", "v1", "Deployment").unwrap().schema;
         let mut set = FieldSet::from_fields_v1(&before).unwrap();
         change(&mut set, shape_of_node(schema.root()));

@@ -27,9 +27,7 @@ pub fn record_update(
     let mut managers = match &sent {
         Some(sent) if is_reset(sent) => Managers::default(),
         sent => {
-            let sent = sent
-                .as_ref()
-                .and_then(|sent| Managers::of(&serde_json::json!({"metadata": {"managedFields": sent}})));
+            let sent = sent.as_ref().and_then(Managers::read);
             // Clients that do not know of records leave them out.
             sent.filter(|sent| !sent.is_empty()).or_else(|| Managers::of(old)).unwrap_or_default()
         }
@@ -95,11 +93,11 @@ pub fn keep_times(new: &mut Value, old: &Value) {
         return;
     }
     let old_records = records(old).cloned().unwrap_or_default();
-    let theirs = child_mut(new, "metadata").insert("managedFields".to_owned(), old_records);
+    let theirs = child_mut(new, "metadata").insert("managedFields", old_records);
     if new != old
         && let Some(theirs) = theirs
     {
-        child_mut(new, "metadata").insert("managedFields".to_owned(), theirs);
+        child_mut(new, "metadata").insert("managedFields", theirs);
     }
 }
 
@@ -107,7 +105,7 @@ pub fn keep_times(new: &mut Value, old: &Value) {
 mod tests {
     use super::super::versions::tests_support::BuiltIn;
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     fn who<'a>(manager: &'a str, api_version: &'a str, time: &'a str) -> Who<'a> {
         Who { manager, apply: false, api_version, subresource: "", time }

@@ -1,13 +1,19 @@
 //! Sets of field paths in the form of `FieldsV1`.
+//!
+//! A set is the very JSON that objects carry, so that a record which a change leaves alone is neither read nor written.
 
-use std::collections::BTreeMap;
+use isopod_api::{Map, Text, Value};
 
-use isopod_api::{Map, Value};
+/// The key by which a path that has others below it is in the set itself. One that has none is by being there.
+const ITSELF: &str = ".";
 
 /// A set of paths. An element is `f:NAME`, `k:{KEYS}`, `v:VALUE` or `i:INDEX`, as in `FieldsV1`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct FieldSet(BTreeMap<String, Entry>);
+///
+/// [`ITSELF`] means nothing at the top, where it is left when a set is taken from below an element of another.
+#[derive(Clone, Debug, Default)]
+pub struct FieldSet(Map);
 
+/// What stands at an element.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Entry {
     /// Whether the path to here is in the set itself.
@@ -15,77 +21,122 @@ pub(super) struct Entry {
     pub(super) below: FieldSet,
 }
 
+impl Entry {
+    fn of(node: &Value) -> Entry {
+        let below = node.as_object().cloned().unwrap_or_default();
+        Entry { member: below.is_empty() || below.contains_key(ITSELF), below: FieldSet(below) }
+    }
+
+    /// `None` if there is no path in it.
+    fn into_node(self) -> Option<Value> {
+        if self.below.is_empty() {
+            return self.member.then(|| Map::new().into());
+        }
+        let mut node = self.below.0;
+        if !self.member {
+            node.remove(ITSELF);
+        } else if !node.contains_key(ITSELF) {
+            node.insert(ITSELF, Map::new().into());
+        }
+        Some(node.into())
+    }
+}
+
+/// The element of a field.
+pub(super) fn field_element(name: &str) -> Text {
+    let mut element = Text::with_capacity(name.len() + 2);
+    element.push_str("f:");
+    element.push_str(name);
+    element
+}
+
+/// Whether a value is a set as it would be written here; `None` if it is none.
+fn is_canonical(value: &Value) -> Option<bool> {
+    let (node, mut canonical) = (value.as_object()?, true);
+    for (element, below) in node {
+        canonical &= match element.as_bytes() {
+            b"." => node.len() > 1 && below.as_object().is_some_and(Map::is_empty),
+            [b'f' | b'k' | b'v' | b'i', b':', ..] => is_canonical(below)?,
+            _ => return None,
+        };
+    }
+    Some(canonical)
+}
+
+impl PartialEq for FieldSet {
+    fn eq(&self, other: &FieldSet) -> bool {
+        self.nodes().eq(other.nodes())
+    }
+}
+
+impl Eq for FieldSet {}
+
 impl FieldSet {
     /// Reads `fieldsV1`; `None` if it is malformed.
     pub fn from_fields_v1(value: &Value) -> Option<FieldSet> {
-        let mut set = FieldSet::default();
-        for (element, below) in value.as_object()? {
-            if element == "." {
-                continue;
-            }
-            if !["f:", "k:", "v:", "i:"].iter().any(|p| element.starts_with(p)) {
-                return None;
-            }
-            let map = below.as_object()?;
-            let entry = Entry {
-                member: map.is_empty() || map.contains_key("."),
-                below: FieldSet::from_fields_v1(below)?,
-            };
-            set.0.insert(element.clone(), entry);
+        let set = Entry::of(value).below;
+        Some(if is_canonical(value)? { set } else { set.written_anew() })
+    }
+
+    fn written_anew(&self) -> FieldSet {
+        let mut out = FieldSet::default();
+        for (element, entry) in self.entries() {
+            out.insert(element.clone(), entry.member, entry.below.written_anew());
         }
-        Some(set)
+        out
     }
 
     /// The set as `fieldsV1`.
     pub fn to_fields_v1(&self) -> Value {
-        let mut out = Map::new();
-        for (element, entry) in &self.0 {
-            let mut below = entry.below.to_fields_v1();
-            if entry.member
-                && let Some(map) = below.as_object_mut().filter(|m| !m.is_empty())
-            {
-                map.insert(".".to_owned(), Value::Object(Map::new()));
-            }
-            out.insert(element.clone(), below);
-        }
-        Value::Object(out)
+        Entry { member: false, below: self.clone() }.into_node().unwrap_or_else(|| Map::new().into())
     }
 
     /// Whether no path is in the set.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.nodes().next().is_none()
     }
 
-    /// The elements at the top, to be changed.
-    pub(super) fn entries(&mut self) -> impl Iterator<Item = (&String, &mut Entry)> {
-        self.0.iter_mut()
+    fn nodes(&self) -> impl Iterator<Item = (&Text, &Value)> {
+        self.0.iter().filter(|(element, _)| *element != ITSELF)
     }
 
-    /// Adds the path of one element.
-    pub(super) fn add(&mut self, element: String) {
-        self.0.entry(element).or_default().member = true;
+    fn entries(&self) -> impl Iterator<Item = (&Text, Entry)> {
+        self.nodes().map(|(element, node)| (element, Entry::of(node)))
     }
 
-    /// Puts a set below an element, if it is not empty.
-    pub(super) fn put(&mut self, element: String, below: FieldSet) {
-        if !below.is_empty() {
-            self.0.entry(element).or_default().below = below;
+    fn entry(&self, element: &str) -> Option<Entry> {
+        self.0.get(element).map(Entry::of)
+    }
+
+    /// Has what stands at the elements at the top looked at: `change` says whether it has changed it. Tells whether it has
+    /// any, or else the set is still shared with the object that it is of.
+    pub(super) fn revise(&mut self, mut change: impl FnMut(&str, &mut Entry) -> bool) -> bool {
+        let (before, mut any) = (self.clone(), false);
+        for (element, mut entry) in before.entries() {
+            if change(element, &mut entry) {
+                self.insert(element.clone(), entry.member, entry.below);
+                any = true;
+            }
         }
+        any
     }
 
-    /// Puts an element with all there is below it.
-    pub(super) fn insert(&mut self, element: String, member: bool, below: FieldSet) {
-        self.0.insert(element, Entry { member, below });
+    /// Puts an element with all there is below it, in the place of what stood there.
+    pub(super) fn insert(&mut self, element: Text, member: bool, below: FieldSet) {
+        match (Entry { member, below }).into_node() {
+            Some(node) => self.0.insert(element, node),
+            None => self.0.remove(&element),
+        };
     }
 
     /// Whether an element's own path is in the set.
     pub(super) fn has(&self, element: &str) -> bool {
-        self.0.get(element).is_some_and(|e| e.member)
+        self.entry(element).is_some_and(|entry| entry.member)
     }
 
     /// What is below an element.
-    pub(super) fn below(&self, element: &str) -> Option<&FieldSet> {
-        self.0.get(element).map(|e| &e.below)
+    pub(super) fn below(&self, element: &str) -> Option<FieldSet> {
+        self.entry(element).map(|entry| entry.below)
     }
 
     /// Removes an element and everything below it.
@@ -100,23 +151,22 @@ impl FieldSet {
 
     /// Removes elements below a top-level one, and it too if nothing is left.
     pub fn remove_below(&mut self, element: &str, names: &[&str]) {
-        if let Some(entry) = self.0.get_mut(element) {
-            names.iter().for_each(|n| entry.below.remove(n));
-            entry.member = false;
-            if entry.below.is_empty() {
-                self.0.remove(element);
-            }
+        if let Some(mut below) = self.below(element) {
+            below.retain(|name| !names.contains(&name));
+            self.insert(element.into(), false, below);
         }
     }
 
     /// Paths in either set.
     #[must_use]
     pub fn union(&self, other: &FieldSet) -> FieldSet {
+        if self.is_empty() {
+            return other.clone();
+        }
         let mut out = self.clone();
-        for (element, theirs) in &other.0 {
-            let ours = out.0.entry(element.clone()).or_default();
-            ours.member |= theirs.member;
-            ours.below = ours.below.union(&theirs.below);
+        for (element, theirs) in other.entries() {
+            let ours = self.entry(element).unwrap_or_default();
+            out.insert(element.clone(), ours.member || theirs.member, ours.below.union(&theirs.below));
         }
         out
     }
@@ -124,28 +174,30 @@ impl FieldSet {
     /// Paths in this set and not in the other.
     #[must_use]
     pub fn difference(&self, other: &FieldSet) -> FieldSet {
-        self.combine(other, |ours, theirs| ours && !theirs, true)
+        let mut out = self.clone();
+        for (element, theirs) in other.entries() {
+            if let Some(ours) = self.entry(element) {
+                out.insert(
+                    element.clone(),
+                    ours.member && !theirs.member,
+                    ours.below.difference(&theirs.below),
+                );
+            }
+        }
+        out
     }
 
     /// Paths in both sets.
     #[must_use]
     pub fn intersection(&self, other: &FieldSet) -> FieldSet {
-        self.combine(other, |ours, theirs| ours && theirs, false)
-    }
-
-    fn combine(&self, other: &FieldSet, member: fn(bool, bool) -> bool, keep_unmatched: bool) -> FieldSet {
         let mut out = FieldSet::default();
-        for (element, ours) in &self.0 {
-            let combined = match other.0.get(element) {
-                Some(theirs) => Entry {
-                    member: member(ours.member, theirs.member),
-                    below: ours.below.combine(&theirs.below, member, keep_unmatched),
-                },
-                None if keep_unmatched => ours.clone(),
-                None => continue,
-            };
-            if combined.member || !combined.below.is_empty() {
-                out.0.insert(element.clone(), combined);
+        for (element, ours) in self.entries() {
+            if let Some(theirs) = other.entry(element) {
+                out.insert(
+                    element.clone(),
+                    ours.member && theirs.member,
+                    ours.below.intersection(&theirs.below),
+                );
             }
         }
         out
@@ -159,7 +211,7 @@ impl FieldSet {
     }
 
     fn collect(&self, prefix: &str, out: &mut Vec<String>) {
-        for (element, entry) in &self.0 {
+        for (element, entry) in self.entries() {
             let path = format!("{prefix}{}", shown(element));
             if entry.member {
                 out.push(path.clone());
@@ -187,7 +239,7 @@ pub(super) fn shown(element: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     fn set(value: Value) -> FieldSet {
         FieldSet::from_fields_v1(&value).unwrap()
@@ -207,6 +259,22 @@ mod tests {
             a.union(&b).paths(),
             [".spec.a", ".spec.b", ".spec.l[name=\"x\"]", ".spec.l[name=\"x\"].y"]
         );
-        assert!(FieldSet::from_fields_v1(&json!({"x": {}})).is_none());
+    }
+
+    #[test]
+    fn what_clients_send_is_written_in_one_way() {
+        for (sent, written) in [
+            (json!({".": {}, "f:a": {}}), json!({"f:a": {}})),
+            (json!({"f:a": {".": {}}}), json!({"f:a": {}})),
+            (json!({"f:a": {".": 1, "f:b": {}}}), json!({"f:a": {".": {}, "f:b": {}}})),
+            (json!({".": {}}), json!({})),
+        ] {
+            assert_eq!(set(sent.clone()).to_fields_v1(), written, "{sent}");
+            assert_eq!(set(sent), set(written));
+        }
+        for malformed in [json!({"x": {}}), json!({"f:a": 1}), json!({"f:a": {".": {}, "b": {}}}), json!([])]
+        {
+            assert!(FieldSet::from_fields_v1(&malformed).is_none(), "{malformed}");
+        }
     }
 }

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use isopod_api::Value;
 use isopod_api::schema::{Field, ListType, Node, Ty};
+use isopod_api::{Text, Value};
 
-use super::set::FieldSet;
+use super::set::{FieldSet, field_element};
 
 /// How a value takes part in merging.
 #[derive(Clone, Copy)]
@@ -71,20 +71,24 @@ fn is_leaf(shape: Shape<'_>, value: &Value) -> bool {
 }
 
 /// The element under which an item of a list is known.
-pub(super) fn item_element(field: Field<'_>, element: Node<'_>, item: &Value) -> String {
-    let mut keys: BTreeMap<&str, Value> = BTreeMap::new();
-    for key in field.list_keys() {
-        let default = || element.field(key)?.default().and_then(|d| serde_json::from_str(d).ok());
-        if let Some(value) = item.get(key).cloned().or_else(default) {
-            keys.insert(key, value);
-        }
-    }
-    format!("k:{}", serde_json::to_string(&keys).unwrap_or_default())
+pub(super) fn item_element(field: Field<'_>, element: Node<'_>, item: &Value) -> Text {
+    let key = |key| {
+        let default = || element.field(key)?.default()?.parse().ok();
+        Some((key, item.get(key).cloned().or_else(default)?))
+    };
+    element_of("k:", &field.list_keys().filter_map(key).collect())
 }
 
 /// The element under which a scalar of a set is known.
-pub(super) fn value_element(value: &Value) -> String {
-    format!("v:{value}")
+pub(super) fn value_element(value: &Value) -> Text {
+    element_of("v:", value)
+}
+
+fn element_of(kind: &str, value: &Value) -> Text {
+    let mut element = Vec::with_capacity(64);
+    element.extend_from_slice(kind.as_bytes());
+    value.write(&mut element);
+    String::from_utf8_lossy(&element).into()
 }
 
 fn is_empty_map(value: &Value) -> bool {
@@ -101,49 +105,23 @@ fn is_blank(value: &Value) -> bool {
 
 /// The fields that a value of the schema's root type sets.
 pub fn fields_of(value: &Value, root: Node<'_>) -> FieldSet {
-    let mut out = FieldSet::default();
-    fields(value, shape_of_node(root), &mut out);
-    out
+    fields(value, shape_of_node(root))
 }
 
-/// Adds what is below a value that is no leaf.
-pub(super) fn fields(value: &Value, shape: Shape<'_>, out: &mut FieldSet) {
-    let mut child = |element: String, value: &Value, shape: Shape<'_>, own: bool| {
-        let mut below = FieldSet::default();
-        let leaf = is_leaf(shape, value);
-        if !leaf {
-            fields(value, shape, &mut below);
+/// What is below a value.
+pub(super) fn fields(value: &Value, shape: Shape<'_>) -> FieldSet {
+    // Fields that are declared belong to nobody as a whole, unlike entries and items.
+    let own = !matches!(shape, Shape::Struct(_));
+    let mut out = FieldSet::default();
+    each_child(value, shape, |element, value, shape| {
+        let member = own || is_leaf(shape, value) || is_empty_map(value);
+        let below = fields(value, shape);
+        // Of two items with one key, the later counts if it has any fields.
+        if !below.is_empty() || !out.has(&element) {
+            out.insert(element, member, below);
         }
-        if leaf || own || is_empty_map(value) {
-            out.add(element.clone());
-        }
-        out.put(element, below);
-    };
-    match (shape, value) {
-        (Shape::Struct(node), Value::Object(map)) => {
-            for (key, value) in map {
-                if let Some(shape) = shape_of_key(node, key) {
-                    child(format!("f:{key}"), value, shape, false);
-                }
-            }
-        }
-        (Shape::Map(node), Value::Object(map)) => {
-            for (key, value) in map {
-                child(format!("f:{key}"), value, shape_of_values(node), true);
-            }
-        }
-        (Shape::Set, Value::Array(list)) => {
-            for value in list {
-                child(value_element(value), value, Shape::Leaf, true);
-            }
-        }
-        (Shape::Items(field, element), Value::Array(list)) => {
-            for item in list {
-                child(item_element(field, element, item), item, shape_of_node(element), true);
-            }
-        }
-        _ => {}
-    }
+    });
+    out
 }
 
 /// How one value differs from another.
@@ -163,13 +141,10 @@ impl Compared {
         self.added.is_empty() && self.modified.is_empty() && self.removed.is_empty()
     }
 
-    fn put(&mut self, element: String, below: Compared) {
-        for (set, below) in [(&mut self.added, below.added), (&mut self.removed, below.removed)] {
-            if !below.is_empty() {
-                set.put(element.clone(), below);
-            }
-        }
-        self.modified.put(element, below.modified);
+    fn put(&mut self, element: &Text, below: Compared) {
+        self.added.insert(element.clone(), false, below.added);
+        self.modified.insert(element.clone(), false, below.modified);
+        self.removed.insert(element.clone(), false, below.removed);
     }
 }
 
@@ -184,7 +159,7 @@ pub fn compare(old: &Value, new: &Value, root: Node<'_>) -> Compared {
 pub(super) type Child<'v, 't> = (&'v Value, Shape<'t>);
 
 /// What stands below a value that is no leaf, by element.
-pub(super) fn children<'v, 't>(value: &'v Value, shape: Shape<'t>) -> BTreeMap<String, Child<'v, 't>> {
+pub(super) fn children<'v, 't>(value: &'v Value, shape: Shape<'t>) -> BTreeMap<Text, Child<'v, 't>> {
     let mut out = BTreeMap::new();
     each_child(value, shape, |element, value, shape| {
         out.insert(element, (value, shape));
@@ -192,21 +167,17 @@ pub(super) fn children<'v, 't>(value: &'v Value, shape: Shape<'t>) -> BTreeMap<S
     out
 }
 
-fn each_child<'v, 't>(
-    value: &'v Value,
-    shape: Shape<'t>,
-    mut take: impl FnMut(String, &'v Value, Shape<'t>),
-) {
+fn each_child<'v, 't>(value: &'v Value, shape: Shape<'t>, mut take: impl FnMut(Text, &'v Value, Shape<'t>)) {
     match (shape, value) {
         (Shape::Struct(node), Value::Object(map)) => {
             for (key, value) in map {
                 if let Some(shape) = shape_of_key(node, key) {
-                    take(format!("f:{key}"), value, shape);
+                    take(field_element(key), value, shape);
                 }
             }
         }
         (Shape::Map(node), Value::Object(map)) => {
-            map.iter().for_each(|(key, value)| take(format!("f:{key}"), value, shape_of_values(node)));
+            map.iter().for_each(|(key, value)| take(field_element(key), value, shape_of_values(node)));
         }
         (Shape::Set, Value::Array(list)) => {
             list.iter().for_each(|value| take(value_element(value), value, Shape::Leaf));
@@ -232,12 +203,12 @@ fn compare_shape(old: &Value, new: &Value, shape: Shape<'_>, out: &mut Compared)
             if before != Some(value)
                 && let Some(shape) = key_shape(key)
             {
-                compare_child(format!("f:{key}"), before, value, shape, out);
+                compare_child(field_element(key), before, value, shape, out);
             }
         }
-        for (key, value) in olds.iter().filter(|(key, _)| !news.contains_key(*key)) {
+        for (key, value) in olds.iter().filter(|(key, _)| !news.contains_key(key)) {
             if let Some(shape) = key_shape(key) {
-                out.removed.insert(format!("f:{key}"), true, all_below(value, shape));
+                out.removed.insert(field_element(key), true, all_below(value, shape));
             }
         }
         return;
@@ -255,24 +226,18 @@ fn compare_shape(old: &Value, new: &Value, shape: Shape<'_>, out: &mut Compared)
 }
 
 /// Compares what stands under an element and differs.
-fn compare_child(
-    element: String,
-    before: Option<&Value>,
-    value: &Value,
-    shape: Shape<'_>,
-    out: &mut Compared,
-) {
+fn compare_child(element: Text, before: Option<&Value>, value: &Value, shape: Shape<'_>, out: &mut Compared) {
     let Some(before) = before else { return out.added.insert(element, true, all_below(value, shape)) };
     // A list or map that was null, or is, differs by its entries; a scalar in its place, which custom resources may have,
     // differs as a whole.
     let scalar = |value: &Value| !value.is_null() && is_leaf(shape, value);
     let blank = is_blank(before) && is_blank(value);
     if matches!(shape, Shape::Leaf) || blank || scalar(before) || scalar(value) {
-        out.modified.add(element);
+        out.modified.insert(element, true, FieldSet::default());
     } else {
         let mut below = Compared::default();
         compare_shape(before, value, shape, &mut below);
-        out.put(element, below);
+        out.put(&element, below);
     }
 }
 
@@ -286,7 +251,7 @@ fn all_below(value: &Value, shape: Shape<'_>) -> FieldSet {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn a_deployment() {

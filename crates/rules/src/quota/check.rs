@@ -99,7 +99,7 @@ pub(super) fn pretty(amounts: &Amounts) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use isopod_api::json;
 
     use super::*;
 

@@ -21,13 +21,13 @@ pub type Amounts = BTreeMap<String, Quantity>;
 
 /// The amounts of a resource list; what cannot be parsed is left out, since validation has seen to it.
 pub fn amounts(list: &Value) -> Amounts {
-    let parse = |(name, amount): (&String, &Value)| {
+    let parse = |(name, amount): (&isopod_api::Text, &Value)| {
         let amount = match amount {
             Value::String(text) => text.parse().ok()?,
             Value::Number(number) => number.to_string().parse().ok()?,
             _ => return None,
         };
-        Some((name.clone(), amount))
+        Some((name.into(), amount))
     };
     list.as_object().into_iter().flatten().filter_map(parse).collect()
 }
@@ -125,7 +125,7 @@ pub fn total<'a>(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use isopod_api::json;
 
     use super::*;
 

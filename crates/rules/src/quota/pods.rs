@@ -130,7 +130,7 @@ pub(super) fn must_specify(pod: &Value, hard: &Amounts) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use isopod_api::json;
 
     use super::super::check::pretty;
     use super::*;

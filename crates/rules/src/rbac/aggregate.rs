@@ -1,8 +1,7 @@
 //! Cluster roles that are the sum of others: those whose labels a selector chooses.
 
-use isopod_api::Value;
 use isopod_api::selector::LabelSelector;
-use serde_json::json;
+use isopod_api::{Value, json};
 
 /// The rules an aggregated role is to have, if it is one and they differ from those it has.
 ///
@@ -33,7 +32,7 @@ fn name(role: &Value) -> &str {
 
 fn labels(role: &Value) -> std::collections::BTreeMap<String, String> {
     let labels = role.pointer("/metadata/labels").and_then(Value::as_object);
-    let text = |(key, value): (&String, &Value)| Some((key.clone(), value.as_str()?.to_owned()));
+    let text = |(key, value): (&isopod_api::Text, &Value)| Some((key.into(), value.as_str()?.to_owned()));
     labels.into_iter().flatten().filter_map(text).collect()
 }
 

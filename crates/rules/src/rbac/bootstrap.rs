@@ -4,8 +4,7 @@
 //! An object is brought up to date only while its annotation `rbac.authorization.kubernetes.io/autoupdate` is not
 //! `false`; what an administrator added stays, what is missing is added.
 
-use isopod_api::Value;
-use serde_json::json;
+use isopod_api::{Value, json};
 
 use super::rule::Rule;
 use super::{GROUP, escalation};

@@ -147,7 +147,7 @@ fn describe(rule: &Rule) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use isopod_api::json;
 
     use super::*;
 

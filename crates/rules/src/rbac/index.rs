@@ -262,7 +262,7 @@ fn describe_subject(subject: &Subject) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use isopod_api::json;
 
     use super::*;
 

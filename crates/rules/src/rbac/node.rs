@@ -433,7 +433,7 @@ fn pod(graph: &NodeGraph, rules: &[Rule], node: &str, request: &Request<'_>) -> 
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use isopod_api::json;
 
     use super::*;
 

@@ -3,10 +3,10 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::header::CONTENT_TYPE;
+use isopod_api::{Value, json};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use serde::Deserialize;
-use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -146,7 +146,7 @@ impl Connection {
         let key = pem(&tls.key_data, tls.key_file.as_ref()).map_err(|error| wrong(&error))?;
         if let Some((certificate, key)) = certificate.zip(key) {
             let auth = json!({"client-certificate-data": STANDARD.encode(certificate), "client-key-data": STANDARD.encode(key)});
-            to.auth_info = serde_json::from_value(auth).map_err(|error| wrong(&error))?;
+            to.auth_info = isopod_api::object::typed(&auth).map_err(|error| wrong(&error))?;
         }
         let timeout = config.timeout().map_err(|error| wrong(&error))?;
         let client = kube::Client::try_from(to).map_err(|error| wrong(&error))?;

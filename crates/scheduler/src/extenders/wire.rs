@@ -2,10 +2,10 @@
 //!
 //! The fields of these messages have no names but Go's, which reads them in any case, so that extenders write them in any.
 
+use isopod_api::{Map, Value, json};
 use isopod_scheduling::PodInfo;
 use isopod_scheduling::preemption::Preemption;
 use serde::de::DeserializeOwned;
-use serde_json::{Map, Value, json};
 
 /// A field by its name in lower case.
 pub(super) fn field<'a>(value: &'a Value, name: &str) -> Option<&'a Value> {
@@ -13,7 +13,7 @@ pub(super) fn field<'a>(value: &'a Value, name: &str) -> Option<&'a Value> {
 }
 
 pub(super) fn parse<T: DeserializeOwned>(value: Value) -> Result<T, String> {
-    serde_json::from_value(value).map_err(|error| error.to_string())
+    isopod_api::object::typed(&value).map_err(|error| error.to_string())
 }
 
 /// The error that an answer tells of.
@@ -45,7 +45,7 @@ impl Filtered {
         };
         let failed = |name: &str| {
             let failed = field(&answer, name).and_then(Value::as_object).into_iter().flatten();
-            failed.map(|(node, why)| (node.clone(), text(why).unwrap_or_default())).collect()
+            failed.map(|(node, why)| (node.into(), text(why).unwrap_or_default())).collect()
         };
         Ok(Filtered {
             left,
@@ -81,7 +81,7 @@ pub(super) fn preemption_arguments(pod: &PodInfo, found: &[Preemption], by_uid: 
             pods.map(|pod| if by_uid { json!({"UID": pod.uid}) } else { json!(*pod.pod) }).collect();
         (preemption.node.clone(), json!({"Pods": pods, "NumPDBViolations": preemption.overdrawn}))
     };
-    let all: Map<String, Value> = found.iter().map(victims).collect();
+    let all: Map = found.iter().map(victims).collect();
     let (whole, meta) = if by_uid { (Value::Null, all.into()) } else { (all.into(), Value::Null) };
     json!({"Pod": *pod.pod, "NodeNameToVictims": whole, "NodeNameToMetaVictims": meta})
 }

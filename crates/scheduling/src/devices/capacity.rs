@@ -69,19 +69,19 @@ pub(super) fn request(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn requests_are_rounded_up_to_what_can_be_had() {
-        let device = |policy: serde_json::Value| -> Device {
+        let device = |policy: isopod_api::Value| -> Device {
             let capacity = json!({"memory": {"value": "40Gi", "requestPolicy": policy}});
-            serde_json::from_value(json!({"name": "d", "capacity": capacity})).expect("a device")
+            isopod_api::object::typed(&json!({"name": "d", "capacity": capacity})).expect("a device")
         };
         let range =
             device(json!({"default": "1Gi", "validRange": {"min": "1Gi", "step": "2Gi", "max": "35Gi"}}));
         let values = device(json!({"default": "10Gi", "validValues": ["10Gi", "20Gi"]}));
         let plain: Device =
-            serde_json::from_value(json!({"name": "d", "capacity": {"memory": {"value": "40Gi"}}}))
+            isopod_api::object::typed(&json!({"name": "d", "capacity": {"memory": {"value": "40Gi"}}}))
                 .expect("a device");
         for (device, asked, used, wanted) in [
             (&range, None, "0", Some("1Gi")),
@@ -96,14 +96,14 @@ mod tests {
             (&plain, Some("3Gi"), "1Gi", Some("3Gi")),
         ] {
             let asked = asked.map(|memory| {
-                serde_json::from_value(json!({"requests": {"memory": memory}})).expect("requirements")
+                isopod_api::object::typed(&json!({"requests": {"memory": memory}})).expect("requirements")
             });
             let used: Quantity = used.parse().expect("a quantity");
             let takes = request(device, asked.as_ref(), |_| used);
             let takes = takes.map(|takes| takes["memory"].to_string());
             assert_eq!(takes.as_deref(), wanted, "{asked:?} of {device:?}");
         }
-        let other = serde_json::from_value(json!({"requests": {"cores": "1"}})).expect("requirements");
+        let other = isopod_api::object::typed(&json!({"requests": {"cores": "1"}})).expect("requirements");
         assert!(request(&plain, Some(&other), |_| Quantity::ZERO).is_none());
     }
 }

@@ -161,9 +161,9 @@ mod tests {
 
     #[test]
     fn what_selectors_say_is_remembered_within_bounds() {
-        let slice = serde_json::json!({"metadata": {}, "spec": {"driver": "d", "devices": [{"name": "a"}],
+        let slice = isopod_api::json!({"metadata": {}, "spec": {"driver": "d", "devices": [{"name": "a"}],
             "pool": {"name": "p", "generation": 1, "resourceSliceCount": 1}}});
-        let slice = Slice::new(Arc::new(serde_json::from_value(slice).expect("a slice")));
+        let slice = Slice::new(Arc::new(isopod_api::object::typed(&slice).expect("a slice")));
         let (selectors, budget) = (Selectors::default(), &mut Budget::new(10_000_000));
         for number in 0..3 * VERDICTS_MAX {
             let selector = selectors.get(&format!("device.driver == 'd' && {number} >= 0"), budget);

@@ -1,8 +1,8 @@
 //! Allocation as tables: the situations that upstream's own tests of its allocator name, answered the same.
 
 use super::*;
+use isopod_api::{Value, json};
 use k8s_openapi::api::core::v1::Node;
-use serde_json::{Value, json};
 
 const NODE: &str = "node-1";
 
@@ -49,16 +49,16 @@ fn world(slices: Vec<Value>, allocated: Vec<Value>) -> World {
             "config": [{"opaque": {"driver": "driver-a", "parameters": {"from": "class"}}}]}}),
         json!({"metadata": {"name": "class-b"}, "spec": {"selectors": selector("device.driver == 'driver-b'")}}),
     ] {
-        devices.set_class(Arc::new(serde_json::from_value(class).expect("a class")));
+        devices.set_class(Arc::new(isopod_api::object::typed(&class).expect("a class")));
     }
     for slice in slices {
-        devices.set_slice(Arc::new(serde_json::from_value(slice).expect("a slice")));
+        devices.set_slice(Arc::new(isopod_api::object::typed(&slice).expect("a slice")));
     }
     for claim in allocated {
-        devices.set_claim(Arc::new(serde_json::from_value(claim).expect("a claim")));
+        devices.set_claim(Arc::new(isopod_api::object::typed(&claim).expect("a claim")));
     }
-    let node: Node =
-        serde_json::from_value(json!({"metadata": {"name": NODE, "labels": {"zone": "a"}}})).expect("a node");
+    let node: Node = isopod_api::object::typed(&json!({"metadata": {"name": NODE, "labels": {"zone": "a"}}}))
+        .expect("a node");
     let mut info = NodeInfo::default();
     info.set_node(&node);
     World { devices, node: info }
@@ -72,7 +72,7 @@ impl World {
     /// The same with a budget.
     fn allocate_for(&self, cost: u64, claims: &[Value]) -> String {
         let claims: Vec<ResourceClaim> =
-            claims.iter().map(|claim| serde_json::from_value(claim.clone()).expect("a claim")).collect();
+            claims.iter().map(|claim| isopod_api::object::typed(&claim.clone()).expect("a claim")).collect();
         let claims: Vec<&ResourceClaim> = claims.iter().collect();
         match search::search(&self.devices, &claims, &self.node, &mut Budget::new(cost)) {
             Err(Fault(why)) => why,
@@ -233,7 +233,7 @@ fn a_claim_has_a_budget() {
         extended: None,
         budget: Budget::new(0).into(),
     };
-    let open = serde_json::from_value(claim("c", asks(json!({})))).map(Arc::new).expect("a claim");
+    let open = isopod_api::object::typed(&claim("c", asks(json!({})))).map(Arc::new).expect("a claim");
     let needs = Needs { open: vec![&open], ..needs };
     assert_eq!(needs.on(&world.node).unwrap_err(), TIMED_OUT);
 }
@@ -288,7 +288,7 @@ fn claims_share_devices_that_allow_it() {
 fn pod(uid: &str, claims: Value) -> PodInfo {
     let pod = json!({"metadata": {"name": uid, "namespace": "default", "uid": uid},
         "spec": {"containers": [], "resourceClaims": claims}});
-    PodInfo::new(Arc::new(serde_json::from_value(pod).expect("a pod")))
+    PodInfo::new(Arc::new(isopod_api::object::typed(&pod).expect("a pod")))
 }
 
 #[test]
@@ -296,7 +296,7 @@ fn a_promise_holds_until_the_claim_says_so_or_the_pod_gives_up() {
     let mut world = world(vec![slice("s", json!({"devices": [device("d1")]}))], vec![]);
     for name in ["a", "b"] {
         let claim = claim(name, asks(json!({})));
-        world.devices.set_claim(Arc::new(serde_json::from_value(claim).expect("a claim")));
+        world.devices.set_claim(Arc::new(isopod_api::object::typed(&claim).expect("a claim")));
     }
     let named = |name: &str| json!([{"name": "gpu", "resourceClaimName": name}]);
     let (first, second) = (pod("p", named("a")), pod("q", named("b")));
@@ -342,7 +342,7 @@ fn an_allocation_says_all_that_drivers_and_nodes_need() {
     let mut devices = asks(json!({}));
     devices["config"] = json!([{"requests": ["req-0"], "opaque": {"driver": "driver-a", "parameters": {"from": "claim"}}},
         {"requests": ["other"], "opaque": {"driver": "driver-a", "parameters": {}}}]);
-    let claim: ResourceClaim = serde_json::from_value(claim("c", devices)).expect("a claim");
+    let claim: ResourceClaim = isopod_api::object::typed(&claim("c", devices)).expect("a claim");
     let budget = &mut Budget::new(selectors::COST_MAX);
     let solutions = search::search(&world.devices, &[&claim], &world.node, budget);
     let solutions = solutions.expect("no fault").expect("devices");
@@ -350,7 +350,7 @@ fn an_allocation_says_all_that_drivers_and_nodes_need() {
     let opaque = |from: &str| json!({"driver": "driver-a", "parameters": {"from": from}});
     let only = json!({"key": "metadata.name", "operator": "In", "values": [NODE]});
     assert_eq!(
-        serde_json::to_value(allocation).expect("JSON"),
+        json!(allocation),
         json!({
             "devices": {
                 "config": [
@@ -381,13 +381,13 @@ fn asks_extended(resource: &str, init: &[&str], main: &[i64]) -> PodInfo {
     let main = main.iter().enumerate().map(|(n, count)| container(format!("c{n}"), *count));
     let pod = json!({"metadata": {"name": "p", "namespace": "default", "uid": "u"},
         "spec": {"initContainers": init.collect::<Vec<_>>(), "containers": main.collect::<Vec<_>>()}});
-    PodInfo::new(Arc::new(serde_json::from_value(pod).expect("a pod")))
+    PodInfo::new(Arc::new(isopod_api::object::typed(&pod).expect("a pod")))
 }
 
 fn class(name: &str, made: &str, resource: &str) -> Arc<DeviceClass> {
     let class = json!({"metadata": {"name": name, "creationTimestamp": made}, "spec": {"extendedResourceName": resource,
         "selectors": [{"cel": {"expression": "device.driver == 'driver-a'"}}]}});
-    Arc::new(serde_json::from_value(class).expect("a class"))
+    Arc::new(isopod_api::object::typed(&class).expect("a class"))
 }
 
 #[test]

@@ -37,8 +37,8 @@ pub use volume_zone::VolumeZone;
 
 use crate::framework::{Part, Plugin, Profile};
 use crate::preemption::Candidates;
+use isopod_api::Value;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -95,7 +95,7 @@ impl ProfileOptions {
     /// A plugin as its arguments make it.
     fn with_args<P: Default + DeserializeOwned>(&self, name: &str) -> Result<P, String> {
         let Some(args) = self.args.get(name) else { return Ok(P::default()) };
-        serde_json::from_value(args.clone()).map_err(|error| format!("arguments of {name}: {error}"))
+        isopod_api::object::typed(&args.clone()).map_err(|error| format!("arguments of {name}: {error}"))
     }
 }
 

@@ -102,7 +102,7 @@ fn read_field(
     match def.ty {
         Ty::List(element) => {
             let element = types.element(element);
-            let list = map.entry(name).or_insert_with(|| Value::Array(Vec::new()));
+            let list = map.get_or_insert_with(name, || Value::Array(Vec::new()));
             let Value::Array(items) = list else { return Ok(()) };
             match (element, raw) {
                 // Numbers may come packed.
@@ -119,14 +119,14 @@ fn read_field(
         }
         Ty::Map(element) => {
             let (key, value) = entry(types, types.element(element), payload(raw, tag)?, depth)?;
-            let entries = map.entry(name).or_insert_with(|| Value::Object(Map::new()));
+            let entries = map.get_or_insert_with(name, || Value::Object(Map::new()));
             if let Value::Object(entries) = entries {
                 entries.insert(key, value);
             }
         }
         ty => {
             let value = single(types, ty, tag, raw, depth)?;
-            map.insert(name.to_owned(), value);
+            map.insert(name, value);
         }
     }
     Ok(())
@@ -155,7 +155,7 @@ fn entry(types: &Types, element: Ty, bytes: &[u8], depth: usize) -> Result<(Stri
         }
     }
     let value = value.unwrap_or_else(|| match element {
-        Ty::Bytes => Value::String(String::new()),
+        Ty::Bytes => Value::from(""),
         element => zero::zero(types, element),
     });
     Ok((key, value))
@@ -184,8 +184,8 @@ fn single(types: &Types, ty: Ty, field: u32, raw: Raw<'_>, depth: usize) -> Resu
     }
     let bytes = payload(raw, field)?;
     Ok(match ty {
-        Ty::String => Value::String(utf8(bytes)?.to_owned()),
-        Ty::Bytes => Value::String(scalar::to_base64(bytes)),
+        Ty::String => Value::from(utf8(bytes)?),
+        Ty::Bytes => Value::from(scalar::to_base64(bytes)),
         Ty::Quantity => match first_bytes(bytes)? {
             Some([]) | None => Value::String("0".into()),
             Some(text) => scalar::quantity(utf8(text)?).map_err(ProtoError::Json)?,
@@ -205,7 +205,7 @@ fn single(types: &Types, ty: Ty, field: u32, raw: Raw<'_>, depth: usize) -> Resu
             let mut reader = Reader::new(bytes);
             while let Some((field, raw)) = reader.next()? {
                 if let (1, Raw::Bytes(text)) = (field, raw) {
-                    items.push(Value::String(utf8(text)?.to_owned()));
+                    items.push(Value::from(utf8(text)?));
                 }
             }
             Value::Array(items)
@@ -275,7 +275,7 @@ fn schema_or(types: &Types, ty: Ty, bytes: &[u8], depth: usize) -> Result<Value,
             (2, Raw::Bytes(bytes)) if ty == Ty::SchemaOrArray => {
                 items.push(single(types, schema_props(types), 2, Raw::Bytes(bytes), depth)?);
             }
-            (2, Raw::Bytes(bytes)) => items.push(Value::String(utf8(bytes)?.to_owned())),
+            (2, Raw::Bytes(bytes)) => items.push(Value::from(utf8(bytes)?)),
             _ => {}
         }
     }

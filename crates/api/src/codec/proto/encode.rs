@@ -42,7 +42,7 @@ fn field(types: &Types, def: &FieldDef, value: Option<&Value>, out: &mut Vec<u8>
         }
         Ty::Map(element) => {
             let element = types.element(element);
-            for (key, value) in sorted(value) {
+            for (key, value) in value.as_object().into_iter().flatten() {
                 wire::message(out, def.tag, |out| {
                     wire::string(out, 1, key);
                     single(types, element, 2, value, out);
@@ -54,12 +54,6 @@ fn field(types: &Types, def: &FieldDef, value: Option<&Value>, out: &mut Vec<u8>
         _ if value.is_null() && def.flags & flag::POINTER != 0 => {}
         ty => single(types, ty, def.tag, value, out),
     }
-}
-
-fn sorted(value: &Value) -> Vec<(&String, &Value)> {
-    let mut entries: Vec<_> = value.as_object().into_iter().flatten().collect();
-    entries.sort_unstable_by_key(|(key, _)| *key);
-    entries
 }
 
 fn text(value: &Value) -> &str {
@@ -91,8 +85,7 @@ fn single(types: &Types, ty: Ty, tag: u16, value: &Value, out: &mut Vec<u8>) {
         }),
         Ty::FieldsV1 | Ty::Raw | Ty::Json => wire::message(out, tag, |out| {
             if !value.is_null() {
-                let json = serde_json::to_vec(value).expect("a value is always writable as JSON");
-                wire::bytes(out, 1, &json);
+                wire::message(out, 1, |out| value.write(out));
             }
         }),
         Ty::Struct(id) => wire::message(out, tag, |out| match value.as_object() {

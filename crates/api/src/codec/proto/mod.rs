@@ -144,7 +144,7 @@ pub fn decode_message(schema: &Schema, bytes: &[u8]) -> Result<Value, ProtoError
 fn type_meta(map: &mut Map, api_version: &str, kind: &str) {
     for (key, text) in [("apiVersion", api_version), ("kind", kind)] {
         if !text.is_empty() {
-            map.insert(key.into(), text.into());
+            map.insert(key, text.into());
         }
     }
 }

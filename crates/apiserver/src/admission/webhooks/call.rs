@@ -4,12 +4,11 @@ use std::time::Instant;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use isopod_api::Value;
 use isopod_api::facts::Name;
 use isopod_api::status::Status;
+use isopod_api::{Value, json};
 use isopod_rules::admission::webhook::{annotation, answer, denial};
 use isopod_rules::admission::{Target, review};
-use serde_json::json;
 
 use super::hook::Hook;
 use super::metrics::{self, End};
@@ -106,7 +105,7 @@ impl Hook {
         let mut sent =
             json!({"kind": "AdmissionReview", "apiVersion": format!("admission.k8s.io/{version}")});
         sent["request"] = asked;
-        let body = serde_json::to_vec(&sent).expect("a value serialises into memory");
+        let body = sent.to_json();
         *object = sent["request"]["object"].take();
         let deadline = request.deadline.min(Instant::now() + self.timeout);
         let answered = endpoint.post(objects, body.into(), deadline, ANSWER_BYTES_MAX).await;

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use isopod_api::json;
 use isopod_api::patch::json_patch;
 use isopod_api::status::Status;
 use isopod_api::{Value, facts::Name};
 use isopod_rules::admission::webhook::is_exempt;
-use serde_json::json;
 
 use super::configured::Configured;
 use super::hook::Hook;

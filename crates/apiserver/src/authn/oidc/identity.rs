@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use isopod_api::Value;
 use isopod_api::identity::{GROUP_AUTHENTICATED, UserInfo};
+use isopod_api::{Value, json};
 use isopod_cel::{Budget, Program, Variables, limits};
-use serde_json::json;
 
 /// Where a part of a user comes from.
 pub(super) enum Source {

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
 
 use crate::support::{Caller, server};
-use serde_json::json;
+use isopod_api::json;
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
@@ -81,7 +81,7 @@ async fn watch_sees_transitions() {
     let server = server().await;
     let caller = Caller::new(&server);
     let start = caller.get(MAPS).await.body["metadata"]["resourceVersion"].as_str().unwrap().to_owned();
-    let map = |labels: serde_json::Value| json!({"metadata": {"name": "w", "labels": labels}});
+    let map = |labels: isopod_api::Value| json!({"metadata": {"name": "w", "labels": labels}});
     caller.post(MAPS, &map(json!({"a": "1"}))).await;
     caller.put(&format!("{MAPS}/w"), &map(json!({"a": "2"}))).await;
     caller.put(&format!("{MAPS}/w"), &map(json!({"a": "1"}))).await;
@@ -91,7 +91,7 @@ async fn watch_sees_transitions() {
     let types: Vec<String> = String::from_utf8(watched.bytes)
         .unwrap()
         .lines()
-        .map(|l| serde_json::from_str::<serde_json::Value>(l).unwrap()["type"].as_str().unwrap().to_owned())
+        .map(|l| serde_json::from_str::<isopod_api::Value>(l).unwrap()["type"].as_str().unwrap().to_owned())
         .collect();
     assert_eq!(types, ["ADDED", "DELETED", "ADDED", "DELETED"]);
     server.stop();

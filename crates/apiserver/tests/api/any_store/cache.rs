@@ -6,9 +6,9 @@ use std::sync::Arc;
 use crate::support::memory_store::MemoryStore;
 use crate::support::{Caller, guarded_config, guarded_server_on, server, server_on};
 use http_body_util::BodyExt as _;
+use isopod_api::{Value, json};
 use isopod_apiserver::limits::PAGE_SNAPSHOTS_MAX;
 use isopod_kv::Store as _;
-use serde_json::{Value, json};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 

@@ -46,7 +46,7 @@ async fn informers_follow_the_server() {
     assert!(metadata.store().get(&key).is_some());
     let mut changed = maps.subscribe();
     api.create(&PostParams::default(), &map("b")).await.unwrap();
-    let patch = Patch::Merge(serde_json::json!({"data": {"k": "v"}}));
+    let patch = Patch::Merge(isopod_api::json!({"data": {"k": "v"}}));
     api.patch("a", &PatchParams::default(), &patch).await.unwrap();
     soon("the change of a", async || maps.store().get(&key).is_some_and(|map| map.data.is_some())).await;
     api.delete("b", &DeleteParams::default()).await.unwrap();

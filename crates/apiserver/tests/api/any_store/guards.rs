@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use crate::support::{Caller, guarded_server};
-use isopod_api::Value;
-use serde_json::json;
+use isopod_api::{Value, json};
 
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use crate::support::{Caller, Everyone, server, server_with};
 use isopod_api::codec::proto;
+use isopod_api::{Value, json};
 use isopod_testkit::saved;
-use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";

@@ -1,7 +1,6 @@
 //! Webhooks that change objects: one after the other, and again when others come after them.
 
-use isopod_api::Value;
-use serde_json::json;
+use isopod_api::{Value, json};
 
 use super::server::{Hook, Reply, allow, patch};
 use super::{GROUP, MAPS, MUTATING, VALIDATING, cluster, configure, created, map, message, rule, webhook};

@@ -1,7 +1,6 @@
 //! `matchConditions`: expressions that say whether a webhook is asked.
 
-use isopod_api::Value;
-use serde_json::json;
+use isopod_api::{Value, json};
 
 use super::server::{Hook, deny};
 use super::{GROUP, MAPS, MUTATING, VALIDATING, cluster, configure, created, map, message, rule, webhook};

@@ -1,7 +1,6 @@
 //! Webhooks and custom resources: several versions of them, and what their schemas do not know.
 
-use isopod_api::Value;
-use serde_json::json;
+use isopod_api::{Value, json};
 
 use super::server::{Hook, Reply, allow, deny, patch};
 use super::{MUTATING, VALIDATING, cluster, configure, created, message, rule, webhook};
@@ -31,7 +30,7 @@ fn behave(path: &str, request: &Value) -> Reply {
 fn definition(fields: Option<&[&str]>) -> Value {
     let data = match fields {
         Some(fields) => {
-            let fields: serde_json::Map<_, _> =
+            let fields: isopod_api::Map =
                 fields.iter().map(|name| ((*name).to_owned(), json!({"type": "string"}))).collect();
             json!({"type": "object", "properties": fields})
         }

@@ -4,8 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use http::StatusCode;
-use isopod_api::Value;
-use serde_json::json;
+use isopod_api::{Value, json};
 
 use super::server::{Hook, Reply, allow};
 use super::{GROUP, MAPS, VALIDATING, cluster, configure, created, map, message, rule, webhook};

@@ -1,6 +1,6 @@
 //! Webhooks that judge: denials of every operation, and what is out of their reach.
 
-use serde_json::json;
+use isopod_api::json;
 
 use super::server::{Hook, Reply, allow, deny};
 use super::{GROUP, MAPS, VALIDATING, cluster, configure, created, map, message, rule, webhook};

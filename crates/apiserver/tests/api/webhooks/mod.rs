@@ -11,9 +11,8 @@ pub(crate) mod server;
 
 use std::sync::Arc;
 
-use isopod_api::Value;
+use isopod_api::{Value, json};
 use isopod_apiserver::ApiServer;
-use serde_json::json;
 
 use crate::support::{Answer, Caller, guarded_server};
 

@@ -1,7 +1,7 @@
 //! What the audit log says of webhooks.
 
+use isopod_api::{Value, json};
 use isopod_apiserver::audit;
-use serde_json::{Value, json};
 
 use super::server::{Hook, Reply, patch};
 use super::{MAPS, MUTATING, VALIDATING, configure, created, map, message, rule, webhook};

@@ -13,9 +13,8 @@ use http_body_util::{BodyExt as _, Full};
 use hyper::body::{Bytes, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use isopod_api::Value;
+use isopod_api::{Value, json};
 use parking_lot::Mutex;
-use serde_json::json;
 use tokio::net::TcpListener;
 
 /// What a webhook answers.

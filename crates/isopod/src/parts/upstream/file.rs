@@ -121,7 +121,7 @@ fn merge(into: &mut Map, from: Map) {
 /// Finds the fields that say something in a mapping at `path`.
 fn collect(kind: &str, path: &str, mapping: &Map, fields: &mut Vec<Field>) {
     for (name, value) in mapping {
-        let path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
+        let path = if path.is_empty() { name.to_string() } else { format!("{path}.{name}") };
         let flag = flag_of(kind, &path);
         match value {
             _ if ["kind", "apiVersion"].contains(&path.as_str()) => {}
@@ -173,10 +173,10 @@ fn kebab(path: &str) -> String {
 fn text(value: &Value) -> Option<String> {
     let text = match value {
         Value::Null => return None,
-        Value::String(text) => text.clone(),
+        Value::String(text) => text.to_string(),
         Value::Array(items) => items.iter().filter_map(item).collect::<Vec<_>>().join(","),
         Value::Object(pairs) => {
-            let pair = |(name, value): (&String, &Value)| Some(format!("{name}={}", text(value)?));
+            let pair = |(name, value): (&isopod_api::Text, &Value)| Some(format!("{name}={}", text(value)?));
             pairs.iter().filter_map(pair).collect::<Vec<_>>().join(",")
         }
         other => other.to_string(),

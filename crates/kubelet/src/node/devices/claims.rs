@@ -245,12 +245,12 @@ impl Devices {
 mod tests {
     use super::*;
     use futures::FutureExt;
+    use isopod_api::json;
     use isopod_cri::v1;
     use isopod_plugins::dra::{Device, Unprepared, VERSIONS};
     use isopod_plugins::{Socket, Status};
     use isopod_testkit::plugin::serve_plugin;
     use prost::Message;
-    use serde_json::json;
     use std::sync::Arc;
     use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -262,7 +262,7 @@ mod tests {
         let result = json!({"driver": "x", "pool": "q", "device": "v", "request": "a"});
         let claim = json!({"metadata": {"name": "c", "namespace": "d", "uid": "k"}, "spec": {},
             "status": {"allocation": {"devices": {"results": [result]}}}});
-        (serde_json::from_value(pod).unwrap(), serde_json::from_value(claim).unwrap())
+        (isopod_api::object::typed(&pod).unwrap(), isopod_api::object::typed(&claim).unwrap())
     }
 
     #[tokio::test]

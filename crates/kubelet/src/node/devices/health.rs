@@ -94,8 +94,8 @@ mod tests {
     use super::*;
     use crate::node::devices::driver_health::Listener;
     use crate::node::devices::records::Grant;
+    use isopod_api::json;
     use isopod_plugins::dra_health::{DeviceHealth, DeviceIdentifier, HealthStatus, WatchResponse};
-    use serde_json::json;
 
     #[test]
     fn of_plugins_that_are_there_and_gone() {
@@ -104,13 +104,13 @@ mod tests {
         let grant = Grant { devices: vec!["a".into(), "b".into()], ..Grant::default() };
         let grants = [("x/y".to_owned(), grant)].into();
         devices.held.lock().pods.insert("u".into(), [("c".to_owned(), grants)].into());
-        let pod: Pod = serde_json::from_value(json!({"metadata": {"uid": "u"}})).unwrap();
+        let pod: Pod = isopod_api::object::typed(&json!({"metadata": {"uid": "u"}})).unwrap();
         let told = || {
             let status = json!({"containerStatuses": [{"name": "c", "image": "", "imageID": "", "ready": true,
                 "restartCount": 0}]});
-            let mut status: PodStatus = serde_json::from_value(status).unwrap();
+            let mut status: PodStatus = isopod_api::object::typed(&status).unwrap();
             devices.tell_health(&pod, &mut status);
-            let status = serde_json::to_value(&status).unwrap();
+            let status = json!(status);
             let of = &status["containerStatuses"][0]["allocatedResourcesStatus"][0];
             assert_eq!(of["name"], "x/y");
             [&of["resources"][0]["health"], &of["resources"][1]["health"]]
@@ -132,7 +132,7 @@ mod tests {
         let device = |request: &str, device: &str, cdi: &[&str]| json!({"requests": [request], "pool": "p", "device": device, "cdi": cdi, "share": null});
         let claimed = json!({"namespace": "d", "name": "c", "pods": ["u"],
             "drivers": {"x": [device("a", "0", &["x/y=0", "x/z=0"]), device("b", "1", &[]), device("b", "2", &[])]}});
-        devices.claims.lock().insert("k".into(), serde_json::from_value(claimed).unwrap());
+        devices.claims.lock().insert("k".into(), isopod_api::object::typed(&claimed).unwrap());
         let ill = DeviceHealth {
             device: Some(DeviceIdentifier { pool_name: "p".into(), device_name: "1".into() }),
             health: HealthStatus::Unhealthy.into(),
@@ -145,7 +145,7 @@ mod tests {
             "resourceClaims": [{"name": "gpu", "resourceClaimName": "c"}],
             "containers": [{"name": "one", "resources": {"claims": [{"name": "gpu", "request": "b"}]}},
                 {"name": "all", "resources": {"claims": [{"name": "gpu"}]}}, {"name": "none"}]}});
-        let pod = serde_json::from_value(pod).unwrap();
+        let pod = isopod_api::object::typed(&pod).unwrap();
         let told = |container: &str| {
             let all = devices.health_of_claimed(&pod, container).into_iter().flat_map(|of| {
                 let one = move |r: ResourceHealth| {

@@ -2,14 +2,14 @@
 
 use super::*;
 use crate::meta::plus_seconds;
-use serde_json::json;
+use isopod_api::json;
 
 fn at(seconds: i64) -> Timestamp {
     plus_seconds("2026-01-01T00:00:00Z".parse().unwrap(), seconds)
 }
 
-fn behavior(value: serde_json::Value) -> HorizontalPodAutoscalerBehavior {
-    serde_json::from_value(value).unwrap()
+fn behavior(value: isopod_api::Value) -> HorizontalPodAutoscalerBehavior {
+    isopod_api::object::typed(&value).unwrap()
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn without_policies() {
 }
 
 /// Pods and percent that may come or go in a period of seconds; none of a kind where it is zero.
-fn policies(pods: i32, percent: i32, period: i32) -> serde_json::Value {
+fn policies(pods: i32, percent: i32, period: i32) -> isopod_api::Value {
     let kinds = [("Pods", pods), ("Percent", percent)].into_iter().filter(|(_, value)| *value != 0);
     let policy = |(kind, value)| json!({"type": kind, "value": value, "periodSeconds": period});
     json!({"selectPolicy": "Max", "policies": kinds.map(policy).collect::<Vec<_>>()})
@@ -93,7 +93,7 @@ fn policies(pods: i32, percent: i32, period: i32) -> serde_json::Value {
 
 /// Policies; pods added and removed earlier; bounds; present and wanted replicas; what comes of it.
 type Limits =
-    (serde_json::Value, &'static [i32], &'static [i32], (i32, i32), (i32, i32), (i32, &'static str));
+    (isopod_api::Value, &'static [i32], &'static [i32], (i32, i32), (i32, i32), (i32, &'static str));
 
 /// Cases of upstream's tests: changes of the last two minutes are at 100, 60 and 20 seconds before now.
 #[test]

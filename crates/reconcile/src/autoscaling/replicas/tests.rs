@@ -1,7 +1,7 @@
 //! Cases are those that upstream's tests of the same calculations have.
 
 use super::*;
-use serde_json::json;
+use isopod_api::json;
 
 const NOW: &str = "2026-01-01T01:00:00Z";
 
@@ -22,7 +22,7 @@ fn pods(states: &str) -> Vec<Arc<Pod>> {
             "status": {"phase": phase, "startTime": started,
                 "conditions": [{"type": "Ready", "status": ready, "lastTransitionTime": started}]},
         });
-        Arc::new(serde_json::from_value(pod).unwrap())
+        Arc::new(isopod_api::object::typed(&pod).unwrap())
     };
     states.chars().enumerate().map(pod).collect()
 }

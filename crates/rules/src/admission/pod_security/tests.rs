@@ -1,6 +1,6 @@
 //! Every check, with its message.
 
-use serde_json::{Value, json};
+use isopod_api::{Value, json};
 
 use super::super::tests_support::Change;
 use super::*;

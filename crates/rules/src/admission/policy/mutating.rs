@@ -141,7 +141,7 @@ fn canonical(object: Value, schema: &Schema) -> Result<Value, Unmade> {
     let mut object = decoded.map_err(|error| Unmade::Refused(Status::internal(error)))?.value;
     for (key, value) in names {
         if let (Some(map), Some(value)) = (object.as_object_mut(), value) {
-            map.insert(key.to_owned(), value);
+            map.insert(key, value);
         }
     }
     Ok(object)
@@ -150,7 +150,7 @@ fn canonical(object: Value, schema: &Schema) -> Result<Value, Unmade> {
 fn apply(object: &Value, mut config: Value, schema: &Schema) -> Result<Value, String> {
     if let Some(config) = config.as_object_mut() {
         for key in ["apiVersion", "kind"] {
-            config.insert(key.to_owned(), object.get(key).cloned().unwrap_or_default());
+            config.insert(key, object.get(key).cloned().unwrap_or_default());
         }
     }
     overlay(object, &config, schema).map_err(|error| format!("error applying patch: {error}"))

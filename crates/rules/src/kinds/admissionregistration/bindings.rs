@@ -110,7 +110,7 @@ pub(super) fn mutable(resources: &At<'_>) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use isopod_api::json;
 
     use super::*;
     use crate::kinds::check::texts;

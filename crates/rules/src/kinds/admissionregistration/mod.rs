@@ -81,7 +81,7 @@ const fn binding(kind: &'static str) -> Strategy {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     /// The released version stored such policies and looked at none of it.
     #[test]

@@ -237,7 +237,7 @@ fn mutation(mutation: &At<'_>, compiler: &Compiler) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use isopod_api::json;
 
     use super::*;
     use crate::kinds::check::texts;

@@ -212,7 +212,7 @@ fn resources(resources: &At<'_>) {
 mod tests {
     use super::*;
     use crate::kinds::check::texts;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn faults() {

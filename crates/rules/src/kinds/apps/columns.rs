@@ -113,7 +113,7 @@ pub(super) fn revision(object: &Value, _: Timestamp) -> Vec<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn cells() {

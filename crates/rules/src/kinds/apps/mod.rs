@@ -98,5 +98,5 @@ fn known_template_generation(object: &Value) -> i64 {
 fn template_generation(object: &mut Value, generation: i64) {
     child_mut(object, "metadata");
     let annotations = child_mut(&mut object["metadata"], "annotations");
-    annotations.insert(TEMPLATE_GENERATION.to_owned(), generation.to_string().into());
+    annotations.insert(TEMPLATE_GENERATION, generation.to_string().into());
 }

@@ -5,8 +5,7 @@
 
 use isopod_api::field::ErrorList;
 use isopod_api::object::child_mut;
-use isopod_api::{Map, Value, names};
-use serde_json::json;
+use isopod_api::{Map, Value, json, names};
 
 use super::validate::{lasting, not_negative, selected, selector};
 use crate::kinds::Context;
@@ -95,7 +94,7 @@ fn completed(template: &Value, claims: &[Value]) -> Value {
     spec.remove("hostname");
     spec.remove("subdomain");
     if !volumes.is_empty() {
-        spec.insert("volumes".to_owned(), volumes.into());
+        spec.insert("volumes", volumes.into());
     }
     template
 }

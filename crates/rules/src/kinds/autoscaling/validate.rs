@@ -231,7 +231,7 @@ fn scaling_rules(rules: &At<'_>) {
 mod tests {
     use super::*;
     use crate::kinds::check::texts;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn faults() {

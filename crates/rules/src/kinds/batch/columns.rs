@@ -95,7 +95,7 @@ pub(super) fn cron_job(cron_job: &Value, now: Timestamp) -> Vec<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn cells() {

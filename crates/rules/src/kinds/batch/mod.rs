@@ -7,8 +7,7 @@ mod status;
 mod validate;
 
 use isopod_api::object::child_mut;
-use isopod_api::{Map, Value};
-use serde_json::json;
+use isopod_api::{Map, Value, json};
 
 use super::shared::{at, str_at};
 use super::{Absent, Context, Strategy, pod};
@@ -52,8 +51,8 @@ fn prepare_job(job: &mut Value, _: &Context<'_>) {
     let uid = str_at(job, "metadata.uid").to_owned();
     let name = str_at(job, "metadata.name").to_owned();
     let spec = child_mut(job, "spec");
-    let template = spec.entry("template").or_insert_with(|| json!({}));
-    let metadata = template.as_object_mut().map(|t| t.entry("metadata").or_insert_with(|| json!({})));
+    let template = spec.get_or_insert_with("template", || json!({}));
+    let metadata = template.as_object_mut().map(|t| t.get_or_insert_with("metadata", || json!({})));
     if let Some(metadata) = metadata {
         let labels = child_mut(metadata, "labels");
         for (key, value) in [
@@ -63,15 +62,14 @@ fn prepare_job(job: &mut Value, _: &Context<'_>) {
             ("batch.kubernetes.io/job-name", &name),
         ] {
             // Labels that the client has set are judged by validation.
-            labels.entry(key).or_insert_with(|| value.as_str().into());
+            labels.get_or_insert_with(key, || value.as_str().into());
         }
     }
-    let selector = spec.entry("selector").or_insert_with(|| json!({}));
+    let selector = spec.get_or_insert_with("selector", || json!({}));
     child_mut(selector, "matchLabels")
-        .entry("batch.kubernetes.io/controller-uid")
-        .or_insert_with(|| uid.into());
+        .get_or_insert_with("batch.kubernetes.io/controller-uid", || uid.into());
     let labels = at(job, "spec.template.metadata.labels").cloned();
-    let own = child_mut(job, "metadata").entry("labels").or_insert(Value::Null);
+    let own = child_mut(job, "metadata").get_or_insert_with("labels", Value::default);
     if own.as_object().is_none_or(Map::is_empty) {
         *own = labels.unwrap_or_default();
     }

@@ -242,7 +242,7 @@ impl Change<'_> {
 mod tests {
     use super::*;
     use crate::kinds::check::texts;
-    use serde_json::json;
+    use isopod_api::json;
 
     const START: &str = "2024-01-01T00:00:00Z";
 

@@ -318,7 +318,7 @@ fn take_node_affinity(to: &mut Value, from: &Value) {
 fn take(to: &mut Value, from: &Value, key: &str) {
     let Some(map) = to.as_object_mut() else { return };
     match from.get(key) {
-        Some(value) => map.insert(key.to_owned(), value.clone()),
+        Some(value) => map.insert(key, value.clone()),
         None => map.remove(key),
     };
 }
@@ -388,7 +388,7 @@ fn is_zone(text: &str) -> bool {
 mod tests {
     use super::*;
     use crate::kinds::check::texts;
-    use serde_json::json;
+    use isopod_api::json;
 
     const CONTEXT: Context<'_> = Context::TEST;
 

@@ -66,7 +66,7 @@ pub(super) fn pod_request(request: &Value, _: Timestamp) -> Vec<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn cells() {

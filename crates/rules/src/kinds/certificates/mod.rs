@@ -3,9 +3,8 @@
 mod columns;
 mod validate;
 
-use isopod_api::Value;
 use isopod_api::object::child_mut;
-use serde_json::json;
+use isopod_api::{Value, json};
 
 use super::check::check_update;
 use super::{Context, Strategy, meta};
@@ -66,16 +65,16 @@ const POD_REQUEST: Strategy = Strategy {
 /// Who asks is what authentication says, whatever the request claims.
 fn record_requester(csr: &mut Value, context: &Context<'_>) {
     let spec = child_mut(csr, "spec");
-    spec.insert("username".to_owned(), context.user.into());
-    spec.insert("groups".to_owned(), json!(context.groups));
+    spec.insert("username", context.user.into());
+    spec.insert("groups", json!(context.groups));
     if context.extra.is_empty() {
         spec.remove("extra");
     } else {
-        spec.insert("extra".to_owned(), json!(context.extra));
+        spec.insert("extra", json!(context.extra));
     }
     if context.user_uid.is_empty() {
         spec.remove("uid");
     } else {
-        spec.insert("uid".to_owned(), context.user_uid.into());
+        spec.insert("uid", context.user_uid.into());
     }
 }

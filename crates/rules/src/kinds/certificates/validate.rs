@@ -49,7 +49,7 @@ pub(super) fn date_conditions(request: &mut Value, context: &Context<'_>) {
     for condition in conditions.into_iter().flatten().filter_map(Value::as_object_mut) {
         for key in ["lastUpdateTime", "lastTransitionTime"] {
             if condition.get(key).is_none_or(Value::is_null) {
-                condition.insert(key.to_owned(), now.as_str().into());
+                condition.insert(key, now.as_str().into());
             }
         }
     }
@@ -283,7 +283,7 @@ pub(super) fn bundle_name(name: &str, _: bool) -> Vec<String> {
 mod tests {
     use super::*;
     use crate::kinds::check::texts;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn requests_of_pods() {

@@ -56,7 +56,7 @@ pub(super) fn endpoint_slice(slice: &Value, _: Timestamp) -> Vec<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn cells() {

@@ -40,14 +40,14 @@ fn count_labels(new: &mut Value, old: &Value) {
     if labels(new) != labels(old)
         && let Some(metadata) = new.get_mut("metadata").and_then(Value::as_object_mut)
     {
-        metadata.insert("generation".to_owned(), (int_at(old, "metadata.generation") + 1).into());
+        metadata.insert("generation", (int_at(old, "metadata.generation") + 1).into());
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn slices_count_changes_of_labels() {

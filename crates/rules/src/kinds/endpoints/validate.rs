@@ -129,7 +129,7 @@ pub(super) fn slice_update(new: &Value, old: &Value, context: &Context<'_>) -> E
 mod tests {
     use super::*;
     use crate::kinds::check::texts;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn what_slices_may_say() {

@@ -139,7 +139,7 @@ fn series(event: &At<'_>) {
 mod tests {
     use super::*;
     use crate::kinds::check::texts;
-    use serde_json::json;
+    use isopod_api::json;
 
     const STRICT: Context<'static> = Context { group: STRICT_GROUP, ..Context::TEST };
 

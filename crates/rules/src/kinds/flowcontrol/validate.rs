@@ -229,7 +229,7 @@ fn queues(queuing: &At<'_>) {
 mod tests {
     use super::*;
     use crate::kinds::check::texts;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn what_rules_may_say() {

@@ -38,10 +38,7 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
 
 fn quota_row(quota: &Value, _: Timestamp) -> Vec<Value> {
     let (mut requests, mut limits) = (Vec::new(), Vec::new());
-    let mut hard: Vec<(&String, &Value)> =
-        at(quota, "status.hard").and_then(Value::as_object).into_iter().flatten().collect();
-    hard.sort_by_key(|(resource, _)| *resource);
-    for (resource, bound) in hard {
+    for (resource, bound) in at(quota, "status.hard").and_then(Value::as_object).into_iter().flatten() {
         let used = at(quota, "status.used").and_then(|used| used.get(resource)?.as_str()).unwrap_or("0");
         let cell = format!("{resource}: {used}/{}", bound.as_str().unwrap_or("0"));
         if resource.starts_with("limits.") { limits.push(cell) } else { requests.push(cell) }
@@ -52,7 +49,7 @@ fn quota_row(quota: &Value, _: Timestamp) -> Vec<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn cells() {

@@ -210,7 +210,7 @@ fn ratios(limit: &At<'_>, bound: &dyn Fn(&'static str, &str) -> Option<Quantity>
 mod tests {
     use super::*;
     use crate::kinds::check::texts;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn faults() {

@@ -295,7 +295,7 @@ pub(super) fn service_cidr_update(new: &Value, old: &Value, context: &Context<'_
 mod tests {
     use super::*;
     use crate::kinds::check::texts;
-    use serde_json::json;
+    use isopod_api::json;
 
     const CONTEXT: Context<'_> = Context::TEST;
 

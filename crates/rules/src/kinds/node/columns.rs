@@ -61,7 +61,7 @@ fn status(node: &Value) -> String {
 
 fn roles(node: &Value) -> String {
     let labels = at(node, "metadata.labels").and_then(Value::as_object).into_iter().flatten();
-    let role = |(key, value): (&'_ String, &Value)| match key.strip_prefix(ROLE_PREFIX) {
+    let role = |(key, value): (&isopod_api::Text, &Value)| match key.strip_prefix(ROLE_PREFIX) {
         Some(role) => Some(role.to_owned()),
         None if key == ROLE_LABEL => value.as_str().map(str::to_owned),
         None => None,
@@ -79,7 +79,7 @@ pub(super) fn runtime_class(class: &Value, _: Timestamp) -> Vec<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn cells() {

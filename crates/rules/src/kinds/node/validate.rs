@@ -102,7 +102,7 @@ pub(super) fn runtime_class_update(new: &Value, old: &Value, context: &Context<'
 mod tests {
     use super::*;
     use crate::kinds::check::texts;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn classes_tolerate_once() {

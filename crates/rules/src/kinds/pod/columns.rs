@@ -201,7 +201,7 @@ fn readiness_gates(pod: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn status_in_one_word() {

@@ -1,9 +1,8 @@
 //! `matchLabelKeys` of affinity terms and topology constraints, which become part of their label selectors
 //! when the pod is made.
 
-use isopod_api::Value;
 use isopod_api::object::child_mut;
-use serde_json::json;
+use isopod_api::{Value, json};
 
 use crate::kinds::shared::list_at;
 
@@ -54,7 +53,7 @@ fn merge(term: &mut Value, labels: &Value, field: &str, operator: &str) {
         return;
     }
     let selector = child_mut(term, "labelSelector");
-    let expressions = selector.entry("matchExpressions").or_insert_with(|| json!([]));
+    let expressions = selector.get_or_insert_with("matchExpressions", || json!([]));
     if let Some(expressions) = expressions.as_array_mut() {
         // A pod made from another one has them already.
         added.retain(|expression| !expressions.contains(expression));

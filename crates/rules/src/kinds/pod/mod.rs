@@ -9,10 +9,9 @@ mod subresources;
 mod update;
 mod warnings;
 
-use isopod_api::Value;
 use isopod_api::field::ErrorList;
 use isopod_api::object::child_mut;
-use serde_json::json;
+use isopod_api::{Value, json};
 
 use super::check::{At, check};
 use super::podspec::{self, Owner};
@@ -83,7 +82,7 @@ fn prepare_for_create(pod: &mut Value, _: &Context<'_>) {
 /// A negative grace period means the shortest one.
 fn shortest_grace(pod: &mut Value) {
     if at(pod, "spec.terminationGracePeriodSeconds").and_then(Value::as_i64).is_some_and(|s| s < 0) {
-        child_mut(pod, "spec").insert("terminationGracePeriodSeconds".to_owned(), 1.into());
+        child_mut(pod, "spec").insert("terminationGracePeriodSeconds", 1.into());
     }
 }
 

@@ -40,7 +40,7 @@ pub fn qos_class(pod: &Value) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn classes() {

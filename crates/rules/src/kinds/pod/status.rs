@@ -16,13 +16,13 @@ pub(super) fn prepare(new: &mut Value, old: &Value, _: &Context<'_>) {
     let owners = at(old, "metadata.ownerReferences").cloned();
     let meta = child_mut(new, "metadata");
     match owners {
-        Some(owners) => meta.insert("ownerReferences".to_owned(), owners),
+        Some(owners) => meta.insert("ownerReferences", owners),
         None => meta.remove("ownerReferences"),
     };
     if str_at(new, "status.qosClass").is_empty()
         && let Some(class) = at(old, "status.qosClass")
     {
-        child_mut(new, "status").insert("qosClass".to_owned(), class.clone());
+        child_mut(new, "status").insert("qosClass", class.clone());
     }
 }
 

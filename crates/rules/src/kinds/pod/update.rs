@@ -65,7 +65,7 @@ fn gates(new: &At<'_>, old: &At<'_>) {
 fn copy(to: &mut Value, from: &Value, key: &str) {
     let Some(map) = to.as_object_mut() else { return };
     match from.get(key) {
-        Some(value) => map.insert(key.to_owned(), value.clone()),
+        Some(value) => map.insert(key, value.clone()),
         None => map.remove(key),
     };
 }
@@ -133,7 +133,7 @@ fn copy_node_affinity(to: &mut Value, from: &Value) {
     }
     let Some(affinity) = to.get_mut("affinity").and_then(Value::as_object_mut) else { return };
     match node {
-        Some(node) => affinity.insert("nodeAffinity".to_owned(), node),
+        Some(node) => affinity.insert("nodeAffinity", node),
         None => affinity.remove("nodeAffinity"),
     };
 }
@@ -142,11 +142,11 @@ fn copy_node_affinity(to: &mut Value, from: &Value) {
 fn difference(new: &Value, old: &Value) -> String {
     let empty = Map::new();
     let (new, old) = (new.as_object().unwrap_or(&empty), old.as_object().unwrap_or(&empty));
-    let mut keys: Vec<&String> = new.keys().chain(old.keys()).collect();
+    let mut keys: Vec<_> = new.keys().chain(old.keys()).collect();
     keys.sort();
     keys.dedup();
     let mut lines = Vec::new();
-    for key in keys.into_iter().filter(|key| new.get(*key) != old.get(*key)) {
+    for key in keys.into_iter().filter(|key| new.get(key) != old.get(key)) {
         for (sign, side) in [('-', new.get(key)), ('+', old.get(key))] {
             if let Some(value) = side {
                 lines.push(format!("{sign} {key}: {value}"));

@@ -192,8 +192,7 @@ pub(super) fn downward_items(items: &At<'_>) {
 mod tests {
     use super::*;
     use crate::kinds::check::{check, texts};
-    use isopod_api::Value;
-    use serde_json::json;
+    use isopod_api::{Value, json};
 
     #[test]
     fn faults() {

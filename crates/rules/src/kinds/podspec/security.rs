@@ -220,11 +220,11 @@ pub(super) fn os(spec: &At<'_>) {
 mod tests {
     use super::*;
     use crate::kinds::check::{check, texts};
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn a_user_namespace_goes_with_nothing_of_the_host() {
-        let of = |spec: serde_json::Value| {
+        let of = |spec: isopod_api::Value| {
             texts(&check(&json!({"spec": spec}), |o| user_namespace(&o.field("spec"))))
         };
         let all = |host_users: Option<bool>| {

@@ -123,7 +123,7 @@ pub(super) fn cluster_role_binding_update(new: &Value, old: &Value, context: &Co
 mod tests {
     use super::*;
     use crate::kinds::check::texts;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn faults() {

@@ -101,7 +101,7 @@ fn identifier(at: &At<'_>, text: &str) {
 mod tests {
     use super::*;
     use crate::kinds::check::{check, texts};
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn names_and_values() {
@@ -151,7 +151,7 @@ mod tests {
     fn a_device_has_only_so_many() {
         let with = |count: usize| {
             let entries = (0..count).map(|n| (format!("a{n}"), json!({"int": n})));
-            let attributes: serde_json::Map<String, Value> = entries.collect();
+            let attributes: isopod_api::Map = entries.collect();
             let device = json!({"attributes": attributes, "capacity": {"memory": {"value": "1"}}});
             texts(&check(&device, |device| of_device(&device))).len()
         };

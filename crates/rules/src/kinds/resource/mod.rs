@@ -68,14 +68,14 @@ fn date_taint(rule: &mut Value, old: Option<&Value>, context: &Context<'_>) {
     let said = time(rule).filter(|said| old.and_then(time).as_ref() != Some(said));
     if let Some(taint) = rule.pointer_mut("/spec/taint").and_then(Value::as_object_mut) {
         let now = || Value::from(format!("{:.0}", context.now));
-        taint.insert("timeAdded".to_owned(), said.or(known).unwrap_or_else(now));
+        taint.insert("timeAdded", said.or(known).unwrap_or_else(now));
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn taints_have_a_time() {

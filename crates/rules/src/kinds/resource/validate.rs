@@ -339,7 +339,7 @@ pub(super) fn pool_request(object: &Value, _: &Context<'_>) -> ErrorList {
 mod tests {
     use super::*;
     use crate::kinds::check::texts;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn templates_have_labels_that_claims_can_have() {

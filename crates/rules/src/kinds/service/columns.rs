@@ -62,7 +62,7 @@ pub(in crate::kinds) fn load_balancer(object: &Value) -> BTreeSet<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn cells() {

@@ -104,7 +104,7 @@ fn keep_addresses(spec: &mut Map, old: &Map) {
         && spec.get("clusterIPs") == old.get("clusterIPs")
         && let Some(one) = spec.get("clusterIP").cloned()
     {
-        spec.insert("clusterIPs".to_owned(), Value::Array(vec![one]));
+        spec.insert("clusterIPs", Value::Array(vec![one]));
     }
     let single = spec.get("ipFamilyPolicy").and_then(Value::as_str) == Some("SingleStack");
     for key in ["clusterIPs", "ipFamilies"] {
@@ -174,7 +174,7 @@ fn keep_node_port(port: &mut Value, old: &[Value]) {
     let same = |o: &&Value| o.get("port") == port.get("port") && o.get("protocol") == port.get("protocol");
     let kept = old.iter().find(same).and_then(|o| o.get("nodePort")).cloned();
     if let (Some(port), Some(kept)) = (port.as_object_mut(), kept) {
-        port.insert("nodePort".to_owned(), kept);
+        port.insert("nodePort", kept);
     }
 }
 
@@ -189,8 +189,8 @@ fn is_empty(value: Option<&Value>) -> bool {
 
 fn copy(to: &mut Map, from: &Map, keys: &[&str]) {
     for key in keys {
-        if let Some(value) = from.get(*key) {
-            to.insert((*key).to_owned(), value.clone());
+        if let Some(value) = from.get(key) {
+            to.insert(*key, value.clone());
         }
     }
 }
@@ -198,7 +198,7 @@ fn copy(to: &mut Map, from: &Map, keys: &[&str]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn allocations_survive_an_update_that_leaves_them_out() {

@@ -4,8 +4,7 @@
 use std::collections::BTreeSet;
 
 use isopod_api::field::{Error, ErrorList};
-use isopod_api::{Value, names};
-use serde_json::json;
+use isopod_api::{Value, json, names};
 
 use super::needs_health_check_port;
 use crate::kinds::Context;

@@ -111,7 +111,7 @@ pub(super) fn attributes_class_change(new: &Value, old: &Value, _: &Context<'_>)
 mod tests {
     use super::*;
     use crate::kinds::check::texts;
-    use serde_json::json;
+    use isopod_api::json;
 
     const CONTEXT: Context<'_> = Context::TEST;
 

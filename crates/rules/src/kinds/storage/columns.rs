@@ -185,7 +185,7 @@ pub(super) fn csi_capacity(capacity: &Value, _: Timestamp) -> Vec<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn cells() {

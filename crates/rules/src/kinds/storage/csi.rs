@@ -192,7 +192,7 @@ pub(super) fn capacity_update(new: &Value, old: &Value, context: &Context<'_>) -
 mod tests {
     use super::*;
     use crate::kinds::check::texts;
-    use serde_json::json;
+    use isopod_api::json;
 
     #[test]
     fn attachments() {

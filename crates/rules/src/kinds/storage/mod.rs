@@ -5,9 +5,8 @@ mod columns;
 mod csi;
 mod validate;
 
-use isopod_api::Value;
 use isopod_api::object::child_mut;
-use serde_json::json;
+use isopod_api::{Value, json};
 
 use super::Strategy;
 
@@ -117,14 +116,14 @@ fn drop_unknown_data_source(claim: &mut Value) {
 fn mirror_data_source(claim: &mut Value) {
     let spec = child_mut(claim, "spec");
     match (spec.get("dataSource").cloned(), spec.get("dataSourceRef").cloned()) {
-        (Some(source), None) => drop(spec.insert("dataSourceRef".to_owned(), source)),
+        (Some(source), None) => drop(spec.insert("dataSourceRef", source)),
         (None, Some(mut source))
             if source.get("namespace").and_then(Value::as_str).is_none_or(str::is_empty) =>
         {
             if let Some(source) = source.as_object_mut() {
                 source.remove("namespace");
             }
-            spec.insert("dataSource".to_owned(), source);
+            spec.insert("dataSource", source);
         }
         _ => {}
     }

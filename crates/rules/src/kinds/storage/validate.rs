@@ -307,7 +307,7 @@ fn resizable(list: &At<'_>, name: &str) -> bool {
 mod tests {
     use super::*;
     use crate::kinds::check::texts;
-    use serde_json::json;
+    use isopod_api::json;
 
     const CONTEXT: Context<'_> = Context::TEST;
 

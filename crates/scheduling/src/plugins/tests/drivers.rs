@@ -33,8 +33,8 @@ fn a_node_takes_as_many_volumes_as_its_driver_says() {
         json!({"metadata": {"name": node}, "spec": {"drivers": [
             {"name": "d", "nodeID": node, "allocatable": {"count": count}}]}})
     };
-    cache.storage.csi.set_node(&serde_json::from_value(limits("a", 2)).expect("a CSINode"));
-    cache.storage.csi.set_node(&serde_json::from_value(limits("b", 0)).expect("a CSINode"));
+    cache.storage.csi.set_node(&isopod_api::object::typed(&limits("a", 2)).expect("a CSINode"));
+    cache.storage.csi.set_node(&isopod_api::object::typed(&limits("b", 0)).expect("a CSINode"));
     cache.set_pod("a", Arc::new(named("first", &["v1"], 0)));
     assert_eq!(decide(&mut cache, &mounting(&["v2"])), Ok("a".into()));
     assert_eq!(decide(&mut cache, &mounting(&["v1", "v2"])), Ok("a".into()), "v1 is there already");
@@ -44,7 +44,7 @@ fn a_node_takes_as_many_volumes_as_its_driver_says() {
     let attachment = |name: &str, volume: &str| {
         let attachment = json!({"metadata": {"name": name}, "spec": {"attacher": "d", "nodeName": "a",
             "source": {"persistentVolumeName": volume}}});
-        serde_json::from_value(attachment).expect("a VolumeAttachment")
+        isopod_api::object::typed(&attachment).expect("a VolumeAttachment")
     };
     cache.storage.csi.set_attachment(&attachment("x", "v1"));
     assert_eq!(decide(&mut cache, &mounting(&["v2"])), Ok("a".into()));
@@ -54,7 +54,7 @@ fn a_node_takes_as_many_volumes_as_its_driver_says() {
     assert_eq!(decide(&mut cache, &mounting(&["v2"])), Ok("a".into()));
 
     let strict = json!({"metadata": {"name": "d"}, "spec": {"preventPodSchedulingIfMissing": true}});
-    cache.storage.csi.set_driver(&serde_json::from_value(strict).expect("a CSIDriver"));
+    cache.storage.csi.set_driver(&isopod_api::object::typed(&strict).expect("a CSIDriver"));
     cache.storage.csi.remove_node("a");
     let why = "0/2 nodes are available: 1 d CSI driver is not installed on the node, 1 node(s) exceed max volume count.";
     assert_eq!(decide(&mut cache, &mounting(&["v2"])), Err(why.to_owned()));
@@ -126,12 +126,12 @@ fn volumes_are_made_where_there_is_room() {
     cache.storage.set_claim(object(claim("c", json!({"spec": {"storageClassName": "fast"}}))));
     let driver = |tells: bool| {
         let driver = json!({"metadata": {"name": "d"}, "spec": {"storageCapacity": tells}});
-        serde_json::from_value(driver).expect("a CSIDriver")
+        isopod_api::object::typed(&driver).expect("a CSIDriver")
     };
     let room = |size: &str, most: Option<&str>| {
         let capacity = json!({"metadata": {"name": "r", "namespace": "d"}, "storageClassName": "fast",
             "capacity": size, "maximumVolumeSize": most, "nodeTopology": {"matchLabels": {"name": "b"}}});
-        serde_json::from_value(capacity).expect("a CSIStorageCapacity")
+        isopod_api::object::typed(&capacity).expect("a CSIStorageCapacity")
     };
     let full = Err("0/2 nodes are available: 2 node(s) did not have enough free storage.".to_owned());
     cache.storage.csi.set_driver(&driver(true));

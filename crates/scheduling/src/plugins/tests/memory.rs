@@ -74,7 +74,7 @@ fn memory_says_what_a_fresh_look_says() {
                     "status": {"images": if random(3) == 0 { json!([{"names": ["i:latest"], "sizeBytes": 900_000_000}]) } else { json!([]) }},
                 });
                 let node: k8s_openapi::api::core::v1::Node =
-                    serde_json::from_value(node(&name, more)).expect("a node");
+                    isopod_api::object::typed(&node(&name, more)).expect("a node");
                 cache.set_node(&node);
                 nodes.insert(name, node);
             }
@@ -124,7 +124,7 @@ fn pods_that_belong_together_are_spread_unasked() {
         let owners = json!([{"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": owner, "uid": owner, "controller": true}]);
         let pod = json!({"metadata": {"name": uid, "namespace": "d", "uid": uid, "labels": {"app": "web"}, "ownerReferences": owners},
             "spec": {"containers": []}});
-        PodInfo::new(Arc::new(serde_json::from_value(pod).expect("a pod")))
+        PodInfo::new(Arc::new(isopod_api::object::typed(&pod).expect("a pod")))
     };
     let selector: BTreeMap<String, String> = [("app".to_owned(), "web".to_owned())].into();
     cache.workloads.set_controller("ReplicaSet", "d", "web", crate::workloads::having(&selector));

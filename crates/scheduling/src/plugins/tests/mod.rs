@@ -9,13 +9,13 @@ mod storage;
 
 use super::*;
 use crate::{Cache, Outcome, PodInfo, schedule};
-use serde_json::{Value, json};
+use isopod_api::{Value, json};
 use std::sync::Arc;
 
 fn pod(spec: Value) -> PodInfo {
     let uid = spec.get("uid").and_then(Value::as_str).unwrap_or("new").to_owned();
     let pod = json!({"metadata": {"name": uid, "namespace": "d", "uid": uid}, "spec": spec});
-    PodInfo::new(Arc::new(serde_json::from_value(pod).expect("a pod")))
+    PodInfo::new(Arc::new(isopod_api::object::typed(&pod).expect("a pod")))
 }
 
 fn asks(cpu: &str, memory: &str) -> Value {
@@ -32,7 +32,7 @@ fn node(name: &str, extra: Value) -> Value {
 fn cluster(nodes: &[Value]) -> Cache {
     let mut cache = Cache::new();
     for node in nodes {
-        cache.set_node(&serde_json::from_value(node.clone()).expect("a node"));
+        cache.set_node(&isopod_api::object::typed(&node.clone()).expect("a node"));
     }
     cache
 }

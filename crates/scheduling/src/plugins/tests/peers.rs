@@ -27,7 +27,7 @@ fn labelled(uid: &str, namespace: &str, labels: Value, spec: Value) -> PodInfo {
     let mut pod = json!({"metadata": {"name": uid, "namespace": namespace, "uid": uid, "labels": labels},
         "spec": {"containers": []}});
     isopod_api::patch::merge_patch(&mut pod["spec"], &spec);
-    PodInfo::new(Arc::new(serde_json::from_value(pod).expect("a pod")))
+    PodInfo::new(Arc::new(isopod_api::object::typed(&pod).expect("a pod")))
 }
 
 fn place(cache: &mut Cache, node: &str, uid: &str, app: &str, spec: Value) {
@@ -65,7 +65,7 @@ fn pods_that_must_be_near_or_far() {
     place(&mut cache, "a1", "db-1", "db", json!({}));
     place(&mut cache, "b1", "loner", "loner", require("podAntiAffinity", json!([term(ZONE, "shy")])));
     let ns = json!({"metadata": {"name": "other", "labels": {"team": "t"}}});
-    cache.set_namespace(&serde_json::from_value(ns).expect("a namespace"));
+    cache.set_namespace(&isopod_api::object::typed(&ns).expect("a namespace"));
     cache.set_pod("b2", Arc::new(labelled("far", "other", json!({"app": "db"}), json!({}))));
     let both = |first: Value, second: Value| json!([first, second]);
     let with = |mut term: Value, more: Value| {
@@ -126,7 +126,7 @@ fn pods_spread_over_zones() {
     }
     let going = json!({"metadata": {"name": "4", "namespace": "d", "uid": "4", "labels": {"app": "web"},
         "deletionTimestamp": "2026-01-01T00:00:00Z"}, "spec": {"containers": []}});
-    cache.set_pod("b1", Arc::new(PodInfo::new(Arc::new(serde_json::from_value(going).expect("a pod")))));
+    cache.set_pod("b1", Arc::new(PodInfo::new(Arc::new(isopod_api::object::typed(&going).expect("a pod")))));
     let spread = |more: Value| {
         let mut constraint = term(ZONE, "web");
         isopod_api::patch::merge_patch(
@@ -220,7 +220,7 @@ fn counts_follow_every_change() {
                 let taints =
                     if random(3) == 0 { json!([{"key": "k", "effect": "NoSchedule"}]) } else { json!([]) };
                 let zone = format!("z{}", random(3));
-                let node: k8s_openapi::api::core::v1::Node = serde_json::from_value(node(
+                let node: k8s_openapi::api::core::v1::Node = isopod_api::object::typed(&node(
                     &name,
                     json!({"metadata": {"labels": {"zone": zone}}, "spec": {"taints": taints}}),
                 ))

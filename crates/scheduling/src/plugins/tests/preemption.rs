@@ -70,7 +70,7 @@ fn budgets_are_spared_where_they_can_be() {
     let placed = |uid: &str, app: &str, priority: i32| {
         let pod = json!({"metadata": {"name": uid, "namespace": "d", "uid": uid, "labels": {"app": app}},
             "spec": {"priority": priority, "containers": [{"name": "c", "resources": {"requests": {"cpu": "2"}}}]}});
-        Arc::new(PodInfo::new(Arc::new(serde_json::from_value(pod).expect("a pod"))))
+        Arc::new(PodInfo::new(Arc::new(isopod_api::object::typed(&pod).expect("a pod"))))
     };
     cache.set_pod("a", placed("guarded", "db", 1));
     cache.set_pod("b", placed("free", "web", 5));
@@ -78,7 +78,7 @@ fn budgets_are_spared_where_they_can_be() {
     assert_eq!(victims(&mut cache, &new), "a: guarded", "the lower priority, while nothing guards it");
     let budget = json!({"metadata": {"name": "b", "namespace": "d"},
         "spec": {"selector": {"matchLabels": {"app": "db"}}}, "status": {"disruptionsAllowed": 0}});
-    cache.budgets.set(&serde_json::from_value(budget).expect("a budget"));
+    cache.budgets.set(&isopod_api::object::typed(&budget).expect("a budget"));
     assert_eq!(victims(&mut cache, &new), "b: free");
     cache.remove_pod("free");
     cache.set_pod("b", placed("other", "db", 5));
@@ -117,7 +117,7 @@ fn wanting(uid: &str, amount: u32, priority: i32, spread: Value) -> PodInfo {
     let pod = json!({"metadata": {"name": uid, "namespace": "d", "uid": uid, "labels": {"spread": ""}},
         "spec": {"priority": priority, "topologySpreadConstraints": spread,
             "containers": [{"name": "c", "resources": resources}]}});
-    PodInfo::new(Arc::new(serde_json::from_value(pod).expect("a pod")))
+    PodInfo::new(Arc::new(isopod_api::object::typed(&pod).expect("a pod")))
 }
 
 fn with_tokens(names: &[&str], tokens: u32) -> Cache {

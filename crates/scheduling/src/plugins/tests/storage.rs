@@ -4,7 +4,7 @@ use super::*;
 use crate::storage::Taking;
 
 pub(super) fn object<T: serde::de::DeserializeOwned>(value: Value) -> Arc<T> {
-    Arc::new(serde_json::from_value(value).expect("an object"))
+    Arc::new(isopod_api::object::typed(&value).expect("an object"))
 }
 
 pub(super) fn claim(name: &str, extra: Value) -> Value {

@@ -4,9 +4,8 @@ mod mutating;
 mod typecheck;
 mod validating;
 
-use isopod_api::Value;
+use isopod_api::{Value, Value as Json, json};
 use isopod_cel::{Asked, Check, Decision};
-use serde_json::{Value as Json, json};
 
 use super::{Answers, Seen};
 

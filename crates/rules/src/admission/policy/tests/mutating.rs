@@ -1,7 +1,6 @@
 use isopod_api::codec::{FieldValidation, normalize};
-use isopod_api::facts;
 use isopod_api::schema::Schema;
-use serde_json::{Value, json};
+use isopod_api::{Value, facts, json};
 
 use super::super::{MutatingPolicy, Unmade};
 use super::Shown;

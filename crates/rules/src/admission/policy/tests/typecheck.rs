@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use isopod_api::facts::builtin;
+use isopod_api::json;
 use isopod_cel::Type;
-use serde_json::json;
 
 use crate::admission::policy::described::{of_kind, of_resource};
 use crate::admission::policy::typecheck::{Known, resources, warnings};
@@ -32,7 +32,7 @@ fn resources_that_are_named() {
 #[test]
 fn fields_and_types() {
     let kinds = [built_in("apps", "Deployment"), built_in("", "ConfigMap")];
-    let told = |spec: serde_json::Value, kinds: &[Known]| -> Vec<(String, Vec<String>)> {
+    let told = |spec: isopod_api::Value, kinds: &[Known]| -> Vec<(String, Vec<String>)> {
         let found = warnings(&json!({"spec": spec}), kinds, None).into_iter();
         // The first line of each kind says what is wrong, those after it where.
         let lines =

@@ -1,4 +1,4 @@
-use serde_json::{Value, json};
+use isopod_api::{Value, json};
 
 use super::super::{Actions, Failure, Judgement, ValidatingPolicy, Verdict};
 use super::Shown;

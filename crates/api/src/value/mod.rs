@@ -1,0 +1,162 @@
+//! JSON values as the object engine holds them.
+//!
+//! A request reads, completes, checks, compares and writes its object, each time from end to end, so what counts is how
+//! little memory an object is spread over. Short texts stand in the value itself, the fields of an object lie side by side
+//! in one allocation, and a copy shares with its original what neither has changed: it costs next to nothing, and what is
+//! shared is known to be equal without a look.
+//!
+//! Names and behaviour are those of `serde_json::Value`, whose maps are trees that take 600 bytes for a single field.
+//! Keys are in order.
+
+mod convert;
+mod index;
+mod literal;
+pub mod map;
+mod serde;
+mod write;
+
+pub use convert::ToValue;
+pub use index::Step;
+pub use literal::Leaf;
+pub use map::Map;
+pub use serde_json::Number;
+pub use write::write_text;
+
+/// A text that needs no allocation up to 15 bytes, and that copies share beyond.
+pub type Text = ecow::EcoString;
+
+/// Any JSON.
+#[derive(Clone, Default, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the variants are JSON's own")]
+pub enum Value {
+    #[default]
+    Null,
+    Bool(bool),
+    Number(Number),
+    String(Text),
+    Array(Vec<Value>),
+    Object(Map),
+}
+
+impl Value {
+    /// The field of an object, or the item of a list.
+    pub fn get(&self, step: impl Step) -> Option<&Value> {
+        step.within(self)
+    }
+
+    /// The same, to be changed.
+    pub fn get_mut(&mut self, step: impl Step) -> Option<&mut Value> {
+        step.within_mut(self)
+    }
+
+    /// The value at a JSON pointer (RFC 6901).
+    pub fn pointer(&self, pointer: &str) -> Option<&Value> {
+        index::tokens(pointer)?.try_fold(self, |value, token| match value {
+            Value::Array(items) => items.get(index::position(&token)?),
+            value => value.get(&*token),
+        })
+    }
+
+    /// The same, to be changed.
+    pub fn pointer_mut(&mut self, pointer: &str) -> Option<&mut Value> {
+        index::tokens(pointer)?.try_fold(self, |value, token| match value {
+            Value::Array(items) => items.get_mut(index::position(&token)?),
+            value => value.get_mut(&*token),
+        })
+    }
+
+    /// Takes the value out, and leaves null.
+    pub fn take(&mut self) -> Value {
+        std::mem::take(self)
+    }
+
+    /// The fields, if this is an object.
+    pub fn as_object(&self) -> Option<&Map> {
+        if let Value::Object(map) = self { Some(map) } else { None }
+    }
+
+    /// The same, to be changed.
+    pub fn as_object_mut(&mut self) -> Option<&mut Map> {
+        if let Value::Object(map) = self { Some(map) } else { None }
+    }
+
+    /// The items, if this is a list.
+    pub fn as_array(&self) -> Option<&Vec<Value>> {
+        if let Value::Array(items) = self { Some(items) } else { None }
+    }
+
+    /// The same, to be changed.
+    pub fn as_array_mut(&mut self) -> Option<&mut Vec<Value>> {
+        if let Value::Array(items) = self { Some(items) } else { None }
+    }
+
+    /// The text, if this is one.
+    #[inline]
+    pub fn as_str(&self) -> Option<&str> {
+        if let Value::String(text) = self { Some(text) } else { None }
+    }
+
+    /// The truth, if this is one.
+    pub fn as_bool(&self) -> Option<bool> {
+        if let Value::Bool(truth) = self { Some(*truth) } else { None }
+    }
+
+    /// The number, if this is one.
+    pub fn as_number(&self) -> Option<&Number> {
+        if let Value::Number(number) = self { Some(number) } else { None }
+    }
+
+    /// The number, if it is written as a whole one and fits.
+    pub fn as_i64(&self) -> Option<i64> {
+        self.as_number()?.as_i64()
+    }
+
+    /// The number, if it is written as a whole one and is not negative.
+    pub fn as_u64(&self) -> Option<u64> {
+        self.as_number()?.as_u64()
+    }
+
+    /// The number, as near as a float comes.
+    pub fn as_f64(&self) -> Option<f64> {
+        self.as_number()?.as_f64()
+    }
+
+    /// Whether this is null.
+    pub fn is_null(&self) -> bool {
+        matches!(self, Value::Null)
+    }
+
+    /// Whether this is true or false.
+    pub fn is_boolean(&self) -> bool {
+        matches!(self, Value::Bool(_))
+    }
+
+    /// Whether this is a number.
+    pub fn is_number(&self) -> bool {
+        matches!(self, Value::Number(_))
+    }
+
+    /// Whether this is a text.
+    pub fn is_string(&self) -> bool {
+        matches!(self, Value::String(_))
+    }
+
+    /// Whether this is a list.
+    pub fn is_array(&self) -> bool {
+        matches!(self, Value::Array(_))
+    }
+
+    /// Whether this is an object.
+    pub fn is_object(&self) -> bool {
+        matches!(self, Value::Object(_))
+    }
+}
+
+impl Default for &Value {
+    fn default() -> Self {
+        &index::NULL
+    }
+}
+
+#[cfg(test)]
+mod tests;

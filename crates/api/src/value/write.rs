@@ -1,0 +1,96 @@
+//! Values as JSON text, byte for byte as `serde_json` writes them.
+//!
+//! Every object that is stored is written once, and nearly none of its texts has anything to escape.
+
+use std::fmt;
+use std::io::Write as _;
+
+use super::Value;
+
+impl Value {
+    /// The value as JSON, without spaces.
+    pub fn to_json(&self) -> Vec<u8> {
+        let mut out = Vec::with_capacity(128);
+        self.write(&mut out);
+        out
+    }
+
+    /// Appends the same.
+    pub fn write(&self, out: &mut Vec<u8>) {
+        match self {
+            Value::Null => out.extend_from_slice(b"null"),
+            Value::Bool(true) => out.extend_from_slice(b"true"),
+            Value::Bool(false) => out.extend_from_slice(b"false"),
+            Value::Number(number) => serde_json::to_writer(out, number).expect("memory takes all"),
+            Value::String(text) => write_text(out, text),
+            Value::Array(items) => {
+                out.push(b'[');
+                for item in items {
+                    item.write(out);
+                    out.push(b',');
+                }
+                close(out, b']');
+            }
+            Value::Object(map) => {
+                out.push(b'{');
+                for (key, value) in map {
+                    write_text(out, key);
+                    out.push(b':');
+                    value.write(out);
+                    out.push(b',');
+                }
+                close(out, b'}');
+            }
+        }
+    }
+}
+
+/// Ends a list or an object, in the place of the comma after its last part.
+fn close(out: &mut Vec<u8>, bracket: u8) {
+    match out.last_mut() {
+        Some(last @ b',') => *last = bracket,
+        _ => out.push(bracket),
+    }
+}
+
+/// Appends a text as JSON, in its quotes.
+pub fn write_text(out: &mut Vec<u8>, text: &str) {
+    let is_special = |byte: u8| (byte < b' ') | (byte == b'"') | (byte == b'\\');
+    out.reserve(text.len() + 4);
+    out.push(b'"');
+    // Without a way out before the end, many bytes are looked at in one step.
+    if !text.bytes().fold(false, |any, byte| any | is_special(byte)) {
+        out.extend_from_slice(text.as_bytes());
+    } else {
+        for byte in text.bytes() {
+            match byte {
+                _ if !is_special(byte) => out.push(byte),
+                b'"' | b'\\' => out.extend_from_slice(&[b'\\', byte]),
+                b'\n' => out.extend_from_slice(b"\\n"),
+                b'\r' => out.extend_from_slice(b"\\r"),
+                b'\t' => out.extend_from_slice(b"\\t"),
+                0x08 => out.extend_from_slice(b"\\b"),
+                0x0c => out.extend_from_slice(b"\\f"),
+                _ => write!(out, "\\u{byte:04x}").expect("memory takes all"),
+            }
+        }
+    }
+    out.push(b'"');
+}
+
+/// JSON; with `{:#}` indented.
+impl fmt::Display for Value {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let json = match f.alternate() {
+            true => serde_json::to_vec_pretty(self).map_err(|_| fmt::Error)?,
+            false => self.to_json(),
+        };
+        f.write_str(str::from_utf8(&json).map_err(|_| fmt::Error)?)
+    }
+}
+
+impl fmt::Debug for Value {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
