@@ -38,6 +38,14 @@ impl Body {
         Body::Full((!bytes.is_empty()).then_some(bytes))
     }
 
+    /// Chunks that take long to make. Each is made by a task of its own when it is asked for, since the task that sends them
+    /// serves a whole connection.
+    pub fn laborious(chunks: impl Iterator<Item = Bytes> + Send + 'static) -> Body {
+        Body::stream(futures::stream::try_unfold(chunks, |mut chunks| async {
+            Ok(tokio::spawn(async { chunks.next().map(|chunk| (chunk, chunks)) }).await?)
+        }))
+    }
+
     /// A stream of chunks.
     pub fn stream(stream: impl Stream<Item = Result<Bytes, BoxError>> + Send + 'static) -> Body {
         Body::Stream(Box::pin(stream))

@@ -1,4 +1,6 @@
 //! From an authorised request to the code that answers it.
+//!
+//! That code is boxed where it is chosen: else each request would carry, and copy, the room that the largest needs.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -32,7 +34,7 @@ impl ApiServer {
     /// Answers a request that authorisation has let through.
     pub(crate) async fn dispatch(self: Arc<Self>, ctx: Arc<Ctx>, body: RequestBody) -> Answer {
         if !ctx.info.is_resource {
-            return nonresource::serve(&self, &ctx).await;
+            return Box::pin(nonresource::serve(&self, &ctx)).await;
         }
         let info = &ctx.info;
         let resource = match self.registry.resource(&info.group, &info.version, &info.resource) {
@@ -49,7 +51,7 @@ impl ApiServer {
         if info.subresource.is_empty() {
             self.resource(&ctx, &resource, body).await
         } else {
-            subresources::serve(&self, &ctx, &resource, body).await
+            Box::pin(subresources::serve(&self, &ctx, &resource, body)).await
         }
     }
 
@@ -71,26 +73,26 @@ impl ApiServer {
         }
         if let Some(handler) = self.layers.virtual_resource(&resource.facts.group, &resource.facts.plural, "")
         {
-            return self.create_virtual(ctx, resource, &**handler, None, body).await;
+            return Box::pin(self.create_virtual(ctx, resource, &**handler, None, body)).await;
         }
         if facts_name(resource) == ("", "componentstatuses") {
-            return components::serve(self, ctx, resource).await;
+            return Box::pin(components::serve(self, ctx, resource)).await;
         }
         if resource.facts.group == usage::GROUP {
-            return usage::serve(self, ctx, resource).await;
+            return Box::pin(usage::serve(self, ctx, resource)).await;
         }
         if facts_name(resource) == ("", "bindings") {
-            return subresources::create_binding(self, ctx, resource, body).await;
+            return Box::pin(subresources::create_binding(self, ctx, resource, body)).await;
         }
         match verb {
             "get" => self.get(ctx, resource).await,
-            "list" => self.serve_list(ctx, resource).await,
-            "watch" => self.serve_watch(ctx, resource).await,
-            "create" => self.serve_create(ctx, resource, body).await,
-            "update" => self.serve_update(ctx, resource, Part::Object, None, body).await,
-            "patch" => self.serve_patch(ctx, resource, Part::Object, None, body).await,
-            "delete" => self.serve_delete(ctx, resource, body).await,
-            "deletecollection" => self.serve_delete_collection(ctx, resource, body).await,
+            "list" => Box::pin(self.serve_list(ctx, resource)).await,
+            "watch" => Box::pin(self.serve_watch(ctx, resource)).await,
+            "create" => Box::pin(self.serve_create(ctx, resource, body)).await,
+            "update" => Box::pin(self.serve_update(ctx, resource, Part::Object, None, body)).await,
+            "patch" => Box::pin(self.serve_patch(ctx, resource, Part::Object, None, body)).await,
+            "delete" => Box::pin(self.serve_delete(ctx, resource, body)).await,
+            "deletecollection" => Box::pin(self.serve_delete_collection(ctx, resource, body)).await,
             _ => Err(Status::method_not_allowed()),
         }
     }

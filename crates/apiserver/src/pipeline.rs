@@ -1,6 +1,7 @@
 //! The path of one request through the layers.
 
 use std::panic::AssertUnwindSafe;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -10,6 +11,7 @@ use http::{HeaderValue, Request, Response};
 use isopod_api::identity::{GROUP_MASTERS, UserInfo};
 use isopod_api::status::Status;
 use isopod_client::InProcessIdentity;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::audit::{PeerAddress, Record};
 use crate::body::{Body, RequestBody};
@@ -38,28 +40,58 @@ struct Noted {
 impl ApiServer {
     /// Answers one request. Never fails and never panics: what goes wrong becomes a `Status`.
     pub fn handle(self: Arc<Self>, request: Request<RequestBody>) -> BoxFuture<'static, Response<Body>> {
-        Box::pin(self.answer(request))
+        let info = RequestInfo::parse(request.method(), request.uri().path(), request.uri().query());
+        self.answer(request, info)
     }
 
-    async fn answer(self: Arc<Self>, request: Request<RequestBody>) -> Response<Body> {
+    /// The same for a caller whose task serves others too. That one does no more than read an object or send what is ready.
+    pub(crate) async fn handle_beside(self: Arc<Self>, request: Request<RequestBody>) -> Response<Body> {
+        let info = RequestInfo::parse(request.method(), request.uri().path(), request.uri().query());
+        let is_light = info.is_resource && info.verb == "get" && info.subresource.is_empty();
+        // A connection of HTTP/1 has one request at a time.
+        let is_alone = request.version() < http::Version::HTTP_2;
+        let answer = self.answer(request, info);
+        if is_light || is_alone {
+            return answer.await;
+        }
+        match AbortOnDropHandle::new(tokio::spawn(answer)).await {
+            Ok(response) => response,
+            Err(error) => respond::status(&http::HeaderMap::new(), &Status::internal(error)),
+        }
+    }
+
+    fn answer(
+        self: Arc<Self>,
+        request: Request<RequestBody>,
+        info: RequestInfo,
+    ) -> BoxFuture<'static, Response<Body>> {
+        Box::pin(self.answer_steps(request, info))
+    }
+
+    async fn answer_steps(
+        self: Arc<Self>,
+        request: Request<RequestBody>,
+        info: RequestInfo,
+    ) -> Response<Body> {
         let (parts, body) = request.into_parts();
         if let Some(file) = self.config.console.then(|| console::file(&parts)).flatten() {
             return file;
         }
         let started = Instant::now();
-        let info = RequestInfo::parse(&parts.method, parts.uri.path(), parts.uri.query());
         let headers = parts.headers.clone();
         let audit_id = crate::audit::id_of(&headers);
         let mut noted = Noted::default();
         let long = info.is_long_running();
         let label = crate::metrics::Label::of(&self.registry, &info);
-        let serve =
-            AssertUnwindSafe(Arc::clone(&self).serve_layers(parts, body, info, &audit_id, &mut noted))
-                .catch_unwind();
-        let outcome = if long {
-            serve.await
-        } else {
-            match tokio::time::timeout(limits::REQUEST_TIMEOUT, serve).await {
+        let outcome = {
+            let layers = pin!(Arc::clone(&self).serve_layers(parts, body, info, &audit_id, &mut noted));
+            let serve = AssertUnwindSafe(layers).catch_unwind();
+            let outcome = if long {
+                Ok(serve.await)
+            } else {
+                tokio::time::timeout(limits::REQUEST_TIMEOUT, serve).await
+            };
+            match outcome {
                 Ok(outcome) => outcome,
                 Err(_) => Ok(Err(Status::timeout(
                     "the server was unable to return a response in the time allotted, but may still be processing the request",
@@ -133,7 +165,7 @@ impl ApiServer {
         self.authorize(&ctx).await?;
         let ctx = Arc::new(ctx);
         let answer = match remote {
-            Some(remote) => aggregator::proxy::serve(&self, &ctx, &remote, body).await,
+            Some(remote) => Box::pin(aggregator::proxy::serve(&self, &ctx, &remote, body)).await,
             None => Arc::clone(&self).dispatch(Arc::clone(&ctx), body).await,
         };
         let mut response = match ctx.explain(answer) {

@@ -295,8 +295,12 @@ fn has_typed_items(resource: &Resource) -> bool {
     resource.form.definition().is_some()
 }
 
+/// Most that a list has around an item: a comma and a brace before it, its end after it.
+const ITEM_FRAME_BYTES: usize = 5;
+
 /// A list whose items are copied out of the cache, chunk by chunk.
 fn stream_list(resource: &Resource, page: Page, gzip: bool) -> Response<Body> {
+    let size: usize = page.entries.iter().map(|e| e.json.bytes().len() + ITEM_FRAME_BYTES).sum();
     let mut head = BytesMut::with_capacity(256);
     head.put_slice(b"{\"kind\":\"");
     head.put_slice(resource.form.list_kind.as_bytes());
@@ -305,7 +309,7 @@ fn stream_list(resource: &Resource, page: Page, gzip: bool) -> Response<Body> {
     head.put_slice(b"\",\"metadata\":");
     head.put_slice(list_metadata(&page).to_string().as_bytes());
     head.put_slice(b",\"items\":[");
-    let size: usize = page.entries.iter().map(|e| e.json.bytes().len()).sum();
+    head.reserve(size.min(limits::RESPONSE_CHUNK_BYTES));
     let mut response = with_body(200, "application/json", Body::empty());
     let typed = has_typed_items(resource);
     let mut chunks =
@@ -314,7 +318,7 @@ fn stream_list(resource: &Resource, page: Page, gzip: bool) -> Response<Body> {
         *response.body_mut() = chunks.next().map_or_else(Body::empty, Body::full);
     } else if gzip && size >= limits::GZIP_BYTES_MIN {
         gzip_headers(&mut response);
-        *response.body_mut() = Body::Chunks(Box::new(Gzipped { chunks, encoder: Some(gzip_encoder()) }));
+        *response.body_mut() = Body::laborious(Gzipped { chunks, encoder: Some(gzip_encoder()) });
     } else {
         *response.body_mut() = Body::Chunks(Box::new(chunks));
     }
@@ -339,18 +343,19 @@ impl Iterator for Chunks {
             return None;
         }
         for entry in self.entries.by_ref() {
+            let (open, rest) =
+                if self.typed { (&b""[..], &entry.json.bytes()[..]) } else { entry.json.item() };
+            // A chunk that had to grow would be copied once more.
+            let is_full = self.buffer.len() + rest.len() + ITEM_FRAME_BYTES > self.buffer.capacity();
+            let room = || BytesMut::with_capacity(limits::RESPONSE_CHUNK_BYTES);
+            let full = is_full.then(|| std::mem::replace(&mut self.buffer, room()));
             if !std::mem::take(&mut self.first) {
                 self.buffer.put_u8(b',');
             }
-            if self.typed {
-                self.buffer.put_slice(entry.json.bytes());
-            } else {
-                let (open, rest) = entry.json.item();
-                self.buffer.put_slice(open);
-                self.buffer.put_slice(rest);
-            }
-            if self.buffer.len() >= limits::RESPONSE_CHUNK_BYTES {
-                return Some(self.buffer.split().freeze());
+            self.buffer.put_slice(open);
+            self.buffer.put_slice(rest);
+            if let Some(full) = full {
+                return Some(full.freeze());
             }
         }
         self.done = true;

@@ -112,7 +112,7 @@ impl Feed {
                 }
             }
         };
-        tokio::time::timeout(limits::CACHE_WAIT_MAX, reached).await.unwrap_or(false)
+        Box::pin(tokio::time::timeout(limits::CACHE_WAIT_MAX, reached)).await.unwrap_or(false)
     }
 
     /// Follows the store until `shutdown`. `started` is told once the first watch stands.

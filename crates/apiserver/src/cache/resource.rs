@@ -194,6 +194,11 @@ impl Cache {
         if self.is_ready() {
             return Ok(());
         }
+        // Boxed, or every request that looks at a cache would carry the room for it around.
+        Box::pin(self.fill_in_turn(store)).await
+    }
+
+    async fn fill_in_turn(self: &Arc<Self>, store: &dyn Store) -> Result<(), Status> {
         let _turn = self.filling.lock().await;
         if self.is_ready() {
             return Ok(());

@@ -1,14 +1,19 @@
 //! Connections: accept, TLS, HTTP/1.1 and HTTP/2, graceful shutdown.
+//!
+//! A connection and the sending of its answers are one task, so that what is ready at a time, be it the events of a hundred
+//! watches, leaves in one write. What has more to do than to copy bytes out of the cache gets a task of its own.
 
 use futures::future::BoxFuture;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+use isopod_connection::{Connection, Held, Requests};
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
@@ -101,7 +106,7 @@ impl ApiServer {
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let left = linger::Left::default();
-        let stream = Lingering::new(stream, Arc::clone(&left));
+        let stream = Held::new(Lingering::new(stream, Arc::clone(&left)));
         let service = service_fn(move |mut request: http::Request<Incoming>| {
             let (server, left) = (Arc::clone(&self), Arc::clone(&left));
             request.extensions_mut().insert(peer.clone());
@@ -113,20 +118,23 @@ impl ApiServer {
                     let body = Noted { body, left, has_ended: false };
                     body.map_err(|e| -> BoxError { e.into() }).boxed_unsync()
                 });
-                Ok::<_, std::convert::Infallible>(server.handle(request).await)
+                Ok::<_, std::convert::Infallible>(server.handle_beside(request).await)
             }
         });
-        let builder = builder();
-        let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
-        tokio::pin!(connection);
-        let result = tokio::select! {
-            result = connection.as_mut() => result,
-            () = shutdown.cancelled() => {
-                connection.as_mut().graceful_shutdown();
-                connection.await
+        let requests = Requests::default();
+        let (builder, io) = (builder(requests.clone()), TokioIo::new(stream.clone()));
+        let served = async {
+            let mut connection = pin!(builder.serve_connection_with_upgrades(io, service));
+            tokio::select! {
+                biased;
+                result = connection.as_mut() => result,
+                () = shutdown.cancelled() => {
+                    connection.as_mut().graceful_shutdown();
+                    connection.await
+                }
             }
         };
-        if let Err(error) = result {
+        if let Err(error) = Connection::new(served, requests, stream, ()).await {
             tracing::debug!(%error, "a connection ended with an error");
         }
     }
@@ -151,8 +159,8 @@ where
     matches!(first, Ok(Ok([_, ..]))).then_some(stream)
 }
 
-fn builder() -> auto::Builder<TokioExecutor> {
-    let mut builder = auto::Builder::new(TokioExecutor::new());
+fn builder(requests: Requests) -> auto::Builder<Requests> {
+    let mut builder = auto::Builder::new(requests);
     builder
         .http1()
         .timer(TokioTimer::new())

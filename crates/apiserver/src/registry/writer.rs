@@ -193,8 +193,10 @@ impl Objects for Writer {
         let stored = self.registry.stored(group, resource)?;
         stored.cache.ensure(&*self.registry.store).await?;
         // What was written here counts at once, unless the store is slow to tell of it: every request asks for this.
-        let told = self.registry.feed.wait(stored.written.load(Ordering::Acquire));
-        let _ = tokio::time::timeout(limits::OWN_WRITE_WAIT_MAX, told).await;
+        let (feed, written) = (&self.registry.feed, stored.written.load(Ordering::Acquire));
+        if feed.progress() < written {
+            let _ = tokio::time::timeout(limits::OWN_WRITE_WAIT_MAX, feed.wait(written)).await;
+        }
         Ok(stored.cache.revision())
     }
 

@@ -24,6 +24,7 @@ mod kms;
 mod konnectivity;
 mod leniency;
 mod manifests;
+mod multiplexing;
 mod names;
 mod node_tunnel;
 mod other_stores;

@@ -8,12 +8,12 @@ mod auth;
 mod authority;
 mod cluster;
 mod concurrency;
-mod connection;
 mod counted;
 mod health;
 mod http;
 mod kv;
 mod lease;
+mod lending;
 mod maintenance;
 mod rpc;
 mod unary;
@@ -29,6 +29,7 @@ use hyper::body::Incoming;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::server::graceful::GracefulShutdown;
+use isopod_connection::{Connection, Held, Requests};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -42,8 +43,8 @@ pub(crate) mod fuzzing {
 }
 
 use self::authority::AnyAuthority;
-use self::connection::{Arrivals, Connection, Held, Requests};
 use self::counted::Counted;
+use self::lending::{Arrivals, Lending};
 use crate::engine::Engine;
 use crate::stream::{Stream, acceptor, handshake};
 
@@ -196,7 +197,7 @@ async fn connection(
         .keep_alive_timeout(PING_TIMEOUT);
     let served = builder.serve_connection(TokioIo::new(stream.clone()), service);
     let connection = watcher.watch(served.into_owned());
-    if let Err(error) = Connection::new(connection, requests, stream, arrivals).await {
+    if let Err(error) = Connection::new(connection, requests, stream, Lending::new(arrivals)).await {
         tracing::debug!(%error, "connection ended");
     }
 }

@@ -106,8 +106,8 @@ fn layer(name: &str) -> u8 {
         | "isopod-policyrules"
         | "isopod-servicerules" => 1,
         // What every shell may use.
-        "isopod-client" | "isopod-forward" | "isopod-pki" | "isopod-streaming" | "isopod-netfilter"
-        | "isopod-trees" => 2,
+        "isopod-client" | "isopod-connection" | "isopod-forward" | "isopod-pki" | "isopod-streaming"
+        | "isopod-netfilter" | "isopod-trees" => 2,
         // For shells too, and stands on clients and certificates.
         "isopod-serving" => 3,
         // They stand on shells: the store, and a kubelet's certificates.

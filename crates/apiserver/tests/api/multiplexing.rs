@@ -1,0 +1,130 @@
+//! Many requests on one connection of HTTP/2, whose task they share.
+#![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, Full};
+use hyper::body::Incoming;
+use hyper::client::conn::http2::{SendRequest, handshake};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use isopod_api::status::Status;
+use isopod_api::{Value, json};
+use isopod_apiserver::ApiServer;
+use isopod_apiserver::layers::{Admission, AdmissionRequest, Operation, PeerCertificates, Rollbacks};
+use isopod_apiserver::limits::RESPONSE_CHUNK_BYTES;
+use tokio::sync::{mpsc, oneshot};
+use tokio_util::sync::CancellationToken;
+
+use crate::support::{Everyone, server_with};
+
+const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+
+#[derive(Clone)]
+struct Client(SendRequest<Full<Bytes>>);
+
+impl Client {
+    /// On a way so narrow that the server has to wait for it again and again.
+    async fn of(server: &Arc<ApiServer>) -> Client {
+        let (near, far) = tokio::io::duplex(1024);
+        tokio::spawn(Arc::clone(server).connection(
+            far,
+            PeerCertificates::default(),
+            CancellationToken::new(),
+        ));
+        let (sender, connection) = handshake(TokioExecutor::new(), TokioIo::new(near)).await.unwrap();
+        tokio::spawn(connection);
+        Client(sender)
+    }
+
+    async fn send(mut self, request: http::request::Builder, body: Vec<u8>) -> Incoming {
+        let answer = self.0.send_request(request.body(body.into()).unwrap()).await.unwrap();
+        assert!(answer.status().is_success(), "{}", answer.status());
+        answer.into_body()
+    }
+
+    async fn open(&self, path: &str) -> Incoming {
+        self.clone().send(http::Request::get(format!("http://server{MAPS}{path}")), Vec::new()).await
+    }
+
+    async fn get(&self, path: &str) -> Value {
+        Value::from_json(&self.open(path).await.collect().await.unwrap().to_bytes()).unwrap()
+    }
+
+    async fn create(self, name: String, bytes: usize) {
+        let map = json!({"metadata": {"name": name}, "data": {"k": "v".repeat(bytes)}});
+        let request = http::Request::post(format!("http://server{MAPS}"));
+        self.send(request, map.to_json()).await.collect().await.unwrap();
+    }
+}
+
+/// Never decides about the object `stuck`; hands out what tells when that request is given up.
+struct Undecided(mpsc::Sender<oneshot::Receiver<()>>);
+
+#[async_trait]
+impl Admission for Undecided {
+    fn name(&self) -> &'static str {
+        "Undecided"
+    }
+
+    fn handles(&self, _: Operation, _: &str, _: &str, _: &str) -> bool {
+        true
+    }
+
+    async fn admit(&self, request: &mut AdmissionRequest<'_>, _: &mut Rollbacks) -> Result<(), Status> {
+        if request.name == "stuck" {
+            let (_alive, ended) = oneshot::channel();
+            self.0.send(ended).await.unwrap();
+            std::future::pending::<()>().await;
+        }
+        Ok(())
+    }
+}
+
+#[tokio::test]
+async fn a_write_that_waits_holds_up_nobody_and_ends_with_its_client() {
+    let (asked, mut stuck) = mpsc::channel(1);
+    let server = server_with(|layers| {
+        layers.authenticators = vec![Arc::new(Everyone)];
+        layers.admission = vec![Arc::new(Undecided(asked))];
+    })
+    .await;
+    let client = Client::of(&server).await;
+    let mut watches = Vec::new();
+    for _ in 0..20 {
+        watches.push(client.open("?watch=1").await);
+    }
+    let waits = tokio::spawn(client.clone().create("stuck".to_owned(), 1));
+    let ended = stuck.recv().await.unwrap();
+
+    client.clone().create("other".to_owned(), 1).await;
+    assert_eq!(client.get("/other").await["data"]["k"], "v");
+    for mut watch in watches {
+        let mut line = Vec::new();
+        while !line.ends_with(b"\n") {
+            line.extend_from_slice(watch.frame().await.unwrap().unwrap().data_ref().unwrap());
+        }
+        assert_eq!(Value::from_json(&line).unwrap()["object"]["metadata"]["name"], "other");
+    }
+
+    waits.abort();
+    ended.await.expect_err("the request is dropped");
+    server.stop();
+}
+
+#[tokio::test]
+async fn lists_are_whole_whatever_the_size_of_their_items() {
+    let server = server_with(|layers| layers.authenticators = vec![Arc::new(Everyone)]).await;
+    let client = Client::of(&server).await;
+    let chunk = RESPONSE_CHUNK_BYTES;
+    let sizes = [1, chunk / 2, chunk / 2 - 1000, 3 * chunk, 1, chunk - 300, chunk];
+    for (number, bytes) in sizes.into_iter().enumerate() {
+        client.clone().create(format!("m{number}"), bytes).await;
+        let list = client.get("").await;
+        let items = list["items"].as_array().unwrap().iter();
+        let listed: Vec<usize> = items.map(|item| item["data"]["k"].as_str().unwrap().len()).collect();
+        assert_eq!(listed, sizes[..=number]);
+    }
+    server.stop();
+}

@@ -1,0 +1,222 @@
+//! What a connection writes in one turn, gathered.
+
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker, ready};
+
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// Bytes held back at most: more are written as they come, since the cost of a write no longer matters then.
+const HELD_BYTES_MAX: usize = 64 << 10;
+
+/// Room for them that an idle connection keeps, in bytes.
+const HELD_BYTES_KEPT: usize = 4 << 10;
+
+/// Bytes before what is held. TLS copies it to five bytes behind the start of a page, and AMD's processors copy thirty
+/// times as slowly when the source is just before that in its own page, as the start of a large allocation is.
+const SKEW_BYTES: usize = 64;
+
+/// A stream that gathers what is written to it until [`Connection`](crate::Connection) writes it out, at the end of its turn.
+pub struct Held<S: AsyncWrite + Unpin>(Arc<Mutex<Outgoing<S>>>);
+
+impl<S: AsyncWrite + Unpin> Clone for Held<S> {
+    fn clone(&self) -> Self {
+        Held(self.0.clone())
+    }
+}
+
+struct Outgoing<S: AsyncWrite + Unpin> {
+    stream: S,
+    held: Vec<u8>,
+    /// Where in it what has not been written begins.
+    written: usize,
+    /// Whether the stream below may still keep some of it back, as TLS does.
+    unflushed: bool,
+    /// Whether somebody writes out what is held.
+    holds: bool,
+    /// Why writing out has failed, until the connection hears of it.
+    failed: Option<io::Error>,
+}
+
+impl<S: AsyncWrite + Unpin> Held<S> {
+    /// Nothing leaves it until it is given to a connection.
+    pub fn new(stream: S) -> Self {
+        let held = Vec::new();
+        let outgoing = Outgoing { stream, held, written: 0, unflushed: false, holds: true, failed: None };
+        Held(Arc::new(Mutex::new(outgoing)))
+    }
+
+    /// Writes out what is held, as much as goes now; `connection` is woken when more goes, or when nothing ever will.
+    pub(crate) fn write_out(&self, connection: &Waker) {
+        let mut outgoing = self.0.lock();
+        match outgoing.write_held(&mut Context::from_waker(connection)) {
+            Poll::Pending => {}
+            Poll::Ready(Ok(())) => outgoing.held.shrink_to(HELD_BYTES_KEPT),
+            Poll::Ready(Err(error)) => {
+                outgoing.failed = Some(error);
+                (outgoing.held, outgoing.written, outgoing.unflushed) = (Vec::new(), 0, false);
+                connection.wake_by_ref();
+            }
+        }
+    }
+
+    /// The connection has ended. Whoever has the stream still, after an upgrade, writes to it directly.
+    pub(crate) fn let_go(&self) {
+        let mut outgoing = self.0.lock();
+        outgoing.holds = false;
+        // As much as goes without waiting. The rest goes with the next use of the stream, which hears of a failure too.
+        let _ = outgoing.write_held(&mut Context::from_waker(Waker::noop()));
+    }
+}
+
+impl<S: AsyncWrite + Unpin> Outgoing<S> {
+    fn write_held(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while self.written < self.held.len() {
+            match ready!(Pin::new(&mut self.stream).poll_write(cx, &self.held[self.written..]))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                written => self.written += written,
+            }
+            self.unflushed = true;
+        }
+        self.held.clear();
+        self.written = 0;
+        if self.unflushed {
+            ready!(Pin::new(&mut self.stream).poll_flush(cx))?;
+            self.unflushed = false;
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn check(&mut self) -> io::Result<()> {
+        self.failed.take().map_or(Ok(()), Err)
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Held<S> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let mut outgoing = self.0.lock();
+        if !outgoing.holds {
+            // The other end may wait for it before it says anything.
+            let _ = outgoing.write_held(cx)?;
+        }
+        Pin::new(&mut outgoing.stream).poll_read(cx, buffer)
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for Held<S> {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[IoSlice::new(data)])
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        data: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let mut outgoing = self.0.lock();
+        outgoing.check()?;
+        let length: usize = data.iter().map(|slice| slice.len()).sum();
+        let room = if outgoing.holds { HELD_BYTES_MAX } else { 0 };
+        if outgoing.held.len().max(SKEW_BYTES) + length > room {
+            ready!(outgoing.write_held(cx))?;
+            if SKEW_BYTES + length > room {
+                outgoing.unflushed = outgoing.holds;
+                return Pin::new(&mut outgoing.stream).poll_write_vectored(cx, data);
+            }
+        }
+        if outgoing.held.is_empty() {
+            outgoing.held.resize(SKEW_BYTES, 0);
+            outgoing.written = SKEW_BYTES;
+        }
+        data.iter().for_each(|slice| outgoing.held.extend_from_slice(slice));
+        Poll::Ready(Ok(length))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    /// While it holds, it says that all is well: what it has leaves at the end of the turn.
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let mut outgoing = self.0.lock();
+        outgoing.check()?;
+        if outgoing.holds {
+            return Poll::Ready(Ok(()));
+        }
+        ready!(outgoing.write_held(cx))?;
+        Pin::new(&mut outgoing.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let mut outgoing = self.0.lock();
+        outgoing.check()?;
+        ready!(outgoing.write_held(cx))?;
+        Pin::new(&mut outgoing.stream).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+
+    use super::*;
+
+    /// What is held back leaves when it may, in order with what is too long to be held, and at the end in any case.
+    #[tokio::test]
+    async fn holds_back_and_loses_nothing() {
+        let (stream, mut other) = duplex(1 << 20);
+        let mut held = Held::new(stream);
+        held.write_all(b"one").await.unwrap();
+        held.flush().await.unwrap();
+        let mut read = [0; 3];
+        assert!(futures::FutureExt::now_or_never(other.read(&mut read)).is_none(), "it is held back");
+        held.write_out(Waker::noop());
+        other.read_exact(&mut read).await.unwrap();
+        assert_eq!(&read, b"one");
+
+        let long = vec![b'x'; 2 * HELD_BYTES_MAX];
+        for piece in [&b"two"[..], &long, b"three"] {
+            held.write_all(piece).await.unwrap();
+        }
+        held.let_go();
+        drop(held);
+        let mut rest = Vec::new();
+        other.read_to_end(&mut rest).await.unwrap();
+        assert_eq!(rest, [&b"two"[..], &long, b"three"].concat());
+    }
+
+    /// A connection that hears, when it writes next, that its other end has gone.
+    #[tokio::test]
+    async fn a_failure_to_write_out_is_told() {
+        let (stream, other) = duplex(1 << 10);
+        let mut held = Held::new(stream);
+        held.write_all(b"one").await.unwrap();
+        drop(other);
+        held.write_out(Waker::noop());
+        held.flush().await.expect_err("nobody is there");
+    }
+
+    /// The answer to an upgrade is longer than the other end takes at once, and then the server only listens.
+    #[tokio::test]
+    async fn a_stream_that_is_let_go_holds_nothing_back() {
+        let (stream, mut other) = duplex(2);
+        let mut held = Held::new(stream);
+        held.write_all(b"switch").await.unwrap();
+        held.let_go();
+        let client = tokio::spawn(async move {
+            let mut read = [0; 6];
+            other.read_exact(&mut read).await.unwrap();
+            other.write_all(b"?").await.unwrap();
+            (read, other.read_u8().await.unwrap())
+        });
+        assert_eq!(held.read_u8().await.unwrap(), b'?');
+        held.write_all(b"!").await.unwrap();
+        assert_eq!(client.await.unwrap(), (*b"switch", b'!'));
+    }
+}

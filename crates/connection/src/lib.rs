@@ -1,0 +1,227 @@
+//! A connection and its requests as one task.
+//!
+//! Clients send many small requests at once on few connections. A task for each of them, and a write to the socket for
+//! each of their answers, would cost more than the requests do. Here the requests of a connection are polled beside
+//! it, and what they answer in one turn leaves in one write. Connections are spread over the processors. What takes long
+//! within a request must yield, or be a task of its own, so that one request does not hold up the others.
+
+#![warn(missing_docs)]
+
+mod held;
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, Wake, Waker};
+
+use futures::future::BoxFuture;
+use futures::stream::{FuturesUnordered, StreamExt};
+use futures::task::AtomicWaker;
+use parking_lot::Mutex;
+use tokio::io::AsyncWrite;
+
+pub use held::Held;
+
+/// How often the connection and its requests take turns before other connections have theirs.
+const ROUNDS_MAX: usize = 16;
+
+/// Takes the requests that a connection accepts.
+#[derive(Clone, Default)]
+pub struct Requests(Arc<Mutex<Vec<BoxFuture<'static, ()>>>>);
+
+impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Requests {
+    fn execute(&self, request: F) {
+        self.0.lock().push(Box::pin(request));
+    }
+}
+
+/// What a server does about the turns of a connection.
+pub trait Turns: Unpin {
+    /// A turn begins.
+    fn begin(&mut self) {}
+
+    /// So many requests have come.
+    fn arrived(&mut self, _count: usize) {}
+
+    /// Has the requests polled, of which so many are running.
+    fn poll_requests(&mut self, _running: usize, poll: impl FnOnce()) {
+        poll();
+    }
+}
+
+/// Nothing.
+impl Turns for () {}
+
+/// The task that all parts of a connection share.
+#[derive(Default)]
+struct Task {
+    /// Set while it runs: what is woken then has its turn without another wake-up.
+    runs: AtomicBool,
+    waker: AtomicWaker,
+}
+
+/// A part of a connection, which is polled only if it was woken itself.
+struct Part {
+    woken: AtomicBool,
+    task: Arc<Task>,
+}
+
+impl Part {
+    fn new(task: &Arc<Task>) -> Arc<Part> {
+        Arc::new(Part { woken: AtomicBool::new(true), task: task.clone() })
+    }
+
+    fn is_woken(&self) -> bool {
+        self.woken.load(Ordering::SeqCst)
+    }
+
+    fn take(&self) -> bool {
+        self.woken.swap(false, Ordering::SeqCst)
+    }
+}
+
+impl Wake for Part {
+    fn wake(self: Arc<Self>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        // In this order, and the other way round at the end of a turn: either side sees the other's mark.
+        self.woken.store(true, Ordering::SeqCst);
+        if !self.task.runs.load(Ordering::SeqCst) {
+            self.task.waker.wake();
+        }
+    }
+}
+
+/// A connection with what runs on it.
+pub struct Connection<C, S: AsyncWrite + Unpin, T> {
+    connection: Pin<Box<C>>,
+    arrived: Requests,
+    running: FuturesUnordered<BoxFuture<'static, ()>>,
+    stream: Held<S>,
+    turns: T,
+    task: Arc<Task>,
+    /// The connection's own part, and that of all its requests; each with its waker.
+    own: (Arc<Part>, Waker),
+    requests: (Arc<Part>, Waker),
+}
+
+impl<C: Future, S: AsyncWrite + Unpin, T: Turns> Connection<C, S, T> {
+    /// `connection` gives its requests to `arrived`, and writes to `stream`.
+    pub fn new(connection: C, arrived: Requests, stream: Held<S>, turns: T) -> Self {
+        let task = Arc::new(Task::default());
+        let part = || {
+            let part = Part::new(&task);
+            (part.clone(), Waker::from(part))
+        };
+        let (own, requests) = (part(), part());
+        Self {
+            connection: Box::pin(connection),
+            arrived,
+            running: FuturesUnordered::new(),
+            stream,
+            turns,
+            task,
+            own,
+            requests,
+        }
+    }
+
+    /// Gives each part that was woken its turn, until none is.
+    fn take_turns(&mut self) -> Poll<C::Output> {
+        self.turns.begin();
+        for _ in 0..ROUNDS_MAX {
+            let (own, mut requests) = (self.own.0.take(), self.requests.0.take());
+            if !own && !requests {
+                break;
+            }
+            if own {
+                let polled = self.connection.as_mut().poll(&mut Context::from_waker(&self.own.1));
+                if polled.is_ready() {
+                    return polled;
+                }
+                let arrived = std::mem::take(&mut *self.arrived.0.lock());
+                if !arrived.is_empty() {
+                    requests = true;
+                    self.turns.arrived(arrived.len());
+                    self.running.extend(arrived);
+                }
+            }
+            if requests {
+                let mut cx = Context::from_waker(&self.requests.1);
+                self.turns.poll_requests(self.running.len(), || {
+                    while let Poll::Ready(Some(())) = self.running.poll_next_unpin(&mut cx) {}
+                });
+            }
+        }
+        Poll::Pending
+    }
+}
+
+impl<C, S: AsyncWrite + Unpin, T> Drop for Connection<C, S, T> {
+    fn drop(&mut self) {
+        self.stream.let_go();
+    }
+}
+
+impl<C: Future, S: AsyncWrite + Unpin, T: Turns> Future for Connection<C, S, T> {
+    type Output = C::Output;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<C::Output> {
+        let this = &mut *self;
+        this.task.waker.register(cx.waker());
+        this.task.runs.store(true, Ordering::SeqCst);
+        if let Poll::Ready(ended) = this.take_turns() {
+            // Whoever takes the stream over may have been told already.
+            this.stream.let_go();
+            return Poll::Ready(ended);
+        }
+        this.stream.write_out(&this.own.1);
+        this.task.runs.store(false, Ordering::SeqCst);
+        if this.own.0.is_woken() || this.requests.0.is_woken() {
+            cx.waker().wake_by_ref();
+        }
+        Poll::Pending
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::AtomicUsize;
+
+    use tokio::io::duplex;
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    /// A connection with one request, which answers when it is told to; the answer wakes the connection, and nothing
+    /// else does.
+    #[tokio::test]
+    async fn only_what_is_woken_is_polled() {
+        let (go, told) = oneshot::channel::<()>();
+        let (answer, mut answered) = oneshot::channel::<()>();
+        let polls = Arc::new(AtomicUsize::new(0));
+        let (requests, counted) = (Requests::default(), polls.clone());
+        let mut request = Some(async move {
+            told.await.unwrap();
+            tokio::task::yield_now().await;
+            answer.send(()).unwrap();
+        });
+        let arrived = requests.clone();
+        let connection = std::future::poll_fn(move |cx| {
+            counted.fetch_add(1, Ordering::Relaxed);
+            if let Some(request) = request.take() {
+                hyper::rt::Executor::execute(&arrived, request);
+            }
+            Pin::new(&mut answered).poll(cx)
+        });
+        let (stream, _other) = duplex(1 << 10);
+        let task = tokio::spawn(Connection::new(connection, requests, Held::new(stream), ()));
+        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        assert_eq!(polls.load(Ordering::Relaxed), 1);
+        go.send(()).unwrap();
+        task.await.unwrap().unwrap();
+        assert_eq!(polls.load(Ordering::Relaxed), 2);
+    }
+}
