@@ -20,7 +20,7 @@ impl Path {
     /// The field `name` below this path; dots in `name` separate fields.
     #[must_use]
     pub fn child(&self, name: &str) -> Self {
-        if self.0.is_empty() { Path(name.to_owned()) } else { Path(format!("{}.{name}", self.0)) }
+        if self.0.is_empty() { Path(name.to_owned()) } else { Path([&self.0, ".", name].concat()) }
     }
     /// The list element `index` below this path.
     #[must_use]

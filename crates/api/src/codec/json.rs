@@ -13,6 +13,9 @@ use std::fmt;
 /// values in memory come without.
 const NESTING_MAX: usize = 130;
 
+/// Room that a struct with more fields than this begins with: defaults soon fill it, as with a pod's spec.
+const FIELDS_MANY: usize = 16;
+
 /// A step of the way to the value being read.
 enum Step<'t> {
     Field { owner: TypeId, name: &'t str },
@@ -365,7 +368,7 @@ fn read_struct<'de, A: MapAccess<'de>>(
     let def = *types.def(id);
     let numbers = types.json_fields(id);
     let mut seen = 0u128;
-    let mut map = Map::new();
+    let mut map = if numbers.len() > FIELDS_MANY { Map::with_capacity(FIELDS_MANY) } else { Map::new() };
     while let Some(name) = access.next_key_seed(Name { types, id, is_kind: def.is_kind })? {
         let position = match name {
             FieldName::Known(position) => position,

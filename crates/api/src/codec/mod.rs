@@ -214,7 +214,9 @@ fn json_syntax(error: &serde_json::Error) -> String {
 /// bytes. As upstream, clients see it so from the first answer on.
 pub fn settle(value: &mut Value, schema: &Schema) {
     let root = schema.root();
-    zero::settle(root.types, root.ty, value);
+    if let Some(settled) = zero::settled(root.types, root.ty, value) {
+        *value = settled;
+    }
 }
 
 /// `apiVersion` and `kind` of a document, without decoding the rest. Absent ones are empty.

@@ -47,31 +47,43 @@ fn absent(types: &Types, def: &FieldDef) -> Option<Value> {
     if omitempty && !is_struct { None } else { Some(zero(types, def.ty)) }
 }
 
-/// Brings a value to what is left of it in the store, whose protobuf has neither empty lists and maps nor null bytes.
-pub(super) fn settle(types: &Types, ty: Ty, value: &mut Value) {
+/// What is left of a value in the store, whose protobuf has neither empty lists and maps nor null bytes; `None` if that is
+/// all of it, as it mostly is. What stays the same stays shared.
+pub(super) fn settled(types: &Types, ty: Ty, value: &Value) -> Option<Value> {
+    let mut changed = None;
     match (ty, value) {
         (Ty::Struct(id), Value::Object(map)) => {
-            for (number, value) in types.present(id, map.iter_mut()) {
+            let has_parts = |(_, value): &(_, &Value)| value.is_array() || value.is_object();
+            for (number, field) in types.present(id, map.iter().filter(has_parts)) {
                 let def = types.field_def(number);
-                match (def.ty, &*value) {
-                    (Ty::List(_), Value::Array(list)) if list.is_empty() => *value = Value::Null,
-                    (Ty::Map(_), Value::Object(map)) if map.is_empty() => *value = Value::Null,
-                    (_, Value::Null) => {}
-                    _ => settle(types, def.ty, value),
+                let left = match (def.ty, field) {
+                    (Ty::List(_), Value::Array(list)) if list.is_empty() => Some(Value::Null),
+                    (Ty::Map(_), Value::Object(map)) if map.is_empty() => Some(Value::Null),
+                    _ => settled(types, def.ty, field),
+                };
+                if let Some(left) = left {
+                    changed.get_or_insert_with(|| value.clone())[types.str(def.json)] = left;
                 }
             }
         }
         (Ty::List(element), Value::Array(list)) => {
-            let element = types.element(element);
-            list.iter_mut().for_each(|value| settle(types, element, value));
+            for (at, item) in list.iter().enumerate() {
+                if let Some(left) = settled(types, types.element(element), item) {
+                    changed.get_or_insert_with(|| value.clone())[at] = left;
+                }
+            }
         }
         (Ty::Map(element), Value::Object(map)) => {
-            let element = types.element(element);
-            map.values_mut().for_each(|value| settle(types, element, value));
+            for (key, entry) in map {
+                if let Some(left) = settled(types, types.element(element), entry) {
+                    changed.get_or_insert_with(|| value.clone())[key] = left;
+                }
+            }
         }
-        (Ty::Bytes, value @ Value::Null) => *value = Value::from(""),
+        (Ty::Bytes, Value::Null) => return Some("".into()),
         _ => {}
     }
+    changed
 }
 
 /// Whether upstream leaves out a field that holds this value.

@@ -35,6 +35,8 @@ struct Plan {
     hooks: Vec<Option<Hook>>,
     /// Whether anything is filled in at or below the type.
     reaches: Vec<bool>,
+    /// The fields of the type at or below which that is.
+    fields: Vec<Box<[u32]>>,
 }
 
 static BUILTIN: LazyLock<Plan> = LazyLock::new(|| Plan::new(facts::builtin().types(), hook));
@@ -83,20 +85,23 @@ impl Plan {
         loop {
             let mut changed = false;
             for id in types.ids() {
-                if !reaches[id.0 as usize] && own_reach(types, &reaches, id) {
+                if !reaches[id.0 as usize] && reaching(types, &reaches, id).next().is_some() {
                     reaches[id.0 as usize] = true;
                     changed = true;
                 }
             }
             if !changed {
-                return Plan { hooks, reaches };
+                break;
             }
         }
+        let fields = types.ids().map(|id| reaching(types, &reaches, id).collect()).collect();
+        Plan { hooks, reaches, fields }
     }
 }
 
-fn own_reach(types: &Types, reaches: &[bool], id: TypeId) -> bool {
-    types.json_fields(id).iter().any(|number| {
+/// The fields of a type at or below which anything is filled in.
+fn reaching(types: &Types, reaches: &[bool], id: TypeId) -> impl Iterator<Item = u32> {
+    types.json_fields(id).iter().copied().filter(|number| {
         let def = types.field_def(*number);
         !types.str(def.default).is_empty() || ty_reaches(types, reaches, def.ty)
     })
@@ -133,13 +138,9 @@ fn walk_struct(types: &Types, plan: Option<&Plan>, id: TypeId, map: &mut Map) {
     if let Some(hook) = plan.and_then(|plan| plan.hooks[id.0 as usize]) {
         hook(map);
     }
-    for number in types.json_fields(id) {
+    for number in plan.map_or(types.json_fields(id), |plan| &plan.fields[id.0 as usize]) {
         let def = types.field_def(*number);
         let default = types.str(def.default);
-        // Of most fields there is nothing to find out, and to look one up costs more than to know that.
-        if default.is_empty() && plan.is_some_and(|plan| !ty_reaches(types, &plan.reaches, def.ty)) {
-            continue;
-        }
         let name = types.str(def.json);
         match map.get_mut(name) {
             Some(value) if !value.is_null() && (default.is_empty() || is_set(def, value)) => {

@@ -3,7 +3,7 @@
 //! One form serves built-in types (parsed once from the committed table) and, compiled from their structural
 //! schemas, custom resources. All types of one origin live in an arena ([`Types`]): names are spans of one text and
 //! types refer to each other by number, so that the whole built-in API takes well under a megabyte and recursion
-//! costs nothing. A field is found by binary search over the names of its type.
+//! costs nothing. The fields of a type are in order of their names.
 
 mod build;
 mod table;
@@ -13,6 +13,9 @@ use std::sync::Arc;
 
 pub use build::{Builder, NewField};
 pub(crate) use table::parse;
+
+/// Most fields that are looked through one by one, which beats a bisection since most names differ in length.
+const SCANNED_MAX: usize = 64;
 
 /// A piece of the arena's text.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -192,19 +195,27 @@ impl Types {
         id: TypeId,
         map: impl Iterator<Item = (impl AsRef<str>, V)>,
     ) -> impl Iterator<Item = (u32, V)> {
-        // Both are in order of names, as serde_json keeps maps, so one pass finds them all.
-        let mut fields = self.json_fields(id).iter().copied().peekable();
+        // Both are in order of names, so each is looked for behind the last.
+        let mut fields = self.json_fields(id);
         map.filter_map(move |(key, value)| {
-            let name = |number: &u32| self.str(self.field_def(*number).json);
-            while fields.next_if(|number| name(number) < key.as_ref()).is_some() {}
-            Some((fields.next_if(|number| name(number) == key.as_ref())?, value))
+            let at = self.among(fields, key.as_ref())?;
+            let number = fields[at];
+            fields = &fields[at + 1..];
+            Some((number, value))
         })
     }
 
     /// Position of a field among [`Types::json_fields`].
     pub(crate) fn position(&self, id: TypeId, name: &str) -> Option<usize> {
-        let fields = self.json_fields(id);
-        fields.binary_search_by(|number| self.str(self.field_def(*number).json).cmp(name)).ok()
+        self.among(self.json_fields(id), name)
+    }
+
+    fn among(&self, fields: &[u32], name: &str) -> Option<usize> {
+        let span = |number: &u32| self.field_def(*number).json;
+        if fields.len() > SCANNED_MAX {
+            return fields.binary_search_by(|number| self.str(span(number)).cmp(name)).ok();
+        }
+        fields.iter().map(span).position(|span| span.len as usize == name.len() && self.str(span) == name)
     }
 
     /// The type called `name` of the package `key`, as (`core/v1`, `Pod`).

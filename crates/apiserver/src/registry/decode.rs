@@ -55,6 +55,10 @@ pub fn media(ctx: &Ctx) -> Result<Media, Status> {
 
 /// Refuses documents nested deeper than any real object, before a recursive decoder meets them.
 pub fn check_depth(bytes: &[u8]) -> Result<(), Status> {
+    // Most documents do not open that many in all, which is counted much faster.
+    if memchr::memchr2_iter(b'{', b'[', bytes).nth(limits::JSON_DEPTH_MAX).is_none() {
+        return Ok(());
+    }
     let (mut depth, mut text, mut escaped) = (0usize, false, false);
     for byte in bytes {
         match byte {

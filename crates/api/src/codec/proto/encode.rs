@@ -13,9 +13,16 @@ pub(super) fn message(node: Node<'_>, value: &Value, out: &mut Vec<u8>) {
     }
 }
 
+/// Fields of nearly all messages.
+const FIELDS_FEW: usize = 16;
+
 fn fields(types: &Types, id: TypeId, map: &Map, out: &mut Vec<u8>) {
     let own = types.own_fields(id);
-    let mut values = vec![None; own.len()];
+    let (mut few, mut many) = ([None; FIELDS_FEW], Vec::new());
+    let values = few.get_mut(..own.len()).unwrap_or_else(|| {
+        many.resize(own.len(), None);
+        &mut many
+    });
     for (number, value) in types.present(id, map.iter()) {
         // Others are of a struct that is written inline, and found again for that.
         if let Some(place) = types.own_position(id, number) {
@@ -25,7 +32,7 @@ fn fields(types: &Types, id: TypeId, map: &Map, out: &mut Vec<u8>) {
     for (def, value) in own.iter().zip(values).filter(|(def, _)| def.tag != 0) {
         match (def.flags & flag::INLINE != 0, def.ty) {
             (true, Ty::Struct(inner)) => wire::message(out, def.tag, |out| fields(types, inner, map, out)),
-            _ => field(types, def, value, out),
+            _ => field(types, def, *value, out),
         }
     }
 }

@@ -77,7 +77,7 @@ pub fn encode_object(schema: &Schema, value: &Value) -> Vec<u8> {
 
 /// Encodes an object with an envelope that names `api_version` and `kind`.
 pub fn encode_as(schema: &Schema, api_version: &str, kind: &str, value: &Value) -> Vec<u8> {
-    let mut out = Vec::with_capacity(1024);
+    let mut out = Vec::with_capacity(2048);
     out.extend_from_slice(MAGIC);
     wire::message(&mut out, 1, |out| {
         wire::string(out, 1, api_version);
