@@ -23,6 +23,8 @@ const QUEUE_EVENTS_MAX: usize = 10_000;
 const QUEUE_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Bytes written at once, as far as they are there.
 const WRITE_BYTES: usize = 256 * 1024;
+/// How long the writer rests after it has written all there was. Else each request would wake it, and make a write.
+const REST: Duration = Duration::from_millis(5);
 /// Longest a flush waits for the writer.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time in the name of a file that is no longer written.
@@ -148,10 +150,15 @@ fn run(mut sink: Sink, events: &Receiver<Message>, waiting: &AtomicUsize) {
             failed = false;
         }
         waiting.fetch_sub(buffer.len(), Ordering::Relaxed);
+        let is_all = buffer.len() < WRITE_BYTES;
         buffer.clear();
         buffer.shrink_to(WRITE_BYTES);
         for done in flushes.drain(..) {
             let _ = done.try_send(());
+        }
+        if is_all {
+            #[allow(clippy::disallowed_methods, reason = "the thread is the log's own")]
+            std::thread::sleep(REST);
         }
     }
 }

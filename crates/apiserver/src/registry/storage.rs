@@ -135,8 +135,11 @@ impl Stored {
             *object = self.shown(self.form.revive(foreign)?).await?;
         }
         let store_key = Bytes::from(store_key);
-        let template = self.cache.is_ready().then(|| {
-            let prepared = Prepared::new(object, &self.form);
+        let prepared = self.cache.is_ready().then(|| Prepared::new(object, &self.form));
+        // Whoever else is ready gets this far first, so that the store has their writes at once and syncs once for all.
+        // Who is alone goes on without delay.
+        tokio::task::yield_now().await;
+        let template = prepared.map(|prepared| {
             let template = prepared.template();
             self.cache.announce(&key, value.clone(), prepared);
             template
