@@ -187,12 +187,14 @@ pub struct Event {
     pub before: Option<Arc<Entry>>,
     /// JSON of `before` at the revision of its disappearance, made once.
     gone: OnceLock<Bytes>,
+    /// `now` in protobuf, made once for all watchers that ask for it.
+    proto: OnceLock<Box<[u8]>>,
 }
 
 impl Event {
     /// A change.
     pub fn new(revision: i64, now: Option<Arc<Entry>>, before: Option<Arc<Entry>>) -> Event {
-        Event { revision, now, before, gone: OnceLock::new() }
+        Event { revision, now, before, gone: OnceLock::new(), proto: OnceLock::new() }
     }
 
     /// The key of the object.
@@ -205,6 +207,12 @@ impl Event {
         self.gone.get_or_init(|| {
             self.before.as_ref().map_or_else(Bytes::new, |b| b.json.with_revision(self.revision))
         })
+    }
+
+    /// The object after this change in protobuf, with its envelope; empty if it was deleted.
+    pub fn proto(&self, form: &Form) -> &[u8] {
+        let encode = |entry: &Arc<Entry>| form.encode_proto(&entry.object()).into();
+        self.proto.get_or_init(|| self.now.as_ref().map(encode).unwrap_or_default())
     }
 
     /// Bytes that this event keeps alive, roughly.

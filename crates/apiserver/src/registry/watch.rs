@@ -191,27 +191,30 @@ impl Encoder {
         respond::with_body(200, negotiate::watch_content_type(self.accept.media), body)
     }
 
-    /// Whether cached JSON can be copied as it is.
-    fn is_raw(&self) -> bool {
-        self.accept.media == Media::Json
+    /// Whether objects are shown whole and as they are stored, in this media type: what the cache has can be copied.
+    fn is_stored(&self, media: Media) -> bool {
+        self.accept.media == media
             && self.accept.target == Target::Object
             && self.resource.is_storage_version()
     }
 
     fn event(&self, out: &mut BytesMut, change: Change, event: &crate::cache::Event) {
         match (change, &event.now) {
-            (Change::Deleted, _) if self.is_raw() => self.raw(out, change.name(), event.gone()),
+            (Change::Deleted, _) if self.is_stored(Media::Json) => self.raw(out, change.name(), event.gone()),
             (Change::Deleted, _) => match serde_json::from_slice(event.gone()) {
                 Ok(object) => self.value(out, change.name(), object),
                 Err(error) => tracing::error!(%error, "a deleted object cannot be shown"),
             },
+            (_, Some(_)) if self.is_stored(Media::Protobuf) => {
+                proto_frame(out, change.name(), event.proto(&self.resource.stored.form));
+            }
             (_, Some(entry)) => self.entry(out, change, entry),
             (_, None) => {}
         }
     }
 
     fn entry(&self, out: &mut BytesMut, change: Change, entry: &Entry) {
-        if self.is_raw() {
+        if self.is_stored(Media::Json) {
             self.raw(out, change.name(), entry.json.bytes());
         } else {
             self.value(out, change.name(), entry.object());

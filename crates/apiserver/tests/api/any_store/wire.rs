@@ -50,6 +50,22 @@ async fn protobuf_both_ways() {
     server.stop();
 }
 
+/// It is encoded once for all of them.
+#[tokio::test]
+async fn watchers_in_protobuf_get_a_change_as_a_reader_does() {
+    let server = server().await;
+    let caller = Caller::new(&server);
+    let before = caller.get(MAPS).await.body["metadata"]["resourceVersion"].take();
+    with_map(&caller).await;
+    let read = caller.send("GET", &format!("{MAPS}/a"), &[("accept", PROTO)], vec![]).await.bytes;
+    let uri = format!("{MAPS}?watch=true&timeoutSeconds=1&resourceVersion={}", before.as_str().unwrap());
+    let watch = || caller.send("GET", &uri, &[("accept", PROTO)], vec![]);
+    let (first, second) = tokio::join!(watch(), watch());
+    assert!(first.bytes.ends_with(&read) && first.bytes.windows(5).any(|w| w == b"ADDED"));
+    assert_eq!(first.bytes, second.bytes);
+    server.stop();
+}
+
 #[tokio::test]
 async fn tables_metadata_yaml() {
     let server = server().await;
