@@ -18,7 +18,7 @@ impl ObjectKey {
         if namespace.is_empty() {
             Self(Arc::from(name))
         } else {
-            Self(Arc::from(format!("{namespace}/{name}")))
+            Self(Arc::from([namespace, "/", name].concat()))
         }
     }
 

@@ -26,20 +26,22 @@ struct Index {
 }
 
 impl Index {
-    fn insert(&mut self, key: &ObjectKey, object: &Object) {
-        for value in (self.values)(&**object) {
-            self.keys.entry(value).or_default().insert(key.clone());
+    /// Files an object anew that has come, changed or gone. Most changes leave it where it is.
+    fn refile(&mut self, key: &ObjectKey, old: Option<&Object>, new: Option<&Object>) {
+        let [old, new] = [old, new].map(|object| object.map_or_else(Vec::new, |o| (self.values)(&**o)));
+        if old == new {
+            return;
         }
-    }
-
-    fn remove(&mut self, key: &ObjectKey, object: &Object) {
-        for value in (self.values)(&**object) {
+        for value in old {
             if let Some(keys) = self.keys.get_mut(&value) {
                 keys.remove(key);
                 if keys.is_empty() {
                     self.keys.remove(&value);
                 }
             }
+        }
+        for value in new {
+            self.keys.entry(value).or_default().insert(key.clone());
         }
     }
 }
@@ -75,7 +77,7 @@ impl Content {
         }
         let mut index = Index { values, keys: HashMap::new() };
         for (key, object) in &self.objects {
-            index.insert(key, object);
+            index.refile(key, None, Some(object));
         }
         self.indexes.insert(name.to_owned(), index);
     }
@@ -83,10 +85,7 @@ impl Content {
     fn insert(&mut self, key: &ObjectKey, object: Object) -> Option<Object> {
         let old = self.objects.insert(key.clone(), object.clone());
         for index in self.indexes.values_mut() {
-            if let Some(old) = &old {
-                index.remove(key, old);
-            }
-            index.insert(key, &object);
+            index.refile(key, old.as_ref(), Some(&object));
         }
         old
     }
@@ -94,7 +93,7 @@ impl Content {
     fn remove(&mut self, key: &ObjectKey) -> Option<Object> {
         let old = self.objects.remove(key)?;
         for index in self.indexes.values_mut() {
-            index.remove(key, &old);
+            index.refile(key, Some(&old), None);
         }
         Some(old)
     }

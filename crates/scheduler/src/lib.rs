@@ -37,8 +37,9 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Bindings under way at once; each is one small request.
-const BINDINGS_MAX: usize = 64;
+/// Bindings under way at once; each is one small request. With fewer than there are clients who create pods, pods pile up;
+/// with many more than this, they would not fit the queues that an API server has for the scheduler.
+const BINDINGS_MAX: usize = 256;
 
 /// After so many decisions in a row it is told how many pods are left.
 const SIZES_EVERY: usize = 64;
