@@ -15,6 +15,7 @@ pub mod in_process;
 pub mod informer;
 pub mod informers;
 pub mod key;
+pub mod kinds;
 mod kubeconfig;
 pub mod leader_election;
 pub mod list_watch;
