@@ -14,7 +14,7 @@ const CONCURRENCY: usize = 64;
 /// Pods that are read.
 const PODS: usize = 10_000;
 const GETS: usize = 20_000;
-const LISTS: usize = 8;
+const LISTS: usize = 16;
 const CREATES: usize = 3_000;
 const WATCHERS: usize = 100;
 const EVENTS: usize = 1_000;
@@ -148,7 +148,7 @@ async fn follow(client: Client, path: String, mut stream: hyper::body::Incoming)
             continue;
         };
         // Each event is a line.
-        seen += frame?.data_ref().map_or(0, |data| data.iter().filter(|byte| **byte == b'\n').count());
+        seen += frame?.data_ref().map_or(0, |data| memchr::memchr_iter(b'\n', data).count());
     }
     Ok(())
 }

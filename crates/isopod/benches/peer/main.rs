@@ -1,5 +1,5 @@
 //! `make bench`: isopod's API server on its own store beside upstream's kube-apiserver on etcd 3.5, with the same flags,
-//! certificates, objects and client, in one run. Both stores sync each write to the same disk.
+//! certificates, objects and client, taking turns in one run. Both stores sync each write to the same disk.
 //!
 //! `cargo bench -p isopod --bench peer`, with words of a figure's name to take that one, and with `alone` to leave upstream out.
 //!
@@ -17,7 +17,7 @@ use server::{Server, ours, programs};
 use std::time::Duration;
 
 /// How often each figure is taken from each.
-const ROUNDS: usize = 3;
+const ROUNDS: usize = 5;
 /// How long taking one may last.
 const FIGURE_MAX: Duration = Duration::from_secs(60);
 
@@ -44,6 +44,13 @@ fn beside(values: &[f64], ratio: fn(f64, f64) -> f64) {
     }
 }
 
+/// One round of a figure: the rate, and the processor time of the server for each in µs.
+async fn take(load: &Load, server: &Server, round: usize) -> Result<[f64; 2]> {
+    let before = server.usage()?.cpu_seconds;
+    let rate = tokio::time::timeout(FIGURE_MAX, (load.run)(server.client.clone(), round)).await??;
+    Ok([rate, (server.usage()?.cpu_seconds - before) * 1e6 / load.times as f64])
+}
+
 async fn compare(words: &[String]) -> Result<()> {
     let alone = words.iter().any(|word| word == "alone");
     let words: Vec<&String> = words.iter().filter(|word| *word != "alone").collect();
@@ -58,28 +65,31 @@ async fn compare(words: &[String]) -> Result<()> {
         "{:<40}{:>12}{:>12}{:>8}{:>12}",
         "", "isopod", "upstream", "ratio", "CPU for each in µs, in the same order"
     );
-    // One after the other: neither is to take the other's processor or memory.
-    let mut taken = Vec::new();
+    let mut servers = Vec::new();
     for program in &programs {
         let server = Server::start(program).await.with_context(|| program.name.to_owned())?;
         let empty = server.usage()?;
         load::prepare(&server.client).await?;
-        let mut of_program = Taken { empty_mib: empty.resident_mib, ..Taken::default() };
-        for Load { what, times, run, .. } in &loads {
-            let mut rates = Vec::new();
-            let before = server.usage()?.cpu_seconds;
-            for round in 0..ROUNDS {
-                let rate = tokio::time::timeout(FIGURE_MAX, run(server.client.clone(), round)).await;
-                let named = || format!("{}: {what}", program.name);
-                rates.push(rate.with_context(named)?.with_context(named)?);
+        servers.push((program.name, server, empty));
+    }
+    let mut taken: Vec<Taken> = servers.iter().map(|_| Taken::default()).collect();
+    for load in &loads {
+        let mut rounds = vec![Vec::new(); servers.len()];
+        // In turns, since what else a virtual machine's host does changes from one minute to the next.
+        for round in 0..ROUNDS {
+            for ((name, server, _), rounds) in servers.iter().zip(&mut rounds) {
+                rounds
+                    .push(take(load, server, round).await.with_context(|| format!("{name}: {}", load.what))?);
             }
-            let cpu_us = (server.usage()?.cpu_seconds - before) * 1e6 / (ROUNDS * times) as f64;
-            of_program.loads.push([median(rates), cpu_us]);
         }
+        for (taken, rounds) in taken.iter_mut().zip(rounds) {
+            taken.loads.push([0, 1].map(|at| median(rounds.iter().map(|round| round[at]).collect())));
+        }
+    }
+    for (taken, (_, server, empty)) in taken.iter_mut().zip(&servers) {
         let full = server.usage()?;
-        of_program.cpu_seconds = full.cpu_seconds - empty.cpu_seconds;
-        of_program.full_mib = full.resident_mib;
-        taken.push(of_program);
+        taken.cpu_seconds = full.cpu_seconds - empty.cpu_seconds;
+        (taken.empty_mib, taken.full_mib) = (empty.resident_mib, full.resident_mib);
     }
     for (number, load) in loads.iter().enumerate() {
         let of_all = |at: usize| taken.iter().map(|taken| taken.loads[number][at]).collect::<Vec<_>>();

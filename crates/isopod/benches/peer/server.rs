@@ -7,13 +7,14 @@ use isopod_testkit::run_ok;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 /// An address of the namespace; upstream's server may not say that it has one of loopback.
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 168, 99, 1);
-const PORT: u16 = 6443;
-const STORE: &str = "http://127.0.0.1:2379";
+/// The first of the three ports that the next server has.
+static PORTS: AtomicU16 = AtomicU16::new(6443);
 /// Connections of the client.
 const CONNECTIONS: usize = 4;
 /// How long both may take to begin.
@@ -104,13 +105,20 @@ impl Server {
             };
         let file = |name: &str| pki.join(name).to_string_lossy().into_owned();
         let data = directory.path().join("etcd").to_string_lossy().into_owned();
-        let store = ["--data-dir", &data, "--listen-client-urls", STORE, "--advertise-client-urls", STORE];
-        start(&program.etcd, "etcd", store.map(str::to_owned).into())?;
+        let port = PORTS.fetch_add(3, Ordering::Relaxed);
+        let [store, peers] = [1, 2].map(|next| format!("http://127.0.0.1:{}", port + next));
         let flags = [
-            ("etcd-servers", STORE.to_owned()),
+            ("data-dir", &data),
+            ("listen-client-urls", &store),
+            ("advertise-client-urls", &store),
+            ("listen-peer-urls", &peers),
+        ];
+        start(&program.etcd, "etcd", flags.map(|(name, value)| format!("--{name}={value}")).into())?;
+        let flags = [
+            ("etcd-servers", store),
             ("bind-address", ADDRESS.to_string()),
             ("advertise-address", ADDRESS.to_string()),
-            ("secure-port", PORT.to_string()),
+            ("secure-port", port.to_string()),
             ("tls-cert-file", file("apiserver.crt")),
             ("tls-private-key-file", file("apiserver.key")),
             ("client-ca-file", file("client-ca.crt")),
@@ -124,7 +132,7 @@ impl Server {
         start(&program.api, "api", flags)?;
         let begin = Instant::now();
         let client = loop {
-            let client = Client::open(SocketAddr::from((ADDRESS, PORT)), &pki, CONNECTIONS).await;
+            let client = Client::open(SocketAddr::from((ADDRESS, port)), &pki, CONNECTIONS).await;
             if let Ok(client) = client
                 && client.ask("GET", "/readyz", Default::default()).await.is_ok_and(|(code, _)| code == 200)
             {

@@ -96,7 +96,7 @@ async fn watch(
         };
         rest.extend_from_slice(frame?.data_ref().context("data")?);
         let now = Instant::now();
-        while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
+        while let Some(end) = memchr::memchr(b'\n', &rest) {
             let event: Event = serde_json::from_slice(&rest.split_to(end + 1))?;
             if event.object.metadata.name.starts_with(&prefix) {
                 seen.entry(event.object.metadata.name).or_insert(now);

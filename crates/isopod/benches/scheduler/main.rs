@@ -125,7 +125,7 @@ async fn run(words: &[String], part: usize) -> Result<()> {
         }
         chosen && !late
     };
-    for shape in shapes::all() {
+    for shape in shapes::all().into_iter().chain([shapes::basic(50_000, 2_000)]) {
         if chosen(shape.name) {
             let name = shape.name;
             measure(&shape.part(part)).await.context(name)?;

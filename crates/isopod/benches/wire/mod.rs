@@ -13,10 +13,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
+use tokio::io::BufReader;
 use tokio::net::TcpStream;
+
+/// With the C library's, the client would take a good part of the machine.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// How long a connection may take.
 const CONNECT_MAX: Duration = Duration::from_secs(1);
+
+/// Most that is read from a socket at once.
+const READ_BYTES: usize = 128 << 10;
 
 /// The isopod that is measured: the one that was built with this, or another that the variable `ISOPOD` names.
 pub(crate) fn binary() -> PathBuf {
@@ -34,6 +42,8 @@ pub(crate) struct Client {
 async fn connect(address: SocketAddr, tls: &Arc<rustls::ClientConfig>) -> Result<SendRequest<Full<Bytes>>> {
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
+    // TLS asks for a few kilobytes at a time.
+    let stream = BufReader::with_capacity(READ_BYTES, stream);
     let name = ServerName::IpAddress(address.ip().into());
     let stream = tokio_rustls::TlsConnector::from(tls.clone()).connect(name, stream).await?;
     let handshake = hyper::client::conn::http2::Builder::new(TokioExecutor::new())
