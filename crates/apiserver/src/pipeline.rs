@@ -86,18 +86,16 @@ impl ApiServer {
         let outcome = {
             let layers = pin!(Arc::clone(&self).serve_layers(parts, body, info, &audit_id, &mut noted));
             let serve = AssertUnwindSafe(layers).catch_unwind();
-            let outcome = if long {
-                Ok(serve.await)
-            } else {
-                tokio::time::timeout(limits::REQUEST_TIMEOUT, serve).await
-            };
-            match outcome {
-                Ok(outcome) => outcome,
-                Err(_) => Ok(Err(Status::timeout(
-                    "the server was unable to return a response in the time allotted, but may still be processing the request",
-                ))),
+            match long {
+                true => Ok(serve.await),
+                false => tokio::time::timeout(limits::REQUEST_TIMEOUT, serve).await,
             }
         };
+        let outcome = outcome.unwrap_or_else(|_| {
+            Ok(Err(Status::timeout(
+                "the server was unable to return a response in the time allotted, but may still be processing the request",
+            )))
+        });
         let mut response = match outcome {
             Ok(Ok(response)) => response,
             Ok(Err(status)) => {

@@ -36,6 +36,8 @@ struct Outgoing<S: AsyncWrite + Unpin> {
     unflushed: bool,
     /// Whether somebody writes out what is held.
     holds: bool,
+    /// Who has used it last while it held. After an upgrade that may be its new owner, who believes it has written.
+    user: Waker,
     /// Why writing out has failed, until the connection hears of it.
     failed: Option<io::Error>,
 }
@@ -43,9 +45,15 @@ struct Outgoing<S: AsyncWrite + Unpin> {
 impl<S: AsyncWrite + Unpin> Held<S> {
     /// Nothing leaves it until it is given to a connection.
     pub fn new(stream: S) -> Self {
-        let held = Vec::new();
-        let outgoing = Outgoing { stream, held, written: 0, unflushed: false, holds: true, failed: None };
-        Held(Arc::new(Mutex::new(outgoing)))
+        Held(Arc::new(Mutex::new(Outgoing {
+            stream,
+            held: Vec::new(),
+            written: 0,
+            unflushed: false,
+            holds: true,
+            user: Waker::noop().clone(),
+            failed: None,
+        })))
     }
 
     /// Writes out what is held, as much as goes now; `connection` is woken when more goes, or when nothing ever will.
@@ -65,9 +73,11 @@ impl<S: AsyncWrite + Unpin> Held<S> {
     /// The connection has ended. Whoever has the stream still, after an upgrade, writes to it directly.
     pub(crate) fn let_go(&self) {
         let mut outgoing = self.0.lock();
-        outgoing.holds = false;
-        // As much as goes without waiting. The rest goes with the next use of the stream, which hears of a failure too.
-        let _ = outgoing.write_held(&mut Context::from_waker(Waker::noop()));
+        if std::mem::take(&mut outgoing.holds) {
+            // As much as goes without waiting. The rest goes with the next use of the stream, which hears of a failure too.
+            let user = std::mem::replace(&mut outgoing.user, Waker::noop().clone());
+            let _ = outgoing.write_held(&mut Context::from_waker(&user));
+        }
     }
 }
 
@@ -101,7 +111,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Held<S> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let mut outgoing = self.0.lock();
-        if !outgoing.holds {
+        if outgoing.holds {
+            outgoing.user.clone_from(cx.waker());
+        } else {
             // The other end may wait for it before it says anything.
             let _ = outgoing.write_held(cx)?;
         }
@@ -122,7 +134,11 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Held<S> {
         let mut outgoing = self.0.lock();
         outgoing.check()?;
         let length: usize = data.iter().map(|slice| slice.len()).sum();
-        let room = if outgoing.holds { HELD_BYTES_MAX } else { 0 };
+        let mut room = 0;
+        if outgoing.holds {
+            outgoing.user.clone_from(cx.waker());
+            room = HELD_BYTES_MAX;
+        }
         if outgoing.held.len().max(SKEW_BYTES) + length > room {
             ready!(outgoing.write_held(cx))?;
             if SKEW_BYTES + length > room {
@@ -202,21 +218,24 @@ mod tests {
         held.flush().await.expect_err("nobody is there");
     }
 
-    /// The answer to an upgrade is longer than the other end takes at once, and then the server only listens.
+    /// The answer to an upgrade is longer than the other end takes at once, and the stream's new owner listens already.
     #[tokio::test]
     async fn a_stream_that_is_let_go_holds_nothing_back() {
         let (stream, mut other) = duplex(2);
         let mut held = Held::new(stream);
         held.write_all(b"switch").await.unwrap();
-        held.let_go();
-        let client = tokio::spawn(async move {
-            let mut read = [0; 6];
-            other.read_exact(&mut read).await.unwrap();
-            other.write_all(b"?").await.unwrap();
-            (read, other.read_u8().await.unwrap())
+        let mut owned = held.clone();
+        let owner = tokio::spawn(async move {
+            let asked = owned.read_u8().await.unwrap();
+            owned.write_all(&[asked, b'!']).await.unwrap();
         });
-        assert_eq!(held.read_u8().await.unwrap(), b'?');
-        held.write_all(b"!").await.unwrap();
-        assert_eq!(client.await.unwrap(), (*b"switch", b'!'));
+        tokio::task::yield_now().await;
+        held.let_go();
+        let mut read = [0; 8];
+        other.read_exact(&mut read[..6]).await.unwrap();
+        other.write_all(b"?").await.unwrap();
+        other.read_exact(&mut read[6..]).await.unwrap();
+        assert_eq!(&read, b"switch?!");
+        owner.await.unwrap();
     }
 }
