@@ -38,8 +38,9 @@ test:
 	$(CARGO) deny --log-level error check licenses bans sources
 	$(CARGO) test --release --workspace
 
-deb: build
-	@scripts/deb $(BIN) $(or $(CARGO_TARGET_DIR),target)/debian
+deb: deps
+	$(CARGO) build --profile dist --package isopod
+	@scripts/deb $(subst /release/isopod,/dist/isopod,$(BIN)) $(or $(CARGO_TARGET_DIR),target)/debian
 
 # Nodes on control groups version 2 alone, with SELinux and with NFS, and the Debian package under systemd, in virtual machines; and an extension
 # API server that is compiled first.
