@@ -1,6 +1,6 @@
 //! Commands in the wrong place: each says what is missing, and how to get it.
 
-use crate::{binary, turn};
+use crate::{binary, copy_binary, turn};
 use anyhow::{Context, Result, ensure};
 use isopod_testkit::{Cluster, ClusterOptions, run, until};
 use std::fs::Permissions;
@@ -105,7 +105,7 @@ fn others_are_told_to_use_sudo() -> Result<()> {
     // A user may not get at the binary where it was built.
     let open = tempfile::Builder::new().permissions(Permissions::from_mode(0o755)).tempdir()?;
     let program = open.path().join("isopod");
-    std::fs::copy(binary(), &program)?;
+    copy_binary(&program)?;
     for arguments in [
         &["up"][..],
         &["down"],

@@ -59,6 +59,12 @@ fn binary() -> &'static Path {
     Path::new(env!("CARGO_BIN_EXE_isopod"))
 }
 
+/// Copies the binary by a process of its own. Had this one the copy open, what other tests start meanwhile would have it
+/// too, for a moment in which it could not be run.
+fn copy_binary(to: &Path) -> anyhow::Result<()> {
+    isopod_testkit::run_ok(std::process::Command::new("cp").arg(binary()).arg(to)).map(drop)
+}
+
 /// Name of the busybox image in test clusters.
 const BUSYBOX: &str = "test.local/busybox:1";
 /// The same content under another tag, for updates.

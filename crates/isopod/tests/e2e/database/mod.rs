@@ -4,8 +4,8 @@ mod backup;
 mod image;
 mod rows;
 
-use crate::{binary, turn};
-use anyhow::{Context, Result, ensure};
+use crate::{copy_binary, turn};
+use anyhow::{Result, ensure};
 use isopod_testkit::{Cluster, ClusterOptions};
 use rows::Databases;
 use std::fs;
@@ -19,7 +19,7 @@ fn every_committed_row_is_there() -> Result<()> {
     // Programs of its own, since an upgrade takes them away.
     let programs = tempfile::tempdir()?;
     let (old, new) = (programs.path().join("isopod-old"), programs.path().join("isopod-new"));
-    fs::copy(binary(), &old).context("copy the binary")?;
+    copy_binary(&old)?;
     let cluster = Cluster::start(&old, &ClusterOptions::default())?;
     cluster.import(&image::postgres(cluster.directory.path())?)?;
     cluster.apply(include_str!("../manifests/postgres.yaml"))?;
@@ -33,7 +33,7 @@ fn every_committed_row_is_there() -> Result<()> {
     db.whole("the server reaches the databases again")?;
     grow(&db)?;
     db.cluster.terminate()?;
-    fs::copy(binary(), &new).context("copy the binary")?;
+    copy_binary(&new)?;
     db.cluster.exchange_binary(&new);
     fs::remove_file(&old)?;
     db.cluster.launch()?;
