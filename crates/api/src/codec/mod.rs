@@ -5,6 +5,7 @@
 //! quantities and bytes are in their normal form. So equal objects are equal values, whichever way they came in.
 
 mod json;
+pub mod outline;
 pub mod proto;
 pub(crate) mod scalar;
 pub(crate) mod zero;

@@ -13,6 +13,7 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use futures::{AsyncBufRead, AsyncBufReadExt};
+use isopod_api::codec::outline;
 use kube::Resource;
 use kube::api::{ListParams, WatchParams};
 use kube::core::{Request, Status};
@@ -139,29 +140,36 @@ struct Listed {
 impl Listed {
     fn of(text: &str) -> Result<Self, Error> {
         let Page { metadata, items } = parse(text)?;
-        let items = items.into_iter().flatten().map(|item| Ok(document(item)?.0));
-        Ok(Self { metadata, items: items.collect::<Result<_, Error>>()? })
+        let items = items.into_iter().flatten().map(|item| Document::of(item.get()).0);
+        Ok(Self { metadata, items: items.collect() })
     }
 }
 
-#[derive(Deserialize)]
+/// An event of a watch.
 struct Line<'t> {
-    #[serde(rename = "type")]
     kind: String,
-    #[serde(borrow)]
-    object: &'t RawValue,
+    object: &'t str,
 }
 
-fn document(object: &RawValue) -> Result<(Document, Option<String>), Error> {
-    Document::of(object).map_err(|error| Box::new(kube::Error::SerdeError(error)))
+impl<'t> Line<'t> {
+    fn of(line: &'t [u8]) -> Result<Self, Error> {
+        let text = str::from_utf8(line).map_err(malformed)?;
+        let field =
+            |name| outline::field(text, name).ok_or_else(|| malformed(format!("an event has no {name}")));
+        Ok(Line { kind: parse(field("type")?)?, object: field("object")? })
+    }
 }
 
 fn parse<'t, T: Deserialize<'t>>(text: &'t str) -> Result<T, Error> {
     serde_json::from_str(text).map_err(|error| Box::new(kube::Error::SerdeError(error)))
 }
 
+fn malformed(why: impl std::fmt::Display) -> Error {
+    Box::new(kube::Error::SerdeError(serde::de::Error::custom(why)))
+}
+
 fn unversioned() -> Error {
-    Box::new(kube::Error::SerdeError(serde::de::Error::custom("the API server names no resourceVersion")))
+    malformed("the API server names no resourceVersion")
 }
 
 /// Whether the API server says that it no longer knows the revision.
@@ -331,11 +339,7 @@ impl ListWatch {
     fn take_line(&mut self) -> Result<(), Error> {
         let State::Watching(open) = &mut self.state else { return Ok(()) };
         let line = std::mem::take(&mut open.line);
-        let taken = str::from_utf8(&line)
-            .map_err(|error| Box::new(kube::Error::SerdeError(serde::de::Error::custom(error))))
-            .and_then(parse::<Line>)
-            .and_then(|line| open.event(line));
-        match taken {
+        match Line::of(&line).and_then(|line| open.event(line)) {
             Ok(event) => {
                 self.events.extend(event);
                 Ok(())
@@ -366,10 +370,10 @@ impl Open {
 
     fn event(&mut self, line: Line<'_>) -> Result<Option<Event<Document>>, Error> {
         if line.kind == "ERROR" {
-            let status: Status = parse(line.object.get())?;
+            let status: Status = parse(line.object)?;
             return Err(Box::new(kube::Error::Api(Box::new(status))));
         }
-        let (object, version) = document(line.object)?;
+        let (object, version) = Document::of(line.object);
         self.version = version.filter(|version| !version.is_empty()).ok_or_else(unversioned)?;
         Ok(match line.kind.as_str() {
             "ADDED" | "MODIFIED" => Some(Event::Changed(object)),

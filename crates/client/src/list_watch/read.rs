@@ -5,9 +5,8 @@
 //! may write a status can leave it out, and one such object would end the watch of its whole kind.
 
 use isopod_api::Value;
-use serde::Deserialize;
+use isopod_api::codec::outline;
 use serde::de::DeserializeOwned;
-use serde_json::value::RawValue;
 
 /// What Go's zero time is.
 const ZERO_TIME: &str = "0001-01-01T00:00:00Z";
@@ -17,36 +16,20 @@ const ZERO_TIME: &str = "0001-01-01T00:00:00Z";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Document(String);
 
-/// As much of an object as is read before its type is known.
-#[derive(Deserialize)]
-struct Head<'t> {
-    #[serde(borrow)]
-    metadata: Option<Metadata<'t>>,
-}
-
-#[derive(Deserialize)]
-struct Metadata<'t> {
-    #[serde(rename = "resourceVersion")]
-    resource_version: Option<String>,
-    #[serde(borrow, rename = "managedFields")]
-    managed_fields: Option<&'t RawValue>,
-}
-
 impl Document {
-    /// Takes an object out of an answer, and tells its revision.
-    pub(super) fn of(object: &RawValue) -> serde_json::Result<(Self, Option<String>)> {
-        let text = object.get();
-        let Some(metadata) = serde_json::from_str::<Head<'_>>(text)?.metadata else {
-            return Ok((Self(text.to_owned()), None));
-        };
-        let text = match metadata.managed_fields.map(RawValue::get) {
-            Some(record) => {
-                let start = record.as_ptr() as usize - text.as_ptr() as usize;
-                [&text[..start], "null", &text[start + record.len()..]].concat()
+    /// Takes an object out of an answer, and tells its revision. Whether it is well formed shows when it is read.
+    pub(super) fn of(text: &str) -> (Self, Option<String>) {
+        let (mut version, mut record) = (None, None);
+        for (name, value) in outline::field(text, "metadata").into_iter().flat_map(outline::fields) {
+            match name {
+                "resourceVersion" => version = serde_json::from_str(value).ok(),
+                "managedFields" => record = Some(value),
+                _ => {}
             }
-            None => text.to_owned(),
-        };
-        Ok((Self(text), metadata.resource_version))
+        }
+        let Some(record) = record else { return (Self(text.to_owned()), version) };
+        let start = record.as_ptr() as usize - text.as_ptr() as usize;
+        (Self([&text[..start], "null", &text[start + record.len()..]].concat()), version)
     }
 
     /// The object's JSON.
@@ -120,8 +103,7 @@ mod tests {
             (r#"{"metadata":{"name":"a"}}"#, r#"{"metadata":{"name":"a"}}"#, None),
             (r#"{"a": 1}"#, r#"{"a": 1}"#, None),
         ] {
-            let raw: &RawValue = serde_json::from_str(object).unwrap();
-            let (document, found) = Document::of(raw).unwrap();
+            let (document, found) = Document::of(object);
             assert_eq!((document.text(), found.as_deref()), (kept, version));
         }
     }

@@ -1,0 +1,92 @@
+//! Where the fields of a JSON object stand in its text, for those who want one or two of them and read the rest later, or
+//! never. Finding the end of a value is several times as fast as checking it, and nothing is checked here.
+
+/// The names and values of an object as they are written, the names without their quotes. They end early where the text
+/// is no object, or a broken one.
+pub fn fields(object: &str) -> impl Iterator<Item = (&str, &str)> {
+    let mut rest = object.trim_ascii_start().strip_prefix('{');
+    std::iter::from_fn(move || {
+        let (name, after) = split_value(rest.take()?)?;
+        let (value, after) = split_value(after.strip_prefix(':')?)?;
+        rest = after.strip_prefix(',');
+        Some((name.strip_prefix('"')?.strip_suffix('"')?, value))
+    })
+}
+
+/// The value of the first field of that name; what follows it is not looked at.
+pub fn field<'t>(object: &'t str, name: &str) -> Option<&'t str> {
+    fields(object).find_map(|(found, value)| (found == name).then_some(value))
+}
+
+/// The value that a text begins with, and what follows it; both without spaces before them.
+fn split_value(text: &str) -> Option<(&str, &str)> {
+    let text = text.trim_ascii_start();
+    let bytes = text.as_bytes();
+    let end = match bytes.first()? {
+        b'"' => end_of_text(bytes, 1)?,
+        b'{' | b'[' => end_of_nested(bytes)?,
+        _ => bytes.iter().position(|byte| matches!(byte, b',' | b'}') || byte.is_ascii_whitespace())?,
+    };
+    let (value, rest) = text.split_at_checked(end)?;
+    Some((value, rest.trim_ascii_start()))
+}
+
+/// The place behind the quote that ends a text within which `at` is.
+fn end_of_text(bytes: &[u8], mut at: usize) -> Option<usize> {
+    loop {
+        at += bytes.get(at..)?.iter().position(|byte| matches!(byte, b'"' | b'\\'))? + 1;
+        if bytes[at - 1] == b'"' {
+            return Some(at);
+        }
+        at += 1;
+    }
+}
+
+/// The place behind the bracket that closes the first one.
+fn end_of_nested(bytes: &[u8]) -> Option<usize> {
+    let (mut at, mut depth) = (1, 1_usize);
+    while depth > 0 {
+        at += 1;
+        match bytes.get(at - 1)? {
+            b'"' => at = end_of_text(bytes, at)?,
+            b'{' | b'[' => depth += 1,
+            b'}' | b']' => depth -= 1,
+            _ => {}
+        }
+    }
+    Some(at)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Map, Value, json};
+
+    fn awkward() -> Value {
+        json!({"a": "}\"\\", "b": [{"c": "]\\\\"}, [], -1.5e3], "d": {}, "e": null, "f": "ä{", "g": 7})
+    }
+
+    #[test]
+    fn fields_are_those_that_a_parser_finds() {
+        let object = awkward();
+        for text in [object.to_string(), format!(" {object:#}\n")] {
+            let read =
+                |(name, value): (&str, &str)| (crate::Text::from(name), value.parse::<Value>().unwrap());
+            assert_eq!(Value::Object(fields(&text).map(read).collect::<Map>()), object);
+            assert_eq!((field(&text, "g"), field(&text, "c")), (Some("7"), None));
+        }
+    }
+
+    #[test]
+    fn what_is_cut_off_is_no_field() {
+        let text = awkward().to_string();
+        let whole: Vec<_> = fields(&text).collect();
+        for start in (0..text.len()).filter_map(|end| text.get(..end)) {
+            let found: Vec<_> = fields(start).collect();
+            assert!(found.len() < whole.len() && whole.starts_with(&found), "{start}");
+        }
+        for other in ["{}", "[1]", "null", r#"{1: 2}"#, r#"{"a" 1}"#, "{\"\\ä"] {
+            assert_eq!(fields(other).next(), None, "{other}");
+        }
+    }
+}
