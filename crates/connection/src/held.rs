@@ -14,9 +14,9 @@ const HELD_BYTES_MAX: usize = 64 << 10;
 /// Room for them that an idle connection keeps, in bytes.
 const HELD_BYTES_KEPT: usize = 4 << 10;
 
-/// Bytes before what is held. TLS copies it to five bytes behind the start of a page, and AMD's processors copy thirty
+/// Bytes to leave free before what is to be written. TLS copies it to five bytes behind the start of a page, and AMD's processors copy thirty
 /// times as slowly when the source is just before that in its own page, as the start of a large allocation is.
-const SKEW_BYTES: usize = 64;
+pub const SKEW_BYTES: usize = 64;
 
 /// A stream that gathers what is written to it until [`Connection`](crate::Connection) writes it out, at the end of its turn.
 pub struct Held<S: AsyncWrite + Unpin>(Arc<Mutex<Outgoing<S>>>);

@@ -9,18 +9,19 @@
 
 mod held;
 
+use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{FuturesUnordered, StreamExt};
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 use tokio::io::AsyncWrite;
 
-pub use held::Held;
+pub use held::{Held, SKEW_BYTES};
 
 /// How often the connection and its requests take turns before other connections have theirs.
 const ROUNDS_MAX: usize = 16;
@@ -31,7 +32,8 @@ pub struct Requests(Arc<Mutex<Vec<BoxFuture<'static, ()>>>>);
 
 impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Requests {
     fn execute(&self, request: F) {
-        self.0.lock().push(Box::pin(request));
+        // As a task of its own would, one that panics ends alone. It has been reported by then.
+        self.0.lock().push(Box::pin(AssertUnwindSafe(request).catch_unwind().map(drop)));
     }
 }
 
@@ -223,5 +225,19 @@ mod tests {
         go.send(()).unwrap();
         task.await.unwrap().unwrap();
         assert_eq!(polls.load(Ordering::Relaxed), 2);
+    }
+
+    #[tokio::test]
+    async fn a_request_that_panics_ends_no_other() {
+        let (kept, dropped) = oneshot::channel::<()>();
+        let (answer, answered) = oneshot::channel();
+        let requests = Requests::default();
+        hyper::rt::Executor::execute(&requests, async move {
+            let _kept = kept;
+            panic!("a fault in an answer");
+        });
+        hyper::rt::Executor::execute(&requests, async move { answer.send(dropped.await.is_err()).unwrap() });
+        let (stream, _other) = duplex(1 << 10);
+        assert_eq!(Connection::new(answered, requests, Held::new(stream), ()).await, Ok(true));
     }
 }
