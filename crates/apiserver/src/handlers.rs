@@ -18,6 +18,7 @@ use crate::registry::decode::{decode_kind, decode_object, media, read_body};
 use crate::registry::delete::{DeleteOptions, Deleted};
 use crate::registry::list::{self, Page};
 use crate::registry::patch::Patch;
+use crate::registry::storage::Wanted;
 use crate::registry::write::{Manager, Part, Write, name_of};
 use crate::registry::{Form, Resource};
 use crate::respond::{self, Answer, Shown, meta_schema};
@@ -154,7 +155,7 @@ impl ApiServer {
         let bytes = read_body(body).await?;
         let object = decode_object(ctx, &bytes, resource, options.field_validation)?;
         let manager = Manager::of(ctx, &options);
-        let write = Write { name: "", ..self.write(ctx, resource, &options, &manager) };
+        let write = Write { name: "", ..self.answered_write(ctx, resource, &options, &manager) };
         let created = write.create(object).await?;
         respond::object(ctx, resource, 201, Shown::Written(created))
     }
@@ -178,7 +179,7 @@ impl ApiServer {
             )));
         }
         let manager = Manager::of(ctx, &options);
-        let write = self.write(ctx, resource, &options, &manager);
+        let write = self.answered_write(ctx, resource, &options, &manager);
         write.check_named(name_of(&object))?;
         let mut change = |current: &Value| {
             write.check_uid(&object, current)?;
@@ -219,7 +220,7 @@ impl ApiServer {
         }
         let options = WriteOptions::parse(&ctx.query, "PatchOptions", apply)?;
         let manager = Manager { recorded: apply, ..Manager::of(ctx, &options) };
-        let write = self.write(ctx, resource, &options, &manager);
+        let write = self.answered_write(ctx, resource, &options, &manager);
         let updated = match &patch {
             Patch::Apply(document) => crate::apply::serve(&write, part, document).await?,
             ordinary => {
@@ -276,6 +277,17 @@ impl ApiServer {
         page(ctx, resource, &list_options, deleted)
     }
 
+    /// A write whose object is the answer.
+    fn answered_write<'a>(
+        &'a self,
+        ctx: &'a Ctx,
+        resource: &'a Arc<Resource>,
+        options: &'a WriteOptions,
+        manager: &'a Manager,
+    ) -> Write<'a> {
+        Write { wanted: respond::wanted(ctx, resource), ..self.write(ctx, resource, options, manager) }
+    }
+
     /// The write of a request on the object its path names.
     pub(crate) fn write<'a>(
         &'a self,
@@ -295,6 +307,7 @@ impl ApiServer {
             options,
             manager,
             deletion: None,
+            wanted: Wanted::Value,
         }
     }
 }

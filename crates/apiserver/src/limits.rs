@@ -38,6 +38,8 @@ pub const CONNECTIONS_MAX: usize = 16_384;
 pub const HTTP2_STREAMS_MAX: u32 = 1_000;
 /// Largest response chunk that is built before it is handed to the socket.
 pub const RESPONSE_CHUNK_BYTES: usize = 64 * 1024;
+/// The same for lists: more than a connection gathers, so that it does not copy them first.
+pub const LIST_CHUNK_BYTES: usize = 256 * 1024;
 /// Responses above this size are compressed when the client accepts gzip (upstream's threshold).
 pub const GZIP_BYTES_MIN: usize = 128 * 1024;
 /// Events a watcher may lag behind before it is dropped; the client then resumes from its last revision.

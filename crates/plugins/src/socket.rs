@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::{Buf, BufMut};
+use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use tonic::Code;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
@@ -124,7 +125,12 @@ impl Socket {
         within(limit, begin).await
     }
 
-    async fn connect(&self) -> Result<tonic::client::Grpc<Channel>, Error> {
+    /// Boxed, since it takes kilobytes, which everything that might call a plugin would carry around.
+    fn connect(&self) -> BoxFuture<'_, Result<tonic::client::Grpc<Channel>, Error>> {
+        Box::pin(self.dial())
+    }
+
+    async fn dial(&self) -> Result<tonic::client::Grpc<Channel>, Error> {
         let path = self.0.clone();
         // The URI is never resolved: the connector ignores it. Servers see it as the authority.
         let endpoint = Endpoint::from_static("http://localhost");

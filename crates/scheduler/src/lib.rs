@@ -250,7 +250,7 @@ impl Scheduler {
                             None => self.permit().await,
                         };
                         let scheduler = self.clone();
-                        tokio::spawn(async move { scheduler.carry_out(pod, decision, began, permit).await });
+                        tokio::spawn(scheduler.carry_out(pod, decision, began, permit));
                     }
                     decided += 1;
                     if decided.is_multiple_of(SIZES_EVERY) {
@@ -275,7 +275,23 @@ impl Scheduler {
         }
     }
 
+    /// Most pods need a binding and nothing else, and their tasks no room for all that others need.
     async fn carry_out(
+        self: Arc<Self>,
+        pod: Arc<PodInfo>,
+        decision: Decision,
+        began: Instant,
+        permit: OwnedSemaphorePermit,
+    ) {
+        match decision {
+            Decision::Bind { node, volumes } if volumes.is_empty() && !self.has_claims(&pod) => {
+                self.bind(pod, node, began).await;
+            }
+            decision => Box::pin(self.carry_out_in_steps(pod, decision, began, permit)).await,
+        }
+    }
+
+    async fn carry_out_in_steps(
         &self,
         pod: Arc<PodInfo>,
         decision: Decision,
@@ -283,9 +299,6 @@ impl Scheduler {
         permit: OwnedSemaphorePermit,
     ) {
         let (message, nominated, victims, outranked) = match decision {
-            Decision::Bind { node, volumes } if volumes.is_empty() && !self.has_claims(&pod) => {
-                return self.bind(pod, node, began).await;
-            }
             Decision::Bind { node, volumes } => {
                 // Volumes may take minutes, and other pods do not wait for them.
                 drop(permit);

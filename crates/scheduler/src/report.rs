@@ -45,7 +45,8 @@ impl Scheduler {
                 match error {
                     Failure::Gone => self.observe(|state, now| state.unassume(&pod.uid, now)),
                     Failure::Other(error) => {
-                        self.give_up(&pod, &format!("running Bind plugin \"DefaultBinder\": {error}")).await;
+                        let message = format!("running Bind plugin \"DefaultBinder\": {error}");
+                        Box::pin(self.give_up(&pod, &message)).await;
                     }
                 }
             }

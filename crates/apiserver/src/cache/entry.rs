@@ -3,6 +3,8 @@
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use isopod_api::codec::proto::encode_message;
+use isopod_api::schema::Schema;
 use isopod_api::value::write_text;
 use isopod_api::{Map, Text, Value};
 
@@ -93,9 +95,14 @@ impl Json {
         &self.bytes
     }
 
-    /// The object as an item of a typed list: without kind and apiVersion.
-    pub fn item(&self) -> (&'static [u8], &[u8]) {
-        (b"{", &self.bytes[self.head..])
+    /// The object as a value.
+    pub fn value(&self) -> Value {
+        Value::from_json(&self.bytes).expect("the cache serialised this itself")
+    }
+
+    /// The fields that an item of a list has, which are all but kind and apiVersion, and the brace that ends them.
+    pub fn untyped(&self) -> &[u8] {
+        &self.bytes[self.head..]
     }
 
     /// The same object with another resourceVersion.
@@ -120,6 +127,8 @@ pub struct Entry {
     pub labels: Map,
     /// Values of the form's selectable fields, in its order.
     fields: Box<[Text]>,
+    /// Its message in protobuf, once somebody has asked for it.
+    proto: OnceLock<Box<[u8]>>,
 }
 
 impl Keyed for Entry {
@@ -146,7 +155,8 @@ impl Prepared {
     /// The entry at a revision. `key` is `namespace/name`, or `name` alone.
     pub fn entry(self, key: &str, revision: i64) -> Entry {
         let json = self.template.at(revision);
-        Entry { key: key.into(), revision, json, labels: self.labels, fields: self.fields }
+        let Prepared { labels, fields, .. } = self;
+        Entry { key: key.into(), revision, json, labels, fields, proto: OnceLock::new() }
     }
 
     /// The JSON that waits for a revision.
@@ -172,7 +182,12 @@ impl Entry {
 
     /// The object as a value.
     pub fn object(&self) -> Value {
-        Value::from_json(self.json.bytes()).expect("the cache serialised this itself")
+        self.json.value()
+    }
+
+    /// The object in protobuf, without envelope; `schema` is that of the storage version.
+    pub fn proto(&self, schema: &Schema) -> &[u8] {
+        self.proto.get_or_init(|| encode_message(schema, &self.object()).as_slice().into())
     }
 }
 
@@ -187,14 +202,12 @@ pub struct Event {
     pub before: Option<Arc<Entry>>,
     /// JSON of `before` at the revision of its disappearance, made once.
     gone: OnceLock<Bytes>,
-    /// `now` in protobuf, made once for all watchers that ask for it.
-    proto: OnceLock<Box<[u8]>>,
 }
 
 impl Event {
     /// A change.
     pub fn new(revision: i64, now: Option<Arc<Entry>>, before: Option<Arc<Entry>>) -> Event {
-        Event { revision, now, before, gone: OnceLock::new(), proto: OnceLock::new() }
+        Event { revision, now, before, gone: OnceLock::new() }
     }
 
     /// The key of the object.
@@ -207,12 +220,6 @@ impl Event {
         self.gone.get_or_init(|| {
             self.before.as_ref().map_or_else(Bytes::new, |b| b.json.with_revision(self.revision))
         })
-    }
-
-    /// The object after this change in protobuf, with its envelope; empty if it was deleted.
-    pub fn proto(&self, form: &Form) -> &[u8] {
-        let encode = |entry: &Arc<Entry>| form.encode_proto(&entry.object()).into();
-        self.proto.get_or_init(|| self.now.as_ref().map(encode).unwrap_or_default())
     }
 
     /// Bytes that this event keeps alive, roughly.
@@ -236,8 +243,7 @@ mod tests {
             std::str::from_utf8(json.bytes()).unwrap(),
             r#"{"kind":"A","apiVersion":"v1","metadata":{"resourceVersion":"12","name":"n"},"data":{"x":"y"}}"#
         );
-        let (open, rest) = json.item();
-        let item: Value = serde_json::from_slice(&[open, rest].concat()).unwrap();
+        let item: Value = serde_json::from_slice(&[b"{", json.untyped()].concat()).unwrap();
         assert_eq!(item, json!({"metadata": {"name": "n", "resourceVersion": "12"}, "data": {"x": "y"}}));
         let later: Value = serde_json::from_slice(&json.with_revision(1234)).unwrap();
         assert_eq!(later["metadata"]["resourceVersion"], "1234");

@@ -2,7 +2,8 @@
 //!
 //! One [`feed`] follows the store and hands each change to the [`Cache`] of its resource,
 //! which keeps an ordered immutable snapshot, a ring of recent events for watchers that resume, and the
-//! watchers themselves. Entries hold the JSON that clients get, so GET, LIST and WATCH copy bytes.
+//! watchers themselves. Entries hold the JSON that clients get, and the protobuf once one has asked for it, so
+//! GET, LIST and WATCH copy bytes.
 
 mod converting;
 pub mod entry;

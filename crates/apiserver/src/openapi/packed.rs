@@ -15,7 +15,7 @@ use flate2::write::DeflateEncoder;
 
 use crate::limits;
 
-/// Upstream's level for answers.
+/// More than other answers get, since pieces are made once and kept.
 const LEVEL: flate2::Compression = flate2::Compression::new(4);
 
 /// A compressed piece.

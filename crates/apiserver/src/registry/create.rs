@@ -5,8 +5,8 @@ use isopod_api::object::child_mut;
 use isopod_api::status::Status;
 use rand::Rng as _;
 
-use super::storage::Outcome;
-use super::write::{Part, Write, Written, name_of};
+use super::storage::{Outcome, Written};
+use super::write::{Part, Write, name_of};
 use crate::layers::{Operation, Rollbacks};
 use crate::limits;
 
@@ -103,11 +103,11 @@ impl Write<'_> {
         let exists = || Status::already_exists(&facts.group, &facts.plural, &name);
         if self.options.dry_run {
             let current = stored.current(store, self.namespace, &name).await?;
-            return if current.is_some() { Err(exists()) } else { Ok(object.into()) };
+            return if current.is_some() { Err(exists()) } else { Ok(Written::Value(object)) };
         }
         let lease = self.writer.lease(stored).await?;
-        match stored.put(store, &mut object, 0, lease).await? {
-            Outcome::Done(json) => Ok(Written { object, json }),
+        match stored.put(store, object, 0, lease, self.wanted).await? {
+            Outcome::Done(written) => Ok(written),
             Outcome::Conflict(Some(current))
                 if current.object["metadata"]["deletionTimestamp"].is_string() =>
             {

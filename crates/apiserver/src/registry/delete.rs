@@ -11,7 +11,7 @@ use isopod_api::{Map, Value, json};
 use isopod_rules::kinds::meta::{FINALIZER_FOREGROUND, FINALIZER_ORPHAN};
 
 use super::list::Page;
-use super::storage::{Current, Outcome, set_revision};
+use super::storage::{Current, Outcome, Wanted, set_revision};
 use super::update::is_finished;
 use super::write::{Write, name_of};
 use crate::cache::Filter;
@@ -147,8 +147,8 @@ impl Write<'_> {
             if options.dry_run || object == current.object {
                 return Ok(Step::Done(Deleted::Marked(object)));
             }
-            return Ok(match stored.put(store, &mut object, current.revision, 0).await? {
-                Outcome::Done(_) => Step::Done(Deleted::Marked(object)),
+            return Ok(match stored.put(store, object, current.revision, 0, Wanted::Value).await? {
+                Outcome::Done(marked) => Step::Done(Deleted::Marked(marked.into_value())),
                 Outcome::Conflict(now) => Step::Again(now),
             });
         }

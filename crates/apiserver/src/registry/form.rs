@@ -283,7 +283,8 @@ impl Form {
     pub async fn converted(&self, objects: Vec<Value>) -> Result<Vec<Value>, Status> {
         match &self.custom {
             Some(Custom { version, conversion: Some(conversion), .. }) if !objects.is_empty() => {
-                conversion.convert(&self.group, version, objects).await
+                // Boxed, or every request that reads an object would carry the room for a call around.
+                Box::pin(conversion.convert(&self.group, version, objects)).await
             }
             _ => Ok(objects),
         }
@@ -296,7 +297,8 @@ impl Form {
         };
         match all.iter().find(|known| known.storage) {
             Some(storage) if storage.name != version.name => {
-                let mut stored = conversion.convert(&self.group, storage, vec![object.clone()]).await?;
+                let mut stored =
+                    Box::pin(conversion.convert(&self.group, storage, vec![object.clone()])).await?;
                 Ok(stored.pop())
             }
             _ => Ok(None),

@@ -55,13 +55,6 @@ impl Write<'_> {
 }
 
 impl Writer {
-    /// After an object has changed.
-    pub(super) async fn after_update(&self, stored: &Stored, new: &Value, old: &Value) {
-        if let Some(hook) = self.hook(stored) {
-            hook.after_store(old, Some(new)).await;
-        }
-    }
-
     /// After an object is gone.
     pub(super) async fn after_delete(&self, stored: &Stored, object: &Value) {
         if let Some(hook) = self.hook(stored) {

@@ -12,6 +12,7 @@ use isopod_kv::{
 };
 
 use super::Stored;
+use crate::cache::entry::Template;
 use crate::cache::{Entry, Feed, Json, Prepared};
 
 /// An object as the store has it now.
@@ -32,6 +33,57 @@ pub enum Outcome<T> {
     Done(T),
     /// Somebody else changed the key first; what it holds now.
     Conflict(Option<Current>),
+}
+
+/// In which form a write is to give its object.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Wanted {
+    /// Somebody will look at its fields.
+    Value,
+    /// It will be sent as JSON, or not at all.
+    Json,
+}
+
+/// An object as a write leaves it, in the storage version.
+#[derive(Debug)]
+pub enum Written {
+    /// As its fields.
+    Value(Value),
+    /// Ready to send.
+    Json(Json),
+}
+
+impl Written {
+    /// The object as a value.
+    pub fn into_value(self) -> Value {
+        match self {
+            Written::Value(object) => object,
+            Written::Json(json) => json.value(),
+        }
+    }
+}
+
+/// What a write keeps of its object while it waits for the store, together with hundreds of others. A value that is let go
+/// before leaves its memory to the next request while the processor still has that in its caches.
+enum Kept {
+    Value(Value),
+    Json(Template),
+}
+
+impl Kept {
+    fn of(object: Value, in_its_place: Option<&Prepared>) -> Kept {
+        in_its_place.map_or(Kept::Value(object), |prepared| Kept::Json(prepared.template()))
+    }
+
+    fn at(self, revision: i64) -> Written {
+        match self {
+            Kept::Value(mut object) => {
+                set_revision(&mut object, revision);
+                Written::Value(object)
+            }
+            Kept::Json(template) => Written::Json(template.at(revision)),
+        }
+    }
 }
 
 /// The failure of a store as clients see it.
@@ -111,15 +163,15 @@ impl Stored {
         Ok(Current { object, revision: kv.mod_revision, stale })
     }
 
-    /// Writes an object if its key is at `expected` (0: does not exist). On success the object has its new
-    /// resourceVersion, and its JSON is returned if the cache had it made.
+    /// Writes an object if its key is at `expected` (0: does not exist), and gives it with its new resourceVersion.
     pub async fn put(
         &self,
         store: &dyn Store,
-        object: &mut Value,
+        mut object: Value,
         expected: i64,
         lease: i64,
-    ) -> Result<Outcome<Option<Json>>, Status> {
+        wanted: Wanted,
+    ) -> Result<Outcome<Written>, Status> {
         if let Some(meta) = object.get_mut("metadata").and_then(Value::as_object_mut) {
             meta.remove("resourceVersion");
         }
@@ -128,28 +180,24 @@ impl Stored {
         };
         let key = self.key(text("namespace"), text("name"));
         let store_key = format!("{}{key}", self.cache.spec.prefix);
-        let foreign = self.form.foreign(object).await?;
-        let value = Bytes::from(self.encode(&store_key, foreign.as_ref().unwrap_or(object))?);
+        let foreign = self.form.foreign(&object).await?;
+        let value = Bytes::from(self.encode(&store_key, foreign.as_ref().unwrap_or(&object))?);
         if let Some(foreign) = foreign {
             // What the webhook makes of it is what everybody will read.
-            *object = self.shown(self.form.revive(foreign)?).await?;
+            object = self.shown(self.form.revive(foreign)?).await?;
         }
         let store_key = Bytes::from(store_key);
-        let prepared = self.cache.is_ready().then(|| Prepared::new(object, &self.form));
+        let prepared = self.cache.is_ready().then(|| Prepared::new(&object, &self.form));
+        let kept = Kept::of(object, prepared.as_ref().filter(|_| wanted == Wanted::Json));
         // Whoever else is ready gets this far first, so that the store has their writes at once and syncs once for all.
         // Who is alone goes on without delay.
         tokio::task::yield_now().await;
-        let template = prepared.map(|prepared| {
-            let template = prepared.template();
+        if let Some(prepared) = prepared {
             self.cache.announce(&key, value.clone(), prepared);
-            template
-        });
+        }
         let put = PutRequest { key: store_key.clone(), value, lease, ..PutRequest::default() };
         let refused = match self.commit(store, store_key, expected, put.into()).await {
-            Ok(Outcome::Done(revision)) => {
-                set_revision(object, revision);
-                return Ok(Outcome::Done(template.map(|template| template.at(revision))));
-            }
+            Ok(Outcome::Done(revision)) => return Ok(Outcome::Done(kept.at(revision))),
             Ok(Outcome::Conflict(now)) => Ok(Outcome::Conflict(now)),
             Err(status) => Err(status),
         };

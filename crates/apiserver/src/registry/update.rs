@@ -7,8 +7,8 @@ use isopod_api::status::Status;
 use isopod_rules::managedfields::keep_times;
 
 use super::Form;
-use super::storage::{Current, Outcome, set_revision};
-use super::write::{Part, Write, Written, name_of};
+use super::storage::{Current, Outcome, Written, set_revision};
+use super::write::{Part, Write, name_of};
 use crate::layers::{Operation, Rollbacks};
 use crate::limits;
 
@@ -44,7 +44,7 @@ impl Write<'_> {
         for _ in 0..limits::UPDATE_RETRIES_MAX {
             let Some(found) = current else { return Err(self.resource.not_found(self.name)) };
             let mut rollbacks = Rollbacks::default();
-            let result = self.update_steps(part, &found, change, &mut rollbacks).await;
+            let result = self.update_steps(part, found, change, &mut rollbacks).await;
             match result {
                 Ok(Step::Done(now)) => {
                     if self.options.dry_run {
@@ -68,7 +68,7 @@ impl Write<'_> {
     async fn update_steps(
         &self,
         part: Part,
-        current: &Current,
+        current: Current,
         change: Change<'_>,
         rollbacks: &mut Rollbacks,
     ) -> Result<Step, Status> {
@@ -87,10 +87,10 @@ impl Write<'_> {
         stored.form.settle(&mut new);
         keep_times(&mut new, old);
         if new == *old && !current.stale {
-            return Ok(Step::Done(new.into()));
+            return Ok(Step::Done(Written::Value(new)));
         }
         if self.options.dry_run {
-            return Ok(Step::Done(new.into()));
+            return Ok(Step::Done(Written::Value(new)));
         }
         let store = &*self.writer.registry.store;
         if is_finished(&new, &stored.form) {
@@ -98,16 +98,21 @@ impl Write<'_> {
                 Outcome::Done(revision) => {
                     set_revision(&mut new, revision);
                     self.writer.after_delete(stored, &new).await;
-                    Ok(Step::Done(new.into()))
+                    Ok(Step::Done(Written::Value(new)))
                 }
                 Outcome::Conflict(now) => Ok(Step::Again(now)),
             };
         }
         let lease = self.writer.lease(stored).await?;
-        match stored.put(store, &mut new, current.revision, lease).await? {
-            Outcome::Done(json) => {
-                self.writer.after_update(stored, &new, old).await;
-                Ok(Step::Done(Written { object: new, json }))
+        let Current { object: old, revision, .. } = current;
+        // Without a hook nothing needs them any more.
+        let told = self.writer.hook(stored).map(|hook| (hook, old, new.clone()));
+        match stored.put(store, new, revision, lease, self.wanted).await? {
+            Outcome::Done(written) => {
+                if let Some((hook, old, new)) = told {
+                    hook.after_store(&old, Some(&new)).await;
+                }
+                Ok(Step::Done(written))
             }
             Outcome::Conflict(None) => Err(self.resource.not_found(self.name)),
             Outcome::Conflict(now) => Ok(Step::Again(now)),

@@ -4,7 +4,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{BufMut as _, Bytes, BytesMut};
+use bytes::Bytes;
+use isopod_api::codec::proto::frame::{self, Envelope};
 use isopod_api::status::Status;
 use isopod_api::{Value, json};
 use rand::Rng as _;
@@ -43,8 +44,9 @@ impl Registry {
             accept.media = Media::Json;
         }
         let cache = &resource.stored.cache;
-        let encoder = Encoder { ctx, resource: Arc::clone(resource), accept };
-        let mut start = BytesMut::new();
+        let encoder =
+            Encoder { ctx, resource: Arc::clone(resource), accept, envelope: respond::envelope(resource) };
+        let (mut initial, mut start) = (Vec::new(), Vec::new());
         let from_scratch =
             options.send_initial_events.unwrap_or(options.resource_version.is_none_or(|v| v == 0));
         let (watch, mut seen) = if from_scratch {
@@ -54,8 +56,13 @@ impl Registry {
             let watch = cache.watch(filter.clone(), snapshot.revision);
             let prefix = filter.key_prefix();
             for entry in snapshot.objects.with_prefix(&prefix) {
-                if filter.matches(entry, &resource.stored.form) {
-                    encoder.entry(&mut start, Change::Added, entry);
+                if !filter.matches(entry, &resource.stored.form) {
+                    continue;
+                }
+                // What is more than a copy is done now, while the request has its seat and a task of its own.
+                match encoder.stored(entry) {
+                    Some(_) => initial.push(Arc::clone(entry)),
+                    None => encoder.entry(&mut start, Change::Added, entry),
                 }
             }
             if options.send_initial_events == Some(true) && options.bookmarks {
@@ -77,9 +84,9 @@ impl Registry {
         let watch = match watch {
             Ok(watch) => watch,
             Err(status) => {
-                let mut bytes = BytesMut::new();
+                let mut bytes = Vec::new();
                 encoder.error(&mut bytes, &status);
-                return Ok(encoder.response(Body::full(bytes.freeze())));
+                return Ok(encoder.response(Body::full(bytes)));
             }
         };
         for (change, event) in &watch.backlog {
@@ -91,7 +98,8 @@ impl Registry {
             Duration::from_secs,
         );
         let stream = Stream {
-            start: start.freeze(),
+            initial: initial.into_iter(),
+            start,
             events: watch.events,
             feed: Arc::clone(&self.feed),
             deadline: Instant::now() + life,
@@ -116,7 +124,10 @@ fn next_bookmark(left: Duration) -> Duration {
 
 /// A watch being served.
 struct Stream {
-    start: Bytes,
+    /// The objects that it begins with, copied as the client takes them.
+    initial: std::vec::IntoIter<Arc<Entry>>,
+    /// What follows them, and is encoded already.
+    start: Vec<u8>,
     events: mpsc::Receiver<Seen>,
     feed: Arc<Feed>,
     deadline: Instant,
@@ -134,11 +145,23 @@ struct Stream {
 impl Stream {
     /// The next chunk: all events at hand, up to a size.
     async fn next(mut self) -> Option<(Result<Bytes, BoxError>, Stream)> {
-        if !self.start.is_empty() {
-            let start = std::mem::take(&mut self.start);
-            return Some((Ok(start), self));
+        let mut out = Vec::new();
+        if let Some(first) = self.initial.next() {
+            self.encoder.entry(&mut out, Change::Added, &first);
+            while out.len() < limits::RESPONSE_CHUNK_BYTES
+                && let Some(entry) = self.initial.next()
+            {
+                self.encoder.entry(&mut out, Change::Added, &entry);
+            }
+            if self.initial.len() == 0 {
+                // The watch lasts, and its room for them would.
+                self.initial = Vec::new().into_iter();
+            }
+            return Some((Ok(out.into()), self));
         }
-        let mut out = BytesMut::new();
+        if !self.start.is_empty() {
+            return Some((Ok(std::mem::take(&mut self.start).into()), self));
+        }
         let seen = tokio::select! {
             biased;
             // Without more events the cache has dropped this watcher: the stream ends and the client resumes from the
@@ -162,17 +185,19 @@ impl Stream {
             self.bookmarks = left > LAST_BOOKMARK;
             let next = if self.bookmarks { Instant::now() + next_bookmark(left) } else { self.deadline };
             self.timer.as_mut().reset(next);
-            return Some((Ok(out.freeze()), self));
+            return Some((Ok(out.into()), self));
         };
         self.take(&mut out, seen);
+        // Those that wait are likely as long as this one.
+        out.reserve((self.events.len() * out.len()).min(limits::RESPONSE_CHUNK_BYTES));
         while out.len() < limits::RESPONSE_CHUNK_BYTES {
             let Ok(seen) = self.events.try_recv() else { break };
             self.take(&mut out, seen);
         }
-        Some((Ok(out.freeze()), self))
+        Some((Ok(out.into()), self))
     }
 
-    fn take(&mut self, out: &mut BytesMut, (change, event): Seen) {
+    fn take(&mut self, out: &mut Vec<u8>, (change, event): Seen) {
         self.encoder.event(out, change, &event);
         self.seen = self.seen.max(event.revision);
     }
@@ -184,6 +209,7 @@ struct Encoder {
     ctx: Arc<Ctx>,
     resource: Arc<Resource>,
     accept: Accept,
+    envelope: Envelope,
 }
 
 impl Encoder {
@@ -191,47 +217,49 @@ impl Encoder {
         respond::with_body(200, negotiate::watch_content_type(self.accept.media), body)
     }
 
-    /// Whether objects are shown whole and as they are stored, in this media type: what the cache has can be copied.
     fn is_stored(&self, media: Media) -> bool {
-        self.accept.media == media
-            && self.accept.target == Target::Object
-            && self.resource.is_storage_version()
+        respond::is_stored(&self.accept, &self.resource, media)
     }
 
-    fn event(&self, out: &mut BytesMut, change: Change, event: &crate::cache::Event) {
+    /// What the cache has of an object, if that is what the client wants.
+    fn stored<'e>(&self, entry: &'e Entry) -> Option<&'e [u8]> {
+        if self.is_stored(Media::Protobuf) {
+            return Some(entry.proto(&self.resource.stored.form.schema));
+        }
+        self.is_stored(Media::Json).then(|| &entry.json.bytes()[..])
+    }
+
+    fn event(&self, out: &mut Vec<u8>, change: Change, event: &crate::cache::Event) {
         match (change, &event.now) {
             (Change::Deleted, _) if self.is_stored(Media::Json) => self.raw(out, change.name(), event.gone()),
             (Change::Deleted, _) => match serde_json::from_slice(event.gone()) {
                 Ok(object) => self.value(out, change.name(), object),
                 Err(error) => tracing::error!(%error, "a deleted object cannot be shown"),
             },
-            (_, Some(_)) if self.is_stored(Media::Protobuf) => {
-                proto_frame(out, change.name(), event.proto(&self.resource.stored.form));
-            }
             (_, Some(entry)) => self.entry(out, change, entry),
             (_, None) => {}
         }
     }
 
-    fn entry(&self, out: &mut BytesMut, change: Change, entry: &Entry) {
-        if self.is_stored(Media::Json) {
-            self.raw(out, change.name(), entry.json.bytes());
-        } else {
-            self.value(out, change.name(), entry.object());
+    fn entry(&self, out: &mut Vec<u8>, change: Change, entry: &Entry) {
+        match (self.stored(entry), self.accept.media) {
+            (Some(message), Media::Protobuf) => self.envelope.event(out, change.name(), message),
+            (Some(json), _) => self.raw(out, change.name(), json),
+            (None, _) => self.value(out, change.name(), entry.object()),
         }
     }
 
-    fn raw(&self, out: &mut BytesMut, name: &str, json: &[u8]) {
+    fn raw(&self, out: &mut Vec<u8>, name: &str, json: &[u8]) {
         out.reserve(json.len() + name.len() + 32);
-        out.put_slice(b"{\"type\":\"");
-        out.put_slice(name.as_bytes());
-        out.put_slice(b"\",\"object\":");
-        out.put_slice(json);
-        out.put_slice(b"}\n");
+        out.extend_from_slice(b"{\"type\":\"");
+        out.extend_from_slice(name.as_bytes());
+        out.extend_from_slice(b"\",\"object\":");
+        out.extend_from_slice(json);
+        out.extend_from_slice(b"}\n");
     }
 
     /// An object in the storage version.
-    fn value(&self, out: &mut BytesMut, name: &str, object: Value) {
+    fn value(&self, out: &mut Vec<u8>, name: &str, object: Value) {
         let shown = match &self.accept.target {
             Target::Object => self.resource.to_version(object),
             Target::Metadata(version) => respond::partial_metadata(&object, version),
@@ -244,15 +272,15 @@ impl Encoder {
         self.frame(out, name, &shown);
     }
 
-    fn frame(&self, out: &mut BytesMut, name: &str, object: &Value) {
+    fn frame(&self, out: &mut Vec<u8>, name: &str, object: &Value) {
         if self.accept.media == Media::Protobuf {
-            proto_frame(out, name, &respond::encode_proto(object, &self.resource));
+            frame::event(out, name, &respond::encode_proto(object, &self.resource));
         } else {
             self.raw(out, name, object.to_string().as_bytes());
         }
     }
 
-    fn bookmark(&self, out: &mut BytesMut, revision: i64, initial_end: bool) {
+    fn bookmark(&self, out: &mut Vec<u8>, revision: i64, initial_end: bool) {
         let mut metadata = json!({"resourceVersion": revision.to_string(), "creationTimestamp": null});
         if initial_end {
             metadata["annotations"] = json!({INITIAL_EVENTS_END: "true"});
@@ -278,30 +306,7 @@ impl Encoder {
         self.frame(out, "BOOKMARK", &object);
     }
 
-    fn error(&self, out: &mut BytesMut, status: &Status) {
+    fn error(&self, out: &mut Vec<u8>, status: &Status) {
         self.frame(out, "ERROR", &status.to_value());
     }
-}
-
-/// A length-delimited `metav1.WatchEvent` whose object is `raw`.
-fn proto_frame(out: &mut BytesMut, name: &str, raw: &[u8]) {
-    fn varint(out: &mut Vec<u8>, mut value: usize) {
-        while value >= 0x80 {
-            out.push((value as u8 & 0x7f) | 0x80);
-            value >>= 7;
-        }
-        out.push(value as u8);
-    }
-    fn bytes(out: &mut Vec<u8>, tag: u8, value: &[u8]) {
-        out.push(tag << 3 | 2);
-        varint(out, value.len());
-        out.extend_from_slice(value);
-    }
-    let mut extension = Vec::with_capacity(raw.len() + 8);
-    bytes(&mut extension, 1, raw);
-    let mut event = Vec::with_capacity(extension.len() + 32);
-    bytes(&mut event, 1, name.as_bytes());
-    bytes(&mut event, 2, &extension);
-    out.put_u32(u32::try_from(event.len()).unwrap_or(u32::MAX));
-    out.put_slice(&event);
 }

@@ -10,8 +10,8 @@ use isopod_rules::kinds::{gates, inert, meta};
 
 use super::Resource;
 use super::delete::DeleteOptions;
+use super::storage::Wanted;
 use super::writer::Writer;
-use crate::cache::Json;
 use crate::context::{Ctx, timestamp};
 use crate::expressions;
 use crate::layers::Admission;
@@ -40,6 +40,8 @@ pub struct Write<'a> {
     pub manager: &'a Manager,
     /// Options of a delete.
     pub deletion: Option<&'a DeleteOptions>,
+    /// In which form the object is given back, if it is at hand so.
+    pub wanted: Wanted,
 }
 
 /// Under which name and operation a change is recorded.
@@ -235,21 +237,6 @@ impl Write<'_> {
         let likely_mistakes = (stored.form.strategy.warnings)(new, old);
         let without_effect = inert::warnings(self.kind(), new, old, self.writer.config.gates);
         likely_mistakes.into_iter().chain(without_effect).for_each(|w| self.ctx.warn(w));
-    }
-}
-
-/// An object as a write leaves it.
-#[derive(Debug)]
-pub struct Written {
-    /// The object in the storage version.
-    pub object: Value,
-    /// The same, ready to send, if it was stored and the cache has made it.
-    pub json: Option<Json>,
-}
-
-impl From<Value> for Written {
-    fn from(object: Value) -> Written {
-        Written { object, json: None }
     }
 }
 

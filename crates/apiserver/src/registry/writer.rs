@@ -13,6 +13,7 @@ use isopod_client::clock::Clock;
 use super::delete::DeleteOptions;
 use super::hooks::Hook;
 use super::recent::Recent;
+use super::storage::Wanted;
 use super::write::{Manager, Part, Write};
 use super::{Registry, Resource, Stored};
 use crate::cache::Snapshot;
@@ -88,6 +89,7 @@ impl Own<'_> {
             options: &self.options,
             manager: &self.manager,
             deletion: None,
+            wanted: Wanted::Value,
         }
     }
 }
@@ -218,7 +220,7 @@ impl Objects for Writer {
             normal.map_err(|e| Status::internal(e.bad_request(stored.kind(), &stored.form.version)))?;
         let mut object = normal.value;
         stored.form.default(&mut object);
-        Ok(own.write(namespace, "").create(object).await?.object)
+        Ok(own.write(namespace, "").create(object).await?.into_value())
     }
 
     async fn update(
@@ -231,7 +233,7 @@ impl Objects for Writer {
     ) -> Result<Value, Status> {
         let own = self.own(group, resource)?;
         let mut step = |current: &Value| Ok(change(current.clone())?.unwrap_or_else(|| current.clone()));
-        Ok(own.write(namespace, name).update(Part::Subresource, &mut step, None).await?.now.object)
+        Ok(own.write(namespace, name).update(Part::Subresource, &mut step, None).await?.now.into_value())
     }
 
     async fn delete(&self, group: &str, resource: &str, namespace: &str, name: &str) -> Result<(), Status> {

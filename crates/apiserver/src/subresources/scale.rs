@@ -190,7 +190,7 @@ pub(super) async fn serve(
         let mut change = |current: &Value| rescaled(resource, current, &scale, &info.name);
         write.update(Part::Subresource, &mut change, None).await?
     };
-    let scale = scale_of(resource, &updated.now.object)?;
+    let scale = scale_of(resource, &updated.now.into_value())?;
     ctx.audit_response(&scale);
     let scale = shown(ctx, scale, &accept);
     Ok(respond::value_response(200, &scale, &accept, resource))

@@ -1,6 +1,7 @@
 //! Many requests on one connection of HTTP/2, whose task they share.
 #![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
 
+use std::io::Read as _;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -9,17 +10,19 @@ use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper::client::conn::http2::{SendRequest, handshake};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use isopod_api::codec::proto;
 use isopod_api::status::Status;
-use isopod_api::{Value, json};
+use isopod_api::{Value, facts, json};
 use isopod_apiserver::ApiServer;
 use isopod_apiserver::layers::{Admission, AdmissionRequest, Operation, PeerCertificates, Rollbacks};
-use isopod_apiserver::limits::RESPONSE_CHUNK_BYTES;
+use isopod_apiserver::limits::{GZIP_BYTES_MIN, LIST_CHUNK_BYTES};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use crate::support::{Everyone, server_with};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+const PROTO: &str = "application/vnd.kubernetes.protobuf";
 
 #[derive(Clone)]
 struct Client(SendRequest<Full<Bytes>>);
@@ -50,6 +53,10 @@ impl Client {
 
     async fn get(&self, path: &str) -> Value {
         Value::from_json(&self.open(path).await.collect().await.unwrap().to_bytes()).unwrap()
+    }
+
+    async fn bytes(&self, request: http::request::Builder) -> Bytes {
+        self.clone().send(request, Vec::new()).await.collect().await.unwrap().to_bytes()
     }
 
     async fn create(self, name: String, bytes: usize) {
@@ -117,7 +124,7 @@ async fn a_write_that_waits_holds_up_nobody_and_ends_with_its_client() {
 async fn lists_are_whole_whatever_the_size_of_their_items() {
     let server = server_with(|layers| layers.authenticators = vec![Arc::new(Everyone)]).await;
     let client = Client::of(&server).await;
-    let chunk = RESPONSE_CHUNK_BYTES;
+    let chunk = LIST_CHUNK_BYTES;
     let sizes = [1, chunk / 2, chunk / 2 - 1000, 3 * chunk, 1, chunk - 300, chunk];
     for (number, bytes) in sizes.into_iter().enumerate() {
         client.clone().create(format!("m{number}"), bytes).await;
@@ -125,6 +132,44 @@ async fn lists_are_whole_whatever_the_size_of_their_items() {
         let items = list["items"].as_array().unwrap().iter();
         let listed: Vec<usize> = items.map(|item| item["data"]["k"].as_str().unwrap().len()).collect();
         assert_eq!(listed, sizes[..=number]);
+
+        let whole = proto::encode(facts::builtin().kind("", "v1", "ConfigMapList").unwrap(), &list);
+        let request = || http::Request::get(format!("http://server{MAPS}")).header("accept", PROTO);
+        assert!(client.bytes(request()).await == whole, "{number}");
+        if whole.len() >= GZIP_BYTES_MIN {
+            let (packed, mut unpacked) =
+                (client.bytes(request().header("accept-encoding", "gzip")).await, Vec::new());
+            flate2::read::GzDecoder::new(&packed[..]).read_to_end(&mut unpacked).unwrap();
+            assert!(unpacked == whole, "{number}");
+        }
     }
+    server.stop();
+}
+
+#[tokio::test]
+async fn a_watch_begins_with_what_there_was_however_slowly_it_is_read() {
+    let server = server_with(|layers| layers.authenticators = vec![Arc::new(Everyone)]).await;
+    let client = Client::of(&server).await;
+    let mut expected = Vec::new();
+    for number in 10..50 {
+        client.clone().create(format!("m{number}"), 100_000).await;
+        expected.push(format!("ADDED m{number}"));
+    }
+    let query = "?watch=1&sendInitialEvents=true&allowWatchBookmarks=true&resourceVersionMatch=NotOlderThan";
+    // A connection of its own, since what is not read fills the window of all streams.
+    let mut watch = Client::of(&server).await.open(query).await;
+    client.bytes(http::Request::delete(format!("http://server{MAPS}/m49"))).await;
+    expected.extend(["BOOKMARK ".to_owned(), "DELETED m49".to_owned()]);
+
+    let (mut told, mut rest) = (Vec::new(), Vec::new());
+    while told.len() < expected.len() {
+        rest.extend_from_slice(watch.frame().await.unwrap().unwrap().data_ref().unwrap());
+        while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
+            let event = Value::from_json(rest.drain(..=end).as_slice()).unwrap();
+            let name = event["object"]["metadata"]["name"].as_str().unwrap_or_default();
+            told.push(format!("{} {name}", event["type"].as_str().unwrap()));
+        }
+    }
+    assert_eq!(told, expected);
     server.stop();
 }

@@ -5,6 +5,7 @@
 
 mod decode;
 mod encode;
+pub mod frame;
 mod wire;
 
 use crate::facts::{self, KindFacts};
@@ -77,17 +78,7 @@ pub fn encode_object(schema: &Schema, value: &Value) -> Vec<u8> {
 
 /// Encodes an object with an envelope that names `api_version` and `kind`.
 pub fn encode_as(schema: &Schema, api_version: &str, kind: &str, value: &Value) -> Vec<u8> {
-    let mut out = Vec::with_capacity(2048);
-    out.extend_from_slice(MAGIC);
-    wire::message(&mut out, 1, |out| {
-        wire::string(out, 1, api_version);
-        wire::string(out, 2, kind);
-    });
-    let message = |out: &mut Vec<u8>| encode::message(schema.root(), value, out);
-    wire::message(&mut out, 2, message);
-    wire::string(&mut out, 3, "");
-    wire::string(&mut out, 4, "");
-    out
+    frame::Envelope::new(api_version, kind).around(|out| encode::message(schema.root(), value, out))
 }
 
 /// Encodes an object's message without envelope, as lists hold their items.

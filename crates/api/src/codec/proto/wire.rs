@@ -29,9 +29,19 @@ pub(super) fn double(out: &mut Vec<u8>, field: u16, value: f64) {
     out.extend_from_slice(&value.to_le_bytes());
 }
 
-pub(super) fn bytes(out: &mut Vec<u8>, field: u16, value: &[u8]) {
+/// Writes what stands before the content of a field of so many bytes.
+pub(super) fn begin(out: &mut Vec<u8>, field: u16, length: usize) {
     tag(out, field, BYTES);
-    varint(out, value.len() as u64);
+    varint(out, length as u64);
+}
+
+/// How long such a field is as a whole, if its number is below 16.
+pub(super) fn field_len(length: usize) -> usize {
+    1 + (length | 1).ilog2() as usize / 7 + 1 + length
+}
+
+pub(super) fn bytes(out: &mut Vec<u8>, field: u16, value: &[u8]) {
+    begin(out, field, value.len());
     out.extend_from_slice(value);
 }
 

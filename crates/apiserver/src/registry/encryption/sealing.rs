@@ -71,7 +71,7 @@ impl Sealing {
         }
         let transformer = self.now();
         match transformer.as_ref().and_then(|transformer| transformer.plugin(stored)) {
-            Some((plugin, sealed)) => plugin.unlock(sealed).await,
+            Some((plugin, sealed)) => Box::pin(plugin.unlock(sealed)).await,
             None => Ok(()),
         }
     }

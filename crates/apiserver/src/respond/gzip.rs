@@ -1,0 +1,62 @@
+//! Large answers, compressed for clients that allow it.
+
+use std::io::Write as _;
+
+use bytes::Bytes;
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use http::{HeaderValue, Response, header};
+
+use crate::body::Body;
+use crate::limits;
+
+/// Puts bytes into a response, compressed if they are many and the client allows it.
+pub(crate) fn compressed(mut response: Response<Body>, bytes: Bytes, gzip: bool) -> Response<Body> {
+    if !gzip || bytes.len() < limits::GZIP_BYTES_MIN {
+        *response.body_mut() = Body::full(bytes);
+        return response;
+    }
+    let mut encoder = encoder();
+    encoder.write_all(&bytes).expect("memory takes all");
+    with_packed(response, Body::full(encoder.finish().expect("memory takes all")))
+}
+
+/// Puts chunks into a response, each compressed when the client has taken those before it.
+pub(super) fn streamed(
+    response: Response<Body>,
+    chunks: impl Iterator<Item = Bytes> + Send + 'static,
+) -> Response<Body> {
+    with_packed(response, Body::laborious(Gzipped { chunks, encoder: Some(encoder()) }))
+}
+
+fn encoder() -> GzEncoder<Vec<u8>> {
+    // The lowest level, as upstream: lists are repetitive, and it finds most of that.
+    GzEncoder::new(Vec::with_capacity(limits::RESPONSE_CHUNK_BYTES), Compression::fast())
+}
+
+fn with_packed(mut response: Response<Body>, body: Body) -> Response<Body> {
+    response.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+    response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept-Encoding"));
+    *response.body_mut() = body;
+    response
+}
+
+struct Gzipped<C> {
+    chunks: C,
+    encoder: Option<GzEncoder<Vec<u8>>>,
+}
+
+impl<C: Iterator<Item = Bytes>> Iterator for Gzipped<C> {
+    type Item = Bytes;
+
+    fn next(&mut self) -> Option<Bytes> {
+        let encoder = self.encoder.as_mut()?;
+        for chunk in self.chunks.by_ref() {
+            encoder.write_all(&chunk).expect("memory takes all");
+            if encoder.get_ref().len() >= limits::RESPONSE_CHUNK_BYTES {
+                return Some(std::mem::take(encoder.get_mut()).into());
+            }
+        }
+        Some(self.encoder.take()?.finish().expect("memory takes all").into())
+    }
+}
