@@ -2,6 +2,7 @@
 CARGO ?= cargo
 TARGET := $(shell rustc -vV | sed -n 's/^host: //p')
 BIN := $(or $(CARGO_TARGET_DIR),target)/$(TARGET)/release/isopod
+DIST := $(subst /release/isopod,/dist/isopod,$(BIN))
 export PATH := $(CURDIR)/target/tools/kubectl/usr/bin:$(PATH)
 
 .PHONY: all build deb up down purge test test-vm bench lint deps clean
@@ -40,7 +41,8 @@ test:
 
 deb: deps
 	$(CARGO) build --profile dist --package isopod
-	@scripts/deb $(subst /release/isopod,/dist/isopod,$(BIN)) $(or $(CARGO_TARGET_DIR),target)/debian
+	@stat -c 'the binary has %s bytes' $(DIST)
+	@scripts/deb $(DIST) $(or $(CARGO_TARGET_DIR),target)/debian
 
 # Nodes on control groups version 2 alone, with SELinux and with NFS, and the Debian package under systemd, in virtual machines; and an extension
 # API server that is compiled first.

@@ -62,6 +62,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rustc-link-arg-bins=-Wl,--strip-all");
     // Rust links this target by LLD, which can do both: functions with the same code, of which generic code has
     // thousands, become one, and the list of places to relocate at a start is written in a few bits each.
+    // Equal constants must stay apart (no `--ignore-data-address-equality`): allocation fails in a binary that folds them.
     if env::var("TARGET").is_ok_and(|target| target == "x86_64-unknown-linux-gnu") {
         println!("cargo::rustc-link-arg-bins=-Wl,--icf=all");
         println!("cargo::rustc-link-arg-bins=-Wl,-z,pack-relative-relocs");

@@ -138,14 +138,14 @@ pub fn run(
         // Static pods are admitted before the API server has the node.
         let first = node::register::initial(&kubelet).await;
         kubelet.node.send_replace(Arc::new(first));
-        let mut tasks = JoinSet::new();
+        let mut tasks = Tasks::default();
         let server = tokio::spawn(server::run(kubelet.clone(), listener));
         background(&kubelet, &informers, on_pod_cidr, &mut tasks);
         if let Some(at) = kubelet.config.healthz {
             tasks.spawn(plain::serve(at, Arc::new(health), |_| {}, kubelet.shutdown.clone()));
         }
         shutdown.cancelled().await;
-        tasks.shutdown().await;
+        tasks.0.shutdown().await;
         match server.await {
             Ok(result) => result,
             Err(_) => Ok(()),
@@ -217,11 +217,22 @@ async fn runtime_version(
     }
 }
 
+/// What runs for as long as the kubelet does.
+#[derive(Default)]
+struct Tasks(JoinSet<()>);
+
+impl Tasks {
+    /// Boxed, since a task's machinery is compiled for each type of future.
+    fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
+        self.0.spawn(futures::FutureExt::boxed(task));
+    }
+}
+
 fn background(
     kubelet: &Arc<Kubelet>,
     informers: &Informers,
     on_pod_cidr: PodCidrObserver,
-    tasks: &mut JoinSet<()>,
+    tasks: &mut Tasks,
 ) {
     let node_changed = Arc::new(Notify::new());
     follow_node(kubelet, informers, on_pod_cidr, node_changed.clone(), tasks);
@@ -276,7 +287,7 @@ fn follow_node(
     informers: &Informers,
     on_pod_cidr: PodCidrObserver,
     node_changed: Arc<Notify>,
-    tasks: &mut JoinSet<()>,
+    tasks: &mut Tasks,
 ) {
     let name = &kubelet.config.node_name;
     let nodes = informers.scoped::<Node>(Scope::fields(&format!("metadata.name={name}")));

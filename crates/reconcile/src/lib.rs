@@ -10,6 +10,9 @@
 //! saw it change.
 #![warn(missing_docs)]
 
+// Its readers and writers are used without being named.
+use isopod_kinds as _;
+
 pub mod attach_detach;
 pub mod autoscaling;
 pub mod backoff;

@@ -6,6 +6,9 @@
 //! [remembered](memory) for the next pod that asks the same.
 #![warn(missing_docs)]
 
+// Its readers and writers are used without being named.
+use isopod_kinds as _;
+
 pub mod affinity;
 pub mod cache;
 pub mod claim;

@@ -6,6 +6,7 @@ use hyper::{Request, Response, body::Incoming, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use std::io;
 use std::net::SocketAddr;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
@@ -26,12 +27,28 @@ pub type Handler = Arc<dyn Fn(&str) -> Answer + Send + Sync>;
 
 /// Serves until `shutdown`. An address that is taken is tried again: it does not stop a part from its work. `taken` is
 /// told the first time.
-pub async fn serve(
+pub fn serve(
     at: SocketAddr,
     handler: Handler,
-    taken: impl FnOnce(io::Error) + Send,
+    taken: impl FnOnce(io::Error) + Send + 'static,
     shutdown: CancellationToken,
-) {
+) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+    serve_boxed(at, handler, Box::new(taken), shutdown)
+}
+
+/// Compiled here, and once.
+fn serve_boxed(
+    at: SocketAddr,
+    handler: Handler,
+    taken: Taken,
+    shutdown: CancellationToken,
+) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+    Box::pin(run(at, handler, taken, shutdown))
+}
+
+type Taken = Box<dyn FnOnce(io::Error) + Send>;
+
+async fn run(at: SocketAddr, handler: Handler, taken: Taken, shutdown: CancellationToken) {
     let mut taken = Some(taken);
     let listener = loop {
         match TcpListener::bind(at).await {

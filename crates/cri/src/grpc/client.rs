@@ -5,11 +5,12 @@ use std::path::PathBuf;
 use async_trait::async_trait;
 use futures::StreamExt;
 use hyper_util::rt::TokioIo;
+use isopod_plugins::Bytes;
+use prost::Message;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::{Channel, Endpoint, Uri};
-use tonic_prost::ProstCodec;
 
-use super::{IMAGE_SERVICE, MESSAGE_BYTES_MAX, RUNTIME_SERVICE};
+use super::{IMAGE_SERVICE, MESSAGE_BYTES_MAX, RUNTIME_SERVICE, decode};
 use crate::v1::*;
 use crate::{Error, EventStream, ImageService, RuntimeService};
 
@@ -38,15 +39,9 @@ pub fn connect(endpoint: &str) -> Result<Client, Error> {
 }
 
 impl Client {
-    async fn unary<Q, A>(&self, service: &str, call: &str, request: Q) -> Result<A, Error>
-    where
-        Q: prost::Message + Send + Sync + 'static,
-        A: prost::Message + Default + Send + Sync + 'static,
-    {
+    async fn unary(&self, service: &str, call: &str, request: Vec<u8>) -> Result<Vec<u8>, Error> {
         let mut grpc = self.grpc().await?;
-        let path = path(service, call);
-        let response = grpc.unary(tonic::Request::new(request), path, ProstCodec::<Q, A>::default()).await?;
-        Ok(response.into_inner())
+        Ok(grpc.unary(tonic::Request::new(request), path(service, call), Bytes).await?.into_inner())
     }
 
     async fn grpc(&self) -> Result<tonic::client::Grpc<Channel>, Error> {
@@ -67,15 +62,14 @@ macro_rules! client_runtime {
         #[async_trait]
         impl RuntimeService for Client {
             $(async fn $method(&self, request: $request) -> Result<$response, Error> {
-                self.unary(RUNTIME_SERVICE, $name, request).await
+                decode(&self.unary(RUNTIME_SERVICE, $name, request.encode_to_vec()).await?)
             })*
 
             async fn get_container_events(&self, request: GetEventsRequest) -> Result<EventStream, Error> {
                 let mut grpc = self.grpc().await?;
-                let codec = ProstCodec::<GetEventsRequest, ContainerEventResponse>::default();
-                let path = path(RUNTIME_SERVICE, "GetContainerEvents");
-                let response = grpc.server_streaming(tonic::Request::new(request), path, codec).await?;
-                Ok(response.into_inner().map(|event| event.map_err(Error::from)).boxed())
+                let request = tonic::Request::new(request.encode_to_vec());
+                let response = grpc.server_streaming(request, path(RUNTIME_SERVICE, "GetContainerEvents"), Bytes).await?;
+                Ok(response.into_inner().map(|event| decode(&event?)).boxed())
             }
         }
     };
@@ -86,7 +80,7 @@ macro_rules! client_image {
         #[async_trait]
         impl ImageService for Client {
             $(async fn $method(&self, request: $request) -> Result<$response, Error> {
-                self.unary(IMAGE_SERVICE, $name, request).await
+                decode(&self.unary(IMAGE_SERVICE, $name, request.encode_to_vec()).await?)
             })*
         }
     };

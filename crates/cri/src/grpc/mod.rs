@@ -1,6 +1,7 @@
 //! CRI over gRPC on unix sockets, both ways.
 //!
-//! The calls are listed once here; client and server are made from the list.
+//! The calls are listed once here; client and server are made from the list. gRPC sees their messages as bytes, so that it
+//! is compiled once and not for each call.
 
 /// Calls `$then!` with every unary call of the service: method, wire name, request, response.
 macro_rules! runtime_calls {
@@ -63,3 +64,7 @@ pub const MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 const RUNTIME_SERVICE: &str = "runtime.v1.RuntimeService";
 const IMAGE_SERVICE: &str = "runtime.v1.ImageService";
+
+fn decode<M: prost::Message + Default>(message: &[u8]) -> Result<M, crate::Error> {
+    M::decode(message).map_err(|error| tonic::Status::internal(error.to_string()).into())
+}

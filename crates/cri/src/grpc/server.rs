@@ -7,19 +7,22 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use futures::{Stream, StreamExt, stream};
+use futures::future::BoxFuture;
+use futures::{Stream, StreamExt, TryStreamExt, stream};
+use isopod_plugins::Bytes;
 use tokio::net::UnixListener;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 use tonic::server::NamedService;
-use tonic_prost::ProstCodec;
 
-use super::MESSAGE_BYTES_MAX;
+use super::{MESSAGE_BYTES_MAX, decode};
 use crate::v1::*;
 use crate::{Error, ImageService, RuntimeService};
 
 type Answer = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
 type Items<T> = Pin<Box<dyn Stream<Item = Result<T, tonic::Status>> + Send>>;
+/// A call from its encoded message on.
+type Method<T> = Box<dyn FnOnce(Vec<u8>) -> BoxFuture<'static, Result<T, Error>> + Send>;
 
 /// Serves both services on a new unix socket of mode 0600 at `path` until `shutdown` completes. A socket
 /// left behind by an earlier process is replaced.
@@ -87,40 +90,66 @@ impl<I: ?Sized> NamedService for ImageServer<I> {
     const NAME: &'static str = "runtime.v1.ImageService";
 }
 
-fn unary<Q, A, F, Fut>(request: Request<Body>, call: F) -> Answer
+fn unary<Q, A, Fut>(request: Request<Body>, call: impl FnOnce(Q) -> Fut + Send + 'static) -> Answer
 where
-    Q: prost::Message + Default + Send + Sync + 'static,
-    A: prost::Message + Default + Send + Sync + 'static,
-    F: FnOnce(Q) -> Fut + Clone + Send + 'static,
-    Fut: Future<Output = Result<A, Error>> + Send + 'static,
+    Q: prost::Message + Default + 'static,
+    A: prost::Message,
+    Fut: Future<Output = Result<A, Error>> + Send,
 {
+    let method = |message: Vec<u8>| async move {
+        let message = decode(&message)?;
+        Ok(call(message).await?.encode_to_vec())
+    };
+    answer_once(request, Box::new(|message| Box::pin(method(message))))
+}
+
+fn streaming<Q, A, Fut>(request: Request<Body>, call: impl FnOnce(Q) -> Fut + Send + 'static) -> Answer
+where
+    Q: prost::Message + Default + 'static,
+    A: prost::Message + 'static,
+    Fut: Future<Output = Result<Items<A>, Error>> + Send,
+{
+    let method = |message: Vec<u8>| async move {
+        let message = decode(&message)?;
+        Ok(call(message).await?.map_ok(|item| item.encode_to_vec()).boxed())
+    };
+    answer_often(request, Box::new(|message| Box::pin(method(message))))
+}
+
+fn answer_once(request: Request<Body>, method: Method<Vec<u8>>) -> Answer {
     Box::pin(async move {
-        let service = tower::service_fn(move |request: tonic::Request<Q>| {
-            let answer = call.clone()(request.into_inner());
-            async move { answer.await.map(tonic::Response::new).map_err(tonic::Status::from) }
-        });
-        let mut grpc = tonic::server::Grpc::new(ProstCodec::<A, Q>::default())
+        let mut grpc = tonic::server::Grpc::new(Bytes)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        Ok(grpc.unary(service, request).await)
+        Ok(grpc.unary(Called(Some(method)), request).await)
     })
 }
 
-fn streaming<Q, A, F, Fut>(request: Request<Body>, call: F) -> Answer
+fn answer_often<S>(request: Request<Body>, method: Method<S>) -> Answer
 where
-    Q: prost::Message + Default + Send + Sync + 'static,
-    A: prost::Message + Default + Send + Sync + 'static,
-    F: FnOnce(Q) -> Fut + Clone + Send + 'static,
-    Fut: Future<Output = Result<Items<A>, Error>> + Send + 'static,
+    S: Stream<Item = Result<Vec<u8>, tonic::Status>> + Send + 'static,
 {
     Box::pin(async move {
-        let service = tower::service_fn(move |request: tonic::Request<Q>| {
-            let answer = call.clone()(request.into_inner());
-            async move { answer.await.map(tonic::Response::new).map_err(tonic::Status::from) }
-        });
-        let mut grpc = tonic::server::Grpc::new(ProstCodec::<A, Q>::default());
-        Ok(grpc.server_streaming(service, request).await)
+        Ok(tonic::server::Grpc::new(Bytes).server_streaming(Called(Some(method)), request).await)
     })
+}
+
+/// A method as the service of one request.
+struct Called<T>(Option<Method<T>>);
+
+impl<T: 'static> tower::Service<tonic::Request<Vec<u8>>> for Called<T> {
+    type Response = tonic::Response<T>;
+    type Error = tonic::Status;
+    type Future = BoxFuture<'static, Result<Self::Response, tonic::Status>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), tonic::Status>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: tonic::Request<Vec<u8>>) -> Self::Future {
+        let answer = self.0.take().expect("a request has one message")(request.into_inner());
+        Box::pin(async move { Ok(tonic::Response::new(answer.await?)) })
+    }
 }
 
 fn unknown_call() -> Answer {

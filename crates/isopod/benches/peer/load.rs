@@ -1,11 +1,10 @@
 //! What both API servers are asked to do.
 
-use crate::wire::Client;
+use crate::wire::{Answer, Client, JSON};
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
-use http_body_util::BodyExt;
 use serde_json::json;
 use std::time::{Duration, Instant};
 
@@ -19,39 +18,57 @@ const CREATES: usize = 3_000;
 const WATCHERS: usize = 100;
 const EVENTS: usize = 1_000;
 const PATIENCE: Duration = Duration::from_secs(60);
+/// Less than a pod takes in a list, and in one that is compressed.
+const POD_BYTES_MIN: usize = 500;
+const POD_PACKED_BYTES_MIN: usize = 20;
+/// What Kubernetes' own components ask for, and what client-go allows unless it is told not to.
+const PROTOBUF: (&str, &str) = ("accept", "application/vnd.kubernetes.protobuf");
+const GZIP: (&str, &str) = ("accept-encoding", "gzip");
 
 /// One figure: a rate, taken some times.
 pub(crate) struct Load {
     pub(crate) what: &'static str,
-    /// How many times upstream's rate.
-    pub(crate) wanted: &'static str,
+    /// How many times upstream's rate, if there is a budget.
+    pub(crate) wanted: Option<u32>,
     /// How many there are in one run.
     pub(crate) times: usize,
     pub(crate) run: fn(Client, usize) -> BoxFuture<'static, Result<f64>>,
 }
 
-pub(crate) const LOADS: [Load; 4] = [
+pub(crate) const LOADS: [Load; 6] = [
     Load {
         what: "GET a pod, 64 at once",
-        wanted: "10×",
+        wanted: Some(10),
         times: GETS,
         run: |client, _| Box::pin(gets(client)),
     },
     Load {
         what: "LIST of 10,000 pods, 4 at once",
-        wanted: "20×",
+        wanted: Some(20),
         times: LISTS,
-        run: |client, _| Box::pin(lists(client)),
+        run: |client, _| Box::pin(lists(client, JSON)),
+    },
+    Load {
+        what: "the same LIST in protobuf",
+        wanted: None,
+        times: LISTS,
+        run: |client, _| Box::pin(lists(client, &[PROTOBUF])),
+    },
+    Load {
+        what: "the same LIST in protobuf, compressed",
+        wanted: None,
+        times: LISTS,
+        run: |client, _| Box::pin(lists(client, &[PROTOBUF, GZIP])),
     },
     Load {
         what: "create a pod, 64 at once",
-        wanted: "5×",
+        wanted: Some(5),
         times: CREATES,
         run: |client, round| Box::pin(creates(client, round)),
     },
     Load {
         what: "events of pods to 100 watchers",
-        wanted: "5×",
+        wanted: Some(5),
         times: WATCHERS * EVENTS,
         run: |client, round| Box::pin(events(client, round)),
     },
@@ -113,17 +130,18 @@ async fn gets(client: Client) -> Result<f64> {
     rate(GETS, CONCURRENCY, one).await
 }
 
-async fn lists(client: Client) -> Result<f64> {
+async fn lists(client: Client, headers: &[(&str, &str)]) -> Result<f64> {
     let one = |_| {
         let client = client.clone();
         async move {
-            // Not kept: the client's memory is not what is measured.
-            let mut list = client.stream(&pods("read")).await?;
+            // Neither kept nor unpacked: the client is not what is measured.
+            let mut list = client.stream(&pods("read"), headers).await?;
             let mut bytes = 0;
-            while let Some(frame) = list.frame().await {
-                bytes += frame?.data_ref().map_or(0, Bytes::len);
+            while let Some(piece) = list.next().await? {
+                bytes += piece.len();
             }
-            ensure!(bytes > PODS * 500, "a list of {bytes} bytes");
+            let least = if headers.contains(&GZIP) { POD_PACKED_BYTES_MIN } else { POD_BYTES_MIN };
+            ensure!(bytes > PODS * least, "a list of {bytes} bytes");
             Ok(Bytes::new())
         }
     };
@@ -138,17 +156,17 @@ async fn creates(client: Client, round: usize) -> Result<f64> {
 
 /// Reads a watch until all pods have come. A server may end the watch of a client that is slow: it is opened anew, and
 /// begins with what is there.
-async fn follow(client: Client, path: String, mut stream: hyper::body::Incoming) -> Result<()> {
+async fn follow(client: Client, path: String, mut stream: Answer) -> Result<()> {
     let mut seen = 0;
     while seen < EVENTS {
-        let frame = tokio::time::timeout(PATIENCE, stream.frame()).await.context("no more events come")?;
+        let frame = tokio::time::timeout(PATIENCE, stream.next()).await.context("no more events come")??;
         let Some(frame) = frame else {
-            stream = client.stream(&path).await?;
+            stream = client.stream(&path, JSON).await?;
             seen = 0;
             continue;
         };
         // Each event is a line.
-        seen += frame?.data_ref().map_or(0, |data| memchr::memchr_iter(b'\n', data).count());
+        seen += memchr::memchr_iter(b'\n', &frame).count();
     }
     Ok(())
 }
@@ -159,7 +177,7 @@ async fn events(client: Client, round: usize) -> Result<f64> {
     let mut watchers = Vec::new();
     for _ in 0..WATCHERS {
         let path = format!("{}?watch=1&resourceVersion=0", pods(&place));
-        let stream = client.stream(&path).await?;
+        let stream = client.stream(&path, JSON).await?;
         watchers.push(tokio::spawn(follow(client.clone(), path, stream)));
     }
     let begin = Instant::now();

@@ -96,7 +96,7 @@ async fn compare(words: &[String]) -> Result<()> {
         print!("{:<40}", load.what);
         beside(&of_all(0), |ours, theirs| ours / theirs);
         beside(&of_all(1), |ours, theirs| theirs / ours);
-        println!("   wanted {}", load.wanted);
+        println!("{}", load.wanted.map(|times| format!("   wanted {times}×")).unwrap_or_default());
     }
     let print = |what: &str, figure: fn(&Taken) -> f64| {
         print!("{what:<40}");
@@ -112,6 +112,6 @@ async fn compare(words: &[String]) -> Result<()> {
 fn main() -> Result<()> {
     let words: Vec<String> = std::env::args().skip(1).filter(|word| !word.starts_with('-')).collect();
     isopod_testkit::netns::isolated(|| {
-        tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(compare(&words))
+        tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(compare(&words))
     })
 }

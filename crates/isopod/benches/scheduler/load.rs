@@ -1,11 +1,10 @@
 //! Makes nodes and pods, and watches how pods get their nodes.
 
 use crate::shapes::{self, Pods, Shape};
-use crate::wire::Client;
+use crate::wire::{Answer, Client, JSON};
 use anyhow::{Context, Result, ensure};
 use bytes::{Bytes, BytesMut};
 use futures::{StreamExt, TryStreamExt, stream};
-use http_body_util::BodyExt;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::HashMap;
@@ -78,7 +77,7 @@ const BOUND: &str = "/api/v1/pods?watch=1&fieldSelector=spec.nodeName!%3D";
 /// Waits until as many pods whose names begin so have a node; gives when each had.
 async fn watch(
     client: Client,
-    mut events: hyper::body::Incoming,
+    mut events: Answer,
     prefix: String,
     count: usize,
 ) -> Result<HashMap<String, Instant>> {
@@ -86,15 +85,15 @@ async fn watch(
     let mut last = Instant::now();
     while seen.len() < count {
         // Others are bound besides, and say nothing about these.
-        let frame = tokio::time::timeout(PATIENCE.saturating_sub(last.elapsed()), events.frame()).await;
+        let frame = tokio::time::timeout(PATIENCE.saturating_sub(last.elapsed()), events.next()).await;
         let frame = frame.with_context(|| format!("{} of {count} pods are bound", seen.len()))?;
-        let Some(frame) = frame else {
+        let Some(frame) = frame? else {
             // A watch that lags behind is ended. A new one begins with all that there are.
-            events = client.stream(BOUND).await?;
+            events = client.stream(BOUND, JSON).await?;
             rest.clear();
             continue;
         };
-        rest.extend_from_slice(frame?.data_ref().context("data")?);
+        rest.extend_from_slice(&frame);
         let now = Instant::now();
         while let Some(end) = memchr::memchr(b'\n', &rest) {
             let event: Event = serde_json::from_slice(&rest.split_to(end + 1))?;
@@ -115,7 +114,7 @@ pub(crate) async fn bind(
     beside: Option<&Value>,
 ) -> Result<Bound> {
     let count = pods.namespaces.len() * pods.count;
-    let events = client.stream(BOUND).await?;
+    let events = client.stream(BOUND, JSON).await?;
     let watch = tokio::spawn(watch(client.clone(), events, prefix.to_owned(), count));
     let others = beside.cloned().map(|pod| tokio::spawn(churn(client.clone(), pod)));
     let mut body = pods.pod.clone();

@@ -146,6 +146,6 @@ fn main() -> Result<()> {
         }
     }
     isopod_testkit::netns::isolated(|| {
-        tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(run(&words, part))
+        tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(run(&words, part))
     })
 }

@@ -1,11 +1,9 @@
 //! A client that costs little: HTTP/2 over TLS with bodies that are ready, on a machine that it shares with the server.
+//! It costs least where one thread runs its connections and all who use them.
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full};
-use hyper::body::Incoming;
-use hyper::client::conn::http2::SendRequest;
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use h2::client::SendRequest;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use std::net::SocketAddr;
@@ -26,6 +24,14 @@ const CONNECT_MAX: Duration = Duration::from_secs(1);
 /// Most that is read from a socket at once.
 const READ_BYTES: usize = 128 << 10;
 
+/// What client-go allows a server: bytes under way on a stream and on a connection, and in one frame.
+const STREAM_WINDOW: u32 = 4 << 20;
+const CONNECTION_WINDOW: u32 = 1 << 30;
+const FRAME_BYTES_MAX: u32 = 1 << 20;
+
+/// Headers that ask for JSON.
+pub(crate) const JSON: &[(&str, &str)] = &[("accept", "application/json")];
+
 /// The isopod that is measured: the one that was built with this, or another that the variable `ISOPOD` names.
 pub(crate) fn binary() -> PathBuf {
     std::env::var_os("ISOPOD").map_or_else(|| env!("CARGO_BIN_EXE_isopod").into(), PathBuf::from)
@@ -35,21 +41,23 @@ pub(crate) fn binary() -> PathBuf {
 #[derive(Clone)]
 pub(crate) struct Client {
     address: SocketAddr,
-    connections: Arc<[SendRequest<Full<Bytes>>]>,
+    connections: Arc<[SendRequest<Bytes>]>,
     next: Arc<AtomicUsize>,
 }
 
-async fn connect(address: SocketAddr, tls: &Arc<rustls::ClientConfig>) -> Result<SendRequest<Full<Bytes>>> {
+async fn connect(address: SocketAddr, tls: &Arc<rustls::ClientConfig>) -> Result<SendRequest<Bytes>> {
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
     // TLS asks for a few kilobytes at a time.
     let stream = BufReader::with_capacity(READ_BYTES, stream);
     let name = ServerName::IpAddress(address.ip().into());
     let stream = tokio_rustls::TlsConnector::from(tls.clone()).connect(name, stream).await?;
-    let handshake = hyper::client::conn::http2::Builder::new(TokioExecutor::new())
-        .initial_stream_window_size(1 << 20)
-        .initial_connection_window_size(1 << 24)
-        .handshake(TokioIo::new(stream));
+    let handshake = h2::client::Builder::new()
+        .enable_push(false)
+        .initial_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(CONNECTION_WINDOW)
+        .max_frame_size(FRAME_BYTES_MAX)
+        .handshake(stream);
     let (sender, connection) = handshake.await?;
     tokio::spawn(connection);
     Ok(sender)
@@ -78,23 +86,34 @@ impl Client {
         Ok(Client { address, connections: opened.into(), next: Arc::default() })
     }
 
-    async fn send(&self, method: &str, path: &str, body: Bytes) -> Result<http::Response<Incoming>> {
+    async fn send(&self, method: &str, path: &str, headers: &[(&str, &str)], body: Bytes) -> Result<Answer> {
         let media = if method == "PATCH" { "application/apply-patch+yaml" } else { "application/json" };
-        let request = http::Request::builder()
-            .method(method)
-            .uri(format!("https://{}{path}", self.address))
-            .header("content-type", media)
-            .header("accept", "application/json")
-            .body(Full::new(body))?;
+        let mut request =
+            http::Request::builder().method(method).uri(format!("https://{}{path}", self.address));
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
+        if !body.is_empty() {
+            request = request.header("content-type", media).header("content-length", body.len());
+        }
         let at = self.next.fetch_add(1, Ordering::Relaxed) % self.connections.len();
-        Ok(self.connections[at].clone().send_request(request).await?)
+        let mut connection = self.connections[at].clone().ready().await?;
+        let (response, mut rest) = connection.send_request(request.body(())?, body.is_empty())?;
+        if !body.is_empty() {
+            rest.send_data(body, true)?;
+        }
+        let (head, body) = response.await?.into_parts();
+        Ok(Answer { status: head.status.as_u16(), body })
     }
 
     /// A request and the bytes of its answer, whatever its status.
     pub(crate) async fn ask(&self, method: &str, path: &str, body: Bytes) -> Result<(u16, Bytes)> {
-        let response = self.send(method, path, body).await?;
-        let status = response.status().as_u16();
-        Ok((status, response.into_body().collect().await?.to_bytes()))
+        let mut answer = self.send(method, path, JSON, body).await?;
+        let mut pieces = Vec::new();
+        while let Some(piece) = answer.next().await? {
+            pieces.push(piece);
+        }
+        Ok((answer.status, if pieces.len() == 1 { pieces.remove(0) } else { pieces.concat().into() }))
     }
 
     /// A request that must succeed.
@@ -105,10 +124,30 @@ impl Client {
     }
 
     /// An answer that goes on.
-    pub(crate) async fn stream(&self, path: &str) -> Result<Incoming> {
-        let response = self.send("GET", path, Bytes::new()).await?;
-        ensure!(response.status().is_success(), "GET {path}: {}", response.status());
-        Ok(response.into_body())
+    pub(crate) async fn stream(&self, path: &str, headers: &[(&str, &str)]) -> Result<Answer> {
+        let answer = self.send("GET", path, headers, Bytes::new()).await?;
+        ensure!(answer.status < 300, "GET {path}: {}", answer.status);
+        Ok(answer)
+    }
+}
+
+/// An answer whose body is still to come.
+pub(crate) struct Answer {
+    status: u16,
+    body: h2::RecvStream,
+}
+
+impl Answer {
+    /// The next piece of the body; none at its end.
+    pub(crate) async fn next(&mut self) -> Result<Option<Bytes>> {
+        let piece = match self.body.data().await.transpose() {
+            Ok(Some(piece)) => piece,
+            // So a server ends that has answered before it has read all of the request.
+            Err(error) if error.reason() != Some(h2::Reason::NO_ERROR) => return Err(error.into()),
+            _ => return Ok(None),
+        };
+        self.body.flow_control().release_capacity(piece.len())?;
+        Ok(Some(piece))
     }
 }
 

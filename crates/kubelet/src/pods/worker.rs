@@ -353,7 +353,8 @@ impl Worker {
 
     fn spawn(&mut self, op: Op, work: impl Future<Output = Done> + Send + 'static) {
         tracing::debug!(pod = name_of(&self.pod), ?op, ms = self.age(), "step begins");
-        let task = self.ops.spawn(work);
+        // Boxed, so that all steps are tasks of one type.
+        let task = self.ops.spawn(futures::FutureExt::boxed(work));
         self.names.insert(task.id(), op.clone());
         if let Some(old) = self.aborts.insert(op, task) {
             old.abort();

@@ -93,7 +93,7 @@ fn every_crate_inherits_the_lints() {
 /// Layers as ARCHITECTURE.md describes them; an edge may only point down.
 fn layer(name: &str) -> u8 {
     match name {
-        "isopod-api" | "isopod-csi" | "isopod-kv" | "isopod-cri" | "isopod-plugins" => 0,
+        "isopod-api" | "isopod-csi" | "isopod-kinds" | "isopod-kv" | "isopod-cri" | "isopod-plugins" => 0,
         "isopod-apiextensions"
         | "isopod-cel"
         | "isopod-console"
