@@ -155,7 +155,8 @@ impl ApiServer {
         let bytes = read_body(body).await?;
         let object = decode_object(ctx, &bytes, resource, options.field_validation)?;
         let manager = Manager::of(ctx, &options);
-        let write = Write { name: "", ..self.answered_write(ctx, resource, &options, &manager) };
+        let wanted = respond::wanted(ctx, resource);
+        let write = Write { name: "", wanted, ..self.write(ctx, resource, &options, &manager) };
         let created = write.create(object).await?;
         respond::object(ctx, resource, 201, Shown::Written(created))
     }
@@ -179,7 +180,8 @@ impl ApiServer {
             )));
         }
         let manager = Manager::of(ctx, &options);
-        let write = self.answered_write(ctx, resource, &options, &manager);
+        let wanted = respond::wanted(ctx, resource);
+        let write = Write { wanted, ..self.write(ctx, resource, &options, &manager) };
         write.check_named(name_of(&object))?;
         let mut change = |current: &Value| {
             write.check_uid(&object, current)?;
@@ -220,7 +222,8 @@ impl ApiServer {
         }
         let options = WriteOptions::parse(&ctx.query, "PatchOptions", apply)?;
         let manager = Manager { recorded: apply, ..Manager::of(ctx, &options) };
-        let write = self.answered_write(ctx, resource, &options, &manager);
+        let wanted = respond::wanted(ctx, resource);
+        let write = Write { wanted, ..self.write(ctx, resource, &options, &manager) };
         let updated = match &patch {
             Patch::Apply(document) => crate::apply::serve(&write, part, document).await?,
             ordinary => {
@@ -275,17 +278,6 @@ impl ApiServer {
         let write = self.write(ctx, resource, &write_options, &manager);
         let deleted = write.delete_collection(&filter, &list_options, &options).await;
         page(ctx, resource, &list_options, deleted)
-    }
-
-    /// A write whose object is the answer.
-    fn answered_write<'a>(
-        &'a self,
-        ctx: &'a Ctx,
-        resource: &'a Arc<Resource>,
-        options: &'a WriteOptions,
-        manager: &'a Manager,
-    ) -> Write<'a> {
-        Write { wanted: respond::wanted(ctx, resource), ..self.write(ctx, resource, options, manager) }
     }
 
     /// The write of a request on the object its path names.

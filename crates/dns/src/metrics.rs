@@ -35,7 +35,7 @@ pub(crate) static METRICS: LazyLock<Metrics> = LazyLock::new(|| {
 /// Serves `/metrics` until `shutdown`.
 pub(crate) async fn serve(at: Option<SocketAddr>, shutdown: &CancellationToken) {
     let Some(at) = at else { return };
-    plain::serve(at, Arc::new(respond), |_| {}, shutdown.clone()).await;
+    plain::serve(at, Arc::new(respond), Box::new(drop), shutdown.clone()).await;
 }
 
 /// The server's own metrics. In `isopod server` the registry holds those of the whole process, with which whoever is on

@@ -2,7 +2,7 @@
 //!
 //! Generic code is compiled in each crate that uses it, unless one below has it already; that of a pod alone is some
 //! hundred kilobytes. This holds among crates that are optimised for size: see CONTRIBUTING.md, "What a build costs".
-//! To depend on this crate is all that it takes.
+//! Such a crate only has to name this one, be it by `use isopod_kinds as _`.
 
 #![warn(missing_docs)]
 

@@ -142,7 +142,7 @@ pub fn run(
         let server = tokio::spawn(server::run(kubelet.clone(), listener));
         background(&kubelet, &informers, on_pod_cidr, &mut tasks);
         if let Some(at) = kubelet.config.healthz {
-            tasks.spawn(plain::serve(at, Arc::new(health), |_| {}, kubelet.shutdown.clone()));
+            tasks.spawn(plain::serve(at, Arc::new(health), Box::new(drop), kubelet.shutdown.clone()));
         }
         shutdown.cancelled().await;
         tasks.0.shutdown().await;

@@ -117,7 +117,7 @@ impl Health {
                 };
                 let mut at = self.everywhere.unwrap_or((Ipv4Addr::UNSPECIFIED, 0).into());
                 at.set_port(port);
-                tokio::spawn(plain::serve(at, handler, taken, stop.clone()));
+                tokio::spawn(plain::serve(at, handler, Box::new(taken), stop.clone()));
                 stop
             });
         }
@@ -173,7 +173,7 @@ pub(crate) fn serve(
             "/livez" => health.answer(true),
             _ => answer(404, "text/plain", "404 page not found\n"),
         });
-        servers.spawn(plain::serve(config.listen(at), handler, |_| {}, shutdown.clone()));
+        servers.spawn(plain::serve(config.listen(at), handler, Box::new(drop), shutdown.clone()));
     }
     if let Some(at) = config.metrics_bind_address {
         let handler: Handler = Arc::new(move |path| match path {
@@ -182,7 +182,7 @@ pub(crate) fn serve(
             "/proxyMode" => answer(200, "text/plain", mode.to_string()),
             _ => answer(404, "text/plain", "404 page not found\n"),
         });
-        servers.spawn(plain::serve(at, handler, |_| {}, shutdown));
+        servers.spawn(plain::serve(at, handler, Box::new(drop), shutdown));
     }
     async move { while servers.join_next().await.is_some() {} }
 }

@@ -1,12 +1,12 @@
 //! A small HTTP server without TLS, for health and metrics on the machine itself: one handler from path to answer.
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use http_body_util::Full;
 use hyper::{Request, Response, body::Incoming, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use std::io;
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
@@ -25,28 +25,19 @@ pub type Answer = Response<Full<Bytes>>;
 /// From path to answer.
 pub type Handler = Arc<dyn Fn(&str) -> Answer + Send + Sync>;
 
+/// Is told why an address cannot be had.
+pub type Taken = Box<dyn FnOnce(io::Error) + Send>;
+
 /// Serves until `shutdown`. An address that is taken is tried again: it does not stop a part from its work. `taken` is
 /// told the first time.
 pub fn serve(
     at: SocketAddr,
     handler: Handler,
-    taken: impl FnOnce(io::Error) + Send + 'static,
-    shutdown: CancellationToken,
-) -> Pin<Box<dyn Future<Output = ()> + Send>> {
-    serve_boxed(at, handler, Box::new(taken), shutdown)
-}
-
-/// Compiled here, and once.
-fn serve_boxed(
-    at: SocketAddr,
-    handler: Handler,
     taken: Taken,
     shutdown: CancellationToken,
-) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+) -> BoxFuture<'static, ()> {
     Box::pin(run(at, handler, taken, shutdown))
 }
-
-type Taken = Box<dyn FnOnce(io::Error) + Send>;
 
 async fn run(at: SocketAddr, handler: Handler, taken: Taken, shutdown: CancellationToken) {
     let mut taken = Some(taken);
