@@ -144,7 +144,10 @@ fn the_page_comes_although_networks_change() -> Result<()> {
         // A person does this when the browser says so in a page of its own.
         until("the page itself is there", Duration::from_secs(60), || {
             browser.open(&url)?;
-            ensure!(browser.script("return document.title", &[])? == "isopod", "a page of the browser");
+            // As soon as the console has drawn a view, that view's name stands before its own.
+            let title = browser.script("return document.title", &[])?;
+            let is_ours = title.as_str().is_some_and(|title| title.ends_with("isopod"));
+            ensure!(is_ours, "a page of the browser: {title}");
             Ok(())
         })?;
         browser.see("//span[@class='user' and .='kubernetes-admin']")?;
