@@ -31,7 +31,7 @@ pub(super) fn parse(text: &'static str, facts: &mut Facts) {
     }
     let rank = |group: &str| facts.groups.iter().position(|known| known.name == group);
     let mut resources = std::mem::take(&mut facts.resources);
-    resources.sort_by_key(|resource| rank(&resource.group));
+    resources.sort_by_cached_key(|resource| rank(&resource.group));
     facts.resources = resources;
 }
 

@@ -254,8 +254,9 @@ fn holds(list: &[Value], item: &Value, key: Option<&str>) -> bool {
 fn in_order(merged: Vec<Value>, order: &[Value], server_order: &[Value], key: Option<&str>) -> Vec<Value> {
     let (mut named, mut others): (Vec<Value>, Vec<Value>) =
         merged.into_iter().partition(|item| holds(order, item, key));
-    named.sort_by_key(|item| position(order, item, key));
-    others.sort_by_key(|item| position(server_order, item, key).unwrap_or(usize::MAX));
+    for (items, order) in [(&mut named, order), (&mut others, server_order)] {
+        items.sort_by_cached_key(|item| position(order, item, key).unwrap_or(usize::MAX));
+    }
     let mut out = Vec::with_capacity(named.len() + others.len());
     let mut named = named.into_iter().peekable();
     let mut others = others.into_iter().peekable();

@@ -235,8 +235,7 @@ impl Parser {
         for at in 0..self.types.types.len() {
             let mut shown = Vec::new();
             self.show(TypeId(at as u32), &mut shown);
-            let name = |number: &u32| self.types.str(self.types.fields[*number as usize].json).to_owned();
-            shown.sort_by_key(name);
+            shown.sort_by_cached_key(|number| self.types.str(self.types.fields[*number as usize].json));
             assert!(shown.len() <= FIELDS_MAX, "a type has too many fields to decode");
             let start = self.types.by_name.len() as u32;
             self.types.by_name.extend(shown);
@@ -244,7 +243,7 @@ impl Parser {
         }
         let types = &self.types;
         let mut ordered: Vec<u32> = (0..types.types.len() as u32).collect();
-        ordered.sort_by_key(|number| {
+        ordered.sort_by_cached_key(|number| {
             let def = &types.types[*number as usize];
             (types.str(types.packages[def.package as usize].key), types.str(def.name))
         });

@@ -206,7 +206,10 @@ impl Remote {
             }
         }
         let stream = self.dial(address).await?;
-        if stream.get_ref().1.alpn_protocol() != Some(HTTP2) {
+        let multiplexes = stream.get_ref().1.alpn_protocol() == Some(HTTP2);
+        // As what tunnels speak over, so that HTTP is compiled once for both.
+        let stream: Box<dyn Stream> = Box::new(stream);
+        if !multiplexes {
             *request.uri_mut() = path;
             let host = address.to_string().parse().map_err(|_| "bad address".to_owned())?;
             request.headers_mut().insert(header::HOST, host);

@@ -6,6 +6,7 @@ use http::{HeaderValue, Request, Response};
 use http_body_util::{BodyExt, Empty};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
+use isopod_cri::BoxedIo;
 use k8s_openapi::api::core::v1::HTTPHeader;
 use tokio::time::{Instant, timeout_at};
 use url::{Position, Url};
@@ -81,10 +82,10 @@ impl Ask<'_> {
         let port = self.url.port_or_known_default().unwrap_or(80);
         let stream = connect(host, port).await.map_err(Failure::Unanswered)?;
         if self.url.scheme() != "https" {
-            return over(stream, request).await;
+            return over(Box::new(stream), request).await;
         }
         match tls::connect(host.trim_matches(['[', ']']), stream).await {
-            Ok(stream) => over(stream, request).await,
+            Ok(stream) => over(Box::new(stream), request).await,
             Err(e) if tls::is_plain(&e) => {
                 Err(Failure::Plain("http: server gave HTTP response to HTTPS client".to_owned()))
             }
@@ -93,13 +94,10 @@ impl Ask<'_> {
     }
 }
 
-async fn over<S>(
-    stream: S,
+async fn over(
+    stream: BoxedIo,
     request: Request<Empty<Bytes>>,
-) -> Result<(Response<Incoming>, AbortOnDrop), Failure>
-where
-    S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin + Send + 'static,
-{
+) -> Result<(Response<Incoming>, AbortOnDrop), Failure> {
     let failed = |e: hyper::Error| Failure::Unanswered(e.to_string());
     // Some servers know names of headers only as Go writes them.
     let (mut sender, connection) = hyper::client::conn::http1::Builder::new()
