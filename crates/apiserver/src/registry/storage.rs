@@ -181,7 +181,8 @@ impl Stored {
         let key = self.key(text("namespace"), text("name"));
         let store_key = format!("{}{key}", self.cache.spec.prefix);
         let foreign = self.form.foreign(&object).await?;
-        let value = Bytes::from(self.encode(&store_key, foreign.as_ref().unwrap_or(&object))?);
+        // A store in this process keeps these very bytes, and would keep with them the room that the encoder has left over.
+        let value = Bytes::copy_from_slice(&self.encode(&store_key, foreign.as_ref().unwrap_or(&object))?);
         if let Some(foreign) = foreign {
             // What the webhook makes of it is what everybody will read.
             object = self.shown(self.form.revive(foreign)?).await?;
