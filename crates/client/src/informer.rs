@@ -131,15 +131,16 @@ impl<K: Resource + Send + Sync + 'static> Informer<K> {
         }
     }
 
-    fn apply(&self, object: K) {
-        let key = ObjectKey::of(&object);
+    /// Whether the cache has this very state of an object.
+    fn knows(&self, key: &ObjectKey, object: &K) -> bool {
+        let known = self.0.store.get(key);
+        known.is_some_and(|known| known.meta().resource_version == object.meta().resource_version)
+    }
+
+    fn apply(&self, key: &ObjectKey, object: K) {
         let handlers = self.0.handlers.lock();
-        let known = self.0.store.get(&key);
-        if known.is_some_and(|known| known.meta().resource_version == object.meta().resource_version) {
-            return;
-        }
         let new = Arc::new(object);
-        let change = match self.0.store.insert(&key, new.clone()) {
+        let change = match self.0.store.insert(key, new.clone()) {
             None => Change::Added(new),
             Some(old) => Change::Updated { old, new },
         };
@@ -219,8 +220,12 @@ impl<K: Resource + Send + Sync + 'static> Reflect<K> {
             Event::Listing => self.listed.clear(),
             Event::Listed(mut object) => {
                 (self.slim)(&mut object);
-                self.listed.insert(ObjectKey::of(&object));
-                self.informer.apply(object);
+                let key = ObjectKey::of(&object);
+                // Unlike a watch, a list brings also what has not changed.
+                if !self.informer.knows(&key, &object) {
+                    self.informer.apply(&key, object);
+                }
+                self.listed.insert(key);
             }
             Event::Complete => {
                 let listed = std::mem::take(&mut self.listed);
@@ -233,7 +238,7 @@ impl<K: Resource + Send + Sync + 'static> Reflect<K> {
             }
             Event::Changed(mut object) => {
                 (self.slim)(&mut object);
-                self.informer.apply(object);
+                self.informer.apply(&ObjectKey::of(&object), object);
             }
             Event::Deleted(mut object) => {
                 (self.slim)(&mut object);

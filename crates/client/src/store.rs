@@ -58,6 +58,10 @@ impl Content {
     }
 
     fn list_namespace(&self, namespace: &str) -> Vec<Object> {
+        // Each change of a pod asks this of several kinds, most of which most clusters do not use.
+        if self.objects.is_empty() {
+            return Vec::new();
+        }
         let (from, to) = namespace_range(namespace);
         let range = (Bound::Included(from.as_str()), Bound::Excluded(to.as_str()));
         self.objects.range::<str, _>(range).map(|(_, object)| object.clone()).collect()
@@ -195,7 +199,7 @@ impl<K: Send + Sync + 'static> Store<K> {
 
 /// `0` is the character after `/`.
 fn namespace_range(namespace: &str) -> (String, String) {
-    (format!("{namespace}/"), format!("{namespace}0"))
+    ([namespace, "/"].concat(), [namespace, "0"].concat())
 }
 
 /// The name of the index of [`controller_uid`], by convention.
