@@ -35,7 +35,7 @@ pub(crate) struct Load {
     pub(crate) run: fn(Client, usize) -> BoxFuture<'static, Result<f64>>,
 }
 
-pub(crate) const LOADS: [Load; 6] = [
+pub(crate) const LOADS: [Load; 7] = [
     Load {
         what: "GET a pod, 64 at once",
         wanted: Some(10),
@@ -47,6 +47,12 @@ pub(crate) const LOADS: [Load; 6] = [
         wanted: Some(20),
         times: LISTS,
         run: |client, _| Box::pin(lists(client, JSON)),
+    },
+    Load {
+        what: "the same LIST, compressed",
+        wanted: None,
+        times: LISTS,
+        run: |client, _| Box::pin(lists(client, &[("accept", "application/json"), GZIP])),
     },
     Load {
         what: "the same LIST in protobuf",
