@@ -37,7 +37,7 @@ impl Program {
 /// isopod's.
 pub(crate) fn ours() -> Program {
     let binary = wire::binary();
-    Program { name: "isopod", etcd: (binary.clone(), &["etcd"]), api: (binary, &["kube-apiserver"]) }
+    Program { name: "isopod", etcd: (binary.into(), &["etcd"]), api: (binary.into(), &["kube-apiserver"]) }
 }
 
 /// The same, and upstream's from `target/tools/kubernetes-server`, where `scripts/install-peer` puts it.

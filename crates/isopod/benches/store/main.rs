@@ -45,7 +45,7 @@ fn programs() -> Result<[Program; 2]> {
     let tools = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/tools/etcd-3.5/usr/bin/etcd");
     let theirs = [tools, PathBuf::from("/usr/bin/etcd")].into_iter().find(|path| path.exists());
     Ok([
-        Program::new(env!("CARGO_BIN_EXE_isopod").into(), &["etcd"]),
+        Program::new(isopod_testkit::product(env!("CARGO_BIN_EXE_isopod")).into(), &["etcd"]),
         Program::new(theirs.context("no etcd to compare with: run scripts/install-deps test")?, &[]),
     ])
 }

@@ -31,7 +31,7 @@ impl Report {
 }
 
 pub(crate) fn binary() -> &'static Path {
-    Path::new(env!("CARGO_BIN_EXE_isopod"))
+    isopod_testkit::product(env!("CARGO_BIN_EXE_isopod"))
 }
 
 fn start_times(report: &mut Report) -> Result<()> {

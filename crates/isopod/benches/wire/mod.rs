@@ -7,7 +7,7 @@ use h2::client::SendRequest;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -32,9 +32,9 @@ const FRAME_BYTES_MAX: u32 = 1 << 20;
 /// Headers that ask for JSON.
 pub(crate) const JSON: &[(&str, &str)] = &[("accept", "application/json")];
 
-/// The isopod that is measured: the one that was built with this, or another that the variable `ISOPOD` names.
-pub(crate) fn binary() -> PathBuf {
-    std::env::var_os("ISOPOD").map_or_else(|| env!("CARGO_BIN_EXE_isopod").into(), PathBuf::from)
+/// The isopod that is measured.
+pub(crate) fn binary() -> &'static Path {
+    isopod_testkit::product(env!("CARGO_BIN_EXE_isopod"))
 }
 
 /// The administrator's connections to an API server, used in turn.

@@ -56,7 +56,7 @@ fn turn() -> MutexGuard<'static, ()> {
 }
 
 fn binary() -> &'static Path {
-    Path::new(env!("CARGO_BIN_EXE_isopod"))
+    isopod_testkit::product(env!("CARGO_BIN_EXE_isopod"))
 }
 
 /// Copies the binary by a process of its own. Had this one the copy open, what other tests start meanwhile would have it

@@ -78,7 +78,8 @@ fn parcel(namespace: &str, name: &str, owner: &str) -> String {
 #[test]
 fn a_server_of_upstreams_library() -> Result<()> {
     let server = extension_server()?;
-    let cluster = Cluster::start(Path::new(env!("CARGO_BIN_EXE_isopod")), &ClusterOptions::default())?;
+    let cluster =
+        Cluster::start(isopod_testkit::product(env!("CARGO_BIN_EXE_isopod")), &ClusterOptions::default())?;
     let directory = cluster.directory.path();
     let mut image = Image::new(IMAGE).copy(&server, "/extension-server")?.directory("tmp");
     image.entrypoint = vec!["/extension-server".into()];

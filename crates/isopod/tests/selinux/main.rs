@@ -24,7 +24,8 @@ fn main() -> Result<()> {
     run_ok(Command::new("cp").arg("-a").arg(policy.trim_end()).arg(file("policy")))?;
     std::fs::write(file("programs"), "/usr/sbin/nft\n/usr/bin/stat\n")?;
     std::fs::copy(std::env::current_exe()?, file("driver"))?;
-    std::fs::copy(env!("CARGO_BIN_EXE_isopod"), file("isopod")).context("copy the binary")?;
+    std::fs::copy(isopod_testkit::product(env!("CARGO_BIN_EXE_isopod")), file("isopod"))
+        .context("copy the binary")?;
     let path = std::env::var_os("PATH").context("PATH")?;
     let kubectl = std::env::split_paths(&path).map(|dir| dir.join("kubectl")).find(|file| file.is_file());
     std::fs::copy(kubectl.context("kubectl is not in PATH")?, file("kubectl"))?;

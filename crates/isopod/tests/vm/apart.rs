@@ -1,6 +1,6 @@
 //! Whole nodes that share no link, connected by the kernel's WireGuard. Kernels of hosts for containers often have none.
 
-use super::{boot, kubectl};
+use super::{binary, boot, kubectl};
 use anyhow::{Context, Result, ensure};
 use isopod_testkit::{Agent, Cluster, ClusterOptions, busybox, run_ok, until};
 use std::os::unix::fs::PermissionsExt;
@@ -18,7 +18,7 @@ fn pods_of_nodes_that_share_no_link() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let file = |name: &str| dir.path().join(name);
     std::fs::copy(std::env::current_exe()?, file("test"))?;
-    std::fs::copy(env!("CARGO_BIN_EXE_isopod"), file("isopod")).context("copy the binary")?;
+    std::fs::copy(binary(), file("isopod")).context("copy the binary")?;
     std::fs::copy(kubectl()?, file("kubectl")).context("copy kubectl")?;
     std::fs::write(file("programs"), "/usr/sbin/nft\n/usr/sbin/ip\n/usr/bin/nsenter\n")?;
     std::fs::rename(busybox(IMAGE)?.write(dir.path())?, file("busybox.tar"))?;

@@ -60,6 +60,10 @@ fn expect(found: &BTreeMap<&str, Vec<&str>>, section: &str, wanted: &[&str]) -> 
     Ok(())
 }
 
+fn binary() -> &'static Path {
+    isopod_testkit::product(env!("CARGO_BIN_EXE_isopod"))
+}
+
 fn kubectl() -> Result<std::path::PathBuf> {
     let path = std::env::var_os("PATH").context("PATH")?;
     std::env::split_paths(&path)
@@ -72,7 +76,7 @@ fn kubectl() -> Result<std::path::PathBuf> {
 fn a_node_on_control_groups_version_2() -> Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let dir = tempfile::tempdir()?;
-    std::fs::copy(env!("CARGO_BIN_EXE_isopod"), dir.path().join("isopod")).context("copy the binary")?;
+    std::fs::copy(binary(), dir.path().join("isopod")).context("copy the binary")?;
     std::fs::copy(kubectl()?, dir.path().join("kubectl")).context("copy kubectl")?;
     for file in ["run", "pods.yaml"] {
         std::fs::copy(root.join("crates/isopod/tests/vm").join(file), dir.path().join(file))?;

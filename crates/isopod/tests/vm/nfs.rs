@@ -1,6 +1,6 @@
 //! Volumes on the kernel's own NFS server. Kernels of hosts for containers may have neither server nor client.
 
-use super::{boot, expect, kubectl, sections};
+use super::{binary, boot, expect, kubectl, sections};
 use anyhow::{Context, Result, ensure};
 use isopod_testkit::{Packages, busybox, run_ok};
 use std::path::Path;
@@ -20,7 +20,7 @@ fn pods_keep_files_on_an_nfs_server() -> Result<()> {
 
     let dir = tempfile::tempdir()?;
     run_ok(Command::new("cp").arg("-a").arg(packages.root()).arg(dir.path().join("packages")))?;
-    std::fs::copy(env!("CARGO_BIN_EXE_isopod"), dir.path().join("isopod")).context("copy the binary")?;
+    std::fs::copy(binary(), dir.path().join("isopod")).context("copy the binary")?;
     std::fs::copy(kubectl()?, dir.path().join("kubectl")).context("copy kubectl")?;
     let files = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/vm");
     std::fs::copy(files.join("run-nfs"), dir.path().join("run"))?;

@@ -1,7 +1,7 @@
 //! The Debian package: a cluster starts from its unit, outlives a crash of the server and a reboot of the machine,
 //! and nothing is left of it once it is purged.
 
-use super::{boot, expect, kubectl, sections};
+use super::{binary, boot, expect, kubectl, sections};
 use anyhow::{Context, Result, ensure};
 use std::path::Path;
 use std::process::Command;
@@ -11,7 +11,7 @@ fn from_its_installation_to_its_removal() -> Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let dir = tempfile::tempdir()?;
     let packed = Command::new(root.join("scripts/deb"))
-        .args([Path::new(env!("CARGO_BIN_EXE_isopod")), dir.path()])
+        .args([binary(), dir.path()])
         .output()
         .context("run scripts/deb")?;
     ensure!(packed.status.success(), "{}", String::from_utf8_lossy(&packed.stderr));

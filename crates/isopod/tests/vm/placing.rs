@@ -1,6 +1,6 @@
 //! What machines for tests rarely have: several memory nodes and swap, and a kernel that criu knows.
 
-use super::{boot_with, expect, kubectl, sections};
+use super::{binary, boot_with, expect, kubectl, sections};
 use anyhow::{Context, Result, ensure};
 use isopod_testkit::{Packages, busybox, run_ok};
 use std::path::Path;
@@ -19,7 +19,7 @@ fn pods_get_processors_memory_and_swap_of_their_own() -> Result<()> {
 
     let dir = tempfile::tempdir()?;
     run_ok(Command::new("cp").arg("-a").arg(packages.root()).arg(dir.path().join("packages")))?;
-    std::fs::copy(env!("CARGO_BIN_EXE_isopod"), dir.path().join("isopod")).context("copy the binary")?;
+    std::fs::copy(binary(), dir.path().join("isopod")).context("copy the binary")?;
     std::fs::copy(kubectl()?, dir.path().join("kubectl")).context("copy kubectl")?;
     let files = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/vm");
     std::fs::copy(files.join("run-placing"), dir.path().join("run"))?;
