@@ -62,8 +62,8 @@ async fn compare(words: &[String]) -> Result<()> {
     }
     println!("per second, on {} cores shared with the client", std::thread::available_parallelism()?);
     println!(
-        "{:<40}{:>12}{:>12}{:>8}{:>12}",
-        "", "isopod", "upstream", "ratio", "CPU for each in µs, in the same order"
+        "{:<40}{:>12}{:>12}{:>8}   CPU for each in µs, in the same order",
+        "", "isopod", "upstream", "ratio"
     );
     let mut servers = Vec::new();
     for program in &programs {
