@@ -166,13 +166,14 @@ impl Group {
                 self.step(to, vec![Input::Message(message)]);
             }
             Packet::Snapshot(message, chunks) => {
-                if !lost {
-                    let mut receiver = self.members[&to].snapshot_receiver();
-                    chunks.iter().for_each(|chunk| receiver.push(chunk).unwrap());
+                let mut receiver = (!lost).then(|| self.members[&to].snapshot_receiver());
+                receiver.take_if(|receiver| chunks.iter().any(|chunk| receiver.push(chunk).is_err()));
+                let delivered = receiver.is_some();
+                if let Some(receiver) = receiver {
                     let snapshot = receiver.finish(message).unwrap();
                     self.step(to, vec![Input::Snapshot(Box::new(snapshot))]);
                 }
-                self.step(from, vec![Input::SnapshotSent { to, delivered: !lost }]);
+                self.step(from, vec![Input::SnapshotSent { to, delivered }]);
             }
         }
         true

@@ -43,6 +43,8 @@ pub(crate) struct Shared {
     disk_full: AtomicBool,
     /// Set while the disk would not hold what comes next.
     disk_low: AtomicBool,
+    /// The last snapshot that had no place on the disk: the index applied then, and bytes that it has at least.
+    unplaced_snapshot: Mutex<(u64, u64)>,
     /// Set once the log is in an unknown state.
     log_failed: AtomicBool,
     /// The outcome of the comparison by which a member begins.
@@ -70,6 +72,7 @@ impl Shared {
             disk_bytes: AtomicU64::new(0),
             disk_full: AtomicBool::new(false),
             disk_low: AtomicBool::new(false),
+            unplaced_snapshot: Mutex::default(),
             log_failed: AtomicBool::new(false),
             checked: watch::Sender::new(None),
         }
@@ -242,6 +245,17 @@ impl Shared {
 
     pub(crate) fn is_disk_low(&self) -> bool {
         self.disk_low.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_unplaced_snapshot(&self, bytes: u64) {
+        let applied = self.state.read().applied_index();
+        *self.unplaced_snapshot.lock() = (applied, bytes);
+    }
+
+    /// Bytes of a snapshot that had no place, for as long as the member has not got on without it; else 0.
+    pub(super) fn unplaced_snapshot_bytes(&self) -> u64 {
+        let (applied, bytes) = *self.unplaced_snapshot.lock();
+        if applied == self.state.read().applied_index() { bytes } else { 0 }
     }
 
     pub(super) fn set_log_failed(&self) {

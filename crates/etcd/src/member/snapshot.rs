@@ -112,8 +112,13 @@ impl SnapshotReceiver {
             self.file = Some((Temporary { storage: self.storage.clone(), name, kept: false }, file));
         }
         let Some((_, file)) = &mut self.file else { return Ok(()) };
-        file.write_at(self.offset, piece)?;
-        self.offset += piece.len() as u64;
+        let end = self.offset + piece.len() as u64;
+        file.write_at(self.offset, piece).inspect_err(|error| {
+            if error.kind() == io::ErrorKind::StorageFull {
+                self.shared.set_unplaced_snapshot(end);
+            }
+        })?;
+        self.offset = end;
         Ok(())
     }
 

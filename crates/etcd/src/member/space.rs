@@ -54,7 +54,9 @@ impl Member {
     /// What the disk must be able to hold beside what it holds: the next checkpoint, and the log until it is written.
     fn needed_bytes(&self) -> u64 {
         // The state counts each version with what it takes in memory, which is more than in a file.
-        let checkpoint = self.shared.state.read().size_bytes() as u64;
+        let own = self.shared.state.read().size_bytes() as u64;
+        // That of a member which is far behind says nothing about the state that it is to get.
+        let checkpoint = own.max(self.shared.unplaced_snapshot_bytes());
         let log = self.checkpoint_due_bytes().saturating_sub(self.wal.bytes());
         checkpoint + log + PIECES_LEFT * self.wal.allocation_bytes()
     }

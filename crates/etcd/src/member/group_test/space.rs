@@ -20,6 +20,31 @@ fn a_follower_sees_that_its_disk_was_filled_though_it_writes_nothing() {
     group.until("the alarm", alarm);
 }
 
+#[test]
+fn a_snapshot_without_a_place_raises_the_alarm_where_the_own_state_would_fit() {
+    let mut group = Group::new(3, 14);
+    let (leader, follower) = (group.leader(), group.follower());
+    group.config.checkpoint_log_bytes = 16 << 10;
+    group.config.clear_no_space = true;
+    group.crash(follower);
+    group.start(follower);
+    group.cut.insert(follower);
+    let storage = group.storages[&follower].clone();
+    storage.set_capacity(Some(storage.used() + (256 << 10)));
+    for n in 0..100 {
+        group.propose(leader, Op::Put(PutRequest::new(format!("{n}"), vec![b'x'; 8 << 10]))).unwrap();
+    }
+    group.members.get_mut(&leader).unwrap().checkpoint().unwrap();
+    assert!(!group.members[&follower].shared.is_disk_low());
+    group.cut.clear();
+    let alarm =
+        |group: &Group| group.members[&leader].state().alarms().iter().any(|a| a.member_id == follower);
+    group.until("the alarm", alarm);
+    storage.set_capacity(None);
+    group.until("the end of the alarm", |group| !alarm(group));
+    group.agree();
+}
+
 /// The log has room for the alarm when the disk has none for the log any more.
 #[test]
 fn a_disk_filled_at_one_stroke_raises_the_alarm_and_stalls_nobody() {
