@@ -166,16 +166,22 @@ impl Group {
                 self.step(to, vec![Input::Message(message)]);
             }
             Packet::Snapshot(message, chunks) => {
-                let mut receiver = (!lost).then(|| self.members[&to].snapshot_receiver());
-                receiver.take_if(|receiver| chunks.iter().any(|chunk| receiver.push(chunk).is_err()));
-                let delivered = receiver.is_some();
-                if let Some(receiver) = receiver {
-                    let snapshot = receiver.finish(message).unwrap();
-                    self.step(to, vec![Input::Snapshot(Box::new(snapshot))]);
-                }
+                let delivered = !lost && self.receive_snapshot(to, message, &chunks);
                 self.step(from, vec![Input::SnapshotSent { to, delivered }]);
             }
         }
+        true
+    }
+
+    /// Whether the member's disk had a place for it.
+    fn receive_snapshot(&mut self, id: u64, message: PeerMessage, chunks: &[Bytes]) -> bool {
+        let mut receiver = self.members[&id].snapshot_receiver();
+        if let Err(error) = chunks.iter().try_for_each(|chunk| receiver.push(chunk)) {
+            assert_eq!(error.kind(), std::io::ErrorKind::StorageFull, "{error}");
+            return false;
+        }
+        let snapshot = receiver.finish(message).unwrap();
+        self.step(id, vec![Input::Snapshot(Box::new(snapshot))]);
         true
     }
 
