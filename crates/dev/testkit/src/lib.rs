@@ -19,6 +19,7 @@ pub mod netns;
 pub mod plugin;
 mod product;
 mod refusals;
+pub mod sandbox;
 mod saved;
 mod shared;
 mod wait;

@@ -1,6 +1,6 @@
 //! Admission policies, published and hand-written, applied with kubectl.
 
-use crate::{control_plane, turn};
+use crate::{control_plane, sandbox};
 use anyhow::{Result, ensure};
 use isopod_testkit::{Cluster, Finished, run, until};
 use std::time::Duration;
@@ -14,7 +14,7 @@ pub(crate) fn apply(cluster: &Cluster, manifest: &str) -> Result<Finished> {
 
 #[test]
 fn policies_are_applied() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let cluster = control_plane()?;
     limits_by_parameters(&cluster)?;
     additions(&cluster)?;

@@ -1,6 +1,6 @@
 //! Agents that join with a token, and their certificates.
 
-use crate::{BUSYBOX, binary, turn};
+use crate::{BUSYBOX, binary, sandbox};
 use anyhow::{Context, Result, ensure};
 use isopod_testkit::{Agent, Cluster, ClusterOptions, busybox, eventually, run_ok};
 use std::path::PathBuf;
@@ -37,7 +37,7 @@ fn is_ready(cluster: &Cluster, node: &str) -> bool {
 
 #[test]
 fn a_machine_joins_by_a_token() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let mut cluster = Cluster::start(binary(), &ClusterOptions::default())?;
     let server = format!("https://{}:6443", cluster.host.address);
     let token = cluster.isopod(&["token"], &["create", "--node"])?;
@@ -107,7 +107,7 @@ fn a_machine_joins_by_a_token() -> Result<()> {
 /// A router lies between the two nodes, and it knows nothing of pods.
 #[test]
 fn a_machine_joins_from_another_network() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let mut cluster = Cluster::start(binary(), &ClusterOptions::default())?;
     cluster.import(&busybox(BUSYBOX)?.write(cluster.directory.path())?)?;
     let host = cluster.lan.distant_host()?;
@@ -138,7 +138,7 @@ fn a_machine_joins_from_another_network() -> Result<()> {
 /// The API server cannot connect to the node, whose router translates addresses.
 #[test]
 fn a_machine_joins_from_behind_address_translation() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let mut cluster = Cluster::start(binary(), &ClusterOptions::default())?;
     let host = cluster.lan.hidden_host()?;
     let kubelet = format!("{}:10250", host.address);
@@ -181,7 +181,7 @@ fn a_machine_joins_from_behind_address_translation() -> Result<()> {
 /// no container notices.
 #[test]
 fn authorities_are_exchanged_while_containers_run() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let mut cluster = Cluster::start(binary(), &ClusterOptions::default())?;
     cluster.import(&busybox(BUSYBOX)?.write(cluster.directory.path())?)?;
     let agent = join(&mut cluster, "node-2")?;

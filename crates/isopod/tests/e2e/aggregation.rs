@@ -4,7 +4,7 @@
 //! enough for kubectl to read a resource. `tests/extension` uses a server built with upstream's library.
 
 use crate::images::with_libraries;
-use crate::{cluster, turn};
+use crate::{cluster, sandbox};
 use anyhow::{Context, Result, ensure};
 use base64::Engine as _;
 use isopod_pki::{Identity, Leaf};
@@ -118,7 +118,7 @@ pub(crate) fn front_proxy(cluster: &Cluster) -> Result<String> {
 
 #[test]
 fn a_server_in_a_pod_answers_for_its_kind() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let cluster = cluster()?;
     let directory = cluster.directory.path();
     let cache = Path::new(env!("CARGO_TARGET_TMPDIR")).join("debian");

@@ -1,6 +1,6 @@
 //! `--runtime-config` as seen by kubectl: API versions are enabled and disabled across restarts.
 
-use crate::{binary, turn};
+use crate::{binary, sandbox};
 use anyhow::{Result, ensure};
 use isopod_testkit::{Cluster, ClusterOptions};
 
@@ -21,7 +21,7 @@ spec: {devices: {requests: [{name: gpu, deviceClassName: gpu.example.com}]}}
 
 #[test]
 fn versions_on_off_and_on_again() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let flags = ["--disable-agent", "--runtime-config=api/beta=true,api/alpha=true,batch/v1/cronjobs=false"];
     let mut cluster = Cluster::start(binary(), &ClusterOptions { flags: flags.map(str::to_owned).to_vec() })?;
     cluster.kubectl(&["create", "namespace", "team"])?;

@@ -1,6 +1,6 @@
 //! Malformed requests get a response that names the error, and the server keeps running.
 
-use crate::{control_plane, turn};
+use crate::{control_plane, sandbox};
 use anyhow::{Context, Result, ensure};
 use isopod_testkit::{Cluster, Finished, run};
 use std::io::{Read, Write};
@@ -13,7 +13,7 @@ fn create(cluster: &Cluster, manifest: &str) -> Result<Finished> {
 
 #[test]
 fn faults_are_named() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let cluster = control_plane()?;
     let table = [
         (
@@ -106,7 +106,7 @@ fn post(path: &str, content_type: &str, body: &[u8]) -> Vec<u8> {
 
 #[test]
 fn hostile_bytes_end_nothing() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let mut cluster = control_plane()?;
     let path = "/api/v1/namespaces/default/configmaps";
     let json = "application/json";
@@ -168,7 +168,7 @@ fn refused(command: &mut Command, wanted: &str) -> Result<()> {
 
 #[test]
 fn bad_flags_ports_and_data_are_one_clear_sentence() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let mut cluster = control_plane()?;
     let binary = crate::binary().to_string_lossy().into_owned();
     let command = |arguments: &[&str]| {

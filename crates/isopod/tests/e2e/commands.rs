@@ -1,6 +1,6 @@
 //! CLI error messages: each says what is missing and how to fix it.
 
-use crate::{binary, copy_binary, turn};
+use crate::{binary, copy_binary, sandbox};
 use anyhow::{Context, Result, ensure};
 use isopod_testkit::{Cluster, ClusterOptions, run, until};
 use std::fs::Permissions;
@@ -158,7 +158,7 @@ fn a_closed_pipe_ends_no_command() -> Result<()> {
 
 #[test]
 fn a_server_goes_on_when_nobody_reads_its_log() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let cluster = Cluster::prepare(binary(), &ClusterOptions::default())?;
     let mut command = cluster.isopod_command(&["server"], &["--disable-agent"]);
     let mut server = command.stdout(closed_pipe()?).stderr(closed_pipe()?).spawn().context("start")?;

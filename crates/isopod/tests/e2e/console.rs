@@ -1,6 +1,6 @@
 //! The web console in a browser on another machine, and `isopod top`.
 
-use crate::{BUSYBOX, BUSYBOX_2, cluster, control_plane, turn};
+use crate::{BUSYBOX, BUSYBOX_2, cluster, control_plane, sandbox};
 use anyhow::{Result, ensure};
 use isopod_testkit::{Browser, Cluster};
 use serde_json::json;
@@ -45,7 +45,7 @@ fn answer(text: &str) -> String {
 
 #[test]
 fn a_person_finds_what_fails_and_changes_what_runs() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let mut cluster = cluster()?;
     cluster.apply(&workloads())?;
     cluster.kubectl(&["-n", "shop", "set", "image", "deployment/web", &format!("main={BUSYBOX_2}")])?;
@@ -126,7 +126,7 @@ fn a_person_finds_what_fails_and_changes_what_runs() -> Result<()> {
 
 #[test]
 fn its_modules_decide_well_and_a_terminal_is_left_as_it_was() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let mut cluster = control_plane()?;
     let browser = Browser::start(&cluster.lan.host()?)?;
     browser.open(&address(&cluster)?)?;

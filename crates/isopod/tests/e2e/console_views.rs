@@ -1,7 +1,7 @@
 //! The web console at three screen sizes, with keyboard navigation, and with unknown kinds.
 
 use crate::console::address;
-use crate::{control_plane, turn};
+use crate::{control_plane, sandbox};
 use anyhow::{Context, Result, ensure};
 use isopod_testkit::{Browser, until};
 use serde_json::{Value, json};
@@ -41,7 +41,7 @@ fn objects() -> [Value; 2] {
 
 #[test]
 fn every_kind_on_every_screen() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let mut cluster = control_plane()?;
     let [definition, rest] = objects();
     cluster.apply(&definition.to_string())?;
@@ -130,7 +130,7 @@ fn screens(browser: &Browser, base: &str) -> Result<()> {
 /// Browsers break off what they load when an address appears or goes, as happens with every pod on the machine they run on.
 #[test]
 fn the_page_comes_although_networks_change() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let mut cluster = control_plane()?;
     let host = cluster.lan.host()?;
     let browser = Browser::start(&host)?;

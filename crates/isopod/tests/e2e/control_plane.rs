@@ -1,6 +1,6 @@
 //! The control plane without a node, as seen by clients.
 
-use crate::{control_plane, turn};
+use crate::{control_plane, sandbox};
 use anyhow::{Result, ensure};
 use isopod_testkit::{Cluster, run};
 
@@ -15,7 +15,7 @@ fn fails_with(cluster: &Cluster, arguments: &[&str], wanted: &str) -> Result<()>
 
 #[test]
 fn health_discovery_and_roles() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let cluster = control_plane()?;
     let k = |arguments: &[&str]| cluster.kubectl(arguments);
     for path in ["/healthz", "/livez", "/readyz"] {
@@ -39,7 +39,7 @@ fn health_discovery_and_roles() -> Result<()> {
 
 #[test]
 fn a_service_account_may_do_what_its_role_says_and_no_more() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let cluster = control_plane()?;
     let k = |arguments: &[&str]| cluster.kubectl(arguments);
     k(&["create", "serviceaccount", "reader"])?;
@@ -86,7 +86,7 @@ fn a_service_account_may_do_what_its_role_says_and_no_more() -> Result<()> {
 
 #[test]
 fn optimistic_concurrency_patches_and_finalizers() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let cluster = control_plane()?;
     let k = |arguments: &[&str]| cluster.kubectl(arguments);
     k(&["create", "configmap", "c", "--from-literal=a=1"])?;

@@ -1,6 +1,6 @@
 //! CSI volumes: a driver registers, and pods write to its volumes.
 
-use crate::{BUSYBOX, cluster, turn};
+use crate::{BUSYBOX, cluster, sandbox};
 use anyhow::{Result, ensure};
 use isopod_testkit::{Cluster, csi::Driver, until};
 use std::fs;
@@ -31,7 +31,7 @@ fn end_pod(cluster: &Cluster) -> Result<()> {
 
 #[test]
 fn a_pod_writes_to_the_volume_of_a_driver() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let mut cluster = cluster()?;
     let driver = Driver {
         name: "rows.example.com".into(),

@@ -1,6 +1,6 @@
 //! CustomResourceDefinitions and custom resources, through kubectl.
 
-use crate::{control_plane, turn};
+use crate::{control_plane, sandbox};
 use anyhow::{Result, ensure};
 use isopod_testkit::run;
 
@@ -48,7 +48,7 @@ spec: {cronSpec: "0 3 * * *", replicas: 1}
 
 #[test]
 fn a_kind_of_ones_own() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let cluster = control_plane()?;
     let k = |arguments: &[&str]| cluster.kubectl(arguments);
     let from_input =
@@ -156,7 +156,7 @@ spec:
 /// What kubectl makes of the published schemas: upstream's conformance tests of CustomResourcePublishOpenAPI.
 #[test]
 fn kubectl_reads_the_schemas() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let cluster = control_plane()?;
     cluster.apply(BARS)?;
     let definitions = ["crd/foos.publish.example.com", "crd/opens.publish.example.com"];

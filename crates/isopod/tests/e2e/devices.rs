@@ -1,6 +1,6 @@
 //! Device plugins and DRA drivers, from the vendor's socket to the container that uses the device.
 
-use crate::{BUSYBOX, cluster, control_plane, turn};
+use crate::{BUSYBOX, cluster, control_plane, sandbox};
 use anyhow::{Result, ensure};
 use isopod_testkit::devices::{DevicePlugin, DraDriver};
 use isopod_testkit::{Cluster, until};
@@ -71,7 +71,7 @@ fn restart(cluster: &mut Cluster) -> Result<()> {
 
 #[test]
 fn a_device_plugin_gives_its_devices_to_containers() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let mut cluster = cluster()?;
     let plugin = DevicePlugin::start(&cluster.data_dir().join("kubelet"), WIDGET, &["w1", "w2"])?;
     let allocatable = |cluster: &Cluster, wanted: &str| {
@@ -118,7 +118,7 @@ fn a_device_plugin_gives_its_devices_to_containers() -> Result<()> {
 
 #[test]
 fn a_driver_prepares_what_pods_claim() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let mut cluster = cluster()?;
     let name = format!("test-{}.example.com", std::process::id());
     let driver = DraDriver::start(&cluster.data_dir().join("kubelet"), &name)?;
@@ -182,7 +182,7 @@ fn all_is_given_back(cluster: &Cluster, driver: &DraDriver) -> Result<()> {
 
 #[test]
 fn a_class_of_devices_stands_for_an_extended_resource() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let cluster = cluster()?;
     let name = format!("test-{}.example.com", std::process::id());
     let driver = DraDriver::start(&cluster.data_dir().join("kubelet"), &name)?;
@@ -224,7 +224,7 @@ fn a_class_of_devices_stands_for_an_extended_resource() -> Result<()> {
 /// What the conformance tests of these kinds do: every way to change an object, and its status.
 #[test]
 fn kinds_of_devices_can_be_changed_in_every_way() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let cluster = control_plane()?;
     let request = json!({"devices": {"requests": [{"name": "req-0", "exactly": {"deviceClassName": "dra.example.com"}}]}});
     let pool = json!({"name": "cluster", "generation": 1, "resourceSliceCount": 1});

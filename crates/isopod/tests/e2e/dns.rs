@@ -1,7 +1,7 @@
 //! Cluster DNS on every node, and the endpoints of a lost server.
 
 use crate::servers::Server;
-use crate::{BUSYBOX, binary, turn};
+use crate::{BUSYBOX, binary, sandbox};
 use anyhow::{Result, ensure};
 use isopod_testkit::{Agent, Cluster, ClusterOptions, Host, busybox, run_ok, until};
 use std::time::Duration;
@@ -85,7 +85,7 @@ fn published(cluster: &Cluster, servers: &[&str]) -> Result<()> {
 
 #[test]
 fn losing_a_server_breaks_no_lookup_and_expires_its_endpoints() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let mut cluster = start(&["--cluster-init"])?;
     let token = cluster.isopod(&["token"], &["create"])?;
     let _second = Server::join(&mut cluster, "node-2", token.trim())?;
@@ -118,7 +118,7 @@ fn losing_a_server_breaks_no_lookup_and_expires_its_endpoints() -> Result<()> {
 
 #[test]
 fn an_agent_answers_in_userspace_mode_without_a_server_node() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let mut cluster = start(&["--disable-agent"])?;
     let host = cluster.lan.host()?;
     let _agent = join(&cluster, &host, "node-2", &["--proxy-mode", "userspace"])?;
@@ -129,7 +129,7 @@ fn an_agent_answers_in_userspace_mode_without_a_server_node() -> Result<()> {
 /// DNS listens on the nodes' own addresses here, which are outside the private ranges. No plugin has to run for that.
 #[test]
 fn with_cni_plugins_nodes_are_answered_and_strangers_are_not() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let mut cluster = Cluster::prepare(binary(), &ClusterOptions::default())?;
     let directory = cluster.directory.path().join("net.d");
     std::fs::create_dir(&directory)?;

@@ -1,6 +1,6 @@
 //! Kills the server repeatedly while clients write: no acknowledged write is lost, and containers keep running.
 
-use crate::{BUSYBOX, cluster, turn};
+use crate::{BUSYBOX, cluster, sandbox};
 use anyhow::{Context, Result, ensure};
 use isopod_testkit::{Cluster, run, until};
 use std::collections::BTreeSet;
@@ -21,7 +21,7 @@ fn started_at(cluster: &Cluster) -> Result<String> {
 
 #[test]
 fn twenty_kills_lose_nothing_and_restart_nothing() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let mut cluster = cluster()?;
     cluster.kubectl(&["run", "steady", "--image", BUSYBOX, "--command", "--", "sleep", "3600"])?;
     cluster.kubectl(&["wait", "--for=condition=Ready", "pod/steady", "--timeout=60s"])?;
@@ -119,7 +119,7 @@ fn version(cluster: &Cluster) -> Result<String> {
 
 #[test]
 fn a_watch_resumes_after_a_kill() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let mut cluster = crate::control_plane()?;
     let old = version(&cluster)?;
     cluster.kubectl(&["create", "configmap", "before", "--from-literal=a=b"])?;

@@ -1,6 +1,6 @@
 //! `isopod etcdutl` on snapshots made by Debian's etcd and etcdctl.
 
-use crate::{binary, turn};
+use crate::{binary, sandbox};
 use anyhow::{Context, Result, ensure};
 use isopod_testkit::{Host, Lan, eventually, run, run_ok};
 use std::path::Path;
@@ -51,7 +51,7 @@ fn json(text: &str) -> Result<serde_json::Value> {
 
 #[test]
 fn a_snapshot_of_debians_etcd_is_looked_at_and_restored() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let mut lan = Lan::new()?;
     let host = lan.host()?;
     let directory = tempfile::tempdir()?;

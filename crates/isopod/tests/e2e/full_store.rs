@@ -1,12 +1,12 @@
 //! A cluster whose store exceeds its quota.
 
-use crate::{BUSYBOX, cluster_with, turn};
+use crate::{BUSYBOX, cluster_with, sandbox};
 use anyhow::{Result, ensure};
 use isopod_testkit::run;
 
 #[test]
 fn a_full_cluster_restarts_deletes_a_namespace_and_recovers() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let mut cluster = cluster_with(&["--quota-backend-bytes=32Mi"])?;
     cluster.kubectl(&["create", "namespace", "big"])?;
     cluster.kubectl(&["-n", "big", "wait", "--for=create", "serviceaccount/default", "--timeout=120s"])?;

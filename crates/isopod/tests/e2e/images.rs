@@ -1,6 +1,6 @@
 //! Images pulled from a registry, with credentials, and images of real programs.
 
-use crate::{BUSYBOX, cluster, cluster_with, turn};
+use crate::{BUSYBOX, cluster, cluster_with, sandbox};
 use anyhow::{Context, Result, ensure};
 use isopod_testkit::{Cluster, Image, Packages, busybox, eventually, run_ok, until};
 use std::fs::Permissions;
@@ -78,7 +78,7 @@ fn push(cluster: &Cluster) -> Result<String> {
 /// A plugin of the node's administrator knows the password, so that no pod has to.
 #[test]
 fn pulls_with_a_credential_provider() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let directory = tempfile::tempdir()?;
     let (program, file) = (directory.path().join("sesame"), directory.path().join("providers.yaml"));
     let version = "credentialprovider.kubelet.k8s.io/v1";
@@ -107,7 +107,7 @@ fn pulls_with_a_credential_provider() -> Result<()> {
 
 #[test]
 fn pulls_with_credentials() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let cluster = cluster()?;
     let _registry = Registry::start(&cluster)?;
     let image = push(&cluster)?;
@@ -221,7 +221,7 @@ pub(crate) fn with_libraries(mut image: Image, root: &Path, programs: &[&str]) -
 
 #[test]
 fn redis_serves_other_pods() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let cluster = cluster()?;
     cluster.import(&redis(cluster.directory.path())?)?;
     cluster.kubectl(&["run", "redis", "--image", "test.local/redis:1", "--port", "6379", "--expose"])?;

@@ -1,6 +1,6 @@
 //! Ingresses created with kubectl and reached from outside the cluster.
 
-use crate::{BUSYBOX, cluster, cluster_with, turn};
+use crate::{BUSYBOX, cluster, cluster_with, sandbox};
 use anyhow::{Result, ensure};
 use isopod_testkit::{Cluster, Host, run_ok, until};
 use std::process::Command;
@@ -59,7 +59,7 @@ pub(crate) fn serve_ingress() -> Result<(Cluster, Host)> {
 
 #[test]
 fn an_ingress_with_tls_reaches_pods() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let (cluster, _) = serve_ingress()?;
     delete_and_release_ports(&cluster, &["ingress/web"])
 }
@@ -77,7 +77,7 @@ pub(crate) fn delete_and_release_ports(cluster: &Cluster, objects: &[&str]) -> R
 /// Without a packet filter; and what is left when it is switched off.
 #[test]
 fn an_ingress_where_connections_are_forwarded() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let mut cluster = cluster_with(&["--proxy-mode=userspace"])?;
     let outside = cluster.lan.host()?;
     cluster.apply(&include_str!("manifests/services.yaml").replace("BUSYBOX", BUSYBOX))?;
@@ -110,7 +110,7 @@ fn an_ingress_where_connections_are_forwarded() -> Result<()> {
 
 #[test]
 fn an_ingress_with_access_annotations_is_not_served_to_everyone() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let mut cluster = cluster()?;
     let (office, outside) = (cluster.lan.host()?, cluster.lan.host()?);
     cluster.apply(&include_str!("manifests/services.yaml").replace("BUSYBOX", BUSYBOX))?;

@@ -3,7 +3,7 @@
 //!
 //! Debian does not package kubeadm, so the test writes the files that its phases produce for one node.
 
-use crate::{binary, turn};
+use crate::{binary, sandbox};
 use anyhow::{Context, Result, ensure};
 use isopod_client::{Clock, SystemClock};
 use isopod_pki::{Authority, Identity};
@@ -129,7 +129,7 @@ impl Drop for Kubelet {
 
 #[test]
 fn static_pods_of_kubeadm_are_a_control_plane() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let cluster = Cluster::prepare(binary(), &ClusterOptions::default())?;
     let directory = cluster.directory.path().join("kubernetes");
     let files = Files { directory, address: cluster.host.address.into() };

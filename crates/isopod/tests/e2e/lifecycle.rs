@@ -1,6 +1,6 @@
 //! `isopod up`, `demo`, `status`, `down`, as a new user types them.
 
-use crate::{BUSYBOX, binary, turn};
+use crate::{BUSYBOX, binary, sandbox};
 use anyhow::{Result, ensure};
 use isopod_testkit::{Agent, Cluster, ClusterOptions, busybox, eventually, run, run_ok};
 use std::path::Path;
@@ -13,7 +13,7 @@ fn contains(text: &str, wanted: &str) -> Result<()> {
 
 #[test]
 fn up_demo_status_down_and_nothing_is_left() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let cluster = Cluster::prepare(binary(), &ClusterOptions::default())?;
     let up = || cluster.isopod(&["up"], &["--node-name", "node-1"]);
     let first = up()?;
@@ -48,7 +48,7 @@ fn up_demo_status_down_and_nothing_is_left() -> Result<()> {
 
 #[test]
 fn up_starts_a_stopped_agent_as_an_agent() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let mut cluster = Cluster::start(binary(), &ClusterOptions::default())?;
     let image = busybox(BUSYBOX)?.write(cluster.directory.path())?;
     let host = cluster.lan.host()?;
@@ -85,7 +85,7 @@ fn up_starts_a_stopped_agent_as_an_agent() -> Result<()> {
 
 #[test]
 fn down_leaves_other_directories_alone() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let cluster = crate::cluster()?;
     cluster.kubectl(&["run", "p", "--image", BUSYBOX, "--command", "--", "sleep", "1000"])?;
     cluster.kubectl(&["wait", "--for=condition=Ready", "pod/p", "--timeout=60s"])?;

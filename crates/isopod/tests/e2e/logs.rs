@@ -1,7 +1,7 @@
 //! Log volume: a normal start and a server restart produce few warnings, and an outage is still reported.
 
 use crate::agents::join;
-use crate::{binary, turn};
+use crate::{binary, sandbox};
 use anyhow::{Result, ensure};
 use isopod_testkit::{Cluster, ClusterOptions, eventually, run_ok};
 use std::path::Path;
@@ -25,7 +25,7 @@ fn ensure_few_warnings(log: &Path) -> Result<()> {
 
 #[test]
 fn a_start_and_a_server_restart_log_few_warnings() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let mut cluster = Cluster::prepare(binary(), &ClusterOptions::default())?;
     cluster.launch()?;
     // Probe the server while it starts, as `isopod up` and load balancers do.

@@ -1,7 +1,6 @@
-//! The whole system with real clients: the release binary, unmodified kubectl, images built from Debian's packages.
+//! The whole system with real clients: the isopod binary, unmodified kubectl, images built from Debian's packages.
 //!
-//! Each test has a cluster in a network namespace of its own. They run one after the other, since the machine may have
-//! two cores and what is measured is behaviour, not endurance.
+//! Each test starts with `sandbox!()` and has a cluster in namespaces of its own, so the tests run in parallel.
 
 mod admission_policies;
 mod agents;
@@ -47,16 +46,8 @@ mod volumes;
 mod webhooks;
 mod workloads;
 
-use isopod_testkit::{Cluster, ClusterOptions, busybox};
+use isopod_testkit::{Cluster, ClusterOptions, busybox, sandbox};
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
-static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-
-/// Holds the machine for one test.
-fn turn() -> MutexGuard<'static, ()> {
-    ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 fn binary() -> &'static Path {
     isopod_testkit::product(env!("CARGO_BIN_EXE_isopod"))

@@ -1,6 +1,6 @@
 //! Typical manifests, installed with kubectl.
 
-use crate::{binary, turn};
+use crate::{binary, sandbox};
 use anyhow::{Result, ensure};
 use isopod_testkit::{Cluster, ClusterOptions, until};
 use std::time::Duration;
@@ -8,7 +8,7 @@ use std::time::Duration;
 /// Databases are installed like this; while a claim has no volume, their pods say what they wait for.
 #[test]
 fn a_stateful_set_with_claims_says_what_it_waits_for() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let cluster = Cluster::start(binary(), &ClusterOptions::default())?;
     let set = r#"
 apiVersion: apps/v1

@@ -4,7 +4,7 @@
 //! The server runs on a host outside the cluster, named by an EndpointSlice, and returns responses set by the test.
 
 use crate::aggregation::{certificate, front_proxy};
-use crate::{BUSYBOX, cluster, turn};
+use crate::{BUSYBOX, cluster, sandbox};
 use anyhow::{Context, Result, ensure};
 use isopod_pki::tls::{Clients, ServingCertificate, server_config};
 use isopod_testkit::{Cluster, until};
@@ -152,7 +152,7 @@ fn pods(cluster: &Cluster, name: &str) -> Result<Vec<String>> {
 
 #[test]
 fn workloads_follow_metrics_of_adapters() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let mut cluster = cluster()?;
     let server = Server::start(&mut cluster)?;
     server.register(&cluster, "custom.metrics.k8s.io", "v1beta1", &[("pods/rate", "MetricValueList")])?;
@@ -217,7 +217,7 @@ fn workloads_follow_metrics_of_adapters() -> Result<()> {
 
 #[test]
 fn a_foreign_metrics_server_takes_the_place_of_the_own_one() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let mut cluster = cluster()?;
     let server = Server::start(&mut cluster)?;
     let target = json!({"type": "Utilization", "averageUtilization": 100});

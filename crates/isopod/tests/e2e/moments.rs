@@ -1,6 +1,6 @@
 //! Short-lived commands and pod restarts.
 
-use crate::{BUSYBOX, cluster, turn};
+use crate::{BUSYBOX, cluster, sandbox};
 use anyhow::{Result, ensure};
 use isopod_testkit::{Cluster, until};
 use std::time::Duration;
@@ -9,7 +9,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 
 #[test]
 fn short_commands_print_once_and_pods_restart_whole() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let cluster = cluster()?;
     printed_once(&cluster)?;
     restarted_whole(&cluster)

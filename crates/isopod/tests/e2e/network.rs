@@ -1,6 +1,6 @@
 //! Services as clients inside and outside the cluster see them.
 
-use crate::{BUSYBOX, binary, cluster, cluster_with, turn};
+use crate::{BUSYBOX, binary, cluster, cluster_with, sandbox};
 use anyhow::{Context, Result, ensure};
 use isopod_testkit::{Cluster, ClusterOptions, busybox, eventually, run, run_ok, until};
 use std::time::Duration;
@@ -17,13 +17,13 @@ fn service_ip(cluster: &Cluster, name: &str) -> Result<String> {
 
 #[test]
 fn services_of_every_kind() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     services("nftables")
 }
 
 #[test]
 fn services_of_every_kind_in_userspace_mode() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     services("userspace")
 }
 
@@ -90,7 +90,7 @@ fn services(mode: &str) -> Result<()> {
 
 #[test]
 fn names_resolve() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let cluster = cluster()?;
     cluster.apply(&include_str!("manifests/services.yaml").replace("BUSYBOX", BUSYBOX))?;
     cluster.kubectl(&["rollout", "status", "deployment/echo", "--timeout=60s"])?;
@@ -121,13 +121,13 @@ fn names_resolve() -> Result<()> {
 
 #[test]
 fn load_balancers_without_a_cloud() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     load_balancers("nftables")
 }
 
 #[test]
 fn load_balancers_without_a_cloud_in_userspace_mode() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     load_balancers("userspace")
 }
 
@@ -195,13 +195,13 @@ const BOTH: [&str; 4] =
 
 #[test]
 fn both_families() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     dual_stack("nftables")
 }
 
 #[test]
 fn both_families_in_userspace_mode() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     dual_stack("userspace")
 }
 
@@ -275,7 +275,7 @@ fn dual_stack(mode: &str) -> Result<()> {
 
 #[test]
 fn ipv6_alone() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let mut cluster =
         cluster_with(&["--cluster-cidr", "fd42::/48", "--service-cluster-ip-range", "fd43::/108"])?;
     cluster.apply(&include_str!("manifests/services.yaml").replace("BUSYBOX", BUSYBOX))?;
@@ -302,7 +302,7 @@ fn ipv6_alone() -> Result<()> {
 
 #[test]
 fn a_second_family_for_a_cluster_that_runs() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let mut cluster = cluster_with(&[])?;
     cluster.apply(&include_str!("manifests/services.yaml").replace("BUSYBOX", BUSYBOX))?;
     cluster.terminate()?;
@@ -344,7 +344,7 @@ const PLUGINS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/tools/c
 
 #[test]
 fn plugins_instead_of_the_built_in_network() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let mut cluster = Cluster::prepare(binary(), &ClusterOptions::default())?;
     let directory = cluster.directory.path().join("net.d");
     std::fs::create_dir(&directory)?;

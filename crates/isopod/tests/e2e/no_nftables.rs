@@ -1,6 +1,6 @@
 //! A cluster on a machine where nftables is unavailable, as on some container hosts.
 
-use crate::{BUSYBOX, binary, turn};
+use crate::{BUSYBOX, binary, sandbox};
 use anyhow::{Result, ensure};
 use isopod_testkit::{Cluster, ClusterOptions, Host, busybox, run_ok, until};
 use std::time::Duration;
@@ -14,7 +14,7 @@ fn contains(text: &str, wanted: &str) -> Result<()> {
 
 #[test]
 fn pods_names_services_and_host_ports_without_nftables() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let mut cluster = Cluster::prepare(binary(), &ClusterOptions::default())?;
     cluster.refuse_netfilter();
     cluster.launch()?;

@@ -1,6 +1,6 @@
 //! Two nodes: one stops, and its pods come up on the other.
 
-use crate::{BUSYBOX, binary, turn};
+use crate::{BUSYBOX, binary, sandbox};
 use anyhow::{Context, Result, ensure};
 use isopod_testkit::{Cluster, ClusterOptions, Host, busybox, eventually};
 use std::path::{Path, PathBuf};
@@ -105,7 +105,7 @@ impl Drop for Node {
 
 #[test]
 fn the_pods_of_a_node_that_stops_come_up_elsewhere() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     // Shorter than the default of 50 s, as upstream's flag of that name allows.
     let options = ClusterOptions { flags: vec!["--node-monitor-grace-period=10s".into()] };
     let mut cluster = Cluster::start(binary(), &options)?;
@@ -148,7 +148,7 @@ fn a_kubelet_renews_its_certificates() -> Result<()> {
     const LIFE: Duration = Duration::from_secs(40);
     /// How long the API server remembers a certificate as good.
     const REMEMBERED: Duration = Duration::from_secs(60);
-    let _turn = turn();
+    sandbox!();
     let mut cluster = Cluster::start(binary(), &ClusterOptions { flags: vec!["--disable-agent".into()] })?;
     let start = isopod_client::Clock::now(&isopod_client::SystemClock);
     let node = start_node_with(&mut cluster, "node-2", |cluster, host, directory, server| {

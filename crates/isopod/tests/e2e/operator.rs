@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use isopod_testkit::{Image, until};
 
-use crate::{cluster, turn};
+use crate::{cluster, sandbox};
 
 /// `operator/main.rs`, compiled by `scripts/install-deps test`.
 const OPERATOR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/tools/operator/bin/operator");
@@ -51,7 +51,7 @@ spec: {whom: you}
 
 #[test]
 fn an_operator_and_its_kind() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     ensure!(Path::new(OPERATOR).exists(), "{OPERATOR} is missing: run scripts/install-deps test");
     let cluster = cluster()?;
     let mut image = Image::new("test.local/greeter:1").copy(Path::new(OPERATOR), "/operator")?;

@@ -1,6 +1,6 @@
 //! The kubelet on containerd, with the same pods as on the built-in runtime.
 
-use crate::{BUSYBOX, binary, cluster, turn};
+use crate::{BUSYBOX, binary, cluster, sandbox};
 use anyhow::{Context, Result, ensure};
 use isopod_cri::{RuntimeService, grpc, v1};
 use isopod_testkit::{Cluster, ClusterOptions, Host, busybox, eventually, run, run_ok};
@@ -83,7 +83,7 @@ fn pods_live(cluster: &Cluster) -> Result<()> {
 
 #[test]
 fn pods_live_on_the_built_in_runtime_and_others_see_them() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let cluster = cluster()?;
     pods_live(&cluster)?;
     // Whoever may open the socket sees what runs.
@@ -214,7 +214,7 @@ impl Drop for Node {
 
 #[test]
 fn pods_live_on_containerd() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let cluster = Cluster::start(binary(), &ClusterOptions { flags: vec!["--disable-agent".into()] })?;
     let (host, directory) = (&cluster.host, cluster.directory.path());
     let files = directory.join("node");

@@ -1,6 +1,6 @@
 //! Standalone components in separate processes, with upstream's flag names.
 
-use crate::{binary, turn};
+use crate::{binary, sandbox};
 use anyhow::{Context, Result, ensure};
 use isopod_testkit::{Cluster, ClusterOptions, eventually, run, run_ok};
 use std::path::PathBuf;
@@ -123,7 +123,7 @@ impl<'a> Parts<'a> {
 
 #[test]
 fn etcd_apiserver_controllers_and_scheduler_apart() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     // The certificates of a server that ran once; then every part is a process of its own.
     let options = ClusterOptions { flags: vec!["--disable-agent".into()] };
     let mut cluster = Cluster::start(binary(), &options)?;

@@ -1,6 +1,6 @@
 //! User kubeconfigs, used from another machine.
 
-use crate::{control_plane, turn};
+use crate::{control_plane, sandbox};
 use anyhow::{Result, ensure};
 use isopod_testkit::{Finished, eventually, run, until};
 use std::path::Path;
@@ -10,7 +10,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 
 #[test]
 fn a_person_has_a_role_until_their_kubeconfig_is_ended() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let mut cluster = control_plane()?;
     let elsewhere = cluster.lan.host()?;
     let own = cluster.directory.path().join("anna.kubeconfig");

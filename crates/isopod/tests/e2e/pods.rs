@@ -1,6 +1,6 @@
 //! The kubelet's guarantees to pods.
 
-use crate::{BUSYBOX, cluster, turn};
+use crate::{BUSYBOX, cluster, sandbox};
 use anyhow::{Context, Result, bail, ensure};
 use isopod_testkit::{Cluster, eventually, until};
 use std::time::Duration;
@@ -27,7 +27,7 @@ fn phase(cluster: &Cluster, name: &str, wanted: &str) -> Result<()> {
 
 #[test]
 fn containers_start_end_and_restart_as_promised() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let cluster = cluster()?;
     order_of_init_and_sidecar(&cluster)?;
     restart_policies(&cluster)?;
@@ -245,7 +245,7 @@ fn users_of_its_own(cluster: &Cluster) -> Result<()> {
 /// `kubectl top`, by who may only view a namespace.
 #[test]
 fn use_of_cpu_and_memory_is_told() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let cluster = cluster()?;
     let busy = "{terminationGracePeriodSeconds: 1, containers: [{name: main, image: BUSYBOX, command: [sh, -c, 'while :; do :; done']}]}";
     pod(&cluster, "busy", busy)?;

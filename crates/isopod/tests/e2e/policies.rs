@@ -1,6 +1,6 @@
 //! NetworkPolicies applied with kubectl, on the server's node and on an agent.
 
-use crate::{BUSYBOX, agents, cluster, turn};
+use crate::{BUSYBOX, agents, cluster, sandbox};
 use anyhow::{Result, ensure};
 use isopod_testkit::{Cluster, eventually, until};
 use std::time::Duration;
@@ -15,7 +15,7 @@ fn reaches(cluster: &Cluster, from: &str, ip: &str, port: &str) -> bool {
 
 #[test]
 fn network_policies_hold_on_every_node() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let mut cluster = cluster()?;
     let _agent = agents::join(&mut cluster, "node-2")?;
     eventually("node-2 is there", MINUTE, || cluster.kubectl(&["get", "node", "node-2"]).is_ok())?;

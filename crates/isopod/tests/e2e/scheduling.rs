@@ -1,6 +1,6 @@
 //! Inter-pod affinity and preemption, on Node objects without kubelets or containers.
 
-use crate::{control_plane, turn};
+use crate::{control_plane, sandbox};
 use anyhow::{Result, ensure};
 use isopod_testkit::{Cluster, until};
 use std::time::Duration;
@@ -17,7 +17,7 @@ fn nodes(cluster: &Cluster, what: &[&str]) -> Result<Vec<String>> {
 
 #[test]
 fn pods_go_where_others_are_and_make_room_for_the_urgent() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let cluster = control_plane()?;
     cluster.apply(include_str!("manifests/zones.yaml"))?;
     let on = |what: &[&str], wanted: &dyn Fn(&[String]) -> bool| {
@@ -64,7 +64,7 @@ fn pods_go_where_others_are_and_make_room_for_the_urgent() -> Result<()> {
 /// The lowest-priority pods are preempted, and their replacements stay pending without preempting others.
 #[test]
 fn replicas_that_had_to_leave_come_back_only_where_there_is_room() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let cluster = control_plane()?;
     cluster.apply(include_str!("manifests/tokens.yaml"))?;
     // Names of the pods that have a node, and those that were refused one.

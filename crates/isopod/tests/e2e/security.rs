@@ -1,7 +1,7 @@
 //! Secrets on disk, and the audit log.
 
 use crate::parts::Parts;
-use crate::{control_plane, turn};
+use crate::{control_plane, sandbox};
 use anyhow::{Context, Result, ensure};
 use base64::Engine;
 use isopod_testkit::{Cluster, eventually, run};
@@ -35,7 +35,7 @@ fn lying_in(cluster: &Cluster, needle: &str) -> Result<Vec<String>> {
 
 #[test]
 fn a_secret_is_nowhere_on_disk_and_another_api_server_can_read_it() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let mut cluster = control_plane()?;
     let literal = format!("--from-literal=k={HIDDEN}");
     cluster.kubectl(&["create", "configmap", "open", "--from-literal=k=a-value-in-the-open"])?;
@@ -76,7 +76,7 @@ fn a_secret_is_nowhere_on_disk_and_another_api_server_can_read_it() -> Result<()
 /// A token stored in a Secret is valid until the Secret is deleted.
 #[test]
 fn a_token_in_a_secret_is_made_used_and_revoked() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let cluster = control_plane()?;
     cluster.kubectl(&["create", "serviceaccount", "bot"])?;
     let secret = "{\"apiVersion\":\"v1\",\"kind\":\"Secret\",\"type\":\"kubernetes.io/service-account-token\",\"metadata\":{\"name\":\"bot\",\"annotations\":{\"kubernetes.io/service-account.name\":\"bot\"}}}";
@@ -119,7 +119,7 @@ fn a_token_in_a_secret_is_made_used_and_revoked() -> Result<()> {
 /// A kubelet that has the right gets a client certificate by a request; one for serving waits for a person.
 #[test]
 fn certificate_requests_of_kubelets_are_approved_and_signed() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let cluster = control_plane()?;
     let identity = isopod_pki::Identity::client("system:node:new", Some("system:nodes"));
     let (request, _key) = isopod_pki::certificate_request(&identity)?;
@@ -173,7 +173,7 @@ fn shown(cluster: &Cluster, port: u16) -> Result<String> {
 /// Renewed certificates are served, shown to kubelets and written into the kubeconfig by the process that runs.
 #[test]
 fn renewed_certificates_are_used_without_a_restart() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let cluster = crate::cluster()?;
     cluster.kubectl(&[
         "run",

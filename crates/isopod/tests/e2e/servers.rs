@@ -1,6 +1,6 @@
 //! High availability: a control plane of three servers survives the loss of any one.
 
-use crate::{BUSYBOX, agents, binary, turn};
+use crate::{BUSYBOX, agents, binary, sandbox};
 use anyhow::{Context, Result, ensure};
 use isopod_testkit::{Cluster, ClusterOptions, Host, busybox, eventually};
 use std::path::PathBuf;
@@ -83,7 +83,7 @@ const CONTAINERS: &str = "jsonpath={range .items[*]}{.metadata.name} {.status.co
 
 #[test]
 fn any_of_three_servers_may_be_lost() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     // Alone at first, with data that must outlast everything.
     let mut cluster = Cluster::start(binary(), &ClusterOptions::default())?;
     cluster.import(&busybox(BUSYBOX)?.write(cluster.directory.path())?)?;

@@ -1,7 +1,7 @@
 //! Cluster snapshots: save, restore, S3 storage and schedules.
 
 use crate::servers::Server;
-use crate::{BUSYBOX, binary, cluster, turn};
+use crate::{BUSYBOX, binary, cluster, sandbox};
 use anyhow::{Context, Result, ensure};
 use isopod_testkit::bucket::{self, Bucket};
 use isopod_testkit::{Cluster, ClusterOptions, eventually, run, run_ok};
@@ -78,7 +78,7 @@ fn version(cluster: &Cluster) -> Result<String> {
 
 #[test]
 fn objects_pods_and_tokens_are_back_after_a_restore() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let mut cluster = cluster()?;
     let token = fill(&cluster)?;
     cluster.kubectl(&["run", "steady", "--image", BUSYBOX, "--command", "--", "sleep", "3600"])?;
@@ -132,7 +132,7 @@ fn objects_pods_and_tokens_are_back_after_a_restore() -> Result<()> {
 
 #[test]
 fn a_new_machine_needs_the_snapshot_and_the_passphrase() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     // The schedule of the flags begins with a snapshot.
     let mut cluster = alone(&["--snapshot-schedule=1h", "--snapshot-keep=2"])?;
     eventually("a scheduled snapshot", MINUTE, || {
@@ -188,7 +188,7 @@ fn a_new_machine_needs_the_snapshot_and_the_passphrase() -> Result<()> {
 
 #[test]
 fn a_bucket_keeps_snapshots_and_a_schedule_fills_it() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let mut cluster = alone(&[])?;
     let bucket = Bucket::serve(&cluster.host)?;
     bucket.state().locked = true;
@@ -287,7 +287,7 @@ fn members(cluster: &Cluster) -> Result<Vec<String>> {
 
 #[test]
 fn a_cluster_is_restored_on_one_server_and_joined_anew() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let mut cluster = alone(&["--cluster-init"])?;
     let token = fill(&cluster)?;
     let join = cluster.isopod(&["token"], &["create"])?;

@@ -1,6 +1,6 @@
 //! Persistent volumes on a cluster with only the default storage.
 
-use crate::{BUSYBOX, cluster, turn};
+use crate::{BUSYBOX, cluster, sandbox};
 use anyhow::{Result, ensure};
 use isopod_testkit::{Cluster, until};
 use std::fs;
@@ -18,7 +18,7 @@ fn kept(cluster: &Cluster) -> usize {
 
 #[test]
 fn a_database_keeps_its_rows() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let mut cluster = cluster()?;
     cluster.apply(&include_str!("manifests/ledger.yaml").replace("BUSYBOX", BUSYBOX))?;
     let ready = ["rollout", "status", "statefulset/ledger", "--timeout=60s"];

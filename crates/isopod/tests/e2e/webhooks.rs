@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use crate::{cluster, turn};
+use crate::{cluster, sandbox};
 
 /// Debian's HAProxy says itself what its answer is.
 const BEHAVIOUR: &str = r#"
@@ -74,7 +74,7 @@ pub(crate) fn import_haproxy(cluster: &Cluster) -> Result<()> {
 
 #[test]
 fn a_webhook_in_a_pod_judges() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let cluster = cluster()?;
     let directory = cluster.directory.path();
     import_haproxy(&cluster)?;

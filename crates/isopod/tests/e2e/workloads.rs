@@ -1,6 +1,6 @@
 //! The whole lifecycle of a typical set of workload manifests, with kubectl.
 
-use crate::{BUSYBOX, BUSYBOX_2, cluster, turn};
+use crate::{BUSYBOX, BUSYBOX_2, cluster, sandbox};
 use anyhow::{Result, ensure};
 use isopod_testkit::{Cluster, eventually, run, until};
 use std::time::Duration;
@@ -18,7 +18,7 @@ fn contains(text: &str, wanted: &str) -> Result<()> {
 
 #[test]
 fn a_shop_from_apply_to_delete() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let cluster = cluster()?;
     let k = |arguments: &[&str]| cluster.kubectl(arguments);
     contains(&cluster.apply(&manifest())?, "deployment.apps/web created")?;

@@ -2,7 +2,7 @@
 
 use crate::admission_policies::apply;
 use crate::ingress::{answers, delete_and_release_ports, serve_ingress};
-use crate::{control_plane, turn};
+use crate::{control_plane, sandbox};
 use anyhow::{Context, Result, ensure};
 use isopod_testkit::{published_manifests, shared, until};
 use std::time::Duration;
@@ -36,7 +36,7 @@ spec:
 
 #[test]
 fn a_route_reaches_pods_beside_an_ingress() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let (cluster, outside) = serve_ingress()?;
     // The Gateway API is served from when its definitions are there.
     let definitions = shared("manifests/gateway-api")?;
@@ -59,7 +59,7 @@ fn a_route_reaches_pods_beside_an_ingress() -> Result<()> {
 /// The Gateway API ships a policy that keeps old and experimental definitions out.
 #[test]
 fn the_safe_upgrades_policy_is_enforced() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let cluster = &control_plane()?;
     let manifests = published_manifests()?;
     let of = |name: &str| -> Result<&str> {

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use isopod_testkit::{Cluster, run_ok, until};
 
 use crate::webhooks::import_haproxy;
-use crate::{BUSYBOX, cluster, turn};
+use crate::{BUSYBOX, cluster, sandbox};
 
 /// Files of the chart, by their place in it.
 const CHART: [(&str, &str); 6] = [
@@ -146,7 +146,7 @@ fn helm(cluster: &Cluster, arguments: &[&str]) -> Result<String> {
 
 #[test]
 fn a_chart_from_install_to_uninstall() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let cluster = cluster()?;
     import_haproxy(&cluster)?;
     let chart = cluster.directory.path().join("press");

@@ -1,6 +1,6 @@
 //! Manifests as their projects publish them, applied with kubectl.
 
-use crate::{control_plane, turn};
+use crate::{control_plane, sandbox};
 use anyhow::{Result, ensure};
 use isopod_testkit::{published_manifests, run};
 use std::collections::BTreeSet;
@@ -12,7 +12,7 @@ fn field<'t>(document: &'t str, start: &str) -> &'t str {
 
 #[test]
 fn published_manifests_are_taken() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     let manifests = published_manifests()?;
     let mut all: Vec<&str> = manifests.iter().flat_map(|(_, text)| text.split("\n---")).collect();
     let definitions = all.iter().filter(|document| field(document, "kind:") == "CustomResourceDefinition");

@@ -4,7 +4,7 @@ mod backup;
 mod image;
 mod rows;
 
-use crate::{copy_binary, turn};
+use crate::{copy_binary, sandbox};
 use anyhow::{Result, ensure};
 use isopod_testkit::{Cluster, ClusterOptions};
 use rows::Databases;
@@ -15,7 +15,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 
 #[test]
 fn every_committed_row_is_there() -> Result<()> {
-    let _turn = turn();
+    sandbox!();
     // Programs of its own, since an upgrade takes them away.
     let programs = tempfile::tempdir()?;
     let (old, new) = (programs.path().join("isopod-old"), programs.path().join("isopod-new"));

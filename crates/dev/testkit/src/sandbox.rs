@@ -1,0 +1,177 @@
+//! Runs a test in its own PID, mount and cgroup namespaces, so that tests with real nodes can run in parallel.
+//!
+//! Every kubelet owns `/kubepods` and scans the machine's processes and mounts. The test binary therefore executes
+//! itself again for one test, below a new cgroup. When that process exits, the kernel kills whatever the test left
+//! running and drops its mounts and network namespaces, however the test ended.
+
+use crate::wait::eventually;
+use anyhow::{Context, Result, bail, ensure};
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use std::fs;
+use std::io::Seek;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+/// Set for the process inside the sandbox.
+const INSIDE: &str = "ISOPOD_TEST_SANDBOX";
+const CGROUP_ROOT: &str = "/sys/fs/cgroup";
+/// Directories with fixed paths in which nodes and container runtimes keep state.
+const PRIVATE_DIRECTORIES: [&str; 4] = ["/run/netns", "/run/cdi", "/run/containerd", "/run/isopod"];
+
+/// Joins the cgroups listed before `--`, makes them the root of a cgroup namespace, and runs the remaining arguments.
+/// On cgroup v2 only a cgroup without processes can enable controllers for its children, hence the move to `init`.
+/// The last shell is PID 1 and reaps orphans.
+const ENTER: &str = r#"set -e
+while [ "$1" != -- ]; do echo $$ > "$1/cgroup.procs"; last=$1; shift; done; shift
+exec unshare --cgroup sh -ec '
+    if [ -e "$0/cgroup.controllers" ]; then mkdir "$0/init"; echo $$ > "$0/init/cgroup.procs"; fi
+    exec unshare --mount --pid --fork --kill-child --mount-proc sh -c "\"\$@\"; exit" init "$@"' "$last" "$@""#;
+
+/// As the first statement of a test that returns `anyhow::Result<()>`, runs the rest of it in a sandbox.
+#[macro_export]
+macro_rules! sandbox {
+    () => {
+        if !$crate::sandbox::enter()? {
+            return $crate::sandbox::run(std::any::type_name_of_val(&|| ()));
+        }
+    };
+}
+
+/// Whether this process is in a sandbox. If so, finishes setting it up. For [`sandbox!`](crate::sandbox!).
+#[doc(hidden)]
+pub fn enter() -> Result<bool> {
+    if std::env::var_os(INSIDE).is_none() {
+        return Ok(false);
+    }
+    ensure!(nix::unistd::getppid().as_raw() == 1, "{INSIDE} is set outside a sandbox");
+    remount_cgroups().context("failed to mount the sandbox's cgroups")?;
+    for directory in PRIVATE_DIRECTORIES {
+        fs::create_dir_all(directory)?;
+        mount_new("tmpfs", Path::new(directory), "mode=755")?;
+    }
+    // As under systemd. The peer groups are new, so nothing propagates to the real host.
+    mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_SHARED, None::<&str>)?;
+    Ok(true)
+}
+
+/// Runs in a sandbox the test that contains the closure with this type name. For [`sandbox!`](crate::sandbox!).
+#[doc(hidden)]
+pub fn run(closure: &str) -> Result<()> {
+    ensure!(nix::unistd::geteuid().is_root(), "this test runs containers and needs root");
+    let test = closure.split_once("::").and_then(|(_, path)| path.strip_suffix("::{{closure}}"));
+    let test = test.with_context(|| format!("{closure} is not in a test function"))?;
+    let cgroups = Cgroups::create().context("failed to create the sandbox's cgroups")?;
+    let mut log = tempfile::tempfile()?;
+    let status = Command::new("sh")
+        .args(["-c", ENTER, "sandbox"])
+        .args(&cgroups.0)
+        .arg("--")
+        .arg(std::env::current_exe()?)
+        .args([test, "--exact", "--nocapture"])
+        .env(INSIDE, "1")
+        .stdin(Stdio::null())
+        .stdout(log.try_clone()?)
+        .stderr(log.try_clone()?)
+        .status()?;
+    log.rewind()?;
+    let mut output = Vec::new();
+    std::io::copy(&mut log, &mut output)?;
+    let output = String::from_utf8_lossy(&output);
+    if !status.success() || !output.contains("test result: ok. 1 passed") {
+        bail!("the test failed in its sandbox ({status}):\n{output}");
+    }
+    print!("{output}");
+    Ok(())
+}
+
+/// A mounted cgroup hierarchy.
+struct Hierarchy {
+    path: PathBuf,
+    /// The mount options that select it on cgroup v1, such as `cpu,cpuacct`; `None` on cgroup v2.
+    controllers: Option<String>,
+    /// This process's cgroup in it.
+    current: String,
+}
+
+fn hierarchies() -> Result<Vec<Hierarchy>> {
+    let (mounts, own) = (fs::read_to_string("/proc/self/mounts")?, fs::read_to_string("/proc/self/cgroup")?);
+    let hierarchy = |line: &str| {
+        let (controllers, current) = line.split_once(':')?.1.split_once(':')?;
+        let path = mounts.lines().find_map(|mount| {
+            let &[_, path, kind, options, ..] = mount.split(' ').collect::<Vec<_>>().as_slice() else {
+                return None;
+            };
+            let matches = match controllers.split(',').next() {
+                Some("") | None => kind == "cgroup2",
+                Some(first) => kind == "cgroup" && options.split(',').any(|option| option == first),
+            };
+            (matches && path.starts_with(CGROUP_ROOT)).then(|| PathBuf::from(path))
+        })?;
+        let controllers = (!controllers.is_empty()).then(|| controllers.to_owned());
+        Some(Hierarchy { path, controllers, current: current.trim_start_matches('/').to_owned() })
+    };
+    Ok(own.lines().filter_map(hierarchy).collect())
+}
+
+fn mount_new(kind: &str, path: &Path, options: &str) -> Result<()> {
+    mount(Some(kind), path, Some(kind), MsFlags::empty(), Some(options))
+        .with_context(|| format!("failed to mount {kind} on {}", path.display()))
+}
+
+/// Mounts the hierarchies again, which makes the sandbox's cgroup their root.
+fn remount_cgroups() -> Result<()> {
+    for Hierarchy { path, controllers, .. } in hierarchies()? {
+        umount2(&path, MntFlags::MNT_DETACH)?;
+        match controllers {
+            Some(controllers) if controllers.starts_with("name=") => {
+                mount_new("cgroup", &path, &format!("none,{controllers}"))?;
+            }
+            Some(controllers) => mount_new("cgroup", &path, &controllers)?,
+            None => mount_new("cgroup2", &path, "")?,
+        }
+    }
+    Ok(())
+}
+
+/// The sandbox's cgroup in each hierarchy. Dropping it removes them with their descendants.
+struct Cgroups(Vec<PathBuf>);
+
+impl Cgroups {
+    fn create() -> Result<Self> {
+        static COUNTER: AtomicU32 = AtomicU32::new(0);
+        let name = format!("isopod-test-{}-{}", std::process::id(), COUNTER.fetch_add(1, Ordering::Relaxed));
+        let mut cgroups = Self(Vec::new());
+        for Hierarchy { path, controllers, current } in hierarchies()? {
+            // On cgroup v2 the current cgroup has processes, so its children would get no controllers.
+            let parent = if controllers.is_some() { path.join(current) } else { path };
+            let cgroup = parent.join(&name);
+            fs::create_dir(&cgroup).with_context(|| cgroup.display().to_string())?;
+            cgroups.0.push(cgroup.clone());
+            // A new cpuset of cgroup v1 is empty and admits no process.
+            for file in ["cpuset.cpus", "cpuset.mems"] {
+                if controllers.is_some() && cgroup.join(file).exists() {
+                    fs::write(cgroup.join(file), fs::read(parent.join(file))?)?;
+                }
+            }
+        }
+        Ok(cgroups)
+    }
+}
+
+impl Drop for Cgroups {
+    fn drop(&mut self) {
+        fn remove(cgroup: &Path) -> bool {
+            let children = fs::read_dir(cgroup).into_iter().flatten().flatten().map(|entry| entry.path());
+            children.filter(|child| child.is_dir()).all(|child| remove(&child))
+                && fs::remove_dir(cgroup).is_ok()
+        }
+        for cgroup in &self.0 {
+            // A cgroup is busy until its killed processes are gone.
+            if let Err(error) = eventually("remove a cgroup", Duration::from_secs(10), || remove(cgroup)) {
+                eprintln!("{}: {error:#}", cgroup.display());
+            }
+        }
+    }
+}
