@@ -4,6 +4,7 @@ use isopod_api::Value;
 use isopod_api::codec::{self, MediaType};
 use isopod_api::object::child_mut;
 use isopod_api::schema::{Schema, Ty};
+use isopod_api::status::Reason;
 use isopod_api::status::Status;
 use isopod_apiserver_core::managedfields::{Apply, Who, conflict_status, record_update, undeclared};
 
@@ -58,7 +59,7 @@ fn parse(write: &Write<'_>, document: &[u8]) -> Result<Value, Status> {
     }
     let faults = undeclared(&config, form.ownership().root());
     if !faults.is_empty() {
-        return Err(Status::failure(500, "", untyped(&config, &faults)));
+        return Err(Status::failure(500, Reason::Unknown, untyped(&config, &faults)));
     }
     // What remains are values of the wrong type, and fields that stand twice.
     decode_form(write.ctx, document, MediaType::Yaml, form, write.options.field_validation)?;

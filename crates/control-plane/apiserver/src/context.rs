@@ -91,7 +91,12 @@ impl Ctx {
         let Some(found) = self.lookalike.get() else { return answer };
         match answer {
             // An apply patch with an unknown field is answered with 500 and no reason, as upstream does.
-            Err(mut status) if matches!((status.code, &*status.reason), (400 | 422, _) | (500, "")) => {
+            Err(mut status)
+                if matches!(
+                    (status.code, &status.reason),
+                    (400 | 422, _) | (500, isopod_api::status::Reason::Unknown)
+                ) =>
+            {
                 if !status.message.contains(found) {
                     status.message = format!("{} ({found})", status.message);
                 }

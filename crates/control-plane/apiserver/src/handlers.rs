@@ -377,7 +377,7 @@ pub(crate) fn filter(ctx: &Ctx, resource: &Resource, options: &ListOptions) -> R
     }
     if ctx.info.named_by_path {
         fields = isopod_api::selector::FieldSelector::parse(&format!("metadata.name={}", ctx.info.name))
-            .map_err(Status::bad_request)?;
+            .map_err(|error| Status::bad_request(error.to_string()))?;
     }
     // The path of a Namespace names it as the namespace too.
     let namespace = if resource.facts.namespaced { ctx.info.namespace.clone() } else { String::new() };

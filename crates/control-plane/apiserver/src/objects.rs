@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use isopod_api::Value;
+use isopod_api::status::Reason;
 use isopod_api::status::Status;
 
 use crate::egress::Egress;
@@ -93,7 +94,7 @@ pub trait Objects: Send + Sync {
             return Ok(());
         }
         match self.create(group, resource, namespace, object).await {
-            Err(status) if status.reason != "AlreadyExists" => Err(status),
+            Err(status) if status.reason != Reason::AlreadyExists => Err(status),
             _ => Ok(()),
         }
     }

@@ -85,8 +85,10 @@ pub struct ListOptions {
 impl ListOptions {
     /// Reads and checks the options; `watch` says for which verb.
     pub fn parse(query: &Query, watch: bool) -> Result<ListOptions, Status> {
-        let labels = LabelSelector::parse(query.get("labelSelector")).map_err(Status::bad_request)?;
-        let fields = FieldSelector::parse(query.get("fieldSelector")).map_err(Status::bad_request)?;
+        let labels = LabelSelector::parse(query.get("labelSelector"))
+            .map_err(|error| Status::bad_request(error.to_string()))?;
+        let fields = FieldSelector::parse(query.get("fieldSelector"))
+            .map_err(|error| Status::bad_request(error.to_string()))?;
         let version_match = match query.get("resourceVersionMatch") {
             "" => VersionMatch::Unset,
             "NotOlderThan" => VersionMatch::NotOlderThan,

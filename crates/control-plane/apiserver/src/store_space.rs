@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use isopod_api::status::Reason;
 use isopod_api::status::Status;
 use isopod_kv::{Error, LOG_FULL, Store};
 
@@ -15,7 +16,7 @@ pub(crate) const REMEDY: &str = "delete objects that are not needed, free disk s
 
 /// The answer to a write that the store has no space for. It begins with etcd's text, which clients match.
 pub(crate) fn insufficient_storage() -> Status {
-    Status::failure(CODE, "InsufficientStorage", format!("{}: {REMEDY}", Error::NoSpace))
+    Status::failure(CODE, Reason::InsufficientStorage, format!("{}: {REMEDY}", Error::NoSpace))
 }
 
 /// Whether a write failed for lack of space.

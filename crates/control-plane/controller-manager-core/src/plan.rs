@@ -3,6 +3,7 @@
 //! A [`Plan`] is a value. Its steps run in order. A failed action that is not tolerated aborts the plan, but a
 //! [`Step::Status`] and the continuation (`then`) still run, so a failure never suppresses the status update.
 
+use isopod_api::status::Reason;
 use std::time::Duration;
 
 use isopod_api::Value;
@@ -220,7 +221,7 @@ pub struct ApiError {
     /// HTTP status; 0 when there was no answer.
     pub code: u16,
     /// `Status.reason`.
-    pub reason: String,
+    pub reason: Reason,
     /// `Status.message`.
     pub message: String,
     /// A cause says that the namespace is being terminated.
@@ -234,11 +235,11 @@ impl ApiError {
     }
     /// The name is taken.
     pub fn is_already_exists(&self) -> bool {
-        self.code == 409 && self.reason == "AlreadyExists"
+        self.code == 409 && self.reason == Reason::AlreadyExists
     }
     /// The write conflicted with another, or a precondition failed.
     pub fn is_conflict(&self) -> bool {
-        self.code == 409 && self.reason != "AlreadyExists"
+        self.code == 409 && self.reason != Reason::AlreadyExists
     }
     /// The object is invalid, so retrying will not help.
     pub fn is_invalid(&self) -> bool {

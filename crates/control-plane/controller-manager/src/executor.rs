@@ -1,5 +1,6 @@
 //! Executes plans: ordered requests, events, tolerated failures, slow start and continuations.
 
+use isopod_api::status::Reason;
 use std::time::Duration;
 
 use futures::{FutureExt, StreamExt};
@@ -177,7 +178,7 @@ impl Executor {
         let name = &guard.target.name;
         let refuse = |message: String| ApiError {
             code: 0,
-            reason: String::new(),
+            reason: Reason::Unknown,
             message,
             namespace_terminating: false,
         };

@@ -2,6 +2,7 @@
 
 use http::{Method, Request};
 use isopod_api::json;
+use isopod_api::status::Reason;
 use isopod_controller_manager_core::plan::{ApiError, PatchKind, Propagation, Resource, Target, Write};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
@@ -226,14 +227,14 @@ pub(crate) fn error(error: kube::Error) -> ApiError {
             let causes = status.details.as_ref().map(|details| details.causes.as_slice()).unwrap_or_default();
             ApiError {
                 code: status.code,
-                reason: status.reason.clone(),
+                reason: status.reason.as_str().into(),
                 message: status.message.clone(),
                 namespace_terminating: causes.iter().any(|cause| cause.reason == "NamespaceTerminating"),
             }
         }
         other => ApiError {
             code: 0,
-            reason: String::new(),
+            reason: Reason::Unknown,
             message: other.to_string(),
             namespace_terminating: false,
         },

@@ -298,7 +298,7 @@ mod tests {
             ),
             (
                 &[tokens, "--authentication-token-webhook-cache-ttl=long"],
-                "--authentication-token-webhook-cache-ttl: \"long\" is not a time such as 50s or 1m30s",
+                "--authentication-token-webhook-cache-ttl: \"long\" is not a duration such as 50s or 1m30s",
             ),
             (
                 &["--authentication-token-webhook-config-file=/none"],

@@ -25,20 +25,27 @@ pub fn extended_claim(pod: &Pod) -> Option<&PodExtendedResourceClaimStatus> {
     pod.status.as_ref()?.extended_resource_claim_status.as_ref()
 }
 
+/// The ResourceClaim that a pod requests by template has not been created yet.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("pod \"{namespace}/{pod}\": ResourceClaim not created yet")]
+pub struct ClaimNotCreated {
+    namespace: String,
+    pod: String,
+}
+
 /// The name of the ResourceClaim for an entry of a pod's `resourceClaims`, or `None` if none is needed.
 ///
 /// # Errors
-/// If the claim has not been created yet, with upstream's message.
-pub fn claim_name<'a>(pod: &'a Pod, entry: &'a PodResourceClaim) -> Result<Option<&'a str>, String> {
+/// If the claim has not been created yet.
+pub fn claim_name<'a>(pod: &'a Pod, entry: &'a PodResourceClaim) -> Result<Option<&'a str>, ClaimNotCreated> {
     if let Some(name) = &entry.resource_claim_name {
         return Ok(Some(name));
     }
     let mut made = pod.status.iter().flat_map(|status| status.resource_claim_statuses.iter().flatten());
     let made = made.find(|made| made.name == entry.name);
-    made.map(|made| made.resource_claim_name.as_deref()).ok_or_else(|| {
-        let (namespace, name) = (pod.metadata.namespace.as_deref(), pod.metadata.name.as_deref());
-        let (namespace, name) = (namespace.unwrap_or_default(), name.unwrap_or_default());
-        format!("pod \"{namespace}/{name}\": ResourceClaim not created yet")
+    made.map(|made| made.resource_claim_name.as_deref()).ok_or_else(|| ClaimNotCreated {
+        namespace: pod.metadata.namespace.clone().unwrap_or_default(),
+        pod: pod.metadata.name.clone().unwrap_or_default(),
     })
 }
 
@@ -107,7 +114,8 @@ mod tests {
                     {"containerName": "c", "resourceName": "x/y", "requestName": "r"}]}}}))
         .unwrap();
         let names: Vec<_> = claims_of(&pod).iter().map(|entry| claim_name(&pod, entry)).collect();
-        let late = "pod \"d/p\": ResourceClaim not created yet".to_owned();
+        let late = ClaimNotCreated { namespace: "d".into(), pod: "p".into() };
+        assert_eq!(late.to_string(), "pod \"d/p\": ResourceClaim not created yet");
         assert_eq!(names, [Ok(Some("c")), Ok(Some("p-made-x")), Ok(None), Err(late)]);
         assert_eq!(claim_names(&pod).collect::<Vec<_>>(), ["c", "p-made-x", "p-extended"]);
         let claimed = |container, resource| is_claimed(&pod, container, resource);

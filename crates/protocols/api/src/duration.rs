@@ -1,32 +1,90 @@
-//! Go duration strings, as used in flags and configuration files: `50s`, `1m30s`, `250ms`, `2h`.
+//! Go duration strings, as in flags, configuration files and API objects: `50s`, `1m30s`, `250ms`, `-1.5h`.
 
 use std::time::Duration;
 
-/// Parses a duration.
+const SECOND: u64 = 1_000_000_000;
+
+/// Text that is not a duration.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{text:?} is not a duration such as 50s or 1m30s")]
+pub struct ParseError {
+    text: String,
+}
+
+/// Parses a duration that is not negative. Unlike Go, it has no limit of 292 years.
 ///
 /// # Errors
-/// If the text is not a duration; the message describes the expected format.
-pub fn parse(text: &str) -> Result<Duration, String> {
-    let bad = || format!("{text:?} is not a time such as 50s or 1m30s");
-    let mut rest = text;
-    let mut sum = Duration::ZERO;
-    while !rest.is_empty() {
-        let end = rest.find(|c: char| !c.is_ascii_digit() && c != '.').ok_or_else(bad)?;
-        let number: f64 = rest[..end].parse().map_err(|_| bad())?;
-        let unit_end = rest[end..].find(|c: char| c.is_ascii_digit()).map_or(rest.len(), |i| end + i);
-        let unit = match &rest[end..unit_end] {
-            "h" => 3600.0,
-            "m" => 60.0,
-            "s" => 1.0,
-            "ms" => 1e-3,
-            "us" | "µs" => 1e-6,
-            _ => return Err(bad()),
-        };
-        let part = Duration::try_from_secs_f64(number * unit).map_err(|_| bad())?;
-        sum = sum.checked_add(part).ok_or_else(bad)?;
-        rest = &rest[unit_end..];
+/// If the text is not such a duration.
+pub fn parse(text: &str) -> Result<Duration, ParseError> {
+    let duration = wide_nanos(text).and_then(|nanos| {
+        let (seconds, nanos) = (nanos.div_euclid(SECOND.into()), nanos.rem_euclid(SECOND.into()));
+        Some(Duration::new(seconds.try_into().ok()?, nanos.try_into().ok()?))
+    });
+    duration.ok_or_else(|| ParseError { text: text.to_owned() })
+}
+
+/// Parses a duration to nanoseconds, and accepts exactly what Go's `time.ParseDuration` accepts.
+///
+/// # Errors
+/// If the text is not a duration, or is out of range.
+pub fn parse_nanos(text: &str) -> Result<i64, ParseError> {
+    let nanos = wide_nanos(text).and_then(|nanos| nanos.try_into().ok());
+    nanos.ok_or_else(|| ParseError { text: text.to_owned() })
+}
+
+/// An optional sign, then `0` or numbers with units.
+fn wide_nanos(text: &str) -> Option<i128> {
+    let mut rest = text.strip_prefix(['-', '+']).unwrap_or(text);
+    if rest == "0" {
+        return Some(0);
     }
-    if text.is_empty() { Err(bad()) } else { Ok(sum) }
+    let numeric = |c: char| c.is_ascii_digit() || c == '.';
+    let digits = |text: &str| if text.is_empty() { Some(0) } else { text.parse::<i128>().ok() };
+    let mut total: i128 = 0;
+    loop {
+        let (number, tail) = rest.split_at(rest.find(|c| !numeric(c))?);
+        let (unit, tail) = tail.split_at(tail.find(numeric).unwrap_or(tail.len()));
+        let unit: i128 = match unit {
+            "ns" => 1,
+            "us" | "\u{b5}s" | "\u{3bc}s" => 1_000,
+            "ms" => 1_000_000,
+            "s" => 1_000_000_000,
+            "m" => 60_000_000_000,
+            "h" => 3_600_000_000_000,
+            _ => return None,
+        };
+        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+        if (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') {
+            return None;
+        }
+        let fraction =
+            fraction.bytes().rev().fold(0, |sum, digit| (sum + i128::from(digit - b'0') * unit) / 10);
+        total = total.checked_add(digits(whole)?.checked_mul(unit)?)?.checked_add(fraction)?;
+        if tail.is_empty() {
+            return Some(if text.starts_with('-') { -total } else { total });
+        }
+        rest = tail;
+    }
+}
+
+/// Formats a duration as Go does: `0s`, `250ms`, `1m0.5s`, `2h0m0s`.
+#[must_use]
+pub fn format(duration: Duration) -> String {
+    let (seconds, nanos) = (duration.as_secs(), u64::from(duration.subsec_nanos()));
+    let decimal = |value: u64, digits: u32| {
+        let (unit, width) = (10_u64.pow(digits), digits as usize);
+        let text = format!("{}.{:0width$}", value / unit, value % unit);
+        text.trim_end_matches('0').trim_end_matches('.').to_owned()
+    };
+    let last = decimal(seconds % 60 * SECOND + nanos, 9);
+    match (seconds, nanos) {
+        (0, 1..1_000) => format!("{nanos}ns"),
+        (0, 1_000..1_000_000) => format!("{}\u{b5}s", decimal(nanos, 3)),
+        (0, 1_000_000..) => format!("{}ms", decimal(nanos, 6)),
+        (0..60, _) => format!("{last}s"),
+        (60..3600, _) => format!("{}m{last}s", seconds / 60),
+        _ => format!("{}h{}m{last}s", seconds / 3600, seconds / 60 % 60),
+    }
 }
 
 #[cfg(test)]
@@ -34,18 +92,52 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations() {
-        for (text, millis) in [
-            ("50s", Some(50_000)),
-            ("1m30s", Some(90_000)),
-            ("250ms", Some(250)),
-            ("1.5h", Some(5_400_000)),
-            ("", None),
-            ("5", None),
-            ("5x", None),
-            ("18446744073709549568s18446744073709549568s", None),
+    fn parses_as_go_does() {
+        for (text, nanos) in [
+            ("0", 0),
+            ("-0", 0),
+            ("+5s", 5_000_000_000),
+            ("-1.5h", -5_400_000_000_000),
+            (".5ms", 500_000),
+            ("1.s", 1_000_000_000),
+            ("1m30s", 90_000_000_000),
+            ("3\u{3bc}s1ns", 3_001),
+            ("0.100000000000000000000h", 360_000_000_000),
+            ("9223372036854775807ns", i64::MAX),
+            ("-9223372036854775808ns", i64::MIN),
         ] {
-            assert_eq!(parse(text).ok().map(|d| d.as_millis()), millis, "{text}");
+            assert_eq!(parse_nanos(text), Ok(nanos), "{text}");
+        }
+        for text in ["", "5", "5x", "s", ".s", "-", "1..2s", "1s ", "1d", "9223372036854775808ns"] {
+            assert!(parse_nanos(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn unsigned_durations_are_not_negative_and_may_be_long() {
+        assert_eq!(parse("3000000h"), Ok(Duration::from_secs(10_800_000_000)));
+        assert!(parse("18446744073709549568s18446744073709549568s").is_err());
+        assert_eq!(
+            parse("-1ns").unwrap_err().to_string(),
+            r#""-1ns" is not a duration such as 50s or 1m30s"#
+        );
+    }
+
+    #[test]
+    fn formats_as_go_does() {
+        for text in [
+            "0s",
+            "7ns",
+            "1.1\u{b5}s",
+            "250ms",
+            "2.2ms",
+            "10s",
+            "15.062s",
+            "1m0.5s",
+            "5m0s",
+            "100h0m0.000000001s",
+        ] {
+            assert_eq!(format(parse(text).unwrap()), text);
         }
     }
 }

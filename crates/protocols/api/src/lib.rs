@@ -26,6 +26,7 @@ pub mod quantity;
 pub mod schema;
 pub mod selector;
 pub mod status;
+mod status_reason;
 pub mod stored;
 pub mod taints;
 pub mod value;

@@ -4,6 +4,38 @@ use crate::{Value, names};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector as ApiSelector;
 use std::collections::BTreeMap;
 
+/// A selector that is not valid. The messages are upstream's.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum Error {
+    #[error("found '{found}', expected: {expected}")]
+    UnexpectedToken { found: String, expected: &'static str },
+    #[error("found '{found}' expected: '('")]
+    MissingParenthesis { found: String },
+    #[error("unable to parse requirement: {0}")]
+    Requirement(Box<Error>),
+    #[error("<nil>: Invalid value: {key:?}: {}", reasons.join("; "))]
+    InvalidKey { key: String, reasons: Vec<String> },
+    #[error("values[0][{key}]: Invalid value: {value:?}: {}", reasons.join("; "))]
+    InvalidValue { key: String, value: String, reasons: Vec<String> },
+    #[error(
+        "values[0][{key}]: Invalid value: {value:?}: for 'Gt', 'Lt' operators, the value must be an integer"
+    )]
+    NotAnInteger { key: String, value: String },
+    #[error("{0:?} is not a valid label selector operator")]
+    UnknownOperator(String),
+    #[error("invalid selector: '{selector}'; can't understand '{term}'")]
+    InvalidTerm { selector: String, term: String },
+    #[error("invalid field selector: invalid escape sequence: \"\\\\{0}\"")]
+    InvalidEscape(String),
+    #[error("invalid field selector: unescaped character in value: {0:?}")]
+    Unescaped(char),
+}
+
+fn unexpected(found: &str, expected: &'static str) -> Error {
+    Error::UnexpectedToken { found: found.to_owned(), expected }
+}
+
 /// The operator of a requirement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operator {
@@ -105,7 +137,7 @@ impl LabelSelector {
     }
 
     /// Reads the text form: `a=b,c!=d,e in (f,g),h notin (i),j,!k,l>1`.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, Error> {
         let mut requirements = Parser { rest: text }.selector()?;
         requirements.sort_by(|a, b| a.key.cmp(&b.key));
         Ok(LabelSelector { requirements, nothing: false })
@@ -130,7 +162,7 @@ impl LabelSelector {
     }
 
     /// Reads a `metav1.LabelSelector` (`matchLabels`, `matchExpressions`); null selects nothing.
-    pub fn from_value(value: &Value) -> Result<Self, String> {
+    pub fn from_value(value: &Value) -> Result<Self, Error> {
         if value.is_null() {
             return Ok(Self::nothing());
         }
@@ -154,7 +186,7 @@ impl LabelSelector {
                     "NotIn" => Operator::NotIn(values),
                     "Exists" => Operator::Exists,
                     "DoesNotExist" => Operator::DoesNotExist,
-                    other => return Err(format!("{other:?} is not a valid label selector operator")),
+                    other => return Err(Error::UnknownOperator(other.to_owned())),
                 };
                 out.requirements.push(Requirement { key: text("key"), operator });
             }
@@ -212,7 +244,7 @@ impl<'a> Parser<'a> {
         !token.is_empty() && !token.starts_with(is_special)
     }
 
-    fn selector(&mut self) -> Result<Vec<Requirement>, String> {
+    fn selector(&mut self) -> Result<Vec<Requirement>, Error> {
         let mut out = Vec::new();
         if self.peek().is_empty() {
             return Ok(out);
@@ -220,34 +252,34 @@ impl<'a> Parser<'a> {
         loop {
             let token = self.peek();
             if token != "!" && !Self::word(token) {
-                return Err(format!("found '{token}', expected: !, identifier, or 'end of string'"));
+                return Err(unexpected(token, "!, identifier, or 'end of string'"));
             }
-            out.push(self.requirement().map_err(|e| format!("unable to parse requirement: {e}"))?);
+            out.push(self.requirement().map_err(|e| Error::Requirement(Box::new(e)))?);
             match self.take() {
                 "" => return Ok(out),
                 "," => {
                     let next = self.peek();
                     if next != "!" && !Self::word(next) {
-                        return Err(format!("found '{next}', expected: identifier after ','"));
+                        return Err(unexpected(next, "identifier after ','"));
                     }
                 }
-                other => return Err(format!("found '{other}', expected: ',' or 'end of string'")),
+                other => return Err(unexpected(other, "',' or 'end of string'")),
             }
         }
     }
 
-    fn requirement(&mut self) -> Result<Requirement, String> {
+    fn requirement(&mut self) -> Result<Requirement, Error> {
         let negated = self.peek() == "!";
         if negated {
             self.take();
         }
         let key = self.take();
         if !Self::word(key) {
-            return Err(format!("found '{key}', expected: identifier"));
+            return Err(unexpected(key, "identifier"));
         }
         let faults = names::is_qualified_name(key);
         if !faults.is_empty() {
-            return Err(format!("<nil>: Invalid value: {key:?}: {}", faults.join("; ")));
+            return Err(Error::InvalidKey { key: key.to_owned(), reasons: faults });
         }
         let key = key.to_owned();
         if negated {
@@ -265,13 +297,13 @@ impl<'a> Parser<'a> {
             ">" => Operator::GreaterThan(self.number(&key)?),
             "<" => Operator::LessThan(self.number(&key)?),
             other => {
-                return Err(format!("found '{other}', expected: in, notin, =, ==, !=, gt, lt"));
+                return Err(unexpected(other, "in, notin, =, ==, !=, gt, lt"));
             }
         };
         Ok(Requirement { key, operator })
     }
 
-    fn exact(&mut self, key: &str) -> Result<String, String> {
+    fn exact(&mut self, key: &str) -> Result<String, Error> {
         match self.peek() {
             "" | "," => Ok(String::new()),
             token if Self::word(token) => {
@@ -279,21 +311,19 @@ impl<'a> Parser<'a> {
                 check_value(key, &value)?;
                 Ok(value)
             }
-            token => Err(format!("found '{token}', expected: identifier")),
+            token => Err(unexpected(token, "identifier")),
         }
     }
 
-    fn number(&mut self, key: &str) -> Result<i64, String> {
+    fn number(&mut self, key: &str) -> Result<i64, Error> {
         let value = self.exact(key)?;
-        value
-            .parse()
-            .map_err(|_| format!("values[0][{key}]: Invalid value: {value:?}: for 'Gt', 'Lt' operators, the value must be an integer"))
+        value.parse().map_err(|_| Error::NotAnInteger { key: key.to_owned(), value })
     }
 
-    fn values(&mut self, key: &str) -> Result<Vec<String>, String> {
+    fn values(&mut self, key: &str) -> Result<Vec<String>, Error> {
         match self.take() {
             "(" => {}
-            token => return Err(format!("found '{token}' expected: '('")),
+            token => return Err(Error::MissingParenthesis { found: token.to_owned() }),
         }
         let mut out = Vec::new();
         loop {
@@ -304,12 +334,12 @@ impl<'a> Parser<'a> {
                     check_value(key, &value)?;
                     out.push(value);
                 }
-                token => return Err(format!("found '{token}', expected: ',', ')' or identifier")),
+                token => return Err(unexpected(token, "',', ')' or identifier")),
             }
             match self.take() {
                 "," => {}
                 ")" => break,
-                token => return Err(format!("found '{token}', expected: ',' or ')'")),
+                token => return Err(unexpected(token, "',' or ')'")),
             }
         }
         out.sort();
@@ -318,12 +348,12 @@ impl<'a> Parser<'a> {
     }
 }
 
-fn check_value(key: &str, value: &str) -> Result<(), String> {
+fn check_value(key: &str, value: &str) -> Result<(), Error> {
     let faults = names::is_label_value(value);
     if faults.is_empty() {
         return Ok(());
     }
-    Err(format!("values[0][{key}]: Invalid value: {value:?}: {}", faults.join("; ")))
+    Err(Error::InvalidValue { key: key.to_owned(), value: value.to_owned(), reasons: faults })
 }
 
 /// `metadata.name=x,spec.nodeName!=y`: each field equals, or does not equal, a value.
@@ -335,7 +365,7 @@ pub struct FieldSelector {
 
 impl FieldSelector {
     /// Reads the text form; `\`, `,` and `=` inside a value are escaped with `\`.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, Error> {
         let mut requirements = Vec::new();
         for term in split_terms(text) {
             if term.is_empty() {
@@ -344,7 +374,7 @@ impl FieldSelector {
             let bytes = term.as_bytes();
             let at = (0..bytes.len())
                 .find(|&i| matches!(bytes[i], b'=' | b'!') && (i == 0 || bytes[i - 1] != b'\\'))
-                .ok_or_else(|| format!("invalid selector: '{text}'; can't understand '{term}'"))?;
+                .ok_or_else(|| Error::InvalidTerm { selector: text.to_owned(), term: term.to_owned() })?;
             let (key, tail) = term.split_at(at);
             let (value, equal) = if let Some(v) = tail.strip_prefix("!=") {
                 (v, false)
@@ -353,7 +383,7 @@ impl FieldSelector {
             } else if let Some(v) = tail.strip_prefix('=') {
                 (v, true)
             } else {
-                return Err(format!("invalid selector: '{text}'; can't understand '{term}'"));
+                return Err(Error::InvalidTerm { selector: text.to_owned(), term: term.to_owned() });
             };
             requirements.push((key.to_owned(), unescape(value)?, equal));
         }
@@ -390,7 +420,7 @@ fn split_terms(text: &str) -> Vec<&str> {
     out
 }
 
-fn unescape(value: &str) -> Result<String, String> {
+fn unescape(value: &str) -> Result<String, Error> {
     let mut out = String::with_capacity(value.len());
     let mut chars = value.chars();
     while let Some(c) = chars.next() {
@@ -399,10 +429,10 @@ fn unescape(value: &str) -> Result<String, String> {
                 Some(e @ ('\\' | ',' | '=')) => out.push(e),
                 other => {
                     let shown: String = other.into_iter().collect();
-                    return Err(format!("invalid field selector: invalid escape sequence: \"\\\\{shown}\""));
+                    return Err(Error::InvalidEscape(shown));
                 }
             },
-            ',' | '=' => return Err(format!("invalid field selector: unescaped character in value: {c:?}")),
+            ',' | '=' => return Err(Error::Unescaped(c)),
             c => out.push(c),
         }
     }

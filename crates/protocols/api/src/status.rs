@@ -2,8 +2,9 @@
 //! `apimachinery/pkg/api/errors`, since clients match on them.
 
 use crate::{Map, Value, field};
-use std::borrow::Cow;
 use std::fmt;
+
+pub use crate::status_reason::Reason;
 
 /// One cause inside `details.causes`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -22,7 +23,7 @@ pub struct Status {
     /// HTTP status code.
     pub code: u16,
     /// Machine-readable reason, such as `NotFound`. Webhooks may supply their own.
-    pub reason: Cow<'static, str>,
+    pub reason: Reason,
     /// Human-readable message.
     pub message: String,
     /// Name of the object concerned.
@@ -54,20 +55,13 @@ pub fn qualified(group: &str, resource: &str) -> String {
 
 impl Status {
     /// A failure without details.
-    pub fn failure(code: u16, reason: &'static str, message: impl Into<String>) -> Self {
-        Status { code, reason: reason.into(), message: message.into(), ..Status::default() }
+    pub fn failure(code: u16, reason: Reason, message: impl Into<String>) -> Self {
+        Status { code, reason, message: message.into(), ..Status::default() }
     }
-    fn about(
-        code: u16,
-        reason: &'static str,
-        group: &str,
-        resource: &str,
-        name: &str,
-        message: String,
-    ) -> Self {
+    fn about(code: u16, reason: Reason, group: &str, resource: &str, name: &str, message: String) -> Self {
         Status {
             code,
-            reason: reason.into(),
+            reason,
             message,
             name: name.to_owned(),
             group: group.to_owned(),
@@ -77,25 +71,25 @@ impl Status {
     }
     /// The response to a request without valid credentials.
     pub fn unauthorized() -> Self {
-        Self::failure(401, "Unauthorized", "Unauthorized")
+        Self::failure(401, Reason::Unauthorized, "Unauthorized")
     }
     /// The request is malformed.
     pub fn bad_request(message: impl Into<String>) -> Self {
-        Self::failure(400, "BadRequest", message)
+        Self::failure(400, Reason::BadRequest, message)
     }
     /// The named object does not exist.
     pub fn not_found(group: &str, resource: &str, name: &str) -> Self {
         let message = format!("{} {name:?} not found", qualified(group, resource));
-        Self::about(404, "NotFound", group, resource, name, message)
+        Self::about(404, Reason::NotFound, group, resource, name, message)
     }
     /// No such resource or path is served.
     pub fn no_such_resource() -> Self {
-        Self::failure(404, "NotFound", "the server could not find the requested resource")
+        Self::failure(404, Reason::NotFound, "the server could not find the requested resource")
     }
     /// An object of that name exists.
     pub fn already_exists(group: &str, resource: &str, name: &str) -> Self {
         let message = format!("{} {name:?} already exists", qualified(group, resource));
-        Self::about(409, "AlreadyExists", group, resource, name, message)
+        Self::about(409, Reason::AlreadyExists, group, resource, name, message)
     }
     /// Every generated name tried was taken.
     pub fn generate_name_conflict(group: &str, resource: &str, name: &str) -> Self {
@@ -103,13 +97,13 @@ impl Status {
             "{} {name:?} already exists, the server was not able to generate a unique name for the object",
             qualified(group, resource)
         );
-        Self::about(409, "AlreadyExists", group, resource, name, message).retry_after(1)
+        Self::about(409, Reason::AlreadyExists, group, resource, name, message).retry_after(1)
     }
     /// The change conflicts with another one.
     pub fn conflict(group: &str, resource: &str, name: &str, why: &str) -> Self {
         let message =
             format!("Operation cannot be fulfilled on {} {name:?}: {why}", qualified(group, resource));
-        Self::about(409, "Conflict", group, resource, name, message)
+        Self::about(409, Reason::Conflict, group, resource, name, message)
     }
     /// The resourceVersion given is not the current one.
     pub fn stale(group: &str, resource: &str, name: &str) -> Self {
@@ -122,7 +116,7 @@ impl Status {
     }
     /// A server-side apply conflicts with fields of other managers.
     pub fn apply_conflict(message: impl Into<String>, causes: Vec<Cause>) -> Self {
-        Status { causes, ..Self::failure(409, "Conflict", message) }
+        Status { causes, ..Self::failure(409, Reason::Conflict, message) }
     }
     /// The request is forbidden.
     pub fn forbidden(group: &str, resource: &str, name: &str, why: &str) -> Self {
@@ -133,7 +127,7 @@ impl Status {
         } else {
             format!("{} {name:?} is forbidden: {why}", qualified(group, resource))
         };
-        Self::about(403, "Forbidden", group, resource, name, message)
+        Self::about(403, Reason::Forbidden, group, resource, name, message)
     }
     /// The object failed validation. `kind` is the kind (`Pod`), not the resource.
     pub fn invalid(group: &str, kind: &str, name: &str, errors: &[field::Error]) -> Self {
@@ -151,19 +145,19 @@ impl Status {
                 field: e.path.to_string(),
             })
             .collect();
-        Status { causes, ..Self::about(422, "Invalid", group, kind, name, message) }
+        Status { causes, ..Self::about(422, Reason::Invalid, group, kind, name, message) }
     }
     /// The verb is not served for the resource.
     pub fn method_not_supported(group: &str, resource: &str, action: &str) -> Self {
         let message =
             format!("{action} is not supported on resources of kind {:?}", qualified(group, resource));
-        Self::about(405, "MethodNotAllowed", group, resource, "", message)
+        Self::about(405, Reason::MethodNotAllowed, group, resource, "", message)
     }
     /// The HTTP method is not served for the path.
     pub fn method_not_allowed() -> Self {
         Self::failure(
             405,
-            "MethodNotAllowed",
+            Reason::MethodNotAllowed,
             "the server does not allow this method on the requested resource",
         )
     }
@@ -171,7 +165,7 @@ impl Status {
     pub fn not_acceptable(supported: &str) -> Self {
         Self::failure(
             406,
-            "NotAcceptable",
+            Reason::NotAcceptable,
             format!("only the following media types are accepted: {supported}"),
         )
     }
@@ -179,7 +173,7 @@ impl Status {
     pub fn unsupported_media_type(supported: &str) -> Self {
         Self::failure(
             415,
-            "UnsupportedMediaType",
+            Reason::UnsupportedMediaType,
             format!(
                 "the body of the request was in an unknown format - accepted media types include: {supported}"
             ),
@@ -187,7 +181,7 @@ impl Status {
     }
     /// The requested history has expired.
     pub fn expired(message: impl Into<String>) -> Self {
-        Self::failure(410, "Expired", message)
+        Self::failure(410, Reason::Expired, message)
     }
     /// A watch from, or list at, a revision that has been compacted.
     pub fn too_old_resource_version(requested: u64, oldest: u64) -> Self {
@@ -195,16 +189,17 @@ impl Status {
     }
     /// The body is over the limit.
     pub fn too_large(message: &str) -> Self {
-        Self::failure(413, "RequestEntityTooLarge", format!("Request entity too large: {message}"))
+        Self::failure(413, Reason::RequestEntityTooLarge, format!("Request entity too large: {message}"))
     }
     /// Try again later.
     pub fn too_many_requests(message: impl Into<String>, retry_after_seconds: u32) -> Self {
-        Self::failure(429, "TooManyRequests", message).retry_after(retry_after_seconds)
+        Self::failure(429, Reason::TooManyRequests, message).retry_after(retry_after_seconds)
     }
     /// An internal server error.
     pub fn internal(error: impl fmt::Display) -> Self {
         let text = error.to_string();
-        let mut status = Self::failure(500, "InternalError", format!("Internal error occurred: {text}"));
+        let mut status =
+            Self::failure(500, Reason::InternalError, format!("Internal error occurred: {text}"));
         status.causes = vec![Cause { message: text, ..Cause::default() }];
         status
     }
@@ -214,16 +209,16 @@ impl Status {
             "The {operation} operation against {} could not be completed at this time, please try again.",
             qualified(group, resource)
         );
-        Self::about(500, "ServerTimeout", group, resource, operation, message)
+        Self::about(500, Reason::ServerTimeout, group, resource, operation, message)
             .retry_after(retry_after_seconds)
     }
     /// The operation took too long; it may still complete.
     pub fn timeout(message: impl fmt::Display) -> Self {
-        Self::failure(504, "Timeout", format!("Timeout: {message}"))
+        Self::failure(504, Reason::Timeout, format!("Timeout: {message}"))
     }
     /// A backend is unavailable.
     pub fn service_unavailable(message: impl Into<String>) -> Self {
-        Self::failure(503, "ServiceUnavailable", message)
+        Self::failure(503, Reason::ServiceUnavailable, message)
     }
     /// Sets the number of seconds to wait before retrying.
     #[must_use]
@@ -259,7 +254,7 @@ impl Status {
             }
         };
         put("message", &self.message);
-        put("reason", &self.reason);
+        put("reason", self.reason.as_str());
         if let Some(details) = self.details() {
             out.insert("details", details);
         }
@@ -283,7 +278,7 @@ impl Status {
         let seconds = number(details, "retryAfterSeconds");
         Status {
             code: number(value, "code").and_then(|code| code.try_into().ok()).unwrap_or_default(),
-            reason: text(value, "reason").into(),
+            reason: text(value, "reason").as_str().into(),
             message: text(value, "message"),
             name: text(details, "name"),
             group: text(details, "group"),

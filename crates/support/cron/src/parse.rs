@@ -101,47 +101,13 @@ fn descriptor(text: &str) -> Result<Rule, ParseError> {
             let Some(duration) = text.strip_prefix("@every ") else {
                 return Err(ParseError::UnknownDescriptor { descriptor });
             };
-            let nanos = duration_nanos(duration).ok_or(ParseError::InvalidDuration { descriptor })?;
+            let nanos = isopod_api::duration::parse_nanos(duration)
+                .map_err(|_| ParseError::InvalidDuration { descriptor })?;
             // Truncated to whole seconds, and at least one even if the duration is negative.
             return Ok(Rule::Every(Duration::from_secs((nanos / 1_000_000_000).max(1).unsigned_abs())));
         }
     };
     rule(fields, WEEKDAY)
-}
-
-/// Go's `time.ParseDuration`: an optional sign, then `0` or numbers with units, within the range of an `i64`.
-fn duration_nanos(text: &str) -> Option<i64> {
-    let mut rest = text.strip_prefix(['-', '+']).unwrap_or(text);
-    if rest == "0" {
-        return Some(0);
-    }
-    let numeric = |c: char| c.is_ascii_digit() || c == '.';
-    let digits = |text: &str| if text.is_empty() { Some(0) } else { text.parse::<i128>().ok() };
-    let mut total: i128 = 0;
-    loop {
-        let (number, tail) = rest.split_at(rest.find(|c| !numeric(c))?);
-        let (unit, tail) = tail.split_at(tail.find(numeric).unwrap_or(tail.len()));
-        let unit: i128 = match unit {
-            "ns" => 1,
-            "us" | "\u{b5}s" | "\u{3bc}s" => 1_000,
-            "ms" => 1_000_000,
-            "s" => 1_000_000_000,
-            "m" => 60_000_000_000,
-            "h" => 3_600_000_000_000,
-            _ => return None,
-        };
-        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-        if (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') {
-            return None;
-        }
-        let fraction =
-            fraction.bytes().rev().fold(0, |sum, digit| (sum + i128::from(digit - b'0') * unit) / 10);
-        total = total.checked_add(digits(whole)?.checked_mul(unit)?)?.checked_add(fraction)?;
-        if tail.is_empty() {
-            return i64::try_from(if text.starts_with('-') { -total } else { total }).ok();
-        }
-        rest = tail;
-    }
 }
 
 /// The bit set of a comma-separated list. Empty elements are skipped.

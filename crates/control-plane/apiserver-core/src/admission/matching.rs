@@ -68,7 +68,7 @@ impl Criteria {
     fn selectors(value: &Value) -> Result<Criteria, String> {
         let selector = |field: &str| match value.get(field) {
             None | Some(Value::Null) => Ok(LabelSelector::everything()),
-            Some(selector) => LabelSelector::from_value(selector),
+            Some(selector) => LabelSelector::from_value(selector).map_err(|error| error.to_string()),
         };
         Ok(Criteria {
             namespaces: selector("namespaceSelector")?,

@@ -119,7 +119,7 @@ pub fn denial(webhook: &str, result: &Value) -> Status {
         status.code = 400;
     }
     let denied = format!("admission webhook {webhook:?} denied the request");
-    status.message = match (status.message.as_str(), &*status.reason) {
+    status.message = match (status.message.as_str(), status.reason.as_str()) {
         ("", "") => format!("{denied} without explanation"),
         ("", why) | (why, _) => format!("{denied}: {why}"),
     };

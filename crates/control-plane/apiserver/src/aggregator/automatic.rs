@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use isopod_api::Value;
 use isopod_api::facts::builtin;
+use isopod_api::status::Reason;
 use isopod_apiserver_core::apiservices::{AUTOMANAGED, GROUP, Step, built_in, custom, step};
 
 use super::{Aggregator, PLURAL};
@@ -76,7 +77,7 @@ impl Aggregator {
         };
         // Another API server may have done the same.
         if let Err(error) = done
-            && error.reason != "AlreadyExists"
+            && error.reason != Reason::AlreadyExists
             && error.code != 404
         {
             tracing::warn!(%error, name, "failed to reconcile APIService");

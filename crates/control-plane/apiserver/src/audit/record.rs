@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use isopod_api::facts::Name;
 use isopod_api::identity::UserInfo;
+use isopod_api::status::Reason;
 use isopod_api::status::Status;
 use isopod_api::{Value, json};
 use isopod_apiserver_core::audit::{Judgement, Level, Stage, carries_credentials};
@@ -264,7 +265,7 @@ impl Drop for Record {
     fn drop(&mut self) {
         if self.state.get_mut().status.is_none() {
             let why = "the client went away before it was answered";
-            self.failure(&Status::failure(CLIENT_GONE, "", why));
+            self.failure(&Status::failure(CLIENT_GONE, Reason::Unknown, why));
         }
         self.finish(Stage::ResponseComplete);
     }

@@ -147,7 +147,7 @@ fn time(text: Option<&str>, default: Duration, path: &Path, faults: &mut ErrorLi
         // As upstream, zero is none.
         None | Some("" | "0" | "0s") => default,
         Some(text) => duration::parse(text).unwrap_or_else(|why| {
-            faults.push(Fault::invalid(path, text, why));
+            faults.push(Fault::invalid(path, text, why.to_string()));
             default
         }),
     }

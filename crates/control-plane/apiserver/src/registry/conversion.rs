@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use isopod_api::Value;
 use isopod_api::field::Path;
 use isopod_api::object::api_version;
+use isopod_api::status::Reason;
 use isopod_api::status::Status;
 use isopod_apiextensions::Version;
 use isopod_apiextensions::conversion::{MetaRule, Review, ReviewVersion};
@@ -81,8 +82,10 @@ impl Conversion {
             });
             let (now, later) = left.split_at(fits.count().max(1));
             let sent: Vec<Value> = now.iter().map(|at| objects[*at].take()).collect();
-            let converted =
-                self.review(&desired, &sent).await.map_err(|why| Status::failure(500, "", why))?;
+            let converted = self
+                .review(&desired, &sent)
+                .await
+                .map_err(|why| Status::failure(500, Reason::Unknown, why))?;
             for (at, mut object) in now.iter().zip(converted) {
                 to.prune(&mut object).map_err(Status::internal)?;
                 objects[*at] = object;

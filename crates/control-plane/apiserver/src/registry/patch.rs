@@ -3,6 +3,7 @@
 use isopod_api::codec::{self, FieldValidation};
 use isopod_api::field;
 use isopod_api::patch;
+use isopod_api::status::Reason;
 use isopod_api::status::Status;
 use isopod_api::{Map, Value};
 
@@ -169,7 +170,7 @@ fn unknown_fields(operations: &Value) -> Result<Vec<String>, Status> {
 pub(crate) fn patch_error(error: &patch::PatchError) -> Status {
     match error {
         patch::PatchError::Malformed(text) => Status::bad_request(text),
-        other => Status::failure(422, "Invalid", other.to_string()),
+        other => Status::failure(422, Reason::Invalid, other.to_string()),
     }
 }
 

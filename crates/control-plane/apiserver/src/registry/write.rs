@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use isopod_api::field::ErrorList;
 use isopod_api::object::child_mut;
+use isopod_api::status::Reason;
 use isopod_api::status::Status;
 use isopod_api::{Map, Text, Value};
 use isopod_apiserver_core::kinds::{gates, inert, meta};
@@ -82,7 +83,7 @@ impl Write<'_> {
         if meta.get("resourceVersion").and_then(Value::as_str).is_some_and(|v| !v.is_empty() && v != "0") {
             return Err(Status::failure(
                 500,
-                "",
+                Reason::Unknown,
                 "resourceVersion should not be set on objects to be created",
             ));
         }

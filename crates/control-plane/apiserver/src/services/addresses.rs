@@ -4,6 +4,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
+use isopod_api::status::Reason;
 use isopod_api::status::Status;
 use isopod_api::{Value, json};
 use rand::Rng as _;
@@ -133,7 +134,7 @@ impl Allocator {
         });
         match self.objects.create(GROUP, RESOURCE, "", object).await {
             Ok(_) => Ok(()),
-            Err(status) if status.reason == "AlreadyExists" => Err(Refused::Taken),
+            Err(status) if status.reason == Reason::AlreadyExists => Err(Refused::Taken),
             Err(status) => Err(Refused::Failed(status)),
         }
     }

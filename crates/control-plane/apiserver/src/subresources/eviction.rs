@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use isopod_api::object::child_mut;
 use isopod_api::selector::LabelSelector;
+use isopod_api::status::Reason;
 use isopod_api::status::Status;
 use isopod_api::{Value, json};
 
@@ -104,7 +105,7 @@ async fn budget_of(server: &ApiServer, pod: &Value) -> Result<Option<Value>, Sta
     if matching.next().is_some() {
         return Err(Status::failure(
             500,
-            "InternalError",
+            Reason::InternalError,
             "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support.",
         ));
     }

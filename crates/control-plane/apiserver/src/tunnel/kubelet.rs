@@ -7,6 +7,7 @@ use http::{Request, StatusCode, header};
 use hyper::upgrade::OnUpgrade;
 use isopod_api::Value;
 use isopod_api::field::{Error, Path};
+use isopod_api::status::Reason;
 use isopod_api::status::Status;
 use rustls::pki_types::ServerName;
 
@@ -66,7 +67,11 @@ impl ApiServer {
             found.filter_map(|a| a["address"].as_str()?.parse::<IpAddr>().ok()).next()
         });
         let ip = address.ok_or_else(|| {
-            Status::failure(500, "", format!("no preferred addresses found; known addresses: {addresses:?}"))
+            Status::failure(
+                500,
+                Reason::Unknown,
+                format!("no preferred addresses found; known addresses: {addresses:?}"),
+            )
         })?;
         let port = object["status"]["daemonEndpoints"]["kubeletEndpoint"]["Port"].as_u64();
         let port = port.and_then(|p| u16::try_from(p).ok()).filter(|p| *p != 0).unwrap_or(KUBELET_PORT);
@@ -201,10 +206,9 @@ fn check_log_options(ctx: &Ctx) -> Result<(), Status> {
 async fn log(server: &ApiServer, ctx: &Ctx, backend: &Backend, uri: &str) -> Answer {
     let request = Request::get(uri).header(header::HOST, backend.address.to_string()).body(no_body());
     let request = request.map_err(Status::internal)?;
-    let answer = backend
-        .send(request)
-        .await
-        .map_err(|e| Status::failure(500, "", format!("Get \"https://{}{uri}\": {e}", backend.address)))?;
+    let answer = backend.send(request).await.map_err(|e| {
+        Status::failure(500, Reason::Unknown, format!("Get \"https://{}{uri}\": {e}", backend.address))
+    })?;
     let status = answer.status();
     let body = answer.into_body();
     if status == StatusCode::OK && websocket_log::wanted(&ctx.parts.headers) {
@@ -219,8 +223,8 @@ async fn log(server: &ApiServer, ctx: &Ctx, backend: &Backend, uri: &str) -> Ans
     Err(match status {
         StatusCode::BAD_REQUEST => Status::bad_request(text),
         StatusCode::INTERNAL_SERVER_ERROR => Status::internal(text),
-        StatusCode::NOT_FOUND => Status::failure(404, "NotFound", text),
-        other => Status::failure(other.as_u16(), "", text),
+        StatusCode::NOT_FOUND => Status::failure(404, Reason::NotFound, text),
+        other => Status::failure(other.as_u16(), Reason::Unknown, text),
     })
 }
 

@@ -25,6 +25,7 @@ use hyper::body::Incoming;
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
+use isopod_api::status::Reason;
 use isopod_api::status::Status;
 use rustls::pki_types::ServerName;
 use tokio_util::sync::CancellationToken;
@@ -190,7 +191,7 @@ pub(crate) async fn upgrade(
 
 /// The failure to reach a backend, as upstream words it.
 pub(crate) fn dial_error(error: &str) -> Status {
-    Status::failure(500, "", format!("error dialing backend: {error}"))
+    Status::failure(500, Reason::Unknown, format!("error dialing backend: {error}"))
 }
 
 /// Passes an answer on as it is.

@@ -159,8 +159,12 @@ fn a_job_that_could_not_be_replaced_stays_active() {
         cron(json!({"concurrencyPolicy": "Replace"}), json!({"active": [{"name": "old", "uid": "old"}]}));
     let now = "2026-01-01T00:10:01Z".parse().unwrap();
     let plan = reconcile(&replace, &[job("old", None)], Some(&TimeZone::UTC), now);
-    let refused =
-        ApiError { code: 500, reason: String::new(), message: String::new(), namespace_terminating: false };
+    let refused = ApiError {
+        code: 500,
+        reason: Default::default(),
+        message: String::new(),
+        namespace_terminating: false,
+    };
     let outcome = Outcome { failures: vec![refused.clone()], results: vec![Err(refused)] };
     assert!(plan.then.unwrap()(&outcome).is_idle());
 }

@@ -368,8 +368,12 @@ fn a_pod_that_keeps_its_finalizer_is_not_deleted() {
         View { pods: w.pods.iter().cloned().map(Arc::new).collect(), settled: true, ..View::default() };
     let plan = reconcile(&Arc::new(w.job), view, &mut w.backoff, w.now);
     let released = plan.actions().nth(1).unwrap().write.target().clone();
-    let refused =
-        ApiError { code: 500, reason: String::new(), message: String::new(), namespace_terminating: false };
+    let refused = ApiError {
+        code: 500,
+        reason: Default::default(),
+        message: String::new(),
+        namespace_terminating: false,
+    };
     let outcome = Outcome { failures: vec![refused.clone()], results: vec![Err(refused), Ok(json!({}))] };
     let next = plan.then.unwrap()(&outcome);
     assert_eq!(next.actions().map(|action| action.write.target()).collect::<Vec<_>>(), [&released]);

@@ -189,7 +189,9 @@ impl Devices {
         }
         let mut needs = Needs { devices: self, bound: Vec::new(), open: Vec::new(), extended, budget };
         for wanted in claims_of(&pod.pod) {
-            let Some(name) = claim_name(&pod.pod, wanted)? else { continue };
+            let Some(name) = claim_name(&pod.pod, wanted).map_err(|error| error.to_string())? else {
+                continue;
+            };
             let claim = self.claims.get(&(pod.namespace().to_owned(), name.to_owned()));
             let claim = claim.ok_or_else(|| format!("resourceclaim {name:?} not found"))?;
             if claim.metadata.deletion_timestamp.is_some() {

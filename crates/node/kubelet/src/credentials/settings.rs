@@ -121,7 +121,7 @@ impl TokenAttributes {
 
 /// Reads a time as Go does, to which zero needs no unit.
 pub(super) fn time(text: &str) -> Result<Duration, String> {
-    if text == "0" { Ok(Duration::ZERO) } else { duration::parse(text) }
+    duration::parse(text).map_err(|error| error.to_string())
 }
 
 impl CredentialProviders {

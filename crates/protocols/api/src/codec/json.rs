@@ -68,8 +68,8 @@ impl<'t> Context<'t> {
     }
 
     /// Records an error and returns one that ends the walk.
-    fn fail<E: Error>(&mut self, text: String) -> E {
-        self.error.get_or_insert(text);
+    fn fail<E: Error>(&mut self, error: impl std::fmt::Display) -> E {
+        self.error.get_or_insert_with(|| error.to_string());
         E::custom("")
     }
 
@@ -77,7 +77,7 @@ impl<'t> Context<'t> {
     fn deeper<E: Error>(&mut self) -> Result<(), E> {
         self.depth += 1;
         match self.depth > NESTING_MAX {
-            true => Err(self.fail("exceeded max depth".into())),
+            true => Err(self.fail("exceeded max depth")),
             false => Ok(()),
         }
     }

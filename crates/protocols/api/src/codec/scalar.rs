@@ -7,14 +7,24 @@ use crate::quantity::Quantity;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
+/// Text that is not a value of its format.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error(transparent)]
+    Quantity(#[from] <Quantity as std::str::FromStr>::Err),
+    #[error("illegal base64 data at input byte {offset}")]
+    Base64 { offset: usize },
+    #[error("parsing time {text:?} as {layout:?}: cannot parse {part:?} as \"2006\"")]
+    Time { text: String, layout: &'static str, part: String },
+}
+
 /// Canonical form of a quantity.
-pub(crate) fn quantity(text: &str) -> Result<Value, String> {
-    let parsed = text.trim().parse::<Quantity>();
-    parsed.map(|q| Value::from(q.to_string())).map_err(|error| error.to_string())
+pub(crate) fn quantity(text: &str) -> Result<Value, Error> {
+    Ok(Value::from(text.trim().parse::<Quantity>()?.to_string()))
 }
 
 /// Canonical form of base64 text.
-pub(crate) fn bytes(text: &str) -> Result<Value, String> {
+pub(crate) fn bytes(text: &str) -> Result<Value, Error> {
     // Upstream's decoder skips line breaks.
     let joined: std::borrow::Cow<'_, str> = match text.contains(['\n', '\r']) {
         true => text.replace(['\n', '\r'], "").into(),
@@ -23,9 +33,9 @@ pub(crate) fn bytes(text: &str) -> Result<Value, String> {
     match STANDARD.decode(joined.as_bytes()) {
         Ok(_) => Ok(Value::from(joined)),
         Err(base64::DecodeError::InvalidByte(at, _) | base64::DecodeError::InvalidLastSymbol(at, _)) => {
-            Err(format!("illegal base64 data at input byte {at}"))
+            Err(Error::Base64 { offset: at })
         }
-        Err(_) => Err(format!("illegal base64 data at input byte {}", joined.len() - joined.len() % 4)),
+        Err(_) => Err(Error::Base64 { offset: joined.len() - joined.len() % 4 }),
     }
 }
 
@@ -40,7 +50,7 @@ pub(crate) fn to_base64(bytes: &[u8]) -> String {
 }
 
 /// Canonical form of a time with seconds; the zero time is null.
-pub(crate) fn time(text: &str) -> Result<Value, String> {
+pub(crate) fn time(text: &str) -> Result<Value, Error> {
     if is_canonical_time(text) {
         return Ok(if text == ZERO_TIME { Value::Null } else { Value::from(text) });
     }
@@ -49,7 +59,7 @@ pub(crate) fn time(text: &str) -> Result<Value, String> {
 }
 
 /// Canonical form of a time with microseconds; the zero time is null.
-pub(crate) fn micro_time(text: &str) -> Result<Value, String> {
+pub(crate) fn micro_time(text: &str) -> Result<Value, Error> {
     let timestamp = parse_time(text, "2006-01-02T15:04:05.000000Z07:00")?;
     Ok(format_micro_time(timestamp.as_second(), timestamp.subsec_nanosecond()))
 }
@@ -74,14 +84,14 @@ fn is_canonical_time(text: &str) -> bool {
         && ("00"..="59").contains(&&text[17..19])
 }
 
-fn parse_time(text: &str, layout: &str) -> Result<jiff::Timestamp, String> {
+fn parse_time(text: &str, layout: &'static str) -> Result<jiff::Timestamp, Error> {
     let bytes = text.as_bytes();
     let shaped =
         bytes.len() >= 20 && bytes[10] == b'T' && bytes[4] == b'-' && bytes[13] == b':' && bytes[16] == b':';
     let parsed = if shaped { text.parse::<jiff::Timestamp>().ok() } else { None };
     parsed.ok_or_else(|| {
         let part = &text[text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len()..];
-        format!("parsing time {text:?} as {layout:?}: cannot parse {part:?} as \"2006\"")
+        Error::Time { text: text.to_owned(), layout, part: part.to_owned() }
     })
 }
 

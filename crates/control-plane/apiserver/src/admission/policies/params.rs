@@ -113,7 +113,7 @@ impl ParamKind {
         namespace: &str,
         objects: &dyn Objects,
     ) -> Result<Vec<Value>, String> {
-        let selector = LabelSelector::from_value(selector)?;
+        let selector = LabelSelector::from_value(selector).map_err(|error| error.to_string())?;
         let all =
             objects.list(&self.group, &self.plural, namespace).await.map_err(|status| status.message)?;
         let all = all.into_iter().map(Object);

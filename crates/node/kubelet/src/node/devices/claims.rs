@@ -71,7 +71,8 @@ impl Devices {
     pub(super) async fn prepare_claims(&self, cx: &Context, pod: &Pod) -> Result<(), Error> {
         let mut claims = Vec::new();
         for entry in claims_of(pod) {
-            let Some(name) = claim_name(pod, entry).map_err(|e| Error::ClaimName(e.into()))? else {
+            let Some(name) = claim_name(pod, entry).map_err(|e| Error::ClaimName(e.to_string().into()))?
+            else {
                 continue;
             };
             let claim = self.claim(cx, pod, name, entry.resource_claim_name.is_none()).await?;

@@ -41,7 +41,9 @@ pub(super) fn wanted<'a>(pod: &'a Pod, container: &'a Container) -> Result<Vec<C
     for wanted in container.resources.iter().flat_map(|resources| resources.claims.iter().flatten()) {
         let entry = claims_of(pod).iter().find(|entry| entry.name == wanted.name);
         let entry = entry.ok_or(Error::UnknownClaim)?;
-        let Some(claim) = claim_name(pod, entry).map_err(|e| Error::ClaimName(e.into()))? else { continue };
+        let Some(claim) = claim_name(pod, entry).map_err(|e| Error::ClaimName(e.to_string().into()))? else {
+            continue;
+        };
         let request = wanted.request.as_deref().filter(|request| !request.is_empty());
         let told_as = match request {
             Some(request) => format!("claim:{}/{request}", wanted.name),

@@ -206,7 +206,9 @@ fn single(types: &Types, ty: Ty, field: u32, raw: Raw<'_>, depth: usize) -> Resu
         Ty::Bytes => Value::from(scalar::to_base64(bytes)),
         Ty::Quantity => match first_bytes(bytes)? {
             Some([]) | None => Value::String("0".into()),
-            Some(text) => scalar::quantity(utf8(text)?).map_err(ProtoError::Json)?,
+            Some(text) => {
+                scalar::quantity(utf8(text)?).map_err(|error| ProtoError::Json(error.to_string()))?
+            }
         },
         Ty::IntOrString => int_or_string(bytes)?,
         Ty::Time => time(bytes)?.map_or(Value::Null, |(seconds, _)| scalar::format_time(seconds)),

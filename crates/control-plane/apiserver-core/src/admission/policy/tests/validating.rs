@@ -259,7 +259,7 @@ fn verdicts() {
     let refused = change.run(&plugin).expect_err("refused");
     let denied = "ValidatingAdmissionPolicy 'p' with binding 'b' denied request: no";
     assert_eq!(refused.message, format!("deployments.apps \"d\" is forbidden: {denied}"));
-    assert_eq!((refused.code, &*refused.reason), (403, "Forbidden"));
+    assert_eq!((refused.code, refused.reason.as_str()), (403, "Forbidden"));
     assert_eq!(refused.causes[0].message, denied);
     assert_eq!(change.warnings, ["Validation failed for ValidatingAdmissionPolicy 'p' with binding 'a': no"]);
     let annotations: Vec<(&str, &str)> =
