@@ -2,7 +2,7 @@
 
 use crate::{control_plane, sandbox};
 use anyhow::{Context, Result, ensure};
-use isopod_testkit::{Cluster, Finished, run};
+use isopod_testkit::{Cluster, Finished, eventually, run};
 use std::io::{Read, Write};
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -137,23 +137,24 @@ fn hostile_bytes_end_nothing() -> Result<()> {
         let shown = String::from_utf8_lossy(&request[..request.len().min(120)]).into_owned();
         ensure!(line.contains(&format!(" {code}")), "{shown}\nexpected {code}, got {line:?}");
     }
-    // Clients that stop half way hold nobody up.
-    let slow: Vec<_> = (0..50)
-        .map(|_| {
-            cluster
-                .host
-                .command("sh")
-                .args(["-c", "exec 3<>/dev/null; sleep 20 | openssl s_client -quiet -connect 127.0.0.1:6443 >/dev/null 2>&1"])
-                .spawn()
-        })
-        .collect();
-    let begin = std::time::Instant::now();
+    // Stalled clients do not block others: a request is answered while they are still connected.
+    let mut stalled = Vec::new();
+    for _ in 0..50 {
+        let mut client = cluster.host.command("openssl");
+        client.args(["s_client", "-quiet", "-connect", "127.0.0.1:6443"]);
+        stalled.push(client.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?);
+    }
+    let connections = || {
+        let listed =
+            run(cluster.host.command("ss").args(["-Htn", "state", "established", "dport = :6443"]), None);
+        listed.map_or(0, |listed| listed.out.lines().count())
+    };
+    eventually("stalled clients connect", Duration::from_secs(60), || connections() >= 25)?;
     ensure!(cluster.kubectl(&["get", "--raw", "/readyz"])? == "ok");
-    ensure!(begin.elapsed() < Duration::from_secs(5), "slow clients block others");
-    for child in slow {
-        let mut child = child?;
-        let _ = child.kill();
-        child.wait()?;
+    ensure!(connections() > 0, "the request waited for the stalled clients to be disconnected");
+    for mut client in stalled {
+        let _ = client.kill();
+        client.wait()?;
     }
     ensure!(cluster.pid()? == pid && cluster.kubectl(&["get", "--raw", "/livez"])? == "ok");
     cluster.terminate()

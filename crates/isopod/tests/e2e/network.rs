@@ -64,12 +64,12 @@ fn services(mode: &str) -> Result<()> {
     cluster.kubectl(&["exec", "deploy/echo", "--", "sh", "-c", &script])?;
     // Nothing behind it: refused at once, not after a timeout.
     let empty = service_ip(&cluster, "empty")?;
-    let begin = std::time::Instant::now();
     let finished = run(
         cluster.host.command("curl").args(["-s", "--max-time", "10", &format!("http://{empty}/")]),
         None,
     )?;
-    ensure!(finished.code == Some(7) && begin.elapsed() < Duration::from_secs(3), "{finished:?}");
+    // curl exits with 7 for a refused connection, and with 28 for a timeout.
+    ensure!(finished.code == Some(7), "{finished:?}");
     // An endpoint that goes is not asked any more.
     cluster.kubectl(&["scale", "deployment/echo", "--replicas=1"])?;
     eventually("one endpoint is left", MINUTE, || {

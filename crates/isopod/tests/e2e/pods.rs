@@ -111,17 +111,13 @@ fn termination(cluster: &Cluster) -> Result<()> {
     let path = cluster.directory.path().join("hooks");
     std::fs::create_dir_all(&path)?;
     let host = path.to_string_lossy();
-    pod(cluster, "hooked", &format!("{{terminationGracePeriodSeconds: 20, volumes: [{{name: h, hostPath: {{path: {host}}}}}],
+    pod(cluster, "hooked", &format!("{{terminationGracePeriodSeconds: 600, volumes: [{{name: h, hostPath: {{path: {host}}}}}],
         containers: [{{name: c, image: BUSYBOX, volumeMounts: [{{name: h, mountPath: /h}}],
         command: [sh, -c, 'trap \"echo term >> /h/log; exit 0\" TERM; while true; do sleep 0.1; done'],
         lifecycle: {{postStart: {{exec: {{command: [sh, -c, 'echo post >> /h/log']}}}}, preStop: {{exec: {{command: [sh, -c, 'echo pre >> /h/log']}}}}}}}}]}}"))?;
     cluster.kubectl(&["wait", "--for=condition=Ready", "pod/hooked", "--timeout=60s"])?;
-    let begin = std::time::Instant::now();
-    cluster.kubectl(&["delete", "pod", "hooked", "--timeout=30s"])?;
-    ensure!(
-        begin.elapsed() < Duration::from_secs(15),
-        "it ended by itself, not by the end of its grace period"
-    );
+    // The grace period is longer than the timeout, so this passes only if the container's exit ends the wait.
+    cluster.kubectl(&["delete", "pod", "hooked", "--timeout=60s"])?;
     let log = std::fs::read_to_string(path.join("log"))?;
     ensure!(log == "post\npre\nterm\n", "{log:?}");
     Ok(())
