@@ -6,6 +6,9 @@ DIST := $(subst /release/isopod,/dist/isopod,$(BIN))
 export PATH := $(CURDIR)/target/tools/kubectl/usr/bin:$(PATH)
 # Crates whose unit tests mount, change owners, or use nftables and other system packages.
 NEED_ROOT := kubelet runtime dir-tree proxy network netfilter netpolicy l4-forwarder dns
+# End-to-end tests mostly wait, so more of them run at once than there are cores.
+E2E_THREADS ?= $(shell echo $$(($$(nproc) + 2)))
+E2E = env ISOPOD=$(or $(ISOPOD),$(abspath $(BIN))) $(CARGO) test --workspace --test e2e -- --test-threads=$(E2E_THREADS)
 
 .PHONY: all build deb up down purge check test test-compat test-vm bench audit lint deps clean
 
@@ -36,25 +39,35 @@ purge:
 
 # The edit loop: no root, no installs, incremental.
 check:
-	@scripts/stage format $(CARGO) fmt --all --check
-	@scripts/stage clippy $(CARGO) clippy --workspace --all-targets -- -D warnings
+	@scripts/stage "format and clippy" $(MAKE) --no-print-directory lint
 	@scripts/stage "unit tests" $(CARGO) test --quiet --workspace $(NEED_ROOT:%=--exclude isopod-%) --lib --test tidy \
 		-- --skip=compat::
+
+# `--all-targets` leaves out the tests that are run by name.
+lint:
+	@$(CARGO) fmt --all --check
+	@$(CARGO) clippy --workspace --all-targets -- -D warnings
+	@$(CARGO) clippy --workspace --test '*' -- -D warnings
+
+# A clean build is faster without incremental compilation.
+test test-compat: export CARGO_INCREMENTAL ?= 0
 
 # Needs root, Debian and the Rust toolchain; installs the rest.
 test:
 	@scripts/stage install scripts/install-deps test
-	@scripts/stage format $(CARGO) fmt --all --check
-	@scripts/stage clippy $(CARGO) clippy --release --workspace --all-targets -- -D warnings
+	@scripts/stage "format and clippy" $(MAKE) --no-print-directory lint
 	@scripts/stage licences $(CARGO) deny --log-level error check licenses bans sources
-	@scripts/stage build $(CARGO) test --release --workspace --no-run
-	@scripts/stage tests $(CARGO) test --release --workspace -- --skip=compat::
+	@scripts/stage "test build" $(CARGO) test --workspace --no-run
+	@scripts/stage "unit and integration tests" $(CARGO) test --workspace --no-fail-fast -- --skip=compat::
+	@scripts/stage "release build" $(CARGO) build --release --package isopod
+	@scripts/stage "end-to-end tests" $(E2E) --skip=compat::
 
 # Tests with other projects' files and programs; scripts/install-deps says what is missing.
-test-compat:
+test-compat: build
 	@scripts/stage "compat install" scripts/install-deps compat
-	@scripts/stage "compat tests" $(CARGO) test --release --workspace --lib --test api --test e2e -- compat::
-	@scripts/stage "etcd takeover" $(CARGO) test --release --workspace --test takeover
+	@scripts/stage "compat tests" $(CARGO) test --workspace --lib --test api -- compat::
+	@scripts/stage "compat end-to-end tests" $(E2E) compat::
+	@scripts/stage "etcd takeover" $(CARGO) test --workspace --test takeover
 
 deb: deps
 	$(CARGO) build --profile dist --package isopod
@@ -71,10 +84,6 @@ test-vm:
 # Needs to reach the RustSec database.
 audit:
 	$(CARGO) deny check advisories
-
-lint:
-	$(CARGO) fmt --all --check
-	$(CARGO) clippy --release --workspace --all-targets -- -D warnings
 
 bench: build
 	@scripts/install-deps test

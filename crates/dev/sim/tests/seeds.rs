@@ -3,7 +3,7 @@
 use isopod_sim::world::{Options, Report, Sabotage, members_of_seed, run};
 
 /// Seeds of one test run. Code that is not optimised is some twenty times slower.
-const SEEDS: u64 = if cfg!(debug_assertions) { 30 } else { 1000 };
+const SEEDS: u64 = if cfg!(debug_assertions) { 150 } else { 1000 };
 /// Threads that share them.
 const JOBS: u64 = 2;
 /// Within so many seeds a fault put in on purpose has to be found.
