@@ -16,7 +16,7 @@ use crate::kubelet::Kubelet;
 use crate::node::facts;
 use crate::volumes::subpath::{self, Part};
 use crate::volumes::{self, Mounted, host_path, nested, recursive_read_only};
-use crate::{environment, labels, security, userns};
+use crate::{blocking, environment, labels, security, userns};
 
 /// Why the CRI configuration of a container cannot be built (`CreateContainerConfigError`).
 #[derive(Debug, thiserror::Error)]
@@ -226,7 +226,7 @@ async fn identities(r: &Request<'_>) -> Result<Option<(String, String)>, Error> 
     if asked.is_empty() {
         return Ok(None);
     }
-    let found: BTreeMap<String, Option<host_path::Identity>> = volumes::reach(move || {
+    let found: BTreeMap<String, Option<host_path::Identity>> = blocking::run(move || {
         let look = |(at, path, kind): (String, PathBuf, String)| {
             host_path::prepare(&path, &kind).map(|found| (at, found))
         };

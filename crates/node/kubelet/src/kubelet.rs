@@ -40,6 +40,7 @@ pub(crate) struct Kubelet {
     pub(crate) tokens: Arc<Tokens>,
     pub(crate) images: Arc<images::Context>,
     pub(crate) volumes: volumes::Context,
+    pub(crate) volume_stats: volumes::stats::UsageCache,
     pub(crate) csi: Arc<csi::Context>,
     pub(crate) devices: Arc<devices::Context>,
     pub(crate) placement: Arc<Placement>,

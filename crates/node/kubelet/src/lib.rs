@@ -8,6 +8,7 @@
 //! files that a container can write are accessed only through file descriptors.
 
 mod api_outage;
+mod blocking;
 pub mod certificates;
 mod cgroups;
 mod config;
@@ -16,6 +17,7 @@ mod credentials;
 mod csi;
 mod downward;
 mod environment;
+mod error;
 mod events;
 mod eviction;
 mod fs_error;
@@ -48,40 +50,9 @@ mod watch_dir;
 
 pub use config::{Config, Eviction, ImageGc, Placing, Reserve, ReservedGroup, Shutdown, Tls};
 pub use credentials::CredentialProviders;
+pub use error::Error;
 pub use images::CredentialVerification;
 pub use isopod_kubelet_core::{cpuset, numa, reserve, shutdown as shutdown_periods, thresholds};
 pub use node::facts::KUBELET_VERSION;
 pub use start::{Dependencies, PodCidrObserver, run};
 pub use volumes::mounts::{MountError, unmount_within};
-
-/// Why the kubelet cannot run.
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    /// The configuration makes no sense.
-    #[error("kubelet configuration: {0}")]
-    Config(String),
-    /// The port of the HTTPS server is taken, or may not be used.
-    #[error("listen on {address}")]
-    Listen {
-        /// Address and port.
-        address: std::net::SocketAddr,
-        /// What the kernel says.
-        #[source]
-        source: std::io::Error,
-    },
-    /// A directory cannot be made.
-    #[error("create {path}")]
-    Directory {
-        /// The directory.
-        path: std::path::PathBuf,
-        /// What the kernel says.
-        #[source]
-        source: std::io::Error,
-    },
-    /// The certificates or CAs are unusable.
-    #[error("kubelet TLS: {0}")]
-    Tls(String),
-    /// The cgroups above pods' cannot be made.
-    #[error("set up cgroups")]
-    Cgroups(#[source] std::io::Error),
-}

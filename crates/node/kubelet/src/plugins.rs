@@ -19,8 +19,6 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::csi;
-use crate::kubelet::Kubelet;
-use crate::node::devices::DraDrivers;
 use crate::watch_dir::DirWatch;
 
 /// Why a [`Registrar`] refused a plugin.
@@ -74,13 +72,6 @@ pub(crate) trait Registrar: Send + Sync {
 
 /// By type.
 pub(crate) type Registrars = BTreeMap<&'static str, Arc<dyn Registrar>>;
-
-/// What looks after plugins, by their type: new types are added here.
-pub(crate) fn registrars(kubelet: &Arc<Kubelet>) -> Registrars {
-    let volumes: Arc<dyn Registrar> = Arc::new(csi::Drivers::new(kubelet.csi.clone()));
-    let devices: Arc<dyn Registrar> = Arc::new(DraDrivers(kubelet.devices.clone()));
-    BTreeMap::from([(registration::CSI_PLUGIN, volumes), (registration::DRA_PLUGIN, devices)])
-}
 
 /// Device, inode and time of birth, as a number that no two sockets share.
 type Identity = (u64, u64, i64, i64);

@@ -1,6 +1,7 @@
 //! Assembles and starts the kubelet.
 
 use futures::future::BoxFuture;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt;
 use std::sync::Arc;
@@ -9,6 +10,7 @@ use std::time::Duration;
 use isopod_client::{Change, Clock, Informers, Scope};
 use isopod_component_server::plain;
 use isopod_cri::{ImageService, RuntimeService, StreamingDial, v1};
+use isopod_plugin_api::registration;
 use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use parking_lot::RwLock;
 use tokio::net::TcpListener;
@@ -23,7 +25,9 @@ use crate::csi::{self, Csi};
 use crate::events::Events;
 use crate::images::{ImageAccess, Puller};
 use crate::kubelet::Kubelet;
+use crate::node::devices::DraDrivers;
 use crate::objects::{Objects, OnChange};
+use crate::plugins::{Registrar, Registrars};
 use crate::pods::{Pods, orphans, source, static_pods};
 use crate::tokens::Tokens;
 use crate::userns::UserRanges;
@@ -168,6 +172,7 @@ pub fn run(
                 tokens,
                 images,
                 volumes,
+                volume_stats: volumes::stats::UsageCache::default(),
                 csi,
                 devices,
                 placement,
@@ -282,6 +287,13 @@ impl Tasks {
     }
 }
 
+/// What looks after plugins, by their type: new types are added here.
+fn registrars(kubelet: &Kubelet) -> Registrars {
+    let volumes: Arc<dyn Registrar> = Arc::new(csi::Drivers::new(kubelet.csi.clone()));
+    let devices: Arc<dyn Registrar> = Arc::new(DraDrivers(kubelet.devices.clone()));
+    BTreeMap::from([(registration::CSI_PLUGIN, volumes), (registration::DRA_PLUGIN, devices)])
+}
+
 fn background(
     kubelet: &Arc<Kubelet>,
     informers: &Informers,
@@ -310,10 +322,7 @@ fn background(
     if let Some(dir) = kubelet.config.static_pod_dir.clone() {
         tasks.spawn(static_pods::follow(kubelet.clone(), dir));
     }
-    tasks.spawn(plugins::follow(
-        kubelet.config.data_dir.join("plugins_registry"),
-        plugins::registrars(kubelet),
-    ));
+    tasks.spawn(plugins::follow(kubelet.config.data_dir.join("plugins_registry"), registrars(kubelet)));
     let own = Scope::fields(&format!("spec.nodeName={}", kubelet.config.node_name));
     let (k, pods, status) = (kubelet.clone(), informers.scoped::<Pod>(own), node_changed.clone());
     tasks.spawn(async move { node::devices::run(&k.devices, &pods, &status).await });
@@ -321,7 +330,8 @@ fn background(
     tasks.spawn(eviction::run(kubelet.clone(), node_changed));
     tasks.spawn(eviction::limits::run(kubelet.clone()));
     tasks.spawn(node::allocatable::hold_pods(kubelet.clone()));
-    tasks.spawn(node::placement::run(kubelet.clone()));
+    let k = kubelet.clone();
+    tasks.spawn(async move { k.placement.reconcile(&k.pods, &*k.runtime, k.config.placing.reconcile).await });
     tasks.spawn(image_gc::run(kubelet.images.clone()));
     tasks.spawn(logs::rotate::run(kubelet.clone()));
     let k = kubelet.clone();

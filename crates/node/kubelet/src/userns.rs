@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use isopod_cri::RuntimeService;
 use isopod_cri::v1::{self, NamespaceMode};
 use isopod_kubelet_core::spec;
 use k8s_openapi::api::core::v1::Pod;
@@ -19,7 +20,6 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::fs_error::FsError;
-use crate::kubelet::Kubelet;
 
 /// Why a pod cannot get a user namespace.
 #[derive(Debug, thiserror::Error)]
@@ -289,9 +289,9 @@ pub(crate) fn asked_for(pod: &Pod) -> bool {
 ///
 /// # Errors
 /// Upstream's text, and the runtime's reason if it says one.
-pub(crate) async fn check_runtime(kubelet: &Kubelet, handler: &str) -> Result<(), Error> {
+pub(crate) async fn check_runtime(runtime: &dyn RuntimeService, handler: &str) -> Result<(), Error> {
     let unsupported = || Unsupported { handler: handler.to_owned() };
-    let status = kubelet.runtime.status(v1::StatusRequest { verbose: true }).await;
+    let status = runtime.status(v1::StatusRequest { verbose: true }).await;
     let status = status.map_err(|source| Error::RuntimeStatus { unsupported: unsupported(), source })?;
     let known = status.runtime_handlers.iter().find(|h| h.name == handler);
     if known.and_then(|h| h.features.as_ref()).is_some_and(|features| features.user_namespaces) {

@@ -32,7 +32,6 @@ use tokio_util::sync::CancellationToken;
 use crate::config::Config;
 use crate::events::Events;
 use crate::pods::Pods;
-use crate::server::UsageCache;
 use crate::tokens::Tokens;
 
 pub(crate) use driver::Driver;
@@ -94,8 +93,6 @@ pub(crate) struct Csi {
     telling: tokio::sync::Mutex<()>,
     /// What the node's status says of volumes in use is out of date.
     pub(crate) changed: Notify,
-    /// What was last found out of the use of volumes.
-    pub(crate) usage: UsageCache,
 }
 
 impl Csi {
@@ -106,7 +103,6 @@ impl Csi {
             volumes: Mutex::default(),
             telling: tokio::sync::Mutex::default(),
             changed: Notify::new(),
-            usage: UsageCache::default(),
         };
         let mut volumes = csi.volumes.lock();
         for record in records::staged(data_dir) {

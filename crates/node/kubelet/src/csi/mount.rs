@@ -24,7 +24,8 @@ use super::driver::{Capabilities, Driver};
 use super::records::{self, Record};
 use super::{Error, State, attach, expand, release, request, selinux};
 use crate::fs_error::FsError;
-use crate::volumes::{SetupError, fs_group, ownership};
+use crate::volumes::SetupError;
+use crate::volumes::ownership::{self, fs_group};
 
 /// How often volumes are republished (`requiresRepublish`) and PVCs are checked for expansion.
 pub(crate) const LOOK_AGAIN: SignedDuration = SignedDuration::from_secs(60);

@@ -14,7 +14,8 @@ use isopod_plugin_api::csi::{
 use super::Context;
 use super::records::{self, Record};
 use super::{Error, State};
-use crate::volumes::{mounts, reach};
+use crate::blocking;
+use crate::volumes::mounts;
 
 /// First and longest pause before a volume that nobody waits for is tried again.
 pub(crate) const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(120));
@@ -74,7 +75,7 @@ async fn undone(answer: Result<Empty, isopod_plugin_api::Error>, place: &Path) -
                 "CSI driver does not know the volume, unmounting it directly"
             );
             let place = place.to_owned();
-            reach(move || mounts::unmount_below(&place).map_err(Error::Unmount)).await
+            blocking::run(move || mounts::unmount_below(&place).map_err(Error::Unmount)).await
         }
         Err(error) => Err(error.into()),
     }

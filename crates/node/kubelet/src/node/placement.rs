@@ -5,10 +5,9 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
-use isopod_cri::v1;
+use isopod_cri::{RuntimeService, v1};
 use isopod_kubelet_core::cpuset::CpuSet;
 use isopod_kubelet_core::numa::checkpoint;
 use isopod_kubelet_core::numa::hints::{self, Hint, Hints, Mask, Policy};
@@ -24,7 +23,7 @@ use tokio::sync::Notify;
 use super::{facts, machine};
 use crate::Error;
 use crate::config::Config;
-use crate::kubelet::Kubelet;
+use crate::pods::Pods;
 
 /// A checkpoint of the CPU or memory manager could not be written.
 #[derive(Debug, thiserror::Error)]
@@ -416,34 +415,36 @@ impl Before {
     }
 }
 
-/// Keeps running containers on the CPUs that they may use, until shutdown.
-pub(crate) async fn run(kubelet: Arc<Kubelet>) {
-    let placement = &kubelet.placement;
-    if placement.state.lock().cpus.is_none() {
-        return;
-    }
-    let mut applied: HashMap<String, String> = HashMap::new();
-    let period = kubelet.config.placing.reconcile.max(Duration::from_secs(1));
-    loop {
-        let mut seen = HashMap::new();
-        for pod in kubelet.pods.list() {
-            let observed = pod.view().observed;
-            for container in observed.alive().filter(|container| container.running()) {
-                let (cpus, _) = placement.sets(&pod.uid, &container.name);
-                if applied.get(&container.id) == Some(&cpus) || hold(&kubelet, &container.id, &cpus).await {
-                    seen.insert(container.id.clone(), cpus);
+impl Placement {
+    /// Keeps running containers on the CPUs that they may use, until shutdown.
+    pub(crate) async fn reconcile(&self, pods: &Pods, runtime: &dyn RuntimeService, period: Duration) {
+        if self.state.lock().cpus.is_none() {
+            return;
+        }
+        let mut applied: HashMap<String, String> = HashMap::new();
+        let period = period.max(Duration::from_secs(1));
+        loop {
+            let mut seen = HashMap::new();
+            for pod in pods.list() {
+                let observed = pod.view().observed;
+                for container in observed.alive().filter(|container| container.running()) {
+                    let (cpus, _) = self.sets(&pod.uid, &container.name);
+                    if applied.get(&container.id) == Some(&cpus) || hold(runtime, &container.id, &cpus).await
+                    {
+                        seen.insert(container.id.clone(), cpus);
+                    }
                 }
             }
-        }
-        applied = seen;
-        tokio::select! {
-            () = placement.changed.notified() => {}
-            () = tokio::time::sleep(period) => {}
+            applied = seen;
+            tokio::select! {
+                () = self.changed.notified() => {}
+                () = tokio::time::sleep(period) => {}
+            }
         }
     }
 }
 
-async fn hold(kubelet: &Kubelet, id: &str, cpus: &str) -> bool {
+async fn hold(runtime: &dyn RuntimeService, id: &str, cpus: &str) -> bool {
     let limits = v1::LinuxContainerResources {
         cpuset_cpus: cpus.to_owned(),
         ..v1::LinuxContainerResources::default()
@@ -453,7 +454,7 @@ async fn hold(kubelet: &Kubelet, id: &str, cpus: &str) -> bool {
         linux: Some(limits),
         ..v1::UpdateContainerResourcesRequest::default()
     };
-    match kubelet.runtime.update_container_resources(request).await {
+    match runtime.update_container_resources(request).await {
         Ok(_) => true,
         Err(error) => {
             tracing::debug!(container = id, cpus, %error, "failed to update container cpuset");

@@ -9,14 +9,7 @@ use kube::api::{DeleteParams, PostParams, Preconditions};
 
 use crate::api_outage::log_api_failure;
 use crate::kubelet::Kubelet;
-use crate::pods::name_of;
-
-/// Where a pod came from: `file` or `api`.
-pub(crate) const CONFIG_SOURCE: &str = "kubernetes.io/config.source";
-/// What a static pod was made from.
-pub(crate) const CONFIG_HASH: &str = "kubernetes.io/config.hash";
-/// Marks a mirror; its value is the static pod's hash.
-pub(crate) const CONFIG_MIRROR: &str = "kubernetes.io/config.mirror";
+use crate::pods::{CONFIG_HASH, CONFIG_MIRROR, name_of};
 
 /// Pause after a failure.
 const RETRY: Duration = Duration::from_secs(5);

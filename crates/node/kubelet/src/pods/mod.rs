@@ -22,10 +22,14 @@ use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, watch};
 
-use crate::kubelet::Kubelet;
 use crate::volumes::Mounted;
 
-pub(crate) use mirror::{CONFIG_HASH, CONFIG_MIRROR, CONFIG_SOURCE};
+/// Where a pod came from: `file` or `api`.
+pub(crate) const CONFIG_SOURCE: &str = "kubernetes.io/config.source";
+/// What a static pod was made from.
+pub(crate) const CONFIG_HASH: &str = "kubernetes.io/config.hash";
+/// Marks a mirror; its value is the static pod's hash.
+pub(crate) const CONFIG_MIRROR: &str = "kubernetes.io/config.mirror";
 
 /// What the worker is to bring about.
 #[derive(Clone, Debug)]
@@ -203,8 +207,8 @@ impl Pods {
         self.touch();
     }
 
-    /// Takes a pod from its source: a new one gets a worker, a known one is updated.
-    pub(crate) fn apply(&self, kubelet: &Arc<Kubelet>, pod: Arc<Pod>, is_static: bool) {
+    /// Updates a known pod, or adds a new one. Returns the pod if it is new, and so needs a worker.
+    fn upsert(&self, pod: Arc<Pod>, is_static: bool) -> Option<Arc<PodShared>> {
         let uid = pod.metadata.uid.clone().unwrap_or_default();
         if let Some(known) = self.get(&uid) {
             known.change(|d| {
@@ -214,11 +218,11 @@ impl Pods {
                 d.pod = pod;
                 d.removed = false;
             });
-            return;
+            return None;
         }
         let shared = Arc::new(PodShared::new(pod, is_static));
         self.by_uid.write().insert(uid, shared.clone());
-        tokio::spawn(worker::run(kubelet.clone(), shared));
+        Some(shared)
     }
 
     /// A pod is gone from its source.

@@ -6,7 +6,7 @@ use isopod_client::{Change, Informer};
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::kubelet::Kubelet;
-use crate::pods::{is_mirror, name_of};
+use crate::pods::{is_mirror, name_of, worker};
 
 /// Gives every pod of the informer to its worker from now on.
 pub(crate) fn follow(kubelet: &Arc<Kubelet>, pods: &Informer<Pod>) {
@@ -18,13 +18,13 @@ pub(crate) fn follow(kubelet: &Arc<Kubelet>, pods: &Informer<Pod>) {
             return;
         }
         match change {
-            Change::Added(pod) => kubelet.pods.apply(&kubelet, pod.clone(), false),
+            Change::Added(pod) => worker::apply(&kubelet, pod.clone(), false),
             Change::Updated { old, new } => {
                 // The name may have passed to another pod between two looks.
                 if old.metadata.uid != new.metadata.uid {
                     kubelet.pods.remove(old.metadata.uid.as_deref().unwrap_or_default(), Some(old.clone()));
                 }
-                kubelet.pods.apply(&kubelet, new.clone(), false);
+                worker::apply(&kubelet, new.clone(), false);
             }
             Change::Deleted(pod) => {
                 let uid = pod.metadata.uid.as_deref().unwrap_or_default();

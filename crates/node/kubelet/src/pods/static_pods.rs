@@ -15,7 +15,7 @@ use nix::sys::inotify::AddWatchFlags;
 use sha2::{Digest, Sha256};
 
 use crate::kubelet::Kubelet;
-use crate::pods::{CONFIG_HASH, CONFIG_SOURCE};
+use crate::pods::{CONFIG_HASH, CONFIG_SOURCE, worker};
 use crate::watch_dir::DirWatch;
 
 /// Why a static pod manifest is rejected. Messages are shown in the `InvalidManifest` event.
@@ -111,7 +111,7 @@ fn sync(kubelet: &Arc<Kubelet>, dir: &Path, known: &mut Manifests) {
                     for remark in remarks {
                         tracing::warn!(path = %path.display(), "static pod manifest: {remark}");
                     }
-                    kubelet.pods.apply(kubelet, Arc::new(pod), true);
+                    worker::apply(kubelet, Arc::new(pod), true);
                 }
                 found.pods.insert(path, uid);
             }

@@ -174,7 +174,7 @@ async fn make_sandbox(
     let runtime_handler = runtime_handler(kubelet, pod).await?;
     if userns::asked_for(pod) {
         // To run it with the node's users would be less than the pod asks for.
-        userns::check_runtime(kubelet, &runtime_handler).await.map_err(CreateSandboxError::from)?;
+        userns::check_runtime(&*kubelet.runtime, &runtime_handler).await.map_err(CreateSandboxError::from)?;
     }
     if !spec::host_network(pod) {
         tokio::select! {

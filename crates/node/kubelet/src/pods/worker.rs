@@ -35,8 +35,15 @@ use crate::{metrics, security};
 /// Pause after the runtime could not be asked.
 const RUNTIME_RETRY: Duration = Duration::from_secs(1);
 
+/// Passes a pod from its source to its worker, which is started if the pod is new.
+pub(super) fn apply(kubelet: &Arc<Kubelet>, pod: Arc<Pod>, is_static: bool) {
+    if let Some(shared) = kubelet.pods.upsert(pod, is_static) {
+        tokio::spawn(run(kubelet.clone(), shared));
+    }
+}
+
 /// Looks after a pod until nothing is left of it, or the kubelet shuts down.
-pub(crate) async fn run(kubelet: Arc<Kubelet>, shared: Arc<PodShared>) {
+async fn run(kubelet: Arc<Kubelet>, shared: Arc<PodShared>) {
     let (reports, told) = watch::channel(None);
     let publisher = tokio::spawn(publish::run(kubelet.clone(), shared.clone(), told));
     let (prober, verdicts) = Prober::new();
@@ -73,7 +80,7 @@ pub(crate) async fn run(kubelet: Arc<Kubelet>, shared: Arc<PodShared>) {
         kubelet.pods.forget(&shared.uid);
         // Its manifest may have come back meanwhile.
         if shared.is_static && !shared.desired.lock().removed {
-            kubelet.pods.apply(&kubelet, shared.pod(), true);
+            apply(&kubelet, shared.pod(), true);
         }
     }
     drop(worker);

@@ -7,9 +7,10 @@ use http::{Response, StatusCode};
 use isopod_cri::v1;
 use prometheus::{Encoder, TextEncoder};
 
-use super::{Body, answer, stats, volumes};
+use super::{Body, answer, stats};
 use crate::kubelet::Kubelet;
 use crate::pods::runs;
+use crate::volumes;
 
 const KIND: &str = "text/plain; version=0.0.4; charset=utf-8";
 
@@ -20,12 +21,12 @@ pub(super) fn text(body: String) -> Response<Body> {
 /// The process's own metrics, and those of volumes.
 pub(super) async fn own(kubelet: &Arc<Kubelet>) -> Response<Body> {
     let mut out = Vec::new();
-    let used = volumes::of_claims(kubelet).await;
+    let used = volumes::stats::of_claims(&kubelet.volume_stats, &kubelet.csi).await;
     let mut families: Vec<Family> =
-        volumes::METRICS.iter().map(|(n, h)| Family::new(n, "gauge", h)).collect();
+        volumes::stats::METRICS.iter().map(|(n, h)| Family::new(n, "gauge", h)).collect();
     for volume in &*used {
         let (labels, values) = volume.metrics();
-        for ((family, (name, _)), value) in families.iter_mut().zip(volumes::METRICS).zip(values) {
+        for ((family, (name, _)), value) in families.iter_mut().zip(volumes::stats::METRICS).zip(values) {
             #[allow(clippy::cast_precision_loss, reason = "metrics are floats by definition")]
             family.sample(name, &labels, value as f64, None);
         }

@@ -13,7 +13,6 @@ mod resource;
 mod stats;
 mod streaming;
 mod system_logs;
-mod volumes;
 
 use std::convert::Infallible;
 use std::io;
@@ -40,7 +39,6 @@ use crate::Error;
 use crate::kubelet::Kubelet;
 use crate::volumes::local;
 use auth::Authenticator;
-pub(crate) use volumes::UsageCache;
 
 /// Bodies of all answers.
 pub(crate) type Body = BoxBody<Bytes, io::Error>;

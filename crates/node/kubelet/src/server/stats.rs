@@ -11,9 +11,10 @@ use isopod_cri::v1;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 
-use super::{Body, volumes};
+use super::Body;
 use crate::kubelet::Kubelet;
 use crate::node::facts;
+use crate::volumes;
 use crate::{image_gc, labels};
 
 /// A sample of the node's CPU time, to tell the rate from the next one.
@@ -193,7 +194,7 @@ pub(super) async fn summary(kubelet: &Arc<Kubelet>) -> Response<Body> {
     let node_disk = facts::disk(&kubelet.config.data_dir);
     let image_disk = image_gc::usage(&kubelet.images).await.unwrap_or_default();
     let mut stats = by_pod(kubelet).await;
-    let claims = volumes::of_claims(kubelet).await;
+    let claims = volumes::stats::of_claims(&kubelet.volume_stats, &kubelet.csi).await;
     let mut pods = Vec::new();
     for p in kubelet.pods.list() {
         let Some((sandbox, containers)) = stats.remove(&p.uid) else { continue };

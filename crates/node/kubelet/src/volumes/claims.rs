@@ -8,9 +8,9 @@ use kube::Api;
 use tokio_util::sync::CancellationToken;
 
 use super::Context;
-use super::{Error, Location, SetupError, Volume, fs_group, host, local, nfs, ownership, reach};
-use crate::csi;
+use super::{Error, Location, SetupError, Volume, host, local, nfs, ownership};
 use crate::fs_error::FsError;
+use crate::{blocking, csi};
 
 /// A claim as a pod refers to it.
 pub(super) struct Reference<'a> {
@@ -57,7 +57,7 @@ pub(super) async fn set_up(
             out.renew_at = cx.clock.now().checked_add(csi::LOOK_AGAIN).ok();
         }
         let is_kept = is_block || r.read_only || r.again;
-        if let Some(gid) = fs_group(pod).filter(|_| !is_kept) {
+        if let Some(gid) = ownership::fs_group(pod).filter(|_| !is_kept) {
             ownership::give(pod, path.clone(), gid).await.map_err(|e| failed(Error::ApplyFsGroup(e)))?;
         }
         path
@@ -138,7 +138,7 @@ fn check_use(pod: &Pod, volume: &str, is_block: bool) -> Result<(), Error> {
 /// Sees to it that a path of the node is there. Answers whether it is limited to that size.
 async fn local_path(cx: &Context, path: &Path, bytes: u64) -> Result<bool, Error> {
     let (root, path) = (cx.config.local_volumes(), path.to_owned());
-    reach(move || match local::prepare(&root, &path, bytes) {
+    blocking::run(move || match local::prepare(&root, &path, bytes) {
         Err(source) => Err(FsError::Create { path, source }.into()),
         Ok(_) if !path.exists() => Err(Error::LocalPathMissing(path)),
         Ok(limited) => Ok(limited),

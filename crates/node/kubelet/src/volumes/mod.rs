@@ -10,16 +10,17 @@ pub(crate) mod host_path;
 pub(crate) mod inside;
 pub(crate) mod local;
 mod mount_table;
+mod mounted;
 pub(crate) mod mounts;
 pub(crate) mod nested;
 mod nfs;
 pub(crate) mod ownership;
 mod payload;
 pub(crate) mod recursive_read_only;
+pub(crate) mod stats;
 pub(crate) mod subpath;
 pub(crate) mod usage;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -36,15 +37,17 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
-use crate::csi;
 use crate::fs_error::FsError;
 use crate::images::{self, ImageRequest};
 use crate::objects::Objects;
 use crate::pods::Pods;
 use crate::tokens::Tokens;
+use crate::{blocking, csi};
 use atomic::Payload;
 pub(crate) use atomic::payload_path;
 pub(crate) use error::{Error, SetupError};
+pub(crate) use mounted::{Claimed, Mounted};
+use ownership::fs_group;
 use payload::{Made, Maker};
 
 /// The dependencies of volume setup and teardown.
@@ -63,35 +66,6 @@ pub(crate) struct Context {
 
 /// Where `nfs` volumes of a pod are.
 const NFS: &str = "kubernetes.io~nfs";
-
-/// The volumes of a pod as they lie on the node.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Mounted {
-    /// Path by volume name.
-    pub(crate) paths: BTreeMap<String, PathBuf>,
-    /// Type by volume name, for host paths that ask for one.
-    pub(crate) host_types: BTreeMap<String, String>,
-    /// Resolved image by volume name, for volumes that the runtime mounts from an image.
-    pub(crate) images: BTreeMap<String, String>,
-    /// Device by volume name, for volumes without a file system.
-    pub(crate) devices: BTreeMap<String, PathBuf>,
-    /// Names of volumes that no container may write.
-    pub(crate) read_only: BTreeSet<String>,
-    /// Names of volumes whose files the runtime gives the pod's SELinux label.
-    pub(crate) labelled: BTreeSet<String>,
-    /// By volume name, for volumes behind claims.
-    pub(crate) claims: BTreeMap<String, Claimed>,
-    /// When a volume must be seen to again: a token in it grows old, or its claim may have grown.
-    pub(crate) renew_at: Option<Timestamp>,
-}
-
-/// A volume behind a claim.
-#[derive(Clone, Debug)]
-pub(crate) struct Claimed {
-    pub(crate) claim: String,
-    /// Its CSI driver, and the driver's name for it.
-    pub(crate) driver: Option<(String, String)>,
-}
 
 /// Sets up, or brings up to date, all volumes of the pod, side by side. What only waits ends with `ending`. Where that is
 /// done `again`, images are not looked for, and nobody's files change hands.
@@ -261,21 +235,11 @@ async fn host(
 ) -> Result<Location, Error> {
     let kind = kind.unwrap_or_default().to_owned();
     let path = cx.config.locate(Path::new(path));
-    let checked = reach(move || {
+    let checked = blocking::run(move || {
         host_path::prepare(&path, &kind)?;
         Ok(Location::Host(path, kind))
     });
     ending.run_until_cancelled(checked).await.unwrap_or(Err(Error::PodTerminating))
-}
-
-/// Does what reaches into a volume, or for a path of the node, on a thread of its own: a disk or a file server may keep
-/// it waiting for ever, and then only the pod that asked is to wait.
-pub(crate) async fn reach<T, E>(work: impl FnOnce() -> Result<T, E> + Send + 'static) -> Result<T, E>
-where
-    T: Send + 'static,
-    E: From<tokio::task::JoinError> + Send + 'static,
-{
-    tokio::task::spawn_blocking(work).await?
 }
 
 async fn files(
@@ -339,11 +303,6 @@ async fn write_payload(
     Ok(())
 }
 
-pub(crate) fn fs_group(pod: &Pod) -> Option<u32> {
-    let context = spec::of(pod).security_context.as_ref()?;
-    u32::try_from(context.fs_group?).ok()
-}
-
 /// Size of a memory-backed emptyDir: the smallest of its own limit, the pod's memory limit and what the node
 /// can give.
 fn memory_size(cx: &Context, pod: &Pod, e: &EmptyDirVolumeSource) -> Option<u64> {
@@ -392,9 +351,9 @@ pub(crate) async fn release(cx: &Context, uid: &str) -> Result<(), Error> {
     let dir = cx.config.pod_dir(uid);
     // Parts of volumes that containers have mounted are in the drivers' way.
     let parts = dir.join("volume-subpaths");
-    reach(move || mounts::unmount_below(&parts).map_err(Error::Mount)).await?;
+    blocking::run(move || mounts::unmount_below(&parts).map_err(Error::Mount)).await?;
     csi::release(&cx.csi, uid).await?;
-    reach(move || tear_down(&dir)).await
+    blocking::run(move || tear_down(&dir)).await
 }
 
 /// Unmounts a pod's volumes and removes them; what tells of its past stays until the pod is forgotten.

@@ -9,8 +9,9 @@ use std::path::{Path, PathBuf};
 
 use isopod_cri::v1;
 
+use super::Error;
 use super::atomic::{self, MountPoint};
-use super::{Error, reach};
+use crate::blocking;
 
 /// A mount whose mount point is inside another volume.
 #[derive(Debug, PartialEq, Eq)]
@@ -32,7 +33,7 @@ pub(crate) async fn create_mount_points(mounts: &[v1::Mount], projected: &[&Path
     if nested.is_empty() {
         return Ok(());
     }
-    reach(move || {
+    blocking::run(move || {
         nested.iter().try_for_each(|Nested { outer, path, source }| {
             // The runtime creates a missing source as a directory.
             let is_file = fs::metadata(source).is_ok_and(|found| !found.is_dir());

@@ -27,6 +27,12 @@ const RO: u32 = 0o440;
 const EXEC_DIR: u32 = 0o110;
 const SET_GID: u32 = 0o2000;
 
+/// The pod's `fsGroup`.
+pub(crate) fn fs_group(pod: &Pod) -> Option<u32> {
+    let context = isopod_kubelet_core::spec::of(pod).security_context.as_ref()?;
+    u32::try_from(context.fs_group?).ok()
+}
+
 /// Gives a volume to a group, as the pod's `fsGroupChangePolicy` says, without holding up others.
 pub(crate) async fn give(pod: &Pod, volume: PathBuf, gid: u32) -> io::Result<()> {
     let context = spec::of(pod).security_context.as_ref();

@@ -11,7 +11,8 @@ use std::path::{Component, Path, PathBuf};
 use nix::fcntl::OFlag;
 use nix::sys::stat::{Mode, SFlag, fchmod, fstat, mkdirat};
 
-use super::{Error, inside, mounts, reach};
+use super::{Error, inside, mounts};
+use crate::blocking;
 
 /// Part of a volume that a container mounts.
 pub(crate) struct Part {
@@ -31,7 +32,7 @@ pub(crate) async fn bind_all(parts: Vec<Part>) -> Result<(), Error> {
     if parts.is_empty() {
         return Ok(());
     }
-    reach(move || {
+    blocking::run(move || {
         parts.iter().try_for_each(|p| {
             bind(&p.volume, &p.sub_path, &p.target)
                 .map_err(|source| Error::PrepareSubPath { mount: p.mount.clone(), source })

@@ -7,7 +7,6 @@ use isopod_api::{Value, json};
 use jiff::{SignedDuration, Timestamp};
 
 use crate::csi::{self, Amounts, Usage};
-use crate::kubelet::Kubelet;
 use crate::node::facts;
 use crate::pods::PodShared;
 
@@ -20,7 +19,7 @@ pub(crate) type UsageCache = tokio::sync::Mutex<Option<(Timestamp, Arc<Vec<Used>
 /// A volume of a pod, and its use.
 #[derive(Debug)]
 pub(crate) struct Used {
-    pub(super) pod: String,
+    pub(crate) pod: String,
     namespace: String,
     volume: String,
     claim: String,
@@ -29,7 +28,7 @@ pub(crate) struct Used {
 
 impl Used {
     /// As the summary has it.
-    pub(super) fn summary(&self, now: Timestamp) -> Value {
+    pub(crate) fn summary(&self, now: Timestamp) -> Value {
         let (bytes, inodes) = (self.usage.bytes, self.usage.inodes);
         json!({
             "name": self.volume,
@@ -46,7 +45,7 @@ impl Used {
     }
 
     /// As the metrics have it: labels, and the values in the order of [`METRICS`].
-    pub(super) fn metrics(&self) -> ([(&str, &str); 2], [u64; 6]) {
+    pub(crate) fn metrics(&self) -> ([(&str, &str); 2], [u64; 6]) {
         let (bytes, inodes) = (self.usage.bytes, self.usage.inodes);
         let labels = [("namespace", self.namespace.as_str()), ("persistentvolumeclaim", self.claim.as_str())];
         let values = [bytes.available, bytes.total, bytes.used, inodes.total, inodes.available, inodes.used];
@@ -55,7 +54,7 @@ impl Used {
 }
 
 /// Metrics of volumes, and what they say.
-pub(super) const METRICS: [(&str, &str); 6] = [
+pub(crate) const METRICS: [(&str, &str); 6] = [
     ("kubelet_volume_stats_available_bytes", "Number of available bytes in the volume"),
     ("kubelet_volume_stats_capacity_bytes", "Capacity in bytes of the volume"),
     ("kubelet_volume_stats_used_bytes", "Number of used bytes in the volume"),
@@ -65,29 +64,29 @@ pub(super) const METRICS: [(&str, &str); 6] = [
 ];
 
 /// The use of all volumes behind claims that pods of this node have.
-pub(super) async fn of_claims(kubelet: &Kubelet) -> Arc<Vec<Used>> {
-    let now = kubelet.now();
-    let mut cache = kubelet.csi.registry.usage.lock().await;
+pub(crate) async fn of_claims(cache: &UsageCache, cx: &csi::Context) -> Arc<Vec<Used>> {
+    let now = cx.clock.now();
+    let mut cache = cache.lock().await;
     if let Some((at, known)) = &*cache
         && now.duration_since(*at) < AGE_MAX
     {
         return known.clone();
     }
-    let pods = kubelet.pods.list();
-    let found = join_all(pods.iter().map(|pod| of_pod(kubelet, pod))).await;
+    let pods = cx.pods.list();
+    let found = join_all(pods.iter().map(|pod| of_pod(cx, pod))).await;
     let found = Arc::new(found.into_iter().flatten().collect::<Vec<_>>());
     // Volumes come with pods: that there are none is not worth remembering.
     *cache = (!found.is_empty()).then(|| (now, found.clone()));
     found
 }
 
-async fn of_pod(kubelet: &Kubelet, pod: &PodShared) -> Vec<Used> {
+async fn of_pod(cx: &csi::Context, pod: &PodShared) -> Vec<Used> {
     let view = pod.view();
     let mut out = Vec::new();
     for (volume, claimed) in view.volumes.claims.iter().filter(|_| !view.over) {
         let path = view.volumes.paths.get(volume).or_else(|| view.volumes.devices.get(volume));
         let usage = match (&claimed.driver, path) {
-            (Some((driver, handle)), Some(path)) => csi::usage(&kubelet.csi, driver, handle, path).await,
+            (Some((driver, handle)), Some(path)) => csi::usage(cx, driver, handle, path).await,
             (None, Some(path)) => Some(of_disk(&facts::disk(path))),
             _ => None,
         };
