@@ -66,14 +66,21 @@ impl FromIterator<u32> for CpuSet {
     }
 }
 
-impl FromStr for CpuSet {
-    type Err = String;
+/// The text is not in the kernel's list format.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{text:?} is not a CPU list such as 0-3,8")]
+pub struct ParseError {
+    text: String,
+}
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl FromStr for CpuSet {
+    type Err = ParseError;
+
+    fn from_str(text: &str) -> Result<Self, ParseError> {
         let mut out = BTreeSet::new();
         let text = text.trim();
         for part in text.split(',').filter(|_| !text.is_empty()) {
-            let bad = || format!("{text:?} is no list of processors such as 0-3,8");
+            let bad = || ParseError { text: text.to_owned() };
             let (first, last) = part.split_once('-').unwrap_or((part, part));
             let number = |word: &str| word.parse::<u32>().ok().filter(|n| *n <= MAX).ok_or_else(bad);
             let (first, last) = (number(first)?, number(last)?);

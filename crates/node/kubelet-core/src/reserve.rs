@@ -3,7 +3,9 @@
 //! As upstream, there are two values: what the scheduler may assign ([`allocatable`]), and the limit for all pods
 //! together ([`for_pods`]). The latter includes the eviction margin, which pods may use briefly until one is evicted.
 
-use isopod_api::quantity::{Format, Quantity};
+use std::fmt;
+
+use isopod_api::quantity::{self, Format, Quantity};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
 
 use crate::resources::{self, Amounts};
@@ -14,21 +16,74 @@ pub const PIDS: &str = "pid";
 /// What may be set apart.
 const RESERVABLE: [&str; 4] = ["cpu", "memory", "ephemeral-storage", PIDS];
 
+/// Why `kube-reserved` or `system-reserved` is invalid.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ParseError {
+    /// This resource cannot be reserved.
+    #[error("cannot reserve {0:?} resource")]
+    NotReservable(String),
+    /// An amount is not a quantity.
+    #[error("failed to parse quantity {text:?} for {resource:?} resource: {reason}")]
+    InvalidQuantity {
+        /// The resource name.
+        resource: String,
+        /// The amount as written.
+        text: String,
+        /// The parse error.
+        reason: quantity::ParseError,
+    },
+    /// An amount is negative.
+    #[error("resource quantity for {resource:?} cannot be negative: {text}")]
+    Negative {
+        /// The resource name.
+        resource: String,
+        /// The amount as written.
+        text: String,
+    },
+}
+
+/// The reservations of one or more resources exceed the node's capacity.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub struct CapacityError(Vec<OverReservation>);
+
+#[derive(Debug, PartialEq, Eq)]
+struct OverReservation {
+    resource: String,
+    reserved: i64,
+    capacity: i64,
+}
+
+impl fmt::Display for CapacityError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("invalid Node Allocatable configuration.")?;
+        self.0.iter().try_for_each(|OverReservation { resource, reserved, capacity }| {
+            let (reserved, capacity) = (text(resource, *reserved), text(resource, *capacity));
+            write!(
+                f,
+                " Resource {resource:?} has a reservation of {reserved} but capacity of {capacity}. \
+                 Expected capacity >= reservation."
+            )
+        })
+    }
+}
+
 /// Reads amounts that are set apart, such as `cpu` and `500m`.
 ///
 /// # Errors
 /// Another resource, or no amount.
-pub fn parse<'a>(pairs: impl Iterator<Item = (&'a str, &'a str)>) -> Result<Amounts, String> {
+pub fn parse<'a>(pairs: impl Iterator<Item = (&'a str, &'a str)>) -> Result<Amounts, ParseError> {
     let mut out = Amounts::new();
     for (name, text) in pairs {
         if !RESERVABLE.contains(&name) {
-            return Err(format!("cannot reserve {name:?} resource"));
+            return Err(ParseError::NotReservable(name.to_owned()));
         }
-        let quantity: Quantity = text
-            .parse()
-            .map_err(|error| format!("failed to parse quantity {text:?} for {name:?} resource: {error}"))?;
+        let quantity: Quantity = text.parse().map_err(|reason| ParseError::InvalidQuantity {
+            resource: name.to_owned(),
+            text: text.to_owned(),
+            reason,
+        })?;
         if quantity.signum() < 0 {
-            return Err(format!("resource quantity for {name:?} cannot be negative: {text}"));
+            return Err(ParseError::Negative { resource: name.to_owned(), text: text.to_owned() });
         }
         out.insert(name.to_owned(), resources::amount(name, &Text(text.to_owned())));
     }
@@ -81,20 +136,17 @@ pub fn for_pods(capacity: &Amounts, reserved: [&Amounts; 2]) -> Amounts {
 ///
 /// # Errors
 /// What it has too little of, in upstream's words.
-pub fn check(capacity: &Amounts, reserved: [&Amounts; 2], free: &Amounts) -> Result<(), String> {
+pub fn check(capacity: &Amounts, reserved: [&Amounts; 2], free: &Amounts) -> Result<(), CapacityError> {
     let mut wrong = Vec::new();
     for (name, all) in capacity {
         let taken: i64 = [reserved[0], reserved[1], free].iter().filter_map(|list| list.get(name)).sum();
         if taken > *all {
-            let (taken, all) = (text(name, taken), text(name, *all));
-            wrong.push(format!(
-                "Resource {name:?} has a reservation of {taken} but capacity of {all}. Expected capacity >= reservation."
-            ));
+            wrong.push(OverReservation { resource: name.clone(), reserved: taken, capacity: *all });
         }
     }
     match wrong.is_empty() {
         true => Ok(()),
-        false => Err(format!("invalid Node Allocatable configuration. {}", wrong.join(" "))),
+        false => Err(CapacityError(wrong)),
     }
 }
 
@@ -143,7 +195,7 @@ mod tests {
         let much = amounts(&[("cpu", 11_000), ("memory", 10 * GI)]);
         assert_eq!(allocatable(&capacity, [&much, &system], &free)["cpu"], 0);
         assert_eq!(check(&capacity, [&kube, &system], &free), Ok(()));
-        let wrong = check(&capacity, [&much, &system], &free).unwrap_err();
+        let wrong = check(&capacity, [&much, &system], &free).unwrap_err().to_string();
         let want = "invalid Node Allocatable configuration. Resource \"cpu\" has a reservation of 11050m but capacity of 10. ";
         assert!(wrong.starts_with(want), "{wrong}");
         assert!(wrong.contains("\"memory\" has a reservation of 12Gi but capacity of 10Gi."), "{wrong}");
@@ -154,8 +206,10 @@ mod tests {
         let read = |name, text| parse([(name, text)].into_iter());
         assert_eq!(read("cpu", "1.5").unwrap(), amounts(&[("cpu", 1500)]));
         assert_eq!(read("pid", "1k").unwrap(), amounts(&[("pid", 1000)]));
-        assert_eq!(read("pods", "1").unwrap_err(), "cannot reserve \"pods\" resource");
-        assert!(read("memory", "-1").unwrap_err().contains("cannot be negative"));
-        assert!(read("memory", "much").unwrap_err().starts_with("failed to parse quantity \"much\""));
+        assert_eq!(read("pods", "1").unwrap_err().to_string(), "cannot reserve \"pods\" resource");
+        assert!(read("memory", "-1").unwrap_err().to_string().contains("cannot be negative"));
+        assert!(
+            read("memory", "much").unwrap_err().to_string().starts_with("failed to parse quantity \"much\"")
+        );
     }
 }

@@ -78,7 +78,12 @@ mod tests {
     use isopod_api::object::typed;
     use isopod_api::{Value, json};
 
-    fn check(of_pod: Value, of_container: Value, mode: &str, can: bool) -> Result<Option<String>, String> {
+    fn check(
+        of_pod: Value,
+        of_container: Value,
+        mode: &str,
+        can: bool,
+    ) -> Result<Option<String>, ManyLabels> {
         let mounts = json!([{"name": "v", "mountPath": "/v"}]);
         let pod = json!({"spec": {"securityContext": {"seLinuxOptions": of_pod}, "containers": [
             {"name": "a", "volumeMounts": mounts},
@@ -87,7 +92,6 @@ mod tests {
         let driver = typed(&json!({"spec": {"seLinuxMount": can}})).unwrap();
         let files = "system_u:object_r:container_file_t:s0";
         mount_context(&typed(&pod).unwrap(), "v", Some(&driver), &[mode.to_owned()], files)
-            .map_err(|error| error.to_string())
     }
 
     #[test]
@@ -99,7 +103,8 @@ mod tests {
         assert_eq!(check(level(), json!(null), "ReadWriteOncePod", false), Ok(None));
         assert_eq!(check(json!(null), json!(null), "ReadWriteOncePod", true), Ok(None));
         assert_eq!(check(json!({"level": "s0\",suid"}), json!(null), "ReadWriteOncePod", true), Ok(None));
-        let refused = check(level(), json!({"level": "s0:c2"}), "ReadWriteOncePod", true).unwrap_err();
+        let refused =
+            check(level(), json!({"level": "s0:c2"}), "ReadWriteOncePod", true).unwrap_err().to_string();
         assert!(refused.starts_with("multiple SELinux labels found: system_u:"), "{refused}");
 
         let pod = |policy: Value| {

@@ -5,9 +5,10 @@
 //! cause is gone.
 
 use std::collections::BTreeMap;
+use std::error::Error;
 use std::fmt;
 
-use isopod_api::quantity::{Format, Quantity};
+use isopod_api::quantity::{self, Format, Quantity};
 use jiff::{SignedDuration, Timestamp};
 
 use crate::admit::Pressure;
@@ -61,6 +62,51 @@ impl Signal {
     }
 }
 
+/// Why eviction thresholds are invalid.
+#[derive(Debug, thiserror::Error)]
+pub enum ParseError {
+    /// No eviction signal has this name.
+    #[error("unsupported eviction signal {0}")]
+    UnknownSignal(String),
+    /// A percentage is malformed or out of range.
+    #[error("eviction percentage threshold {signal} must be {expected}: {text}")]
+    InvalidPercentage {
+        /// The eviction signal.
+        signal: String,
+        /// The value as written.
+        text: String,
+        /// The violated constraint.
+        expected: &'static str,
+    },
+    /// An amount is not a quantity.
+    #[error("{signal}: {text:?}: {reason}")]
+    InvalidQuantity {
+        /// The eviction signal.
+        signal: String,
+        /// The value as written.
+        text: String,
+        /// The parse error.
+        reason: quantity::ParseError,
+    },
+    /// An amount is negative.
+    #[error("eviction threshold {signal} must be positive: {text}")]
+    NegativeQuantity {
+        /// The eviction signal.
+        signal: String,
+        /// The value as written.
+        text: String,
+    },
+    /// A grace period is not a duration.
+    #[error(transparent)]
+    InvalidGracePeriod(Box<dyn Error + Send + Sync>),
+    /// This grace period is negative.
+    #[error("invalid eviction grace period specified: {0}, must be a positive value")]
+    NegativeGracePeriod(String),
+    /// The soft threshold of this signal has no grace period.
+    #[error("grace period must be specified for the soft eviction threshold {0}")]
+    MissingGracePeriod(String),
+}
+
 /// An amount, or a part of all that there is.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Value {
@@ -89,9 +135,13 @@ impl Value {
     ///
     /// # Errors
     /// It is neither, or makes no sense.
-    pub fn parse(signal: &str, text: &str) -> Result<Self, String> {
+    pub fn parse(signal: &str, text: &str) -> Result<Self, ParseError> {
         if let Some(number) = text.strip_suffix('%') {
-            let bad = |why: &str| format!("eviction percentage threshold {signal} must be {why}: {text}");
+            let bad = |expected| ParseError::InvalidPercentage {
+                signal: signal.to_owned(),
+                text: text.to_owned(),
+                expected,
+            };
             let percent: f32 = number.parse().map_err(|_| bad("a percentage"))?;
             return match percent {
                 p if p < 0.0 => Err(bad(">= 0%")),
@@ -99,9 +149,13 @@ impl Value {
                 _ => Err(bad("<= 100%")),
             };
         }
-        let quantity: Quantity = text.parse().map_err(|error| format!("{signal}: {text:?}: {error}"))?;
+        let quantity: Quantity = text.parse().map_err(|reason| ParseError::InvalidQuantity {
+            signal: signal.to_owned(),
+            text: text.to_owned(),
+            reason,
+        })?;
         match quantity.signum() {
-            -1 => Err(format!("eviction threshold {signal} must be positive: {text}")),
+            -1 => Err(ParseError::NegativeQuantity { signal: signal.to_owned(), text: text.to_owned() }),
             _ => Ok(Self::Amount(quantity.value())),
         }
     }
@@ -248,19 +302,19 @@ pub type Pairs = [(String, String)];
 ///
 /// # Errors
 /// An unknown signal, a value that is none, or a soft limit without grace.
-pub fn parse(
+pub fn parse<E: Into<Box<dyn Error + Send + Sync>>>(
     hard: &Pairs,
     soft: &Pairs,
     grace: &Pairs,
     reclaim: &Pairs,
-    period: impl Fn(&str) -> Result<i64, String>,
-) -> Result<Vec<Threshold>, String> {
-    let known = |name: &str| Signal::named(name).ok_or_else(|| format!("unsupported eviction signal {name}"));
+    period: impl Fn(&str) -> Result<i64, E>,
+) -> Result<Vec<Threshold>, ParseError> {
+    let known = |name: &str| Signal::named(name).ok_or_else(|| ParseError::UnknownSignal(name.to_owned()));
     let mut periods = BTreeMap::new();
     for (name, text) in grace.iter().filter(|(name, _)| !is_copy(name)) {
-        let ms = period(text)?;
+        let ms = period(text).map_err(|error| ParseError::InvalidGracePeriod(error.into()))?;
         if ms < 0 {
-            return Err(format!("invalid eviction grace period specified: {text}, must be a positive value"));
+            return Err(ParseError::NegativeGracePeriod(text.clone()));
         }
         periods.insert(known(name)?, ms);
     }
@@ -279,7 +333,7 @@ pub fn parse(
             _ if !is_soft => 0,
             Some(ms) => *ms,
             None => {
-                return Err(format!("grace period must be specified for the soft eviction threshold {name}"));
+                return Err(ParseError::MissingGracePeriod(name.clone()));
             }
         };
         if value.is_limit() {

@@ -3,6 +3,7 @@
 //!
 //! Credentials never appear in logs or errors: [`Keyring`] has no `Debug` that shows them.
 
+mod error;
 mod plugin;
 mod providers;
 mod settings;
@@ -19,6 +20,7 @@ use sha2::{Digest, Sha256};
 
 use crate::images::{ImagePullSecret, Source};
 use crate::tokens::Tokens;
+pub use error::{ProviderConfigError, ProviderFieldError};
 pub(crate) use providers::Providers;
 pub use settings::CredentialProviders;
 

@@ -6,6 +6,9 @@ pub enum Error {
     /// The configuration makes no sense.
     #[error("kubelet configuration: {0}")]
     Config(String),
+    /// More is reserved than the node has.
+    #[error("kubelet configuration: {0}")]
+    Reservation(isopod_kubelet_core::reserve::CapacityError),
     /// The port of the HTTPS server is taken, or may not be used.
     #[error("listen on {address}")]
     Listen {

@@ -49,9 +49,9 @@ mod volumes;
 mod watch_dir;
 
 pub use config::{Config, Eviction, ImageGc, Placing, Reserve, ReservedGroup, Shutdown, Tls};
-pub use credentials::CredentialProviders;
+pub use credentials::{CredentialProviders, ProviderConfigError, ProviderFieldError};
 pub use error::Error;
-pub use images::CredentialVerification;
+pub use images::{CredentialVerification, VerificationPolicyError};
 pub use isopod_kubelet_core::{cpuset, numa, reserve, shutdown as shutdown_periods, thresholds};
 pub use node::facts::KUBELET_VERSION;
 pub use start::{Dependencies, PodCidrObserver, run};

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::memory::{self, Nodes};
 use super::processors;
-use crate::cpuset::CpuSet;
+use crate::cpuset::{self, CpuSet};
 
 /// Why a checkpoint cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -39,11 +39,11 @@ pub enum Error {
         /// The pod's UID.
         pod: String,
         /// What is wrong with the cpuset.
-        reason: String,
+        reason: cpuset::ParseError,
     },
     /// `defaultCpuSet` is malformed.
-    #[error("{0}")]
-    DefaultCpus(String),
+    #[error(transparent)]
+    DefaultCpus(cpuset::ParseError),
 }
 
 /// The name of the static policy in `cpu_manager_state`.

@@ -114,12 +114,19 @@ const POLICIES: [(&str, Policy); 4] = [
     ("single-numa-node", Policy::SingleNumaNode),
 ];
 
-impl FromStr for Policy {
-    type Err = String;
+/// No topology manager policy has this name.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("unknown policy: {name:?}")]
+pub struct UnknownPolicy {
+    name: String,
+}
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl FromStr for Policy {
+    type Err = UnknownPolicy;
+
+    fn from_str(text: &str) -> Result<Self, UnknownPolicy> {
         let found = POLICIES.into_iter().find(|(name, _)| *name == text);
-        found.map(|(_, policy)| policy).ok_or_else(|| format!("unknown policy: {text:?}"))
+        found.map(|(_, policy)| policy).ok_or_else(|| UnknownPolicy { name: text.to_owned() })
     }
 }
 

@@ -31,12 +31,31 @@ pub struct Options {
     pub prefer_cache: bool,
 }
 
+/// Why `cpuManagerPolicyOptions` are invalid.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum OptionsError {
+    /// No option has this name.
+    #[error("unknown CPU Manager Policy option: {0:?}")]
+    Unknown(String),
+    /// A value is not a boolean.
+    #[error("bad value for option {name:?}: {value:?}")]
+    InvalidValue {
+        /// The option.
+        name: String,
+        /// Its value.
+        value: String,
+    },
+    /// These two options are mutually exclusive.
+    #[error("static policy options {0} and {1} can not be used at the same time")]
+    Conflict(&'static str, &'static str),
+}
+
 impl Options {
     /// Parses option pairs such as `full-pcpus-only` and `true`.
     ///
     /// # Errors
     /// A name is unknown, a value is not a boolean, or options are mutually exclusive.
-    pub fn parse<'a>(pairs: impl Iterator<Item = (&'a str, &'a str)>) -> Result<Self, String> {
+    pub fn parse<'a>(pairs: impl Iterator<Item = (&'a str, &'a str)>) -> Result<Self, OptionsError> {
         let mut out = Self::default();
         for (name, text) in pairs {
             let place = match name {
@@ -46,29 +65,32 @@ impl Options {
                 "distribute-cpus-across-cores" => &mut out.distribute_cores,
                 "strict-cpu-reservation" => &mut out.strict_reservation,
                 "prefer-align-cpus-by-uncorecache" => &mut out.prefer_cache,
-                _ => return Err(format!("unknown CPU Manager Policy option: {name:?}")),
+                _ => return Err(OptionsError::Unknown(name.to_owned())),
             };
-            *place = text.parse().map_err(|_| format!("bad value for option {name:?}: {text:?}"))?;
+            *place = text
+                .parse()
+                .map_err(|_| OptionsError::InvalidValue { name: name.to_owned(), value: text.to_owned() })?;
         }
         let exclude = [
-            (out.full_cores_only && out.distribute_cores, "full-pcpus-only and distribute-cpus-across-cores"),
+            (out.full_cores_only && out.distribute_cores, "full-pcpus-only", "distribute-cpus-across-cores"),
             (
                 out.prefer_cache && out.distribute_nodes,
-                "prefer-align-cpus-by-uncorecache and distribute-cpus-across-numa",
+                "prefer-align-cpus-by-uncorecache",
+                "distribute-cpus-across-numa",
             ),
             (
                 out.prefer_cache && out.distribute_cores,
-                "prefer-align-cpus-by-uncorecache and distribute-cpus-across-cores",
+                "prefer-align-cpus-by-uncorecache",
+                "distribute-cpus-across-cores",
             ),
             (
                 out.distribute_nodes && out.distribute_cores,
-                "distribute-cpus-across-numa and distribute-cpus-across-cores",
+                "distribute-cpus-across-numa",
+                "distribute-cpus-across-cores",
             ),
         ];
-        match exclude.into_iter().find(|(both, _)| *both) {
-            Some((_, names)) => {
-                Err(format!("static policy options {names} can not be used at the same time"))
-            }
+        match exclude.into_iter().find(|(both, ..)| *both) {
+            Some((_, first, second)) => Err(OptionsError::Conflict(first, second)),
             None => Ok(out),
         }
     }

@@ -17,8 +17,8 @@ fn pairs(text: &str) -> Vec<(String, String)> {
     text.split_whitespace().map(pair).collect()
 }
 
-fn read(hard: &str, soft: &str, grace: &str, reclaim: &str) -> Result<Vec<Threshold>, String> {
-    let seconds = |text: &str| text.parse::<i64>().map(|s| s * 1000).map_err(|_| format!("no time: {text}"));
+fn read(hard: &str, soft: &str, grace: &str, reclaim: &str) -> Result<Vec<Threshold>, ParseError> {
+    let seconds = |text: &str| text.parse::<i64>().map(|s| s * 1000);
     parse(&pairs(hard), &pairs(soft), &pairs(grace), &pairs(reclaim), seconds)
 }
 
@@ -75,11 +75,11 @@ fn memory_is_the_most_urgent() {
 #[test]
 fn what_makes_no_sense_is_refused() {
     assert_eq!(
-        read("nodefs.available=0% imagefs.available=100% containerfs.available=1%", "", "", ""),
-        Ok(vec![])
+        read("nodefs.available=0% imagefs.available=100% containerfs.available=1%", "", "", "").unwrap(),
+        []
     );
     let hard = Threshold::hard(Signal::NodefsAvailable, Value::Percent(7.5));
-    assert_eq!(read("nodefs.available=7.5%", "", "", ""), Ok(vec![hard]));
+    assert_eq!(read("nodefs.available=7.5%", "", "", "").unwrap(), [hard]);
     assert_eq!(
         (hard.value.to_string(), Value::Amount(100 << 20).to_string()),
         ("7.5%".into(), "100Mi".into())
@@ -102,6 +102,6 @@ fn what_makes_no_sense_is_refused() {
             "invalid eviction grace period specified: -5, must be a positive value",
         ),
     ] {
-        assert_eq!(given.unwrap_err(), want);
+        assert_eq!(given.unwrap_err().to_string(), want);
     }
 }

@@ -10,6 +10,8 @@ use std::time::Duration;
 use isopod_api::{duration, names, yaml};
 use serde::Deserialize;
 
+use super::error::{ProviderConfigError, ProviderFieldError};
+
 /// Versions of the file, which say the same.
 const VERSIONS: [&str; 3] =
     ["kubelet.config.k8s.io/v1", "kubelet.config.k8s.io/v1beta1", "kubelet.config.k8s.io/v1alpha1"];
@@ -120,8 +122,8 @@ impl TokenAttributes {
 }
 
 /// Reads a time as Go does, to which zero needs no unit.
-pub(super) fn time(text: &str) -> Result<Duration, String> {
-    duration::parse(text).map_err(|error| error.to_string())
+pub(super) fn time(text: &str) -> Result<Duration, duration::ParseError> {
+    if text == "0" { Ok(Duration::ZERO) } else { duration::parse(text) }
 }
 
 impl CredentialProviders {
@@ -134,23 +136,28 @@ impl CredentialProviders {
     ///
     /// # Errors
     /// The configuration is invalid. The message names the line or field.
-    pub fn add(&mut self, text: &str) -> Result<(), String> {
-        let file: File = yaml::from_slice(text.as_bytes()).map_err(|error| error.to_string())?;
+    pub fn add(&mut self, text: &str) -> Result<(), ProviderConfigError> {
+        let file: File = yaml::from_slice(text.as_bytes())?;
         if file.kind != "CredentialProviderConfig" {
-            return Err(format!("kind: a CredentialProviderConfig is wanted, and this is {:?}", file.kind));
+            return Err(ProviderConfigError::WrongKind(file.kind));
         }
         if !VERSIONS.contains(&file.api_version.as_str()) {
-            return Err(format!("apiVersion: {:?} is none of {}", file.api_version, VERSIONS.join(", ")));
+            return Err(ProviderConfigError::UnsupportedVersion {
+                version: file.api_version,
+                supported: &VERSIONS,
+            });
         }
         if file.providers.is_empty() {
-            return Err("providers: Required value: at least 1 item in plugins is required".to_owned());
+            return Err(ProviderConfigError::NoProviders);
         }
-        for (n, provider) in file.providers.into_iter().enumerate() {
-            let others = self.providers.iter().any(|other| other.name == provider.name);
-            let fault = check(&provider, &self.directory).err();
-            let twice = others.then(|| format!("name: Duplicate value: {:?}", provider.name));
-            if let Some(fault) = fault.or(twice) {
-                return Err(format!("providers[{n}].{fault}"));
+        for (index, provider) in file.providers.into_iter().enumerate() {
+            let invalid = |error| ProviderConfigError::Provider { index, error };
+            check(&provider, &self.directory).map_err(invalid)?;
+            if self.providers.iter().any(|other| other.name == provider.name) {
+                return Err(invalid(ProviderFieldError::Duplicate {
+                    field: "name".into(),
+                    value: provider.name,
+                }));
             }
             self.providers.push(provider);
         }
@@ -158,78 +165,78 @@ impl CredentialProviders {
     }
 }
 
-/// Checks one provider; a fault begins with its field.
-fn check(provider: &Provider, directory: &Path) -> Result<(), String> {
-    let name = &provider.name;
-    if name.is_empty() || name.contains(['/', ' ']) || [".", ".."].contains(&name.as_str()) {
-        return Err(format!("name: Invalid value: {name:?}: it is the name of a program"));
-    }
-    if !PROTOCOLS.contains(&provider.api_version.as_str()) {
-        let known = PROTOCOLS.join(", ");
-        return Err(format!(
-            "apiVersion: Unsupported value: {:?}: supported values: {known}",
-            provider.api_version
-        ));
-    }
-    if provider.match_images.is_empty() {
-        return Err("matchImages: Required value: at least 1 item in matchImages is required".to_owned());
-    }
-    for (n, image) in provider.match_images.iter().enumerate() {
-        if image.is_empty() || image.contains("://") || image.contains(char::is_whitespace) {
-            return Err(format!("matchImages[{n}]: Invalid value: {image:?}: wanted is HOST[:PORT][/PATH]"));
-        }
-    }
-    match provider.default_cache_duration.as_deref().map(time) {
-        Some(Ok(_)) => {}
-        Some(Err(fault)) => return Err(format!("defaultCacheDuration: Invalid value: {fault}")),
-        None => return Err("defaultCacheDuration: Required value".to_owned()),
-    }
-    if let Some(attributes) = &provider.token_attributes {
-        check_token(attributes, &provider.api_version).map_err(|fault| format!("tokenAttributes{fault}"))?;
-    }
-    let program = directory.join(name);
-    let is_program = |found: std::fs::Metadata| found.is_file() && found.permissions().mode() & 0o111 != 0;
-    match std::fs::metadata(&program).map(is_program) {
-        Ok(true) => Ok(()),
-        Ok(false) => Err(format!("name: {} is not a program", program.display())),
-        Err(error) => Err(format!("name: {}: {error}", program.display())),
+fn invalid(field: &str, value: &str, detail: &str) -> ProviderFieldError {
+    ProviderFieldError::Invalid {
+        field: field.to_owned(),
+        value: value.to_owned(),
+        detail: detail.to_owned(),
     }
 }
 
-fn check_token(attributes: &TokenAttributes, version: &str) -> Result<(), String> {
+/// Validates one provider, and checks that its binary is in `directory`.
+fn check(provider: &Provider, directory: &Path) -> Result<(), ProviderFieldError> {
+    let name = &provider.name;
+    if name.is_empty() || name.contains(['/', ' ']) || [".", ".."].contains(&name.as_str()) {
+        return Err(invalid("name", name, "must be the file name of the plugin binary"));
+    }
+    if !PROTOCOLS.contains(&provider.api_version.as_str()) {
+        let value = provider.api_version.clone();
+        return Err(ProviderFieldError::Unsupported { field: "apiVersion", value, supported: &PROTOCOLS });
+    }
+    if provider.match_images.is_empty() {
+        return Err(ProviderFieldError::NoMatchImages);
+    }
+    for (n, image) in provider.match_images.iter().enumerate() {
+        if image.is_empty() || image.contains("://") || image.contains(char::is_whitespace) {
+            return Err(invalid(&format!("matchImages[{n}]"), image, "must be HOST[:PORT][/PATH]"));
+        }
+    }
+    let cache_duration = provider.default_cache_duration.as_deref();
+    let cache_duration = cache_duration.ok_or(ProviderFieldError::Required("defaultCacheDuration"))?;
+    time(cache_duration).map_err(ProviderFieldError::InvalidCacheDuration)?;
+    if let Some(attributes) = &provider.token_attributes {
+        check_token(attributes, &provider.api_version)?;
+    }
+    let path = directory.join(name);
+    let is_program = |found: std::fs::Metadata| found.is_file() && found.permissions().mode() & 0o111 != 0;
+    match std::fs::metadata(&path).map(is_program) {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(ProviderFieldError::NotExecutable(path)),
+        Err(error) => Err(ProviderFieldError::Inaccessible { path, error }),
+    }
+}
+
+fn check_token(attributes: &TokenAttributes, version: &str) -> Result<(), ProviderFieldError> {
     if version != PROTOCOL {
-        return Err(format!(": Forbidden: tokenAttributes is only supported for {PROTOCOL} API version"));
+        return Err(ProviderFieldError::TokenAttributesUnsupported(PROTOCOL));
     }
     if attributes.service_account_token_audience.is_empty() {
-        return Err(".serviceAccountTokenAudience: Required value".to_owned());
+        return Err(ProviderFieldError::Required("tokenAttributes.serviceAccountTokenAudience"));
     }
-    if !["ServiceAccount", "Token"].contains(&attributes.cache_type.as_str()) {
-        let given = &attributes.cache_type;
-        return Err(format!(
-            ".cacheType: Unsupported value: {given:?}: supported values: ServiceAccount, Token"
-        ));
+    let supported = &["ServiceAccount", "Token"];
+    if !supported.contains(&attributes.cache_type.as_str()) {
+        let value = attributes.cache_type.clone();
+        return Err(ProviderFieldError::Unsupported { field: "tokenAttributes.cacheType", value, supported });
     }
     let required = &attributes.required_service_account_annotation_keys;
     match attributes.require_service_account {
-        None => return Err(".requireServiceAccount: Required value".to_owned()),
+        None => return Err(ProviderFieldError::Required("tokenAttributes.requireServiceAccount")),
         Some(false) if !required.is_empty() => {
-            return Err(".requiredServiceAccountAnnotationKeys: Forbidden: requireServiceAccount cannot be false when \
-                        requiredServiceAccountAnnotationKeys is set"
-                .to_owned());
+            return Err(ProviderFieldError::AnnotationsWithoutServiceAccount);
         }
         Some(_) => {}
     }
     let optional = &attributes.optional_service_account_annotation_keys;
     let mut seen = BTreeSet::new();
-    for (field, keys) in [("required", required), ("optional", optional)] {
+    for (list, keys) in [("required", required), ("optional", optional)] {
         for (n, key) in keys.iter().enumerate() {
-            let place = format!(".{field}ServiceAccountAnnotationKeys[{n}]");
+            let field = format!("tokenAttributes.{list}ServiceAccountAnnotationKeys[{n}]");
             let faults = names::is_qualified_name(&key.to_lowercase());
             if !faults.is_empty() {
-                return Err(format!("{place}: Invalid value: {key:?}: {}", faults.join("; ")));
+                return Err(invalid(&field, key, &faults.join("; ")));
             }
             if !seen.insert(key) {
-                return Err(format!("{place}: Duplicate value: {key:?}"));
+                return Err(ProviderFieldError::Duplicate { field, value: key.clone() });
             }
         }
     }
@@ -246,7 +253,7 @@ mod tests {
     const TOKEN: &str = "  tokenAttributes:\n    serviceAccountTokenAudience: a\n    cacheType: Token\n    \
         requireServiceAccount: true\n    requiredServiceAccountAnnotationKeys: [example.com/Role]\n";
 
-    fn read(texts: &[String]) -> Result<CredentialProviders, String> {
+    fn read(texts: &[String]) -> Result<CredentialProviders, ProviderConfigError> {
         let directory = tempfile::tempdir().unwrap();
         for (name, mode) in [("ecr", 0o755), ("text", 0o644)] {
             std::fs::write(directory.path().join(name), "").unwrap();
@@ -295,11 +302,11 @@ mod tests {
             ),
             (with("io/v1\n", "io/v1beta1\n"), "providers[0].tokenAttributes: Forbidden"),
         ] {
-            let error = read(&[format!("{HEAD}{providers}")]).unwrap_err();
+            let error = read(&[format!("{HEAD}{providers}")]).unwrap_err().to_string();
             assert!(error.starts_with(want), "{want}: {error}");
         }
         let file = format!("{HEAD}{FINE}");
-        assert!(read(&[file.clone(), file]).unwrap_err().contains("Duplicate value"));
-        assert!(read(&["kind: Pod".to_owned()]).unwrap_err().starts_with("kind: "));
+        assert!(read(&[file.clone(), file]).unwrap_err().to_string().contains("Duplicate value"));
+        assert!(read(&["kind: Pod".to_owned()]).unwrap_err().to_string().starts_with("kind: "));
     }
 }

@@ -16,7 +16,7 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 use tokio::sync::Semaphore;
 
 pub(crate) use access::{Access, ImageAccess};
-pub use policy::CredentialVerification;
+pub use policy::{CredentialVerification, VerificationPolicyError};
 pub(crate) use records::{ImagePullSecret, ImagePullServiceAccount, Source};
 
 use crate::config::Config;

@@ -16,12 +16,26 @@ pub enum CredentialVerification {
     AlwaysVerify,
 }
 
+/// Why the image credential verification settings are invalid.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum VerificationPolicyError {
+    /// No policy has this name.
+    #[error("unknown image credential verification policy {0:?}")]
+    UnknownPolicy(String),
+    /// An allowlist was given with a policy that takes none.
+    #[error("an image allowlist requires the policy NeverVerifyAllowlistedImages")]
+    UnexpectedAllowlist,
+    /// This allowlist entry is malformed.
+    #[error("{0:?} is neither a fully qualified image name without a tag nor a prefix ending in /*")]
+    InvalidPattern(String),
+}
+
 impl CredentialVerification {
     /// Parses upstream's policy name and the image allowlist.
     ///
     /// # Errors
     /// The policy or the allowlist is invalid.
-    pub fn parse(policy: &str, allowlist: &[String]) -> Result<Self, String> {
+    pub fn parse(policy: &str, allowlist: &[String]) -> Result<Self, VerificationPolicyError> {
         let policy = match policy {
             "NeverVerify" => Self::NeverVerify,
             "NeverVerifyPreloadedImages" => Self::NeverVerifyPreloadedImages,
@@ -30,11 +44,11 @@ impl CredentialVerification {
                 allowlist.iter().try_for_each(|pattern| check(pattern))?;
                 return Ok(Self::NeverVerifyAllowlistedImages(allowlist.to_vec()));
             }
-            other => return Err(format!("{other:?} is not a policy of image credentials")),
+            other => return Err(VerificationPolicyError::UnknownPolicy(other.to_owned())),
         };
         match allowlist {
             [] => Ok(policy),
-            _ => Err("a list of images goes with the policy NeverVerifyAllowlistedImages only".to_owned()),
+            _ => Err(VerificationPolicyError::UnexpectedAllowlist),
         }
     }
 
@@ -54,16 +68,14 @@ impl CredentialVerification {
     }
 }
 
-fn check(pattern: &str) -> Result<(), String> {
+fn check(pattern: &str) -> Result<(), VerificationPolicyError> {
     let is_fine = match pattern.strip_suffix("/*") {
         Some(beginning) => !beginning.is_empty() && !beginning.contains(['*', ' ']),
         None => Reference::parse(pattern).is_ok_and(|reference| reference.name() == pattern),
     };
     match is_fine {
         true => Ok(()),
-        false => Err(format!(
-            "{pattern:?} is neither an image's full name without tag nor the beginning of one with /*"
-        )),
+        false => Err(VerificationPolicyError::InvalidPattern(pattern.to_owned())),
     }
 }
 

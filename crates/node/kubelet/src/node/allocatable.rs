@@ -28,7 +28,7 @@ pub(crate) fn check(config: &Config) -> Result<(), Error> {
     }
     let [kube, system] = config.reserve.amounts();
     let free = reserve::kept_free(&capacity, &config.eviction.thresholds);
-    reserve::check(&capacity, [&kube, &system], &free).map_err(Error::Config)
+    reserve::check(&capacity, [&kube, &system], &free).map_err(Error::Reservation)
 }
 
 /// Holds the groups of others to what is set apart for them.

@@ -32,7 +32,8 @@ const UNREADY_INTERVAL: Duration = Duration::from_millis(250);
 struct Runtime {
     /// Why it is not ready, if so.
     failure: Option<String>,
-    network: Result<(), String>,
+    /// Why its network is not ready, as the message of the `Ready` condition.
+    network_failure: Option<String>,
     /// What it can do; nothing if it did not answer.
     features: Option<(Vec<NodeRuntimeHandler>, NodeFeatures)>,
 }
@@ -58,7 +59,7 @@ async fn runtime(kubelet: &Kubelet) -> Runtime {
         Ok(answer) => answer,
         Err(e) => {
             let text = format!("container runtime is down: {e}");
-            return Runtime { failure: Some(text.clone()), network: Err(text), features: None };
+            return Runtime { failure: Some(text.clone()), network_failure: Some(text), features: None };
         }
     };
     let features = Some(features(&answer));
@@ -70,13 +71,13 @@ async fn runtime(kubelet: &Kubelet) -> Runtime {
         Some(c) => Some(format!("container runtime not ready: RuntimeReady=false {}", told(c))),
         None => Some("container runtime status check may not have completed yet".to_owned()),
     };
-    let network = match condition("NetworkReady") {
+    let network_failure = match condition("NetworkReady") {
         Some(c) if !c.status => {
-            Err(format!("container runtime network not ready: NetworkReady=false {}", told(c)))
+            Some(format!("container runtime network not ready: NetworkReady=false {}", told(c)))
         }
-        _ => Ok(()),
+        _ => None,
     };
-    Runtime { failure, network, features }
+    Runtime { failure, network_failure, features }
 }
 
 /// The status as it is now; times of conditions that did not change are those of `old`.
@@ -85,7 +86,7 @@ pub(crate) async fn status(kubelet: &Kubelet, old: &Node) -> NodeStatus {
     let before = old.status.clone().unwrap_or_default();
     let runtime = runtime(kubelet).await;
     kubelet.network_ready.send_if_modified(|ready| {
-        std::mem::replace(ready, runtime.network.is_ok()) != runtime.network.is_ok()
+        std::mem::replace(ready, runtime.network_failure.is_none()) != runtime.network_failure.is_none()
     });
     let (mut capacity, mut allocatable) = facts::resources(config);
     kubelet.devices.registry.count(&mut capacity, &mut allocatable, kubelet.now());
@@ -131,10 +132,10 @@ fn conditions(
     now: Timestamp,
 ) -> Vec<NodeCondition> {
     let p = *kubelet.pressure.read();
-    let ready = match (&runtime.failure, &runtime.network) {
+    let ready = match (&runtime.failure, &runtime.network_failure) {
         _ if kubelet.stops.load(Relaxed) => (false, "KubeletNotReady", "node is shutting down".to_owned()),
-        (Some(text), _) | (None, Err(text)) => (false, "KubeletNotReady", text.clone()),
-        (None, Ok(())) => (true, "KubeletReady", "kubelet is posting ready status".to_owned()),
+        (Some(text), _) | (None, Some(text)) => (false, "KubeletNotReady", text.clone()),
+        (None, None) => (true, "KubeletReady", "kubelet is posting ready status".to_owned()),
     };
     let rows: [(&str, (bool, &str, String)); 4] = [
         (
