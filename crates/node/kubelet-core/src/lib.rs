@@ -44,7 +44,7 @@ pub mod thresholds;
 
 pub use backoff::BackOff;
 pub use faults::{ImageFailure, ImageFault, LaunchError, LaunchFault};
-pub use memory::{ContainerMemory, Ending, Image, ImageFacts, Memory, Op, Probed};
+pub use memory::{ContainerMemory, Ending, Image, ImageFacts, Memory, Op, ProbeResults};
 pub use observed::{Container, ContainerState, Observed, Sandbox};
 pub use plan::{Action, Input, Notice, Plan, plan};
 pub use status::{Host, status};

@@ -41,7 +41,7 @@ pub enum Op {
 
 /// Details of a step under way.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct UnderWay {
+pub struct InFlightOp {
     /// Grace of a stop, in seconds, so that a shorter one can overtake it.
     pub grace_seconds: i64,
 }
@@ -96,7 +96,7 @@ pub struct ContainerMemory {
 
 /// Probe results of one container instance; `None` before the first result.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Probed {
+pub struct ProbeResults {
     /// Startup probe.
     pub startup: Option<bool>,
     /// Liveness probe.
@@ -124,9 +124,9 @@ pub struct Memory {
     /// By container name.
     pub containers: BTreeMap<String, ContainerMemory>,
     /// By container id.
-    pub probes: BTreeMap<String, Probed>,
+    pub probes: BTreeMap<String, ProbeResults>,
     /// Steps under way.
-    pub in_flight: BTreeMap<Op, UnderWay>,
+    pub in_flight: BTreeMap<Op, InFlightOp>,
     /// Volumes are mounted and the pod's cgroup exists.
     pub prepared: bool,
     /// When preparing may be tried again after a failure.
@@ -183,7 +183,7 @@ impl Memory {
 
     /// Notes a step as under way.
     pub fn begin(&mut self, op: Op, grace_seconds: i64) {
-        self.in_flight.insert(op, UnderWay { grace_seconds });
+        self.in_flight.insert(op, InFlightOp { grace_seconds });
     }
 
     /// Notes the end of a step.
@@ -193,7 +193,7 @@ impl Memory {
 
     /// Probe results of a container instance.
     #[must_use]
-    pub fn probed(&self, id: &str) -> Probed {
+    pub fn probed(&self, id: &str) -> ProbeResults {
         self.probes.get(id).copied().unwrap_or_default()
     }
 }

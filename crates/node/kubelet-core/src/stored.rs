@@ -10,7 +10,7 @@ const STORAGE: &str = "ephemeral-storage";
 
 /// What a pod keeps on the node's disk, in bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Stored {
+pub struct StorageUsage {
     /// By name, volumes that are the pod's own and on disk.
     pub volumes: BTreeMap<String, i64>,
     /// By name, what containers have written and logged.
@@ -35,7 +35,7 @@ pub enum Disks {
     ImagesAlone,
 }
 
-impl Stored {
+impl StorageUsage {
     /// All of it.
     #[must_use]
     pub fn total(&self) -> i64 {
@@ -86,7 +86,7 @@ pub fn is_limited(pod: &Pod) -> bool {
 
 /// The first limit that the pod exceeds.
 #[must_use]
-pub fn excess(pod: &Pod, stored: &Stored) -> Option<Excess> {
+pub fn excess(pod: &Pod, stored: &StorageUsage) -> Option<Excess> {
     for (name, volume) in volumes(pod) {
         if let Some((text, limit)) = size_limit(volume)
             && stored.volumes.get(name).is_some_and(|used| *used > limit)
@@ -126,10 +126,10 @@ mod tests {
         )
         .unwrap();
         let check = |volume: i64, a: i64, b: i64| {
-            let stored = Stored {
+            let stored = StorageUsage {
                 volumes: [("v".to_owned(), volume)].into(),
                 containers: [("a".to_owned(), a), ("b".to_owned(), b)].into(),
-                ..Stored::default()
+                ..StorageUsage::default()
             };
             excess(&pod, &stored).map(|e| e.message)
         };
@@ -143,7 +143,7 @@ mod tests {
 
     #[test]
     fn what_lies_where() {
-        let stored = Stored {
+        let stored = StorageUsage {
             volumes: [("v".to_owned(), 10)].into(),
             containers: [("a".to_owned(), 7)].into(),
             written: [("a".to_owned(), 5)].into(),

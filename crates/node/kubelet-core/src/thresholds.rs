@@ -205,7 +205,7 @@ impl Threshold {
         self.grace_ms == 0
     }
 
-    fn is_met(&self, seen: &Seen, with_reclaim: bool) -> bool {
+    fn is_met(&self, seen: &Observation, with_reclaim: bool) -> bool {
         let more = self.reclaim.filter(|_| with_reclaim).map_or(0, |value| value.of(seen.capacity));
         self.value.of(seen.capacity) + more > seen.available
     }
@@ -213,7 +213,7 @@ impl Threshold {
 
 /// What was found of one signal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Seen {
+pub struct Observation {
     /// What is free.
     pub available: i64,
     /// All that there is.
@@ -221,7 +221,7 @@ pub struct Seen {
 }
 
 /// By signal; what could not be found out is missing.
-pub type Observations = BTreeMap<Signal, Seen>;
+pub type Observations = BTreeMap<Signal, Observation>;
 
 /// What the limits come to at one moment.
 #[derive(Clone, Debug)]

@@ -14,7 +14,7 @@ use isopod_kubelet_core::reserve;
 use isopod_kubelet_core::resources::{self, Amounts};
 use k8s_openapi::api::core::v1::Pod;
 
-pub(crate) use gauges::{Gauges, Used};
+pub(crate) use gauges::{CgroupUsage, Gauges};
 
 const ROOT: &str = "/sys/fs/cgroup";
 const SWAP: &str = "memory.swap.max";

@@ -14,8 +14,8 @@ use k8s_openapi::api::core::v1::{Container, Pod, VolumeMount};
 use crate::fs_error::FsError;
 use crate::kubelet::Kubelet;
 use crate::node::facts;
-use crate::volumes::subpath::{self, Part};
-use crate::volumes::{self, Mounted, host_path, nested, recursive_read_only};
+use crate::volumes::subpath::{self, SubPathMount};
+use crate::volumes::{self, MountedVolumes, host_path, nested, recursive_read_only};
 use crate::{blocking, environment, labels, security, userns};
 
 /// Why the CRI configuration of a container cannot be built (`CreateContainerConfigError`).
@@ -53,7 +53,7 @@ pub(crate) struct Request<'a> {
     /// Id of the pod's sandbox.
     pub(crate) sandbox: &'a str,
     pub(crate) image: &'a ImageFacts,
-    pub(crate) volumes: &'a Mounted,
+    pub(crate) volumes: &'a MountedVolumes,
     /// Id of the container whose processes are to be seen.
     pub(crate) target_id: Option<String>,
 }
@@ -173,7 +173,7 @@ fn mounts(
     kubelet: &Kubelet,
     r: &Request<'_>,
     lookup: &impl Fn(&str) -> Option<String>,
-    parts: &mut Vec<Part>,
+    parts: &mut Vec<SubPathMount>,
 ) -> Result<Vec<v1::Mount>, Error> {
     let mut out = Vec::new();
     for (i, m) in r.container.volume_mounts.iter().flatten().enumerate() {
@@ -263,7 +263,7 @@ fn volume_mount(
     m: &VolumeMount,
     index: usize,
     lookup: &impl Fn(&str) -> Option<String>,
-    parts: &mut Vec<Part>,
+    parts: &mut Vec<SubPathMount>,
 ) -> Result<v1::Mount, Error> {
     if let Some(image) = r.volumes.images.get(&m.name) {
         return Ok(image_mount(m, image, &expanded_sub_path(m, lookup)?));
@@ -286,7 +286,7 @@ fn volume_mount(
             .join(&r.container.name)
             .join(index.to_string());
         let is_projected = is_read_only_kind(r.pod, &m.name);
-        parts.push(Part {
+        parts.push(SubPathMount {
             volume: volume.clone(),
             sub_path: if is_projected { volumes::payload_path(volume, sub) } else { sub },
             target: target.clone(),

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{Container, EnvVar, FileKeySelector, Pod, Servic
 use crate::downward;
 use crate::kubelet::Kubelet;
 use crate::objects::ReadError;
-use crate::volumes::{Mounted, inside};
+use crate::volumes::{MountedVolumes, inside};
 
 /// Why a container's environment cannot be built. Messages are shown in the container status.
 #[derive(Debug, thiserror::Error)]
@@ -43,7 +43,7 @@ pub(crate) async fn of(
     kubelet: &Kubelet,
     pod: &Pod,
     c: &Container,
-    volumes: &Mounted,
+    volumes: &MountedVolumes,
 ) -> Result<Vec<(String, String)>, Error> {
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let namespace = pod.metadata.namespace.as_deref().unwrap_or("default");
@@ -142,7 +142,7 @@ async fn referred(
 }
 
 /// The value that a file in a volume gives; none where it may lack the key and does.
-fn from_file(f: &FileKeySelector, volumes: &Mounted) -> Result<Option<String>, Error> {
+fn from_file(f: &FileKeySelector, volumes: &MountedVolumes) -> Result<Option<String>, Error> {
     let volume = volumes.paths.get(&f.volume_name);
     let volume = volume.ok_or_else(|| Error::VolumeNotFound(f.volume_name.clone()))?;
     let content = inside::read(volume, &f.path, ENV_FILE_MAX)
@@ -184,8 +184,10 @@ mod tests {
     fn variables_from_a_file() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("app.env"), "A='1'\nB='2'\nbad\n").unwrap();
-        let volumes =
-            Mounted { paths: [("work".to_owned(), dir.path().to_owned())].into(), ..Mounted::default() };
+        let volumes = MountedVolumes {
+            paths: [("work".to_owned(), dir.path().to_owned())].into(),
+            ..MountedVolumes::default()
+        };
         let get = |volume: &str, path: &str, key: &str, optional: bool| {
             let (volume_name, path, key) = (volume.into(), path.into(), key.into());
             from_file(&FileKeySelector { key, optional: Some(optional), path, volume_name }, &volumes)

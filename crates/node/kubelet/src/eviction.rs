@@ -135,10 +135,10 @@ async fn container_stats(kubelet: &Kubelet) -> Vec<v1::ContainerStats> {
 }
 
 /// A pod, what it uses, and what its containers use, by name.
-type Used = (Arc<Pod>, i64, Vec<(String, i64)>);
+type PodUsage = (Arc<Pod>, i64, Vec<(String, i64)>);
 
 /// Usage per pod: memory from the runtime's stats, disk from all of the pod's local storage, PIDs from its cgroup.
-async fn usage(kubelet: &Kubelet, signal: Signal, disks: Disks) -> Vec<Used> {
+async fn usage(kubelet: &Kubelet, signal: Signal, disks: Disks) -> Vec<PodUsage> {
     let stats = container_stats(kubelet).await;
     let mut out = Vec::new();
     for p in kubelet.pods.list().into_iter().filter(|p| may_go(p)) {

@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use tokio::time::Instant;
 use url::Url;
 
-use exchange::Ask;
+use exchange::HttpRequest;
 
 /// Why the address of a probe or hook is invalid.
 #[derive(Debug, thiserror::Error)]
@@ -51,7 +51,7 @@ const REQUESTS_MAX: usize = 10;
 
 /// An answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Answer {
+pub(crate) struct HttpResponse {
     /// A redirect stands here only if it was not followed: it leads to another host, or nowhere.
     pub(crate) status: u16,
     /// The beginning of its body.
@@ -103,14 +103,14 @@ pub(crate) async fn get(
     pod_ip: &str,
     agent: &str,
     limit: Duration,
-) -> Result<Answer, Failure> {
+) -> Result<HttpResponse, Failure> {
     let until = Instant::now() + limit;
     let (url, host) = address(action, c, pod_ip).map_err(|e| Failure::Unclear(e.to_string()))?;
     let shown = url.to_string();
     let headers = action.http_headers.as_deref().unwrap_or_default();
     let own = headers.iter().find(|h| h.name.eq_ignore_ascii_case("host")).filter(|h| !h.value.is_empty());
     let host = own.map_or(host, |h| h.value.clone());
-    let ask = Ask { url, host, headers, agent, referer: None };
+    let ask = HttpRequest { url, host, headers, agent, referer: None };
     let with_url = |text: String| format!("Get {shown:?}: {text}");
     follow(ask, until).await.map_err(|failure| match failure {
         Failure::Unclear(text) => Failure::Unclear(text),
@@ -143,7 +143,7 @@ fn bracketed(host: &str) -> String {
     if host.contains(':') && !host.starts_with('[') { format!("[{host}]") } else { host.to_owned() }
 }
 
-async fn follow(mut ask: Ask<'_>, until: Instant) -> Result<Answer, Failure> {
+async fn follow(mut ask: HttpRequest<'_>, until: Instant) -> Result<HttpResponse, Failure> {
     for _ in 0..REQUESTS_MAX {
         let (answer, location) = ask.send(until).await?;
         let Some(location) = location else { return Ok(answer) };
@@ -204,7 +204,7 @@ mod tests {
             .unwrap()
     }
 
-    async fn ask(action: &HTTPGetAction) -> Result<Answer, Failure> {
+    async fn ask(action: &HTTPGetAction) -> Result<HttpResponse, Failure> {
         let limit = Duration::from_secs(5);
         get(action, &Container::default(), "127.0.0.1", "kube-probe/1.36", limit).await
     }
@@ -253,7 +253,7 @@ mod tests {
     async fn stays_with_the_pod() {
         let (port, _) = serve(vec![answer("302 Found\r\nLocation: http://pod.invalid/", "moved")]).await;
         let got = ask(&action(port, "/", &[])).await;
-        assert_eq!(got, Ok(Answer { status: 302, body: "moved".into() }));
+        assert_eq!(got, Ok(HttpResponse { status: 302, body: "moved".into() }));
     }
 
     #[tokio::test]

@@ -30,14 +30,14 @@ const INTERVAL: Duration = Duration::from_secs(300);
 
 /// What is remembered of an image.
 #[derive(Clone, Copy)]
-struct Seen {
+struct ImageUsageRecord {
     first: Timestamp,
     last_used: Timestamp,
 }
 
 /// Looks after images until shutdown.
 pub(crate) async fn run(cx: Arc<Context>) {
-    let mut seen: HashMap<String, Seen> = HashMap::new();
+    let mut seen: HashMap<String, ImageUsageRecord> = HashMap::new();
     let mut timer = tokio::time::interval(INTERVAL);
     loop {
         timer.tick().await;
@@ -62,7 +62,7 @@ pub(crate) async fn usage(cx: &Context) -> Result<facts::Disk, Error> {
 /// Frees space down to the lower threshold if use is above the upper one.
 async fn collect(
     cx: &Context,
-    seen: &mut HashMap<String, Seen>,
+    seen: &mut HashMap<String, ImageUsageRecord>,
     only_free: Option<u64>,
 ) -> Result<(), Error> {
     let now = cx.clock.now();
@@ -72,7 +72,7 @@ async fn collect(
     cx.access.keep(&ids, now);
     let used = in_use(cx).await?;
     for i in &images {
-        let s = seen.entry(i.id.clone()).or_insert(Seen { first: now, last_used: now });
+        let s = seen.entry(i.id.clone()).or_insert(ImageUsageRecord { first: now, last_used: now });
         if used.contains(&i.id) {
             s.last_used = now;
         }
@@ -96,13 +96,13 @@ async fn collect(
 /// Images that may go, the longest unused first.
 fn unused<'a>(
     images: &'a [v1::Image],
-    seen: &HashMap<String, Seen>,
+    seen: &HashMap<String, ImageUsageRecord>,
     used: &HashSet<String>,
     now: Timestamp,
     minimum_age: Duration,
 ) -> Vec<&'a v1::Image> {
     let age = SignedDuration::try_from(minimum_age).unwrap_or(SignedDuration::MAX);
-    let mut candidates: Vec<(&v1::Image, Seen)> = images
+    let mut candidates: Vec<(&v1::Image, ImageUsageRecord)> = images
         .iter()
         .filter(|i| !i.pinned && !used.contains(&i.id))
         .filter_map(|i| seen.get(&i.id).map(|s| (i, *s)))
@@ -156,7 +156,7 @@ pub(crate) async fn free_all(cx: &Context) {
     let long_ago = cx.clock.now().checked_sub(age).unwrap_or(Timestamp::MIN);
     if let Ok(list) = cx.service.list_images(v1::ListImagesRequest::default()).await {
         for i in list.images {
-            seen.insert(i.id, Seen { first: long_ago, last_used: long_ago });
+            seen.insert(i.id, ImageUsageRecord { first: long_ago, last_used: long_ago });
         }
     }
     // Whether it was enough is seen at the next look at the disk.
@@ -182,7 +182,7 @@ mod tests {
             ("young", false, 881, 881),
         ] {
             images.push(image(id, pinned));
-            seen.insert(id.to_owned(), Seen { first: at(first), last_used: at(last_used) });
+            seen.insert(id.to_owned(), ImageUsageRecord { first: at(first), last_used: at(last_used) });
         }
         // It came after the last look.
         images.push(image("unseen", false));

@@ -154,12 +154,12 @@ fn sockets(directory: &Path, changes: &DirWatch, depth: usize, found: &mut HashM
     }
 }
 
-type Taken = Option<(Arc<dyn Registrar>, Plugin)>;
+type ActiveRegistration = Option<(Arc<dyn Registrar>, Plugin)>;
 
 /// Looks after the plugins that come and go at one path.
 async fn attend(path: PathBuf, mut state: watch::Receiver<Option<Identity>>, registrars: Arc<Registrars>) {
     while state.borrow_and_update().is_some() {
-        let mut taken: Taken = None;
+        let mut taken: ActiveRegistration = None;
         let left = tokio::select! {
             () = take(&path, &registrars, &mut taken) => return,
             left = state.changed() => left,
@@ -176,7 +176,7 @@ async fn attend(path: PathBuf, mut state: watch::Receiver<Option<Identity>>, reg
 }
 
 /// Registers a plugin, trying until that succeeds, and does not return.
-async fn take(path: &Path, registrars: &Registrars, taken: &mut Taken) {
+async fn take(path: &Path, registrars: &Registrars, taken: &mut ActiveRegistration) {
     let mut pause = RETRY.0;
     while let Err(error) = introduce(path, registrars, taken).await {
         tracing::warn!(socket = %path.display(), %error, "failed to register plugin");
@@ -186,7 +186,11 @@ async fn take(path: &Path, registrars: &Registrars, taken: &mut Taken) {
     std::future::pending::<()>().await;
 }
 
-async fn introduce(path: &Path, registrars: &Registrars, taken: &mut Taken) -> Result<(), HandshakeError> {
+async fn introduce(
+    path: &Path,
+    registrars: &Registrars,
+    taken: &mut ActiveRegistration,
+) -> Result<(), HandshakeError> {
     let socket = Socket::new(path);
     let info = socket.call::<_, PluginInfo>(registration::GET_INFO, &InfoRequest {}, ANSWER.0).await;
     let info = info.map_err(HandshakeError::GetInfo)?;
@@ -221,10 +225,10 @@ mod tests {
     use tokio::sync::mpsc;
 
     /// Says what it is asked to do, and refuses the first plugin once.
-    struct Told(mpsc::Sender<String>, std::sync::atomic::AtomicBool);
+    struct RecordingRegistrar(mpsc::Sender<String>, std::sync::atomic::AtomicBool);
 
     #[async_trait]
-    impl Registrar for Told {
+    impl Registrar for RecordingRegistrar {
         async fn register(&self, plugin: &Plugin) -> Result<(), RegisterError> {
             if !self.1.swap(true, std::sync::atomic::Ordering::SeqCst) {
                 return Err(csi::RegistrationError::NoSupportedVersion(Vec::new()).into());
@@ -242,7 +246,7 @@ mod tests {
         let tmp = tempfile::tempdir().unwrap();
         let registry = tmp.path().join("plugins_registry");
         let (tell, mut told) = mpsc::channel(10);
-        let handler: Arc<dyn Registrar> = Arc::new(Told(tell, false.into()));
+        let handler: Arc<dyn Registrar> = Arc::new(RecordingRegistrar(tell, false.into()));
         let following = tokio::spawn(follow(registry.clone(), BTreeMap::from([("CSIPlugin", handler)])));
         while !registry.exists() {
             tokio::task::yield_now().await;

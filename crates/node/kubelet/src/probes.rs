@@ -75,7 +75,7 @@ impl Prober {
                 let key = (o.id.clone(), kind.name());
                 wanted.push(key.clone());
                 self.tasks.entry(key).or_insert_with(|| {
-                    let work = Work {
+                    let work = ProbeTask {
                         kubelet: kubelet.clone(),
                         pod: pod.clone(),
                         container: c.clone().into_owned(),
@@ -114,7 +114,7 @@ pub(crate) fn pod_ip(kubelet: &Kubelet, pod: &Pod, observed: &Observed) -> Strin
         .unwrap_or_default()
 }
 
-struct Work {
+struct ProbeTask {
     kubelet: Arc<Kubelet>,
     pod: Arc<Pod>,
     container: Container,
@@ -124,7 +124,7 @@ struct Work {
     probe: Probe,
 }
 
-impl Work {
+impl ProbeTask {
     async fn run(self, started_at: Timestamp, tell: mpsc::Sender<Verdict>) {
         let mut machine = Machine::new(self.kind, &self.probe);
         let wait = machine.first(started_at).duration_since(self.kubelet.now());

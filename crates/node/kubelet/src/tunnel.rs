@@ -49,7 +49,7 @@ pub enum Reached {
 enum Error {
     /// The API server cannot be asked.
     #[error("ask the API server")]
-    Ask(#[source] kube::Error),
+    Request(#[source] kube::Error),
     /// It has none, or not yet.
     #[error("the API server answers {0}")]
     Refused(StatusCode),
@@ -112,7 +112,7 @@ async fn open(
 ) -> Result<Duration, Error> {
     let request = Request::post(PATH).header(header::CONNECTION, "Upgrade").header(header::UPGRADE, PROTOCOL);
     let request = request.body(Body::empty()).expect("literal headers");
-    let answer = client.send(request).await.map_err(Error::Ask)?;
+    let answer = client.send(request).await.map_err(Error::Request)?;
     match answer.status() {
         StatusCode::SWITCHING_PROTOCOLS => {
             let seen = answer.headers().get(SEEN_FROM).and_then(|value| value.to_str().ok());

@@ -38,9 +38,9 @@ use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 /// A clock that shows another day than the machine's.
-struct Ahead;
+struct SkewedClock;
 
-impl Clock for Ahead {
+impl Clock for SkewedClock {
     fn now(&self) -> Timestamp {
         SystemClock.now() + SignedDuration::from_hours(24 * 365)
     }
@@ -110,7 +110,7 @@ impl Node {
             runtime: fake.clone(),
             images: fake.clone(),
             streaming: Arc::new(TcpDial),
-            clock: Arc::new(Ahead),
+            clock: Arc::new(SkewedClock),
             on_pod_cidr: Arc::new(|_| {}),
         };
         let task = tokio::spawn(isopod_kubelet::run(config, dependencies, stop.clone()));

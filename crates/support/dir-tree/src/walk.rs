@@ -19,14 +19,14 @@ struct Level {
 }
 
 /// One that was closed meanwhile: its device and inode, and where its list goes on.
-type Left = (u64, u64, i64);
+type ClosedDirectory = (u64, u64, i64);
 
 /// Iterates over the names below a directory. A subdirectory's entries are included if it is
 /// [entered](Walk::enter).
 pub struct Walk {
     open: Vec<Level>,
     /// They lie between the first that is open and the second.
-    left: Vec<Left>,
+    left: Vec<ClosedDirectory>,
 }
 
 impl Walk {
@@ -103,7 +103,7 @@ impl Iterator for Walk {
 }
 
 /// Opens the directory above again, if it is still the one that was left.
-fn back(below: &Level, (device, inode, at): Left) -> Option<Level> {
+fn back(below: &Level, (device, inode, at): ClosedDirectory) -> Option<Level> {
     let mut list = openat(below.list.fd().ok()?, "..", DIRECTORY, Mode::empty()).and_then(Dir::new).ok()?;
     let stat = list.stat().ok()?;
     list.seek(at).ok()?;

@@ -7,7 +7,7 @@ use super::topology::{Level, Topology};
 
 /// How CPUs are chosen.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Manner {
+pub struct PackingStrategy {
     /// One thread of each core first (`distribute-cpus-across-cores`).
     pub spread: bool,
     /// As few caches as possible (`prefer-align-cpus-by-uncorecache`).
@@ -30,12 +30,12 @@ pub fn packed(
     topology: &Topology,
     free: &CpuSet,
     count: usize,
-    manner: Manner,
+    manner: PackingStrategy,
 ) -> Result<CpuSet, NotEnoughCpus> {
     if count > free.len() {
         return Err(NotEnoughCpus { requested: count, available: free.len() });
     }
-    let mut taker = Taker { topology, free: free.clone(), needed: count, taken: CpuSet::default() };
+    let mut taker = CpuAccumulator { topology, free: free.clone(), needed: count, taken: CpuSet::default() };
     for level in taker.upper() {
         taker.take_whole(level, taker.order(level));
     }
@@ -50,14 +50,14 @@ pub fn packed(
     Ok(taker.taken)
 }
 
-pub(super) struct Taker<'a> {
+pub(super) struct CpuAccumulator<'a> {
     topology: &'a Topology,
     pub(super) free: CpuSet,
     pub(super) needed: usize,
     pub(super) taken: CpuSet,
 }
 
-impl<'a> Taker<'a> {
+impl<'a> CpuAccumulator<'a> {
     pub(super) fn new(topology: &'a Topology, free: &CpuSet, needed: usize) -> Self {
         Self { topology, free: free.clone(), needed, taken: CpuSet::default() }
     }
@@ -191,10 +191,10 @@ mod tests {
             (&four, "1-39,41-79", 60, "10-39,50-79"),
             (&four, "0-79", 64, "0-31,40-71"),
         ] {
-            let got = packed(machine, &free.parse().unwrap(), count, Manner::default()).unwrap();
+            let got = packed(machine, &free.parse().unwrap(), count, PackingStrategy::default()).unwrap();
             assert_eq!(got.to_string(), want, "{count} of {free}");
         }
-        let error = packed(&single, &"0,2,4,6".parse().unwrap(), 5, Manner::default()).unwrap_err();
+        let error = packed(&single, &"0,2,4,6".parse().unwrap(), 5, PackingStrategy::default()).unwrap_err();
         assert_eq!(
             error.to_string(),
             "not enough cpus available to satisfy request: requested=5, available=4"
@@ -203,8 +203,10 @@ mod tests {
 
     #[test]
     fn caches_and_cores_can_be_told_to_matter() {
-        let (spread, by_cache) =
-            (Manner { spread: true, by_cache: false }, Manner { spread: false, by_cache: true });
+        let (spread, by_cache) = (
+            PackingStrategy { spread: true, by_cache: false },
+            PackingStrategy { spread: false, by_cache: true },
+        );
         let machine = two_caches();
         let take = |free: &str, count, manner| {
             packed(&machine, &free.parse().unwrap(), count, manner).unwrap().to_string()
@@ -213,7 +215,7 @@ mod tests {
         assert_eq!(take("0-15", 8, by_cache), "0-3,8-11");
         // Two cores of the first cache are gone: what does not fit there comes from the second.
         assert_eq!(take("2-7,10-15", 6, by_cache), "4-6,12-14");
-        assert_eq!(take("2-7,10-15", 6, Manner::default()), "2-4,10-12");
+        assert_eq!(take("2-7,10-15", 6, PackingStrategy::default()), "2-4,10-12");
         assert_eq!(take("2-7,10-15", 3, by_cache), "2-3,10");
     }
 }

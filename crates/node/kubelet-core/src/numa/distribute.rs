@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::cpuset::CpuSet;
 
-use super::assign::{Manner, NotEnoughCpus, Taker, packed};
+use super::assign::{CpuAccumulator, NotEnoughCpus, PackingStrategy, packed};
 use super::topology::{Level, Topology};
 
 /// What is asked for.
@@ -20,7 +20,7 @@ pub(super) struct CpuRequest {
 }
 
 /// Nodes for the equal parts, and those for the rest.
-struct Choice {
+struct Distribution {
     nodes: Vec<u32>,
     rest: Vec<u32>,
     balance: f64,
@@ -58,9 +58,9 @@ pub(super) fn distributed(
     topology: &Topology,
     free: &CpuSet,
     wanted: CpuRequest,
-    manner: Manner,
+    manner: PackingStrategy,
 ) -> Result<CpuSet, NotEnoughCpus> {
-    let manner = Manner { by_cache: false, ..manner };
+    let manner = PackingStrategy { by_cache: false, ..manner };
     let CpuRequest { count, group, .. } = wanted;
     if count == 0 || !count.is_multiple_of(group) {
         return packed(topology, free, count, manner);
@@ -68,12 +68,12 @@ pub(super) fn distributed(
     if count > free.len() {
         return Err(NotEnoughCpus { requested: count, available: free.len() });
     }
-    let mut taker = Taker::new(topology, free, count);
+    let mut taker = CpuAccumulator::new(topology, free, count);
     let nodes = taker.order(Level::Node);
     let have: BTreeMap<u32, usize> =
         topology.groups(Level::Node, free).into_iter().map(|(node, cpus)| (node, cpus.len())).collect();
     for size in range(topology, nodes.len(), wanted) {
-        let mut best: Option<Choice> = None;
+        let mut best: Option<Distribution> = None;
         combinations(&nodes, size, &mut |chosen| {
             if let Some(found) = judge(topology, &have, chosen, wanted)
                 && best.as_ref().is_none_or(|best| is_better(&found, best, wanted.by_socket))
@@ -94,7 +94,7 @@ pub(super) fn distributed(
     packed(topology, free, count, manner)
 }
 
-fn is_better(new: &Choice, old: &Choice, by_socket: bool) -> bool {
+fn is_better(new: &Distribution, old: &Distribution, by_socket: bool) -> bool {
     if by_socket && new.one_socket != old.one_socket { new.one_socket } else { new.balance < old.balance }
 }
 
@@ -118,7 +118,7 @@ fn part(have: &BTreeMap<u32, usize>, nodes: &[u32], w: CpuRequest, limited: bool
 /// From which nodes the rest comes, group by group.
 fn rest<'a>(
     have: &BTreeMap<u32, usize>,
-    best: &'a Choice,
+    best: &'a Distribution,
     part: usize,
     w: CpuRequest,
 ) -> Vec<(&'a u32, usize)> {
@@ -156,7 +156,12 @@ fn hand_out<'a>(
 }
 
 /// Whether these nodes can share it, and how even the machine is afterwards.
-fn judge(topology: &Topology, have: &BTreeMap<u32, usize>, nodes: &[u32], w: CpuRequest) -> Option<Choice> {
+fn judge(
+    topology: &Topology,
+    have: &BTreeMap<u32, usize>,
+    nodes: &[u32],
+    w: CpuRequest,
+) -> Option<Distribution> {
     let free = |node: &u32| have.get(node).copied().unwrap_or(0);
     if nodes.iter().map(|node| free(node) / w.group * w.group).sum::<usize>() < w.count {
         return None;
@@ -191,7 +196,7 @@ fn judge(topology: &Topology, have: &BTreeMap<u32, usize>, nodes: &[u32], w: Cpu
     }
     let cpus = topology.within(Level::Node, nodes, &topology.all());
     let one_socket = topology.groups(Level::Socket, &cpus).len() == 1;
-    Some(Choice { nodes: nodes.to_vec(), rest: best.1, balance: best.0, one_socket })
+    Some(Distribution { nodes: nodes.to_vec(), rest: best.1, balance: best.0, one_socket })
 }
 
 #[cfg(test)]
@@ -227,7 +232,8 @@ mod tests {
             (&four, "10-39,50-79", 20, 1, "10-19,50-59"),
         ] {
             let wanted = CpuRequest { count, group, by_socket: false, nodes_min: 0 };
-            let got = distributed(machine, &free.parse().unwrap(), wanted, Manner::default()).unwrap();
+            let got =
+                distributed(machine, &free.parse().unwrap(), wanted, PackingStrategy::default()).unwrap();
             assert_eq!(got.to_string(), want, "{count} of {free} by {group}");
         }
     }
@@ -239,7 +245,7 @@ mod tests {
         let free = "0-7,10-19,20-27,30-39,40-47,50-59,60-67,70-79".parse().unwrap();
         let sockets = |by_socket| {
             let wanted = CpuRequest { count: 32, group: 2, by_socket, nodes_min: 0 };
-            let got = distributed(&machine, &free, wanted, Manner::default()).unwrap();
+            let got = distributed(&machine, &free, wanted, PackingStrategy::default()).unwrap();
             machine.groups(Level::Socket, &got).len()
         };
         assert_eq!((sockets(true), sockets(false)), (1, 2));

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Container, Pod};
 
-use super::assign::{Manner, NotEnoughCpus, packed};
+use super::assign::{NotEnoughCpus, PackingStrategy, packed};
 use super::distribute::{CpuRequest, distributed};
 use super::hints::{Hint, Hints, Mask, of_amounts};
 use super::topology::{Level, Topology};
@@ -98,7 +98,7 @@ impl Options {
 
 /// Why a container cannot get exclusive CPUs.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
+pub enum AssignError {
     /// With `full-pcpus-only`, the request is not a whole number of cores.
     #[error("SMT Alignment Error: requested {requested} cpus not multiple cpus per core = {per_core}")]
     PartialCore {
@@ -167,7 +167,7 @@ pub type Assignments = BTreeMap<String, BTreeMap<String, CpuSet>>;
 
 /// The state of the CPU manager.
 #[derive(Clone, Debug)]
-pub struct Processors {
+pub struct CpuManager {
     topology: Topology,
     options: Options,
     reserved: CpuSet,
@@ -186,7 +186,7 @@ pub fn wanted(pod: &Pod, container: &Container) -> usize {
     if own && milli % 1000 == 0 { usize::try_from(milli / 1000).unwrap_or(0) } else { 0 }
 }
 
-impl Processors {
+impl CpuManager {
     /// Restores earlier assignments: `known` is the shared pool and the assignments. `reserved` are the reserved CPUs;
     /// if it is empty, enough CPUs for `reserved_milli` are chosen.
     ///
@@ -271,7 +271,7 @@ impl Processors {
 
     fn choose(&self, free: &CpuSet, count: usize, nodes_min: usize) -> Result<CpuSet, NotEnoughCpus> {
         let o = self.options;
-        let manner = Manner { spread: o.distribute_cores, by_cache: o.prefer_cache };
+        let manner = PackingStrategy { spread: o.distribute_cores, by_cache: o.prefer_cache };
         if !o.distribute_nodes {
             return packed(&self.topology, free, count, manner);
         }
@@ -332,10 +332,10 @@ impl Processors {
         count: usize,
         nodes: Option<Mask>,
         reusable: &CpuSet,
-    ) -> Result<CpuSet, Refused> {
+    ) -> Result<CpuSet, AssignError> {
         let per_core = self.topology.cpus_per_core();
         if self.options.full_cores_only && !count.is_multiple_of(per_core) {
-            return Err(Refused::PartialCore { requested: count, per_core });
+            return Err(AssignError::PartialCore { requested: count, per_core });
         }
         if let Some(has) = self.of(uid, container) {
             return Ok(has.clone());
@@ -344,7 +344,11 @@ impl Processors {
         if self.options.full_cores_only {
             free = self.whole_cores(&free);
             if count > free.len() {
-                return Err(Refused::NotEnoughCores { available: free.len(), requested: count, per_core });
+                return Err(AssignError::NotEnoughCores {
+                    available: free.len(),
+                    requested: count,
+                    per_core,
+                });
             }
         }
         let near = match nodes {
@@ -393,8 +397,8 @@ mod tests {
         Options::parse(names.iter().map(|name| (*name, "true"))).unwrap()
     }
 
-    fn open(topology: Topology, names: &[&str]) -> Processors {
-        Processors::open(topology, options(names), CpuSet::default(), 1000, None).unwrap()
+    fn open(topology: Topology, names: &[&str]) -> CpuManager {
+        CpuManager::open(topology, options(names), CpuSet::default(), 1000, None).unwrap()
     }
 
     #[test]
@@ -471,7 +475,7 @@ mod tests {
         let open = |names: &[&str], shared: &str, own: &str| {
             let own = Assignments::from([("p".to_owned(), BTreeMap::from([("c".to_owned(), set(own))]))]);
             let known = Some((set(shared), own));
-            Processors::open(single_socket(), options(names), set("0-1"), 2000, known)
+            CpuManager::open(single_socket(), options(names), set("0-1"), 2000, known)
                 .map(|cpus| cpus.shared.to_string())
         };
         assert_eq!(open(&[], "0-5", "6-7"), Ok("0-5".to_owned()));
@@ -494,7 +498,7 @@ mod tests {
         ] {
             assert!(got.as_ref().is_err_and(|error| error.to_string().starts_with(want)), "{got:?}");
         }
-        let nothing = Processors::open(single_socket(), Options::default(), CpuSet::default(), 0, None);
+        let nothing = CpuManager::open(single_socket(), Options::default(), CpuSet::default(), 0, None);
         assert!(nothing.unwrap_err().to_string().contains("greater than zero"));
         assert!(Options::parse([("nope", "true")].into_iter()).is_err());
         let both = [("full-pcpus-only", "true"), ("distribute-cpus-across-cores", "true")];

@@ -9,7 +9,7 @@ fn at(seconds: i64) -> Timestamp {
 }
 
 fn memory(available: i64) -> Observations {
-    [(Signal::MemoryAvailable, Seen { available, capacity: 4 * GI })].into()
+    [(Signal::MemoryAvailable, Observation { available, capacity: 4 * GI })].into()
 }
 
 fn pairs(text: &str) -> Vec<(String, String)> {
@@ -61,7 +61,7 @@ fn pods_go_until_as_much_is_free_as_is_to_be_reclaimed() {
 #[test]
 fn memory_is_the_most_urgent() {
     let thresholds = read("nodefs.available=10% pid.available=5% memory.available=10%", "", "", "").unwrap();
-    let short = Seen { available: 1, capacity: 1000 };
+    let short = Observation { available: 1, capacity: 1000 };
     let seen = SIGNALS.into_iter().map(|(signal, ..)| (signal, short)).collect();
     let verdict = Watch::default().look(&thresholds, &seen, SignedDuration::ZERO, at(0));
     let names: Vec<_> = verdict.due.iter().map(|t| t.signal.name()).collect();

@@ -1,7 +1,7 @@
 //! The kubelet's client certificate for the API server.
 
 use super::error::unusable;
-use super::{Certificate, Error, Keeper, Purpose, Signers, newer};
+use super::{Certificate, CertificateRotator, Error, Purpose, Signers, newer};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use isopod_client::{Servers, read_kubeconfig};
@@ -60,7 +60,8 @@ pub fn connect(
     use_it(&servers, &current.leaf)?;
     let Identity { common_name, organization, .. } = &current.identity;
     let identity = Identity::client(common_name, organization.as_deref());
-    let keeper = Keeper { purpose: Purpose::Client, identity, path, client: servers.client(), signers };
+    let keeper =
+        CertificateRotator { purpose: Purpose::Client, identity, path, client: servers.client(), signers };
     let renewed = servers.clone();
     tokio::spawn(async move {
         keeper.run(Some(current), |leaf| use_it(&renewed, leaf), shutdown).await;

@@ -34,7 +34,7 @@ pub enum Error {
     },
     /// The API server does not answer as it should.
     #[error("{operation}")]
-    Ask {
+    Api {
         /// What it was asked for.
         operation: &'static str,
         /// What it says.
@@ -43,7 +43,7 @@ pub enum Error {
     },
     /// The certificate request was turned down, or nobody has looked at it.
     #[error("request {request} {answer}")]
-    Answer {
+    NotIssued {
         /// Its name.
         request: String,
         /// What became of it.

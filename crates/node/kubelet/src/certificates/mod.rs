@@ -124,7 +124,7 @@ async fn exchanged(signers: &mut Signers) {
 }
 
 /// One certificate that is kept good.
-struct Keeper {
+struct CertificateRotator {
     purpose: Purpose,
     /// Whom it is to name.
     identity: Identity,
@@ -134,7 +134,7 @@ struct Keeper {
     signers: Signers,
 }
 
-impl Keeper {
+impl CertificateRotator {
     /// Whether an authority has signed the certificate that signs no more, and will soon not be trusted.
     fn is_outdated(&self, certificate: &Certificate) -> bool {
         let Some(signers) = &self.signers else { return false };
@@ -153,7 +153,7 @@ impl Keeper {
         take: impl Fn(&Leaf) -> Result<(), Error>,
         shutdown: CancellationToken,
     ) {
-        let good = |keeper: &Keeper, current: &Certificate| !keeper.is_outdated(current);
+        let good = |keeper: &CertificateRotator, current: &Certificate| !keeper.is_outdated(current);
         let mut due =
             current.as_ref().filter(|c| good(&self, c)).map_or(Timestamp::UNIX_EPOCH, Certificate::due);
         loop {

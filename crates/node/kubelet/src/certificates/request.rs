@@ -45,7 +45,7 @@ impl Purpose {
 /// # Errors
 /// The API request fails, or the CSR is denied or not approved.
 pub async fn request(client: &kube::Client, purpose: Purpose, identity: &Identity) -> Result<Leaf, Error> {
-    let failed = |operation| move |source| Error::Ask { operation, source };
+    let failed = |operation| move |source| Error::Api { operation, source };
     let (request, key_pem) = isopod_pki::certificate_request(identity)?;
     let api: Api<CertificateSigningRequest> = Api::all(client.clone());
     let object = CertificateSigningRequest {
@@ -60,7 +60,7 @@ pub async fn request(client: &kube::Client, purpose: Purpose, identity: &Identit
     };
     let made = api.create(&PostParams::default(), &object).await.map_err(failed("ask for a certificate"))?;
     let name = made.metadata.name.unwrap_or_default();
-    let answer = |answer: String| Error::Answer { request: name.clone(), answer };
+    let answer = |answer: String| Error::NotIssued { request: name.clone(), answer };
     info!(request = name, signer = purpose.signer(), "asked for a certificate; waiting until it is approved");
     let answered = async {
         let mut pause = POLL;

@@ -1,6 +1,6 @@
 //! The kubelet's serving certificate.
 
-use super::{Certificate, Error, Keeper, Purpose, Signers, newer};
+use super::{Certificate, CertificateRotator, Error, Purpose, Signers, newer};
 use isopod_pki::tls::ServingCertificate;
 use isopod_pki::{Identity, Leaf};
 use std::net::IpAddr;
@@ -47,7 +47,7 @@ pub fn keep_serving(
         Some(current) => ServingCertificate::new(&current.leaf)?,
         None => ServingCertificate::awaited(),
     };
-    let keeper = Keeper { purpose: Purpose::Serving, identity, path, client, signers };
+    let keeper = CertificateRotator { purpose: Purpose::Serving, identity, path, client, signers };
     let renewed = shown.clone();
     tokio::spawn(async move {
         keeper.run(current, |leaf| Ok(renewed.replace(leaf)?), shutdown).await;

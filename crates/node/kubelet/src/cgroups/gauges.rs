@@ -18,7 +18,7 @@ const OPEN_MAX: usize = 150;
 const FILE_BYTES_MAX: usize = 8 << 10;
 
 /// CPU time in nanoseconds, and working set memory in bytes.
-pub(crate) type Used = (u64, u64);
+pub(crate) type CgroupUsage = (u64, u64);
 
 /// The open files of a group.
 struct Gauge {
@@ -59,7 +59,7 @@ impl Gauge {
     }
 
     /// Nothing if the group is gone.
-    fn read(&self) -> Option<Used> {
+    fn read(&self) -> Option<CgroupUsage> {
         let (nanos, inactive) = match self.is_v2 {
             true => (read(&self.processors, |text| field(text, "usage_usec"))? * 1000, "inactive_file"),
             false => (read(&self.processors, number)?, "total_inactive_file"),
@@ -102,7 +102,7 @@ impl Gauges {
 
 impl Round<'_> {
     /// What a group uses; nothing if there is no such group.
-    pub(crate) fn used(&mut self, path: &str) -> Option<Used> {
+    pub(crate) fn used(&mut self, path: &str) -> Option<CgroupUsage> {
         let known =
             self.before.remove_entry(path).and_then(|(path, gauge)| Some((gauge.read()?, path, gauge)));
         let (used, path, gauge) = match known {
@@ -150,7 +150,7 @@ mod tests {
         let gauges = Gauges::default();
         let round = |paths: &[&str]| {
             let mut round = gauges.round(&groups);
-            let used: Vec<Option<Used>> = paths.iter().map(|path| round.used(path)).collect();
+            let used: Vec<Option<CgroupUsage>> = paths.iter().map(|path| round.used(path)).collect();
             drop(round);
             (used, gauges.open.lock().len())
         };

@@ -65,7 +65,7 @@ pub(super) enum CacheKeyType {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Answer {
+struct EncodedResponse {
     #[serde(default)]
     api_version: String,
     #[serde(default)]
@@ -158,7 +158,7 @@ async fn read(from: Option<impl AsyncRead + Unpin>, bytes_max: u64) -> Vec<u8> {
 fn understand(printed: &[u8], version: &str) -> Result<Response, ExecError> {
     // The parser's words may quote a password.
 
-    let answer: Answer = serde_json::from_slice(printed).map_err(|_| ExecError::NoResponse)?;
+    let answer: EncodedResponse = serde_json::from_slice(printed).map_err(|_| ExecError::NoResponse)?;
     if answer.kind != "CredentialProviderResponse" {
         return Err(ExecError::NoResponse);
     }

@@ -39,7 +39,7 @@ enum Error {
     Exec(#[from] Arc<ExecError>),
 }
 
-type Asked = BoxFuture<'static, Result<Arc<Response>, Arc<ExecError>>>;
+type PendingResponse = BoxFuture<'static, Result<Arc<Response>, Arc<ExecError>>>;
 
 /// What an answer is good for: an image, a registry or everything, and whose token went with it.
 type Key = (String, String);
@@ -56,7 +56,7 @@ struct Plugin {
     time_limit: Duration,
     known: Mutex<HashMap<Key, CachedResponse>>,
     /// What is being asked, by image and token.
-    asked: Mutex<HashMap<Key, WeakShared<Asked>>>,
+    asked: Mutex<HashMap<Key, WeakShared<PendingResponse>>>,
 }
 
 struct CachedResponse {
@@ -195,7 +195,7 @@ impl Plugin {
     /// Asks the plugin, or waits with those who are asking it the same.
     async fn ask(&self, image: &str, account: &Account) -> Result<Arc<Response>, Error> {
         let key = (image.to_owned(), account.key(true));
-        let answer: Shared<Asked> = {
+        let answer: Shared<PendingResponse> = {
             let mut asked = self.asked.lock();
             // Nobody waits for the others any more.
             asked.retain(|_, answer| answer.upgrade().is_some());
@@ -211,7 +211,7 @@ impl Plugin {
         Ok(answer.await?)
     }
 
-    fn start(&self, image: &str, account: &Account) -> Asked {
+    fn start(&self, image: &str, account: &Account) -> PendingResponse {
         let (settings, program, limit) = (self.settings.clone(), self.program.clone(), self.time_limit);
         let (image, token, annotations) =
             (image.to_owned(), account.token.clone(), account.annotations.clone());

@@ -49,7 +49,7 @@ pub(crate) struct MountRequest<'a> {
 }
 
 /// A volume that the pod can have.
-pub(crate) struct Ready {
+pub(crate) struct PublishedVolume {
     pub(crate) path: PathBuf,
     /// When to see to it again.
     pub(crate) look_again_at: Option<Timestamp>,
@@ -141,10 +141,10 @@ impl<'a> MountRequest<'a> {
         state.published.contains(self.uid()) && !grows
     }
 
-    fn ready(&self, cx: &Context, record: &Record) -> Ready {
+    fn ready(&self, cx: &Context, record: &Record) -> PublishedVolume {
         let at = cx.clock.now().checked_add(LOOK_AGAIN).ok();
         let path = record.target(&cx.config.data_dir, self.uid()).1;
-        Ready { path, look_again_at: at.filter(|_| !record.ephemeral) }
+        PublishedVolume { path, look_again_at: at.filter(|_| !record.ephemeral) }
     }
 
     /// A failure of the step that upstream calls so.
@@ -154,7 +154,7 @@ impl<'a> MountRequest<'a> {
 }
 
 /// What is the same for all steps of one volume.
-struct Work<'a> {
+struct MountOperation<'a> {
     cx: &'a Context,
     wanted: &'a MountRequest<'a>,
     record: Record,
@@ -171,7 +171,7 @@ pub(crate) async fn set_up(
     cx: &Context,
     wanted: &MountRequest<'_>,
     ending: &CancellationToken,
-) -> Result<Ready, SetupError> {
+) -> Result<PublishedVolume, SetupError> {
     let failed = |error: Error| wanted.failed("MountVolume.SetUp", error);
     let mut record = wanted.record();
     // The name becomes part of paths.
@@ -213,16 +213,16 @@ pub(crate) async fn set_up(
     }
     let asked = driver.capabilities().await;
     let can = asked.map_err(|e| wanted.failed("MountVolume.MountDevice", e))?;
-    let work = Work { cx, wanted, record, about, driver, can, publish_context, context };
+    let work = MountOperation { cx, wanted, record, about, driver, can, publish_context, context };
     if !work.record.ephemeral {
         work.ensure_staged(&mut state).await.map_err(|e| wanted.failed("MountVolume.MountDevice", e))?;
     }
     work.bring(&mut state).await
 }
 
-impl Work<'_> {
+impl MountOperation<'_> {
     /// Publishes the volume and lets it grow. A pod that has it keeps it, whatever its driver says later.
-    async fn bring(&self, state: &mut State) -> Result<Ready, SetupError> {
+    async fn bring(&self, state: &mut State) -> Result<PublishedVolume, SetupError> {
         let (wanted, uid) = (self.wanted, self.wanted.uid());
         let has_it = state.published.contains(uid);
         let again = self.about.as_ref().is_some_and(|d| d.spec.requires_republish == Some(true));

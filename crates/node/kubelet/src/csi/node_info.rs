@@ -22,10 +22,10 @@ const MIGRATED: &str = "storage.alpha.kubernetes.io/migrated-plugins";
 /// Tries of a write, and the pause before the second; others write the same objects.
 const TRIES: (u32, Duration) = (5, Duration::from_millis(20));
 
-type Changed = Result<(), RegistrationError>;
+type UpdateResult = Result<(), RegistrationError>;
 
 /// Repeats what lost against another writer.
-async fn persist<'a>(mut change: impl FnMut() -> BoxFuture<'a, Changed> + Send) -> Changed {
+async fn persist<'a>(mut change: impl FnMut() -> BoxFuture<'a, UpdateResult> + Send) -> UpdateResult {
     let mut pause = TRIES.1;
     for _ in 1..TRIES.0 {
         match change().await {
@@ -86,7 +86,7 @@ async fn own(cx: &Context) -> Result<CSINode, RegistrationError> {
 ///
 /// # Errors
 /// Why the driver cannot: it does not say what it must, or contradicts the node's labels.
-pub(super) async fn install(cx: &Context, driver: &str, info: &NodeGetInfoResponse) -> Changed {
+pub(super) async fn install(cx: &Context, driver: &str, info: &NodeGetInfoResponse) -> UpdateResult {
     if info.node_id.is_empty() {
         return Err(RegistrationError::EmptyNodeId);
     }
@@ -108,14 +108,14 @@ pub(super) async fn install(cx: &Context, driver: &str, info: &NodeGetInfoRespon
 }
 
 /// Tells the API that a driver serves this node no more. Labels stay: volumes refer to them.
-pub(super) async fn uninstall(cx: &Context, driver: &str) -> Changed {
+pub(super) async fn uninstall(cx: &Context, driver: &str) -> UpdateResult {
     let _one_at_a_time = cx.registry.telling.lock().await;
     persist(|| Box::pin(change_drivers(cx, driver, None))).await?;
     let none = BTreeMap::new();
     persist(|| Box::pin(change_node(cx, driver, None, &none))).await
 }
 
-async fn change_drivers(cx: &Context, name: &str, new: Option<&CSINodeDriver>) -> Changed {
+async fn change_drivers(cx: &Context, name: &str, new: Option<&CSINodeDriver>) -> UpdateResult {
     let mut node = own(cx).await?;
     let keys = |d: &CSINodeDriver| d.topology_keys.iter().flatten().cloned().collect::<BTreeSet<_>>();
     let same = |a: &CSINodeDriver, b: &CSINodeDriver| {
@@ -140,7 +140,7 @@ async fn change_node(
     driver: &str,
     id: Option<&str>,
     topology: &BTreeMap<String, String>,
-) -> Changed {
+) -> UpdateResult {
     let api: Api<Node> = Api::all(cx.client.clone());
     let name = &cx.config.node_name;
     let node = api.get(name).await?;

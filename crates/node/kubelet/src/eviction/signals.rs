@@ -5,14 +5,14 @@ use std::path::Path;
 
 use isopod_cri::v1;
 use isopod_kubelet_core::stored::Disks;
-use isopod_kubelet_core::thresholds::{Observations, Seen, Signal};
+use isopod_kubelet_core::thresholds::{Observation, Observations, Signal};
 
 use crate::kubelet::Kubelet;
 use crate::node::facts::{self, Disk};
 
-fn seen(available: u64, capacity: u64) -> Seen {
+fn seen(available: u64, capacity: u64) -> Observation {
     let number = |value| i64::try_from(value).unwrap_or(i64::MAX);
-    Seen { available: number(available), capacity: number(capacity) }
+    Observation { available: number(available), capacity: number(capacity) }
 }
 
 /// Room for bytes and for files; file systems without a fixed number of files tell none, and are never short of them.

@@ -1,7 +1,7 @@
 //! Measures the ephemeral storage usage of pods: writable layers, logs and local volumes.
 
 use isopod_cri::v1;
-use isopod_kubelet_core::stored::{self, Stored};
+use isopod_kubelet_core::stored::{self, StorageUsage};
 
 use crate::kubelet::Kubelet;
 use crate::pods::PodShared;
@@ -9,9 +9,9 @@ use crate::volumes::usage;
 use crate::{labels, sandbox_config};
 
 /// Looks at all of a pod. `stats` are those of all containers.
-pub(super) async fn of(kubelet: &Kubelet, p: &PodShared, stats: &[v1::ContainerStats]) -> Stored {
+pub(super) async fn of(kubelet: &Kubelet, p: &PodShared, stats: &[v1::ContainerStats]) -> StorageUsage {
     let (pod, view) = (p.pod(), p.view());
-    let mut out = Stored::default();
+    let mut out = StorageUsage::default();
     let own = |s: &&v1::ContainerStats| {
         s.attributes.as_ref().and_then(|a| a.labels.get(labels::POD_UID)) == Some(&p.uid)
     };

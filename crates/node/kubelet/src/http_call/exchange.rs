@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::HTTPHeader;
 use tokio::time::{Instant, timeout_at};
 use url::{Position, Url};
 
-use super::{Answer, Failure, connect, tls};
+use super::{Failure, HttpResponse, connect, tls};
 
 /// Most of a body that is read; upstream reads 10 KiB of a probe's.
 const BODY_MAX: usize = 10 << 10;
@@ -19,7 +19,7 @@ const BODY_MAX: usize = 10 << 10;
 const OURS: [&str; 5] = ["connection", "content-length", "host", "trailer", "transfer-encoding"];
 
 /// What to ask for, and where.
-pub(super) struct Ask<'a> {
+pub(super) struct HttpRequest<'a> {
     pub(super) url: Url,
     /// Value of the `Host` header.
     pub(super) host: String,
@@ -29,7 +29,7 @@ pub(super) struct Ask<'a> {
     pub(super) referer: Option<Url>,
 }
 
-impl Ask<'_> {
+impl HttpRequest<'_> {
     fn request(&self) -> Result<Request<Empty<Bytes>>, http::Error> {
         let mut request =
             Request::get(&self.url[Position::BeforePath..Position::AfterQuery]).body(Empty::new())?;
@@ -59,7 +59,7 @@ impl Ask<'_> {
     }
 
     /// Sends the request. The answer comes with the place that it redirects to, if it does.
-    pub(super) async fn send(&self, until: Instant) -> Result<(Answer, Option<String>), Failure> {
+    pub(super) async fn send(&self, until: Instant) -> Result<(HttpResponse, Option<String>), Failure> {
         let request = self.request().map_err(|e| Failure::Unclear(e.to_string()))?;
         let (response, _stop) = timeout_at(until, self.exchange(request)).await.map_err(|_| {
             let text = "context deadline exceeded (Client.Timeout exceeded while awaiting headers)";
@@ -71,7 +71,7 @@ impl Ask<'_> {
         let body = timeout_at(until, read(response.into_body())).await;
         let body = body.map_err(|_| Failure::Unclear("the body took too long".to_owned()))?;
         let body = body.map_err(|e| Failure::Unclear(e.to_string()))?;
-        Ok((Answer { status, body }, to))
+        Ok((HttpResponse { status, body }, to))
     }
 
     async fn exchange(

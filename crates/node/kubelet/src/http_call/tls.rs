@@ -18,7 +18,7 @@ static CONFIG: LazyLock<Arc<ClientConfig>> = LazyLock::new(|| {
         .with_safe_default_protocol_versions()
         .expect("ring knows TLS 1.2 and 1.3")
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Anyone))
+        .with_custom_certificate_verifier(Arc::new(NoCertificateVerification))
         .with_no_client_auth();
     Arc::new(config)
 });
@@ -36,9 +36,9 @@ pub(super) fn is_plain(error: &std::io::Error) -> bool {
 }
 
 #[derive(Debug)]
-struct Anyone;
+struct NoCertificateVerification;
 
-impl ServerCertVerifier for Anyone {
+impl ServerCertVerifier for NoCertificateVerification {
     fn verify_server_cert(
         &self,
         _end_entity: &CertificateDer<'_>,

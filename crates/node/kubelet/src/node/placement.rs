@@ -12,7 +12,7 @@ use isopod_kubelet_core::cpuset::CpuSet;
 use isopod_kubelet_core::numa::checkpoint;
 use isopod_kubelet_core::numa::hints::{self, Hint, Hints, Mask, Policy};
 use isopod_kubelet_core::numa::memory::{self, Block, Memory, Reusable};
-use isopod_kubelet_core::numa::processors::{self, Processors, Refused};
+use isopod_kubelet_core::numa::processors::{self, CpuManager};
 use isopod_kubelet_core::reserve;
 use isopod_kubelet_core::resources::{self, Amounts};
 use isopod_kubelet_core::spec::{self, Role};
@@ -54,7 +54,7 @@ pub(crate) struct Placement {
 
 #[derive(Default)]
 struct State {
-    cpus: Option<Processors>,
+    cpus: Option<CpuManager>,
     memory: Option<Memory>,
 }
 
@@ -75,7 +75,7 @@ impl Rejection {
 
 /// What the containers of a pod before this one have left for others.
 #[derive(Default)]
-pub(crate) struct Before {
+pub(crate) struct ReusableResources {
     cpus: CpuSet,
     memory: Reusable,
     init: Vec<String>,
@@ -170,7 +170,7 @@ impl Placement {
         if let Some(options) = placing.cpus {
             let known = restore(dir, CPUS, checkpoint::read_cpus)?;
             let (cpus, milli) = (config.reserve.cpus.clone(), reserved("cpu"));
-            let opened = Processors::open(machine.topology, options, cpus, milli, known);
+            let opened = CpuManager::open(machine.topology, options, cpus, milli, known);
             state.cpus = Some(opened.map_err(|why| unfit(&dir.join(CPUS), &format!("[cpumanager] {why}")))?);
         }
         if let Some(apart) = &placing.memory {
@@ -266,7 +266,7 @@ impl Placement {
         pod: &Pod,
         (role, container): (Role, &Container),
         devices: Vec<Hints>,
-        before: &mut Before,
+        before: &mut ReusableResources,
         decided: Option<Hint>,
     ) -> Result<Option<Mask>, Rejection> {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
@@ -292,10 +292,11 @@ impl Placement {
         if let Some(cpus) = state.cpus.as_mut().filter(|_| count > 0) {
             let got = cpus.assign(uid, name, count, hint.nodes, &before.cpus);
             let got = got.map_err(|why| match why {
-                Refused::PartialCore { .. } | Refused::NotEnoughCores { .. } => {
+                processors::AssignError::PartialCore { .. }
+                | processors::AssignError::NotEnoughCores { .. } => {
                     Rejection { reason: "SMTAlignmentError", message: why.to_string() }
                 }
-                Refused::NotEnoughCpus(why) => Rejection::unexpected(why),
+                processors::AssignError::NotEnoughCpus(why) => Rejection::unexpected(why),
             })?;
             before.cpus =
                 if role == Role::Init { before.cpus.union(&got) } else { before.cpus.without(&got) };
@@ -373,7 +374,7 @@ impl Placement {
     /// Everything that can be given out.
     pub(crate) fn allocatable(&self) -> (CpuSet, Vec<Block>) {
         let state = self.state.lock();
-        let cpus = state.cpus.as_ref().map_or_else(facts::online_cpus, Processors::allocatable);
+        let cpus = state.cpus.as_ref().map_or_else(facts::online_cpus, CpuManager::allocatable);
         let nodes = state.memory.iter().flat_map(|memory| &memory.nodes);
         let blocks = nodes.flat_map(|(id, node)| {
             let tables = node.memory_map.iter().filter(|(_, table)| table.allocatable > 0);
@@ -400,7 +401,7 @@ impl Placement {
     }
 }
 
-impl Before {
+impl ReusableResources {
     /// Memory of init containers is free for others when they have ended.
     fn use_memory(&mut self, role: Role, blocks: &[Block]) {
         for block in blocks {

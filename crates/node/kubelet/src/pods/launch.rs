@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use crate::container_config::{self, Request};
 use crate::kubelet::Kubelet;
 use crate::node::devices;
-use crate::volumes::Mounted;
+use crate::volumes::MountedVolumes;
 use crate::{hooks, sandbox_config, security};
 
 /// A postStart hook has no limit of its own; this one only keeps a lost one from staying for ever.
@@ -67,7 +67,7 @@ pub(crate) struct Launch {
     pub(crate) sandbox: String,
     pub(crate) sandbox_attempt: u32,
     pub(crate) image: ImageFacts,
-    pub(crate) volumes: Arc<Mounted>,
+    pub(crate) volumes: Arc<MountedVolumes>,
     pub(crate) target_id: Option<String>,
     pub(crate) pod_ip: String,
     pub(crate) is_static: bool,

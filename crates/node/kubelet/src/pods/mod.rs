@@ -22,7 +22,7 @@ use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, watch};
 
-use crate::volumes::Mounted;
+use crate::volumes::MountedVolumes;
 
 /// Where a pod came from: `file` or `api`.
 pub(crate) const CONFIG_SOURCE: &str = "kubernetes.io/config.source";
@@ -33,7 +33,7 @@ pub(crate) const CONFIG_MIRROR: &str = "kubernetes.io/config.mirror";
 
 /// What the worker is to bring about.
 #[derive(Clone, Debug)]
-pub(crate) struct Desired {
+pub(crate) struct DesiredState {
     /// The pod as the API or the manifest has it.
     pub(crate) pod: Arc<Pod>,
     /// The API's picture of a static pod.
@@ -66,7 +66,7 @@ pub(crate) struct View {
     /// The phase that the API was last told.
     pub(crate) told: Option<String>,
     /// Its volumes, once they are set up.
-    pub(crate) volumes: Arc<Mounted>,
+    pub(crate) volumes: Arc<MountedVolumes>,
     /// It passed admission and counts against the node's resources.
     pub(crate) admitted: bool,
 }
@@ -75,7 +75,7 @@ pub(crate) struct View {
 pub(crate) struct PodShared {
     pub(crate) uid: String,
     pub(crate) is_static: bool,
-    desired: Mutex<Desired>,
+    desired: Mutex<DesiredState>,
     wake: Notify,
     view: RwLock<View>,
 }
@@ -85,7 +85,7 @@ impl PodShared {
         Self {
             uid: pod.metadata.uid.clone().unwrap_or_default(),
             is_static,
-            desired: Mutex::new(Desired {
+            desired: Mutex::new(DesiredState {
                 pod,
                 mirror: None,
                 removed: false,
@@ -117,7 +117,7 @@ impl PodShared {
     }
 
     /// Changes what is wanted, and wakes the worker.
-    pub(crate) fn change(&self, f: impl FnOnce(&mut Desired)) {
+    pub(crate) fn change(&self, f: impl FnOnce(&mut DesiredState)) {
         f(&mut self.desired.lock());
         self.wake.notify_one();
     }

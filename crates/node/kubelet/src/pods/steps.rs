@@ -18,7 +18,7 @@ use crate::images::{self, ImageRequest, PullError};
 use crate::kubelet::Kubelet;
 use crate::node::devices;
 use crate::pods::launch::LaunchFailure;
-use crate::volumes::{self, Mounted, SetupError};
+use crate::volumes::{self, MountedVolumes, SetupError};
 use crate::{hooks, metrics, sandbox_config, userns};
 
 /// Pause after a failed stop or removal.
@@ -84,11 +84,11 @@ pub(crate) enum ReleaseError {
 }
 
 /// The end of a step.
-pub(crate) enum Done {
+pub(crate) enum StepResult {
     /// Volumes are set up, or not.
-    Prepared(Result<Mounted, SetupError>),
+    Prepared(Result<MountedVolumes, SetupError>),
     /// Volumes of a running pod are up to date, or not.
-    Refreshed(Result<Mounted, SetupError>),
+    Refreshed(Result<MountedVolumes, SetupError>),
     /// A sandbox was created, or not.
     Sandbox(Result<(), SandboxFailure>),
     /// The image of a container is there, or not: container, image name, what is known of it.
@@ -117,9 +117,9 @@ pub(crate) struct Resize {
 }
 
 /// Gives a running container, and its pod, other limits.
-pub(crate) async fn resize(kubelet: Arc<Kubelet>, pod: Arc<Pod>, r: Resize) -> Done {
+pub(crate) async fn resize(kubelet: Arc<Kubelet>, pod: Arc<Pod>, r: Resize) -> StepResult {
     let result = change_limits(&kubelet, &pod, &r).await;
-    Done::Resized(r.id, Box::new(r.to), result)
+    StepResult::Resized(r.id, Box::new(r.to), result)
 }
 
 async fn change_limits(kubelet: &Kubelet, pod: &Pod, r: &Resize) -> Result<(), ResizeError> {
@@ -219,7 +219,7 @@ async fn runtime_handler(kubelet: &Kubelet, pod: &Pod) -> Result<String, CreateS
 }
 
 /// Looks up or pulls an image.
-pub(crate) async fn pull(kubelet: Arc<Kubelet>, pod: Arc<Pod>, container: String) -> Done {
+pub(crate) async fn pull(kubelet: Arc<Kubelet>, pod: Arc<Pod>, container: String) -> StepResult {
     let (name, result) = match spec::find(&pod, &container) {
         Some((_, c)) => {
             let result = images::ensure(&kubelet.images, &pod, ImageRequest::of(&c)).await;
@@ -227,15 +227,15 @@ pub(crate) async fn pull(kubelet: Arc<Kubelet>, pod: Arc<Pod>, container: String
         }
         None => (String::new(), Err(PullError::NotInSpec)),
     };
-    Done::Pulled(container, name, result)
+    StepResult::Pulled(container, name, result)
 }
 
 /// Sees whether an image that could not be pulled is on the node by now.
-pub(crate) async fn look(kubelet: Arc<Kubelet>, pod: Arc<Pod>, container: String) -> Done {
-    let Some((_, c)) = spec::find(&pod, &container) else { return Done::Other(Op::Pull(container)) };
+pub(crate) async fn look(kubelet: Arc<Kubelet>, pod: Arc<Pod>, container: String) -> StepResult {
+    let Some((_, c)) = spec::find(&pod, &container) else { return StepResult::Other(Op::Pull(container)) };
     match images::present(&kubelet.images, &pod, ImageRequest::of(&c)).await {
-        Some(image) => Done::Pulled(container, c.image.clone().unwrap_or_default(), Ok(image)),
-        None => Done::Other(Op::Pull(container)),
+        Some(image) => StepResult::Pulled(container, c.image.clone().unwrap_or_default(), Ok(image)),
+        None => StepResult::Other(Op::Pull(container)),
     }
 }
 
@@ -271,13 +271,13 @@ async fn announce(kubelet: &Kubelet, pod: &Pod, s: &Stop) -> i64 {
 }
 
 /// Runs the preStop hook of a container whose turn to be stopped comes later.
-pub(crate) async fn pre_stop(kubelet: Arc<Kubelet>, pod: Arc<Pod>, s: Stop) -> Done {
+pub(crate) async fn pre_stop(kubelet: Arc<Kubelet>, pod: Arc<Pod>, s: Stop) -> StepResult {
     announce(&kubelet, &pod, &s).await;
-    Done::Other(Op::PreStop(s.id))
+    StepResult::Other(Op::PreStop(s.id))
 }
 
 /// Runs the preStop hook and stops the container, both within the grace.
-pub(crate) async fn stop(kubelet: Arc<Kubelet>, pod: Arc<Pod>, s: Stop) -> Done {
+pub(crate) async fn stop(kubelet: Arc<Kubelet>, pod: Arc<Pod>, s: Stop) -> StepResult {
     let left = if s.again { s.grace_seconds } else { announce(&kubelet, &pod, &s).await };
     let request = v1::StopContainerRequest { container_id: s.id.clone(), timeout: left };
     if let Err(error) = kubelet.runtime.stop_container(request).await
@@ -288,11 +288,11 @@ pub(crate) async fn stop(kubelet: Arc<Kubelet>, pod: Arc<Pod>, s: Stop) -> Done 
         kubelet.event(&pod, Some(&s.container), true, "FailedKillPod", text);
         tokio::time::sleep(RETRY).await;
     }
-    Done::Other(Op::Stop(s.id))
+    StepResult::Other(Op::Stop(s.id))
 }
 
 /// Stops a sandbox.
-pub(crate) async fn stop_sandbox(kubelet: Arc<Kubelet>, pod: Arc<Pod>, id: String) -> Done {
+pub(crate) async fn stop_sandbox(kubelet: Arc<Kubelet>, pod: Arc<Pod>, id: String) -> StepResult {
     let request = v1::StopPodSandboxRequest { pod_sandbox_id: id.clone() };
     if let Err(error) = kubelet.runtime.stop_pod_sandbox(request).await
         && !error.is_not_found()
@@ -302,11 +302,11 @@ pub(crate) async fn stop_sandbox(kubelet: Arc<Kubelet>, pod: Arc<Pod>, id: Strin
         kubelet.event(&pod, None, true, "FailedKillPod", text);
         tokio::time::sleep(RETRY).await;
     }
-    Done::Other(Op::StopSandbox(id))
+    StepResult::Other(Op::StopSandbox(id))
 }
 
 /// Removes a sandbox.
-pub(crate) async fn remove_sandbox(kubelet: Arc<Kubelet>, id: String) -> Done {
+pub(crate) async fn remove_sandbox(kubelet: Arc<Kubelet>, id: String) -> StepResult {
     let request = v1::RemovePodSandboxRequest { pod_sandbox_id: id.clone() };
     if let Err(error) = kubelet.runtime.remove_pod_sandbox(request).await
         && !error.is_not_found()
@@ -314,11 +314,11 @@ pub(crate) async fn remove_sandbox(kubelet: Arc<Kubelet>, id: String) -> Done {
         tracing::warn!(sandbox = id, %error, "failed to remove sandbox");
         tokio::time::sleep(RETRY).await;
     }
-    Done::Other(Op::RemoveSandbox(id))
+    StepResult::Other(Op::RemoveSandbox(id))
 }
 
 /// Removes an ended container and its logs.
-pub(crate) async fn remove_container(kubelet: Arc<Kubelet>, id: String) -> Done {
+pub(crate) async fn remove_container(kubelet: Arc<Kubelet>, id: String) -> StepResult {
     let status = v1::ContainerStatusRequest { container_id: id.clone(), verbose: false };
     let log = kubelet.runtime.container_status(status).await.ok().and_then(|a| a.status).map(|s| s.log_path);
     let request = v1::RemoveContainerRequest { container_id: id.clone() };
@@ -333,16 +333,16 @@ pub(crate) async fn remove_container(kubelet: Arc<Kubelet>, id: String) -> Done 
             }
         }
     }
-    Done::Other(Op::Remove(id))
+    StepResult::Other(Op::Remove(id))
 }
 
 /// Unmounts volumes and removes the cgroup.
-pub(crate) async fn release(kubelet: Arc<Kubelet>, pod: Arc<Pod>) -> Done {
+pub(crate) async fn release(kubelet: Arc<Kubelet>, pod: Arc<Pod>) -> StepResult {
     let uid = pod.metadata.uid.clone().unwrap_or_default();
     if let Err(error) = volumes::release(&kubelet.volumes, &uid).await {
         tracing::warn!(pod = super::name_of(&pod), %error, "failed to unmount volumes");
         tokio::time::sleep(RETRY).await;
-        return Done::Released(Err(error.into()));
+        return StepResult::Released(Err(error.into()));
     }
     kubelet.config_maps.release(&uid);
     kubelet.secrets.release(&uid);
@@ -350,7 +350,7 @@ pub(crate) async fn release(kubelet: Arc<Kubelet>, pod: Arc<Pod>) -> Done {
     if let Err(error) = devices::release(&kubelet.devices, &uid).await {
         tracing::warn!(pod = super::name_of(&pod), %error, "failed to release devices");
         tokio::time::sleep(RETRY).await;
-        return Done::Released(Err(error.into()));
+        return StepResult::Released(Err(error.into()));
     }
     for n in 1.. {
         match kubelet.cgroups.remove(&pod) {
@@ -363,5 +363,5 @@ pub(crate) async fn release(kubelet: Arc<Kubelet>, pod: Arc<Pod>) -> Done {
             }
         }
     }
-    Done::Released(Ok(()))
+    StepResult::Released(Ok(()))
 }

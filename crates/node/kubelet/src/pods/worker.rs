@@ -26,10 +26,10 @@ use crate::kubelet::Kubelet;
 use crate::observe::Observer;
 use crate::pods::launch::{self, Launch};
 use crate::pods::publish::{self, Report};
-use crate::pods::steps::{self, Done};
+use crate::pods::steps::{self, StepResult};
 use crate::pods::{PodShared, mirror, name_of};
 use crate::probes::{self, Prober, Verdict};
-use crate::volumes::{self, Mounted};
+use crate::volumes::{self, MountedVolumes};
 use crate::{metrics, security};
 
 /// Pause after the runtime could not be asked.
@@ -99,11 +99,11 @@ struct Worker {
     memory: Memory,
     observed: Observed,
     observer: Observer,
-    ops: JoinSet<Done>,
+    ops: JoinSet<StepResult>,
     names: HashMap<tokio::task::Id, Op>,
     aborts: BTreeMap<Op, AbortHandle>,
     prober: Prober,
-    volumes: Arc<Mounted>,
+    volumes: Arc<MountedVolumes>,
     renew_volumes_at: Option<Timestamp>,
     refresh: bool,
     /// Failures in a row of volumes and of the sandbox.
@@ -359,7 +359,7 @@ impl Worker {
         self.kubelet.now().as_millisecond() - self.seen.as_millisecond()
     }
 
-    fn spawn(&mut self, op: Op, work: impl Future<Output = Done> + Send + 'static) {
+    fn spawn(&mut self, op: Op, work: impl Future<Output = StepResult> + Send + 'static) {
         tracing::debug!(pod = name_of(&self.pod), ?op, ms = self.age(), "step started");
         // Boxed, so that all steps are tasks of one type.
         let task = self.ops.spawn(futures::FutureExt::boxed(work));
@@ -375,13 +375,13 @@ impl Worker {
             Action::Prepare => {
                 let ending = self.ending.clone();
                 self.spawn(Op::Prepare, async move {
-                    Done::Prepared(volumes::set_up(&kubelet.volumes, &pod, &ending, false).await)
+                    StepResult::Prepared(volumes::set_up(&kubelet.volumes, &pod, &ending, false).await)
                 });
             }
             Action::CreateSandbox { attempt } => {
                 let ending = self.ending.clone();
                 self.spawn(Op::CreateSandbox, async move {
-                    Done::Sandbox(steps::create_sandbox(kubelet, pod, attempt, ending).await)
+                    StepResult::Sandbox(steps::create_sandbox(kubelet, pod, attempt, ending).await)
                 });
             }
             Action::StopSandbox { id } => {
@@ -441,7 +441,7 @@ impl Worker {
         };
         self.launching(&container);
         self.spawn(Op::Launch(container.clone()), async move {
-            Done::Launched(container, launch::launch(kubelet, pod, l).await)
+            StepResult::Launched(container, launch::launch(kubelet, pod, l).await)
         });
     }
 
@@ -467,7 +467,7 @@ impl Worker {
         let (kubelet, pod) = (self.kubelet.clone(), self.pod.clone());
         let ending = self.ending.clone();
         self.spawn(Op::Prepare, async move {
-            Done::Refreshed(volumes::set_up(&kubelet.volumes, &pod, &ending, true).await)
+            StepResult::Refreshed(volumes::set_up(&kubelet.volumes, &pod, &ending, true).await)
         });
     }
 
@@ -482,7 +482,7 @@ impl Worker {
         self.mirroring = true;
         self.ops.spawn(async move {
             mirror::ensure(&kubelet, &pod, have.as_deref()).await;
-            Done::Mirrored
+            StepResult::Mirrored
         });
     }
 

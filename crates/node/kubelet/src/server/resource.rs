@@ -11,7 +11,7 @@ use isopod_cri::v1;
 
 use super::metrics::{Family, text};
 use super::{Body, stats};
-use crate::cgroups::Used;
+use crate::cgroups::CgroupUsage;
 use crate::kubelet::Kubelet;
 
 /// Families in the order of the answer, with their help.
@@ -55,7 +55,7 @@ struct PodUse {
     uid: String,
     /// Its cgroup.
     group: String,
-    used: Option<Used>,
+    used: Option<CgroupUsage>,
     containers: Vec<ContainerUse>,
 }
 
@@ -63,7 +63,7 @@ struct ContainerUse {
     name: String,
     id: String,
     started_ms: Option<i64>,
-    used: Option<Used>,
+    used: Option<CgroupUsage>,
 }
 
 /// Pods with the containers that run in them, not measured yet.

@@ -159,12 +159,12 @@ fn container(c: &v1::ContainerStats, started: Option<String>, now: Timestamp, fs
 }
 
 /// A pod's sandbox, and its containers.
-type OfPod = (Option<v1::PodSandboxStats>, Vec<v1::ContainerStats>);
+type PodStats = (Option<v1::PodSandboxStats>, Vec<v1::ContainerStats>);
 
 /// Statistics of all pods, by uid. A sandbox tells of its containers too, so a runtime counts them once; one that has no
 /// statistics of sandboxes is asked for those of containers alone.
-pub(super) async fn by_pod(kubelet: &Kubelet) -> BTreeMap<String, OfPod> {
-    let mut out: BTreeMap<String, OfPod> = BTreeMap::new();
+pub(super) async fn by_pod(kubelet: &Kubelet) -> BTreeMap<String, PodStats> {
+    let mut out: BTreeMap<String, PodStats> = BTreeMap::new();
     let sandboxes =
         kubelet.runtime.list_pod_sandbox_stats(v1::ListPodSandboxStatsRequest { filter: None }).await;
     let sandboxes = sandboxes.map(|answer| answer.stats).unwrap_or_default();

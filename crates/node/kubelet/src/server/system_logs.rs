@@ -24,7 +24,7 @@ const DIRECTORY: &str = "/var/log";
 /// What tells text from other files, in bytes from the beginning.
 const SAMPLE: usize = 512;
 
-enum Found {
+enum LogPath {
     File { file: File, length: u64, text: bool },
     Directory(Vec<String>),
 }
@@ -38,7 +38,7 @@ async fn serve_from(root: PathBuf, path: &str) -> Response<Body> {
     let inner = percent_decode(path.trim_start_matches('/').strip_prefix("logs").unwrap_or_default());
     let found = tokio::task::spawn_blocking(move || find(&root, inner.trim_matches('/'))).await;
     match found.map_err(io::Error::other).flatten() {
-        Ok(Found::File { file, length, text }) => {
+        Ok(LogPath::File { file, length, text }) => {
             let content = ReaderStream::new(tokio::fs::File::from_std(file).take(length));
             let kind = if text { "text/plain; charset=utf-8" } else { "application/octet-stream" };
             Response::builder()
@@ -47,7 +47,7 @@ async fn serve_from(root: PathBuf, path: &str) -> Response<Body> {
                 .expect("the header is valid")
         }
         // The names are links from here, so that the path has to end as a directory's.
-        Ok(Found::Directory(_)) if !path.ends_with('/') => {
+        Ok(LogPath::Directory(_)) if !path.ends_with('/') => {
             let name = path.rsplit('/').next().unwrap_or_default();
             Response::builder()
                 .status(StatusCode::MOVED_PERMANENTLY)
@@ -55,7 +55,7 @@ async fn serve_from(root: PathBuf, path: &str) -> Response<Body> {
                 .body(Body::default())
                 .expect("a path of a request is a valid header")
         }
-        Ok(Found::Directory(names)) => {
+        Ok(LogPath::Directory(names)) => {
             answer(StatusCode::OK, "text/html; charset=utf-8", page(&names).into())
         }
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
@@ -65,7 +65,7 @@ async fn serve_from(root: PathBuf, path: &str) -> Response<Body> {
     }
 }
 
-fn find(root: &Path, inner: &str) -> io::Result<Found> {
+fn find(root: &Path, inner: &str) -> io::Result<LogPath> {
     let how = OpenHow::new()
         // A pipe would wait for who writes.
         .flags(OFlag::O_RDONLY | OFlag::O_CLOEXEC | OFlag::O_NONBLOCK | OFlag::O_NOCTTY)
@@ -75,7 +75,7 @@ fn find(root: &Path, inner: &str) -> io::Result<Found> {
     if metadata.is_file() {
         let mut sample = [0; SAMPLE];
         let read = file.read_at(&mut sample, 0)?;
-        return Ok(Found::File { file, length: metadata.len(), text: !sample[..read].contains(&0) });
+        return Ok(LogPath::File { file, length: metadata.len(), text: !sample[..read].contains(&0) });
     }
     if !metadata.is_dir() {
         return Err(io::ErrorKind::NotFound.into());
@@ -90,7 +90,7 @@ fn find(root: &Path, inner: &str) -> io::Result<Found> {
         }
     }
     names.sort();
-    Ok(Found::Directory(names))
+    Ok(LogPath::Directory(names))
 }
 
 /// Names as links, in upstream's form.

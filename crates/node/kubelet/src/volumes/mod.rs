@@ -46,9 +46,9 @@ use crate::{blocking, csi};
 use atomic::Payload;
 pub(crate) use atomic::payload_path;
 pub(crate) use error::{Error, SetupError};
-pub(crate) use mounted::{Claimed, Mounted};
+pub(crate) use mounted::{ClaimVolume, MountedVolumes};
 use ownership::fs_group;
-use payload::{Made, Maker};
+use payload::{PayloadBuilder, ProjectedPayload};
 
 /// The dependencies of volume setup and teardown.
 pub(crate) struct Context {
@@ -74,7 +74,7 @@ pub(crate) async fn set_up(
     pod: &Pod,
     ending: &CancellationToken,
     again: bool,
-) -> Result<Mounted, SetupError> {
+) -> Result<MountedVolumes, SetupError> {
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let dir = cx.config.pod_dir(uid);
     make_pod_dir(&dir).map_err(|e| SetupError::of("", Error::CreatePodDirectory(e)))?;
@@ -82,7 +82,7 @@ pub(crate) async fn set_up(
     let is_wanted = |v: &&Source| is_used(pod, &v.name) && !(again && v.image.is_some());
     let used: Vec<&Source> = list.iter().filter(is_wanted).collect();
     let results = join_all(used.iter().map(|v| one(cx, pod, &dir, v, ending, again))).await;
-    let mut out = Mounted::default();
+    let mut out = MountedVolumes::default();
     for (v, result) in used.iter().zip(results) {
         let volume = result?;
         let name = || v.name.clone();
@@ -106,7 +106,7 @@ pub(crate) async fn set_up(
             out.read_only.insert(name());
         }
         if let Some(claim) = volume.claim {
-            out.claims.insert(name(), Claimed { claim, driver: volume.driver });
+            out.claims.insert(name(), ClaimVolume { claim, driver: volume.driver });
         }
         if let Some(at) = volume.renew_at {
             out.renew_at = Some(out.renew_at.map_or(at, |r| r.min(at)));
@@ -248,7 +248,7 @@ async fn files(
     dir: &Path,
     v: &Source,
 ) -> Result<(PathBuf, Option<Timestamp>), Error> {
-    let maker = Maker { cx, pod };
+    let maker = PayloadBuilder { cx, pod };
     let fs_group = fs_group(pod);
     if let Some(e) = &v.empty_dir {
         let path = place(dir, "kubernetes.io~empty-dir", &v.name);
@@ -256,7 +256,7 @@ async fn files(
         empty_dir(&path, e, size, pod)?;
         return Ok((path, None));
     }
-    let mut made = Made::default();
+    let mut made = ProjectedPayload::default();
     let (plugin, on_tmpfs) = if let Some(c) = &v.config_map {
         let mode = payload::default_mode(c.default_mode);
         made.payload = maker.config_map(&c.name, c.items.as_ref(), mode, c.optional == Some(true)).await?;

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 
 /// The volumes of a pod as they lie on the node.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Mounted {
+pub(crate) struct MountedVolumes {
     /// Path by volume name.
     pub(crate) paths: BTreeMap<String, PathBuf>,
     /// Type by volume name, for host paths that ask for one.
@@ -21,14 +21,14 @@ pub(crate) struct Mounted {
     /// Names of volumes whose files the runtime gives the pod's SELinux label.
     pub(crate) labelled: BTreeSet<String>,
     /// By volume name, for volumes behind claims.
-    pub(crate) claims: BTreeMap<String, Claimed>,
+    pub(crate) claims: BTreeMap<String, ClaimVolume>,
     /// When a volume must be seen to again: a token in it grows old, or its claim may have grown.
     pub(crate) renew_at: Option<Timestamp>,
 }
 
 /// A volume behind a claim.
 #[derive(Clone, Debug)]
-pub(crate) struct Claimed {
+pub(crate) struct ClaimVolume {
     pub(crate) claim: String,
     /// Its CSI driver, and the driver's name for it.
     pub(crate) driver: Option<(String, String)>,

@@ -137,9 +137,9 @@ mod tests {
     use super::*;
 
     /// A directory `real` and a symlink `link` to it.
-    struct Linked(tempfile::TempDir);
+    struct SymlinkedDir(tempfile::TempDir);
 
-    impl Linked {
+    impl SymlinkedDir {
         fn new() -> Self {
             let tmp = tempfile::tempdir().unwrap();
             fs::create_dir_all(tmp.path().join("real/pod/volume")).unwrap();
@@ -152,7 +152,7 @@ mod tests {
         }
     }
 
-    impl Drop for Linked {
+    impl Drop for SymlinkedDir {
         fn drop(&mut self) {
             let _ = unmount_within(self.0.path());
         }
@@ -161,7 +161,7 @@ mod tests {
     /// Needs root, as the kubelet does.
     #[test]
     fn mounts_are_found_through_a_symlinked_root() {
-        let dir = Linked::new();
+        let dir = SymlinkedDir::new();
         let volume = dir.at("link/pod/volume");
         for _ in 0..2 {
             tmpfs(&volume, None).unwrap();
@@ -182,7 +182,7 @@ mod tests {
 
     #[test]
     fn a_symlinked_root_is_shared_once() {
-        let dir = Linked::new();
+        let dir = SymlinkedDir::new();
         // A private mount, whatever the propagation of the host's root is.
         let private = dir.at("real/pod");
         tmpfs(&private, None).unwrap();

@@ -15,7 +15,7 @@ use crate::blocking;
 
 /// A mount whose mount point is inside another volume.
 #[derive(Debug, PartialEq, Eq)]
-struct Nested {
+struct NestedMount {
     /// Host path of the outer volume.
     outer: PathBuf,
     /// The mount point, relative to the outer volume.
@@ -34,7 +34,7 @@ pub(crate) async fn create_mount_points(mounts: &[v1::Mount], projected: &[&Path
         return Ok(());
     }
     blocking::run(move || {
-        nested.iter().try_for_each(|Nested { outer, path, source }| {
+        nested.iter().try_for_each(|NestedMount { outer, path, source }| {
             // The runtime creates a missing source as a directory.
             let is_file = fs::metadata(source).is_ok_and(|found| !found.is_dir());
             let kind = if is_file { MountPoint::File } else { MountPoint::Directory };
@@ -46,14 +46,14 @@ pub(crate) async fn create_mount_points(mounts: &[v1::Mount], projected: &[&Path
 }
 
 /// The mounts whose closest enclosing mount is one of `projected`.
-fn find(mounts: &[v1::Mount], projected: &[&Path]) -> Vec<Nested> {
+fn find(mounts: &[v1::Mount], projected: &[&Path]) -> Vec<NestedMount> {
     let nested = |inner: &v1::Mount| {
         let enclosing = mounts.iter().filter_map(|outer| {
             let path = Path::new(&inner.container_path).strip_prefix(&outer.container_path).ok()?;
             (!path.as_os_str().is_empty()).then_some((Path::new(&outer.host_path), path))
         });
         let (outer, path) = enclosing.min_by_key(|(_, path)| path.components().count())?;
-        projected.contains(&outer).then(|| Nested {
+        projected.contains(&outer).then(|| NestedMount {
             outer: outer.to_owned(),
             path: path.to_owned(),
             source: PathBuf::from(&inner.host_path),
@@ -80,7 +80,7 @@ mod tests {
             host_path: host.into(),
             ..v1::Mount::default()
         });
-        let nested = |outer: &str, path: &str, source: &str| Nested {
+        let nested = |outer: &str, path: &str, source: &str| NestedMount {
             outer: outer.into(),
             path: path.into(),
             source: source.into(),

@@ -17,7 +17,7 @@ use crate::objects::ReadError;
 
 /// A payload, and when it must be rebuilt to renew a token in it.
 #[derive(Debug, Default)]
-pub(crate) struct Made {
+pub(crate) struct ProjectedPayload {
     pub(crate) payload: Payload,
     pub(crate) renew_at: Option<Timestamp>,
 }
@@ -74,12 +74,12 @@ fn optional<T>(result: Result<T, ReadError>, optional: bool) -> Result<Option<T>
 }
 
 /// Makes payloads for the volumes of one pod.
-pub(crate) struct Maker<'a> {
+pub(crate) struct PayloadBuilder<'a> {
     pub(crate) cx: &'a Context,
     pub(crate) pod: &'a Pod,
 }
 
-impl Maker<'_> {
+impl PayloadBuilder<'_> {
     fn uid(&self) -> &str {
         self.pod.metadata.uid.as_deref().unwrap_or_default()
     }
@@ -152,9 +152,9 @@ impl Maker<'_> {
         Ok((source.path.clone(), File { data: token.into_bytes(), mode, uid: user }, renew_at))
     }
 
-    pub(crate) async fn projected(&self, v: &ProjectedVolumeSource) -> Result<Made, Error> {
+    pub(crate) async fn projected(&self, v: &ProjectedVolumeSource) -> Result<ProjectedPayload, Error> {
         let default_mode = mode(v.default_mode);
-        let mut made = Made::default();
+        let mut made = ProjectedPayload::default();
         for s in v.sources.iter().flatten() {
             if let Some(c) = &s.config_map {
                 let optional = c.optional == Some(true);

@@ -14,11 +14,11 @@ use crate::pods::PodShared;
 const AGE_MAX: SignedDuration = SignedDuration::from_secs(60);
 
 /// The last answers, and when they were given. Held while drivers are asked, so that all wait for the same.
-pub(crate) type UsageCache = tokio::sync::Mutex<Option<(Timestamp, Arc<Vec<Used>>)>>;
+pub(crate) type UsageCache = tokio::sync::Mutex<Option<(Timestamp, Arc<Vec<VolumeUsage>>)>>;
 
 /// A volume of a pod, and its use.
 #[derive(Debug)]
-pub(crate) struct Used {
+pub(crate) struct VolumeUsage {
     pub(crate) pod: String,
     namespace: String,
     volume: String,
@@ -26,7 +26,7 @@ pub(crate) struct Used {
     usage: Usage,
 }
 
-impl Used {
+impl VolumeUsage {
     /// As the summary has it.
     pub(crate) fn summary(&self, now: Timestamp) -> Value {
         let (bytes, inodes) = (self.usage.bytes, self.usage.inodes);
@@ -64,7 +64,7 @@ pub(crate) const METRICS: [(&str, &str); 6] = [
 ];
 
 /// The use of all volumes behind claims that pods of this node have.
-pub(crate) async fn of_claims(cache: &UsageCache, cx: &csi::Context) -> Arc<Vec<Used>> {
+pub(crate) async fn of_claims(cache: &UsageCache, cx: &csi::Context) -> Arc<Vec<VolumeUsage>> {
     let now = cx.clock.now();
     let mut cache = cache.lock().await;
     if let Some((at, known)) = &*cache
@@ -80,7 +80,7 @@ pub(crate) async fn of_claims(cache: &UsageCache, cx: &csi::Context) -> Arc<Vec<
     found
 }
 
-async fn of_pod(cx: &csi::Context, pod: &PodShared) -> Vec<Used> {
+async fn of_pod(cx: &csi::Context, pod: &PodShared) -> Vec<VolumeUsage> {
     let view = pod.view();
     let mut out = Vec::new();
     for (volume, claimed) in view.volumes.claims.iter().filter(|_| !view.over) {
@@ -91,7 +91,7 @@ async fn of_pod(cx: &csi::Context, pod: &PodShared) -> Vec<Used> {
             _ => None,
         };
         let Some(usage) = usage else { continue };
-        out.push(Used {
+        out.push(VolumeUsage {
             pod: pod.uid.clone(),
             namespace: pod.pod().metadata.namespace.clone().unwrap_or_default(),
             volume: volume.clone(),

@@ -15,7 +15,7 @@ use super::{Error, inside, mounts};
 use crate::blocking;
 
 /// Part of a volume that a container mounts.
-pub(crate) struct Part {
+pub(crate) struct SubPathMount {
     pub(crate) volume: PathBuf,
     pub(crate) sub_path: String,
     /// Where it is to be bound.
@@ -28,7 +28,7 @@ pub(crate) struct Part {
 ///
 /// # Errors
 /// Upstream's text for the event.
-pub(crate) async fn bind_all(parts: Vec<Part>) -> Result<(), Error> {
+pub(crate) async fn bind_all(parts: Vec<SubPathMount>) -> Result<(), Error> {
     if parts.is_empty() {
         return Ok(());
     }

@@ -11,22 +11,22 @@ use serde_json::json;
 use crate::support::Cluster;
 
 /// A file system whose server reads no request. Once it is dropped, whoever waits learns that it is gone.
-struct Hanging {
+struct HungFileSystem {
     server: Option<File>,
     at: PathBuf,
 }
 
-impl Hanging {
+impl HungFileSystem {
     fn mount(at: &Path) -> Self {
         fs::create_dir(at).unwrap();
         let server = File::options().read(true).write(true).open("/dev/fuse").unwrap();
         let options = format!("fd={},rootmode=40000,user_id=0,group_id=0", server.as_raw_fd());
         mount(Some("hanging"), at, Some("fuse"), MsFlags::empty(), Some(options.as_str())).unwrap();
-        Hanging { server: Some(server), at: at.to_owned() }
+        HungFileSystem { server: Some(server), at: at.to_owned() }
     }
 }
 
-impl Drop for Hanging {
+impl Drop for HungFileSystem {
     fn drop(&mut self) {
         self.server.take();
         let _ = umount2(&self.at, MntFlags::MNT_DETACH);
@@ -35,7 +35,7 @@ impl Drop for Hanging {
 
 pub(crate) async fn file_server_that_hangs(c: &mut Cluster) {
     let at = c.dir.path().join("hanging");
-    let server = Hanging::mount(&at);
+    let server = HungFileSystem::mount(&at);
     // More than there are threads for everybody's work.
     let count = 2 * available_parallelism().unwrap().get();
     let mut far = Vec::new();

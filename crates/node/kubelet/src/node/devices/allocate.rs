@@ -19,7 +19,7 @@ use prost::Message;
 use super::Context;
 use super::plugins::Resource;
 use super::{Devices, Error, records};
-use crate::node::placement::{Before, Rejection};
+use crate::node::placement::{Rejection, ReusableResources};
 
 /// How long a plugin may take to give devices.
 const ALLOCATION: Duration = Duration::from_secs(60);
@@ -58,7 +58,7 @@ fn choose(
 }
 
 /// Who gets devices, and near which NUMA nodes they should lie.
-struct Receiver<'a> {
+struct AllocationTarget<'a> {
     uid: &'a str,
     container: &'a str,
     near: Option<Mask>,
@@ -80,11 +80,11 @@ impl Devices {
         let decided = placement.decide(pod, self.hints(cx, uid, None, all, &BTreeMap::new()))?;
         // What an init container had, those after it may have.
         let mut reusable: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-        let mut before = Before::default();
+        let mut before = ReusableResources::default();
         for (role, container) in spec::names(pod).filter_map(|name| spec::find(pod, name)) {
             let hints = self.hints(cx, uid, Some(&container.name), asked(pod, &container), &reusable);
             let near = placement.place(pod, (role, &container), hints, &mut before, decided)?;
-            let receiver = Receiver { uid, container: &container.name, near };
+            let receiver = AllocationTarget { uid, container: &container.name, near };
             for (name, count) in asked(pod, &container) {
                 let reusable = reusable.entry(name.clone()).or_default();
                 let Some(got) =
@@ -110,12 +110,12 @@ impl Devices {
     async fn give(
         &self,
         cx: &Context,
-        receiver: &Receiver<'_>,
+        receiver: &AllocationTarget<'_>,
         name: &str,
         count: usize,
         reusable: &BTreeSet<String>,
     ) -> Result<Option<Vec<String>>, Error> {
-        let Receiver { uid, container, near } = *receiver;
+        let AllocationTarget { uid, container, near } = *receiver;
         if let Some(grant) = self.granted(uid, container, name) {
             return Ok(Some(grant.devices));
         }

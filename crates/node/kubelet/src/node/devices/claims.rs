@@ -15,22 +15,22 @@ use kube::Api;
 use tokio::sync::watch;
 
 use super::Context;
-use super::records::{self, Claimed, Prepared};
+use super::records::{self, ClaimRecord, PreparedDevice};
 use super::{Devices, Error, drivers::Driver};
 
 /// How long a driver may take (upstream's `defaultClientCallTimeout`).
 const CALL: Duration = Duration::from_secs(45);
 
 /// Claims and what drivers are to do about them, by driver.
-type Work = BTreeMap<String, Vec<Claim>>;
+type ClaimsByDriver = BTreeMap<String, Vec<Claim>>;
 
 /// While it lives, nobody else has these claims prepared or taken back.
-struct Turn<'a> {
+struct ClaimGuard<'a> {
     asked: &'a watch::Sender<BTreeSet<String>>,
     claims: BTreeSet<String>,
 }
 
-impl Drop for Turn<'_> {
+impl Drop for ClaimGuard<'_> {
     fn drop(&mut self) {
         self.asked.send_modify(|asked| asked.retain(|claim| !self.claims.contains(claim)));
     }
@@ -47,7 +47,7 @@ fn drivers_of(claim: &ResourceClaim) -> impl Iterator<Item = &str> {
 
 impl Devices {
     /// Waits for all the claims at once, so that two pods never wait for each other.
-    async fn turn(&self, claims: BTreeSet<String>) -> Turn<'_> {
+    async fn turn(&self, claims: BTreeSet<String>) -> ClaimGuard<'_> {
         let mut changes = self.asked.subscribe();
         let take = |asked: &mut BTreeSet<String>| {
             let is_free = asked.is_disjoint(&claims);
@@ -60,7 +60,7 @@ impl Devices {
             // It fails only without a sender.
             let _ = changes.changed().await;
         }
-        Turn { asked: &self.asked, claims }
+        ClaimGuard { asked: &self.asked, claims }
     }
 
     fn save_claims(&self, claims: &records::Claims) -> Result<(), Error> {
@@ -129,9 +129,9 @@ impl Devices {
     }
 
     /// Writes down that the pod has the claims, and answers what is not prepared yet.
-    fn note_claims(&self, pod: &Pod, claims: &[ResourceClaim]) -> Result<Work, Error> {
+    fn note_claims(&self, pod: &Pod, claims: &[ResourceClaim]) -> Result<ClaimsByDriver, Error> {
         let mut known = self.claims.lock();
-        let mut work = Work::new();
+        let mut work = ClaimsByDriver::new();
         for claim in claims {
             let text = |text: &Option<String>| text.clone().unwrap_or_default();
             let uid = text(&claim.metadata.uid);
@@ -178,7 +178,7 @@ impl Devices {
                     message: done.error,
                 });
             }
-            let prepared = done.devices.into_iter().map(|device| Prepared {
+            let prepared = done.devices.into_iter().map(|device| PreparedDevice {
                 requests: device.request_names,
                 pool: device.pool_name,
                 device: device.device_name,
@@ -217,10 +217,10 @@ impl Devices {
 
     /// Checkpoints the claims that only this pod uses as unprepared, and returns them by driver. Whatever the drivers
     /// respond, the next pod prepares them again.
-    fn note_last(&self, pod: &str) -> Result<Work, Error> {
+    fn note_last(&self, pod: &str) -> Result<ClaimsByDriver, Error> {
         let mut known = self.claims.lock();
-        let mut work = Work::new();
-        let last = |claimed: &Claimed| claimed.pods.len() == 1 && claimed.pods.contains(pod);
+        let mut work = ClaimsByDriver::new();
+        let last = |claimed: &ClaimRecord| claimed.pods.len() == 1 && claimed.pods.contains(pod);
         for (uid, claimed) in known.iter_mut().filter(|(_, claimed)| last(claimed)) {
             for (driver, prepared) in &mut claimed.drivers {
                 *prepared = None;
@@ -300,7 +300,7 @@ mod tests {
                 Err(Status::internal("on fire"))
             } else if call == VERSIONS[0].1 {
                 let devices = vec![device("a", "x/y=a"), device("b/sub", "x/y=b")];
-                let prepared = isopod_plugin_api::dra::Prepared { devices, error: String::new() };
+                let prepared = isopod_plugin_api::dra::PreparedDevice { devices, error: String::new() };
                 Ok(PrepareResponse { claims: [(uid, prepared)].into() }.encode_to_vec())
             } else {
                 Ok(UnprepareResponse { claims: [(uid, Unprepared::default())].into() }.encode_to_vec())
@@ -357,7 +357,7 @@ mod tests {
             let uid = ClaimsRequest::decode(message.as_slice()).unwrap().claims[0].uid.clone();
             if call == VERSIONS[0].1 {
                 let devices = vec![Device { cdi_device_ids: vec!["x/y=a".into()], ..Device::default() }];
-                let prepared = isopod_plugin_api::dra::Prepared { devices, error: String::new() };
+                let prepared = isopod_plugin_api::dra::PreparedDevice { devices, error: String::new() };
                 let answer = PrepareResponse { claims: [(uid, prepared)].into() }.encode_to_vec();
                 return Box::pin(std::future::ready(Ok(answer)));
             }

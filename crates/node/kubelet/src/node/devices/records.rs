@@ -32,7 +32,7 @@ pub(super) struct Allocations {
 
 /// A device of a claim, as its driver prepared it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Prepared {
+pub(super) struct PreparedDevice {
     pub(super) requests: Vec<String>,
     pub(super) pool: String,
     pub(super) device: String,
@@ -42,17 +42,17 @@ pub(super) struct Prepared {
 
 /// A claim whose devices pods of this node have, or are about to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Claimed {
+pub(super) struct ClaimRecord {
     pub(super) namespace: String,
     pub(super) name: String,
     /// Uids of the pods.
     pub(super) pods: BTreeSet<String>,
     /// By driver; nothing while it has not prepared them.
-    pub(super) drivers: BTreeMap<String, Option<Vec<Prepared>>>,
+    pub(super) drivers: BTreeMap<String, Option<Vec<PreparedDevice>>>,
 }
 
 /// Claims by uid.
-pub(super) type Claims = BTreeMap<String, Claimed>;
+pub(super) type Claims = BTreeMap<String, ClaimRecord>;
 
 /// Reads a checkpoint. An unreadable one is logged and treated as empty.
 pub(super) fn load<T: DeserializeOwned + Default>(dir: &Path, file: &str) -> T {

@@ -6,7 +6,7 @@ use isopod_cri::v1;
 use k8s_openapi::api::core::v1::{Container, Pod};
 
 use super::allocate::add_cdi;
-use super::records::{Claimed, Prepared};
+use super::records::{ClaimRecord, PreparedDevice};
 use super::{Devices, Error};
 
 /// What a container has of a claim.
@@ -25,7 +25,7 @@ fn base(request: &str) -> &str {
 }
 
 impl ClaimReference<'_> {
-    fn covers(&self, device: &Prepared) -> bool {
+    fn covers(&self, device: &PreparedDevice) -> bool {
         let mut requests = device.requests.iter();
         self.request
             .is_none_or(|asked| device.requests.is_empty() || requests.any(|r| base(r) == base(asked)))
@@ -64,13 +64,21 @@ pub(super) fn wanted<'a>(pod: &'a Pod, container: &'a Container) -> Result<Vec<C
 
 impl Devices {
     /// The prepared devices that a container sees, each with its claim and driver.
-    pub(super) fn seen(&self, pod: &Pod, container: &Container) -> Vec<(Claimed, String, Prepared)> {
+    pub(super) fn seen(
+        &self,
+        pod: &Pod,
+        container: &Container,
+    ) -> Vec<(ClaimRecord, String, PreparedDevice)> {
         let all = wanted(pod, container).unwrap_or_default();
         all.iter().flat_map(|wanted| self.seen_by(pod, wanted)).collect()
     }
 
     /// The prepared devices by which a claim gives a container what it wants.
-    pub(super) fn seen_by(&self, pod: &Pod, wanted: &ClaimReference<'_>) -> Vec<(Claimed, String, Prepared)> {
+    pub(super) fn seen_by(
+        &self,
+        pod: &Pod,
+        wanted: &ClaimReference<'_>,
+    ) -> Vec<(ClaimRecord, String, PreparedDevice)> {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
         let known = self.claims.lock();
         let mut of_pod = known.values().filter(|claimed| claimed.pods.contains(uid));

@@ -11,8 +11,8 @@ use super::Worker;
 use crate::images::PullError;
 use crate::pods::launch::LaunchFailure;
 use crate::pods::name_of;
-use crate::pods::steps::{Done, SandboxFailure};
-use crate::volumes::Mounted;
+use crate::pods::steps::{SandboxFailure, StepResult};
+use crate::volumes::MountedVolumes;
 
 /// Pause before volumes that could not be brought up to date are tried again.
 const REFRESH_RETRY: SignedDuration = SignedDuration::from_secs(10);
@@ -22,7 +22,7 @@ const SETUP_RETRY: (SignedDuration, SignedDuration) =
 
 impl Worker {
     /// Takes the end of a step into the memory.
-    pub(super) fn finish(&mut self, done: Result<(tokio::task::Id, Done), JoinError>) {
+    pub(super) fn finish(&mut self, done: Result<(tokio::task::Id, StepResult), JoinError>) {
         let done = match done {
             Ok((id, done)) => {
                 if let Some(op) = self.names.remove(&id) {
@@ -44,22 +44,22 @@ impl Worker {
         let now = self.kubelet.now();
         self.shared.desired.lock().stale = true;
         match done {
-            Done::Prepared(result) => self.prepared(result, now),
-            Done::Refreshed(result) => self.refreshed(result, now),
-            Done::Sandbox(result) => self.sandbox_created(result, now),
-            Done::Pulled(name, image, result) => self.pulled(&name, &image, result, now),
-            Done::Launched(name, result) => self.launched(&name, result, now),
-            Done::Released(result) => {
+            StepResult::Prepared(result) => self.prepared(result, now),
+            StepResult::Refreshed(result) => self.refreshed(result, now),
+            StepResult::Sandbox(result) => self.sandbox_created(result, now),
+            StepResult::Pulled(name, image, result) => self.pulled(&name, &image, result, now),
+            StepResult::Launched(name, result) => self.launched(&name, result, now),
+            StepResult::Released(result) => {
                 self.memory.end(&Op::Release);
                 self.memory.released = result.is_ok();
             }
-            Done::Resized(id, resources, result) => self.resized(id, *resources, result, now),
-            Done::Other(op) => self.memory.end(&op),
-            Done::Mirrored => self.mirroring = false,
+            StepResult::Resized(id, resources, result) => self.resized(id, *resources, result, now),
+            StepResult::Other(op) => self.memory.end(&op),
+            StepResult::Mirrored => self.mirroring = false,
         }
     }
 
-    fn prepared(&mut self, result: Result<Mounted, crate::volumes::SetupError>, now: Timestamp) {
+    fn prepared(&mut self, result: Result<MountedVolumes, crate::volumes::SetupError>, now: Timestamp) {
         self.memory.end(&Op::Prepare);
         match result {
             Ok(mounted) => {
@@ -78,7 +78,7 @@ impl Worker {
         }
     }
 
-    fn refreshed(&mut self, result: Result<Mounted, crate::volumes::SetupError>, now: Timestamp) {
+    fn refreshed(&mut self, result: Result<MountedVolumes, crate::volumes::SetupError>, now: Timestamp) {
         match result {
             Ok(mounted) => self.renew_volumes_at = mounted.renew_at,
             Err(e) => {
