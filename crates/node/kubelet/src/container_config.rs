@@ -23,7 +23,7 @@ use crate::{blocking, environment, labels, security, userns};
 pub(crate) enum Error {
     #[error("failed to resolve recursive read-only mode: {0}")]
     RecursiveReadOnly(#[from] recursive_read_only::Error),
-    #[error("host name of the node: {0}")]
+    #[error("failed to get the node's hostname: {0}")]
     Hostname(#[source] nix::Error),
     #[error("volume {volume:?} of the device {path} is not mapped")]
     DeviceNotMapped { volume: String, path: String },

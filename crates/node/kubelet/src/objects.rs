@@ -97,7 +97,7 @@ impl<K: Referable> Objects<K> {
         let known = state.wait_for(|s| !matches!(s, State::Unknown));
         let found = match tokio::time::timeout(FIRST_ANSWER, known).await {
             Ok(Ok(state)) => state.clone(),
-            _ => State::Failed(format!("{kind} {namespace}/{name}: no answer from the API server")),
+            _ => State::Failed(format!("{kind} {namespace}/{name}: no response from the API server")),
         };
         match found {
             State::Present(object) => Ok(object),

@@ -48,13 +48,13 @@ pub enum Reached {
 #[derive(Debug, thiserror::Error)]
 enum Error {
     /// The API server cannot be asked.
-    #[error("ask the API server")]
+    #[error("failed to request a tunnel from the API server")]
     Request(#[source] kube::Error),
     /// It has none, or not yet.
-    #[error("the API server answers {0}")]
+    #[error("the API server refused the tunnel with status {0}")]
     Refused(StatusCode),
     /// The connection ended.
-    #[error("the tunnel ended")]
+    #[error("the tunnel connection failed")]
     Ended(#[source] hyper::Error),
 }
 

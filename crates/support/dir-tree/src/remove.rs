@@ -75,7 +75,7 @@ fn empty(root: Dir) -> io::Result<()> {
             continue;
         }
         if levels.len() == LEVELS_MAX {
-            return Err(io::Error::other("directories lie too deep, and cannot be moved"));
+            return Err(io::Error::other("directories are nested too deeply and cannot be moved up"));
         }
         let Some(level) = levels.last() else { break };
         match enter(level.list.fd()?, name) {

@@ -18,7 +18,7 @@ pub enum Error {
     #[error("{0}")]
     Unusable(String),
     /// There is no certificate to begin with.
-    #[error("{path} holds no certificate")]
+    #[error("{path} contains no certificate")]
     Missing {
         /// Where one is kept.
         path: PathBuf,

@@ -176,7 +176,7 @@ impl CertificateRotator {
             };
             match renewed {
                 Ok(new) => {
-                    info!(purpose = ?self.purpose, until = %new.not_after, "the kubelet has a new certificate");
+                    info!(purpose = ?self.purpose, until = %new.not_after, "rotated kubelet certificate");
                     // One of several servers may still sign with the old authority.
                     due = if good(&self, &new) { new.due() } else { SystemClock.now() + RETRY };
                     current = Some(new);

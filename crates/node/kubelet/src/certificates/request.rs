@@ -61,7 +61,11 @@ pub async fn request(client: &kube::Client, purpose: Purpose, identity: &Identit
     let made = api.create(&PostParams::default(), &object).await.map_err(failed("ask for a certificate"))?;
     let name = made.metadata.name.unwrap_or_default();
     let answer = |answer: String| Error::NotIssued { request: name.clone(), answer };
-    info!(request = name, signer = purpose.signer(), "asked for a certificate; waiting until it is approved");
+    info!(
+        request = name,
+        signer = purpose.signer(),
+        "created CertificateSigningRequest, waiting for approval"
+    );
     let answered = async {
         let mut pause = POLL;
         loop {

@@ -25,15 +25,15 @@ pub(super) enum ExecError {
     Spawn(#[source] std::io::Error),
     #[error("failed to wait for the plugin: {0}")]
     Wait(#[source] std::io::Error),
-    #[error("no answer in {0:?}")]
+    #[error("no response within {0:?}")]
     Timeout(Duration),
     #[error("{status}: {stderr}")]
     Exited { status: std::process::ExitStatus, stderr: String },
-    #[error("it printed no CredentialProviderResponse")]
+    #[error("the plugin's output is not a CredentialProviderResponse")]
     NoResponse,
-    #[error("it answers in another version than {0}")]
+    #[error("the response has an apiVersion other than {0}")]
     WrongVersion(String),
-    #[error("its cacheDuration is no time")]
+    #[error("the response's cacheDuration is not a duration")]
     InvalidCacheDuration,
 }
 
@@ -219,7 +219,7 @@ mod tests {
             (answer("\"cacheKeyType\":\"Image\",\"cacheDuration\":\"soon\""), "its cacheDuration"),
             (
                 answer("\"cacheKeyType\":\"Image\"").replace("io/v1", "io/v1beta1"),
-                "it answers in another version",
+                "the response has an apiVersion other than",
             ),
             ("exec yes".to_owned(), "signal: 13"),
             ("echo $SECRET; echo no key >&2; exit 4".to_owned(), "exit status: 4: no key"),

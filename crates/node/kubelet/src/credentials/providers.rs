@@ -32,7 +32,7 @@ enum Error {
     GetServiceAccount { name: String, source: Box<kube::Error> },
     #[error("failed to get a token of service account {name} for {audience}: {source}")]
     GetToken { name: String, audience: String, source: Box<kube::Error> },
-    #[error("the password is the token of the service account, for which cacheType has to be Token")]
+    #[error("the plugin returned the service account token as the password, which requires cacheType Token")]
     TokenAsPassword,
     /// Shared by all pulls that waited for the same run of the plugin.
     #[error(transparent)]

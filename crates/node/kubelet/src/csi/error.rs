@@ -17,9 +17,9 @@ pub(crate) struct DriverNotFound(pub(super) String);
 /// Why a CSI volume could not be attached, staged, published, expanded or released.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
-    #[error("the pod is ending")]
+    #[error("the pod is terminating")]
     PodTerminating,
-    #[error("{0:?} is not the name of a driver")]
+    #[error("{0:?} is not a valid CSI driver name")]
     InvalidDriverName(String),
     #[error("kubernetes.io/csi: attacher.MountDevice failed to create newCsiDriverClient: {0}")]
     StageClient(#[source] DriverNotFound),

@@ -43,7 +43,7 @@ pub(crate) struct Context {
 /// Why an image could not be had.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PullError {
-    #[error("container left the spec")]
+    #[error("the container is no longer in the pod spec")]
     NotInSpec,
     #[error(transparent)]
     InvalidName(credentials::InvalidImageName),

@@ -23,7 +23,7 @@ const SERVICES_WAIT: Duration = Duration::from_secs(30);
 /// Why a container did not start.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LaunchFailure {
-    #[error("container left the spec")]
+    #[error("the container is no longer in the pod spec")]
     NotInSpec,
     #[error("services have not yet been read at least once, cannot construct envvars")]
     ServicesNotSynced,

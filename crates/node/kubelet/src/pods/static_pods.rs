@@ -23,7 +23,7 @@ use crate::watch_dir::DirWatch;
 enum ManifestError {
     #[error("{0} bytes are more than {MANIFEST_MAX}")]
     TooLarge(u64),
-    #[error("no facts of pods")]
+    #[error("the Pod schema is not available")]
     NoSchema,
     #[error("apiVersion and kind are {version:?} and {kind:?}, expected \"v1\" and \"Pod\"")]
     NotAPod { version: String, kind: String },
@@ -41,7 +41,7 @@ enum ManifestError {
     EphemeralContainers,
     #[error("spec.{list}: name {name:?}: {problem}")]
     InvalidName { list: &'static str, name: String, problem: String },
-    #[error("spec.{list}: name {name:?} is there twice")]
+    #[error("spec.{list}: name {name:?} is duplicated")]
     DuplicateName { list: &'static str, name: String },
     /// Decoding warnings, such as a misspelt field, often explain the error.
     #[error("{source} ({warnings})")]
@@ -352,7 +352,7 @@ mod tests {
             assert!(error.starts_with("spec.volumes: name "), "{name}: {error}");
         }
         let error = refused("containers: [{name: c, image: x}], initContainers: [{name: c, image: x}]");
-        assert_eq!(error, "spec.initContainers: name \"c\" is there twice");
+        assert_eq!(error, "spec.initContainers: name \"c\" is duplicated");
         let error =
             refused("containers: [{name: c, image: x}], ephemeralContainers: [{name: ../e, image: x}]");
         assert_eq!(error, "spec.ephemeralContainers: a static pod may have none");

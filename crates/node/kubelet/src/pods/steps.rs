@@ -33,7 +33,7 @@ const CGROUP_PAUSE: Duration = Duration::from_millis(50);
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SandboxFailure {
     /// None is wanted any more.
-    #[error("the pod is ending")]
+    #[error("the pod is terminating")]
     Ending,
     /// The runtime's network cannot take pods.
     #[error("network is not ready: container runtime network not ready")]
@@ -68,7 +68,7 @@ pub(crate) enum CreateSandboxError {
 pub(crate) enum ResizeError {
     #[error("attempting to set container {container} memory limit ({limit}) below current usage ({used})")]
     BelowUsage { container: String, limit: i64, used: u64 },
-    #[error("limits of the pod: {0}")]
+    #[error("failed to resize the pod cgroup: {0}")]
     PodCgroup(#[source] std::io::Error),
     #[error(transparent)]
     Runtime(#[from] isopod_cri::Error),

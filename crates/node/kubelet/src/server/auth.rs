@@ -16,7 +16,7 @@ use crate::api_outage::log_api_failure;
 /// Why a request is not authorized. The message is the body of the 403 response.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum AuthorizationError {
-    #[error("Authorization error: the API server could not be asked")]
+    #[error("Authorization error: the SubjectAccessReview failed")]
     Review(#[source] kube::Error),
     #[error("Forbidden (user={user}, verb={verb}, resource=nodes, subresource(s)={subresources:?})")]
     Forbidden { user: String, verb: &'static str, subresources: Vec<&'static str> },

@@ -66,7 +66,7 @@ impl Message {
     pub(super) fn long(&self) -> io::Result<u64> {
         match (self.body.get(..3), self.body.get(8..16).and_then(|bytes| <[u8; 8]>::try_from(bytes).ok())) {
             (Some([1, b't', 0]), Some(bytes)) => Ok(u64::from_le_bytes(bytes)),
-            _ => Err(bad("no number of eight bytes")),
+            _ => Err(bad("expected a variant with a uint64")),
         }
     }
 }
@@ -77,7 +77,7 @@ fn bad(what: &str) -> io::Error {
 
 fn word(bytes: &[u8], at: usize) -> io::Result<u32> {
     let word = bytes.get(at..at.saturating_add(4)).and_then(|word| <[u8; 4]>::try_from(word).ok());
-    word.map(u32::from_le_bytes).ok_or_else(|| bad("a message ends early"))
+    word.map(u32::from_le_bytes).ok_or_else(|| bad("truncated message"))
 }
 
 fn length(bytes: usize) -> [u8; 4] {
@@ -144,7 +144,7 @@ fn decode(buffer: &mut Vec<u8>, fds: &mut Vec<OwnedFd>) -> io::Result<Option<Mes
         return Ok(None);
     }
     if buffer[0] != b'l' {
-        return Err(bad("a message is not in little endian"));
+        return Err(bad("message is not little-endian"));
     }
     let (body, fields) = (word(buffer, 4)? as usize, word(buffer, 12)? as usize);
     if body > MESSAGE_BYTES_MAX || fields > MESSAGE_BYTES_MAX {
@@ -159,14 +159,14 @@ fn decode(buffer: &mut Vec<u8>, fds: &mut Vec<OwnedFd>) -> io::Result<Option<Mes
     let mut at = 16;
     while at < 16 + fields {
         at = at.next_multiple_of(8);
-        let field = buffer.get(at..at + 4).ok_or_else(|| bad("a field ends early"))?;
+        let field = buffer.get(at..at + 4).ok_or_else(|| bad("truncated header field"))?;
         let (code, one, kind) = (field[0], field[1], field[2]);
         if one != 1 {
-            return Err(bad("a field of an unknown type"));
+            return Err(bad("header field of unknown type"));
         }
         at += 4;
         let text = |from: usize, len: usize| {
-            let bytes = buffer.get(from..from.saturating_add(len)).ok_or_else(|| bad("a text ends early"))?;
+            let bytes = buffer.get(from..from.saturating_add(len)).ok_or_else(|| bad("truncated string"))?;
             Ok::<_, io::Error>(String::from_utf8_lossy(bytes).into_owned())
         };
         match kind {
@@ -179,7 +179,7 @@ fn decode(buffer: &mut Vec<u8>, fds: &mut Vec<OwnedFd>) -> io::Result<Option<Mes
                 }
                 at += 4 + len + 1;
             }
-            b'g' => at += usize::from(*buffer.get(at).ok_or_else(|| bad("a field ends early"))?) + 2,
+            b'g' => at += usize::from(*buffer.get(at).ok_or_else(|| bad("truncated header field"))?) + 2,
             b'u' => {
                 let number = word(buffer, at)?;
                 match code {
@@ -192,7 +192,7 @@ fn decode(buffer: &mut Vec<u8>, fds: &mut Vec<OwnedFd>) -> io::Result<Option<Mes
                 }
                 at += 4;
             }
-            _ => return Err(bad("a field of an unknown type")),
+            _ => return Err(bad("header field of unknown type")),
         }
     }
     buffer.drain(..start + body);
@@ -232,7 +232,7 @@ impl Bus {
                     return Ok(self.buffer.drain(..end + 2).collect::<Vec<u8>>());
                 }
                 if self.buffer.len() > 4096 {
-                    return Err(bad("a line without end"));
+                    return Err(bad("unterminated line"));
                 }
                 self.fill().await?;
             }

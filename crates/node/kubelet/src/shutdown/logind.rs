@@ -60,7 +60,7 @@ impl Logind {
     pub(super) async fn inhibit(&mut self) -> io::Result<OwnedFd> {
         let words = ["shutdown", "kubelet", "Kubelet needs time to handle node shutdown", "delay"];
         let mut answer = self.0.call(LOGIND, "Inhibit", &words.map(Argument::Text)).await?;
-        answer.fds.pop().ok_or_else(|| io::Error::other("logind gave no descriptor"))
+        answer.fds.pop().ok_or_else(|| io::Error::other("logind returned no file descriptor"))
     }
 
     /// Asks to be told of shutdowns.

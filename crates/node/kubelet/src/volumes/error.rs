@@ -43,7 +43,7 @@ impl SetupError {
 /// Why a volume operation failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
-    #[error("the pod is ending")]
+    #[error("the pod is terminating")]
     PodTerminating,
     #[error("no volume plugin matched volume {0:?}")]
     NoPlugin(String),

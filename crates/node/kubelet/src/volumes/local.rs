@@ -43,7 +43,7 @@ fn make(root: &Path, name: &str, path: &Path) -> io::Result<()> {
 /// Removes the directory of a volume with all that is in it.
 pub(crate) fn remove(root: &Path, name: &str) -> io::Result<()> {
     let Some(path) = place(root, name) else {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "not the name of a volume"));
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "invalid volume name"));
     };
     // A partly removed directory must not pass for a volume. It is moved into a directory of the node's own, which
     // accepts its entries whatever quotas a container has given them.

@@ -61,7 +61,7 @@ pub(crate) fn share(root: &Path) -> Result<(), MountError> {
     let mounted = below(root);
     if mounted.iter().any(|path| path != root) {
         // Those mounts would be hidden, and keep their directories from being removed.
-        let source = io::Error::other("something is mounted below it already");
+        let source = io::Error::other("it already contains mount points");
         return Err(MountError { what: "share mounts of", path: root.to_owned(), source });
     }
     if mounted.is_empty() {

@@ -11,7 +11,7 @@ pub(crate) enum Error {
     EmptyAllocation { resource: String },
     #[error("device plugin PreStartContainer rpc failed with err: {0}")]
     PreStart(#[source] isopod_plugin_api::Error),
-    #[error("record of devices of {resource}: {source}")]
+    #[error("failed to decode the checkpointed allocation of {resource}: {source}")]
     DecodeAllocation { resource: String, source: prost::DecodeError },
     #[error("fetch ResourceClaim {namespace}/{name} referenced by pod {namespace}/{pod}: {source}")]
     GetClaim { namespace: String, name: String, pod: String, source: Box<kube::Error> },
@@ -21,7 +21,7 @@ pub(crate) enum Error {
     ClaimNotReserved { namespace: String, name: String, pod: String },
     #[error("ResourceClaim {namespace}/{name} is not allocated")]
     ClaimNotAllocated { namespace: String, name: String },
-    #[error("the container names claims that the pod does not have")]
+    #[error("the container refers to resource claims that the pod does not have")]
     UnknownClaim,
     #[error("the devices of ResourceClaim {0} are not prepared")]
     ClaimNotPrepared(String),
@@ -33,7 +33,7 @@ pub(crate) enum Error {
     Unprepare { driver: String, source: Box<Self> },
     #[error("DRA driver {0} is not registered")]
     DriverNotRegistered(String),
-    #[error("claim {namespace}/{name}: no answer")]
+    #[error("claim {namespace}/{name}: no response from the driver")]
     ClaimSkipped { namespace: String, name: String },
     /// The driver reported this error for one claim.
     #[error("claim {namespace}/{name}: {message}")]

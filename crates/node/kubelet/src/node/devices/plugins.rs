@@ -166,7 +166,7 @@ async fn follow(devices: &Devices, name: &str, turn: u64, socket: &Socket) -> St
     loop {
         match lists.next::<ListAndWatchResponse>().await {
             Ok(Some(list)) => devices.take_list(name, turn, list),
-            Ok(None) => return "the list ended".to_owned(),
+            Ok(None) => return "the ListAndWatch stream ended".to_owned(),
             Err(error) => return error.to_string(),
         }
     }
