@@ -1,7 +1,7 @@
 //! Runs file system calls that may hang outside the async runtime's worker threads.
 
-/// Does what reaches into a volume, or for a path of the node, on a thread of its own: a disk or a file server may keep
-/// it waiting for ever, and then only the pod that asked is to wait.
+/// Runs an operation on a volume or host path on a blocking thread. A disk or file server may hang indefinitely, which
+/// must block only the pod concerned.
 pub(crate) async fn run<T, E>(work: impl FnOnce() -> Result<T, E> + Send + 'static) -> Result<T, E>
 where
     T: Send + 'static,

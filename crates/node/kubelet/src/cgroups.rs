@@ -20,15 +20,15 @@ const ROOT: &str = "/sys/fs/cgroup";
 const SWAP: &str = "memory.swap.max";
 const V1: [&str; 4] = ["cpu", "memory", "pids", "cpuset"];
 
-/// How this machine has its cgroups.
+/// The machine's cgroup version and mount points.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Layout {
-    /// Root directory by controller; several names may lead to one directory.
+    /// Root directory by controller. Several controllers may share a directory.
     V1(BTreeMap<&'static str, PathBuf>),
     V2(PathBuf),
 }
 
-/// The cgroups that this kubelet makes.
+/// The cgroups that this kubelet manages.
 #[derive(Clone, Debug)]
 pub(crate) struct Cgroups {
     layout: Layout,
@@ -37,7 +37,7 @@ pub(crate) struct Cgroups {
 }
 
 impl Cgroups {
-    /// Finds out how the machine has its cgroups; `base` is the cgroup to live below.
+    /// Detects the cgroup layout. `base` is the parent of the kubelet's cgroups.
     pub(crate) fn detect(base: &str, pids: i64) -> Self {
         let root = Path::new(ROOT);
         let layout = if root.join("cgroup.controllers").exists() {
@@ -53,9 +53,8 @@ impl Cgroups {
         matches!(self.layout, Layout::V2(_))
     }
 
-    /// Files of version 2 that a container's cgroup gets beyond its limits: the kernel ends its processes together when
-    /// memory runs out, unless one at a time is wanted, and half of a container is no container that restarts; and how much
-    /// it may swap.
+    /// Extra cgroup v2 settings of a container: its swap limit, and `memory.oom.group` unless `singleProcessOOMKill` is
+    /// set, because a partly killed container is not restarted.
     pub(crate) fn unified(
         &self,
         single_process_oom_kill: Option<bool>,
@@ -70,14 +69,14 @@ impl Cgroups {
         if single_process_oom_kill != Some(true) {
             out.insert("memory.oom.group".to_owned(), "1".to_owned());
         }
-        // A kernel that does not count swap has no such file.
+        // The file is missing if swap accounting is disabled.
         if self.dirs(cgroup::ROOT).iter().any(|(_, dir)| dir.join(SWAP).exists()) {
             out.insert(SWAP.to_owned(), swap_bytes.to_string());
         }
         out
     }
 
-    /// The name of a pod's cgroup, as the runtime is given it.
+    /// The pod's cgroup parent, as passed to the runtime.
     pub(crate) fn name(&self, pod: &Pod) -> String {
         format!("{}{}", self.base, cgroup::of_pod(pod))
     }
@@ -86,7 +85,7 @@ impl Cgroups {
         self.paths(&format!("{}{name}", self.base))
     }
 
-    /// The directories of a group that need not be below the kubelet's.
+    /// The directories of a cgroup, which need not be below the kubelet's cgroup root.
     fn paths(&self, path: &str) -> Vec<(&'static str, PathBuf)> {
         let relative = path.trim_start_matches('/');
         match &self.layout {
@@ -95,7 +94,7 @@ impl Cgroups {
         }
     }
 
-    /// Makes the cgroups above pods'.
+    /// Creates the parent cgroups of pods.
     pub(crate) fn set_up(&self) -> io::Result<()> {
         for name in [cgroup::ROOT, "/kubepods/burstable", "/kubepods/besteffort"] {
             self.make(name)?;
@@ -103,12 +102,12 @@ impl Cgroups {
         self.write("/kubepods/besteffort", &Limits { shares: cgroup::shares(0), ..Limits::default() })
     }
 
-    /// Holds all pods together to these amounts.
+    /// Limits the `kubepods` cgroup to these amounts.
     pub(crate) fn hold_pods(&self, amounts: &Amounts) -> io::Result<()> {
         hold(self.dirs(cgroup::ROOT), amounts)
     }
 
-    /// Holds a group that somebody else has made to these amounts.
+    /// Limits a cgroup that the kubelet does not own to these amounts.
     pub(crate) fn hold_other(&self, path: &str, amounts: &Amounts) -> io::Result<()> {
         let dirs = self.paths(path);
         if dirs.iter().any(|(_, dir)| !dir.is_dir()) {
@@ -117,23 +116,22 @@ impl Cgroups {
         hold(dirs, amounts)
     }
 
-    /// What all pods together may use of memory, and what they use without what the kernel can drop; nothing where there
-    /// is no limit.
+    /// The memory limit and working set of the `kubepods` cgroup; `None` if it has no limit.
     pub(crate) fn memory_of_pods(&self) -> Option<(u64, u64)> {
         let dir = self.memory(&format!("{}{}", self.base, cgroup::ROOT))?;
-        // Without a limit there is `max`, or a number that no machine has.
+        // An unlimited cgroup has `max` or a huge number.
         let limit = if self.is_v2() { "memory.max" } else { "memory.limit_in_bytes" };
         let limit = number(&dir, limit).filter(|bytes| *bytes < 1 << 60)?;
         Some((limit, self.working_set(&dir)?))
     }
 
-    /// Where a group's memory is counted.
+    /// The directory with a cgroup's memory controller files.
     fn memory(&self, path: &str) -> Option<PathBuf> {
         let dirs = self.paths(path).into_iter();
         dirs.filter(|(name, _)| ["memory", "unified"].contains(name)).map(|(_, dir)| dir).next()
     }
 
-    /// Memory in use without what the kernel can drop.
+    /// The working set: memory usage minus what the kernel can reclaim.
     fn working_set(&self, dir: &Path) -> Option<u64> {
         let (usage, inactive) = match self.is_v2() {
             true => ("memory.current", "inactive_file"),
@@ -194,8 +192,7 @@ impl Cgroups {
         Ok(())
     }
 
-    /// Makes the cgroup of a pod, with its limits.
-    /// One `with_own_cpus` is not held up on them.
+    /// Creates a pod's cgroup with its limits. A pod `with_own_cpus` (exclusive CPUs) gets no CFS quota.
     pub(crate) fn create(&self, pod: &Pod, with_own_cpus: bool) -> io::Result<()> {
         let name = cgroup::of_pod(pod);
         self.make(&name)?;
@@ -212,7 +209,7 @@ impl Cgroups {
         Ok(())
     }
 
-    /// Gives the cgroup of a pod other limits, but never less memory than it uses, for which the kernel would kill.
+    /// Changes the limits of a pod's cgroup. Refuses a memory limit below current usage, which would cause an OOM kill.
     pub(crate) fn resize(&self, pod: &Pod, limits: &Limits) -> io::Result<()> {
         let (name, limit) = (cgroup::of_pod(pod), limits.memory_bytes);
         let used = self.memory(&self.name(pod)).and_then(|dir| self.working_set(&dir)).unwrap_or(0);
@@ -223,7 +220,7 @@ impl Cgroups {
         self.write(&name, limits)
     }
 
-    /// Gives a class's cgroup the weight of what its pods ask for together.
+    /// Sets the CPU weight of a QoS class's cgroup from the sum of its pods' requests.
     pub(crate) fn weigh<'a>(&self, pods: impl Iterator<Item = &'a Pod>) {
         let milli: i64 = pods
             .filter(|p| resources::qos_of(p) == "Burstable")
@@ -235,7 +232,7 @@ impl Cgroups {
         }
     }
 
-    /// Removes the cgroup of a pod, with what a runtime left below it. Processes in it are gone by then.
+    /// Removes a pod's cgroup and any child cgroups that the runtime left. Its processes have exited by then.
     pub(crate) fn remove(&self, pod: &Pod) -> io::Result<()> {
         for (_, dir) in self.dirs(&cgroup::of_pod(pod)) {
             remove(&dir)?;
@@ -243,7 +240,7 @@ impl Cgroups {
         Ok(())
     }
 
-    /// Removes cgroups of pods that `known` does not know.
+    /// Removes the cgroups of pods for which `known` is false.
     pub(crate) fn remove_orphans(&self, known: impl Fn(&str) -> bool) {
         for class in [cgroup::ROOT, "/kubepods/burstable", "/kubepods/besteffort"] {
             for (_, dir) in self.dirs(class) {
@@ -261,7 +258,7 @@ impl Cgroups {
     }
 }
 
-/// A value of a file with a name and a number on each line.
+/// Reads one value from a flat keyed cgroup file.
 fn field(text: &str, name: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.trim().parse().ok())
 }
@@ -270,13 +267,13 @@ fn number(dir: &Path, file: &str) -> Option<u64> {
     fs::read_to_string(dir.join(file)).ok()?.trim().parse().ok()
 }
 
-/// The files by which a group is held to amounts.
+/// The cgroup files and values that enforce the amounts.
 fn held(controller: &str, amounts: &Amounts) -> Vec<(String, String)> {
     let file = |name: &str, file: &str, value: &dyn Fn(i64) -> i64| {
         amounts.get(name).map(|amount| (file.to_owned(), value(*amount).to_string()))
     };
     let same = |amount| amount;
-    // Huge pages cannot be set apart, and their number may grow while pods run.
+    // Huge pages cannot be reserved, and their number may grow while pods run.
     let list = match controller {
         "cpu" => vec![file("cpu", "cpu.shares", &cgroup::shares)],
         "memory" => vec![file("memory", "memory.limit_in_bytes", &same)],
@@ -294,7 +291,7 @@ fn held(controller: &str, amounts: &Amounts) -> Vec<(String, String)> {
 fn hold(dirs: Vec<(&'static str, PathBuf)>, amounts: &Amounts) -> io::Result<()> {
     for (controller, dir) in dirs {
         for (file, value) in held(controller, amounts) {
-            // Version 2 would kill what is over a new limit, where version 1 refuses it.
+            // cgroup v2 OOM-kills when a new limit is below usage, whereas v1 rejects the limit.
             let used = number(&dir, "memory.current").filter(|_| file == "memory.max").unwrap_or(0);
             if value.parse::<u64>().is_ok_and(|limit| used > limit) {
                 let text = format!("{used} bytes of memory are in use, more than {value}");
@@ -309,7 +306,7 @@ fn hold(dirs: Vec<(&'static str, PathBuf)>, amounts: &Amounts) -> io::Result<()>
 fn put(dir: &Path, file: &str, value: &str) -> io::Result<()> {
     let path = dir.join(file);
     match fs::write(&path, value) {
-        // A controller that the machine lacks limits nothing; the pod runs all the same.
+        // Without the controller the limit is not enforced, but the pod still runs.
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(e) => Err(io::Error::new(e.kind(), format!("write {value:?} to {}: {e}", path.display()))),
         Ok(()) => Ok(()),
@@ -318,7 +315,7 @@ fn put(dir: &Path, file: &str, value: &str) -> io::Result<()> {
 
 fn enable_controllers(parent: &Path) {
     for c in ["cpu", "memory", "pids", "cpuset", "io", "hugetlb"] {
-        // Each by itself, since one that is missing refuses them all.
+        // Enable controllers one by one, because a missing one fails the whole write.
         let _ = fs::write(parent.join("cgroup.subtree_control"), format!("+{c}"));
     }
 }
@@ -383,7 +380,7 @@ mod tests {
         fs::write(root.path().join("kubepods").join(SWAP), "max").unwrap();
         assert_eq!(swap().as_deref(), Some("7"));
         assert_eq!(of(Layout::V1(BTreeMap::new()), None), None);
-        // A machine that gives no memory controller has no such file.
+        // The file is missing without the memory controller.
         fs::write(root.path().join("cgroup.controllers"), "cpu pids\n").unwrap();
         assert_eq!(of(v2(), None), None);
     }

@@ -134,18 +134,18 @@ pub struct Config {
     pub node_status_report: Duration,
 }
 
-/// Where drivers and their manifests look for the kubelet's directory, as upstream has it.
+/// Upstream's kubelet root directory, which drivers and their manifests assume.
 pub(crate) const WELL_KNOWN_DIR: &str = "/var/lib/kubelet";
-/// What upstream has in that directory for pods and plugins.
+/// Upstream's subdirectories for pods and plugins.
 const SHARED_DIRS: [&str; 5] = ["device-plugins", "plugins", "plugins_registry", "pod-resources", "pods"];
 
-/// Where a path below the well-known directory leads, if the kubelet's is `data_dir`. What else the node has in the
-/// former stays in its place: pods may keep data of their own there.
+/// Maps a path below the well-known directory into `data_dir`. Other entries that exist in the well-known directory are
+/// not mapped, because pods may store their own data there.
 fn located(path: &Path, data_dir: &Path, is_there: impl Fn(&Path) -> bool) -> PathBuf {
     let Ok(rest) = path.strip_prefix(WELL_KNOWN_DIR) else { return path.to_owned() };
     let Some(first) = rest.components().next() else { return data_dir.to_owned() };
     let is_shared = SHARED_DIRS.iter().any(|name| first.as_os_str() == *name);
-    // The first part decides, so that all below it stays together, whether it is there yet or not.
+    // Only the first component decides, so that a whole subtree maps the same way whether or not its files exist yet.
     if !is_shared && is_there(&Path::new(WELL_KNOWN_DIR).join(first)) {
         return path.to_owned();
     }
@@ -153,8 +153,8 @@ fn located(path: &Path, data_dir: &Path, is_there: impl Fn(&Path) -> bool) -> Pa
 }
 
 impl Config {
-    /// Where a path leads that pods or plugins name: below the well-known directory lies that of this kubelet, wherever
-    /// it really is, so that drivers need not know.
+    /// Maps a path named by a pod or plugin from the well-known directory to this kubelet's root directory, so that
+    /// drivers need no configuration.
     pub(crate) fn locate(&self, path: &Path) -> PathBuf {
         located(path, &self.data_dir, Path::exists)
     }
@@ -208,7 +208,7 @@ impl Config {
         }
     }
 
-    /// Checks what would otherwise fail late and far from its cause. Fields are named as in upstream's
+    /// Validates settings that would otherwise fail late and far from their cause. Fields are named as in upstream's
     /// `KubeletConfiguration`.
     ///
     /// # Errors
@@ -248,7 +248,7 @@ impl Config {
         Ok(())
     }
 
-    /// All limits of eviction. Where pods are held to what is theirs, that must not run short either.
+    /// All eviction thresholds, including that on allocatable memory if node allocatable is enforced on pods.
     pub(crate) fn limits(&self) -> Vec<Threshold> {
         let all = self.eviction.thresholds.clone();
         if self.reserve.enforce_pods { thresholds::with_allocatable(all) } else { all }
@@ -278,7 +278,7 @@ mod tests {
             ("/var/lib/kubelet/pods", "/d/pods"),
             ("/var/lib/kubelet/plugins/x/csi.sock", "/d/plugins/x/csi.sock"),
             ("/var/lib/kubelet/device-plugins", "/d/device-plugins"),
-            // What the node has there is no business of the kubelet.
+            // Unrelated existing entries are not mapped.
             ("/var/lib/kubelet/mine", "/var/lib/kubelet/mine"),
             ("/var/lib/kubelet/mine/new", "/var/lib/kubelet/mine/new"),
             ("/var/lib/kubelet/none/x", "/d/none/x"),

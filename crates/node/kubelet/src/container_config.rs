@@ -45,7 +45,7 @@ pub(crate) enum Error {
     Fs(#[from] FsError),
 }
 
-/// What a container is made of besides the pod.
+/// The inputs of a container's configuration.
 pub(crate) struct Request<'a> {
     pub(crate) pod: &'a Pod,
     pub(crate) container: &'a Container,
@@ -54,11 +54,11 @@ pub(crate) struct Request<'a> {
     pub(crate) sandbox: &'a str,
     pub(crate) image: &'a ImageFacts,
     pub(crate) volumes: &'a MountedVolumes,
-    /// Id of the container whose processes are to be seen.
+    /// ID of the target container, whose PID namespace is joined.
     pub(crate) target_id: Option<String>,
 }
 
-/// Where a container's termination message lies on the node.
+/// The host path of a container's termination message.
 pub(crate) fn message_file(kubelet: &Kubelet, uid: &str, container: &str, attempt: u32) -> PathBuf {
     kubelet.config.pod_dir(uid).join("containers").join(container).join(attempt.to_string())
 }
@@ -68,10 +68,10 @@ pub(crate) fn log_path(container: &str, attempt: u32) -> String {
     format!("{container}/{attempt}.log")
 }
 
-/// The configuration.
+/// Builds the CRI configuration of a container.
 ///
 /// # Errors
-/// The text for a `CreateContainerConfigError`.
+/// The error is reported as `CreateContainerConfigError`.
 pub(crate) async fn make(kubelet: &Kubelet, r: &Request<'_>) -> Result<v1::ContainerConfig, Error> {
     let (pod, c) = (r.pod, r.container);
     security::verify_non_root(pod, c, r.image)?;
@@ -93,7 +93,7 @@ pub(crate) async fn make(kubelet: &Kubelet, r: &Request<'_>) -> Result<v1::Conta
     let projected: Vec<&Path> = projected.map(|(_, path)| path.as_path()).collect();
     nested::create_mount_points(&mounts, &projected).await?;
     for mount in &mut mounts {
-        // Files have the owners in the container that they have on the node.
+        // An ID-mapped mount, so that files have the same owners in the container as on the node.
         (mount.uid_mappings, mount.gid_mappings) = (users.uids.clone(), users.gids.clone());
     }
     let mut annotations = labels::annotations(pod, c, r.attempt);
@@ -104,7 +104,7 @@ pub(crate) async fn make(kubelet: &Kubelet, r: &Request<'_>) -> Result<v1::Conta
     let mut context = security::container(pod, c, r.image, r.target_id.clone(), users, by_default);
     security::locate_seccomp(&mut context, &kubelet.config.data_dir, crate::config::WELL_KNOWN_DIR.as_ref());
     let user_image = c.image.clone().unwrap_or_default();
-    // Last, since `$(HOSTNAME)` is the runtime's to know, in these containers as in others.
+    // Set last, so that `$(HOSTNAME)` is not expanded, as in containers where the runtime sets it.
     let node = nix::unistd::gethostname().map_err(Error::Hostname)?;
     hosts::set_variable(pod, &mut env, &node.to_string_lossy());
     Ok(v1::ContainerConfig {
@@ -151,7 +151,7 @@ pub(crate) fn limits(kubelet: &Kubelet, pod: &Pod, c: &Container) -> v1::LinuxCo
     let swap = if may_swap { cgroup::swap_bytes(pod, c, memory, total()) } else { 0 };
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let (cpuset_cpus, cpuset_mems) = kubelet.placement.sets(uid, &c.name);
-    // Who has CPUs of its own is not to be held up on them.
+    // Containers with exclusive CPUs get no CFS quota.
     let is_held = l.quota_us > 0 && kubelet.placement.own_cpus(uid, &c.name).is_empty();
     v1::LinuxContainerResources {
         cpuset_cpus,
@@ -195,7 +195,7 @@ fn mounts(
     Ok(out)
 }
 
-/// Volumes that the container gets as devices.
+/// The container's raw block volumes.
 fn devices(r: &Request<'_>) -> Result<Vec<v1::Device>, Error> {
     let list = r.container.volume_devices.iter().flatten().map(|d| {
         let path = r.volumes.devices.get(&d.name);
@@ -211,7 +211,7 @@ fn devices(r: &Request<'_>) -> Result<Vec<v1::Device>, Error> {
     list.collect()
 }
 
-/// What host paths that ask for a type are at this moment: the runtime mounts nothing else in their place.
+/// The current identities of typed `hostPath` volumes. The runtime refuses to mount anything else in their place.
 async fn identities(r: &Request<'_>) -> Result<Option<(String, String)>, Error> {
     let mut asked = Vec::new();
     for m in r.container.volume_mounts.iter().flatten() {
@@ -237,7 +237,7 @@ async fn identities(r: &Request<'_>) -> Result<Option<(String, String)>, Error> 
     Ok(Some((isopod_cri::MOUNT_IDENTITIES.to_owned(), text)))
 }
 
-/// A mount of what is the pod's alone: the runtime gives it the pod's SELinux label.
+/// A mount that only this pod uses, which the runtime relabels with the pod's SELinux label.
 fn plain(host: PathBuf, container_path: String, readonly: bool) -> v1::Mount {
     v1::Mount {
         container_path,
@@ -334,7 +334,7 @@ fn image_mount(m: &VolumeMount, image: &str, sub_path: &str) -> v1::Mount {
     }
 }
 
-/// Volumes whose content is the kubelet's: a container's write would be lost or would mislead.
+/// Whether the kubelet writes the volume's content, so that a container's writes would be lost or misleading.
 fn is_read_only_kind(pod: &Pod, volume: &str) -> bool {
     spec::of(pod).volumes.iter().flatten().any(|v| {
         v.name == volume
@@ -345,7 +345,7 @@ fn is_read_only_kind(pod: &Pod, volume: &str) -> bool {
     })
 }
 
-/// Writes the pod's hosts file and answers where it lies.
+/// Writes the pod's hosts file and returns its path.
 fn etc_hosts(kubelet: &Kubelet, pod: &Pod) -> Result<PathBuf, Error> {
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let path = kubelet.config.pod_dir(uid).join("etc-hosts");

@@ -58,11 +58,11 @@ struct Entry {
     registrytoken: String,
 }
 
-/// Credentials, and whose they are.
+/// Registry credentials and their source.
 #[derive(Clone)]
 pub(crate) struct Credential {
     pub(crate) auth: AuthConfig,
-    /// `None`: those of any pod on the node.
+    /// `None` for credentials that every pod on the node may use.
     pub(crate) source: Option<Source>,
 }
 
@@ -71,7 +71,7 @@ pub(crate) struct Credential {
 pub(crate) struct Keyring(Vec<(String, Credential)>);
 
 impl Keyring {
-    /// Adds those of a secret; what cannot be read adds nothing.
+    /// Adds the credentials of an image pull Secret. Unreadable content is ignored.
     pub(crate) fn add(&mut self, secret: &Secret) {
         let data = |key: &str| secret.data.as_ref().and_then(|d| d.get(key)).map(|v| v.0.as_slice());
         let entries = match secret.type_.as_deref() {
@@ -98,11 +98,11 @@ impl Keyring {
 
     fn extend(&mut self, credentials: impl Iterator<Item = (String, Credential)>) {
         self.0.extend(credentials);
-        // The most specific first: what another one begins with comes after it.
+        // Most specific first: a prefix sorts after the keys that extend it.
         self.0.sort_by(|(a, _), (b, _)| b.cmp(a));
     }
 
-    /// The credentials that fit an image.
+    /// The credentials that match an image.
     pub(crate) fn find(&self, image: &Reference) -> Vec<Credential> {
         self.0.iter().filter(|(place, _)| fits(place, image)).map(|(_, c)| c.clone()).collect()
     }
@@ -126,14 +126,14 @@ fn auth(e: &Entry) -> AuthConfig {
     out
 }
 
-/// What tells credentials apart without saying them.
+/// A hash that identifies credentials without revealing them.
 fn hash(auth: &AuthConfig) -> String {
     let parts = [&auth.username, &auth.password, &auth.identity_token, &auth.registry_token];
     let text = serde_json::to_string(&parts).expect("text becomes JSON");
     format!("{:x}", Sha256::digest(text))
 }
 
-/// A key as host and path: without scheme, and without the version of the registry's interface.
+/// Normalizes a key to host and path, without the scheme and the registry API version.
 fn place(key: &str) -> String {
     let key = key.strip_prefix("https://").or_else(|| key.strip_prefix("http://")).unwrap_or(key);
     let (host, path) = key.split_once('/').unwrap_or((key, ""));
@@ -152,7 +152,7 @@ fn place(key: &str) -> String {
     if path.is_empty() { host.to_owned() } else { format!("{host}/{path}") }
 }
 
-/// Whether credentials are for an image: by host, label by label, and by the beginning of the path.
+/// Whether a key matches an image: the host label by label, and the path by prefix.
 fn fits(place: &str, image: &Reference) -> bool {
     let (host, path) = place.split_once('/').unwrap_or((place, ""));
     let split = |host: &str| match host.rsplit_once(':') {
@@ -166,7 +166,7 @@ fn fits(place: &str, image: &Reference) -> bool {
         && image.repository.starts_with(path)
 }
 
-/// Whether a label is what a pattern says, in which `*` stands for any characters.
+/// Whether a DNS label matches a pattern in which `*` matches any characters.
 fn matches(pattern: &str, label: &str) -> bool {
     let mut pieces = pattern.split('*');
     let Some(mut rest) = label.strip_prefix(pieces.next().unwrap_or_default()) else { return false };
@@ -178,11 +178,11 @@ fn matches(pattern: &str, label: &str) -> bool {
     rest.ends_with(last)
 }
 
-/// Reads an image's name, and gives it a tag where it has neither tag nor digest. The rest stays as the user wrote it, so
-/// that a runtime may complete it in its own way.
+/// Parses an image name and adds the default tag if it has neither tag nor digest. The rest is unchanged, so that the
+/// runtime can apply its own defaults.
 ///
 /// # Errors
-/// The text for an `InvalidImageName`.
+/// The error is reported as `InvalidImageName`.
 pub(crate) fn reference(image: &str) -> Result<(Reference, String), InvalidImageName> {
     let read =
         Reference::parse(image).map_err(|source| InvalidImageName { image: image.to_owned(), source })?;

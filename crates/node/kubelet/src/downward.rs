@@ -106,8 +106,8 @@ fn quote(text: &str) -> String {
     out
 }
 
-/// The value of a resource of a container, divided by the selector's divisor and rounded up. A limit that is
-/// not set is what the node can give.
+/// The value of a container resource, divided by the selector's divisor and rounded up. An unset limit defaults to node
+/// allocatable.
 pub(crate) fn resource(
     selector: &ResourceFieldSelector,
     pod: &Pod,

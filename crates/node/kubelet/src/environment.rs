@@ -32,13 +32,13 @@ pub(crate) enum Error {
     Downward(#[from] downward::Error),
 }
 
-/// Longest file that variables are taken from: as much as a ConfigMap may hold.
+/// Size limit of an env file, the same as that of a ConfigMap.
 const ENV_FILE_MAX: u64 = 1 << 20;
 
-/// Name and value pairs for the container.
+/// The container's environment variables.
 ///
 /// # Errors
-/// The text for the event and the container's status.
+/// The message is shown in an event and in the container status.
 pub(crate) async fn of(
     kubelet: &Kubelet,
     pod: &Pod,
@@ -88,7 +88,7 @@ pub(crate) async fn of(
     Ok(env.into_pairs())
 }
 
-/// Variables of the Services of the namespace, and of the API server's always.
+/// Service environment variables for the pod's namespace. Those of the `kubernetes` Service are always included.
 fn service_variables(
     kubelet: &Kubelet,
     pod: &Pod,
@@ -141,7 +141,7 @@ async fn referred(
     Err(Error::UnsupportedSource(var.name.clone()))
 }
 
-/// The value that a file in a volume gives; none where it may lack the key and does.
+/// The value from an env file in a volume; `None` if an optional key is missing.
 fn from_file(f: &FileKeySelector, volumes: &MountedVolumes) -> Result<Option<String>, Error> {
     let volume = volumes.paths.get(&f.volume_name);
     let volume = volume.ok_or_else(|| Error::VolumeNotFound(f.volume_name.clone()))?;

@@ -23,9 +23,9 @@ use crate::kubelet::Kubelet;
 use crate::pods::PodShared;
 use crate::{labels, metrics};
 
-/// How often the node is looked at, as upstream does it.
+/// The monitoring interval, as upstream.
 const INTERVAL: Duration = Duration::from_secs(10);
-/// How long the end of an evicted pod is waited for before the node is looked at again.
+/// How long to wait for an evicted pod to terminate before checking the thresholds again.
 const CLEANUP: Duration = Duration::from_secs(30);
 
 /// Monitors node pressure until shutdown. Notifies `changed` when a condition changes.
@@ -51,7 +51,7 @@ pub(crate) async fn run(kubelet: Arc<Kubelet>, changed: Arc<Notify>) {
                 }
             } else if relief.as_ref().is_none_or(AbortOnDropHandle::is_finished) {
                 kubelet.node_event(true, "EvictionThresholdMet", format!("Attempting to reclaim {name}"));
-                // What pods keep on disk may take minutes to count, and memory may run short meanwhile.
+                // Measuring disk usage may take minutes, and memory pressure must be handled meanwhile.
                 let work = relieve_disk(kubelet.clone(), limit, all.clone());
                 relief = Some(AbortOnDropHandle::new(tokio::spawn(work)));
             }
@@ -74,7 +74,7 @@ async fn relieve_disk(kubelet: Arc<Kubelet>, limit: Threshold, all: Vec<Threshol
     evict_one(&kubelet, &limit, &seen, disks).await;
 }
 
-/// Room for bytes and for files is one condition of the node.
+/// Disk space and inodes share the `DiskPressure` condition.
 fn is_of_disk(resource: Resource) -> bool {
     matches!(resource, Resource::Disk | Resource::Inodes)
 }
@@ -83,7 +83,7 @@ fn is_of_images(signal: Signal) -> bool {
     matches!(signal, Signal::ImagefsAvailable | Signal::ImagefsInodesFree)
 }
 
-/// Evicts the pod that is first to go, and waits for its end. False if nobody may go.
+/// Evicts the highest-ranked pod and waits for it to terminate. Returns false if no pod can be evicted.
 async fn evict_one(kubelet: &Kubelet, limit: &Threshold, seen: &Observations, disks: Disks) -> bool {
     let (name, resource) = (limit.signal.name(), limit.signal.resource());
     let Some(found) = seen.get(&limit.signal) else { return false };
@@ -107,13 +107,13 @@ async fn evict_one(kubelet: &Kubelet, limit: &Threshold, seen: &Observations, di
     true
 }
 
-/// Whether a pod may be evicted. Static ones stay, as upstream: nothing would start them again.
+/// Whether a pod may be evicted. Static pods are not, as upstream, because nothing would recreate them.
 fn may_go(p: &PodShared) -> bool {
     !p.is_static && !p.view().over && evict::evictable(&p.pod())
 }
 
 fn end(kubelet: &Kubelet, p: &PodShared, signal: &str, message: String, grace_seconds: i64) {
-    // It may have ended while what others keep was counted.
+    // It may have terminated while disk usage was measured.
     if p.view().over {
         return;
     }
@@ -134,7 +134,7 @@ async fn container_stats(kubelet: &Kubelet) -> Vec<v1::ContainerStats> {
     stats.map(|s| s.stats).unwrap_or_default()
 }
 
-/// A pod, what it uses, and what its containers use, by name.
+/// A pod, its usage, and the usage of its containers by name.
 type PodUsage = (Arc<Pod>, i64, Vec<(String, i64)>);
 
 /// Usage per pod: memory from the runtime's stats, disk from all of the pod's local storage, PIDs from its cgroup.

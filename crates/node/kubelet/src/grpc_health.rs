@@ -77,7 +77,7 @@ mod tests {
     use hyper::service::service_fn;
     use hyper_util::rt::{TokioExecutor, TokioIo};
 
-    /// A server that answers every call with a message and a gRPC status.
+    /// A server that responds to every call with a message and a gRPC status.
     async fn serve(message: &'static [u8], status: &'static str) -> i32 {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();

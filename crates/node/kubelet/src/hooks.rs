@@ -28,10 +28,10 @@ pub(crate) enum Error {
     Address(#[from] http_call::AddressError),
 }
 
-/// Runs a hook to its end, or for `limit`.
+/// Runs a hook until it completes or `limit` expires.
 ///
 /// # Errors
-/// What went wrong.
+/// The hook failed or timed out.
 pub(crate) async fn run(
     kubelet: &Kubelet,
     pod: &Pod,
@@ -78,7 +78,7 @@ pub(crate) async fn run(
     }
 }
 
-/// Runs an HTTP hook; true if it had to do without TLS.
+/// Runs an HTTP hook. Returns true if it fell back from HTTPS to HTTP.
 async fn http(h: &HTTPGetAction, c: &Container, pod_ip: &str, limit: Duration) -> Result<bool, Failure> {
     let agent = "kube-lifecycle/1.36";
     let mut plain = h.clone();

@@ -46,28 +46,28 @@ impl std::fmt::Display for DialError {
     }
 }
 
-/// Most requests for one answer, as Go's client.
+/// The most requests in one redirect chain, as in Go's client.
 const REQUESTS_MAX: usize = 10;
 
-/// An answer.
+/// The response to a probe or hook.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct HttpResponse {
-    /// A redirect stands here only if it was not followed: it leads to another host, or nowhere.
+    /// A redirect status only if the redirect was not followed, because it leads to another host or has no target.
     pub(crate) status: u16,
     /// The beginning of its body.
     pub(crate) body: String,
 }
 
-/// Why there is no answer.
+/// Why there is no response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Failure {
-    /// The request could not be made, or its answer not be read: whether all is well is not known.
+    /// The request could not be built or the response not be read, so the target's health is unknown.
     #[error("{0}")]
     Unclear(String),
-    /// Whoever was asked did not answer.
+    /// The target did not respond.
     #[error("{0}")]
     Unanswered(String),
-    /// Where TLS was to be spoken, it is not.
+    /// The target responded to an HTTPS request with plain HTTP.
     #[error("{0}")]
     Plain(String),
 }
@@ -96,7 +96,7 @@ pub(crate) fn port(p: &IntOrString, c: &Container) -> Result<u16, AddressError> 
 /// Sends the request that the action describes.
 ///
 /// # Errors
-/// Why there is no answer, with the address.
+/// There is no response. The message includes the address.
 pub(crate) async fn get(
     action: &HTTPGetAction,
     c: &Container,
@@ -152,11 +152,11 @@ async fn follow(mut ask: HttpRequest<'_>, until: Instant) -> Result<HttpResponse
             .join(&location)
             .map_err(|e| Failure::Unanswered(format!("failed to parse Location header {location:?}: {e}")))?;
         if next.host_str() != ask.url.host_str() {
-            // Only the pod itself is asked: a redirect must not turn the kubelet into a proxy.
+            // Redirects to other hosts are not followed, so that the kubelet cannot be used as a proxy.
             return Ok(answer);
         }
         if Url::parse(&location).is_ok() {
-            // A relative one leaves the name that the server is called by as it is.
+            // A relative redirect keeps the `Host` header.
             ask.host = next[url::Position::BeforeHost..url::Position::AfterPort].to_owned();
         }
         ask.referer = Some(std::mem::replace(&mut ask.url, next));
@@ -164,7 +164,7 @@ async fn follow(mut ask: HttpRequest<'_>, until: Instant) -> Result<HttpResponse
     Err(Failure::Unanswered(format!("stopped after {REQUESTS_MAX} redirects")))
 }
 
-/// Connects by TCP, with Go's words for what clients see.
+/// Opens a TCP connection. Errors are worded as Go's, because users see them.
 pub(crate) async fn connect(host: &str, port: u16) -> Result<TcpStream, DialError> {
     let plain = host.trim_matches(['[', ']']);
     TcpStream::connect((plain, port)).await.map_err(|source| DialError {
@@ -179,7 +179,7 @@ mod tests {
     use super::*;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-    /// Serves each connection with the next answer; gives back what was asked.
+    /// Serves each connection with the next response, and returns the requests.
     async fn serve(answers: Vec<String>) -> (u16, tokio::task::JoinHandle<Vec<String>>) {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
@@ -213,7 +213,7 @@ mod tests {
         format!("HTTP/1.1 {head}\r\nContent-Length: {}\r\n\r\n{body}", body.len())
     }
 
-    /// What a client is sent through, and what it asked for.
+    /// Follows a chain of redirects and returns the requested paths.
     async fn paths(first: &str, locations: &[&str]) -> Vec<String> {
         let mut answers: Vec<_> =
             locations.iter().map(|l| answer(&format!("302 Found\r\nLocation: {l}"), "")).collect();
@@ -272,7 +272,7 @@ mod tests {
             (0..key.len()).step_by(2).map(|i| u8::from_str_radix(&key[i..i + 2], 16).unwrap()).collect();
         let provider = rustls::crypto::ring::default_provider();
         let key = provider.key_provider.load_private_key(key.try_into().unwrap()).unwrap();
-        // Not even a certificate: what webpki cannot read, such as one of version 1, is no worse.
+        // Not a certificate at all, which also covers those that webpki cannot parse, such as X.509 v1.
         let chain = vec![rustls_pki_types::CertificateDer::from_slice(b"no certificate").into_owned()];
         let certified = rustls::sign::CertifiedKey::new(chain, key);
         let resolver = std::sync::Arc::new(rustls::sign::SingleCertAndKey::from(certified));

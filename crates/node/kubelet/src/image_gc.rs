@@ -25,17 +25,17 @@ pub(crate) enum Error {
     Runtime(#[from] isopod_cri::Error),
 }
 
-/// How often the disk is looked at, as upstream does it.
+/// The garbage collection interval, as upstream.
 const INTERVAL: Duration = Duration::from_secs(300);
 
-/// What is remembered of an image.
+/// The usage history of an image.
 #[derive(Clone, Copy)]
 struct ImageUsageRecord {
     first: Timestamp,
     last_used: Timestamp,
 }
 
-/// Looks after images until shutdown.
+/// Collects unused images until shutdown.
 pub(crate) async fn run(cx: Arc<Context>) {
     let mut seen: HashMap<String, ImageUsageRecord> = HashMap::new();
     let mut timer = tokio::time::interval(INTERVAL);
@@ -93,7 +93,7 @@ async fn collect(
     Ok(())
 }
 
-/// Images that may go, the longest unused first.
+/// Images that may be removed, least recently used first.
 fn unused<'a>(
     images: &'a [v1::Image],
     seen: &HashMap<String, ImageUsageRecord>,
@@ -140,7 +140,7 @@ async fn in_use(cx: &Context) -> Result<HashSet<String>, Error> {
         if !c.image_id.is_empty() {
             out.insert(c.image_id.clone());
         }
-        // Some runtimes only tell the reference: its image is looked up.
+        // Some runtimes report only the image reference, so the ID is looked up.
         match crate::images::look_up(&*cx.service, &c.image_ref).await {
             Ok(Some(image)) => drop(out.insert(image.id)),
             _ => drop(out.insert(c.image_ref)),
@@ -149,7 +149,7 @@ async fn in_use(cx: &Context) -> Result<HashSet<String>, Error> {
     Ok(out)
 }
 
-/// Frees what can be freed, because the node is short of disk.
+/// Removes all unused images, because the node is under disk pressure.
 pub(crate) async fn free_all(cx: &Context) {
     let mut seen = HashMap::new();
     let age = cx.config.image_gc.minimum_age;
@@ -159,7 +159,7 @@ pub(crate) async fn free_all(cx: &Context) {
             seen.insert(i.id, ImageUsageRecord { first: long_ago, last_used: long_ago });
         }
     }
-    // Whether it was enough is seen at the next look at the disk.
+    // The next eviction check shows whether this was enough.
     let _ = collect(cx, &mut seen, Some(u64::MAX)).await;
 }
 
@@ -184,7 +184,7 @@ mod tests {
             images.push(image(id, pinned));
             seen.insert(id.to_owned(), ImageUsageRecord { first: at(first), last_used: at(last_used) });
         }
-        // It came after the last look.
+        // It appeared after the last check.
         images.push(image("unseen", false));
         let used = HashSet::from(["used".to_owned()]);
         let found = unused(&images, &seen, &used, at(1000), Duration::from_secs(120));

@@ -49,10 +49,10 @@ pub(crate) struct Kubelet {
     pub(crate) user_ranges: UserRanges,
     /// The Node as last written or seen.
     pub(crate) node: watch::Sender<Arc<Node>>,
-    /// The runtime's network can take pods.
+    /// The runtime reports `NetworkReady`.
     pub(crate) network_ready: watch::Sender<bool>,
     pub(crate) pressure: RwLock<Pressure>,
-    /// The machine is about to stop: no pod is taken any more.
+    /// The node is shutting down, and admits no more pods.
     pub(crate) stops: AtomicBool,
     /// Name and version of the runtime.
     pub(crate) runtime_version: (String, String),
@@ -95,7 +95,7 @@ impl Kubelet {
         self.events.node(warning, reason, text);
     }
 
-    /// Waits until the runtime's network can take pods, or the time is over. Answers whether it can.
+    /// Waits up to `limit` for the runtime's network, and returns whether it is ready.
     pub(crate) async fn wait_for_network(&self, limit: Duration) -> bool {
         let mut ready = self.network_ready.subscribe();
         let waited = tokio::time::timeout(limit, ready.wait_for(|r| *r)).await;

@@ -21,7 +21,7 @@ fn text(o: &Option<String>) -> String {
     o.clone().unwrap_or_default()
 }
 
-/// Labels of a sandbox: those of the pod, and who it is.
+/// The labels of a sandbox: the pod's labels and its identity.
 pub(crate) fn of_sandbox(pod: &Pod) -> Map {
     let mut out: Map = pod.metadata.labels.clone().unwrap_or_default();
     out.extend(identity(pod));

@@ -33,7 +33,7 @@ pub(crate) static RUNNING_PODS: LazyLock<IntGauge> = LazyLock::new(|| {
     register_int_gauge!("kubelet_running_pods", "Pods that have a running sandbox").expect(ONCE)
 });
 
-/// When pods were last begun to be ended for a shutdown of the machine, in seconds since 1970.
+/// Start of the last graceful node shutdown, in Unix seconds.
 pub(crate) static SHUTDOWN_START: LazyLock<Gauge> = LazyLock::new(|| {
     register_gauge!(
         "kubelet_graceful_shutdown_start_time_seconds",
@@ -41,7 +41,7 @@ pub(crate) static SHUTDOWN_START: LazyLock<Gauge> = LazyLock::new(|| {
     )
     .expect(ONCE)
 });
-/// When that was done; zero while it is under way.
+/// End of the last graceful node shutdown; zero while it is in progress.
 pub(crate) static SHUTDOWN_END: LazyLock<Gauge> = LazyLock::new(|| {
     register_gauge!(
         "kubelet_graceful_shutdown_end_time_seconds",
@@ -50,7 +50,7 @@ pub(crate) static SHUTDOWN_END: LazyLock<Gauge> = LazyLock::new(|| {
     .expect(ONCE)
 });
 
-/// Evictions by what the node was short of.
+/// Evictions by signal.
 pub(crate) static EVICTIONS: LazyLock<IntCounterVec> = LazyLock::new(|| {
     register_int_counter_vec!("kubelet_evictions", "Pods evicted, by signal", &["eviction_signal"])
         .expect(ONCE)
@@ -71,7 +71,7 @@ static USER_NAMESPACED_ERRORS: LazyLock<IntCounter> = LazyLock::new(|| {
     .expect(ONCE)
 });
 
-/// Counts a start of a pod with users of its own.
+/// Counts the start of a pod with a user namespace.
 pub(crate) fn user_namespaced_pod(started: bool) {
     USER_NAMESPACED.inc();
     if !started {
@@ -92,7 +92,7 @@ static CSI_CALLS: LazyLock<HistogramVec> = LazyLock::new(|| {
     register_histogram_vec!(opts, &labels).expect(ONCE)
 });
 
-/// Notes a call of a CSI driver.
+/// Records a CSI call.
 pub(crate) fn csi_call(driver: &str, method: &str, code: isopod_plugin_api::Code, took: Duration) {
     let code = if code == isopod_plugin_api::Code::Ok { "OK".to_owned() } else { format!("{code:?}") };
     CSI_CALLS.with_label_values(&[driver, method, &code]).observe(took.as_secs_f64());
@@ -109,7 +109,7 @@ static PLUGIN_ERRORS: LazyLock<IntCounterVec> = LazyLock::new(|| {
         .expect(ONCE)
 });
 
-/// Notes that a credential provider was asked.
+/// Records a run of a credential provider.
 pub(crate) fn credential_provider(name: &str, took: Duration, answered: bool) {
     PLUGIN_TIMES.with_label_values(&[name]).observe(took.as_secs_f64());
     if !answered {

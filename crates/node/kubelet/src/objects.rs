@@ -17,10 +17,10 @@ use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
-/// How long a reader waits for the first answer of the API server.
+/// How long a reader waits for the API server's first response.
 const FIRST_ANSWER: Duration = Duration::from_secs(10);
 
-/// What may be referred to.
+/// A kind that pods refer to: ConfigMap or Secret.
 pub(crate) trait Referable:
     Resource<DynamicType = (), Scope = NamespaceResourceScope>
     + Clone
@@ -47,11 +47,11 @@ impl Referable for Secret {
 
 #[derive(Clone, Debug)]
 enum State<K> {
-    /// No answer yet.
+    /// No response yet.
     Unknown,
     Missing,
     Present(Arc<K>),
-    /// The API server refuses or cannot be reached.
+    /// The request failed.
     Failed(String),
 }
 
@@ -77,7 +77,7 @@ pub(crate) type OnChange = Arc<dyn Fn(&str) + Send + Sync>;
 
 type Entries<K> = Arc<Mutex<HashMap<Key, Entry<K>>>>;
 
-/// All referred objects of one kind.
+/// A watch-based cache of the objects of one kind that pods refer to.
 pub(crate) struct Objects<K> {
     client: kube::Client,
     entries: Entries<K>,
@@ -119,7 +119,7 @@ impl<K: Referable> Objects<K> {
         entry.state.clone()
     }
 
-    /// Forgets what the pod referred to.
+    /// Drops a pod's references.
     pub(crate) fn release(&self, uid: &str) {
         self.entries.lock().retain(|_, entry| {
             entry.users.remove(uid);
@@ -143,7 +143,7 @@ async fn follow<K: Referable>(
             Ok(Some(object)) => State::Present(Arc::new(object)),
             Ok(None) => State::Missing,
             Err(error) => {
-                // What was read before stays good: the API server's absence must not hurt running pods.
+                // Keep the cached object, so that an API server outage does not affect running pods.
                 if matches!(*state.borrow(), State::Unknown | State::Failed(_)) {
                     state.send_replace(State::Failed(error.to_string()));
                 }

@@ -20,14 +20,14 @@ fn time(nanos: i64) -> Option<Timestamp> {
     (nanos > 0).then(|| Timestamp::from_nanosecond(i128::from(nanos)).ok()).flatten()
 }
 
-/// Remembers what cannot change any more: the end of a container.
+/// Caches the status of exited containers, which cannot change.
 #[derive(Default)]
 pub(crate) struct Observer {
     ended: HashMap<String, Container>,
 }
 
 impl Observer {
-    /// Asks the runtime for everything that it has of the pod.
+    /// Queries the runtime for the pod's sandboxes and containers.
     pub(crate) async fn observe(&mut self, kubelet: &Kubelet, uid: &str) -> Result<Observed, Error> {
         let label_selector = labels::selector(uid);
         let filter = v1::PodSandboxFilter {
@@ -131,8 +131,8 @@ fn convert(s: &v1::ContainerStatus, sandbox_id: &str) -> Container {
     }
 }
 
-/// The termination message: what the container wrote, the end of its log where it asks for that and failed,
-/// or what the runtime says.
+/// The termination message: the container's message file, the log tail on failure with `FallbackToLogsOnError`, or else
+/// the runtime's message.
 fn message(kubelet: &Kubelet, uid: &str, c: &Container, status: &v1::ContainerStatus) -> String {
     let file = container_config::message_file(kubelet, uid, &c.name, c.attempt);
     let mut text = clip(read_head(&file));
@@ -144,7 +144,7 @@ fn message(kubelet: &Kubelet, uid: &str, c: &Container, status: &v1::ContainerSt
     if text.is_empty() { status.message.clone() } else { text }
 }
 
-/// The first bytes of a file that a container wrote; it may be anything, so it is not read whole.
+/// Reads only the beginning of a file, because the container controls its size.
 fn read_head(path: &std::path::Path) -> Vec<u8> {
     let Ok(mut file) = fs::File::open(path) else { return Vec::new() };
     let mut out = Vec::new();

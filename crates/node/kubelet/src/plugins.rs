@@ -41,42 +41,42 @@ enum HandshakeError {
     Register(#[source] RegisterError),
 }
 
-/// How long a plugin may take to say who it is, and to hear what came of it.
+/// The timeouts of `GetInfo` and `NotifyRegistrationStatus`.
 const ANSWER: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(5));
-/// First and longest pause before a plugin that was not taken is asked again.
+/// Initial and maximum delay before a failed registration is retried.
 const RETRY: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(120));
 /// Sockets deeper than this are not looked for; drivers put theirs at the top.
 const DEPTH_MAX: usize = 4;
 
-/// A plugin, as it introduces itself.
+/// A plugin, as reported by `GetInfo`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Plugin {
     pub(crate) name: String,
-    /// Socket of its service, by the name that the plugin has for it.
+    /// The path of its service socket, as the plugin sees it.
     pub(crate) endpoint: PathBuf,
     pub(crate) versions: Vec<String>,
 }
 
-/// What looks after plugins of one type.
+/// The handler for plugins of one type.
 #[async_trait]
 pub(crate) trait Registrar: Send + Sync {
-    /// Takes a plugin into use. It may be in use already.
+    /// Registers a plugin, which may already be registered.
     ///
     /// # Errors
-    /// Why it is not, for the plugin to read.
+    /// The reason for the refusal, which is sent to the plugin.
     async fn register(&self, plugin: &Plugin) -> Result<(), RegisterError>;
 
-    /// The plugin is gone. It may never have been in use.
+    /// Deregisters a plugin, which may never have been registered.
     async fn deregister(&self, plugin: &Plugin);
 }
 
-/// By type.
+/// Handlers by plugin type.
 pub(crate) type Registrars = BTreeMap<&'static str, Arc<dyn Registrar>>;
 
-/// Device, inode and time of birth, as a number that no two sockets share.
+/// Device, inode and creation time, which identify a socket.
 type Identity = (u64, u64, i64, i64);
 
-/// Looks after all plugins that register in the directory, until it is dropped.
+/// Watches the directory and registers its plugins, until it is dropped.
 pub(crate) async fn follow(directory: PathBuf, registrars: Registrars) {
     let registrars = Arc::new(registrars);
     let mut tasks = JoinSet::new();
@@ -139,11 +139,11 @@ fn open(directory: &Path) -> std::io::Result<DirWatch> {
     DirWatch::new(directory, EVENTS)
 }
 
-/// Finds all sockets, and has the directories on the way watched before they are read.
+/// Finds all sockets. Each directory is watched before it is read.
 fn sockets(directory: &Path, changes: &DirWatch, depth: usize, found: &mut HashMap<PathBuf, Identity>) {
     for entry in std::fs::read_dir(directory).into_iter().flatten().filter_map(Result::ok) {
         let path = entry.path();
-        // One that is hidden is still being made.
+        // Hidden files are still being created.
         let hidden = entry.file_name().as_encoded_bytes().starts_with(b".");
         let Some(about) = std::fs::metadata(&path).ok().filter(|_| !hidden) else { continue };
         if about.file_type().is_socket() {
@@ -156,7 +156,7 @@ fn sockets(directory: &Path, changes: &DirWatch, depth: usize, found: &mut HashM
 
 type ActiveRegistration = Option<(Arc<dyn Registrar>, Plugin)>;
 
-/// Looks after the plugins that come and go at one path.
+/// Registers and deregisters the successive plugins at one socket path.
 async fn attend(path: PathBuf, mut state: watch::Receiver<Option<Identity>>, registrars: Arc<Registrars>) {
     while state.borrow_and_update().is_some() {
         let mut taken: ActiveRegistration = None;
@@ -164,7 +164,7 @@ async fn attend(path: PathBuf, mut state: watch::Receiver<Option<Identity>>, reg
             () = take(&path, &registrars, &mut taken) => return,
             left = state.changed() => left,
         };
-        // The kubelet ends, and the plugin does not.
+        // The kubelet is shutting down, so the plugin is not deregistered.
         if left.is_err() {
             return;
         }
@@ -175,7 +175,7 @@ async fn attend(path: PathBuf, mut state: watch::Receiver<Option<Identity>>, reg
     }
 }
 
-/// Registers a plugin, trying until that succeeds, and does not return.
+/// Registers a plugin, retrying until that succeeds. Never returns.
 async fn take(path: &Path, registrars: &Registrars, taken: &mut ActiveRegistration) {
     let mut pause = RETRY.0;
     while let Err(error) = introduce(path, registrars, taken).await {
@@ -199,7 +199,7 @@ async fn introduce(
         Some(registrar) => {
             let endpoint = if info.endpoint.is_empty() { path.to_owned() } else { info.endpoint.into() };
             let plugin = Plugin { name: info.name, endpoint, versions: info.supported_versions };
-            // Before it is in use: it may go while it is being registered.
+            // Recorded first, because the socket may disappear during registration.
             *taken = Some((registrar.clone(), plugin.clone()));
             let result = registrar.register(&plugin).await;
             if result.is_ok() {
@@ -224,7 +224,7 @@ mod tests {
     use isopod_testkit::plugin::{registrar, serve_plugin};
     use tokio::sync::mpsc;
 
-    /// Says what it is asked to do, and refuses the first plugin once.
+    /// Records its calls, and refuses the first plugin once.
     struct RecordingRegistrar(mpsc::Sender<String>, std::sync::atomic::AtomicBool);
 
     #[async_trait]
@@ -257,7 +257,7 @@ mod tests {
             let answer = registrar(kind, name, endpoint, &["1.0.0"], move |s| status.try_send(s).unwrap());
             serve_plugin(&registry.join(file), answer).unwrap()
         };
-        // Refused, told so, and asked again.
+        // Refused, notified, and retried.
         let first = serve("a-reg.sock", "CSIPlugin", "a", "/var/lib/kubelet/plugins/a/csi.sock");
         let refused = statuses.recv().await.unwrap();
         let text = "RegisterPlugin error -- plugin registration failed with err: \
@@ -265,7 +265,7 @@ mod tests {
         assert_eq!((refused.plugin_registered, refused.error.as_str()), (false, text));
         assert_eq!(told.recv().await.unwrap(), "+a /var/lib/kubelet/plugins/a/csi.sock");
         assert!(statuses.recv().await.unwrap().plugin_registered);
-        // One of an unknown type bothers nobody, nor does one that does not answer.
+        // Neither an unknown type nor an unresponsive plugin blocks others.
         let _other = serve("b.sock", "Toaster", "b", "");
         assert!(
             statuses.recv().await.unwrap().error.contains("no handler registered for plugin type: Toaster")
@@ -283,7 +283,7 @@ mod tests {
         drop(again);
         std::fs::remove_file(registry.join("a-reg.sock")).unwrap();
         assert_eq!(told.recv().await.unwrap(), "-a");
-        // The end of the kubelet is not that of its plugins.
+        // Stopping the kubelet does not deregister its plugins.
         following.abort();
         let _ = following.await;
         assert!(told.try_recv().is_err());

@@ -18,16 +18,16 @@ use crate::http_call::{self, Failure};
 use crate::kubelet::Kubelet;
 use crate::pods::name_of;
 
-/// A verdict of a probe.
+/// A change in the result of a probe.
 pub(crate) struct Verdict {
     pub(crate) container_id: String,
     pub(crate) kind: Kind,
     pub(crate) passed: bool,
 }
 
-/// How often a probe is tried that could not be run, as upstream.
+/// Attempts for a probe that could not be run, as upstream.
 const TRIES: u32 = 3;
-/// Verdicts waiting for the worker; more than one a probe of a pod is rare.
+/// Results queued for the worker. More than one per probe is rare.
 const QUEUE: usize = 64;
 
 /// The probe tasks of one pod.
@@ -42,8 +42,8 @@ impl Prober {
         (Self { tasks: HashMap::new(), tell }, told)
     }
 
-    /// Starts the probes that should run and stops those that should not. `over` says that the pod ends: then
-    /// only readiness is of interest.
+    /// Starts and stops probes to match the running containers. If the pod is terminating (`over`), only readiness
+    /// probes run.
     pub(crate) fn sync(
         &mut self,
         kubelet: &Arc<Kubelet>,
@@ -166,7 +166,7 @@ impl ProbeTask {
         self.kubelet.event(&self.pod, Some(&self.container.name), true, reason, text);
     }
 
-    /// Probes once, or a few times where nothing could be found out.
+    /// Runs the probe, and retries a few times if it could not be run.
     async fn tried(&self) -> Outcome {
         for _ in 1..TRIES {
             match self.once().await {
@@ -216,7 +216,7 @@ impl ProbeTask {
             timeout: i64::try_from(limit.as_secs()).unwrap_or(1),
         };
         let text = format!("command {:?} timed out after {}s", cmd.join(" "), limit.as_secs());
-        // The runtime ends the command at the limit; the margin only guards against one that does not.
+        // The runtime enforces the timeout. The margin only guards against one that does not.
         let guard = limit + Duration::from_secs(2);
         match tokio::time::timeout(guard, self.kubelet.runtime.exec_sync(request)).await {
             Ok(Ok(answer)) if answer.exit_code == 0 => Outcome::Success(None),

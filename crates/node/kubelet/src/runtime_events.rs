@@ -13,17 +13,17 @@ use crate::pods::orphans;
 
 const RETRY_MIN: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(5);
-/// How often lists are compared, as upstream does it.
+/// The relist interval, as in upstream's PLEG.
 const RELIST: Duration = Duration::from_secs(1);
 
-/// Follows the runtime until shutdown.
+/// Watches the runtime's container events until shutdown.
 pub(crate) async fn follow(kubelet: Arc<Kubelet>) {
     let mut pause = RETRY_MIN;
     loop {
         match kubelet.runtime.get_container_events(v1::GetEventsRequest {}).await {
             Ok(mut events) => {
                 pause = RETRY_MIN;
-                // What happened between two streams is not told by either.
+                // Events between two streams are lost, so resync all pods.
                 for p in kubelet.pods.list() {
                     p.change(|d| d.stale = true);
                 }
@@ -42,7 +42,7 @@ pub(crate) async fn follow(kubelet: Arc<Kubelet>) {
 fn dispatch(kubelet: &Arc<Kubelet>, event: &v1::ContainerEventResponse) {
     let status = event.pod_sandbox_status.as_ref();
     let Some(uid) = status.and_then(|s| s.metadata.as_ref()).map(|m| m.uid.as_str()) else {
-        // A runtime that does not say whose container it was: look at all.
+        // The event does not identify the pod, so resync all pods.
         for p in kubelet.pods.list() {
             p.change(|d| d.stale = true);
         }
@@ -58,7 +58,7 @@ fn dispatch(kubelet: &Arc<Kubelet>, event: &v1::ContainerEventResponse) {
     }
 }
 
-/// State by id, and the pod that it belongs to.
+/// The state and pod UID, by sandbox or container ID.
 type States = HashMap<String, (i32, String)>;
 
 async fn relist(kubelet: &Arc<Kubelet>) {

@@ -120,7 +120,7 @@ fn apparmor(pod: &Pod, c: &Container) -> Option<v1::SecurityProfile> {
     Some(v1::SecurityProfile { profile_type: kind as i32, localhost_ref })
 }
 
-/// Whether this machine's kernel holds processes to AppArmor's profiles.
+/// Whether AppArmor is enabled on this machine.
 pub(crate) fn has_apparmor() -> bool {
     let enabled = std::fs::read("/sys/module/apparmor/parameters/enabled");
     enabled.is_ok_and(|answer| answer.starts_with(b"Y"))
@@ -150,7 +150,7 @@ pub(crate) fn sandbox(pod: &Pod, users: v1::UserNamespace) -> v1::LinuxSandboxSe
         supplemental_groups,
         supplemental_groups_policy,
         privileged,
-        // The sandbox runs nothing but the pause process, which the default profile lets be.
+        // The sandbox runs only the pause process, which the default profile allows.
         seccomp: Some(seccomp(None, privileged, true)),
         ..v1::LinuxSandboxSecurityContext::default()
     }
@@ -203,10 +203,10 @@ pub(crate) fn container(
     }
 }
 
-/// Refuses to run as root what must not, as far as spec and image tell.
+/// Enforces `runAsNonRoot`, as far as the spec and the image determine the user.
 ///
 /// # Errors
-/// Upstream's text for the status.
+/// The container would run as root. Messages match upstream's.
 pub(crate) fn verify_non_root(pod: &Pod, c: &Container, image: &ImageFacts) -> Result<(), NonRootError> {
     let of_pod = spec::of(pod).security_context.as_ref();
     let own = c.security_context.as_ref();

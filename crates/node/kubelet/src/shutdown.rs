@@ -21,14 +21,14 @@ use crate::metrics;
 use crate::pods::PodShared;
 use logind::Logind;
 
-/// Pause before the bus is tried again: after it went away, and where there was none.
+/// Delays before reconnecting to D-Bus: after a disconnect, and when there is no bus.
 const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
-/// How long the API may take to hear of the end of pods before others follow.
+/// How long to wait for a group's statuses to be reported before terminating the next group.
 const REPORT: Duration = Duration::from_secs(2);
 /// File with the times of the last shutdown, below the kubelet's directory.
 const STATE: &str = "graceful_node_shutdown_state";
 
-/// When pods were last ended for a shutdown, in upstream's form.
+/// The times of the last graceful node shutdown, in upstream's format.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct State {
@@ -97,7 +97,7 @@ async fn follow(
     }
 }
 
-/// Ends all pods, the least important first.
+/// Terminates all pods, lowest priority first.
 async fn end_pods(kubelet: &Kubelet, changed: &Notify) {
     kubelet.node_event(false, "NodeShutdown", "Shutdown manager detected shutdown event".to_owned());
     kubelet.stops.store(true, Ordering::Relaxed);
@@ -128,7 +128,7 @@ async fn end_group(kubelet: &Kubelet, period: Period, pods: &[Arc<PodShared>]) {
     if !kubelet.pods.wait_released(pods, limit).await {
         tracing::warn!(priority = period.priority, "pods did not terminate within the shutdown grace period");
     }
-    // What holds the API may be among those who follow.
+    // The next group may include the API server itself.
     let rest = until.saturating_duration_since(Instant::now()).min(REPORT);
     kubelet.pods.wait_told(pods, rest).await;
 }

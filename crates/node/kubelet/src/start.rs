@@ -54,9 +54,9 @@ pub struct Dependencies {
     pub on_pod_cidr: PodCidrObserver,
 }
 
-/// How long to wait for the runtime to answer at start before it is tried again.
+/// The retry delay while waiting for the runtime at startup.
 const RUNTIME_RETRY: Duration = Duration::from_millis(200);
-/// How often the count of running pods is taken, and looked whether somebody still asks what they use.
+/// How often running pods are counted and idle cgroup stat files are closed.
 const COUNT: Duration = Duration::from_secs(30);
 
 /// Runs the kubelet until `shutdown`. Containers keep running afterwards.
@@ -212,7 +212,7 @@ pub fn run(
     })
 }
 
-/// Answers tools on the node, which have no certificate.
+/// Serves the unauthenticated health endpoints for tools on the node.
 fn health(path: &str) -> plain::Answer {
     let known = ["/healthz", "/healthz/ping", "/healthz/syncloop"].contains(&path);
     let (status, text) = if known { (200, "ok") } else { (404, "404 page not found\n") };
@@ -229,7 +229,7 @@ fn on_change(kubelet: std::sync::Weak<Kubelet>) -> OnChange {
 }
 
 fn make_directories(config: &Config) -> Result<(), Error> {
-    // Manifests of drivers expect the latter two in the first.
+    // Driver manifests expect these two in the kubelet's root directory.
     let (pods, plugins) = (config.data_dir.join("pods"), config.data_dir.join("plugins"));
     let own = [(&config.data_dir, 0o700), (&pods, 0o750), (&plugins, 0o750)];
     for (path, mode) in own.into_iter().chain([(&config.pod_log_dir, 0o755), (&config.run_dir, 0o755)]) {
@@ -242,7 +242,7 @@ fn make_directories(config: &Config) -> Result<(), Error> {
     Ok(())
 }
 
-/// What is known of who may use which image, completed by pulls that an earlier run did not see the end of.
+/// Opens the image pull records, and resolves the pull intents that an earlier run left.
 async fn image_access(
     config: &Config,
     images: &dyn ImageService,
@@ -253,13 +253,13 @@ async fn image_access(
     let access = ImageAccess::open(path, config.image_credentials.clone()).map_err(failed)?;
     match images.list_images(v1::ListImagesRequest::default()).await {
         Ok(list) => access.take_over(&list.images, clock.now()).map_err(failed)?,
-        // The intents stay, and so do their images closed.
+        // The intents stay, so their images still require a pull.
         Err(error) => tracing::warn!(%error, "failed to list images"),
     }
     Ok(access)
 }
 
-/// Name and version of the runtime, once it answers; `None` on shutdown.
+/// Waits for the runtime and returns its name and version; `None` on shutdown.
 async fn runtime_version(
     runtime: &dyn RuntimeService,
     shutdown: &CancellationToken,
@@ -276,18 +276,18 @@ async fn runtime_version(
     }
 }
 
-/// What runs for as long as the kubelet does.
+/// The kubelet's background tasks.
 #[derive(Default)]
 struct Tasks(JoinSet<()>);
 
 impl Tasks {
-    /// Boxed, since a task's machinery is compiled for each type of future.
+    /// Boxes the future, because the task code is instantiated for each future type.
     fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
         self.0.spawn(futures::FutureExt::boxed(task));
     }
 }
 
-/// What looks after plugins, by their type: new types are added here.
+/// The plugin handlers by type. New types are added here.
 fn registrars(kubelet: &Kubelet) -> Registrars {
     let volumes: Arc<dyn Registrar> = Arc::new(csi::Drivers::new(kubelet.csi.clone()));
     let devices: Arc<dyn Registrar> = Arc::new(DraDrivers(kubelet.devices.clone()));
@@ -345,7 +345,7 @@ fn background(
     });
 }
 
-/// Keeps the node at hand, and tells the network and the runtime of its address ranges.
+/// Caches the Node, and passes its pod CIDRs to the network and the runtime.
 fn follow_node(
     kubelet: &Arc<Kubelet>,
     informers: &Informers,

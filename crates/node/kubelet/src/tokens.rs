@@ -11,12 +11,12 @@ use kube::Api;
 use kube::api::PostParams;
 use parking_lot::Mutex;
 
-/// A token older than this is renewed however long it lives.
+/// A token older than this is renewed regardless of its expiry.
 const AGE_MAX: SignedDuration = SignedDuration::from_hours(24);
-/// Life of a token whose volume does not say.
+/// The lifetime of a token whose volume sets no `expirationSeconds`.
 const LIFE_DEFAULT_SECONDS: i64 = 3600;
 
-/// What tells tokens apart.
+/// The cache key of a token.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Key {
     uid: String,
@@ -25,11 +25,11 @@ struct Key {
     seconds: i64,
 }
 
-/// A token that was given.
+/// An issued token.
 #[derive(Clone)]
 pub(crate) struct CachedToken {
     pub(crate) token: String,
-    /// When to come for the next one.
+    /// When to renew it.
     pub(crate) renew_at: Timestamp,
     pub(crate) expires: Timestamp,
 }
@@ -46,7 +46,7 @@ impl Tokens {
         Self { client, clock, held: Mutex::default() }
     }
 
-    /// A token for the pod's service account, and when to come for the next one.
+    /// Returns a token for the pod's service account, and when to renew it.
     pub(crate) async fn get(
         &self,
         pod: &Pod,
@@ -56,7 +56,7 @@ impl Tokens {
         self.held(pod, audience, seconds).await.map(|held| (held.token, held.renew_at))
     }
 
-    /// The same, with when it ends.
+    /// Returns the cached or a new token, including its expiry.
     pub(crate) async fn held(
         &self,
         pod: &Pod,
@@ -102,11 +102,11 @@ impl Tokens {
     }
 }
 
-/// At 80 % of its life, or after a day.
+/// At 80 % of its lifetime, or after a day.
 fn renew_at(now: Timestamp, expires: Timestamp) -> Timestamp {
     let life = expires.duration_since(now);
     let wait = SignedDuration::from_secs(life.as_secs() * 4 / 5).min(AGE_MAX);
-    // A token that is born expired must not be asked for in a tight loop.
+    // A token that is already expired when issued must not cause a tight loop.
     now.checked_add(wait.max(SignedDuration::from_secs(10))).unwrap_or(Timestamp::MAX)
 }
 

@@ -21,14 +21,14 @@ use tokio_util::sync::CancellationToken;
 
 const PATH: &str = "/node-tunnel";
 const PROTOCOL: &str = "isopod-node-tunnel";
-/// The API server tells by which address it sees this node.
+/// The header in which the API server reports the address that it sees for this node.
 const SEEN_FROM: &str = "isopod-seen-from";
-/// When it is asked again whether a tunnel is needed: networks change.
+/// How often to check again whether a tunnel is needed, because networks change.
 const ASK_AGAIN: Duration = Duration::from_secs(5 * 60);
-/// Pauses after a failure, from the first to those after many.
+/// Initial and maximum retry delay.
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(60);
-/// Within that time a lost API server is noticed.
+/// Keepalive settings, which bound the time to detect a lost API server.
 const ALIVE_INTERVAL: Duration = Duration::from_secs(30);
 const ALIVE_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -37,9 +37,9 @@ const ALIVE_TIMEOUT: Duration = Duration::from_secs(15);
 pub enum Reached {
     /// At its address.
     Directly,
-    /// Through a tunnel alone.
+    /// Only through a tunnel.
     ByTunnel {
-        /// The address that this node has for the API server.
+        /// This node's address as the API server sees it.
         seen_from: Option<IpAddr>,
     },
 }
@@ -47,10 +47,10 @@ pub enum Reached {
 /// Why there is no tunnel.
 #[derive(Debug, thiserror::Error)]
 enum Error {
-    /// The API server cannot be asked.
+    /// The request to the API server failed.
     #[error("failed to request a tunnel from the API server")]
     Request(#[source] kube::Error),
-    /// It has none, or not yet.
+    /// The API server does not accept tunnels, or not yet.
     #[error("the API server refused the tunnel with status {0}")]
     Refused(StatusCode),
     /// The connection ended.
@@ -71,7 +71,7 @@ pub fn keep(
         let mut retry = RETRY_MIN;
         loop {
             let tried = async {
-                // Were it asked before the kubelet listens, the API server would take it for out of reach.
+                // If the kubelet is not listening yet, the API server would consider it unreachable.
                 let listens = TcpStream::connect(kubelet).await.is_ok();
                 match client().filter(|_| listens) {
                     Some(client) => open(&client, kubelet, &tell).await,
@@ -104,7 +104,7 @@ pub fn keep(
     })
 }
 
-/// Serves one tunnel to its end, if the API server wants one; answers when to ask again.
+/// Serves one tunnel until it ends, if the API server needs one. Returns the delay before the next request.
 async fn open(
     client: &kube::Client,
     kubelet: SocketAddr,

@@ -95,10 +95,10 @@ enum RecordError {
 const FILE: &str = "userns";
 /// Ranges begin and end at multiples of this.
 pub(crate) const UNIT: u32 = 1 << 16;
-/// The user whose subordinate ids are the pods'.
+/// The user whose subordinate IDs are allocated to pods.
 const USER: &str = "kubelet";
 
-/// Ids of the node.
+/// A range of host IDs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Range {
     first: u32,
@@ -115,7 +115,7 @@ impl Range {
     }
 }
 
-/// Who has which range.
+/// The allocated ranges, by pod UID.
 #[derive(Debug)]
 struct Ranges {
     space: Range,
@@ -129,14 +129,14 @@ impl Ranges {
         let firsts = (u64::from(self.space.first)..self.space.end()).step_by(self.per_pod as usize);
         let mut ranges = firsts.filter_map(|first| {
             let range = Range { first: u32::try_from(first).ok()?, count: self.per_pod };
-            // The last id of all means "none".
+            // The highest ID means "no ID" to the kernel.
             (range.end() <= self.space.end().min(u64::from(u32::MAX))).then_some(range)
         });
         ranges.find(|range| !self.taken.values().any(|taken| taken.meets(*range)))
     }
 }
 
-/// The line of the user in a file of subordinate ids.
+/// Parses the kubelet user's entry in `/etc/subuid` or `/etc/subgid`.
 fn subordinate(text: &str) -> Result<Option<Range>, SubidError> {
     let lines = text.lines().map(str::trim).filter(|line| !line.starts_with('#'));
     let mut own = lines.filter_map(|line| line.strip_prefix(USER)?.strip_prefix(':'));
@@ -149,7 +149,7 @@ fn subordinate(text: &str) -> Result<Option<Range>, SubidError> {
     Ok(Some(Range { first, count }))
 }
 
-/// The ids that pods may have, by upstream's rules.
+/// The IDs available for pods, validated by upstream's rules.
 fn space(subuid: &str, subgid: &str, per_pod: u32, max_pods: u32) -> Result<Range, SubidError> {
     let (uids, gids) = (subordinate(subuid)?, subordinate(subgid)?);
     if uids != gids {
@@ -172,7 +172,7 @@ fn space(subuid: &str, subgid: &str, per_pod: u32, max_pods: u32) -> Result<Rang
     Ok(range)
 }
 
-/// The file of a pod.
+/// The content of a pod's `userns` file.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Mappings {
@@ -216,12 +216,12 @@ fn write(path: &Path, range: Range) -> std::io::Result<()> {
 /// The ranges of this node's pods.
 pub(crate) struct UserRanges {
     pods_dir: PathBuf,
-    /// Or why there are none.
+    /// An error if the subordinate ID configuration is invalid.
     ranges: Result<Mutex<Ranges>, SubidError>,
 }
 
 impl UserRanges {
-    /// Reads what pods have from before.
+    /// Restores the ranges of existing pods.
     pub(crate) fn open(pods_dir: &Path, per_pod: u32, max_pods: u32) -> Self {
         let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
         let space = space(&text("/etc/subuid"), &text("/etc/subgid"), per_pod, max_pods);
@@ -246,7 +246,7 @@ impl UserRanges {
         Self { pods_dir: pods_dir.to_owned(), ranges }
     }
 
-    /// The range of a pod: what it has, or a free one.
+    /// Returns a pod's range, allocating one if it has none.
     fn take(&self, uid: &str) -> Result<Range, AllocateError> {
         let mut ranges = self.ranges.as_ref().map_err(Clone::clone)?.lock();
         if let Some(range) = ranges.taken.get(uid) {
@@ -259,7 +259,7 @@ impl UserRanges {
         Ok(range)
     }
 
-    /// The pod is gone, and so is its directory.
+    /// Frees the range of a pod whose directory was removed.
     pub(crate) fn release(&self, uid: &str) {
         if let Ok(ranges) = &self.ranges {
             ranges.lock().taken.remove(uid);
@@ -280,15 +280,15 @@ impl UserRanges {
     }
 }
 
-/// Whether the pod is to have users of its own.
+/// Whether the pod requests a user namespace (`hostUsers: false`).
 pub(crate) fn asked_for(pod: &Pod) -> bool {
     spec::of(pod).host_users == Some(false)
 }
 
-/// Whether the runtime can give a pod users of its own.
+/// Checks that the runtime handler supports user namespaces.
 ///
 /// # Errors
-/// Upstream's text, and the runtime's reason if it says one.
+/// Upstream's message, with the runtime's reason if it gives one.
 pub(crate) async fn check_runtime(runtime: &dyn RuntimeService, handler: &str) -> Result<(), Error> {
     let unsupported = || Unsupported { handler: handler.to_owned() };
     let status = runtime.status(v1::StatusRequest { verbose: true }).await;
@@ -322,10 +322,10 @@ mod tests {
         assert_eq!(r.free(), None);
         r.taken.remove("2");
         assert_eq!(r.free().unwrap().first, 2 * UNIT);
-        // A pod from when each had twice as many is in the way of two.
+        // A range allocated with twice the `idsPerPod` blocks two slots.
         r.taken = [("old".to_owned(), Range { first: UNIT, count: 2 * UNIT })].into();
         assert_eq!(r.free().unwrap().first, 3 * UNIT);
-        // The very last ids hold the one that means "none".
+        // The last range contains the invalid ID.
         let mut r = ranges(u32::MAX - 2 * UNIT + 1, 2);
         assert_eq!(r.free().unwrap().first, u32::MAX - 2 * UNIT + 1);
         r.taken.insert("a".to_owned(), r.free().unwrap());
@@ -369,7 +369,7 @@ mod tests {
         let mapping = format!(r#"[{{"hostId":{},"containerId":0,"length":65536}}]"#, a.first);
         assert_eq!(text, format!(r#"{{"uidMappings":{mapping},"gidMappings":{mapping}}}"#));
         fs::write(tmp.path().join("torn/userns"), "{").unwrap();
-        // More ids for each pod from now on: those that run keep theirs.
+        // Running pods keep their range when `idsPerPod` grows.
         let ranges = open(4 * UNIT);
         assert_eq!((ranges.take("a").unwrap(), ranges.take("b").unwrap()), (a, b));
         let c = ranges.take("c").unwrap();

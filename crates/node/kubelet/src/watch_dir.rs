@@ -10,7 +10,7 @@ use std::path::Path;
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 use tokio::net::unix::pipe::Receiver;
 
-/// Room for some dozens of events with names.
+/// Enough for a few dozen events with names.
 const BUFFER: usize = 4096;
 
 /// A watch on one path, or on several.
@@ -26,12 +26,12 @@ impl DirWatch {
         Ok(Self(Receiver::from_file_unchecked(file)?, inotify))
     }
 
-    /// Watches one more path, or the same again, which changes nothing.
+    /// Adds a path to the watch. Adding one twice has no effect.
     pub(crate) fn add(&self, path: &Path, flags: AddWatchFlags) -> io::Result<()> {
         Ok(self.1.add_watch(path, flags).map(drop)?)
     }
 
-    /// Waits for the next change, and takes what has come.
+    /// Waits for the next change, and consumes the pending events.
     pub(crate) async fn changed(&mut self) -> io::Result<()> {
         let mut buffer = [0; BUFFER];
         loop {
@@ -44,7 +44,7 @@ impl DirWatch {
         }
     }
 
-    /// Forgets changes that have come already.
+    /// Discards pending events.
     pub(crate) fn drain(&mut self) {
         let mut buffer = [0; BUFFER];
         while self.0.try_read(&mut buffer).is_ok() {}

@@ -46,7 +46,7 @@ pub fn connect(
     shutdown: CancellationToken,
 ) -> Result<Servers, Error> {
     let path = directory.join(FILE);
-    // That of another node is not taken for one's own.
+    // Ignore a certificate that was issued to another node.
     let own = |kept: &Certificate| {
         given.as_ref().is_none_or(|given| given.identity.common_name == kept.identity.common_name)
     };

@@ -8,19 +8,19 @@ use isopod_client::connect::ConnectError;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// A kubeconfig does not lead to the API server.
+    /// No API client can be built from a kubeconfig.
     #[error(transparent)]
     Connect(#[from] ConnectError),
-    /// A certificate or key cannot be used, or not be kept.
+    /// A certificate or key is invalid or cannot be stored.
     #[error(transparent)]
     Keys(#[from] isopod_pki::Error),
-    /// What a certificate or kubeconfig says makes no sense.
+    /// A certificate or kubeconfig is malformed.
     #[error("{0}")]
     Unusable(String),
-    /// There is no certificate to begin with.
+    /// There is no initial certificate.
     #[error("{path} contains no certificate")]
     Missing {
-        /// Where one is kept.
+        /// Where the certificate was expected.
         path: PathBuf,
     },
     /// A file that a kubeconfig names cannot be read.
@@ -28,31 +28,31 @@ pub enum Error {
     Read {
         /// The file.
         path: PathBuf,
-        /// What the kernel says.
+        /// The I/O error.
         #[source]
         source: std::io::Error,
     },
-    /// The API server does not answer as it should.
+    /// An API request failed.
     #[error("{operation}")]
     Api {
-        /// What it was asked for.
+        /// The failed operation.
         operation: &'static str,
-        /// What it says.
+        /// The client's error.
         #[source]
         source: kube::Error,
     },
-    /// The certificate request was turned down, or nobody has looked at it.
+    /// The CSR was denied, failed, or was not approved in time.
     #[error("request {request} {answer}")]
     NotIssued {
-        /// Its name.
+        /// The name of the CSR.
         request: String,
-        /// What became of it.
+        /// The outcome.
         answer: String,
     },
 }
 
 impl Error {
-    /// The message with those of all causes.
+    /// The message, followed by those of all its sources.
     pub(super) fn report(&self) -> String {
         let mut text = self.to_string();
         let mut cause = std::error::Error::source(self);

@@ -25,11 +25,11 @@ use tracing::{info, warn};
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-/// Part of a certificate's life after which it is renewed: random in this range, as upstream.
+/// The fraction of a certificate's lifetime after which it is rotated: random within this range, as upstream.
 const RENEW_AT: std::ops::Range<f64> = 0.7..0.9;
-/// How often it is looked whether that time has come, since the clock may be set.
+/// How often the rotation deadline is checked, because the wall clock may jump.
 const LOOK: Duration = Duration::from_secs(10 * 60);
-/// Pause after a failure, with a certificate at hand and without.
+/// Retry delays with and without a current certificate.
 const RETRY: Duration = Duration::from_secs(60);
 const RETRY_WITHOUT: Duration = Duration::from_secs(2);
 
@@ -81,13 +81,13 @@ impl Certificate {
         Ok(Certificate { identity, leaf, not_before, not_after })
     }
 
-    /// Reads what was kept in an earlier run.
+    /// Loads the certificate stored by an earlier run.
     fn kept(path: &Path, purpose: Purpose) -> Option<Self> {
         let text = std::fs::read_to_string(path).ok()?;
         Certificate::of(Leaf { certificate_pem: text.clone(), key_pem: text }, purpose).ok()
     }
 
-    /// When it is to be renewed.
+    /// The rotation deadline.
     fn due(&self) -> Timestamp {
         let life = self.not_after.duration_since(self.not_before).as_secs_f64();
         let part = SignedDuration::from_secs_f64(life * rand::rng().random_range(RENEW_AT));
@@ -95,7 +95,7 @@ impl Certificate {
     }
 }
 
-/// Of two certificates the one that lasts longer.
+/// Returns the certificate that expires later.
 fn newer(given: Option<Certificate>, kept: Option<Certificate>) -> Option<Certificate> {
     given.into_iter().chain(kept).max_by_key(|certificate| certificate.not_after)
 }
@@ -123,19 +123,19 @@ async fn exchanged(signers: &mut Signers) {
     }
 }
 
-/// One certificate that is kept good.
+/// Rotates one certificate.
 struct CertificateRotator {
     purpose: Purpose,
-    /// Whom it is to name.
+    /// The subject to request.
     identity: Identity,
-    /// Where it is kept.
+    /// Where the certificate is stored.
     path: PathBuf,
     client: kube::Client,
     signers: Signers,
 }
 
 impl CertificateRotator {
-    /// Whether an authority has signed the certificate that signs no more, and will soon not be trusted.
+    /// Whether the certificate was issued by a CA that no longer signs, and will soon not be trusted.
     fn is_outdated(&self, certificate: &Certificate) -> bool {
         let Some(signers) = &self.signers else { return false };
         let bundles = signers.borrow();
@@ -146,7 +146,7 @@ impl CertificateRotator {
         certificate.leaf.is_signed_by(bundle).is_ok_and(|signed| !signed)
     }
 
-    /// Renews the certificate in time, again and again; where there is none, asks for one at once.
+    /// Rotates the certificate before each expiry. If there is none, requests one at once.
     async fn run(
         mut self,
         mut current: Option<Certificate>,
@@ -177,7 +177,7 @@ impl CertificateRotator {
             match renewed {
                 Ok(new) => {
                     info!(purpose = ?self.purpose, until = %new.not_after, "rotated kubelet certificate");
-                    // One of several servers may still sign with the old authority.
+                    // In an HA cluster, one server may still sign with the old CA.
                     due = if good(&self, &new) { new.due() } else { SystemClock.now() + RETRY };
                     current = Some(new);
                 }

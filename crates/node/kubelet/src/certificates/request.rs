@@ -9,8 +9,8 @@ use kube::api::{ObjectMeta, PostParams};
 use std::time::Duration;
 use tracing::info;
 
-/// Pause before a request is looked at again: short at first, since the system answers at once, and growing up to this,
-/// since a person takes his time. And for how long it is looked at.
+/// Initial and maximum interval between polls of a CSR, and the overall timeout. Automatic approval is immediate, but
+/// manual approval is slow.
 const POLL: Duration = Duration::from_millis(50);
 const POLL_MAX: Duration = Duration::from_secs(2);
 const PATIENCE: Duration = Duration::from_secs(15 * 60);
@@ -18,9 +18,9 @@ const PATIENCE: Duration = Duration::from_secs(15 * 60);
 /// What a kubelet certificate is used for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
-    /// To reach the API server.
+    /// Authenticating to the API server.
     Client,
-    /// To be reached.
+    /// Serving the kubelet's HTTPS API.
     Serving,
 }
 

@@ -12,15 +12,15 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::{Cgroups, Layout, field};
 
-/// Groups whose three files stay open: far fewer than the 1,024 files that a process may have open if nobody allows it more.
+/// The most cgroups whose three files stay open: well below the default `RLIMIT_NOFILE` of 1,024.
 const OPEN_MAX: usize = 150;
-/// Longest file that is read. `memory.stat` has some 2 kB.
+/// Read size limit. `memory.stat` has about 2 kB.
 const FILE_BYTES_MAX: usize = 8 << 10;
 
 /// CPU time in nanoseconds, and working set memory in bytes.
 pub(crate) type CgroupUsage = (u64, u64);
 
-/// The open files of a group.
+/// The open stat files of one cgroup.
 struct Gauge {
     is_v2: bool,
     processors: File,
@@ -28,7 +28,7 @@ struct Gauge {
     details: File,
 }
 
-/// What a file says now.
+/// Reads the current value from an open file.
 fn read(file: &File, find: impl Fn(&str) -> Option<u64>) -> Option<u64> {
     let mut buffer = [0; FILE_BYTES_MAX];
     let length = file.read_at(&mut buffer, 0).ok()?;
@@ -58,7 +58,7 @@ impl Gauge {
         })
     }
 
-    /// Nothing if the group is gone.
+    /// `None` if the cgroup was removed.
     fn read(&self) -> Option<CgroupUsage> {
         let (nanos, inactive) = match self.is_v2 {
             true => (read(&self.processors, |text| field(text, "usage_usec"))? * 1000, "inactive_file"),
@@ -70,15 +70,15 @@ impl Gauge {
     }
 }
 
-/// Files that are open between two rounds.
+/// Stat files that stay open between scrapes.
 #[derive(Default)]
 pub(crate) struct Gauges {
     open: Mutex<HashMap<String, Gauge>>,
-    /// Whether there was a round since [`Gauges::rest`].
+    /// Whether there was a scrape since [`Gauges::rest`].
     asked: AtomicBool,
 }
 
-/// One reading of all groups that somebody asks for. At its end the files of others are closed.
+/// One scrape. When it ends, the files of the cgroups that it did not read are closed.
 pub(crate) struct Round<'a> {
     groups: &'a Cgroups,
     before: MutexGuard<'a, HashMap<String, Gauge>>,
@@ -86,13 +86,13 @@ pub(crate) struct Round<'a> {
 }
 
 impl Gauges {
-    /// Begins a round; another one waits for its end.
+    /// Begins a scrape. Scrapes are serialized.
     pub(crate) fn round<'a>(&'a self, groups: &'a Cgroups) -> Round<'a> {
         self.asked.store(true, Ordering::Relaxed);
         Round { groups, before: self.open.lock(), now: HashMap::new() }
     }
 
-    /// Closes the files if nobody has asked since the last call.
+    /// Closes the files if there was no scrape since the last call.
     pub(crate) fn rest(&self) {
         if !self.asked.swap(false, Ordering::Relaxed) {
             *self.open.lock() = HashMap::new();
@@ -101,13 +101,13 @@ impl Gauges {
 }
 
 impl Round<'_> {
-    /// What a group uses; nothing if there is no such group.
+    /// The usage of a cgroup; `None` if it does not exist.
     pub(crate) fn used(&mut self, path: &str) -> Option<CgroupUsage> {
         let known =
             self.before.remove_entry(path).and_then(|(path, gauge)| Some((gauge.read()?, path, gauge)));
         let (used, path, gauge) = match known {
             Some(known) => known,
-            // A group of the same name may have taken the place of the one that was open.
+            // The cgroup may have been recreated under the same name.
             None => {
                 let gauge = Gauge::open(self.groups, path)?;
                 (gauge.read()?, path.to_owned(), gauge)
@@ -135,7 +135,7 @@ mod tests {
     fn write(root: &Path, group: &str, seconds: u64, memory: u64) {
         let dir = root.join(group);
         fs::create_dir_all(&dir).unwrap();
-        // As the kernel changes it: the file stays the same.
+        // Write in place, as the kernel does.
         let put = |name: &str, text: String| fs::write(dir.join(name), text).unwrap();
         put("cpu.stat", format!("usage_usec {}\nuser_usec 6\n", seconds * 1_000_000));
         put("memory.current", format!("{memory}\n"));

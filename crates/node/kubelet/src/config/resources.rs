@@ -74,7 +74,7 @@ impl Default for Reserve {
 }
 
 impl Reserve {
-    /// What is set apart for Kubernetes and for the system, CPUs as they are counted.
+    /// The kube and system reservations, with reserved CPUs converted to amounts.
     pub(crate) fn amounts(&self) -> [Amounts; 2] {
         let (mut kube, mut system) = (self.kube.clone(), self.system.clone());
         if !self.cpus.is_empty() {

@@ -37,9 +37,9 @@ pub(super) enum ExecError {
     InvalidCacheDuration,
 }
 
-/// Longest answer: a few credentials, whose tokens may have some thousand letters.
+/// Response size limit: enough for a few credentials with tokens of several kilobytes.
 const ANSWER_BYTES_MAX: u64 = 1 << 20;
-/// Most of a complaint that is passed on.
+/// How much of stderr is reported.
 const COMPLAINT_BYTES_MAX: u64 = 2_000;
 
 #[derive(Serialize)]
@@ -55,7 +55,7 @@ pub(super) struct Request<'a> {
     pub(super) service_account_annotations: &'a BTreeMap<String, String>,
 }
 
-/// For what else an answer is good.
+/// The scope for which a response is cached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 pub(super) enum CacheKeyType {
     Image,
@@ -75,7 +75,7 @@ struct EncodedResponse {
     auth: Option<BTreeMap<String, Login>>,
 }
 
-/// A name and a password.
+/// A username and password.
 #[derive(Clone, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Login {
@@ -83,32 +83,32 @@ pub(super) struct Login {
     pub(super) password: String,
 }
 
-/// What a plugin said.
+/// A validated `CredentialProviderResponse`.
 #[derive(Clone)]
 pub(super) struct Response {
     pub(super) cache_key_type: CacheKeyType,
-    /// How long it is good; `None` leaves that to the configuration.
+    /// How long it may be cached; `None` uses the configured default.
     pub(super) cache_duration: Option<Duration>,
-    /// By pattern of images.
+    /// Credentials by image pattern.
     pub(super) auth: BTreeMap<String, Login>,
 }
 
-/// All that a plugin has started; dropped before its end is known, it ends them.
+/// The plugin's process group, which is killed if this is dropped before the plugin has exited.
 struct Group(Option<Pid>);
 
 impl Drop for Group {
     fn drop(&mut self) {
         if let Some(group) = self.0 {
-            // It may have ended this moment.
+            // It may have just exited.
             let _ = killpg(group, Signal::SIGKILL);
         }
     }
 }
 
-/// Asks a plugin.
+/// Runs a plugin.
 ///
 /// # Errors
-/// Why there is no answer, without anything of what it printed.
+/// The plugin failed. The error never contains its stdout.
 pub(super) async fn ask(
     program: &Path,
     provider: &Provider,
@@ -123,7 +123,7 @@ pub(super) async fn ask(
     let mut group = Group(child.id().and_then(|pid| i32::try_from(pid).ok()).map(Pid::from_raw));
     let (input, output, complaint) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
     let feed = async {
-        // One that has failed already reads no more; its exit code tells.
+        // A plugin that has already failed reads nothing; its exit code reports that.
         if let Some(mut input) = input {
             let _ = input.write_all(&request).await;
         }
@@ -146,7 +146,7 @@ pub(super) async fn ask(
     understand(&printed, &provider.api_version)
 }
 
-/// Reads until the end or the limit. Who prints more finds the pipe closed.
+/// Reads until EOF or the limit, then closes the pipe.
 async fn read(from: Option<impl AsyncRead + Unpin>, bytes_max: u64) -> Vec<u8> {
     let mut bytes = Vec::new();
     if let Some(from) = from {
@@ -156,7 +156,7 @@ async fn read(from: Option<impl AsyncRead + Unpin>, bytes_max: u64) -> Vec<u8> {
 }
 
 fn understand(printed: &[u8], version: &str) -> Result<Response, ExecError> {
-    // The parser's words may quote a password.
+    // The parser's error may quote a password.
 
     let answer: EncodedResponse = serde_json::from_slice(printed).map_err(|_| ExecError::NoResponse)?;
     if answer.kind != "CredentialProviderResponse" {
@@ -204,7 +204,7 @@ mod tests {
         };
         let script = "read asked; [ \"$asked\" = '{\"apiVersion\":\"credentialprovider.kubelet.k8s.io/v1\",\
             \"kind\":\"CredentialProviderRequest\",\"image\":\"r.example/a\"}' ] || exit 3\n";
-        // There is no end of line in what is asked.
+        // The request has no trailing newline.
         let script = script.replace("read asked;", "asked=$(cat);");
         let good = answer(
             "\"cacheKeyType\":\"Registry\",\"auth\":{\"r.example\":{\"username\":\"u\",\"password\":\"p\"}}",
@@ -247,7 +247,7 @@ mod tests {
         }
         let pid: i32 = std::fs::read_to_string(&file).unwrap().trim().parse().unwrap();
         let state = || std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-        // Who inherits it may not have looked yet.
+        // The process that inherits it may not have reaped it yet.
         while !(state().is_empty() || state().contains(") Z ")) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }

@@ -41,10 +41,10 @@ enum Error {
 
 type PendingResponse = BoxFuture<'static, Result<Arc<Response>, Arc<ExecError>>>;
 
-/// What an answer is good for: an image, a registry or everything, and whose token went with it.
+/// A cache key: the scope (image, registry or global) and the service account.
 type Key = (String, String);
 
-/// Key of answers that are good for everything; no image is called so.
+/// The global cache scope, which is not a valid image name.
 const GLOBAL: &str = "";
 
 /// All plugins of the node.
@@ -55,7 +55,7 @@ struct Plugin {
     program: PathBuf,
     time_limit: Duration,
     known: Mutex<HashMap<Key, CachedResponse>>,
-    /// What is being asked, by image and token.
+    /// Plugin runs in progress, by image and token.
     asked: Mutex<HashMap<Key, WeakShared<PendingResponse>>>,
 }
 
@@ -64,7 +64,7 @@ struct CachedResponse {
     until: Timestamp,
 }
 
-/// The service account of a pod, as a plugin gets to know it.
+/// The service account information that is passed to a plugin.
 #[derive(Default)]
 struct Account {
     source: Option<ImagePullServiceAccount>,
@@ -84,7 +84,7 @@ impl Providers {
         Self(settings.providers.iter().map(plugin).collect())
     }
 
-    /// The credentials that plugins have for a pod's image, in the order to try them.
+    /// The plugins' credentials for a pod's image, in the order to try them.
     pub(crate) async fn find(&self, cx: &Context<'_>, pod: &Pod, image: &Reference) -> Vec<Credential> {
         let asked = self.0.iter().filter(|plugin| plugin.serves(image));
         let found = join_all(asked.map(|plugin| plugin.credentials(cx, pod, image))).await;
@@ -122,13 +122,13 @@ impl Plugin {
         }
     }
 
-    /// What the plugin gets to know of the pod's account; `None`: this pod is not for it.
+    /// The service account information for this plugin; `None` if the plugin must not run for this pod.
     async fn account(&self, cx: &Context<'_>, pod: &Pod) -> Result<Option<Account>, Error> {
         let Some(wanted) = &self.settings.token_attributes else { return Ok(Some(Account::default())) };
         let name =
             pod.spec.as_ref().and_then(|spec| spec.service_account_name.as_deref()).unwrap_or_default();
         if name.is_empty() {
-            // That of a static pod.
+            // A static pod has no service account.
             return Ok((wanted.require_service_account == Some(false)).then(Account::default));
         }
         let namespace = pod.metadata.namespace.as_deref().unwrap_or("default");
@@ -153,7 +153,7 @@ impl Plugin {
         Ok(Some(Account { source: Some(source), token, annotations }))
     }
 
-    /// An answer that is known, or else a new one.
+    /// Returns a cached response, or runs the plugin.
     async fn response(
         &self,
         image: &str,
@@ -172,7 +172,7 @@ impl Plugin {
             return Ok(response);
         }
         let response = self.ask(image, account).await?;
-        // Another pod of the account would be let in with it when the token has ended.
+        // Another pod of the service account could use the cached token after it is no longer valid.
         let echoes = |login: &Login| !account.token.is_empty() && login.password == account.token;
         if !is_for_token && response.auth.values().any(echoes) {
             return Err(Error::TokenAsPassword);
@@ -192,12 +192,12 @@ impl Plugin {
         Ok(response)
     }
 
-    /// Asks the plugin, or waits with those who are asking it the same.
+    /// Runs the plugin, or joins a run in progress for the same request.
     async fn ask(&self, image: &str, account: &Account) -> Result<Arc<Response>, Error> {
         let key = (image.to_owned(), account.key(true));
         let answer: Shared<PendingResponse> = {
             let mut asked = self.asked.lock();
-            // Nobody waits for the others any more.
+            // Drop runs that have no waiters left.
             asked.retain(|_, answer| answer.upgrade().is_some());
             match asked.get(&key).and_then(WeakShared::upgrade) {
                 Some(answer) => answer,
@@ -232,7 +232,7 @@ impl Plugin {
 }
 
 impl Account {
-    /// What tells accounts apart, and their tokens if it has to.
+    /// The cache key of the service account, optionally including its token.
     fn key(&self, with_token: bool) -> String {
         let source = self.source.as_ref().map(|source| (&source.uid, &source.namespace, &source.name));
         let token = with_token.then(|| format!("{:x}", Sha256::digest(&self.token)));
@@ -255,7 +255,7 @@ fn annotations(
 }
 
 impl Keyring {
-    /// Adds what a plugin has answered to a pod of this account, or to any.
+    /// Adds a plugin's credentials, for pods of this service account or for all pods.
     fn add_answer(&mut self, auth: &BTreeMap<String, Login>, source: Option<&Source>) {
         let entry = |(key, login): (&String, &Login)| {
             let auth = AuthConfig {

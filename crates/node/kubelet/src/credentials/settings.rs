@@ -12,16 +12,16 @@ use serde::Deserialize;
 
 use super::error::{ProviderConfigError, ProviderFieldError};
 
-/// Versions of the file, which say the same.
+/// API versions of the configuration, which have the same fields.
 const VERSIONS: [&str; 3] =
     ["kubelet.config.k8s.io/v1", "kubelet.config.k8s.io/v1beta1", "kubelet.config.k8s.io/v1alpha1"];
-/// Versions of what is said to plugins.
+/// API versions of the plugin protocol.
 const PROTOCOLS: [&str; 3] =
     [PROTOCOL, "credentialprovider.kubelet.k8s.io/v1beta1", "credentialprovider.kubelet.k8s.io/v1alpha1"];
-/// The only one that knows tokens.
+/// The only protocol version with service account tokens.
 const PROTOCOL: &str = "credentialprovider.kubelet.k8s.io/v1";
 
-/// How long a plugin may take, as upstream.
+/// The timeout of a plugin run, as upstream.
 const ANSWER_MAX: Duration = Duration::from_secs(60);
 
 /// Configuration of image credential provider plugins.
@@ -41,7 +41,7 @@ impl Default for CredentialProviders {
 }
 
 impl std::fmt::Debug for CredentialProviders {
-    /// Without the environment of plugins, which may have keys.
+    /// Omits the plugins' environment, which may contain secrets.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let names: Vec<&str> = self.providers.iter().map(|provider| provider.name.as_str()).collect();
         f.debug_struct("CredentialProviders")
@@ -62,7 +62,7 @@ struct File {
     providers: Vec<Provider>,
 }
 
-/// One program, and what it is for.
+/// The configuration of one plugin.
 #[derive(Clone, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct Provider {
@@ -70,7 +70,7 @@ pub(super) struct Provider {
     pub(super) name: String,
     #[serde(default)]
     pub(super) match_images: Vec<String>,
-    /// How long an answer is good for that does not say it.
+    /// The cache duration of responses that specify none.
     pub(super) default_cache_duration: Option<String>,
     #[serde(default)]
     pub(super) api_version: String,
@@ -82,9 +82,9 @@ pub(super) struct Provider {
 }
 
 impl Provider {
-    /// How long an answer is good that does not say it itself.
+    /// The parsed `defaultCacheDuration`.
     pub(super) fn lifetime(&self) -> Duration {
-        // It was read when the provider was added.
+        // Validated when the provider was added.
         self.default_cache_duration.as_deref().and_then(|text| time(text).ok()).unwrap_or_default()
     }
 }
@@ -98,7 +98,7 @@ pub(super) struct Variable {
     pub(super) value: String,
 }
 
-/// What a plugin gets to know of the pod's service account.
+/// Which service account information is passed to a plugin.
 #[derive(Clone, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct TokenAttributes {
@@ -106,7 +106,7 @@ pub(super) struct TokenAttributes {
     pub(super) service_account_token_audience: String,
     #[serde(default)]
     pub(super) cache_type: String,
-    /// Whether a pod without an account gets nothing.
+    /// Whether the plugin is skipped for pods without a service account.
     pub(super) require_service_account: Option<bool>,
     #[serde(default)]
     pub(super) required_service_account_annotation_keys: Vec<String>,
@@ -115,13 +115,13 @@ pub(super) struct TokenAttributes {
 }
 
 impl TokenAttributes {
-    /// Whether an answer is for one token alone, and not for all of the account's.
+    /// Whether responses are cached per token rather than per service account.
     pub(super) fn is_for_token(&self) -> bool {
         self.cache_type == "Token"
     }
 }
 
-/// Reads a time as Go does, to which zero needs no unit.
+/// Parses a Go duration, where zero needs no unit.
 pub(super) fn time(text: &str) -> Result<Duration, duration::ParseError> {
     if text == "0" { Ok(Duration::ZERO) } else { duration::parse(text) }
 }

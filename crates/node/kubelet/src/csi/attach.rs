@@ -24,10 +24,10 @@ fn shows(node: &Node, name: &str) -> bool {
         && status.volumes_attached.iter().flatten().any(|attached| attached.name == name)
 }
 
-/// Answers what the driver said when the volume was attached.
+/// Waits until the volume is attached, and returns its publish context.
 ///
 /// # Errors
-/// Why it is not attached, in upstream's words.
+/// The volume is not attached. Messages match upstream's.
 pub(super) async fn attached(
     cx: &Context,
     record: &Record,

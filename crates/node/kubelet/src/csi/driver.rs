@@ -9,23 +9,23 @@ use isopod_plugin_api::{Code, Error, Socket};
 use crate::config::WELL_KNOWN_DIR;
 use crate::metrics;
 
-/// The longest that any call may take, as upstream.
+/// The timeout of any CSI call, as upstream.
 pub(super) const CALL: Duration = Duration::from_secs(120);
 
 /// A driver that has registered.
 #[derive(Clone, Debug)]
 pub(crate) struct Driver {
     pub(super) name: String,
-    /// Its socket, by its own name for it.
+    /// Its socket path, as the driver reports it.
     pub(super) endpoint: PathBuf,
-    /// Major, minor and patch of the highest version of the interface that it speaks.
+    /// Major, minor and patch of the highest CSI version that it supports.
     pub(super) version: [u64; 3],
     socket: Socket,
-    /// The kubelet's directory, and the driver's name for it.
+    /// The kubelet's root directory, and its path as the driver sees it.
     directories: (PathBuf, PathBuf),
 }
 
-/// What the node service of a driver can do.
+/// The capabilities of a driver's node service.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Capabilities(Vec<i32>);
 
@@ -36,8 +36,8 @@ impl Capabilities {
 }
 
 impl Driver {
-    /// A driver that has its socket at `endpoint`, which is `socket` here. In a container it may know the kubelet's
-    /// directory by another name than the node.
+    /// A driver that reports its socket at `endpoint`, which is `socket` on the node. A containerized driver may see
+    /// the kubelet's root directory at another path.
     pub(super) fn new(
         name: &str,
         version: [u64; 3],
@@ -47,7 +47,7 @@ impl Driver {
     ) -> Self {
         let within = socket.strip_prefix(data_dir).ok();
         let depth = within.map_or(0, |path| path.components().count());
-        // A socket may lie beside the kubelet's directories, where the node had a place for it.
+        // The socket may be in a part of the well-known directory that is not mapped.
         let is_beside = within.is_none() && endpoint.starts_with(WELL_KNOWN_DIR);
         let other = if is_beside { Path::new(WELL_KNOWN_DIR) } else { data_dir };
         let theirs = endpoint.ancestors().nth(depth).filter(|_| depth > 0).unwrap_or(other);
@@ -83,7 +83,7 @@ impl Driver {
         answer
     }
 
-    /// Asks what the driver can do: it may be another than the last time.
+    /// Queries the capabilities each time, because the driver may have been replaced.
     pub(super) async fn capabilities(&self) -> Result<Capabilities, Error> {
         let answer: NodeGetCapabilitiesResponse = self.call(NODE_GET_CAPABILITIES, &Empty {}).await?;
         let types = answer.capabilities.iter().filter_map(|capability| capability.rpc).map(|rpc| rpc.r#type);

@@ -17,18 +17,18 @@ use super::mount::{MountRequest, Source};
 use super::records::Record;
 use super::{Error, request};
 
-/// Conditions of a claim that tell of growth.
+/// PVC conditions that report volume expansion.
 const CONDITIONS: [&str; 4] =
     ["FileSystemResizePending", "Resizing", "ControllerResizeError", "NodeResizeError"];
 
-/// Where the volume is, and who has it.
+/// The volume to expand, and the pod that uses it.
 pub(super) struct ExpandTarget<'a> {
     pub(super) record: &'a Record,
     pub(super) driver: &'a Driver,
     pub(super) can: &'a Capabilities,
 }
 
-/// Lets the volume grow, and tells the claim.
+/// Expands the volume on the node and updates the PVC status.
 pub(super) async fn grow(
     cx: &Context,
     wanted: &MountRequest<'_>,
@@ -108,11 +108,11 @@ async fn failed(
         }
         tell(cx, claim, status).await?;
     }
-    // A driver that cannot do it while the volume is in use does not keep the pod from it.
+    // A driver without online expansion does not keep the pod from using the volume.
     if code == Code::FailedPrecondition { Ok(()) } else { Err(error) }
 }
 
-/// The claim's conditions with nothing left of growth, or with that it failed.
+/// The PVC's conditions without those of expansion, plus the failure condition if there is one.
 fn conditions(claim: &PersistentVolumeClaim, new: Option<PersistentVolumeClaimCondition>) -> Value {
     let old = claim.status.as_ref().and_then(|s| s.conditions.as_deref()).unwrap_or_default();
     let keeps = |c: &&PersistentVolumeClaimCondition| match &new {
@@ -123,7 +123,7 @@ fn conditions(claim: &PersistentVolumeClaim, new: Option<PersistentVolumeClaimCo
     if list.is_empty() { Value::Null } else { json!(list) }
 }
 
-/// Changes the status of the claim, unless somebody else has changed it.
+/// Patches the PVC status, unless it was modified concurrently.
 async fn tell(
     cx: &Context,
     claim: &PersistentVolumeClaim,

@@ -56,47 +56,47 @@ pub(crate) struct Context {
     pub(crate) shutdown: CancellationToken,
 }
 
-/// Stands among the users of a volume for the node itself, which takes it back from the driver. No pod has such a uid.
+/// A placeholder user of a volume while the kubelet unstages it. No pod has this UID.
 const NOBODY: &str = "";
 
-/// What is known here of one volume.
+/// The node's record of one volume.
 #[derive(Default)]
 struct Entry {
-    /// Uids of pods that use it, or are to.
+    /// UIDs of pods that use the volume or wait for it.
     users: BTreeSet<String>,
-    /// The attach-detach controller must leave it attached as long as it is here.
+    /// The attach/detach controller must keep the volume attached while this entry exists.
     attached: bool,
     state: Arc<tokio::sync::Mutex<State>>,
 }
 
-/// How far a volume is; held while its driver is at work on it.
+/// The mount state of a volume. Locked during calls to its driver.
 #[derive(Default)]
 struct State {
-    /// Staged by this process, or by the one before as far as can be told.
+    /// Staged by this process or, as far as is known, by the previous one.
     staged: bool,
     /// Uids of pods that this process has published it to.
     published: BTreeSet<String>,
-    /// Uids of pods that may have it: those, and those to which an earlier process has published it.
+    /// UIDs of pods to which it may be published, by this or an earlier process.
     holders: BTreeSet<String>,
     /// The SELinux context that it was staged with.
     context: Option<String>,
-    /// Its size when it was last looked at; zero before that.
+    /// Its size at the last check; zero before the first.
     size_bytes: i64,
 }
 
-/// Drivers of this node, and their volumes.
+/// The node's registered CSI drivers and their volumes.
 pub(crate) struct Csi {
     drivers: RwLock<BTreeMap<String, Driver>>,
     /// By unique name, as in the node's status.
     volumes: Mutex<BTreeMap<String, Entry>>,
     /// Serializes updates of the driver information in the Node and CSINode objects.
     telling: tokio::sync::Mutex<()>,
-    /// What the node's status says of volumes in use is out of date.
+    /// Notified when the node's `status.volumesInUse` is out of date.
     pub(crate) changed: Notify,
 }
 
 impl Csi {
-    /// What earlier processes have left, as far as it is written down.
+    /// Restores the volumes from the records on disk.
     pub(crate) fn open(data_dir: &Path) -> Self {
         let csi = Self {
             drivers: RwLock::default(),
@@ -132,7 +132,7 @@ impl Csi {
         found.ok_or_else(|| DriverNotFound(name.to_owned()))
     }
 
-    /// A pod is to use a volume. Whether that must be attached may change with what the API knows of its driver.
+    /// Adds a pod to the users of a volume. `attached` is updated, because the CSIDriver object may have changed.
     fn enter(&self, name: &str, uid: &str, attached: bool) -> Arc<tokio::sync::Mutex<State>> {
         let mut volumes = self.volumes.lock();
         let entry = volumes.entry(name.to_owned()).or_default();
@@ -143,7 +143,7 @@ impl Csi {
         entry.state.clone()
     }
 
-    /// Whether a pod uses the volume; if so, the node lets go of it.
+    /// Whether a pod uses the volume. If so, the pending unstage is abandoned.
     fn is_wanted(&self, name: &str) -> bool {
         let mut volumes = self.volumes.lock();
         let Some(entry) = volumes.get_mut(name) else { return false };
@@ -151,7 +151,8 @@ impl Csi {
         wanted && entry.users.remove(NOBODY)
     }
 
-    /// A pod uses a volume no more. After the last one the node has it; answers whether that is news.
+    /// Removes a pod from the users of a volume. Returns true if it was the last, so that the caller must unstage the
+    /// volume.
     fn leave(&self, name: &str, uid: &str) -> bool {
         let mut volumes = self.volumes.lock();
         let Some(entry) = volumes.get_mut(name) else { return false };
@@ -159,7 +160,7 @@ impl Csi {
         entry.users.is_empty() && entry.users.insert(NOBODY.to_owned())
     }
 
-    /// The node is done with a volume, which is forgotten unless a pod wants it.
+    /// Ends an unstage, and forgets the volume unless a pod uses it again.
     fn forget(&self, name: &str) {
         let mut volumes = self.volumes.lock();
         let Some(entry) = volumes.get_mut(name) else { return };
@@ -169,19 +170,20 @@ impl Csi {
         }
     }
 
-    /// What guards a volume that is known.
+    /// The state lock of a known volume.
     fn state(&self, name: &str) -> Option<Arc<tokio::sync::Mutex<State>>> {
         self.volumes.lock().get(name).map(|entry| entry.state.clone())
     }
 
-    /// Volumes that a pod uses, or was to, with what guards them.
+    /// The volumes that a pod uses or waits for, with their state locks.
     fn of_pod(&self, uid: &str) -> Vec<(String, Arc<tokio::sync::Mutex<State>>)> {
         let volumes = self.volumes.lock();
         let used = volumes.iter().filter(|(_, entry)| entry.users.contains(uid));
         used.map(|(name, entry)| (name.clone(), entry.state.clone())).collect()
     }
 
-    /// Volumes that no pod uses, left by a process that ended between two calls. The node has them now.
+    /// Marks for unstaging, and returns, the volumes that no pod uses because a previous process exited between two
+    /// calls.
     fn unused(&self) -> Vec<String> {
         let mut volumes = self.volumes.lock();
         let left = volumes.iter_mut().filter(|(_, entry)| entry.users.is_empty());
@@ -213,7 +215,7 @@ mod tests {
         assert!(!csi.leave("v", "b"), "somebody is at that already");
         csi.forget("v");
         assert!(csi.in_use().is_empty() && csi.of_pod("b").is_empty() && csi.of_pod("a").len() == 1);
-        // The API did not know at first that the driver attaches nothing.
+        // The CSIDriver object with `attachRequired: false` appeared later.
         csi.enter("w", "a", true);
         csi.enter("w", "a", false);
         assert!(csi.in_use().is_empty());

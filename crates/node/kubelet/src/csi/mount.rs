@@ -33,13 +33,13 @@ pub(crate) const LOOK_AGAIN: SignedDuration = SignedDuration::from_secs(60);
 /// Where a volume comes from.
 #[derive(Clone, Copy)]
 pub(crate) enum Source<'a> {
-    /// The pod's own.
+    /// An ephemeral inline volume.
     Inline(&'a CSIVolumeSource),
-    /// One that outlives it. Volumes that drivers have taken over need no claim.
+    /// A PersistentVolume. Migrated in-tree inline volumes have no PVC.
     Persistent(Option<&'a PersistentVolumeClaim>, &'a PersistentVolume),
 }
 
-/// A volume as a pod wants it.
+/// A pod's request to mount a volume.
 pub(crate) struct MountRequest<'a> {
     pub(crate) pod: &'a Pod,
     /// Name in the pod.
@@ -48,10 +48,10 @@ pub(crate) struct MountRequest<'a> {
     pub(crate) source: Source<'a>,
 }
 
-/// A volume that the pod can have.
+/// A volume that is published to the pod.
 pub(crate) struct PublishedVolume {
     pub(crate) path: PathBuf,
-    /// When to see to it again.
+    /// When to republish it or check for expansion.
     pub(crate) look_again_at: Option<Timestamp>,
 }
 
@@ -63,7 +63,7 @@ impl<'a> MountRequest<'a> {
         }
     }
 
-    /// Name of the volume where it has a life of its own.
+    /// The PersistentVolume's name, or the inline volume's.
     pub(super) fn name(&self) -> &'a str {
         match self.source {
             Source::Persistent(_, volume) => volume.metadata.name.as_deref().unwrap_or_default(),
@@ -132,7 +132,8 @@ impl<'a> MountRequest<'a> {
         }
     }
 
-    /// Whether the pod has the volume, and it need not grow: the driver is not bothered then, and may be away.
+    /// Whether the volume is published to the pod and needs no expansion. The driver is then not called, and may be
+    /// unavailable.
     fn is_settled(&self, state: &State) -> bool {
         let grows = match self.source {
             Source::Persistent(Some(claim), volume) => csi::growth(claim, volume, state.size_bytes).is_some(),
@@ -147,13 +148,13 @@ impl<'a> MountRequest<'a> {
         PublishedVolume { path, look_again_at: at.filter(|_| !record.ephemeral) }
     }
 
-    /// A failure of the step that upstream calls so.
+    /// An error of the step that has this name upstream.
     fn failed(&self, step: &'static str, error: impl Into<Error>) -> SetupError {
         SetupError::Csi { step, volume: self.name().to_owned(), source: Box::new(error.into()) }
     }
 }
 
-/// What is the same for all steps of one volume.
+/// The inputs shared by all steps of mounting one volume.
 struct MountOperation<'a> {
     cx: &'a Context,
     wanted: &'a MountRequest<'a>,
@@ -162,11 +163,11 @@ struct MountOperation<'a> {
     driver: Driver,
     can: Capabilities,
     publish_context: BTreeMap<String, String>,
-    /// Of SELinux.
+    /// The SELinux mount context.
     context: Option<String>,
 }
 
-/// Brings a volume to a pod, or sees to one that the pod has already.
+/// Stages and publishes a volume for a pod, or refreshes one that is already published.
 pub(crate) async fn set_up(
     cx: &Context,
     wanted: &MountRequest<'_>,
@@ -221,14 +222,14 @@ pub(crate) async fn set_up(
 }
 
 impl MountOperation<'_> {
-    /// Publishes the volume and lets it grow. A pod that has it keeps it, whatever its driver says later.
+    /// Publishes and expands the volume. Once published, it stays with the pod even if later driver calls fail.
     async fn bring(&self, state: &mut State) -> Result<PublishedVolume, SetupError> {
         let (wanted, uid) = (self.wanted, self.wanted.uid());
         let has_it = state.published.contains(uid);
         let again = self.about.as_ref().is_some_and(|d| d.spec.requires_republish == Some(true));
         if !has_it || again {
             let step = if wanted.is_block() { "MapVolume.MapPodDevice" } else { "MountVolume.SetUp" };
-            // Also if it fails: the driver may have done it.
+            // Even if the call fails, the driver may have carried it out.
             state.holders.insert(uid.to_owned());
             self.publish().await.map_err(|e| wanted.failed(step, e))?;
             state.published.insert(uid.to_owned());
@@ -301,7 +302,7 @@ impl MountOperation<'_> {
         std::fs::create_dir_all(&staging).map_err(FsError::create(&staging))?;
         let answer: Result<Empty, _> = self.driver.call(NODE_STAGE_VOLUME, &request).await;
         answer.map(drop).map_err(|error| {
-            // Nothing came of it, so there is nothing to undo.
+            // The call had no effect, so there is nothing to undo.
             if fresh && error.is_final() && records::remove_place(&staging).is_ok() {
                 let _ = records::remove(&directory);
             }

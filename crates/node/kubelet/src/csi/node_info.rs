@@ -15,16 +15,16 @@ use kube::api::{DeleteParams, Patch, PatchParams, PostParams};
 use super::Context;
 use super::RegistrationError;
 
-/// JSON map of driver names to the node's names.
+/// The annotation with a JSON map from driver names to node IDs.
 const NODE_IDS: &str = "csi.volume.kubernetes.io/nodeid";
-/// Plugins whose volumes the node leaves to drivers, by which upstream's controllers and scheduler do so too.
+/// The annotation that lists migrated in-tree plugins, which upstream's controllers and scheduler follow.
 const MIGRATED: &str = "storage.alpha.kubernetes.io/migrated-plugins";
-/// Tries of a write, and the pause before the second; others write the same objects.
+/// Number of attempts and first retry delay, because other components write the same objects.
 const TRIES: (u32, Duration) = (5, Duration::from_millis(20));
 
 type UpdateResult = Result<(), RegistrationError>;
 
-/// Repeats what lost against another writer.
+/// Retries an update that conflicted.
 async fn persist<'a>(mut change: impl FnMut() -> BoxFuture<'a, UpdateResult> + Send) -> UpdateResult {
     let mut pause = TRIES.1;
     for _ in 1..TRIES.0 {
@@ -38,7 +38,7 @@ async fn persist<'a>(mut change: impl FnMut() -> BoxFuture<'a, UpdateResult> + S
     change().await
 }
 
-/// Makes the CSINode, which is there on nodes without drivers too.
+/// Creates the CSINode, which exists on nodes without drivers too.
 pub(crate) async fn ensure(cx: &Context) {
     let _one_at_a_time = cx.registry.telling.lock().await;
     if let Err(error) = persist(|| Box::pin(async move { own(cx).await.map(drop) })).await {
@@ -50,7 +50,7 @@ fn migrated() -> String {
     isopod_csi_translation::plugins().collect::<Vec<_>>().join(",")
 }
 
-/// The CSINode of this very Node. One that belongs to a Node of the same name that is gone is replaced.
+/// Returns this Node's CSINode. One that is owned by a deleted Node of the same name is replaced.
 async fn own(cx: &Context) -> Result<CSINode, RegistrationError> {
     let name = cx.config.node_name.as_str();
     let nodes: Api<Node> = Api::all(cx.client.clone());
@@ -82,10 +82,10 @@ async fn own(cx: &Context) -> Result<CSINode, RegistrationError> {
     api.create(&PostParams::default(), &new).await.map_err(RegistrationError::Api)
 }
 
-/// Tells the API that a driver serves this node.
+/// Records a driver in the Node and CSINode objects.
 ///
 /// # Errors
-/// Why the driver cannot: it does not say what it must, or contradicts the node's labels.
+/// The driver's node info is incomplete or conflicts with the node's labels.
 pub(super) async fn install(cx: &Context, driver: &str, info: &NodeGetInfoResponse) -> UpdateResult {
     if info.node_id.is_empty() {
         return Err(RegistrationError::EmptyNodeId);
@@ -107,7 +107,7 @@ pub(super) async fn install(cx: &Context, driver: &str, info: &NodeGetInfoRespon
         .map_err(|e| RegistrationError::UpdateCsiNode(e.into()))
 }
 
-/// Tells the API that a driver serves this node no more. Labels stay: volumes refer to them.
+/// Removes a driver from the Node and CSINode objects. Topology labels stay, because volumes refer to them.
 pub(super) async fn uninstall(cx: &Context, driver: &str) -> UpdateResult {
     let _one_at_a_time = cx.registry.telling.lock().await;
     persist(|| Box::pin(change_drivers(cx, driver, None))).await?;

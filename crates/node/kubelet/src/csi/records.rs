@@ -14,33 +14,33 @@ use isopod_api::json;
 const DATA: &str = "vol_data.json";
 const PLUGIN: &str = "kubernetes.io~csi";
 
-/// What is needed to have a volume unmounted.
+/// The on-disk record that is needed to unmount a volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Record {
     pub(super) driver: String,
     pub(super) handle: String,
-    /// Name of the PersistentVolume, or of the pod's own volume.
+    /// Name of the PersistentVolume or of the inline volume.
     pub(super) name: String,
-    /// It is a pod's own, and was never staged.
+    /// An ephemeral inline volume, which is never staged.
     pub(super) ephemeral: bool,
-    /// It had to be attached before.
+    /// The volume requires attachment.
     pub(super) attached: bool,
-    /// It is a device, without a file system for pods.
+    /// A raw block volume.
     pub(super) block: bool,
 }
 
 impl Record {
-    /// The name that the node's status has for the volume.
+    /// The volume's name in the node status.
     pub(super) fn unique_name(&self) -> String {
         isopod_csi_translation::unique_name(&self.driver, &self.handle)
     }
 
-    /// Name of the object that tells whether the volume is attached.
+    /// The name of the volume's VolumeAttachment.
     pub(super) fn attachment(&self, node: &str) -> String {
         isopod_csi_translation::attachment(&self.driver, &self.handle, node)
     }
 
-    /// Where the record of the staged volume is, and where the driver stages it.
+    /// The directory of the staging record, and the staging path.
     pub(super) fn staging(&self, data_dir: &Path) -> (PathBuf, PathBuf) {
         let csi = plugin_dir(data_dir);
         if self.block {
@@ -52,7 +52,7 @@ impl Record {
         }
     }
 
-    /// Where the record of the pod's use is, and where the driver publishes the volume to it.
+    /// The directory of the pod's record, and the target path for publishing.
     pub(super) fn target(&self, data_dir: &Path, uid: &str) -> (PathBuf, PathBuf) {
         let pod = data_dir.join("pods").join(uid);
         if self.block {
@@ -64,7 +64,7 @@ impl Record {
         }
     }
 
-    /// Writes the record into a directory, which is made.
+    /// Writes the record, creating the directory.
     pub(super) fn write(&self, directory: &Path, node: &str) -> io::Result<()> {
         fs::DirBuilder::new().recursive(true).mode(0o750).create(directory)?;
         let text = json!({
@@ -97,13 +97,13 @@ impl Record {
     }
 }
 
-/// Removes a record, and the directories that it leaves empty. What a driver has left in them is nobody's to remove.
+/// Removes a record and the directories that become empty. Files that a driver left there are kept.
 pub(super) fn remove(directory: &Path) -> io::Result<()> {
     ignore_missing(fs::remove_file(directory.join(DATA)))?;
     ignore_missing(fs::remove_dir(directory))
 }
 
-/// Removes the place of a mount, which the driver should have done: only if nothing is in it.
+/// Removes a mount point that the driver should have removed, if it is empty.
 pub(super) fn remove_place(place: &Path) -> io::Result<()> {
     match fs::symlink_metadata(place) {
         Ok(found) if found.is_dir() => ignore_missing(fs::remove_dir(place)),

@@ -17,10 +17,10 @@ use super::driver::Driver;
 use super::{RegistrationError, node_info};
 use crate::plugins::{Plugin, RegisterError, Registrar};
 
-/// Looks after the drivers of this node.
+/// Registers and deregisters CSI drivers.
 pub(crate) struct Drivers {
     cx: Arc<Context>,
-    /// By driver, what asks it now and then how many volumes the node can have.
+    /// By driver, the task that refreshes its volume limit.
     limits: Mutex<BTreeMap<String, AbortOnDropHandle<()>>>,
 }
 
@@ -30,7 +30,7 @@ impl Drivers {
     }
 }
 
-/// Asks as often as the CSIDriver says; not at all as long as it says nothing.
+/// Refreshes the volume limit at the CSIDriver's `nodeAllocatableUpdatePeriodSeconds`, while that is set.
 async fn keep_limits(cx: Arc<Context>, driver: Driver) {
     let mut about = Watch::<CSIDriver>::object(cx.client.clone(), None, &driver.name);
     let mut period = None;
@@ -61,14 +61,14 @@ async fn keep_limits(cx: Arc<Context>, driver: Driver) {
     }
 }
 
-/// The highest version of the interface that both sides speak.
+/// The highest CSI version that both sides support.
 fn version(versions: &[String]) -> Result<[u64; 3], RegistrationError> {
     let parse = |text: &String| {
         let mut parts = text.trim_start_matches('v').split('.').map(str::parse::<u64>);
         let mut next = || parts.next().map_or(Some(0), Result::ok);
         Some([next()?, next()?, next()?])
     };
-    // Version 2 need not have anything to do with version 1, which does not change for the worse.
+    // Only v1.x is backward compatible; v2 may not be.
     let known = versions.iter().filter_map(parse).filter(|v| v[0] <= 1).max();
     match known {
         Some(version) if version[0] == 1 => Ok(version),

@@ -17,14 +17,14 @@ use super::{Error, State};
 use crate::blocking;
 use crate::volumes::mounts;
 
-/// First and longest pause before a volume that nobody waits for is tried again.
+/// The back-off for background cleanup of volumes.
 pub(crate) const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(120));
 
-/// Takes all volumes of drivers back from a pod. To be called again until it succeeds: a driver may be away. What no pod
-/// uses then is taken from the node as well, for which no pod waits.
+/// Unpublishes all CSI volumes of a pod. Call it until it succeeds, because a driver may be unavailable. Volumes that
+/// become unused are unstaged in the background.
 ///
 /// # Errors
-/// What keeps a volume with the pod; the others are taken back all the same.
+/// A volume could not be unpublished. The others are still released.
 pub(crate) async fn release(cx: &Arc<Context>, uid: &str) -> Result<(), Error> {
     let records = records::of_pod(&cx.config.data_dir, uid);
     let volumes = cx.registry.of_pod(uid);
@@ -63,8 +63,8 @@ async fn unpublish(cx: &Context, uid: &str, record: &Record) -> Result<(), Error
     records::remove(&directory).map_err(Error::RemoveDirectory)
 }
 
-/// What came of a driver's taking back a volume. One that it does not know any more, since somebody has had it deleted
-/// meanwhile, is unmounted here: the driver never would.
+/// Handles the result of an unpublish or unstage call. If the driver no longer knows the volume because it was deleted,
+/// it is unmounted here, since the driver never would.
 async fn undone(answer: Result<Empty, isopod_plugin_api::Error>, place: &Path) -> Result<(), Error> {
     match answer {
         Ok(_) => Ok(()),
@@ -99,8 +99,7 @@ pub(super) async fn unstage(cx: &Context, name: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// Has a volume that no pod uses unstaged, however long that takes its driver. A pod that comes meanwhile waits for the
-/// call under way, and no longer.
+/// Unstages an unused volume, retrying indefinitely. A pod that needs it meanwhile waits only for the call in progress.
 async fn take_back(cx: Arc<Context>, name: String) {
     let Some(state) = cx.registry.state(&name) else { return };
     let mut pause = RETRY.0;
@@ -109,7 +108,7 @@ async fn take_back(cx: Arc<Context>, name: String) {
         if cx.registry.is_wanted(&name) {
             return;
         }
-        // Also if it fails: the driver may have done it.
+        // Even if the call fails, the driver may have carried it out.
         (held.staged, held.size_bytes) = (false, 0);
         let Err(error) = unstage(&cx, &name).await else { return cx.registry.forget(&name) };
         drop(held);
@@ -121,7 +120,7 @@ async fn take_back(cx: Arc<Context>, name: String) {
     }
 }
 
-/// Takes from the node what an earlier process had staged for pods that are gone, as soon as the drivers are there.
+/// Unstages what an earlier process staged for pods that are gone, once the drivers have registered.
 pub(crate) fn release_unused(cx: &Arc<Context>) {
     for name in cx.registry.unused() {
         tokio::spawn(take_back(cx.clone(), name));

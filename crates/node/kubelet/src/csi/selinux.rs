@@ -3,7 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-/// The context of containers' files, such as `system_u:object_r:container_file_t:s0`; nothing where SELinux is not on.
+/// The SELinux context of container files, such as `system_u:object_r:container_file_t:s0`; `None` if SELinux is
+/// disabled.
 pub(super) fn file_context(root: &Path) -> Option<String> {
     if !root.join("sys/fs/selinux/enforce").exists() {
         return None;

@@ -8,10 +8,10 @@ use isopod_plugin_api::csi::{
 
 use super::Context;
 
-/// Whoever asks for statistics does not wait longer for one volume.
+/// The timeout for the stats of one volume.
 const ANSWER: Duration = Duration::from_secs(5);
 
-/// Of bytes, or of inodes.
+/// Usage in bytes or inodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Amounts {
     pub(crate) total: u64,
@@ -19,16 +19,16 @@ pub(crate) struct Amounts {
     pub(crate) used: u64,
 }
 
-/// Use of a volume.
+/// The usage of a volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Usage {
     pub(crate) bytes: Amounts,
     pub(crate) inodes: Amounts,
-    /// What is wrong with the volume, if the driver looks after that and anything is.
+    /// The message of an abnormal volume condition, if the driver reports one.
     pub(crate) abnormal: Option<String>,
 }
 
-/// Asks a driver for the use of a volume that it has published at `path`. Nothing if it cannot tell.
+/// Calls `NodeGetVolumeStats` for the volume published at `path`. `None` if that is unsupported or fails.
 pub(crate) async fn usage(cx: &Context, driver: &str, handle: &str, path: &std::path::Path) -> Option<Usage> {
     let driver = cx.registry.driver(driver).ok()?;
     let asking = async {

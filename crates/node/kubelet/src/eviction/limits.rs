@@ -10,10 +10,10 @@ use super::{INTERVAL, container_stats, end, may_go, stored as kept};
 use crate::kubelet::Kubelet;
 use crate::pods::PodShared;
 
-/// Grace of such a pod's containers.
+/// The grace period of a pod that exceeds a local storage limit.
 const GRACE_SECONDS: i64 = 1;
 
-/// Ends pods that keep more on disk than they may, until shutdown.
+/// Evicts pods that exceed their ephemeral storage limits, until shutdown.
 pub(crate) async fn run(kubelet: Arc<Kubelet>) {
     let mut timer = tokio::time::interval(INTERVAL);
     timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -33,7 +33,7 @@ pub(crate) async fn run(kubelet: Arc<Kubelet>) {
     }
 }
 
-/// Whether the pod goes if it exceeds a limit. Only such pods cost a look.
+/// Whether the pod can be evicted for exceeding a storage limit. Only such pods are measured.
 fn is_held(p: &PodShared) -> bool {
     may_go(p) && stored::is_limited(&p.pod())
 }

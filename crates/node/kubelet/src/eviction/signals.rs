@@ -15,7 +15,7 @@ fn seen(available: u64, capacity: u64) -> Observation {
     Observation { available: number(available), capacity: number(capacity) }
 }
 
-/// Room for bytes and for files; file systems without a fixed number of files tell none, and are never short of them.
+/// Records free space and inodes. File systems without a fixed inode count report none, and never run out.
 fn disk(out: &mut Observations, disk: Disk, [room, files]: [Signal; 2]) {
     if disk.capacity > 0 {
         out.insert(room, seen(disk.available, disk.capacity));
@@ -25,7 +25,7 @@ fn disk(out: &mut Observations, disk: Disk, [room, files]: [Signal; 2]) {
     }
 }
 
-/// Looks at everything, and answers where images lie, too.
+/// Observes all eviction signals, and returns the file system layout as well.
 pub(super) async fn observe(kubelet: &Kubelet) -> (Observations, Disks) {
     let mut out = Observations::new();
     // Available memory, as the kernel's working set accounting has it.
@@ -61,7 +61,7 @@ fn disks(own: &Path, images: &Path, containers: Option<&Path>) -> Disks {
     }
 }
 
-/// Processes that exist, and most that may.
+/// The current and the maximum number of PIDs.
 fn pids() -> Option<(u64, u64)> {
     let max: u64 = facts::pids_max()?;
     let load = std::fs::read_to_string("/proc/loadavg").ok()?;

@@ -8,7 +8,7 @@ use crate::pods::PodShared;
 use crate::volumes::usage;
 use crate::{labels, sandbox_config};
 
-/// Looks at all of a pod. `stats` are those of all containers.
+/// Measures a pod's local storage. `stats` covers all containers on the node.
 pub(super) async fn of(kubelet: &Kubelet, p: &PodShared, stats: &[v1::ContainerStats]) -> StorageUsage {
     let (pod, view) = (p.pod(), p.view());
     let mut out = StorageUsage::default();

@@ -13,19 +13,19 @@ use url::{Position, Url};
 
 use super::{Failure, HttpResponse, connect, tls};
 
-/// Most of a body that is read; upstream reads 10 KiB of a probe's.
+/// How much of a body is read; upstream reads 10 KiB of a probe's.
 const BODY_MAX: usize = 10 << 10;
 /// Headers that the client sets itself, as Go's does.
 const OURS: [&str; 5] = ["connection", "content-length", "host", "trailer", "transfer-encoding"];
 
-/// What to ask for, and where.
+/// One HTTP request of a probe or hook.
 pub(super) struct HttpRequest<'a> {
     pub(super) url: Url,
     /// Value of the `Host` header.
     pub(super) host: String,
     pub(super) headers: &'a [HTTPHeader],
     pub(super) agent: &'a str,
-    /// The page that sent us here.
+    /// The URL that redirected here.
     pub(super) referer: Option<Url>,
 }
 
@@ -43,7 +43,7 @@ impl HttpRequest<'_> {
         headers.entry(USER_AGENT).or_insert(HeaderValue::from_str(self.agent)?);
         headers.entry(ACCEPT).or_insert(HeaderValue::from_static("*/*"));
         for name in [USER_AGENT, ACCEPT] {
-            // Set to nothing, they are not sent.
+            // Headers with an empty value are omitted.
             if headers.get(&name).is_some_and(HeaderValue::is_empty) {
                 headers.remove(name);
             }
@@ -58,7 +58,7 @@ impl HttpRequest<'_> {
         Ok(request)
     }
 
-    /// Sends the request. The answer comes with the place that it redirects to, if it does.
+    /// Sends the request. Returns the response and its redirect location, if any.
     pub(super) async fn send(&self, until: Instant) -> Result<(HttpResponse, Option<String>), Failure> {
         let request = self.request().map_err(|e| Failure::Unclear(e.to_string()))?;
         let (response, _stop) = timeout_at(until, self.exchange(request)).await.map_err(|_| {
@@ -99,7 +99,7 @@ async fn over(
     request: Request<Empty<Bytes>>,
 ) -> Result<(Response<Incoming>, AbortOnDrop), Failure> {
     let failed = |e: hyper::Error| Failure::Unanswered(e.to_string());
-    // Some servers know names of headers only as Go writes them.
+    // Some servers accept header names only in Go's title case.
     let (mut sender, connection) = hyper::client::conn::http1::Builder::new()
         .title_case_headers(true)
         .handshake(TokioIo::new(stream))
@@ -109,7 +109,7 @@ async fn over(
     Ok((sender.send_request(request).await.map_err(failed)?, stop))
 }
 
-/// The first part of a body; what is longer is not waited for.
+/// Reads the beginning of a body, without waiting for the rest.
 async fn read(mut body: Incoming) -> Result<String, hyper::Error> {
     let mut out = Vec::new();
     while out.len() < BODY_MAX

@@ -23,7 +23,7 @@ static CONFIG: LazyLock<Arc<ClientConfig>> = LazyLock::new(|| {
     Arc::new(config)
 });
 
-/// Speaks TLS over a connection to `host`.
+/// Performs the TLS handshake with `host`.
 pub(super) async fn connect(host: &str, stream: TcpStream) -> std::io::Result<TlsStream<TcpStream>> {
     let name = ServerName::try_from(host.to_owned()).map_err(std::io::Error::other)?;
     TlsConnector::from(CONFIG.clone()).connect(name, stream).await

@@ -14,8 +14,8 @@ use parking_lot::Mutex;
 use super::policy::CredentialVerification;
 use super::records::{ImagePullCredentials, ImagePullSecret, ImagePulledRecord, Records, Source};
 
-/// Secrets that one image is recorded with before a mere look at it adds no more, as upstream: namespaces may come and
-/// go without end.
+/// The most Secrets that are added to an image's record without a pull, as upstream, because namespaces may be created
+/// without bound.
 const SECRETS_NOTED_MAX: usize = 100;
 
 /// Who may use an image.
@@ -23,21 +23,21 @@ const SECRETS_NOTED_MAX: usize = 100;
 pub(crate) enum Access {
     /// Any pod.
     Open,
-    /// Pods that have one of these, which [`ImageAccess::admits`] says.
+    /// Pods that have one of these credentials; see [`ImageAccess::admits`].
     Holders(ImagePullCredentials),
-    /// Nobody without pulling it.
+    /// No pod, unless it pulls the image.
     Closed,
 }
 
-/// What is known of pulled images.
+/// Tracks the credentials with which images were pulled.
 pub(crate) struct ImageAccess {
     records: Records,
     policy: CredentialVerification,
-    /// Pulls under way, by image. Held while records are read or written.
+    /// Pulls in progress, by image. Locked while records are read or written.
     pulling: Mutex<HashMap<String, u32>>,
 }
 
-/// A pull under way. One that is dropped before its end is known stays on record, since the runtime may go on.
+/// A pull in progress. If it is dropped without a result, its intent stays on disk, because the runtime may continue.
 pub(crate) struct Pull<'a> {
     access: &'a ImageAccess,
     image: Reference,
@@ -48,8 +48,8 @@ impl ImageAccess {
         Ok(Self { records: Records::open(kubelet_dir)?, policy, pulling: Mutex::default() })
     }
 
-    /// Takes over what an earlier run was pulling and the runtime has by now. By whose credentials is not known, so who
-    /// wants it has to pull.
+    /// Resolves the pull intents of an earlier run for images that the runtime has. The credentials are unknown, so
+    /// pods must pull these images again.
     pub(crate) fn take_over(&self, images: &[v1::Image], now: Timestamp) -> std::io::Result<()> {
         for intent in self.records.intents()? {
             let has = |image: &&v1::Image| {
@@ -68,7 +68,7 @@ impl ImageAccess {
         Ok(())
     }
 
-    /// Notes that a pull begins: from here on the image is not taken for a preloaded one.
+    /// Records a pull intent, after which the image does not count as preloaded.
     pub(crate) fn pull(&self, image: Reference) -> std::io::Result<Pull<'_>> {
         let mut pulling = self.pulling.lock();
         self.records.write_intent(&image.canonical())?;
@@ -101,8 +101,8 @@ impl ImageAccess {
         }
     }
 
-    /// Whether a pod with these credentials may use an image that is open to the known holders. The same credentials
-    /// count whatever Secret they are in, and so does the same Secret or service account whatever it gives by now.
+    /// Whether a pod's credentials match the recorded ones. The same credentials match in any Secret, and the same
+    /// Secret or service account matches even if its content has changed.
     pub(crate) fn admits(
         &self,
         image: &Reference,
@@ -165,7 +165,7 @@ impl ImageAccess {
         }
     }
 
-    /// Forgets images that are not among those that the node had at a moment.
+    /// Forgets images that are not in `ids`, the node's image list at time `at`.
     pub(crate) fn keep(&self, ids: &[&str], at: Timestamp) {
         let _pulling = self.pulling.lock();
         for record in self.records.all_pulled().unwrap_or_default() {
@@ -176,8 +176,8 @@ impl ImageAccess {
     }
 }
 
-/// Adds who pulled an image to those who may use it: nobody in particular, or who has the same credentials. Answers
-/// whether that is news.
+/// Adds the credentials of a pull to a record; a pull without any opens the image to all pods. Returns whether the
+/// record changed.
 fn admit(known: &mut ImagePullCredentials, source: Option<&Source>) -> bool {
     if known.node_pods_accessible {
         return false;
@@ -209,12 +209,12 @@ fn admit(known: &mut ImagePullCredentials, source: Option<&Source>) -> bool {
 }
 
 impl Pull<'_> {
-    /// The image is there, pulled with somebody's credentials, or with none that are not every pod's.
+    /// Records a successful pull. `source` is `None` if it used no credentials or those of the node.
     pub(crate) fn succeeded(self, id: &str, source: Option<&Source>, now: Timestamp) {
         let mut pulling = self.access.pulling.lock();
         match self.access.note(&self.image, id, source, now) {
             Ok(()) => self.end(&mut pulling),
-            // The intent stays, so that the image is not taken for a preloaded one.
+            // The intent stays, so that the image does not count as preloaded.
             Err(error) => {
                 tracing::warn!(image = self.image.canonical(), %error, "failed to write image pull record")
             }
@@ -312,7 +312,7 @@ mod tests {
         assert_eq!(may(&access, "r.example/a:1", &pod), (false, true));
         assert_eq!(may(&access, "r.example/a:1", &own), (false, true));
         assert_eq!(may(&access, "r.example/a:1", &account("pod", "2")), (false, false));
-        // Once somebody got it without credentials it is everybody's.
+        // After an anonymous pull, every pod may use the image.
         access.pull(name("r.example/a:2")).unwrap().succeeded(ID, None, NOW);
         assert_eq!(may(&access, "r.example/a:1", &other), (true, true));
         access.forget(ID);
@@ -326,7 +326,7 @@ mod tests {
         let (image, own) = ("docker.io/library/a:1", secret("own", "a"));
         access.pull(name("a:1")).unwrap().failed();
         assert_eq!(may(&access, "a:1", &own), (true, true), "nothing was pulled, so it was imported");
-        // The kubelet went away while the runtime pulled on.
+        // The kubelet exited while the runtime continued the pull.
         drop(access.pull(name("a:1")).unwrap());
         assert_eq!(may(&access, "a:1", &own), (false, false));
         let access = open(dir.path());
@@ -337,7 +337,7 @@ mod tests {
         assert_eq!(may(&access, "a:1", &own), (false, false));
         access.pull(name("a:1")).unwrap().succeeded(ID, Some(&own), NOW);
         assert_eq!(may(&access, "a:1", &own), (false, true));
-        // Of an image that is gone nothing stays; of one that came since the list was made, all.
+        // The record of a removed image is deleted, but not that of one pulled after the list was made.
         access.keep(&[], NOW);
         assert_eq!(may(&access, "a:1", &own), (false, true));
         access.keep(&[], Timestamp::MAX);

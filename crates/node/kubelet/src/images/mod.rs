@@ -40,7 +40,7 @@ pub(crate) struct Context {
     pub(crate) events: Events,
 }
 
-/// Why an image could not be had.
+/// Why an image is not available.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PullError {
     #[error("the container is no longer in the pod spec")]
@@ -111,7 +111,7 @@ fn policy(policy: Option<&str>, reference: &str) -> &'static str {
     }
 }
 
-/// The image as the runtime has it, if it has it.
+/// Returns the runtime's `ImageStatus`; `None` if the image is not present.
 pub(crate) async fn look_up(
     images: &dyn ImageService,
     reference: &str,
@@ -125,7 +125,8 @@ fn facts(image: v1::Image) -> ImageFacts {
     ImageFacts { reference: image.id, uid: image.uid.map(|uid| uid.value), username: image.username }
 }
 
-/// An image on the node, if the pod may use it as it is. Credentials that had to be looked up for that are kept.
+/// Returns the image if it is present and the pod may use it without a pull. Credentials that were looked up for the
+/// check are kept.
 async fn on_node(
     cx: &Context,
     pod: &Pod,
@@ -135,7 +136,7 @@ async fn on_node(
     credentials: &mut Option<Vec<Credential>>,
 ) -> Result<Option<ImageFacts>, isopod_cri::Error> {
     if policy(w.policy, reference) == "Always" {
-        // Whatever is there, the registry is asked.
+        // The registry is contacted even if the image is present.
         return Ok(None);
     }
     let Some(image) = look_up(&*cx.service, reference).await? else { return Ok(None) };
@@ -163,7 +164,7 @@ pub(crate) async fn present(cx: &Context, pod: &Pod, w: ImageRequest<'_>) -> Opt
     on_node(cx, pod, w, &named, &reference, &mut None).await.ok().flatten()
 }
 
-/// Makes sure that an image is on the node, and answers what there is to know of it: nobody has to look again.
+/// Ensures that an image is on the node, and returns its metadata so that no further lookup is needed.
 pub(crate) async fn ensure(cx: &Context, pod: &Pod, w: ImageRequest<'_>) -> Result<ImageFacts, PullError> {
     let name = w.image;
     let event = |warning, reason: &str, text: String| {
@@ -180,7 +181,7 @@ pub(crate) async fn ensure(cx: &Context, pod: &Pod, w: ImageRequest<'_>) -> Resu
         return Ok(image);
     }
     if policy(w.policy, &reference) == "Never" {
-        // The same whether it is there or not: that is nobody's business who may not use it.
+        // The error is the same whether or not the image is present, which an unauthorized pod must not learn.
         let error = PullError::NeverPull(name.to_owned());
         event(true, "ErrImageNeverPull", error.to_string());
         event(true, "Failed", "Error: ErrImageNeverPull".into());
@@ -265,8 +266,7 @@ async fn pull(
     Err(PullError::Pull { image: name.to_owned(), source: error })
 }
 
-/// What a pod may pull an image with, in the order to try it: the credentials of its Secrets, then what the node's plugins
-/// know.
+/// The credentials for a pull, in the order to try them: the pod's image pull Secrets, then the credential providers'.
 async fn credentials_for(cx: &Context, pod: &Pod, image: &Reference) -> Vec<Credential> {
     let mut found = keyring(cx, pod).await.find(image);
     let for_providers = credentials::Context { client: &cx.client, tokens: &cx.tokens, clock: &*cx.clock };

@@ -5,12 +5,12 @@ use isopod_cri::Reference;
 /// When a pod's credentials are verified for an image that is on the node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum CredentialVerification {
-    /// Never: who names an image gets it.
+    /// Never: any pod may use an image that is on the node.
     NeverVerify,
     /// For images that this kubelet pulled, not for imported ones.
     #[default]
     NeverVerifyPreloadedImages,
-    /// For all but these: names without tag and digest, and beginnings of names, which end in `/*`.
+    /// For all images except these: names without tag and digest, or prefixes that end in `/*`.
     NeverVerifyAllowlistedImages(Vec<String>),
     /// For every image.
     AlwaysVerify,

@@ -15,7 +15,7 @@ use sha2::{Digest, Sha256};
 
 const API_VERSION: &str = "kubelet.config.k8s.io/v1beta1";
 
-/// A Secret by which an image was pulled. What it says is kept as a hash only.
+/// A Secret with which an image was pulled. Only a hash of the credentials is stored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct ImagePullSecret {
@@ -33,7 +33,7 @@ pub(crate) struct ImagePullServiceAccount {
     pub(crate) uid: String,
 }
 
-/// By whose credentials an image was pulled.
+/// The source of the credentials of a pull.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Source {
     Secret(ImagePullSecret),
@@ -79,7 +79,7 @@ struct Document<T> {
     content: T,
 }
 
-/// The two directories.
+/// The directories of pull intents and pulled records.
 pub(super) struct Records {
     pulling: PathBuf,
     pulled: PathBuf,
@@ -108,7 +108,7 @@ impl Records {
         remove(&self.pulling, image)
     }
 
-    /// Images of which a pull began and was not seen to end.
+    /// Images whose pull began but has no recorded result.
     pub(super) fn intents(&self) -> Result<Vec<String>> {
         Ok(list::<ImagePullIntent>(&self.pulling)?.into_iter().map(|intent| intent.image).collect())
     }
@@ -156,12 +156,12 @@ fn remove(dir: &Path, key: &str) -> Result<()> {
     }
 }
 
-/// All that can be read: one damaged file must not hide the others.
+/// Lists the readable records. One damaged file must not hide the others.
 fn list<T: DeserializeOwned>(dir: &Path) -> Result<Vec<T>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(dir)? {
         let path = entry?.path();
-        // What a crash left half written has another name.
+        // Temporary files left by a crash have other names.
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         if !name.starts_with("sha256-") || name.contains('.') {
             continue;
@@ -196,7 +196,7 @@ mod tests {
         records.write_pulled(record).unwrap();
         let json = |text: &str| serde_json::from_str::<isopod_api::Value>(text).unwrap();
         assert_eq!(json(&std::fs::read_to_string(&file).unwrap()), json(UPSTREAM));
-        // One that cannot be read is an error where its image is asked for, and no more than that.
+        // An unreadable record fails only lookups of its own image.
         std::fs::write(file.with_file_name(file_name("sha256:2")), "{").unwrap();
         assert!(records.pulled("sha256:2").is_err());
         assert_eq!(records.all_pulled().unwrap().len(), 1);

@@ -14,7 +14,7 @@ use jiff::Timestamp;
 pub(crate) struct Line<'a> {
     pub(crate) time: &'a str,
     pub(crate) stderr: bool,
-    /// The container's line goes on in the next one.
+    /// A partial line, which continues in the next entry.
     pub(crate) partial: bool,
     pub(crate) text: &'a [u8],
 }

@@ -21,7 +21,7 @@ const CHUNK: usize = 64 << 10;
 /// A line longer than this is passed on in parts.
 const LINE_MAX: usize = 1 << 20;
 
-/// What a client asks for.
+/// The options of a log request.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Options {
     pub(crate) follow: bool,
@@ -36,7 +36,7 @@ pub(crate) struct Options {
     pub(crate) stderr: Option<bool>,
 }
 
-/// Where a reader is, and what it has sent.
+/// The position of a log reader, and how much it has sent.
 struct Reader {
     path: PathBuf,
     file: fs::File,
@@ -48,7 +48,7 @@ struct Reader {
     fresh: bool,
 }
 
-/// Sends the log to `out` until it ends: at its end, or, when following, once `running` says no.
+/// Sends the log to `out` until EOF or, when following, until `running` returns false.
 pub(crate) async fn stream(
     path: PathBuf,
     options: Options,
@@ -62,7 +62,7 @@ pub(crate) async fn stream(
     let mut reader = Reader::open(path, options)?;
     loop {
         changed.mark_unchanged();
-        // Asked before reading: what a container wrote before it ended is then surely seen.
+        // Checked before reading, so that everything the container wrote before exiting is read.
         let alive = running();
         if !reader.drain(&out).await? {
             return Ok(());
@@ -94,7 +94,7 @@ impl Reader {
         Ok(Self { path, file, inode, rest: Vec::new(), options, left, fresh: true })
     }
 
-    /// Reads to the end of the file; false once the client has all that it asked for, or is gone.
+    /// Reads to EOF. Returns false once the client has reached its limit or disconnected.
     async fn drain(&mut self, out: &mpsc::Sender<io::Result<Bytes>>) -> io::Result<bool> {
         let mut buffer = vec![0; CHUNK];
         loop {
@@ -166,7 +166,7 @@ impl Reader {
         self.left = self.left.saturating_sub(added);
     }
 
-    /// Goes over to the new file after a rotation.
+    /// Switches to the new file after a rotation.
     fn reopen(&mut self) -> io::Result<bool> {
         match fs::metadata(&self.path) {
             Ok(meta) if meta.ino() != self.inode => {
@@ -179,13 +179,13 @@ impl Reader {
     }
 }
 
-/// Where the last `lines` lines begin. Lines that go on count as the one that they are part of.
+/// The offset of the last `lines` lines. Partial entries count as part of their line.
 fn tail_offset(file: &mut fs::File, lines: u64) -> io::Result<u64> {
     let size = file.metadata()?.len();
     let mut end = size;
     let mut seen = 0;
     let mut buffer = vec![0; CHUNK];
-    // The line feed at the very end closes the last line and begins none.
+    // The final line feed does not begin another line.
     while end > 0 {
         let from = end.saturating_sub(CHUNK as u64);
         let n = usize::try_from(end - from).unwrap_or(CHUNK);
@@ -209,9 +209,9 @@ fn tail_offset(file: &mut fs::File, lines: u64) -> io::Result<u64> {
     Ok(if lines == 0 { size } else { 0 })
 }
 
-/// Whether the line that ends at `at` goes on in the next.
+/// Whether the entry that ends at `at` is partial.
 fn ends_partial(file: &mut fs::File, at: u64) -> io::Result<bool> {
-    // The tag stands within the first 64 bytes of the line, which may be long: look for its beginning.
+    // The tag is within the first 64 bytes of the line, which may be long, so find the line's start.
     let mut from = at;
     let mut line_start = 0;
     let mut block = [0; 4096];

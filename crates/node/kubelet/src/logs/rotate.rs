@@ -14,7 +14,7 @@ use crate::container_config::log_path;
 use crate::kubelet::Kubelet;
 use crate::sandbox_config::log_directory;
 
-/// How often sizes are looked at, as upstream does it. A look is one `stat` a running container.
+/// How often log sizes are checked, as upstream. A check costs one `stat` per running container.
 const INTERVAL: Duration = Duration::from_secs(10);
 
 /// Rotates logs until shutdown.
@@ -42,13 +42,13 @@ pub(crate) async fn run(kubelet: Arc<Kubelet>) {
 }
 
 async fn rotate(kubelet: &Kubelet, path: &Path, id: &str) -> io::Result<()> {
-    // One place is the live file's.
+    // The live file counts against the limit.
     trim(path, kubelet.config.container_log_max_files - 2)?;
     let rotated = rotated_name(path, kubelet.now());
     fs::rename(path, &rotated)?;
     let request = v1::ReopenContainerLogRequest { container_id: id.to_owned() };
     if let Err(error) = kubelet.runtime.reopen_container_log(request).await {
-        // The runtime goes on writing to the old file: it must keep its name.
+        // The runtime keeps writing to the old file, so restore its name.
         fs::rename(&rotated, path)?;
         return Err(io::Error::other(error.message));
     }

@@ -12,12 +12,12 @@ use crate::cgroups::Cgroups;
 use crate::config::{Config, ReservedGroup};
 use crate::kubelet::Kubelet;
 
-/// How often it is looked whether the limit of pods is still right, or can be set now.
+/// How often the limits of the `kubepods` cgroup are reconciled.
 const LOOK: Duration = Duration::from_secs(60);
 const FAILED: &str = "FailedNodeAllocatableEnforcement";
 const DONE: &str = "NodeAllocatableEnforced";
 
-/// Checks what is set apart against what the machine has.
+/// Validates the reservations against the machine's capacity.
 pub(crate) fn check(config: &Config) -> Result<(), Error> {
     let capacity = facts::capacity(config);
     let online = facts::online_cpus();
@@ -31,7 +31,7 @@ pub(crate) fn check(config: &Config) -> Result<(), Error> {
     reserve::check(&capacity, [&kube, &system], &free).map_err(Error::Reservation)
 }
 
-/// Holds the groups of others to what is set apart for them.
+/// Enforces the reservations on the kube-reserved and system-reserved cgroups.
 pub(crate) fn hold_others(config: &Config, cgroups: &Cgroups) -> Result<(), Error> {
     let [kube, system] = config.reserve.amounts();
     let hold = |name: &str, group: &Option<ReservedGroup>, amounts: Amounts| {
@@ -47,7 +47,7 @@ pub(crate) fn hold_others(config: &Config, cgroups: &Cgroups) -> Result<(), Erro
     hold("Kube", &config.reserve.kube_group, kube)
 }
 
-/// What all pods together may use.
+/// The limits for all pods together.
 fn for_pods(config: &Config) -> Amounts {
     let mut amounts = facts::capacity(config);
     if let Some(max) = facts::pids_max().and_then(|max| i64::try_from(max).ok()) {
@@ -61,8 +61,8 @@ fn for_pods(config: &Config) -> Amounts {
     amounts
 }
 
-/// Holds all pods together to what is theirs, also when the machine gets more or less. Where they have more already, it
-/// waits until eviction has brought them down.
+/// Enforces node allocatable on the `kubepods` cgroup, and follows changes of capacity. If usage is above the limit, it
+/// retries until eviction has reduced it.
 pub(crate) async fn hold_pods(kubelet: Arc<Kubelet>) {
     let mut held = None;
     loop {

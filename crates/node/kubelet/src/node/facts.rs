@@ -12,7 +12,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 use crate::config::Config;
 
-/// Version that the node reports: the API level, and whose kubelet it is.
+/// The version that the node reports: the Kubernetes version with an isopod build suffix.
 pub const KUBELET_VERSION: &str = "v1.36.3+isopod";
 
 fn text(path: &str) -> String {
@@ -43,7 +43,7 @@ pub(crate) struct Disk {
     pub(crate) inodes_free: u64,
 }
 
-/// Asks the file system; the nearest directory that exists stands for one that does not yet.
+/// Calls `statvfs` on the path or, if it does not exist yet, on its nearest existing ancestor.
 pub(crate) fn disk(path: &Path) -> Disk {
     let existing = path.ancestors().find(|p| p.exists()).unwrap_or(Path::new("/"));
     match nix::sys::statvfs::statvfs(existing) {
@@ -57,7 +57,7 @@ pub(crate) fn disk(path: &Path) -> Disk {
     }
 }
 
-/// CPUs that run.
+/// The online CPUs.
 pub(crate) fn online_cpus() -> CpuSet {
     let online: CpuSet = text("/sys/devices/system/cpu/online").parse().unwrap_or_default();
     let count = || std::thread::available_parallelism().map_or(1, |n| n.get());
@@ -68,10 +68,10 @@ fn cpus() -> u64 {
     online_cpus().len() as u64
 }
 
-/// Where the kernel tells of all its huge pages.
+/// The sysfs directory of the machine's huge pages.
 pub(crate) const HUGE_PAGES: &str = "/sys/kernel/mm/hugepages";
 
-/// Bytes in huge pages by their name, from a directory such as [`HUGE_PAGES`].
+/// Bytes of huge pages by resource name, from a directory such as [`HUGE_PAGES`].
 pub(crate) fn huge_pages_of(dir: &Path) -> Amounts {
     let size = |name: &str| name.strip_prefix("hugepages-")?.strip_suffix("kB")?.parse::<u64>().ok();
     let mut out = Amounts::new();
@@ -94,13 +94,13 @@ fn huge_page_name(kib: u64) -> String {
 
 type Resources = BTreeMap<String, Quantity>;
 
-/// Most processes and threads that the kernel allows.
+/// The kernel's limit on processes and threads.
 pub(crate) fn pids_max() -> Option<u64> {
     let files = ["/proc/sys/kernel/pid_max", "/proc/sys/kernel/threads-max"];
     files.iter().filter_map(|file| text(file).parse().ok()).min()
 }
 
-/// What the machine has, in numbers.
+/// The machine's capacity.
 pub(crate) fn capacity(config: &Config) -> Amounts {
     let number = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
     let mut out = huge_pages_of(Path::new(HUGE_PAGES));
@@ -111,7 +111,7 @@ pub(crate) fn capacity(config: &Config) -> Amounts {
     out
 }
 
-/// An amount as the node's status has it: sizes in KiB, as the kernel tells them.
+/// Formats an amount for the node status. Sizes are in KiB, as the kernel reports them.
 fn told(name: &str, amount: i64) -> Quantity {
     let is_size = ["memory", "ephemeral-storage"].contains(&name) || name.starts_with("hugepages-");
     Quantity(match amount {
@@ -121,7 +121,7 @@ fn told(name: &str, amount: i64) -> Quantity {
     })
 }
 
-/// Capacity, and what of it pods may use.
+/// The node's capacity and allocatable.
 pub(crate) fn resources(config: &Config) -> (Resources, Resources) {
     let capacity = capacity(config);
     let [kube, system] = config.reserve.amounts();
@@ -133,7 +133,7 @@ pub(crate) fn resources(config: &Config) -> (Resources, Resources) {
     (tell(capacity), tell(allocatable))
 }
 
-/// Architecture in Go's words.
+/// The architecture as a `GOARCH` name.
 pub(crate) fn arch() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",

@@ -33,7 +33,7 @@ pub(crate) async fn run(kubelet: Arc<Kubelet>) {
     }
 }
 
-/// Writes over what is held; reads it first where that is unknown or was changed by another.
+/// Updates the cached Lease. Fetches it first if there is none or another writer changed it.
 async fn renew(kubelet: &Kubelet, api: &Api<Lease>, held: Option<Lease>) -> Result<Lease, kube::Error> {
     let name = &kubelet.config.node_name;
     let params = PostParams::default();

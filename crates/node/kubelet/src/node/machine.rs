@@ -9,17 +9,17 @@ use isopod_kubelet_core::resources::Amounts;
 
 use super::facts;
 
-/// The machine.
+/// The machine's CPU and NUMA topology.
 #[derive(Debug, Default)]
 pub(crate) struct Machine {
     pub(crate) topology: Topology,
-    /// Bytes by node, and by `memory` or the name of huge pages.
+    /// Bytes by NUMA node and resource name (`memory` or a huge page size).
     pub(crate) memory: BTreeMap<u32, Amounts>,
-    /// How far each node is from each, in their order.
+    /// The NUMA distance matrix.
     pub(crate) distances: Vec<Vec<u32>>,
 }
 
-/// Reads the kernel's tree, which is `/sys/devices/system` but in tests. A kernel without NUMA nodes has one.
+/// Reads sysfs at `/sys/devices/system`, or a test's copy. A kernel without NUMA support counts as one node.
 pub(crate) fn read(system: &Path, online: &CpuSet) -> Machine {
     let text = |path: PathBuf| std::fs::read_to_string(path).unwrap_or_default().trim().to_owned();
     let nodes: CpuSet = text(system.join("node/online")).parse().unwrap_or_default();
@@ -49,7 +49,7 @@ pub(crate) fn read(system: &Path, online: &CpuSet) -> Machine {
         let dir = system.join(format!("cpu/cpu{id}"));
         let number = |file: &str| text(dir.join("topology").join(file)).parse().ok();
         let socket: u32 = number("physical_package_id").unwrap_or(0);
-        // Numbers of cores are their sockets' own; the first thread's is the machine's.
+        // Core IDs are unique only per socket, so a core is identified by its first thread.
         let core = *cores.entry((socket, number("core_id").unwrap_or(id))).or_insert(id);
         let shares: CpuSet = text(dir.join("cache/index3/shared_cpu_list")).parse().unwrap_or_default();
         let cache = shares.iter().next().unwrap_or(socket);

@@ -34,21 +34,21 @@ struct SaveError {
 }
 
 const SYSTEM: &str = "/sys/devices/system";
-/// Files of upstream's below the kubelet's directory.
+/// Upstream's checkpoint files in the kubelet's root directory.
 const CPUS: &str = "cpu_manager_state";
 const MEMORY: &str = "memory_manager_state";
 
-/// What containers were given.
+/// The CPU, memory and topology managers.
 pub(crate) struct Placement {
     dir: PathBuf,
     policy: Policy,
-    /// A pod's containers all get the same nodes.
+    /// Topology manager scope `pod`: all containers of a pod get the same NUMA nodes.
     whole_pods: bool,
     machine: hints::Machine,
     state: Mutex<State>,
-    /// Held while a pod is given what it asks for, so that hints stay true until then.
+    /// Locked during a pod's allocation, so that its hints stay valid.
     pub(crate) turn: tokio::sync::Mutex<()>,
-    /// The CPUs that containers share are others.
+    /// Notified when the shared CPU pool changes.
     changed: Notify,
 }
 
@@ -58,7 +58,7 @@ struct State {
     memory: Option<Memory>,
 }
 
-/// Why a pod is not taken, for its status.
+/// Why a pod is rejected, for its status.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Rejection {
     pub(crate) reason: &'static str,
@@ -73,7 +73,7 @@ impl Rejection {
     }
 }
 
-/// What the containers of a pod before this one have left for others.
+/// CPUs and memory of a pod's earlier init containers, which later containers may reuse.
 #[derive(Default)]
 pub(crate) struct ReusableResources {
     cpus: CpuSet,
@@ -81,7 +81,8 @@ pub(crate) struct ReusableResources {
     init: Vec<String>,
 }
 
-/// Reads a state file, if there is one. One that does not fit is an error, since running containers may have what it says.
+/// Reads a checkpoint, if there is one. An invalid one is an error, because running containers may hold its
+/// assignments.
 fn restore<T>(
     dir: &Path,
     file: &str,
@@ -103,7 +104,7 @@ fn unfit(path: &Path, why: &str) -> Error {
     ))
 }
 
-/// Checks what is set apart on each node against what there is, and what is set apart in all.
+/// Validates the memory reserved per NUMA node against the machine and the total reservation.
 fn check_apart(
     apart: &BTreeMap<u32, Amounts>,
     have: &BTreeMap<u32, Amounts>,
@@ -129,10 +130,10 @@ fn check_apart(
 }
 
 impl Placement {
-    /// Takes up what was given out before, on the machine as it is.
+    /// Reads the machine's topology and restores the checkpoints.
     ///
     /// # Errors
-    /// It does not fit the machine or the configuration.
+    /// A checkpoint does not match the machine or the configuration.
     pub(crate) fn open(config: &Config) -> Result<Self, Error> {
         let (dir, placing) = (&config.data_dir, &config.placing);
         let mut out = Self {
@@ -144,7 +145,7 @@ impl Placement {
             turn: tokio::sync::Mutex::default(),
             changed: Notify::new(),
         };
-        // Containers that run may still have what another policy gave them.
+        // Running containers may still have CPUs assigned under another policy.
         let cpus = std::fs::read(dir.join(CPUS)).ok().and_then(|text| checkpoint::read_cpus(&text).ok());
         if placing.cpus.is_none() && cpus.is_some_and(|(_, assigned)| !assigned.is_empty()) {
             let why = "configured policy \"none\" differs from state checkpoint policy \"static\"";
@@ -189,13 +190,13 @@ impl Placement {
         Ok(out)
     }
 
-    /// Whether anything is given out, or has to lie together.
+    /// Whether any of the three managers has a policy other than none.
     pub(crate) fn is_active(&self) -> bool {
         let state = self.state.lock();
         self.policy != Policy::None || state.cpus.is_some() || state.memory.is_some()
     }
 
-    /// The NUMA nodes, where it matters on which of them devices lie.
+    /// The machine's NUMA nodes, if devices need to be aligned.
     pub(crate) fn nodes(&self) -> Option<Mask> {
         (self.policy != Policy::None).then_some(self.machine.nodes)
     }
@@ -215,8 +216,7 @@ impl Placement {
         Ok(())
     }
 
-    /// Decides on the nodes for a pod as a whole, where that is how it is done; `devices` are the hints for all of its
-    /// devices.
+    /// Chooses the NUMA affinity of a whole pod, if the scope is `pod`. `devices` are the hints for all its devices.
     pub(crate) fn decide(&self, pod: &Pod, devices: Vec<Hints>) -> Result<Option<Hint>, Rejection> {
         if !self.whole_pods || self.policy == Policy::None {
             return Ok(None);
@@ -259,8 +259,8 @@ impl Placement {
         }
     }
 
-    /// Gives a container its CPUs and memory, and answers near which nodes its devices should lie. `decided` is what
-    /// was decided for the pod as a whole.
+    /// Assigns CPUs and memory to a container, and returns the NUMA affinity for its devices. `decided` is the
+    /// pod-scope result.
     pub(crate) fn place(
         &self,
         pod: &Pod,
@@ -321,7 +321,7 @@ impl Placement {
         Ok(hint.nodes)
     }
 
-    /// Takes back what a pod has.
+    /// Releases a pod's CPUs and memory.
     pub(crate) fn release(&self, uid: &str) {
         let mut state = self.state.lock();
         let cpus = state.cpus.as_mut().is_some_and(|cpus| cpus.release(uid));
@@ -329,14 +329,14 @@ impl Placement {
         drop(state);
         if cpus || memory {
             if let Err(error) = self.save() {
-                // Whoever reads the old record finds that the pod is gone.
+                // A stale checkpoint is harmless: a later run finds that the pod is gone.
                 tracing::warn!(uid, %error, "failed to write CPU and memory manager checkpoints");
             }
             self.changed.notify_one();
         }
     }
 
-    /// Pods that have something.
+    /// The pods that have assignments.
     pub(crate) fn pods(&self) -> Vec<String> {
         let state = self.state.lock();
         let cpus = state.cpus.iter().flat_map(|cpus| cpus.assigned.keys());
@@ -354,24 +354,24 @@ impl Placement {
         (cpus.unwrap_or_default(), nodes.to_string())
     }
 
-    /// CPUs that a container has for itself.
+    /// A container's exclusive CPUs.
     pub(crate) fn own_cpus(&self, uid: &str, container: &str) -> CpuSet {
         let state = self.state.lock();
         state.cpus.as_ref().and_then(|cpus| cpus.of(uid, container)).cloned().unwrap_or_default()
     }
 
-    /// Whether a pod has CPUs for itself.
+    /// Whether a pod has exclusive CPUs.
     pub(crate) fn has_own_cpus(&self, uid: &str) -> bool {
         self.state.lock().cpus.as_ref().is_some_and(|cpus| cpus.assigned.contains_key(uid))
     }
 
-    /// Memory that was given to a container.
+    /// The memory blocks assigned to a container.
     pub(crate) fn own_memory(&self, uid: &str, container: &str) -> Vec<Block> {
         let state = self.state.lock();
         state.memory.as_ref().and_then(|memory| memory.of(uid, container)).unwrap_or_default().to_vec()
     }
 
-    /// Everything that can be given out.
+    /// All CPUs and memory that can be assigned.
     pub(crate) fn allocatable(&self) -> (CpuSet, Vec<Block>) {
         let state = self.state.lock();
         let cpus = state.cpus.as_ref().map_or_else(facts::online_cpus, CpuManager::allocatable);
@@ -402,7 +402,7 @@ impl Placement {
 }
 
 impl ReusableResources {
-    /// Memory of init containers is free for others when they have ended.
+    /// The memory of init containers can be reused after they exit.
     fn use_memory(&mut self, role: Role, blocks: &[Block]) {
         for block in blocks {
             let key = (block.numa_affinity.iter().copied().collect(), block.kind.clone());
@@ -417,7 +417,7 @@ impl ReusableResources {
 }
 
 impl Placement {
-    /// Keeps running containers on the CPUs that they may use, until shutdown.
+    /// Keeps the cpusets of running containers up to date, at least once per `period`, until it is dropped.
     pub(crate) async fn reconcile(&self, pods: &Pods, runtime: &dyn RuntimeService, period: Duration) {
         if self.state.lock().cpus.is_none() {
             return;

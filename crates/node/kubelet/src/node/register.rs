@@ -57,7 +57,7 @@ pub(crate) async fn initial(kubelet: &Kubelet) -> Node {
     node
 }
 
-/// Creates the Node, or brings the labels of the one that is there up to date. Tries until it succeeds.
+/// Creates the Node, or updates the labels of the existing one. Retries until it succeeds.
 pub(crate) async fn register(kubelet: &Arc<Kubelet>) {
     let api: Api<Node> = Api::all(kubelet.client.clone());
     let mut pause = RETRY_MIN;

@@ -25,20 +25,20 @@ use crate::kubelet::Kubelet;
 const IMAGES_MAX: usize = 50;
 /// Most names of one image.
 const IMAGE_NAMES_MAX: usize = 5;
-/// While the node is not ready it is looked at more often, so that it becomes so soon.
+/// A shorter update interval while the node is not ready, so that it becomes ready sooner.
 const UNREADY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// What the runtime says of itself.
+/// The runtime's status.
 struct Runtime {
     /// Why it is not ready, if so.
     failure: Option<String>,
     /// Why its network is not ready, as the message of the `Ready` condition.
     network_failure: Option<String>,
-    /// What it can do; nothing if it did not answer.
+    /// Its handlers and features; `None` if the status call failed.
     features: Option<(Vec<NodeRuntimeHandler>, NodeFeatures)>,
 }
 
-/// What nodes say of their runtimes, from what the runtime says.
+/// Converts the runtime's status to the node's `runtimeHandlers` and `features`.
 fn features(answer: &v1::StatusResponse) -> (Vec<NodeRuntimeHandler>, NodeFeatures) {
     let handlers = answer.runtime_handlers.iter().map(|handler| {
         let features = handler.features.unwrap_or_default();
@@ -80,7 +80,7 @@ async fn runtime(kubelet: &Kubelet) -> Runtime {
     Runtime { failure, network_failure, features }
 }
 
-/// The status as it is now; times of conditions that did not change are those of `old`.
+/// Computes the node status. Unchanged conditions keep their transition times from `old`.
 pub(crate) async fn status(kubelet: &Kubelet, old: &Node) -> NodeStatus {
     let config = &kubelet.config;
     let before = old.status.clone().unwrap_or_default();
@@ -90,7 +90,7 @@ pub(crate) async fn status(kubelet: &Kubelet, old: &Node) -> NodeStatus {
     });
     let (mut capacity, mut allocatable) = facts::resources(config);
     kubelet.devices.registry.count(&mut capacity, &mut allocatable, kubelet.now());
-    // Resources that an operator added to the node are all for pods.
+    // Extended resources that an operator added are fully allocatable.
     for (name, amount) in before.capacity.iter().flatten().filter(|(name, _)| name.contains('/')) {
         if !capacity.contains_key(name) {
             capacity.insert(name.clone(), amount.clone());
@@ -112,13 +112,13 @@ pub(crate) async fn status(kubelet: &Kubelet, old: &Node) -> NodeStatus {
         capacity: Some(capacity),
         conditions: Some(conditions(kubelet, &runtime, &before, kubelet.now())),
         daemon_endpoints: Some(facts::endpoints(config.port)),
-        // Upstream's scheduler binds pods that need it to such nodes only.
+        // Upstream's scheduler binds pods that need the feature only to nodes that declare it.
         declared_features: Some(vec![restart_all::FEATURE.to_owned()]),
         features,
         runtime_handlers,
         images: Some(images(kubelet).await),
         node_info: Some(facts::system(&kubelet.runtime_version)),
-        // An empty list only takes away one that is there.
+        // An empty list is sent only to clear an existing one.
         volumes_in_use: Some(kubelet.csi.registry.in_use())
             .filter(|new| !new.is_empty() || before.volumes_in_use.is_some()),
         ..before
@@ -175,7 +175,7 @@ fn conditions(
             }
         })
         .collect();
-    // Conditions of others (a network plugin's) stay.
+    // Keep conditions that other components set, such as a network plugin.
     out.extend(old.iter().filter(|c| !OWNED.contains(&c.type_.as_str())).cloned());
     out
 }
@@ -211,7 +211,7 @@ async fn images(kubelet: &Kubelet) -> Vec<ContainerImage> {
         .collect()
 }
 
-/// Keeps the status true until shutdown. `changed` asks for a look before the next is due.
+/// Reports the node status until shutdown. `changed` triggers an early update.
 pub(crate) async fn run(kubelet: Arc<Kubelet>, changed: Arc<Notify>) {
     let api: Api<Node> = Api::all(kubelet.client.clone());
     let mut written_at: Option<Timestamp> = None;
@@ -228,7 +228,8 @@ pub(crate) async fn run(kubelet: Arc<Kubelet>, changed: Arc<Notify>) {
             match write(&api, &kubelet, &node, &new).await {
                 Ok(written) => {
                     written_at = Some(now);
-                    // What the informer told meanwhile is kept: it may be later, and ends with the truth.
+                    // Keep an update that the informer delivered meanwhile: it may be newer, and the informer
+                    // converges.
                     kubelet.node.send_if_modified(|known| {
                         let same = Arc::ptr_eq(known, &node);
                         if same {
@@ -285,15 +286,15 @@ async fn write(
     api.patch_status(&kubelet.config.node_name, &PatchParams::default(), &Patch::Strategic(patch)).await
 }
 
-/// A strategic merge patch of the status: what is new, has changed or is gone. A node that others have made may have no
-/// status.
+/// A strategic merge patch of the status with added, changed and removed fields. A Node created by someone else may
+/// have no status.
 fn difference(old: Option<&NodeStatus>, new: &NodeStatus) -> Map {
     let (before, after) = (old.map_or(Value::Null, value_of), value_of(new));
     let Value::Object(after) = after else { return Map::new() };
     changes(before.as_object().unwrap_or(&Map::new()), after)
 }
 
-/// Maps merge key by key, so what is gone has to be named: a resource that an operator took from the node, for one.
+/// Maps merge by key, so removed keys need an explicit `null`, for example a resource that an operator removed.
 fn changes(before: &Map, after: Map) -> Map {
     let gone = before.keys().filter(|key| !after.contains_key(key));
     let mut out: Map = gone.map(|key| (key.clone(), Value::Null)).collect();
@@ -309,7 +310,7 @@ fn changes(before: &Map, after: Map) -> Map {
     out
 }
 
-/// Addresses merge by type, which two of one type would confuse: the list is meant as a whole.
+/// Addresses merge by type, which breaks with two of one type, so the list is replaced.
 fn replace(list: &Value) -> Value {
     let mut out = vec![json!({"$patch": "replace"})];
     out.extend(list.as_array().into_iter().flatten().cloned());

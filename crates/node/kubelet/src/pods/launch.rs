@@ -15,7 +15,7 @@ use crate::node::devices;
 use crate::volumes::MountedVolumes;
 use crate::{hooks, sandbox_config, security};
 
-/// A postStart hook has no limit of its own; this one only keeps a lost one from staying for ever.
+/// A postStart hook has no timeout; this one only bounds a hook that hangs.
 const HOOK_MAX: Duration = Duration::from_secs(24 * 3600);
 /// How long to wait for the Services whose variables a container gets.
 const SERVICES_WAIT: Duration = Duration::from_secs(30);
@@ -60,7 +60,7 @@ impl LaunchFailure {
     }
 }
 
-/// What to start.
+/// The inputs for starting a container.
 pub(crate) struct Launch {
     pub(crate) container: String,
     pub(crate) attempt: u32,

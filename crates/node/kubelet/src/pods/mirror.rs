@@ -11,9 +11,9 @@ use crate::api_outage::log_api_failure;
 use crate::kubelet::Kubelet;
 use crate::pods::{CONFIG_HASH, CONFIG_MIRROR, name_of};
 
-/// Pause after a failure.
+/// The retry delay.
 const RETRY: Duration = Duration::from_secs(5);
-/// A mirror without a manifest may be early: the manifests are read at the same time.
+/// How long to wait before deleting a mirror pod without a manifest, which may not have been read yet.
 const ORPHAN_WAIT: Duration = Duration::from_secs(2);
 
 fn api(kubelet: &Kubelet, pod: &Pod) -> Api<Pod> {
@@ -24,13 +24,13 @@ fn annotation<'a>(pod: &'a Pod, key: &str) -> Option<&'a String> {
     pod.metadata.annotations.as_ref()?.get(key)
 }
 
-/// Whether the mirror shows this very static pod.
+/// Whether the mirror pod belongs to this version of the static pod.
 pub(crate) fn fits(pod: &Pod, mirror: &Pod) -> bool {
     mirror.metadata.deletion_timestamp.is_none()
         && annotation(mirror, CONFIG_MIRROR) == annotation(pod, CONFIG_HASH)
 }
 
-/// Creates the mirror, replacing one that shows something else.
+/// Creates the mirror pod, replacing an outdated one.
 pub(crate) async fn ensure(kubelet: &Kubelet, pod: &Pod, have: Option<&Pod>) {
     if let Some(old) = have {
         delete(kubelet, old).await;
@@ -60,7 +60,7 @@ pub(crate) async fn ensure(kubelet: &Kubelet, pod: &Pod, have: Option<&Pod>) {
     match api(kubelet, pod).create(&PostParams::default(), &mirror).await {
         Ok(_) => {}
         Err(kube::Error::Api(status)) if status.code == 409 => {
-            // An older one of that name is still there; the watch will bring it.
+            // An older pod of that name still exists; the watch will deliver it.
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
         Err(error) => {
@@ -87,7 +87,7 @@ pub(crate) async fn delete(kubelet: &Kubelet, mirror: &Pod) {
     }
 }
 
-/// Deletes a mirror whose manifest is gone; gives it to its static pod if that has come meanwhile.
+/// Deletes a mirror pod whose manifest is gone, or hands it to its static pod if that has appeared meanwhile.
 pub(crate) async fn delete_orphan(kubelet: &Kubelet, mirror: &Pod) {
     tokio::time::sleep(ORPHAN_WAIT).await;
     let owner = kubelet.pods.list().into_iter().find(|p| p.is_static && name_of(&p.pod()) == name_of(mirror));

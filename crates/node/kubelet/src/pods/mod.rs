@@ -26,44 +26,44 @@ use crate::volumes::MountedVolumes;
 
 /// Where a pod came from: `file` or `api`.
 pub(crate) const CONFIG_SOURCE: &str = "kubernetes.io/config.source";
-/// What a static pod was made from.
+/// The hash of a static pod's manifest.
 pub(crate) const CONFIG_HASH: &str = "kubernetes.io/config.hash";
-/// Marks a mirror; its value is the static pod's hash.
+/// Marks a mirror pod. Its value is the static pod's hash.
 pub(crate) const CONFIG_MIRROR: &str = "kubernetes.io/config.mirror";
 
-/// What the worker is to bring about.
+/// The desired state that a pod worker reconciles.
 #[derive(Clone, Debug)]
 pub(crate) struct DesiredState {
-    /// The pod as the API or the manifest has it.
+    /// The pod from the API or from a manifest.
     pub(crate) pod: Arc<Pod>,
-    /// The API's picture of a static pod.
+    /// The mirror pod of a static pod.
     pub(crate) mirror: Option<Arc<Pod>>,
-    /// Gone from its source: end it.
+    /// The pod was removed from its source and must be terminated.
     pub(crate) removed: bool,
-    /// Why the kubelet itself ends it.
+    /// Why the kubelet itself terminates the pod.
     pub(crate) ending: Option<Ending>,
     /// The runtime reported a change.
     pub(crate) stale: bool,
-    /// A Secret or ConfigMap of the pod changed, or what the pod shows of itself.
+    /// A Secret or ConfigMap of the pod, or its downward API metadata, changed.
     pub(crate) refresh: bool,
 }
 
-/// What others may know of a pod.
+/// The state of a pod that its worker publishes to other components.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct View {
-    /// What the runtime has of it.
+    /// Its sandboxes and containers in the runtime.
     pub(crate) observed: Observed,
-    /// Its status as computed last.
+    /// Its last computed status.
     pub(crate) status: PodStatus,
-    /// The pod with the resources that it was given, once that was decided.
+    /// The pod with its allocated resources, once they are decided.
     pub(crate) given: Option<Arc<Pod>>,
-    /// Nothing of it is started again.
+    /// The pod is terminating or terminal: no container starts again.
     pub(crate) over: bool,
     /// None of its containers runs, and its resources are free.
     pub(crate) stopped: bool,
     /// Its volumes and cgroup have been released too.
     pub(crate) released: bool,
-    /// The phase that the API was last told.
+    /// The phase that was last reported to the API server.
     pub(crate) told: Option<String>,
     /// Its volumes, once they are set up.
     pub(crate) volumes: Arc<MountedVolumes>,
@@ -71,7 +71,7 @@ pub(crate) struct View {
     pub(crate) admitted: bool,
 }
 
-/// One pod, as its worker and others share it.
+/// The state of one pod, shared between its worker and other components.
 pub(crate) struct PodShared {
     pub(crate) uid: String,
     pub(crate) is_static: bool,
@@ -106,7 +106,7 @@ impl PodShared {
         self.desired.lock().mirror.clone()
     }
 
-    /// The object that the API has for this pod.
+    /// The pod's API object, which is the mirror pod for a static pod.
     pub(crate) fn api_pod(&self) -> Option<Arc<Pod>> {
         let desired = self.desired.lock();
         if self.is_static { desired.mirror.clone() } else { Some(desired.pod.clone()) }
@@ -116,14 +116,14 @@ impl PodShared {
         self.view.read().clone()
     }
 
-    /// Changes what is wanted, and wakes the worker.
+    /// Updates the desired state and wakes the worker.
     pub(crate) fn change(&self, f: impl FnOnce(&mut DesiredState)) {
         f(&mut self.desired.lock());
         self.wake.notify_one();
     }
 
-    /// Ends a pod after all that was admitted, before anything of it runs. It holds no room from now on, since others are
-    /// sent here as soon as the API hears of its end.
+    /// Rejects an admitted pod before any of its containers run. Its resources are freed at once, because other pods
+    /// may be scheduled here as soon as the failure is reported.
     pub(crate) fn refuse(&self, reason: &str, message: String) {
         self.view.write().admitted = false;
         let ending = Ending { reason: reason.to_owned(), message, grace_seconds: Some(0), rejected: true };
@@ -134,7 +134,7 @@ impl PodShared {
 /// All pods of this node.
 pub(crate) struct Pods {
     by_uid: RwLock<HashMap<String, Arc<PodShared>>>,
-    /// Held while a pod is admitted, so that two cannot be given the same room.
+    /// Serializes admission, so that two pods are not allocated the same resources.
     admission: Mutex<()>,
     /// Counts changes of any pod's view.
     changed: watch::Sender<u64>,
@@ -153,8 +153,8 @@ impl Pods {
         self.by_uid.read().values().cloned().collect()
     }
 
-    /// The pod of that name; the newest where an older one is still ending. A static pod is also found by
-    /// the uid of its mirror.
+    /// Finds a pod by name, preferring one that is not terminating. A static pod also matches the UID of its mirror
+    /// pod.
     pub(crate) fn find(&self, namespace: &str, name: &str, uid: Option<&str>) -> Option<Arc<PodShared>> {
         let mut found: Vec<_> = self
             .list()
@@ -174,17 +174,17 @@ impl Pods {
         found.into_iter().next()
     }
 
-    /// Told of every change of a pod's view.
+    /// Subscribes to changes of any pod's view.
     pub(crate) fn subscribe(&self) -> watch::Receiver<u64> {
         self.changed.subscribe()
     }
 
-    /// Waits until nothing is left of pods that end, but at most that long. Answers whether that is so.
+    /// Waits up to `limit` until the pods' volumes and cgroups are released. Returns false on timeout.
     pub(crate) async fn wait_released(&self, pods: &[Arc<PodShared>], limit: Duration) -> bool {
         self.wait(pods, limit, |view| view.released).await
     }
 
-    /// Waits until the API knows that pods are over, but at most that long.
+    /// Waits up to `limit` until the pods' terminal phases are reported to the API server.
     pub(crate) async fn wait_told(&self, pods: &[Arc<PodShared>], limit: Duration) -> bool {
         self.wait(pods, limit, |view| matches!(view.told.as_deref(), Some("Failed" | "Succeeded"))).await
     }
@@ -212,7 +212,7 @@ impl Pods {
         let uid = pod.metadata.uid.clone().unwrap_or_default();
         if let Some(known) = self.get(&uid) {
             known.change(|d| {
-                // Volumes of the downward API show them.
+                // Downward API volumes expose them.
                 let (new, old) = (&pod.metadata, &d.pod.metadata);
                 d.refresh |= new.labels != old.labels || new.annotations != old.annotations;
                 d.pod = pod;
@@ -225,7 +225,7 @@ impl Pods {
         Some(shared)
     }
 
-    /// A pod is gone from its source.
+    /// Marks a pod as removed from its source.
     pub(crate) fn remove(&self, uid: &str, last: Option<Arc<Pod>>) {
         if let Some(known) = self.get(uid) {
             known.change(|d| {
@@ -237,7 +237,7 @@ impl Pods {
         }
     }
 
-    /// Pods that hold resources of the node, but for one.
+    /// The pods that hold node resources, except `but`.
     pub(crate) fn active(&self, but: &str) -> Vec<Arc<Pod>> {
         self.list()
             .iter()
@@ -251,7 +251,7 @@ impl Pods {
     }
 }
 
-/// Whether the API's pod is the picture of a static pod.
+/// Whether an API pod is a mirror pod.
 pub(crate) fn is_mirror(pod: &Pod) -> bool {
     pod.metadata.annotations.as_ref().is_some_and(|a| a.contains_key(CONFIG_MIRROR))
 }
@@ -262,7 +262,7 @@ pub(crate) fn name_of(pod: &Pod) -> String {
     format!("{}/{}", m.namespace.as_deref().unwrap_or_default(), m.name.as_deref().unwrap_or_default())
 }
 
-/// The pod that counts as running: it has a usable sandbox.
+/// Whether a pod counts as running: it has a ready sandbox.
 pub(crate) fn runs(p: &PodShared) -> bool {
     p.view.read().observed.active_sandbox().is_some() && !spec::of(&p.pod()).containers.is_empty()
 }

@@ -9,7 +9,7 @@ use isopod_cri::v1;
 use crate::kubelet::Kubelet;
 use crate::{csi, labels, volumes};
 
-/// Ends and removes everything without an owner.
+/// Stops and removes the sandboxes, cgroups and directories of unknown pods.
 pub(crate) async fn clean(kubelet: &Arc<Kubelet>) {
     if let Err(error) = runtime(kubelet, None).await {
         tracing::warn!(%error, "failed to remove orphaned sandboxes");
@@ -17,7 +17,7 @@ pub(crate) async fn clean(kubelet: &Arc<Kubelet>) {
     directories(kubelet);
 }
 
-/// Ends and removes what the runtime has of one pod, if that has no owner.
+/// Stops and removes the sandboxes and containers of one pod, if it is unknown.
 pub(crate) async fn clean_pod(kubelet: &Kubelet, uid: &str) {
     if kubelet.pods.get(uid).is_some() {
         return;
@@ -33,7 +33,7 @@ async fn runtime(kubelet: &Kubelet, uid: Option<&str>) -> Result<(), isopod_cri:
     let list = kubelet.runtime.list_pod_sandbox(v1::ListPodSandboxRequest { filter: Some(filter) }).await?;
     for s in list.items {
         let owner = s.labels.get(labels::POD_UID).map_or("", String::as_str);
-        // Sandboxes that are not a kubelet's (crictl's, say) are let be.
+        // Sandboxes that no kubelet created, such as crictl's, are left alone.
         if owner.is_empty() || kubelet.pods.get(owner).is_some() {
             continue;
         }
@@ -45,7 +45,7 @@ async fn runtime(kubelet: &Kubelet, uid: Option<&str>) -> Result<(), isopod_cri:
     Ok(())
 }
 
-/// Removes what a pod has on the node, as soon as the drivers of its volumes are there.
+/// Removes a pod's volumes and directories, retrying until its CSI drivers are available.
 async fn remove(kubelet: Arc<Kubelet>, uid: String) {
     let mut pause = csi::RETRY.0;
     while kubelet.pods.get(&uid).is_none() {

@@ -18,11 +18,11 @@ use crate::pods::PodShared;
 const RETRY_MIN: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(10);
 
-/// What the API is to be told.
+/// A status update for the API server.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Report {
     pub(crate) status: PodStatus,
-    /// The pod was deleted and nothing of it is left: take it out of the API.
+    /// The pod was deleted and is fully cleaned up, so its API object can be removed.
     pub(crate) finished: bool,
 }
 
@@ -46,7 +46,7 @@ pub(crate) async fn run(
                         error = &error as &dyn std::error::Error,
                         "failed to update pod status"
                     );
-                    // A newer report need not wait for an older one's turn.
+                    // A newer report ends the back-off early.
                     let _ = tokio::time::timeout(pause, reports.changed()).await;
                     pause = (pause * 2).min(RETRY_MAX);
                 }
@@ -58,7 +58,7 @@ pub(crate) async fn run(
 struct Writer {
     kubelet: Arc<Kubelet>,
     shared: Arc<PodShared>,
-    /// The status that the API has, and whose.
+    /// The UID and last known status of the API object.
     base: Option<(String, PodStatus)>,
 }
 
@@ -90,7 +90,7 @@ impl Writer {
                 }
                 Err(error) if gone(&error) => return Ok(()),
                 Err(error) => {
-                    // Others may have written meanwhile; the next try compares with what the API has.
+                    // The status may have changed meanwhile, so the next attempt compares with the API object.
                     self.base = None;
                     return Err(error);
                 }
@@ -111,13 +111,13 @@ impl Writer {
     }
 }
 
-/// The pod is not there any more. A conflict is retried, since no later report may come to delete the pod; if another
-/// pod has taken the name, the watch ends this worker.
+/// Whether the pod no longer exists. A conflict is retried, since no later report may come to delete the pod; if
+/// another pod has taken the name, the watch ends this worker.
 fn gone(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if status.code == 404)
 }
 
-/// A strategic merge patch of the status: what changed, and `null` for what went.
+/// A strategic merge patch of the status: changed fields, and `null` for removed ones.
 pub(crate) fn difference(from: &PodStatus, to: &PodStatus) -> Map {
     let (Value::Object(old), Value::Object(new)) = (value_of(from), value_of(to)) else {
         return Map::new();
@@ -130,7 +130,7 @@ pub(crate) fn difference(from: &PodStatus, to: &PodStatus) -> Map {
         let patch = match key.as_str() {
             // Merged by type: conditions that others write stay as they are.
             "conditions" => conditions(from.conditions.as_deref(), to.conditions.as_deref()),
-            // Merged by address: the list is meant as a whole.
+            // These lists merge by IP, so they are replaced as a whole.
             "podIPs" | "hostIPs" if old.contains_key(key) => replace(value),
             _ => value.clone(),
         };
@@ -147,7 +147,7 @@ fn conditions(from: Option<&[PodCondition]>, to: Option<&[PodCondition]>) -> Val
     let to = to.unwrap_or_default();
     let changed = to.iter().filter(|c| !from.contains(c)).map(|c| {
         let mut value = value_of(c);
-        // A patch merges; what the condition had and has not any more must be named to go.
+        // Patches merge, so fields that the condition lost need an explicit `null`.
         if let (Some(old), Value::Object(map)) = (from.iter().find(|o| o.type_ == c.type_), &mut value) {
             for (key, gone) in [("reason", old.reason.is_some()), ("message", old.message.is_some())] {
                 if gone {
@@ -157,7 +157,7 @@ fn conditions(from: Option<&[PodCondition]>, to: Option<&[PodCondition]>) -> Val
         }
         value
     });
-    // Others' conditions are theirs to remove.
+    // Only conditions that the kubelet owns are removed.
     let gone =
         from.iter().filter(|o| RESIZE.contains(&o.type_.as_str()) && !to.iter().any(|c| c.type_ == o.type_));
     let gone = gone.map(|o| json!({"$patch": "delete", "type": o.type_}));

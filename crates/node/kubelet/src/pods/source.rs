@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::Pod;
 use crate::kubelet::Kubelet;
 use crate::pods::{is_mirror, name_of, worker};
 
-/// Gives every pod of the informer to its worker from now on.
+/// Forwards the informer's pod events to the pod workers.
 pub(crate) fn follow(kubelet: &Arc<Kubelet>, pods: &Informer<Pod>) {
     let kubelet = kubelet.clone();
     pods.on_change(move |change| {
@@ -20,7 +20,7 @@ pub(crate) fn follow(kubelet: &Arc<Kubelet>, pods: &Informer<Pod>) {
         match change {
             Change::Added(pod) => worker::apply(&kubelet, pod.clone(), false),
             Change::Updated { old, new } => {
-                // The name may have passed to another pod between two looks.
+                // The pod may have been recreated under the same name between two lists.
                 if old.metadata.uid != new.metadata.uid {
                     kubelet.pods.remove(old.metadata.uid.as_deref().unwrap_or_default(), Some(old.clone()));
                 }
@@ -34,7 +34,7 @@ pub(crate) fn follow(kubelet: &Arc<Kubelet>, pods: &Informer<Pod>) {
     });
 }
 
-/// A mirror only shows a static pod: it tells the worker where to write the status.
+/// A mirror pod is not run. It is only where the static pod's worker writes the status.
 fn mirror(kubelet: &Arc<Kubelet>, pod: &Arc<Pod>, deleted: bool) {
     let owner = kubelet.pods.list().into_iter().find(|p| p.is_static && name_of(&p.pod()) == name_of(pod));
     match owner {
@@ -47,7 +47,7 @@ fn mirror(kubelet: &Arc<Kubelet>, pod: &Arc<Pod>, deleted: bool) {
             }
         }),
         None if !deleted => {
-            // Its manifest is gone, perhaps since before this start.
+            // Its manifest is gone, possibly since before the kubelet started.
             let (kubelet, pod) = (kubelet.clone(), pod.clone());
             tokio::spawn(async move { super::mirror::delete_orphan(&kubelet, &pod).await });
         }

@@ -56,19 +56,19 @@ enum ManifestError {
 
 /// Larger manifests are refused.
 const MANIFEST_MAX: u64 = 1 << 20;
-/// Editors write in several steps; the last one counts.
+/// Debounces changes, because editors write in several steps.
 const SETTLE: std::time::Duration = std::time::Duration::from_millis(50);
 
-/// What is known of the directory.
+/// The last seen state of the manifest directory.
 #[derive(Default)]
 struct Manifests {
-    /// The pods, by uid.
+    /// Pod UIDs by manifest path.
     pods: BTreeMap<PathBuf, String>,
     /// Errors of the invalid manifests, so that each is reported once.
     faults: BTreeMap<PathBuf, String>,
 }
 
-/// Follows the directory until shutdown.
+/// Watches the directory until shutdown.
 pub(crate) async fn follow(kubelet: Arc<Kubelet>, dir: PathBuf) {
     if let Err(error) = fs::create_dir_all(&dir) {
         tracing::warn!(dir = %dir.display(), %error, "failed to create static pod directory");
@@ -100,7 +100,7 @@ pub(crate) async fn follow(kubelet: Arc<Kubelet>, dir: PathBuf) {
     }
 }
 
-/// Compares the directory with what is known.
+/// Reconciles the static pods with the directory.
 fn sync(kubelet: &Arc<Kubelet>, dir: &Path, known: &mut Manifests) {
     let mut found = Manifests::default();
     for path in manifests(dir) {
@@ -122,7 +122,7 @@ fn sync(kubelet: &Arc<Kubelet>, dir: &Path, known: &mut Manifests) {
                     let text = format!("static pod manifest {}: {error}", path.display());
                     kubelet.node_event(true, "InvalidManifest", text);
                 }
-                // A broken edit must not end what runs.
+                // An invalid edit must not stop the running pod.
                 if let Some(uid) = known.pods.get(&path) {
                     found.pods.insert(path.clone(), uid.clone());
                 }
@@ -150,7 +150,7 @@ fn manifests(dir: &Path) -> Vec<PathBuf> {
     out
 }
 
-/// Reads one manifest, with the API's defaults, and what is worth a remark in it.
+/// Reads one manifest and applies API defaults. Returns the pod and any warnings.
 fn read(path: &Path, node: &str) -> Result<(Pod, Vec<String>), ManifestError> {
     let size = fs::metadata(path)?.len();
     if size > MANIFEST_MAX {
@@ -160,7 +160,7 @@ fn read(path: &Path, node: &str) -> Result<(Pod, Vec<String>), ManifestError> {
     parse(&bytes, path, node)
 }
 
-/// The object that a manifest describes, YAML or JSON, and the fields in it that have no meaning.
+/// Decodes a YAML or JSON manifest, and reports its unknown fields.
 fn decode(manifest: &[u8]) -> Result<Decoded, ManifestError> {
     let schema = &isopod_api::facts::builtin().kind("", "v1", "Pod").ok_or(ManifestError::NoSchema)?.schema;
     match codec::peek(manifest, MediaType::Yaml)? {
@@ -183,7 +183,7 @@ fn parse(manifest: &[u8], path: &Path, node: &str) -> Result<(Pod, Vec<String>),
     match pod(value, manifest, path, node) {
         Ok(pod) => Ok((pod, warnings)),
         Err(error) if warnings.is_empty() => Err(error),
-        // What has no meaning is likely to be what is missing.
+        // An unknown field is likely a misspelling of the missing one.
         Err(error) => {
             Err(ManifestError::WithWarnings { source: Box::new(error), warnings: warnings.join(", ") })
         }
@@ -220,7 +220,7 @@ fn pod(mut value: Value, manifest: &[u8], path: &Path, node: &str) -> Result<Pod
         return Err(ManifestError::NoContainers);
     }
     spec.node_name = Some(node.to_owned());
-    // Taints do not move what belongs to the node itself.
+    // Static pods are not evicted by taints.
     spec.tolerations.get_or_insert_default().push(Toleration {
         effect: Some("NoExecute".into()),
         operator: Some("Exists".into()),
@@ -248,7 +248,7 @@ fn check_names(pod: &Pod) -> Result<(), ManifestError> {
                 problem: problem.to_string(),
             });
         }
-        // Containers of both lists share their names.
+        // Init and main containers share one namespace of names.
         if !seen.insert((list == "volumes", name)) {
             return Err(ManifestError::DuplicateName { list, name: name.clone() });
         }

@@ -21,7 +21,7 @@ use crate::pods::launch::LaunchFailure;
 use crate::volumes::{self, MountedVolumes, SetupError};
 use crate::{hooks, metrics, sandbox_config, userns};
 
-/// Pause after a failed stop or removal.
+/// The delay after a failed stop or removal.
 const RETRY: Duration = Duration::from_secs(2);
 /// How long a pod waits for the node's network before `NetworkNotReady` is reported.
 const NETWORK_WAIT: Duration = Duration::from_secs(20);
@@ -29,19 +29,19 @@ const NETWORK_WAIT: Duration = Duration::from_secs(20);
 const CGROUP_TRIES: u32 = 40;
 const CGROUP_PAUSE: Duration = Duration::from_millis(50);
 
-/// Why there is no sandbox, in the words of the event.
+/// Why a sandbox was not created, worded as in the event.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SandboxFailure {
-    /// None is wanted any more.
+    /// The pod is terminating.
     #[error("the pod is terminating")]
     Ending,
-    /// The runtime's network cannot take pods.
+    /// The runtime's network is not ready.
     #[error("network is not ready: container runtime network not ready")]
     Network,
-    /// Drivers have not prepared what the pod claims.
+    /// The pod's ResourceClaims are not prepared.
     #[error("Failed to prepare dynamic resources: {0}")]
     Devices(#[source] devices::Error),
-    /// It could not be made.
+    /// Creating it failed.
     #[error("Failed to create pod sandbox: {0}")]
     Create(#[from] CreateSandboxError),
 }
@@ -83,40 +83,40 @@ pub(crate) enum ReleaseError {
     Devices(#[from] devices::Error),
 }
 
-/// The end of a step.
+/// The result of a step.
 pub(crate) enum StepResult {
-    /// Volumes are set up, or not.
+    /// The result of volume setup.
     Prepared(Result<MountedVolumes, SetupError>),
-    /// Volumes of a running pod are up to date, or not.
+    /// The result of refreshing the volumes of a running pod.
     Refreshed(Result<MountedVolumes, SetupError>),
-    /// A sandbox was created, or not.
+    /// The result of creating a sandbox.
     Sandbox(Result<(), SandboxFailure>),
-    /// The image of a container is there, or not: container, image name, what is known of it.
+    /// The container name, the image name, and the result of the pull.
     Pulled(String, String, Result<ImageFacts, PullError>),
-    /// A container was started, or not.
+    /// The container name, and the result of starting it.
     Launched(String, Result<(), LaunchFailure>),
-    /// Volumes and cgroup are gone, or not.
+    /// The result of releasing the volumes and the cgroup.
     Released(Result<(), ReleaseError>),
-    /// A container of that id has other limits, or not.
+    /// The container ID, its new resources, and the result of the resize.
     Resized(String, Box<ResourceRequirements>, Result<(), ResizeError>),
     /// Any other step.
     Other(Op),
-    /// The mirror of a static pod was seen to.
+    /// The mirror pod of a static pod was reconciled.
     Mirrored,
 }
 
-/// A change of a container's limits.
+/// An in-place resize of a container.
 pub(crate) struct Resize {
     pub(crate) id: String,
-    /// The container as it is to be.
+    /// The container with its new resources.
     pub(crate) container: Container,
     pub(crate) from: ResourceRequirements,
     pub(crate) to: ResourceRequirements,
-    /// Limits of the pod's cgroup so far.
+    /// The current limits of the pod's cgroup.
     pub(crate) pod_from: Limits,
 }
 
-/// Gives a running container, and its pod, other limits.
+/// Resizes a running container and its pod's cgroup.
 pub(crate) async fn resize(kubelet: Arc<Kubelet>, pod: Arc<Pod>, r: Resize) -> StepResult {
     let result = change_limits(&kubelet, &pod, &r).await;
     StepResult::Resized(r.id, Box::new(r.to), result)
@@ -127,13 +127,13 @@ async fn change_limits(kubelet: &Kubelet, pod: &Pod, r: &Resize) -> Result<(), R
         let request = v1::ContainerStatsRequest { container_id: r.id.clone() };
         let stats = kubelet.runtime.container_stats(request).await?.stats;
         let used = stats.and_then(|s| s.memory).and_then(|m| m.usage_bytes).map_or(0, |v| v.value);
-        // The kernel would kill what does not fit.
+        // A limit below usage would cause an OOM kill.
         if used >= limit.unsigned_abs() {
             return Err(ResizeError::BelowUsage { container: r.container.name.clone(), limit, used });
         }
     }
     let after = cgroup::pod_limits(pod);
-    // At every moment the pod may have what its containers may have.
+    // The pod's limits must cover those of its containers at all times.
     let widest = r.pod_from.widest(after);
 
     kubelet.cgroups.resize(pod, &widest).map_err(ResizeError::PodCgroup)?;
@@ -173,7 +173,7 @@ async fn make_sandbox(
     })?;
     let runtime_handler = runtime_handler(kubelet, pod).await?;
     if userns::asked_for(pod) {
-        // To run it with the node's users would be less than the pod asks for.
+        // Running in the host's user namespace would be less isolation than the pod requests.
         userns::check_runtime(&*kubelet.runtime, &runtime_handler).await.map_err(CreateSandboxError::from)?;
     }
     if !spec::host_network(pod) {
@@ -230,7 +230,7 @@ pub(crate) async fn pull(kubelet: Arc<Kubelet>, pod: Arc<Pod>, container: String
     StepResult::Pulled(container, name, result)
 }
 
-/// Sees whether an image that could not be pulled is on the node by now.
+/// Checks whether an image whose pull failed has appeared on the node.
 pub(crate) async fn look(kubelet: Arc<Kubelet>, pod: Arc<Pod>, container: String) -> StepResult {
     let Some((_, c)) = spec::find(&pod, &container) else { return StepResult::Other(Op::Pull(container)) };
     match images::present(&kubelet.images, &pod, ImageRequest::of(&c)).await {
@@ -239,19 +239,18 @@ pub(crate) async fn look(kubelet: Arc<Kubelet>, pod: Arc<Pod>, container: String
     }
 }
 
-/// What to stop.
+/// The inputs for stopping a container.
 pub(crate) struct Stop {
     pub(crate) id: String,
     pub(crate) container: String,
     pub(crate) grace_seconds: i64,
     pub(crate) message: String,
     pub(crate) pod_ip: String,
-    /// The hook has had its turn: it ran before, or a shorter grace overtook a stop under way.
+    /// Skip the preStop hook: it already ran, or a shorter grace period supersedes a stop in progress.
     pub(crate) again: bool,
 }
 
-/// Tells the user that the container is stopped, and runs its preStop hook within the grace. Answers the seconds
-/// that are left.
+/// Records the `Killing` event and runs the preStop hook within the grace period. Returns the remaining seconds.
 async fn announce(kubelet: &Kubelet, pod: &Pod, s: &Stop) -> i64 {
     kubelet.event(pod, Some(&s.container), false, "Killing", s.message.clone());
     let began = Instant::now();
@@ -270,13 +269,13 @@ async fn announce(kubelet: &Kubelet, pod: &Pod, s: &Stop) -> i64 {
     (s.grace_seconds - elapsed).max(MIN_GRACE_SECONDS)
 }
 
-/// Runs the preStop hook of a container whose turn to be stopped comes later.
+/// Runs the preStop hook of a container that is stopped later.
 pub(crate) async fn pre_stop(kubelet: Arc<Kubelet>, pod: Arc<Pod>, s: Stop) -> StepResult {
     announce(&kubelet, &pod, &s).await;
     StepResult::Other(Op::PreStop(s.id))
 }
 
-/// Runs the preStop hook and stops the container, both within the grace.
+/// Runs the preStop hook and stops the container, both within the grace period.
 pub(crate) async fn stop(kubelet: Arc<Kubelet>, pod: Arc<Pod>, s: Stop) -> StepResult {
     let left = if s.again { s.grace_seconds } else { announce(&kubelet, &pod, &s).await };
     let request = v1::StopContainerRequest { container_id: s.id.clone(), timeout: left };
@@ -357,7 +356,7 @@ pub(crate) async fn release(kubelet: Arc<Kubelet>, pod: Arc<Pod>) -> StepResult 
             Ok(()) => break,
             Err(_) if n < CGROUP_TRIES => tokio::time::sleep(CGROUP_PAUSE).await,
             Err(error) => {
-                // Nothing is lost by an empty cgroup; the next start of the kubelet removes it.
+                // An empty cgroup is harmless, and the next kubelet start removes it.
                 tracing::warn!(pod = super::name_of(&pod), %error, "failed to remove pod cgroup");
                 break;
             }

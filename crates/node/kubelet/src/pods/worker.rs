@@ -32,7 +32,7 @@ use crate::probes::{self, Prober, Verdict};
 use crate::volumes::{self, MountedVolumes};
 use crate::{metrics, security};
 
-/// Pause after the runtime could not be asked.
+/// The delay after a failed runtime query.
 const RUNTIME_RETRY: Duration = Duration::from_secs(1);
 
 /// Passes a pod from its source to its worker, which is started if the pod is new.
@@ -42,7 +42,7 @@ pub(super) fn apply(kubelet: &Arc<Kubelet>, pod: Arc<Pod>, is_static: bool) {
     }
 }
 
-/// Looks after a pod until nothing is left of it, or the kubelet shuts down.
+/// Reconciles a pod until it is fully removed or the kubelet shuts down.
 async fn run(kubelet: Arc<Kubelet>, shared: Arc<PodShared>) {
     let (reports, told) = watch::channel(None);
     let publisher = tokio::spawn(publish::run(kubelet.clone(), shared.clone(), told));
@@ -87,7 +87,7 @@ async fn run(kubelet: Arc<Kubelet>, shared: Arc<PodShared>) {
     if gone {
         publisher.abort();
     } else {
-        // The last report is still on its way.
+        // Wait for the last status report.
         let _ = tokio::time::timeout(Duration::from_secs(1), publisher).await;
     }
 }
@@ -106,11 +106,11 @@ struct Worker {
     volumes: Arc<MountedVolumes>,
     renew_volumes_at: Option<Timestamp>,
     refresh: bool,
-    /// Failures in a row of volumes and of the sandbox.
+    /// Consecutive failures of volume setup and of sandbox creation.
     setup_failures: (u32, u32),
     status: PodStatus,
     reports: watch::Sender<Option<Report>>,
-    /// Cancelled once the pod is over.
+    /// Cancelled once the pod is terminating.
     ending: CancellationToken,
     mirror_uid: Option<String>,
     mirroring: bool,
@@ -120,14 +120,14 @@ struct Worker {
 }
 
 impl Worker {
-    /// True when nothing is left of the pod.
+    /// The sync loop. Returns true when the pod is fully removed.
     async fn live(&mut self, mut verdicts: mpsc::Receiver<Verdict>) -> bool {
         self.begin().await;
         loop {
             let stale = self.take_desired();
             self.settle_resources();
             if stale && !self.observe().await {
-                // The shared flag is set again, so that the next turn asks again.
+                // Set the flag again, so that the next iteration queries the runtime.
                 self.shared.desired.lock().stale = true;
                 tokio::time::sleep(RUNTIME_RETRY).await;
                 continue;
@@ -151,7 +151,7 @@ impl Worker {
         }
     }
 
-    /// First look: what is there already, and whether the node takes the pod.
+    /// The first sync: observes what already runs, and admits the pod.
     async fn begin(&mut self) {
         if self.shared.is_static {
             self.wait_for_namesake().await;
@@ -170,7 +170,7 @@ impl Worker {
         self.admit(known);
     }
 
-    /// A static pod whose manifest changed is a new pod of the same name; it waits for the old one's end.
+    /// A changed manifest yields a new static pod of the same name, which waits for the old one to terminate.
     async fn wait_for_namesake(&self) {
         let mut changed = self.kubelet.pods.subscribe();
         loop {
@@ -185,8 +185,8 @@ impl Worker {
         }
     }
 
-    /// Containers that the kubelet finds running keep the readiness that they had, so that its restart does
-    /// not take them out of Services.
+    /// Containers that are found running keep their readiness, so that a kubelet restart does not remove them from
+    /// Services.
     fn trust_readiness(&mut self, before: &PodStatus) {
         let lists = [&before.container_statuses, &before.init_container_statuses];
         for s in lists.into_iter().flatten().flatten() {
@@ -245,7 +245,7 @@ impl Worker {
         }
         if std::mem::take(&mut desired.refresh) {
             self.refresh = true;
-            // What could not be configured may be possible now.
+            // The change may fix what failed, so retry at once.
             self.memory.prepare_retry_at = None;
             for m in self.memory.containers.values_mut() {
                 m.error.take_if(|e| e.fault == LaunchFault::Config);
@@ -290,7 +290,7 @@ impl Worker {
         plan
     }
 
-    /// Ends what need not be finished now that the pod is over.
+    /// Aborts the steps that a terminating pod no longer needs.
     fn wind_down(&mut self) {
         self.ending.cancel();
         let pulls: Vec<Op> = self.aborts.keys().filter(|op| matches!(op, Op::Pull(_))).cloned().collect();
@@ -336,7 +336,7 @@ impl Worker {
         view.released = plan.released;
         drop(view);
         self.kubelet.pods.touch();
-        // Who hears that the pod is over may send another in its place, which must find room.
+        // Once the terminal phase is reported, a replacement pod may arrive and must find the resources free.
         if is_news {
             self.reports.send_replace(Some(Report { status: self.status.clone(), finished }));
         }
@@ -421,7 +421,7 @@ impl Worker {
 
     fn launch(&mut self, container: String, attempt: u32, sandbox: String, image: ImageFacts) {
         let (kubelet, pod) = (self.kubelet.clone(), self.pod.clone());
-        // The shared view is what environment and hosts file read addresses from.
+        // The environment and the hosts file read the pod's IPs from the shared view.
         self.shared.view.write().observed = self.observed.clone();
         let target = security::target(&pod, Role::Ephemeral, &container);
         let target_id =
@@ -454,7 +454,7 @@ impl Worker {
         }
     }
 
-    /// Brings volumes of a running pod up to date when what they hold changed or grows old.
+    /// Refreshes the volumes of a running pod when their sources changed or a token is due for renewal.
     fn renew_volumes(&mut self, plan: &Plan, now: Timestamp) {
         if plan.over || !self.memory.prepared || self.aborts.contains_key(&Op::Prepare) {
             return;
@@ -493,7 +493,7 @@ impl Worker {
         [plan.wake_at, renew, resize].into_iter().flatten().min()
     }
 
-    /// Removes the last traces on the node.
+    /// Removes the pod's remaining files from the node.
     async fn bury(&mut self) {
         let uid = &self.shared.uid;
         let dir = self.kubelet.config.pod_dir(uid);
@@ -522,7 +522,7 @@ impl Worker {
 async fn sleep_until(at: Option<Timestamp>, now: Timestamp) {
     match at {
         None => std::future::pending().await,
-        // A time that is past gives a negative duration: plan again at once, but let others run.
+        // A past deadline gives a negative duration: plan again at once, but yield first.
         Some(at) => match Duration::try_from(at.duration_since(now)) {
             Ok(wait) => tokio::time::sleep(wait).await,
             Err(_) => tokio::task::yield_now().await,

@@ -22,7 +22,7 @@ pub(super) enum AuthorizationError {
     Forbidden { user: String, verb: &'static str, subresources: Vec<&'static str> },
 }
 
-/// How long answers are remembered, as upstream's defaults.
+/// Cache TTLs for authentication and authorization, as upstream's defaults.
 const MEMORY: Memory = Memory {
     accepted: Duration::from_secs(120),
     refused: Duration::ZERO,
@@ -38,7 +38,7 @@ impl Authenticator {
         Self(Delegated::new(client, Some(trust), MEMORY))
     }
 
-    /// Who asks; the error is for the log alone.
+    /// Authenticates a request. The error is only for the log.
     pub(super) async fn authenticate(
         &self,
         chain: &[CertificateDer<'static>],
@@ -48,7 +48,7 @@ impl Authenticator {
         self.0.authenticate(chain, headers, now).await
     }
 
-    /// Whether the user may do this to the node; the error is for the client.
+    /// Authorizes a request on the node. The error is sent to the client.
     pub(super) async fn authorise(
         &self,
         user: &UserInfo,

@@ -11,7 +11,7 @@ use isopod_kubelet_core::spec;
 use super::{Body, Query, plain};
 use crate::kubelet::Kubelet;
 
-/// Has the runtime write the archive, and tells where it is. Texts are upstream's.
+/// Asks the runtime to write a checkpoint archive, and responds with its path. Messages match upstream's.
 pub(super) async fn serve(
     kubelet: &Kubelet,
     namespace: &str,
@@ -51,7 +51,7 @@ pub(super) async fn serve(
     }
 }
 
-/// What lies there holds the memory of containers.
+/// Checkpoint archives contain the memory of containers.
 fn make_private(directory: &Path) -> std::io::Result<()> {
     use std::os::unix::fs::DirBuilderExt as _;
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)

@@ -14,7 +14,7 @@ use super::{Body, json as answer};
 use crate::config::Config;
 use crate::kubelet::Kubelet;
 
-/// Answers with it.
+/// Serves `/configz`.
 pub(super) fn configz(kubelet: &Arc<Kubelet>) -> Response<Body> {
     let c = &kubelet.config;
     let dns: Vec<String> = c.cluster_dns.iter().map(ToString::to_string).collect();
@@ -47,7 +47,7 @@ pub(super) fn configz(kubelet: &Arc<Kubelet>) -> Response<Body> {
     answer(&json!({"kubeletconfig": value}))
 }
 
-/// A time as Go reads it.
+/// Formats a duration in seconds or milliseconds, which Go can parse.
 fn time(time: Duration) -> String {
     if time.subsec_millis() == 0 { format!("{}s", time.as_secs()) } else { format!("{}ms", time.as_millis()) }
 }

@@ -54,7 +54,7 @@ impl std::fmt::Display for ContainerName {
     }
 }
 
-/// Blocks of a log on their way to a slow client.
+/// Log chunks buffered for a slow client.
 const QUEUE: usize = 4;
 
 pub(super) async fn serve(
@@ -96,7 +96,7 @@ pub(super) async fn serve(
         .expect("the header is valid")
 }
 
-/// The instance whose log is asked for: id and attempt.
+/// The ID and attempt of the container instance whose log is requested.
 fn instance(p: &PodShared, container: &str, previous: bool) -> Result<(String, u32), InstanceError> {
     let pod = p.pod();
     let name = || ContainerName {

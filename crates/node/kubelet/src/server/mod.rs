@@ -40,12 +40,12 @@ use crate::kubelet::Kubelet;
 use crate::volumes::local;
 use auth::Authenticator;
 
-/// Bodies of all answers.
+/// The body type of all responses.
 pub(crate) type Body = BoxBody<Bytes, io::Error>;
 
-/// Connections at once; more than one API server and its watchers of logs ever need.
+/// The connection limit, far above what an API server and its log followers need.
 const CONNECTIONS_MAX: usize = 2000;
-/// Time for a TLS handshake, and for the head of a request.
+/// The timeouts for the TLS handshake and for the request headers.
 const HANDSHAKE: Duration = Duration::from_secs(10);
 const HEAD: Duration = Duration::from_secs(30);
 
@@ -95,7 +95,7 @@ async fn connection(
 ) {
     let _ = stream.set_nodelay(true);
     let Ok(Ok(mut stream)) = tokio::time::timeout(HANDSHAKE, acceptor.accept(stream)).await else { return };
-    // hyper's own limit for a head begins with its first byte.
+    // hyper's header timeout starts only with the first byte.
     let Ok(Ok([_, ..])) = tokio::time::timeout(HEAD, stream.fill_buf()).await else { return };
     let chain: Arc<Vec<CertificateDer<'static>>> = Arc::new(
         stream
@@ -183,7 +183,8 @@ async fn route(kubelet: &Arc<Kubelet>, path: &str, request: Request<Incoming>) -
     }
 }
 
-/// Removes the directory of a persistent volume that was released. The provisioner asks, since the node may not judge.
+/// Removes the directory of a released PersistentVolume. The provisioner requests this, because the node may not decide
+/// it.
 async fn remove_volume(kubelet: &Kubelet, name: &str) -> Response<Body> {
     let (root, name) = (kubelet.config.local_volumes(), name.to_owned());
     let removed = tokio::task::spawn_blocking(move || local::remove(&root, &name)).await;
@@ -193,7 +194,7 @@ async fn remove_volume(kubelet: &Kubelet, name: &str) -> Response<Body> {
     }
 }
 
-/// A text answer.
+/// A plain text response.
 pub(crate) fn plain(status: StatusCode, text: &str) -> Response<Body> {
     let mut text = text.to_owned();
     if status != StatusCode::OK {
@@ -202,7 +203,7 @@ pub(crate) fn plain(status: StatusCode, text: &str) -> Response<Body> {
     answer(status, "text/plain; charset=utf-8", text.into())
 }
 
-/// An answer with a body at hand.
+/// A response with a complete body.
 pub(crate) fn answer(status: StatusCode, kind: &str, body: Bytes) -> Response<Body> {
     Response::builder()
         .status(status)
@@ -211,7 +212,7 @@ pub(crate) fn answer(status: StatusCode, kind: &str, body: Bytes) -> Response<Bo
         .expect("status and header are valid")
 }
 
-/// A JSON answer.
+/// A JSON response.
 pub(crate) fn json(value: &impl serde::Serialize) -> Response<Body> {
     match serde_json::to_vec(value) {
         Ok(body) => answer(StatusCode::OK, "application/json", body.into()),

@@ -14,7 +14,7 @@ use super::{Body, stats};
 use crate::cgroups::CgroupUsage;
 use crate::kubelet::Kubelet;
 
-/// Families in the order of the answer, with their help.
+/// Metric families in output order, with their help texts.
 const FAMILIES: [(&str, &str, &str); 7] = [
     ("node_cpu_usage_seconds_total", "counter", "Cumulative cpu time consumed by the node in core-seconds"),
     ("node_memory_working_set_bytes", "gauge", "Current working set of the node in bytes"),
@@ -35,7 +35,7 @@ const ERROR: &str = "resource_scrape_error";
 const OF_CONTAINERS: std::ops::Range<usize> = 2..4;
 const OF_PODS: std::ops::Range<usize> = 5..7;
 
-/// Names of the families that are asked for: all, if none is named.
+/// The requested metric families; all if the list is empty.
 struct MetricFilter<'a>(&'a [String]);
 
 impl MetricFilter<'_> {

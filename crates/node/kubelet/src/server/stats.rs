@@ -17,7 +17,7 @@ use crate::node::facts;
 use crate::volumes;
 use crate::{image_gc, labels};
 
-/// A sample of the node's CPU time, to tell the rate from the next one.
+/// The last sample of the node's CPU time, for computing the usage rate.
 static LAST_CPU: Mutex<Option<(Timestamp, u64, u64)>> = Mutex::new(None);
 /// Shorter spans give no meaningful rate.
 const SPAN_MIN_MS: i128 = 1000;
@@ -158,11 +158,11 @@ fn container(c: &v1::ContainerStats, started: Option<String>, now: Timestamp, fs
     })
 }
 
-/// A pod's sandbox, and its containers.
+/// The stats of a pod's sandbox and containers.
 type PodStats = (Option<v1::PodSandboxStats>, Vec<v1::ContainerStats>);
 
-/// Statistics of all pods, by uid. A sandbox tells of its containers too, so a runtime counts them once; one that has no
-/// statistics of sandboxes is asked for those of containers alone.
+/// The stats of all pods, by UID. Sandbox stats include the containers, so the runtime measures them once. If it has no
+/// sandbox stats, only container stats are requested.
 pub(super) async fn by_pod(kubelet: &Kubelet) -> BTreeMap<String, PodStats> {
     let mut out: BTreeMap<String, PodStats> = BTreeMap::new();
     let sandboxes =

@@ -44,7 +44,7 @@ enum ProxyError {
     ReadResponse(Box<dyn std::error::Error + Send + Sync>),
 }
 
-/// Answers of the runtime that are no upgrade are short.
+/// The size limit of a runtime response that is not an upgrade.
 const ANSWER_MAX: usize = 1 << 20;
 
 /// Namespace, name, and uid where the path has one.
@@ -125,7 +125,7 @@ pub(super) async fn port_forward(
     }
 }
 
-/// The ports of a client with WebSocket channels. Others name theirs stream by stream.
+/// The ports of a WebSocket channel client. Other clients name a port per stream.
 fn ports(query: &Query, headers: &HeaderMap) -> Result<Vec<i32>, PortError> {
     let text = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let has_streams = text(header::SEC_WEBSOCKET_PROTOCOL).contains("SPDY/3.1+portforward.k8s.io");
@@ -146,7 +146,7 @@ fn ports(query: &Query, headers: &HeaderMap) -> Result<Vec<i32>, PortError> {
         .collect()
 }
 
-/// `run`: a command, its output, no streams.
+/// `run`: executes a command and returns its output, without streaming.
 pub(super) async fn run(
     kubelet: &Arc<Kubelet>,
     path: PodPath<'_>,
@@ -173,8 +173,7 @@ pub(super) async fn run(
     }
 }
 
-/// Headers that an upgrade needs; nothing else of the client's request concerns the runtime, its credentials
-/// least of all.
+/// The headers that an upgrade needs. No others are forwarded to the runtime, above all not credentials.
 fn passed_on(headers: &HeaderMap) -> impl Iterator<Item = (&HeaderName, &http::HeaderValue)> {
     headers.iter().filter(|(name, _)| {
         let n = name.as_str();

@@ -21,7 +21,7 @@ use super::{Body, answer, percent_decode, plain};
 
 /// The directory that is served.
 const DIRECTORY: &str = "/var/log";
-/// What tells text from other files, in bytes from the beginning.
+/// How many leading bytes are examined to detect a text file.
 const SAMPLE: usize = 512;
 
 enum LogPath {
@@ -29,7 +29,7 @@ enum LogPath {
     Directory(Vec<String>),
 }
 
-/// Answers a path that begins with `/logs`.
+/// Serves a path that begins with `/logs`.
 pub(super) async fn serve(path: &str) -> Response<Body> {
     serve_from(DIRECTORY.into(), path).await
 }
@@ -46,7 +46,7 @@ async fn serve_from(root: PathBuf, path: &str) -> Response<Body> {
                 .body(BodyExt::boxed(StreamBody::new(content.map(|chunk| chunk.map(Frame::data)))))
                 .expect("the header is valid")
         }
-        // The names are links from here, so that the path has to end as a directory's.
+        // The listing has relative links, so the path must end with a slash.
         Ok(LogPath::Directory(_)) if !path.ends_with('/') => {
             let name = path.rsplit('/').next().unwrap_or_default();
             Response::builder()
@@ -67,7 +67,7 @@ async fn serve_from(root: PathBuf, path: &str) -> Response<Body> {
 
 fn find(root: &Path, inner: &str) -> io::Result<LogPath> {
     let how = OpenHow::new()
-        // A pipe would wait for who writes.
+        // Opening a FIFO would block until there is a writer.
         .flags(OFlag::O_RDONLY | OFlag::O_CLOEXEC | OFlag::O_NONBLOCK | OFlag::O_NOCTTY)
         .resolve(ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_MAGICLINKS);
     let file = File::from(openat2(File::open(root)?, if inner.is_empty() { "." } else { inner }, how)?);

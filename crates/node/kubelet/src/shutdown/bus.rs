@@ -16,13 +16,13 @@ use nix::sys::socket::{ControlMessageOwned, MsgFlags, UnixAddr, recvmsg};
 use tokio::io::{AsyncWriteExt, Interest};
 use tokio::net::UnixStream;
 
-/// How long an answer may take, as in other clients.
+/// The reply timeout, as in other D-Bus clients.
 const ANSWER: Duration = Duration::from_secs(25);
-/// Longest message that is taken; those that are asked for have some dozens of bytes.
+/// The message size limit. The expected messages have a few dozen bytes.
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
-/// Most descriptors that come with one read.
+/// The most file descriptors received in one read.
 const FDS_MAX: usize = 16;
-/// Most signals that wait while an answer is awaited; the oldest go first.
+/// The most signals queued while waiting for a reply. The oldest are dropped first.
 const SIGNALS_MAX: usize = 64;
 
 const CALL: u8 = 1;
@@ -36,7 +36,7 @@ pub(super) enum Argument<'a> {
     Number(i32),
 }
 
-/// Whom to call.
+/// The destination of a method call.
 #[derive(Clone, Copy)]
 pub(super) struct Target<'a> {
     pub(super) service: &'a str,
@@ -44,7 +44,7 @@ pub(super) struct Target<'a> {
     pub(super) interface: &'a str,
 }
 
-/// A message that came.
+/// A received message.
 #[derive(Debug, Default)]
 pub(super) struct Message {
     kind: u8,
@@ -57,12 +57,12 @@ pub(super) struct Message {
 }
 
 impl Message {
-    /// The number of four bytes at an offset in the body.
+    /// The `uint32` at an offset in the body.
     pub(super) fn number(&self, at: usize) -> io::Result<u32> {
         word(&self.body, at)
     }
 
-    /// The value of a variant that holds a number of eight bytes.
+    /// The value of a variant that holds a `uint64`.
     pub(super) fn long(&self) -> io::Result<u64> {
         match (self.body.get(..3), self.body.get(8..16).and_then(|bytes| <[u8; 8]>::try_from(bytes).ok())) {
             (Some([1, b't', 0]), Some(bytes)) => Ok(u64::from_le_bytes(bytes)),
@@ -95,7 +95,7 @@ fn put_text(out: &mut Vec<u8>, text: &str) {
     out.push(0);
 }
 
-/// A field of the header that holds a text: an object's path, or a name.
+/// Appends a header field with a string value: an object path or a name.
 fn put_field(out: &mut Vec<u8>, code: u8, text: &str) {
     align(out, 8);
     out.extend([code, 1, if code == 1 { b'o' } else { b's' }, 0]);
@@ -117,7 +117,7 @@ fn encode(serial: u32, to: Target<'_>, member: &str, arguments: &[Argument<'_>])
             }
         }
     }
-    // The fields begin at a multiple of eight, too.
+    // The header fields are 8-byte aligned too.
     let mut fields = Vec::new();
     for (code, text) in [(1, to.object), (2, to.interface), (3, member), (6, to.service)] {
         put_field(&mut fields, code, text);
@@ -138,7 +138,7 @@ fn encode(serial: u32, to: Target<'_>, member: &str, arguments: &[Argument<'_>])
     out
 }
 
-/// Takes a whole message off the front of what came, if one is there, and its descriptors.
+/// Removes the first complete message, if any, from the buffer, with its file descriptors.
 fn decode(buffer: &mut Vec<u8>, fds: &mut Vec<OwnedFd>) -> io::Result<Option<Message>> {
     if buffer.len() < 16 {
         return Ok(None);
@@ -249,12 +249,12 @@ impl Bus {
         self.call(to, member, arguments).await
     }
 
-    /// Has signals delivered that the rule fits.
+    /// Subscribes to the signals that match the rule.
     pub(super) async fn listen(&mut self, rule: &str) -> io::Result<()> {
         self.daemon("AddMatch", &[Argument::Text(rule)]).await.map(drop)
     }
 
-    /// Calls a service and waits for its answer.
+    /// Calls a method and waits for the reply.
     pub(super) async fn call(
         &mut self,
         to: Target<'_>,

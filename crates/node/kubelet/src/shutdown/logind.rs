@@ -10,16 +10,17 @@ use super::bus::{Argument, Bus, Message, Target};
 const MANAGER: &str = "org.freedesktop.login1.Manager";
 const LOGIND: Target<'_> =
     Target { service: "org.freedesktop.login1", object: "/org/freedesktop/login1", interface: MANAGER };
-/// File that lets logind wait longer, named as upstream names it.
+/// The drop-in file that raises logind's inhibit delay, named as upstream's.
 const CONFIG: &str = "99-kubelet.conf";
-/// How often, and for how long, it is looked whether logind has read that file.
+/// Number and interval of the checks whether logind has reloaded that file.
 const LOOKS: (u32, Duration) = (50, Duration::from_millis(100));
 
-/// A connection to logind by the system's bus.
+/// A connection to logind over the system bus.
 pub(super) struct Logind(Bus);
 
 impl Logind {
-    /// Connects, and sees to it that logind waits for `needed`, if need be by a file in `config_dir`.
+    /// Connects, and ensures that logind's inhibit delay is at least `needed`, if necessary with a file in
+    /// `config_dir`.
     pub(super) async fn connect(bus: &Path, config_dir: &Path, needed: Duration) -> io::Result<Self> {
         let mut logind = Self(Bus::connect(bus).await?);
         if logind.delay().await? >= needed {
@@ -34,7 +35,7 @@ impl Logind {
             object: "/org/freedesktop/systemd1",
             interface: "org.freedesktop.systemd1.Manager",
         };
-        // SIGHUP has it read its files again.
+        // SIGHUP makes logind reload its configuration.
         let unit = [Argument::Text("systemd-logind.service"), Argument::Text("all"), Argument::Number(1)];
         logind.0.call(systemd, "KillUnit", &unit).await?;
         for _ in 0..LOOKS.0 {
@@ -49,21 +50,21 @@ impl Logind {
         )))
     }
 
-    /// How long logind waits at most.
+    /// logind's maximum inhibit delay.
     async fn delay(&mut self) -> io::Result<Duration> {
         let to = Target { interface: "org.freedesktop.DBus.Properties", ..LOGIND };
         let property = [Argument::Text(MANAGER), Argument::Text("InhibitDelayMaxUSec")];
         Ok(Duration::from_micros(self.0.call(to, "Get", &property).await?.long()?))
     }
 
-    /// Lets logind wait from now on, until what is returned is dropped.
+    /// Takes an inhibitor lock, which is held until the descriptor is dropped.
     pub(super) async fn inhibit(&mut self) -> io::Result<OwnedFd> {
         let words = ["shutdown", "kubelet", "Kubelet needs time to handle node shutdown", "delay"];
         let mut answer = self.0.call(LOGIND, "Inhibit", &words.map(Argument::Text)).await?;
         answer.fds.pop().ok_or_else(|| io::Error::other("logind returned no file descriptor"))
     }
 
-    /// Asks to be told of shutdowns.
+    /// Subscribes to `PrepareForShutdown`.
     pub(super) async fn listen(&mut self) -> io::Result<()> {
         let rule = format!(
             "type='signal',interface='{MANAGER}',member='PrepareForShutdown',path='{}'",
@@ -72,7 +73,7 @@ impl Logind {
         self.0.listen(&rule).await
     }
 
-    /// Waits until the machine is about to stop, which is true, or does not after all.
+    /// Waits for `PrepareForShutdown`: true if a shutdown begins, false if it was cancelled.
     pub(super) async fn stops(&mut self) -> io::Result<bool> {
         loop {
             let signal: Message = self.0.signal().await?;

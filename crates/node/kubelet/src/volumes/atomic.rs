@@ -31,7 +31,7 @@ static VISIBLE: Mutex<()> = Mutex::new(());
 pub(crate) struct File {
     pub(crate) data: Vec<u8>,
     pub(crate) mode: u32,
-    /// Owner, where it is not the kubelet's own.
+    /// The owner, if it is not the kubelet's user.
     pub(crate) uid: Option<u32>,
 }
 
@@ -161,7 +161,7 @@ fn link(dir: &Path, below: &Path) -> io::Result<()> {
                 fs::remove_file(entry.path())?;
             }
         } else if mounts::is_mount_point(&entry.path()) {
-            // With bidirectional propagation the nested volume appears here, and its content is not ours.
+            // With bidirectional propagation the nested volume appears here, and its content must not be touched.
         } else if kind.is_dir() {
             link(dir, &path)?;
         } else if kind.is_file() {
@@ -228,7 +228,7 @@ fn fill(root: &Path, payload: &Payload, gid: Option<u32>) -> io::Result<()> {
         if file.uid.is_some() || gid.is_some() {
             chown(&full, file.uid, gid)?;
         }
-        // A group that was given the volume must be able to read it.
+        // The `fsGroup` must be able to read the file.
         let mode = if gid.is_some() { file.mode | 0o440 } else { file.mode };
         out.set_permissions(fs::Permissions::from_mode(mode & 0o7777))?;
     }

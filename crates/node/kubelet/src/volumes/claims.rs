@@ -12,19 +12,19 @@ use super::{Error, Location, SetupError, Volume, host, local, nfs, ownership};
 use crate::fs_error::FsError;
 use crate::{blocking, csi};
 
-/// A claim as a pod refers to it.
+/// A pod's reference to a PVC.
 pub(super) struct Reference<'a> {
     /// Name of the volume in the pod.
     pub(super) volume: &'a str,
     pub(super) claim: String,
     pub(super) read_only: bool,
-    /// It was made for the pod alone, and must be its own.
+    /// A generic ephemeral volume, whose PVC must be owned by the pod.
     pub(super) own: bool,
-    /// The pod has it, and it is only looked after.
+    /// The volume is already mounted, and is only being refreshed.
     pub(super) again: bool,
 }
 
-/// Sets up the volume behind a claim.
+/// Sets up a PVC-backed volume.
 pub(super) async fn set_up(
     cx: &Context,
     pod: &Pod,
@@ -79,14 +79,14 @@ pub(super) async fn set_up(
     Ok(out)
 }
 
-/// Whether no volume of the pod that refers to the claim may be written: a driver publishes it once for all of them.
+/// Whether all volumes of the pod that refer to the PVC are read-only. A driver publishes it once for all of them.
 fn is_only_read(pod: &Pod, claim: &str) -> bool {
     let references =
         spec::of(pod).volumes.iter().flatten().filter_map(|v| v.persistent_volume_claim.as_ref());
     references.filter(|r| r.claim_name == claim).all(|r| r.read_only == Some(true))
 }
 
-/// The claim, which must be bound, and its volume.
+/// Fetches the PVC, which must be bound, and its PersistentVolume.
 async fn find(
     cx: &Context,
     pod: &Pod,
@@ -120,7 +120,7 @@ async fn find(
     Ok((claim, found))
 }
 
-/// A device is no directory, and a directory no device.
+/// Checks that the volume mode matches its use in `volumeMounts` or `volumeDevices`.
 fn check_use(pod: &Pod, volume: &str, is_block: bool) -> Result<(), Error> {
     let containers = || spec::names(pod).filter_map(|name| spec::find(pod, name)).map(|(_, c)| c);
     let refused = if is_block {
@@ -135,7 +135,7 @@ fn check_use(pod: &Pod, volume: &str, is_block: bool) -> Result<(), Error> {
     }
 }
 
-/// Sees to it that a path of the node is there. Answers whether it is limited to that size.
+/// Ensures that the path of a local volume exists. Returns whether a quota limits it to that size.
 async fn local_path(cx: &Context, path: &Path, bytes: u64) -> Result<bool, Error> {
     let (root, path) = (cx.config.local_volumes(), path.to_owned());
     blocking::run(move || match local::prepare(&root, &path, bytes) {

@@ -18,11 +18,11 @@ use crate::fs_error::FsError;
 /// Device and inode.
 pub(crate) type Identity = (u64, u64);
 
-/// Checks that `path` is of the type that the volume asks for, making it for the `OrCreate` types. Answers what was
-/// found, or nothing for a volume that asks for no type.
+/// Checks that `path` has the volume's `type`, creating it for the `OrCreate` types. Returns its identity, or `None` if
+/// no type is set.
 ///
 /// # Errors
-/// Upstream's text for the event.
+/// The check failed. Messages match upstream's.
 pub(crate) fn prepare(path: &Path, kind: &str) -> Result<Option<Identity>, Error> {
     let (wanted, name) = match kind {
         "" => return Ok(None),
@@ -51,7 +51,7 @@ fn hold(path: &Path) -> nix::Result<OwnedFd> {
     open(path, OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty())
 }
 
-/// Makes a directory, and its parents, whatever the process's mask; only one that was not there gets the mode.
+/// Creates a directory and its parents regardless of the umask. The mode is set only if the directory is new.
 fn make_dir(path: &Path) -> io::Result<OwnedFd> {
     if let Some(parent) = path.parent() {
         fs::create_dir_all(parent)?;
@@ -59,7 +59,7 @@ fn make_dir(path: &Path) -> io::Result<OwnedFd> {
     match fs::create_dir(path) {
         Ok(()) => {
             let made = hold(path)?;
-            // The magic link leads to what was opened, also if the name leads elsewhere by now.
+            // The magic link refers to the opened file, even if the path has been replaced since.
             let by_fd = format!("/proc/self/fd/{}", made.as_raw_fd());
             fs::set_permissions(by_fd, fs::Permissions::from_mode(0o755))?;
             Ok(made)
@@ -102,7 +102,7 @@ mod tests {
         assert_eq!(prepare(&file, "Other").unwrap_err().to_string(), "Other is an invalid volume type");
         let mode = |path: &Path| fs::metadata(path).unwrap().mode() & 0o7777;
         assert_eq!((mode(&dir), mode(&file)), (0o755, 0o644));
-        // What was there keeps its mode, and a link is what it leads to.
+        // An existing file keeps its mode, and symlinks are followed.
         fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
         std::os::unix::fs::symlink(&file, tmp.path().join("l")).unwrap();
         let found = fs::metadata(&file).unwrap();

@@ -10,12 +10,12 @@ use std::path::Path;
 
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 
-/// Opens what `path` leads to inside `root`, as if that were the root of everything.
+/// Opens `path` with `root` as the root directory for resolution.
 fn open(root: &impl AsFd, path: &Path, flags: OFlag) -> nix::Result<OwnedFd> {
     resolve(root, path, flags, ResolveFlag::RESOLVE_IN_ROOT)
 }
 
-/// Opens what `path` leads to below `root`; `EXDEV` if a link or `..` leads out.
+/// Opens `path` below `root`. Fails with `EXDEV` if a symlink or `..` escapes it.
 pub(super) fn open_below(root: &impl AsFd, path: &Path, flags: OFlag) -> nix::Result<OwnedFd> {
     resolve(root, path, flags, ResolveFlag::RESOLVE_BENEATH)
 }
@@ -25,7 +25,7 @@ fn resolve(root: &impl AsFd, path: &Path, flags: OFlag, bounds: ResolveFlag) -> 
         OpenHow::new().flags(flags | OFlag::O_CLOEXEC).resolve(bounds | ResolveFlag::RESOLVE_NO_MAGICLINKS);
     loop {
         match openat2(root, path, how) {
-            // A rename ran at the same time.
+            // A concurrent rename interrupted the resolution.
             Err(nix::Error::EAGAIN | nix::Error::EINTR) => {}
             result => return result,
         }
@@ -35,7 +35,7 @@ fn resolve(root: &impl AsFd, path: &Path, flags: OFlag, bounds: ResolveFlag) -> 
 /// Reads a file of the volume, which must not be longer than `max` bytes.
 pub(crate) fn read(volume: &Path, path: &str, max: u64) -> io::Result<Vec<u8>> {
     let root = File::open(volume)?;
-    // A pipe in the file's place must not hold up the kubelet.
+    // A FIFO in place of the file must not block the kubelet.
     let flags = OFlag::O_RDONLY | OFlag::O_NONBLOCK | OFlag::O_NOCTTY;
     let file = File::from(open(&root, Path::new(path), flags)?);
     if !file.metadata()?.is_file() {

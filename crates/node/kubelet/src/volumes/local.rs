@@ -10,9 +10,9 @@ use std::path::{Component, Path, PathBuf};
 
 use super::mounts;
 
-/// Makes the directory of a volume, if `path` is one of those below `root` and missing, and limits it to its size where
-/// the file system can. Answers whether it is limited. Every user may write in it, as in one of `emptyDir`: who it belongs
-/// to is not known before a pod says so.
+/// Creates the directory of a local volume if `path` is below `root` and missing, and sets a quota if the file system
+/// supports it. Returns whether a quota is set. The directory is world-writable like an `emptyDir`, because the pod's
+/// user is not known yet.
 pub(crate) fn prepare(root: &Path, path: &Path, bytes: u64) -> io::Result<bool> {
     let Some(name) = path.strip_prefix(root).ok().and_then(|name| name.to_str()) else { return Ok(false) };
     if place(root, name).is_none() {
@@ -29,7 +29,7 @@ pub(crate) fn prepare(root: &Path, path: &Path, bytes: u64) -> io::Result<bool> 
 
 fn make(root: &Path, name: &str, path: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o711).create(root)?;
-    // It has its mode before it has its name: a crash in between leaves nothing that pods could not write.
+    // Set the mode before renaming, so that a crash cannot leave a volume that pods cannot write.
     let new = root.join(format!(".new-{name}"));
     match fs::create_dir(&new) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
@@ -89,7 +89,7 @@ mod tests {
             assert!(remove(&root, name).is_err(), "{name:?}");
         }
         symlink(&outside, root.join("pvc-1/link")).unwrap();
-        // As a removal leaves it that was cut short.
+        // Leftovers of an interrupted removal.
         fs::create_dir_all(root.join(".old-pvc-1/a")).unwrap();
         remove(&root, "pvc-1").unwrap();
         remove(&root, "pvc-1").unwrap();

@@ -64,11 +64,11 @@ pub(crate) struct Context {
     pub(crate) clock: Arc<dyn Clock>,
 }
 
-/// Where `nfs` volumes of a pod are.
+/// The plugin directory of `nfs` volumes.
 const NFS: &str = "kubernetes.io~nfs";
 
-/// Sets up, or brings up to date, all volumes of the pod, side by side. What only waits ends with `ending`. Where that is
-/// done `again`, images are not looked for, and nobody's files change hands.
+/// Sets up or refreshes all volumes of the pod concurrently. `ending` cancels steps that only wait. A refresh (`again`)
+/// skips image volumes and ownership changes.
 pub(crate) async fn set_up(
     cx: &Context,
     pod: &Pod,
@@ -142,7 +142,7 @@ fn place(dir: &Path, plugin: &str, name: &str) -> PathBuf {
 /// Where a volume's content is.
 enum Location {
     Path(PathBuf),
-    /// A path of the node, and the type that it is to have; or what a file server has. Its files keep their labels.
+    /// A host path with its required type, or an NFS mount. Its files are not relabelled.
     Host(PathBuf, String),
     Image(String),
     /// A block device.
@@ -303,8 +303,7 @@ async fn write_payload(
     Ok(())
 }
 
-/// Size of a memory-backed emptyDir: the smallest of its own limit, the pod's memory limit and what the node
-/// can give.
+/// The size of a memory-backed emptyDir: the smallest of its `sizeLimit`, the pod's memory limit and node allocatable.
 fn memory_size(cx: &Context, pod: &Pod, e: &EmptyDirVolumeSource) -> Option<u64> {
     let own = e.size_limit.as_ref().map(|q| resources::amount("memory", q));
     let of_pod = resources::pod_limits(pod).get("memory").copied();
@@ -321,7 +320,7 @@ fn memory_size(cx: &Context, pod: &Pod, e: &EmptyDirVolumeSource) -> Option<u64>
 fn empty_dir(path: &Path, e: &EmptyDirVolumeSource, size: Option<u64>, pod: &Pod) -> Result<(), Error> {
     let context = FsError::prepare(path);
     let medium = e.medium.as_deref().unwrap_or_default();
-    // What lay in memory is new after a reboot, though its directory is there.
+    // A memory-backed volume is empty after a reboot, although its directory exists.
     let fresh = !path.exists() || !medium.is_empty() && !mounts::is_mount_point(path);
     fs::create_dir_all(path).map_err(context)?;
     match medium {
@@ -346,17 +345,17 @@ fn empty_dir(path: &Path, e: &EmptyDirVolumeSource, size: Option<u64>, pod: &Pod
     Ok(())
 }
 
-/// Takes a pod's volumes back, from drivers too, and removes them. To be called again until it succeeds.
+/// Unmounts and removes a pod's volumes, including CSI volumes. Call it until it succeeds.
 pub(crate) async fn release(cx: &Context, uid: &str) -> Result<(), Error> {
     let dir = cx.config.pod_dir(uid);
-    // Parts of volumes that containers have mounted are in the drivers' way.
+    // `subPath` bind mounts would keep drivers from unmounting.
     let parts = dir.join("volume-subpaths");
     blocking::run(move || mounts::unmount_below(&parts).map_err(Error::Mount)).await?;
     csi::release(&cx.csi, uid).await?;
     blocking::run(move || tear_down(&dir)).await
 }
 
-/// Unmounts a pod's volumes and removes them; what tells of its past stays until the pod is forgotten.
+/// Unmounts and removes a pod's volumes. Its other files stay until the pod is removed.
 fn tear_down(dir: &Path) -> Result<(), Error> {
     if !dir.exists() {
         return Ok(());
@@ -369,7 +368,7 @@ fn tear_down(dir: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-/// Removes everything of a pod.
+/// Removes a pod's directory.
 pub(crate) fn remove_pod_dir(dir: &Path) -> Result<(), Error> {
     tear_down(dir)?;
     Ok(mounts::remove_tree(dir).map_err(FsError::remove(dir))?)

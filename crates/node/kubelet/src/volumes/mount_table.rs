@@ -50,14 +50,14 @@ fn unescape(mut field: &[u8]) -> PathBuf {
     }
 }
 
-/// A directory of the node, which may itself be a symlink, as the table spells it.
+/// Resolves a host directory, which may itself be a symlink, to its path in the mount table.
 pub(super) fn resolve(directory: &Path) -> PathBuf {
     // Nothing is mounted at a path that does not exist.
     fs::canonicalize(directory).unwrap_or_else(|_| directory.to_owned())
 }
 
-/// A possible mount point as the table spells it. The last component is not looked at: it may be an NFS mount that
-/// hangs, or a symlink to mounts that are not the kubelet's.
+/// Resolves a possible mount point to its path in the mount table. The last component is not accessed: it may be an NFS
+/// mount that hangs, or a symlink to mounts that are not the kubelet's.
 pub(super) fn resolve_parent(path: &Path) -> PathBuf {
     match (path.parent(), path.file_name()) {
         (Some(parent), Some(name)) => resolve(parent).join(name),

@@ -5,31 +5,31 @@ use std::path::PathBuf;
 
 use jiff::Timestamp;
 
-/// The volumes of a pod as they lie on the node.
+/// The host locations and properties of a pod's volumes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct MountedVolumes {
     /// Path by volume name.
     pub(crate) paths: BTreeMap<String, PathBuf>,
-    /// Type by volume name, for host paths that ask for one.
+    /// The `type` by volume name, for `hostPath` volumes that set one.
     pub(crate) host_types: BTreeMap<String, String>,
     /// Resolved image by volume name, for volumes that the runtime mounts from an image.
     pub(crate) images: BTreeMap<String, String>,
-    /// Device by volume name, for volumes without a file system.
+    /// Device path by volume name, for raw block volumes.
     pub(crate) devices: BTreeMap<String, PathBuf>,
     /// Names of volumes that no container may write.
     pub(crate) read_only: BTreeSet<String>,
-    /// Names of volumes whose files the runtime gives the pod's SELinux label.
+    /// Names of volumes that the runtime relabels with the pod's SELinux label.
     pub(crate) labelled: BTreeSet<String>,
-    /// By volume name, for volumes behind claims.
+    /// PVC-backed volumes by name.
     pub(crate) claims: BTreeMap<String, ClaimVolume>,
-    /// When a volume must be seen to again: a token in it grows old, or its claim may have grown.
+    /// When the volumes must be refreshed, to renew a token or to check for PVC expansion.
     pub(crate) renew_at: Option<Timestamp>,
 }
 
-/// A volume behind a claim.
+/// A PVC-backed volume.
 #[derive(Clone, Debug)]
 pub(crate) struct ClaimVolume {
     pub(crate) claim: String,
-    /// Its CSI driver, and the driver's name for it.
+    /// Its CSI driver and volume handle.
     pub(crate) driver: Option<(String, String)>,
 }

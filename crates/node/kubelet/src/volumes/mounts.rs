@@ -35,7 +35,7 @@ pub(crate) fn tmpfs(path: &Path, size_bytes: Option<u64>) -> Result<(), MountErr
         .map_err(fail("mount tmpfs on", path))
 }
 
-/// Mounts a file system of pages of that size, unless something is mounted already.
+/// Mounts a hugetlbfs with that page size, unless something is mounted already.
 pub(crate) fn huge_pages(path: &Path, page_bytes: i64) -> Result<(), MountError> {
     if is_mount_point(path) {
         return Ok(());
@@ -45,14 +45,14 @@ pub(crate) fn huge_pages(path: &Path, page_bytes: i64) -> Result<(), MountError>
         .map_err(fail("mount hugetlbfs on", path))
 }
 
-/// Makes what is at `from` visible at `to` as well.
+/// Bind-mounts `from` at `to`.
 pub(crate) fn bind(from: &Path, to: &Path) -> Result<(), MountError> {
     mount(Some(from), to, None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)
         .map_err(fail("bind to", to))
 }
 
-/// Lets mounts that are made below a directory in containers appear on the node, and the other way round. That is so on
-/// most machines, where the root is shared; elsewhere the directory becomes a mount of its own.
+/// Ensures that a directory has shared mount propagation. On most machines the root is already shared; otherwise the
+/// directory is bind-mounted onto itself.
 pub(crate) fn share(root: &Path) -> Result<(), MountError> {
     let root = &resolve(root);
     if is_shared(root) {
@@ -71,10 +71,10 @@ pub(crate) fn share(root: &Path) -> Result<(), MountError> {
         .map_err(fail("share mounts of", root))
 }
 
-/// Whether the mount that holds a resolved path has peers, or would have.
+/// Whether the mount that contains a resolved path has shared propagation.
 fn is_shared(path: &Path) -> bool {
     let holders = mount_table::read().into_iter().filter(|mount| path.starts_with(&mount.point));
-    // Of several mounts at the same place the last one counts.
+    // Of stacked mounts, the last one is visible.
     holders.max_by_key(|mount| mount.point.components().count()).is_some_and(|mount| mount.shared)
 }
 
@@ -93,7 +93,7 @@ pub(crate) fn below(root: &Path) -> Vec<PathBuf> {
     out
 }
 
-/// Unmounts everything at or below a path. What is busy is detached: it goes when its last user does.
+/// Unmounts everything at or below a path. Busy mounts are detached lazily.
 pub(crate) fn unmount_below(root: &Path) -> Result<(), MountError> {
     unmount(&below(root))
 }

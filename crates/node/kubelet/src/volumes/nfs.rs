@@ -13,10 +13,10 @@ use crate::fs_error::FsError;
 
 const MOUNT: &str = "mount";
 
-/// Mounts what a server exports, unless it is mounted already.
+/// Mounts an NFS export, unless it is mounted already.
 ///
 /// # Errors
-/// Upstream's words, with what `mount` said.
+/// Upstream's message, with the output of `mount`.
 pub(super) async fn mount(
     source: &NFSVolumeSource,
     read_only: bool,
@@ -36,7 +36,7 @@ fn arguments(source: &NFSVolumeSource, read_only: bool, options: &[String], at: 
     }
     let is_bare_v6 = source.server.contains(':') && !source.server.starts_with('[');
     let server = if is_bare_v6 { format!("[{}]", source.server) } else { source.server.clone() };
-    // Whatever follows is no option, however it begins.
+    // `--` keeps the server name from being parsed as an option.
     arguments.extend(["--".to_owned(), format!("{server}:{}", source.path), at.display().to_string()]);
     arguments
 }
@@ -89,7 +89,7 @@ mod tests {
         assert_eq!(check("-o", false, &[]), "-t nfs -- -o:/srv /at");
     }
 
-    /// With a shell in the place of `mount`, which needs a server and a kernel that knows NFS.
+    /// A shell replaces `mount`, which would need a server and NFS support in the kernel.
     #[tokio::test]
     async fn mounted_once_and_told_why_not() {
         let tmp = tempfile::tempdir().unwrap();

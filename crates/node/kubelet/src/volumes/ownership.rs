@@ -33,7 +33,7 @@ pub(crate) fn fs_group(pod: &Pod) -> Option<u32> {
     u32::try_from(context.fs_group?).ok()
 }
 
-/// Gives a volume to a group, as the pod's `fsGroupChangePolicy` says, without holding up others.
+/// Applies `fsGroup` to a volume according to the pod's `fsGroupChangePolicy`, on a blocking thread.
 pub(crate) async fn give(pod: &Pod, volume: PathBuf, gid: u32) -> io::Result<()> {
     let context = spec::of(pod).security_context.as_ref();
     let mismatch = context.and_then(|c| c.fs_group_change_policy.as_deref()) == Some("OnRootMismatch");
@@ -41,8 +41,8 @@ pub(crate) async fn give(pod: &Pod, volume: PathBuf, gid: u32) -> io::Result<()>
     given.unwrap_or_else(|e| Err(io::Error::other(e)))
 }
 
-/// Gives `root` and everything below to `gid`. Symbolic links in the path of `root` itself are followed, since
-/// it is the node's or the administrator's.
+/// Recursively changes the group of `root` to `gid`. Symlinks in the path of `root` itself are followed, because the
+/// node or its administrator controls that path.
 pub(crate) fn apply(root: &Path, gid: u32, read_only: bool, on_root_mismatch: bool) -> io::Result<()> {
     let mask = if read_only { RO } else { RW };
     let root = open(root, OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty())?;
@@ -77,7 +77,7 @@ fn walk(mut walk: Walk, gid: u32, mask: u32) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether something else is there by now than what was looked at, or nothing.
+/// Whether the entry was replaced or removed since it was listed.
 fn is_swapped(error: &io::Error) -> bool {
     use nix::errno::Errno::{EBUSY, ELOOP, ENOENT, ENOTDIR, EXDEV};
     let code = error.raw_os_error().map(nix::Error::from_raw);
@@ -96,7 +96,7 @@ fn open_entry(dir: BorrowedFd<'_>, name: &CStr) -> io::Result<Option<OwnedFd>> {
     }
 }
 
-/// Changes the file that the descriptor stands for, and no other.
+/// Changes the group and mode of exactly the file that the descriptor refers to.
 fn change(file: BorrowedFd<'_>, gid: u32, mask: u32) -> io::Result<()> {
     let stat = fstat(file)?;
     fchownat(file, "", None, Some(Gid::from_raw(gid)), AtFlags::AT_EMPTY_PATH)?;
@@ -106,7 +106,7 @@ fn change(file: BorrowedFd<'_>, gid: u32, mask: u32) -> io::Result<()> {
         SFlag::S_IFDIR => SET_GID | EXEC_DIR,
         _ => 0,
     };
-    // What was examined is not a link, so the magic link ends here.
+    // The file is not a symlink, so the magic link resolves no further.
     let by_fd = format!("/proc/self/fd/{}", file.as_raw_fd());
     fs::set_permissions(by_fd, fs::Permissions::from_mode((stat.st_mode | mask | more) & 0o7777))
 }
@@ -143,7 +143,7 @@ mod tests {
         assert_eq!(seen(&volume.join("a/b/f")), (2000, 0o4760));
         assert_eq!(seen(&volume.join("link")).0, 2000);
         assert_eq!(seen(&tmp.path().join("outside")), (0, 0o600));
-        // The root fits: nothing is looked at.
+        // The root matches, so the tree is not walked.
         fs::set_permissions(volume.join("a"), fs::Permissions::from_mode(0o700)).unwrap();
         apply(&volume, 2000, false, true).unwrap();
         assert_eq!(seen(&volume.join("a")), (2000, 0o700));
@@ -167,7 +167,7 @@ mod tests {
         isopod_dir_tree::remove(&tmp.path().join(&name)).unwrap();
     }
 
-    /// A container swaps a directory for a symbolic link all the while: nothing outside changes.
+    /// A container keeps swapping a directory for a symlink; nothing outside the volume changes.
     #[test]
     fn a_swapped_directory_leads_nowhere() {
         let tmp = tempfile::tempdir().unwrap();

@@ -64,7 +64,7 @@ fn of_secret(s: &Secret) -> BTreeMap<String, Vec<u8>> {
     s.data.iter().flatten().map(|(k, v)| (k.clone(), v.0.clone())).collect()
 }
 
-/// A source that may be absent: empty when it is and may be.
+/// Turns "not found" into `None` for an optional source.
 fn optional<T>(result: Result<T, ReadError>, optional: bool) -> Result<Option<T>, Error> {
     match result {
         Ok(v) => Ok(Some(v)),
@@ -73,7 +73,7 @@ fn optional<T>(result: Result<T, ReadError>, optional: bool) -> Result<Option<T>
     }
 }
 
-/// Makes payloads for the volumes of one pod.
+/// Builds the payloads for the volumes of one pod.
 pub(crate) struct PayloadBuilder<'a> {
     pub(crate) cx: &'a Context,
     pub(crate) pod: &'a Pod,
@@ -147,7 +147,7 @@ impl PayloadBuilder<'_> {
         let context = spec::of(self.pod).security_context.as_ref();
         let group = context.and_then(|c| c.fs_group).is_some();
         let user = sole_user(self.pod);
-        // A token is for the pod's user alone where there is only one, or for the volume's group.
+        // A token is readable only by the pod's user, if there is exactly one, or by the `fsGroup`.
         let mode = if user.is_some() || group { 0o600 } else { default_mode };
         Ok((source.path.clone(), File { data: token.into_bytes(), mode, uid: user }, renew_at))
     }
@@ -182,12 +182,12 @@ impl PayloadBuilder<'_> {
     }
 }
 
-/// Mode of a volume's files where an item does not say.
+/// The mode of files whose item sets none.
 pub(crate) fn default_mode(m: Option<i32>) -> u32 {
     mode(m)
 }
 
-/// The user that all containers of a pod run as, if the spec says so and it is one.
+/// The user ID, if the spec makes all containers of the pod run as the same one.
 fn sole_user(pod: &Pod) -> Option<u32> {
     let s = spec::of(pod);
     let of_pod = s.security_context.as_ref().and_then(|c| c.run_as_user);

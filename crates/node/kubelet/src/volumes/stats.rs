@@ -10,13 +10,13 @@ use crate::csi::{self, Amounts, Usage};
 use crate::node::facts;
 use crate::pods::PodShared;
 
-/// Drivers are not asked more often, however many ask here; as upstream.
+/// How long volume stats are cached, as upstream.
 const AGE_MAX: SignedDuration = SignedDuration::from_secs(60);
 
-/// The last answers, and when they were given. Held while drivers are asked, so that all wait for the same.
+/// The last stats and their time. Locked while drivers are queried, so that concurrent requests share one query.
 pub(crate) type UsageCache = tokio::sync::Mutex<Option<(Timestamp, Arc<Vec<VolumeUsage>>)>>;
 
-/// A volume of a pod, and its use.
+/// The usage of one volume of a pod.
 #[derive(Debug)]
 pub(crate) struct VolumeUsage {
     pub(crate) pod: String,
@@ -27,7 +27,7 @@ pub(crate) struct VolumeUsage {
 }
 
 impl VolumeUsage {
-    /// As the summary has it.
+    /// The volume's entry in the stats summary.
     pub(crate) fn summary(&self, now: Timestamp) -> Value {
         let (bytes, inodes) = (self.usage.bytes, self.usage.inodes);
         json!({
@@ -44,7 +44,7 @@ impl VolumeUsage {
         })
     }
 
-    /// As the metrics have it: labels, and the values in the order of [`METRICS`].
+    /// The metric labels, and the values in the order of [`METRICS`].
     pub(crate) fn metrics(&self) -> ([(&str, &str); 2], [u64; 6]) {
         let (bytes, inodes) = (self.usage.bytes, self.usage.inodes);
         let labels = [("namespace", self.namespace.as_str()), ("persistentvolumeclaim", self.claim.as_str())];
@@ -53,7 +53,7 @@ impl VolumeUsage {
     }
 }
 
-/// Metrics of volumes, and what they say.
+/// The names and help texts of the volume metrics.
 pub(crate) const METRICS: [(&str, &str); 6] = [
     ("kubelet_volume_stats_available_bytes", "Number of available bytes in the volume"),
     ("kubelet_volume_stats_capacity_bytes", "Capacity in bytes of the volume"),
@@ -63,7 +63,7 @@ pub(crate) const METRICS: [(&str, &str); 6] = [
     ("kubelet_volume_stats_inodes_used", "Number of used inodes in the volume"),
 ];
 
-/// The use of all volumes behind claims that pods of this node have.
+/// The usage of all PVC-backed volumes on this node.
 pub(crate) async fn of_claims(cache: &UsageCache, cx: &csi::Context) -> Arc<Vec<VolumeUsage>> {
     let now = cx.clock.now();
     let mut cache = cache.lock().await;
@@ -75,7 +75,7 @@ pub(crate) async fn of_claims(cache: &UsageCache, cx: &csi::Context) -> Arc<Vec<
     let pods = cx.pods.list();
     let found = join_all(pods.iter().map(|pod| of_pod(cx, pod))).await;
     let found = Arc::new(found.into_iter().flatten().collect::<Vec<_>>());
-    // Volumes come with pods: that there are none is not worth remembering.
+    // An empty result is not cached, so that the volumes of new pods show up at once.
     *cache = (!found.is_empty()).then(|| (now, found.clone()));
     found
 }

@@ -14,20 +14,20 @@ use nix::sys::stat::{Mode, SFlag, fchmod, fstat, mkdirat};
 use super::{Error, inside, mounts};
 use crate::blocking;
 
-/// Part of a volume that a container mounts.
+/// A `subPath` mount of a container.
 pub(crate) struct SubPathMount {
     pub(crate) volume: PathBuf,
     pub(crate) sub_path: String,
     /// Where it is to be bound.
     pub(crate) target: PathBuf,
-    /// Who asks for it, for the message.
+    /// The volume mount, for error messages.
     pub(crate) mount: String,
 }
 
-/// Binds the parts to their targets.
+/// Bind-mounts the sub-paths to their targets.
 ///
 /// # Errors
-/// Upstream's text for the event.
+/// A sub-path is invalid or cannot be mounted. Messages match upstream's.
 pub(crate) async fn bind_all(parts: Vec<SubPathMount>) -> Result<(), Error> {
     if parts.is_empty() {
         return Ok(());
@@ -41,15 +41,15 @@ pub(crate) async fn bind_all(parts: Vec<SubPathMount>) -> Result<(), Error> {
     .await
 }
 
-/// Refuses sub-paths that name anything but a way down.
+/// Rejects sub-paths that are absolute or contain `..`.
 pub(crate) fn check(sub_path: &str) -> Result<(), Error> {
     let down =
         Path::new(sub_path).components().all(|c| matches!(c, Component::Normal(_) | Component::CurDir));
     if down { Ok(()) } else { Err(Error::InvalidSubPath(sub_path.to_owned())) }
 }
 
-/// Binds `volume/sub_path` to `target`. Missing directories are made with the mode that the
-/// volume has, as upstream does, so that who may write the one may write the other.
+/// Bind-mounts `volume/sub_path` at `target`. Missing directories get the volume's mode, as upstream, so that they are
+/// writable by the same users.
 fn bind(volume: &Path, sub_path: &str, target: &Path) -> io::Result<()> {
     check(sub_path).map_err(|e| io::Error::new(io::ErrorKind::InvalidInput, e))?;
     if mounts::is_mount_point(target) {
@@ -69,9 +69,9 @@ fn bind(volume: &Path, sub_path: &str, target: &Path) -> io::Result<()> {
     mounts::bind(&by_fd, target).map_err(io::Error::other)
 }
 
-/// Opens the sub-path inside the volume; makes it as directories where it is missing.
+/// Opens the sub-path inside the volume, creating missing directories.
 fn open(volume: &Path, sub_path: &str) -> io::Result<OwnedFd> {
-    // The path of a pipe would be waited for.
+    // Opening a FIFO would block.
     let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
     let root = nix::fcntl::open(volume, flags, Mode::empty())?;
     match inside::open_below(&root, Path::new(sub_path), OFlag::O_PATH) {
@@ -90,7 +90,7 @@ fn open(volume: &Path, sub_path: &str) -> io::Result<OwnedFd> {
         done.push(part);
         match mkdirat(&parent, Path::new(part.as_os_str()), mode) {
             Ok(()) => {
-                // The kubelet's umask and the kernel's rules for new directories took some of the mode away.
+                // The umask and the kernel's rules for new directories cleared some mode bits.
                 let made = inside::open_below(&root, &done, OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW)?;
                 fchmod(&made, mode)?;
             }
@@ -101,7 +101,7 @@ fn open(volume: &Path, sub_path: &str) -> io::Result<OwnedFd> {
     Ok(inside::open_below(&root, Path::new(sub_path), OFlag::O_PATH)?)
 }
 
-/// Where in the volume a path leads whose links begin at the host's root, as those of administrators do.
+/// Resolves a sub-path whose symlinks are absolute host paths, as an administrator's are, to a path within the volume.
 fn linked(volume: &Path, sub_path: &str) -> io::Result<PathBuf> {
     let (whole, volume) = (fs::canonicalize(volume.join(sub_path))?, fs::canonicalize(volume)?);
     match whole.strip_prefix(&volume) {

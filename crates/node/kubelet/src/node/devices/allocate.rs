@@ -21,12 +21,13 @@ use super::plugins::Resource;
 use super::{Devices, Error, records};
 use crate::node::placement::{Rejection, ReusableResources};
 
-/// How long a plugin may take to give devices.
+/// The timeout of `Allocate`.
 const ALLOCATION: Duration = Duration::from_secs(60);
-/// How long it may take before a container starts (`KubeletPreStartContainerRPCTimeoutInSecs`).
+/// The timeout of `PreStartContainer` (`KubeletPreStartContainerRPCTimeoutInSecs`).
 const PRE_START: Duration = Duration::from_secs(30);
 
-/// Extended resources that a container asks of device plugins, with how many: all but those that a claim gives it.
+/// The extended resources, with counts, that a container requests from device plugins. Those backed by a ResourceClaim
+/// are excluded.
 pub(super) fn asked<'a>(pod: &'a Pod, container: &'a Container) -> impl Iterator<Item = (&'a String, usize)> {
     let limits = container.resources.iter().flat_map(|resources| resources.limits.iter().flatten());
     limits.filter_map(|(name, quantity)| {
@@ -36,7 +37,7 @@ pub(super) fn asked<'a>(pod: &'a Pod, container: &'a Container) -> impl Iterator
     })
 }
 
-/// Chooses devices: those that must be, then what the plugin prefers, then those that are near, then any.
+/// Chooses devices in this order: required, preferred by the plugin, NUMA-aligned, any.
 fn choose(
     must: &BTreeSet<String>,
     free: &BTreeSet<String>,
@@ -57,7 +58,7 @@ fn choose(
     out
 }
 
-/// Who gets devices, and near which NUMA nodes they should lie.
+/// The container that gets devices, and its NUMA affinity.
 struct AllocationTarget<'a> {
     uid: &'a str,
     container: &'a str,
@@ -65,7 +66,7 @@ struct AllocationTarget<'a> {
 }
 
 impl Devices {
-    /// Gives the containers of a pod their devices, CPUs and memory, unless they have them.
+    /// Allocates devices, CPUs and memory to the containers of a pod that have none yet.
     pub(super) async fn allocate(&self, cx: &Context, pod: &Pod) -> Result<(), Rejection> {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
         let placement = &cx.placement;
@@ -78,7 +79,7 @@ impl Devices {
         });
         let all = all.iter().map(|(name, count)| (name, usize::try_from(*count).unwrap_or(0)));
         let decided = placement.decide(pod, self.hints(cx, uid, None, all, &BTreeMap::new()))?;
-        // What an init container had, those after it may have.
+        // Later containers may reuse the devices of init containers.
         let mut reusable: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         let mut before = ReusableResources::default();
         for (role, container) in spec::names(pod).filter_map(|name| spec::find(pod, name)) {
@@ -106,7 +107,7 @@ impl Devices {
         self.held.lock().pods.get(uid)?.get(container)?.get(name).cloned()
     }
 
-    /// Gives devices of one resource to a container, and answers which; nothing if no plugin offers the resource.
+    /// Allocates devices of one resource to a container and returns their IDs; none if no plugin offers the resource.
     async fn give(
         &self,
         cx: &Context,
@@ -131,7 +132,7 @@ impl Devices {
         };
         let must: BTreeSet<String> = reusable.iter().take(count).cloned().collect();
         let near: BTreeSet<String> = free.iter().filter(|id| resource.is_near(id, near)).cloned().collect();
-        // The plugin chooses among those that are near, if they are enough.
+        // Offer the plugin only the NUMA-aligned devices, if there are enough.
         let offered = if must.union(&near).count() >= count { &near } else { &free };
         let mut preferred = Vec::new();
         if resource.options.get_preferred_allocation_available && available > count && must.len() < count {
@@ -163,8 +164,8 @@ impl Devices {
         Ok(Some(devices))
     }
 
-    /// On which NUMA nodes devices could be had, by resource: for a container, or for a pod as a whole. `reusable` are
-    /// those that init containers of the pod have.
+    /// Topology hints by resource, for a container or a whole pod. `reusable` are the devices of the pod's init
+    /// containers.
     fn hints<'a>(
         &self,
         cx: &Context,
@@ -193,7 +194,7 @@ impl Devices {
         out
     }
 
-    /// Healthy devices that no pod has.
+    /// Healthy devices that are not allocated.
     fn free_devices(&self, cx: &Context, uid: &str, name: &str, resource: &Resource) -> BTreeSet<String> {
         let is_over = |other: &str| {
             let over = |pod: std::sync::Arc<crate::pods::PodShared>| {
@@ -212,18 +213,18 @@ impl Devices {
         healthy.map(|(id, _)| id.clone()).collect()
     }
 
-    /// Takes back what plugins gave to a pod.
+    /// Frees a pod's device plugin allocations.
     pub(super) fn free(&self, uid: &str) {
         let mut held = self.held.lock();
         if held.pods.remove(uid).is_some()
             && let Err(error) = records::save(&self.dir, records::HELD, &*held)
         {
-            // Whoever reads the old record finds that the pod is gone.
+            // A stale checkpoint is harmless: a later run finds that the pod is gone.
             tracing::warn!(uid, %error, "failed to write device plugin checkpoint after freeing devices");
         }
     }
 
-    /// Adds to a container what plugins said that it needs for its devices.
+    /// Applies the plugins' `Allocate` responses to a container's configuration.
     pub(super) async fn add_allocated(
         &self,
         pod: &Pod,
@@ -247,7 +248,7 @@ impl Devices {
     }
 }
 
-/// What the container says itself outweighs the plugin.
+/// The container's own settings take precedence over the plugin's.
 fn add(answer: ContainerAllocateResponse, config: &mut v1::ContainerConfig) {
     let mut envs: Vec<(String, String)> = answer.envs.into_iter().collect();
     envs.sort();
@@ -273,7 +274,7 @@ fn add(answer: ContainerAllocateResponse, config: &mut v1::ContainerConfig) {
     add_cdi(config, answer.cdi_devices.into_iter().map(|device| device.name));
 }
 
-/// Names devices for the runtime to look up, each once.
+/// Adds CDI device names, without duplicates.
 pub(super) fn add_cdi(config: &mut v1::ContainerConfig, names: impl Iterator<Item = String>) {
     for name in names {
         if !config.cdi_devices.iter().any(|known| known.name == name) {

@@ -18,13 +18,13 @@ use super::Context;
 use super::records::{self, ClaimRecord, PreparedDevice};
 use super::{Devices, Error, drivers::Driver};
 
-/// How long a driver may take (upstream's `defaultClientCallTimeout`).
+/// The timeout of a DRA call (upstream's `defaultClientCallTimeout`).
 const CALL: Duration = Duration::from_secs(45);
 
-/// Claims and what drivers are to do about them, by driver.
+/// The claims to prepare or unprepare, by driver.
 type ClaimsByDriver = BTreeMap<String, Vec<Claim>>;
 
-/// While it lives, nobody else has these claims prepared or taken back.
+/// Gives exclusive access to claims for preparing or unpreparing them, until it is dropped.
 struct ClaimGuard<'a> {
     asked: &'a watch::Sender<BTreeSet<String>>,
     claims: BTreeSet<String>,
@@ -46,7 +46,7 @@ fn drivers_of(claim: &ResourceClaim) -> impl Iterator<Item = &str> {
 }
 
 impl Devices {
-    /// Waits for all the claims at once, so that two pods never wait for each other.
+    /// Locks all the claims at once, so that two pods cannot deadlock.
     async fn turn(&self, claims: BTreeSet<String>) -> ClaimGuard<'_> {
         let mut changes = self.asked.subscribe();
         let take = |asked: &mut BTreeSet<String>| {
@@ -67,7 +67,7 @@ impl Devices {
         records::save(&self.dir, records::CLAIMS, claims)
     }
 
-    /// Has the devices of a pod's claims prepared.
+    /// Calls `NodePrepareResources` for a pod's claims.
     pub(super) async fn prepare_claims(&self, cx: &Context, pod: &Pod) -> Result<(), Error> {
         let mut claims = Vec::new();
         for entry in claims_of(pod) {
@@ -89,8 +89,8 @@ impl Devices {
 
     async fn prepare_all(&self, pod: &Pod, claims: &[ResourceClaim]) -> Result<(), Error> {
         let _turn = self.turn(claims.iter().filter_map(|claim| claim.metadata.uid.clone()).collect()).await;
-        // A claim that is written down can only be released by its driver, so the pod could never be deleted if that
-        // driver is not on this node.
+        // Only its driver can release a checkpointed claim, so the pod could never be deleted if that driver is not on
+        // this node.
         for driver in claims.iter().flat_map(drivers_of) {
             self.driver(driver).map_err(|error| Error::FindDriver(error.into()))?;
         }
@@ -103,7 +103,7 @@ impl Devices {
         Ok(())
     }
 
-    /// A claim as the API has it, if the pod may use it.
+    /// Fetches a ResourceClaim and checks that the pod may use it.
     async fn claim(&self, cx: &Context, pod: &Pod, name: &str, own: bool) -> Result<ResourceClaim, Error> {
         let meta = &pod.metadata;
         let (namespace, uid) =
@@ -128,7 +128,7 @@ impl Devices {
         Ok(claim)
     }
 
-    /// Writes down that the pod has the claims, and answers what is not prepared yet.
+    /// Checkpoints that the pod uses the claims, and returns those that are not prepared yet.
     fn note_claims(&self, pod: &Pod, claims: &[ResourceClaim]) -> Result<ClaimsByDriver, Error> {
         let mut known = self.claims.lock();
         let mut work = ClaimsByDriver::new();
@@ -192,7 +192,7 @@ impl Devices {
         self.save_claims(&known)
     }
 
-    /// Takes the claims from a pod, and has drivers take back what nobody else of this node uses.
+    /// Removes the pod from its claims, and unprepares those that no other pod on this node uses.
     pub(super) async fn unprepare_claims(&self, pod: &str) -> Result<(), Error> {
         let claims = {
             let known = self.claims.lock();
@@ -325,7 +325,7 @@ mod tests {
         fails.store(false, Ordering::SeqCst);
         devices.prepare_by("x", claims).await.unwrap();
 
-        // Another kubelet knows what this one did.
+        // A restarted kubelet reads the checkpoint.
         let devices = Devices::open(dir.path());
         devices.drivers.write().insert("x".into(), driver);
         assert!(devices.note_claims(&pod, &[claim]).unwrap().is_empty(), "prepared already");
@@ -347,7 +347,7 @@ mod tests {
         assert!(Devices::open(dir.path()).claims.lock().is_empty());
     }
 
-    /// The last pod of a claim goes while another comes, and the driver takes its time.
+    /// A new pod arrives while a slow driver unprepares the claim of the last one.
     #[tokio::test]
     async fn what_is_being_taken_back_is_prepared_anew() {
         let dir = tempfile::tempdir().unwrap();

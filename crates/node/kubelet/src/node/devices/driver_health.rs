@@ -18,12 +18,12 @@ use tokio_util::task::AbortOnDropHandle;
 use super::Context;
 use super::{RETRY, plugins::DEVICES_MAX};
 
-/// How long a word holds if the driver says nothing else (upstream's `DefaultHealthTimeout`).
+/// How long a health report is valid unless the driver sets a timeout (upstream's `DefaultHealthTimeout`).
 const FRESH: SignedDuration = SignedDuration::from_secs(30);
 /// Longest message about a device, in bytes.
 const MESSAGE_MAX: usize = 1024;
 
-/// How a device is, in the words of the API.
+/// The health of a device, as shown in the pod status.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Health {
     pub(super) word: &'static str,
@@ -51,13 +51,13 @@ impl Health {
     }
 }
 
-/// What one driver has said, each word with its end.
+/// The health reports of one driver, each with its expiry.
 #[derive(Default)]
 struct Reports(BTreeMap<DeviceIdentifier, (Health, Timestamp)>);
 
 impl Reports {
-    /// Takes over what the driver says, and answers whether anything is otherwise than it was. Devices that it leaves out
-    /// stay as they were until their time is up.
+    /// Applies a driver's report and returns whether anything changed. Omitted devices keep their health until it
+    /// expires.
     fn take(&mut self, list: WatchResponse, now: Timestamp) -> bool {
         let mut changed = false;
         for told in list.devices.into_iter().take(DEVICES_MAX) {
@@ -70,28 +70,28 @@ impl Reports {
             let before = self.0.insert(told.device.unwrap_or_default(), (health.clone(), until));
             changed |= before.is_none_or(|(before, _)| before != health);
         }
-        // Against a driver that has other devices each time.
+        // Bounds memory if a driver reports new devices each time.
         while self.0.len() > DEVICES_MAX {
             self.0.pop_last();
         }
         changed
     }
 
-    /// Forgets what is too old, and answers whether there was any.
+    /// Removes expired reports and returns whether there were any.
     fn expire(&mut self, now: Timestamp) -> bool {
         let before = self.0.len();
         self.0.retain(|_, (_, until)| *until > now);
         self.0.len() != before
     }
 
-    /// How long nothing gets too old.
+    /// The time until the next report expires.
     fn hold(&self, now: Timestamp) -> Duration {
         let first = self.0.values().map(|(_, until)| until.duration_since(now)).min();
         first.map_or(Duration::MAX, |first| Duration::try_from(first).unwrap_or_default())
     }
 }
 
-/// A driver that is being listened to, until this is dropped.
+/// Watches a driver's device health until it is dropped.
 pub(super) struct Listener {
     reports: Arc<Mutex<Reports>>,
     _task: AbortOnDropHandle<()>,
@@ -123,7 +123,7 @@ impl Listener {
         Self { reports, _task: AbortOnDropHandle::new(task) }
     }
 
-    /// One that has heard this, and hears nothing more.
+    /// A listener with a fixed report.
     #[cfg(test)]
     pub(super) fn of(list: WatchResponse) -> Self {
         let mut reports = Reports::default();
@@ -132,16 +132,16 @@ impl Listener {
         Self { reports: Arc::new(Mutex::new(reports)), _task: AbortOnDropHandle::new(task) }
     }
 
-    /// How a device is.
+    /// The health of a device.
     pub(super) fn health(&self, pool: &str, device: &str) -> Health {
         let id = DeviceIdentifier { pool_name: pool.to_owned(), device_name: device.to_owned() };
         self.reports.lock().0.get(&id).map_or(Health::UNKNOWN, |(health, _)| health.clone())
     }
 }
 
-/// Listens to a driver until it ends the call.
+/// Watches a driver's health stream until it ends.
 async fn listen(cx: &Context, socket: &Socket, reports: &Mutex<Reports>) -> Result<(), Error> {
-    // A driver may have nothing to say for long, and until then servers written in Go do not even begin to answer.
+    // A driver may be silent for a long time, and Go servers send no response headers before the first message.
     let mut lists = socket.watch(WATCH_RESOURCES, &WatchRequest {}, Duration::MAX).await?;
     loop {
         let hold = reports.lock().hold(cx.clock.now());

@@ -17,19 +17,19 @@ use super::Context;
 use super::{RETRY, driver_health::Listener};
 use crate::plugins::{Plugin, RegisterError, Registrar};
 
-/// How long a driver may be gone before its slices are deleted: it may just be replaced.
+/// How long a driver may be unregistered before its ResourceSlices are deleted; it may only be restarting.
 const GRACE: Duration = Duration::from_secs(30);
 
 /// A registered driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Driver {
     pub(super) socket: Socket,
-    /// Paths of its calls.
+    /// Its gRPC method paths.
     pub(super) prepare: &'static str,
     pub(super) unprepare: &'static str,
 }
 
-/// Takes drivers into use.
+/// Registers and deregisters DRA drivers.
 pub(crate) struct DraDrivers(pub(crate) Arc<Context>);
 
 #[async_trait]
@@ -53,7 +53,7 @@ impl Registrar for DraDrivers {
         let socket = Socket::new(&self.0.config.locate(&plugin.endpoint));
         {
             let mut drivers = self.0.registry.drivers.write();
-            // Another instance may have taken over by another socket.
+            // Another instance may have registered with another socket.
             if drivers.get(&plugin.name).is_none_or(|driver| driver.socket != socket) {
                 return;
             }
@@ -75,7 +75,7 @@ impl Registrar for DraDrivers {
     }
 }
 
-/// Deletes what a driver that is not registered, or any such driver, has published of this node.
+/// Deletes this node's ResourceSlices of one unregistered driver, or of all of them.
 pub(super) async fn remove_slices(cx: &Context, driver: Option<&str>) {
     let api: Api<ResourceSlice> = Api::all(cx.client.clone());
     let mut fields = format!("spec.nodeName={}", cx.config.node_name);

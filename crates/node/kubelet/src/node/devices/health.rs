@@ -13,7 +13,7 @@ fn told(id: String, Health { word, message }: Health) -> ResourceHealth {
     ResourceHealth { resource_id: id, health: Some(word.to_owned()), message }
 }
 
-/// The health of a plugin's device. Nobody knows that of one whose plugin is not there.
+/// The health of a device plugin's device; unknown while the plugin is disconnected.
 fn health(resource: Option<&plugins::Resource>, device: &str) -> Health {
     let word = match resource.filter(|resource| resource.socket.is_some()).and_then(|r| r.devices.get(device))
     {
@@ -25,7 +25,7 @@ fn health(resource: Option<&plugins::Resource>, device: &str) -> Health {
 }
 
 impl Devices {
-    /// Puts into the status of a pod how the devices are that its containers have.
+    /// Adds the health of allocated devices to the pod's container statuses.
     pub(crate) fn tell_health(&self, pod: &Pod, status: &mut PodStatus) {
         let claims = !isopod_api::devices::claims_of(pod).is_empty();
         for container in status.container_statuses.iter_mut().flatten() {
@@ -64,7 +64,7 @@ impl Devices {
                 let listener = listeners.get(&driver);
                 let health = listener.map_or(Health::UNKNOWN, |l| l.health(&device.pool, &device.device));
                 let own = || format!("{driver}/{}/{}", device.pool, device.device);
-                // The runtime's name of it, if it has one. Several devices may share that.
+                // Use its CDI name if it has one. Several devices may share that.
                 let id = device.cdi.into_iter().next().unwrap_or_else(own);
                 if ids.insert(id.clone()) {
                     devices.push(told(id, health));

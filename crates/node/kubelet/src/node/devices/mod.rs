@@ -48,41 +48,41 @@ pub(crate) struct Context {
     pub(crate) shutdown: CancellationToken,
 }
 
-/// Pause before what failed is tried again, such as to give a driver its claims back.
+/// The retry delay, for example for unpreparing claims.
 const RETRY: Duration = Duration::from_secs(5);
 
-/// Everything that is known of devices here.
+/// The state of the node's device plugins and DRA drivers.
 pub(crate) struct Devices {
     dir: PathBuf,
     /// By the name of the extended resource.
     resources: Mutex<BTreeMap<String, plugins::Resource>>,
-    /// What device plugins gave to whom.
+    /// Device plugin allocations.
     held: Mutex<records::Allocations>,
-    /// Drivers of dynamic resources by name.
+    /// DRA drivers by name.
     drivers: RwLock<BTreeMap<String, drivers::Driver>>,
-    /// Those that say how the devices of a driver are, by its name.
+    /// Device health watchers, by driver name.
     listeners: Mutex<BTreeMap<String, driver_health::Listener>>,
-    /// Claims that pods of this node have, by uid.
+    /// The ResourceClaims in use on this node, by UID.
     claims: Mutex<records::Claims>,
-    /// Claims whose drivers are being asked, by uid.
+    /// UIDs of claims with a driver call in progress.
     asked: watch::Sender<BTreeSet<String>>,
-    /// What the node's status says of devices is out of date.
+    /// Notified when the devices in the node status are out of date.
     changed: Notify,
 }
 
-/// Why a pod cannot have its devices.
+/// Why devices could not be provided to a pod.
 pub(crate) enum Failure {
-    /// It never will, and is refused.
+    /// Allocation failed, and the pod is rejected.
     Rejected,
-    /// Not yet.
+    /// Preparing its claims failed, and is retried.
     Claims(Error),
 }
 
 impl Devices {
-    /// What earlier processes have left.
+    /// Restores the state from the checkpoints.
     pub(crate) fn open(data_dir: &Path) -> Self {
         let held: records::Allocations = records::load(data_dir, records::HELD);
-        // Their plugins register again; until then nobody can have them.
+        // These resources are not allocatable until their plugins register again.
         let resources = held.resources.iter().map(|name| (name.clone(), plugins::Resource::default()));
         Self {
             resources: Mutex::new(resources.collect()),
@@ -96,10 +96,10 @@ impl Devices {
         }
     }
 
-    /// Adds to a container what its devices need.
+    /// Adds a container's devices to its CRI configuration.
     ///
     /// # Errors
-    /// Why it cannot be started.
+    /// The devices are not ready, so the container cannot start.
     pub(crate) async fn add_to(
         &self,
         pod: &Pod,
@@ -119,10 +119,10 @@ fn concerns(pod: &Pod) -> bool {
         || named.into_iter().any(|(_, container)| allocate::asked(pod, &container).next().is_some())
 }
 
-/// Gets a pod its devices, before anything of it is started.
+/// Allocates and prepares a pod's devices before its sandbox is created.
 ///
 /// # Errors
-/// When it cannot have them.
+/// The pod is rejected, or its claims cannot be prepared yet.
 pub(crate) async fn prepare(cx: &Context, pod: &Pod) -> Result<(), Failure> {
     if !concerns(pod) && !cx.placement.is_active() {
         return Ok(());
@@ -139,17 +139,17 @@ pub(crate) async fn prepare(cx: &Context, pod: &Pod) -> Result<(), Failure> {
     cx.registry.prepare_claims(cx, pod).await.map_err(Failure::Claims)
 }
 
-/// Takes the devices of a pod back, none of whose containers runs any more.
+/// Releases the devices of a pod whose containers have all stopped.
 ///
 /// # Errors
-/// When a driver does not let them go; to be tried again.
+/// A driver failed to unprepare a claim. The caller retries.
 pub(crate) async fn release(cx: &Context, uid: &str) -> Result<(), Error> {
     cx.placement.release(uid);
     cx.registry.free(uid);
     cx.registry.unprepare_claims(uid).await
 }
 
-/// Looks after plugins and drivers until shutdown.
+/// Serves device plugins, DRA drivers and the PodResources API until shutdown.
 pub(crate) async fn run(cx: &Arc<Context>, pods: &Informer<Pod>, status: &Notify) {
     let devices = &cx.registry;
     let told = async {
@@ -168,7 +168,7 @@ pub(crate) async fn run(cx: &Arc<Context>, pods: &Informer<Pod>, status: &Notify
     );
 }
 
-/// Answers calls on a socket of the kubelet's, and on a new one if that fails.
+/// Serves gRPC on a Unix socket, which is recreated after a failure.
 async fn offer(path: &Path, answer: &Answer) {
     loop {
         let served = match isopod_plugin_api::listen(path) {
@@ -182,7 +182,7 @@ async fn offer(path: &Path, answer: &Answer) {
     }
 }
 
-/// Pods that went while no kubelet ran still have their devices.
+/// Releases the devices of pods that were deleted while the kubelet was not running.
 async fn release_gone(cx: &Arc<Context>, pods: &Informer<Pod>) {
     pods.wait_synced().await;
     let known: Vec<String> = pods.store().list().iter().filter_map(|pod| pod.metadata.uid.clone()).collect();

@@ -32,18 +32,18 @@ enum InvalidRegistration {
     Endpoint(String),
 }
 
-/// How long a plugin may take to begin its list.
+/// How long a plugin may take to open its `ListAndWatch` stream.
 const ANSWER: Duration = Duration::from_secs(10);
 /// How long the devices of a plugin that is gone still count (upstream's `endpointStopGracePeriod`).
 const GRACE: SignedDuration = SignedDuration::from_secs(300);
-/// Most devices that are taken of one plugin, against one that went mad.
+/// The most devices accepted from one plugin, to bound memory if it misbehaves.
 pub(super) const DEVICES_MAX: usize = 100_000;
 
 /// A device.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Device {
     pub(super) healthy: bool,
-    /// Numbers of NUMA nodes.
+    /// IDs of its NUMA nodes.
     pub(super) nodes: Vec<i64>,
 }
 
@@ -53,11 +53,11 @@ pub(super) struct Resource {
     pub(super) socket: Option<Socket>,
     pub(super) options: DevicePluginOptions,
     pub(super) devices: BTreeMap<String, Device>,
-    /// Since when it has no plugin; nothing while it has one.
+    /// When its plugin disconnected; `None` while it is connected.
     gone: Option<Timestamp>,
-    /// Counts registrations, so that the end of an old plugin is not taken for that of the new one.
+    /// Counts registrations, so that an old plugin's disconnect is not attributed to the new one.
     turn: u64,
-    /// Held while devices of it are given away.
+    /// Locked while its devices are allocated.
     pub(super) giving: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -82,14 +82,14 @@ pub(super) async fn serve(cx: &Arc<Context>) {
 }
 
 impl Resource {
-    /// Whether a device lies near one of these NUMA nodes.
+    /// Whether a device is on one of these NUMA nodes.
     pub(super) fn is_near(&self, id: &str, nodes: Option<Mask>) -> bool {
         let lies =
             |node: &i64| u32::try_from(*node).is_ok_and(|node| nodes.is_some_and(|nodes| nodes.has(node)));
         self.devices.get(id).is_some_and(|device| device.nodes.iter().any(lies))
     }
 
-    /// On which NUMA nodes so many of the free devices, and all that can be used again, could be had.
+    /// Topology hints for a request that is met from the free devices and includes all reusable ones.
     pub(super) fn hints(
         &self,
         machine: Mask,
@@ -113,7 +113,7 @@ impl Resource {
     }
 }
 
-/// Whether a name can be that of an extended resource.
+/// Whether a name is a valid extended resource name.
 fn is_extended(name: &str) -> bool {
     let domain = name.split_once('/').map(|(domain, _)| domain);
     domain.is_some_and(|domain| {
@@ -130,7 +130,7 @@ fn register(cx: &Arc<Context>, request: RegisterRequest) -> Result<(), InvalidRe
     if !is_extended(&name) {
         return Err(InvalidRegistration::ResourceName(name));
     }
-    // Sockets lie beside the kubelet's, and nowhere else.
+    // Plugin sockets must be in the same directory as the kubelet's.
     let file = Path::new(&request.endpoint).file_name().filter(|file| *file == request.endpoint.as_str());
     let file = file.ok_or_else(|| InvalidRegistration::Endpoint(request.endpoint.clone()))?;
     let socket = Socket::new(&cx.registry.dir.join("device-plugins").join(file));
@@ -157,7 +157,7 @@ fn register(cx: &Arc<Context>, request: RegisterRequest) -> Result<(), InvalidRe
     Ok(())
 }
 
-/// Takes over what the plugin says of its devices, until it ends.
+/// Applies the plugin's `ListAndWatch` updates until the stream ends. Returns the reason, for the log.
 async fn follow(devices: &Devices, name: &str, turn: u64, socket: &Socket) -> String {
     let mut lists = match socket.watch(LIST_AND_WATCH, &Empty {}, ANSWER).await {
         Ok(lists) => lists,
@@ -204,7 +204,7 @@ impl Devices {
         self.changed.notify_one();
     }
 
-    /// Adds extended resources to the capacity of the node, and to what of it pods may use.
+    /// Adds extended resources to the node's capacity and allocatable.
     pub(crate) fn count(
         &self,
         capacity: &mut BTreeMap<String, Quantity>,

@@ -13,15 +13,15 @@ pub(super) const HELD: &str = "device_plugins_state.json";
 /// File of [`Claims`].
 pub(super) const CLAIMS: &str = "dra_manager_state.json";
 
-/// Devices that a container got of one resource.
+/// The devices of one resource that are allocated to a container.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Grant {
     pub(super) devices: Vec<String>,
-    /// The plugin's answer, as it came.
+    /// The plugin's encoded `Allocate` response.
     pub(super) answer: Vec<u8>,
 }
 
-/// What device plugins gave.
+/// Device plugin allocations.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Allocations {
     /// By uid of the pod, container and resource.
@@ -40,14 +40,14 @@ pub(super) struct PreparedDevice {
     pub(super) share: Option<String>,
 }
 
-/// A claim whose devices pods of this node have, or are about to.
+/// A ResourceClaim that is prepared, or being prepared, for pods on this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ClaimRecord {
     pub(super) namespace: String,
     pub(super) name: String,
     /// Uids of the pods.
     pub(super) pods: BTreeSet<String>,
-    /// By driver; nothing while it has not prepared them.
+    /// Devices by driver; `None` until that driver has prepared them.
     pub(super) drivers: BTreeMap<String, Option<Vec<PreparedDevice>>>,
 }
 
@@ -71,7 +71,7 @@ pub(super) fn load<T: DeserializeOwned + Default>(dir: &Path, file: &str) -> T {
     })
 }
 
-/// Writes a record so that it is whole whenever the machine stops.
+/// Writes a checkpoint atomically and durably.
 pub(super) fn save(dir: &Path, file: &str, record: &impl Serialize) -> Result<(), Error> {
     let text = serde_json::to_vec(record).map_err(Error::EncodeCheckpoint)?;
     isopod_pki::write_private(&dir.join(file), &text).map_err(Error::WriteCheckpoint)

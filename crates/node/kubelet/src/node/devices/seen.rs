@@ -9,17 +9,17 @@ use super::allocate::add_cdi;
 use super::records::{ClaimRecord, PreparedDevice};
 use super::{Devices, Error};
 
-/// What a container has of a claim.
+/// A container's reference to a ResourceClaim.
 pub(super) struct ClaimReference<'a> {
     /// The claim's name.
     claim: &'a str,
-    /// Nothing if it has the devices of all requests.
+    /// `None` selects the devices of all requests.
     request: Option<&'a str>,
-    /// What the status of the container calls it; nothing for extended resources, which it leaves out.
+    /// Its name in the container status; `None` for extended resources, which are not listed there.
     pub(super) told_as: Option<String>,
 }
 
-/// The request, whatever alternative of it was taken.
+/// The request name without its subrequest.
 fn base(request: &str) -> &str {
     request.split('/').next().unwrap_or_default()
 }
@@ -32,10 +32,10 @@ impl ClaimReference<'_> {
     }
 }
 
-/// What a container has of its pod's claims.
+/// The claims that a container refers to.
 ///
 /// # Errors
-/// While one of them is not there.
+/// One of the claims does not exist yet.
 pub(super) fn wanted<'a>(pod: &'a Pod, container: &'a Container) -> Result<Vec<ClaimReference<'a>>, Error> {
     let mut out = Vec::new();
     for wanted in container.resources.iter().flat_map(|resources| resources.claims.iter().flatten()) {
@@ -73,7 +73,7 @@ impl Devices {
         all.iter().flat_map(|wanted| self.seen_by(pod, wanted)).collect()
     }
 
-    /// The prepared devices by which a claim gives a container what it wants.
+    /// The prepared devices that one claim reference selects.
     pub(super) fn seen_by(
         &self,
         pod: &Pod,
@@ -90,7 +90,7 @@ impl Devices {
         devices.collect()
     }
 
-    /// Whether every driver of a claim has prepared what the pod has of it.
+    /// Whether all drivers of a claim have prepared it for the pod.
     fn is_prepared(&self, pod: &Pod, claim: &str) -> bool {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
         let known = self.claims.lock();

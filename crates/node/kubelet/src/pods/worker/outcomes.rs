@@ -14,14 +14,14 @@ use crate::pods::name_of;
 use crate::pods::steps::{SandboxFailure, StepResult};
 use crate::volumes::MountedVolumes;
 
-/// Pause before volumes that could not be brought up to date are tried again.
+/// The delay before a failed volume refresh is retried.
 const REFRESH_RETRY: SignedDuration = SignedDuration::from_secs(10);
-/// First and longest pause after volumes or sandbox failed.
+/// The back-off after volume setup or sandbox creation failed.
 const SETUP_RETRY: (SignedDuration, SignedDuration) =
     (SignedDuration::from_millis(500), SignedDuration::from_secs(60));
 
 impl Worker {
-    /// Takes the end of a step into the memory.
+    /// Records the result of a step.
     pub(super) fn finish(&mut self, done: Result<(tokio::task::Id, StepResult), JoinError>) {
         let done = match done {
             Ok((id, done)) => {

@@ -15,35 +15,35 @@ use k8s_openapi::api::core::v1::{ContainerStatus, PodStatus, ResourceRequirement
 use super::Worker;
 use crate::pods::steps;
 
-/// Pause before what had no room, or failed, is tried again.
+/// The delay before a deferred or failed resize is retried.
 const RETRY: SignedDuration = SignedDuration::from_secs(5);
 const PENDING: &str = "PodResizePending";
 const IN_PROGRESS: &str = "PodResizeInProgress";
 
-/// Resources of the pod's containers.
+/// The resize state of a pod.
 #[derive(Debug, Default)]
 pub(super) struct Resources {
-    /// What the pod was given.
+    /// The allocated resources.
     given: Allocation,
-    /// What each container instance runs with, by id.
+    /// The actuated resources of each container instance, by ID.
     applied: BTreeMap<String, ResourceRequirements>,
-    /// What the pod's cgroup was made for, as far as the pod says something as a whole.
+    /// The pod-level resources that are applied to the pod's cgroup.
     applied_to_pod: Option<ResourceRequirements>,
     /// What the next instance of each container is started with, by name.
     launching: BTreeMap<String, ResourceRequirements>,
-    /// The spec that was judged last, and the verdict if it is not taken over.
+    /// The last requested resources that were not allocated, and why.
     judged: Option<(Allocation, Verdict)>,
-    /// Why the last change of a container failed.
+    /// Why the last container resize failed.
     error: Option<String>,
-    /// The pod's cgroup may hold more than was given, since a container is restarted with other limits.
+    /// The pod's cgroup limits may exceed the allocation, because a container is being restarted with new limits.
     widened: bool,
-    /// Something was taken over whose end was not told yet.
+    /// A resize was allocated, and its completion is not reported yet.
     under_way: bool,
     pub(super) retry_at: Option<Timestamp>,
 }
 
 impl Worker {
-    /// At the kubelet's start: what running containers have is what their status says.
+    /// Restores the resources of running containers from the pod status after a kubelet restart.
     pub(super) fn take_resources_over(&mut self, before: &PodStatus) {
         self.resources.given = resize::wanted(&self.pod);
         self.resources.applied_to_pod.clone_from(&self.resources.given.pod);
@@ -75,12 +75,12 @@ impl Worker {
         }
     }
 
-    /// Decides whether the spec's resources are taken over, and gives the worker the pod as it was given them.
+    /// Decides whether the spec's resources are allocated, and sets the worker's pod to the allocated resources.
     pub(super) fn settle_resources(&mut self) {
         let wanted = resize::wanted(&self.pod);
         let over = self.memory.ending.is_some() || self.pod.metadata.deletion_timestamp.is_some();
         if !resize::differs(&wanted, &self.resources.given) {
-            // Also spellings of the same amounts, and what cannot be changed in place.
+            // This includes other spellings of the same quantities, and resources that cannot be resized in place.
             self.resources.given = wanted;
             self.resources.judged = None;
         } else if over {
@@ -141,14 +141,14 @@ impl Worker {
         };
     }
 
-    /// A container is being started with what it is given at this moment.
+    /// Records the allocated resources with which a container is being started.
     pub(super) fn launching(&mut self, name: &str) {
         if let Some(given) = self.resources.given.of(name) {
             self.resources.launching.insert(name.to_owned(), given);
         }
     }
 
-    /// Running containers that have something else than they were given, with what they have.
+    /// Running containers whose actuated resources differ from the allocated ones, with the former.
     fn outdated(&self) -> Vec<(String, String, ResourceRequirements)> {
         let mut out = Vec::new();
         for name in self.resources.given.containers.keys() {
@@ -164,13 +164,13 @@ impl Worker {
         out
     }
 
-    /// Whether the pod's cgroup was made for something else than the pod was given as a whole.
+    /// Whether the pod's cgroup differs from the allocated pod-level resources.
     fn pod_is_outdated(&self) -> bool {
         let of = |level: &Option<ResourceRequirements>| level.clone().unwrap_or_default();
         resize::differ(&of(&self.resources.applied_to_pod), &of(&self.resources.given.pod))
     }
 
-    /// Carries what was given to the running containers.
+    /// Applies the allocated resources to the running containers.
     pub(super) fn apply_resources(&mut self, plan: &Plan, now: Timestamp) {
         self.resources.applied.retain(|id, _| self.observed.by_id(id).is_some());
         self.memory.resize_restarts.retain(|id| self.observed.by_id(id).is_some_and(|o| o.running()));
@@ -210,7 +210,7 @@ impl Worker {
         }
     }
 
-    /// Limits of the pod's cgroup with some containers, and the pod as a whole, as they were.
+    /// The pod's cgroup limits, computed with the previous resources of the pod and of some containers.
     fn pod_limits_with(&self, had: impl Iterator<Item = (String, ResourceRequirements)>) -> cgroup::Limits {
         let mut before = self.resources.given.clone();
         before.pod.clone_from(&self.resources.applied_to_pod);
@@ -218,7 +218,7 @@ impl Worker {
         cgroup::pod_limits(&resize::with(&self.pod, &before))
     }
 
-    /// Lets the pod's cgroup hold containers as they are and as they will be after their restart.
+    /// Raises the pod's cgroup limits to cover the containers both before and after their restart.
     fn widen(&mut self) {
         let before = self.pod_limits_with(self.outdated().into_iter().map(|(name, _, has)| (name, has)));
         let widest = before.widest(cgroup::pod_limits(&self.pod));
@@ -228,10 +228,10 @@ impl Worker {
         self.resources.widened = true;
     }
 
-    /// Gives the pod's cgroup the limits that it is to have, once all containers have what they were given.
+    /// Sets the pod's final cgroup limits once all containers have their allocated resources.
     fn narrow(&mut self, now: Timestamp) {
         let changed = self.pod_is_outdated();
-        // A sandbox that is being made may still get the cgroup of before.
+        // A sandbox that is being created may still get the previous cgroup limits.
         let early = self.memory.busy(&Op::CreateSandbox) || !self.outdated().is_empty();
         if early || !(self.resources.widened || changed) {
             return;
@@ -242,12 +242,12 @@ impl Worker {
                 if changed {
                     self.resources.applied_to_pod.clone_from(&self.resources.given.pod);
                     self.resources.error = None;
-                    // The status tells it.
+                    // Wake the worker to report it in the status.
                     self.shared.wake.notify_one();
                 }
             }
             Err(error) if changed => self.failed(error.to_string(), now),
-            // As long as the kernel keeps the group of a container that ended; the next event tries again.
+            // This fails while the kernel keeps an exited container's cgroup; the next event retries.
             Err(error) => {
                 tracing::debug!(pod = crate::pods::name_of(&self.pod), %error, "failed to update pod cgroup limits")
             }
@@ -263,7 +263,7 @@ impl Worker {
         self.resources.retry_at = now.checked_add(RETRY).ok();
     }
 
-    /// A container's limits were changed, or not.
+    /// Records the result of a container resize.
     pub(super) fn resized(
         &mut self,
         id: String,
@@ -280,14 +280,14 @@ impl Worker {
         }
     }
 
-    /// Puts into the status what the pod and its containers really have, and how far a resize is.
+    /// Adds the actuated resources and the resize conditions to the status.
     pub(super) fn show_resources(&mut self, status: &mut PodStatus, now: Timestamp) {
         let correct = |list: &mut Option<Vec<ContainerStatus>>| {
             for s in list.iter_mut().flatten() {
                 let Some(shown) = &mut s.resources else { continue };
                 let id = s.container_id.as_deref().and_then(|i| i.split_once("://")).map(|(_, id)| id);
                 let Some(has) = id.and_then(|id| self.resources.applied.get(id)) else { continue };
-                // What it has from the pod is shown there.
+                // Limits inherited from the pod are shown at the pod level.
                 let own = shown.limits.take().unwrap_or_default();
                 shown.clone_from(has);
                 shown.limits.iter_mut().for_each(|limits| limits.retain(|name, _| own.contains_key(name)));
