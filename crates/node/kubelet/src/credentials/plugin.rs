@@ -213,10 +213,10 @@ mod tests {
         assert_eq!((said.cache_key_type, said.cache_duration), (CacheKeyType::Registry, None));
         assert_eq!(said.auth["r.example"].password, "p");
         for (script, want) in [
-            ("echo $SECRET".to_owned(), "it printed no"),
-            ("echo '{\"auth\": \"s3cret\"}'".to_owned(), "it printed no"),
-            (answer("\"cacheKeyType\":\"Planet\""), "it printed no"),
-            (answer("\"cacheKeyType\":\"Image\",\"cacheDuration\":\"soon\""), "its cacheDuration"),
+            ("echo $SECRET".to_owned(), "the plugin's output is not"),
+            ("echo '{\"auth\": \"s3cret\"}'".to_owned(), "the plugin's output is not"),
+            (answer("\"cacheKeyType\":\"Planet\""), "the plugin's output is not"),
+            (answer("\"cacheKeyType\":\"Image\",\"cacheDuration\":\"soon\""), "the response's cacheDuration"),
             (
                 answer("\"cacheKeyType\":\"Image\"").replace("io/v1", "io/v1beta1"),
                 "the response has an apiVersion other than",
@@ -242,7 +242,7 @@ mod tests {
             let Err(error) = run(&script, limit).await.map_err(|e| e.to_string()) else {
                 panic!("an answer")
             };
-            assert!(error.starts_with("no answer in"), "{error}");
+            assert!(error.starts_with("no response within"), "{error}");
             limit *= 2;
         }
         let pid: i32 = std::fs::read_to_string(&file).unwrap().trim().parse().unwrap();
