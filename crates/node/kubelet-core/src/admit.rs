@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{Node, NodeSelectorRequirement, NodeSelectorTerm
 use crate::resources::{self, Amounts};
 use crate::spec;
 
-/// Why a pod is refused; both go to its status.
+/// Why a pod is rejected. Both fields are copied to its status.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
     /// Status reason.
@@ -21,22 +21,22 @@ fn refuse(reason: impl Into<String>, message: impl std::fmt::Display) -> Refusal
     Refusal { reason: reason.into(), message: format!("Pod was rejected: {message}") }
 }
 
-/// What of the node is under pressure.
+/// The node's pressure conditions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Pressure {
-    /// Memory is low: only pods that asked for some, or tolerate it, are taken.
+    /// `MemoryPressure`: only pods that request memory or tolerate the taint are admitted.
     pub memory: bool,
-    /// Disk is low.
+    /// `DiskPressure`.
     pub disk: bool,
-    /// Process ids are low.
+    /// `PIDPressure`.
     pub pids: bool,
 }
 
-/// Checks one pod against the node and the pods that it has already. A pod that `is_static` is the node's own: it runs
-/// whatever pressure and taints say. Annotations cannot tell, since users write them.
+/// Checks a pod against the node and its admitted pods. A static pod ignores pressure and taints. `is_static` is a
+/// parameter because users can forge annotations.
 ///
 /// # Errors
-/// The refusal, with upstream's reasons.
+/// The pod is rejected, with upstream's reasons.
 pub fn admit<'a>(
     pod: &Pod,
     is_static: bool,
@@ -85,7 +85,7 @@ fn os(pod: &Pod) -> Result<(), Refusal> {
     }
 }
 
-/// Kernel parameters that a pod may set: each is its own namespace's and can harm no neighbour.
+/// The safe sysctls: each is namespaced and cannot affect other pods.
 const SAFE_SYSCTLS: &[&str] = &[
     "kernel.shm_rmid_forced",
     "net.ipv4.ip_local_port_range",
@@ -238,15 +238,15 @@ fn fits<'a>(pod: &Pod, node: &Node, others: impl Iterator<Item = &'a Pod>) -> Re
         }
     }
     let mut wanted: Vec<(String, i64)> = resources::pod_requests(pod).into_iter().collect();
-    // A claim gives these, whatever a device plugin has of them.
+    // These are backed by a ResourceClaim, so device plugin capacity does not apply.
     let claimed = extended_claim(pod).map(|made| made.request_mappings.as_slice()).unwrap_or_default();
     wanted.retain(|(name, _)| !claimed.iter().any(|mapping| mapping.resource_name == *name));
     wanted.insert(0, ("pods".to_owned(), 1));
     used.insert("pods".to_owned(), count);
     for (name, want) in wanted.into_iter().filter(|(_, v)| *v > 0) {
         let have = used.get(&name).copied().unwrap_or(0);
-        // What the node does not tell of may be counted by somebody else: a scheduler's extender, or an operator who has just
-        // added it. Devices are refused when they are given out.
+        // A resource that the node does not report may be managed by a scheduler extender, or just added by an
+        // operator. Missing devices are rejected at allocation.
         let Some(capacity) = room.get(&name).copied() else { continue };
         if have + want > capacity {
             return Err(too_much(&name, want, have, capacity));

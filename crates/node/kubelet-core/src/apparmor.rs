@@ -7,11 +7,11 @@ use k8s_openapi::api::core::v1::{AppArmorProfile, Container, Pod};
 use crate::admit::Refusal;
 use crate::spec;
 
-/// Prefix of the annotations that name profiles of containers, where pods have no field for them: static pods of old.
+/// Prefix of the deprecated per-container AppArmor annotations, which old static pods use instead of the field.
 const ANNOTATION: &str = "container.apparmor.security.beta.kubernetes.io/";
 const LOCALHOST: &str = "Localhost";
 
-/// The profile that a container is to have: its own, or else the pod's. None says nothing about it.
+/// A container's AppArmor profile: its own, or else the pod's. `None` if neither sets one.
 pub fn profile<'a>(pod: &'a Pod, container: &'a Container) -> Option<Cow<'a, AppArmorProfile>> {
     let own = container.security_context.as_ref().and_then(|context| context.app_armor_profile.as_ref());
     let of_pod = || spec::of(pod).security_context.as_ref().and_then(|c| c.app_armor_profile.as_ref());
@@ -32,11 +32,11 @@ fn annotated(pod: &Pod, container: &str) -> Option<AppArmorProfile> {
     Some(AppArmorProfile { localhost_profile: name, type_: kind.to_owned() })
 }
 
-/// Refuses a pod that names a profile where the kernel would not hold it to any. The default profile of a machine
-/// without AppArmor is none, so who asks for that one is taken.
+/// Rejects a pod that names a profile if AppArmor is disabled. `RuntimeDefault` is admitted, because it means no
+/// profile on such a machine.
 ///
 /// # Errors
-/// The refusal, in upstream's words.
+/// The pod is rejected, with upstream's message.
 pub fn admit(pod: &Pod, is_on: impl FnOnce() -> bool) -> Result<(), Refusal> {
     let mut all = spec::init(pod).iter().chain(spec::main(pod));
     if !all.any(|c| profile(pod, c).is_some_and(|profile| profile.type_ == LOCALHOST)) || is_on() {

@@ -10,7 +10,7 @@ pub const INITIAL: SignedDuration = SignedDuration::from_secs(10);
 /// Longest delay, for restarts and for pulls.
 pub const MAX: SignedDuration = SignedDuration::from_secs(300);
 
-/// Back-off state of one thing.
+/// The back-off state of one container or image.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BackOff {
     delay: SignedDuration,
@@ -24,7 +24,7 @@ impl BackOff {
         self.delay
     }
 
-    /// When the thing that failed at `failed_at` may be tried again, or `None` if now.
+    /// When the operation that failed at `failed_at` may be retried, or `None` if it may be now.
     #[must_use]
     pub fn until(&self, failed_at: Timestamp, now: Timestamp) -> Option<Timestamp> {
         let updated = self.updated?;

@@ -15,7 +15,7 @@ const MIN_SHARES: i64 = 2;
 const MAX_SHARES: i64 = 262_144;
 const MIN_QUOTA_US: i64 = 1000;
 
-/// The cgroup of a class of service.
+/// The cgroup of a QoS class.
 #[must_use]
 pub fn qos_parent(class: &str) -> String {
     match class {
@@ -49,13 +49,13 @@ pub fn weight(shares: i64) -> i64 {
     #[allow(clippy::cast_precision_loss, clippy::cast_possible_truncation, reason = "between 1 and 10,000")]
     let weight = {
         let l = (shares as f64).log2();
-        // A parabola of the exponent through the least, the default (1024 to 100) and the greatest values.
+        // A quadratic in the exponent that maps the minimum, the default (1024 to 100) and the maximum.
         10f64.powf((l * l + 125.0 * l) / 612.0 - 7.0 / 34.0).ceil() as i64
     };
     weight
 }
 
-/// CPU quota in microseconds a period for a limit in milli-CPUs; -1 for no limit.
+/// CFS quota in microseconds per period for a limit in milli-CPUs; -1 for no limit.
 #[must_use]
 pub fn quota_us(milli: i64) -> i64 {
     if milli <= 0 { -1 } else { (milli.saturating_mul(QUOTA_PERIOD_US) / 1000).max(MIN_QUOTA_US) }
@@ -64,16 +64,16 @@ pub fn quota_us(milli: i64) -> i64 {
 /// Limits of one cgroup; zero or negative means none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Limits {
-    /// Relative share of the CPU, in v1's measure.
+    /// Relative CPU weight, as cgroup v1 `cpu.shares`.
     pub shares: i64,
-    /// Microseconds of CPU a period, -1 for no limit.
+    /// CFS quota in microseconds per period; -1 for no limit.
     pub quota_us: i64,
     /// Bytes of memory, zero for no limit.
     pub memory_bytes: i64,
 }
 
 impl Limits {
-    /// What holds whoever is held by either.
+    /// The looser of each pair of limits.
     #[must_use]
     pub fn widest(self, other: Self) -> Self {
         let wider = |a: i64, b: i64| if a <= 0 || b <= 0 { 0 } else { a.max(b) };
@@ -116,8 +116,8 @@ pub fn container_limits(pod: &Pod, c: &Container) -> Limits {
     }
 }
 
-/// Swap that a container may use where pods may at all (`LimitedSwap`): of the node's, the part that it asks for of the
-/// node's memory. Only burstable containers have any, since others are promised memory or nothing.
+/// A container's swap limit under `LimitedSwap`: the node's swap in proportion to its share of the node's memory, by
+/// request. Only Burstable containers get swap.
 #[must_use]
 pub fn swap_bytes(pod: &Pod, c: &Container, memory_capacity_bytes: i64, swap_bytes: i64) -> i64 {
     let request = resources::requests(c).get("memory").copied().unwrap_or(0);
@@ -131,10 +131,10 @@ pub fn swap_bytes(pod: &Pod, c: &Container, memory_capacity_bytes: i64, swap_byt
     i64::try_from(part).unwrap_or(0)
 }
 
-/// How ready the kernel is to kill a container when memory runs out: -997 (never before others) to 1000.
+/// A container's `oom_score_adj`, from -997 (killed last) to 1000.
 ///
-/// Burstable containers get less the more of the node's memory they request, so that those who use more
-/// than they asked for go first.
+/// Burstable containers get a lower score the more of the node's memory they request, so that those that exceed their
+/// request are killed first.
 #[must_use]
 pub fn oom_score_adj(pod: &Pod, c: &Container, memory_capacity_bytes: i64) -> i64 {
     let critical = spec::of(pod).priority.is_some_and(|p| p >= SYSTEM_CRITICAL);
@@ -146,7 +146,7 @@ pub fn oom_score_adj(pod: &Pod, c: &Container, memory_capacity_bytes: i64) -> i6
             let spare = spare_request(pod);
             let score = |c: &Container| burstable(c, spare, memory_capacity_bytes);
             let own = score(c);
-            // A sidecar must not go before the container that it serves.
+            // A sidecar must not be killed before the containers that it serves.
             let sidecar = spec::init(pod).iter().any(|s| s.name == c.name && spec::is_sidecar(s));
             let mains = spec::main(pod).iter().map(score).min();
             if sidecar { mains.map_or(own, |m| own.min(m)) } else { own }
@@ -154,7 +154,7 @@ pub fn oom_score_adj(pod: &Pod, c: &Container, memory_capacity_bytes: i64) -> i6
     }
 }
 
-/// Each container's part of the memory that the pod requests as a whole and no container for itself.
+/// Each container's share of the pod-level memory request that no container requests itself.
 fn spare_request(pod: &Pod) -> i64 {
     let level = spec::of(pod).resources.as_ref().and_then(|r| r.requests.as_ref());
     let all = spec::init(pod).iter().chain(spec::main(pod));

@@ -21,7 +21,7 @@ pub fn owned(type_: &str) -> bool {
 /// Conditions of a resize, which the kubelet writes and removes.
 pub const RESIZE: [&str; 2] = ["PodResizePending", "PodResizeInProgress"];
 
-/// What a condition says, before times are put in.
+/// A condition without its timestamps.
 struct Verdict {
     status: bool,
     reason: Option<&'static str>,
@@ -38,8 +38,8 @@ impl Verdict {
     }
 }
 
-/// All conditions of a pod: the owned ones renewed, others kept. `restarting` says whether all containers are being
-/// restarted.
+/// All conditions of a pod: those that the kubelet owns are recomputed, and others kept. `restarting` is true while all
+/// containers are being restarted.
 #[must_use]
 pub fn conditions(
     pod: &Pod,

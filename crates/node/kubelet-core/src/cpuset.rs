@@ -4,56 +4,56 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
-/// The highest number that is taken for one of a CPU, far above what kernels are built for.
+/// The highest accepted CPU ID, far above what kernels support.
 const MAX: u32 = 1 << 16;
 
-/// Numbers of CPUs.
+/// A set of CPU or NUMA node IDs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CpuSet(BTreeSet<u32>);
 
 impl CpuSet {
-    /// How many there are.
+    /// The number of CPUs.
     #[must_use]
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether there is none.
+    /// Whether the set is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Whether it has that one.
+    /// Whether the set contains the CPU.
     #[must_use]
     pub fn contains(&self, cpu: u32) -> bool {
         self.0.contains(&cpu)
     }
 
-    /// The numbers in their order.
+    /// The IDs in ascending order.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = u32> + '_ {
         self.0.iter().copied()
     }
 
-    /// What is in one of the two.
+    /// The union.
     #[must_use]
     pub fn union(&self, other: &Self) -> Self {
         Self(&self.0 | &other.0)
     }
 
-    /// What is in this one alone.
+    /// The difference.
     #[must_use]
     pub fn without(&self, other: &Self) -> Self {
         Self(&self.0 - &other.0)
     }
 
-    /// What is in both.
+    /// The intersection.
     #[must_use]
     pub fn common(&self, other: &Self) -> Self {
         Self(&self.0 & &other.0)
     }
 
-    /// Whether all of it is in the other, too.
+    /// Whether this is a subset of `other`.
     #[must_use]
     pub fn is_within(&self, other: &Self) -> bool {
         self.0.is_subset(&other.0)

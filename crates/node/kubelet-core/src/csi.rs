@@ -31,12 +31,11 @@ pub enum LifecycleError {
     },
 }
 
-/// Drivers that say nothing have their volumes' files given to the pod's group only where that cannot hurt others.
+/// The default `fsGroupPolicy`, which changes ownership only where that cannot affect other pods.
 const BY_DEFAULT: &str = "ReadWriteOnceWithFSType";
 const STORAGE: &str = "storage";
 
-/// Whether the kubelet gives the files of a volume to the pod's `fsGroup`. `modes` is nothing for a volume that is the
-/// pod's own.
+/// Whether the kubelet applies the pod's `fsGroup` to a volume. `modes` is `None` for an inline volume.
 #[must_use]
 pub fn owns_files(
     driver: Option<&CSIDriver>,
@@ -61,10 +60,10 @@ pub fn attaches(driver: Option<&CSIDriver>) -> bool {
     driver.is_none_or(|d| d.spec.attach_required != Some(false))
 }
 
-/// Refuses a volume of a sort that the driver does not serve.
+/// Checks that the driver supports a volume lifecycle mode.
 ///
 /// # Errors
-/// Upstream's words.
+/// The mode is not supported. Messages match upstream's.
 pub fn check_lifecycle(driver: Option<&CSIDriver>, name: &str, mode: &str) -> Result<(), LifecycleError> {
     let Some(driver) = driver else {
         return match mode {
@@ -98,24 +97,24 @@ pub fn pod_info(driver: Option<&CSIDriver>, pod: &Pod, ephemeral: bool) -> BTree
     rows.into_iter().map(|(key, value)| (format!("csi.storage.k8s.io/{key}"), value)).collect()
 }
 
-/// A volume that is to grow on this node.
+/// A pending node expansion of a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Growth {
-    /// Its size after that.
+    /// The target size.
     pub to_bytes: i64,
     /// The PVC is waiting for node expansion, so its status is updated. For a shared volume, another node may have done
     /// that.
     pub told: bool,
 }
 
-/// Size of a volume as its claim knows it.
+/// The capacity in the PVC's status.
 #[must_use]
 pub fn size_known(claim: &PersistentVolumeClaim) -> i64 {
     let capacity = claim.status.as_ref().and_then(|s| s.capacity.as_ref());
     capacity.and_then(|c| c.get(STORAGE)).map_or(0, |q| amount(STORAGE, q))
 }
 
-/// Whether the volume is larger than this node has it. `here` is its size when it was last looked at here.
+/// Whether the volume needs expansion on this node. `here` is its size at this node's last check.
 #[must_use]
 pub fn growth(claim: &PersistentVolumeClaim, volume: &PersistentVolume, here: i64) -> Option<Growth> {
     let capacity = volume.spec.as_ref().and_then(|s| s.capacity.as_ref());
@@ -128,7 +127,7 @@ pub fn growth(claim: &PersistentVolumeClaim, volume: &PersistentVolume, here: i6
         "NodeResizePending" | "NodeResizeInProgress" if to_bytes > known => {
             Some(Growth { to_bytes, told: true })
         }
-        // From resizers that keep no books of what they have asked for.
+        // Older resizers do not record the resize status.
         "" if to_bytes > known && allocated.is_none_or(|a| !a.contains_key(STORAGE)) => {
             Some(Growth { to_bytes, told: true })
         }
@@ -183,14 +182,14 @@ mod tests {
         let gi = 1 << 30;
         assert_eq!(check("1Gi", "NodeResizePending", "2Gi", gi), Some((2 * gi, true)));
         assert_eq!(check("1Gi", "NodeResizeInProgress", "2Gi", gi), Some((2 * gi, true)));
-        // Given up, or not yet for the node to do.
+        // Infeasible, or not yet the node's turn.
         assert_eq!(check("1Gi", "NodeResizeInfeasible", "2Gi", gi), None);
         assert_eq!(check("1Gi", "", "2Gi", gi), None);
         let old = json!({"metadata": {"name": "c"}, "status": {"capacity": {"storage": "1Gi"}}});
         let volume = json!({"metadata": {"name": "v"}, "spec": {"capacity": {"storage": "2Gi"}}});
         let grown = growth(&typed(&old).unwrap(), &typed(&volume).unwrap(), gi);
         assert_eq!(grown, Some(Growth { to_bytes: 2 * gi, told: true }), "the resizer is an old one");
-        // Another node has told the claim.
+        // Another node has already updated the PVC.
         assert_eq!(check("2Gi", "", "2Gi", gi), Some((2 * gi, false)));
         assert_eq!(check("2Gi", "", "2Gi", 2 * gi), None);
     }

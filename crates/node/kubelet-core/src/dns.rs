@@ -4,9 +4,9 @@ use k8s_openapi::api::core::v1::Pod;
 
 use crate::spec;
 
-/// Most servers a resolver reads.
+/// The most nameservers that a resolver uses.
 const MAX_SERVERS: usize = 3;
-/// Most search domains, and their most characters together.
+/// The most search domains, and their maximum total length.
 const MAX_SEARCHES: (usize, usize) = (32, 2048);
 
 /// A resolver configuration.
@@ -21,7 +21,7 @@ pub struct Resolver {
 }
 
 impl Resolver {
-    /// Reads a resolv.conf; lines that it does not know are passed over, as resolvers do.
+    /// Parses a resolv.conf. Unknown lines are ignored, as resolvers do.
     #[must_use]
     pub fn parse(text: &str) -> Self {
         let mut out = Self::default();

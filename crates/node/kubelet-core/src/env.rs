@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Service;
 
-/// Replaces `$(NAME)` by what `lookup` knows; `$$` is a literal `$`; what is unknown stays as it is.
+/// Expands `$(NAME)` with `lookup`. `$$` is a literal `$`, and unknown references are left unchanged.
 #[must_use]
 pub fn expand(text: &str, lookup: impl Fn(&str) -> Option<String>) -> String {
     let mut out = String::with_capacity(text.len());
@@ -92,8 +92,8 @@ impl Environment {
     }
 }
 
-/// Variables that tell a container of Services: `FOO_SERVICE_HOST`, `FOO_SERVICE_PORT`, and the older
-/// `FOO_PORT_80_TCP` kind. Headless Services have none.
+/// Service environment variables: `FOO_SERVICE_HOST`, `FOO_SERVICE_PORT`, and the Docker-link style `FOO_PORT_80_TCP`.
+/// Headless Services have none.
 #[must_use]
 pub fn services<'a>(list: impl Iterator<Item = &'a Service>) -> BTreeMap<String, String> {
     let mut out = BTreeMap::new();

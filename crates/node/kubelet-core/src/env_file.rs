@@ -4,23 +4,23 @@
 //! and may span lines. Blank lines and lines that begin with `#` are ignored. The first assignment of a key wins, and
 //! parsing stops there.
 
-/// What may stand around a setting.
+/// Whitespace that may surround an assignment.
 const BLANKS: [char; 2] = [' ', '\t'];
 
-/// What is wrong with the file.
+/// A syntax error in an env file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid environment variable format at line {line}: {what}")]
 pub struct Fault {
     /// The line, counted from one.
     pub line: usize,
-    /// The fault.
+    /// The description of the error.
     pub what: &'static str,
 }
 
-/// The value that the file gives to `key`, if it sets it.
+/// The value of `key` in an env file, if it is set.
 ///
 /// # Errors
-/// A line up to the key's that does not follow the format.
+/// A line up to and including the key's is malformed.
 pub fn value(text: &str, key: &str) -> Result<Option<String>, Fault> {
     let mut lines = text.lines().zip(1..);
     while let Some((line, number)) = lines.next() {
@@ -40,7 +40,7 @@ pub fn value(text: &str, key: &str) -> Result<Option<String>, Fault> {
         let found = if after.len() == rest.len() {
             quoted(rest, lines.by_ref().map(|(line, _)| line)).map_err(fault)?
         } else if after.is_empty() || after.starts_with('#') {
-            // To a shell, a blank ends the setting.
+            // As in a shell, whitespace ends the assignment.
             String::new()
         } else {
             return Err(fault("unexpected content after whitespace following '='"));
@@ -52,7 +52,7 @@ pub fn value(text: &str, key: &str) -> Result<Option<String>, Fault> {
     Ok(None)
 }
 
-/// A value in single quotes, which may go on in the lines that follow.
+/// A single-quoted value, which may span several lines.
 fn quoted<'a>(first: &'a str, mut more: impl Iterator<Item = &'a str>) -> Result<String, &'static str> {
     let mut rest = first.strip_prefix('\'').ok_or("value must be enclosed in single quotes")?;
     let mut value = String::new();

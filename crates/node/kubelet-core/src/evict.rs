@@ -12,14 +12,14 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 use crate::resources;
 use crate::spec;
 
-/// What the node runs short of.
+/// The resource that is under pressure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Resource {
     /// Memory, in bytes.
     Memory,
     /// Local disk, in bytes.
     Disk,
-    /// Files on local disk.
+    /// Inodes on the local disk.
     Inodes,
     /// Process ids.
     Pids,
@@ -43,9 +43,9 @@ impl Resource {
 pub struct Candidate<'a> {
     /// The pod.
     pub pod: &'a Pod,
-    /// Its use.
+    /// The pod's usage.
     pub used: i64,
-    /// That of its containers, by name, where it is known.
+    /// The usage of its containers by name, where known.
     pub containers: Vec<(String, i64)>,
 }
 
@@ -71,8 +71,8 @@ pub fn first<'c, 'a>(candidates: &'c [Candidate<'a>], r: Resource) -> Option<&'c
     })
 }
 
-/// How long the containers of an evicted pod may take to end, in seconds: one under a hard limit, and under a soft one
-/// their own time, but at most `longest` where that is not zero.
+/// The grace period of an evicted pod, in seconds: one for a hard threshold, and for a soft one the pod's own, capped
+/// at `longest` unless that is zero.
 #[must_use]
 pub fn grace_seconds(pod: &Pod, hard: bool, longest: i64) -> i64 {
     let own = spec::grace_seconds(pod);
@@ -87,14 +87,14 @@ fn binary(value: i64) -> String {
     Quantity::from_value(value, Format::BinarySi).to_string()
 }
 
-/// What a container asks for, as its spec writes it.
+/// A container's request, as written in its spec.
 fn asked(container: &Container, name: &str) -> String {
     let requests = container.resources.as_ref().and_then(|r| r.requests.as_ref());
     let quantity = requests.and_then(|list| list.get(name)).and_then(|q| q.0.parse::<Quantity>().ok());
     quantity.unwrap_or(Quantity::ZERO).to_string()
 }
 
-/// The message of an eviction, with limit and free amount.
+/// The eviction message, with the threshold and the available amount.
 #[must_use]
 pub fn message(r: Resource, threshold: i64, available: i64, c: &Candidate<'_>) -> String {
     let name = r.name();
@@ -130,7 +130,7 @@ mod tests {
         isopod_api::object::typed(&json!({"metadata": {"name": name}, "spec": spec})).unwrap()
     }
 
-    /// The order in which they go, one after the other.
+    /// The eviction order.
     fn order(pods: &[(Pod, i64)], r: Resource) -> Vec<String> {
         let mut left: Vec<_> =
             pods.iter().map(|(pod, used)| Candidate { pod, used: *used, containers: Vec::new() }).collect();

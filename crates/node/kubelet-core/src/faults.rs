@@ -10,14 +10,14 @@ use crate::memory::{ContainerMemory, Image};
 /// Retry delay after a failure that the pod's owner or the node's administrator may fix at any time.
 const SOON: SignedDuration = SignedDuration::from_secs(10);
 
-/// Why an image could not be had.
+/// Why an image is not available.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ImageFault {
-    /// No image can have this name.
+    /// The image name is invalid.
     InvalidName,
-    /// The runtime did not say whether it has the image.
+    /// The runtime's `ImageStatus` call failed.
     Inspect,
-    /// It is not there for this pod, and must not be pulled.
+    /// The image is not available to this pod, and the pull policy is `Never`.
     NeverPull,
     /// The pull failed.
     Pull,
@@ -36,16 +36,16 @@ impl ImageFault {
     }
 }
 
-/// The last failure to have an image.
+/// The last failure to obtain an image.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ImageFailure {
     /// What failed.
     pub fault: ImageFault,
-    /// What the registry or the runtime said.
+    /// The error message from the registry or the runtime.
     pub message: String,
     /// When it failed.
     pub at: Timestamp,
-    /// When to look whether the image came to the node in another way.
+    /// When to check whether the image has appeared in another way, such as an import.
     pub look_at: Timestamp,
     /// When to try again.
     pub retry_at: Timestamp,
@@ -54,7 +54,7 @@ pub struct ImageFailure {
 /// The step at which a container did not start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LaunchFault {
-    /// Its configuration could not be made, since something that it refers to is wrong or not there.
+    /// Its configuration could not be built, because something that it refers to is invalid or missing.
     Config,
     /// The runtime did not create it.
     Create,
@@ -89,7 +89,7 @@ pub struct LaunchError {
 }
 
 impl ContainerMemory {
-    /// Notes that the image of the next start could not be had.
+    /// Records that the image for the next start is not available.
     pub fn image_failed(&mut self, fault: ImageFault, message: String, now: Timestamp) {
         let pause = match fault {
             ImageFault::Pull => {
@@ -102,17 +102,17 @@ impl ContainerMemory {
         self.image = Image::Failed(ImageFailure { fault, message, at: now, look_at, retry_at });
     }
 
-    /// Notes that somebody looks for the image.
+    /// Records a check for the image.
     pub(crate) fn looked(&mut self, now: Timestamp) {
         if let Image::Failed(failure) = &mut self.image {
             failure.look_at = after(now, SOON);
         }
     }
 
-    /// Notes that the container could not be started.
+    /// Records that the container could not be started.
     pub fn launch_failed(&mut self, fault: LaunchFault, message: String, now: Timestamp) {
         let pause = match fault {
-            // A change of what it refers to ends the pause.
+            // A change of a referenced object ends the delay early.
             LaunchFault::Config => SOON,
             _ => {
                 self.crash.next(now, now);

@@ -11,12 +11,12 @@ pub fn fnv1a(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |h, b| (h ^ u64::from(*b)).wrapping_mul(0x0100_0000_01b3))
 }
 
-/// Hash of what makes a running container stale when it changes.
+/// A hash of the fields whose change restarts a running container.
 #[must_use]
 pub fn container(c: &Container) -> u64 {
     let mut bytes = c.name.clone().into_bytes();
     bytes.push(0);
     bytes.extend_from_slice(c.image.as_deref().unwrap_or_default().as_bytes());
-    // Zero means "not recorded" on the other side.
+    // Zero is reserved for "not recorded".
     fnv1a(&bytes).max(1)
 }

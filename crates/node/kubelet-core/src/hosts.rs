@@ -57,8 +57,8 @@ pub fn kernel_name(pod: &Pod, cluster_domain: &str) -> Result<String, FqdnTooLon
     Ok(full)
 }
 
-/// Gives containers that share the node's network the node's host name as `HOSTNAME`, unless they set their own: the
-/// runtime sets that of the sandbox, and theirs has none.
+/// Sets `HOSTNAME` to the node's hostname in host-network containers that do not set it. The runtime would use the
+/// sandbox's, which is empty for them.
 pub fn set_variable(pod: &Pod, env: &mut Vec<(String, String)>, node: &str) {
     const NAME: &str = "HOSTNAME";
     if spec::host_network(pod) && !env.iter().any(|(name, _)| name == NAME) {

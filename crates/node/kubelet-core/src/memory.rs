@@ -12,7 +12,7 @@ use crate::backoff::BackOff;
 use crate::faults::{ImageFailure, LaunchError};
 use crate::restart_all;
 
-/// A step that is under way, by what it works on.
+/// A step in progress, identified by its target.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Op {
     /// Volumes, directories and cgroup are being set up.
@@ -27,22 +27,22 @@ pub enum Op {
     Pull(String),
     /// The container of that name is being created and started (and its postStart hook runs).
     Launch(String),
-    /// The preStop hook of the container of that id runs before its turn to be stopped.
+    /// The preStop hook of the container with that ID runs ahead of its stop.
     PreStop(String),
     /// The container of that id is being stopped.
     Stop(String),
     /// The container of that id is being removed.
     Remove(String),
-    /// The container of that id is being given other limits.
+    /// The container with that ID is being resized.
     Resize(String),
     /// Volumes and cgroup are being torn down.
     Release,
 }
 
-/// Details of a step under way.
+/// Details of a step in progress.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct InFlightOp {
-    /// Grace of a stop, in seconds, so that a shorter one can overtake it.
+    /// The grace period of a stop, in seconds, so that a shorter one can supersede it.
     pub grace_seconds: i64,
 }
 
@@ -54,22 +54,22 @@ pub enum Image {
     Unknown,
     /// On the node.
     Present(ImageFacts),
-    /// Could not be had.
+    /// Not available.
     Failed(ImageFailure),
 }
 
 /// What a container's configuration needs to know of its image.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ImageFacts {
-    /// The reference to use it by.
+    /// The resolved reference that is passed to the runtime.
     pub reference: String,
-    /// The user that it runs as, where the image says a number.
+    /// The image's user, if it is numeric.
     pub uid: Option<i64>,
-    /// The user that it runs as, where the image says a name; else empty.
+    /// The image's user, if it is a name; otherwise empty.
     pub username: String,
 }
 
-/// What is remembered of one container, by name.
+/// The kubelet's in-memory state for one container name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ContainerMemory {
     /// Delay between restarts.
@@ -78,17 +78,17 @@ pub struct ContainerMemory {
     pub pull: BackOff,
     /// Image of the next start.
     pub image: Image,
-    /// The image name that `image` and `pull` speak of; another one makes them void.
+    /// The image name that `image` and `pull` refer to. Both are reset when it changes.
     pub image_name: String,
     /// Last failure to start.
     pub error: Option<LaunchError>,
-    /// The definition that differs from that of the running instance, by its hash, and when it was first seen.
+    /// The hash of a spec that differs from the running instance's, and when it was first seen.
     pub changed: Option<(u64, Timestamp)>,
-    /// Id of the instance that the kubelet killed in order to replace it, whatever code it ended with.
+    /// ID of the instance that the kubelet killed in order to replace it, regardless of its exit code.
     pub replace: Option<String>,
     /// End of the last back-off that was reported, so that each is reported once.
     pub told_until: Option<Timestamp>,
-    /// Instances started so far, as far as their records may be gone from the runtime.
+    /// The number of instances started so far, because the runtime may have removed their records.
     pub started: u32,
     /// When the last instance ended, if its record was removed before the next start.
     pub ended_at: Option<Timestamp>,
@@ -105,27 +105,27 @@ pub struct ProbeResults {
     pub readiness: Option<bool>,
 }
 
-/// Why the pod must end though nobody deleted it.
+/// Why the kubelet terminates a pod that was not deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ending {
     /// Status reason, such as `Evicted` or `DeadlineExceeded`.
     pub reason: String,
     /// Status message.
     pub message: String,
-    /// Grace for its containers, in seconds; the pod's own where none.
+    /// The grace period in seconds; `None` uses the pod's own.
     pub grace_seconds: Option<i64>,
-    /// Refused before anything was started, so that no container status is invented.
+    /// The pod was rejected before anything started, so no container statuses are reported.
     pub rejected: bool,
 }
 
-/// What the kubelet remembers of one pod.
+/// The kubelet's in-memory state for one pod.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Memory {
     /// By container name.
     pub containers: BTreeMap<String, ContainerMemory>,
     /// By container id.
     pub probes: BTreeMap<String, ProbeResults>,
-    /// Steps under way.
+    /// Steps in progress.
     pub in_flight: BTreeMap<Op, InFlightOp>,
     /// Volumes are mounted and the pod's cgroup exists.
     pub prepared: bool,
@@ -135,26 +135,26 @@ pub struct Memory {
     pub sandbox_retry_at: Option<Timestamp>,
     /// Volumes are unmounted and the cgroup is gone.
     pub released: bool,
-    /// Ids of containers whose preStop hooks were begun before their turn to be stopped.
+    /// IDs of containers whose preStop hooks were started ahead of their stop.
     pub hooked: BTreeSet<String>,
-    /// Why the pod must end, unless by deletion.
+    /// Why the pod is terminated, if not by deletion.
     pub ending: Option<Ending>,
-    /// Ids of containers that are to be restarted since other limits ask for it.
+    /// IDs of containers that must restart for a resize (`resizePolicy`).
     pub resize_restarts: BTreeSet<String>,
     /// All containers are being removed for `RestartAllContainers`.
     pub restarting_all: bool,
-    /// When the end of the pod began.
+    /// When termination began.
     pub ending_since: Option<Timestamp>,
     /// When the kubelet first saw the pod: status.startTime.
     pub start_time: Option<Timestamp>,
-    /// The API has forgotten the pod: containers and sandboxes may go too.
+    /// The pod is gone from the API, so its containers and sandboxes can be removed too.
     pub purge: bool,
-    /// A static pod that was taken out of its source, or a pod removed by force: end it as if deleted.
+    /// The static pod's manifest was removed, or the pod was force-deleted: terminate it as if deleted.
     pub removed: bool,
 }
 
 impl Memory {
-    /// Takes over what the status that the API has tells of the time before the kubelet started.
+    /// Restores state from the pod's API status after a kubelet restart.
     pub fn recall(&mut self, status: &PodStatus) {
         self.start_time = status.start_time.as_ref().map(|t| t.0);
         self.restarting_all = status
@@ -164,7 +164,7 @@ impl Memory {
             .any(|c| c.type_ == restart_all::CONDITION && c.status == "True");
         let lists = [&status.init_container_statuses, &status.container_statuses];
         for s in lists.into_iter().flatten().flatten() {
-            // A container without an id waits for the start that the count already has.
+            // A container without an ID is waiting for a start that the restart count already includes.
             let last = u32::from(s.container_id.as_ref().is_some_and(|id| !id.is_empty()));
             self.container(&s.name).started = u32::try_from(s.restart_count).unwrap_or(0) + last;
         }
@@ -175,18 +175,18 @@ impl Memory {
         self.containers.entry(name.to_owned()).or_default()
     }
 
-    /// Whether that step is under way.
+    /// Whether that step is in progress.
     #[must_use]
     pub fn busy(&self, op: &Op) -> bool {
         self.in_flight.contains_key(op)
     }
 
-    /// Notes a step as under way.
+    /// Records that a step has begun.
     pub fn begin(&mut self, op: Op, grace_seconds: i64) {
         self.in_flight.insert(op, InFlightOp { grace_seconds });
     }
 
-    /// Notes the end of a step.
+    /// Records that a step has ended.
     pub fn end(&mut self, op: &Op) {
         self.in_flight.remove(op);
     }

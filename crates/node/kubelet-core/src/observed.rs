@@ -41,7 +41,7 @@ pub struct Container {
     pub id: String,
     /// Name in the pod spec.
     pub name: String,
-    /// The sandbox that it lives in.
+    /// ID of its sandbox.
     pub sandbox_id: String,
     /// How many containers of this name came before; the restart count.
     pub attempt: u32,
@@ -55,7 +55,7 @@ pub struct Container {
     pub finished_at: Option<Timestamp>,
     /// Exit code once ended.
     pub exit_code: i32,
-    /// The runtime's word for the end (`Completed`, `Error`, `OOMKilled`).
+    /// The termination reason (`Completed`, `Error`, `OOMKilled`).
     pub reason: String,
     /// The runtime's or the container's termination message.
     pub message: String,
@@ -65,9 +65,9 @@ pub struct Container {
     pub image_id: String,
     /// [`crate::hash::container`] of the spec that it was made from; zero when not recorded.
     pub hash: u64,
-    /// Numeric identity of its first process, when the runtime tells it: uid, gid, supplemental groups.
+    /// UID, GID and supplemental groups of its first process, if the runtime reports them.
     pub user: Option<(i64, i64, Vec<i64>)>,
-    /// Signal name that stops it, when the runtime tells it.
+    /// Its stop signal, if the runtime reports it.
     pub stop_signal: Option<String>,
     /// Absolute paths in the container of its recursive read-only mounts.
     pub recursive_read_only: Vec<String>,
@@ -93,7 +93,7 @@ impl Container {
     }
 }
 
-/// Everything that the runtime has of one pod.
+/// The sandboxes and containers of one pod in the runtime.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Observed {
     /// Sandboxes, in any order.

@@ -14,7 +14,7 @@ struct Count {
     succeeded: usize,
 }
 
-/// The phase; `terminal` says that nothing of the pod will run again.
+/// The pod's phase. `terminal` means that none of its containers will run again.
 #[must_use]
 pub fn phase(pod: &Pod, statuses: &[ContainerStatus], initialized: bool, terminal: bool) -> &'static str {
     let (pending_init, failed_init) = init(pod, statuses);
@@ -47,7 +47,7 @@ pub fn phase(pod: &Pod, statuses: &[ContainerStatus], initialized: bool, termina
     "Pending"
 }
 
-/// Whether a container's own policy or rules may bring it back under a pod policy of Never.
+/// Whether a container's own restart policy or rules may restart it although the pod's policy is `Never`.
 fn own_policies(pod: &Pod) -> bool {
     spec::main(pod).iter().any(|c| {
         c.restart_policy.as_deref().is_some_and(|p| p != "Never")
@@ -95,7 +95,7 @@ fn sidecars(pod: &Pod, statuses: &[ContainerStatus]) -> (Count, bool) {
             pending |= s.started != Some(true);
             count.running += 1;
         } else if state.is_some_and(|s| s.terminated.is_some()) {
-            // A sidecar's end says nothing of the pod's work.
+            // A sidecar's exit does not affect the phase.
         } else {
             let ended_before = s.last_state.as_ref().is_some_and(|l| l.terminated.is_some());
             pending |= !ended_before;

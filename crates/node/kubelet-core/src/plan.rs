@@ -19,7 +19,7 @@ use crate::observed::{Container, ContainerState, Observed, Sandbox};
 use crate::spec::{self, Role};
 use crate::{restart, restart_all, terminate};
 
-/// What a plan is made from, besides the memory.
+/// The inputs of planning, besides the [`Memory`].
 #[derive(Clone, Copy, Debug)]
 pub struct Input<'a> {
     /// The pod as the API (or a manifest) has it.
@@ -55,7 +55,7 @@ pub enum Action {
         /// Container name.
         container: String,
     },
-    /// See whether an image that could not be pulled is on the node by now.
+    /// Check whether an image whose pull failed has appeared on the node.
     Look {
         /// Container name.
         container: String,
@@ -88,7 +88,7 @@ pub enum Action {
         id: String,
         /// Container name.
         container: String,
-        /// Seconds for hook and signal together.
+        /// The grace period in seconds, for the hook and the stop together.
         grace_seconds: i64,
         /// Text of the event.
         message: String,
@@ -120,29 +120,29 @@ pub struct Notice {
 /// The outcome of planning.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Plan {
-    /// Steps to begin now; each is already noted as under way in the memory.
+    /// Steps to begin now. Each is already recorded as in progress in the [`Memory`].
     pub actions: Vec<Action>,
     /// Events to publish.
     pub notices: Vec<Notice>,
-    /// When to plan again though nothing happens.
+    /// When to plan again if nothing else happens.
     pub wake_at: Option<Timestamp>,
     /// IDs of containers that have not run long enough to be reported as running.
     pub fresh: BTreeSet<String>,
-    /// Why containers that should run do not, by name: reason and message.
+    /// The waiting reason and message, by container name.
     pub waiting: BTreeMap<String, (String, String)>,
     /// All containers are being removed for `RestartAllContainers`.
     pub restarting_all: bool,
-    /// The pod is over: nothing of it is started again.
+    /// The pod is terminating or terminal: no container starts again.
     pub over: bool,
-    /// The pod is over and none of its containers runs any more.
+    /// `over`, and none of its containers runs.
     pub stopped: bool,
-    /// The pod is over and its volumes and cgroup are released.
+    /// `over`, and its volumes and cgroup are released.
     pub released: bool,
     /// Nothing is left of the pod in the runtime.
     pub purged: bool,
 }
 
-/// Plans the next steps, and notes them in `memory` as under way.
+/// Plans the next steps, and records them in `memory` as in progress.
 pub fn plan(input: &Input<'_>, memory: &mut Memory) -> Plan {
     memory.start_time.get_or_insert(input.now);
     let mut planner = Planner { input: *input, memory, out: Plan::default() };
@@ -159,7 +159,7 @@ pub fn plan(input: &Input<'_>, memory: &mut Memory) -> Plan {
     planner.out
 }
 
-/// Working state of one planning.
+/// The working state of one call to [`plan`].
 pub(crate) struct Planner<'a, 'm> {
     pub(crate) input: Input<'a>,
     pub(crate) memory: &'m mut Memory,
@@ -167,7 +167,7 @@ pub(crate) struct Planner<'a, 'm> {
 }
 
 impl Planner<'_, '_> {
-    /// Whether the pod must not run (any more): deleted, ended by the kubelet, or run to its end.
+    /// Whether the pod must not run: it is deleted, terminated by the kubelet, or complete.
     fn over(&self) -> bool {
         let pod = self.input.pod;
         let phase = pod.status.as_ref().and_then(|s| s.phase.as_deref());
@@ -178,7 +178,7 @@ impl Planner<'_, '_> {
             || (!self.memory.restarting_all && self.complete())
     }
 
-    /// Whether the pod ran to its end: nothing of it would be started again.
+    /// Whether the pod has completed: no container would be restarted.
     fn complete(&self) -> bool {
         let pod = self.input.pod;
         let ended = |role: Role, c: &Spec| {
@@ -190,7 +190,7 @@ impl Planner<'_, '_> {
         init_failed || (!spec::main(pod).is_empty() && spec::main(pod).iter().all(|c| ended(Role::Main, c)))
     }
 
-    /// Whether an ended instance is to be followed by another.
+    /// Whether an exited instance is restarted.
     fn restarts(&self, role: Role, c: &Spec, ended: &Container) -> bool {
         let forced =
             self.memory.containers.get(&c.name).is_some_and(|m| m.replace.as_deref() == Some(&ended.id));
@@ -214,8 +214,8 @@ impl Planner<'_, '_> {
             Some(Ending { reason: "DeadlineExceeded".into(), message, grace_seconds: None, rejected: false });
     }
 
-    /// Removes what no status and no `logs --previous` needs: all but the newest ended instance of each
-    /// container, and old sandboxes without containers. Everything, once the API has forgotten the pod.
+    /// Removes what neither the status nor `logs --previous` needs: all but the newest exited instance of each
+    /// container, and old sandboxes without containers. Removes everything once the pod is gone from the API.
     fn remove_dead(&mut self) {
         let observed = self.input.observed;
         let purge = self.memory.purge && self.out.released;
@@ -245,7 +245,7 @@ impl Planner<'_, '_> {
         self.out.purged = purge && observed.sandboxes.is_empty() && observed.containers.is_empty();
     }
 
-    /// Stops a container, unless that is under way with as short a grace.
+    /// Stops a container, unless a stop with at most this grace period is in progress.
     pub(crate) fn stop(&mut self, c: &Container, grace_seconds: i64, message: String) {
         let op = Op::Stop(c.id.clone());
         if self.memory.in_flight.get(&op).is_some_and(|u| u.grace_seconds <= grace_seconds) {

@@ -8,7 +8,7 @@
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Probe;
 
-/// Which probe.
+/// The type of a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     /// Gates the others.
@@ -31,14 +31,14 @@ impl Kind {
     }
 }
 
-/// What one run of a probe found.
+/// The result of one probe run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// Passed; with a warning where something was odd (a redirect to another host).
+    /// Passed, possibly with a warning such as a redirect to another host.
     Success(Option<String>),
-    /// Failed, with what was seen.
+    /// Failed, with the probe's output.
     Failure(String),
-    /// Could not be run, which says nothing of the container.
+    /// Could not be run, so the container's health is unknown.
     Error(String),
 }
 
@@ -104,7 +104,7 @@ impl Machine {
         self.verdict
     }
 
-    /// Takes one result in; the new verdict if it changed. What could not be found out is as if nobody had asked.
+    /// Records one result, and returns the new verdict if it changed. A probe that could not be run is ignored.
     pub fn record(&mut self, outcome: &Outcome) -> Option<bool> {
         let passed = outcome.passed()?;
         if self.last == Some(passed) {

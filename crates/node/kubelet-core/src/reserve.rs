@@ -11,9 +11,9 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
 use crate::resources::{self, Amounts};
 use crate::thresholds::{Signal, Threshold};
 
-/// The name of process ids, which are limited and not scheduled.
+/// The resource name of PIDs, which are limited but not scheduled.
 pub const PIDS: &str = "pid";
-/// What may be set apart.
+/// The resources that can be reserved.
 const RESERVABLE: [&str; 4] = ["cpu", "memory", "ephemeral-storage", PIDS];
 
 /// Why `kube-reserved` or `system-reserved` is invalid.
@@ -67,10 +67,10 @@ impl fmt::Display for CapacityError {
     }
 }
 
-/// Reads amounts that are set apart, such as `cpu` and `500m`.
+/// Parses reservations such as `cpu` and `500m`.
 ///
 /// # Errors
-/// Another resource, or no amount.
+/// A resource cannot be reserved, or its amount is invalid.
 pub fn parse<'a>(pairs: impl Iterator<Item = (&'a str, &'a str)>) -> Result<Amounts, ParseError> {
     let mut out = Amounts::new();
     for (name, text) in pairs {
@@ -90,7 +90,7 @@ pub fn parse<'a>(pairs: impl Iterator<Item = (&'a str, &'a str)>) -> Result<Amou
     Ok(out)
 }
 
-/// What must stay free, as the hard limits of eviction have it.
+/// The amounts that hard eviction thresholds keep free.
 #[must_use]
 pub fn kept_free(capacity: &Amounts, thresholds: &[Threshold]) -> Amounts {
     let mut out = Amounts::new();
@@ -112,7 +112,7 @@ fn less(capacity: &Amounts, taken: &[&Amounts]) -> Amounts {
         let taken: i64 = taken.iter().filter_map(|list| list.get(name)).sum();
         *left = (*left - taken).max(0);
     }
-    // Huge pages are memory that nobody else gets.
+    // Huge pages are not available as ordinary memory.
     let huge: i64 = out.iter().filter(|(name, _)| name.starts_with("hugepages-")).map(|(_, v)| *v).sum();
     if let Some(memory) = out.get_mut("memory") {
         *memory = (*memory - huge).max(0);
@@ -120,22 +120,22 @@ fn less(capacity: &Amounts, taken: &[&Amounts]) -> Amounts {
     out
 }
 
-/// What the scheduler may give to pods.
+/// Node allocatable: what the scheduler may assign to pods.
 #[must_use]
 pub fn allocatable(capacity: &Amounts, reserved: [&Amounts; 2], free: &Amounts) -> Amounts {
     less(capacity, &[reserved[0], reserved[1], free])
 }
 
-/// What all pods together may use.
+/// The limits for all pods together.
 #[must_use]
 pub fn for_pods(capacity: &Amounts, reserved: [&Amounts; 2]) -> Amounts {
     less(capacity, &reserved)
 }
 
-/// Whether the node has as much as is set apart.
+/// Checks that the node's capacity covers the reservations.
 ///
 /// # Errors
-/// What it has too little of, in upstream's words.
+/// A reservation exceeds the capacity.
 pub fn check(capacity: &Amounts, reserved: [&Amounts; 2], free: &Amounts) -> Result<(), CapacityError> {
     let mut wrong = Vec::new();
     for (name, all) in capacity {
@@ -186,12 +186,12 @@ mod tests {
         let system = amounts(&[("cpu", 50), ("memory", GI), (PIDS, 1000)]);
         let got = allocatable(&capacity, [&kube, &system], &free);
         assert_eq!(got, amounts(&[("cpu", 9850), ("memory", 7 * GI), ("ephemeral-storage", 900)]));
-        // The limit of the pods' group leaves out what only eviction keeps free.
+        // The limit of the pods' cgroup includes the eviction margin.
         let got = for_pods(&capacity, [&kube, &system]);
         assert_eq!(got, amounts(&[("cpu", 9850), ("memory", 8 * GI), ("ephemeral-storage", 1000)]));
         let huge = amounts(&[("memory", 10 * GI), ("hugepages-2Mi", 2 * GI), ("hugepages-1Gi", GI)]);
         assert_eq!(for_pods(&huge, [&kube, &system])["memory"], 5 * GI);
-        // Nothing is less than nothing.
+        // Allocatable is never negative.
         let much = amounts(&[("cpu", 11_000), ("memory", 10 * GI)]);
         assert_eq!(allocatable(&capacity, [&much, &system], &free)["cpu"], 0);
         assert_eq!(check(&capacity, [&kube, &system], &free), Ok(()));

@@ -13,34 +13,34 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use crate::resources::{self, Amounts};
 use crate::{reserve, spec};
 
-/// What can be changed in place.
+/// The resources that can be resized in place.
 const RESIZABLE: [&str; 2] = ["cpu", "memory"];
 
 /// Resources of a pod.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Allocation {
-    /// Those of the pod as a whole, if it says any.
+    /// Its pod-level resources, if any.
     pub pod: Option<ResourceRequirements>,
     /// Those of its containers, by name.
     pub containers: BTreeMap<String, ResourceRequirements>,
 }
 
 impl Allocation {
-    /// What a container runs with: a limit that it does not have itself is the pod's.
+    /// A container's effective resources: limits that it does not set are inherited from the pod.
     #[must_use]
     pub fn of(&self, container: &str) -> Option<ResourceRequirements> {
         self.containers.get(container).map(|own| resources::inherited(self.pod.as_ref(), own))
     }
 }
 
-/// Whether a resize can be taken over; texts are upstream's.
+/// Whether a resize can be allocated. Messages match upstream's.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// The node has room.
+    /// It fits on the node.
     Fits,
-    /// The node has room when others leave.
+    /// It fits once other pods are gone.
     Deferred(String),
-    /// The node never has room.
+    /// It can never fit on this node.
     Infeasible(String),
 }
 
@@ -56,7 +56,7 @@ impl Verdict {
     }
 }
 
-/// What the spec asks for.
+/// The resources that the spec requests.
 #[must_use]
 pub fn wanted(pod: &Pod) -> Allocation {
     let all = spec::init(pod).iter().chain(spec::main(pod));
@@ -64,8 +64,8 @@ pub fn wanted(pod: &Pod) -> Allocation {
     Allocation { pod: spec::of(pod).resources.clone(), containers }
 }
 
-/// What the pod as a whole was given before the kubelet started: of the amounts that the status tells, those that its spec
-/// speaks of.
+/// The pod-level allocation from before a kubelet restart: the amounts in the status, for the resources that the spec
+/// names.
 #[must_use]
 pub fn recalled(pod: &Pod, status: &PodStatus) -> Option<ResourceRequirements> {
     let mut level = spec::of(pod).resources.clone()?;
@@ -84,7 +84,7 @@ pub fn recalled(pod: &Pod, status: &PodStatus) -> Option<ResourceRequirements> {
     Some(level)
 }
 
-/// What the status says of the pod as a whole: what it was given, of what was asked for.
+/// The pod-level resources to report in the status: the allocated amounts of the requested resources.
 #[must_use]
 pub fn told(pod: &Pod) -> ResourceRequirements {
     let quantities = |amounts: Amounts| {
@@ -98,7 +98,7 @@ pub fn told(pod: &Pod) -> ResourceRequirements {
     }
 }
 
-/// What events of a resize say of the pod, in upstream's form.
+/// The resource summary in resize events, in upstream's format.
 #[must_use]
 pub fn summary(pod: &Pod, error: &str) -> String {
     let list = |containers: &[Container]| {
@@ -124,7 +124,7 @@ pub fn summary(pod: &Pod, error: &str) -> String {
     summary.to_string()
 }
 
-/// The pod as if it asked for what it was given.
+/// The pod with its allocated resources in place of the requested ones.
 #[must_use]
 pub fn with(pod: &Pod, given: &Allocation) -> Pod {
     let mut pod = pod.clone();
@@ -168,7 +168,7 @@ pub fn differs(a: &Allocation, b: &Allocation) -> bool {
         || a.containers.iter().any(|(name, r)| differ(r, b.containers.get(name).unwrap_or(&none)))
 }
 
-/// Whether the container wants to be restarted for the change (`resizePolicy`).
+/// Whether the container's `resizePolicy` requires a restart for the change.
 #[must_use]
 pub fn restarts(c: &Container, from: &ResourceRequirements, to: &ResourceRequirements) -> bool {
     changed(from, to).any(|name| {
@@ -184,7 +184,7 @@ pub fn shrinks_to(from: &ResourceRequirements, to: &ResourceRequirements) -> Opt
     (new > 0 && (old == 0 || new < old)).then_some(new)
 }
 
-/// Whether the node has room for what the pod asks for now, beside the other pods.
+/// Whether the pod's requested resources fit on the node beside the other pods.
 pub fn judge<'a>(pod: &Pod, node: &Node, others: impl Iterator<Item = &'a Pod>) -> Verdict {
     let list = node.status.as_ref().and_then(|s| s.allocatable.as_ref());
     let room: Amounts =
@@ -255,7 +255,7 @@ mod tests {
         assert_eq!(wanted(&with(&b, &from)), from);
     }
 
-    /// A container without a limit of memory has the pod's, and is restarted for it where it wants that.
+    /// A container without a memory limit inherits the pod's, and restarts for it if its `resizePolicy` says so.
     #[test]
     fn changes_of_the_pod_as_a_whole() {
         let pod = |cpu: &str, memory: &str| {

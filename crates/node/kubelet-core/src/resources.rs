@@ -39,11 +39,10 @@ pub fn amounts(list: Option<&BTreeMap<String, Text>>) -> Amounts {
     list.into_iter().flatten().map(|(name, q)| (name.clone(), amount(name, q))).collect()
 }
 
-/// Size of the huge pages that a volume of the pod is made of: of the `wanted` size, or of the only size that the pod's
-/// containers ask for.
+/// The page size of a `HugePages` volume: `wanted`, or else the only size that the pod's containers request.
 ///
 /// # Errors
-/// The containers do not ask for such pages, or for several sizes.
+/// The containers request no such pages, or several sizes.
 pub fn huge_page_bytes(pod: &Pod, wanted: &str) -> Result<i64, HugePagesError> {
     let containers = spec::init(pod).iter().chain(spec::main(pod));
     let names = containers.flat_map(|c| requests(c).into_keys().chain(limits(c).into_keys()));
@@ -70,8 +69,8 @@ pub fn limits(c: &Container) -> Amounts {
     amounts(c.resources.as_ref().and_then(|r| r.limits.as_ref()))
 }
 
-/// What a container runs with in a pod that says something as a whole: limits of CPU and memory that it does not have are
-/// the pod's (KEP-2837).
+/// A container's effective resources in a pod with pod-level resources: it inherits the CPU and memory limits that it
+/// does not set (KEP-2837).
 #[must_use]
 pub fn inherited(pod: Option<&ResourceRequirements>, own: &ResourceRequirements) -> ResourceRequirements {
     let mut all = own.clone();
@@ -99,8 +98,8 @@ fn raise(to: &mut Amounts, from: &Amounts) {
     }
 }
 
-/// The sum over main containers and sidecars, or what an init container needs beside the sidecars started
-/// before it where that is more.
+/// The sum over main containers and sidecars or, if that is more, the largest init container plus the sidecars started
+/// before it.
 pub fn total(pod: &Pod, of: impl Fn(&Container) -> Amounts) -> Amounts {
     let mut sum = Amounts::new();
     for c in spec::main(pod) {
@@ -150,7 +149,7 @@ pub fn pod_limits(pod: &Pod) -> Amounts {
     sum
 }
 
-/// Class of service: `Guaranteed`, `Burstable` or `BestEffort`.
+/// The QoS class: `Guaranteed`, `Burstable` or `BestEffort`.
 #[must_use]
 pub fn qos_class(pod: &Pod) -> &'static str {
     if let Some(r) = &spec::of(pod).resources

@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{Container, ContainerRestartRule, Pod};
 
 use crate::spec::{self, Role};
 
-/// When an ended container starts again.
+/// A restart policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Policy {
     /// Always.
@@ -60,7 +60,7 @@ fn rule(c: &Container, exit_code: i32) -> Option<&ContainerRestartRule> {
     c.restart_policy_rules.iter().flatten().find(|r| matches(r, exit_code))
 }
 
-/// Whether the end of a container with `exit_code` is to restart all containers of the pod.
+/// Whether an exit with `exit_code` restarts all containers of the pod.
 pub(crate) fn asks_for_all(c: &Container, exit_code: i32) -> bool {
     rule(c, exit_code).is_some_and(|r| r.action == ALL)
 }
@@ -83,7 +83,7 @@ pub fn again(pod: &Pod, role: Role, c: &Container, exit_code: i32) -> bool {
     }
 }
 
-/// Whether a container that the kubelet itself kills (a probe failed, its definition changed) starts again.
+/// Whether a container is restarted after the kubelet killed it for a failed probe or a changed spec.
 #[must_use]
 pub fn after_kill(pod: &Pod, role: Role, c: &Container) -> bool {
     Policy::of_container(pod, role, c) != Policy::Never

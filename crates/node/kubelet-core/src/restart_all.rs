@@ -13,11 +13,11 @@ use crate::observed::Container;
 use crate::plan::{Action, Planner};
 use crate::{restart, spec};
 
-/// What nodes declare that can do this.
+/// The feature name in the node's `status.declaredFeatures`.
 pub const FEATURE: &str = "RestartAllContainersOnContainerExits";
 /// The condition of pods that have such a rule.
 pub const CONDITION: &str = "AllContainersRestarting";
-/// Reason of containers that were removed, and what it says.
+/// The termination reason and message of removed containers.
 pub const REMOVED: (&str, &str) =
     ("RestartingAllContainers", "The container is removed because RestartAllContainers in place");
 
@@ -33,7 +33,7 @@ pub fn possible(pod: &Pod) -> bool {
     rules.into_iter().any(|r| r.action == restart::ALL)
 }
 
-/// Plans the end of all containers, if one of them asked for it; false when the pod may (again) be brought up.
+/// Plans the removal of all containers if a restart rule requires it. Returns false when the pod may be started.
 pub(crate) fn plan(p: &mut Planner<'_, '_>) -> bool {
     let (pod, observed) = (p.input.pod, p.input.observed);
     let asks = |o: &Container| {
@@ -48,7 +48,7 @@ pub(crate) fn plan(p: &mut Planner<'_, '_>) -> bool {
     let concerned = |name: &str| containers(pod).any(|c| c.name == name);
     let (last, first): (Vec<_>, Vec<_>) =
         observed.containers.iter().filter(|o| concerned(&o.name)).partition(|o| asks(o));
-    // What a launch under way makes must be seen, too.
+    // Wait for launches in progress, whose containers must be removed too.
     let launching = p.memory.in_flight.keys().any(|op| matches!(op, Op::Launch(name) if concerned(name)));
     for o in &first {
         remove(p, o);

@@ -12,16 +12,16 @@ use k8s_openapi::api::storage::v1::CSIDriver;
 
 use crate::spec;
 
-/// Containers of one pod that cannot share a mount.
+/// Containers of one pod request different SELinux labels for one mount.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("multiple SELinux labels found: {}", .0.join(","))]
 pub struct ManyLabels(Vec<String>);
 
-/// The context for a volume of the pod; nothing if it gets none. `files` is the context that the node gives files of
-/// containers, such as `system_u:object_r:container_file_t:s0`.
+/// The SELinux mount context of a volume, if it gets one. `files` is the node's context for container files, such as
+/// `system_u:object_r:container_file_t:s0`.
 ///
 /// # Errors
-/// Containers that mount the volume ask for different labels.
+/// Containers that mount the volume request different labels.
 pub fn mount_context(
     pod: &Pod,
     volume: &str,
@@ -54,8 +54,8 @@ pub fn mount_context(
     Ok(labels.pop_first())
 }
 
-/// The label of files that a process with such options may use: user and level are its own, the type is that of files.
-/// There is none for what cannot be part of a label, which runtimes refuse: among mount options it could be others.
+/// The file label for a process with these options: its user and level, with the type for files. `None` if a part is
+/// not valid in a label: runtimes reject it, and it could inject mount options.
 fn label(options: &SELinuxOptions, files: &str) -> Option<String> {
     let is_part = |value: &String| value.chars().all(|c| c.is_ascii_alphanumeric() || "_.-:,".contains(c));
     if [&options.user, &options.level].into_iter().flatten().any(|value| !is_part(value)) {

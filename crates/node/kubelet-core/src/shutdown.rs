@@ -7,21 +7,20 @@ use crate::cgroup::SYSTEM_CRITICAL;
 use crate::memory::Ending;
 use crate::spec;
 
-/// Reason and message of pods that end for it.
+/// The status reason and message of pods that a node shutdown terminates.
 pub const REASON: &str = "Terminated";
 const MESSAGE: &str = "Pod was terminated in response to imminent node shutdown.";
 
-/// Time for the pods from one priority on, up to the next one.
+/// The shutdown grace period of pods from one priority up to the next period's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Period {
     /// The lowest priority.
     pub priority: i32,
-    /// How long they may take, in seconds.
+    /// The grace period in seconds.
     pub grace_seconds: i64,
 }
 
-/// The two periods of `shutdownGracePeriod`, the last `critical_seconds` of which are for critical pods; none where
-/// there is no time at all.
+/// The two periods of `shutdownGracePeriod`, whose last `critical_seconds` are for critical pods. Empty if it is zero.
 #[must_use]
 pub fn periods(seconds: i64, critical_seconds: i64) -> Vec<Period> {
     if seconds <= 0 || critical_seconds > seconds {
@@ -31,15 +30,15 @@ pub fn periods(seconds: i64, critical_seconds: i64) -> Vec<Period> {
     vec![first, Period { priority: SYSTEM_CRITICAL, grace_seconds: critical_seconds }]
 }
 
-/// For each pod, by its priority, which of the periods is its own. They are sorted by priority; there is at least one.
+/// The index of a pod's period, by its priority. `periods` is sorted by priority and not empty.
 #[must_use]
 pub fn period_of(periods: &[Period], pod: &Pod) -> usize {
     let priority = spec::of(pod).priority.unwrap_or(0);
-    // Who is below the lowest ends with the lowest.
+    // Pods below the lowest priority use the lowest period.
     periods.iter().rposition(|period| period.priority <= priority).unwrap_or(0)
 }
 
-/// Why a pod ends, and how long it may take: its own time, but no more than its period.
+/// The termination of a pod for shutdown. Its own grace period is capped at that of `period`.
 #[must_use]
 pub fn ending(pod: &Pod, period: Period) -> Ending {
     Ending {
@@ -50,7 +49,7 @@ pub fn ending(pod: &Pod, period: Period) -> Ending {
     }
 }
 
-/// Why nothing is started any more.
+/// The rejection of new pods during a shutdown.
 #[must_use]
 pub fn refusal() -> Refusal {
     Refusal {

@@ -4,16 +4,16 @@ use std::borrow::Cow;
 
 use k8s_openapi::api::core::v1::{Container, EphemeralContainer, Pod, PodSpec};
 
-/// What a container is to its pod.
+/// The role of a container in its pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
-    /// Runs to its end before the next.
+    /// Init container: runs to completion before the next one starts.
     Init,
     /// Restartable init container: started in order, runs beside the main ones.
     Sidecar,
     /// Main container.
     Main,
-    /// Added to a running pod to look into it.
+    /// Ephemeral container: added to a running pod for debugging.
     Ephemeral,
 }
 
@@ -49,7 +49,7 @@ pub fn is_sidecar(c: &Container) -> bool {
     c.restart_policy.as_deref() == Some("Always")
 }
 
-/// A container of the pod by name, whatever its role; ephemeral ones as the container that they amount to.
+/// Finds a container of any role by name. Ephemeral containers are converted to a `Container`.
 #[must_use]
 pub fn find<'a>(pod: &'a Pod, name: &str) -> Option<(Role, Cow<'a, Container>)> {
     if let Some(c) = init(pod).iter().find(|c| c.name == name) {
@@ -122,7 +122,7 @@ pub fn host_network(pod: &Pod) -> bool {
     of(pod).host_network == Some(true)
 }
 
-/// The grace that the pod's containers get, in seconds: the deletion's where there is one.
+/// The pod's termination grace period in seconds. That of a deletion takes precedence.
 #[must_use]
 pub fn grace_seconds(pod: &Pod) -> i64 {
     if pod.metadata.deletion_timestamp.is_some()

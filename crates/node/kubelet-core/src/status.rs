@@ -20,7 +20,7 @@ use crate::plan::{Input, Plan, has_post_start, started, usable_sandbox};
 use crate::spec::{self, Role};
 use crate::{resources, restart_all, shutdown};
 
-/// What the status says of the node.
+/// The node information in a pod's status.
 #[derive(Clone, Copy, Debug)]
 pub struct Host<'a> {
     /// The node's addresses, the primary first.
@@ -70,7 +70,7 @@ pub fn status(
         if plan.stopped { "Failed" } else { before }
     } else {
         let phase = phase::phase(pod, &all, initialized, plan.stopped);
-        // What ended may still be replaced, and a sidecar may still run.
+        // An exited container may still be restarted, and a sidecar may still run.
         let early = matches!(phase, "Succeeded" | "Failed") && !plan.stopped;
         if early { "Running" } else { phase }
     };
@@ -132,7 +132,7 @@ impl View<'_> {
         let old = old.iter().find(|s| s.name == c.name);
         let latest = self.input.observed.latest(&c.name);
         let launching = self.memory.busy(&Op::Launch(c.name.clone()));
-        // A container between create and start is nobody's business yet: it saves a status write.
+        // A created but not yet started container is not reported, which saves a status write.
         let latest = match latest {
             Some(o) if o.state == ContainerState::Created && launching || self.plan.fresh.contains(&o.id) => {
                 self.input.observed.previous(o)
@@ -282,13 +282,13 @@ fn waiting(reason: &str, message: Option<String>) -> State {
     State { waiting: Some(waiting), ..State::default() }
 }
 
-/// State of a container that was running when last seen and of which nothing is left.
+/// The state of a container that was last seen running and has disappeared from the runtime.
 fn lost(container_id: &str) -> State {
     let message = "The container could not be located when the pod was terminated";
     ended("ContainerStatusUnknown", message, Some(container_id.to_owned()).filter(|i| !i.is_empty()))
 }
 
-/// End of a container whose record is gone.
+/// The terminated state of a container whose runtime record is gone.
 fn ended(reason: &str, message: &str, container_id: Option<String>) -> State {
     State {
         terminated: Some(ContainerStateTerminated {
@@ -308,7 +308,7 @@ fn user(o: &Container) -> Option<ContainerUser> {
     Some(ContainerUser { linux: Some(LinuxContainerUser { gid, supplemental_groups, uid }) })
 }
 
-/// What came of `recursiveReadOnly: IfPossible` is known once the runtime has the container.
+/// The outcome of `recursiveReadOnly: IfPossible` is known once the container is created.
 fn mounts(c: &Spec, o: Option<&Container>) -> Option<Vec<VolumeMountStatus>> {
     let mode = |m: &VolumeMount| {
         let is_at = |path: &String| path.trim_matches('/') == m.mount_path.trim_matches('/');

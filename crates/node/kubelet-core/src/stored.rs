@@ -8,41 +8,41 @@ use crate::{resources, spec};
 
 const STORAGE: &str = "ephemeral-storage";
 
-/// What a pod keeps on the node's disk, in bytes.
+/// A pod's ephemeral storage usage, in bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StorageUsage {
-    /// By name, volumes that are the pod's own and on disk.
+    /// Disk-backed `emptyDir` volumes, by name.
     pub volumes: BTreeMap<String, i64>,
-    /// By name, what containers have written and logged.
+    /// The writable layer and logs of each container, by name.
     pub containers: BTreeMap<String, i64>,
-    /// How many files all of that is.
+    /// The total number of inodes.
     pub files: i64,
-    /// By name, what containers have written below their root, which is part of `containers`.
+    /// The writable layer of each container by name, which is included in `containers`.
     pub written: BTreeMap<String, i64>,
-    /// How many files that is.
+    /// The number of inodes in the writable layers.
     pub files_written: i64,
 }
 
-/// Which file systems the node has for what pods keep.
+/// The layout of the node's nodefs and imagefs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Disks {
-    /// One for all.
+    /// A single file system.
     #[default]
     Shared,
-    /// Images, and what containers write below their roots, lie on one of their own.
+    /// Images and writable layers are on a separate file system.
     Images,
-    /// Images lie on one of their own, alone.
+    /// Only images are on a separate file system.
     ImagesAlone,
 }
 
 impl StorageUsage {
-    /// All of it.
+    /// The total in bytes.
     #[must_use]
     pub fn total(&self) -> i64 {
         self.volumes.values().chain(self.containers.values()).sum()
     }
 
-    /// Bytes and files on the file system that a signal is about: that of images, or the kubelet's.
+    /// Bytes and inodes on the imagefs or on the nodefs.
     #[must_use]
     pub fn on(&self, images: bool, disks: Disks) -> (i64, i64) {
         let written = (self.written.values().sum(), self.files_written);
@@ -55,12 +55,12 @@ impl StorageUsage {
     }
 }
 
-/// A pod over one of its limits.
+/// An exceeded ephemeral storage limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Excess {
     /// Name of the limit, for metrics.
     pub signal: &'static str,
-    /// Why the pod goes, in upstream's words.
+    /// The eviction message, as upstream's.
     pub message: String,
 }
 

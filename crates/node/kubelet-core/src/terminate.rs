@@ -11,7 +11,7 @@ use crate::memory::Op;
 use crate::plan::{Action, Planner};
 use crate::{observed, spec};
 
-/// The least that a container gets between signal and kill, unless the deletion says zero.
+/// The minimum time between the stop signal and the kill, unless the deletion's grace period is zero.
 pub const MIN_GRACE_SECONDS: i64 = 2;
 
 pub(crate) fn plan(p: &mut Planner<'_, '_>) {
@@ -70,7 +70,7 @@ fn stop_containers(p: &mut Planner<'_, '_>, grace: i64, since: Timestamp) {
     for name in sidecars.iter().rev().map(|c| &c.name) {
         let alive: Vec<_> = observed.alive().filter(|c| c.name == *name).collect();
         for c in &alive {
-            // A hook has the whole grace, and no more.
+            // A preStop hook may use the whole grace period, but no more.
             if elapsed < grace && p.memory.busy(&Op::PreStop(c.id.clone())) {
                 p.wake(since.checked_add(SignedDuration::from_secs(grace)).unwrap_or(Timestamp::MAX));
             } else {

@@ -14,12 +14,12 @@ use jiff::{SignedDuration, Timestamp};
 use crate::admit::Pressure;
 use crate::evict::Resource;
 
-/// What is looked at.
+/// An eviction signal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[allow(missing_docs, reason = "their names say it")]
 pub enum Signal {
     MemoryAvailable,
-    /// Of what all pods together may use.
+    /// Available memory within node allocatable.
     AllocatableMemoryAvailable,
     NodefsAvailable,
     NodefsInodesFree,
@@ -49,7 +49,7 @@ impl Signal {
         self.row().1
     }
 
-    /// What runs short.
+    /// The resource that the signal measures.
     #[must_use]
     pub fn resource(self) -> Resource {
         self.row().2
@@ -107,17 +107,17 @@ pub enum ParseError {
     MissingGracePeriod(String),
 }
 
-/// An amount, or a part of all that there is.
+/// An absolute amount or a percentage of capacity.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Value {
-    /// In bytes, files or process ids.
+    /// In bytes, inodes or PIDs.
     Amount(i64),
     /// From 0 to 100.
     Percent(f32),
 }
 
 impl Value {
-    /// The amount, of as much as there is.
+    /// The absolute amount for a capacity.
     #[must_use]
     #[allow(
         clippy::cast_precision_loss,
@@ -131,10 +131,10 @@ impl Value {
         }
     }
 
-    /// Reads `100Mi` or `10%`.
+    /// Parses `100Mi` or `10%`.
     ///
     /// # Errors
-    /// It is neither, or makes no sense.
+    /// The text is malformed or out of range.
     pub fn parse(signal: &str, text: &str) -> Result<Self, ParseError> {
         if let Some(number) = text.strip_suffix('%') {
             let bad = |expected| ParseError::InvalidPercentage {
@@ -160,7 +160,7 @@ impl Value {
         }
     }
 
-    /// Zero is no limit, and neither is everything.
+    /// False for zero and 100%, which disable a threshold.
     #[must_use]
     pub fn is_limit(self) -> bool {
         match self {
@@ -179,27 +179,27 @@ impl fmt::Display for Value {
     }
 }
 
-/// One limit.
+/// An eviction threshold.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Threshold {
-    /// What it is about.
+    /// The signal that it applies to.
     pub signal: Signal,
-    /// The least that is to be free.
+    /// The minimum that must be available.
     pub value: Value,
-    /// How long less must be free before a pod goes, in milliseconds; zero for a hard limit.
+    /// How long the threshold must be met before a pod is evicted, in milliseconds; zero for a hard threshold.
     pub grace_ms: i64,
-    /// How much more than the limit is to be free before no further pod goes.
+    /// The minimum reclaim: how much above the threshold must be available before evictions stop.
     pub reclaim: Option<Value>,
 }
 
 impl Threshold {
-    /// A hard limit.
+    /// A hard threshold.
     #[must_use]
     pub fn hard(signal: Signal, value: Value) -> Self {
         Self { signal, value, grace_ms: 0, reclaim: None }
     }
 
-    /// Whether it counts at once.
+    /// Whether it has no grace period.
     #[must_use]
     pub fn is_hard(&self) -> bool {
         self.grace_ms == 0
@@ -211,33 +211,33 @@ impl Threshold {
     }
 }
 
-/// What was found of one signal.
+/// A measurement of one signal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Observation {
-    /// What is free.
+    /// The available amount.
     pub available: i64,
-    /// All that there is.
+    /// The total capacity.
     pub capacity: i64,
 }
 
-/// By signal; what could not be found out is missing.
+/// Measurements by signal. Signals that could not be measured are absent.
 pub type Observations = BTreeMap<Signal, Observation>;
 
-/// What the limits come to at one moment.
+/// The result of checking the thresholds.
 #[derive(Clone, Debug)]
 pub struct Verdict {
     /// Conditions of the node.
     pub pressure: Pressure,
-    /// Limits for which a pod is to go, the most urgent first.
+    /// The thresholds that require an eviction, most urgent first.
     pub due: Vec<Threshold>,
 }
 
-/// What is remembered between two looks.
+/// The state that is kept between checks.
 #[derive(Clone, Debug, Default)]
 pub struct Watch {
     since: Vec<(Threshold, Timestamp)>,
     due: Vec<Threshold>,
-    /// When memory, disk and process ids were last short.
+    /// When memory, disk and PID pressure were last observed.
     short: [Option<Timestamp>; 3],
 }
 
@@ -249,20 +249,20 @@ fn condition(resource: Resource) -> usize {
     }
 }
 
-/// The limits that are met, or not yet left behind far enough.
+/// The thresholds that are met, or whose minimum reclaim is not reached yet.
 fn met(thresholds: &[Threshold], seen: &Observations, with_reclaim: bool) -> Vec<Threshold> {
     let is_met = |t: &&Threshold| seen.get(&t.signal).is_some_and(|seen| t.is_met(seen, with_reclaim));
     thresholds.iter().filter(is_met).copied().collect()
 }
 
-/// Whether enough is free for no pod to go.
+/// Whether enough is available that no pod needs to be evicted.
 #[must_use]
 pub fn relieved(thresholds: &[Threshold], seen: &Observations) -> bool {
     met(thresholds, seen, true).is_empty()
 }
 
 impl Watch {
-    /// Judges what was found. Conditions stay for `hold` after their cause went.
+    /// Checks the observations against the thresholds. Conditions remain for `hold` after their cause is gone.
     pub fn look(
         &mut self,
         thresholds: &[Threshold],
@@ -297,11 +297,11 @@ impl Watch {
 /// Pairs of a signal's name and a value, as flags and files have them.
 pub type Pairs = [(String, String)];
 
-/// Reads limits as upstream's fields `evictionHard`, `evictionSoft`, `evictionSoftGracePeriod` (in milliseconds, by
-/// `period`) and `evictionMinimumReclaim` give them.
+/// Parses upstream's fields `evictionHard`, `evictionSoft`, `evictionSoftGracePeriod` and `evictionMinimumReclaim`.
+/// `period` parses a grace period to milliseconds.
 ///
 /// # Errors
-/// An unknown signal, a value that is none, or a soft limit without grace.
+/// A signal is unknown, a value is invalid, or a soft threshold has no grace period.
 pub fn parse<E: Into<Box<dyn Error + Send + Sync>>>(
     hard: &Pairs,
     soft: &Pairs,
@@ -343,13 +343,14 @@ pub fn parse<E: Into<Box<dyn Error + Send + Sync>>>(
     Ok(out)
 }
 
-/// Whether a signal has the limits of another one: what containers write lies on one of the two other file systems.
+/// Whether this is a containerfs signal, which uses the thresholds of nodefs or imagefs because writable layers are on
+/// one of those.
 #[must_use]
 pub fn is_copy(name: &str) -> bool {
     ["containerfs.available", "containerfs.inodesFree"].contains(&name)
 }
 
-/// Adds the same limit for what all pods together may use as there is for the whole node's memory.
+/// Adds an `allocatableMemory.available` threshold for each hard `memory.available` threshold.
 #[must_use]
 pub fn with_allocatable(mut thresholds: Vec<Threshold>) -> Vec<Threshold> {
     let of_memory = thresholds.iter().filter(|t| t.signal == Signal::MemoryAvailable && t.is_hard());

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{
 
 use crate::successors::{Source, Untranslatable};
 
-/// What Google's driver finds out by itself.
+/// A part of the volume handle that the GCE PD driver resolves itself.
 const UNSPECIFIED: &str = "UNSPECIFIED";
 const ZONES: [&str; 2] = ["failure-domain.beta.kubernetes.io/zone", "topology.kubernetes.io/zone"];
 const RESOURCE_GROUP: &str = "kubernetes.io/azure-file-resource-group";
@@ -125,7 +125,7 @@ fn region(zones: &str) -> Result<String, Untranslatable> {
     }
 }
 
-/// The driver refuses what the plugin never looked at: its disks are written from one node, or read from many.
+/// The driver rejects modes that the in-tree plugin ignored: its disks are written from one node, or read from many.
 pub(crate) fn gce_access_modes(modes: Vec<String>) -> Vec<String> {
     let read_only = !modes.is_empty() && modes.iter().all(|mode| mode == "ReadOnlyMany");
     vec![if read_only { "ReadOnlyMany" } else { "ReadWriteOnce" }.to_owned()]

@@ -3,7 +3,7 @@
 
 use sha2::{Digest, Sha256};
 
-/// What names of such volumes in the status of nodes begin with.
+/// The prefix of CSI volume names in the node status.
 const PLUGIN: &str = "kubernetes.io/csi/";
 
 /// The name of a volume in `status.volumesAttached` and `status.volumesInUse` of nodes.

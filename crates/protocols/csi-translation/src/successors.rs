@@ -15,21 +15,21 @@ use crate::kinds;
 /// Why an in-tree volume cannot be translated to CSI.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Untranslatable {
-    /// An identifier of AWS that names no volume.
+    /// The AWS EBS volume ID is invalid.
     #[error("failed to translate Kubernetes ID to EBS Volume ID Invalid format for AWS volume ({0})")]
     AwsVolume(String),
-    /// A disk of a sort that the driver does not serve.
+    /// The Azure Disk driver does not support this disk kind.
     #[error("kind({0}) is not supported in csi migration")]
     AzureKind(String),
-    /// A share whose credentials could be anywhere.
+    /// The namespace of an Azure File share's Secret is unknown.
     #[error("could not find a secret namespace in PersistentVolumeSource or ClaimRef")]
     NoSecretNamespace,
-    /// A disk of several zones that are not of one region.
+    /// The zones of a GCE disk are not in one region.
     #[error("failed to get region from zones: {0}")]
     Zones(String),
 }
 
-/// The source that a driver understands, made of a volume that has one of the old kind.
+/// The CSI source that is translated from an in-tree volume source.
 pub(crate) type Source = Result<CSIPersistentVolumeSource, Untranslatable>;
 
 /// An in-tree plugin and the CSI driver that replaces it.

@@ -7,7 +7,7 @@ use rustix::fs::{AtFlags, CWD, FileType, Mode, openat, statat};
 
 use crate::{DIRECTORY, Walk};
 
-/// Unit of the kernel's count of blocks.
+/// The unit of `st_blocks`.
 const BLOCK_BYTES: i64 = 512;
 
 /// Disk usage of a directory tree.
@@ -15,7 +15,7 @@ const BLOCK_BYTES: i64 = 512;
 pub struct Usage {
     /// Bytes on disk.
     pub bytes: i64,
-    /// Files of any sort, directories too.
+    /// Inodes, including directories.
     pub files: i64,
 }
 

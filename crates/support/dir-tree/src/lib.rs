@@ -19,7 +19,7 @@ pub use quota::limit;
 pub use remove::{remove, remove_at};
 pub use walk::Walk;
 
-/// So many directories are open at once. Few trees are deeper, and those cost a little more for each level.
+/// The most directories that are open at once. Deeper trees are rare, and cost a little more per level.
 const LEVELS: usize = 32;
 
 const DIRECTORY: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
@@ -31,7 +31,7 @@ fn enter(above: BorrowedFd<'_>, name: &CStr) -> Result<OwnedFd> {
     opened.map_err(|error| if error == Errno::XDEV { Errno::BUSY } else { error })
 }
 
-/// Whether an entry stands for the directory itself, or for the one above.
+/// Whether an entry is `.` or `..`.
 fn is_dots(name: &CStr) -> bool {
     matches!(name.to_bytes(), b"." | b"..")
 }
@@ -42,7 +42,7 @@ mod tests {
     use rustix::fs::{CWD, mkdirat, openat};
     use std::path::Path;
 
-    /// Makes directories within each other, and a file on either side of each; answers how much that is.
+    /// Creates nested directories with a file before and after each, and returns their count.
     pub(crate) fn nest(root: &Path, name: &str, levels: i64) -> i64 {
         let mut dir = openat(CWD, root, DIRECTORY, Mode::empty()).unwrap();
         for _ in 0..levels {

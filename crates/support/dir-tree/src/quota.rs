@@ -27,16 +27,16 @@ struct Attributes {
 nix::ioctl_read!(get_attributes, b'X', 31, Attributes);
 nix::ioctl_write_ptr!(set_attributes, b'X', 32, Attributes);
 
-/// `FS_XFLAG_PROJINHERIT`: what is made in the directory belongs to its project.
+/// `FS_XFLAG_PROJINHERIT`: new entries inherit the directory's project ID.
 const INHERITED: u32 = 0x200;
 /// `QCMD(Q_GETQUOTA, PRJQUOTA)` and `QCMD(Q_SETQUOTA, PRJQUOTA)` of linux/quota.h.
 const GET_QUOTA: c_uint = 0x8000_0702;
 const SET_QUOTA: c_uint = 0x8000_0802;
-/// `QIF_BLIMITS`: of a quota, the limits on blocks are set.
+/// `QIF_BLIMITS`: the block limits of a quota are valid.
 const BLOCK_LIMITS: u32 = 1;
 /// Unit of those limits.
 const BLOCK_BYTES: u64 = 1024;
-/// So many numbers are tried for a new project: on most file systems the first is free.
+/// How many IDs are tried for a new project. On most file systems the first is free.
 const TRIES: u32 = 16;
 
 /// Sets a quota on an empty directory, or changes a directory's own quota. Returns false, without a limit, if the
@@ -48,7 +48,7 @@ const TRIES: u32 = 16;
 pub fn limit(directory: impl AsFd, bytes: u64) -> io::Result<bool> {
     let directory = directory.as_fd();
     let above = openat(directory, "..", DIRECTORY, Mode::empty())?;
-    // Quotas are asked for first: other file systems may not even know attributes.
+    // Check for quota support first: other file systems may not support the attributes either.
     if quota(directory, 0)?.is_none() || attributes(above.as_fd())?.project != 0 {
         return Ok(false);
     }
@@ -84,7 +84,7 @@ fn is_empty(directory: BorrowedFd<'_>) -> io::Result<bool> {
     Ok(first.transpose()?.is_none())
 }
 
-/// A project that nothing belongs to.
+/// Finds an unused project ID.
 fn free_project(directory: BorrowedFd<'_>) -> io::Result<Option<u32>> {
     let inode = fstat(directory)?.st_ino;
     // Inodes of ext4 have 32 bits; those of XFS may have more.
@@ -97,14 +97,14 @@ fn free_project(directory: BorrowedFd<'_>) -> io::Result<Option<u32>> {
     Ok(None)
 }
 
-/// What a project uses and may use, on the file system of a directory; nothing if that has no such quotas.
+/// A project's usage and limits on a directory's file system; `None` if that has no project quotas.
 fn quota(directory: BorrowedFd<'_>, project: u32) -> io::Result<Option<dqblk>> {
     // SAFETY: it consists of numbers.
     let mut found: dqblk = unsafe { std::mem::zeroed() };
     match call(directory, GET_QUOTA, project, &mut found) {
         Ok(()) => Ok(Some(found)),
         Err(error) => match error.raw_os_error() {
-            // XFS has no record of a project that never was.
+            // XFS has no record for an unused project.
             Some(libc::ENOENT) => Ok(Some(found)),
             Some(libc::ESRCH | libc::ENOSYS | libc::EOPNOTSUPP | libc::ENOTBLK | libc::EINVAL) => Ok(None),
             _ => Err(error),
@@ -124,7 +124,7 @@ fn call(directory: BorrowedFd<'_>, command: c_uint, project: u32, quota: &mut dq
 mod tests {
     use super::*;
 
-    /// Where there are quotas, the test in a virtual machine shows them.
+    /// The VM test covers file systems with quotas.
     #[test]
     fn nothing_happens_without_quotas() {
         let tmp = tempfile::tempdir_in("/dev/shm").unwrap();

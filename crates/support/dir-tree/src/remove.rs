@@ -13,15 +13,15 @@ use rustix::io::Errno;
 
 use crate::{DIRECTORY, LEVELS, enter, is_dots};
 
-/// Where nothing can be moved up, it goes on so far.
+/// The depth limit when directories cannot be moved up.
 const LEVELS_MAX: usize = 2 * LEVELS;
 
 /// A directory that is being emptied.
 struct Level {
     list: Dir,
-    /// In the one above.
+    /// Its name in the parent directory.
     name: CString,
-    /// Something was moved here since the list began.
+    /// An entry was moved here after the listing began.
     more: bool,
 }
 
@@ -41,7 +41,7 @@ pub fn remove_at(dir: impl AsFd, path: &Path) -> io::Result<()> {
     if is_removed(unlinkat(&dir, path, AtFlags::empty()))? {
         return Ok(());
     }
-    // It may be a disk's own directory, unlike those below.
+    // `path` itself may be a mount point, unlike the directories below it.
     match openat(&dir, path, DIRECTORY | OFlags::NOFOLLOW, Mode::empty()) {
         Ok(opened) => empty(Dir::new(opened)?)?,
         Err(Errno::NOENT) => return Ok(()),
@@ -87,8 +87,8 @@ fn empty(root: Dir) -> io::Result<()> {
     Ok(())
 }
 
-/// Moves a directory out of the last one into the first that takes it. Subvolumes, and directories that have a quota, take
-/// only what is theirs.
+/// Moves a directory from the deepest level to the highest one that accepts it. Renames into another subvolume or quota
+/// project fail.
 fn move_up(levels: &mut [Level], name: &CStr, number: &mut u64) -> io::Result<bool> {
     let Some((last, above)) = levels.split_last_mut() else { return Ok(false) };
     for level in above {
@@ -109,7 +109,7 @@ fn move_up(levels: &mut [Level], name: &CStr, number: &mut u64) -> io::Result<bo
     Ok(false)
 }
 
-/// Whether that was all; else there is a directory.
+/// Whether the entry is gone. False means that it is a directory.
 fn is_removed(answer: rustix::io::Result<()>) -> io::Result<bool> {
     match answer {
         Err(Errno::ISDIR) => Ok(false),
@@ -138,7 +138,7 @@ mod tests {
         fs::create_dir_all(tree.join("1/2")).unwrap();
         fs::create_dir(&outside).unwrap();
         fs::write(outside.join("f"), "").unwrap();
-        // Names as those that things are moved to.
+        // Names that collide with those of moved directories.
         fs::write(tree.join("2"), "").unwrap();
         for (at, levels) in [("", levels), ("1", 100), ("1/2", 100)] {
             nest(&tree.join(at), "d", levels);
@@ -155,11 +155,11 @@ mod tests {
     #[test]
     fn however_deep_and_nothing_else() {
         check(&std::env::temp_dir(), 100);
-        // So deep that a function that calls itself for each level runs out of stack. A disk would take its time.
+        // Deep enough to overflow the stack of a recursive implementation. On tmpfs, because a disk would be slow.
         check(Path::new("/dev/shm"), 30_000);
     }
 
-    /// Needs root, as those who remove what containers wrote.
+    /// Needs root, as the kubelet and the runtime do.
     #[test]
     fn what_is_mounted_stays() {
         let tmp = tempfile::tempdir().unwrap();

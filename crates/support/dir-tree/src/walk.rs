@@ -14,24 +14,24 @@ use crate::{DIRECTORY, LEVELS, enter, is_dots};
 /// A directory that is being read.
 struct Level {
     list: Dir,
-    /// Where its list goes on.
+    /// The offset at which its listing continues.
     at: i64,
 }
 
-/// One that was closed meanwhile: its device and inode, and where its list goes on.
+/// A directory that was closed to save descriptors: its device, inode and listing offset.
 type ClosedDirectory = (u64, u64, i64);
 
 /// Iterates over the names below a directory. A subdirectory's entries are included if it is
 /// [entered](Walk::enter).
 pub struct Walk {
     open: Vec<Level>,
-    /// They lie between the first that is open and the second.
+    /// The closed directories between the first and the second open one.
     left: Vec<ClosedDirectory>,
 }
 
 impl Walk {
     /// # Errors
-    /// `root` is no directory, or cannot be read.
+    /// `root` is not a directory, or cannot be read.
     pub fn new(root: OwnedFd) -> io::Result<Self> {
         Ok(Self { open: vec![Level { list: Dir::new(root)?, at: 0 }], left: Vec::new() })
     }
@@ -54,7 +54,7 @@ impl Walk {
     /// Descends into the last entry, which is a directory.
     ///
     /// # Errors
-    /// It is no directory, something is mounted on it, or it cannot be read.
+    /// It is not a directory, is a mount point, or cannot be read.
     pub fn enter(&mut self, name: &CStr) -> io::Result<()> {
         let below = Dir::new(enter(self.directory()?, name)?)?;
         if self.open.len() == LEVELS {
@@ -82,7 +82,7 @@ impl Walk {
 }
 
 impl Iterator for Walk {
-    /// After an error the rest of that directory is left out.
+    /// After an error, the rest of that directory is skipped.
     type Item = io::Result<CString>;
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -102,7 +102,7 @@ impl Iterator for Walk {
     }
 }
 
-/// Opens the directory above again, if it is still the one that was left.
+/// Reopens the parent directory, if it is still the same one.
 fn back(below: &Level, (device, inode, at): ClosedDirectory) -> Option<Level> {
     let mut list = openat(below.list.fd().ok()?, "..", DIRECTORY, Mode::empty()).and_then(Dir::new).ok()?;
     let stat = list.stat().ok()?;

@@ -61,7 +61,7 @@ fn check() {
     assert_eq!((size(a), size(b)), (4 * MIB, 8 * MIB));
     assert!(size(old) > 32 * MIB);
 
-    // Root is not held to it, and neither is whoever has its capabilities.
+    // Quotas do not apply to processes with root's capabilities.
     let fill = |path: &Path, mib: u64| {
         fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(0o777)).unwrap();
         let script = format!("dd if=/dev/zero of={}/f bs=1M count={mib}", path.display());
@@ -74,13 +74,13 @@ fn check() {
     assert_eq!(size(a), 16 * MIB);
     assert!(fill(a, 5));
 
-    // As a volume is removed: by way of another directory.
+    // Volumes are removed by way of another directory.
     fs::create_dir("/disk/.old").unwrap();
     fs::rename(a, "/disk/.old/volume").unwrap();
     isopod_dir_tree::remove(Path::new("/disk/.old")).unwrap();
     fs::create_dir(a).unwrap();
     assert!(limit(a, 2) && fill(a, 1));
-    // Within a project of somebody else nothing is changed.
+    // A directory inside another project is left unchanged.
     fs::create_dir(b.join("volume")).unwrap();
     assert!(!limit(&b.join("volume"), 1));
 }

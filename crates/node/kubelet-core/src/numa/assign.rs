@@ -62,7 +62,7 @@ impl<'a> CpuAccumulator<'a> {
         Self { topology, free: free.clone(), needed, taken: CpuSet::default() }
     }
 
-    /// Sockets and nodes, the larger of them first.
+    /// The socket and NUMA node levels, the larger first.
     fn upper(&self) -> [Level; 2] {
         let (sockets, nodes) = (self.topology.ids(Level::Socket), self.topology.ids(Level::Node));
         if sockets.len() >= nodes.len() { [Level::Node, Level::Socket] } else { [Level::Socket, Level::Node] }
@@ -74,7 +74,7 @@ impl<'a> CpuAccumulator<'a> {
         self.taken = self.taken.union(&cpus);
     }
 
-    /// What has free CPUs among `cpus`, the least free first.
+    /// The IDs at a level that have free CPUs among `cpus`, fewest free first.
     fn sorted(&self, level: Level, cpus: &CpuSet) -> Vec<u32> {
         let free = self.topology.groups(level, &self.free);
         let mut ids: Vec<u32> = self.topology.groups(level, &self.free.common(cpus)).into_keys().collect();
@@ -82,7 +82,7 @@ impl<'a> CpuAccumulator<'a> {
         ids
     }
 
-    /// Sockets or nodes with free CPUs: the least free first, and those of one larger part together.
+    /// Sockets or NUMA nodes with free CPUs: fewest free first, grouped by the level above.
     pub(super) fn order(&self, level: Level) -> Vec<u32> {
         let [first, _] = self.upper();
         let outer = self.sorted(first, &self.free);
@@ -97,7 +97,7 @@ impl<'a> CpuAccumulator<'a> {
         out
     }
 
-    /// Cores with free threads, in the order of what they are part of.
+    /// Cores with free threads, in the order of their sockets and NUMA nodes.
     fn cores(&self) -> Vec<u32> {
         let [_, second] = self.upper();
         let of = |id| self.sorted(Level::Core, &self.topology.within(second, &[id], &self.free));
@@ -124,7 +124,7 @@ impl<'a> CpuAccumulator<'a> {
         out
     }
 
-    /// Takes whole sockets, nodes, caches or cores that are free, as far as so much is needed.
+    /// Takes entirely free sockets, NUMA nodes, caches or cores while that many CPUs are still needed.
     fn take_whole(&mut self, level: Level, ids: Vec<u32>) {
         let all = self.topology.groups(level, &self.topology.all());
         for cpus in ids.iter().filter_map(|id| all.get(id)) {
@@ -149,7 +149,7 @@ impl<'a> CpuAccumulator<'a> {
         }
     }
 
-    /// Takes all that is needed from one cache, if it has as much.
+    /// Takes all remaining CPUs from one uncore cache, if it has enough.
     fn take_part(&mut self, cache: u32) {
         let per_core = self.topology.cpus_per_core();
         let free = self.topology.within(Level::Cache, &[cache], &self.free);

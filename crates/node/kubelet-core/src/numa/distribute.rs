@@ -7,19 +7,19 @@ use crate::cpuset::CpuSet;
 use super::assign::{CpuAccumulator, NotEnoughCpus, PackingStrategy, packed};
 use super::topology::{Level, Topology};
 
-/// What is asked for.
+/// A request for CPUs that are distributed across NUMA nodes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CpuRequest {
     pub(super) count: usize,
-    /// CPUs are given out in groups of so many.
+    /// CPUs are assigned in groups of this size.
     pub(super) group: usize,
     /// Nodes of one socket are preferred.
     pub(super) by_socket: bool,
-    /// The least nodes, where devices lie near as many.
+    /// The minimum number of NUMA nodes, when the container's devices span that many.
     pub(super) nodes_min: usize,
 }
 
-/// Nodes for the equal parts, and those for the rest.
+/// The NUMA nodes for the equal shares, and those for the remainder.
 struct Distribution {
     nodes: Vec<u32>,
     rest: Vec<u32>,
@@ -27,7 +27,7 @@ struct Distribution {
     one_socket: bool,
 }
 
-/// Calls `f` with every choice of `count` of the items, in order.
+/// Calls `f` with every combination of `count` items, in order.
 pub(super) fn combinations(items: &[u32], count: usize, f: &mut impl FnMut(&[u32])) {
     fn go(items: &[u32], count: usize, chosen: &mut Vec<u32>, f: &mut impl FnMut(&[u32])) {
         if count == 0 {
@@ -53,7 +53,7 @@ fn deviation(left: &BTreeMap<u32, usize>) -> f64 {
     round((sum / count).sqrt())
 }
 
-/// Takes CPUs in equal parts, or packed where that cannot be.
+/// Takes CPUs in equal shares from NUMA nodes, or packed if that is impossible.
 pub(super) fn distributed(
     topology: &Topology,
     free: &CpuSet,
@@ -98,7 +98,7 @@ fn is_better(new: &Distribution, old: &Distribution, by_socket: bool) -> bool {
     if by_socket && new.one_socket != old.one_socket { new.one_socket } else { new.balance < old.balance }
 }
 
-/// Between how many nodes the CPUs can be shared out.
+/// The minimum and maximum number of NUMA nodes to distribute over.
 fn range(topology: &Topology, available: usize, w: CpuRequest) -> std::ops::RangeInclusive<usize> {
     let groups = topology.all().len().div_ceil(w.group);
     let per_node = groups.div_ceil(topology.ids(Level::Node).len().max(1)).max(1);
@@ -115,7 +115,7 @@ fn part(have: &BTreeMap<u32, usize>, nodes: &[u32], w: CpuRequest, limited: bool
     if limited { equal.min(least.unwrap_or(0)) } else { equal }
 }
 
-/// From which nodes the rest comes, group by group.
+/// Chooses the NUMA nodes that supply the remainder.
 fn rest<'a>(
     have: &BTreeMap<u32, usize>,
     best: &'a Distribution,
@@ -131,7 +131,7 @@ fn rest<'a>(
     out
 }
 
-/// Takes groups from one node after the other, round after round.
+/// Takes groups from the NUMA nodes in round-robin order.
 fn hand_out<'a>(
     left: &mut BTreeMap<u32, usize>,
     nodes: &'a [u32],
@@ -155,7 +155,7 @@ fn hand_out<'a>(
     }
 }
 
-/// Whether these nodes can share it, and how even the machine is afterwards.
+/// Whether these NUMA nodes can satisfy the request, and how balanced the machine is afterwards.
 fn judge(
     topology: &Topology,
     have: &BTreeMap<u32, usize>,

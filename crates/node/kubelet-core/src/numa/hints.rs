@@ -8,7 +8,7 @@ use std::str::FromStr;
 pub struct Mask(u64);
 
 impl Mask {
-    /// Whether a node is among them.
+    /// Whether the mask contains a NUMA node.
     #[must_use]
     pub fn has(self, node: u32) -> bool {
         1u64.checked_shl(node).is_some_and(|bit| self.0 & bit != 0)
@@ -26,18 +26,18 @@ impl Mask {
         (0..u64::BITS).filter(|node| self.has(*node)).collect()
     }
 
-    /// Whether all of these are among the others.
+    /// Whether this is a subset of `other`.
     #[must_use]
     pub fn is_within(self, other: Self) -> bool {
         self.0 & !other.0 == 0
     }
 
-    /// Fewer nodes, or as many and lower ones.
+    /// Whether it has fewer nodes, or equally many with lower IDs.
     fn is_narrower(self, than: Self) -> bool {
         (self.count(), self.0) < (than.count(), than.0)
     }
 
-    /// Every choice of one or more of these nodes: first each alone, then all pairs, and so on.
+    /// All non-empty subsets, by increasing size.
     #[must_use]
     pub fn choices(self) -> Vec<Self> {
         let nodes = self.nodes();
@@ -69,8 +69,8 @@ pub struct Hint {
 /// The hints of one resource: `None` means no preference, and an empty list means no possible affinity.
 pub type Hints = Option<Vec<Hint>>;
 
-/// Hints from how much every choice of nodes has, in all and free: those that have enough, and of them the smallest that
-/// a free machine would allow as preferred.
+/// Computes hints from the total and free amounts of each set of NUMA nodes. Sets with enough free are hints, and those
+/// of the smallest size that an empty machine would allow are preferred.
 pub fn of_amounts(
     machine: Mask,
     wanted: usize,
@@ -96,14 +96,14 @@ pub fn of_amounts(
 /// How hints are merged (`topologyManagerPolicy`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Policy {
-    /// Nobody is asked.
+    /// No alignment.
     #[default]
     None,
-    /// The best is taken.
+    /// Uses the best hint, and admits every pod.
     BestEffort,
-    /// A pod whose best is not as good as it can be is refused.
+    /// Rejects a pod whose best hint is not preferred.
     Restricted,
-    /// A pod that does not fit one node is refused.
+    /// Rejects a pod that does not fit on one NUMA node.
     SingleNumaNode,
 }
 
@@ -141,7 +141,7 @@ impl fmt::Display for Policy {
 pub struct Machine {
     /// Its NUMA nodes.
     pub nodes: Mask,
-    /// How far each node is from each, by their numbers; only for `prefer-closest-numa-nodes`, otherwise empty.
+    /// The NUMA distance matrix, by node ID. Empty unless `prefer-closest-numa-nodes` is set.
     pub distances: Vec<Vec<u32>>,
 }
 
@@ -162,8 +162,8 @@ impl Machine {
     }
 }
 
-/// Whether a new hint outdoes the best one so far. Where neither is preferred, the one counts that comes nearest to as many
-/// nodes as the most demanding resource needs.
+/// Whether a new hint beats the best so far. If neither is preferred, the winner is the one whose node count is closest
+/// to what the most demanding resource needs.
 fn outdoes(machine: &Machine, needed: usize, best: Hint, new: Hint) -> bool {
     let (Some(current), Some(nodes)) = (best.nodes, new.nodes) else { return false };
     if best.preferred != new.preferred {
@@ -206,7 +206,7 @@ pub fn merge(policy: Policy, machine: &Machine, resources: &[Hints]) -> (Hint, b
                 let both = hint.nodes.map_or(nodes, |other| Mask(nodes.0 & other.0));
                 let same = hint.nodes.is_none() || first.is_none() || first == hint.nodes;
                 let state = (both, first.or(hint.nodes), preferred && hint.preferred && same);
-                // What comes to the same goes on as one, or many resources would take for ever.
+                // Deduplicate equal intermediate results, or the work would grow exponentially with the resources.
                 if both.count() > 0 && !next.contains(&state) {
                     next.push(state);
                 }

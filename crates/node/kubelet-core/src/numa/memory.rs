@@ -45,19 +45,19 @@ pub enum AssignError {
     HintViolatesAllocation,
 }
 
-/// One kind of memory of a node, in bytes.
+/// The accounting of one memory type on a NUMA node, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Table {
-    /// All that there is.
+    /// The total capacity.
     pub total: u64,
     /// Reserved for the system.
     pub system_reserved: u64,
-    /// For containers.
+    /// Allocatable to containers.
     pub allocatable: u64,
-    /// Given to containers.
+    /// Assigned to containers.
     pub reserved: u64,
-    /// Not given yet.
+    /// Not yet assigned.
     pub free: u64,
 }
 
@@ -65,19 +65,19 @@ pub struct Table {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Node {
-    /// How often something was given from it.
+    /// The number of assignments from this node.
     pub number_of_assignments: i64,
     /// By `memory` or the name of huge pages.
     pub memory_map: BTreeMap<String, Table>,
-    /// Nodes that serve together with it, and itself.
+    /// The NUMA nodes that it is grouped with, including itself.
     pub cells: Vec<u32>,
 }
 
-/// What a container got of one kind.
+/// A container's assignment of one memory type.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Block {
-    /// From these nodes.
+    /// The NUMA nodes that supply it.
     pub numa_affinity: Vec<u32>,
     /// `memory`, or the name of huge pages.
     #[serde(rename = "type")]
@@ -86,24 +86,24 @@ pub struct Block {
     pub size: u64,
 }
 
-/// By number.
+/// NUMA nodes by ID.
 pub type Nodes = BTreeMap<u32, Node>;
-/// By uid of the pod and name of the container.
+/// Assignments by pod UID and container name.
 pub type Assignments = BTreeMap<String, BTreeMap<String, Vec<Block>>>;
 
-/// What a pod's init containers had, by nodes and kind: others of the pod may have it.
+/// Memory of a pod's init containers that its other containers may reuse, by NUMA nodes and type.
 pub type Reusable = BTreeMap<(Mask, String), u64>;
 
 /// The state of the memory manager.
 #[derive(Clone, Debug, Default)]
 pub struct Memory {
-    /// The nodes as they are.
+    /// The state of each NUMA node.
     pub nodes: Nodes,
-    /// What containers have.
+    /// The memory assigned to containers.
     pub assigned: Assignments,
 }
 
-/// What a container of that pod gets, by kind; nothing if it is not guaranteed any.
+/// The memory to assign to a container, by type; empty if it has no guaranteed memory.
 #[must_use]
 pub fn wanted(pod: &Pod, container: &Container) -> Amounts {
     let own = spec::of(pod).resources.is_none() && resources::qos_of(pod) == "Guaranteed";
@@ -112,7 +112,7 @@ pub fn wanted(pod: &Pod, container: &Container) -> Amounts {
     amounts
 }
 
-/// A machine that nobody uses: what each node has by kind, and what of it is set apart.
+/// The state of a machine without assignments, from each NUMA node's capacity and reservation.
 #[must_use]
 pub fn unused(have: &BTreeMap<u32, Amounts>, reserved: &BTreeMap<u32, Amounts>) -> Nodes {
     let bytes = |amount: Option<&i64>| amount.and_then(|amount| u64::try_from(*amount).ok()).unwrap_or(0);
@@ -157,7 +157,7 @@ impl Memory {
         if same { Ok(out) } else { Err(OpenError::StateMismatch) }
     }
 
-    /// Nodes that serve together may have shared out what they gave in another order.
+    /// Grouped NUMA nodes may have split their assignments differently, so only their sums are compared.
     fn is_same(&self, id: u32, before: &Node, all: &Nodes) -> bool {
         let Some(now) = self.nodes.get(&id) else { return false };
         let sum = |nodes: &Nodes, kind: &str| {
@@ -175,7 +175,7 @@ impl Memory {
             && now.memory_map.iter().all(table)
     }
 
-    /// What a container has.
+    /// The blocks assigned to a container.
     #[must_use]
     pub fn of(&self, uid: &str, container: &str) -> Option<&[Block]> {
         self.assigned.get(uid)?.get(container).map(Vec::as_slice)
@@ -185,7 +185,7 @@ impl Memory {
         nodes.nodes().iter().filter_map(|id| self.nodes.get(id)?.memory_map.get(kind)).map(of).sum()
     }
 
-    /// On which nodes all of that could be had: the same for every kind.
+    /// Topology hints for the whole request, which are the same for every memory type.
     #[must_use]
     pub fn hints(&self, wanted: &Amounts, reusable: &Reusable) -> Hints {
         if wanted.is_empty() {
@@ -225,7 +225,7 @@ impl Memory {
         Some(same.then(|| blocks.iter().take(1).map(hint).collect()))
     }
 
-    /// Whether none of the nodes serves alone, or with others than these.
+    /// Whether none of the NUMA nodes already has assignments alone or in another group.
     fn is_allowed(&self, nodes: Mask) -> bool {
         let ids = nodes.nodes();
         ids.iter().filter_map(|id| self.nodes.get(id)).all(|node| {
@@ -294,8 +294,8 @@ impl Memory {
         Ok(blocks)
     }
 
-    /// Counts as much less for the init containers before `container` as it has of what was theirs, so that all of a pod's
-    /// containers together have what was taken from the nodes.
+    /// Subtracts the memory that `container` reuses from the blocks of earlier init containers, so that the pod's
+    /// blocks add up to what was taken from the NUMA nodes.
     pub fn hand_over(&mut self, uid: &str, before: &[&str], blocks: &[Block]) {
         let Some(containers) = self.assigned.get_mut(uid) else { return };
         for block in blocks {
@@ -361,7 +361,7 @@ mod tests {
         [("memory".to_owned(), gi * GI)].into()
     }
 
-    /// Two nodes with 10 Gi each, one of which is the system's.
+    /// Two NUMA nodes with 10 Gi each, of which 1 Gi is reserved.
     fn machine() -> Nodes {
         let have = [(0, amounts(10)), (1, amounts(10))].into();
         unused(&have, &[(0, amounts(1)), (1, amounts(1))].into())

@@ -17,7 +17,7 @@ use crate::{resources, spec};
 /// `cpuManagerPolicyOptions`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Options {
-    /// `full-pcpus-only`: nobody shares a core.
+    /// `full-pcpus-only`: containers do not share physical cores.
     pub full_cores_only: bool,
     /// `distribute-cpus-across-numa`
     pub distribute_nodes: bool,
@@ -162,7 +162,7 @@ pub enum OpenError {
     TopologyChanged(CpuSet, CpuSet),
 }
 
-/// By uid of the pod and name of the container.
+/// Assignments by pod UID and container name.
 pub type Assignments = BTreeMap<String, BTreeMap<String, CpuSet>>;
 
 /// The state of the CPU manager.
@@ -181,7 +181,7 @@ pub struct CpuManager {
 #[must_use]
 pub fn wanted(pod: &Pod, container: &Container) -> usize {
     let milli = resources::requests(container).get("cpu").copied().unwrap_or(0);
-    // Amounts of the pod as a whole are nobody's own.
+    // Pods with pod-level resources get no exclusive CPUs.
     let own = spec::of(pod).resources.is_none() && resources::qos_of(pod) == "Guaranteed";
     if own && milli % 1000 == 0 { usize::try_from(milli / 1000).unwrap_or(0) } else { 0 }
 }
@@ -259,7 +259,7 @@ impl CpuManager {
         self.topology.all().without(&self.reserved)
     }
 
-    /// Those of a container, if it has its own.
+    /// A container's exclusive CPUs, if it has any.
     #[must_use]
     pub fn of(&self, uid: &str, container: &str) -> Option<&CpuSet> {
         self.assigned.get(uid)?.get(container)
@@ -280,8 +280,8 @@ impl CpuManager {
         distributed(&self.topology, free, wanted, manner)
     }
 
-    /// On which nodes so many CPUs could be had for a container, or a whole pod. `had` are those that it has already,
-    /// `reusable` those of its init containers, which are done before others start.
+    /// Topology hints for `count` CPUs of a container or a whole pod. `had` are those already assigned to it, and
+    /// `reusable` those of init containers, which exit before later containers start.
     #[must_use]
     pub fn hints(&self, count: usize, had: Option<&CpuSet>, reusable: &CpuSet) -> Hints {
         if count == 0 {
@@ -367,7 +367,7 @@ impl CpuManager {
         Ok(got)
     }
 
-    /// Those whose cores are free as a whole.
+    /// The CPUs of entirely free cores.
     fn whole_cores(&self, free: &CpuSet) -> CpuSet {
         let all = self.topology.groups(Level::Core, &self.topology.all());
         all.values().filter(|core| core.is_within(free)).flat_map(CpuSet::iter).collect()
@@ -430,7 +430,7 @@ mod tests {
         assert_eq!(cpus.shared, set("0,2-3,6-7"));
         let few = "not enough cpus available to satisfy request: requested=5, available=4".to_owned();
         assert_eq!(cpus.assign("c", "x", 5, None, &none).unwrap_err().to_string(), few);
-        // What an init container had, others of the pod may have.
+        // Other containers of the pod may reuse an init container's CPUs.
         assert_eq!(cpus.assign("c", "init", 4, None, &none), Ok(set("2-3,6-7")));
         assert_eq!(cpus.assign("c", "main", 2, None, &set("2-3,6-7")), Ok(set("2,6")));
         assert!(cpus.release("c") && !cpus.release("c"));
@@ -456,7 +456,7 @@ mod tests {
             let list = hints.unwrap().into_iter().map(|hint| (hint.nodes.unwrap().nodes(), hint.preferred));
             list.collect::<Vec<_>>()
         };
-        // One CPU of node 0 is set apart.
+        // One CPU of node 0 is reserved.
         assert_eq!(told(cpus.hints(6, None, &none)), [(vec![1], true), (vec![0, 1], false)]);
         assert_eq!(told(cpus.hints(7, None, &none)), [(vec![0, 1], true)]);
         assert_eq!(cpus.hints(0, None, &none), None);

@@ -7,17 +7,17 @@ use crate::cpuset::CpuSet;
 /// The position of a logical CPU (a hardware thread) in the topology.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Cpu {
-    /// Number of its core, unique in the machine.
+    /// ID of its core, unique on the machine.
     pub core: u32,
-    /// Number of its socket.
+    /// ID of its socket.
     pub socket: u32,
-    /// Number of its NUMA node.
+    /// ID of its NUMA node.
     pub node: u32,
-    /// Number of its last cache, unique in the machine.
+    /// ID of its last-level (uncore) cache, unique on the machine.
     pub cache: u32,
 }
 
-/// What CPUs can share.
+/// A level of the CPU topology.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "as the fields of a processor")]
 pub enum Level {
@@ -56,7 +56,7 @@ impl Topology {
         })
     }
 
-    /// Some CPUs by what they share.
+    /// Groups CPUs by their ID at a level.
     #[must_use]
     pub fn groups(&self, level: Level, cpus: &CpuSet) -> BTreeMap<u32, CpuSet> {
         let mut lists: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
@@ -68,13 +68,13 @@ impl Topology {
         lists.into_iter().map(|(id, list)| (id, list.into_iter().collect())).collect()
     }
 
-    /// Those of the CPUs that belong to one of these.
+    /// The CPUs among `cpus` that belong to one of `ids`.
     #[must_use]
     pub fn within(&self, level: Level, ids: &[u32], cpus: &CpuSet) -> CpuSet {
         cpus.iter().filter(|cpu| self.of(*cpu, level).is_some_and(|id| ids.contains(&id))).collect()
     }
 
-    /// The numbers of all cores, sockets, nodes or caches.
+    /// The IDs of all cores, sockets, NUMA nodes or caches.
     #[must_use]
     pub fn ids(&self, level: Level) -> Vec<u32> {
         self.groups(level, &self.all()).into_keys().collect()

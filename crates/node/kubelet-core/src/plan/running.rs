@@ -14,12 +14,12 @@ use crate::{hash, restart};
 /// relists once a second.
 const SHOW_RUNNING: SignedDuration = SignedDuration::from_millis(300);
 
-/// How long a changed definition stands before its container is replaced, so that edits in a row cost one restart.
-/// Upstream's kubelet looks once a second, and clients rely on a pod that is ready right after they changed it.
+/// How long a changed spec must be stable before its container is replaced, so that consecutive edits cost one restart.
+/// Upstream's kubelet relists once a second, and clients rely on the pod still being ready right after their change.
 const SETTLE: SignedDuration = SignedDuration::from_secs(1);
 
 impl Planner<'_, '_> {
-    /// Plans what is missing.
+    /// Plans the steps that bring the pod to its running state.
     pub(super) fn keep_running(&mut self) {
         if !self.memory.prepared && !self.memory.busy(&Op::Prepare) {
             match self.memory.prepare_retry_at {
@@ -88,7 +88,7 @@ impl Planner<'_, '_> {
         }
     }
 
-    /// Brings the init containers forward; true when main containers may run.
+    /// Advances the init containers. Returns true when the main containers may run.
     fn init_containers(&mut self, sandbox: bool) -> bool {
         let pod = self.input.pod;
         let observed = self.input.observed;
@@ -155,7 +155,7 @@ impl Planner<'_, '_> {
         }
     }
 
-    /// Notes a container that has just begun to run and may soon have ended.
+    /// Records a container that has just started and may exit soon.
     fn note_fresh(&mut self, c: &Spec) {
         let Some(o) = self.input.observed.latest(&c.name).filter(|o| o.running()) else { return };
         let told_at = o.started_at.and_then(|at| at.checked_add(SHOW_RUNNING).ok());
@@ -167,7 +167,7 @@ impl Planner<'_, '_> {
         }
     }
 
-    /// Kills a running container that is stale or that a probe gave up on.
+    /// Kills a running container whose spec changed or whose probe failed.
     fn supervise(&mut self, role: Role, c: &Spec, o: &Container) {
         let probed = self.memory.probed(&o.id);
         let name = &c.name;
@@ -192,7 +192,7 @@ impl Planner<'_, '_> {
         self.stop(o, grace, if again { format!("{what}, will be restarted") } else { what });
     }
 
-    /// Whether a container runs by another definition than it now has, and that one has stood for a while.
+    /// Whether a container's spec has changed and has been stable for [`SETTLE`].
     fn has_settled(&mut self, c: &Spec, o: &Container) -> bool {
         let wanted = hash::container(c);
         if o.hash == 0 || o.hash == wanted {

@@ -14,7 +14,7 @@ use crate::{hash, spec};
 const SHOW_PULL_ERROR: SignedDuration = SignedDuration::from_secs(3);
 
 impl Planner<'_, '_> {
-    /// Starts a container, or says why not yet.
+    /// Starts a container, or records why it waits.
     pub(super) fn start(&mut self, c: &Spec) {
         let name = c.name.as_str();
         if self.memory.busy(&Op::Launch(name.to_owned())) || self.crash_back_off(c) {
@@ -68,7 +68,7 @@ impl Planner<'_, '_> {
         self.act(Op::Launch(name.to_owned()), 0, action);
     }
 
-    /// When the instance ended that the next one follows.
+    /// When the previous instance exited.
     fn ended_at(&self, name: &str) -> Option<Timestamp> {
         match self.input.observed.latest(name) {
             Some(o) => o.exited().then(|| o.finished_at.unwrap_or(o.created_at)),
@@ -81,7 +81,7 @@ impl Planner<'_, '_> {
         let Some(failed_at) = self.ended_at(&c.name) else { return false };
         let changed = |o: &Container| o.hash != 0 && o.hash != hash::container(c);
         if self.input.observed.latest(&c.name).is_some_and(changed) {
-            // What failed is not what is to be started.
+            // The spec has changed since the crash, so the back-off does not apply.
             self.memory.container(&c.name).crash.reset();
             return false;
         }
@@ -100,8 +100,8 @@ impl Planner<'_, '_> {
         true
     }
 
-    /// After a failure the image is asked for again in time. Until then the failure is shown, and one of a pull later as
-    /// a back-off.
+    /// Retries an image after its delay. Until then the failure is shown, and a failed pull later as
+    /// `ImagePullBackOff`.
     fn wait_for_image(&mut self, c: &Spec, failure: ImageFailure) {
         let ImageFailure { fault, message, at, look_at, retry_at } = failure;
         let (now, name) = (self.input.now, c.name.as_str());

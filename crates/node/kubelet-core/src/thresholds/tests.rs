@@ -68,7 +68,7 @@ fn memory_is_the_most_urgent() {
     assert_eq!(names, ["memory.available", "nodefs.available", "pid.available"]);
     let p = verdict.pressure;
     assert!(p.memory && p.disk && p.pids);
-    // What nobody could find out is not short.
+    // A signal that could not be measured meets no threshold.
     assert!(Watch::default().look(&thresholds, &memory(GI), SignedDuration::ZERO, at(0)).due.is_empty());
 }
 
