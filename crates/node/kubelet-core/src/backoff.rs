@@ -3,17 +3,20 @@
 //! As in upstream's `flowcontrol.Backoff`, the delay doubles from [`INITIAL`] to [`MAX`]. It resets when a failure
 //! comes more than twice [`MAX`] after the last attempt began.
 
+use isopod_backoff::Exponential;
 use jiff::{SignedDuration, Timestamp};
 
 /// First delay after a failure, for restarts and for pulls.
 pub const INITIAL: SignedDuration = SignedDuration::from_secs(10);
 /// Longest delay, for restarts and for pulls.
 pub const MAX: SignedDuration = SignedDuration::from_secs(300);
+const DELAYS: Exponential = Exponential::new(INITIAL.unsigned_abs(), MAX.unsigned_abs());
 
 /// The back-off state of one container or image.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BackOff {
-    delay: SignedDuration,
+    /// Failures since the last reset.
+    failures: u32,
     updated: Option<Timestamp>,
 }
 
@@ -21,7 +24,8 @@ impl BackOff {
     /// Current delay; zero before the first failure.
     #[must_use]
     pub fn delay(&self) -> SignedDuration {
-        self.delay
+        let Some(earlier) = self.failures.checked_sub(1) else { return SignedDuration::ZERO };
+        DELAYS.delay(earlier).try_into().unwrap_or(MAX)
     }
 
     /// When the operation that failed at `failed_at` may be retried, or `None` if it may be now.
@@ -31,14 +35,14 @@ impl BackOff {
         if expired(failed_at, updated) {
             return None;
         }
-        let until = failed_at.checked_add(self.delay).unwrap_or(Timestamp::MAX);
+        let until = failed_at.checked_add(self.delay()).unwrap_or(Timestamp::MAX);
         (until > now).then_some(until)
     }
 
     /// Counts one more failure, at `failed_at`; the next try begins `now`.
     pub fn next(&mut self, failed_at: Timestamp, now: Timestamp) {
         let fresh = self.updated.is_none_or(|updated| expired(failed_at, updated));
-        self.delay = if fresh { INITIAL } else { self.delay.saturating_mul(2).min(MAX) };
+        self.failures = if fresh { 1 } else { self.failures.saturating_add(1) };
         self.updated = Some(now);
     }
 
@@ -50,18 +54,6 @@ impl BackOff {
 
 fn expired(at: Timestamp, updated: Timestamp) -> bool {
     at.duration_since(updated) > MAX.saturating_mul(2)
-}
-
-/// A duration as Go prints it (`10s`, `1m20s`, `5m0s`), since clients show it.
-#[must_use]
-pub fn go_duration(d: SignedDuration) -> String {
-    let total = d.as_secs();
-    let (hours, minutes, seconds) = (total / 3600, total / 60 % 60, total % 60);
-    match (hours, minutes) {
-        (0, 0) => format!("{seconds}s"),
-        (0, _) => format!("{minutes}m{seconds}s"),
-        _ => format!("{hours}h{minutes}m{seconds}s"),
-    }
 }
 
 #[cfg(test)]
@@ -82,7 +74,7 @@ mod tests {
         let mut seen = vec![];
         for i in 1..8 {
             b.next(at(i), at(i));
-            seen.push(go_duration(b.delay()));
+            seen.push(isopod_api::duration::format(b.delay().unsigned_abs()));
         }
         assert_eq!(seen, ["20s", "40s", "1m20s", "2m40s", "5m0s", "5m0s", "5m0s"]);
         // The wait does not count as running.

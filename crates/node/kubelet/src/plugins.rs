@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use isopod_backoff::Backoff;
 use isopod_plugin_api::Socket;
 use isopod_plugin_api::registration::{self, InfoRequest, PluginInfo, RegistrationStatus};
 use nix::sys::inotify::AddWatchFlags;
@@ -177,11 +178,10 @@ async fn attend(path: PathBuf, mut state: watch::Receiver<Option<Identity>>, reg
 
 /// Registers a plugin, retrying until that succeeds. Never returns.
 async fn take(path: &Path, registrars: &Registrars, taken: &mut ActiveRegistration) {
-    let mut pause = RETRY.0;
+    let mut backoff = Backoff::new(RETRY.0, RETRY.1);
     while let Err(error) = introduce(path, registrars, taken).await {
         tracing::warn!(socket = %path.display(), %error, "failed to register plugin");
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(RETRY.1);
+        tokio::time::sleep(backoff.next_delay()).await;
     }
     std::future::pending::<()>().await;
 }

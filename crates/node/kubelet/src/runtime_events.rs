@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
+use isopod_backoff::Backoff;
 use isopod_cri::{Code, Error, v1};
 
 use crate::kubelet::Kubelet;
@@ -18,11 +19,11 @@ const RELIST: Duration = Duration::from_secs(1);
 
 /// Watches the runtime's container events until shutdown.
 pub(crate) async fn follow(kubelet: Arc<Kubelet>) {
-    let mut pause = RETRY_MIN;
+    let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
     loop {
         match kubelet.runtime.get_container_events(v1::GetEventsRequest {}).await {
             Ok(mut events) => {
-                pause = RETRY_MIN;
+                backoff.reset();
                 // Events between two streams are lost, so resync all pods.
                 for p in kubelet.pods.list() {
                     p.change(|d| d.stale = true);
@@ -34,8 +35,7 @@ pub(crate) async fn follow(kubelet: Arc<Kubelet>) {
             Err(error) if error.code == Code::Unimplemented => return relist(&kubelet).await,
             Err(error) => tracing::warn!(%error, "failed to watch container runtime events"),
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(RETRY_MAX);
+        tokio::time::sleep(backoff.next_delay()).await;
     }
 }
 

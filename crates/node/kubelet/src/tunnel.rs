@@ -15,6 +15,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use isopod_backoff::Exponential;
 use kube::client::Body;
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
@@ -68,7 +69,7 @@ pub fn keep(
     stop: CancellationToken,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let mut retry = RETRY_MIN;
+        let mut failures = 0_u32;
         loop {
             let tried = async {
                 // If the kubelet is not listening yet, the API server would consider it unreachable.
@@ -84,7 +85,7 @@ pub fn keep(
             };
             let pause = match tried {
                 Ok(pause) => {
-                    retry = RETRY_MIN;
+                    failures = 0;
                     pause
                 }
                 Err(error) => {
@@ -92,8 +93,8 @@ pub fn keep(
                         error = &error as &dyn std::error::Error,
                         "failed to open tunnel to API server"
                     );
-                    retry = (retry * 2).min(RETRY_MAX);
-                    retry
+                    failures = failures.saturating_add(1);
+ Exponential::new(RETRY_MIN, RETRY_MAX).delay(failures)
                 }
             };
             tokio::select! {

@@ -207,10 +207,8 @@ fn read(path: &Path) -> Result<Option<Range>, RecordError> {
 fn write(path: &Path, range: Range) -> std::io::Result<()> {
     let mapping = vec![Mapping { host_id: range.first, container_id: 0, length: range.count }];
     let bytes = serde_json::to_vec(&Mappings { uid_mappings: mapping.clone(), gid_mappings: mapping })?;
-    // Replaced as a whole. After a power failure no pod runs, and files in volumes have no ids of the range.
-    let new = path.with_extension("new");
-    fs::write(&new, bytes)?;
-    fs::rename(&new, path)
+    // Not synced: after a power failure no pod runs, and files in volumes do not store IDs of the range.
+    isopod_atomic_file::write(path, bytes, isopod_atomic_file::Options::VOLATILE)
 }
 
 /// The ranges of this node's pods.

@@ -4,7 +4,6 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Container as Spec;
 
 use super::{Action, Planner, usable_sandbox};
-use crate::backoff::go_duration;
 use crate::faults::{ImageFailure, ImageFault};
 use crate::memory::{Image, ImageFacts, Op};
 use crate::observed::Container;
@@ -87,7 +86,7 @@ impl Planner<'_, '_> {
         }
         let m = self.memory.container(&c.name);
         let Some(until) = m.crash.until(failed_at, self.input.now) else { return false };
-        let delay = go_duration(m.crash.delay());
+        let delay = isopod_api::duration::format(m.crash.delay().unsigned_abs());
         let told = m.told_until.replace(until) == Some(until);
         let (name, pod) = (&c.name, spec::describe(self.input.pod));
         if !told {

@@ -1,6 +1,6 @@
 //! Creates a CertificateSigningRequest and waits for the certificate.
 
-use super::Error;
+use isopod_backoff::Backoff;
 use isopod_pki::{Identity, Leaf};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestSpec};
@@ -8,6 +8,8 @@ use kube::Api;
 use kube::api::{ObjectMeta, PostParams};
 use std::time::Duration;
 use tracing::info;
+
+use super::Error;
 
 /// Initial and maximum interval between polls of a CSR, and the overall timeout. Automatic approval is immediate, but
 /// manual approval is slow.
@@ -67,10 +69,9 @@ pub async fn request(client: &kube::Client, purpose: Purpose, identity: &Identit
         "created CertificateSigningRequest, waiting for approval"
     );
     let answered = async {
-        let mut pause = POLL;
+        let mut backoff = Backoff::new(POLL, POLL_MAX);
         loop {
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(POLL_MAX);
+            tokio::time::sleep(backoff.next_delay()).await;
             let status =
                 api.get(&name).await.map_err(failed("look at the request"))?.status.unwrap_or_default();
             if let Some(certificate) = status.certificate.filter(|c| !c.0.is_empty()) {

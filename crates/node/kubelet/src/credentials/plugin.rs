@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::process::Command;
 
-use super::settings::{Provider, time};
+use super::settings::Provider;
 
 /// Why running a credential provider plugin failed. No variant holds its stdout, which may contain passwords.
 #[derive(Debug, thiserror::Error)]
@@ -165,7 +165,7 @@ fn understand(printed: &[u8], version: &str) -> Result<Response, ExecError> {
     if answer.api_version != version {
         return Err(ExecError::WrongVersion(version.to_owned()));
     }
-    let cache_duration = answer.cache_duration.as_deref().map(time).transpose();
+    let cache_duration = answer.cache_duration.as_deref().map(isopod_api::duration::parse).transpose();
     let cache_duration = cache_duration.map_err(|_| ExecError::InvalidCacheDuration)?;
     Ok(Response {
         cache_key_type: answer.cache_key_type,

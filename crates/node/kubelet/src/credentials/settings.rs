@@ -85,7 +85,7 @@ impl Provider {
     /// The parsed `defaultCacheDuration`.
     pub(super) fn lifetime(&self) -> Duration {
         // Validated when the provider was added.
-        self.default_cache_duration.as_deref().and_then(|text| time(text).ok()).unwrap_or_default()
+        self.default_cache_duration.as_deref().and_then(|text| duration::parse(text).ok()).unwrap_or_default()
     }
 }
 
@@ -119,11 +119,6 @@ impl TokenAttributes {
     pub(super) fn is_for_token(&self) -> bool {
         self.cache_type == "Token"
     }
-}
-
-/// Parses a Go duration, where zero needs no unit.
-pub(super) fn time(text: &str) -> Result<Duration, duration::ParseError> {
-    if text == "0" { Ok(Duration::ZERO) } else { duration::parse(text) }
 }
 
 impl CredentialProviders {
@@ -193,7 +188,7 @@ fn check(provider: &Provider, directory: &Path) -> Result<(), ProviderFieldError
     }
     let cache_duration = provider.default_cache_duration.as_deref();
     let cache_duration = cache_duration.ok_or(ProviderFieldError::Required("defaultCacheDuration"))?;
-    time(cache_duration).map_err(ProviderFieldError::InvalidCacheDuration)?;
+    duration::parse(cache_duration).map_err(ProviderFieldError::InvalidCacheDuration)?;
     if let Some(attributes) = &provider.token_attributes {
         check_token(attributes, &provider.api_version)?;
     }

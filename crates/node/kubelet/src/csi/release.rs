@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use isopod_backoff::Backoff;
 use isopod_plugin_api::Code;
 use isopod_plugin_api::csi::{
     Capability, Empty, NODE_UNPUBLISH_VOLUME, NODE_UNSTAGE_VOLUME, NodeUnpublishVolumeRequest,
@@ -18,7 +19,7 @@ use crate::blocking;
 use crate::volumes::mounts;
 
 /// The back-off for background cleanup of volumes.
-pub(crate) const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(120));
+pub(crate) const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(120));
 
 /// Unpublishes all CSI volumes of a pod. Call it until it succeeds, because a driver may be unavailable. Volumes that
 /// become unused are unstaged in the background.
@@ -102,7 +103,7 @@ pub(super) async fn unstage(cx: &Context, name: &str) -> Result<(), Error> {
 /// Unstages an unused volume, retrying indefinitely. A pod that needs it meanwhile waits only for the call in progress.
 async fn take_back(cx: Arc<Context>, name: String) {
     let Some(state) = cx.registry.state(&name) else { return };
-    let mut pause = RETRY.0;
+    let mut backoff = RETRY;
     loop {
         let mut held = state.lock().await;
         if cx.registry.is_wanted(&name) {
@@ -114,7 +115,7 @@ async fn take_back(cx: Arc<Context>, name: String) {
         drop(held);
         tracing::warn!(volume = name, %error, "failed to unstage unused CSI volume");
         tokio::select! {
-            () = tokio::time::sleep(pause) => pause = (pause * 2).min(RETRY.1),
+            () = tokio::time::sleep(backoff.next_delay()) => {}
             () = cx.shutdown.cancelled() => return,
         }
     }

@@ -297,12 +297,5 @@ async fn keyring(cx: &Context, pod: &Pod) -> Keyring {
 
 /// A duration as Go prints it, to the millisecond.
 fn rounded(d: std::time::Duration) -> String {
-    if d.as_secs() == 0 {
-        return format!("{}ms", d.as_millis());
-    }
-    let (m, s) = (d.as_secs() / 60, d.as_secs() % 60);
-    let fraction = format!("{:03}", d.subsec_millis());
-    let fraction = fraction.trim_end_matches('0');
-    let seconds = if fraction.is_empty() { s.to_string() } else { format!("{s}.{fraction}") };
-    if m > 0 { format!("{m}m{seconds}s") } else { format!("{seconds}s") }
+    isopod_api::duration::format(std::time::Duration::new(d.as_secs(), d.subsec_millis() * 1_000_000))
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use isopod_api::json;
+use isopod_backoff::Backoff;
 use k8s_openapi::api::core::v1::{Node, NodeSpec};
 use kube::Api;
 use kube::api::{Patch, PatchParams, PostParams};
@@ -60,7 +61,7 @@ pub(crate) async fn initial(kubelet: &Kubelet) -> Node {
 /// Creates the Node, or updates the labels of the existing one. Retries until it succeeds.
 pub(crate) async fn register(kubelet: &Arc<Kubelet>) {
     let api: Api<Node> = Api::all(kubelet.client.clone());
-    let mut pause = RETRY_MIN;
+    let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
     loop {
         match once(kubelet, &api).await {
             Ok(node) => {
@@ -73,8 +74,7 @@ pub(crate) async fn register(kubelet: &Arc<Kubelet>) {
                     error = &error as &dyn std::error::Error,
                     "failed to register node, retrying"
                 );
-                tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(RETRY_MAX);
+                tokio::time::sleep(backoff.next_delay()).await;
             }
         }
     }

@@ -47,7 +47,7 @@ async fn runtime(kubelet: &Kubelet, uid: Option<&str>) -> Result<(), isopod_cri:
 
 /// Removes a pod's volumes and directories, retrying until its CSI drivers are available.
 async fn remove(kubelet: Arc<Kubelet>, uid: String) {
-    let mut pause = csi::RETRY.0;
+    let mut backoff = csi::RETRY;
     while kubelet.pods.get(&uid).is_none() {
         let released = volumes::release(&kubelet.volumes, &uid).await;
         let Err(error) = released.and_then(|()| volumes::remove_pod_dir(&kubelet.config.pod_dir(&uid)))
@@ -57,7 +57,7 @@ async fn remove(kubelet: Arc<Kubelet>, uid: String) {
         };
         tracing::warn!(uid, %error, "failed to remove orphaned pod directory");
         tokio::select! {
-            () = tokio::time::sleep(pause) => pause = (pause * 2).min(csi::RETRY.1),
+            () = tokio::time::sleep(backoff.next_delay()) => {}
             () = kubelet.shutdown.cancelled() => return,
         }
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use isopod_api::object::value_of;
 use isopod_api::{Map, Value, json};
+use isopod_backoff::Backoff;
 use isopod_kubelet_core::conditions::RESIZE;
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodStatus};
 use kube::Api;
@@ -34,7 +35,7 @@ pub(crate) async fn run(
 ) {
     let mut writer = Writer { kubelet, shared, base: None };
     while reports.changed().await.is_ok() {
-        let mut pause = RETRY_MIN;
+        let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         loop {
             let Some(report) = reports.borrow_and_update().clone() else { break };
             match writer.write(&report).await {
@@ -47,8 +48,7 @@ pub(crate) async fn run(
                         "failed to update pod status"
                     );
                     // A newer report ends the back-off early.
-                    let _ = tokio::time::timeout(pause, reports.changed()).await;
-                    pause = (pause * 2).min(RETRY_MAX);
+                    let _ = tokio::time::timeout(backoff.next_delay(), reports.changed()).await;
                 }
             }
         }

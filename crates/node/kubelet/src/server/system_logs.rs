@@ -13,6 +13,7 @@ use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use nix::dir::{Dir, Type};
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::io::AsyncReadExt as _;
 use tokio_stream::StreamExt as _;
 use tokio_util::io::ReaderStream;
@@ -23,6 +24,8 @@ use super::{Body, answer, percent_decode, plain};
 const DIRECTORY: &str = "/var/log";
 /// How many leading bytes are examined to detect a text file.
 const SAMPLE: usize = 512;
+/// Bytes that are percent-encoded in links: all but `/` and the unreserved characters of RFC 3986.
+const LINK_ESCAPES: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
 
 enum LogPath {
     File { file: File, length: u64, text: bool },
@@ -98,11 +101,7 @@ fn page(names: &[String]) -> String {
     let mut out =
         "<!doctype html>\n<meta name=\"viewport\" content=\"width=device-width\">\n<pre>\n".to_owned();
     for name in names {
-        let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~/".contains(&byte);
-        let link: String = name
-            .bytes()
-            .map(|byte| if plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") })
-            .collect();
+        let link = utf8_percent_encode(name, LINK_ESCAPES);
         let text = name.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
         out.push_str(&format!("<a href=\"{link}\">{text}</a>\n"));
     }

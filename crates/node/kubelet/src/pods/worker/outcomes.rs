@@ -1,7 +1,9 @@
 //! Applies the results of finished steps to the worker's state.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use isopod_backoff::Exponential;
 use isopod_kubelet_core::memory::Image;
 use isopod_kubelet_core::{BackOff, ImageFacts, Op};
 use jiff::{SignedDuration, Timestamp};
@@ -17,8 +19,7 @@ use crate::volumes::MountedVolumes;
 /// The delay before a failed volume refresh is retried.
 const REFRESH_RETRY: SignedDuration = SignedDuration::from_secs(10);
 /// The back-off after volume setup or sandbox creation failed.
-const SETUP_RETRY: (SignedDuration, SignedDuration) =
-    (SignedDuration::from_millis(500), SignedDuration::from_secs(60));
+const SETUP_RETRY: Exponential = Exponential::new(Duration::from_millis(500), Duration::from_secs(60));
 
 impl Worker {
     /// Records the result of a step.
@@ -133,7 +134,7 @@ impl Worker {
 
 /// Time of the next try after one more failure.
 fn retry_at(failures: &mut u32, now: Timestamp) -> Timestamp {
-    let wait = SETUP_RETRY.0.saturating_mul(1 << (*failures).min(10)).min(SETUP_RETRY.1);
+    let wait = SETUP_RETRY.delay(*failures);
     *failures += 1;
     now.checked_add(wait).unwrap_or(Timestamp::MAX)
 }
