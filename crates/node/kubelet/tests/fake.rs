@@ -37,7 +37,7 @@ use runtime::Fake;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-/// A clock that shows another day than the machine's.
+/// A clock that is days off the machine's.
 struct SkewedClock;
 
 impl Clock for SkewedClock {
@@ -195,7 +195,7 @@ async fn a_runtime_that_fails() {
     let waiting = "/status/containerStatuses/0/state/waiting/reason";
     let image = "reg.example.com/private/app:1";
 
-    // Without credentials the pull fails, and is put off.
+    // Without credentials the pull fails and backs off.
     let spec = json!({"terminationGracePeriodSeconds": 0, "containers": [{"name": "a", "image": image}]});
     node.pod("none", spec.clone()).await;
     node.until("none", waiting, "ErrImagePull").await;
@@ -224,7 +224,7 @@ async fn a_runtime_that_fails() {
     let told = node.events("FailedCreatePodSandBox").await;
     assert_eq!(told, ["Failed to create pod sandbox: run_pod_sandbox failed on request"]);
 
-    // On the node by now, the image is for those who could pull it, which takes no second look at the registry.
+    // A present image is available to pods with the same credentials, without contacting the registry again.
     let pulls = node.fake.count("pull_image");
     let mut again =
         json!({"containers": [{"name": "c", "image": image}], "imagePullSecrets": [{"name": "reg"}]});
@@ -238,17 +238,17 @@ async fn a_runtime_that_fails() {
     node.pod("sneak", again).await;
     node.until("sneak", waiting, "ErrImageNeverPull").await;
 
-    // One that is there is looked up once on the way to its container.
+    // A present image is looked up only once per container start.
     node.fake.0.lock().unwrap().import("there:1");
     node.pod("there", json!({"containers": [{"name": "d", "image": "there:1"}]})).await;
     node.until("there", "/status/phase", "Running").await;
     assert_eq!(node.fake.count("image_status there:1"), 1);
 
-    // Nobody tells of the end of the container; it is found all the same.
+    // The exit is detected by relisting, without an event.
     node.fake.exit("a", 0);
     node.until("with", "/status/phase", "Succeeded").await;
 
-    // A runtime that cannot give a pod users of its own is not asked to run it with the node's.
+    // If the runtime lacks user namespaces, the pod is not run in the host's.
     let spec = json!({"hostUsers": false, "containers": [{"name": "c", "image": "public:1"}]});
     node.pod("users", spec).await;
     let wanted = "Failed to create pod sandbox: can't set `spec.hostUsers: false`, runtime does not support user \
@@ -289,7 +289,7 @@ async fn a_runtime_that_fails() {
     node.end().await;
 }
 
-/// Counting what pods keep on disk may take long, and the node may run short meanwhile.
+/// A slow disk usage measurement does not delay other evictions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_count_without_end() {
     const FILES: usize = 2000;
@@ -321,7 +321,7 @@ async fn a_count_without_end() {
     node.end().await;
 }
 
-/// What is set apart is not for pods, and a soft limit that goes on being met costs one of them its place.
+/// Reservations are subtracted from allocatable, and a soft threshold that stays met evicts a pod.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn resources_are_shared_out() {
     let node = Node::start_with(|config| {
@@ -360,7 +360,7 @@ async fn resources_are_shared_out() {
     node.end().await;
 }
 
-/// Who asks for whole processors has them alone, also for the next kubelet, and others have the rest. Needs two.
+/// A pod with an integer CPU request gets exclusive CPUs, also across a kubelet restart. Needs two CPUs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn processors_of_ones_own() {
     let node = Node::start_with(|config| {
@@ -394,7 +394,7 @@ async fn processors_of_ones_own() {
     node.end().await;
 }
 
-/// Before the machine stops, pods end in the order of their priorities, and logind waits for them.
+/// On node shutdown, pods terminate in priority order while logind waits.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pods_end_before_the_machine_stops() {
     let mut logind = None;
@@ -437,7 +437,7 @@ async fn pods_end_before_the_machine_stops() {
     node.pod("late", plain.clone()).await;
     node.until("late", "/status/reason", "NodeShutdown").await;
 
-    // Somebody has thought better of it.
+    // The shutdown is cancelled.
     logind.tell(false);
     node.eventually("logind would wait again", || held(logind.held())).await;
     node.pod("again", plain).await;

@@ -6,12 +6,12 @@ use isopod_kubelet::CredentialProviders;
 
 use super::*;
 
-/// What a plugin prints that knows the password.
+/// The response of a plugin that has the password.
 const ANSWER: &str = r#"echo '{"kind": "CredentialProviderResponse", "cacheKeyType": "Registry",
     "apiVersion": "credentialprovider.kubelet.k8s.io/v1", "cacheDuration": "1h",
     "auth": {"*.example.com": {"username": "u", "password": "p"}}}'"#;
 
-/// Names, images and scripts of plugins, which lie beside the file `asked`.
+/// Names, image patterns and scripts of the plugins, which are stored beside the file `asked`.
 fn plugins() -> [(&'static str, &'static str, String); 4] {
     let token = r#"*'"serviceAccountToken":"ey'*'"serviceAccountAnnotations":{"team":"blue"}'*"#;
     [
@@ -53,7 +53,7 @@ async fn plugins_know_credentials() {
     let container = |image: &str| json!([{"name": "c", "image": image}]);
     node.pod("first", json!({"containers": container("reg.example.com/private/app:1")})).await;
     node.until("first", "/status/phase", "Running").await;
-    // The answer was for the whole registry.
+    // The response is cached for the whole registry.
     let asked = || std::fs::read(node.dir.path().join("plugins/asked")).unwrap();
     let before = asked();
     node.pod("second", json!({"containers": container("reg.example.com/private/other:1")})).await;

@@ -8,13 +8,13 @@ use std::sync::{Arc, Mutex};
 
 use nix::sys::socket::{ControlMessage, MsgFlags, UnixAddr, sendmsg};
 
-/// How long it waits before a shutdown until its file says more.
+/// The inhibit delay, until a drop-in file raises it.
 const DELAY_SECONDS: u64 = 5;
 
 #[derive(Default)]
 struct State {
     client: Option<UnixStream>,
-    /// Our ends of what inhibits a shutdown; the others are the kubelet's.
+    /// Our ends of the inhibitor locks; the kubelet holds the others.
     locks: Vec<UnixStream>,
     delay_seconds: u64,
 }
@@ -36,14 +36,14 @@ impl Logind {
         Self(state)
     }
 
-    /// How much still inhibits a shutdown.
+    /// The number of inhibitor locks that are still held.
     pub fn held(&self) -> usize {
         let state = self.0.lock().unwrap();
         let is_held = |lock: &&UnixStream| (&mut &**lock).read(&mut [0]).is_err();
         state.locks.iter().filter(is_held).count()
     }
 
-    /// Tells that the machine is about to stop, or does not after all.
+    /// Sends `PrepareForShutdown`.
     pub fn tell(&self, stops: bool) {
         let mut fields = Vec::new();
         let texts = [

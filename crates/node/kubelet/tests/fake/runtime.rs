@@ -12,9 +12,9 @@ pub struct State {
     pub sandboxes: BTreeMap<String, (PodSandboxConfig, bool)>,
     pub containers: BTreeMap<String, (String, ContainerConfig, ContainerStatus)>,
     pub images: BTreeMap<String, Image>,
-    /// Names of all containers that there ever were, by their ids.
+    /// Names of all containers ever created, by ID.
     pub names: BTreeMap<String, String>,
-    /// Calls that fail, and how often they still do.
+    /// Calls that fail, with the number of remaining failures.
     pub faults: HashMap<&'static str, u32>,
     /// Calls, in order.
     pub calls: Vec<String>,
@@ -36,7 +36,7 @@ impl State {
 pub struct Fake(pub Mutex<State>);
 
 impl Fake {
-    /// Notes a call; fails it if it is to.
+    /// Records a call, and fails it if a fault is injected.
     fn call(&self, name: &'static str, about: &str) -> Result<std::sync::MutexGuard<'_, State>, Error> {
         let mut state = self.0.lock().unwrap();
         state.calls.push(format!("{name} {about}"));
@@ -55,7 +55,7 @@ impl Fake {
         self.0.lock().unwrap().calls.iter().filter(|c| c.starts_with(call)).count()
     }
 
-    /// The processors that a container may use.
+    /// The cpuset of a container.
     pub fn cpus(&self, name: &str) -> String {
         let state = self.0.lock().unwrap();
         let mut all = state.containers.values().map(|(_, config, _)| config);
@@ -64,7 +64,7 @@ impl Fake {
         resources.map(|resources| resources.cpuset_cpus.clone()).unwrap_or_default()
     }
 
-    /// Ends a container as if its process had.
+    /// Simulates the exit of a container's process.
     pub fn exit(&self, name: &str, code: i32) {
         let mut state = self.0.lock().unwrap();
         for (_, config, status) in state.containers.values_mut() {

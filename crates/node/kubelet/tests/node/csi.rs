@@ -72,7 +72,7 @@ async fn node(c: &Cluster) -> Value {
     serde_json::to_value(Api::<Node>::all(c.client.clone()).get(NODE).await.unwrap()).unwrap()
 }
 
-/// Attaches a volume once the node says that it uses it.
+/// Attaches a volume once the node reports it in `volumesInUse`.
 async fn attach(c: &Cluster, driver: &str, handle: &str) {
     let name = format!("kubernetes.io/csi/{driver}^{handle}");
     c.eventually("the node uses the volume", || async {
@@ -118,7 +118,7 @@ pub(crate) fn count(driver: &Driver, method: &str) -> usize {
     driver.calls().iter().filter(|call| call.starts_with(&format!("{method} "))).count()
 }
 
-/// Waits until a driver was asked so often about a volume.
+/// Waits until the driver has received that many calls for a volume.
 pub(crate) async fn calls_of(c: &Cluster, driver: &Driver, method: &str, handle: &str, times: usize) {
     c.eventually(&format!("{method} {handle}"), || async {
         let calls = driver.calls();
@@ -129,7 +129,7 @@ pub(crate) async fn calls_of(c: &Cluster, driver: &Driver, method: &str, handle:
     .await;
 }
 
-/// Has the kubelet look at the pod's volumes.
+/// Triggers a refresh of the pod's volumes.
 pub(crate) async fn touch(c: &Cluster, pod: &str, value: &str) {
     let patch = Patch::Merge(json!({"metadata": {"annotations": {"touched": value}}}));
     c.pods().patch(pod, &PatchParams::default(), &patch).await.unwrap();
@@ -169,7 +169,7 @@ pub async fn csi_volumes(c: &mut Cluster) {
     create(Api::<CSIDriver>::all(c.client.clone()), about).await;
     volume(c, name, "rows", "Filesystem").await;
 
-    // The driver refuses at first, then does its work and dies before it says so.
+    // The driver fails at first, then does the work and dies before it responds.
     driver.fail("NodeStageVolume", Some("13 no luck"));
     let mount = json!([{"name": "data", "mountPath": "/data"}, {"name": "own", "mountPath": "/own"}]);
     let script = "echo row >> /data/rows; stat -c %g /data/rows; sleep 1000";
@@ -286,9 +286,9 @@ pub async fn csi_volumes(c: &mut Cluster) {
     .await;
     assert_eq!(c.phase("db", "Running").await["status"]["containerStatuses"][0]["restartCount"], 0);
 
-    // Without the driver the pod cannot end; others can.
+    // Without the driver this pod cannot terminate, but others can.
     drop(process);
-    // Not with a grace of zero, by which the API forgets the pod at once.
+    // A grace period of zero would remove the pod from the API at once.
     c.pods().delete("db", &kube::api::DeleteParams::default().grace_period(1)).await.unwrap();
     c.delete("other", 0).await;
     assert!(c.get("db").await.is_ok());
@@ -348,7 +348,7 @@ async fn grows(c: &Cluster, driver: &Driver) {
     told(c, "FileSystemResizeSuccessful", &text).await;
 }
 
-/// A driver as people deploy them: in a pod, whose manifest looks for the kubelet where upstream's is.
+/// A driver as usually deployed: in a pod whose manifest assumes upstream's kubelet root directory.
 pub async fn csi_driver_in_a_pod(c: &mut Cluster) {
     let name = "pod.example.com";
     let state = c.dir.path().join("driver-in-pod");

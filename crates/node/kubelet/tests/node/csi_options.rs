@@ -106,7 +106,7 @@ fn told_what_it_asked_for(driver: &Driver) {
     assert!(secrets < token && (context < secrets || token < context), "{published}");
     assert_eq!(published.matches(tokens).count(), 1, "{published}");
     assert!(last(driver, "NodePublishVolume").contains("readonly: false"));
-    // The driver answers for the group of files.
+    // The driver applies the `fsGroup`.
     for volume in ["vol-1", "vol-own"] {
         let rows = std::fs::metadata(driver.state.join("volumes").join(volume).join("rows")).unwrap();
         assert_eq!(std::os::unix::fs::MetadataExt::gid(&rows), 0, "{volume}");

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::support::Cluster;
 
-/// A file system whose server reads no request. Once it is dropped, whoever waits learns that it is gone.
+/// A file system whose server reads no request. Dropping it fails the blocked calls.
 struct HungFileSystem {
     server: Option<File>,
     at: PathBuf,
@@ -36,7 +36,7 @@ impl Drop for HungFileSystem {
 pub(crate) async fn file_server_that_hangs(c: &mut Cluster) {
     let at = c.dir.path().join("hanging");
     let server = HungFileSystem::mount(&at);
-    // More than there are threads for everybody's work.
+    // More than the async runtime has worker threads.
     let count = 2 * available_parallelism().unwrap().get();
     let mut far = Vec::new();
     for n in 0..count {

@@ -292,7 +292,7 @@ async fn restarts(c: &mut Cluster) {
         c.field("crash", "/status/containerStatuses/0/state/waiting/reason", json!("CrashLoopBackOff")).await;
     let status = &pod["status"]["containerStatuses"][0];
     assert_eq!(status["lastState"]["terminated"]["exitCode"], 3);
-    // On a machine that is very busy the next turn may have come.
+    // On a very busy machine it may have restarted again.
     assert!(status["restartCount"].as_u64().unwrap() >= 1, "{status}");
     let params = LogParams { previous: true, ..LogParams::default() };
     assert_eq!(c.log("crash", params).await, "run\n");
@@ -308,7 +308,7 @@ async fn probes(c: &mut Cluster) {
         "probed",
         json!({"terminationGracePeriodSeconds": 0, "containers": [{"name": "c",
             "command": ["sh", "-c", "touch /tmp/ok; sleep 1000"],
-            // Life is asked for only once the shell has made the file.
+            // The liveness probe starts only once the shell has created the file.
             "startupProbe": {"exec": {"command": ["test", "-e", "/tmp/ok"]}, "periodSeconds": 1, "failureThreshold": 60},
             "readinessProbe": {"exec": {"command": ["test", "-e", "/tmp/ready"]}, "periodSeconds": 1},
             "livenessProbe": {"exec": {"command": ["test", "-e", "/tmp/ok"]}, "periodSeconds": 1, "failureThreshold": 1, "terminationGracePeriodSeconds": 1}}]}),
@@ -321,7 +321,7 @@ async fn probes(c: &mut Cluster) {
     c.exec(&pod, "rm /tmp/ok").await.unwrap();
     c.field("probed", "/status/containerStatuses/0/restartCount", json!(1)).await;
     c.delete("probed", 0).await;
-    // A probe that cannot run says nothing of the container.
+    // A probe that cannot run does not affect the container.
     c.pod(
         "odd",
         json!({"terminationGracePeriodSeconds": 0, "containers": [{"name": "c", "command": ["sleep", "1000"],
@@ -430,7 +430,7 @@ async fn survives_a_restart(c: &mut Cluster) {
     c.pods().delete("leaves", &DeleteParams::default().grace_period(0)).await.unwrap();
     c.start_kubelet().await;
     c.gone("leaves").await;
-    // The new kubelet's worker has looked at the pod once it has brought its volumes up to date.
+    // Refreshed volumes show that the new kubelet's worker has synced the pod.
     let patch = kube::api::Patch::Merge(json!({"metadata": {"labels": {"seen": "yes"}}}));
     c.pods().patch("stays", &kube::api::PatchParams::default(), &patch).await.unwrap();
     c.eventually("the label reaches the old container", || async {
@@ -462,7 +462,7 @@ async fn registers_again(c: &mut Cluster) {
     .await;
 }
 
-/// Status code of a GET, by curl: no client of ours stands between.
+/// The status code of a GET, made with curl as an independent client.
 fn get(url: &str, more: &[&str]) -> String {
     let output = std::process::Command::new("curl")
         .args(["--silent", "--insecure", "--max-time", "30", "--output", "/dev/null"])
@@ -513,7 +513,7 @@ async fn guarded(c: &mut Cluster) {
 }
 
 async fn processes_are_limited(c: &mut Cluster) {
-    // Far fewer than asked for: what a pod may not have, it does not get.
+    // The PID limit allows far fewer processes than the script starts.
     let script = "i=0; while [ $i -lt 500 ]; do sleep 1000 & i=$((i+1)); done";
     let spec =
         json!({"restartPolicy": "Never", "terminationGracePeriodSeconds": 0, "containers": [sh(script)]});
@@ -522,7 +522,7 @@ async fn processes_are_limited(c: &mut Cluster) {
     let log = c.log("forks", LogParams::default()).await;
     assert!(log.contains("can't fork"), "{log}");
     c.delete("forks", 0).await;
-    // The group is the pod's, so all of its containers share the limit.
+    // The limit is on the pod's cgroup, so all its containers share it.
     c.pod("limited", json!({"terminationGracePeriodSeconds": 0, "containers": [sh("sleep 1000")]})).await;
     let pod = c.phase("limited", "Running").await;
     let uid = pod["metadata"]["uid"].as_str().unwrap();

@@ -17,7 +17,7 @@ async fn completed(c: &Cluster, amount: &str) {
     .await;
 }
 
-/// A container without limits of its own goes along with its pod, and others stay as they are.
+/// A container without its own limits is resized with its pod, and others are unchanged.
 pub async fn resizes_whole_pods(c: &mut Cluster) {
     let whole = |memory: &str| json!({"requests": {"cpu": "100m", "memory": memory}, "limits": {"cpu": "200m", "memory": memory}});
     let own =
@@ -120,7 +120,7 @@ pub async fn resizes(c: &mut Cluster) {
     let memory = || read("memory", "memory.limit_in_bytes", "memory.max");
     assert_eq!(memory(), (96u64 << 20).to_string());
 
-    // More, then less, without a restart; the pod's group follows.
+    // Up, then down, without a restart; the pod's cgroup follows.
     for (cpu, size) in [("200m", "128Mi"), ("50m", "48Mi")] {
         resize("c", sized(cpu, size)).await;
         let pod = settled(0, &sized(cpu, size)).await;
@@ -149,14 +149,14 @@ pub async fn resizes(c: &mut Cluster) {
     })
     .await;
 
-    // What the node does not have is pending, and changes nothing.
+    // A resize beyond the node's capacity stays pending and changes nothing.
     resize("c", sized("1000", "48Mi")).await;
     let message = condition("PodResizePending", "Infeasible").await;
     assert!(message.starts_with("Node didn't have enough capacity: cpu, requested: 1000150"), "{message}");
     let pod = c.get("sized").await.unwrap();
     assert_eq!(pod["status"]["containerStatuses"][0]["resources"], sized("50m", "48Mi"));
 
-    // Less memory than is in use is not taken away.
+    // The memory limit is not lowered below usage.
     resize("c", sized("60m", "48Mi")).await;
     settled(0, &sized("60m", "48Mi")).await;
     c.exec(&pod, "dd if=/dev/zero of=/dev/shm/x bs=1M count=24 2>/dev/null").await.unwrap();

@@ -4,7 +4,7 @@ use serde_json::json;
 
 use crate::support::Cluster;
 
-/// A pod that keeps more than it may is ended, and one beside it is not.
+/// A pod that exceeds its ephemeral storage limit is evicted, and its neighbour is not.
 pub async fn evicts_who_stores_too_much(c: &mut Cluster) {
     let pod = |kib: u32| {
         let script = format!("dd if=/dev/zero of=/own/f bs=1024 count={kib} 2>/dev/null; sleep 1000");

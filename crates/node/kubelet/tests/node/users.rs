@@ -50,7 +50,7 @@ pub async fn users_of_its_own(c: &mut Cluster) {
     let host = c.dir.path().join("host");
     std::fs::create_dir_all(&host).unwrap();
     std::fs::write(host.join("f"), "").unwrap();
-    // As upstream, a host path has its own owners in the pod, and root there is root to it. Others are nobody.
+    // As upstream, a `hostPath` is ID-mapped: its owners are the same in the pod, and unmapped ones are nobody.
     chown(host.join("f"), Some(70_000), Some(70_000)).unwrap();
     let first = with_own_users(c, "first", &host).await;
     let files = "0:2000 644\n0:2000 440\n0:2000 640\n0:2000 2777\n0:0 644\n0:0 666\n";
@@ -68,7 +68,7 @@ pub async fn users_of_its_own(c: &mut Cluster) {
     assert_eq!(owner(pod_dir(&first).join("volumes/kubernetes.io~empty-dir/empty/f")), (0, 2000));
     assert_eq!(owner(host.join("made")), (0, 0));
 
-    // No two pods have the same users, also after a restart of the kubelet, and of a container.
+    // Pods have distinct ID ranges, also after kubelet and container restarts.
     let second = with_own_users(c, "second", &host).await;
     let users = async |c: &Cluster, pod: &serde_json::Value| {
         let answer = c.exec(pod, "cat /proc/self/uid_map").await.unwrap();

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::support::Cluster;
 
-/// Every kind of volume that is made of objects.
+/// Every volume type that is projected from API objects.
 fn sources() -> Value {
     let items = json!([{"key": "data-2", "path": "path/to/data-2"}]);
     let with_mode = json!([{"key": "data-2", "path": "path/to/data-2", "mode": 256}]);
@@ -83,7 +83,7 @@ async fn contents(c: &mut Cluster) {
         c.pod(name, pod(user)).await;
         c.phase(name, "Succeeded").await;
         let log = c.log(name, LogParams::default()).await;
-        // What only the owner may read is nothing to other users.
+        // Other users cannot read owner-only files.
         let own = |value: &str| if user == 0 { value.to_owned() } else { "-".to_owned() };
         let (one, two, me) = (own("value-1"), own("value-2"), own(name));
         let want = format!(
@@ -114,7 +114,7 @@ async fn contents(c: &mut Cluster) {
     c.phase("conf-group", "Succeeded").await;
     let log = c.log("conf-group", LogParams::default()).await;
     assert!(log.starts_with("440 1001\nvalue-1\n"), "{log}");
-    // Without a limit it is what the node can give.
+    // Without a limit it is node allocatable.
     assert!(log.lines().last().unwrap().parse::<u32>().unwrap() >= 1, "{log}");
     c.delete("conf-group", 0).await;
 }
@@ -188,7 +188,7 @@ async fn changes(c: &mut Cluster) {
     c.delete("changes", 0).await;
 }
 
-/// As many ConfigMaps as a pod of the test for races has, and as many such pods at once.
+/// As many ConfigMaps per pod, and as many pods, as in upstream's race test.
 const MANY: usize = 50;
 const PODS: usize = 5;
 
@@ -220,7 +220,7 @@ async fn many(c: &mut Cluster) {
     }
 }
 
-/// What one container leaves is there for the next, and a Secret of that name elsewhere is not.
+/// A volume is shared between containers, and a Secret of the same name in another namespace is not visible.
 async fn shared(c: &mut Cluster) {
     let namespaces: Api<Namespace> = Api::all(c.client.clone());
     let elsewhere = serde_json::from_value(json!({"metadata": {"name": "elsewhere"}})).unwrap();

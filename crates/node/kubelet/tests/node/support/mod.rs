@@ -51,7 +51,7 @@ pub struct Cluster {
     pub client: Client,
     pub api: Arc<ApiServer>,
     pub dir: tempfile::TempDir,
-    /// Of the API server.
+    /// The API server's port.
     pub port: u16,
     pki: isopod_pki::Pki,
     cgroup: String,
@@ -106,7 +106,7 @@ impl Cluster {
     }
 
     async fn account(&self, namespace: &str) {
-        // What the controllers make in a whole cluster.
+        // In a full cluster, the controllers create these.
         let api: Api<ServiceAccount> = Api::namespaced(self.client.clone(), namespace);
         let account: ServiceAccount =
             serde_json::from_value(json!({"metadata": {"name": "default"}})).unwrap();
@@ -141,8 +141,7 @@ impl Cluster {
         config.static_pod_dir = Some(self.static_pods());
         config.pod_pids_limit = POD_PIDS_MAX;
         config.cluster_dns = vec![[10, 43, 0, 10].into()];
-        // The machine that runs the tests may be fuller than a node should be.
-        // The machine's disk may be full.
+        // The test machine's disk may be above the eviction thresholds.
         config.eviction.thresholds.clear();
         let client =
             self.api.in_process(UserInfo::authenticated(format!("system:node:{NODE}"), &["system:nodes"]));
@@ -267,7 +266,7 @@ impl Cluster {
         (path("crt"), path("key"))
     }
 
-    /// Certificate and key of a client that is known and may do nothing.
+    /// Certificate and key of an authenticated client without permissions.
     pub fn stranger(&self, name: &str) -> (PathBuf, PathBuf) {
         let identity = isopod_pki::Identity::client(name, None);
         let leaf = self.pki.client_ca.issue(&identity, Duration::from_secs(3600), SystemClock.now()).unwrap();
