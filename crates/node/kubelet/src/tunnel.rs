@@ -94,7 +94,7 @@ pub fn keep(
                         "failed to open tunnel to API server"
                     );
                     failures = failures.saturating_add(1);
- Exponential::new(RETRY_MIN, RETRY_MAX).delay(failures)
+                    Exponential::new(RETRY_MIN, RETRY_MAX).delay(failures)
                 }
             };
             tokio::select! {

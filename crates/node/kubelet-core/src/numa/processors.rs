@@ -502,6 +502,6 @@ mod tests {
         assert!(nothing.unwrap_err().to_string().contains("greater than zero"));
         assert!(Options::parse([("nope", "true")].into_iter()).is_err());
         let both = [("full-pcpus-only", "true"), ("distribute-cpus-across-cores", "true")];
-        assert!(Options::parse(both.into_iter()).unwrap_err().contains("at the same time"));
+        assert!(Options::parse(both.into_iter()).unwrap_err().to_string().contains("at the same time"));
     }
 }

@@ -25,7 +25,8 @@ const DIRECTORY: &str = "/var/log";
 /// How many leading bytes are examined to detect a text file.
 const SAMPLE: usize = 512;
 /// Bytes that are percent-encoded in links: all but `/` and the unreserved characters of RFC 3986.
-const LINK_ESCAPES: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
+const LINK_ESCAPES: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
 
 enum LogPath {
     File { file: File, length: u64, text: bool },

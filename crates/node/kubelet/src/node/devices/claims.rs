@@ -300,7 +300,7 @@ mod tests {
                 Err(Status::internal("on fire"))
             } else if call == VERSIONS[0].1 {
                 let devices = vec![device("a", "x/y=a"), device("b/sub", "x/y=b")];
-                let prepared = isopod_plugin_api::dra::PreparedDevice { devices, error: String::new() };
+                let prepared = isopod_plugin_api::dra::Prepared { devices, error: String::new() };
                 Ok(PrepareResponse { claims: [(uid, prepared)].into() }.encode_to_vec())
             } else {
                 Ok(UnprepareResponse { claims: [(uid, Unprepared::default())].into() }.encode_to_vec())
@@ -357,7 +357,7 @@ mod tests {
             let uid = ClaimsRequest::decode(message.as_slice()).unwrap().claims[0].uid.clone();
             if call == VERSIONS[0].1 {
                 let devices = vec![Device { cdi_device_ids: vec!["x/y=a".into()], ..Device::default() }];
-                let prepared = isopod_plugin_api::dra::PreparedDevice { devices, error: String::new() };
+                let prepared = isopod_plugin_api::dra::Prepared { devices, error: String::new() };
                 let answer = PrepareResponse { claims: [(uid, prepared)].into() }.encode_to_vec();
                 return Box::pin(std::future::ready(Ok(answer)));
             }
