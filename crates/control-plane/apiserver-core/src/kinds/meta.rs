@@ -6,7 +6,8 @@ use std::sync::LazyLock;
 use isopod_api::field::{Error, ErrorList, Path};
 use isopod_api::{Map, Value, names};
 
-use super::NameRule;
+/// Validates a name, or a `generateName` prefix if the flag is set, and returns error messages.
+pub type NameRule = fn(&str, bool) -> Vec<String>;
 
 /// Maximum total size of an object's annotations, in bytes.
 pub const ANNOTATIONS_BYTES_MAX: usize = 256 * 1024;
