@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::escape;
-use crate::program::Sizes;
+use crate::estimate::Sizes;
 use crate::schema::{self, Format, Schema, Shape};
 use crate::types::{Members, Type};
 

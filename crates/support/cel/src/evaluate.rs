@@ -9,8 +9,8 @@ use std::sync::Arc;
 use crate::charge::{self, CHECK, LIST, MAP, STRUCT, TRAVERSAL};
 use crate::library::{answer, asked};
 use crate::plan::{ARGS_MAX, Attribute, By, Call, Constant, Fold, Node, Plan, Root, Set, Step};
-use crate::program::Variables;
 use crate::value::{Fault, ITEM, Key, List, Map, Object, Outcome, Text, Value, equal, shown};
+use crate::variables::Variables;
 use crate::work::{Effort, Work};
 
 /// Evaluates a plan, and says what that has cost.
@@ -311,7 +311,7 @@ impl<'p, 'v> Evaluator<'p, 'v> {
         let check = asked(&of, &verb)?;
         match self.variables.authorized(&check) {
             Some(decision) => Ok(answer(decision)),
-            None => Err(crate::program::EvaluationError::Asks(check.into()).into()),
+            None => Err(crate::error::EvaluationError::Asks(check.into()).into()),
         }
     }
 

@@ -9,7 +9,7 @@ use crate::plan::Plan;
 use crate::syntax::{Expr, Kind};
 use crate::value::Fault;
 use crate::work::Effort;
-use crate::{Check, Decision, Type, Value, estimate, evaluate, limits};
+use crate::{CostRange, EvaluationError, Sizes, Type, Value, Variables, estimate, evaluate, limits};
 
 /// A compiled expression; cheap to clone.
 #[derive(Clone)]
@@ -24,16 +24,6 @@ pub struct Program {
 impl fmt::Debug for Program {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "an expression that gives {}", self.result)
-    }
-}
-
-/// Supplies the values of variables. Objects are borrowed, not copied.
-pub trait Variables {
-    /// The value of a variable.
-    fn get(&self, name: &str) -> Option<Value<'_>>;
-    /// An answer of the authorisers, if it is known already.
-    fn authorized(&self, _check: &Check) -> Option<Decision> {
-        None
     }
 }
 
@@ -67,37 +57,6 @@ impl Budget {
         self.left = self.left.saturating_sub(cost);
         enough
     }
-}
-
-/// An error from evaluating an expression.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum EvaluationError {
-    /// It failed; the text is upstream's.
-    #[error("{0}")]
-    Failed(String),
-    /// It would cost more than it may.
-    #[error("operation cancelled: actual cost limit exceeded")]
-    OverBudget,
-    /// The expression asks the authorisers: the caller asks them, remembers the answer for [`Variables::authorized`],
-    /// and evaluates again, with the budget as it was before.
-    #[error("the authorisers are to be asked")]
-    Asks(Box<Check>),
-}
-
-/// The estimated cost range of an evaluation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CostRange {
-    /// The minimum cost.
-    pub min: u64,
-    /// The maximum cost.
-    pub max: u64,
-}
-
-/// Supplies size bounds of values for cost estimation.
-pub trait Sizes {
-    /// Most items, fields or bytes of what names lead to from a variable. `@items`, `@keys` and `@values` stand for
-    /// those of a list or map.
-    fn max(&self, path: &[&str]) -> Option<u64>;
 }
 
 impl Program {

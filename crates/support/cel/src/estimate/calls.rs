@@ -5,11 +5,10 @@
 use std::rc::Rc;
 
 use crate::charge::{CHECK, LIST, PATTERN, REQUIREMENT, REQUIREMENTS, TRAVERSAL};
-use crate::program::CostRange;
 use crate::syntax::{Expr, Kind, Literal};
 use crate::types::{Opaque, Type};
 
-use super::{Estimate, Estimator, ONE, Part, PathSegment};
+use super::{CostRange, Estimate, Estimator, ONE, Part, PathSegment};
 
 /// Length of the expression behind a named format, at most.
 const FORMAT_PATTERN: f64 = 128.0;

@@ -10,9 +10,10 @@ use std::rc::Rc;
 
 use crate::charge::{LIST, MAP, STRUCT};
 use crate::check::Checked;
-use crate::program::{CostRange, Sizes};
 use crate::syntax::{Expr, Fold, Kind, Literal};
 use crate::types::Type;
+
+pub use range::{CostRange, Sizes};
 
 const ONE: CostRange = CostRange::exactly(1);
 

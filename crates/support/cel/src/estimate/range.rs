@@ -1,6 +1,20 @@
 //! Size and cost ranges, with saturating arithmetic.
 
-use crate::program::CostRange;
+/// The estimated cost range of an evaluation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CostRange {
+    /// The minimum cost.
+    pub min: u64,
+    /// The maximum cost.
+    pub max: u64,
+}
+
+/// Supplies size bounds of values for cost estimation.
+pub trait Sizes {
+    /// Most items, fields or bytes of what names lead to from a variable. `@items`, `@keys` and `@values` stand for
+    /// those of a list or map.
+    fn max(&self, path: &[&str]) -> Option<u64>;
+}
 
 impl CostRange {
     pub(crate) const UNKNOWN: CostRange = CostRange { min: 0, max: u64::MAX };

@@ -9,19 +9,9 @@ use isopod_api::names;
 use crate::value::{Fault, Outcome, Value};
 
 use super::Native;
+use super::opaque::{LibraryData, LibraryValue, NamedFormat};
 use super::standard::text;
-use super::thing::{LibraryData, LibraryValue};
 use super::{time, url};
-
-/// A format with a name.
-#[derive(Debug)]
-pub(crate) struct NamedFormat {
-    pub(crate) name: &'static str,
-    /// What is wrong with a text.
-    check: fn(&str) -> Vec<String>,
-    /// Length of an expression that would do the same; cost counts by it.
-    pub(crate) pattern: u64,
-}
 
 fn unless(is_right: bool, why: &str) -> Vec<String> {
     if is_right { Vec::new() } else { vec![why.to_owned()] }

@@ -5,29 +5,25 @@ mod declared;
 mod format;
 mod formats;
 mod lists;
+mod native;
 mod net;
+mod opaque;
 pub(crate) mod pattern;
 mod quantity;
 mod semver;
 mod standard;
 mod strings;
-mod thing;
 pub(crate) mod time;
 mod times;
 mod url;
 
-use crate::value::{Outcome, Value};
-use crate::work::Work;
-
 pub(crate) use authorizer::{answer, asked};
 pub(crate) use declared::{FUNCTIONS, Overload};
 pub(crate) use format::{Clause, clauses, misfit};
+pub(crate) use native::Native;
+pub(crate) use opaque::LibraryData;
+pub use opaque::LibraryValue;
 pub(crate) use strings::{Searching, searching};
-pub(crate) use thing::LibraryData;
-pub use thing::LibraryValue;
-
-/// A function. It may take its arguments away.
-pub(crate) type Native = for<'a, 'v> fn(&mut Work, &'a mut [Value<'v>]) -> Outcome<'v>;
 
 /// The function of a name, whatever overload is meant: that shows by its arguments.
 pub(crate) fn native(name: &str) -> Option<Native> {

@@ -8,9 +8,9 @@ use crate::value::{Fault, Outcome, Value};
 use crate::work::Work;
 
 use super::Native;
+use super::opaque::{LibraryData, LibraryValue};
 use super::semver::ordered;
 use super::standard::text;
-use super::thing::{LibraryData, LibraryValue};
 
 pub(super) fn native(name: &str) -> Option<Native> {
     Some(match name {

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use isopod_api::Value as Json;
 
 use crate::authorization::Asked;
+use crate::error::EvaluationError;
 use crate::library::{LibraryValue, time::Time};
-use crate::program::EvaluationError;
 use crate::schema::Schema;
 
 pub(crate) use compare::{equal, identity, order};

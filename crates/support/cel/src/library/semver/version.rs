@@ -1,59 +1,20 @@
-//! The semver library.
+//! Parsing and ordering of semantic versions.
 //!
 //! Matches `blang/semver`, and upstream's normalization of incomplete versions.
 
 use std::cmp::Ordering;
 use std::fmt;
 
-use crate::value::{Fault, Outcome, Value};
-
-use super::Native;
-use super::standard::{text, truth};
-use super::thing::{LibraryData, LibraryValue};
-
 /// A version.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Semver {
-    numbers: [u64; 3],
+    pub(super) numbers: [u64; 3],
     pre: Vec<Box<str>>,
     build: Box<str>,
 }
 
-pub(super) fn native(name: &str) -> Option<Native> {
-    Some(match name {
-        "semver" => |work, args| {
-            // Each part of it may be a character long.
-            work.hold(args[0].length() * 24)?;
-            let version = parsed(args)?.map_err(Fault::new)?;
-            Ok(Value::LibraryValue(LibraryValue(LibraryData::Semver(version.into()))))
-        },
-        "isSemver" => |_, args| Ok(Value::Bool(parsed(args)?.is_ok())),
-        "major" => |_, args| number(args, 0),
-        "minor" => |_, args| number(args, 1),
-        "patch" => |_, args| number(args, 2),
-        _ => return None,
-    })
-}
-
-fn parsed(args: &[Value<'_>]) -> Result<Result<Semver, String>, Fault> {
-    let text = text(&args[0])?;
-    Ok(match args.get(1).map(truth).transpose()? {
-        Some(true) => normalized(text).and_then(|text| parse(&text)),
-        _ => parse(text),
-    })
-}
-
-fn number<'v>(args: &mut [Value<'v>], at: usize) -> Outcome<'v> {
-    match &args[0] {
-        Value::LibraryValue(LibraryValue(LibraryData::Semver(version))) => {
-            Ok(Value::Int(version.numbers[at] as i64))
-        }
-        _ => Err(Fault::overload()),
-    }
-}
-
 /// A version without the leading `v` and zeros, and with all three numbers.
-fn normalized(text: &str) -> Result<String, String> {
+pub(super) fn normalized(text: &str) -> Result<String, String> {
     let text = text.strip_prefix('v').unwrap_or(text);
     let mut parts: Vec<String> = text.splitn(3, '.').map(str::to_owned).collect();
     for part in parts.iter_mut().filter(|part| part.len() > 1) {
@@ -68,7 +29,7 @@ fn normalized(text: &str) -> Result<String, String> {
     Ok(parts.join("."))
 }
 
-pub(super) fn parse(text: &str) -> Result<Semver, String> {
+pub(crate) fn parse(text: &str) -> Result<Semver, String> {
     if text.is_empty() {
         return Err("Version string empty".to_owned());
     }
@@ -158,20 +119,5 @@ impl fmt::Display for Semver {
             write!(f, "-{}", self.pre.join("."))?;
         }
         if self.build.is_empty() { Ok(()) } else { write!(f, "+{}", self.build) }
-    }
-}
-
-/// For the functions that versions and quantities have both.
-pub(super) fn ordered(args: &[Value<'_>]) -> Result<Ordering, Fault> {
-    match (&args[0], &args[1]) {
-        (
-            Value::LibraryValue(LibraryValue(LibraryData::Semver(one))),
-            Value::LibraryValue(LibraryValue(LibraryData::Semver(other))),
-        ) => Ok(one.compare(other)),
-        (
-            Value::LibraryValue(LibraryValue(LibraryData::Quantity(one))),
-            Value::LibraryValue(LibraryValue(LibraryData::Quantity(other))),
-        ) => Ok(one.cmp(other)),
-        _ => Err(Fault::overload()),
     }
 }

@@ -8,7 +8,6 @@ use isopod_api::quantity::Quantity;
 use crate::authorization::{Asked, Check, Decision};
 use crate::types::Opaque;
 
-use super::formats::NamedFormat;
 use super::semver::Semver;
 use super::url::Url;
 
@@ -31,6 +30,16 @@ pub(crate) enum LibraryData {
     Group(Arc<Check>),
     Resource(Arc<Check>),
     Decision(Arc<Decision>),
+}
+
+/// A format with a name.
+#[derive(Debug)]
+pub(crate) struct NamedFormat {
+    pub(crate) name: &'static str,
+    /// What is wrong with a text.
+    pub(super) check: fn(&str) -> Vec<String>,
+    /// Length of an expression that would do the same; cost counts by it.
+    pub(crate) pattern: u64,
 }
 
 impl LibraryValue {
