@@ -12,7 +12,9 @@ use isopod_api::quantity::Quantity;
 use crate::library::LibraryValue;
 use crate::types::Opaque;
 use crate::value::{Entries, Key, Map};
-use crate::{Budget, CompileError, Environment, Program, Type, Value, Variables};
+use crate::{
+    Budget, CompileError, Environment, EvaluationError, Program, SemverError, Type, Value, Variables,
+};
 
 /// The value of an attribute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,6 +25,18 @@ pub enum Attribute<'v> {
     String(&'v str),
     /// A semantic version.
     Version(&'v str),
+}
+
+/// Why a selector cannot be evaluated for a device, with upstream's messages.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum DeviceError {
+    #[error("attribute {name}: parse semantic version: {source}")]
+    Version { name: String, source: SemverError },
+    #[error(transparent)]
+    Evaluation(#[from] EvaluationError),
+    #[error("CEL result of type {0} could not be converted to bool")]
+    NotBool(String),
 }
 
 /// A device as expressions see it.
@@ -65,7 +79,7 @@ impl<'v> Device<'v> {
         is_shared: bool,
         attributes: impl IntoIterator<Item = (&'v str, Attribute<'v>)>,
         capacity: impl IntoIterator<Item = (&'v str, Quantity)>,
-    ) -> Result<Device<'v>, String> {
+    ) -> Result<Device<'v>, DeviceError> {
         let mut seen = Vec::new();
         for (name, attribute) in attributes {
             let value = match attribute {
@@ -74,7 +88,7 @@ impl<'v> Device<'v> {
                 Attribute::String(text) => Value::String(text.into()),
                 Attribute::Version(text) => Value::LibraryValue(
                     LibraryValue::version(text)
-                        .map_err(|why| format!("attribute {name}: parse semantic version: {why}"))?,
+                        .map_err(|source| DeviceError::Version { name: name.to_owned(), source })?,
                 ),
             };
             seen.push((name, value));
@@ -126,12 +140,9 @@ impl Selector {
     ///
     /// # Errors
     /// If evaluation fails or exceeds the budget, with upstream's message.
-    pub fn matches(&self, device: &Device<'_>, budget: &mut Budget) -> Result<bool, String> {
-        let value = self.0.evaluate(device, budget).map_err(|error| error.to_string())?;
-        value.as_bool().ok_or_else(|| {
-            let found = value.type_name();
-            format!("CEL result of type {} could not be converted to bool", &*found)
-        })
+    pub fn matches(&self, device: &Device<'_>, budget: &mut Budget) -> Result<bool, DeviceError> {
+        let value = self.0.evaluate(device, budget)?;
+        value.as_bool().ok_or_else(|| DeviceError::NotBool(value.type_name().to_string()))
     }
 }
 
@@ -139,7 +150,7 @@ impl Selector {
 mod tests {
     use super::*;
 
-    fn said(expression: &str) -> Result<bool, String> {
+    fn said(expression: &str) -> Result<bool, Box<dyn std::error::Error>> {
         let attributes = [
             ("model", Attribute::String("a100")),
             ("memory", Attribute::Int(80)),
@@ -148,8 +159,8 @@ mod tests {
         ];
         let capacity = [("memory", "10Gi".parse().expect("a quantity"))];
         let device = Device::new("gpu.example.com", false, attributes, capacity)?;
-        let selector = Selector::new(expression).map_err(|error| error.to_string())?;
-        selector.matches(&device, &mut Budget::new(crate::limits::PER_CALL))
+        let selector = Selector::new(expression)?;
+        Ok(selector.matches(&device, &mut Budget::new(crate::limits::PER_CALL))?)
     }
 
     #[test]
@@ -172,7 +183,7 @@ mod tests {
             ),
             ("!device.allowMultipleAllocations", true),
         ] {
-            assert_eq!(said(expression), Ok(wanted), "{expression}");
+            assert_eq!(said(expression).expect(expression), wanted, "{expression}");
         }
     }
 
@@ -184,13 +195,13 @@ mod tests {
             ("device.nothing", "compilation failed: ERROR: <input>:1:7: undefined field 'nothing'"),
             ("device.attributes['gpu.example.com'].model", "could not be converted to bool"),
         ] {
-            let said = said(expression).expect_err(expression);
+            let said = said(expression).expect_err(expression).to_string();
             assert!(said.contains(why), "{expression}: {said}");
         }
         assert!(crate::Environment::new().compile("cel.bind(a, 1, a == 1)", &[]).is_err());
         let device = Device::new("d", false, [("v", Attribute::Version("1"))], []);
         assert_eq!(
-            device.err().as_deref(),
+            device.err().map(|error| error.to_string()).as_deref(),
             Some("attribute v: parse semantic version: No Major.Minor.Patch elements found")
         );
     }

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use crate::charge::Charge;
 use crate::check::Checked;
 use crate::environment::Environment;
-use crate::library::pattern::Pattern;
+use crate::error::EvaluationError;
+use crate::library::pattern::{Pattern, PatternError};
 use crate::library::time::Time;
 use crate::library::{Native, Searching, native, searching};
 use crate::syntax::{self, Expr, Kind, Literal, Name, RESULT, operator};
@@ -202,11 +203,24 @@ impl Constant {
     }
 }
 
+/// Why a type-checked expression cannot be turned into a plan.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PlanError {
+    #[error("no such overload: {0}")]
+    NoOverload(String),
+    #[error(transparent)]
+    Conversion(EvaluationError),
+    #[error("error parsing regexp: {0}")]
+    Pattern(#[from] PatternError),
+    #[error("malformed syntax tree")]
+    Malformed,
+}
+
 /// Makes the plan of a checked expression.
 ///
 /// # Errors
 /// A constant that cannot be worked out.
-pub(crate) fn plan(checked: &Checked, environment: &Environment) -> Result<Plan, String> {
+pub(crate) fn plan(checked: &Checked, environment: &Environment) -> Result<Plan, PlanError> {
     let mut planner = Planner {
         checked,
         environment,
@@ -229,8 +243,6 @@ struct Planner<'c> {
     kept: Vec<u32>,
     variables: Vec<Name>,
 }
-
-type Planned = Result<Node, String>;
 
 fn attribute(root: Root) -> Node {
     Node::Attribute(Box::new(Attribute { root, path: Vec::new(), test: false }))
@@ -255,7 +267,7 @@ impl<'c> Planner<'c> {
         place
     }
 
-    fn node(&mut self, of: &'c Expr) -> Planned {
+    fn node(&mut self, of: &'c Expr) -> Result<Node, PlanError> {
         Ok(match &of.kind {
             Kind::Literal(literal) => Node::Constant(Constant::Literal(literal.clone())),
             Kind::Ident(name) => self.ident(name),
@@ -266,7 +278,7 @@ impl<'c> Planner<'c> {
             Kind::Call { name, target, args } => return self.call(of, name, target.as_deref(), args),
             Kind::List(items) => {
                 let planned = items.iter().map(|item| Ok((self.node(&item.value)?, item.optional)));
-                let planned: Vec<(Node, bool)> = planned.collect::<Result<_, String>>()?;
+                let planned: Vec<(Node, bool)> = planned.collect::<Result<_, PlanError>>()?;
                 let constants: Option<Vec<Constant>> =
                     planned.iter().map(|(item, _)| constant(item)).collect();
                 match constants {
@@ -278,7 +290,7 @@ impl<'c> Planner<'c> {
                 let planned = entries
                     .iter()
                     .map(|entry| Ok((self.node(&entry.key)?, self.node(&entry.value)?, entry.optional)));
-                let planned: Vec<(Node, Node, bool)> = planned.collect::<Result<_, String>>()?;
+                let planned: Vec<(Node, Node, bool)> = planned.collect::<Result<_, PlanError>>()?;
                 let entry = |(key, value, _): &(Node, Node, bool)| Some((constant(key)?, constant(value)?));
                 match planned.iter().map(entry).collect::<Option<Vec<_>>>() {
                     Some(entries) => Node::Constant(Constant::Map(entries.into())),
@@ -289,7 +301,7 @@ impl<'c> Planner<'c> {
                 let planned = fields
                     .iter()
                     .map(|field| Ok((Arc::clone(&field.name), self.node(&field.value)?, field.optional)));
-                let planned: Vec<_> = planned.collect::<Result<_, String>>()?;
+                let planned: Vec<_> = planned.collect::<Result<_, PlanError>>()?;
                 Node::Made(Box::new((Arc::clone(name), planned.into())))
             }
             Kind::Fold(fold) => return self.fold(fold),
@@ -301,7 +313,7 @@ impl<'c> Planner<'c> {
             }
             Kind::Again(first) => {
                 let place = self.kept.iter().rposition(|kept| kept == first);
-                Node::Again(place.ok_or_else(String::new)? as u32)
+                Node::Again(place.ok_or(PlanError::Malformed)? as u32)
             }
         })
     }
@@ -323,26 +335,32 @@ impl<'c> Planner<'c> {
         attribute(Root::Variable(known))
     }
 
-    fn call(&mut self, of: &'c Expr, name: &str, target: Option<&'c Expr>, args: &'c [Expr]) -> Planned {
+    fn call(
+        &mut self,
+        of: &'c Expr,
+        name: &str,
+        target: Option<&'c Expr>,
+        args: &'c [Expr],
+    ) -> Result<Node, PlanError> {
         if name == operator::OPTIONAL_SELECT
             && let [operand, Expr { kind: Kind::Literal(Literal::String(field)), .. }] = args
         {
             return Ok(stepped(self.node(operand)?, By::Name(Arc::clone(field)), true, false));
         }
         let planned = target.into_iter().chain(args).map(|arg| self.node(arg));
-        let mut args: Vec<Node> = planned.collect::<Result<_, String>>()?;
+        let mut args: Vec<Node> = planned.collect::<Result<_, PlanError>>()?;
         match name {
             operator::AND => return Ok(Node::And(args.into())),
             operator::OR => return Ok(Node::Or(args.into())),
             operator::NOT_STRICTLY_FALSE => {
-                return args.pop().map(|arg| Node::Lenient(arg.into())).ok_or_else(String::new);
+                return args.pop().map(|arg| Node::Lenient(arg.into())).ok_or(PlanError::Malformed);
             }
             operator::CONDITIONAL => {
-                let branches = args.try_into().map_err(|_| String::new())?;
+                let branches = args.try_into().map_err(|_| PlanError::Malformed)?;
                 return Ok(attribute(Root::If(branches)));
             }
             operator::INDEX | operator::OPTIONAL_INDEX => {
-                let [operand, index] = <[Node; 2]>::try_from(args).map_err(|_| String::new())?;
+                let [operand, index] = <[Node; 2]>::try_from(args).map_err(|_| PlanError::Malformed)?;
                 let by = match index {
                     Node::Constant(constant) => By::Constant(constant),
                     node => By::Node(node),
@@ -350,7 +368,7 @@ impl<'c> Planner<'c> {
                 return Ok(stepped(operand, by, name == operator::OPTIONAL_INDEX, false));
             }
             operator::EQUALS | operator::NOT_EQUALS | "or" | "orValue" | "check" => {
-                let both: Box<[Node; 2]> = Box::new(args.try_into().map_err(|_| String::new())?);
+                let both: Box<[Node; 2]> = Box::new(args.try_into().map_err(|_| PlanError::Malformed)?);
                 return Ok(match name {
                     "check" => Node::Ask(both),
                     "or" | "orValue" => Node::Otherwise(both, name == "orValue"),
@@ -379,22 +397,22 @@ impl<'c> Planner<'c> {
                 _ => Constant::Literal(Literal::Int(0)),
             }));
         }
-        let function = native(name).ok_or_else(|| format!("no such overload: {name}"))?;
+        let function = native(name).ok_or_else(|| PlanError::NoOverload(name.to_owned()))?;
         if is_conversion(name)
             && let [Node::Constant(constant)] = &args[..]
         {
             let converted = function(&mut Work::default(), &mut [constant.value()]);
-            let converted = converted.map_err(|fault| fault.into_error().to_string())?;
+            let converted = converted.map_err(|fault| PlanError::Conversion(fault.into_error()))?;
             if let Some(constant) = Constant::of(&converted) {
                 return Ok(Node::Constant(constant));
             }
             if name == "dyn" {
-                return args.pop().ok_or_else(String::new);
+                return args.pop().ok_or(PlanError::Malformed);
             }
         }
         let search = match (searching(name), args.get(1)) {
             (Some(search), Some(Node::Constant(Constant::Literal(Literal::String(text))))) => {
-                let pattern = Pattern::new(text).map_err(|why| format!("error parsing regexp: {why}"))?;
+                let pattern = Pattern::new(text)?;
                 Some((search, pattern))
             }
             _ => None,
@@ -426,7 +444,7 @@ impl<'c> Planner<'c> {
         self.scopes.iter().any(|(name, known)| *known == place && *name == RESULT)
     }
 
-    fn fold(&mut self, fold: &'c syntax::Fold) -> Planned {
+    fn fold(&mut self, fold: &'c syntax::Fold) -> Result<Node, PlanError> {
         let start = self.node(&fold.start)?;
         let range = self.node(&fold.range)?;
         let before = self.scopes.len();

@@ -1,7 +1,7 @@
 //! Checks literal format strings against their arguments: `'%d'.format(['a'])` always fails.
 
 use crate::faults::Faults;
-use crate::library::{clauses, misfit};
+use crate::library::{FormatError, clauses, misfit};
 use crate::syntax::{Expr, Kind, Literal};
 use crate::types::Type;
 
@@ -13,9 +13,9 @@ struct Wrong {
     why: String,
 }
 
-impl From<String> for Wrong {
-    fn from(why: String) -> Wrong {
-        Wrong { at: None, why }
+impl From<FormatError> for Wrong {
+    fn from(error: FormatError) -> Wrong {
+        Wrong { at: None, why: error.to_string() }
     }
 }
 

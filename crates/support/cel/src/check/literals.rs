@@ -45,7 +45,7 @@ fn look(of: &Expr, formats: bool, checked: &Checked, faults: &mut Faults<'_>) {
 
 fn is_right(function: &str, literal: &Literal) -> bool {
     match (function, literal) {
-        ("duration", Literal::String(text)) => time::parse_duration(text).is_some(),
+        ("duration", Literal::String(text)) => isopod_api::duration::parse_nanos(text).is_ok(),
         ("timestamp", Literal::String(text)) => time::parse_timestamp(text).is_some(),
         ("timestamp", Literal::Int(second)) => time::Time::at(*second, 0, 0).is_some(),
         ("matches", Literal::String(text)) => pattern::is_pattern(text),

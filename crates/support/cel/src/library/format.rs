@@ -23,8 +23,39 @@ pub(crate) struct Clause {
     precision: Option<usize>,
 }
 
+/// Why a format string is invalid.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum FormatError {
+    #[error("unexpected end of string")]
+    UnexpectedEnd,
+    #[error("index {0} out of range")]
+    MissingArgument(usize),
+    #[error("could not parse formatting clause: {0}")]
+    Clause(#[from] ClauseError),
+}
+
+/// Why one clause of a format string is invalid.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ClauseError {
+    #[error("error while parsing precision: could not find end of precision specifier")]
+    UnterminatedPrecision,
+    #[error(
+        "error while parsing precision: error while converting precision to integer: \
+         strconv.Atoi: parsing {0:?}: invalid syntax"
+    )]
+    Precision(String),
+    #[error("unrecognized formatting clause \"{0}\"")]
+    Verb(char),
+}
+
+impl From<FormatError> for Fault {
+    fn from(error: FormatError) -> Fault {
+        Fault::failed(error)
+    }
+}
+
 /// Writes a format out; `write` adds the value of a number. Gives how many values there are places for.
-pub(crate) fn clauses<E: From<String>>(
+pub(crate) fn clauses<E: From<FormatError>>(
     format: &str,
     count: usize,
     out: &mut String,
@@ -41,13 +72,12 @@ pub(crate) fn clauses<E: From<String>>(
             continue;
         }
         if rest.is_empty() {
-            return Err("unexpected end of string".to_owned().into());
+            return Err(FormatError::UnexpectedEnd.into());
         }
         if number >= count {
-            return Err(format!("index {number} out of range").into());
+            return Err(FormatError::MissingArgument(number).into());
         }
-        let (clause, length) =
-            clause(rest).map_err(|why| format!("could not parse formatting clause: {why}"))?;
+        let (clause, length) = clause(rest).map_err(FormatError::Clause)?;
         write(number, clause, out)?;
         number += 1;
         rest = &rest[length..];
@@ -57,24 +87,23 @@ pub(crate) fn clauses<E: From<String>>(
 }
 
 /// Reads a clause behind its `%`, and says how long it is.
-fn clause(text: &str) -> Result<(Clause, usize), String> {
+fn clause(text: &str) -> Result<(Clause, usize), ClauseError> {
     let mut rest = text;
     let mut precision = None;
     if let Some(after) = text.strip_prefix('.') {
         let digits = after.bytes().take_while(u8::is_ascii_digit).count();
         rest = &after[digits..];
         if rest.is_empty() {
-            return Err("error while parsing precision: could not find end of precision specifier".to_owned());
+            return Err(ClauseError::UnterminatedPrecision);
         }
-        let number = after[..digits].parse::<usize>().map_err(|_| {
-            let why = format!("strconv.Atoi: parsing {:?}: invalid syntax", &after[..digits]);
-            format!("error while parsing precision: error while converting precision to integer: {why}")
-        })?;
+        let number = after[..digits]
+            .parse::<usize>()
+            .map_err(|_| ClauseError::Precision(after[..digits].to_owned()))?;
         precision = Some(number.min(PRECISION_MAX));
     }
     let verb = rest.chars().next().unwrap_or(' ');
     if !"sdfebxXo".contains(verb) {
-        return Err(format!("unrecognized formatting clause \"{verb}\""));
+        return Err(ClauseError::Verb(verb));
     }
     Ok((Clause { verb, precision }, text.len() - rest.len() + 1))
 }

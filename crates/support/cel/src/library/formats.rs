@@ -58,7 +58,11 @@ static FORMATS: [NamedFormat; 13] = [
         pattern: 30,
     },
     NamedFormat { name: "labelValue", check: names::is_label_value, pattern: 40 },
-    NamedFormat { name: "uri", check: |text| url::check(text).err().into_iter().collect(), pattern: 1_103 },
+    NamedFormat {
+        name: "uri",
+        check: |text| url::check(text).err().iter().map(ToString::to_string).collect(),
+        pattern: 1_103,
+    },
     NamedFormat {
         name: "uuid",
         check: |text| unless(is_uuid(text), "does not match the UUID format"),

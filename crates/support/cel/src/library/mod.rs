@@ -19,10 +19,11 @@ mod url;
 
 pub(crate) use authorizer::{answer, asked};
 pub(crate) use declared::{FUNCTIONS, Overload};
-pub(crate) use format::{Clause, clauses, misfit};
+pub(crate) use format::{Clause, FormatError, clauses, misfit};
 pub(crate) use native::Native;
 pub(crate) use opaque::LibraryData;
 pub use opaque::LibraryValue;
+pub use semver::SemverError;
 pub(crate) use strings::{Searching, searching};
 
 /// The function of a name, whatever overload is meant: that shows by its arguments.

@@ -15,32 +15,32 @@ pub(super) fn native(name: &str) -> Option<Native> {
         "isIP" => |_, args| Ok(Value::Bool(address(text(&args[0])?).is_ok())),
         "ip.isCanonical" => |_, args| {
             let text = text(&args[0])?;
-            Ok(Value::Bool(address(text).map_err(Fault::new)?.to_string() == text))
+            Ok(Value::Bool(address(text).map_err(Fault::failed)?.to_string() == text))
         },
-        "family" => |_, args| Ok(Value::Int(if held(&args[0])?.is_ipv4() { 4 } else { 6 })),
-        "isUnspecified" => |_, args| Ok(Value::Bool(held(&args[0])?.is_unspecified())),
-        "isLoopback" => |_, args| Ok(Value::Bool(held(&args[0])?.is_loopback())),
-        "isLinkLocalMulticast" => |_, args| Ok(Value::Bool(is_link_local_multicast(held(&args[0])?))),
-        "isLinkLocalUnicast" => |_, args| Ok(Value::Bool(is_link_local(held(&args[0])?))),
-        "isGlobalUnicast" => |_, args| Ok(Value::Bool(is_global(held(&args[0])?))),
-        "cidr" => |_, args| network(text(&args[0])?).map(thing).map_err(Fault::new),
+        "family" => |_, args| Ok(Value::Int(if as_ip(&args[0])?.is_ipv4() { 4 } else { 6 })),
+        "isUnspecified" => |_, args| Ok(Value::Bool(as_ip(&args[0])?.is_unspecified())),
+        "isLoopback" => |_, args| Ok(Value::Bool(as_ip(&args[0])?.is_loopback())),
+        "isLinkLocalMulticast" => |_, args| Ok(Value::Bool(is_link_local_multicast(as_ip(&args[0])?))),
+        "isLinkLocalUnicast" => |_, args| Ok(Value::Bool(is_link_local(as_ip(&args[0])?))),
+        "isGlobalUnicast" => |_, args| Ok(Value::Bool(is_global(as_ip(&args[0])?))),
+        "cidr" => |_, args| network(text(&args[0])?).map(cidr).map_err(Fault::failed),
         "isCIDR" => |_, args| Ok(Value::Bool(network(text(&args[0])?).is_ok())),
         "containsIP" => contains_ip,
         "containsCIDR" => contains_cidr,
         "prefixLength" => |_, args| Ok(Value::Int(i64::from(prefix(&args[0])?.1))),
         "masked" => |_, args| {
             let (ip, bits) = prefix(&args[0])?;
-            Ok(thing((masked(ip, bits), bits)))
+            Ok(cidr((masked(ip, bits), bits)))
         },
         _ => return None,
     })
 }
 
-fn thing<'v>((ip, bits): (IpAddr, u8)) -> Value<'v> {
+fn cidr<'v>((ip, bits): (IpAddr, u8)) -> Value<'v> {
     Value::LibraryValue(LibraryValue(LibraryData::Cidr(ip, bits)))
 }
 
-fn held(value: &Value<'_>) -> Result<IpAddr, Fault> {
+fn as_ip(value: &Value<'_>) -> Result<IpAddr, Fault> {
     match value {
         Value::LibraryValue(LibraryValue(LibraryData::Ip(ip))) => Ok(*ip),
         _ => Err(Fault::overload()),
@@ -54,27 +54,54 @@ fn prefix(value: &Value<'_>) -> Result<(IpAddr, u8), Fault> {
     }
 }
 
-fn address(text: &str) -> Result<IpAddr, String> {
-    let plain = text.split_once('%').filter(|(ip, _)| ip.parse::<Ipv6Addr>().is_ok());
-    if plain.is_some() {
-        return Err(format!("IP address {text:?} with zone value is not allowed"));
+/// Why a string is not an IP address that CEL accepts.
+#[derive(Debug, thiserror::Error)]
+enum AddressError {
+    #[error("IP address {0:?} with zone value is not allowed")]
+    Zone(String),
+    #[error("IPv4-mapped IPv6 address {0:?} is not allowed")]
+    Ipv4Mapped(String),
+    #[error("IP Address {0:?} parse error during conversion from string: ParseAddr({0:?}): {why}", why = syntax_error(.0))]
+    Syntax(String),
+}
+
+const CIDR_ERROR: &str = "network address parse error during conversion from string";
+
+/// Why a string is not a CIDR that CEL accepts.
+#[derive(Debug, thiserror::Error)]
+enum CidrError {
+    #[error("{prefix}: {prefix}: netip.ParsePrefix({text:?}): {cause}", prefix = CIDR_ERROR)]
+    Syntax { text: String, cause: PrefixError },
+    #[error("{prefix}: IPv4-mapped IPv6 address {0:?} is not allowed", prefix = CIDR_ERROR)]
+    Ipv4Mapped(String),
+}
+
+/// The errors of Go's `netip.ParsePrefix`.
+#[derive(Debug, thiserror::Error)]
+enum PrefixError {
+    #[error("no '/'")]
+    NoSlash,
+    #[error("ParseAddr({0:?}): unable to parse IP")]
+    Address(String),
+    #[error("bad bits after slash: {0:?}")]
+    Bits(String),
+    #[error("prefix length out of range")]
+    OutOfRange,
+}
+
+fn address(text: &str) -> Result<IpAddr, AddressError> {
+    if text.split_once('%').is_some_and(|(ip, _)| ip.parse::<Ipv6Addr>().is_ok()) {
+        return Err(AddressError::Zone(text.to_owned()));
     }
     match text.parse() {
-        Ok(IpAddr::V6(ip)) if ip.to_ipv4_mapped().is_some() => {
-            Err(format!("IPv4-mapped IPv6 address {text:?} is not allowed"))
-        }
+        Ok(IpAddr::V6(ip)) if ip.to_ipv4_mapped().is_some() => Err(AddressError::Ipv4Mapped(text.to_owned())),
         Ok(ip) => Ok(ip),
-        Err(_) => {
-            let why = why(text);
-            Err(format!(
-                "IP Address {text:?} parse error during conversion from string: ParseAddr({text:?}): {why}"
-            ))
-        }
+        Err(_) => Err(AddressError::Syntax(text.to_owned())),
     }
 }
 
 /// Why a text is no address, in the words of Go's `netip` for the older kind.
-fn why(text: &str) -> String {
+fn syntax_error(text: &str) -> String {
     if !text.contains('.') || text.contains(':') {
         return "unable to parse IP".to_owned();
     }
@@ -101,32 +128,24 @@ fn why(text: &str) -> String {
     "IPv4 address too short".to_owned()
 }
 
-fn network(text: &str) -> Result<(IpAddr, u8), String> {
-    let why = |why: &str| {
-        let error = "network address parse error during conversion from string";
-        format!("{error}: {error}: netip.ParsePrefix({text:?}): {why}")
-    };
-    let (ip, bits) = text.rsplit_once('/').ok_or_else(|| why("no '/'"))?;
-    let address: IpAddr = ip.parse().map_err(|_| why(&format!("ParseAddr({ip:?}): unable to parse IP")))?;
+fn network(text: &str) -> Result<(IpAddr, u8), CidrError> {
+    let syntax = |cause| CidrError::Syntax { text: text.to_owned(), cause };
+    let (ip, bits) = text.rsplit_once('/').ok_or_else(|| syntax(PrefixError::NoSlash))?;
+    let address: IpAddr = ip.parse().map_err(|_| syntax(PrefixError::Address(ip.to_owned())))?;
     if matches!(address, IpAddr::V6(ip) if ip.to_ipv4_mapped().is_some()) {
-        return Err(format!(
-            "network address parse error during conversion from string: IPv4-mapped IPv6 address {text:?} is not allowed"
-        ));
+        return Err(CidrError::Ipv4Mapped(text.to_owned()));
     }
     let is_plain = !bits.starts_with(['+', '0']) || bits == "0";
-    let length = bits
-        .parse::<u8>()
-        .ok()
-        .filter(|_| is_plain)
-        .ok_or_else(|| why(&format!("bad bits after slash: {bits:?}")))?;
+    let length = bits.parse::<u8>().ok().filter(|_| is_plain);
+    let length = length.ok_or_else(|| syntax(PrefixError::Bits(bits.to_owned())))?;
     let most = if address.is_ipv4() { 32 } else { 128 };
-    if length > most { Err(why("prefix length out of range")) } else { Ok((address, length)) }
+    if length > most { Err(syntax(PrefixError::OutOfRange)) } else { Ok((address, length)) }
 }
 
 fn ip<'v>(_: &mut Work, args: &mut [Value<'v>]) -> Outcome<'v> {
     let ip = match &args[0] {
         Value::LibraryValue(LibraryValue(LibraryData::Cidr(ip, _))) => *ip,
-        other => address(text(other)?).map_err(Fault::new)?,
+        other => address(text(other)?).map_err(Fault::failed)?,
     };
     Ok(Value::LibraryValue(LibraryValue(LibraryData::Ip(ip))))
 }
@@ -147,8 +166,8 @@ fn masked(ip: IpAddr, bits: u8) -> IpAddr {
 fn contains_ip<'v>(_: &mut Work, args: &mut [Value<'v>]) -> Outcome<'v> {
     let (network, bits) = prefix(&args[0])?;
     let ip = match args[1].as_str() {
-        Some(text) => address(text).map_err(Fault::new)?,
-        None => held(&args[1])?,
+        Some(text) => address(text).map_err(Fault::failed)?,
+        None => as_ip(&args[1])?,
     };
     Ok(Value::Bool(ip.is_ipv4() == network.is_ipv4() && masked(ip, bits) == masked(network, bits)))
 }
@@ -156,7 +175,7 @@ fn contains_ip<'v>(_: &mut Work, args: &mut [Value<'v>]) -> Outcome<'v> {
 fn contains_cidr<'v>(_: &mut Work, args: &mut [Value<'v>]) -> Outcome<'v> {
     let (outer, bits) = prefix(&args[0])?;
     let (inner, inner_bits) = match args[1].as_str() {
-        Some(text) => network(text).map_err(Fault::new)?,
+        Some(text) => network(text).map_err(Fault::failed)?,
         None => prefix(&args[1])?,
     };
     let holds = inner.is_ipv4() == outer.is_ipv4()

@@ -8,7 +8,7 @@ use isopod_api::quantity::Quantity;
 use crate::authorization::{Asked, Check, Decision};
 use crate::types::Opaque;
 
-use super::semver::Semver;
+use super::semver::{Semver, SemverError};
 use super::url::Url;
 
 /// An opaque value of a library type, such as a URL or a quantity.
@@ -47,7 +47,7 @@ impl LibraryValue {
         LibraryValue(LibraryData::Quantity(quantity.into()))
     }
 
-    pub(crate) fn version(text: &str) -> Result<LibraryValue, String> {
+    pub(crate) fn version(text: &str) -> Result<LibraryValue, SemverError> {
         super::semver::parse(text).map(|version| LibraryValue(LibraryData::Semver(version.into())))
     }
 

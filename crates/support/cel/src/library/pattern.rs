@@ -40,11 +40,26 @@ impl std::fmt::Debug for Pattern {
     }
 }
 
+/// Why a regular expression does not compile. The messages are Go's, except for `Other`.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum PatternError {
+    #[error("invalid nested repetition operator: `{0}`")]
+    NestedRepetition(String),
+    #[error("unexpected ): `{0}`")]
+    UnopenedGroup(String),
+    #[error("missing closing ): `{0}`")]
+    UnclosedGroup(String),
+    #[error("missing closing ]: `{0}`")]
+    UnclosedClass(String),
+    #[error("{0}")]
+    Other(String),
+}
+
 impl Pattern {
     /// Compiles an expression, or says why it is none.
-    pub(crate) fn new(text: &str) -> Result<Pattern, String> {
+    pub(crate) fn new(text: &str) -> Result<Pattern, PatternError> {
         if let Some(operators) = stacked(text) {
-            return Err(format!("invalid nested repetition operator: `{operators}`"));
+            return Err(PatternError::NestedRepetition(operators.to_owned()));
         }
         let automaton = dfa::Config::new()
             .cache_capacity(CACHE_BYTES_MAX)
@@ -60,10 +75,10 @@ impl Pattern {
                 cause = next;
             }
             match cause.to_string().lines().last().unwrap_or_default() {
-                "error: unopened group" => format!("unexpected ): `{text}`"),
-                "error: unclosed group" => format!("missing closing ): `{text}`"),
-                "error: unclosed character class" => format!("missing closing ]: `{text}`"),
-                other => other.to_owned(),
+                "error: unopened group" => PatternError::UnopenedGroup(text.to_owned()),
+                "error: unclosed group" => PatternError::UnclosedGroup(text.to_owned()),
+                "error: unclosed character class" => PatternError::UnclosedClass(text.to_owned()),
+                other => PatternError::Other(other.to_owned()),
             }
         })?;
         let regex = Arc::new(regex);
@@ -264,7 +279,7 @@ mod tests {
             ("a**", "invalid nested repetition operator: `**`"),
             ("a{2}??+", "invalid nested repetition operator: `{2}??`"),
         ] {
-            assert_eq!(Pattern::new(pattern).map(|_| ()), Err(why.to_owned()));
+            assert_eq!(Pattern::new(pattern).expect_err(pattern).to_string(), why);
         }
         assert!(Pattern::new(&format!("{}x{}", "(".repeat(10), "{1000})".repeat(10))).is_err(), "too large");
     }

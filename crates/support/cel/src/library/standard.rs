@@ -8,7 +8,7 @@ use crate::value::{Entries, Fault, Items, List, Map, Outcome, Text, Value, decim
 use crate::work::Work;
 
 use super::Native;
-use super::time::{Time, duration_text, parse_duration, parse_timestamp};
+use super::time::{Time, duration_text, parse_timestamp};
 
 pub(super) fn native(name: &str) -> Option<Native> {
     Some(match name {
@@ -309,7 +309,9 @@ fn convert<'v>(value: &Value<'v>, to: &str) -> Outcome<'v> {
             Some(Value::Uint(fits.then_some(*number as u64).ok_or_else(unsigned_overflow)?))
         }
         ("uint", Value::String(text)) if !text.starts_with('+') => text.parse().ok().map(Value::Uint),
-        ("google.protobuf.Duration", Value::String(text)) => parse_duration(text).map(Value::Duration),
+        ("google.protobuf.Duration", Value::String(text)) => {
+            isopod_api::duration::parse_nanos(text).ok().map(Value::Duration)
+        }
         ("google.protobuf.Duration", Value::Int(nanos)) => Some(Value::Duration(*nanos)),
         ("google.protobuf.Timestamp", Value::String(text)) => parse_timestamp(text).map(Value::Timestamp),
         ("google.protobuf.Timestamp", Value::Int(second)) => {

@@ -4,6 +4,7 @@
 
 use std::fmt::Write as _;
 
+use isopod_api::duration::parse_nanos;
 use jiff::tz::TimeZone;
 
 pub(crate) const SECOND: i64 = 1_000_000_000;
@@ -166,58 +167,9 @@ pub(crate) fn parse_timestamp(text: &str) -> Option<Time> {
     Time::at(date.second + hour * 3600 + minute * 60 + second - offset, nano as i32, offset as i32)
 }
 
-/// A duration as Go writes it, in nanoseconds: `1h30m`, `-1.5s`.
-pub(crate) fn parse_duration(text: &str) -> Option<i64> {
-    let (is_negative, mut rest) = match text.strip_prefix('-') {
-        Some(rest) => (true, rest),
-        None => (false, text.strip_prefix('+').unwrap_or(text)),
-    };
-    if rest == "0" {
-        return Some(0);
-    }
-    let mut total: i128 = 0;
-    if rest.is_empty() {
-        return None;
-    }
-    while !rest.is_empty() {
-        let whole = rest.bytes().take_while(u8::is_ascii_digit).count();
-        let fraction = match rest[whole..].strip_prefix('.') {
-            Some(after) => after.bytes().take_while(u8::is_ascii_digit).count(),
-            None => 0,
-        };
-        let has_dot = rest[whole..].starts_with('.');
-        if whole + fraction == 0 {
-            return None;
-        }
-        let after = &rest[whole + usize::from(has_dot) + fraction..];
-        let unit_length = after.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(after.len());
-        let unit: i128 = match &after[..unit_length] {
-            "ns" => 1,
-            "us" | "µs" | "μs" => 1_000,
-            "ms" => 1_000_000,
-            "s" => 1_000_000_000,
-            "m" => 60_000_000_000,
-            "h" => 3_600_000_000_000,
-            _ => return None,
-        };
-        let number: i128 = if whole == 0 { 0 } else { rest[..whole].parse().ok()? };
-        total = total.checked_add(number.checked_mul(unit)?)?;
-        let kept = fraction.min(18);
-        if kept > 0 {
-            let part: i128 = rest[whole + 1..whole + 1 + kept].parse().ok()?;
-            total += part * unit / 10_i128.pow(kept as u32);
-        }
-        if total > 1 << 63 {
-            return None;
-        }
-        rest = &after[unit_length..];
-    }
-    i64::try_from(if is_negative { -total } else { total }).ok()
-}
-
 /// A duration as the format `duration` of schemas allows it: Go's, or `3 days`.
 pub(crate) fn parse_loose_duration(text: &str) -> Option<i64> {
-    parse_duration(text).or_else(|| {
+    parse_nanos(text).ok().or_else(|| {
         let text = text.to_lowercase();
         let mut rest = text.trim_start_matches(|c: char| !c.is_ascii_digit());
         let mut total: i64 = 0;
@@ -252,12 +204,21 @@ pub(crate) fn duration_text(nanos: i64) -> String {
     format!("{seconds}s")
 }
 
+/// Why a time zone argument is invalid.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ZoneError {
+    #[error("strconv.Atoi: parsing {0:?}: invalid syntax")]
+    Offset(String),
+    #[error("unknown time zone {0}")]
+    Unknown(String),
+}
+
 /// Seconds by which a time zone is ahead of UTC at a time: `01:00`, `-08:00` or a name.
-pub(super) fn offset(zone: &str, at: Time) -> Result<i64, String> {
+pub(super) fn offset(zone: &str, at: Time) -> Result<i64, ZoneError> {
     if let Some((hours, minutes)) = zone.split_once(':') {
         let number = |text: &str| {
             let parsed = text.parse::<i64>().ok().filter(|number| number.abs() <= 24 * 60);
-            parsed.ok_or_else(|| format!("strconv.Atoi: parsing {text:?}: invalid syntax"))
+            parsed.ok_or_else(|| ZoneError::Offset(text.to_owned()))
         };
         let (hours, minutes) = (number(hours)?, number(minutes)?);
         let minutes = if zone.starts_with('-') { hours * 60 - minutes } else { hours * 60 + minutes };
@@ -266,7 +227,7 @@ pub(super) fn offset(zone: &str, at: Time) -> Result<i64, String> {
     if matches!(zone, "" | "UTC") {
         return Ok(0);
     }
-    let found = TimeZone::get(zone).map_err(|_| format!("unknown time zone {zone}"))?;
+    let found = TimeZone::get(zone).map_err(|_| ZoneError::Unknown(zone.to_owned()))?;
     let at = jiff::Timestamp::from_second(at.second).unwrap_or(jiff::Timestamp::MAX);
     Ok(i64::from(found.to_offset(at).seconds()))
 }
@@ -308,7 +269,7 @@ mod tests {
             ("9223372037s", None),
             ("1x", None),
         ] {
-            assert_eq!(parse_duration(text), nanos, "{text}");
+            assert_eq!(parse_nanos(text).ok(), nanos, "{text}");
         }
         assert_eq!(parse_loose_duration("3 days"), Some(3 * DAY * SECOND));
         assert_eq!(duration_text(6_347_000_000_000), "6347s");

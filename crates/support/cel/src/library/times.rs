@@ -26,7 +26,7 @@ pub(super) fn native(name: &str) -> Option<Native> {
 fn part<'v>(args: &mut [Value<'v>], of: fn(&Civil) -> i64) -> Outcome<'v> {
     let Value::Timestamp(time) = args[0] else { return Err(Fault::overload()) };
     let ahead = match args.get(1) {
-        Some(zone) => offset(text(zone)?, time).map_err(Fault::new)?,
+        Some(zone) => offset(text(zone)?, time).map_err(Fault::failed)?,
         None => 0,
     };
     Ok(Value::Int(of(&time.civil(ahead))))

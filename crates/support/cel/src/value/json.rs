@@ -196,15 +196,22 @@ pub(super) fn made(value: &Value<'_>, left: &mut u64) -> Option<Json> {
     })
 }
 
+/// An `Object.…{}` whose type name is not the path of the field that it is assigned to.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "unexpected type name {found:?}, expected {expected:?}, which matches field name path from root Object type"
+)]
+pub struct TypeNameMismatch {
+    found: String,
+    expected: String,
+}
+
 /// Whether objects are named after the fields that they are in, from `Object` on.
-pub(super) fn check_names(value: &Value<'_>, way: &str) -> Result<(), String> {
+pub(super) fn check_names(value: &Value<'_>, way: &str) -> Result<(), TypeNameMismatch> {
     match value {
         Value::Object(object) if &*object.name != "JSONPatch" => {
             if *object.name != *way {
-                return Err(format!(
-                    "unexpected type name {:?}, expected {way:?}, which matches field name path from root Object type",
-                    &*object.name
-                ));
+                return Err(TypeNameMismatch { found: object.name.to_string(), expected: way.to_owned() });
             }
             object.fields.iter().try_for_each(|(name, field)| check_names(field, &format!("{way}.{name}")))
         }

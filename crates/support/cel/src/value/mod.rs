@@ -17,6 +17,7 @@ use crate::library::{LibraryValue, time::Time};
 use crate::schema::Schema;
 
 pub(crate) use compare::{equal, identity, order};
+pub use json::TypeNameMismatch;
 pub(crate) use text::{decimal, shown};
 
 /// Bytes that a value takes, apart from what it points to.
@@ -71,6 +72,11 @@ pub(crate) type Outcome<'v> = Result<Value<'v>, Fault>;
 impl Fault {
     pub(crate) fn new(message: impl Into<String>) -> Fault {
         Fault(EvaluationError::Failed(message.into()).into())
+    }
+
+    /// A failure with the message of `error`.
+    pub(crate) fn failed(error: impl fmt::Display) -> Fault {
+        Fault::new(error.to_string())
     }
 
     /// The function does not take such values.
@@ -396,7 +402,7 @@ impl<'v> Value<'v> {
     ///
     /// # Errors
     /// Upstream's message for the mismatch.
-    pub fn check_names(&self) -> Result<(), String> {
+    pub fn check_names(&self) -> Result<(), TypeNameMismatch> {
         json::check_names(self, "Object")
     }
 

@@ -10,6 +10,7 @@ use super::Native;
 use super::opaque::{LibraryData, LibraryValue};
 use super::standard::{text, truth};
 
+pub use version::SemverError;
 use version::normalized;
 pub(crate) use version::{Semver, parse};
 
@@ -18,7 +19,7 @@ pub(super) fn native(name: &str) -> Option<Native> {
         "semver" => |work, args| {
             // Each part of it may be a character long.
             work.hold(args[0].length() * 24)?;
-            let version = parsed(args)?.map_err(Fault::new)?;
+            let version = parsed(args)?.map_err(Fault::failed)?;
             Ok(Value::LibraryValue(LibraryValue(LibraryData::Semver(version.into()))))
         },
         "isSemver" => |_, args| Ok(Value::Bool(parsed(args)?.is_ok())),
@@ -29,7 +30,7 @@ pub(super) fn native(name: &str) -> Option<Native> {
     })
 }
 
-fn parsed(args: &[Value<'_>]) -> Result<Result<Semver, String>, Fault> {
+fn parsed(args: &[Value<'_>]) -> Result<Result<Semver, SemverError>, Fault> {
     let text = text(&args[0])?;
     Ok(match args.get(1).map(truth).transpose()? {
         Some(true) => normalized(text).and_then(|text| parse(&text)),

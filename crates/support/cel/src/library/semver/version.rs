@@ -13,8 +13,36 @@ pub(crate) struct Semver {
     build: Box<str>,
 }
 
+/// Why a string is not a semantic version, with the messages of `blang/semver`.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum SemverError {
+    #[error("Version string empty")]
+    Empty,
+    #[error("No Major.Minor.Patch elements found")]
+    MissingNumbers,
+    #[error("short version cannot contain PreRelease/Build meta data")]
+    ShortWithMetadata,
+    #[error("Invalid character(s) found in {name} number {part:?}")]
+    InvalidNumber { name: &'static str, part: String },
+    #[error("{} number must not contain leading zeroes {part:?}", titled(.name))]
+    LeadingZeroes { name: &'static str, part: String },
+    #[error("strconv.ParseUint: parsing {0:?}: value out of range")]
+    OutOfRange(String),
+    #[error("Prerelease is empty")]
+    EmptyPrerelease,
+    #[error("Numeric PreRelease version must not contain leading zeroes {0:?}")]
+    PrereleaseLeadingZeroes(String),
+    #[error("Invalid character(s) found in prerelease {0:?}")]
+    InvalidPrerelease(String),
+    #[error("Build meta data is empty")]
+    EmptyBuild,
+    #[error("Invalid character(s) found in build meta data {0:?}")]
+    InvalidBuild(String),
+}
+
 /// A version without the leading `v` and zeros, and with all three numbers.
-pub(super) fn normalized(text: &str) -> Result<String, String> {
+pub(super) fn normalized(text: &str) -> Result<String, SemverError> {
     let text = text.strip_prefix('v').unwrap_or(text);
     let mut parts: Vec<String> = text.splitn(3, '.').map(str::to_owned).collect();
     for part in parts.iter_mut().filter(|part| part.len() > 1) {
@@ -23,19 +51,19 @@ pub(super) fn normalized(text: &str) -> Result<String, String> {
         *part = format!("{zero}{plain}");
     }
     if parts.len() < 3 && parts.last().is_some_and(|last| last.contains(['+', '-'])) {
-        return Err("short version cannot contain PreRelease/Build meta data".to_owned());
+        return Err(SemverError::ShortWithMetadata);
     }
     parts.resize(3, "0".to_owned());
     Ok(parts.join("."))
 }
 
-pub(crate) fn parse(text: &str) -> Result<Semver, String> {
+pub(crate) fn parse(text: &str) -> Result<Semver, SemverError> {
     if text.is_empty() {
-        return Err("Version string empty".to_owned());
+        return Err(SemverError::Empty);
     }
     let parts: Vec<&str> = text.splitn(3, '.').collect();
     let [major, minor, rest] = parts[..] else {
-        return Err("No Major.Minor.Patch elements found".to_owned());
+        return Err(SemverError::MissingNumbers);
     };
     let (rest, build) = match rest.split_once('+') {
         Some((rest, build)) => (rest, Some(build)),
@@ -50,34 +78,33 @@ pub(crate) fn parse(text: &str) -> Result<Semver, String> {
         numbers.iter_mut().zip([major, minor, patch]).zip(["major", "minor", "patch"])
     {
         if part.is_empty() || !part.bytes().all(|byte| byte.is_ascii_digit()) {
-            return Err(format!("Invalid character(s) found in {name} number {part:?}"));
+            return Err(SemverError::InvalidNumber { name, part: part.to_owned() });
         }
         if part.len() > 1 && part.starts_with('0') {
-            return Err(format!("{} number must not contain leading zeroes {part:?}", titled(name)));
+            return Err(SemverError::LeadingZeroes { name, part: part.to_owned() });
         }
-        *number =
-            part.parse().map_err(|_| format!("strconv.ParseUint: parsing {part:?}: value out of range"))?;
+        *number = part.parse().map_err(|_| SemverError::OutOfRange(part.to_owned()))?;
     }
     let is_word = |part: &str| part.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
     let pre: Vec<&str> = pre.map(|pre| pre.split('.').collect()).unwrap_or_default();
-    for part in &pre {
+    for &part in &pre {
         if part.is_empty() {
-            return Err("Prerelease is empty".to_owned());
+            return Err(SemverError::EmptyPrerelease);
         }
         let is_number = part.bytes().all(|byte| byte.is_ascii_digit());
         if is_number && part.len() > 1 && part.starts_with('0') {
-            return Err(format!("Numeric PreRelease version must not contain leading zeroes {part:?}"));
+            return Err(SemverError::PrereleaseLeadingZeroes(part.to_owned()));
         }
         if !is_word(part) {
-            return Err(format!("Invalid character(s) found in prerelease {part:?}"));
+            return Err(SemverError::InvalidPrerelease(part.to_owned()));
         }
     }
     for part in build.iter().flat_map(|build| build.split('.')) {
         if part.is_empty() {
-            return Err("Build meta data is empty".to_owned());
+            return Err(SemverError::EmptyBuild);
         }
         if !is_word(part) {
-            return Err(format!("Invalid character(s) found in build meta data {part:?}"));
+            return Err(SemverError::InvalidBuild(part.to_owned()));
         }
     }
     let pre = pre.into_iter().map(Into::into).collect();

@@ -28,13 +28,13 @@ pub(super) fn native(name: &str) -> Option<Native> {
             work.effort(text.len() as u64 * 8)?;
             Ok(Value::Bool(check(text).is_ok()))
         },
-        "getScheme" => |_, args| Ok(Value::text(held(args)?.scheme.as_str())),
-        "getHost" => |_, args| Ok(Value::text(held(args)?.host.as_str())),
-        "getHostname" => |_, args| Ok(Value::text(split_port(&held(args)?.host).0)),
-        "getPort" => |_, args| Ok(Value::text(split_port(&held(args)?.host).1)),
-        "getEscapedPath" => |_, args| Ok(Value::text(held(args)?.path.as_str())),
+        "getScheme" => |_, args| Ok(Value::text(as_url(args)?.scheme.as_str())),
+        "getHost" => |_, args| Ok(Value::text(as_url(args)?.host.as_str())),
+        "getHostname" => |_, args| Ok(Value::text(split_port(&as_url(args)?.host).0)),
+        "getPort" => |_, args| Ok(Value::text(split_port(&as_url(args)?.host).1)),
+        "getEscapedPath" => |_, args| Ok(Value::text(as_url(args)?.path.as_str())),
         "getQuery" => |work, args| {
-            let query = &held(args)?.query;
+            let query = &as_url(args)?.query;
             work.hold(query.len() as u64 * 64)?;
             Ok(parameters(query))
         },
@@ -42,7 +42,7 @@ pub(super) fn native(name: &str) -> Option<Native> {
     })
 }
 
-fn held<'a>(args: &'a [Value<'_>]) -> Result<&'a Url, Fault> {
+fn as_url<'a>(args: &'a [Value<'_>]) -> Result<&'a Url, Fault> {
     match &args[0] {
         Value::LibraryValue(LibraryValue(LibraryData::Url(url))) => Ok(url),
         _ => Err(Fault::overload()),
@@ -86,9 +86,10 @@ mod tests {
             ("http://a b/", "invalid character \" \" in host name"),
             ("http://[::1", "missing ']' in host"),
             ("/%zz", "invalid URL escape \"%zz\""),
+            ("/%4", "invalid URL escape \"%4\""),
             ("http://a%41", "invalid URL escape \"%41\""),
         ] {
-            assert_eq!(check(text), Err(format!("parse {text:?}: {why}")));
+            assert_eq!(check(text).expect_err(text).to_string(), format!("parse {text:?}: {why}"));
         }
         for text in ["/", "*", "http://", "mailto:a@b", "https://a.example:8080/%20?q"] {
             assert_eq!(check(text), Ok(()), "{text}");

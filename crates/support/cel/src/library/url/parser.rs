@@ -2,7 +2,23 @@
 //!
 //! Matches Go's `net/url`, whose errors users see.
 
-use std::fmt::Write as _;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+
+/// The characters that Go escapes in a path.
+const PATH_ESCAPES: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'_')
+    .remove(b'.')
+    .remove(b'~')
+    .remove(b'$')
+    .remove(b'&')
+    .remove(b'+')
+    .remove(b',')
+    .remove(b'/')
+    .remove(b':')
+    .remove(b';')
+    .remove(b'=')
+    .remove(b'@');
 
 /// A URL that was read.
 #[derive(Debug, Default)]
@@ -15,12 +31,43 @@ pub(crate) struct Url {
     pub(super) query: String,
 }
 
+/// A string that is not a valid URL.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("parse {url:?}: {cause}")]
+pub(crate) struct UrlError {
+    url: String,
+    cause: SyntaxError,
+}
+
+/// What is invalid in a URL.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(super) enum SyntaxError {
+    #[error("net/url: invalid control character in URL")]
+    ControlCharacter,
+    #[error("empty url")]
+    Empty,
+    #[error("invalid URI for request")]
+    NotRequestUri,
+    #[error("missing protocol scheme")]
+    MissingScheme,
+    #[error("net/url: invalid userinfo")]
+    Userinfo,
+    #[error("missing ']' in host")]
+    UnclosedBracket,
+    #[error("invalid port {0:?} after host")]
+    Port(String),
+    #[error("invalid character {:?} in host name", .0.to_string())]
+    HostCharacter(char),
+    #[error("invalid URL escape {0:?}")]
+    Escape(String),
+}
+
 /// Whether a text is an absolute URL or a path, as requests have them.
-pub(crate) fn check(text: &str) -> Result<(), String> {
+pub(crate) fn check(text: &str) -> Result<(), UrlError> {
     parse(text, true).map(|_| ())
 }
 
-pub(super) fn parse(text: &str, is_request: bool) -> Result<Url, String> {
+pub(super) fn parse(text: &str, is_request: bool) -> Result<Url, UrlError> {
     let (whole, fragment) = match text.split_once('#') {
         Some((whole, fragment)) if !is_request => (whole, fragment),
         _ => (text, ""),
@@ -29,15 +76,15 @@ pub(super) fn parse(text: &str, is_request: bool) -> Result<Url, String> {
         unescape(fragment)?;
         Ok(Url { written: text.into(), ..url })
     });
-    url.map_err(|why| format!("parse {text:?}: {why}"))
+    url.map_err(|cause| UrlError { url: text.to_owned(), cause })
 }
 
-fn parts(text: &str, is_request: bool) -> Result<Url, String> {
+fn parts(text: &str, is_request: bool) -> Result<Url, SyntaxError> {
     if text.bytes().any(|byte| byte < b' ' || byte == 0x7f) {
-        return Err("net/url: invalid control character in URL".to_owned());
+        return Err(SyntaxError::ControlCharacter);
     }
     if text.is_empty() && is_request {
-        return Err("empty url".to_owned());
+        return Err(SyntaxError::Empty);
     }
     let (scheme, rest) = scheme(text)?;
     let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
@@ -47,7 +94,7 @@ fn parts(text: &str, is_request: bool) -> Result<Url, String> {
             return Ok(url);
         }
         if is_request {
-            return Err("invalid URI for request".to_owned());
+            return Err(SyntaxError::NotRequestUri);
         }
     }
     let has_host = !scheme.is_empty() || !is_request && !rest.starts_with("///");
@@ -61,14 +108,15 @@ fn parts(text: &str, is_request: bool) -> Result<Url, String> {
     };
     let plain = unescape(path)?;
     let is_escaped = path.bytes().all(|byte| is_unreserved(byte) || b"!$&'()*+,;=:@/[]%".contains(&byte));
-    url.path = if is_escaped { path.to_owned() } else { escape(&plain) };
+    url.path =
+        if is_escaped { path.to_owned() } else { utf8_percent_encode(&plain, PATH_ESCAPES).to_string() };
     Ok(url)
 }
 
-fn scheme(text: &str) -> Result<(&str, &str), String> {
+fn scheme(text: &str) -> Result<(&str, &str), SyntaxError> {
     let end = text.bytes().position(|byte| !byte.is_ascii_alphanumeric() && !b"+-.".contains(&byte));
     match end {
-        Some(0) if text.starts_with(':') => Err("missing protocol scheme".to_owned()),
+        Some(0) if text.starts_with(':') => Err(SyntaxError::MissingScheme),
         Some(end)
             if text[end..].starts_with(':')
                 && text.starts_with(|first: char| first.is_ascii_alphabetic()) =>
@@ -83,33 +131,33 @@ fn is_port(text: &str) -> bool {
     text.strip_prefix(':').map_or(text.is_empty(), |port| port.bytes().all(|byte| byte.is_ascii_digit()))
 }
 
-fn host(authority: &str) -> Result<String, String> {
+fn host(authority: &str) -> Result<String, SyntaxError> {
     let (user, host) =
         authority.rsplit_once('@').map_or((None, authority), |(user, host)| (Some(user), host));
     let is_user = |user: &str| {
         user.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._:~!$&'()*+,;=%@".contains(&byte))
     };
     if user.is_some_and(|user| !is_user(user)) {
-        return Err("net/url: invalid userinfo".to_owned());
+        return Err(SyntaxError::Userinfo);
     }
     let port = if host.starts_with('[') {
-        &host[host.rfind(']').ok_or("missing ']' in host")? + 1..]
+        &host[host.rfind(']').ok_or(SyntaxError::UnclosedBracket)? + 1..]
     } else {
         host.rfind(':').map_or("", |colon| &host[colon..])
     };
     if !is_port(port) {
-        return Err(format!("invalid port {port:?} after host"));
+        return Err(SyntaxError::Port(port.to_owned()));
     }
     let allowed = |byte: u8| is_unreserved(byte) || byte >= 0x80 || b"!$&'()*+,;=:[]<>\"%".contains(&byte);
     if let Some(wrong) = host.bytes().find(|byte| !allowed(*byte)) {
-        return Err(format!("invalid character {:?} in host name", char::from(wrong).to_string()));
+        return Err(SyntaxError::HostCharacter(wrong.into()));
     }
     // Only what is no ASCII may be escaped here, and the mark of a zone.
     let mut rest = host;
     while let Some(percent) = rest.find('%') {
         let escaped = &rest.as_bytes()[percent..rest.len().min(percent + 3)];
         if !matches!(escaped, [_, b'8'..=b'9' | b'a'..=b'f' | b'A'..=b'F', _] | b"%25") {
-            return Err(format!("invalid URL escape {:?}", String::from_utf8_lossy(escaped)));
+            return Err(SyntaxError::Escape(String::from_utf8_lossy(escaped).into_owned()));
         }
         rest = &rest[percent + 1..];
     }
@@ -127,40 +175,13 @@ fn is_unreserved(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte)
 }
 
-/// Bytes that are no text any more become marks for that.
-pub(super) fn unescape(text: &str) -> Result<String, String> {
-    if !text.contains('%') {
-        return Ok(text.to_owned());
-    }
-    let bytes = text.as_bytes();
-    let mut plain = Vec::with_capacity(bytes.len());
-    let mut at = 0;
-    while let Some(&byte) = bytes.get(at) {
-        at += 1;
-        if byte != b'%' {
-            plain.push(byte);
-            continue;
-        }
-        let escaped = &bytes[at..bytes.len().min(at + 2)];
-        let digits =
-            std::str::from_utf8(escaped).ok().filter(|digits| digits.len() == 2 && !digits.starts_with('+'));
-        let Some(byte) = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok()) else {
-            return Err(format!("invalid URL escape {:?}", format!("%{}", String::from_utf8_lossy(escaped))));
-        };
-        plain.push(byte);
-        at += 2;
-    }
-    Ok(String::from_utf8_lossy(&plain).into_owned())
-}
-
-fn escape(path: &str) -> String {
-    let mut escaped = String::with_capacity(path.len() + 16);
-    for byte in path.bytes() {
-        if is_unreserved(byte) || b"$&+,/:;=@".contains(&byte) {
-            escaped.push(char::from(byte));
-        } else {
-            let _ = write!(escaped, "%{byte:02X}");
+/// Decodes `%XX` escapes, replacing invalid UTF-8 with U+FFFD. Go rejects a `%` without two hex digits.
+pub(super) fn unescape(text: &str) -> Result<String, SyntaxError> {
+    for (percent, _) in text.match_indices('%') {
+        let escaped = &text.as_bytes()[percent..text.len().min(percent + 3)];
+        if escaped.len() < 3 || !escaped[1..].iter().all(u8::is_ascii_hexdigit) {
+            return Err(SyntaxError::Escape(String::from_utf8_lossy(escaped).into_owned()));
         }
     }
-    escaped
+    Ok(percent_decode_str(text).decode_utf8_lossy().into_owned())
 }
