@@ -136,11 +136,10 @@ fn is_date_time(text: &str) -> bool {
 
 /// Go's durations, as `1h30m`, and Scala's, as `3 days`.
 fn is_duration(text: &str) -> bool {
-    let go = pattern!("^[-+]?(0|(([0-9]+(\\.[0-9]*)?|\\.[0-9]+)(ns|us|µs|μs|ms|s|m|h))+)$");
     let units = pattern!(
         "(?i)[0-9]+\\s*(ns|nano|us|µs|micro|ms|milli|s$|sec|m$|min|h$|hr|hour|d$|day|w$|wk|week|s[^a-z]|m[^a-z]|h[^a-z]|d[^a-z]|w[^a-z])"
     );
-    go.is_match(text) || units.is_match(text)
+    isopod_api::duration::parse_nanos(text).is_ok() || units.is_match(text)
 }
 
 fn is_email(text: &str) -> bool {

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use isopod_api::object::child_mut;
 use isopod_api::{Value, json};
 
-use crate::definition::{api_approval, is_condition_true, list, text};
+use crate::definition::{ApprovalError, api_approval, is_condition_true, list, text};
 
 /// Names that other definitions of a group hold.
 #[derive(Debug, Default)]
@@ -86,15 +86,13 @@ pub fn settle(definition: &Value, taken: &Taken<'_>, now: &Value) -> Option<Valu
         set_condition(&mut new, &("Established", status, reason, message.to_owned()), now);
     }
     if let Some(approval) = api_approval(definition) {
-        let said = definition.pointer("/metadata/annotations/api-approved.kubernetes.io");
-        let missing = said.and_then(Value::as_str).is_none_or(str::is_empty);
         let (status, reason, message) = match approval {
             Ok(said) if said.starts_with("unapproved") => {
                 ("False", "UnapprovedAnnotation", format!("not approved: {said:?}"))
             }
             Ok(said) => ("True", "ApprovedAnnotation", format!("approved in {said}")),
-            Err(why) if missing => ("False", "MissingAnnotation", why),
-            Err(why) => ("False", "InvalidAnnotation", why),
+            Err(why @ ApprovalError::Missing) => ("False", "MissingAnnotation", why.to_string()),
+            Err(why @ ApprovalError::Invalid) => ("False", "InvalidAnnotation", why.to_string()),
         };
         set_condition(&mut new, &("KubernetesAPIApprovalPolicyConformant", status, reason, message), now);
     }

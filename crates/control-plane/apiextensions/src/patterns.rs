@@ -11,13 +11,23 @@ use regex::{Regex, RegexBuilder};
 /// Most bytes that a compiled expression may take: some short ones would take gigabytes.
 const PATTERN_BYTES_MAX: usize = 10 << 20;
 
+/// A pattern that does not compile.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", last_line(.0))]
+pub struct PatternError(#[from] regex::Error);
+
+/// The cause of a syntax error, without the lines that point into the translated pattern.
+fn last_line(error: &regex::Error) -> String {
+    error.to_string().lines().last().unwrap_or_default().to_owned()
+}
+
 /// An expression that is compiled when the first value meets it: real definitions have hundreds, most of which never see
 /// one.
 #[derive(Debug)]
 pub struct Pattern {
     /// The source of the pattern.
     pub text: Box<str>,
-    compiled: OnceLock<Result<Regex, String>>,
+    compiled: OnceLock<Result<Regex, PatternError>>,
 }
 
 impl PartialEq for Pattern {
@@ -32,17 +42,15 @@ impl Pattern {
     }
 
     /// The compiled regular expression, or the compile error.
-    pub fn regex(&self) -> Result<&Regex, &str> {
-        let compiled = self.compiled.get_or_init(|| compile(&self.text));
-        compiled.as_ref().map_err(String::as_str)
+    pub fn regex(&self) -> Result<&Regex, &PatternError> {
+        self.compiled.get_or_init(|| compile(&self.text)).as_ref()
     }
 }
 
 /// Compiles an expression, or says why it is none.
-pub(crate) fn compile(text: &str) -> Result<Regex, String> {
+pub(crate) fn compile(text: &str) -> Result<Regex, PatternError> {
     let mut builder = RegexBuilder::new(&translated(text));
-    let made = builder.size_limit(PATTERN_BYTES_MAX).build();
-    made.map_err(|error| error.to_string().lines().last().unwrap_or_default().to_owned())
+    Ok(builder.size_limit(PATTERN_BYTES_MAX).build()?)
 }
 
 #[cfg(test)]

@@ -288,8 +288,25 @@ fn changes(new: &Value, old: &Value) -> ErrorList {
 /// Annotation by which an API of the community's groups says that it was approved.
 const APPROVED: &str = "api-approved.kubernetes.io";
 
+/// Why the API approval annotation of a CRD is not acceptable.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum ApprovalError {
+    /// The annotation is absent or empty.
+    #[error(
+        "protected groups must have approval annotation \"api-approved.kubernetes.io\", \
+         see https://github.com/kubernetes/enhancements/pull/1111"
+    )]
+    Missing,
+    /// The annotation is neither a URL nor starts with `unapproved`.
+    #[error(
+        "protected groups must have approval annotation \"api-approved.kubernetes.io\" with either a URL or a reason \
+         starting with \"unapproved\", see https://github.com/kubernetes/enhancements/pull/1111"
+    )]
+    Invalid,
+}
+
 /// The API approval annotation of a CRD: `None` if its group needs none, else its value or why it is invalid.
-pub fn api_approval(definition: &Value) -> Option<Result<&str, String>> {
+pub fn api_approval(definition: &Value) -> Option<Result<&str, ApprovalError>> {
     let group = definition.pointer("/spec/group").and_then(Value::as_str).unwrap_or_default();
     let is_protected = |suffix: &str| group == suffix || group.ends_with(&format!(".{suffix}"));
     if !is_protected("k8s.io") && !is_protected("kubernetes.io") {
@@ -303,14 +320,14 @@ pub fn api_approval(definition: &Value) -> Option<Result<&str, String>> {
             && !rest.split('/').next().unwrap_or("").is_empty()
     });
     Some(match said {
-        "" => Err("protected groups must have approval annotation \"api-approved.kubernetes.io\", see https://github.com/kubernetes/enhancements/pull/1111".to_owned()),
+        "" => Err(ApprovalError::Missing),
         _ if said.starts_with("unapproved") || is_url => Ok(said),
-        _ => Err("protected groups must have approval annotation \"api-approved.kubernetes.io\" with either a URL or a reason starting with \"unapproved\", see https://github.com/kubernetes/enhancements/pull/1111".to_owned()),
+        _ => Err(ApprovalError::Invalid),
     })
 }
 
 fn approval(definition: &Value) -> Option<Error> {
-    let why = api_approval(definition)?.err()?;
+    let why = api_approval(definition)?.err()?.to_string();
     let at = Path::new("metadata").child("annotations").key(APPROVED);
     let said =
         definition.pointer("/metadata/annotations").map_or("", |annotations| text(annotations, APPROVED));

@@ -189,12 +189,12 @@ impl Checker<'_> {
         let times = place.most.unwrap_or_else(|| declared.most_times());
         match &compiled.rule {
             Ok(program) => self.cost("estimated rule cost", most(program).saturating_mul(times), &at_rule),
-            Err(why) => self.errors.push(Error::invalid(&at_rule, rule.clone(), why.as_str())),
+            Err(why) => self.errors.push(Error::invalid(&at_rule, rule.clone(), why.to_string())),
         }
         let at_message = at.child("messageExpression");
         match &compiled.message {
             Some(Ok(program)) => self.cost("estimated messageExpression cost", most(program), &at_message),
-            Some(Err(why)) => self.errors.push(Error::invalid(&at_message, rule.clone(), why.as_str())),
+            Some(Err(why)) => self.errors.push(Error::invalid(&at_message, rule.clone(), why.to_string())),
             None => {}
         }
         match (compiled.uses_old(), place.uncorrelatable, part(rule, "optionalOldSelf")) {

@@ -22,13 +22,33 @@ const SELF: &str = "self";
 /// The same value before the change.
 const OLD_SELF: &str = "oldSelf";
 
+/// Why a validation rule or its `messageExpression` is invalid, with upstream's messages.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RuleError {
+    #[error(transparent)]
+    Rule(CompileError),
+    #[error("cel expression must evaluate to a bool")]
+    RuleNotBool,
+    #[error("{}", message_error(.0))]
+    Message(CompileError),
+    #[error("messageExpression must evaluate to a string")]
+    MessageNotString,
+}
+
+fn message_error(error: &CompileError) -> String {
+    match error {
+        CompileError::Expression(_) => format!("messageExpression {error}"),
+        CompileError::Result(why) => why.replacen("program", "messageExpression", 1),
+    }
+}
+
 /// The programs of one rule.
 #[derive(Debug)]
 pub(crate) struct Compiled {
     /// The rule itself, or why there is none.
-    pub(crate) rule: Result<Program, String>,
+    pub(crate) rule: Result<Program, RuleError>,
     /// What gives the message, if it is written so and the rule compiles.
-    pub(crate) message: Option<Result<Program, String>>,
+    pub(crate) message: Option<Result<Program, RuleError>>,
 }
 
 impl Compiled {
@@ -43,16 +63,15 @@ impl Compiled {
         let environment = Environment::new().variable(SELF, ty.clone()).variable(OLD_SELF, old);
         let program = match environment.compile(source, &[]) {
             Ok(program) if *program.result() == Type::Bool => Ok(program),
-            Ok(_) => Err("cel expression must evaluate to a bool".to_owned()),
-            Err(error) => Err(error.to_string()),
+            Ok(_) => Err(RuleError::RuleNotBool),
+            Err(error) => Err(RuleError::Rule(error)),
         };
         let expression = text(rule, "messageExpression");
         let message =
             (program.is_ok() && !expression.is_empty()).then(|| match environment.compile(expression, &[]) {
                 Ok(program) if *program.result() == Type::String => Ok(program),
-                Ok(_) => Err("messageExpression must evaluate to a string".to_owned()),
-                Err(error @ CompileError::Expression(_)) => Err(format!("messageExpression {error}")),
-                Err(CompileError::Result(why)) => Err(why.replacen("program", "messageExpression", 1)),
+                Ok(_) => Err(RuleError::MessageNotString),
+                Err(error) => Err(RuleError::Message(error)),
             });
         Some(Compiled { rule: program, message })
     }
@@ -109,7 +128,7 @@ impl Rules {
             let compiled = Compiled::new(rule, declared)?;
             let uses_old = compiled.uses_old();
             let reads_status = compiled.rule.as_ref().is_ok_and(|program| program.reads(SELF, "status"));
-            let settled = |program: Result<Program, String>| program.map(Program::settled);
+            let settled = |program: Result<Program, RuleError>| program.map(Program::settled);
             let Compiled { rule: program, message } = compiled;
             let field = field_path(text(rule, "fieldPath"), schema).filter(|path| !path.as_str().is_empty());
             Some(Rule {

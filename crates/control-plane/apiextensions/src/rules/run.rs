@@ -235,7 +235,7 @@ impl Run {
                     match message(program, &rule.expression, &given, &mut self.budget) {
                         Ok(message) => message,
                         Err(why) => {
-                            self.errors.push(Error::invalid(&at, ty, why));
+                            self.errors.push(Error::invalid(&at, ty, why.to_string()));
                             return Err(Stop);
                         }
                     }
@@ -280,26 +280,35 @@ impl Run {
     }
 }
 
+/// A `messageExpression` that cost too much, which ends the validation.
+#[derive(Debug, thiserror::Error)]
+enum MessageCostError {
+    #[error(
+        "messageExpression evaluation failed due to running out of cost budget, \
+         no further validation rules will be run"
+    )]
+    Budget,
+    #[error(
+        "no further validation rules will be run due to call cost exceeds limit for messageExpression: {0:?}"
+    )]
+    CallLimit(String),
+}
+
 /// What a `messageExpression` gives; `None` if that is no message. The error ends the validation.
 fn message(
     program: &Program,
     written: &str,
     given: &Given<'_>,
     budget: &mut Budget,
-) -> Result<Option<String>, String> {
+) -> Result<Option<String>, MessageCostError> {
     match program.evaluate(given, budget) {
         Ok(value) => {
             let text = value.as_str().unwrap_or_default().trim();
             let is_message = !text.is_empty() && text.len() <= limits::MESSAGE_BYTES && !text.contains('\n');
             Ok(is_message.then(|| text.to_owned()))
         }
-        Err(EvaluationError::OverBudget) if budget.left() == 0 => {
-            let why = "due to running out of cost budget, no further validation rules will be run";
-            Err(format!("messageExpression evaluation failed {why}"))
-        }
-        Err(EvaluationError::OverBudget) => Err(format!(
-            "no further validation rules will be run due to call cost exceeds limit for messageExpression: {written:?}"
-        )),
+        Err(EvaluationError::OverBudget) if budget.left() == 0 => Err(MessageCostError::Budget),
+        Err(EvaluationError::OverBudget) => Err(MessageCostError::CallLimit(written.to_owned())),
         Err(_) => Ok(None),
     }
 }

@@ -3,10 +3,15 @@
 //! Matches upstream's `pkg/apiserver/conversion/webhook_converter.go`, including its error messages. A webhook may
 //! change anything except metadata, where it may change only labels and annotations.
 
-use isopod_api::field::{self, ErrorList};
+mod error;
+
+use isopod_api::field::ErrorList;
 use isopod_api::{Value, json, object};
 
 use crate::definition::{list, text};
+
+pub use error::ConversionError;
+use error::{Cause, MetadataError, ObjectError, ResponseError};
 
 const GROUP: &str = "apiextensions.k8s.io";
 const KIND: &str = "ConversionReview";
@@ -71,15 +76,21 @@ impl Review<'_> {
         &self,
         answer: Value,
         [labels, annotations]: [MetaRule; 2],
-    ) -> Result<Vec<Value>, String> {
-        let converted = self.answered(answer).map_err(|why| self.failed(&why))?;
+    ) -> Result<Vec<Value>, ConversionError> {
+        let error = |cause| ConversionError { subject: self.subject(), cause: Box::new(cause) };
+        let converted = self.answered(answer).map_err(|why| error(Cause::Response(why)))?;
         if converted.len() != self.objects.len() {
-            let (found, wanted) = (converted.len(), self.objects.len());
-            return Err(format!("{} returned {found} objects, expected {wanted}", self.subject()));
+            return Err(error(Cause::Count { found: converted.len(), expected: self.objects.len() }));
         }
         let rules = [("labels", labels), ("annotations", annotations)];
-        let objects = self.objects.iter().zip(converted).enumerate();
-        objects.map(|(at, (sent, object))| self.checked(at, sent, object, rules)).collect()
+        let checked = |(at, (sent, mut object)): (usize, (&Value, Value))| {
+            let index = (self.objects.len() > 1).then_some(at);
+            self.check_identity(sent, &object).map_err(|source| error(Cause::Object { index, source }))?;
+            restore_metadata(sent, &mut object, rules)
+                .map_err(|source| error(Cause::Metadata { index, source }))?;
+            Ok(object)
+        };
+        self.objects.iter().zip(converted).enumerate().map(checked).collect()
     }
 
     fn subject(&self) -> String {
@@ -89,30 +100,31 @@ impl Review<'_> {
     }
 
     /// The objects of a successful answer.
-    fn answered(&self, mut answer: Value) -> Result<Vec<Value>, String> {
+    fn answered(&self, mut answer: Value) -> Result<Vec<Value>, ResponseError> {
         if self.version == ReviewVersion::V1 {
             let wanted = object::api_version(GROUP, self.version.name());
             let found = (text(&answer, "apiVersion"), text(&answer, "kind"));
             if found != (wanted.as_str(), KIND) {
-                return Err(format!(
-                    "expected webhook response of {wanted}, Kind={KIND}, got {}, Kind={}",
-                    if found.0.is_empty() { "/" } else { found.0 },
-                    found.1
-                ));
+                let api_version = if found.0.is_empty() { "/" } else { found.0 }.to_owned();
+                return Err(ResponseError::WrongKind {
+                    expected: wanted,
+                    api_version,
+                    kind: found.1.to_owned(),
+                });
             }
         }
         let Some(response) = answer.get_mut("response").filter(|response| response.is_object()) else {
-            return Err("no response provided".to_owned());
+            return Err(ResponseError::Missing);
         };
         let uid = text(response, "uid");
         if self.version == ReviewVersion::V1 && uid != self.uid {
-            return Err(format!("expected response.uid={:?}, got {uid:?}", self.uid));
+            return Err(ResponseError::WrongUid { expected: self.uid.to_owned(), found: uid.to_owned() });
         }
         let result = response.get("result").unwrap_or(&Value::Null);
         match (text(result, "status"), text(result, "message")) {
             ("Success", _) => {}
-            (status, "") => return Err(format!("response.result.status was '{status}', not 'Success'")),
-            (_, message) => return Err(message.to_owned()),
+            (status, "") => return Err(ResponseError::Status(status.to_owned())),
+            (_, message) => return Err(ResponseError::WebhookMessage(message.to_owned())),
         }
         match response.get_mut("convertedObjects").map(Value::take) {
             Some(Value::Array(objects)) => Ok(objects),
@@ -120,55 +132,46 @@ impl Review<'_> {
         }
     }
 
-    fn checked(
-        &self,
-        at: usize,
-        sent: &Value,
-        mut object: Value,
-        rules: [(&str, MetaRule); 2],
-    ) -> Result<Value, String> {
-        let subject = self.subject();
-        let (one, many) = match self.objects.len() {
-            1 => {
-                (format!("{subject} returned invalid object"), format!("{subject} returned invalid metadata"))
-            }
-            _ => (
-                format!("{subject} returned invalid converted object at index {at}"),
-                format!("{subject} returned invalid metadata in object at index {at}"),
-            ),
-        };
-        if text(&object, "kind").is_empty() {
-            return Err(format!("{one}: Object 'Kind' is missing in '{object}'"));
+    /// Checks that a converted object has the desired version, and the kind, name and UID of the object that was sent.
+    fn check_identity(&self, sent: &Value, object: &Value) -> Result<(), ObjectError> {
+        if text(object, "kind").is_empty() {
+            return Err(ObjectError::MissingKind(object.clone()));
         }
-        let indexed = if self.objects.len() == 1 { format!("{one} at index 0") } else { one.clone() };
         for (key, wanted, what) in
             [("apiVersion", self.desired, "groupVersion"), ("kind", text(sent, "kind"), "kind")]
         {
-            let found = text(&object, key);
+            let found = text(object, key);
             if found != wanted {
-                return Err(format!("{indexed}: invalid {what} (expected {wanted}, received {found})"));
+                return Err(ObjectError::WrongType {
+                    field: what,
+                    expected: wanted.to_owned(),
+                    found: found.to_owned(),
+                });
             }
         }
         for (key, what) in [("name", "name"), ("namespace", "namespace"), ("uid", "UID")] {
             let of = |object: &Value| object.get("metadata").map_or("", |meta| text(meta, key)).to_owned();
-            let (before, after) = (of(sent), of(&object));
+            let (before, after) = (of(sent), of(object));
             if before != after {
-                return Err(format!("{one}: must have the same {what}: {before} != {after}"));
+                return Err(ObjectError::IdentityChanged { field: what, before, after });
             }
         }
-        restore_metadata(sent, &mut object, rules).map_err(|why| format!("{many}: {why}"))?;
-        Ok(object)
+        Ok(())
     }
 }
 
 /// Gives an object the metadata that it had, but for labels and annotations.
-fn restore_metadata(sent: &Value, object: &mut Value, rules: [(&str, MetaRule); 2]) -> Result<(), String> {
+fn restore_metadata(
+    sent: &Value,
+    object: &mut Value,
+    rules: [(&'static str, MetaRule); 2],
+) -> Result<(), MetadataError> {
     let mut metadata = sent.get("metadata").and_then(Value::as_object).cloned().unwrap_or_default();
     let Some(answered) = object.get("metadata") else {
-        return Err("missing metadata in converted object".to_owned());
+        return Err(MetadataError::Missing);
     };
     let Some(answered) = answered.as_object() else {
-        return Err(format!("invalid metadata of type {} in converted object", go_type(answered)));
+        return Err(MetadataError::NotObject { found: go_type(answered) });
     };
     for (key, rule) in rules {
         let Some(new) = answered.get(key).filter(|new| !new.is_null()) else {
@@ -176,18 +179,15 @@ fn restore_metadata(sent: &Value, object: &mut Value, rules: [(&str, MetaRule); 
             continue;
         };
         let Some(texts) = new.as_object() else {
-            return Err(format!("invalid metadata.{key} of type {} in converted object", go_type(new)));
+            return Err(MetadataError::NotMap { key, found: go_type(new) });
         };
         if let Some((name, other)) = texts.iter().find(|(_, value)| !value.is_string()) {
-            let found = go_type(other);
-            return Err(format!(
-                "metadata.{key}[{name}] must be a string, but is {found} in converted object"
-            ));
+            return Err(MetadataError::NotString { key, name: name.to_string(), found: go_type(other) });
         }
         if metadata.get(key) != Some(new) {
             let faults = rule(new);
             if !faults.is_empty() {
-                return Err(field::aggregate(&faults));
+                return Err(MetadataError::Invalid(faults));
             }
         }
         metadata.insert(key, new.clone());
@@ -229,7 +229,7 @@ mod tests {
     }
 
     /// What becomes of an answer to a question about `count` objects of version 1, to have version 2.
-    fn told(count: usize, change: impl FnOnce(&mut Value)) -> Result<Vec<Value>, String> {
+    fn convert(count: usize, change: impl FnOnce(&mut Value)) -> Result<Vec<Value>, ConversionError> {
         let sent: Vec<Value> = (0..count).map(|number| object("v1", &format!("w{number}"))).collect();
         let review =
             Review { version: ReviewVersion::V1, uid: "q", desired: "example.com/v2", objects: &sent };
@@ -257,7 +257,7 @@ mod tests {
 
     #[test]
     fn metadata_stays_but_for_labels_and_annotations() {
-        let converted = told(2, |answer| {
+        let converted = convert(2, |answer| {
             answer["response"]["convertedObjects"][1]["metadata"] =
                 json!({"name": "w1", "uid": "u", "resourceVersion": "9", "annotations": {"c": "d"}});
         });
@@ -313,7 +313,7 @@ mod tests {
             ),
         ];
         for (count, change, want) in cases {
-            assert_eq!(told(count, change), Err(format!("{subject} {want}")));
+            assert_eq!(convert(count, change).unwrap_err().to_string(), format!("{subject} {want}"));
         }
     }
 }
