@@ -9,20 +9,7 @@
 use isopod_api::selector::{LabelSelector, Labels};
 use isopod_api::{Map, Value};
 
-use super::{Operation, Request};
-
-/// A resource in one version, and the kind of object that goes with a request for it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Target<'a> {
-    /// API group.
-    pub group: &'a str,
-    /// Version of the group.
-    pub version: &'a str,
-    /// Plural resource.
-    pub resource: &'a str,
-    /// Group, version and kind of the object.
-    pub kind: (&'a str, &'a str, &'a str),
-}
+use super::{Operation, Request, Target};
 
 /// The match criteria of a webhook or policy.
 #[derive(Debug, Clone, Default)]

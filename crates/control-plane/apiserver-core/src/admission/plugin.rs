@@ -1,0 +1,91 @@
+//! The definition of an admission plugin without IO, and the stored objects that it reads.
+
+use std::sync::Arc;
+
+use isopod_api::Value;
+use isopod_api::status::Status;
+
+use super::{Operation, Request};
+
+/// Stored objects a plugin needs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Query {
+    /// One object.
+    Get {
+        /// API group.
+        group: &'static str,
+        /// Plural resource.
+        resource: &'static str,
+        /// Namespace or empty.
+        namespace: String,
+        /// Name.
+        name: String,
+    },
+    /// All objects of a namespace, or of the cluster when that is empty.
+    List {
+        /// API group.
+        group: &'static str,
+        /// Plural resource.
+        resource: &'static str,
+        /// Namespace or empty.
+        namespace: String,
+    },
+}
+
+impl Query {
+    pub(super) fn get(group: &'static str, resource: &'static str, namespace: &str, name: &str) -> Self {
+        Self::Get { group, resource, namespace: namespace.to_owned(), name: name.to_owned() }
+    }
+
+    pub(super) fn list(group: &'static str, resource: &'static str, namespace: &str) -> Self {
+        Self::List { group, resource, namespace: namespace.to_owned() }
+    }
+}
+
+/// The objects that a plugin queried, by resource. A plugin queries either one object of a resource or all.
+#[derive(Debug, Clone, Default)]
+pub struct View(Vec<(&'static str, Vec<Arc<Value>>)>);
+
+impl View {
+    /// The answers to a plugin's queries, in their order.
+    pub fn new(answers: impl IntoIterator<Item = (Query, Vec<Arc<Value>>)>) -> Self {
+        let resource = |query: &Query| match query {
+            Query::Get { resource, .. } | Query::List { resource, .. } => *resource,
+        };
+        Self(answers.into_iter().map(|(query, objects)| (resource(&query), objects)).collect())
+    }
+
+    /// All objects of a resource.
+    pub fn list(&self, resource: &str) -> impl Iterator<Item = &Value> {
+        let found = self.0.iter().find(|(of, _)| *of == resource);
+        found.into_iter().flat_map(|(_, objects)| objects.iter().map(AsRef::as_ref))
+    }
+
+    /// The one object of a resource, if it exists.
+    pub fn one(&self, resource: &str) -> Option<&Value> {
+        self.list(resource).next()
+    }
+}
+
+/// One phase of a plugin.
+pub type Phase = fn(&mut Request<'_>, &View) -> Result<(), Status>;
+
+/// An admission plugin.
+#[derive(Debug, Clone, Copy)]
+pub struct Plugin {
+    /// The name in upstream's `--enable-admission-plugins`.
+    pub name: &'static str,
+    /// Whether the plugin handles a request, given its operation, group, resource and subresource.
+    pub handles: fn(Operation, &str, &str, &str) -> bool,
+    /// The stored objects that the plugin needs.
+    pub needs: fn(&Request<'_>) -> Vec<Query>,
+    /// The mutating phase.
+    pub admit: Option<Phase>,
+    /// The validating phase.
+    pub validate: Option<Phase>,
+}
+
+impl Plugin {
+    pub(super) const NONE: Plugin =
+        Plugin { name: "", handles: |_, _, _, _| false, needs: |_| Vec::new(), admit: None, validate: None };
+}

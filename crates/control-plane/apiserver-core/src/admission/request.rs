@@ -1,0 +1,103 @@
+//! The admission request that plugins, policies and webhooks see.
+
+use isopod_api::Value;
+use isopod_api::facts::Name;
+use isopod_api::identity::UserInfo;
+use isopod_api::status::Status;
+
+/// A resource in one version, and the kind of object that goes with a request for it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct Target<'a> {
+    /// API group.
+    pub group: &'a str,
+    /// Version of the group.
+    pub version: &'a str,
+    /// Plural resource.
+    pub resource: &'a str,
+    /// Group, version and kind of the object.
+    pub kind: (&'a str, &'a str, &'a str),
+}
+
+/// The kind of change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Operation {
+    /// A new object.
+    Create,
+    /// A changed object.
+    Update,
+    /// A deleted object.
+    Delete,
+    /// exec, attach, portforward, proxy.
+    Connect,
+}
+
+impl Operation {
+    /// Its name in rules and reviews.
+    pub fn name(self) -> &'static str {
+        match self {
+            Operation::Create => "CREATE",
+            Operation::Update => "UPDATE",
+            Operation::Delete => "DELETE",
+            Operation::Connect => "CONNECT",
+        }
+    }
+}
+
+/// Request details that few plugins need, computed on demand.
+pub trait Particulars: std::fmt::Debug + Sync {
+    /// The options object of the request, such as `CreateOptions`; `Null` if it has none.
+    fn options(&self) -> Value;
+    /// The other versions, and groups, in which the same objects are served.
+    fn equivalents(&self) -> Vec<Target<'_>>;
+}
+
+/// An admission request. Objects are in the storage version of their kind. For a subresource with its own kind, such as
+/// Scale, Binding or Eviction, they are of that kind; for a connect request, the object is its options.
+#[derive(Debug)]
+pub struct Request<'a> {
+    /// The kind of change.
+    pub operation: Operation,
+    /// The requesting user.
+    pub user: &'a UserInfo,
+    /// API group in which the resource is stored.
+    pub group: &'a str,
+    /// Plural resource.
+    pub resource: &'a str,
+    /// The resource and kind that the client requested.
+    pub asked: Target<'a>,
+    /// Further details, computed on demand.
+    pub particulars: &'a dyn Particulars,
+    /// Subresource or empty.
+    pub subresource: &'a str,
+    /// Namespace or empty.
+    pub namespace: &'a str,
+    /// Object name; may be empty for a create with `generateName`.
+    pub name: &'a str,
+    /// The object to be stored; `Null` for a delete.
+    pub object: &'a mut Value,
+    /// The object as stored; `Null` for a create.
+    pub old: &'a Value,
+    /// Warnings for the client.
+    pub warnings: &'a mut Vec<String>,
+    /// Annotations for the audit log.
+    pub annotations: &'a mut Vec<(Name, String)>,
+    /// Whether nothing will be stored.
+    pub dry_run: bool,
+    /// Generates a random five-character name suffix.
+    pub suffix: fn() -> String,
+}
+
+impl Request<'_> {
+    /// Refuses the request as upstream's admission does: 403, naming the object.
+    pub fn forbidden(&self, why: impl AsRef<str>) -> Status {
+        let meta = &self.object["metadata"];
+        let given = |field: &str| meta[field].as_str().filter(|name| !name.is_empty());
+        let name = given("name").or(given("generateName")).unwrap_or(self.name);
+        Status::forbidden(
+            self.group,
+            self.resource,
+            if name.is_empty() { "Unknown" } else { name },
+            why.as_ref(),
+        )
+    }
+}
