@@ -32,7 +32,7 @@ pub mod webhook;
 
 pub use device_admin_access::DEVICE_ADMIN_ACCESS;
 pub use matching::{Criteria, NamespaceMatch};
-pub use node_restriction::token as node_may_request_token;
+pub use node_restriction::{TokenDenial, token as node_may_request_token};
 pub use plugin::{Phase, Plugin, Query, View};
 pub use reinvocation::{Invoked, Reinvocation};
 pub use request::{Operation, Particulars, Request, Target};

@@ -210,6 +210,27 @@ fn resource_slice(request: &Request<'_>, node: &str) -> Result<(), Status> {
     ))
 }
 
+/// Why a node may not request a service account token, with upstream's messages.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum TokenDenial {
+    #[error("node requested token not bound to a pod")]
+    NotBoundToPod,
+    #[error("node requested token with a pod binding without a uid")]
+    MissingUid,
+    #[error("pod {0:?} not found")]
+    PodNotFound(String),
+    #[error(
+        "the UID in the bound object reference ({0}) does not match the UID in record. The object might have \
+         been deleted and then recreated"
+    )]
+    UidMismatch(String),
+    #[error("node requested token bound to a pod scheduled on a different node")]
+    OtherNode,
+    #[error("node may only request 0 or 1 audiences")]
+    TooManyAudiences,
+}
+
 /// Admits a node's request for a token bound to this pod (`None` if the pod does not exist). The pod must run on that
 /// node, and its volumes must need the audience; `for_drivers` are the audiences that its CSI drivers request.
 ///
@@ -222,31 +243,28 @@ pub fn token<'a>(
     request: &'a Value,
     pod: Option<&Value>,
     for_drivers: &BTreeSet<String>,
-) -> Result<Option<&'a str>, String> {
+) -> Result<Option<&'a str>, TokenDenial> {
     let reference = &request["spec"]["boundObjectRef"];
     if reference.is_null() || text(reference, "/kind") != "Pod" || text(reference, "/name").is_empty() {
-        return Err("node requested token not bound to a pod".into());
+        return Err(TokenDenial::NotBoundToPod);
     }
     let uid = text(reference, "/uid");
     if uid.is_empty() {
-        return Err("node requested token with a pod binding without a uid".into());
+        return Err(TokenDenial::MissingUid);
     }
     let name = text(reference, "/name");
-    let Some(pod) = pod else { return Err(format!("pod {name:?} not found")) };
+    let Some(pod) = pod else { return Err(TokenDenial::PodNotFound(name.to_owned())) };
     if text(pod, "/metadata/uid") != uid {
-        return Err(format!(
-            "the UID in the bound object reference ({uid}) does not match the UID in record. The object might have \
-             been deleted and then recreated"
-        ));
+        return Err(TokenDenial::UidMismatch(uid.to_owned()));
     }
     if text(pod, "/spec/nodeName") != node {
-        return Err("node requested token bound to a pod scheduled on a different node".into());
+        return Err(TokenDenial::OtherNode);
     }
     // Without one, it is the API server's own.
     let audience = match list(request, "/spec/audiences") {
         [] => "",
         [audience] => audience.as_str().unwrap_or_default(),
-        _ => return Err("node may only request 0 or 1 audiences".into()),
+        _ => return Err(TokenDenial::TooManyAudiences),
     };
     let mut sources = list(pod, "/spec/volumes").iter().flat_map(|volume| list(volume, "/projected/sources"));
     let projected = sources.any(|source| {
@@ -385,9 +403,6 @@ mod tests {
         assert_eq!(judge(json!(["b"]), json!([{"serviceAccountToken": {"audience": "b"}}])), Ok(None));
         assert_eq!(judge(json!(["registry"]), own()), Ok(Some("registry".to_owned())));
         assert_eq!(judge(Value::Null, json!([])), Ok(Some(String::new())), "none of its volumes has a token");
-        assert_eq!(
-            judge(json!(["vault", "b"]), own()),
-            Err("node may only request 0 or 1 audiences".to_owned())
-        );
+        assert_eq!(judge(json!(["vault", "b"]), own()), Err(TokenDenial::TooManyAudiences));
     }
 }

@@ -53,6 +53,28 @@ pub struct Answer<'a> {
     pub annotations: Vec<(&'a str, &'a str)>,
 }
 
+/// Why a webhook's response is invalid, with upstream's messages.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum ResponseError {
+    #[error("webhook response was absent")]
+    Absent,
+    #[error("expected response.uid={expected:?}, got {got:?}")]
+    WrongUid { expected: String, got: String },
+    #[error("expected webhook response of admission.k8s.io/v1, Kind=AdmissionReview, got {0}")]
+    WrongKind(String),
+    #[error("webhook returned response.patch but not response.patchType")]
+    PatchWithoutType,
+    #[error("webhook returned response.patchType but not response.patch")]
+    TypeWithoutPatch,
+    #[error("validating webhook may not return response.patch")]
+    UnexpectedPatch,
+    #[error("validating webhook may not return response.patchType")]
+    UnexpectedPatchType,
+    #[error("unsupported patch type {0}")]
+    UnsupportedPatchType(Value),
+}
+
 /// Parses the AdmissionReview response to the request with this `uid` and version.
 ///
 /// # Errors
@@ -62,37 +84,33 @@ pub fn answer<'a>(
     version: &str,
     uid: &str,
     may_mutate: bool,
-) -> Result<Answer<'a>, String> {
+) -> Result<Answer<'a>, ResponseError> {
     let text = |of: &'a Value, key: &str| of.get(key).and_then(Value::as_str).unwrap_or_default();
     let response = review.get("response").filter(|response| response.is_object());
-    let response = response.ok_or("webhook response was absent")?;
+    let response = response.ok_or(ResponseError::Absent)?;
     let patch = text(response, "patch");
     let kind = response.get("patchType").filter(|kind| !kind.is_null());
     // The older version was never checked so closely.
     if version == "v1" {
         let got = text(response, "uid");
         if got != uid {
-            return Err(format!("expected response.uid={uid:?}, got {got:?}"));
+            return Err(ResponseError::WrongUid { expected: uid.to_owned(), got: got.to_owned() });
         }
         let (group, version) = text(review, "apiVersion").split_once('/').unwrap_or(("", ""));
         let got = format!("{group}/{version}, Kind={}", text(review, "kind"));
-        let wanted = "admission.k8s.io/v1, Kind=AdmissionReview";
-        if got != wanted {
-            return Err(format!("expected webhook response of {wanted}, got {got}"));
+        if got != "admission.k8s.io/v1, Kind=AdmissionReview" {
+            return Err(ResponseError::WrongKind(got));
         }
-        let fault = match (may_mutate, patch.is_empty(), kind) {
-            (true, false, None) => "webhook returned response.patch but not response.patchType",
-            (true, true, Some(_)) => "webhook returned response.patchType but not response.patch",
-            (false, false, _) => "validating webhook may not return response.patch",
-            (false, _, Some(_)) => "validating webhook may not return response.patchType",
-            _ => "",
-        };
-        if !fault.is_empty() {
-            return Err(fault.to_owned());
+        match (may_mutate, patch.is_empty(), kind) {
+            (true, false, None) => return Err(ResponseError::PatchWithoutType),
+            (true, true, Some(_)) => return Err(ResponseError::TypeWithoutPatch),
+            (false, false, _) => return Err(ResponseError::UnexpectedPatch),
+            (false, _, Some(_)) => return Err(ResponseError::UnexpectedPatchType),
+            _ => {}
         }
         // A denial stands whatever its patch is; as a failed call, `failurePolicy: Ignore` would admit the request.
         if let Some(kind) = kind.filter(|kind| *kind != "JSONPatch" && response["allowed"] == true) {
-            return Err(format!("unsupported patch type {kind}"));
+            return Err(ResponseError::UnsupportedPatchType(kind.clone()));
         }
     }
     let annotations = response.get("auditAnnotations").and_then(Value::as_object).into_iter().flatten();
@@ -182,7 +200,7 @@ mod tests {
             ),
         ] {
             let read = answer(&given, "v1", "1", may_mutate).map(|_| "ok".to_owned());
-            assert_eq!(read.unwrap_or_else(|why| why), want, "{given}");
+            assert_eq!(read.unwrap_or_else(|why| why.to_string()), want, "{given}");
         }
         assert!(answer(&json!({"response": {"patch": "W10="}}), "v1beta1", "1", true).is_ok());
     }

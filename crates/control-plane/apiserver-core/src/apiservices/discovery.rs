@@ -4,10 +4,15 @@
 
 use isopod_api::{Map, Value, json};
 
+/// A discovery response of another kind than `APIResourceList`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("discovery response is not an APIResourceList")]
+pub struct NotResourceList;
+
 /// Converts a server's `APIResourceList` to the aggregated discovery entry of its version.
-pub fn entry(list: &Value, group: &str, version: &str) -> Result<Value, String> {
+pub fn entry(list: &Value, group: &str, version: &str) -> Result<Value, NotResourceList> {
     if list["kind"] != "APIResourceList" {
-        return Err("the answer is no APIResourceList".to_owned());
+        return Err(NotResourceList);
     }
     let mut resources: Vec<Value> = Vec::new();
     let kind = |listed: &Value| {

@@ -214,9 +214,23 @@ pub fn obstacle(to: &Reference, service: Option<&Value>, slices: &[Value]) -> Op
     None
 }
 
+/// Why the Service of an APIService has no usable endpoint, with upstream's messages.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum EndpointsError {
+    #[error("no service port {port} found for service {service:?}")]
+    NoPort { service: String, port: u16 },
+    #[error("no endpoints available for service {service:?}")]
+    NoEndpoints { service: String },
+}
+
 /// Where the server can be reached, in the Service's first address family if it is there.
-pub fn endpoints(to: &Reference, service: &Value, slices: &[Value]) -> Result<Vec<(IpAddr, u16)>, String> {
-    let none = || format!("no service port {} found for service {:?}", to.port, to.name);
+pub fn endpoints(
+    to: &Reference,
+    service: &Value,
+    slices: &[Value],
+) -> Result<Vec<(IpAddr, u16)>, EndpointsError> {
+    let none = || EndpointsError::NoPort { service: to.name.clone(), port: to.port };
     let port_name = port_name(service, to.port).ok_or_else(none)?;
     let mut found = Vec::new();
     for slice in slices {
@@ -230,7 +244,7 @@ pub fn endpoints(to: &Reference, service: &Value, slices: &[Value]) -> Result<Ve
         found.retain(is_first);
     }
     if found.is_empty() {
-        return Err(format!("no endpoints available for service {:?}", to.name));
+        return Err(EndpointsError::NoEndpoints { service: to.name.clone() });
     }
     Ok(found)
 }

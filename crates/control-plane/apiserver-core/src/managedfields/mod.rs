@@ -19,7 +19,7 @@ mod walk;
 pub use apply::{Applied, Apply, Conflict, conflict_status};
 pub use declared::undeclared;
 pub use managers::{Managers, Who};
-pub use overlay::overlay;
+pub use overlay::{OverlayError, overlay};
 pub use record::{keep_times, record_update};
 pub use set::FieldSet;
 pub use versions::Versions;

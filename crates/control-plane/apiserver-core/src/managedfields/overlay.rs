@@ -7,26 +7,36 @@ use super::declared::undeclared;
 use super::merge::merged;
 use super::walk::shape_of_node;
 
+/// Why an apply configuration cannot be merged, with upstream's messages.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum OverlayError {
+    /// The configuration has these schema errors.
+    #[error("failed to convert patch object to typed object: {}", listed(.0))]
+    Schema(Vec<String>),
+    /// The configuration sets the atomic fields at these paths.
+    #[error("invalid ApplyConfiguration: may not mutate atomic arrays, maps or structs: {}", .0.join(", "))]
+    Atomic(Vec<String>),
+}
+
+fn listed(errors: &[String]) -> String {
+    if errors.len() == 1 { errors.concat() } else { format!("errors:\n  {}", errors.join("\n  ")) }
+}
+
 /// Merges an apply configuration into an object. Atomic fields are rejected, because setting one part of them would
 /// unintentionally remove the others.
 ///
 /// # Errors
 /// Upstream's message.
-pub fn overlay(object: &Value, config: &Value, schema: &Schema) -> Result<Value, String> {
+pub fn overlay(object: &Value, config: &Value, schema: &Schema) -> Result<Value, OverlayError> {
     let root = schema.root();
     let faults = undeclared(config, root);
     if !faults.is_empty() {
-        let faults =
-            if faults.len() == 1 { faults.concat() } else { format!("errors:\n  {}", faults.join("\n  ")) };
-        return Err(format!("failed to convert patch object to typed object: {faults}"));
+        return Err(OverlayError::Schema(faults));
     }
     let mut atomic = Vec::new();
     find_atomic(config, root, None, "", &mut atomic);
     if !atomic.is_empty() {
-        let atomic = atomic.join(", ");
-        return Err(format!(
-            "invalid ApplyConfiguration: may not mutate atomic arrays, maps or structs: {atomic}"
-        ));
+        return Err(OverlayError::Atomic(atomic));
     }
     Ok(merged(object, config, shape_of_node(root)))
 }
@@ -107,7 +117,8 @@ mod tests {
                 ),
             ),
         ] {
-            assert_eq!(overlay(&object, &config, schema), want.map_err(str::to_owned), "{config}");
+            let got = overlay(&object, &config, schema).map_err(|error| error.to_string());
+            assert_eq!(got, want.map_err(str::to_owned), "{config}");
         }
     }
 }

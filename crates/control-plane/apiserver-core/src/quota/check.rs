@@ -2,10 +2,20 @@
 
 use isopod_api::Value;
 
+use super::pods::UnspecifiedResources;
 use super::{Amounts, Evaluator, RESOURCE_CLAIMS, add, amounts, pods, subtract, to_value};
 
 /// Why a quota rejects a change, with upstream's messages.
-pub type Refusal = String;
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum Refusal {
+    #[error("failed quota: {quota}: {source}")]
+    Unspecified { quota: String, source: UnspecifiedResources },
+    #[error("status unknown for quota: {quota}, resources: {}", .resources.join(","))]
+    StatusUnknown { quota: String, resources: Vec<String> },
+    #[error("exceeded quota: {quota}, requested: {}, used: {}, limited: {}", pretty(.requested), pretty(.used), pretty(.limited))]
+    Exceeded { quota: String, requested: Amounts, used: Amounts, limited: Amounts },
+}
 
 /// A create or an update.
 #[derive(Debug, Clone, Copy)]
@@ -52,7 +62,8 @@ impl Evaluator<'_> {
             return Ok(None);
         }
         if self.resource == ("", "pods") {
-            pods::must_specify(change.new, &limited).map_err(|why| format!("failed quota: {name}: {why}"))?;
+            pods::must_specify(change.new, &limited)
+                .map_err(|source| Refusal::Unspecified { quota: name.to_owned(), source })?;
         }
         let counted_before = !change.old.is_null() && self.in_scope(spec, change.old);
         let before = if counted_before { self.usage(change.old) } else { Amounts::new() };
@@ -74,9 +85,9 @@ fn charge(quota: &Value, more: &Amounts, enforce: bool) -> Result<Amounts, Refus
     let name = quota["metadata"]["name"].as_str().unwrap_or("");
     let (hard, used) = (amounts(&quota["status"]["hard"]), amounts(&quota["status"]["used"]));
     let known = |name: &str| hard.contains_key(name) && used.contains_key(name);
-    let uncounted: Vec<&str> = more.keys().map(String::as_str).filter(|name| !known(name)).collect();
+    let uncounted: Vec<String> = more.keys().filter(|name| !known(name)).cloned().collect();
     if !uncounted.is_empty() {
-        return Err(format!("status unknown for quota: {name}, resources: {}", uncounted.join(",")));
+        return Err(Refusal::StatusUnknown { quota: name.to_owned(), resources: uncounted });
     }
     let mut after = used.clone();
     add(&mut after, more);
@@ -85,12 +96,12 @@ fn charge(quota: &Value, more: &Amounts, enforce: bool) -> Result<Amounts, Refus
         let only = |amounts: &Amounts| -> Amounts {
             amounts.iter().filter(|(name, _)| exceeded.contains(name)).map(|(n, a)| (n.clone(), *a)).collect()
         };
-        return Err(format!(
-            "exceeded quota: {name}, requested: {}, used: {}, limited: {}",
-            pretty(&only(more)),
-            pretty(&only(&used)),
-            pretty(&only(&hard))
-        ));
+        return Err(Refusal::Exceeded {
+            quota: name.to_owned(),
+            requested: only(more),
+            used: only(&used),
+            limited: only(&hard),
+        });
     }
     Ok(after)
 }

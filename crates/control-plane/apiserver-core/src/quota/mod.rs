@@ -17,6 +17,7 @@ use jiff::Timestamp;
 
 pub use check::{Change, Refusal, Reservation, unreserve};
 pub use devices::{Devices, RESOURCE_CLAIMS, extended_resource_owner};
+pub use pods::UnspecifiedResources;
 pub use scopes::matches_scopes;
 
 /// Amounts by name of resource.

@@ -153,12 +153,17 @@ pub(super) fn usage(pod: &Value, now: Timestamp) -> Amounts {
     usage
 }
 
+/// Resources that a quota limits and containers do not specify, each as `cpu for: a,b`.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("must specify {}", .0.join("; "))]
+pub struct UnspecifiedResources(Vec<String>);
+
 /// Under a quota of compute resources every container must say what it asks for, unless the pod has resources of its
 /// own.
 ///
 /// # Errors
 /// With upstream's words, naming resources and containers.
-pub(super) fn must_specify(pod: &Value, hard: &Amounts) -> Result<(), String> {
+pub(super) fn must_specify(pod: &Value, hard: &Amounts) -> Result<(), UnspecifiedResources> {
     let required = ["cpu", "memory", "requests.cpu", "requests.memory", "limits.cpu", "limits.memory"];
     let spec = &pod["spec"];
     if ["requests", "limits"].iter().any(|kind| !amounts(&spec["resources"][*kind]).is_empty()) {
@@ -182,7 +187,7 @@ pub(super) fn must_specify(pod: &Value, hard: &Amounts) -> Result<(), String> {
         }
     }
     missing.sort();
-    if missing.is_empty() { Ok(()) } else { Err(format!("must specify {}", missing.join("; "))) }
+    if missing.is_empty() { Ok(()) } else { Err(UnspecifiedResources(missing)) }
 }
 
 #[cfg(test)]
@@ -233,7 +238,7 @@ mod tests {
     fn pod_level_resources_exempt_the_containers() {
         let hard = amounts(&json!({"limits.cpu": "1"}));
         let mut pod = json!({"spec": {"containers": [{"name": "b"}, {"name": "a"}]}});
-        assert_eq!(must_specify(&pod, &hard), Err("must specify limits.cpu for: a,b".into()));
+        assert_eq!(must_specify(&pod, &hard).unwrap_err().to_string(), "must specify limits.cpu for: a,b");
         pod["spec"]["resources"] = json!({"requests": {"memory": "1Gi"}});
         assert_eq!(must_specify(&pod, &hard), Ok(()));
     }

@@ -23,27 +23,49 @@ pub fn missing(held: &[Rule], wanted: &[Rule]) -> Vec<Rule> {
         .collect()
 }
 
+/// An attempt to grant permissions that the user does not hold, with upstream's message.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "user {user:?} (groups={}) is attempting to grant RBAC permissions not currently held:\n{}",
+    quoted(.groups),
+    details(.missing, .unresolved)
+)]
+pub struct EscalationError {
+    user: String,
+    groups: Vec<String>,
+    missing: Vec<Rule>,
+    unresolved: Vec<String>,
+}
+
+fn details(missing: &[Rule], unresolved: &[String]) -> String {
+    let descriptions: BTreeSet<String> = missing.iter().map(describe).collect();
+    let mut details = Vec::from_iter(descriptions).join("\n");
+    if !unresolved.is_empty() {
+        details.push_str(&format!("; resolution errors: [{}]", unresolved.join(", ")));
+    }
+    details
+}
+
 /// Refuses a grant of `wanted` by a user who holds `held`; `unresolved` are roles that could not be found.
 ///
 /// # Errors
 /// With upstream's message, naming what the user does not hold.
-pub fn confirm(user: &UserInfo, held: &[Rule], unresolved: &[String], wanted: &[Rule]) -> Result<(), String> {
+pub fn confirm(
+    user: &UserInfo,
+    held: &[Rule],
+    unresolved: &[String],
+    wanted: &[Rule],
+) -> Result<(), EscalationError> {
     let missing = missing(held, wanted);
     if missing.is_empty() {
         return Ok(());
     }
-    let descriptions: BTreeSet<String> = compact(missing).iter().map(describe).collect();
-    let descriptions: Vec<String> = descriptions.into_iter().collect();
-    let mut message = format!(
-        "user {:?} (groups={}) is attempting to grant RBAC permissions not currently held:\n{}",
-        user.name,
-        quoted(&user.groups),
-        descriptions.join("\n")
-    );
-    if !unresolved.is_empty() {
-        message.push_str(&format!("; resolution errors: [{}]", unresolved.join(", ")));
-    }
-    Err(message)
+    Err(EscalationError {
+        user: user.name.clone(),
+        groups: user.groups.clone(),
+        missing: compact(missing),
+        unresolved: unresolved.to_vec(),
+    })
 }
 
 /// All permissions, which a user must have to set an aggregation rule.
@@ -175,7 +197,7 @@ mod tests {
         let message = "user \"jane\" (groups=[\"devs\" \"qa\"]) is attempting to grant RBAC permissions not currently \
             held:\n{APIGroups:[\"\"], Resources:[\"pods\"], Verbs:[\"create\" \"delete\"]}\n\
             {NonResourceURLs:[\"/metrics\"], Verbs:[\"get\"]}";
-        assert_eq!(confirm(&user, &held, &[], &wanted), Err(message.into()));
+        assert_eq!(confirm(&user, &held, &[], &wanted).unwrap_err().to_string(), message);
     }
 
     #[test]

@@ -18,6 +18,16 @@ pub enum Answer {
     NoRule(Vec<String>),
 }
 
+/// Why the `roleRef` of a binding cannot be resolved, with upstream's messages.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum RoleRefError {
+    #[error("unsupported role reference kind: {0:?}")]
+    UnsupportedKind(String),
+    #[error("{kind}.rbac.authorization.k8s.io {name:?} not found")]
+    NotFound { kind: &'static str, name: String },
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 enum Subject {
     User(String),
@@ -128,7 +138,7 @@ impl RbacIndex {
         let mut missing = Vec::new();
         for (name, binding, subject) in self.cluster_bindings.of(&subjects) {
             match self.rules("", &binding.role) {
-                Err(error) => missing.push(error),
+                Err(error) => missing.push(error.to_string()),
                 Ok(rules) if rules.iter().any(|rule| rule.allows(request)) => {
                     let role = describe_role(&binding.role, "");
                     let subject = describe_subject(subject);
@@ -145,7 +155,7 @@ impl RbacIndex {
         };
         for (name, binding, subject) in bindings.of(&subjects) {
             match self.rules(request.namespace, &binding.role) {
-                Err(error) => missing.push(error),
+                Err(error) => missing.push(error.to_string()),
                 // Paths are granted for the whole cluster or not at all.
                 Ok(rules) if request.is_resource && rules.iter().any(|rule| rule.allows(request)) => {
                     let role = describe_role(&binding.role, request.namespace);
@@ -172,7 +182,7 @@ impl RbacIndex {
         for (namespace, binding) in cluster.chain(local) {
             match self.rules(namespace, &binding.role) {
                 Ok(rules) => found.extend(rules.iter().cloned()),
-                Err(error) => missing.push(error),
+                Err(error) => missing.push(error.to_string()),
             }
         }
         (found, missing)
@@ -182,23 +192,23 @@ impl RbacIndex {
     ///
     /// # Errors
     /// When there is no such role; the text is upstream's.
-    pub fn rules_of_ref(&self, namespace: &str, kind: &str, name: &str) -> Result<Vec<Rule>, String> {
+    pub fn rules_of_ref(&self, namespace: &str, kind: &str, name: &str) -> Result<Vec<Rule>, RoleRefError> {
         let role = match kind {
             "ClusterRole" => RoleRef::ClusterRole(name.to_owned()),
             "Role" => RoleRef::Role(name.to_owned()),
-            other => return Err(format!("unsupported role reference kind: {other:?}")),
+            other => return Err(RoleRefError::UnsupportedKind(other.to_owned())),
         };
         self.rules(namespace, &role).map(<[Rule]>::to_vec)
     }
 
-    fn rules(&self, namespace: &str, role: &RoleRef) -> Result<&[Rule], String> {
+    fn rules(&self, namespace: &str, role: &RoleRef) -> Result<&[Rule], RoleRefError> {
         let (found, kind, name) = match role {
             RoleRef::ClusterRole(name) => (self.cluster_roles.get(name), "clusterrole", name),
             RoleRef::Role(name) => {
                 (self.roles.get(namespace).and_then(|roles| roles.get(name)), "role", name)
             }
         };
-        found.map(|rules| &**rules).ok_or_else(|| format!("{kind}.{} {name:?} not found", super::GROUP))
+        found.map(|rules| &**rules).ok_or_else(|| RoleRefError::NotFound { kind, name: name.clone() })
     }
 }
 

@@ -250,11 +250,40 @@ fn volume_secrets(spec: &Value, claim_namespace: &str) -> Vec<Key> {
     references.iter().filter_map(secret).collect()
 }
 
+/// Why the Node authorizer does not allow a request, with upstream's reasons.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum NodeDenial {
+    /// No rule covers the request. Upstream gives no reason.
+    #[error("")]
+    NoRule,
+    /// Nothing that is bound to this node references the object.
+    #[error("no relationship found between node '{0}' and this object")]
+    Unrelated(String),
+    /// The request is for the Node object of another node.
+    #[error("node '{node}' cannot {action} '{name}', only its own Node object")]
+    OtherNode {
+        /// The requesting node.
+        node: String,
+        /// `read` or `modify`.
+        action: &'static str,
+        /// The name of the requested Node.
+        name: String,
+    },
+    /// The request violates this fixed restriction on its verb, subresource, namespace, name or selector.
+    #[error("{0}")]
+    Restricted(&'static str),
+}
+
 /// Authorizes a request by `node`. `rules` are those of the role `system:node`.
 ///
 /// # Errors
 /// If the request is denied, with upstream's reason.
-pub fn authorize(graph: &NodeGraph, rules: &[Rule], node: &str, request: &Request<'_>) -> Result<(), String> {
+pub fn authorize(
+    graph: &NodeGraph,
+    rules: &[Rule],
+    node: &str,
+    request: &Request<'_>,
+) -> Result<(), NodeDenial> {
     if request.is_resource {
         match (request.group, request.resource) {
             ("", "secrets") => return read_related(graph, node, Target::Secret, request),
@@ -280,109 +309,124 @@ pub fn authorize(graph: &NodeGraph, rules: &[Rule], node: &str, request: &Reques
     by_rules(rules, request)
 }
 
-fn by_rules(rules: &[Rule], request: &Request<'_>) -> Result<(), String> {
-    if rules.iter().any(|rule| rule.allows(request)) { Ok(()) } else { Err(String::new()) }
+fn by_rules(rules: &[Rule], request: &Request<'_>) -> Result<(), NodeDenial> {
+    if rules.iter().any(|rule| rule.allows(request)) { Ok(()) } else { Err(NodeDenial::NoRule) }
 }
 
-fn unrelated(node: &str) -> String {
-    format!("no relationship found between node '{node}' and this object")
-}
-
-fn related(graph: &NodeGraph, node: &str, target: Target, request: &Request<'_>) -> Result<(), String> {
+fn related(graph: &NodeGraph, node: &str, target: Target, request: &Request<'_>) -> Result<(), NodeDenial> {
     if request.name.is_empty() {
-        return Err("No Object name found".into());
+        return Err(NodeDenial::Restricted("No Object name found"));
     }
     let namespace = if target == Target::Volume { "" } else { request.namespace };
-    if graph.reaches(node, target, namespace, request.name) { Ok(()) } else { Err(unrelated(node)) }
+    if graph.reaches(node, target, namespace, request.name) {
+        Ok(())
+    } else {
+        Err(NodeDenial::Unrelated(node.to_owned()))
+    }
 }
 
 /// Secrets and config maps: also by list and watch, of one name.
-fn read_related(graph: &NodeGraph, node: &str, target: Target, request: &Request<'_>) -> Result<(), String> {
+fn read_related(
+    graph: &NodeGraph,
+    node: &str,
+    target: Target,
+    request: &Request<'_>,
+) -> Result<(), NodeDenial> {
     if !matches!(request.verb, "get" | "list" | "watch") {
-        return Err("can only read resources of this type".into());
+        return Err(NodeDenial::Restricted("can only read resources of this type"));
     }
     if !request.subresource.is_empty() {
-        return Err("cannot read subresource".into());
+        return Err(NodeDenial::Restricted("cannot read subresource"));
     }
     related(graph, node, target, request)
 }
 
-fn get_related(graph: &NodeGraph, node: &str, target: Target, request: &Request<'_>) -> Result<(), String> {
+fn get_related(
+    graph: &NodeGraph,
+    node: &str,
+    target: Target,
+    request: &Request<'_>,
+) -> Result<(), NodeDenial> {
     if request.verb != "get" {
-        return Err("can only get individual resources of this type".into());
+        return Err(NodeDenial::Restricted("can only get individual resources of this type"));
     }
     if !request.subresource.is_empty() {
-        return Err("cannot get subresource".into());
+        return Err(NodeDenial::Restricted("cannot get subresource"));
     }
     related(graph, node, target, request)
 }
 
-fn status_of_claim(graph: &NodeGraph, node: &str, request: &Request<'_>) -> Result<(), String> {
+fn status_of_claim(graph: &NodeGraph, node: &str, request: &Request<'_>) -> Result<(), NodeDenial> {
     if !matches!(request.verb, "get" | "update" | "patch") {
-        return Err("can only get/update/patch this type".into());
+        return Err(NodeDenial::Restricted("can only get/update/patch this type"));
     }
     related(graph, node, Target::Claim, request)
 }
 
-fn attachment(graph: &NodeGraph, node: &str, request: &Request<'_>) -> Result<(), String> {
+fn attachment(graph: &NodeGraph, node: &str, request: &Request<'_>) -> Result<(), NodeDenial> {
     if request.verb != "get" || !request.subresource.is_empty() {
-        return Err("can only get individual resources of this type".into());
+        return Err(NodeDenial::Restricted("can only get individual resources of this type"));
     }
     if graph.attachments.get(request.name).is_some_and(|owner| owner == node) {
         Ok(())
     } else {
-        Err(unrelated(node))
+        Err(NodeDenial::Unrelated(node.to_owned()))
     }
 }
 
-fn service_account(graph: &NodeGraph, node: &str, request: &Request<'_>) -> Result<(), String> {
+fn service_account(graph: &NodeGraph, node: &str, request: &Request<'_>) -> Result<(), NodeDenial> {
     match (request.subresource, request.verb) {
         ("token", "create") => related(graph, node, Target::ServiceAccount, request),
         ("", "get") => related(graph, node, Target::ServiceAccount, request),
-        ("", _) => Err("can only get individual service accounts".into()),
-        _ => Err("can only create tokens for individual service accounts".into()),
+        ("", _) => Err(NodeDenial::Restricted("can only get individual service accounts")),
+        _ => Err(NodeDenial::Restricted("can only create tokens for individual service accounts")),
     }
 }
 
-fn lease(node: &str, request: &Request<'_>) -> Result<(), String> {
+fn lease(node: &str, request: &Request<'_>) -> Result<(), NodeDenial> {
     if !matches!(request.verb, "get" | "create" | "update" | "patch" | "delete") {
-        return Err("can only get, create, update, patch, or delete a node lease".into());
+        return Err(NodeDenial::Restricted("can only get, create, update, patch, or delete a node lease"));
     }
     if request.namespace != "kube-node-lease" {
-        return Err("can only access leases in the \"kube-node-lease\" system namespace".into());
+        return Err(NodeDenial::Restricted(
+            "can only access leases in the \"kube-node-lease\" system namespace",
+        ));
     }
     // The name of a lease to be created is in the object, where NodeRestriction looks at it.
     if request.verb != "create" && request.name != node {
-        return Err("can only access node lease with the same name as the requesting node".into());
+        return Err(NodeDenial::Restricted(
+            "can only access node lease with the same name as the requesting node",
+        ));
     }
     Ok(())
 }
 
-fn csi_node(node: &str, request: &Request<'_>) -> Result<(), String> {
+fn csi_node(node: &str, request: &Request<'_>) -> Result<(), NodeDenial> {
     if !request.subresource.is_empty() {
-        return Err("cannot authorize CSINode subresources".into());
+        return Err(NodeDenial::Restricted("cannot authorize CSINode subresources"));
     }
     if !matches!(request.verb, "get" | "create" | "update" | "patch" | "delete") {
-        return Err("can only get, create, update, patch, or delete a CSINode".into());
+        return Err(NodeDenial::Restricted("can only get, create, update, patch, or delete a CSINode"));
     }
     if request.verb != "create" && request.name != node {
-        return Err("can only access CSINode with the same name as the requesting node".into());
+        return Err(NodeDenial::Restricted(
+            "can only access CSINode with the same name as the requesting node",
+        ));
     }
     Ok(())
 }
 
 /// The slices of devices of a node, all at once by the field selector for it: the kubelet sweeps them when a driver is
 /// gone. Drivers publish under identities of their own.
-fn resource_slice(rules: &[Rule], node: &str, request: &Request<'_>) -> Result<(), String> {
+fn resource_slice(rules: &[Rule], node: &str, request: &Request<'_>) -> Result<(), NodeDenial> {
     if !request.subresource.is_empty() {
-        return Err("cannot authorize ResourceSlice subresources".into());
+        return Err(NodeDenial::Restricted("cannot authorize ResourceSlice subresources"));
     }
     match request.verb {
         "list" | "watch" | "deletecollection" if selects_own(node, request) => Ok(()),
-        "list" | "watch" | "deletecollection" => {
-            Err("can only list/watch/deletecollection resourceslices with spec.nodeName field selector"
-                .into())
-        }
+        "list" | "watch" | "deletecollection" => Err(NodeDenial::Restricted(
+            "can only list/watch/deletecollection resourceslices with spec.nodeName field selector",
+        )),
         _ => by_rules(rules, request),
     }
 }
@@ -395,36 +439,34 @@ fn selects_own(node: &str, request: &Request<'_>) -> bool {
     })
 }
 
-fn own_node(node: &str, request: &Request<'_>) -> Result<(), String> {
+fn own_node(node: &str, request: &Request<'_>) -> Result<(), NodeDenial> {
+    let other_node =
+        |action| NodeDenial::OtherNode { node: node.to_owned(), action, name: request.name.to_owned() };
     match (request.verb, request.subresource) {
         // NodeRestriction looks at the name in the object.
         ("create", "") => Ok(()),
         ("get" | "list" | "watch", "") if request.name == node => Ok(()),
-        ("get" | "list" | "watch", "") => {
-            Err(format!("node '{node}' cannot read '{}', only its own Node object", request.name))
-        }
+        ("get" | "list" | "watch", "") => Err(other_node("read")),
         ("update" | "patch", "" | "status") if request.name == node => Ok(()),
-        ("update" | "patch", "" | "status") => {
-            Err(format!("node '{node}' cannot modify '{}', only its own Node object", request.name))
-        }
-        _ => Err(String::new()),
+        ("update" | "patch", "" | "status") => Err(other_node("modify")),
+        _ => Err(NodeDenial::NoRule),
     }
 }
 
 /// A kubelet reads the pods bound to its node: one by name, or all by the field selector for it. Which pods it
 /// may write is for NodeRestriction.
-fn pod(graph: &NodeGraph, rules: &[Rule], node: &str, request: &Request<'_>) -> Result<(), String> {
+fn pod(graph: &NodeGraph, rules: &[Rule], node: &str, request: &Request<'_>) -> Result<(), NodeDenial> {
     match (request.verb, request.subresource) {
         ("get", _) => {
             let key = (request.namespace.to_owned(), request.name.to_owned());
             let own = graph.pods.get(&key).is_some_and(|source| source.node == node);
-            if own { Ok(()) } else { Err(unrelated(node)) }
+            if own { Ok(()) } else { Err(NodeDenial::Unrelated(node.to_owned())) }
         }
         ("list" | "watch", "") => {
             if selects_own(node, request) {
                 Ok(())
             } else {
-                Err("can only list/watch pods with spec.nodeName field selector".into())
+                Err(NodeDenial::Restricted("can only list/watch pods with spec.nodeName field selector"))
             }
         }
         _ => by_rules(rules, request),

@@ -4,7 +4,8 @@ use isopod_api::Value;
 use isopod_cel::{Budget, Check, limits};
 
 use super::compiler::{Compiler, Expression, Purpose};
-use super::scope::{OVER_BUDGET, Scope, Seen, Stop, Variable};
+use super::error::PolicyError;
+use super::scope::{Scope, Seen, Stop, Variable};
 use super::{Failure, list, text};
 
 /// The conditions of a policy or a webhook, all of which must hold.
@@ -31,7 +32,7 @@ impl Conditions {
     ///
     /// # Errors
     /// An authorization check that must be answered first.
-    pub fn admit(&self, seen: Seen<'_>, failure: Failure) -> Result<Result<bool, String>, Box<Check>> {
+    pub fn admit(&self, seen: Seen<'_>, failure: Failure) -> Result<Result<bool, PolicyError>, Box<Check>> {
         self.hold(seen, &[], failure)
     }
 
@@ -47,7 +48,7 @@ impl Conditions {
         seen: Seen<'_>,
         variables: &[Variable],
         failure: Failure,
-    ) -> Result<Result<bool, String>, Box<Check>> {
+    ) -> Result<Result<bool, PolicyError>, Box<Check>> {
         if self.0.is_empty() {
             return Ok(Ok(true));
         }
@@ -55,7 +56,7 @@ impl Conditions {
         let seen = Seen { namespace: &Value::Null, ..seen };
         let scope = Scope::new(seen, variables);
         let mut budget = Budget::new(limits::MATCH_CONDITIONS);
-        let mut faults: Vec<String> = Vec::new();
+        let mut faults: Vec<PolicyError> = Vec::new();
         for condition in &self.0 {
             match scope.evaluate(condition, &mut budget) {
                 Ok(Ok(value)) if value.as_bool() == Some(false) => return Ok(Ok(false)),
@@ -64,7 +65,7 @@ impl Conditions {
                 Ok(Err(fault)) => faults.push(fault),
                 Err(Stop::Asks(check)) => return Err(check),
                 Err(Stop::OverBudget) => {
-                    faults = vec![OVER_BUDGET.to_owned()];
+                    faults = vec![PolicyError::OverBudget];
                     break;
                 }
             }
@@ -73,7 +74,7 @@ impl Conditions {
             ([], _) => Ok(true),
             (_, Failure::Ignore) => Ok(false),
             ([one], Failure::Fail) => Err(one.clone()),
-            (several, Failure::Fail) => Err(format!("[{}]", several.join(", "))),
+            (_, Failure::Fail) => Err(PolicyError::Conditions(faults)),
         })
     }
 }

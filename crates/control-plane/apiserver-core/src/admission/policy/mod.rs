@@ -6,6 +6,7 @@
 mod compiler;
 mod conditions;
 pub mod described;
+mod error;
 mod mutating;
 mod scope;
 pub mod typecheck;
@@ -14,6 +15,7 @@ mod verdict;
 
 pub use compiler::{Compiler, Expression, Purpose};
 pub use conditions::Conditions;
+pub use error::PolicyError;
 pub use mutating::{MutatingPolicy, Unmade};
 pub use scope::{Answers, Seen};
 pub use validating::{Denial, Judgement, ValidatingPolicy};

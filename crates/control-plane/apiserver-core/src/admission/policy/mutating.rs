@@ -9,12 +9,10 @@ use isopod_cel::{Budget, Check, limits};
 
 use super::compiler::{Compiler, Expression, Purpose};
 use super::conditions::Conditions;
-use super::scope::{OVER_BUDGET, Scope, Seen, Stop, Variable};
+use super::error::PolicyError;
+use super::scope::{Scope, Seen, Stop, Variable};
 use super::{Failure, list, text, variables};
 use crate::managedfields::overlay;
-
-/// Prefix of the error that a client gets when its own patch fails.
-const PREFIX: &str = "the server rejected our request due to an error in our request: ";
 
 /// A compiled policy.
 #[derive(Debug, Clone)]
@@ -70,7 +68,7 @@ impl MutatingPolicy {
     ///
     /// # Errors
     /// An authorization check that must be answered first.
-    pub fn wants(&self, seen: Seen<'_>) -> Result<Result<bool, String>, Box<Check>> {
+    pub fn wants(&self, seen: Seen<'_>) -> Result<Result<bool, PolicyError>, Box<Check>> {
         self.conditions.hold(seen, &self.variables, self.failure)
     }
 
@@ -94,25 +92,25 @@ impl MutatingPolicy {
         at: usize,
         seen: Seen<'_>,
         schema: &Schema,
-    ) -> Result<Result<Value, String>, Unmade> {
+    ) -> Result<Result<Value, PolicyError>, Unmade> {
         let mutation = &self.mutations[at];
         let (Mutation::Apply(expression) | Mutation::JsonPatch(expression)) = mutation;
         if let Err(error) = &expression.program {
-            return Ok(Err(error.to_string()));
+            return Ok(Err(PolicyError::MutationCompile(error.clone())));
         }
         let scope = Scope::new(seen, &self.variables);
         let value = match scope.evaluate(expression, &mut Budget::new(limits::PER_OBJECT)) {
             Ok(Ok(value)) => value,
             Ok(Err(fault)) => return Ok(Err(fault)),
-            Err(Stop::OverBudget) => return Ok(Err(OVER_BUDGET.to_owned())),
+            Err(Stop::OverBudget) => return Ok(Err(PolicyError::OverBudget)),
             Err(Stop::Asks(check)) => return Err(Unmade::Asks(check)),
         };
         // Before the names are checked, since it fails for what is too large to walk through.
         let Some(patch) = value.to_json() else {
-            return Ok(Err("the expression evaluated to a value that has no form in JSON".to_owned()));
+            return Ok(Err(PolicyError::NotJson));
         };
         if let Err(why) = value.check_names() {
-            return Ok(Err(format!("type mismatch: {why}")));
+            return Ok(Err(PolicyError::TypeName(why)));
         }
         match mutation {
             Mutation::Apply(_) => Ok(apply(seen.object, patch, schema)),
@@ -124,12 +122,12 @@ impl MutatingPolicy {
     }
 }
 
-fn patched(object: &Value, operations: &Value) -> Result<Value, String> {
+fn patched(object: &Value, operations: &Value) -> Result<Value, PolicyError> {
     let mut object = object.clone();
     match json_patch(&mut object, operations) {
         // A test among the operations says whether the others are wanted.
         Ok(()) | Err(PatchError::TestFailed(_)) => Ok(object),
-        Err(error) => Err(format!("JSON Patch: {}", error.to_string().trim_start_matches(PREFIX))),
+        Err(error) => Err(PolicyError::JsonPatch(error)),
     }
 }
 
@@ -146,11 +144,11 @@ fn canonical(object: Value, schema: &Schema) -> Result<Value, Unmade> {
     Ok(object)
 }
 
-fn apply(object: &Value, mut config: Value, schema: &Schema) -> Result<Value, String> {
+fn apply(object: &Value, mut config: Value, schema: &Schema) -> Result<Value, PolicyError> {
     if let Some(config) = config.as_object_mut() {
         for key in ["apiVersion", "kind"] {
             config.insert(key, object.get(key).cloned().unwrap_or_default());
         }
     }
-    overlay(object, &config, schema).map_err(|error| format!("error applying patch: {error}"))
+    overlay(object, &config, schema).map_err(PolicyError::Apply)
 }

@@ -10,6 +10,7 @@ use isopod_api::Value;
 use isopod_cel::{Asked, Budget, Check, Decision, EvaluationError, Fields, Value as Cel, Variables, limits};
 
 use super::compiler::Expression;
+use super::error::PolicyError;
 
 /// Decisions for the authorization checks that expressions have made so far.
 pub type Answers = HashMap<Check, Decision>;
@@ -42,10 +43,6 @@ pub(super) enum Stop {
     Asks(Box<Check>),
 }
 
-/// Upstream's text for a policy whose expressions cost too much.
-pub(super) const OVER_BUDGET: &str =
-    "validation failed due to running out of cost budget, no further validation rules will be run";
-
 /// How high the expressions may be together that are evaluated within each other, as variables that name variables are:
 /// a thread's stack bears that even without the optimiser.
 const HEIGHT_MAX: u32 = 600;
@@ -59,13 +56,11 @@ pub(super) struct Variable {
     pub(super) expression: Expression,
 }
 
-type Kept<'s> = OnceCell<Result<Cel<'s>, String>>;
-
 /// The variables of a policy for one request.
 pub(super) struct Scope<'s> {
     seen: Seen<'s>,
     variables: &'s [Variable],
-    values: Vec<Kept<'s>>,
+    values: Vec<OnceCell<Result<Cel<'s>, PolicyError>>>,
     /// The scope itself: what a variable refers to lives as long as the scope does.
     whole: Cell<Option<&'s Scope<'s>>>,
     /// What variables may cost, and what they have cost since somebody last counted.
@@ -87,11 +82,11 @@ impl<'s> Scope<'s> {
         &'s self,
         expression: &'s Expression,
         budget: &mut Budget,
-    ) -> Result<Result<Cel<'s>, String>, Stop> {
+    ) -> Result<Result<Cel<'s>, PolicyError>, Stop> {
         self.whole.set(Some(self));
         let program = match &expression.program {
             Ok(program) => program,
-            Err(error) => return Ok(Err(format!("compilation error: {error}"))),
+            Err(error) => return Ok(Err(PolicyError::Compile(error.clone()))),
         };
         let before = budget.left();
         self.budget.replace(budget.within(before));
@@ -104,18 +99,19 @@ impl<'s> Scope<'s> {
         if is_spent || !budget.spend(self.spent.take()) {
             return Err(Stop::OverBudget);
         }
-        let failed = |error| format!("expression '{}' resulted in error: {error}", expression.source);
+        let failed = |source| PolicyError::Evaluation { expression: expression.source.clone(), source };
         Ok(result.map_err(failed))
     }
 
     /// The value of a variable.
     fn variable(&'s self, at: usize) -> Result<Cel<'s>, EvaluationError> {
+        let failed = |error: PolicyError| EvaluationError::Failed(error.to_string());
         if let Some(kept) = self.values[at].get() {
-            return kept.clone().map_err(EvaluationError::Failed);
+            return kept.clone().map_err(failed);
         }
         let Variable { name, expression } = &self.variables[at];
         let result = match &expression.program {
-            Err(error) => Err(format!("composited variable {name:?} fails to compile: {error}")),
+            Err(error) => Err(PolicyError::VariableCompile { name: name.clone(), source: error.clone() }),
             Ok(program) => {
                 let around = self.height.get();
                 let height = around + u32::from(program.height()) + HEIGHT_OF_CALL;
@@ -133,10 +129,10 @@ impl<'s> Scope<'s> {
                     return Err(EvaluationError::Asks(check));
                 }
                 self.spent.set(self.spent.get() + before - budget.left());
-                result.map_err(|error| format!("composited variable {name:?} fails to evaluate: {error}"))
+                result.map_err(|source| PolicyError::VariableEvaluation { name: name.clone(), source })
             }
         };
-        self.values[at].get_or_init(|| result).clone().map_err(EvaluationError::Failed)
+        self.values[at].get_or_init(|| result).clone().map_err(failed)
     }
 }
 

@@ -7,7 +7,8 @@ use isopod_cel::{Budget, Check, limits};
 
 use super::compiler::{Compiler, Expression, Purpose};
 use super::conditions::Conditions;
-use super::scope::{OVER_BUDGET, Scope, Seen, Stop, Variable};
+use super::error::PolicyError;
+use super::scope::{Scope, Seen, Stop, Variable};
 use super::{Failure, list, text, variables};
 
 /// A compiled policy.
@@ -89,24 +90,24 @@ impl ValidatingPolicy {
         match self.conditions.hold(seen, &self.variables, self.failure)? {
             Ok(true) => {}
             Ok(false) => return Ok(Judgement::default()),
-            Err(why) => return Ok(self.failed(why)),
+            Err(why) => return Ok(self.failed(&why)),
         }
         let denials = match self.validate(seen) {
             Ok(denials) => denials,
             Err(Stop::Asks(check)) => return Err(check),
-            Err(Stop::OverBudget) => return Ok(self.failed(OVER_BUDGET.to_owned())),
+            Err(Stop::OverBudget) => return Ok(self.failed(&PolicyError::OverBudget)),
         };
         let mut judgement = Judgement { denials, ..Judgement::default() };
         match self.annotate(seen, &mut judgement) {
             Ok(()) => Ok(judgement),
             Err(Stop::Asks(check)) => Err(check),
-            Err(Stop::OverBudget) => Ok(self.failed(OVER_BUDGET.to_owned())),
+            Err(Stop::OverBudget) => Ok(self.failed(&PolicyError::OverBudget)),
         }
     }
 
     /// The judgement of a policy that could not be evaluated.
-    fn failed(&self, message: String) -> Judgement {
-        let denial = Denial { index: 0, message, reason: String::new() };
+    fn failed(&self, error: &PolicyError) -> Judgement {
+        let denial = Denial { index: 0, message: error.to_string(), reason: String::new() };
         let denials = if self.failure == Failure::Fail { vec![denial] } else { Vec::new() };
         Judgement { denials, ..Judgement::default() }
     }
@@ -127,12 +128,12 @@ impl ValidatingPolicy {
         for (index, fault) in failed {
             let validation = &self.validations[index];
             let (message, reason) = match fault {
-                Some(fault) => (fault, String::new()),
+                Some(fault) => (fault.to_string(), String::new()),
                 None => match validation.message(&scope, &mut budget) {
                     Ok(message) => (message, validation.reason.clone()),
                     Err(Stop::OverBudget) if self.failure == Failure::Ignore => continue,
                     Err(Stop::OverBudget) => {
-                        (format!("failed messageExpression: {OVER_BUDGET}"), String::new())
+                        (format!("failed messageExpression: {}", PolicyError::OverBudget), String::new())
                     }
                     Err(asks) => return Err(asks),
                 },
@@ -151,7 +152,7 @@ impl ValidatingPolicy {
                     None | Some("") => {}
                     Some(text) => judgement.annotations.push((key.clone(), text.to_owned())),
                 },
-                Err(fault) if self.failure == Failure::Fail => judgement.faults.push(fault),
+                Err(fault) if self.failure == Failure::Fail => judgement.faults.push(fault.to_string()),
                 Err(_) => {}
             }
         }

@@ -37,17 +37,17 @@ pub(super) fn autoscaler_update(new: &Value, old: &Value, _: &Context<'_>) -> Er
     let target = now["apiVersion"] == before["apiVersion"] && now["kind"] == before["kind"];
     let described = old["spec"]["metrics"].as_array().into_iter().flatten().any(|metric| {
         let version = metric["object"]["describedObject"]["apiVersion"].as_str().unwrap_or_default();
-        group_of(version).is_err()
+        group_of(version).is_none()
     });
     all(new, Accepted { target, described })
 }
 
 /// The group of an `apiVersion`, empty for the core's.
-fn group_of(version: &str) -> Result<&str, String> {
+fn group_of(version: &str) -> Option<&str> {
     match version.split_once('/') {
-        None => Ok(""),
-        Some((group, rest)) if !rest.contains('/') => Ok(group),
-        Some(_) => Err(format!("unexpected GroupVersion string: {version}")),
+        None => Some(""),
+        Some((group, rest)) if !rest.contains('/') => Some(group),
+        Some(_) => None,
     }
 }
 
@@ -89,9 +89,9 @@ fn reference(target: &At<'_>) {
 fn api_version(target: &At<'_>, may_be_core: bool) {
     let version = target.field("apiVersion");
     match group_of(version.str()) {
-        Ok("") if !may_be_core => version.invalid_as(version.str(), "apiVersion must specify API group"),
-        Ok(_) => {}
-        Err(error) => version.invalid(error),
+        Some("") if !may_be_core => version.invalid_as(version.str(), "apiVersion must specify API group"),
+        Some(_) => {}
+        None => version.invalid(format!("unexpected GroupVersion string: {}", version.str())),
     }
 }
 

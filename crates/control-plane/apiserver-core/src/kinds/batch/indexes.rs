@@ -3,39 +3,52 @@
 /// First and last index of a part of the list.
 type Interval = (i64, i64);
 
+/// Why an index list is invalid, with upstream's messages.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(super) enum IndexError {
+    #[error("non-increasing order, previous: {previous}, current: {current}")]
+    NotIncreasing { previous: i64, current: i64 },
+    #[error("cannot convert string to integer for index: {0:?}")]
+    NotInteger(String),
+    #[error("too large index: {0:?}")]
+    TooLarge(String),
+    #[error(
+        "the fragment {0:?} violates the requirement that an index interval can have at most two parts separated by '-'"
+    )]
+    TooManyParts(String),
+}
+
 /// The intervals of a list of indexes below `completions`.
 ///
 /// # Errors
 /// What is wrong, in upstream's words.
-pub(super) fn parse(list: &str, completions: i64) -> Result<Vec<Interval>, String> {
+pub(super) fn parse(list: &str, completions: i64) -> Result<Vec<Interval>, IndexError> {
     let mut intervals: Vec<Interval> = Vec::new();
     for part in list.split(',').filter(|_| !list.is_empty()) {
         let (first, last) = interval(part, completions)?;
         if let Some((_, previous)) = intervals.last().filter(|(_, previous)| *previous >= first) {
-            return Err(format!("non-increasing order, previous: {previous}, current: {first}"));
+            return Err(IndexError::NotIncreasing { previous: *previous, current: first });
         }
         intervals.push((first, last));
     }
     Ok(intervals)
 }
 
-fn interval(part: &str, completions: i64) -> Result<Interval, String> {
+fn interval(part: &str, completions: i64) -> Result<Interval, IndexError> {
     let index = |text: &str| match text.parse::<i64>() {
-        Err(_) => Err(format!("cannot convert string to integer for index: {text:?}")),
-        Ok(index) if index >= completions => Err(format!("too large index: {text:?}")),
+        Err(_) => Err(IndexError::NotInteger(text.to_owned())),
+        Ok(index) if index >= completions => Err(IndexError::TooLarge(text.to_owned())),
         Ok(index) => Ok(index),
     };
     match part.split('-').collect::<Vec<_>>()[..] {
         [first, last] => match (index(first)?, index(last)?) {
             (first, last) if first >= last => {
-                Err(format!("non-increasing order, previous: {first}, current: {last}"))
+                Err(IndexError::NotIncreasing { previous: first, current: last })
             }
             both => Ok(both),
         },
         [one] => index(one).map(|index| (index, index)),
-        _ => Err(format!(
-            "the fragment {part:?} violates the requirement that an index interval can have at most two parts separated by '-'"
-        )),
+        _ => Err(IndexError::TooManyParts(part.to_owned())),
     }
 }
 

@@ -29,7 +29,7 @@ fn mutated(object: &Value, mutations: &[Value]) -> Result<Value, String> {
     shown.old = json!({"spec": {"replicas": 2}});
     for at in 0..policy.len() {
         let made = shown.to(|seen| match policy.mutate(at, seen, schema()) {
-            Ok(made) => Ok(made),
+            Ok(made) => Ok(made.map_err(|error| error.to_string())),
             Err(Unmade::Asks(check)) => Err(check),
             Err(Unmade::Refused(status)) => Ok(Err(status.message)),
         })?;
