@@ -6,7 +6,7 @@ use isopod_api::Value;
 
 use crate::structural::{Additional, Structural};
 
-/// Fills in the defaults of a schema, those inside filled-in values too.
+/// Applies the defaults of a schema, including those nested in defaulted values.
 pub fn default(value: &mut Value, schema: &Structural) {
     match value {
         Value::Object(map) => {

@@ -44,7 +44,7 @@ fn each(at: &Path, value: &mut Value, schema: &Structural, see: &mut dyn FnMut(&
     }
 }
 
-/// Whether a schema has embedded objects anywhere: few have.
+/// Whether a schema has any embedded resources, which is rare.
 pub fn occurs(schema: &Structural) -> bool {
     let additional = match &schema.additional {
         Some(Additional::Schema(schema)) => Some(&**schema),

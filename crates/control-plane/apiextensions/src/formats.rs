@@ -102,7 +102,7 @@ pub fn is_valid(format: &str, text: &str) -> bool {
     }
 }
 
-/// An IPv4 address, whose numbers may begin with zeros.
+/// Parses an IPv4 address, allowing leading zeros.
 fn sloppy_ipv4(text: &str) -> Option<Ipv4Addr> {
     let parts: Vec<u8> = text
         .split('.')
@@ -134,7 +134,7 @@ fn is_date_time(text: &str) -> bool {
     is_date(date) && number(1) <= 23 && number(2) <= 59 && number(3) <= 59
 }
 
-/// Go's durations, as `1h30m`, and Scala's, as `3 days`.
+/// A Go duration such as `1h30m`, or a Scala duration such as `3 days`.
 fn is_duration(text: &str) -> bool {
     let units = pattern!(
         "(?i)[0-9]+\\s*(ns|nano|us|µs|micro|ms|milli|s$|sec|m$|min|h$|hr|hour|d$|day|w$|wk|week|s[^a-z]|m[^a-z]|h[^a-z]|d[^a-z]|w[^a-z])"
@@ -156,7 +156,7 @@ fn is_email(text: &str) -> bool {
     REGEX.is_match(address)
 }
 
-/// A name of one label, or one whose last label is made of letters; letters and symbols of all languages count.
+/// A single label, or a name whose last label has only letters. Unicode letters and symbols are allowed.
 fn is_hostname(text: &str) -> bool {
     let symbol = |c: char| "$+<=>^`|~".contains(c) || !c.is_ascii() && !c.is_whitespace() && !c.is_control();
     let plain = |c: char| c.is_ascii_alphanumeric() || symbol(c);
@@ -175,7 +175,7 @@ fn is_hostname(text: &str) -> bool {
     others.iter().all(is_label) && last.chars().count() >= 2 && last.chars().all(char::is_alphabetic)
 }
 
-/// A URL, or the path of one.
+/// An absolute URL or an absolute path.
 fn is_request_uri(text: &str) -> bool {
     let absolute = pattern!("^[a-zA-Z][a-zA-Z0-9+.-]*:[^\\x00-\\x20\\x7f]+$");
     let path = pattern!("^/[^\\x00-\\x1f\\x7f]*$");

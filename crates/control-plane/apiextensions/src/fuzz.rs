@@ -28,7 +28,7 @@ const RULES: [&str; 8] = [
 ];
 const DEPTH_MAX: usize = 12;
 
-/// Instructions; at their end, nothing more is asked for.
+/// The fuzzer's input as instructions. Once it is exhausted, nothing more is generated.
 struct Input<'i>(&'i [u8]);
 
 impl Input<'_> {

@@ -110,7 +110,7 @@ impl Test {
     }
 }
 
-/// A field's name, whose dots may be escaped, and what follows it.
+/// Splits off a field name, in which dots may be escaped, and returns it with the rest.
 fn field(text: &str) -> (String, &str) {
     let mut name = String::new();
     let mut chars = text.char_indices();
@@ -124,7 +124,7 @@ fn field(text: &str) -> (String, &str) {
     (name, "")
 }
 
-/// Where the bracket that stands open ends; brackets and quotes within count.
+/// The position of the closing bracket, skipping nested brackets and quotes.
 fn closing(text: &str) -> Option<usize> {
     let (mut depth, mut quote) = (0, None);
     for (at, c) in text.char_indices() {

@@ -9,7 +9,7 @@ use isopod_api::{Map, Value};
 
 use crate::structural::{Additional, ListType, Structural};
 
-/// Finds items that stand twice, at every depth.
+/// Finds duplicate list items at every depth.
 pub fn validate(at: &Path, value: &Value, schema: &Structural) -> ErrorList {
     let mut errors = ErrorList::new();
     look(at, value, schema, &mut errors);
@@ -60,7 +60,7 @@ fn keyed(at: &Path, items: &[Value], schema: &Structural, errors: &mut ErrorList
     errors.extend(twice(&keys).map(|number| Error::duplicate(&at.index(number), keys[number].clone())));
 }
 
-/// Places of values that have stood once before; later ones are not told.
+/// The index of each value's first duplicate. Later duplicates are not reported.
 fn twice(values: &[Value]) -> impl Iterator<Item = usize> + '_ {
     let mut seen: HashMap<String, u32> = HashMap::new();
     values.iter().enumerate().filter_map(move |(number, value)| {

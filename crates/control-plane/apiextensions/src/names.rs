@@ -10,17 +10,17 @@ use isopod_api::{Value, json};
 
 use crate::definition::{ApprovalError, api_approval, is_condition_true, list, text};
 
-/// Names that other definitions of a group hold.
+/// The names that other CRDs of a group have been granted.
 #[derive(Debug, Default)]
-pub struct Taken<'d> {
+pub struct NamesInUse<'d> {
     resources: BTreeSet<&'d str>,
     kinds: BTreeSet<&'d str>,
 }
 
-impl<'d> Taken<'d> {
-    /// What the definitions of a group hold, `but` the one of this name.
-    pub fn by(definitions: impl Iterator<Item = &'d Value>, group: &str, but: &str) -> Taken<'d> {
-        let mut taken = Taken::default();
+impl<'d> NamesInUse<'d> {
+    /// The accepted names of the CRDs of a group, except the CRD named `but`.
+    pub fn by(definitions: impl Iterator<Item = &'d Value>, group: &str, but: &str) -> NamesInUse<'d> {
+        let mut taken = NamesInUse::default();
         for definition in definitions {
             let is_other = definition.pointer("/metadata/name").and_then(Value::as_str) != Some(but);
             let in_group = definition.pointer("/spec/group").and_then(Value::as_str) == Some(group);
@@ -39,9 +39,8 @@ impl<'d> Taken<'d> {
 /// A condition: type, status, reason, message.
 type Condition = (&'static str, &'static str, &'static str, String);
 
-/// The definition with the names it gets and the conditions about them; `None` if nothing changes. `now` is the time as
-/// objects carry it.
-pub fn settle(definition: &Value, taken: &Taken<'_>, now: &Value) -> Option<Value> {
+/// The CRD with its accepted names and the related conditions; `None` if nothing changes. `now` is a JSON timestamp.
+pub fn settle(definition: &Value, taken: &NamesInUse<'_>, now: &Value) -> Option<Value> {
     let wanted = definition.pointer("/spec/names").cloned().unwrap_or_else(|| json!({}));
     let held = definition.pointer("/status/acceptedNames").cloned().unwrap_or_else(|| json!({}));
     let mut accepted = held.clone();
@@ -107,7 +106,7 @@ fn take(accepted: &mut Value, wanted: &Value, key: &str) {
     };
 }
 
-/// Sets a condition of a definition; its time changes with its status alone.
+/// Sets a condition of a CRD. Its transition time changes only with its status.
 pub fn set_condition(definition: &mut Value, (ty, status, reason, message): &Condition, now: &Value) {
     let conditions = child_mut(definition, "status").get_or_insert_with("conditions", || json!([]));
     if !conditions.is_array() {
@@ -148,7 +147,7 @@ mod tests {
     #[test]
     fn the_first_keeps_a_name() {
         let now = json!("2024-01-01T00:00:00Z");
-        let first = settle(&definition("widgets", "Widget", &["w"]), &Taken::default(), &now).unwrap();
+        let first = settle(&definition("widgets", "Widget", &["w"]), &NamesInUse::default(), &now).unwrap();
         assert_eq!(
             conditions(&first),
             [
@@ -156,8 +155,8 @@ mod tests {
                 "Established=True InitialNamesAccepted: the initial names have been accepted"
             ]
         );
-        assert_eq!(settle(&first, &Taken::default(), &json!("later")), None);
-        let taken = Taken::by([&first].into_iter(), "example.com", "wheels.example.com");
+        assert_eq!(settle(&first, &NamesInUse::default(), &json!("later")), None);
+        let taken = NamesInUse::by([&first].into_iter(), "example.com", "wheels.example.com");
         let second = settle(&definition("wheels", "Widget", &["w", "wh"]), &taken, &now).unwrap();
         assert_eq!(
             conditions(&second),
@@ -167,7 +166,7 @@ mod tests {
             ]
         );
         assert_eq!(second["status"]["acceptedNames"], json!({"plural": "wheels"}));
-        let elsewhere = Taken::by([&first].into_iter(), "example.org", "wheels.example.org");
+        let elsewhere = NamesInUse::by([&first].into_iter(), "example.org", "wheels.example.org");
         assert!(elsewhere.resources.is_empty());
     }
 }

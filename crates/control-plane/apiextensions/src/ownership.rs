@@ -4,7 +4,7 @@ use isopod_api::schema::{self, Builder, NewField, Schema, Ty};
 
 use crate::structural::{Additional, ListType, Structural, Type};
 
-/// Makes the schema of an object.
+/// Builds the field management schema of an object.
 pub(crate) fn schema(structural: &Structural) -> Schema {
     let mut builder = Builder::default();
     let mut fields = fields(structural, &mut builder);
@@ -13,7 +13,7 @@ pub(crate) fn schema(structural: &Structural) -> Schema {
     builder.finish(root)
 }
 
-/// Gives an object the metadata that every object has, whatever its schema says of it.
+/// Adds the standard metadata fields, regardless of the schema.
 fn has_meta(fields: &mut Vec<NewField<'_>>, builder: &mut Builder) {
     fields.retain(|field| !matches!(field.name, "apiVersion" | "kind" | "metadata"));
     fields.push(plain("metadata", builder.object_meta()));

@@ -8,7 +8,7 @@ use flate2::read::DeflateDecoder;
 use flate2::write::DeflateEncoder;
 use isopod_api::Value;
 
-/// A value, compressed: schemas take a tenth of their text, and a thirtieth of what they take when compiled.
+/// A compressed value. A schema shrinks to a tenth of its text, and a thirtieth of its compiled size.
 #[derive(Debug)]
 pub(crate) struct Packed(Box<[u8]>);
 

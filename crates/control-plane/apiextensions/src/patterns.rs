@@ -8,7 +8,7 @@ use std::sync::OnceLock;
 use isopod_cel::translated;
 use regex::{Regex, RegexBuilder};
 
-/// Most bytes that a compiled expression may take: some short ones would take gigabytes.
+/// Maximum size of a compiled pattern, in bytes. Some short patterns would take gigabytes.
 const PATTERN_BYTES_MAX: usize = 10 << 20;
 
 /// A pattern that does not compile.
@@ -21,8 +21,7 @@ fn last_line(error: &regex::Error) -> String {
     error.to_string().lines().last().unwrap_or_default().to_owned()
 }
 
-/// An expression that is compiled when the first value meets it: real definitions have hundreds, most of which never see
-/// one.
+/// A pattern that is compiled on first use: real CRDs have hundreds, most of which are never used.
 #[derive(Debug)]
 pub struct Pattern {
     /// The source of the pattern.
@@ -47,7 +46,7 @@ impl Pattern {
     }
 }
 
-/// Compiles an expression, or says why it is none.
+/// Compiles a regular expression in Go's syntax.
 pub(crate) fn compile(text: &str) -> Result<Regex, PatternError> {
     let mut builder = RegexBuilder::new(&translated(text));
     Ok(builder.size_limit(PATTERN_BYTES_MAX).build()?)

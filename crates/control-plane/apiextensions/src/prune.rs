@@ -6,7 +6,7 @@ use isopod_api::Value;
 
 use crate::structural::{Additional, Structural};
 
-/// Fields of every object, which the schema of its metadata and not its own describes.
+/// The fields of every object, which its own schema does not describe.
 const META: [&str; 3] = ["apiVersion", "kind", "metadata"];
 
 /// Drops fields that the schema does not declare, and returns their paths in order. `at_root` is true if the value is a
@@ -24,7 +24,7 @@ struct Pruner {
 }
 
 impl Pruner {
-    /// Goes on below a field or item.
+    /// Descends into a field or item.
     fn below(&mut self, step: Step<'_>, go: impl FnOnce(&mut Pruner)) {
         let before = self.way.len();
         match step {
@@ -36,7 +36,7 @@ impl Pruner {
         self.way.truncate(before);
     }
 
-    /// `kept` says whether a list that keeps what is unknown holds the value.
+    /// `kept` is true if the value is an item of a list that preserves unknown fields.
     fn prune(&mut self, value: &mut Value, schema: Option<&Structural>, at_root: bool, kept: bool) {
         let keeps = kept || schema.is_some_and(|schema| schema.preserve_unknown);
         if kept && schema.is_none() {

@@ -56,7 +56,7 @@ impl Type {
 /// How list items are identified: `x-kubernetes-list-type`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ListType {
-    /// One value as a whole.
+    /// The list is one atomic value.
     #[default]
     Atomic,
     /// Values without duplicates.
@@ -68,9 +68,9 @@ pub enum ListType {
 /// `additionalProperties`: the undeclared fields that an object may have.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Additional {
-    /// Any, or none.
+    /// Whether any undeclared fields are allowed.
     Allowed(bool),
-    /// Any whose values look like this.
+    /// Undeclared fields whose values match this schema.
     Schema(Box<Structural>),
 }
 
@@ -177,7 +177,7 @@ impl Structural {
         Compiler::default().compile(schema)
     }
 
-    /// The schema of a field, named or not.
+    /// The schema of a declared or additional field.
     pub fn field(&self, name: &str) -> Option<&Structural> {
         self.properties.get(name).or(match &self.additional {
             Some(Additional::Schema(schema)) => Some(&**schema),
@@ -195,14 +195,14 @@ impl Structural {
         }
     }
 
-    /// A copy that is an embedded resource, as the root of every object is.
+    /// Whether the value is a whole object: the root, or an embedded resource.
     pub(crate) fn is_root(&self, at_root: bool) -> bool {
         at_root || self.embedded
     }
 }
 
 impl Compiler {
-    /// Compiles an `openAPIV3Schema`. Parts that definitions may not have are ignored.
+    /// Compiles an `openAPIV3Schema`. Keywords that CRDs may not use are ignored.
     pub fn compile(&mut self, schema: &Value) -> Structural {
         let flag = |key: &str| schema.get(key).and_then(Value::as_bool).unwrap_or(false);
         let text = |key: &str| schema.get(key).and_then(Value::as_str).unwrap_or_default();
@@ -274,7 +274,7 @@ impl Compiler {
     }
 }
 
-/// A format that values are held to; others are words for people.
+/// The format if it is validated. Other formats are only documentation.
 fn known_format<'f>(schema: &Value, format: &'f str) -> &'f str {
     let int_or_string = schema.get("x-kubernetes-int-or-string") == Some(&Value::Bool(true));
     let ty = schema.get("type").and_then(Value::as_str).filter(|_| !int_or_string).unwrap_or_default();

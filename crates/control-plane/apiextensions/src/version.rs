@@ -32,7 +32,7 @@ pub struct Version {
     pub has_status: bool,
     /// Where the scale subresource reads and writes.
     pub scale: Option<Scale>,
-    /// Fields that selectors may name beside name and namespace.
+    /// The selectable fields besides name and namespace.
     pub selectable: Vec<Selectable>,
     prunes: bool,
     packed: Packed,
@@ -40,7 +40,7 @@ pub struct Version {
     ownership: OnceLock<Schema>,
 }
 
-/// What objects meet.
+/// The compiled schema and rules.
 #[derive(Debug)]
 struct Compiled {
     columns: Vec<Column>,
@@ -246,12 +246,12 @@ impl Version {
         if *has_embedded && part == Part::Object {
             errors.extend(embedded::validate(new, structural, meta));
         }
-        // Lists that had items twice before may keep them.
+        // Lists that already had duplicates may keep them.
         if old.is_none_or(|old| lists::validate(&Path::root(), old, structural).is_empty()) {
             errors.extend(lists::validate(&Path::root(), new, structural));
         }
         if let Some(rules) = rules {
-            // Rules count on values that are what the schema says.
+            // Rules rely on values that match the schema.
             if errors.iter().any(|error| is_blocking(error.kind)) {
                 let detail = "some validation rules were not checked because the object was invalid; correct the existing \
                               errors to complete validation";
@@ -288,7 +288,7 @@ fn replicas(object: &Value, path: &[String]) -> Option<Error> {
     Some(Error::invalid(&Path::new(&format!(".{}", path.join("."))), value.clone(), why))
 }
 
-/// The columns of a version; one with a path that is none ends them all, as upstream has it.
+/// The printer columns of a version. As in upstream, an invalid path drops that column and all later ones.
 fn columns(columns: &[Value]) -> Vec<Column> {
     if columns.is_empty() {
         return age();
@@ -310,7 +310,7 @@ fn columns(columns: &[Value]) -> Vec<Column> {
     parsed.unwrap_or_else(age)
 }
 
-/// What a version shows that says nothing.
+/// The default columns of a version.
 fn age() -> Vec<Column> {
     let path = ".metadata.creationTimestamp";
     let definition = isopod_api::json!({"name": "Age", "type": "date", "format": "", "priority": 0,

@@ -22,9 +22,9 @@ const RULES: [(&str, &str); 3] = [
 ];
 const TIMES: u32 = 10_000;
 
-struct Given(isopod_api::Value);
+struct FixedVariables(isopod_api::Value);
 
-impl Variables for Given {
+impl Variables for FixedVariables {
     fn get(&self, _: &str) -> Option<Value<'_>> {
         Some((&self.0).into())
     }
@@ -48,7 +48,7 @@ fn main() {
     let listener =
         |number: u32| json!({"name": format!("l{number}"), "port": number, "hostname": "a.example.com"});
     let listeners: Vec<_> = (0..16).map(listener).collect();
-    let given = Given(json!({"replicas": 3, "max": 5, "listeners": listeners}));
+    let given = FixedVariables(json!({"replicas": 3, "max": 5, "listeners": listeners}));
     let environment = Environment::new().variable("self", Type::Dyn);
     for (name, rule) in RULES {
         let Ok(program) = environment.compile(rule, &[]) else { continue };

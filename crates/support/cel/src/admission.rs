@@ -56,7 +56,7 @@ pub fn user() -> Type {
     )
 }
 
-/// The type of `namespaceObject`: a part of what a Namespace has.
+/// The type of `namespaceObject`, which has a subset of a Namespace's fields.
 pub fn namespace() -> Type {
     let text = || Type::String;
     let condition = Type::object(

@@ -6,17 +6,17 @@ pub struct Check {
     /// Namespace and name of the service account to check; `None` for the requesting user.
     pub service_account: Option<(String, String)>,
     /// The resource or path to check.
-    pub what: Asked,
+    pub what: CheckTarget,
     /// `get`, `create`, …
     pub verb: String,
 }
 
 impl Check {
-    /// Bytes of its texts.
+    /// The total size of its strings, in bytes.
     pub(crate) fn length(&self) -> u64 {
         let length = match &self.what {
-            Asked::Path(path) => path.len(),
-            Asked::Resource {
+            CheckTarget::Path(path) => path.len(),
+            CheckTarget::Resource {
                 group,
                 resource,
                 subresource,
@@ -33,13 +33,13 @@ impl Check {
     }
 }
 
-/// What a [`Check`] is about.
+/// The resource or path of a [`Check`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[allow(missing_docs, reason = "the names are those of SubjectAccessReview")]
-pub enum Asked {
-    /// A path that is no resource, as `/healthz`.
+pub enum CheckTarget {
+    /// A non-resource path, such as `/healthz`.
     Path(String),
-    /// A resource; empty texts stand for none. Selectors are as written, and may be wrong.
+    /// A resource. Empty strings mean unset. Selectors are unparsed, and may be invalid.
     Resource {
         group: String,
         resource: String,

@@ -6,15 +6,15 @@ use crate::library::{LibraryData, LibraryValue};
 use crate::value::{Fault, Outcome, Value};
 use crate::work::Work;
 
-/// For each character, byte or item that is walked through.
+/// Cost per character, byte or item traversed.
 pub(crate) const TRAVERSAL: f64 = 0.1;
-/// For each character of a regular expression, times the text.
+/// Cost per character of a regular expression, multiplied by the cost of traversing the string.
 pub(crate) const PATTERN: f64 = 0.25;
 pub(crate) const LIST: u64 = 10;
 pub(crate) const MAP: u64 = 30;
 pub(crate) const STRUCT: u64 = 40;
 pub(crate) const CHECK: u64 = 350_000;
-/// Requirements that a character of a selector can make, and what each costs.
+/// The number of requirements per character of a selector, and the cost of each.
 pub(crate) const REQUIREMENTS: f64 = 0.5;
 pub(crate) const REQUIREMENT: f64 = 50.0;
 
@@ -22,37 +22,37 @@ pub(crate) const REQUIREMENT: f64 = 50.0;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Charge {
     One,
-    /// So many walks through the first argument.
+    /// This many traversals of the first argument.
     Walk(u8),
-    /// Two walks through the result.
+    /// Two traversals of the result.
     Result,
-    /// Walks through all that the first argument holds.
+    /// A recursive traversal of the first argument.
     Deep,
     /// The size of the second argument.
     Size,
-    /// A walk through the shorter of both.
+    /// A traversal of the shorter argument.
     Shorter,
-    /// A walk through both, one after the other.
+    /// A traversal of each argument.
     Both,
-    /// A walk through one for each step through the other.
+    /// The product of the traversals of both arguments.
     Product,
     /// A regular expression, the second argument, run on the first.
     Pattern,
-    /// A format checks a text.
+    /// A named format validates a string.
     Format,
     Selector,
-    /// An address within a network, or a network; both may be written as text.
+    /// Containment of an IP address or CIDR in a CIDR. The argument may be a string.
     Contains {
         network: bool,
         text: bool,
     },
-    /// A list is made, as long as the result.
+    /// Creating a list of the result's length.
     Output,
-    /// The same from a list within which lists are opened.
+    /// Creating a list by flattening nested lists.
     Flatten,
     /// Every item of this argument compared to every other.
     Square(u8),
-    /// Every item of one list compared to every one of the other, so many times.
+    /// Every item of one list compared to every item of the other, this many times.
     Sets(u8),
 }
 
@@ -107,7 +107,7 @@ impl Charge {
         }
     }
 
-    /// What a call costs by its arguments, before it runs: it may take them away.
+    /// The cost that depends on the arguments. It is computed before the call, which may consume them.
     pub(crate) fn before(self, args: &[Value<'_>], work: &mut Work) -> Result<u64, Fault> {
         let size = |at: usize| args.get(at).map_or(1, size);
         Ok(match self {
@@ -154,7 +154,7 @@ impl Charge {
         })
     }
 
-    /// What it costs besides, by its result.
+    /// The additional cost that depends on the result.
     pub(crate) fn after(self, result: &Outcome<'_>) -> u64 {
         let size = || result.as_ref().map_or(1, size);
         match self {
@@ -177,7 +177,7 @@ fn pattern(text: u64, pattern: u64) -> u64 {
     walk(1.0 + text as f64) * (pattern as f64 * PATTERN).ceil() as u64
 }
 
-/// Its size as cost counts it.
+/// The size of a value for cost accounting.
 pub(crate) fn size(value: &Value<'_>) -> u64 {
     match value {
         Value::Optional(Some(value)) => size(value),
@@ -185,7 +185,7 @@ pub(crate) fn size(value: &Value<'_>) -> u64 {
     }
 }
 
-/// A walk through everything within a value, which is work: lists can hold the same list over and over.
+/// The cost of a recursive traversal. Computing it counts as work, since lists can repeat the same list many times.
 fn deep(value: &Value<'_>, work: &mut Work) -> Result<u64, Fault> {
     work.effort(32)?;
     let mut sum = 0;

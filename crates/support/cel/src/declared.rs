@@ -11,9 +11,9 @@ use crate::estimate::Sizes;
 use crate::schema::{self, Format, Schema, Shape};
 use crate::types::{Members, Type};
 
-/// Bytes of the largest request.
+/// Maximum size of a request, in bytes.
 const REQUEST_MAX: u64 = 3 << 20;
-/// Name of the outermost object; nobody can write it.
+/// The type name of the root object, which expressions cannot spell.
 const ROOT: &str = "@self";
 
 /// A schema as a type. Cheap to clone.
@@ -23,15 +23,15 @@ pub struct Declared(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     ty: Type,
-    /// Most items, fields or bytes.
+    /// Maximum number of items, fields or bytes.
     max: u64,
-    /// Fewest bytes as JSON.
+    /// Minimum size as JSON, in bytes.
     least: u64,
-    below: Below,
+    below: Children,
 }
 
 #[derive(Debug)]
-enum Below {
+enum Children {
     Nothing,
     Items(Declared),
     Values(Declared),
@@ -43,7 +43,7 @@ struct Fields(BTreeMap<Box<str>, Declared>);
 
 impl Members for Fields {
     fn member(&self, name: &str) -> Option<Type> {
-        // Words that the language keeps for itself may stand behind a dot as they are.
+        // Reserved words may follow a dot unescaped.
         let reserved = || self.0.get(&*escape::escape(name).filter(|_| escape::RESERVED.contains(&name))?);
         self.0.get(name).or_else(reserved).map(|field| field.0.ty.clone())
     }
@@ -67,7 +67,7 @@ impl Declared {
     /// The type of a field, by its name in the schema. `None` too for names that expressions cannot write.
     pub fn field(&self, name: &str) -> Option<&Declared> {
         match &self.0.below {
-            Below::Fields(fields) => fields.0.get(&*escape::escape(name)?),
+            Children::Fields(fields) => fields.0.get(&*escape::escape(name)?),
             _ => None,
         }
     }
@@ -75,7 +75,7 @@ impl Declared {
     /// The type of the items of a list, or of the values of a map.
     pub fn element(&self) -> Option<&Declared> {
         match &self.0.below {
-            Below::Items(element) | Below::Values(element) => Some(element),
+            Children::Items(element) | Children::Values(element) => Some(element),
             _ => None,
         }
     }
@@ -91,10 +91,10 @@ impl Sizes for Declared {
         let mut at = self;
         for (number, name) in path.iter().enumerate() {
             at = match (&at.0.below, *name) {
-                (Below::Items(element) | Below::Values(element), "@items" | "@values") => element,
-                // Keys are texts of no declared length, and nothing is below them.
-                (Below::Values(_), "@keys") => return (number + 1 == path.len()).then_some(0),
-                (Below::Fields(fields), name) => fields.0.get(name)?,
+                (Children::Items(element) | Children::Values(element), "@items" | "@values") => element,
+                // Keys are strings without a declared length, and have no children.
+                (Children::Values(_), "@keys") => return (number + 1 == path.len()).then_some(0),
+                (Children::Fields(fields), name) => fields.0.get(name)?,
                 _ => return None,
             };
         }
@@ -104,21 +104,21 @@ impl Sizes for Declared {
 
 fn declare(of: &dyn Schema, name: &str) -> Option<Declared> {
     let made =
-        |ty: Type, max: u64, least: u64, below: Below| Declared(Arc::new(Inner { ty, max, least, below }));
+        |ty: Type, max: u64, least: u64, below: Children| Declared(Arc::new(Inner { ty, max, least, below }));
     let text_max = || of.max().map(|max| or_zero(max).saturating_mul(4));
     let longest = REQUEST_MAX - 2;
     Some(match of.shape() {
-        Shape::IntOrString => made(Type::Dyn, text_max().unwrap_or(longest), 1, Below::Nothing),
+        Shape::IntOrString => made(Type::Dyn, text_max().unwrap_or(longest), 1, Children::Nothing),
         Shape::Array => {
             let item = declare(of.items()?, &format!("{name}.@idx"))?;
             let max = of.max().map_or((REQUEST_MAX - 2) / (item.0.least + 1), or_zero);
-            made(Type::list(item.0.ty.clone()), max, 2, Below::Items(item))
+            made(Type::list(item.0.ty.clone()), max, 2, Children::Items(item))
         }
         Shape::Object => match of.additional() {
             Some(additional) => {
                 let value = declare(additional, &format!("{name}.@elem"))?;
                 let max = of.max().map_or((REQUEST_MAX - 2) / (value.0.least + 6), or_zero);
-                made(Type::map(Type::String, value.0.ty.clone()), max, 2, Below::Values(value))
+                made(Type::map(Type::String, value.0.ty.clone()), max, 2, Children::Values(value))
             }
             _ => {
                 let mut fields = BTreeMap::new();
@@ -134,20 +134,22 @@ fn declare(of: &dyn Schema, name: &str) -> Option<Declared> {
                 });
                 let fields = Arc::new(Fields(fields));
                 let ty = Type::Object(name.into(), Arc::clone(&fields) as Arc<dyn Members>);
-                made(ty, 0, least, Below::Fields(fields))
+                made(ty, 0, least, Children::Fields(fields))
             }
         },
         Shape::Text(Format::Plain) => {
             let max = text_max().or(of.longest_value()).unwrap_or(longest);
-            made(Type::String, max, 2, Below::Nothing)
+            made(Type::String, max, 2, Children::Nothing)
         }
-        Shape::Text(Format::Byte) => made(Type::Bytes, of.max().map_or(longest, or_zero), 2, Below::Nothing),
-        Shape::Text(Format::Duration) => made(Type::Duration, 32, 3, Below::Nothing),
-        Shape::Text(Format::Date) => made(Type::Timestamp, 12, 12, Below::Nothing),
-        Shape::Text(Format::DateTime) => made(Type::Timestamp, 32, 21, Below::Nothing),
-        Shape::Number => made(Type::Double, 0, 1, Below::Nothing),
-        Shape::Integer => made(Type::Int, 0, 1, Below::Nothing),
-        Shape::Boolean => made(Type::Bool, 0, 4, Below::Nothing),
+        Shape::Text(Format::Byte) => {
+            made(Type::Bytes, of.max().map_or(longest, or_zero), 2, Children::Nothing)
+        }
+        Shape::Text(Format::Duration) => made(Type::Duration, 32, 3, Children::Nothing),
+        Shape::Text(Format::Date) => made(Type::Timestamp, 12, 12, Children::Nothing),
+        Shape::Text(Format::DateTime) => made(Type::Timestamp, 32, 21, Children::Nothing),
+        Shape::Number => made(Type::Double, 0, 1, Children::Nothing),
+        Shape::Integer => made(Type::Int, 0, 1, Children::Nothing),
+        Shape::Boolean => made(Type::Bool, 0, 4, Children::Nothing),
         Shape::Unknown => return None,
     })
 }

@@ -52,7 +52,7 @@ fn key(name: &str) -> Key<'_> {
     Key::new(&Value::String(name.into())).expect("a text is a key")
 }
 
-/// Domain and name, where a name alone has the driver's domain.
+/// Splits a name into domain and name. The domain defaults to the driver's.
 fn split<'v>(name: &'v str, driver: &'v str) -> (&'v str, &'v str) {
     name.split_once('/').unwrap_or((driver, name))
 }

@@ -7,7 +7,7 @@ use crate::library::{FUNCTIONS, Overload};
 use crate::types::Members;
 use crate::{Program, Type, check, plan, syntax};
 
-/// Variables with their types, and upstream's libraries at 1.36. Immutable; made once, shared.
+/// Typed variables and the libraries of Kubernetes 1.36. Immutable, so that it can be built once and shared.
 #[derive(Clone, Debug, Default)]
 pub struct Environment {
     variables: Vec<(Box<str>, Type)>,
@@ -18,15 +18,15 @@ pub struct Environment {
 /// An error from compiling an expression, with upstream's messages.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CompileError {
-    /// It cannot be read, or its types do not fit. One message a fault, with line and place.
+    /// Syntax or type errors, each with its line and column.
     #[error("compilation failed: {0}")]
     Expression(String),
-    /// Its result is of another type than wanted, or a constant in it can never be worked out.
+    /// The result has the wrong type, or a constant subexpression always fails.
     #[error("{0}")]
     Result(String),
 }
 
-/// The fields of `Object{…}`: any, of any type, since only the object that is changed knows them.
+/// The fields of `Object{…}`: any name, of any type, since they depend on the mutated object.
 #[derive(Debug)]
 struct AnyField;
 
@@ -42,7 +42,7 @@ static JSON_PATCH: LazyLock<Type> = LazyLock::new(|| {
 });
 
 impl Environment {
-    /// Every library that 1.36 has for stored expressions, and no variable.
+    /// An environment with every library that 1.36 has for stored expressions, and no variables.
     pub fn new() -> Environment {
         Environment::default()
     }
@@ -61,7 +61,7 @@ impl Environment {
         self
     }
 
-    /// The same with `cel.bind`, which only selectors of devices have.
+    /// Adds `cel.bind`, which only device selectors have.
     #[must_use]
     pub(crate) fn bindings(mut self) -> Environment {
         self.has_bindings = true;
@@ -73,7 +73,7 @@ impl Environment {
         self.variables.iter().rev().find(|(known, _)| **known == *name).map(|(_, ty)| ty)
     }
 
-    /// A type whose values can be written out.
+    /// The type with this name, if it has object literals.
     pub(crate) fn made(&self, name: &str) -> Option<Type> {
         if !self.has_patches {
             return None;
@@ -92,7 +92,7 @@ impl Environment {
         FUNCTIONS.get(name).filter(|_| is_there).map(Vec::as_slice)
     }
 
-    /// Compiles an expression. `wanted`: types of which the result must be one; empty for any.
+    /// Compiles an expression. The result must have one of the `wanted` types, unless that is empty.
     ///
     /// # Errors
     /// See [`CompileError`].

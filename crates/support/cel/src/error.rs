@@ -5,14 +5,14 @@ use crate::authorization::Check;
 /// An error from evaluating an expression.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EvaluationError {
-    /// It failed; the text is upstream's.
+    /// A runtime error, with upstream's message.
     #[error("{0}")]
     Failed(String),
-    /// It would cost more than it may.
+    /// The cost limit is exceeded.
     #[error("operation cancelled: actual cost limit exceeded")]
     OverBudget,
-    /// The expression asks the authorisers: the caller asks them, remembers the answer for [`Variables::authorized`],
-    /// and evaluates again, with the budget as it was before.
-    #[error("the authorisers are to be asked")]
-    Asks(Box<Check>),
+    /// The expression needs an authorization decision. The caller obtains it, stores it for
+    /// [`Variables::authorized`](crate::Variables::authorized), and evaluates again with the original budget.
+    #[error("an authorization decision is required")]
+    NeedsAuthorization(Box<Check>),
 }

@@ -4,7 +4,7 @@
 
 use std::borrow::Cow;
 
-/// Words that the language keeps for itself.
+/// The reserved words of CEL.
 pub(crate) const RESERVED: [&str; 21] = [
     "true",
     "false",
@@ -63,7 +63,7 @@ pub fn escape(name: &str) -> Option<Cow<'_, str>> {
     Some(escaped.into())
 }
 
-/// The field that a name in an expression stands for; `None` if it has an escape that means nothing.
+/// The field name for an escaped identifier; `None` if it has an invalid escape.
 pub(crate) fn unescape(escaped: &str) -> Option<Cow<'_, str>> {
     if !escaped.contains("__") {
         return Some(escaped.into());
@@ -72,7 +72,7 @@ pub(crate) fn unescape(escaped: &str) -> Option<Cow<'_, str>> {
     let mut rest = escaped;
     while let Some(start) = rest.find("__") {
         let after = &rest[start + 2..];
-        // An escape is what stands between two double underscores, without one of its own.
+        // An escape is enclosed in double underscores, and contains no underscore itself.
         let end = after.find('_').filter(|end| *end > 0 && after[*end..].starts_with("__"));
         let Some(end) = end else {
             let next = start + 1;

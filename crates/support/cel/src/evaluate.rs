@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use crate::charge::{self, CHECK, LIST, MAP, STRUCT, TRAVERSAL};
 use crate::library::{answer, asked};
-use crate::plan::{ARGS_MAX, Attribute, By, Call, Constant, Fold, Node, Plan, Root, Set, Step};
+use crate::plan::{ARGS_MAX, Attribute, Call, Constant, Fold, Node, Plan, Root, Set, Step, StepKey};
 use crate::value::{Fault, ITEM, Key, List, Map, Object, Outcome, Text, Value, equal, shown};
 use crate::variables::Variables;
 use crate::work::{Effort, Work};
 
-/// Evaluates a plan, and says what that has cost.
+/// Evaluates a plan, and returns the result and the cost.
 pub(crate) fn evaluate<'v>(
     plan: &Plan,
     variables: &'v dyn Variables,
@@ -28,13 +28,13 @@ pub(crate) fn evaluate<'v>(
     (result, evaluator.work.cost)
 }
 
-/// Something that is needed again. The second time costs as much, without the beginnings of those accumulators around it
-/// that were first asked for here.
-struct Twice {
-    /// Variables of loops around it have lower places.
+/// A subexpression that a macro uses twice. The second use costs the same, minus the initialization of enclosing
+/// accumulators that the first use triggered.
+struct SharedOperand {
+    /// The variables of enclosing comprehensions have lower slots than this.
     locals: u32,
     free: u64,
-    /// The accumulator around it that just begins.
+    /// The enclosing accumulator that is being initialized.
     begins: Option<u32>,
 }
 
@@ -42,12 +42,12 @@ struct Evaluator<'p, 'v> {
     plan: &'p Plan,
     variables: &'v dyn Variables,
     work: Work,
-    /// Variables of loops by their places; an accumulator has none before it is asked for.
+    /// Comprehension variables by slot. An accumulator is initialized on first use.
     locals: Vec<Option<Outcome<'v>>>,
-    /// Values that are needed again, and what they have cost.
+    /// The cached values of shared subexpressions, and their cost.
     kept: Vec<Option<(Value<'v>, u64)>>,
-    /// What is being worked out to be kept.
-    twice: Vec<Twice>,
+    /// The shared subexpressions that are being evaluated.
+    twice: Vec<SharedOperand>,
 }
 
 impl<'p, 'v> Evaluator<'p, 'v> {
@@ -72,11 +72,11 @@ impl<'p, 'v> Evaluator<'p, 'v> {
             Node::Ask(both) => self.ask(both),
             Node::List(items) => self.list(items),
             Node::Map(entries) => self.map(entries),
-            Node::Made(made) => self.made(&made.0, &made.1),
+            Node::Object(made) => self.made(&made.0, &made.1),
             Node::Fold(fold) => self.fold(fold),
             Node::Twice { once, place, locals } => {
                 let before = self.work.cost;
-                self.twice.push(Twice { locals: *locals, free: 0, begins: None });
+                self.twice.push(SharedOperand { locals: *locals, free: 0, begins: None });
                 let value = self.node(once);
                 let free = self.twice.pop().map_or(0, |twice| twice.free);
                 let value = value?;
@@ -98,7 +98,7 @@ impl<'p, 'v> Evaluator<'p, 'v> {
         Ok(constant.value())
     }
 
-    /// A value, of which an attribute costs nothing of its own: as a branch of `?:` or as an index.
+    /// Evaluates a node without charging for the attribute itself: as a branch of `?:` or as an index.
     fn part(&mut self, node: &'p Node) -> Outcome<'v> {
         match node {
             Node::Attribute(attribute) => self.attribute(attribute, false),
@@ -125,7 +125,7 @@ impl<'p, 'v> Evaluator<'p, 'v> {
             Ok(value) if !of.path.is_empty() => self.steps(value, of),
             value => value,
         };
-        // A choice costs what its branches do; the presence of a field is free.
+        // A conditional costs only what its branches cost, and a presence test is free.
         if counts && !of.test && !matches!(of.root, Root::If(_)) {
             self.work.charge(1)?;
         }
@@ -152,7 +152,7 @@ impl<'p, 'v> Evaluator<'p, 'v> {
         self.locals[at].clone().unwrap_or_else(|| Err(Fault::new("invalid attribute")))
     }
 
-    /// Goes from a value to what lies within.
+    /// Applies the field selections and indexes of an attribute.
     fn steps(&mut self, value: Value<'v>, of: &'p Attribute) -> Outcome<'v> {
         let mut is_optional = false;
         let mut value = match value {
@@ -169,8 +169,7 @@ impl<'p, 'v> Evaluator<'p, 'v> {
             let is_tested = of.test && number + 1 == of.path.len();
             let found = self.step(&value, step, is_optional || is_tested);
             if matches!(found, Ok(Some(_))) || !is_optional {
-                let is_free =
-                    matches!(&step.by, By::Node(Node::Attribute(key)) if matches!(key.root, Root::If(_)));
+                let is_free = matches!(&step.by, StepKey::Node(Node::Attribute(key)) if matches!(key.root, Root::If(_)));
                 self.work.charge(u64::from(!is_free))?;
             }
             value = match found? {
@@ -182,7 +181,7 @@ impl<'p, 'v> Evaluator<'p, 'v> {
         Ok(if is_optional { Value::some(value) } else { value })
     }
 
-    /// What lies one step within. If that may be absent, `None` says that it is.
+    /// Applies one field selection or index. `None` if an optional one finds nothing.
     fn step(
         &mut self,
         value: &Value<'v>,
@@ -190,9 +189,9 @@ impl<'p, 'v> Evaluator<'p, 'v> {
         may_lack: bool,
     ) -> Result<Option<Value<'v>>, Fault> {
         let key = match &step.by {
-            By::Name(name) => Value::String(Text::Made(Arc::clone(name))),
-            By::Constant(constant) => constant.value(),
-            By::Node(node) => self.part(node)?,
+            StepKey::Name(name) => Value::String(Text::Owned(Arc::clone(name))),
+            StepKey::Constant(constant) => constant.value(),
+            StepKey::Node(node) => self.part(node)?,
         };
         let found = match (value, &key) {
             (Value::Map(map), key) => map.get(key)?,
@@ -209,7 +208,7 @@ impl<'p, 'v> Evaluator<'p, 'v> {
             _ => None,
         };
         match &found {
-            // Some values are made whenever they are looked at, as bytes, which objects hold as text.
+            // Some values are allocated on every access, such as bytes, which objects store as base64.
             Some(found) => self.work.hold(found.own_bytes())?,
             None if !may_lack => return Err(Fault::new(format!("no such key: {}", shown(&key)))),
             None => {}
@@ -217,7 +216,7 @@ impl<'p, 'v> Evaluator<'p, 'v> {
         Ok(found)
     }
 
-    /// `&&` and `||`: one value decides, whatever fails beside it.
+    /// `&&` and `||`: one deciding operand wins, even if others fail.
     fn logical(&mut self, terms: &'p [Node], decides: bool) -> Outcome<'v> {
         let mut fault = None;
         for term in terms {
@@ -270,7 +269,7 @@ impl<'p, 'v> Evaluator<'p, 'v> {
         let (one, other) = (self.node(one), self.node(other));
         let size = |value: &Outcome<'v>| value.as_ref().map_or(1, charge::size);
         let shorter = match &one {
-            // Upstream takes equality with a value of a library for a single step, but not inequality.
+            // Upstream charges 1 for equality with a library value, but not for inequality.
             Ok(Value::LibraryValue(_)) if wanted => 1,
             one => size(one).min(size(&other)),
         };
@@ -311,7 +310,7 @@ impl<'p, 'v> Evaluator<'p, 'v> {
         let check = asked(&of, &verb)?;
         match self.variables.authorized(&check) {
             Some(decision) => Ok(answer(decision)),
-            None => Err(crate::error::EvaluationError::Asks(check.into()).into()),
+            None => Err(crate::error::EvaluationError::NeedsAuthorization(check.into()).into()),
         }
     }
 
@@ -379,7 +378,7 @@ impl<'p, 'v> Evaluator<'p, 'v> {
         let mut object = Object { name: Arc::clone(name), fields: BTreeMap::new(), depth: 0 };
         let gathered = fields.iter().try_for_each(|(name, value, optional)| {
             let value = self.node(value)?;
-            match self.optional(&Value::String(Text::Made(Arc::clone(name))), value, *optional)? {
+            match self.optional(&Value::String(Text::Owned(Arc::clone(name))), value, *optional)? {
                 Some(value) => object.fields.insert(Arc::clone(name), value),
                 None => object.fields.remove(name),
             };
@@ -434,7 +433,7 @@ impl<'p, 'v> Evaluator<'p, 'v> {
         Ok(())
     }
 
-    /// One turn of a loop; whether there is to be another.
+    /// Runs one iteration of a comprehension, and returns whether to continue.
     fn turn(
         &mut self,
         fold: &'p Fold,
@@ -464,7 +463,7 @@ impl<'p, 'v> Evaluator<'p, 'v> {
     }
 }
 
-/// The place in a list that a value names.
+/// Converts a value to a list index.
 fn place(key: &Value<'_>) -> Result<usize, Fault> {
     let number = match key {
         Value::Int(number) => Some(*number),

@@ -7,7 +7,7 @@ const FAULTS_MAX: usize = 100;
 /// Longest line that is shown.
 const LINE_MAX: usize = 16_384;
 
-/// The faults of one expression.
+/// The compile errors of one expression.
 pub(crate) struct Faults<'s> {
     source: &'s str,
     found: Vec<(Option<u32>, String)>,
@@ -19,7 +19,7 @@ impl<'s> Faults<'s> {
         Faults { source, found: Vec::new(), count: 0 }
     }
 
-    /// Notes a fault; `at` is the byte of the source where it is, `None` for the whole.
+    /// Adds an error. `at` is its byte offset in the source; `None` for the whole expression.
     pub(crate) fn add(&mut self, at: impl Into<Option<u32>>, message: impl Into<String>) {
         self.count += 1;
         if self.found.len() < FAULTS_MAX {
@@ -27,12 +27,12 @@ impl<'s> Faults<'s> {
         }
     }
 
-    /// How many there are: a mark for [`Faults::twice_since`].
+    /// The number of errors, usable as a mark for [`Faults::twice_since`].
     pub(crate) fn count(&self) -> usize {
         self.count
     }
 
-    /// Notes once more what has come since a mark.
+    /// Duplicates the errors that were added since a mark.
     pub(crate) fn twice_since(&mut self, mark: usize) {
         let room = FAULTS_MAX - self.found.len();
         let again: Vec<_> = self.found.iter().skip(mark).take(room).cloned().collect();
@@ -44,7 +44,7 @@ impl<'s> Faults<'s> {
         self.count == 0
     }
 
-    /// All faults in the order of their places; `None` if there are none.
+    /// All errors in source order; `None` if there are none.
     pub(crate) fn text(mut self) -> Option<String> {
         if self.count == 0 {
             return None;

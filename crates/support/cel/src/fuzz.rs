@@ -28,15 +28,15 @@ const WORDS: &[&str] = &[
     "'10.0.0.0/8'", "'a+'", "Object{a: ", "JSONPatch{op: ",
 ];
 
-struct Given(isopod_api::Value);
+struct FixedVariables(isopod_api::Value);
 
-impl Variables for Given {
+impl Variables for FixedVariables {
     fn get(&self, name: &str) -> Option<Value<'_>> {
         (name == "x").then(|| (&self.0).into())
     }
 }
 
-/// Nothing is known of sizes.
+/// Gives no size bounds.
 struct Unknown;
 
 impl Sizes for Unknown {
@@ -52,7 +52,7 @@ pub fn expressions(data: &[u8]) {
     let environment = Environment::new().variable("x", Type::Dyn).patches();
     let Ok(program) = environment.compile(&source, &[]) else { return };
     program.cost(&Unknown);
-    let given = Given(json!({"a": [1, 2, {"b": "c"}], "b": "a,b", "c": null, "d": 1.5}));
+    let given = FixedVariables(json!({"a": [1, 2, {"b": "c"}], "b": "a,b", "c": null, "d": 1.5}));
     let run = || {
         let mut budget = Budget::new(limits::PER_CALL);
         let value = program.evaluate(&given, &mut budget);

@@ -30,7 +30,7 @@ mod value;
 mod variables;
 mod work;
 
-pub use authorization::{Asked, Check, Decision};
+pub use authorization::{Check, CheckTarget, Decision};
 pub use declared::Declared;
 pub use environment::{CompileError, Environment};
 pub use error::EvaluationError;

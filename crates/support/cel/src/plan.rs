@@ -11,38 +11,38 @@ use crate::environment::Environment;
 use crate::error::EvaluationError;
 use crate::library::pattern::{Pattern, PatternError};
 use crate::library::time::Time;
-use crate::library::{Native, Searching, native, searching};
+use crate::library::{Native, SearchFunction, native, searching};
 use crate::syntax::{self, Expr, Kind, Literal, Name, RESULT, operator};
 use crate::types::Type;
 use crate::value::{Key, Text, Value};
 use crate::work::Work;
 
-/// Most arguments of any function.
+/// Maximum number of arguments of any function.
 pub(crate) const ARGS_MAX: usize = 4;
 
-/// A part of the plan.
+/// A node of the plan.
 #[derive(Debug)]
 pub(crate) enum Node {
     Constant(Constant),
     Attribute(Box<Attribute>),
     And(Box<[Node]>),
     Or(Box<[Node]>),
-    /// Whether both are equal, or not.
+    /// `==` if the flag is true, else `!=`.
     Equal(Box<[Node; 2]>, bool),
-    /// True unless it is false: failures count as true.
+    /// `@not_strictly_false`: errors count as true.
     Lenient(Box<Node>),
     Call(Box<Call>),
-    /// Whether a constant list holds a value.
+    /// Membership in a constant list.
     Within(Box<(Node, Set)>),
-    /// The first if it has a value, else the second; `true` if that is what is wanted, and no optional.
+    /// `or`, or `orValue` if the flag is true: the first operand if it has a value, else the second.
     Otherwise(Box<[Node; 2]>, bool),
-    /// A question to the authorisers, and its verb.
+    /// An authorization check and its verb.
     Ask(Box<[Node; 2]>),
     List(Box<[(Node, bool)]>),
     Map(Box<[(Node, Node, bool)]>),
-    Made(Box<(Name, Fields)>),
+    Object(Box<(Name, Fields)>),
     Fold(Box<Fold>),
-    /// What is needed again, the place where it is kept, and how many loop variables there are before it.
+    /// A subexpression that is used twice, its cache slot, and the number of enclosing comprehension variables.
     Twice {
         once: Box<Node>,
         place: u32,
@@ -51,10 +51,10 @@ pub(crate) enum Node {
     Again(u32),
 }
 
-/// The fields of an object that is written out; `true` for those that may be absent.
+/// The fields of an object literal; `true` for optional ones.
 type Fields = Box<[(Name, Node, bool)]>;
 
-/// A value that is known before.
+/// A value that is known at compile time.
 #[derive(Clone, Debug)]
 pub(crate) enum Constant {
     Literal(Literal),
@@ -65,19 +65,19 @@ pub(crate) enum Constant {
     Map(Arc<[(Constant, Constant)]>),
 }
 
-/// A value that has a name, or is chosen, and the way to what is within.
+/// A variable or conditional, followed by field selections and indexes.
 #[derive(Debug)]
 pub(crate) struct Attribute {
     pub(crate) root: Root,
     pub(crate) path: Vec<Step>,
-    /// Whether only the presence of the last step is asked for.
+    /// Whether the last step is a presence test.
     pub(crate) test: bool,
 }
 
 #[derive(Debug)]
 pub(crate) enum Root {
     Variable(Name),
-    /// A variable of a loop.
+    /// A comprehension variable.
     Local(u32),
     Value(Node),
     If([Node; 3]),
@@ -85,12 +85,12 @@ pub(crate) enum Root {
 
 #[derive(Debug)]
 pub(crate) struct Step {
-    pub(crate) by: By,
+    pub(crate) by: StepKey,
     pub(crate) optional: bool,
 }
 
 #[derive(Debug)]
-pub(crate) enum By {
+pub(crate) enum StepKey {
     Name(Name),
     Constant(Constant),
     Node(Node),
@@ -101,10 +101,10 @@ pub(crate) struct Call {
     pub(crate) function: Native,
     pub(crate) charge: Charge,
     pub(crate) args: Box<[Node]>,
-    /// The loop variable whose value is taken for the first argument, so that it grows where it is.
+    /// The accumulator that is moved into the first argument, so that it can grow in place.
     pub(crate) taken: Option<u32>,
-    /// A regular expression that is written out.
-    pub(crate) search: Option<(Searching, Pattern)>,
+    /// A precompiled literal regular expression.
+    pub(crate) search: Option<(SearchFunction, Pattern)>,
 }
 
 /// The items of a constant list.
@@ -125,13 +125,13 @@ pub(crate) struct Fold {
     pub(crate) result: Node,
 }
 
-/// A whole plan.
+/// An executable form of an expression.
 #[derive(Debug)]
 pub(crate) struct Plan {
     pub(crate) root: Node,
-    /// What each loop variable begins with, if it gathers something: worked out when it is asked for.
+    /// The initial value of each accumulator, evaluated on first use.
     pub(crate) starts: Vec<Option<Node>>,
-    /// How many values are kept until they are needed again.
+    /// The number of cache slots for shared subexpressions.
     pub(crate) kept: u32,
     /// The variables that the expression names.
     pub(crate) variables: Vec<Name>,
@@ -146,12 +146,12 @@ impl Constant {
                 Literal::Int(number) => Value::Int(*number),
                 Literal::Uint(number) => Value::Uint(*number),
                 Literal::Double(number) => Value::Double(*number),
-                Literal::String(text) => Value::String(Text::Made(Arc::clone(text))),
+                Literal::String(text) => Value::String(Text::Owned(Arc::clone(text))),
                 Literal::Bytes(bytes) => Value::Bytes(Arc::clone(bytes)),
             },
             Constant::Timestamp(time) => Value::Timestamp(*time),
             Constant::Duration(nanos) => Value::Duration(*nanos),
-            Constant::Type(name) => Value::Type(Text::Made(Arc::clone(name))),
+            Constant::Type(name) => Value::Type(Text::Owned(Arc::clone(name))),
             Constant::List(items) => Value::list(items.iter().map(Constant::value).collect()),
             Constant::Map(entries) => {
                 let entry =
@@ -161,7 +161,7 @@ impl Constant {
         }
     }
 
-    /// How many values it holds, all in all.
+    /// The total number of values in it.
     pub(crate) fn parts(&self) -> u64 {
         match self {
             Constant::List(items) => 1 + items.iter().map(Constant::parts).sum::<u64>(),
@@ -170,7 +170,7 @@ impl Constant {
         }
     }
 
-    /// The constant that a converted value is.
+    /// The constant for the result of a conversion.
     fn of(value: &Value<'_>) -> Option<Constant> {
         Some(match value {
             Value::Null => Constant::Literal(Literal::Null),
@@ -187,7 +187,7 @@ impl Constant {
         })
     }
 
-    /// The items as a set; `None` if one is no plain value.
+    /// The items as a set; `None` if one is not a primitive value.
     fn set(&self) -> Option<Set> {
         let Constant::List(items) = self else { return None };
         let mut set = Set::default();
@@ -216,10 +216,10 @@ pub(crate) enum PlanError {
     Malformed,
 }
 
-/// Makes the plan of a checked expression.
+/// Builds the plan of a type-checked expression.
 ///
 /// # Errors
-/// A constant that cannot be worked out.
+/// If a constant conversion or a literal pattern is invalid.
 pub(crate) fn plan(checked: &Checked, environment: &Environment) -> Result<Plan, PlanError> {
     let mut planner = Planner {
         checked,
@@ -239,7 +239,7 @@ struct Planner<'c> {
     environment: &'c Environment,
     scopes: Vec<(&'c str, u32)>,
     starts: Vec<Option<Node>>,
-    /// Numbers of what is written twice, by their places.
+    /// The node IDs of shared subexpressions, by cache slot.
     kept: Vec<u32>,
     variables: Vec<Name>,
 }
@@ -248,8 +248,8 @@ fn attribute(root: Root) -> Node {
     Node::Attribute(Box::new(Attribute { root, path: Vec::new(), test: false }))
 }
 
-/// The node with one more step.
-fn stepped(of: Node, by: By, optional: bool, test: bool) -> Node {
+/// Appends a field selection or index to a node.
+fn stepped(of: Node, by: StepKey, optional: bool, test: bool) -> Node {
     let mut attribute = match of {
         Node::Attribute(attribute) => attribute,
         other => Box::new(Attribute { root: Root::Value(other), path: Vec::new(), test: false }),
@@ -273,7 +273,7 @@ impl<'c> Planner<'c> {
             Kind::Ident(name) => self.ident(name),
             Kind::Select { of, field, test } => {
                 let operand = self.node(of)?;
-                stepped(operand, By::Name(Arc::clone(field)), false, *test)
+                stepped(operand, StepKey::Name(Arc::clone(field)), false, *test)
             }
             Kind::Call { name, target, args } => return self.call(of, name, target.as_deref(), args),
             Kind::List(items) => {
@@ -302,7 +302,7 @@ impl<'c> Planner<'c> {
                     .iter()
                     .map(|field| Ok((Arc::clone(&field.name), self.node(&field.value)?, field.optional)));
                 let planned: Vec<_> = planned.collect::<Result<_, PlanError>>()?;
-                Node::Made(Box::new((Arc::clone(name), planned.into())))
+                Node::Object(Box::new((Arc::clone(name), planned.into())))
             }
             Kind::Fold(fold) => return self.fold(fold),
             Kind::Twice(once) => {
@@ -345,7 +345,7 @@ impl<'c> Planner<'c> {
         if name == operator::OPTIONAL_SELECT
             && let [operand, Expr { kind: Kind::Literal(Literal::String(field)), .. }] = args
         {
-            return Ok(stepped(self.node(operand)?, By::Name(Arc::clone(field)), true, false));
+            return Ok(stepped(self.node(operand)?, StepKey::Name(Arc::clone(field)), true, false));
         }
         let planned = target.into_iter().chain(args).map(|arg| self.node(arg));
         let mut args: Vec<Node> = planned.collect::<Result<_, PlanError>>()?;
@@ -362,8 +362,8 @@ impl<'c> Planner<'c> {
             operator::INDEX | operator::OPTIONAL_INDEX => {
                 let [operand, index] = <[Node; 2]>::try_from(args).map_err(|_| PlanError::Malformed)?;
                 let by = match index {
-                    Node::Constant(constant) => By::Constant(constant),
-                    node => By::Node(node),
+                    Node::Constant(constant) => StepKey::Constant(constant),
+                    node => StepKey::Node(node),
                 };
                 return Ok(stepped(operand, by, name == operator::OPTIONAL_INDEX, false));
             }
@@ -439,7 +439,7 @@ impl<'c> Planner<'c> {
         })))
     }
 
-    /// Whether a loop variable is one in which a macro gathers its result.
+    /// Whether a comprehension variable is an accumulator.
     fn gathers(&self, place: u32) -> bool {
         self.scopes.iter().any(|(name, known)| *known == place && *name == RESULT)
     }

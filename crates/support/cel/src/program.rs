@@ -17,7 +17,7 @@ pub struct Program {
     plan: Arc<Plan>,
     result: Type,
     height: u16,
-    /// What estimates of cost need, and nothing else.
+    /// The syntax tree, needed only for cost estimates.
     checked: Option<Arc<Checked>>,
 }
 

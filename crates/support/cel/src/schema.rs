@@ -7,21 +7,21 @@ use std::fmt;
 /// The type of a value in a schema.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shape {
-    /// A number or a text.
+    /// An integer or a string.
     IntOrString,
-    /// Named fields, or any.
+    /// An object or a map.
     Object,
     /// A list.
     Array,
-    /// A text.
+    /// A string.
     Text(Format),
     /// A number.
     Number,
-    /// A whole number.
+    /// An integer.
     Integer,
     /// A boolean.
     Boolean,
-    /// Anything, which expressions can compare and nothing else.
+    /// A schemaless value, which expressions can only compare.
     Unknown,
 }
 
@@ -39,7 +39,7 @@ pub enum Format {
 /// How list items are identified: `x-kubernetes-list-type`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Items<'s> {
-    /// By their places.
+    /// By index.
     Ordered,
     /// By their values.
     Set,
@@ -49,27 +49,27 @@ pub enum Items<'s> {
 
 /// The schema of a value.
 pub trait Schema: Send + Sync + fmt::Debug {
-    /// What the value is.
+    /// The type of the value.
     fn shape(&self) -> Shape;
-    /// Whether `null` is a value.
+    /// Whether `null` is allowed.
     fn is_nullable(&self) -> bool;
     /// Whether it is an object with kind and metadata, as the root of every object is.
     fn is_resource(&self) -> bool;
-    /// Whether fields have names.
+    /// Whether it declares named fields.
     fn has_properties(&self) -> bool;
     /// The schema of a named field.
     fn property(&self, name: &str) -> Option<&dyn Schema>;
-    /// Calls `see` with every named field: its schema, and whether it is always there and never filled in.
+    /// Calls `see` for every named field with its schema, and whether it is required and has no default.
     fn each_property(&self, see: &mut dyn FnMut(&str, &dyn Schema, bool));
-    /// The schema of fields of any name.
+    /// The schema of `additionalProperties`.
     fn additional(&self) -> Option<&dyn Schema>;
     /// The schema of items.
     fn items(&self) -> Option<&dyn Schema>;
     /// How the items of the list are identified.
     fn list_type(&self) -> Items<'_>;
-    /// Most characters, items or fields that it may have.
+    /// Maximum number of characters, items or fields.
     fn max(&self) -> Option<i64>;
-    /// Bytes of the longest text among the values that are allowed, if only some are.
+    /// The length of the longest string in its `enum`, in bytes, if it has one.
     fn longest_value(&self) -> Option<u64>;
 }
 

@@ -6,9 +6,9 @@ use isopod_api::{Value as Json, json};
 
 use crate::*;
 
-struct Given(HashMap<&'static str, Json>);
+struct FixedVariables(HashMap<&'static str, Json>);
 
-impl Variables for Given {
+impl Variables for FixedVariables {
     fn get(&self, name: &str) -> Option<Value<'_>> {
         match name {
             "authorizer" => Some(Value::authorizer()),
@@ -25,11 +25,11 @@ impl Variables for Given {
     }
 }
 
-fn given() -> Given {
-    Given(HashMap::from([("x", json!({"a": [1, 2, 3], "b": {"c": "d"}, "n": null}))]))
+fn given() -> FixedVariables {
+    FixedVariables(HashMap::from([("x", json!({"a": [1, 2, 3], "b": {"c": "d"}, "n": null}))]))
 }
 
-/// What an expression gives, as text, or why it gives nothing.
+/// The result of an expression as text, or its error message.
 fn said(source: &str) -> Result<String, String> {
     let environment =
         Environment::new().variable("x", Type::Dyn).variable("authorizer", Type::authorizer()).patches();
@@ -79,7 +79,7 @@ fn what_cannot_be_read_is_told_as_upstream_tells_it() {
     assert!(wrong.is_empty(), "{}\n{} are wrong", wrong.join("\n"), wrong.len());
 }
 
-/// Nothing may call itself so often that a thread's stack ends, nor take long.
+/// No expression may overflow a thread's stack or take long.
 #[test]
 fn expressions_of_any_depth_are_refused_or_work() {
     let deep = |count: usize| {
@@ -155,11 +155,11 @@ fn authorisers_are_asked_by_whoever_evaluates() {
     let program = environment.compile(source, &[Type::Bool]).expect(source);
     let wanted = Check {
         service_account: Some(("a".to_owned(), "b".to_owned())),
-        what: Asked::Path("/healthz".to_owned()),
+        what: CheckTarget::Path("/healthz".to_owned()),
         verb: "post".to_owned(),
     };
     let result = program.evaluate(&given(), &mut Budget::new(limits::PER_CALL)).map(|value| value.as_bool());
-    assert_eq!(result, Err(EvaluationError::Asks(wanted.into())));
+    assert_eq!(result, Err(EvaluationError::NeedsAuthorization(wanted.into())));
 }
 
 #[test]
@@ -200,7 +200,7 @@ fn results_are_held_to_their_types() {
     assert!(refused("request.nothing", &[]).contains("undefined field 'nothing'"));
 }
 
-/// Evaluates an expression within a budget that others use too.
+/// Evaluates an expression within a shared budget.
 fn gives(source: &str, budget: &mut Budget) -> Result<String, EvaluationError> {
     let environment = Environment::new().variable("x", Type::Dyn);
     let program = environment.compile(source, &[]).expect(source);
@@ -236,7 +236,7 @@ fn evaluations_of_one_budget_share_memory() {
     assert_eq!(gives("[x.a].size() == 1", &mut budget.within(100)), Err(EvaluationError::OverBudget));
     let mut budget = Budget::new(limits::PER_OBJECT);
     for _ in 0..5 {
-        // As long as cost allows.
+        // The longest list that the cost limit allows.
         assert_eq!(gives("lists.range(70000).map(i, i).size()", &mut budget), Ok("70000".to_owned()));
     }
     let mut budget = Budget::new(limits::PER_OBJECT);
@@ -246,7 +246,7 @@ fn evaluations_of_one_budget_share_memory() {
     assert_eq!(gives(&text, &mut Budget::new(limits::PER_OBJECT)), Err(EvaluationError::OverBudget));
 }
 
-/// Short expressions can make lists that hold the same list twice, over and over.
+/// Short expressions can build exponentially large lists by repeating the same list.
 #[test]
 fn what_contains_itself_is_not_walked_through_to_the_end() {
     let doubled = format!("[[]]{}", ".map(a, [a, a])".repeat(60));
@@ -276,7 +276,7 @@ fn what_expressions_read_of_a_variable() {
     }
 }
 
-/// What `optMap` is written on counts twice, as upstream works it out twice.
+/// The target of `optMap` is charged twice, since upstream evaluates it twice.
 #[test]
 fn optional_values_cost_what_they_cost_upstream() {
     let environment = Environment::new().variable("x", Type::Dyn);

@@ -13,7 +13,7 @@ use crate::escape;
 #[derive(Clone, Debug)]
 #[allow(missing_docs, reason = "the names are the language's own")]
 pub enum Type {
-    /// Known when an expression is evaluated, and not before.
+    /// `dyn`: known only at run time.
     Dyn,
     Null,
     Bool,
@@ -24,21 +24,21 @@ pub enum Type {
     Bytes,
     Timestamp,
     Duration,
-    /// What `type()` gives, of whatever.
+    /// The result of `type()` for any value.
     Type,
-    /// What `type()` gives of a value of this type.
+    /// The result of `type()` for a value of this type.
     TypeOf(Arc<Type>),
     List(Arc<Type>),
     Map(Arc<(Type, Type)>),
     Optional(Arc<Type>),
     /// A value with named fields.
     Object(Arc<str>, Arc<dyn Members>),
-    /// A value that only functions look into.
+    /// An opaque library type.
     Opaque(Opaque),
-    /// A type that is being inferred.
+    /// A type variable.
     #[doc(hidden)]
     Variable(u32),
-    /// The type of an expression that has none.
+    /// The type of an expression with a type error.
     #[doc(hidden)]
     Fault,
 }
@@ -116,7 +116,7 @@ impl Type {
         Type::Map(Arc::new((key, value)))
     }
 
-    /// The type of a value that may be absent.
+    /// The type of an optional.
     pub fn optional(of: Type) -> Type {
         Type::Optional(Arc::new(of))
     }
@@ -139,7 +139,7 @@ impl Type {
 
     /// The type of an object of the API, by its schema.
     pub fn of_schema(schema: &Schema) -> Type {
-        Described { schema: schema.clone(), way: Vec::new() }.into_type()
+        SchemaMembers { schema: schema.clone(), way: Vec::new() }.into_type()
     }
 
     pub(crate) fn is_dyn(&self) -> bool {
@@ -159,7 +159,7 @@ impl Type {
         }
     }
 
-    /// The name without what lists and maps hold.
+    /// The name without the type parameters of lists and maps.
     pub(crate) fn bare_name(&self) -> String {
         match self {
             Type::List(_) => "list".to_owned(),
@@ -227,9 +227,9 @@ impl fmt::Display for Type {
     }
 }
 
-/// The fields of a type that lies somewhere below the root of a schema.
+/// The fields of a type nested in a schema.
 #[derive(Debug)]
-struct Described {
+struct SchemaMembers {
     schema: Schema,
     way: Vec<Step>,
 }
@@ -240,7 +240,7 @@ enum Step {
     Element,
 }
 
-impl Described {
+impl SchemaMembers {
     fn node(&self) -> Option<Node<'_>> {
         self.way.iter().try_fold(self.schema.root(), |node, step| match step {
             Step::Field(name) => node.field(name).map(|field| field.node()),
@@ -250,7 +250,7 @@ impl Described {
 
     fn below(&self, steps: impl IntoIterator<Item = Step>) -> Type {
         let way = self.way.iter().cloned().chain(steps).collect();
-        Described { schema: self.schema.clone(), way }.into_type()
+        SchemaMembers { schema: self.schema.clone(), way }.into_type()
     }
 
     fn into_type(self) -> Type {
@@ -275,7 +275,7 @@ impl Described {
     }
 }
 
-impl Members for Described {
+impl Members for SchemaMembers {
     fn member(&self, name: &str) -> Option<Type> {
         let node = self.node()?;
         let name = escape::unescape(name)?;

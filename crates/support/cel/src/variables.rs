@@ -7,7 +7,7 @@ use crate::value::Value;
 pub trait Variables {
     /// The value of a variable.
     fn get(&self, name: &str) -> Option<Value<'_>>;
-    /// An answer of the authorisers, if it is known already.
+    /// The decision for an authorization check, if it is already known.
     fn authorized(&self, _check: &Check) -> Option<Decision> {
         None
     }

@@ -22,14 +22,14 @@ pub type MetaRule = fn(&Value) -> ErrorList;
 /// A version of ConversionReview.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReviewVersion {
-    /// `v1`, whose answers must say which request they are for.
+    /// `v1`, whose responses must repeat the request's UID.
     V1,
     /// `v1beta1`.
     V1Beta1,
 }
 
 impl ReviewVersion {
-    /// The first version of `spec.conversion.webhook.conversionReviewVersions` that is known here.
+    /// The first supported version in `spec.conversion.webhook.conversionReviewVersions`.
     pub fn of(webhook: &Value) -> Option<ReviewVersion> {
         list(webhook, "conversionReviewVersions").iter().find_map(|version| match version.as_str()? {
             "v1" => Some(ReviewVersion::V1),
@@ -99,7 +99,7 @@ impl Review<'_> {
         format!("conversion webhook for {group_version}, Kind={kind}")
     }
 
-    /// The objects of a successful answer.
+    /// The objects of a successful response.
     fn answered(&self, mut answer: Value) -> Result<Vec<Value>, ResponseError> {
         if self.version == ReviewVersion::V1 {
             let wanted = object::api_version(GROUP, self.version.name());
@@ -160,7 +160,7 @@ impl Review<'_> {
     }
 }
 
-/// Gives an object the metadata that it had, but for labels and annotations.
+/// Restores the original metadata of a converted object, except for labels and annotations.
 fn restore_metadata(
     sent: &Value,
     object: &mut Value,
@@ -198,7 +198,7 @@ fn restore_metadata(
     Ok(())
 }
 
-/// How upstream calls the type of a value.
+/// The name of a value's Go type, as in upstream's messages.
 fn go_type(value: &Value) -> &'static str {
     match value {
         Value::Null => "<nil>",
@@ -228,7 +228,7 @@ mod tests {
             "metadata": {"name": name, "uid": "u", "resourceVersion": "7", "labels": {"a": "b"}}})
     }
 
-    /// What becomes of an answer to a question about `count` objects of version 1, to have version 2.
+    /// Converts `count` objects from v1 to v2, with `change` applied to the webhook's response.
     fn convert(count: usize, change: impl FnOnce(&mut Value)) -> Result<Vec<Value>, ConversionError> {
         let sent: Vec<Value> = (0..count).map(|number| object("v1", &format!("w{number}"))).collect();
         let review =

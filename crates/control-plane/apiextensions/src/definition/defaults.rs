@@ -7,7 +7,7 @@ use crate::rules::Rules;
 use crate::structural::{Additional, Structural};
 use crate::{prune, validate};
 
-/// Validates every default in and below a schema; `source` is how it was written.
+/// Validates every default in a schema and its subschemas. `source` is the schema as JSON.
 pub(super) fn validate(source: &Value, schema: &Structural, at: &Path) -> ErrorList {
     let mut errors = ErrorList::new();
     look(source, schema, at, &mut errors);

@@ -29,12 +29,12 @@ pub(crate) fn list<'v>(value: &'v Value, key: &str) -> &'v [Value] {
     value.get(key).and_then(Value::as_array).map_or(&[], Vec::as_slice)
 }
 
-/// Something that is there, neither `null` nor empty.
+/// A field that is present, and neither `null` nor empty.
 fn part<'v>(value: &'v Value, key: &str) -> Option<&'v Value> {
     value.get(key).filter(|part| !part.is_null())
 }
 
-/// Calls `see` for a schema and every one below it.
+/// Calls `see` for a schema and all its subschemas.
 pub fn each_schema(schema: &Value, see: &mut dyn FnMut(&Value)) {
     if !schema.is_object() {
         return;
@@ -65,7 +65,7 @@ pub fn validate(new: &Value, old: Option<&Value>) -> ErrorList {
     errors
 }
 
-/// Whether two faults are the same, wherever upstream sees what has them: that changes when a version is added.
+/// Whether two errors are the same, ignoring the path prefix, which changes in upstream when a version is added.
 fn is_same(one: &Error, other: &Error) -> bool {
     fn place(path: &str) -> &str {
         let of_version = path.strip_prefix("spec.versions[").and_then(|path| path.split_once("]."));
@@ -129,7 +129,7 @@ fn spec_faults(spec: &Value) -> ErrorList {
     errors
 }
 
-/// Where a part of the versions stands for upstream: at the top if all have the same.
+/// A per-version field. Upstream reports it at the top level if it is the same in all versions.
 enum VersionedField<'v> {
     Common(&'v Value),
     Each,
@@ -267,7 +267,7 @@ fn stored_versions(spec: &Value, status: &Value) -> ErrorList {
     errors
 }
 
-/// What may not change: names and group ever, scope and kind once objects can be there.
+/// Validates immutable fields: the plural name and group always, and scope and kind once the CRD is established.
 fn changes(new: &Value, old: &Value) -> ErrorList {
     let mut errors = ErrorList::new();
     let established = is_condition_true(old, "Established");
@@ -285,7 +285,7 @@ fn changes(new: &Value, old: &Value) -> ErrorList {
     errors
 }
 
-/// Annotation by which an API of the community's groups says that it was approved.
+/// The annotation that marks an API in a `k8s.io` or `kubernetes.io` group as approved.
 const APPROVED: &str = "api-approved.kubernetes.io";
 
 /// Why the API approval annotation of a CRD is not acceptable.

@@ -10,17 +10,17 @@ use super::{list, part, text};
 use crate::rules::{Compiled, below, declare, field_path};
 use crate::structural::{Additional, Structural};
 
-/// What one expression may cost, as often as it can meet a value in one object.
+/// Cost limit of one expression, multiplied by how often it can be evaluated for one object.
 const EXPRESSION_MAX: u64 = 10_000_000;
-/// What all expressions of a schema may cost.
+/// Total cost limit of all expressions of a schema.
 const SCHEMA_MAX: u64 = 100_000_000;
-/// How many of the dearest are named if they cost too much together.
+/// How many of the most expensive expressions are named if the total exceeds the limit.
 const NAMED_MAX: usize = 4;
 
 const REASONS: [&str; 4] =
     ["FieldValueDuplicate", "FieldValueForbidden", "FieldValueInvalid", "FieldValueRequired"];
 
-/// What can be told of the rules of a schema without reading their expressions.
+/// Validates the rules of a schema as far as possible without compiling them.
 pub(super) fn written(schema: &Value, at: &Path, errors: &mut ErrorList) {
     let has_break = |text: &str| text.contains(['\n', '\r']);
     for (number, rule) in list(schema, "x-kubernetes-validations").iter().enumerate() {
@@ -61,8 +61,8 @@ pub(super) fn written(schema: &Value, at: &Path, errors: &mut ErrorList) {
     }
 }
 
-/// Compiles the rules of a schema that is structural. `faults` are those that it has already: where one is, or below,
-/// rules are not looked at.
+/// Compiles the rules of a structural schema. `faults` are its existing errors; rules at or below an invalid schema are
+/// skipped.
 pub(super) fn validate(source: &Value, schema: &Structural, at: &Path, faults: &[Error]) -> ErrorList {
     let mut checker = Checker { faults, total: 0, dearest: Vec::new(), errors: ErrorList::new() };
     checker.look(
@@ -93,13 +93,13 @@ fn too_costly(what: &str, cost: u64, max: u64) -> String {
     )
 }
 
-/// A schema within a definition.
+/// A subschema of a CRD.
 struct SchemaNode<'p> {
     source: &'p Value,
     schema: &'p Structural,
-    /// How many such values an object can have, if its lists and maps are bounded.
+    /// The maximum number of such values in one object, if all enclosing lists and maps are bounded.
     most: Option<u64>,
-    /// The schema around it whose items cannot be told to be the same as before.
+    /// The enclosing schema whose items cannot be correlated with their old values.
     uncorrelatable: Option<&'p Path>,
     is_root: bool,
 }
@@ -112,7 +112,8 @@ struct Checker<'e> {
 }
 
 impl Checker<'_> {
-    /// Looks at everything below a schema, then at its own rules. `declared` is its type, if a rule around it needed one.
+    /// Checks the subschemas of a schema, then its own rules. `declared` is its CEL type, if an enclosing rule needed
+    /// one.
     fn look(&mut self, place: &SchemaNode<'_>, declared: Option<&Declared>, at: &Path) {
         let SchemaNode { source, schema, .. } = place;
         let rules = list(source, "x-kubernetes-validations");
@@ -169,7 +170,7 @@ impl Checker<'_> {
         })
     }
 
-    /// Notes what an expression can cost.
+    /// Records the estimated cost of an expression.
     fn cost(&mut self, what: &str, cost: u64, at: &Path) {
         if cost > EXPRESSION_MAX {
             self.errors.push(Error::forbidden(at, too_costly(what, cost, EXPRESSION_MAX)));
@@ -213,7 +214,7 @@ impl Checker<'_> {
     }
 }
 
-/// By how much a schema multiplies what is below it; `None` if nothing bounds that.
+/// The maximum number of children of a schema's value; `None` if it is unbounded.
 fn times(schema: &Value) -> Option<u64> {
     let max = |key: &str| schema.get(key).and_then(Value::as_i64).map(|max| u64::try_from(max).unwrap_or(0));
     match text(schema, "type") {

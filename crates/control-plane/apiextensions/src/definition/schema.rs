@@ -7,7 +7,7 @@ use super::{defaults, list, part, rules, structure, text};
 use crate::structural::Structural;
 
 const TYPES: [&str; 6] = ["array", "boolean", "integer", "number", "object", "string"];
-/// What the root may say if status is written by itself, since status is validated by itself then.
+/// The keywords allowed at the root if the status subresource is enabled, since status is then validated separately.
 const AT_ROOT: [&str; 22] = [
     "description",
     "type",
@@ -32,7 +32,7 @@ const AT_ROOT: [&str; 22] = [
     "x-kubernetes-preserve-unknown-fields",
     "x-kubernetes-validations",
 ];
-/// The same in upstream's message.
+/// The same keywords, as in upstream's message.
 const AT_ROOT_SHOWN: &str = "[Description Type Format Title Maximum ExclusiveMaximum Minimum ExclusiveMinimum MaxLength MinLength Pattern MaxItems MinItems UniqueItems MultipleOf Required Items Properties ExternalDocs Example XPreserveUnknownFields XValidations]";
 const META: [&str; 3] = ["metadata", "kind", "apiVersion"];
 
@@ -75,10 +75,10 @@ pub(super) fn validate(validation: &Value, has_status: bool, at: &Path) -> Error
     errors
 }
 
-/// What holds where a schema stands.
+/// The restrictions that apply at a schema's position.
 #[derive(Clone, Default)]
 struct Rules {
-    /// Why there may be no defaults.
+    /// The reason why defaults are forbidden.
     no_defaults: Option<String>,
     inside_meta: bool,
     is_root: bool,

@@ -5,7 +5,7 @@ use isopod_api::field::{Error, ErrorList, Path};
 
 use super::text;
 
-/// Most selectable fields of a version.
+/// Maximum number of selectable fields of a version.
 const FIELDS_MAX: usize = 8;
 
 /// Splits a path such as `.spec.color` into field names. `None` if it is not of that form.

@@ -94,7 +94,7 @@ fn invariants(schema: &Value, level: Level, at: &Path, errors: &mut ErrorList) {
     }
 }
 
-/// What an object's own fields may say: names can be restricted, and nothing else.
+/// Validates the schemas of an object's standard fields, in which only names may be restricted.
 fn meta(schema: &Value, level: Level, at: &Path, errors: &mut ErrorList) {
     let property = |name: &str| schema.get("properties").and_then(|properties| properties.get(name));
     for (name, wanted) in [("kind", "string"), ("apiVersion", "string"), ("metadata", "object")] {
@@ -117,7 +117,7 @@ fn meta(schema: &Value, level: Level, at: &Path, errors: &mut ErrorList) {
     }
 }
 
-/// Which branches may name types, since they say that a value is a number or a text.
+/// Which branches may specify a type, because they express int-or-string.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Exempt {
     Nothing,
@@ -136,7 +136,7 @@ fn int_or_string_branches(schema: &Value) -> Exempt {
     }
 }
 
-/// Looks at what stands below `allOf`, `anyOf`, `oneOf` and `not`, and at the pattern.
+/// Validates the `allOf`, `anyOf`, `oneOf` and `not` branches, and the pattern.
 fn branches(schema: &Value, exempt: Exempt, at: &Path, errors: &mut ErrorList) {
     for key in ["anyOf", "allOf", "oneOf"] {
         for (number, branch) in list(schema, key).iter().enumerate() {

@@ -14,7 +14,7 @@ fn told(definition: &Value, old: Option<&Value>) -> Vec<String> {
     validate(definition, old).iter().map(ToString::to_string).collect()
 }
 
-/// Faults of a schema that has `property` as its one field.
+/// The errors of a schema whose only field is `property`.
 fn of_property(property: Value) -> Vec<String> {
     let schema = json!({"type": "object", "properties": {"a": property}});
     let at = "spec.validation.openAPIV3Schema.properties[a]";
@@ -200,7 +200,7 @@ fn rules_are_compiled_and_estimated() {
     }
 }
 
-/// Upstream's path of a fault depends on whether all versions have the same schema.
+/// Upstream's error path depends on whether all versions have the same schema.
 #[test]
 fn a_known_fault_stays_known_when_a_version_is_added() {
     let faulty = json!({"type": "object", "properties": {"a": {"type": "array", "items": {"type": "integer",

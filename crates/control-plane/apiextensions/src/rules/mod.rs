@@ -17,9 +17,9 @@ use crate::structural::{Additional, Structural};
 
 pub(crate) use path::field_path;
 
-/// The value that a rule is about.
+/// The variable for the value that a rule validates.
 const SELF: &str = "self";
-/// The same value before the change.
+/// The variable for the value before the update.
 const OLD_SELF: &str = "oldSelf";
 
 /// Why a validation rule or its `messageExpression` is invalid, with upstream's messages.
@@ -45,14 +45,14 @@ fn message_error(error: &CompileError) -> String {
 /// The programs of one rule.
 #[derive(Debug)]
 pub(crate) struct Compiled {
-    /// The rule itself, or why there is none.
+    /// The compiled rule.
     pub(crate) rule: Result<Program, RuleError>,
-    /// What gives the message, if it is written so and the rule compiles.
+    /// The compiled `messageExpression`, if there is one and the rule compiles.
     pub(crate) message: Option<Result<Program, RuleError>>,
 }
 
 impl Compiled {
-    /// Compiles a rule about values of a type. `None` if it is empty.
+    /// Compiles a rule for values of a type. `None` if the rule is empty.
     pub(crate) fn new(rule: &Value, declared: &Declared) -> Option<Compiled> {
         let source = text(rule, "rule");
         if source.trim().is_empty() {
@@ -76,7 +76,7 @@ impl Compiled {
         Some(Compiled { rule: program, message })
     }
 
-    /// Whether the rule compares with the value before.
+    /// Whether this is a transition rule, which uses `oldSelf`.
     pub(crate) fn uses_old(&self) -> bool {
         self.rule.as_ref().is_ok_and(|program| program.names(OLD_SELF))
     }
@@ -86,7 +86,7 @@ fn is_optional(rule: &Value) -> bool {
     rule.get("optionalOldSelf") == Some(&Value::Bool(true))
 }
 
-/// A rule as objects meet it.
+/// A rule that is ready for evaluation.
 #[derive(Debug)]
 struct Rule {
     compiled: Compiled,
@@ -95,15 +95,15 @@ struct Rule {
     reads_status: bool,
     is_optional: bool,
     message: Box<str>,
-    /// The rule as written, and the expression of its message.
+    /// The source of the rule and of its `messageExpression`.
     written: Box<str>,
     expression: Box<str>,
-    /// The field to blame, below the value.
+    /// The `fieldPath` at which a failure is reported, relative to the value.
     field: Option<Box<str>>,
     reason: Box<str>,
 }
 
-/// The rules of a schema and of everything below it.
+/// The rules of a schema and its subschemas.
 #[derive(Debug, Default)]
 pub(crate) struct Rules {
     own: Vec<Rule>,
@@ -170,12 +170,12 @@ impl Rules {
     }
 }
 
-/// The type of what a schema describes.
+/// The CEL type of a schema.
 pub(crate) fn declare(schema: &Structural, is_root: bool) -> Option<Declared> {
     if is_root { Declared::new(&schema::Resource(schema)) } else { Declared::new(schema) }
 }
 
-/// The type of a field. One whose name no expression can write has a type of its own; one of unknown type has none.
+/// The CEL type of a field. A field whose name cannot be escaped gets a separate type; one of unknown type has none.
 pub(crate) fn below(declared: &Declared, name: &str, property: &Structural) -> Option<Declared> {
     match escape(name) {
         Some(_) => declared.field(name).cloned(),

@@ -4,7 +4,7 @@ use isopod_api::field::Path;
 
 use crate::structural::{Additional, Structural};
 
-/// The path below the schema that names it, if it leads to a field that the schema knows.
+/// Resolves a rule's `fieldPath` relative to its schema; `None` if the schema does not declare the field.
 pub(crate) fn field_path(written: &str, schema: &Structural) -> Option<Path> {
     let mut at = Path::root();
     let mut schema = Some(schema);

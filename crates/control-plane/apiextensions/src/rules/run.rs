@@ -13,10 +13,10 @@ use super::{OLD_SELF, Rule, Rules, SELF};
 const SPENT: &str =
     "validation failed due to running out of cost budget, no further validation rules will be run";
 
-/// No further rule can be evaluated; why has been told.
+/// No further rule can be evaluated. The reason is already among the errors.
 struct Stop;
 
-/// A value and what it was before the change.
+/// A value and its old value.
 #[derive(Clone, Copy)]
 struct Pair<'v> {
     new: &'v Value,
@@ -26,13 +26,13 @@ struct Pair<'v> {
 }
 
 impl Pair<'_> {
-    /// Whether rules see the same in both; with `status` or without it, if this is a whole object.
+    /// Whether rules see no difference between the values. `status` says whether the status of a whole object counts.
     fn is_same(self, status: bool) -> bool {
         let Pair { new, old, .. } = self;
         let (true, Some(new), Some(old)) = (self.is_whole, new.as_object(), old.as_object()) else {
             return new == old;
         };
-        // Every write changes the metadata, of which rules see two fields. Both are shown in the same version.
+        // Every write changes the metadata, of which rules see two fields. Both objects are in the same version.
         let is_seen =
             |key: &str| !matches!(key, "apiVersion" | "kind" | "metadata") && (status || key != "status");
         let named = |object: &Map, key: &str| object.get("metadata").and_then(|meta| meta.get(key)).cloned();
@@ -45,8 +45,8 @@ impl Pair<'_> {
     }
 }
 
-/// Whether a fault is new. What a change leaves as it was is not held against it: the value itself, or the next one around
-/// it whose former self is known.
+/// Validation ratcheting: an error is ignored if the value is unchanged, or else the nearest enclosing value that has a
+/// correlated old value.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Change<'v> {
     here: Option<Pair<'v>>,
@@ -54,8 +54,7 @@ pub(super) struct Change<'v> {
 }
 
 impl<'v> Change<'v> {
-    /// Whether a rule sees what it would have seen before the change, and so finds nothing that is new. It need not have
-    /// been asked then.
+    /// Whether a rule's input is unchanged, so that it cannot find a new error and need not be evaluated.
     fn spares(self, rule: &Rule) -> bool {
         let status = rule.reads_status || self.around.is_some();
         !rule.uses_old && self.here.or(self.around).is_some_and(|pair| pair.is_same(status))
@@ -71,7 +70,7 @@ impl<'v> Change<'v> {
     }
 
     fn field(self, name: &str, new: &'v Value, old: Option<&'v Value>) -> Change<'v> {
-        // Both are shown in the same version, whatever they were written in.
+        // Both objects are in the same version, whichever they were written in.
         let is_hidden = self.around.is_none() && matches!(name, "apiVersion" | "kind");
         if self.here.is_some() && is_hidden { Change::default() } else { self.below(new, old) }
     }
@@ -82,12 +81,12 @@ struct Run {
     errors: ErrorList,
 }
 
-struct Given<'v> {
+struct RuleVariables<'v> {
     this: Seen<'v>,
     old: Option<Seen<'v>>,
 }
 
-impl Variables for Given<'_> {
+impl Variables for RuleVariables<'_> {
     fn get(&self, name: &str) -> Option<Seen<'_>> {
         match name {
             SELF => Some(self.this.clone()),
@@ -98,20 +97,20 @@ impl Variables for Given<'_> {
 }
 
 impl Rules {
-    /// Validates a whole object. `old` is the stored one, if this is a change of it.
+    /// Validates a whole object. `old` is the stored object on an update.
     pub(crate) fn validate(&self, schema: &Structural, new: &Value, old: Option<&Value>) -> ErrorList {
         let change = Change { here: old.map(|old| Pair { new, old, is_whole: true }), around: None };
         self.run(&Path::root(), schema, new, old, change, true).0
     }
 
-    /// Validates a default: as a value that is new, and as one that was there.
+    /// Validates a default, both as a new value and as an unchanged one.
     pub(crate) fn validate_default(&self, at: &Path, schema: &Structural, default: &Value) -> ErrorList {
         let run = |old| self.run(at, schema, default, old, Change::default(), false).0;
         let errors = run(Some(default));
         if errors.is_empty() { run(None) } else { errors }
     }
 
-    /// Evaluates all rules, and says what that has cost.
+    /// Evaluates all rules, and returns the errors and the cost.
     pub(super) fn run(
         &self,
         at: &Path,
@@ -122,7 +121,7 @@ impl Rules {
         is_root: bool,
     ) -> (ErrorList, u64) {
         let mut run = Run { budget: Budget::new(limits::PER_OBJECT), errors: ErrorList::new() };
-        // Whatever stopped it is among the errors.
+        // The reason for stopping is among the errors.
         let _ = run.look(self, at, schema, new, old, change, is_root);
         (run.errors, limits::PER_OBJECT - run.budget.left())
     }
@@ -205,14 +204,14 @@ impl Run {
             Ok((this, old))
         });
         for rule in rules {
-            // A new definition is refused for a rule that is wrong. One that was stored with it keeps its objects.
+            // A new CRD with an invalid rule is rejected. If one is already stored, its objects stay usable.
             let Ok(program) = &rule.compiled.rule else { continue };
             if rule.uses_old && old.is_none() && !rule.is_optional {
                 continue;
             }
             let result = given.clone().and_then(|(this, old)| {
                 let old = if rule.is_optional { Some(Seen::optional(old)) } else { old };
-                let given = Given { this, old };
+                let given = RuleVariables { this, old };
                 program.evaluate(&given, &mut self.budget).map(|value| value.as_bool())
             });
             match result {
@@ -231,7 +230,7 @@ impl Run {
             let at = rule.field.as_ref().map_or_else(|| at.clone(), |field| at.child(field));
             let message = match (&rule.compiled.message, &given) {
                 (Some(Ok(program)), Ok((this, old))) => {
-                    let given = Given { this: this.clone(), old: old.clone() };
+                    let given = RuleVariables { this: this.clone(), old: old.clone() };
                     match message(program, &rule.expression, &given, &mut self.budget) {
                         Ok(message) => message,
                         Err(why) => {
@@ -257,7 +256,7 @@ impl Run {
         Ok(())
     }
 
-    /// Tells of a rule that gave no answer.
+    /// Reports a rule that failed to evaluate.
     fn failed(&mut self, rule: &Rule, at: &Path, ty: &str, error: &EvaluationError) -> Result<(), Stop> {
         let written = if rule.message.is_empty() { &rule.written } else { &rule.message };
         let is_over = *error == EvaluationError::OverBudget;
@@ -294,11 +293,11 @@ enum MessageCostError {
     CallLimit(String),
 }
 
-/// What a `messageExpression` gives; `None` if that is no message. The error ends the validation.
+/// Evaluates a `messageExpression`; `None` if the result is not a usable message.
 fn message(
     program: &Program,
     written: &str,
-    given: &Given<'_>,
+    given: &RuleVariables<'_>,
     budget: &mut Budget,
 ) -> Result<Option<String>, MessageCostError> {
     match program.evaluate(given, budget) {

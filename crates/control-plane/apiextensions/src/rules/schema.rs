@@ -86,7 +86,7 @@ impl Schema for Structural {
     }
 }
 
-/// The schema of a whole object, which has kind and metadata whether it says so or not.
+/// The schema of a whole object, which has kind and metadata even if it does not declare them.
 #[derive(Debug)]
 pub(super) struct Resource<'s>(pub(super) &'s Structural);
 

@@ -5,7 +5,7 @@ use isopod_api::field::Path;
 use super::run::Change;
 use super::*;
 
-/// Rules about one schema.
+/// Rules for one schema.
 struct Group<'t> {
     schema: Value,
     object: Value,
@@ -41,12 +41,12 @@ impl Group<'_> {
         schema
     }
 
-    /// What a rule says of the object, and what that costs.
+    /// The result of a rule for the object, and its cost.
     fn run(&self, rule: &str, is_root: bool) -> (String, u64) {
         let source = self.with(rule);
         let schema = Structural::new(&source);
         let Some(rules) = Rules::new(&source, &schema, is_root) else { return ("no rules".to_owned(), 0) };
-        // Objects are not held against a rule that cannot be compiled; definitions are.
+        // A rule that does not compile makes the CRD invalid, but not its objects.
         let declared = declare(&schema, is_root).expect("a type");
         let compiled = Compiled::new(&source["x-kubernetes-validations"][0], &declared).expect("a rule");
         if let Err(why) = compiled.rule {
@@ -149,7 +149,7 @@ fn unchanged_values_are_not_judged_anew() {
     assert_eq!(said(changed, Some(bad)), told);
 }
 
-/// Definitions and objects may have been stored by a release that did not look at rules.
+/// Stored CRDs and objects may never have been validated against their rules.
 #[test]
 fn what_was_stored_unchecked_can_be_changed() {
     let run = |rules: &[&str], new: &Value, old: Option<&Value>| {
@@ -169,7 +169,7 @@ fn what_was_stored_unchecked_can_be_changed() {
     let old = object("1", empty.clone(), 1);
     let (labelled, reported, changed) =
         (object("2", empty.clone(), 1), object("2", empty, 2), object("2", one, 1));
-    // What it says of: a new object, other labels, another status, another spec.
+    // The results for a new object, and for updates of labels, status and spec.
     for (rule, wanted) in [
         ("self.nothing == 1", [0, 0, 0, 0]),
         ("self.spec.b == 1", [1, 0, 0, 1]),
@@ -177,7 +177,7 @@ fn what_was_stored_unchecked_can_be_changed() {
         ("has(self.spec.b) && self.status.a == 1", [1, 0, 1, 1]),
         ("self.metadata.name == 'b'", [1, 0, 0, 1]),
         ("self.spec == oldSelf.spec && has(self.spec.b)", [0, 1, 1, 1]),
-        // The limit on cost holds whatever was there before.
+        // The cost limit applies regardless of the old object.
         ("lists.range(1000).all(i, lists.range(1000).all(j, i + j >= 0))", [1, 1, 1, 1]),
     ] {
         let said =

@@ -9,13 +9,13 @@ use isopod_api::field::{Error, ErrorKind, ErrorList, Path};
 use crate::formats;
 use crate::structural::{Additional, Checks, ListType, Structural, Type};
 
-/// Validates a value. `at` is where it stands; `old` is what stood there before, if this is an update.
+/// Validates a value at the path `at`. `old` is the old value on an update.
 pub fn validate(at: &Path, value: &Value, old: Option<&Value>, schema: &Structural) -> ErrorList {
     let outcome = check(schema, value, old, "");
     outcome.faults.into_iter().map(|fault| fault.into_error(at)).collect()
 }
 
-/// What a schema says of a value: faults, and how much fitted.
+/// The result of validating a value: the errors, and how much of it matched.
 #[derive(Default)]
 struct Outcome {
     faults: Vec<Fault>,
@@ -30,7 +30,7 @@ impl Outcome {
 }
 
 struct Fault {
-    /// Path of the value below the one validated; `None` if upstream does not say where.
+    /// The path relative to the validated value; `None` if upstream reports none.
     way: Option<String>,
     kind: ErrorKind,
     value: Option<Value>,
@@ -199,7 +199,7 @@ fn check_branches(checks: &Checks, value: &Value, old: Option<&Value>, way: &str
     outcome.matches += 1;
 }
 
-/// Puts the words of a failed check together: `spec.name in body should …`.
+/// Builds the error of a failed check: `spec.name in body should …`.
 fn invalid(way: &str, value: impl Into<Value>, detail: &str) -> Fault {
     let name = way.trim_start_matches('.');
     Fault::new(way, ErrorKind::Invalid, value.into(), format!("{name} in body {detail}"))
@@ -320,7 +320,7 @@ fn check_items(schema: &Structural, items: &[Value], old: Option<&Value>, way: &
     outcome.matches += 1;
 }
 
-/// The item of the old list that an item is a change of, where lists have keys to tell that.
+/// The item of the old list with the same keys, for lists that have keys.
 pub(crate) fn same_item<'o>(schema: &Structural, item: &Value, old: &'o Value) -> Option<&'o Value> {
     if schema.list_type != ListType::Map {
         return None;

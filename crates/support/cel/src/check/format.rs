@@ -7,15 +7,15 @@ use crate::types::Type;
 
 use super::Checked;
 
-/// What is wrong, and where if it is a value.
-struct Wrong {
+/// An error in a format call, and the position of the offending argument if there is one.
+struct FormatProblem {
     at: Option<u32>,
     why: String,
 }
 
-impl From<FormatError> for Wrong {
-    fn from(error: FormatError) -> Wrong {
-        Wrong { at: None, why: error.to_string() }
+impl From<FormatError> for FormatProblem {
+    fn from(error: FormatError) -> FormatProblem {
+        FormatProblem { at: None, why: error.to_string() }
     }
 }
 
@@ -35,7 +35,7 @@ fn look(of: &Expr, checked: &Checked, faults: &mut Faults<'_>) {
                 None => Ok(()),
                 Some(part) => {
                     let why = misfit(clause.verb, &checked.ty(part).bare_name());
-                    Err(Wrong { at: Some(part.at), why })
+                    Err(FormatProblem { at: Some(part.at), why })
                 }
             }
         };
@@ -57,7 +57,7 @@ fn look(of: &Expr, checked: &Checked, faults: &mut Faults<'_>) {
     }
 }
 
-/// The part of a value that a clause cannot write.
+/// The part of a value that a clause cannot format.
 fn wrong<'e>(value: &'e Expr, verb: char, checked: &Checked) -> Option<&'e Expr> {
     let ty = checked.ty(value);
     let fits = match (verb, ty) {

@@ -8,17 +8,17 @@ use std::sync::Arc;
 
 use crate::types::Type;
 
-/// How deep the types of lists and maps are followed.
+/// Maximum nesting of list and map types that is tracked.
 const DEPTH_MAX: usize = 8;
-/// Most comparisons of types within an expression; after as many, all fit, and evaluation finds out.
+/// Maximum number of type comparisons per expression. Beyond it all types match, and mismatches fail at run time.
 const STEPS_MAX: u32 = 5_000_000;
 
-/// What is known of the types that are being inferred.
+/// The bindings of type variables.
 #[derive(Default)]
 pub(super) struct Bindings {
     bound: Vec<Option<Type>>,
     steps: Cell<u32>,
-    /// What was bound before, to be put back.
+    /// The undo log of bindings.
     changes: Vec<(u32, Option<Type>)>,
 }
 
@@ -30,7 +30,7 @@ fn depth(of: &Type) -> usize {
     }
 }
 
-/// A type to be put into another one.
+/// Prepares a type for nesting in another, limiting the depth.
 pub(super) fn inner(of: Type) -> Type {
     if depth(&of) < DEPTH_MAX { of } else { Type::Dyn }
 }
@@ -39,7 +39,7 @@ fn is_dyn_or_fault(of: &Type) -> bool {
     matches!(of, Type::Dyn | Type::Fault)
 }
 
-/// Types of values for which `null` may stand.
+/// Whether `null` is assignable to a type.
 fn is_nullable(of: &Type) -> bool {
     matches!(
         of,
@@ -54,13 +54,13 @@ fn is_nullable(of: &Type) -> bool {
 }
 
 impl Bindings {
-    /// A type to be inferred.
+    /// A fresh type variable.
     pub(super) fn fresh(&mut self) -> Type {
         self.bound.push(None);
         Type::Variable(self.bound.len() as u32 - 1)
     }
 
-    /// The number from which `count` types to be inferred begin.
+    /// Allocates `count` type variables and returns the number of the first.
     pub(super) fn fresh_many(&mut self, count: u32) -> u32 {
         let first = self.bound.len() as u32;
         self.bound.resize(self.bound.len() + count as usize, None);
@@ -72,7 +72,7 @@ impl Bindings {
         self.changes.push((number, before));
     }
 
-    /// Whether each of `ones` can stand for its counterpart; what that binds is kept only if all can.
+    /// Whether each of `ones` is assignable to its counterpart. New bindings are kept only if all are.
     pub(super) fn fit(&mut self, ones: &[Type], others: &[Type]) -> bool {
         self.changes.clear();
         let fits = ones.len() == others.len()
@@ -85,7 +85,7 @@ impl Bindings {
         fits
     }
 
-    /// Counts a step; whether there were too many.
+    /// Counts a step, and returns whether the limit is exceeded.
     fn is_spent(&self) -> bool {
         self.steps.set(self.steps.get() + 1);
         self.steps.get() > STEPS_MAX
@@ -121,7 +121,7 @@ impl Bindings {
         }
     }
 
-    /// Whether a type can stand for one that is being inferred, and whether that was bound already.
+    /// Whether a type can be substituted for a type variable, and whether the variable was already bound.
     fn substitutes(&mut self, one: &Type, number: u32) -> (bool, bool) {
         if *one == Type::Variable(number) {
             return (true, true);
@@ -146,7 +146,7 @@ impl Bindings {
         (possible, false)
     }
 
-    /// Whether an inferred type is part of another.
+    /// Whether a type variable occurs in a type.
     fn occurs(&self, number: u32, within: &Type) -> bool {
         match within {
             _ if self.is_spent() => true,
@@ -160,7 +160,7 @@ impl Bindings {
         }
     }
 
-    /// The type with everything filled in that is known; the rest is dynamic if this is `last`.
+    /// Substitutes all bound variables. Unbound ones become `dyn` if `last` is true.
     pub(super) fn filled(&self, of: &Type, last: bool) -> Type {
         self.fill(of, last, DEPTH_MAX)
     }
@@ -191,7 +191,7 @@ fn has_variable(of: &Type) -> bool {
     }
 }
 
-/// Whether a type says as much as another or less, where one can stand for the other.
+/// Whether a type is at most as specific as another to which it is assignable.
 pub(super) fn is_less_specific(one: &Type, other: &Type) -> bool {
     match (one, other) {
         (Type::Dyn | Type::Variable(_), _) => true,
@@ -207,7 +207,7 @@ pub(super) fn is_less_specific(one: &Type, other: &Type) -> bool {
     }
 }
 
-/// A declared type whose numbers begin at `first`.
+/// A declared type with its variables renumbered from `first`.
 pub(super) fn renumbered(of: &Type, first: u32) -> Type {
     match of {
         Type::Variable(number) => Type::Variable(first + number),

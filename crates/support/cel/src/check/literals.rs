@@ -53,7 +53,7 @@ fn is_right(function: &str, literal: &Literal) -> bool {
     }
 }
 
-/// Notes the first part whose type differs from that of the first one.
+/// Reports the first element whose type differs from that of the first one.
 fn uniform<'e>(parts: impl Iterator<Item = (&'e Expr, bool)>, checked: &Checked, faults: &mut Faults<'_>) {
     let mut common: Option<Type> = None;
     for (part, optional) in parts {

@@ -16,13 +16,13 @@ use crate::types::{Opaque, Type};
 
 use infer::{Bindings, inner, is_less_specific, renumbered};
 
-/// An expression whose types are known.
+/// A type-checked expression.
 #[derive(Debug)]
 pub(crate) struct Checked {
     pub(crate) root: Expr,
-    /// Types of its parts, by their numbers.
+    /// The types of its nodes, by node ID.
     pub(crate) types: Vec<Type>,
-    /// What calls can mean, by their numbers.
+    /// The candidate overloads of its calls, by node ID.
     pub(crate) overloads: HashMap<u32, Vec<&'static Overload>>,
 }
 
@@ -36,7 +36,7 @@ impl Checked {
     }
 }
 
-/// Checks an expression of `parts` parts. `None` if there are faults.
+/// Type-checks an expression of `parts` nodes. `None` if there are errors.
 pub(crate) fn check(
     mut root: Expr,
     parts: u32,
@@ -70,7 +70,7 @@ struct Checker<'e, 'f, 's> {
     environment: &'e Environment,
     types: Vec<Type>,
     overloads: HashMap<u32, Vec<&'static Overload>>,
-    /// Variables of loops, innermost last.
+    /// Comprehension variables, innermost last.
     scopes: Vec<(Name, Type)>,
     bindings: Bindings,
     faults: &'f mut Faults<'s>,
@@ -85,7 +85,7 @@ fn qualified(of: &Expr) -> Option<String> {
     }
 }
 
-/// The type that a name stands for.
+/// The type with this name.
 fn type_named(name: &str) -> Option<Type> {
     Some(match name {
         "bool" => Type::Bool,
@@ -196,7 +196,7 @@ impl Checker<'_, '_, '_> {
         self.set(of, ty);
     }
 
-    /// Type of a field of an operand that is checked.
+    /// The type of a field of an already checked operand.
     fn field(&mut self, at: u32, operand: u32, field: &str, optional: bool) -> Type {
         let operand = self.bindings.filled(&self.types[operand as usize], false);
         let (target, is_optional) = match &operand {
@@ -255,7 +255,7 @@ impl Checker<'_, '_, '_> {
         self.resolve(of, functions);
     }
 
-    /// Finds out what a call means, and so what it gives.
+    /// Resolves the overloads of a call, and so its result type.
     fn resolve(&mut self, of: &Expr, functions: &'static [Overload]) {
         let Kind::Call { name, target, args } = &of.kind else { return };
         let given: Vec<Type> =
@@ -300,7 +300,7 @@ impl Checker<'_, '_, '_> {
         self.set(of, result);
     }
 
-    /// The type of an optional's value, where only optionals may stand.
+    /// The value type of an optional, where an optional is required.
     fn unwrapped(&mut self, of: &Expr, optional: bool) -> Type {
         match self.ty(of) {
             Type::Optional(inner) if optional => (*inner).clone(),
@@ -313,7 +313,7 @@ impl Checker<'_, '_, '_> {
         }
     }
 
-    /// The type that fits both; dynamic if none does.
+    /// The common type of both; `dyn` if there is none.
     fn joined(&mut self, before: Option<Type>, next: Type) -> Type {
         let Some(before) = before else { return next };
         match self.bindings.fit(std::slice::from_ref(&before), std::slice::from_ref(&next)) {
@@ -350,7 +350,7 @@ impl Checker<'_, '_, '_> {
         self.set(of, Type::map(inner(key), inner(value)));
     }
 
-    /// An object that is written out: `Object{…}`.
+    /// Checks an object literal: `Object{…}`.
     fn made(&mut self, of: &mut Expr) {
         let Kind::Struct { name, fields } = &mut of.kind else { return };
         let plain: Name = name.trim_start_matches('.').into();

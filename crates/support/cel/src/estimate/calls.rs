@@ -10,12 +10,12 @@ use crate::types::{Opaque, Type};
 
 use super::{CostRange, Estimate, Estimator, ONE, Part, PathSegment};
 
-/// Length of the expression behind a named format, at most.
+/// Maximum length of the regular expression of a named format.
 const FORMAT_PATTERN: f64 = 128.0;
-/// Length of a format's name, at most.
+/// Maximum length of a format's name.
 const FORMAT_NAME: u64 = 64;
 
-/// The whole number that an argument is, if it is written out.
+/// The value of an argument that is an integer literal.
 fn number(part: &Part<'_>) -> Option<u64> {
     match part.expr.map(|expr| &expr.kind) {
         Some(Kind::Literal(Literal::Int(number))) => Some(u64::try_from(*number).unwrap_or(0)),
@@ -23,7 +23,7 @@ fn number(part: &Part<'_>) -> Option<u64> {
     }
 }
 
-/// A call that makes a list.
+/// The estimate of a call that creates a list.
 fn listed(factor: f64, size: CostRange) -> Estimate {
     Estimate { cost: size.each(factor).plus(ONE).plus(CostRange::exactly(LIST)), size: Some(size) }
 }
@@ -182,14 +182,14 @@ impl<'e> Estimator<'e> {
         }
     }
 
-    /// Size of the items of a list, as far as a schema tells.
+    /// The size of a list's items, as far as the schema bounds it.
     fn item_size(&self, list: &Part<'e>) -> CostRange {
         let path = list.path.clone().map(|above| Rc::new(PathSegment { name: "@items", above: Some(above) }));
         self.declared(&path).unwrap_or(CostRange::UNKNOWN)
     }
 }
 
-/// How large a text can be after parts of it were replaced.
+/// The size of a string after replacements.
 fn replaced(whole: CostRange, old: CostRange, new: CostRange) -> CostRange {
     let count = |whole: u64, old: u64| (whole as f64 / old as f64).ceil() as u64;
     let (most, longest) = match old.min {

@@ -17,7 +17,7 @@ pub use range::{CostRange, Sizes};
 
 const ONE: CostRange = CostRange::exactly(1);
 
-/// The way to a value from a variable, innermost name first.
+/// The path from a variable to a value, innermost name first.
 type Path<'e> = Option<Rc<PathSegment<'e>>>;
 
 struct PathSegment<'e> {
@@ -25,7 +25,7 @@ struct PathSegment<'e> {
     above: Path<'e>,
 }
 
-/// Sizes of what a list or map holds.
+/// The sizes of the contents of a list or map.
 #[derive(Clone, Copy)]
 struct Entries {
     is_list: bool,
@@ -47,7 +47,7 @@ struct Local<'e> {
     entries: Option<Entries>,
 }
 
-/// A value as calls see it.
+/// An argument of a call.
 struct Part<'e> {
     path: Path<'e>,
     ty: &'e Type,
@@ -55,7 +55,7 @@ struct Part<'e> {
     size: Option<CostRange>,
 }
 
-/// What a call costs, and how large its result is.
+/// The cost of a call and the size of its result.
 struct Estimate {
     cost: CostRange,
     size: Option<CostRange>,
@@ -68,7 +68,7 @@ struct Estimator<'e> {
     computed: HashMap<u32, CostRange>,
     entries: HashMap<u32, Entries>,
     locals: Vec<(&'e str, Local<'e>)>,
-    /// What is written twice, and its cost.
+    /// Subexpressions that a macro uses twice, and their cost.
     twice: HashMap<u32, (&'e Expr, CostRange)>,
 }
 
@@ -149,7 +149,7 @@ impl<'e> Estimator<'e> {
         }
     }
 
-    /// Cost of several parts together, and the range of their sizes.
+    /// The total cost of several subexpressions, and the range of their sizes.
     fn parts(&mut self, parts: impl Iterator<Item = &'e Expr>) -> (CostRange, CostRange) {
         let mut all = CostRange::exactly(0);
         let mut sizes: Option<CostRange> = None;
@@ -210,7 +210,7 @@ impl<'e> Estimator<'e> {
         }
     }
 
-    /// What the schema says of the size of what a path leads to. The variable that it begins with does not count.
+    /// The size that the schema declares for the value at a path. The path's root variable is ignored.
     fn declared(&self, path: &Path<'e>) -> Option<CostRange> {
         let mut names = Vec::new();
         let mut way = path.as_ref()?;
@@ -347,7 +347,7 @@ impl<'e> Estimator<'e> {
         sum.plus(count.times(turn))
     }
 
-    /// What the language's own functions cost.
+    /// The cost of CEL's standard functions.
     fn builtin(
         &mut self,
         of: &'e Expr,

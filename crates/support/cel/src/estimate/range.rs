@@ -11,8 +11,8 @@ pub struct CostRange {
 
 /// Supplies size bounds of values for cost estimation.
 pub trait Sizes {
-    /// Most items, fields or bytes of what names lead to from a variable. `@items`, `@keys` and `@values` stand for
-    /// those of a list or map.
+    /// Maximum number of items, fields or bytes of the value at a path from a variable. `@items`, `@keys` and `@values`
+    /// select the contents of a list or map.
     fn max(&self, path: &[&str]) -> Option<u64>;
 }
 
@@ -31,13 +31,13 @@ impl CostRange {
         CostRange { min: self.min.saturating_mul(other.min), max: self.max.saturating_mul(other.max) }
     }
 
-    /// So much for each, rounded up.
+    /// Multiplies by a factor, rounding up.
     pub(super) fn each(self, factor: f64) -> CostRange {
         let each = |count: u64| (count as f64 * factor).ceil() as u64;
         CostRange { min: each(self.min), max: each(self.max) }
     }
 
-    /// The range that holds both.
+    /// The smallest range that contains both.
     pub(super) fn or(self, other: CostRange) -> CostRange {
         CostRange { min: self.min.min(other.min), max: self.max.max(other.max) }
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use isopod_api::names;
 
-use crate::authorization::{Asked, Check, Decision};
+use crate::authorization::{Check, CheckTarget, Decision};
 use crate::value::{Fault, Outcome, Value};
 use crate::work::Work;
 
@@ -20,7 +20,7 @@ pub(super) fn native(name: &str) -> Option<Native> {
         "group" => |_, args| {
             let group = text(&args[1])?.to_owned();
             let none = String::new;
-            let what = Asked::Resource {
+            let what = CheckTarget::Resource {
                 group,
                 resource: none(),
                 subresource: none(),
@@ -40,38 +40,38 @@ pub(super) fn native(name: &str) -> Option<Native> {
                 return Err(Fault::new("resource must not be empty"));
             }
             with(check, text(&args[1])?, |what| match what {
-                Asked::Resource { resource, .. } => Some(resource),
-                Asked::Path(_) => None,
+                CheckTarget::Resource { resource, .. } => Some(resource),
+                CheckTarget::Path(_) => None,
             })
         },
         "subresource" => |_, args| {
             narrowed(args, |what| match what {
-                Asked::Resource { subresource, .. } => Some(subresource),
-                Asked::Path(_) => None,
+                CheckTarget::Resource { subresource, .. } => Some(subresource),
+                CheckTarget::Path(_) => None,
             })
         },
         "namespace" => |_, args| {
             narrowed(args, |what| match what {
-                Asked::Resource { namespace, .. } => Some(namespace),
-                Asked::Path(_) => None,
+                CheckTarget::Resource { namespace, .. } => Some(namespace),
+                CheckTarget::Path(_) => None,
             })
         },
         "name" => |_, args| {
             narrowed(args, |what| match what {
-                Asked::Resource { name, .. } => Some(name),
-                Asked::Path(_) => None,
+                CheckTarget::Resource { name, .. } => Some(name),
+                CheckTarget::Path(_) => None,
             })
         },
         "fieldSelector" => |_, args| {
             narrowed(args, |what| match what {
-                Asked::Resource { field_selector, .. } => Some(field_selector),
-                Asked::Path(_) => None,
+                CheckTarget::Resource { field_selector, .. } => Some(field_selector),
+                CheckTarget::Path(_) => None,
             })
         },
         "labelSelector" => |_, args| {
             narrowed(args, |what| match what {
-                Asked::Resource { label_selector, .. } => Some(label_selector),
-                Asked::Path(_) => None,
+                CheckTarget::Resource { label_selector, .. } => Some(label_selector),
+                CheckTarget::Path(_) => None,
             })
         },
         "errored" => |_, args| Ok(Value::Bool(decision(args)?.error.is_some())),
@@ -82,7 +82,7 @@ pub(super) fn native(name: &str) -> Option<Native> {
     })
 }
 
-fn question(authorizer: &Value<'_>, what: Asked) -> Result<Check, Fault> {
+fn question(authorizer: &Value<'_>, what: CheckTarget) -> Result<Check, Fault> {
     match authorizer {
         Value::LibraryValue(LibraryValue(LibraryData::Authorizer(account))) => {
             Ok(Check { service_account: account.as_deref().cloned(), what, verb: String::new() })
@@ -97,7 +97,7 @@ fn path<'v>(_: &mut Work, args: &mut [Value<'v>]) -> Outcome<'v> {
         return Err(Fault::new("path must not be empty"));
     }
     Ok(Value::LibraryValue(LibraryValue(LibraryData::Path(
-        question(&args[0], Asked::Path(path.to_owned()))?.into(),
+        question(&args[0], CheckTarget::Path(path.to_owned()))?.into(),
     ))))
 }
 
@@ -116,14 +116,14 @@ fn service_account<'v>(_: &mut Work, args: &mut [Value<'v>]) -> Outcome<'v> {
     Ok(Value::LibraryValue(LibraryValue(LibraryData::Authorizer(Some(account.into())))))
 }
 
-/// The question with one more word in it.
-fn with<'v>(check: &Check, word: &str, place: fn(&mut Asked) -> Option<&mut String>) -> Outcome<'v> {
+/// A copy of the check with one more attribute set.
+fn with<'v>(check: &Check, word: &str, place: fn(&mut CheckTarget) -> Option<&mut String>) -> Outcome<'v> {
     let mut check = check.clone();
     *place(&mut check.what).ok_or_else(Fault::overload)? = word.to_owned();
     Ok(Value::LibraryValue(LibraryValue(LibraryData::Resource(check.into()))))
 }
 
-fn narrowed<'v>(args: &[Value<'v>], place: fn(&mut Asked) -> Option<&mut String>) -> Outcome<'v> {
+fn narrowed<'v>(args: &[Value<'v>], place: fn(&mut CheckTarget) -> Option<&mut String>) -> Outcome<'v> {
     match &args[0] {
         Value::LibraryValue(LibraryValue(LibraryData::Resource(check))) => {
             with(check, text(&args[1])?, place)
@@ -132,7 +132,7 @@ fn narrowed<'v>(args: &[Value<'v>], place: fn(&mut Asked) -> Option<&mut String>
     }
 }
 
-/// The whole question, for `check()`.
+/// The complete check, for `check()`.
 pub(crate) fn asked(of: &Value<'_>, verb: &Value<'_>) -> Result<Check, Fault> {
     match of {
         Value::LibraryValue(LibraryValue(LibraryData::Path(check) | LibraryData::Resource(check))) => {

@@ -5,17 +5,17 @@ use std::sync::LazyLock;
 
 use crate::types::{Opaque, Type};
 
-/// One way to call a function.
+/// One overload of a function.
 #[derive(Debug)]
 pub(crate) struct Overload {
-    /// Upstream's name for it, by which its cost is found.
+    /// Upstream's overload ID, which determines the cost.
     pub(crate) id: Box<str>,
     /// Whether it is called on a value, which is the first argument.
     pub(crate) member: bool,
-    /// Types of the arguments; [`Type::Variable`] stands for any, the same wherever its number is.
+    /// The argument types. Each [`Type::Variable`] with the same number stands for the same type.
     pub(crate) args: Vec<Type>,
     pub(crate) result: Type,
-    /// How many such numbers there are.
+    /// The number of type variables.
     pub(crate) variables: u32,
 }
 
@@ -59,7 +59,7 @@ fn read(line: &str) -> Option<(&str, Overload)> {
     Some((name, Overload { id: id.into(), member, args, result, variables: letters.len() as u32 }))
 }
 
-/// Reads a type from the beginning of a text.
+/// Parses a type from the start of a string.
 fn ty<'t>(rest: &mut &'t str, letters: &mut Vec<&'t str>) -> Option<Type> {
     let end = rest.find(|c: char| !c.is_ascii_alphanumeric()).unwrap_or(rest.len());
     let (name, after) = rest.split_at(end);

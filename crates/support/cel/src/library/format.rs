@@ -11,12 +11,12 @@ use super::standard::text;
 use super::strings::quoted;
 use super::time::duration_text;
 
-/// Digits behind the point, unless a clause says how many.
+/// The default number of decimal places.
 const PRECISION: usize = 6;
-/// Most that a clause gets, whatever it says.
+/// The maximum precision; higher values are clamped.
 const PRECISION_MAX: usize = 1_000;
 
-/// What a format asks of a value: `%.3f`.
+/// A formatting clause, such as `%.3f`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clause {
     pub(crate) verb: char,
@@ -54,7 +54,7 @@ impl From<FormatError> for Fault {
     }
 }
 
-/// Writes a format out; `write` adds the value of a number. Gives how many values there are places for.
+/// Expands a format string; `write` appends the argument with a given index. Returns the number of clauses.
 pub(crate) fn clauses<E: From<FormatError>>(
     format: &str,
     count: usize,
@@ -86,7 +86,7 @@ pub(crate) fn clauses<E: From<FormatError>>(
     Ok(number)
 }
 
-/// Reads a clause behind its `%`, and says how long it is.
+/// Parses a clause after its `%`, and returns it with its length.
 fn clause(text: &str) -> Result<(Clause, usize), ClauseError> {
     let mut rest = text;
     let mut precision = None;
@@ -108,7 +108,7 @@ fn clause(text: &str) -> Result<(Clause, usize), ClauseError> {
     Ok((Clause { verb, precision }, text.len() - rest.len() + 1))
 }
 
-/// Why a clause cannot write a value of a type.
+/// The error message for a clause that cannot format a type.
 pub(crate) fn misfit(verb: char, ty: &str) -> String {
     let why = match verb {
         's' => {
@@ -212,7 +212,7 @@ fn number_text(number: f64, clause: Clause) -> String {
         }
         return text + &digits[whole..];
     }
-    // Upstream takes what should be the precision for the least width.
+    // Upstream uses the precision as the minimum width.
     let scientific = format!("{size:.PRECISION$e}");
     let (digits, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
     let raised: String = match exponent.strip_prefix('-') {
@@ -230,7 +230,7 @@ fn number_text(number: f64, clause: Clause) -> String {
     format!("{text:>precision$}")
 }
 
-/// A value as `%s` writes it; within lists and maps as one would write it in an expression.
+/// Formats a value for `%s`. Within lists and maps, values are formatted as CEL literals.
 fn shown(value: &Value<'_>, within: bool, out: &mut String, work: &mut Work) -> Result<(), Fault> {
     work.hold(8)?;
     let before = out.len();

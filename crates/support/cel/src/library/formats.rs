@@ -122,7 +122,7 @@ pub(super) fn native(name: &str) -> Option<Native> {
     })
 }
 
-/// The format at a place of the table.
+/// The format at an index of the table.
 fn constant<'v>(at: usize) -> Outcome<'v> {
     Ok(made(&FORMATS[at]))
 }

@@ -49,13 +49,13 @@ fn list<'a, 'v>(value: &'a Value<'v>) -> Result<&'a List<'v>, Fault> {
     }
 }
 
-/// A new list of what others hold, which makes it no deeper than they are.
+/// A new list of items from other lists, which is therefore no deeper than they are.
 fn listed<'v>(work: &mut Work, items: Vec<Value<'v>>) -> Outcome<'v> {
     work.list(&items)?;
     Ok(Value::list(items))
 }
 
-/// The place of a value, from either end.
+/// The first or last index of a value.
 pub(super) fn index_of<'v>(work: &mut Work, args: &[Value<'v>], from_end: bool) -> Outcome<'v> {
     let list = list(&args[0])?;
     let places: Vec<usize> =
@@ -83,7 +83,7 @@ fn is_sorted<'v>(work: &mut Work, args: &mut [Value<'v>]) -> Outcome<'v> {
     Ok(Value::Bool(true))
 }
 
-/// The sum of a list. What that is of no items, the plan says as second argument.
+/// The sum of a list. The plan passes the sum of an empty list as the second argument.
 fn sum<'v>(work: &mut Work, args: &mut [Value<'v>]) -> Outcome<'v> {
     let Some(add) = operator("_+_") else { return Err(Fault::overload()) };
     let zero = args.get(1).cloned();
@@ -133,7 +133,7 @@ fn flatten<'v>(work: &mut Work, args: &mut [Value<'v>]) -> Outcome<'v> {
         return Err(Fault::new("level must be non-negative"));
     }
     let mut flat = Vec::new();
-    // Lists that are looked through, with the place in each; nothing calls itself, however deep they are.
+    // An explicit stack of lists and positions, to avoid recursion.
     let mut open = vec![(list(&args[0])?.clone(), 0)];
     while let Some((list, at)) = open.last_mut() {
         if *at == list.len() {
@@ -217,7 +217,7 @@ fn unwrapped<'v>(work: &mut Work, args: &mut [Value<'v>]) -> Outcome<'v> {
     listed(work, values)
 }
 
-/// Whether a list holds all that another does.
+/// Whether a list contains all items of another.
 fn holds(work: &mut Work, all: &List<'_>, part: &List<'_>) -> Result<bool, Fault> {
     for item in part.iter() {
         if !contains(all, &item?, work)? {
@@ -237,10 +237,10 @@ fn intersects<'v>(work: &mut Work, args: &mut [Value<'v>]) -> Outcome<'v> {
     Ok(Value::Bool(false))
 }
 
-/// A map with more entries. One that nobody else has is made larger where it is.
+/// Adds entries to a map, in place if it is not shared.
 fn inserted<'v>(work: &mut Work, args: &mut [Value<'v>]) -> Outcome<'v> {
     let taken = std::mem::replace(&mut args[0], Value::Null);
-    let Value::Map(Map { entries: Entries::Made(mut entries, mut depth), .. }) = taken else {
+    let Value::Map(Map { entries: Entries::Owned(mut entries, mut depth), .. }) = taken else {
         return Err(Fault::overload());
     };
     if Arc::strong_count(&entries) > 1 {
@@ -269,5 +269,5 @@ fn inserted<'v>(work: &mut Work, args: &mut [Value<'v>]) -> Outcome<'v> {
     } else {
         return Err(Fault::overload());
     }
-    Value::Map(Map { entries: Entries::Made(entries, depth), schema: None }).bounded()
+    Value::Map(Map { entries: Entries::Owned(entries, depth), schema: None }).bounded()
 }

@@ -24,9 +24,9 @@ pub(crate) use native::Native;
 pub(crate) use opaque::LibraryData;
 pub use opaque::LibraryValue;
 pub use semver::SemverError;
-pub(crate) use strings::{Searching, searching};
+pub(crate) use strings::{SearchFunction, searching};
 
-/// The function of a name, whatever overload is meant: that shows by its arguments.
+/// The implementation of a function, which selects the overload by its arguments.
 pub(crate) fn native(name: &str) -> Option<Native> {
     let libraries = [
         standard::native,
@@ -49,7 +49,7 @@ mod tests {
 
     #[test]
     fn every_declared_function_is_there() {
-        // What is no call by itself has a part of its own in a plan.
+        // These are not plain calls, and have their own plan nodes.
         let special = ["_?_:_", "_&&_", "_||_", "_==_", "_!=_", "_[_]", "_[?_]", "or", "orValue", "check"];
         let names = FUNCTIONS.keys().filter(|name| !special.contains(&&***name));
         let missing: Vec<_> = names.filter(|name| native(name).is_none()).collect();

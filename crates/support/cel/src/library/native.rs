@@ -3,5 +3,5 @@
 use crate::value::{Outcome, Value};
 use crate::work::Work;
 
-/// A function. It may take its arguments away.
+/// A library function. It may consume its arguments.
 pub(crate) type Native = for<'a, 'v> fn(&mut Work, &'a mut [Value<'v>]) -> Outcome<'v>;

@@ -100,7 +100,7 @@ fn address(text: &str) -> Result<IpAddr, AddressError> {
     }
 }
 
-/// Why a text is no address, in the words of Go's `netip` for the older kind.
+/// Why a string is not an IP address, with the messages of Go's `netip` for IPv4.
 fn syntax_error(text: &str) -> String {
     if !text.contains('.') || text.contains(':') {
         return "unable to parse IP".to_owned();

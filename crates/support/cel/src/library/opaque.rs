@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use isopod_api::quantity::Quantity;
 
-use crate::authorization::{Asked, Check, Decision};
+use crate::authorization::{Check, CheckTarget, Decision};
 use crate::types::Opaque;
 
 use super::semver::{Semver, SemverError};
@@ -23,22 +23,22 @@ pub(crate) enum LibraryData {
     Format(&'static NamedFormat),
     Ip(IpAddr),
     Cidr(IpAddr, u8),
-    /// A service account to ask for, if it is not the user.
+    /// The service account to check instead of the requesting user.
     Authorizer(Option<Arc<(String, String)>>),
-    /// A question without its verb, as far as it is put together.
+    /// A partially built authorization check, without its verb.
     Path(Arc<Check>),
     Group(Arc<Check>),
     Resource(Arc<Check>),
     Decision(Arc<Decision>),
 }
 
-/// A format with a name.
+/// A named string format.
 #[derive(Debug)]
 pub(crate) struct NamedFormat {
     pub(crate) name: &'static str,
-    /// What is wrong with a text.
+    /// Returns the validation errors of a string.
     pub(super) check: fn(&str) -> Vec<String>,
-    /// Length of an expression that would do the same; cost counts by it.
+    /// The length of an equivalent regular expression, which determines the cost.
     pub(crate) pattern: u64,
 }
 
@@ -55,7 +55,7 @@ impl LibraryValue {
         LibraryValue(LibraryData::Authorizer(None))
     }
 
-    pub(crate) fn resource_check(resource: Asked) -> LibraryValue {
+    pub(crate) fn resource_check(resource: CheckTarget) -> LibraryValue {
         LibraryValue(LibraryData::Resource(Arc::new(Check {
             service_account: None,
             what: resource,
@@ -79,7 +79,7 @@ impl LibraryValue {
         }
     }
 
-    /// As `string()` writes it, if it does.
+    /// The result of `string()`, if the type supports it.
     pub(crate) fn text(&self) -> Option<String> {
         match &self.0 {
             LibraryData::Url(url) => Some(url.written.to_string()),
@@ -91,10 +91,10 @@ impl LibraryValue {
         }
     }
 
-    /// Bytes of texts that no other value holds with it.
+    /// The size of its unshared strings, in bytes.
     pub(crate) fn own_bytes(&self) -> u64 {
         match &self.0 {
-            // As written, and in parts.
+            // The original string, and its components.
             LibraryData::Url(url) if Arc::strong_count(url) == 1 => url.written.len() as u64 * 2,
             LibraryData::Path(check) | LibraryData::Group(check) | LibraryData::Resource(check)
                 if Arc::strong_count(check) == 1 =>
@@ -105,7 +105,7 @@ impl LibraryValue {
         }
     }
 
-    /// Bytes of an address, or of the prefix of a network; cost counts by them.
+    /// The size of an IP address or a CIDR prefix in bytes, which determines the cost.
     pub(crate) fn size(&self) -> u64 {
         match self.0 {
             LibraryData::Ip(ip) => {

@@ -17,21 +17,21 @@ use regex_automata::util::pool::Pool;
 
 use crate::value::Fault;
 
-/// Most bytes that a compiled expression may take.
+/// Maximum size of a compiled pattern, in bytes.
 const PROGRAM_BYTES_MAX: usize = 1 << 20;
-/// Most bytes of its automaton, for each that uses it at the same time.
+/// Maximum size of the lazy DFA's cache per concurrent user, in bytes.
 const CACHE_BYTES_MAX: usize = 2 << 20;
-/// How often the automaton may outgrow its bytes before it has to be worth them.
+/// How often the cache may be cleared before its efficiency is checked.
 const CLEARED_MAX: usize = 3;
-/// What it is worth: bytes of text for each state.
+/// The minimum efficiency: bytes searched per DFA state.
 const BYTES_PER_STATE_MIN: usize = 10;
 
-type Make = Box<dyn Fn() -> Cache + Send + Sync + UnwindSafe + RefUnwindSafe>;
+type CacheFactory = Box<dyn Fn() -> Cache + Send + Sync + UnwindSafe + RefUnwindSafe>;
 
-/// A compiled expression.
+/// A compiled regular expression.
 pub(crate) struct Pattern {
     regex: Arc<Regex>,
-    caches: Pool<Cache, Make>,
+    caches: Pool<Cache, CacheFactory>,
 }
 
 impl std::fmt::Debug for Pattern {
@@ -56,7 +56,7 @@ pub(crate) enum PatternError {
 }
 
 impl Pattern {
-    /// Compiles an expression, or says why it is none.
+    /// Compiles a regular expression in Go's syntax.
     pub(crate) fn new(text: &str) -> Result<Pattern, PatternError> {
         if let Some(operators) = stacked(text) {
             return Err(PatternError::NestedRepetition(operators.to_owned()));
@@ -83,11 +83,11 @@ impl Pattern {
         })?;
         let regex = Arc::new(regex);
         let made = Arc::clone(&regex);
-        let caches = Pool::new(Box::new(move || made.create_cache()) as Make);
+        let caches = Pool::new(Box::new(move || made.create_cache()) as CacheFactory);
         Ok(Pattern { regex, caches })
     }
 
-    /// The first match from a byte on.
+    /// The first match at or after a byte offset.
     pub(crate) fn find_at(&self, text: &str, from: usize) -> Result<Option<(usize, usize)>, Fault> {
         let input = Input::new(text).range(from..);
         let found = self.regex.try_search(&mut self.caches.get(), &input);
@@ -104,7 +104,7 @@ impl Pattern {
         found.map(|found| found.is_some()).map_err(|_| Fault::over_budget())
     }
 
-    /// All matches, but empty ones right behind another; `most` of them if it is not negative.
+    /// All matches, except empty ones directly after another. At most `most`, unless that is negative.
     pub(crate) fn find_all<'t>(&self, text: &'t str, most: i64) -> Result<Vec<&'t str>, Fault> {
         let mut found = Vec::new();
         let (mut at, mut before) = (0, None);
@@ -126,12 +126,12 @@ impl Pattern {
     }
 }
 
-/// Whether a text is an expression at all.
+/// Whether a string is a valid regular expression.
 pub(crate) fn is_pattern(text: &str) -> bool {
     stacked(text).is_none() && regex_automata::util::syntax::parse(&translated(text)).is_ok()
 }
 
-/// Two repetitions of the same thing, as in `a**`: Go refuses them, since they mean something else elsewhere.
+/// Finds nested repetition operators, as in `a**`. Go rejects them, since other dialects give them another meaning.
 fn stacked(text: &str) -> Option<&str> {
     let (mut at, mut before) = (0, None);
     let mut in_class = false;
@@ -201,7 +201,7 @@ pub fn translated(text: &str) -> String {
                 let negated = usize::from(next == Some('^'));
                 out.push_str(&rest[..=negated]);
                 taken += negated;
-                // A bracket that comes first stands for itself.
+                // A leading `]` is a literal.
                 if rest[taken..].starts_with(']') {
                     out.push_str("\\]");
                     taken += 1;
@@ -221,7 +221,7 @@ pub fn translated(text: &str) -> String {
     out
 }
 
-/// What stands behind a backslash.
+/// Translates the character after a backslash.
 fn escape(escaped: char, in_class: bool, out: &mut String) {
     let class = match escaped {
         'd' | 'D' => "0-9",

@@ -48,10 +48,10 @@ fn held(value: &Value<'_>) -> Result<Quantity, Fault> {
     }
 }
 
-/// The amount, if it is a whole number.
+/// The quantity as an integer, if it is one.
 fn whole(quantity: Quantity) -> Option<i64> {
     let number = quantity.value();
-    // What is larger than any number ends up as the largest.
+    // Values out of range saturate.
     let is_whole = number.unsigned_abs() < i64::MAX.unsigned_abs();
     (is_whole && Quantity::from_value(number, Format::DecimalSi) == quantity).then_some(number)
 }

@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-use crate::schema::Items as Told;
+use crate::schema::Items as ListType;
 use crate::value::{Entries, Fault, Items, List, Map, Outcome, Text, Value, decimal, equal, identity, order};
 use crate::work::Work;
 
@@ -132,12 +132,12 @@ fn add<'v>(work: &mut Work, args: &mut [Value<'v>]) -> Outcome<'v> {
     })
 }
 
-/// Both lists as one. A list that nobody else has is made longer where it is.
+/// Concatenates two lists, in place if the first is not shared.
 fn joined<'v>(work: &mut Work, one: List<'v>, other: List<'v>) -> Result<List<'v>, Fault> {
     let schema = one.schema;
-    let told = schema.map_or(Told::Ordered, |schema| schema.list_type());
-    if told == Told::Ordered && schema.is_none() {
-        if one.len() == 0 && !matches!(one.items, Items::Made(..)) {
+    let told = schema.map_or(ListType::Ordered, |schema| schema.list_type());
+    if told == ListType::Ordered && schema.is_none() {
+        if one.len() == 0 && !matches!(one.items, Items::Owned(..)) {
             return Ok(other);
         }
         if other.len() == 0 {
@@ -146,7 +146,7 @@ fn joined<'v>(work: &mut Work, one: List<'v>, other: List<'v>) -> Result<List<'v
     }
     let depth = one.depth().max(other.depth()).max(1);
     let mut items = match one.items {
-        Items::Made(items, _) if Arc::strong_count(&items) == 1 => items,
+        Items::Owned(items, _) if Arc::strong_count(&items) == 1 => items,
         _ => {
             let items = one.iter().collect::<Result<Vec<_>, _>>()?;
             work.list(&items)?;
@@ -154,13 +154,13 @@ fn joined<'v>(work: &mut Work, one: List<'v>, other: List<'v>) -> Result<List<'v
         }
     };
     let list = Arc::make_mut(&mut items);
-    if told == Told::Ordered {
+    if told == ListType::Ordered {
         for item in other.iter() {
             let item = item?;
             work.item(&item)?;
             list.push(item);
         }
-        return Ok(List { items: Items::Made(items, depth), schema });
+        return Ok(List { items: Items::Owned(items, depth), schema });
     }
     let mut places = std::collections::HashMap::new();
     for (place, item) in list.iter().enumerate() {
@@ -170,7 +170,7 @@ fn joined<'v>(work: &mut Work, one: List<'v>, other: List<'v>) -> Result<List<'v
         let item = item?;
         work.item(&item)?;
         match places.entry(identity(&item, told, work)?) {
-            std::collections::hash_map::Entry::Occupied(known) if told != Told::Set => {
+            std::collections::hash_map::Entry::Occupied(known) if told != ListType::Set => {
                 list[*known.get()] = item
             }
             std::collections::hash_map::Entry::Occupied(_) => {}
@@ -180,7 +180,7 @@ fn joined<'v>(work: &mut Work, one: List<'v>, other: List<'v>) -> Result<List<'v
             }
         }
     }
-    Ok(List { items: Items::Made(items, depth), schema })
+    Ok(List { items: Items::Owned(items, depth), schema })
 }
 
 fn subtract<'v>(_: &mut Work, args: &mut [Value<'v>]) -> Outcome<'v> {
@@ -253,7 +253,7 @@ fn compared<'v>(args: &mut [Value<'v>], is: fn(Ordering) -> bool) -> Outcome<'v>
 fn contained<'v>(work: &mut Work, args: &mut [Value<'v>]) -> Outcome<'v> {
     let found = match &args[1] {
         Value::List(list) => contains(list, &args[0], work)?,
-        Value::Map(Map { entries: Entries::Lying(map), schema: None }) => {
+        Value::Map(Map { entries: Entries::Borrowed(map), schema: None }) => {
             args[0].as_str().is_some_and(|name| map.contains_key(name))
         }
         Value::Map(map) => map.has(&args[0])?,
@@ -281,7 +281,7 @@ fn size<'v>(work: &mut Work, args: &mut [Value<'v>]) -> Outcome<'v> {
     }
 }
 
-/// Converts a value to the type of a name, if there is a way.
+/// Converts a value to the named type.
 fn convert<'v>(value: &Value<'v>, to: &str) -> Outcome<'v> {
     let from = value.type_name();
     if *from == *to {

@@ -7,7 +7,7 @@ use super::Native;
 use super::pattern::Pattern;
 use super::standard::{text, whole};
 
-/// What compiling an expression that is not known before is worth in bytes walked through.
+/// The effort of compiling a non-constant pattern, in bytes traversed.
 const PATTERN_EFFORT: u64 = 400_000;
 
 pub(super) fn native(name: &str) -> Option<Native> {
@@ -43,16 +43,16 @@ fn searched<'v>(work: &mut Work, args: &[Value<'v>], is: fn(&str, &str) -> bool)
     Ok(Value::Bool(is(all, part)))
 }
 
-fn compiled<'v>(work: &mut Work, args: &[Value<'v>], search: Searching) -> Outcome<'v> {
+fn compiled<'v>(work: &mut Work, args: &[Value<'v>], search: SearchFunction) -> Outcome<'v> {
     work.effort(PATTERN_EFFORT)?;
     let pattern = Pattern::new(text(&args[1])?);
     search(work, args, &pattern.map_err(|why| Fault::new(format!("error parsing regexp: {why}")))?)
 }
 
-/// The functions that a compiled pattern serves; a plan keeps those that are written out.
-pub(crate) type Searching = for<'v> fn(&mut Work, &[Value<'v>], &Pattern) -> Outcome<'v>;
+/// A function that takes a compiled pattern. The plan precompiles literal patterns.
+pub(crate) type SearchFunction = for<'v> fn(&mut Work, &[Value<'v>], &Pattern) -> Outcome<'v>;
 
-pub(crate) fn searching(name: &str) -> Option<Searching> {
+pub(crate) fn searching(name: &str) -> Option<SearchFunction> {
     Some(match name {
         "matches" => matched,
         "find" => found,
@@ -81,7 +81,7 @@ fn all_found<'v>(work: &mut Work, args: &[Value<'v>], pattern: &Pattern) -> Outc
     listed(work, pattern.find_all(all, most)?.into_iter())
 }
 
-/// A list of parts of a text.
+/// A list of substrings.
 fn listed<'t, 'v>(work: &mut Work, parts: impl Iterator<Item = &'t str>) -> Outcome<'v> {
     let mut items = Vec::new();
     for part in parts {
@@ -96,7 +96,7 @@ fn out_of_range(index: i64) -> Fault {
     Fault::new(format!("index out of range: {index}"))
 }
 
-/// The byte at which a character begins; the end of the text counts as one.
+/// The byte offset of a character index. The end of the string is a valid index.
 fn place(all: &str, index: i64) -> Result<usize, Fault> {
     let wanted = usize::try_from(index).map_err(|_| out_of_range(index))?;
     if all.is_ascii() {
@@ -153,7 +153,7 @@ fn last_index_of<'v>(work: &mut Work, args: &mut [Value<'v>]) -> Outcome<'v> {
     if offset < 0 || offset >= length {
         return Ok(Value::Int(-1));
     }
-    // The match may begin at the offset, and end behind it.
+    // The match may start at the offset and end after it.
     let end = all.floor_char_boundary(place(all, offset)? + part.len());
     Ok(Value::Int(all[..end].rfind(part).map_or(-1, |at| all[..at].chars().count() as i64)))
 }

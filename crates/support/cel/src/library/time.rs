@@ -9,7 +9,7 @@ use jiff::tz::TimeZone;
 
 pub(crate) const SECOND: i64 = 1_000_000_000;
 const DAY: i64 = 86_400;
-/// The first and the last second that a time may be in: years 1 to 9999.
+/// The range of valid timestamps in Unix seconds: years 1 to 9999.
 const RANGE: std::ops::RangeInclusive<i64> = -62_135_596_800..=253_402_300_799;
 
 /// A point in time, with the offset from UTC that it was written with.
@@ -26,7 +26,7 @@ impl PartialEq for Time {
     }
 }
 
-/// The parts of a time at some offset.
+/// The calendar fields of a time at some UTC offset.
 pub(super) struct Civil {
     pub(super) year: i64,
     /// From 1.
@@ -57,12 +57,12 @@ fn month_length(year: i64, month: i64) -> i64 {
 }
 
 impl Time {
-    /// Seconds since 1970; `None` if no time may be there.
+    /// A time from Unix seconds; `None` if it is out of range.
     pub(crate) fn at(second: i64, nano: i32, offset: i32) -> Option<Time> {
         RANGE.contains(&second).then_some(Time { second, nano, offset })
     }
 
-    /// Whether it is the first moment of all.
+    /// Whether it is Go's zero time.
     pub(super) fn is_first(self) -> bool {
         self.second == *RANGE.start() && self.nano == 0
     }
@@ -100,7 +100,7 @@ impl Time {
         seconds.checked_add(i64::from(self.nano - other.nano))
     }
 
-    /// As RFC 3339 has it, with as many digits as are needed.
+    /// Formats as RFC 3339, without trailing zeros in the fraction.
     pub(crate) fn text(self) -> String {
         let civil = self.civil(i64::from(self.offset));
         let of_day = civil.second_of_day;
@@ -130,7 +130,7 @@ fn digits(text: &str, from: usize, count: usize) -> Option<i64> {
     part.bytes().all(|byte| byte.is_ascii_digit()).then(|| part.parse().ok())?
 }
 
-/// A date of the form `2006-01-02`, as its first second.
+/// Parses a date of the form `2006-01-02` as midnight UTC.
 pub(crate) fn parse_date(text: &str) -> Option<Time> {
     let (year, month, day) = (digits(text, 0, 4)?, digits(text, 5, 2)?, digits(text, 8, 2)?);
     let separated = text.len() == 10 && text.as_bytes()[4] == b'-' && text.as_bytes()[7] == b'-';
@@ -138,7 +138,7 @@ pub(crate) fn parse_date(text: &str) -> Option<Time> {
     (separated && is_date).then(|| Time::at(days(year, month, day) * DAY, 0, 0))?
 }
 
-/// A time of RFC 3339.
+/// Parses an RFC 3339 timestamp.
 pub(crate) fn parse_timestamp(text: &str) -> Option<Time> {
     let date = parse_date(text.get(..10)?)?;
     let (hour, minute, second) = (digits(text, 11, 2)?, digits(text, 14, 2)?, digits(text, 17, 2)?);
@@ -167,7 +167,7 @@ pub(crate) fn parse_timestamp(text: &str) -> Option<Time> {
     Time::at(date.second + hour * 3600 + minute * 60 + second - offset, nano as i32, offset as i32)
 }
 
-/// A duration as the format `duration` of schemas allows it: Go's, or `3 days`.
+/// Parses the OpenAPI format `duration`: a Go duration, or `3 days`.
 pub(crate) fn parse_loose_duration(text: &str) -> Option<i64> {
     parse_nanos(text).ok().or_else(|| {
         let text = text.to_lowercase();
@@ -198,7 +198,7 @@ pub(crate) fn parse_loose_duration(text: &str) -> Option<i64> {
     })
 }
 
-/// A duration as text: seconds.
+/// Formats a duration in seconds.
 pub(crate) fn duration_text(nanos: i64) -> String {
     let seconds = (nanos / SECOND) as f64 + (nanos % SECOND) as f64 / 1e9;
     format!("{seconds}s")

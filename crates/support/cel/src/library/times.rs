@@ -32,7 +32,7 @@ fn part<'v>(args: &mut [Value<'v>], of: fn(&Civil) -> i64) -> Outcome<'v> {
     Ok(Value::Int(of(&time.civil(ahead))))
 }
 
-/// Of a duration, how often a unit fits into it.
+/// A calendar field of a timestamp, or the number of whole units in a duration.
 fn either<'v>(args: &mut [Value<'v>], unit: i64, of: fn(&Civil) -> i64) -> Outcome<'v> {
     match args[0] {
         Value::Duration(nanos) => Ok(Value::Int(nanos / unit)),

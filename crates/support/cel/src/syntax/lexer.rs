@@ -2,7 +2,7 @@
 
 use crate::faults::Faults;
 
-/// What a word is.
+/// The kind of a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Word {
     Identifier,
@@ -13,12 +13,12 @@ pub(super) enum Word {
     Double,
     String,
     Bytes,
-    /// An operator, a bracket, or a word that is one.
+    /// An operator, a bracket or a keyword.
     Symbol(&'static str),
     End,
 }
 
-/// A word and where it stands.
+/// A token and its position.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Token {
     pub(super) word: Word,
@@ -33,7 +33,7 @@ const SYMBOLS: [&str; 25] = [
 ];
 const WORDS: [&str; 4] = ["in", "true", "false", "null"];
 
-/// Splits an expression into words, and notes what is none.
+/// Splits an expression into tokens, and reports lexical errors.
 pub(super) fn words(source: &str, faults: &mut Faults<'_>) -> Vec<Token> {
     let mut tokens = Vec::new();
     let mut at = 0;
@@ -73,7 +73,7 @@ fn blank(text: &str) -> usize {
     }
 }
 
-/// The word at the beginning with its length, or the length of what cannot be read.
+/// The first token and its length, or the length of the invalid input.
 fn word(text: &str) -> Result<(Word, usize), usize> {
     let first = text.chars().next().unwrap_or_default();
     let bytes = text.as_bytes();
@@ -102,17 +102,17 @@ fn word(text: &str) -> Result<(Word, usize), usize> {
     if let Some(symbol) = SYMBOLS.into_iter().find(|symbol| text.starts_with(symbol)) {
         return Ok((Word::Symbol(symbol), symbol.len()));
     }
-    // Half an operator takes the character with it that it fails at.
+    // The error for an incomplete operator includes the following character.
     let halves = matches!(first, '=' | '&' | '|');
     Err(if halves { through(text, 1) } else { first.len_utf8() })
 }
 
-/// Length up to and with the character at a byte.
+/// The length up to and including the character at a byte offset.
 fn through(text: &str, at: usize) -> usize {
     text[at..].chars().next().map_or(text.len(), |c| at + c.len_utf8())
 }
 
-/// Whether letters before a quotation mark say bytes, and whether they say that nothing is escaped.
+/// Parses the prefix of a string literal: whether it is bytes, and whether it is raw.
 fn prefixed(letters: &[u8]) -> Option<(bool, bool)> {
     match letters.to_ascii_lowercase().as_slice() {
         [] => Some((false, false)),
@@ -151,7 +151,7 @@ fn number(text: &str) -> (Word, usize) {
     if length > whole { (Word::Double, length) } else { unsigned(length) }
 }
 
-/// Length of a text in quotation marks, or of what was read when it failed.
+/// The length of a string literal, or of the input consumed before an error.
 fn quoted(text: &str, is_raw: bool) -> Result<usize, usize> {
     let mark = &text[..1];
     let triple = mark.repeat(3);
@@ -171,7 +171,7 @@ fn quoted(text: &str, is_raw: bool) -> Result<usize, usize> {
     }
 }
 
-/// Length of an escape, or of what was read when it failed.
+/// The length of an escape sequence, or of the input consumed before an error.
 fn escape(text: &str) -> Result<usize, usize> {
     let bytes = text.as_bytes();
     let all =

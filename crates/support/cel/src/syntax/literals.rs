@@ -1,6 +1,6 @@
 //! Parses the values of literals.
 
-/// The bytes of a text in quotation marks, its prefix included.
+/// Decodes a string or bytes literal, given with its prefix and quotes.
 pub(super) fn text(written: &str, is_bytes: bool) -> Result<Vec<u8>, &'static str> {
     let quoted = written.trim_start_matches(['b', 'B', 'r', 'R']);
     let is_raw = written[..written.len() - quoted.len()].contains(['r', 'R']);
@@ -57,7 +57,7 @@ fn plain(escaped: u8) -> u8 {
     }
 }
 
-/// A number without its sign, decimal or `0x…`, as far as `i128` goes.
+/// Parses an unsigned decimal or `0x…` literal that fits `i128`.
 pub(super) fn whole(written: &str) -> Option<i128> {
     match written.strip_prefix("0x") {
         Some(hex) => i128::from_str_radix(hex, 16).ok(),

@@ -5,13 +5,13 @@
 use super::parser::{Parsed, Parser, Stop};
 use super::{Expr, Fold, Item, Kind, Literal, Name, RESULT, operator};
 
-/// The accumulator's name in older releases, which still may not be used.
+/// The accumulator's name in older cel-go releases, which is still reserved.
 const OLD_RESULT: &str = "__result__";
-/// The variable of a loop that runs over nothing, and so only names a value.
+/// The iteration variable of a comprehension over an empty list, which only binds a value.
 const UNUSED: &str = "#unused";
 const SORTED: &str = "@__sortBy_input__";
 
-/// A loop that a macro becomes, without its range.
+/// The comprehension that a macro expands to, without its range.
 struct Loop {
     first: Name,
     second: Option<Name>,
@@ -27,7 +27,7 @@ enum Condition {
 }
 
 impl Parser<'_, '_> {
-    /// A call, or what it stands for.
+    /// A call, or its macro expansion.
     pub(super) fn function(
         &mut self,
         at: u32,
@@ -76,7 +76,7 @@ impl Parser<'_, '_> {
         self.make(at, Kind::Literal(literal))
     }
 
-    /// Takes the variables of a loop from its arguments; `Err` with the fault if they are none.
+    /// Takes the iteration variables from a macro's arguments; `Err` if they are not valid identifiers.
     fn variables(
         &mut self,
         args: &mut Vec<Expr>,
@@ -187,7 +187,7 @@ impl Parser<'_, '_> {
         self.call(at, operator::CONDITIONAL, vec![condition, more, same])
     }
 
-    /// The macros that see an index or key with each item, and make a list or a map.
+    /// The two-variable macros, which get an index or key with each item and build a list or a map.
     fn transformed(&mut self, at: u32, name: &str, target: Expr, mut args: Vec<Expr>) -> Parsed<Expr> {
         let mut names = match self.variables(&mut args, 2, "argument must be a simple name") {
             Ok(names) => names.into_iter(),
@@ -211,7 +211,7 @@ impl Parser<'_, '_> {
         self.fold(at, target, Loop { first, second, start, condition: Condition::Always, step }, result)
     }
 
-    /// Names a value for an expression.
+    /// Binds a name to a value within an expression.
     fn bound(&mut self, at: u32, name: Name, value: Expr, inner: Expr) -> Parsed<Expr> {
         let range = self.make(at, Kind::List(Vec::new()))?;
         let condition = self.literal(at, Literal::Bool(false))?;

@@ -15,18 +15,18 @@ pub(crate) use parser::parse;
 /// A name in an expression.
 pub(crate) type Name = Arc<str>;
 
-/// Most characters of an expression.
+/// Maximum length of an expression, in characters.
 pub(crate) const SIZE_MAX: usize = 100_000;
-/// How deep expressions may nest. Upstream allows 250, which nobody writes, and threads here have smaller stacks.
+/// Maximum nesting depth. Upstream allows 250, which no real expression needs, and threads here have smaller stacks.
 pub(crate) const NESTING_MAX: u16 = 125;
-/// How many operators may follow each other, or steps into a value.
+/// Maximum length of a chain of operators, field selections or indexes.
 pub(crate) const CHAIN_MAX: u16 = 249;
-/// How high a tree may be, macros written out: everything that walks one calls itself as often.
+/// Maximum height of the tree after macro expansion, which bounds the recursion of every traversal.
 pub(crate) const HEIGHT_MAX: u16 = 300;
-/// Most parts of an expression, macros written out.
+/// Maximum number of nodes after macro expansion.
 pub(crate) const PARTS_MAX: u32 = 200_000;
 
-/// The variable in which macros gather their result. Nobody can write its name.
+/// The accumulator variable of macros. Expressions cannot spell its name.
 pub(crate) const RESULT: &str = "@result";
 
 /// Operators, by their names as functions.
@@ -46,14 +46,14 @@ pub(crate) mod operator {
     pub(crate) const NOT_STRICTLY_FALSE: &str = "@not_strictly_false";
 }
 
-/// A part of an expression.
+/// A node of the syntax tree.
 #[derive(Clone, Debug)]
 pub(crate) struct Expr {
-    /// Its number within the expression.
+    /// The node's ID within the expression.
     pub(crate) id: u32,
     /// The byte of the source that errors point at.
     pub(crate) at: u32,
-    /// How many parts are below each other, itself included.
+    /// The height of the subtree, including this node.
     pub(crate) height: u16,
     pub(crate) kind: Kind,
 }
@@ -65,7 +65,7 @@ pub(crate) enum Kind {
     Select {
         of: Box<Expr>,
         field: Name,
-        /// Whether only the presence of the field is asked for.
+        /// Whether this is a presence test.
         test: bool,
     },
     Call {
@@ -80,9 +80,9 @@ pub(crate) enum Kind {
         fields: Vec<Field>,
     },
     Fold(Box<Fold>),
-    /// What a macro writes twice. It is worked out once, and counts twice.
+    /// A subexpression that a macro uses twice. It is evaluated once and charged twice.
     Twice(Box<Expr>),
-    /// The second time: the number of the first, which has just been worked out when this is asked for.
+    /// The second use, with the node ID of the first, which has just been evaluated.
     Again(u32),
 }
 
@@ -97,7 +97,7 @@ pub(crate) enum Literal {
     Bytes(Arc<[u8]>),
 }
 
-/// An item of a list; left out if it is an optional without value.
+/// An item of a list literal. An optional item without a value is omitted.
 #[derive(Clone, Debug)]
 pub(crate) struct Item {
     pub(crate) value: Expr,
@@ -119,7 +119,7 @@ pub(crate) struct Field {
     pub(crate) optional: bool,
 }
 
-/// What every macro over lists and maps becomes: a loop.
+/// A comprehension, to which every macro over lists and maps expands.
 #[derive(Clone, Debug)]
 pub(crate) struct Fold {
     pub(crate) range: Expr,
@@ -134,7 +134,7 @@ pub(crate) struct Fold {
 }
 
 impl Kind {
-    /// Calls `see` for every part right below.
+    /// Calls `see` for every direct child.
     pub(crate) fn each<'e>(&'e self, see: &mut dyn FnMut(&'e Expr)) {
         match self {
             Kind::Literal(_) | Kind::Ident(_) | Kind::Again(_) => {}

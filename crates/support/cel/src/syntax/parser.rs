@@ -9,13 +9,13 @@ use super::{
     literals, operator,
 };
 
-/// What an expression can begin with, in the parser generator's words.
+/// The tokens that can start an expression, as ANTLR lists them in errors.
 const BEGINNING: &str = "'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, BYTES, IDENTIFIER";
 
 /// What can follow the opening bracket of a map.
 const MAP_BEGINNING: &str = "'[', '{', '}', '(', '.', ',', '-', '!', '?', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, BYTES, IDENTIFIER";
 
-/// Whether an expression can begin with a word.
+/// Whether a token can start an expression.
 fn begins(word: Word) -> bool {
     match word {
         Word::Symbol(symbol) => {
@@ -25,12 +25,12 @@ fn begins(word: Word) -> bool {
     }
 }
 
-/// Nothing more can be read; the fault is noted.
+/// Parsing cannot continue. The error is already recorded.
 pub(super) struct Stop;
 
 pub(super) type Parsed<T> = Result<T, Stop>;
 
-/// Reads an expression. `None` if there are faults.
+/// Parses an expression. `None` if there are errors.
 pub(crate) fn parse<'s>(source: &'s str, binds: bool, faults: &mut Faults<'s>) -> Option<(Expr, u32)> {
     let size = source.chars().count();
     if size > SIZE_MAX {
@@ -49,14 +49,14 @@ pub(super) struct Parser<'s, 'f> {
     source: &'s str,
     tokens: Vec<Token>,
     next: usize,
-    /// Whether `cel.bind` is there.
+    /// Whether `cel.bind` is available.
     pub(super) binds: bool,
     pub(super) faults: &'f mut Faults<'s>,
     parts: u32,
     nesting: u16,
 }
 
-/// An operator between two operands, and how tightly it binds.
+/// The precedence and function name of a binary operator.
 fn binary(symbol: &str) -> Option<(u8, &'static str)> {
     Some(match symbol {
         "||" => (0, operator::OR),
@@ -89,7 +89,7 @@ impl<'s> Parser<'s, '_> {
         }
     }
 
-    /// Takes a symbol if it comes next.
+    /// Consumes a symbol if it comes next.
     fn take(&mut self, symbol: &str) -> Option<Token> {
         let token = self.token();
         let is_it = matches!(token.word, Word::Symbol(found) if found == symbol);
@@ -99,7 +99,7 @@ impl<'s> Parser<'s, '_> {
         })
     }
 
-    /// Notes a syntax error at the next word. A word too many is stepped over, if what follows is right.
+    /// Reports a syntax error at the next token. An extraneous token is skipped if the one after it fits.
     fn unexpected(&mut self, expected: &str, fits: impl Fn(Word) -> bool) -> Parsed<()> {
         let token = self.token();
         let text = self.text(token);
@@ -129,7 +129,7 @@ impl<'s> Parser<'s, '_> {
         Ok(whole)
     }
 
-    /// Makes a part of the tree.
+    /// Creates a node.
     pub(super) fn make(&mut self, at: u32, kind: Kind) -> Parsed<Expr> {
         let mut height = 0;
         kind.each(&mut |below| height = height.max(below.height));
@@ -158,7 +158,7 @@ impl<'s> Parser<'s, '_> {
         self.make(at, Kind::Call { name: name.into(), target: None, args })
     }
 
-    /// Stands for what has a fault, so that reading can go on.
+    /// A placeholder for an invalid subexpression, so that parsing can continue.
     pub(super) fn nothing(&mut self, at: u32) -> Parsed<Expr> {
         self.make(at, Kind::Literal(Literal::Null))
     }
@@ -355,7 +355,7 @@ impl<'s> Parser<'s, '_> {
         if is_reserved { self.nothing(start) } else { self.make(token.start, Kind::Ident(written.into())) }
     }
 
-    /// `a.b.C{field: value}`, if that is what stands there.
+    /// Parses `a.b.C{field: value}`, if that comes next.
     fn object(&mut self, prefix: &str, first: Token) -> Parsed<Option<Expr>> {
         let before = self.next;
         let mut name = format!("{prefix}{}", self.text(first));

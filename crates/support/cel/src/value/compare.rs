@@ -6,12 +6,12 @@
 use std::cmp::Ordering;
 use std::collections::HashMap;
 
-use crate::schema::Items as Told;
+use crate::schema::Items as ListType;
 use crate::work::Work;
 
 use super::{Entries, Fault, Key, List, Map, Value, json, shown};
 
-/// Whether two values are equal. Each comparison is work, since values can be larger than what they were made from.
+/// Whether two values are equal. Each comparison counts as work, since shared values can be far larger than their cost.
 pub(crate) fn equal(one: &Value<'_>, other: &Value<'_>, work: &mut Work) -> Result<bool, Fault> {
     work.effort(1)?;
     Ok(match (one, other) {
@@ -22,7 +22,7 @@ pub(crate) fn equal(one: &Value<'_>, other: &Value<'_>, work: &mut Work) -> Resu
             **one == **other
         }
         (Value::Bytes(one), Value::Bytes(other)) => {
-            // They may have been read from texts for this alone.
+            // They may have been decoded from base64 just for this comparison.
             work.effort((one.len() + other.len()) as u64)?;
             one == other
         }
@@ -56,7 +56,7 @@ pub(crate) fn equal(one: &Value<'_>, other: &Value<'_>, work: &mut Work) -> Resu
     })
 }
 
-/// How two numbers stand to each other; `None` if one is none.
+/// Compares two numbers; `None` if they are not comparable numbers.
 fn numbers(one: &Value<'_>, other: &Value<'_>) -> Option<Ordering> {
     let whole = |value: &Value<'_>| match value {
         Value::Int(number) => Some(i128::from(*number)),
@@ -73,7 +73,7 @@ fn numbers(one: &Value<'_>, other: &Value<'_>) -> Option<Ordering> {
 }
 
 fn mixed(one: f64, other: i128) -> Option<Ordering> {
-    // Beyond 2^100, every float is larger than any whole number here.
+    // Beyond 2^100, every float is larger than any integer here.
     let bounded = one.clamp(-1e30, 1e30);
     let floor = bounded.floor();
     let is_number = !one.is_nan();
@@ -81,7 +81,7 @@ fn mixed(one: f64, other: i128) -> Option<Ordering> {
     is_number.then(|| if order == Ordering::Equal && bounded > floor { Ordering::Greater } else { order })
 }
 
-/// Which of two values comes first.
+/// Orders two values.
 pub(crate) fn order(one: &Value<'_>, other: &Value<'_>) -> Result<Ordering, Fault> {
     Ok(match (one, other) {
         (Value::Bool(one), Value::Bool(other)) => one.cmp(other),
@@ -102,8 +102,8 @@ fn lists(one: &List<'_>, other: &List<'_>, work: &mut Work) -> Result<bool, Faul
     if one.len() != other.len() {
         return Ok(false);
     }
-    let told = one.schema.map_or(Told::Ordered, |schema| schema.list_type());
-    if told == Told::Ordered {
+    let told = one.schema.map_or(ListType::Ordered, |schema| schema.list_type());
+    if told == ListType::Ordered {
         for (one, other) in one.iter().zip(other.iter()) {
             if !equal(&one?, &other?, work)? {
                 return Ok(false);
@@ -120,7 +120,7 @@ fn lists(one: &List<'_>, other: &List<'_>, work: &mut Work) -> Result<bool, Faul
         let item = item?;
         let found = known.get(&identity(&item, told, work)?);
         let is_same = match found {
-            Some(found) => told == Told::Set || equal(found, &item, work)?,
+            Some(found) => told == ListType::Set || equal(found, &item, work)?,
             None => false,
         };
         if !is_same {
@@ -130,15 +130,15 @@ fn lists(one: &List<'_>, other: &List<'_>, work: &mut Work) -> Result<bool, Faul
     Ok(true)
 }
 
-/// What tells an item from the others of its list.
-pub(crate) fn identity(item: &Value<'_>, told: Told<'_>, work: &mut Work) -> Result<String, Fault> {
+/// The key that identifies an item in a set or map list.
+pub(crate) fn identity(item: &Value<'_>, told: ListType<'_>, work: &mut Work) -> Result<String, Fault> {
     let mut text = String::new();
     match (told, item) {
-        (Told::Keyed(keys), Value::Map(map)) => {
+        (ListType::Keyed(keys), Value::Map(map)) => {
             for key in keys {
                 let value = match &map.entries {
-                    Entries::Lying(map) => map.get(key).map(|value| shown(&json::plain(value))),
-                    Entries::Made(map, _) | Entries::Open(map) => {
+                    Entries::Borrowed(map) => map.get(key).map(|value| shown(&json::plain(value))),
+                    Entries::Owned(map, _) | Entries::Open(map) => {
                         let key = Key::new(&Value::String((**key).into()));
                         key.and_then(|key| map.get(&key)).map(shown)
                     }
@@ -164,10 +164,10 @@ fn maps(one: &Map<'_>, other: &Map<'_>, work: &mut Work) -> Result<bool, Fault> 
     if one.len() != other.len() {
         return Ok(false);
     }
-    if let (Entries::Lying(lying), Entries::Lying(others), Some(schema)) =
+    if let (Entries::Borrowed(lying), Entries::Borrowed(others), Some(schema)) =
         (&one.entries, &other.entries, one.schema)
     {
-        // Fields that no schema knows count too.
+        // Fields that the schema does not declare count too.
         for (name, value) in lying.iter().filter(|(name, _)| json::of_field(schema, name).is_none()) {
             work.effort(json::weight(value))?;
             if others.get(name).is_some_and(|other| other != value) {

@@ -10,10 +10,10 @@ use crate::schema::{self, Format, Schema, Shape};
 
 use super::{Entries, Fault, Items, List, Map, Outcome, Value};
 
-/// Bytes that a part takes as JSON, about, apart from texts.
+/// The approximate size of a JSON node in bytes, without its strings.
 const PART: u64 = size_of::<Json>() as u64;
 
-/// A value of which nothing is known.
+/// Converts a JSON value without a schema.
 pub(super) fn plain(value: &Json) -> Value<'_> {
     match value {
         Json::Null => Value::Null,
@@ -23,8 +23,8 @@ pub(super) fn plain(value: &Json) -> Value<'_> {
             None => Value::Double(number.as_f64().unwrap_or_default()),
         },
         Json::String(text) => Value::String(text.as_str().into()),
-        Json::Array(items) => Value::List(List { items: Items::Lying(items), schema: None }),
-        Json::Object(map) => Value::Map(Map { entries: Entries::Lying(map), schema: None }),
+        Json::Array(items) => Value::List(List { items: Items::Borrowed(items), schema: None }),
+        Json::Object(map) => Value::Map(Map { entries: Entries::Borrowed(map), schema: None }),
     }
 }
 
@@ -40,7 +40,7 @@ fn kind(value: &Json) -> &'static str {
     }
 }
 
-/// A value as its schema says.
+/// Converts a JSON value according to its schema.
 pub(super) fn seen<'v>(value: &'v Json, schema: Option<&'v dyn Schema>) -> Outcome<'v> {
     let Some(schema) = schema else { return Ok(plain(value)) };
     let wrong =
@@ -54,13 +54,13 @@ pub(super) fn seen<'v>(value: &'v Json, schema: Option<&'v dyn Schema>) -> Outco
             Err(Fault::new("invalid data, expected XIntOrString value to be either a string or integer"))
         }
         (Shape::Object, Json::Object(map)) => {
-            Ok(Value::Map(Map { entries: Entries::Lying(map), schema: Some(schema) }))
+            Ok(Value::Map(Map { entries: Entries::Borrowed(map), schema: Some(schema) }))
         }
         (Shape::Object, _) => {
             Err(Fault::new("invalid data, expected a map for the provided schema with type=object"))
         }
         (Shape::Array, Json::Array(items)) => {
-            Ok(Value::List(List { items: Items::Lying(items), schema: Some(schema) }))
+            Ok(Value::List(List { items: Items::Borrowed(items), schema: Some(schema) }))
         }
         (Shape::Array, _) => {
             Err(Fault::new("invalid data, expected an array for the provided schema with type=array"))
@@ -132,7 +132,7 @@ pub(super) fn keys<'v>(map: &'v JsonMap, schema: Option<&'v dyn Schema>) -> Vec<
     known.map(escaped).collect()
 }
 
-/// Bytes that a copy takes, about.
+/// The approximate size of a copy, in bytes.
 pub(super) fn weight(value: &Json) -> u64 {
     PART + match value {
         Json::String(text) => text.len() as u64,
@@ -142,18 +142,18 @@ pub(super) fn weight(value: &Json) -> u64 {
     }
 }
 
-/// A value as JSON. `left` counts how many more bytes it may take: a short expression can make one that contains itself
-/// over and over.
+/// Converts a value to JSON. `left` is the remaining size limit in bytes, since a short expression can build an
+/// exponentially large value.
 pub(super) fn made(value: &Value<'_>, left: &mut u64) -> Option<Json> {
     let bytes = match value {
         Value::String(text) | Value::Type(text) => text.len() as u64,
         Value::Bytes(bytes) => bytes.len() as u64 * 4 / 3,
         Value::Unknown(value) => weight(value),
-        Value::List(List { items: Items::Lying(items), .. }) => items.iter().map(weight).sum(),
-        Value::Map(Map { entries: Entries::Lying(map), .. }) => {
+        Value::List(List { items: Items::Borrowed(items), .. }) => items.iter().map(weight).sum(),
+        Value::Map(Map { entries: Entries::Borrowed(map), .. }) => {
             map.iter().map(|(key, value)| PART + key.len() as u64 + weight(value)).sum()
         }
-        Value::Map(Map { entries: Entries::Made(map, _) | Entries::Open(map), .. }) => {
+        Value::Map(Map { entries: Entries::Owned(map, _) | Entries::Open(map), .. }) => {
             map.keys().map(|key| PART + key.value().length()).sum()
         }
         Value::Object(object) => object.fields.keys().map(|name| PART + name.len() as u64).sum(),
@@ -171,12 +171,12 @@ pub(super) fn made(value: &Value<'_>, left: &mut u64) -> Option<Json> {
         Value::Timestamp(time) => time.text().into(),
         Value::Duration(nanos) => duration_text(*nanos).into(),
         Value::Unknown(value) => (*value).clone(),
-        Value::List(List { items: Items::Lying(items), .. }) => Json::Array((*items).clone()),
-        Value::List(List { items: Items::Made(items, _), .. }) => {
+        Value::List(List { items: Items::Borrowed(items), .. }) => Json::Array((*items).clone()),
+        Value::List(List { items: Items::Owned(items, _), .. }) => {
             items.iter().map(|item| made(item, left)).collect::<Option<Vec<_>>>()?.into()
         }
-        Value::Map(Map { entries: Entries::Lying(map), .. }) => Json::Object((*map).clone()),
-        Value::Map(Map { entries: Entries::Made(map, _) | Entries::Open(map), .. }) => {
+        Value::Map(Map { entries: Entries::Borrowed(map), .. }) => Json::Object((*map).clone()),
+        Value::Map(Map { entries: Entries::Owned(map, _) | Entries::Open(map), .. }) => {
             let entry = |(key, value): (&super::Key<'_>, &Value<'_>)| match key.value() {
                 Value::String(name) => Some((name.to_string(), made(value, left)?)),
                 _ => None,
@@ -206,7 +206,7 @@ pub struct TypeNameMismatch {
     expected: String,
 }
 
-/// Whether objects are named after the fields that they are in, from `Object` on.
+/// Checks that each object's type name is its field path, starting from `Object`.
 pub(super) fn check_names(value: &Value<'_>, way: &str) -> Result<(), TypeNameMismatch> {
     match value {
         Value::Object(object) if &*object.name != "JSONPatch" => {
@@ -215,10 +215,10 @@ pub(super) fn check_names(value: &Value<'_>, way: &str) -> Result<(), TypeNameMi
             }
             object.fields.iter().try_for_each(|(name, field)| check_names(field, &format!("{way}.{name}")))
         }
-        Value::List(List { items: Items::Made(items, _), .. }) => {
+        Value::List(List { items: Items::Owned(items, _), .. }) => {
             items.iter().try_for_each(|item| check_names(item, way))
         }
-        Value::Map(Map { entries: Entries::Made(map, _), .. }) => {
+        Value::Map(Map { entries: Entries::Owned(map, _), .. }) => {
             map.values().try_for_each(|value| check_names(value, way))
         }
         _ => Ok(()),

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use isopod_api::Value as Json;
 
-use crate::authorization::Asked;
+use crate::authorization::CheckTarget;
 use crate::error::EvaluationError;
 use crate::library::{LibraryValue, time::Time};
 use crate::schema::Schema;
@@ -20,10 +20,10 @@ pub(crate) use compare::{equal, identity, order};
 pub use json::TypeNameMismatch;
 pub(crate) use text::{decimal, shown};
 
-/// Bytes that a value takes, apart from what it points to.
+/// The size of a value in bytes, without what it points to.
 pub(crate) const ITEM: u64 = size_of::<Value<'static>>() as u64;
-/// How many values may lie within each other. Whatever looks through them calls itself as often, and threads here have
-/// small stacks. A value borrowed from an object counts as one level, since decoding limits depth too.
+/// Maximum nesting depth of values, since traversals recurse and threads here have small stacks. A value borrowed from
+/// an object counts as one level, since decoding limits depth too.
 const DEPTH_MAX: u16 = 200;
 
 /// A value.
@@ -44,14 +44,14 @@ pub enum Value<'v> {
     Type(Text<'v>),
     List(List<'v>),
     Map(Map<'v>),
-    /// An object that an expression has written out, or a patch.
+    /// An `Object{…}` or `JSONPatch{…}` literal.
     Object(Arc<Object<'v>>),
     Optional(Option<Arc<Value<'v>>>),
-    /// A value of a library.
+    /// An opaque value of a library type.
     LibraryValue(LibraryValue),
-    /// An object whose fields are worked out when they are asked for.
+    /// An object whose fields are computed on access.
     Lazy(&'v dyn Fields),
-    /// What no schema describes: it can be compared, and nothing else.
+    /// A schemaless value, which can only be compared.
     Unknown(&'v Json),
 }
 
@@ -59,11 +59,11 @@ pub enum Value<'v> {
 ///
 /// A field may be accessed several times, so implementations cache their results.
 pub trait Fields {
-    /// The field, or why there is none; `None` if no field has the name.
+    /// The value of a field or its evaluation error; `None` if there is no such field.
     fn field(&self, name: &str) -> Option<Result<Value<'_>, EvaluationError>>;
 }
 
-/// Why there is no value.
+/// An evaluation error that is cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Fault(Arc<EvaluationError>);
 
@@ -79,7 +79,7 @@ impl Fault {
         Fault::new(error.to_string())
     }
 
-    /// The function does not take such values.
+    /// No overload accepts the arguments.
     pub(crate) fn overload() -> Fault {
         Fault::new("no such overload")
     }
@@ -88,7 +88,7 @@ impl Fault {
         Fault(EvaluationError::OverBudget.into())
     }
 
-    /// Whether the evaluation ends with it, whatever stands beside it.
+    /// Whether the error aborts the evaluation, so that `&&` and `||` cannot absorb it.
     pub(crate) fn is_final(&self) -> bool {
         !matches!(*self.0, EvaluationError::Failed(_))
     }
@@ -113,10 +113,10 @@ impl From<EvaluationError> for Fault {
 /// A borrowed or owned string.
 #[derive(Clone)]
 pub enum Text<'v> {
-    /// Part of an object.
-    Lying(&'v str),
-    /// Made by an expression.
-    Made(Arc<str>),
+    /// Borrowed from an object.
+    Borrowed(&'v str),
+    /// Created by an expression.
+    Owned(Arc<str>),
 }
 
 impl std::ops::Deref for Text<'_> {
@@ -124,21 +124,21 @@ impl std::ops::Deref for Text<'_> {
 
     fn deref(&self) -> &str {
         match self {
-            Text::Lying(text) => text,
-            Text::Made(text) => text,
+            Text::Borrowed(text) => text,
+            Text::Owned(text) => text,
         }
     }
 }
 
 impl<'v> From<&'v str> for Text<'v> {
     fn from(text: &'v str) -> Text<'v> {
-        Text::Lying(text)
+        Text::Borrowed(text)
     }
 }
 
 impl From<String> for Text<'_> {
     fn from(text: String) -> Self {
-        Text::Made(text.into())
+        Text::Owned(text.into())
     }
 }
 
@@ -151,9 +151,9 @@ pub struct List<'v> {
 
 #[derive(Clone)]
 pub(crate) enum Items<'v> {
-    Lying(&'v Vec<Json>),
+    Borrowed(&'v Vec<Json>),
     /// With its depth.
-    Made(Arc<Vec<Value<'v>>>, u16),
+    Owned(Arc<Vec<Value<'v>>>, u16),
 }
 
 /// A map or an object, with its schema.
@@ -165,10 +165,10 @@ pub struct Map<'v> {
 
 #[derive(Clone)]
 pub(crate) enum Entries<'v> {
-    Lying(&'v isopod_api::Map),
+    Borrowed(&'v isopod_api::Map),
     /// With its depth.
-    Made(Arc<BTreeMap<Key<'v>, Value<'v>>>, u16),
-    /// Of maps, with an empty one behind every key that is not there.
+    Owned(Arc<BTreeMap<Key<'v>, Value<'v>>>, u16),
+    /// A map of maps, in which every missing key yields an empty map.
     Open(Arc<BTreeMap<Key<'v>, Value<'v>>>),
 }
 
@@ -185,7 +185,7 @@ pub struct Object<'v> {
 pub(crate) struct Key<'v>(Value<'v>);
 
 impl<'v> Key<'v> {
-    /// The key that a value is, if it can be one; 1, `1u` and 1.0 are the same.
+    /// Converts a value to a key, if it can be one. 1, `1u` and 1.0 are the same key.
     pub(crate) fn new(value: &Value<'v>) -> Option<Key<'v>> {
         match value {
             Value::Bool(_) | Value::Int(_) | Value::Uint(_) | Value::String(_) => Some(Key(value.clone())),
@@ -231,24 +231,24 @@ impl Ord for Key<'_> {
 impl<'v> List<'v> {
     pub(crate) fn len(&self) -> usize {
         match &self.items {
-            Items::Lying(items) => items.len(),
-            Items::Made(items, _) => items.len(),
+            Items::Borrowed(items) => items.len(),
+            Items::Owned(items, _) => items.len(),
         }
     }
 
-    /// How many made values lie within each other here.
+    /// The nesting depth of the values that expressions created.
     pub(crate) fn depth(&self) -> u16 {
         match &self.items {
-            Items::Lying(_) => 0,
-            Items::Made(_, depth) => *depth,
+            Items::Borrowed(_) => 0,
+            Items::Owned(_, depth) => *depth,
         }
     }
 
-    /// The item at a place that there is.
+    /// The item at an index, which must be in bounds.
     pub(crate) fn get(&self, at: usize) -> Outcome<'v> {
         match &self.items {
-            Items::Lying(items) => json::seen(&items[at], self.schema.and_then(Schema::items)),
-            Items::Made(items, _) => Ok(items[at].clone()),
+            Items::Borrowed(items) => json::seen(&items[at], self.schema.and_then(Schema::items)),
+            Items::Owned(items, _) => Ok(items[at].clone()),
         }
     }
 
@@ -260,26 +260,26 @@ impl<'v> List<'v> {
 impl<'v> Map<'v> {
     pub(crate) fn len(&self) -> usize {
         match &self.entries {
-            Entries::Lying(map) => map.len(),
-            Entries::Made(map, _) | Entries::Open(map) => map.len(),
+            Entries::Borrowed(map) => map.len(),
+            Entries::Owned(map, _) | Entries::Open(map) => map.len(),
         }
     }
 
     /// All keys, as expressions see them.
     pub(crate) fn keys(&self) -> Vec<Value<'v>> {
         match &self.entries {
-            Entries::Lying(map) => json::keys(map, self.schema),
-            Entries::Made(map, _) | Entries::Open(map) => map.keys().map(|key| key.0.clone()).collect(),
+            Entries::Borrowed(map) => json::keys(map, self.schema),
+            Entries::Owned(map, _) | Entries::Open(map) => map.keys().map(|key| key.0.clone()).collect(),
         }
     }
 
     /// The value of a key, if there is one.
     pub(crate) fn get(&self, key: &Value<'v>) -> Result<Option<Value<'v>>, Fault> {
         match (&self.entries, key) {
-            (Entries::Lying(map), Value::String(name)) => json::field(map, self.schema, name),
-            (Entries::Lying(_), _) if self.schema.is_some() => Err(Fault::overload()),
-            (Entries::Lying(_), _) => Ok(None),
-            (Entries::Made(map, _), key) => Ok(Key::new(key).and_then(|key| map.get(&key)).cloned()),
+            (Entries::Borrowed(map), Value::String(name)) => json::field(map, self.schema, name),
+            (Entries::Borrowed(_), _) if self.schema.is_some() => Err(Fault::overload()),
+            (Entries::Borrowed(_), _) => Ok(None),
+            (Entries::Owned(map, _), key) => Ok(Key::new(key).and_then(|key| map.get(&key)).cloned()),
             (Entries::Open(map), key) => {
                 let known = Key::new(key).and_then(|key| map.get(&key)).cloned();
                 Ok(Some(known.unwrap_or_else(|| Value::map(BTreeMap::new()))))
@@ -287,7 +287,7 @@ impl<'v> Map<'v> {
         }
     }
 
-    /// Whether a key is there.
+    /// Whether the map has a key.
     pub(crate) fn has(&self, key: &Value<'v>) -> Result<bool, Fault> {
         match &self.entries {
             Entries::Open(map) => Ok(Key::new(key).is_some_and(|key| map.contains_key(&key))),
@@ -317,30 +317,30 @@ impl<'v> Value<'v> {
     }
 
     /// The value of the variable `authorizer.requestResource`.
-    pub fn resource_check(resource: Asked) -> Value<'static> {
+    pub fn resource_check(resource: CheckTarget) -> Value<'static> {
         Value::LibraryValue(LibraryValue::resource_check(resource))
     }
 
-    /// A value that may be absent.
+    /// An optional value.
     pub fn optional(value: Option<Value<'v>>) -> Value<'v> {
         Value::Optional(value.map(Arc::new))
     }
 
     pub(crate) fn text(text: impl Into<String>) -> Value<'v> {
-        Value::String(Text::Made(text.into().into()))
+        Value::String(Text::Owned(text.into().into()))
     }
 
     pub(crate) fn list(items: Vec<Value<'v>>) -> Value<'v> {
         let depth = 1 + items.iter().map(Value::depth).max().unwrap_or(0);
-        Value::List(List { items: Items::Made(items.into(), depth), schema: None })
+        Value::List(List { items: Items::Owned(items.into(), depth), schema: None })
     }
 
     pub(crate) fn map(entries: BTreeMap<Key<'v>, Value<'v>>) -> Value<'v> {
         let depth = 1 + entries.values().map(Value::depth).max().unwrap_or(0);
-        Value::Map(Map { entries: Entries::Made(entries.into(), depth), schema: None })
+        Value::Map(Map { entries: Entries::Owned(entries.into(), depth), schema: None })
     }
 
-    /// How many made values lie within each other here.
+    /// The nesting depth of the values that expressions created.
     pub(crate) fn depth(&self) -> u16 {
         let (mut inner, mut around) = (self, 0);
         while let Value::Optional(Some(value)) = inner {
@@ -350,21 +350,21 @@ impl<'v> Value<'v> {
         around
             + match inner {
                 Value::List(list) => list.depth(),
-                Value::Map(Map { entries: Entries::Made(_, depth), .. }) => *depth,
+                Value::Map(Map { entries: Entries::Owned(_, depth), .. }) => *depth,
                 Value::Object(object) => object.depth,
                 _ => 0,
             }
     }
 
-    /// The value itself, unless too many lie within each other.
+    /// The value, or an error if it is nested too deeply.
     pub(crate) fn bounded(self) -> Outcome<'v> {
         if self.depth() > DEPTH_MAX { Err(Fault::over_budget()) } else { Ok(self) }
     }
 
-    /// Bytes of texts that no other value holds with it; those of items count with their list.
+    /// The size of its unshared strings, in bytes. Those of items are counted with their list.
     pub(crate) fn own_bytes(&self) -> u64 {
         match self {
-            Value::String(Text::Made(text)) if Arc::strong_count(text) == 1 => text.len() as u64,
+            Value::String(Text::Owned(text)) if Arc::strong_count(text) == 1 => text.len() as u64,
             Value::Bytes(bytes) if Arc::strong_count(bytes) == 1 => bytes.len() as u64,
             Value::Optional(Some(value)) if Arc::strong_count(value) == 1 => ITEM + value.own_bytes(),
             Value::LibraryValue(thing) => thing.own_bytes(),
@@ -408,7 +408,7 @@ impl<'v> Value<'v> {
 
     /// Name of its type, as `type()` gives it.
     pub(crate) fn type_name(&self) -> Text<'v> {
-        Text::Lying(match self {
+        Text::Borrowed(match self {
             Value::Null => "null_type",
             Value::Bool(_) => "bool",
             Value::Int(_) => "int",
@@ -421,14 +421,14 @@ impl<'v> Value<'v> {
             Value::Type(_) => "type",
             Value::List(_) => "list",
             Value::Map(_) | Value::Lazy(_) => "map",
-            Value::Object(object) => return Text::Made(Arc::clone(&object.name)),
+            Value::Object(object) => return Text::Owned(Arc::clone(&object.name)),
             Value::Optional(_) => "optional_type",
             Value::LibraryValue(thing) => thing.opaque().name(),
             Value::Unknown(_) => "unknown",
         })
     }
 
-    /// What `size()` says, if it says something; else 1. Cost counts by it.
+    /// The result of `size()`, or 1 for types without a size. It determines the cost.
     pub(crate) fn size(&self) -> u64 {
         match self {
             Value::String(text) => text.chars().count() as u64,
@@ -440,7 +440,7 @@ impl<'v> Value<'v> {
         }
     }
 
-    /// Roughly how many bytes are walked through to find its size.
+    /// The approximate number of bytes traversed to compute its size.
     pub(crate) fn length(&self) -> u64 {
         match self {
             Value::String(text) => text.len() as u64,

@@ -6,10 +6,10 @@ use crate::library::time::duration_text;
 
 use super::Value;
 
-/// Most characters of a value in a message.
+/// Maximum number of characters of a value in a message.
 const SHOWN_MAX: usize = 1024;
 
-/// A number as Go's `%g` writes it: short, with an exponent if it is very large or small.
+/// Formats a number as Go's `%g` does: shortest form, with an exponent if it is very large or small.
 pub(crate) fn decimal(number: f64) -> String {
     if number.is_nan() {
         return "NaN".to_owned();
@@ -27,7 +27,7 @@ pub(crate) fn decimal(number: f64) -> String {
     format!("{digits}e{sign}{:02}", exponent.abs())
 }
 
-/// A value in a message.
+/// Formats a value for a message.
 pub(crate) fn shown(value: &Value<'_>) -> String {
     let mut text = String::new();
     show(value, &mut text);

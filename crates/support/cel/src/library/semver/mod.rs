@@ -17,7 +17,7 @@ pub(crate) use version::{Semver, parse};
 pub(super) fn native(name: &str) -> Option<Native> {
     Some(match name {
         "semver" => |work, args| {
-            // Each part of it may be a character long.
+            // In the worst case, each identifier is one character long.
             work.hold(args[0].length() * 24)?;
             let version = parsed(args)?.map_err(Fault::failed)?;
             Ok(Value::LibraryValue(LibraryValue(LibraryData::Semver(version.into()))))
@@ -47,7 +47,7 @@ fn number<'v>(args: &mut [Value<'v>], at: usize) -> Outcome<'v> {
     }
 }
 
-/// For the functions that versions and quantities have both.
+/// Compares two versions or two quantities, which share their comparison functions.
 pub(super) fn ordered(args: &[Value<'_>]) -> Result<Ordering, Fault> {
     match (&args[0], &args[1]) {
         (

@@ -5,7 +5,7 @@
 use std::cmp::Ordering;
 use std::fmt;
 
-/// A version.
+/// A semantic version.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Semver {
     pub(super) numbers: [u64; 3],
@@ -41,7 +41,7 @@ pub enum SemverError {
     InvalidBuild(String),
 }
 
-/// A version without the leading `v` and zeros, and with all three numbers.
+/// Removes a leading `v` and leading zeros, and pads the version to three numbers.
 pub(super) fn normalized(text: &str) -> Result<String, SemverError> {
     let text = text.strip_prefix('v').unwrap_or(text);
     let mut parts: Vec<String> = text.splitn(3, '.').map(str::to_owned).collect();
@@ -116,7 +116,7 @@ fn titled(name: &str) -> String {
 }
 
 impl Semver {
-    /// Which comes first; what it was built with does not count.
+    /// Compares by precedence, ignoring build metadata.
     pub(crate) fn compare(&self, other: &Semver) -> Ordering {
         let number =
             |part: &str| part.bytes().all(|byte| byte.is_ascii_digit()).then(|| part.parse::<u64>().ok())?;

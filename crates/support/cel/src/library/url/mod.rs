@@ -49,7 +49,7 @@ fn as_url<'a>(args: &'a [Value<'_>]) -> Result<&'a Url, Fault> {
     }
 }
 
-/// Parameters that cannot be read are left out.
+/// Malformed parameters are skipped.
 fn parameters<'v>(query: &str) -> Value<'v> {
     let mut all: BTreeMap<String, Vec<Value<'v>>> = BTreeMap::new();
     for part in query.split('&').filter(|part| !part.is_empty() && !part.contains(';')) {

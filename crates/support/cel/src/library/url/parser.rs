@@ -20,7 +20,7 @@ const PATH_ESCAPES: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'=')
     .remove(b'@');
 
-/// A URL that was read.
+/// A parsed URL.
 #[derive(Debug, Default)]
 pub(crate) struct Url {
     pub(crate) written: Box<str>,
@@ -62,7 +62,7 @@ pub(super) enum SyntaxError {
     Escape(String),
 }
 
-/// Whether a text is an absolute URL or a path, as requests have them.
+/// Checks that a string is a request URI: an absolute URL or an absolute path.
 pub(crate) fn check(text: &str) -> Result<(), UrlError> {
     parse(text, true).map(|_| ())
 }
@@ -152,7 +152,7 @@ fn host(authority: &str) -> Result<String, SyntaxError> {
     if let Some(wrong) = host.bytes().find(|byte| !allowed(*byte)) {
         return Err(SyntaxError::HostCharacter(wrong.into()));
     }
-    // Only what is no ASCII may be escaped here, and the mark of a zone.
+    // Only non-ASCII bytes and the `%` of an IPv6 zone may be escaped in a host.
     let mut rest = host;
     while let Some(percent) = rest.find('%') {
         let escaped = &rest.as_bytes()[percent..rest.len().min(percent + 3)];
