@@ -288,7 +288,7 @@ fn replicas(object: &Value, path: &[String]) -> Option<Error> {
     Some(Error::invalid(&Path::new(&format!(".{}", path.join("."))), value.clone(), why))
 }
 
-/// The printer columns of a version. As in upstream, an invalid path drops that column and all later ones.
+/// The printer columns of a version. As in upstream, one invalid path discards them all.
 fn columns(columns: &[Value]) -> Vec<Column> {
     if columns.is_empty() {
         return age();

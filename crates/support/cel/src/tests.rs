@@ -147,7 +147,7 @@ fn evaluation_keeps_to_its_budget() {
 }
 
 #[test]
-fn authorisers_are_asked_by_whoever_evaluates() {
+fn the_caller_answers_authorization_checks() {
     let check = "authorizer.group('apps').resource('deployments').namespace('a').check('get')";
     assert_eq!(said(&format!("{check}.allowed()")), Ok("true".to_owned()));
     let environment = Environment::new().variable("authorizer", Type::authorizer());

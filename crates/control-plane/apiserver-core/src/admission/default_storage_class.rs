@@ -24,7 +24,7 @@ pub(super) static PLUGIN: Plugin = Plugin {
     validate: None,
 };
 
-/// An empty class is a choice: no class.
+/// An empty class name explicitly selects no class.
 fn wants(request: &Request<'_>) -> bool {
     !has(&request.object["spec"], "storageClassName") && annotation(request.object, BETA_CLASS).is_none()
 }

@@ -17,7 +17,7 @@ pub(super) static PLUGIN: Plugin = Plugin {
     ..Plugin::NONE
 };
 
-/// Upstream's sentence, and the way out for who may decide it.
+/// Upstream's message, followed by how an administrator can allow external IPs.
 const REFUSAL: &str = "Use of external IPs is denied by admission control; the API server's flag \
     --disable-admission-plugins=DenyServiceExternalIPs allows them";
 

@@ -11,7 +11,7 @@ use super::value::{list, text};
 use super::{Operation, Plugin, Query, Request, View};
 
 const GROUP: &str = "resource.k8s.io";
-/// The label of a namespace that allows it, by the value `true`.
+/// The namespace label that allows admin access, if its value is `true`.
 const LABEL: &str = "resource.kubernetes.io/admin-access";
 
 /// The check, in the form of an admission plugin.
@@ -34,7 +34,7 @@ pub static DEVICE_ADMIN_ACCESS: Plugin = Plugin {
     validate: Some(validate),
 };
 
-/// Where the object asks for admin access, or gets it, if it had none.
+/// The path at which the object newly requests or is granted admin access.
 fn wanted(request: &Request<'_>) -> Option<Path> {
     let first =
         |object: &Value, pointer: &str, has: fn(&Value) -> bool| list(object, pointer).iter().position(has);
@@ -50,7 +50,7 @@ fn wanted(request: &Request<'_>) -> Option<Path> {
         let is_template = request.resource == "resourceclaimtemplates";
         let pointer = if is_template { "/spec/spec/devices/requests" } else { "/spec/devices/requests" };
         let asked = first(request.object, pointer, |of| of["exactly"]["adminAccess"] == true);
-        // Upstream names the same place for claims and templates.
+        // Upstream reports the same path for claims and templates.
         ("spec.devices.requests", asked?)
     };
     Some(Path::new(path).index(at).child("adminAccess"))
@@ -132,7 +132,7 @@ mod tests {
         assert!(told.ends_with(&format!(": status.allocation.devices.results[0].{WHY}")), "{told}");
         assert_eq!(verdict(change(json!({}), claim(true)), "true"), "ok");
         assert_eq!(verdict(change(json!({}), claim(false)), ""), "ok");
-        // What was granted while the label was there stays.
+        // Access that was granted while the label was set is kept.
         assert_eq!(verdict(change(claim(true), claim(true)), ""), "ok");
     }
 }

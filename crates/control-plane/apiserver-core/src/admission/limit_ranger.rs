@@ -62,7 +62,7 @@ fn admit(request: &mut Request<'_>, view: &View) -> Result<(), Status> {
     Ok(())
 }
 
-/// Sets what is not set; names what was.
+/// Sets the defaults of unset resources, and returns their names.
 fn set_defaults(container: &mut Value, defaults: &Value, field: &str) -> Vec<String> {
     let mut set = Vec::new();
     for (resource, amount) in defaults.as_object().into_iter().flatten() {

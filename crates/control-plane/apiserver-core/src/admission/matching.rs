@@ -16,7 +16,7 @@ use super::{Operation, Request, Target};
 pub struct Criteria {
     namespaces: LabelSelector,
     objects: LabelSelector,
-    /// `None` where the lack of rules means everything.
+    /// `None` if the absence of rules matches everything.
     rules: Option<Vec<Rule>>,
     excluded: Vec<Rule>,
     equivalent: bool,
@@ -29,7 +29,7 @@ pub enum NamespaceMatch<'a> {
     Yes,
     /// It does not match.
     No,
-    /// That depends on the labels of this namespace: [`Criteria::selects`] tells.
+    /// The result depends on the labels of this namespace; see [`Criteria::selects`].
     Depends(&'a str),
 }
 
@@ -76,12 +76,12 @@ impl Criteria {
         wanted.filter(|_| self.selects_object(request) && !excluded())
     }
 
-    /// The first version of the request's resource that one of the rules names; that of the client is looked at first.
+    /// The first version of the resource that a rule matches. The requested version is tried first.
     fn first<'a>(&self, rules: &[Rule], request: &Request<'a>) -> Option<Target<'a>> {
         if rules.iter().any(|rule| rule.matches(request, &request.asked)) {
             return Some(request.asked);
         }
-        // Most requests are for something else altogether.
+        // Fast path: most requests match in no version.
         if !self.equivalent || !rules.iter().any(|rule| rule.concerns(request)) {
             return None;
         }
@@ -216,7 +216,7 @@ impl Rule {
     }
 }
 
-/// The labels of an object where they lie.
+/// The labels of an object, borrowed.
 struct LabelsOf<'a>(Option<&'a Map>);
 
 fn of(object: &Value) -> LabelsOf<'_> {
@@ -234,7 +234,7 @@ mod tests {
     use isopod_api::identity::UserInfo;
     use isopod_api::json;
 
-    use super::super::Particulars;
+    use super::super::RequestDetails;
     use super::*;
 
     const EVENTS: Target<'_> = Target {
@@ -247,7 +247,7 @@ mod tests {
     #[derive(Debug)]
     struct Events;
 
-    impl Particulars for Events {
+    impl RequestDetails for Events {
         fn options(&self) -> Value {
             Value::Null
         }
@@ -257,7 +257,7 @@ mod tests {
         }
     }
 
-    /// What becomes of a request `OPERATION RESOURCE[/SUBRESOURCE] [NAMESPACE]` with an object that is labelled `a=b`.
+    /// The match result for a request `OPERATION RESOURCE[/SUBRESOURCE] [NAMESPACE]` whose object has the label `a=b`.
     fn verdict(criteria: &Value, request: &str) -> String {
         let criteria = match criteria.get("rules") {
             Some(_) => Criteria::of_webhook(criteria),
@@ -338,7 +338,7 @@ mod tests {
         let new = || json!([rule("events.k8s.io")]);
         assert_eq!(verdict(&hook("Equivalent", new()), "CREATE events ns"), "as events.k8s.io/v1");
         assert_eq!(verdict(&hook("Exact", new()), "CREATE events ns"), "no");
-        // What the client has asked for comes first, whatever the order of the rules.
+        // The requested version wins, regardless of the order of the rules.
         let both = json!([rule("events.k8s.io"), rule("")]);
         assert_eq!(verdict(&hook("Equivalent", both), "CREATE events ns"), "yes");
     }
@@ -354,7 +354,7 @@ mod tests {
             (select("objectSelector", "c"), "CREATE pods ns", "no"),
             (select("namespaceSelector", "b"), "CREATE pods ns", "if ns is selected"),
             (select("namespaceSelector", "b"), "CREATE nodes", "yes"),
-            // A namespace has its own labels.
+            // A Namespace is matched by its own labels.
             (select("namespaceSelector", "b"), "CREATE namespaces ns", "yes"),
             (select("namespaceSelector", "c"), "CREATE namespaces ns", "not this namespace"),
             (select("namespaceSelector", "c"), "DELETE namespaces ns", "not this namespace"),

@@ -34,14 +34,14 @@ pub use device_admin_access::DEVICE_ADMIN_ACCESS;
 pub use matching::{Criteria, NamespaceMatch};
 pub use node_restriction::{TokenDenial, token as node_may_request_token};
 pub use plugin::{Phase, Plugin, Query, View};
-pub use reinvocation::{Invoked, Reinvocation};
-pub use request::{Operation, Particulars, Request, Target};
+pub use reinvocation::{InvokedMutators, Reinvocation};
+pub use request::{Operation, Request, RequestDetails, Target};
 pub use review::review;
 
 /// The plugins that do IO, and are therefore implemented in the API server.
 #[derive(Debug)]
 pub struct Shells<T> {
-    /// NodeRestriction's part about certificate requests.
+    /// The part of NodeRestriction that checks certificate requests.
     pub node_requests: T,
     /// EventRateLimit.
     pub event_rate_limit: T,

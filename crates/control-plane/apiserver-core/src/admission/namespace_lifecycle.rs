@@ -11,7 +11,7 @@ pub(super) static PLUGIN: Plugin = Plugin {
     name: "NamespaceLifecycle",
     handles: |operation, _, _, _| operation != Operation::Connect,
     needs,
-    // First of all, so that nothing else is said of a namespace that is not there.
+    // Runs in the mutating phase, so that a missing namespace is reported before any other error.
     admit: Some(admit),
     validate: None,
 };
@@ -20,8 +20,8 @@ fn is_namespace(request: &Request<'_>) -> bool {
     (request.group, request.resource) == ("", "namespaces")
 }
 
-/// Access reviews ask and store nothing, so they may be made of a namespace that is not there. Pods that are ending need
-/// tokens as long as they run, which upstream refuses them.
+/// Access reviews store nothing, so they are allowed in a missing namespace. Terminating pods need tokens for as long
+/// as they run, although upstream denies them.
 fn concerns(request: &Request<'_>) -> bool {
     let review = (request.group, request.resource) == ("authorization.k8s.io", "localsubjectaccessreviews")
         || (request.resource, request.subresource) == ("serviceaccounts", "token");

@@ -35,7 +35,7 @@ fn needs(request: &Request<'_>) -> Vec<Query> {
     }
 }
 
-/// The node a kubelet speaks for; `None` for others; an error for one that does not say which.
+/// The node name of a kubelet; `None` for other users, and an error for a kubelet without a node name.
 fn node_of<'a>(request: &Request<'a>) -> Option<Result<&'a str, ()>> {
     let user = request.user;
     user.in_group(GROUP_NODES).then(|| user.node_name().filter(|name| !name.is_empty()).ok_or(()))
@@ -88,8 +88,8 @@ fn nodes(request: &Request<'_>, node: &str) -> Result<(), Status> {
             return refused("modify taints".into());
         }
     }
-    // Upstream lets a kubelet choose where the pods of its node are, and every node would send their traffic there. No kubelet
-    // needs that: the control plane gives the ranges.
+    // Upstream lets a kubelet set its node's pod CIDRs, to which every node would then route traffic. No kubelet needs
+    // that, since the control plane allocates them.
     if matches!(request.operation, Operation::Create | Operation::Update)
         && pod_ranges(new) != pod_ranges(old)
     {
@@ -106,7 +106,7 @@ fn nodes(request: &Request<'_>, node: &str) -> Result<(), Status> {
     Ok(())
 }
 
-/// The ranges of a node's pods, whichever of the two fields has them.
+/// The pod CIDRs of a node, from `podCIDR` or `podCIDRs`.
 fn pod_ranges(node: &Value) -> Vec<&str> {
     let all = list(node, "/spec/podCIDRs").iter().filter_map(Value::as_str);
     let mut all: Vec<&str> =
@@ -128,7 +128,7 @@ fn changed_labels<'a>(new: &'a Value, old: &'a Value) -> BTreeSet<&'a str> {
         .collect()
 }
 
-/// Labels of Kubernetes' own domains that a kubelet may set on its node; all others there it may not.
+/// The only labels in Kubernetes' own domains that a kubelet may set on its node.
 const ALLOWED: &[&str] = &[
     "beta.kubernetes.io/arch",
     "beta.kubernetes.io/instance-type",
@@ -157,7 +157,7 @@ fn is_forbidden(label: &str) -> bool {
     (within("kubernetes.io") || within("k8s.io")) && !kubelets && !ALLOWED.contains(&label)
 }
 
-/// What growing a volume on the node changes: nothing but capacity, conditions and what goes with them.
+/// A node may change only what volume expansion changes: capacity, conditions and related fields.
 fn claim_status(request: &Request<'_>, node: &str) -> Result<(), Status> {
     if request.subresource != "status" || request.operation != Operation::Update {
         return Err(request.forbidden(format!(
@@ -260,7 +260,7 @@ pub fn token<'a>(
     if text(pod, "/spec/nodeName") != node {
         return Err(TokenDenial::OtherNode);
     }
-    // Without one, it is the API server's own.
+    // No audience means the API server's own.
     let audience = match list(request, "/spec/audiences") {
         [] => "",
         [audience] => audience.as_str().unwrap_or_default(),
@@ -351,7 +351,7 @@ mod tests {
             let change = Change { name: "n1", namespace: "", ..Change::update("nodes", old, given()) };
             assert_eq!(as_node(change), "ok");
         }
-        // Whoever is no kubelet, such as the controller that gives them.
+        // Other users, such as the controller that allocates pod CIDRs, are not restricted.
         assert_eq!(Change::update("nodes", with(json!({})), given()).verdict(&PLUGIN), "ok");
     }
 

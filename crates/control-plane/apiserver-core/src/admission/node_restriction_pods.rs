@@ -26,7 +26,7 @@ fn pod_name<'a>(request: &'a Request<'_>) -> &'a str {
 pub(super) fn pods(request: &Request<'_>, node: &str, view: &View) -> Result<(), Status> {
     match (request.operation, request.subresource) {
         (Operation::Create, "") => create(request, node, view),
-        // Made of changes of the pod, its deletion among them.
+        // An eviction consists of changes to the pod, including its deletion.
         (_, "eviction") => eviction(request, node, view),
         (Operation::Delete, "") => {
             if text(request.old, "/spec/nodeName") == node {
@@ -86,7 +86,8 @@ fn create(request: &Request<'_>, node: &str, view: &View) -> Result<(), Status> 
     }
 }
 
-/// The first sort of API object the pod refers to: a mirror pod would make the node authoriser give it out.
+/// The first kind of API object that the pod references. A mirror pod would make the Node authorizer grant access to
+/// it.
 fn reference(pod: &Value) -> Option<&'static str> {
     let spec = &pod["spec"];
     let any =

@@ -47,7 +47,7 @@ impl Query {
 pub struct View(Vec<(&'static str, Vec<Arc<Value>>)>);
 
 impl View {
-    /// The answers to a plugin's queries, in their order.
+    /// Builds a view from a plugin's queries and their results.
     pub fn new(answers: impl IntoIterator<Item = (Query, Vec<Arc<Value>>)>) -> Self {
         let resource = |query: &Query| match query {
             Query::Get { resource, .. } | Query::List { resource, .. } => *resource,

@@ -32,7 +32,7 @@ fn needs(request: &Request<'_>) -> Vec<Query> {
     }
 }
 
-/// Of several defaults, which should not be, the lowest counts.
+/// If there are several default classes, the one with the lowest value wins.
 fn default_class(view: &View) -> Option<&Value> {
     let classes = view.list(RESOURCE).filter(|class| class["globalDefault"] == true);
     classes.min_by_key(|class| class["value"].as_i64())
@@ -43,7 +43,7 @@ fn admit(request: &mut Request<'_>, view: &View) -> Result<(), Status> {
         return Ok(());
     }
     if request.operation == Operation::Update {
-        // A client that knows no priority must not lose it for the pod.
+        // An update from a client that omits the priority must not remove it from the pod.
         for field in ["priority", "preemptionPolicy"] {
             let same =
                 request.old["spec"]["priorityClassName"] == request.object["spec"]["priorityClassName"];

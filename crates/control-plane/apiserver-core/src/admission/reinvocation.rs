@@ -14,20 +14,20 @@ pub struct Reinvocation {
     /// Whether a second pass was requested.
     pub wanted: bool,
     /// Mutating webhooks.
-    pub webhooks: Invoked,
+    pub webhooks: InvokedMutators,
     /// Mutating policies.
-    pub policies: Invoked,
+    pub policies: InvokedMutators,
 }
 
 /// The webhooks or policies that were invoked, and which of them must be reinvoked.
 #[derive(Debug, Default)]
-pub struct Invoked {
+pub struct InvokedMutators {
     left: Option<Value>,
     before: HashSet<String>,
     again: HashSet<String>,
 }
 
-impl Invoked {
+impl InvokedMutators {
     /// Whether a mutator from the first pass must be reinvoked.
     pub fn is_due(&self, key: &str) -> bool {
         self.again.contains(key)
@@ -43,7 +43,7 @@ impl Invoked {
         self.again.extend(self.before.drain());
     }
 
-    /// Starts a pass. If the object changed since [`Invoked::leave`], marks the recorded mutators for reinvocation.
+    /// Starts a pass. If the object changed since [`InvokedMutators::leave`], marks the recorded mutators for reinvocation.
     pub fn enter(&mut self, object: &Value) {
         if self.left.as_ref() != Some(object) {
             self.changed();

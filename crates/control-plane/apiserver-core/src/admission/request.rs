@@ -44,7 +44,7 @@ impl Operation {
 }
 
 /// Request details that few plugins need, computed on demand.
-pub trait Particulars: std::fmt::Debug + Sync {
+pub trait RequestDetails: std::fmt::Debug + Sync {
     /// The options object of the request, such as `CreateOptions`; `Null` if it has none.
     fn options(&self) -> Value;
     /// The other versions, and groups, in which the same objects are served.
@@ -66,7 +66,7 @@ pub struct Request<'a> {
     /// The resource and kind that the client requested.
     pub asked: Target<'a>,
     /// Further details, computed on demand.
-    pub particulars: &'a dyn Particulars,
+    pub particulars: &'a dyn RequestDetails,
     /// Subresource or empty.
     pub subresource: &'a str,
     /// Namespace or empty.
@@ -88,7 +88,7 @@ pub struct Request<'a> {
 }
 
 impl Request<'_> {
-    /// Refuses the request as upstream's admission does: 403, naming the object.
+    /// A 403 status that names the object, as in upstream's admission.
     pub fn forbidden(&self, why: impl AsRef<str>) -> Status {
         let meta = &self.object["metadata"];
         let given = |field: &str| meta[field].as_str().filter(|name| !name.is_empty());

@@ -35,7 +35,7 @@ pub fn review(request: &Request<'_>, target: &Target<'_>) -> Value {
         "dryRun": request.dry_run,
         "options": request.particulars.options(),
     });
-    // A namespace is in itself.
+    // The namespace of a Namespace is its own name.
     let is_namespace = (request.asked.group, request.asked.resource) == ("", "namespaces");
     let namespace = if is_namespace { request.name } else { request.namespace };
     for (field, text) in [

@@ -8,7 +8,7 @@ use super::{Operation, Plugin, Query, Request, View};
 
 const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const VOLUME_PREFIX: &str = "kube-api-access-";
-/// An hour, and the seven seconds by which upstream tells these tokens from others.
+/// One hour, plus the seven seconds by which upstream recognizes these tokens.
 const TOKEN_SECONDS: i64 = 3607;
 const MIRROR: &str = "kubernetes.io/config.mirror";
 const ENFORCE_MOUNTABLE: &str = "kubernetes.io/enforce-mountable-secrets";
@@ -125,7 +125,7 @@ fn validate(request: &mut Request<'_>, view: &View) -> Result<(), Status> {
     if enforced { only_mountable_secrets(request, account) } else { Ok(()) }
 }
 
-/// A kubelet makes mirror pods of files on its disk; they get nothing out of the API.
+/// Mirror pods come from static pod manifests, and may not reference API objects.
 fn validate_mirror(request: &Request<'_>) -> Result<(), Status> {
     let pod = &*request.object;
     if !text(pod, "/spec/serviceAccountName").is_empty() {

@@ -7,13 +7,13 @@ use isopod_api::facts::Name;
 use isopod_api::identity::UserInfo;
 use isopod_api::status::Status;
 
-use super::{Operation, Particulars, Plugin, Query, Request, Target, View};
+use super::{Operation, Plugin, Query, Request, RequestDetails, Target, View};
 
-/// Nothing beyond what a [`Change`] says.
+/// Request details without options or equivalent resources.
 #[derive(Debug)]
-pub(crate) struct Plain;
+pub(crate) struct NoDetails;
 
-impl Particulars for Plain {
+impl RequestDetails for NoDetails {
     fn options(&self) -> Value {
         Value::Null
     }
@@ -23,7 +23,7 @@ impl Particulars for Plain {
     }
 }
 
-/// A change, as a test writes it.
+/// An admission request for tests.
 pub(crate) struct Change<'a> {
     pub(crate) operation: Operation,
     pub(crate) user: UserInfo,
@@ -66,7 +66,7 @@ impl<'a> Change<'a> {
         self
     }
 
-    /// The change as plugins see it.
+    /// The request as plugins see it.
     pub(crate) fn request(&mut self) -> Request<'_> {
         let (group, resource) = (self.group, self.resource);
         Request {
@@ -75,7 +75,7 @@ impl<'a> Change<'a> {
             group,
             resource,
             asked: Target { group, version: "v1", resource, kind: ("", "v1", "") },
-            particulars: &Plain,
+            particulars: &NoDetails,
             subresource: self.subresource,
             namespace: self.namespace,
             name: self.name,
@@ -88,7 +88,7 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// Runs both phases; the object is then as completed.
+    /// Runs both phases, and keeps the mutated object.
     pub(crate) fn run(&mut self, plugin: &Plugin) -> Result<(), Status> {
         if !(plugin.handles)(self.operation, self.group, self.resource, self.subresource) {
             return Ok(());
@@ -114,7 +114,7 @@ impl<'a> Change<'a> {
         Ok(())
     }
 
-    /// The refusal's message, or `ok`.
+    /// The denial message, or `ok`.
     pub(crate) fn verdict(&mut self, plugin: &Plugin) -> String {
         self.run(plugin).map_or_else(|status| status.message, |()| "ok".to_owned())
     }

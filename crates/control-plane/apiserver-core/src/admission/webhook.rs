@@ -6,7 +6,7 @@ use isopod_api::{Value, names};
 use super::{Criteria, Request};
 
 const GROUP: &str = "admissionregistration.k8s.io";
-/// Where the cluster's own pods run.
+/// The namespace of the cluster's own pods.
 const SYSTEM_NAMESPACE: &str = "kube-system";
 
 /// Whether a request skips webhooks, so that a broken admission configuration can always be fixed.
@@ -40,7 +40,7 @@ pub fn is_spared(request: &Request<'_>, criteria: &Criteria, service_namespace: 
 
 /// A webhook's response.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Answer<'a> {
+pub struct WebhookResponse<'a> {
     /// Whether the request is allowed.
     pub allowed: bool,
     /// The status of a denial.
@@ -84,13 +84,13 @@ pub fn answer<'a>(
     version: &str,
     uid: &str,
     may_mutate: bool,
-) -> Result<Answer<'a>, ResponseError> {
+) -> Result<WebhookResponse<'a>, ResponseError> {
     let text = |of: &'a Value, key: &str| of.get(key).and_then(Value::as_str).unwrap_or_default();
     let response = review.get("response").filter(|response| response.is_object());
     let response = response.ok_or(ResponseError::Absent)?;
     let patch = text(response, "patch");
     let kind = response.get("patchType").filter(|kind| !kind.is_null());
-    // The older version was never checked so closely.
+    // Upstream does not apply these checks to v1beta1.
     if version == "v1" {
         let got = text(response, "uid");
         if got != uid {
@@ -108,14 +108,15 @@ pub fn answer<'a>(
             (false, _, Some(_)) => return Err(ResponseError::UnexpectedPatchType),
             _ => {}
         }
-        // A denial stands whatever its patch is; as a failed call, `failurePolicy: Ignore` would admit the request.
+        // A denial counts regardless of its patch: treated as a failed call, it would be admitted by `failurePolicy:
+        // Ignore`.
         if let Some(kind) = kind.filter(|kind| *kind != "JSONPatch" && response["allowed"] == true) {
             return Err(ResponseError::UnsupportedPatchType(kind.clone()));
         }
     }
     let annotations = response.get("auditAnnotations").and_then(Value::as_object).into_iter().flatten();
     let warnings = response.get("warnings").and_then(Value::as_array).into_iter().flatten();
-    Ok(Answer {
+    Ok(WebhookResponse {
         allowed: response.get("allowed") == Some(&Value::Bool(true)),
         result: response.get("status").unwrap_or(&Value::Null),
         patch: if may_mutate { patch } else { "" },

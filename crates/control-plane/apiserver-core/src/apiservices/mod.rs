@@ -17,9 +17,9 @@ use isopod_api::{Value, json};
 pub const GROUP: &str = "apiregistration.k8s.io";
 /// The label of automatically registered APIServices.
 pub const AUTOMANAGED: &str = "kube-aggregator.kubernetes.io/automanaged";
-/// Its value for a part of Kubernetes: put right when a server starts.
+/// The label's value for built-in groups, which are reconciled at startup.
 const ON_START: &str = "onstart";
-/// Its value for custom resources: put right at any time.
+/// The label's value for custom resources, which are reconciled continuously.
 const ALWAYS: &str = "true";
 const METRICS: &str = "metrics.k8s.io";
 
@@ -68,13 +68,13 @@ pub fn version_priority(group: &str, version: &str) -> u32 {
 /// The action that reconciles an automatically registered APIService.
 #[derive(Debug, PartialEq)]
 pub enum Step {
-    /// It is right, or somebody else's.
+    /// It is up to date, or not managed automatically.
     Keep,
     /// It is missing.
     Create,
-    /// It says something else than it must.
+    /// It differs from the desired state.
     Update,
-    /// Nothing is served that it stands for.
+    /// Its group version is not served.
     Delete,
 }
 
@@ -224,7 +224,7 @@ pub enum EndpointsError {
     NoEndpoints { service: String },
 }
 
-/// Where the server can be reached, in the Service's first address family if it is there.
+/// The ready endpoints of an extension API server, in the Service's primary IP family if it has any there.
 pub fn endpoints(
     to: &Reference,
     service: &Value,

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use isopod_api::{Map, Value};
 
 const REFERENCE: &str = "#/definitions/";
-/// With this begin the names of our own models; extension servers have their own of some of them.
+/// The name prefix of built-in models. Extension API servers have their own copies of some of them.
 const OURS: &str = "io.k8s.";
 
 /// Extracts the paths and models of a group version from a document. `None` if it has none.

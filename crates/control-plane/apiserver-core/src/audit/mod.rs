@@ -17,11 +17,11 @@ pub const DEFAULT_POLICY: &str = include_str!("default_policy.json");
 pub enum Level {
     /// Nothing.
     None,
-    /// Who, what and when.
+    /// The user, verb, resource and time.
     Metadata,
-    /// The body of the request too.
+    /// The request body too.
     Request,
-    /// The body of the answer too.
+    /// The response body too.
     RequestResponse,
 }
 
@@ -37,14 +37,14 @@ impl Level {
     }
 }
 
-/// When in the life of a request an event is made.
+/// The stage of a request at which an event is generated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 pub enum Stage {
-    /// Before anybody handles it.
+    /// Before the request is handled.
     RequestReceived,
-    /// The answer has begun and goes on: watches, logs, streams.
+    /// The headers of a long-running response are sent: watches, logs, streams.
     ResponseStarted,
-    /// The answer is complete.
+    /// The response is complete.
     ResponseComplete,
     /// The handler panicked.
     Panic,
@@ -84,7 +84,7 @@ pub struct Subject<'a> {
     pub user: Option<&'a UserInfo>,
     /// Verb.
     pub verb: &'a str,
-    /// Whether this is about a resource.
+    /// Whether this is a resource request.
     pub is_resource: bool,
     /// API group.
     pub group: &'a str,
@@ -96,13 +96,13 @@ pub struct Subject<'a> {
     pub namespace: &'a str,
     /// Name or empty.
     pub name: &'a str,
-    /// Path, for requests that are about no resource.
+    /// The path of a non-resource request.
     pub path: &'a str,
 }
 
 /// The audit settings that a policy selects for a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Judgement {
+pub struct AuditSettings {
     /// The audit level.
     pub level: Level,
     /// The stages at which no event is logged.
@@ -114,16 +114,16 @@ pub struct Judgement {
 /// Why a policy cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum PolicyError {
-    /// It is no Policy, or has fields that no Policy has.
+    /// It does not parse as a Policy, or has unknown fields.
     #[error("not an audit.k8s.io/v1 Policy: {0}")]
     Form(String),
-    /// Another version or kind.
+    /// It has an unsupported version or kind.
     #[error("apiVersion and kind are {0:?} and {1:?}, expected audit.k8s.io/v1 and Policy")]
     Kind(String, String),
     /// Without rules nothing would be recorded.
     #[error("a policy needs at least one rule")]
     NoRules,
-    /// A rule contradicts itself.
+    /// A rule is inconsistent.
     #[error("rules[{0}]: {1}")]
     Rule(usize, &'static str),
 }
@@ -175,8 +175,8 @@ struct Document {
 /// A policy.
 #[derive(Debug, Clone)]
 pub struct Policy {
-    rules: Vec<(Rule, Judgement)>,
-    otherwise: Judgement,
+    rules: Vec<(Rule, AuditSettings)>,
+    otherwise: AuditSettings,
 }
 
 impl Policy {
@@ -197,14 +197,14 @@ impl Policy {
         for (at, rule) in document.rules.into_iter().enumerate() {
             check(&rule).map_err(|why| PolicyError::Rule(at, why))?;
             let stages: Vec<Stage> = document.omit_stages.iter().chain(&rule.omit_stages).copied().collect();
-            let judgement = Judgement {
+            let judgement = AuditSettings {
                 level: rule.level,
                 omit: Stages::of(&stages),
                 omit_managed_fields: rule.omit_managed_fields.unwrap_or(document.omit_managed_fields),
             };
             rules.push((rule, judgement));
         }
-        let otherwise = Judgement {
+        let otherwise = AuditSettings {
             level: Level::None,
             omit: Stages::of(&document.omit_stages),
             omit_managed_fields: document.omit_managed_fields,
@@ -213,7 +213,7 @@ impl Policy {
     }
 
     /// Selects the audit settings for a request.
-    pub fn judge(&self, subject: &Subject<'_>) -> Judgement {
+    pub fn judge(&self, subject: &Subject<'_>) -> AuditSettings {
         self.rules.iter().find(|(rule, _)| fits(rule, subject)).map_or(self.otherwise, |(_, j)| *j)
     }
 }

@@ -138,7 +138,7 @@ pub fn reconciled(current: &Value, expected: &Value) -> Option<Value> {
     }
     let mut wanted = current.clone();
     wanted["spec"] = expected["spec"].clone();
-    // A mandatory object keeps what somebody says in its annotation: it has no effect.
+    // The annotation of a mandatory object has no effect, so a user's value is kept.
     if !mandatory || current["metadata"]["annotations"][AUTO_UPDATE].is_null() {
         wanted["metadata"]["annotations"][AUTO_UPDATE] = json!("true");
     }

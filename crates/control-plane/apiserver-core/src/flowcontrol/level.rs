@@ -16,17 +16,17 @@ pub struct PriorityLevel {
 /// How the requests of a level are treated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Kind {
-    /// They run at once.
+    /// They run immediately.
     Exempt,
     /// They take seats.
     Limited {
         /// Share of the server's seats.
         shares: u32,
-        /// Percentage of its seats that others may use.
+        /// Percentage of its seats that other levels may borrow.
         lendable_percent: u32,
-        /// Percentage of its seats that it may use beyond them; `None`: what there is.
+        /// The seats that it may borrow, as a percentage of its own; `None` for no limit.
         borrowing_limit_percent: Option<u32>,
-        /// How requests wait; `None`: they are refused at once.
+        /// The queuing configuration; `None` if excess requests are rejected immediately.
         queuing: Option<Queuing>,
     },
 }
@@ -42,7 +42,7 @@ pub struct Queuing {
     pub queue_length_limit: usize,
 }
 
-/// Most queues that are made, whatever an object says: each takes memory. Validation allows more, nobody needs it.
+/// Maximum number of queues, since each takes memory. Validation allows more, but no cluster needs them.
 const QUEUES_MAX: usize = 4096;
 
 /// The seats of one level.
@@ -57,7 +57,7 @@ pub struct Seats {
 }
 
 impl PriorityLevel {
-    /// Reads a stored object; upstream's defaults take the place of what is missing.
+    /// Parses a stored object, with upstream's defaults for missing fields.
     pub fn of(object: &Value) -> PriorityLevel {
         let text = |pointer: &str| object.pointer(pointer).and_then(Value::as_str).unwrap_or_default();
         let limited = &object["spec"]["limited"];

@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 
 use super::level::Queuing;
 
-/// What a request is taken to cost until it has ended, in seconds: as upstream.
+/// The estimated duration of a request until it finishes, in seconds, as in upstream.
 const GUESS_SECONDS: f64 = 0.003;
 
 /// Why a request is refused.
@@ -33,11 +33,11 @@ pub struct Ticket {
 /// The outcome of a request's arrival.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Arrival {
-    /// It runs.
+    /// The request is dispatched.
     Run(Ticket),
-    /// It waits; [`Queues::next`] will name it.
+    /// The request is queued until [`Queues::next`] returns it.
     Wait(Ticket),
-    /// It is refused.
+    /// The request is rejected.
     Refused(Refusal),
 }
 
@@ -50,7 +50,7 @@ struct Waiter<T> {
 #[derive(Debug)]
 struct Queue<T> {
     waiting: VecDeque<Waiter<T>>,
-    /// Seats of those that wait, and of those that run.
+    /// The seats of waiting and running requests.
     seats: u64,
     /// Virtual time at which the next request starts.
     next_start: f64,
@@ -149,7 +149,7 @@ impl<T> Queues<T> {
         }
         let filled = self.queues.iter().enumerate().filter(|(_, queue)| !queue.waiting.is_empty());
         let (at, queue) = filled.min_by(|(_, a), (_, b)| a.next_start.total_cmp(&b.next_start))?;
-        // It is this one's turn: a smaller one behind it must not keep it waiting for ever.
+        // The head of the queue goes first, so that narrower requests cannot starve it.
         let width = queue.waiting.front()?.ticket.width;
         if !self.fits(width, limit) {
             return None;
@@ -179,7 +179,7 @@ impl<T> Queues<T> {
         Some(gone.payload)
     }
 
-    /// Whether `width` seats are free. What is wider than everything runs alone.
+    /// Whether `width` seats are free. A request that is wider than the limit runs alone.
     fn fits(&self, width: u32, limit: u32) -> bool {
         self.seats_in_use.saturating_add(width) <= limit || self.seats_in_use == 0
     }
@@ -193,7 +193,7 @@ impl<T> Queues<T> {
         self.virtual_time = start;
     }
 
-    /// The least filled queue of a flow's hand, one with room if there is one.
+    /// The least loaded queue in a flow's hand, preferring one that is not full.
     fn choose(&self, flow: u64) -> usize {
         let Some(queuing) = self.queuing else { return 0 };
         let hand = deal(flow, queuing.queues, queuing.hand_size);
@@ -206,14 +206,14 @@ impl<T> Queues<T> {
     }
 }
 
-/// Deals a hand of different queues out of a deck, by a hash.
+/// Shuffle sharding: picks `hand` distinct queues out of `deck` by a hash.
 fn deal(mut hash: u64, deck: usize, hand: usize) -> impl Iterator<Item = usize> {
     let mut dealt: Vec<usize> = Vec::with_capacity(hand);
     (0..hand.min(deck)).map(move |at| {
         let left = (deck - at) as u64;
         let mut card = usize::try_from(hash % left).unwrap_or(0);
         hash /= left;
-        // The card is counted among those left: step over the dealt ones, which are in order.
+        // The index counts only the remaining queues, so skip the chosen ones, which are sorted.
         let mut place = 0;
         for taken in &dealt {
             if *taken > card {
@@ -255,7 +255,7 @@ mod tests {
         assert_eq!(deal(5, 3, 8).collect::<BTreeSet<_>>().len(), 3);
     }
 
-    /// One flow has filled all that it may; another one's request is served next, not last.
+    /// When one flow has filled its queues, another flow's request is served next, not last.
     #[test]
     fn a_flood_does_not_starve_others() {
         let mut queues: Queues<u64> = Queues::new(Some(QUEUING));
@@ -314,7 +314,7 @@ mod tests {
         let mut queues: Queues<()> = Queues::new(None);
         let Arrival::Run(ticket) = queues.arrive(1, 1, 1, |_| ()) else { panic!("free") };
         assert_eq!(queues.arrive(2, 1, 1, |_| ()), Arrival::Refused(Refusal::Concurrency));
-        // Queues may come and go with requests under way.
+        // The number of queues may change while requests are in flight.
         queues.set_queuing(Some(QUEUING));
         assert!(matches!(queues.arrive(2, 1, 1, |_| ()), Arrival::Wait(_)));
         queues.set_queuing(Some(Queuing { queues: 1, ..QUEUING }));

@@ -7,7 +7,7 @@ use serde::Deserialize;
 /// How the requests of a FlowSchema are divided into flows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Distinguisher {
-    /// Nothing: all requests are one flow.
+    /// All requests are one flow.
     None,
     /// The user's name.
     User,
@@ -22,7 +22,7 @@ pub struct Subject<'a> {
     pub user: &'a UserInfo,
     /// Verb.
     pub verb: &'a str,
-    /// Whether this is about a resource.
+    /// Whether this is a resource request.
     pub is_resource: bool,
     /// API group.
     pub group: &'a str,
@@ -32,7 +32,7 @@ pub struct Subject<'a> {
     pub subresource: &'a str,
     /// Namespace or empty.
     pub namespace: &'a str,
-    /// Path, for requests that are about no resource.
+    /// The path of a non-resource request.
     pub path: &'a str,
 }
 
@@ -52,7 +52,7 @@ pub struct FlowSchema {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Who {
+enum RuleSubject {
     User(String),
     Group(String),
     ServiceAccount { namespace: String, name: String },
@@ -60,7 +60,7 @@ enum Who {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Rule {
-    subjects: Vec<Who>,
+    subjects: Vec<RuleSubject>,
     resources: Vec<ResourceRule>,
     paths: Vec<PathRule>,
 }
@@ -139,9 +139,9 @@ fn rule(rule: &Value) -> Rule {
     let who = |subject: &Value| {
         let text = |kind: &str, key: &str| subject[kind][key].as_str().map(str::to_owned);
         match subject["kind"].as_str()? {
-            "User" => Some(Who::User(text("user", "name")?)),
-            "Group" => Some(Who::Group(text("group", "name")?)),
-            "ServiceAccount" => Some(Who::ServiceAccount {
+            "User" => Some(RuleSubject::User(text("user", "name")?)),
+            "Group" => Some(RuleSubject::Group(text("group", "name")?)),
+            "ServiceAccount" => Some(RuleSubject::ServiceAccount {
                 namespace: text("serviceAccount", "namespace")?,
                 name: text("serviceAccount", "name")?,
             }),
@@ -158,12 +158,12 @@ fn rule(rule: &Value) -> Rule {
     }
 }
 
-impl Who {
+impl RuleSubject {
     fn is(&self, user: &UserInfo) -> bool {
         match self {
-            Who::User(name) => name == "*" || *name == user.name,
-            Who::Group(name) => name == "*" || user.groups.contains(name),
-            Who::ServiceAccount { namespace, name } => {
+            RuleSubject::User(name) => name == "*" || *name == user.name,
+            RuleSubject::Group(name) => name == "*" || user.groups.contains(name),
+            RuleSubject::ServiceAccount { namespace, name } => {
                 let account = user.name.strip_prefix(SERVICE_ACCOUNT_PREFIX).and_then(|a| a.split_once(':'));
                 account.is_some_and(|(of, account)| of == namespace && (name == "*" || name == account))
             }
@@ -171,7 +171,7 @@ impl Who {
     }
 }
 
-/// Whether a list holds a value, or everything.
+/// Whether a list contains a value or `*`.
 fn holds(list: &[String], value: &str) -> bool {
     matches!(list, [all] if all == "*") || list.iter().any(|item| item == value)
 }
@@ -215,8 +215,7 @@ mod tests {
     use super::*;
     use crate::flowcontrol::bootstrap;
 
-    /// The schema that the bootstrap objects give a request of a user: verb and `group:resource/sub@namespace` or
-    /// a path.
+    /// The bootstrap FlowSchema that matches a request: a verb and either `group:resource/sub@namespace` or a path.
     fn schema(user: &UserInfo, text: &str) -> String {
         let (verb, what) = text.split_once(' ').unwrap();
         let (what, namespace) = what.split_once('@').unwrap_or((what, ""));

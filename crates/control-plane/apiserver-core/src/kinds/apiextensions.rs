@@ -28,7 +28,7 @@ fn versions(definition: &Value) -> impl Iterator<Item = &Value> {
     definition["spec"]["versions"].as_array().into_iter().flatten()
 }
 
-/// Adds the version in which objects are stored from this write on to those in which some may be.
+/// Adds the current storage version to `status.storedVersions`.
 fn note_storage_version(definition: &mut Value) {
     let storage = versions(definition).find(|version| version["storage"] == true);
     let Some(name) = storage.map(|version| version["name"].clone()) else { return };
@@ -42,7 +42,7 @@ fn note_storage_version(definition: &mut Value) {
     }
 }
 
-/// Has a definition wait for the deletion of its objects.
+/// Makes a CRD wait for the deletion of its custom resources.
 fn mark(definition: &mut Value, context: &Context<'_>) {
     let finalizers = child_mut(definition, "metadata").get_or_insert_with("finalizers", || json!([]));
     if let Some(finalizers) = finalizers.as_array_mut()
@@ -59,7 +59,7 @@ fn mark(definition: &mut Value, context: &Context<'_>) {
     );
 }
 
-/// What a schema says that nobody checks.
+/// Warnings about schema contents that are not enforced.
 fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
     if old.is_some_and(|old| old["spec"] == new["spec"]) {
         return Vec::new();

@@ -3,7 +3,7 @@
 use isopod_api::{Value, names};
 use jiff::Timestamp;
 
-use super::check::{At, check, check_update};
+use super::check::{Cursor, check, check_update};
 use super::columns::{Column, NAME, name, or, with_more};
 use super::shared::{at, keep_metadata, list_at, str_at};
 use super::{Strategy, meta};
@@ -80,7 +80,7 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
     },
 ];
 
-fn api_service_rules(service: &At<'_>) {
+fn api_service_rules(service: &Cursor<'_>) {
     let spec = service.field("spec");
     let (name, group, version) = (service.field("metadata.name"), spec.field("group"), spec.field("version"));
     let expected = format!("{}.{}", version.str(), group.str());

@@ -2,7 +2,7 @@
 
 const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 
-/// Bytes as text.
+/// Encodes bytes as base64.
 pub(super) fn encode(bytes: &[u8]) -> String {
     let mut out = String::with_capacity(bytes.len().div_ceil(3) * 4);
     for chunk in bytes.chunks(3) {
@@ -18,7 +18,7 @@ pub(super) fn encode(bytes: &[u8]) -> String {
     out
 }
 
-/// Text as bytes, if it is base64.
+/// Decodes base64; `None` if it is invalid.
 pub(super) fn decode(text: &str) -> Option<Vec<u8>> {
     let digits: Option<Vec<u32>> = text.trim_end_matches('=').bytes().map(digit).collect();
     let mut out = Vec::with_capacity(text.len() / 4 * 3);

@@ -6,10 +6,10 @@ use isopod_api::Value;
 use isopod_api::field::Error;
 use isopod_api::names;
 
-use super::check::{At, NOT_NEGATIVE};
+use super::check::{Cursor, NOT_NEGATIVE};
 
-/// A count, or a share in percent, that is not negative.
-pub(super) fn int_or_percent(bound: &At<'_>) {
+/// A non-negative integer or percentage.
+pub(super) fn int_or_percent(bound: &Cursor<'_>) {
     match bound.value() {
         Value::Null => {}
         Value::String(text) => names::is_percent(text).into_iter().for_each(|message| bound.invalid(message)),
@@ -18,23 +18,23 @@ pub(super) fn int_or_percent(bound: &At<'_>) {
     }
 }
 
-/// A share of at most the whole.
-pub(super) fn at_most_all(bound: &At<'_>) {
+/// A percentage must not exceed 100.
+pub(super) fn at_most_all(bound: &Cursor<'_>) {
     if percent(bound).is_some_and(|p| p > 100) {
         bound.invalid("must not be greater than 100%");
     }
 }
 
-fn percent(bound: &At<'_>) -> Option<i64> {
+fn percent(bound: &Cursor<'_>) -> Option<i64> {
     bound.str().strip_suffix('%')?.parse().ok()
 }
 
-/// The count or share, zero when absent.
-pub(super) fn amount(bound: &At<'_>) -> i64 {
+/// The integer or percentage; zero if absent.
+pub(super) fn amount(bound: &Cursor<'_>) -> i64 {
     bound.int().or_else(|| percent(bound)).unwrap_or(0)
 }
 
-/// A range of addresses.
+/// Validates a CIDR.
 pub(super) fn cidr(text: &str) -> Vec<String> {
     if text.parse::<ipnet::IpNet>().is_ok() {
         return Vec::new();
@@ -42,10 +42,10 @@ pub(super) fn cidr(text: &str) -> Vec<String> {
     vec!["must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)".to_owned()]
 }
 
-/// An address that can serve others: not this host's own, not one of the link.
+/// Validates an IP address that other hosts can reach: not loopback or link-local.
 pub(super) fn reachable_ip(text: &str) -> Vec<String> {
     let Ok(ip) = text.parse::<IpAddr>() else { return super::podspec::ip_address(text) };
-    // `::ffff:127.0.0.1` leads where 127.0.0.1 does.
+    // `::ffff:127.0.0.1` is equivalent to 127.0.0.1.
     let ip = ip.to_canonical();
     let (link_local, link_multicast) = match ip {
         IpAddr::V4(v4) => (v4.is_link_local(), v4.octets()[..3] == [224, 0, 0]),
@@ -75,11 +75,11 @@ pub(super) fn domain_prefixed_path(text: &str) -> Vec<String> {
     faults
 }
 
-/// Longest name of a driver.
+/// Maximum length of a driver name.
 const DRIVER_BYTES_MAX: usize = 63;
 
-/// The name of a driver of volumes or devices: a domain that may be written with capitals.
-pub(super) fn driver_name(name: &At<'_>) {
+/// The name of a CSI or DRA driver: a case-insensitive DNS subdomain.
+pub(super) fn driver_name(name: &Cursor<'_>) {
     let text = name.str();
     if text.is_empty() {
         name.required("");
@@ -90,8 +90,8 @@ pub(super) fn driver_name(name: &At<'_>) {
     names::is_dns1123_subdomain(&text.to_lowercase()).into_iter().for_each(|why| name.invalid_as(text, why));
 }
 
-/// A number above zero, if it is there.
-pub(super) fn positive(number: &At<'_>) {
+/// The number must be positive if set.
+pub(super) fn positive(number: &Cursor<'_>) {
     if number.int().is_some_and(|n| n <= 0) {
         number.invalid("must be greater than 0");
     }

@@ -38,14 +38,14 @@ impl Step<'_> {
     }
 }
 
-/// Where a value stands.
+/// The position of a value in the object.
 #[derive(Clone)]
 enum Location<'v> {
-    /// It is the whole object.
+    /// The whole object.
     Root,
-    /// It has values below it, which share this.
+    /// A value with children, which share this step.
     Inner(Rc<Step<'v>>),
-    /// It has none, as most.
+    /// A value without children; the common case.
     Leaf(Option<Rc<Step<'v>>>, Part<'v>),
 }
 
@@ -59,67 +59,67 @@ impl<'v> Location<'v> {
     }
 }
 
-/// A value that may be absent, where it stands, and the list that its faults go to.
+/// A value that may be absent, its field path, and the list that collects validation errors.
 #[derive(Clone)]
-pub(super) struct At<'v> {
+pub(super) struct Cursor<'v> {
     value: Option<&'v Value>,
     place: Location<'v>,
     errors: &'v RefCell<ErrorList>,
 }
 
-/// Runs checks over an object and gives the faults they found.
-pub(super) fn check(object: &Value, rules: impl for<'a> FnOnce(At<'a>)) -> ErrorList {
+/// Runs validation rules over an object and returns their errors.
+pub(super) fn check(object: &Value, rules: impl for<'a> FnOnce(Cursor<'a>)) -> ErrorList {
     let errors = RefCell::default();
-    rules(At::root(object, &errors));
+    rules(Cursor::root(object, &errors));
     errors.into_inner()
 }
 
-/// Runs checks over a changed object and the one it replaces.
+/// Runs validation rules over an updated object and the stored one.
 pub(super) fn check_update(
     new: &Value,
     old: &Value,
-    rules: impl for<'a> FnOnce(At<'a>, At<'a>),
+    rules: impl for<'a> FnOnce(Cursor<'a>, Cursor<'a>),
 ) -> ErrorList {
     let errors = RefCell::default();
-    rules(At::root(new, &errors), At::root(old, &errors));
+    rules(Cursor::root(new, &errors), Cursor::root(old, &errors));
     errors.into_inner()
 }
 
-impl<'v> At<'v> {
-    fn root(value: &'v Value, errors: &'v RefCell<ErrorList>) -> At<'v> {
-        At { value: Some(value), place: Location::Root, errors }
+impl<'v> Cursor<'v> {
+    fn root(value: &'v Value, errors: &'v RefCell<ErrorList>) -> Cursor<'v> {
+        Cursor { value: Some(value), place: Location::Root, errors }
     }
-    fn below(&self, value: Option<&'v Value>, part: Part<'v>) -> At<'v> {
+    fn below(&self, value: Option<&'v Value>, part: Part<'v>) -> Cursor<'v> {
         let value = value.filter(|v| !v.is_null());
         let above = self.place.step();
         let place = match value {
             Some(Value::Object(_) | Value::Array(_)) => Location::Inner(Rc::new(Step { above, part })),
             _ => Location::Leaf(above, part),
         };
-        At { value, place, errors: self.errors }
+        Cursor { value, place, errors: self.errors }
     }
     /// The field at a dotted path below this value.
-    pub(super) fn field(&self, path: &'v str) -> At<'v> {
+    pub(super) fn field(&self, path: &'v str) -> Cursor<'v> {
         self.below(self.value.and_then(|v| at(v, path)), Part::Field(path))
     }
-    /// An entry of a map; dots in the key mean nothing.
-    pub(super) fn entry(&self, key: &'v str) -> At<'v> {
+    /// An entry of a map. Dots in the key are not path separators.
+    pub(super) fn entry(&self, key: &'v str) -> Cursor<'v> {
         self.below(self.value.and_then(|v| v.get(key)), Part::Key(key))
     }
-    /// This place with another value, for rules that must see more than was written.
-    pub(super) fn reading<'a>(&self, value: &'a Value) -> At<'a>
+    /// The same path with another value, for rules that validate a derived value.
+    pub(super) fn reading<'a>(&self, value: &'a Value) -> Cursor<'a>
     where
         'v: 'a,
     {
-        At { value: Some(value), place: self.place.clone(), errors: self.errors }
+        Cursor { value: Some(value), place: self.place.clone(), errors: self.errors }
     }
     /// The items of a list.
-    pub(super) fn items(&self) -> impl Iterator<Item = At<'v>> + use<'v> {
+    pub(super) fn items(&self) -> impl Iterator<Item = Cursor<'v>> + use<'v> {
         let here = self.clone();
         self.list().iter().enumerate().map(move |(i, item)| here.below(Some(item), Part::Index(i)))
     }
     /// The entries of a map.
-    pub(super) fn entries(&self) -> impl Iterator<Item = (&'v str, At<'v>)> + use<'v> {
+    pub(super) fn entries(&self) -> impl Iterator<Item = (&'v str, Cursor<'v>)> + use<'v> {
         let here = self.clone();
         let map = self.value.and_then(Value::as_object).into_iter().flatten();
         map.map(move |(key, value)| (key.as_str(), here.below(Some(value), Part::Key(key))))
@@ -132,7 +132,7 @@ impl<'v> At<'v> {
     pub(super) fn value(&self) -> &'v Value {
         self.value.unwrap_or(&Value::Null)
     }
-    /// The text, empty when absent.
+    /// The string, empty when absent.
     pub(super) fn str(&self) -> &'v str {
         self.value.and_then(Value::as_str).unwrap_or_default()
     }
@@ -140,7 +140,7 @@ impl<'v> At<'v> {
     pub(super) fn int(&self) -> Option<i64> {
         self.value.and_then(Value::as_i64)
     }
-    /// The truth, false when absent.
+    /// The boolean, false when absent.
     pub(super) fn is_true(&self) -> bool {
         self.value == Some(&Value::Bool(true))
     }
@@ -152,7 +152,7 @@ impl<'v> At<'v> {
     pub(super) fn list(&self) -> &'v [Value] {
         self.value.and_then(Value::as_array).map_or(&[], Vec::as_slice)
     }
-    /// The texts of a list.
+    /// The strings of a list.
     pub(super) fn texts(&self) -> impl Iterator<Item = &'v str> + use<'v> {
         self.list().iter().filter_map(Value::as_str)
     }
@@ -164,22 +164,22 @@ impl<'v> At<'v> {
             _ => 0,
         }
     }
-    /// Whether there is neither text, item nor entry.
+    /// Whether the value is absent, or an empty string, list or map.
     pub(super) fn is_empty(&self) -> bool {
         self.len() == 0 && self.str().is_empty()
     }
-    /// Where the value stands.
+    /// The field path.
     pub(super) fn path(&self) -> Path {
         self.place.step().map_or_else(Path::root, |step| step.path())
     }
 
-    // Faults.
+    // Reporting errors.
 
-    /// Reports any fault.
+    /// Reports an error.
     pub(super) fn report(&self, error: Error) {
         self.errors.borrow_mut().push(error);
     }
-    /// Reports faults found by other means.
+    /// Reports errors from other validation code.
     pub(super) fn report_all(&self, errors: ErrorList) {
         self.errors.borrow_mut().extend(errors);
     }
@@ -187,19 +187,19 @@ impl<'v> At<'v> {
     pub(super) fn required(&self, detail: &str) {
         self.report(Error::required(&self.path(), detail));
     }
-    /// Reports that the value is wrong.
+    /// Reports that the value is invalid.
     pub(super) fn invalid(&self, detail: impl Into<String>) {
         self.invalid_as(self.value().clone(), detail);
     }
-    /// Reports that the value is wrong, showing another one for it.
+    /// Reports that the value is invalid, with `shown` as the bad value.
     pub(super) fn invalid_as(&self, shown: impl Into<Value>, detail: impl Into<String>) {
         self.report(Error::invalid(&self.path(), shown, detail));
     }
-    /// Reports that the value may not be there.
+    /// Reports that the field is forbidden.
     pub(super) fn forbidden(&self, detail: impl Into<String>) {
         self.report(Error::forbidden(&self.path(), detail));
     }
-    /// Reports that the value stands twice.
+    /// Reports that the value is a duplicate.
     pub(super) fn duplicate(&self) {
         self.report(Error::duplicate(&self.path(), self.value().clone()));
     }
@@ -210,49 +210,48 @@ impl<'v> At<'v> {
 
     // Checks.
 
-    /// A text that must be there.
+    /// Requires a non-empty string.
     pub(super) fn needs_text(&self) -> bool {
         if self.str().is_empty() {
             self.required("");
         }
         !self.str().is_empty()
     }
-    /// A text that, if it is there, follows a rule.
+    /// Validates a string with `rule`, unless it is empty.
     pub(super) fn follows(&self, rule: fn(&str) -> Vec<String>) {
         if !self.str().is_empty() {
             self.must_follow(rule);
         }
     }
-    /// A text that upstream has a pointer for: where it is there, it follows a rule, be it empty.
+    /// Validates a string with `rule` if it is set, even if empty: for fields that are pointers upstream.
     pub(super) fn follows_if_set(&self, rule: fn(&str) -> Vec<String>) {
         if self.is_set() {
             self.must_follow(rule);
         }
     }
-    /// A text that follows a rule, be it empty.
+    /// Validates a string with `rule`, even if it is empty.
     pub(super) fn must_follow(&self, rule: fn(&str) -> Vec<String>) {
         rule(self.str()).into_iter().for_each(|message| self.invalid_as(self.str(), message));
     }
-    /// A text that must be there and follow a rule.
+    /// Requires a string, and validates it with `rule`.
     pub(super) fn needs(&self, rule: fn(&str) -> Vec<String>) {
         if self.needs_text() {
             self.must_follow(rule);
         }
     }
-    /// A text that is one of a few, if it is there.
+    /// The string must be a supported value if set.
     pub(super) fn one_of(&self, supported: &[&str]) {
         if self.is_set() && !supported.contains(&self.str()) {
             self.report(Error::not_supported(&self.path(), self.value().clone(), supported));
         }
     }
-    /// A text that must be there and is one of a few.
+    /// Requires a string that is a supported value.
     pub(super) fn needs_one_of(&self, supported: &[&str]) {
         if self.needs_text() {
             self.one_of(supported);
         }
     }
-    /// A text that must be there and is one of a few, where the empty text is there, and wrong: for fields that are
-    /// pointers upstream.
+    /// Requires a supported value, and reports an empty string as unsupported: for fields that are pointers upstream.
     pub(super) fn must_be_one_of(&self, supported: &[&str]) {
         if self.is_set() {
             self.one_of(supported);
@@ -260,25 +259,25 @@ impl<'v> At<'v> {
             self.required("");
         }
     }
-    /// A number that is not negative, if it is there.
+    /// The number must not be negative if set.
     pub(super) fn not_negative(&self) {
         if self.int().is_some_and(|n| n < 0) {
             self.invalid(NOT_NEGATIVE);
         }
     }
-    /// A number within bounds, if it is there.
+    /// The number must be within bounds if set.
     pub(super) fn within(&self, low: i64, high: i64) {
         if self.int().is_some_and(|n| !(low..=high).contains(&n)) {
             self.invalid(isopod_api::names::range_error(low, high));
         }
     }
-    /// A value that may not differ from the old one.
-    pub(super) fn unchanged(&self, old: &At<'_>) {
+    /// The value is immutable.
+    pub(super) fn unchanged(&self, old: &Cursor<'_>) {
         if self.value != old.value {
             self.invalid(IMMUTABLE);
         }
     }
-    /// A value that stands once among those already seen.
+    /// The value must not be in `seen`, and is added to it.
     pub(super) fn unique(&self, seen: &mut BTreeSet<String>) {
         let text =
             self.value.map_or_else(String::new, |v| v.as_str().map_or_else(|| v.to_string(), str::to_owned));
@@ -288,7 +287,7 @@ impl<'v> At<'v> {
     }
 }
 
-/// Lets tests state faults as the texts that clients see.
+/// The errors as clients see them, for tests.
 #[cfg(test)]
 pub(super) fn texts(errors: &ErrorList) -> Vec<String> {
     errors.iter().map(ToString::to_string).collect()

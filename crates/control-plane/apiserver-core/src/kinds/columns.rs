@@ -52,11 +52,11 @@ impl Column {
     }
 }
 
-/// The object's name, for tables that do not begin with it by themselves.
+/// The Name column, for tables that do not get it automatically.
 pub const NAME: Column = Column::text("Name", "Name of the object, unique within its namespace.").name();
-/// The object's age, for tables that do not end with it by themselves.
+/// The Age column, for tables that do not get it automatically.
 pub const AGE: Column = Column::text("Age", "Time since the object was created.");
-/// The time of creation itself, for kinds without a table of their own.
+/// The creation timestamp, for kinds without their own columns.
 pub(super) const CREATED_AT: Column =
     Column::of("Created At", "date", "Time at which the object was created.");
 
@@ -80,7 +80,7 @@ pub(super) fn created_at_row(object: &Value, _: Timestamp) -> Vec<Value> {
     vec![name(object), str_at(object, "metadata.creationTimestamp").into()]
 }
 
-/// A text, or what stands for its absence.
+/// `text`, or the placeholder if it is empty.
 pub(super) fn or(text: &str, absent: &str) -> String {
     if text.is_empty() { absent.to_owned() } else { text.to_owned() }
 }
@@ -104,17 +104,17 @@ pub(super) fn int_cell(object: &Value, path: &str) -> Value {
     at(object, path).filter(|v| v.is_number()).cloned().unwrap_or_else(|| json!(0))
 }
 
-/// The truth at a path as a cell.
+/// The boolean at a path as a cell.
 pub(super) fn bool_cell(object: &Value, path: &str, absent: bool) -> Value {
     at(object, path).and_then(Value::as_bool).unwrap_or(absent).into()
 }
 
-/// One text of every item of a list, joined by commas.
+/// One string field of every list item, joined by commas.
 pub(super) fn joined(list: &[Value], path: &str) -> String {
     list.iter().map(|item| str_at(item, path)).collect::<Vec<_>>().join(",")
 }
 
-/// A list of texts, joined by commas.
+/// A list of strings, joined by commas.
 pub(super) fn join_texts(list: &[Value]) -> String {
     list.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(",")
 }
@@ -155,7 +155,7 @@ pub fn age(since: Option<&Value>, now: Timestamp) -> String {
     human_duration(now.as_second() - since.as_second())
 }
 
-/// Seconds as upstream's tables shorten them: two units at most, coarser as it grows (`5d3h`, `2y10d`).
+/// Formats seconds as upstream's tables do: at most two units, coarser for longer durations (`5d3h`, `2y10d`).
 pub fn human_duration(seconds: i64) -> String {
     let two = |high: i64, unit: char, low: i64, low_unit: char| {
         if low == 0 { format!("{high}{unit}") } else { format!("{high}{unit}{low}{low_unit}") }

@@ -7,7 +7,7 @@ use super::columns::Column;
 use super::shared::at;
 use super::{Context, Strategy};
 
-/// Most bytes of all values together.
+/// Maximum total size of all values, in bytes.
 const DATA_BYTES_MAX: usize = 1024 * 1024;
 
 pub(super) const STRATEGIES: &[&Strategy] = &[&Strategy {
@@ -53,7 +53,7 @@ fn validate_update(new: &Value, old: &Value, context: &Context<'_>) -> ErrorList
     errors
 }
 
-/// An object marked immutable keeps its data and its mark.
+/// An immutable object cannot change its data or its `immutable` field.
 pub(super) fn immutable(new: &Value, old: &Value, fields: &[&str]) -> ErrorList {
     let mut errors = ErrorList::new();
     if at(old, "immutable") != Some(&Value::Bool(true)) {

@@ -2,7 +2,7 @@
 
 use super::Strategy;
 use super::bounds::positive;
-use super::check::{At, check, check_update};
+use super::check::{Cursor, check, check_update};
 use super::columns::Column;
 use super::shared::str_at;
 
@@ -45,7 +45,7 @@ const CANDIDATE: Strategy = Strategy {
     ..Strategy::DEFAULT
 };
 
-fn rules(lease: &At<'_>) {
+fn rules(lease: &Cursor<'_>) {
     let spec = lease.field("spec");
     positive(&spec.field("leaseDurationSeconds"));
     spec.field("leaseTransitions").not_negative();
@@ -56,14 +56,14 @@ fn rules(lease: &At<'_>) {
     }
 }
 
-/// A strategy of upstream's own, or one of somebody else's domain.
-fn strategy_rules(strategy: &At<'_>) {
+/// The strategy must be one of upstream's, or domain-qualified.
+fn strategy_rules(strategy: &Cursor<'_>) {
     if !strategy.is_empty() && !strategy.str().contains('/') {
         strategy.one_of(&["OldestEmulationVersion"]);
     }
 }
 
-fn candidate_rules(candidate: &At<'_>) {
+fn candidate_rules(candidate: &Cursor<'_>) {
     let spec = candidate.field("spec");
     spec.field("leaseName").needs_text();
     let (binary, emulated) = (spec.field("binaryVersion"), spec.field("emulationVersion"));
@@ -81,7 +81,7 @@ fn candidate_rules(candidate: &At<'_>) {
     }
 }
 
-/// The three numbers of a version, by which it is older or newer.
+/// The major, minor and patch numbers of a version, which order it.
 fn semantic(version: &str) -> Option<[u64; 3]> {
     let numbers = version.split(['-', '+']).next()?;
     let numbers: Option<Vec<u64>> = numbers.split('.').map(|number| number.parse().ok()).collect();

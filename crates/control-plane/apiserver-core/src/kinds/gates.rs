@@ -50,7 +50,7 @@ gates! {
 }
 
 impl Gate {
-    /// The gate of a name.
+    /// The gate with this name.
     pub fn named(name: &str) -> Option<Gate> {
         Gate::ALL.iter().find(|(known, _)| *known == name).map(|(_, gate)| *gate)
     }
@@ -89,15 +89,15 @@ impl Gates {
     }
 }
 
-/// A field that a gate switches on.
+/// A field behind a feature gate.
 struct Line {
     group: &'static str,
     kind: &'static str,
-    /// The field; those of lists as `kubectl explain` writes them, and `*` for every key of a map.
+    /// The field path, as in `kubectl explain`; `*` matches every key of a map.
     field: &'static str,
-    /// What it must hold to belong to the feature; empty if it always does.
+    /// The value that belongs to the feature; empty if any value does.
     holds: &'static str,
-    /// What the field is where nobody has said anything, as JSON: no warning tells of that.
+    /// The field's default as JSON, for which no warning is given.
     default: &'static str,
     gate: Gate,
 }
@@ -189,7 +189,7 @@ pub fn drop_disabled(
         let is_default =
             serde_json::from_str(default).is_ok_and(|default: Value| at(new, &place) == Some(&default));
         remove(new, &place);
-        // These may be defaults, which nobody has sent.
+        // These may be defaults that the client did not send.
         if group != SCHEDULING && !is_default {
             warnings.push(format!("{place}: dropped, since the feature gate {} is off", gate.name()));
         }
@@ -203,7 +203,7 @@ pub fn drop_disabled(
     warnings
 }
 
-/// Removes a field, and an object that is empty without it, unless that is an item of a list.
+/// Removes a field, and its parent if that becomes empty and is not a list item.
 fn remove(object: &mut Value, field: &str) {
     let (name, rest) = field.split_once('.').unwrap_or((field, ""));
     let Some(map) = object.as_object_mut() else { return };
@@ -306,7 +306,7 @@ mod tests {
         assert_eq!((warnings(1), warnings(2)), (0, 1));
     }
 
-    /// Builds an object that holds something at a path of the table.
+    /// Builds an object with a value at a path of the table.
     fn holding(field: &str, value: Value) -> Value {
         let (name, rest) = field.split_once('.').unwrap_or((field, ""));
         let lists = [

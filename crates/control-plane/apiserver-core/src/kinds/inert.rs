@@ -6,7 +6,7 @@ use isopod_api::Value;
 
 use super::gates::{Gate, Gates};
 
-/// Group, kind, field, and what lacks. With a field the warning is about that alone.
+/// Group, kind, field, and the unimplemented behaviour. If a field is given, the warning applies only to it.
 const KINDS: &[(&str, &str, &str, &str)] = &[
     ("certificates.k8s.io", "ClusterTrustBundle", "", "isopod does not give trust bundles to pods yet"),
     ("certificates.k8s.io", "PodCertificateRequest", "", "isopod does not sign certificates of pods yet"),
@@ -26,7 +26,7 @@ const KINDS: &[(&str, &str, &str, &str)] = &[
     ),
 ];
 
-/// What holds while nobody has switched gangs on.
+/// The warning while gang scheduling is disabled.
 const GANGS: (&str, &str, &str, &str) = (
     "scheduling.k8s.io",
     "PodGroup",
@@ -34,7 +34,7 @@ const GANGS: (&str, &str, &str, &str) = (
     "its pods are scheduled one by one, since the feature gate GangScheduling is off",
 );
 
-/// Where a kind keeps the spec of pods.
+/// The path of the pod spec in a kind.
 pub(super) fn pod_spec(group: &str, kind: &str) -> Option<&'static str> {
     match (group, kind) {
         ("", "Pod") => Some("spec"),
@@ -63,8 +63,7 @@ fn told(field: &str, why: &str) -> String {
     if field.is_empty() { why.to_owned() } else { format!("{field}: {why}") }
 }
 
-/// Whether a field holds anything. Fields of lists are written as `kubectl explain` writes them, and `*` is every key of
-/// a map.
+/// Whether a field is set. Paths are as in `kubectl explain`, and `*` matches every key of a map.
 pub(super) fn is_there(object: &Value, field: &str) -> bool {
     let (name, rest) = field.split_once('.').unwrap_or((field, ""));
     if name == "*" {

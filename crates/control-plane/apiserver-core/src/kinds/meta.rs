@@ -31,7 +31,7 @@ const ANY_FINALIZER: &[&str] = &[
 
 const IMMUTABLE: &str = "field is immutable";
 
-/// Without a trailing dash, which may end the prefix in `generateName`.
+/// Masks the trailing dash that a `generateName` prefix may have.
 fn masked(name: &str, prefix: bool) -> String {
     if prefix && name.len() > 1 && name.ends_with('-') {
         format!("{}a", &name[..name.len() - 1])

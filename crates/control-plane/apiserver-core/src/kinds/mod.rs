@@ -102,7 +102,8 @@ mod tests {
         }
     }
 
-    /// Which labels and finalizers of a request to `status` count is up to the kind, and clients rely on either.
+    /// Whether a status update may change labels and finalizers depends on the kind, and clients rely on both
+    /// behaviours.
     #[test]
     fn metadata_that_come_with_a_status() {
         use isopod_api::json;
@@ -134,7 +135,7 @@ mod tests {
         assert_eq!(deployment, json!({"metadata": {"labels": {"a": "old"}, "finalizers": ["a.b/c"]}}));
     }
 
-    /// Rules see objects that a decoder let through, yet an absent or empty part must never break them.
+    /// Strategies receive any object that decodes, so absent or empty fields must never cause a panic.
     #[test]
     fn rules_survive_hollow_objects() {
         use isopod_api::json;

@@ -4,7 +4,7 @@ use isopod_api::field::{Error, Path};
 use isopod_api::object::child_mut;
 use isopod_api::{Value, json};
 
-use super::check::{At, check, check_update};
+use super::check::{Cursor, check, check_update};
 use super::columns::Column;
 use super::shared::{list_at, str_at};
 use super::{Context, Strategy, meta};
@@ -51,7 +51,7 @@ fn set_name_label(namespace: &mut Value) {
     }
 }
 
-fn finalizers(namespace: &At<'_>) {
+fn finalizers(namespace: &Cursor<'_>) {
     for finalizer in namespace.field("spec.finalizers").items() {
         if !finalizer.str().contains('/') && finalizer.str() != FINALIZER_KUBERNETES {
             finalizer.invalid("name is neither a standard finalizer name nor is it fully qualified");
@@ -60,8 +60,8 @@ fn finalizers(namespace: &At<'_>) {
     }
 }
 
-/// A namespace terminates exactly when it is being deleted.
-fn phase(namespace: &At<'_>) {
+/// The phase is `Terminating` exactly when the namespace is being deleted.
+fn phase(namespace: &Cursor<'_>) {
     let phase = namespace.field("status.phase");
     let (wanted, how) = if namespace.field("metadata.deletionTimestamp").is_set() {
         ("Terminating", "not empty")
@@ -69,7 +69,7 @@ fn phase(namespace: &At<'_>) {
         ("Active", "empty")
     };
     if phase.str() != wanted {
-        // Clients know the field by this name in faults.
+        // Upstream's errors use this spelling of the field.
         let path = Path::new("status").child("Phase");
         let detail = format!("may only be '{wanted}' if `deletionTimestamp` is {how}");
         phase.report(Error::invalid(&path, phase.str(), detail));

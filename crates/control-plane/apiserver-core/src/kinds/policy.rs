@@ -4,7 +4,7 @@ use isopod_api::Value;
 
 use super::Strategy;
 use super::bounds::{at_most_all, int_or_percent};
-use super::check::{At, check};
+use super::check::{Cursor, check};
 use super::columns::{Column, int_cell};
 use super::meta;
 use super::podspec::label_selector;
@@ -41,10 +41,10 @@ fn text(number_or_percent: &Value) -> String {
     number_or_percent.as_str().map_or_else(|| number_or_percent.to_string(), str::to_owned)
 }
 
-fn rules(budget: &At<'_>) {
+fn rules(budget: &Cursor<'_>) {
     let spec = budget.field("spec");
     let bounds = ["minAvailable", "maxUnavailable"].map(|field| spec.field(field));
-    if bounds.iter().all(At::is_set) {
+    if bounds.iter().all(Cursor::is_set) {
         spec.invalid("minAvailable and maxUnavailable cannot be both set");
     }
     for bound in &bounds {
@@ -55,7 +55,7 @@ fn rules(budget: &At<'_>) {
     spec.field("unhealthyPodEvictionPolicy").one_of(&["AlwaysAllow", "IfHealthyBudget"]);
 }
 
-fn status(budget: &At<'_>) {
+fn status(budget: &Cursor<'_>) {
     for count in ["disruptionsAllowed", "currentHealthy", "desiredHealthy", "expectedPods"] {
         budget.field("status").field(count).not_negative();
     }

@@ -6,7 +6,7 @@ use isopod_api::field::Error;
 use isopod_api::names;
 
 use super::Strategy;
-use super::check::{At, check, check_update};
+use super::check::{Cursor, check, check_update};
 use super::columns::{AGE, Column, NAME, age_cell, bool_cell, int_cell, name};
 use super::shared::str_at;
 
@@ -63,7 +63,7 @@ const PRIORITY_CLASS: Strategy = Strategy {
 const TEMPLATES_MAX: usize = 8;
 const CLAIMS_MAX: usize = 4;
 
-fn workload_rules(workload: &At<'_>) {
+fn workload_rules(workload: &Cursor<'_>) {
     let spec = workload.field("spec");
     let owner = spec.field("controllerRef");
     if owner.is_set() {
@@ -85,7 +85,7 @@ fn workload_rules(workload: &At<'_>) {
     }
 }
 
-fn pod_group_rules(group: &At<'_>) {
+fn pod_group_rules(group: &Cursor<'_>) {
     let spec = group.field("spec");
     let template = spec.field("podGroupTemplateRef.workload");
     if template.is_set() {
@@ -95,8 +95,8 @@ fn pod_group_rules(group: &At<'_>) {
     group_rules(&spec);
 }
 
-/// What a group of pods obeys, be it there or planned.
-fn group_rules(group: &At<'_>) {
+/// Validation common to pod groups and their templates.
+fn group_rules(group: &Cursor<'_>) {
     let policy = group.field("schedulingPolicy");
     match (policy.field("basic").is_set(), policy.field("gang").is_set()) {
         (true, true) => policy.invalid("must specify exactly one of: `basic`, `gang`"),
@@ -121,13 +121,13 @@ fn group_rules(group: &At<'_>) {
     }
 }
 
-/// Highest priority that users can give.
+/// The highest user-defined priority.
 const USER_PRIORITY_MAX: i64 = 1_000_000_000;
-/// The classes of the system, and their priorities.
+/// The system PriorityClasses and their values.
 const SYSTEM: [(&str, i64); 2] =
     [("system-node-critical", 2_000_001_000), ("system-cluster-critical", 2_000_000_000)];
 
-fn rules(class: &At<'_>) {
+fn rules(class: &Cursor<'_>) {
     let (name, value) = (class.field("metadata.name"), class.field("value"));
     if name.str().starts_with("system-") {
         let known = SYSTEM.iter().find(|(system, _)| *system == name.str());
@@ -155,8 +155,8 @@ fn rules(class: &At<'_>) {
     }
 }
 
-/// Pods carry the class's number, so a class cannot change it.
-fn stays(new: &At<'_>, old: &At<'_>) {
+/// Pods store the priority value, so it is immutable.
+fn stays(new: &Cursor<'_>, old: &Cursor<'_>) {
     if new.field("value").int().unwrap_or(0) != old.field("value").int().unwrap_or(0) {
         new.field("value").forbidden("may not be changed in an update.");
     }

@@ -9,7 +9,7 @@ use super::configmap::{entries, immutable};
 use super::shared::{at, str_at};
 use super::{Context, Strategy};
 
-/// Most bytes of all values together.
+/// Maximum total size of all values, in bytes.
 const DATA_BYTES_MAX: usize = 1024 * 1024;
 
 pub(super) const STRATEGIES: &[&Strategy] = &[&Strategy {
@@ -88,7 +88,7 @@ fn validate(secret: &Value, _: &Context<'_>) -> ErrorList {
     errors
 }
 
-/// What is shown in place of a secret.
+/// Replaces secret data in errors.
 const REDACTED: &str = "<secret contents redacted>";
 
 /// A registry configuration must be JSON. The error does not include its contents.

@@ -16,7 +16,7 @@ pub(super) const STRATEGIES: &[&Strategy] = &[&Strategy {
     ..Strategy::DEFAULT
 }];
 
-/// Secrets are those of the account's own namespace, so that a name says all.
+/// Secrets must be in the service account's namespace, so only their names are kept.
 fn name_secrets(account: &mut Value) {
     for secret in account.get_mut("secrets").and_then(Value::as_array_mut).into_iter().flatten() {
         if let Some(secret) = secret.as_object_mut() {

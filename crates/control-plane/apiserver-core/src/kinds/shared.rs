@@ -9,7 +9,7 @@ use super::Context;
 
 /// The value at a dotted path.
 pub(super) fn at<'v>(object: &'v Value, path: &str) -> Option<&'v Value> {
-    // Paths are too short for the search that `split` sets up.
+    // Faster than `split` for such short paths.
     match path.bytes().position(|byte| byte == b'.') {
         Some(dot) => at(object.get(&path[..dot])?, &path[dot + 1..]),
         None => object.get(path),
@@ -26,7 +26,7 @@ pub(super) fn text_at<'v>(object: &'v Value, path: &str) -> Cow<'v, str> {
     }
 }
 
-/// The text at a dotted path, empty when absent or not a text.
+/// The string at a dotted path, empty when absent or not a string.
 pub(super) fn str_at<'v>(object: &'v Value, path: &str) -> &'v str {
     at(object, path).and_then(Value::as_str).unwrap_or_default()
 }
@@ -36,24 +36,24 @@ pub(super) fn list_at<'v>(object: &'v Value, path: &str) -> &'v [Value] {
     at(object, path).and_then(Value::as_array).map_or(&[], Vec::as_slice)
 }
 
-/// The whole number at a dotted path, zero when absent.
+/// The integer at a dotted path, zero when absent.
 pub(super) fn int_at(object: &Value, path: &str) -> i64 {
     at(object, path).and_then(Value::as_i64).unwrap_or(0)
 }
 
-/// The truth at a dotted path, false when absent.
+/// The boolean at a dotted path, false when absent.
 pub(super) fn bool_at(object: &Value, path: &str) -> bool {
     at(object, path).and_then(Value::as_bool).unwrap_or(false)
 }
 
-/// Leaves metadata as they are, for kinds whose status alone is written with their status.
+/// Restores the stored metadata, for kinds whose status updates cannot change it.
 pub(super) fn keep_metadata(new: &mut Value, old: &Value, _: &Context<'_>) {
     for key in ["annotations", "finalizers", "labels", "ownerReferences"] {
         keep(new, old, key);
     }
 }
 
-/// Leaves one field of the metadata as it is.
+/// Restores one stored metadata field.
 pub(super) fn keep(new: &mut Value, old: &Value, key: &str) {
     let Some(metadata) = new.get_mut("metadata").and_then(Value::as_object_mut) else { return };
     match old.get("metadata").and_then(|metadata| metadata.get(key)) {
@@ -62,7 +62,7 @@ pub(super) fn keep(new: &mut Value, old: &Value, key: &str) {
     };
 }
 
-/// A map of texts, empty when it is none.
+/// A string map; empty if the value is not a map.
 pub(super) fn text_map(map: &Value) -> BTreeMap<String, String> {
     let entries = map.as_object().into_iter().flatten();
     entries.filter_map(|(key, value)| Some((key.into(), value.as_str()?.to_owned()))).collect()

@@ -30,7 +30,7 @@ pub struct Context<'a> {
 
 #[cfg(test)]
 impl Context<'static> {
-    /// Nobody, at the beginning of time.
+    /// An anonymous request at the Unix epoch.
     pub(crate) const TEST: Context<'static> = Context {
         now: jiff::Timestamp::UNIX_EPOCH,
         user: "",
@@ -45,9 +45,9 @@ impl Context<'static> {
 /// The value of a selectable field that is absent from the object.
 #[derive(Clone, Copy, Debug)]
 pub enum Absent {
-    /// This text.
+    /// This string.
     Text(&'static str),
-    /// What stands at this path.
+    /// The value at this path.
     Field(&'static str),
 }
 
@@ -69,8 +69,7 @@ pub struct Strategy {
     pub create_on_update: bool,
     /// Whether an update may leave out `metadata.resourceVersion`.
     pub unconditional_update: bool,
-    /// Seconds between the request to delete and the deletion if the client names none; `None` for kinds
-    /// that are deleted at once.
+    /// Computes the deletion grace period; `None` for kinds that are deleted immediately.
     pub graceful_seconds: Option<GraceRule>,
     /// Sets the fields that clients may not choose, before validation of a create.
     pub prepare_for_create: fn(&mut Value, &Context<'_>),
@@ -95,8 +94,8 @@ pub struct Strategy {
     /// Fields besides `metadata.name` and `metadata.namespace` that field selectors may name: label and
     /// the path it reads in the storage version.
     pub selectable: &'static [(&'static str, &'static str)],
-    /// Names that `selectable` fields have in other groups that serve the kind: group, label there, label here.
-    /// In such a group the labels listed for it are all there are.
+    /// Aliases of `selectable` fields in other groups that serve the kind: group, label in that group, label here. Such
+    /// a group supports only the labels listed for it.
     pub selectable_as: &'static [(&'static str, &'static str, &'static str)],
     /// The values of absent selectable fields, where they are not the empty string.
     pub selectable_absent: &'static [(&'static str, Absent)],
@@ -108,7 +107,7 @@ pub struct Strategy {
     pub name_and_age: bool,
     /// The ascending sort key of table rows, if it is not the name. The sort is stable.
     pub row_order: Option<fn(&Value) -> i64>,
-    /// Whether a delete that names no propagation policy leaves the dependents (few old kinds).
+    /// Whether a delete without a propagation policy orphans the dependents, as for a few legacy kinds.
     pub orphan_by_default: bool,
 }
 
@@ -148,7 +147,7 @@ impl Strategy {
         orphan_by_default: false,
     };
 
-    /// The label in `selectable` of what a request to `group` calls `label`; `None` if it cannot be selected by.
+    /// The label in `selectable` for a field selector `label` in `group`; `None` if it is not selectable.
     pub fn selectable_label(&self, group: &str, label: &str) -> Option<&'static str> {
         for always in ["metadata.name", "metadata.namespace"] {
             if label == always {

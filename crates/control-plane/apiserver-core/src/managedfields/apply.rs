@@ -9,7 +9,7 @@ use isopod_api::status::{Cause, Status};
 use isopod_api::{Map, Value};
 
 use super::last_applied;
-use super::managers::{Managed, Managers, Who, strip};
+use super::managers::{ManagerEntry, ManagerIdentity, Managers, strip};
 use super::merge::{merged, removed};
 use super::reconcile::itemise;
 use super::record::take;
@@ -17,7 +17,7 @@ use super::set::FieldSet;
 use super::versions::{Changes, Versions};
 use super::walk::{fields_of, shape_of_node};
 
-/// Name of the manager of whatever was there before the first record.
+/// The manager of the fields that existed before the first apply.
 const BEFORE_FIRST: &str = "before-first-apply";
 
 /// A field that another manager owns and the apply would change.
@@ -48,7 +48,7 @@ pub struct Apply<'a> {
     /// All versions of the kind.
     pub versions: &'a dyn Versions,
     /// The applying manager.
-    pub who: Who<'a>,
+    pub who: ManagerIdentity<'a>,
     /// Whether to take ownership of conflicting fields.
     pub force: bool,
     /// Which top-level fields of the object the request may set.
@@ -63,7 +63,7 @@ impl Apply<'_> {
     pub fn over(&self, live: &Value) -> Result<Applied, Vec<Conflict>> {
         let mut applied = match self.attempt(live) {
             Err(conflicts) if self.who.manager == last_applied::KUBECTL => {
-                // What kubectl has written by its annotation was its own already.
+                // Fields in kubectl's last-applied annotation do not conflict.
                 let own = last_applied::unchanged(live, self.schema, self.who.api_version);
                 let rest: Vec<Conflict> =
                     conflicts.into_iter().filter(|conflict| !own.contains(&conflict.path)).collect();
@@ -93,12 +93,12 @@ impl Apply<'_> {
         let mut managers = Managers::of(live).unwrap_or_default();
         child_mut(&mut base, "metadata").remove("managedFields");
         if managers.is_empty() && !live.is_null() {
-            let before = Who { manager: BEFORE_FIRST, apply: false, ..who };
+            let before = ManagerIdentity { manager: BEFORE_FIRST, apply: false, ..who };
             take(&mut managers, &base, &Value::Object(Map::new()), versions, &before, owns);
         }
         managers.reconcile(versions);
         managers.0.iter_mut().filter(|managed| managed.apply).for_each(|managed| {
-            // Of what appliers have, each item counts, also where a list was one field when it was written down.
+            // Appliers own individual items, even if the list was recorded as atomic.
             let live = versions.convert(&base, &managed.api_version);
             if let (Some(live), Some(schema)) = (live, versions.schema(&managed.api_version)) {
                 itemise(&mut managed.fields, &live, shape_of_node(schema.root()));
@@ -107,17 +107,18 @@ impl Apply<'_> {
         let mut fields = fields_of(&config, schema.root());
         strip(&mut fields);
         let last = managers.0.iter().position(|managed| managed.is(&who)).map(|at| managers.0.remove(at));
-        let own = Managed {
+        let own = ManagerEntry {
             time: last.as_ref().map(|last| last.time.clone()).unwrap_or_default(),
             fields,
-            ..Managed::new(&who)
+            ..ManagerEntry::new(&who)
         };
         managers.0.push(own);
         let mut object = merged(&base, &config, shape_of_node(schema.root()));
         if let Some(last) = last {
             object = pruned(object, &last, &managers, versions, who.api_version);
         }
-        // Compared as it is written: null takes a field from its owner, and so does another way to write the same quantity.
+        // Values are compared as written: null takes a field from its owner, and so does another spelling of the same
+        // quantity.
         self.resolve(&mut managers, &base, &object)?;
         let mut object = normal(object, schema);
         let changed = live.is_null() || object != base;
@@ -130,7 +131,7 @@ impl Apply<'_> {
         Ok(Applied { object, changed })
     }
 
-    /// Finds conflicts, or takes the fields away from the others if the apply is forced.
+    /// Finds conflicts, or takes ownership of the conflicting fields if the apply is forced.
     fn resolve(&self, managers: &mut Managers, old: &Value, new: &Value) -> Result<(), Vec<Conflict>> {
         let Apply { versions, who, owns, .. } = *self;
         let api_version = who.api_version;
@@ -155,10 +156,10 @@ impl Apply<'_> {
     }
 }
 
-/// Takes out of a merged object what its manager applied last and nobody has now.
+/// Removes the fields that the manager applied last time and that no manager owns any more.
 fn pruned(
     object: Value,
-    last: &Managed,
+    last: &ManagerEntry,
     managers: &Managers,
     versions: &dyn Versions,
     api_version: &str,
@@ -175,7 +176,7 @@ fn pruned(
     let kept = owned.remove(version).unwrap_or_default();
     let mut out = full.clone();
     removed(&mut out, shape_of_node(schema.root()), &last.fields.difference(&kept), &kept);
-    // What others have in versions of their own comes back.
+    // Restores the fields that other managers own in other versions.
     for (version, kept) in owned {
         let [all, left] = [&full, &out].map(|object| versions.convert(object, version));
         let (Some(schema), Some(mut all), Some(left)) = (versions.schema(version), all, left) else {
@@ -189,8 +190,7 @@ fn pruned(
     versions.convert(&out, api_version).unwrap_or(object)
 }
 
-/// The canonical form, so that values compare; what does not fit the schema is reported by the caller, who
-/// decodes the configuration by it.
+/// The canonical form, for comparison. Schema violations are reported by the caller, which decodes the configuration.
 fn normal(object: Value, schema: &Schema) -> Value {
     match codec::normalize(object.clone(), schema, FieldValidation::Ignore) {
         Ok(decoded) => {
@@ -206,7 +206,7 @@ fn normal(object: Value, schema: &Schema) -> Value {
     }
 }
 
-fn shown(manager: &Managed) -> String {
+fn shown(manager: &ManagerEntry) -> String {
     let mut text = format!("{:?}", manager.manager);
     if !manager.subresource.is_empty() {
         text = format!("{text} with subresource {:?}", manager.subresource);
@@ -251,8 +251,14 @@ mod tests {
     use super::*;
     use isopod_api::json;
 
-    fn who(manager: &str) -> Who<'_> {
-        Who { manager, apply: true, api_version: "apps/v1", subresource: "", time: "2026-01-01T00:00:00Z" }
+    fn who(manager: &str) -> ManagerIdentity<'_> {
+        ManagerIdentity {
+            manager,
+            apply: true,
+            api_version: "apps/v1",
+            subresource: "",
+            time: "2026-01-01T00:00:00Z",
+        }
     }
 
     fn apply(live: &Value, config: &Value, manager: &str, force: bool) -> Result<Applied, Vec<Conflict>> {
@@ -291,13 +297,13 @@ mod tests {
         );
         let live = apply(&live, &disputed, "two", true).unwrap().object;
         assert_eq!(live["spec"]["replicas"], 5);
-        // What the first manager no longer applies goes, unless somebody else owns it.
+        // Fields that the first manager stops applying are removed, unless another manager owns them.
         let less = deployment(None, &[("a", "1")], json!({"x": "1"}));
         let live = apply(&live, &less, "one", false).unwrap().object;
         assert_eq!(names(&live), ["a", "c"]);
         assert_eq!(live["metadata"]["labels"], json!({"x": "1", "z": "1"}));
         assert_eq!(live["spec"]["replicas"], 5);
-        // An empty map leaves others what they have; an empty value takes it from them.
+        // An empty map leaves other managers' fields alone; an empty value takes ownership.
         let mut empty = deployment(None, &[("c", "1")], Value::Null);
         let kept = apply(&live, &empty, "three", false).unwrap().object;
         assert_eq!(kept["metadata"]["labels"], live["metadata"]["labels"]);
@@ -330,7 +336,7 @@ mod tests {
         let mut live = first.clone();
         live["metadata"]["annotations"] = json!({key: first.to_string()});
         let versions = &BuiltIn("Deployment");
-        let client = Who { apply: false, ..who("kubectl-client-side-apply") };
+        let client = ManagerIdentity { apply: false, ..who("kubectl-client-side-apply") };
         super::super::record_update(&mut live, &json!({"metadata": {}}), versions, &client, |_| true);
         let next = deployment(Some(4), &[("a", "1")], json!({"x": "1"}));
         let conflict = "Apply failed with 1 conflict: conflict with \"kubectl-client-side-apply\" using apps/v1: .spec.replicas";
@@ -338,7 +344,7 @@ mod tests {
         let applied = apply(&live, &next, "kubectl", false).unwrap().object;
         assert_eq!(applied["spec"]["replicas"], 4);
         assert_eq!(applied["metadata"]["annotations"][key], format!("{next}\n"));
-        // What somebody has changed since is not kubectl's.
+        // A field that was changed since then is not kubectl's.
         live["spec"]["replicas"] = 5.into();
         assert_eq!(conflict_status(&apply(&live, &next, "kubectl", false).unwrap_err()).message, conflict);
     }
@@ -350,7 +356,7 @@ mod tests {
         let apply = |live: &Value, manager: &str, config: &Value| {
             let api_version = config["apiVersion"].as_str().unwrap();
             let live = versions.convert(live, api_version).unwrap_or_default();
-            let who = Who { api_version, ..who(manager) };
+            let who = ManagerIdentity { api_version, ..who(manager) };
             let schema = versions.schema(api_version).unwrap();
             Apply { config, schema, versions, who, force: false, owns: &|_| true }.over(&live)
         };
@@ -362,7 +368,7 @@ mod tests {
         let live = apply(&Value::Null, "one", &old).unwrap().object;
         let conflicts = apply(&live, "two", &config("autoscaling/v2", cpu(60))).unwrap_err();
         assert_eq!(conflicts[0].path, ".spec.targetCPUUtilizationPercentage");
-        // The same manager in another version, where what it leaves out goes.
+        // The same manager applies in another version, and the fields that it omits are removed.
         let live = apply(&live, "one", &config("autoscaling/v2", cpu(60))).unwrap().object;
         assert_eq!(live["metadata"]["managedFields"].as_array().unwrap().len(), 1);
         let less = config("autoscaling/v1", json!({"maxReplicas": 3}));

@@ -16,8 +16,8 @@ pub fn undeclared(config: &Value, root: Node<'_>) -> Vec<String> {
     faults
 }
 
-/// What a value that does not fit its type should have been; null fits all. A scalar in place of a number is left to
-/// decoding, which takes numbers in quotes, as everywhere, and refuses what is none.
+/// The expected type of a value that does not match its own; null matches all. A scalar in place of a number is left to
+/// decoding, which accepts quoted numbers and rejects other values.
 fn wrong(value: &Value, ty: Ty) -> Option<String> {
     let may_be_quoted = matches!(ty, Ty::Bool | Ty::Int32 | Ty::Int64 | Ty::Double);
     if may_be_quoted && !value.is_object() && !value.is_array() {
@@ -69,9 +69,9 @@ fn printed(value: &Value, typed: bool) -> String {
     }
 }
 
-/// `field` is the one that holds the value, if it is no item or entry.
+/// `field` is the field that holds the value; `None` for a list item or map entry.
 fn walk(value: &Value, node: Node<'_>, field: Option<Field<'_>>, path: &str, faults: &mut Vec<String>) {
-    // A map of its own type is what no schema describes, and holds anything.
+    // A map whose elements have its own type is schemaless, and may hold anything.
     if node.element().is_some_and(|element| element.ty() == node.ty()) {
         return;
     }
@@ -141,7 +141,7 @@ fn walk(value: &Value, node: Node<'_>, field: Option<Field<'_>>, path: &str, fau
     }
 }
 
-/// A field that tells the items of a list apart and that an item lacks.
+/// A key field of the list that the item lacks.
 fn missing_key<'t>(field: Field<'t>, element: Node<'t>, item: &Value) -> Option<&'t str> {
     field.list_keys().find(|key| {
         item.get(key).is_none() && element.field(key).is_none_or(|field| field.default().is_none())

@@ -7,17 +7,17 @@ use isopod_api::schema::Schema;
 
 use super::walk::{compare, fields_of};
 
-/// The manager that kubectl is as long as nobody gives it another name, which is how to opt out.
+/// kubectl's default field manager. Using another name opts out of this handling.
 pub(super) const KUBECTL: &str = "kubectl";
 const ANNOTATION: &str = "kubectl.kubernetes.io/last-applied-configuration";
-/// Most bytes of all annotations of an object, names included.
+/// Maximum total size of an object's annotations, including keys, in bytes.
 const ANNOTATIONS_BYTES_MAX: usize = 256 << 10;
 
 fn annotation(object: &Value) -> Option<&str> {
     object["metadata"]["annotations"][ANNOTATION].as_str().filter(|text| !text.is_empty())
 }
 
-/// The fields that still have the values of the annotation, as people read them.
+/// The human-readable paths of the fields that still have their values from the annotation.
 pub(super) fn unchanged(live: &Value, schema: &Schema, api_version: &str) -> BTreeSet<String> {
     let last: Option<Value> = annotation(live).and_then(|text| serde_json::from_str(text).ok());
     let Some(last) = last.filter(|last| last["apiVersion"] == api_version) else { return BTreeSet::new() };
@@ -26,7 +26,7 @@ pub(super) fn unchanged(live: &Value, schema: &Schema, api_version: &str) -> BTr
     fields_of(&last, schema.root()).difference(&changed).paths().into_iter().collect()
 }
 
-/// Makes an annotation that is there say what is applied now, so that client-side apply can go on from it.
+/// Updates an existing last-applied annotation, so that client-side apply keeps working.
 pub(super) fn renew(object: &mut Value, config: &Value) {
     if annotation(object).is_none() {
         return;

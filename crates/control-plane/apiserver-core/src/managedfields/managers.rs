@@ -7,16 +7,16 @@ use super::set::FieldSet;
 use super::versions::Versions;
 use super::walk::shape_of_node;
 
-/// Most managers by update that are kept apart; the oldest are joined into one.
+/// Maximum number of `Update` managers. The oldest ones beyond it are merged.
 const UPDATE_MANAGERS_MAX: usize = 10;
-/// Name of the manager that old ones are joined into.
+/// The manager into which old entries are merged.
 const ANCIENT: &str = "ancient-changes";
-/// Name of a manager that gives none.
+/// The name of a manager that specifies none.
 const UNKNOWN: &str = "unknown";
 
 /// The identity of a `managedFields` entry.
 #[derive(Debug, Clone, Copy)]
-pub struct Who<'a> {
+pub struct ManagerIdentity<'a> {
     /// Name of the manager.
     pub manager: &'a str,
     /// Whether the operation is `Apply` rather than `Update`.
@@ -29,7 +29,7 @@ pub struct Who<'a> {
     pub time: &'a str,
 }
 
-impl Who<'_> {
+impl ManagerIdentity<'_> {
     fn name(&self) -> &str {
         if self.manager.is_empty() { UNKNOWN } else { self.manager }
     }
@@ -37,7 +37,7 @@ impl Who<'_> {
 
 /// One manager and its fields.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Managed {
+pub(super) struct ManagerEntry {
     pub(super) manager: String,
     pub(super) apply: bool,
     pub(super) api_version: String,
@@ -46,10 +46,10 @@ pub(super) struct Managed {
     pub(super) fields: FieldSet,
 }
 
-impl Managed {
+impl ManagerEntry {
     /// A manager without fields.
-    pub(super) fn new(who: &Who<'_>) -> Self {
-        Managed {
+    pub(super) fn new(who: &ManagerIdentity<'_>) -> Self {
+        ManagerEntry {
             manager: who.name().to_owned(),
             apply: who.apply,
             api_version: who.api_version.to_owned(),
@@ -59,13 +59,13 @@ impl Managed {
         }
     }
 
-    /// What tells update managers of one time apart.
+    /// Orders `Update` entries that have the same timestamp.
     fn identity(&self) -> (&str, &str, &str) {
         (&self.manager, &self.api_version, &self.subresource)
     }
 
-    pub(super) fn is(&self, who: &Who<'_>) -> bool {
-        // An applier is one manager in whatever version it applies.
+    pub(super) fn is(&self, who: &ManagerIdentity<'_>) -> bool {
+        // An applier is the same manager in every API version.
         self.manager == who.name()
             && self.apply == who.apply
             && self.subresource == who.subresource
@@ -92,7 +92,7 @@ impl Managed {
 
 /// All managers of an object.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Managers(pub(super) Vec<Managed>);
+pub struct Managers(pub(super) Vec<ManagerEntry>);
 
 impl Managers {
     /// Reads `metadata.managedFields`; `None` if an entry is malformed.
@@ -100,7 +100,7 @@ impl Managers {
         object["metadata"].get("managedFields").map_or_else(|| Some(Managers::default()), Managers::read)
     }
 
-    /// The same of the list itself.
+    /// Parses the `managedFields` list itself.
     pub(super) fn read(list: &Value) -> Option<Managers> {
         let mut out = Vec::new();
         for entry in list.as_array()? {
@@ -117,7 +117,7 @@ impl Managers {
                 Some(fields) => FieldSet::from_fields_v1(fields)?,
                 None => FieldSet::default(),
             };
-            out.push(Managed {
+            out.push(ManagerEntry {
                 manager: text("manager"),
                 apply,
                 api_version: text("apiVersion"),
@@ -134,7 +134,7 @@ impl Managers {
         self.0.is_empty()
     }
 
-    /// Brings the records in line with schemas that may have changed since they were written.
+    /// Reconciles the entries with schemas that may have changed since they were written.
     pub(super) fn reconcile(&mut self, versions: &dyn Versions) {
         for managed in &mut self.0 {
             if let Some(schema) = versions.schema(&managed.api_version) {
@@ -151,22 +151,22 @@ impl Managers {
         if self.0.is_empty() {
             meta.remove("managedFields");
         } else {
-            let list: Vec<Value> = self.0.iter().map(Managed::to_value).collect();
+            let list: Vec<Value> = self.0.iter().map(ManagerEntry::to_value).collect();
             meta.insert("managedFields", list.into());
         }
     }
 
-    /// Joins the oldest updaters of a version, until there are not too many.
+    /// Merges the oldest `Update` entries of each version until the limit is met.
     pub(super) fn join_old(&mut self) {
-        let (mut updaters, mut rest): (Vec<Managed>, Vec<Managed>) =
+        let (mut updaters, mut rest): (Vec<ManagerEntry>, Vec<ManagerEntry>) =
             std::mem::take(&mut self.0).into_iter().partition(|managed| !managed.apply);
         updaters.sort_by(|a, b| (&a.time, a.identity()).cmp(&(&b.time, b.identity())));
         let mut excess = updaters.len().saturating_sub(UPDATE_MANAGERS_MAX);
-        let mut kept: Vec<Managed> = Vec::new();
+        let mut kept: Vec<ManagerEntry> = Vec::new();
         for managed in updaters {
             let first = kept.iter_mut().find(|kept| kept.api_version == managed.api_version);
             match first {
-                // The first of a version keeps its name as long as it is alone.
+                // The oldest entry of a version keeps its name until another is merged into it.
                 Some(first) if excess > 0 => {
                     ANCIENT.clone_into(&mut first.manager);
                     first.subresource.clear();
@@ -195,7 +195,7 @@ const SYSTEM_METADATA: &[&str] = &[
     "f:resourceVersion",
 ];
 
-/// Takes out of a set what no manager can own.
+/// Removes the fields that no manager can own.
 pub(super) fn strip(set: &mut FieldSet) {
     set.remove("f:apiVersion");
     set.remove("f:kind");
@@ -211,9 +211,9 @@ mod tests {
         let updater = |number: usize, api_version: &str| {
             let subresource = if number == 1 { "status" } else { "" };
             let manager = format!("m{number:02}");
-            let who = Who { manager: &manager, apply: false, api_version, subresource, time: "" };
+            let who = ManagerIdentity { manager: &manager, apply: false, api_version, subresource, time: "" };
             let fields = FieldSet::from_fields_v1(&json!({format!("f:{number}"): {}})).unwrap();
-            Managed { time: format!("{number:02}"), fields, ..Managed::new(&who) }
+            ManagerEntry { time: format!("{number:02}"), fields, ..ManagerEntry::new(&who) }
         };
         let all = [(0, "v2"), (1, "v1")].into_iter().chain((2..12).map(|number| (number, "v1")));
         let mut managers = Managers(all.map(|(number, version)| updater(number, version)).collect());

@@ -5,9 +5,9 @@ use isopod_api::{Map, Text, Value};
 use super::set::{FieldSet, field_element};
 use super::walk::{Shape, item_element, shape_of_key, shape_of_node, shape_of_values, value_element};
 
-/// What `live` becomes when `config` is applied over it.
+/// The result of applying `config` to `live`.
 ///
-/// A list or map that is null there (`annotations:` with nothing below it) claims none of the entries, which stay.
+/// A null list or map in `config` (`annotations:` without a value) claims no entries, so they are kept.
 pub(super) fn merged(live: &Value, config: &Value, shape: Shape<'_>) -> Value {
     match (shape, live, config) {
         (Shape::Leaf, ..) => config.clone(),
@@ -46,8 +46,8 @@ fn put(out: &mut Map, key: &str, value: &Value, shape: Shape<'_>) {
     out.insert(key, new);
 }
 
-/// Items of both lists: the applied ones in the configuration's order, items of others before the next
-/// applied one, as structured-merge-diff orders them.
+/// Merges two lists in structured-merge-diff's order: applied items as in the configuration, and other items before the
+/// next applied one.
 fn merged_items(live: &[Value], config: &[Value], key: impl Fn(&Value) -> Text, shape: Shape<'_>) -> Value {
     let live_keys: Vec<Text> = live.iter().map(&key).collect();
     let config_keys: Vec<Text> = config.iter().map(&key).collect();
@@ -68,7 +68,7 @@ fn merged_items(live: &[Value], config: &[Value], key: impl Fn(&Value) -> Text, 
                 at_live += 1;
                 continue;
             }
-            // In both lists, but the configuration wants another one first, or had it before.
+            // In both lists, but the configuration orders another item first, or already listed this one.
             if shared.peek().is_none_or(|next| *next != this) {
                 at_live += 1;
                 continue;

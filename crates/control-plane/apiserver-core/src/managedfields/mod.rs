@@ -18,9 +18,9 @@ mod walk;
 
 pub use apply::{Applied, Apply, Conflict, conflict_status};
 pub use declared::undeclared;
-pub use managers::{Managers, Who};
+pub use managers::{ManagerIdentity, Managers};
 pub use overlay::{OverlayError, overlay};
 pub use record::{keep_times, record_update};
 pub use set::FieldSet;
 pub use versions::Versions;
-pub use walk::{Compared, compare, fields_of};
+pub use walk::{Comparison, compare, fields_of};

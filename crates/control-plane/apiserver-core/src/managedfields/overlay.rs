@@ -41,8 +41,7 @@ pub fn overlay(object: &Value, config: &Value, schema: &Schema) -> Result<Value,
     Ok(merged(object, config, shape_of_node(root)))
 }
 
-/// Finds lists, maps and structs that are one value as a whole. `field` is the one that holds the value, if it is no item
-/// or entry.
+/// Collects the paths of atomic lists, maps and structs. `field` holds the value; `None` for a list item or map entry.
 fn find_atomic(value: &Value, node: Node<'_>, field: Option<Field<'_>>, path: &str, found: &mut Vec<String>) {
     match value {
         Value::Object(map) => {

@@ -9,7 +9,7 @@ use isopod_api::Value;
 use super::set::{Entry, FieldSet};
 use super::walk::{Shape, children, fields, shape_of_key, shape_of_node, shape_of_values};
 
-/// The shape of what stands under an element, if the schema knows of such a one.
+/// The shape of the child at a path element, if the schema declares it.
 fn below<'t>(shape: Shape<'t>, element: &str) -> Option<Shape<'t>> {
     match (shape, element.split_at_checked(2)?) {
         (Shape::Struct(node), ("f:", key)) => shape_of_key(node, key),
@@ -19,7 +19,7 @@ fn below<'t>(shape: Shape<'t>, element: &str) -> Option<Shape<'t>> {
     }
 }
 
-/// Makes one field of the parts of what is one value as a whole; tells whether there were any.
+/// Collapses the paths below atomic values into one; returns whether there were any.
 pub(super) fn join(set: &mut FieldSet, shape: Shape<'_>) -> bool {
     set.revise(|element, entry| {
         if entry.below.is_empty() {
@@ -36,8 +36,7 @@ pub(super) fn join(set: &mut FieldSet, shape: Shape<'_>) -> bool {
     })
 }
 
-/// Makes items of lists that a set has as one field, though their items are fields of their own; tells whether there were
-/// any.
+/// Expands granular lists that the set records as atomic into their items; returns whether there were any.
 pub(super) fn itemise(set: &mut FieldSet, value: &Value, shape: Shape<'_>) -> bool {
     let children = children(value, shape);
     set.revise(|element, entry| match children.get(element) {

@@ -6,7 +6,7 @@
 use isopod_api::Value;
 use isopod_api::object::child_mut;
 
-use super::managers::{Managed, Managers, Who, strip};
+use super::managers::{ManagerEntry, ManagerIdentity, Managers, strip};
 use super::versions::{Changes, Versions};
 
 /// Records an update in the new object's `managedFields`. `old` is the stored object, or an empty one in canonical form
@@ -15,12 +15,12 @@ pub fn record_update(
     new: &mut Value,
     old: &Value,
     versions: &dyn Versions,
-    who: &Who<'_>,
+    who: &ManagerIdentity<'_>,
     owns: impl Fn(&str) -> bool,
 ) {
     let created = old["metadata"]["uid"].as_str().is_none_or(str::is_empty);
     let sent = match child_mut(new, "metadata").remove("managedFields") {
-        // A subresource does not set the records themselves.
+        // A subresource request cannot set `managedFields`.
         Some(_) if !who.subresource.is_empty() => None,
         sent => sent,
     };
@@ -28,11 +28,11 @@ pub fn record_update(
         Some(sent) if is_reset(sent) => Managers::default(),
         sent => {
             let sent = sent.as_ref().and_then(Managers::read);
-            // Clients that do not know of records leave them out.
+            // Clients that are unaware of `managedFields` omit it.
             sent.filter(|sent| !sent.is_empty()).or_else(|| Managers::of(old)).unwrap_or_default()
         }
     };
-    // An object that has no records begins to have them when it is first applied to.
+    // Tracking of an object without `managedFields` starts with its first apply.
     if created || !managers.is_empty() {
         take(&mut managers, new, old, versions, who, &owns);
         managers.join_old();
@@ -46,13 +46,13 @@ fn is_reset(managed: &Value) -> bool {
     list.is_empty() || (list.len() == 1 && list[0].as_object().is_some_and(|entry| entry.is_empty()))
 }
 
-/// Takes the fields that differ from all who had them, and gives the new ones to a manager.
+/// Removes the changed fields from their owners, and assigns the new values to a manager.
 pub(super) fn take(
     managers: &mut Managers,
     new: &Value,
     old: &Value,
     versions: &dyn Versions,
-    who: &Who<'_>,
+    who: &ManagerIdentity<'_>,
     owns: &dyn Fn(&str) -> bool,
 ) {
     managers.reconcile(versions);
@@ -71,7 +71,7 @@ pub(super) fn take(
         return;
     }
     let at = managers.0.iter().position(|managed| managed.is(who)).unwrap_or_else(|| {
-        managers.0.push(Managed::new(who));
+        managers.0.push(ManagerEntry::new(who));
         managers.0.len() - 1
     });
     let own = &mut managers.0[at];
@@ -107,8 +107,8 @@ mod tests {
     use super::*;
     use isopod_api::json;
 
-    fn who<'a>(manager: &'a str, api_version: &'a str, time: &'a str) -> Who<'a> {
-        Who { manager, apply: false, api_version, subresource: "", time }
+    fn who<'a>(manager: &'a str, api_version: &'a str, time: &'a str) -> ManagerIdentity<'a> {
+        ManagerIdentity { manager, apply: false, api_version, subresource: "", time }
     }
 
     fn fields(object: &Value) -> Vec<(String, Value)> {
@@ -128,7 +128,7 @@ mod tests {
         record_update(&mut b, &a, &versions, &who("second", "v1", "2"), all);
         let want = [("first", json!({"f:data": {}})), ("second", json!({"f:data": {"f:x": {}}}))];
         assert_eq!(fields(&b), want.map(|(name, fields)| (name.to_owned(), fields)));
-        // To take something away is no change that has an owner.
+        // Removing a field does not give ownership of anything.
         let mut c = b.clone();
         child_mut(&mut c, "data").remove("x");
         record_update(&mut c, &b, &versions, &who("third", "v1", "3"), all);
@@ -145,7 +145,7 @@ mod tests {
             record_update(&mut e, &d, &versions, &who("fifth", "v1", "5"), all);
             assert!(fields(&e).is_empty());
         }
-        // Malformed records are no records.
+        // Malformed entries count as none.
         let mut f = b.clone();
         f["metadata"]["managedFields"] = json!([{"manager": "x", "operation": "Update"}]);
         record_update(&mut f, &b, &versions, &who("fourth", "v1", "4"), all);

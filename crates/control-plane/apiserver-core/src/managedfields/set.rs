@@ -4,16 +4,16 @@
 
 use isopod_api::{Map, Text, Value};
 
-/// The key by which a path that has others below it is in the set itself. One that has none is by being there.
+/// The key that marks a path with children as a member of the set. A path without children is always a member.
 const ITSELF: &str = ".";
 
 /// A set of paths. An element is `f:NAME`, `k:{KEYS}`, `v:VALUE` or `i:INDEX`, as in `FieldsV1`.
 ///
-/// [`ITSELF`] means nothing at the top, where it is left when a set is taken from below an element of another.
+/// [`ITSELF`] is ignored at the top level, where it remains when a subtree of another set is taken.
 #[derive(Clone, Debug, Default)]
 pub struct FieldSet(Map);
 
-/// What stands at an element.
+/// The subtree at a path element.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Entry {
     /// Whether the path to here is in the set itself.
@@ -50,7 +50,7 @@ pub(super) fn field_element(name: &str) -> Text {
     element
 }
 
-/// Whether a value is a set as it would be written here; `None` if it is none.
+/// Whether a value is a set in canonical form; `None` if it is not a valid set.
 fn is_canonical(value: &Value) -> Option<bool> {
     let (node, mut canonical) = (value.as_object()?, true);
     for (element, below) in node {
@@ -108,8 +108,8 @@ impl FieldSet {
         self.0.get(element).map(Entry::of)
     }
 
-    /// Has what stands at the elements at the top looked at: `change` says whether it has changed it. Tells whether it has
-    /// any, or else the set is still shared with the object that it is of.
+    /// Calls `change` for each top-level element; it returns whether it changed the entry. Returns whether any changed.
+    /// If none did, the set stays shared with its object.
     pub(super) fn revise(&mut self, mut change: impl FnMut(&str, &mut Entry) -> bool) -> bool {
         let (before, mut any) = (self.clone(), false);
         for (element, mut entry) in before.entries() {
@@ -121,7 +121,7 @@ impl FieldSet {
         any
     }
 
-    /// Puts an element with all there is below it, in the place of what stood there.
+    /// Inserts or replaces an element with its subtree.
     pub(super) fn insert(&mut self, element: Text, member: bool, below: FieldSet) {
         match (Entry { member, below }).into_node() {
             Some(node) => self.0.insert(element, node),
@@ -134,7 +134,7 @@ impl FieldSet {
         self.entry(element).is_some_and(|entry| entry.member)
     }
 
-    /// What is below an element.
+    /// The subtree of an element.
     pub(super) fn below(&self, element: &str) -> Option<FieldSet> {
         self.entry(element).map(|entry| entry.below)
     }
@@ -221,7 +221,7 @@ impl FieldSet {
     }
 }
 
-/// An element as people read it.
+/// A path element in human-readable form.
 pub(super) fn shown(element: &str) -> String {
     let (kind, rest) = element.split_at(2.min(element.len()));
     match kind {

@@ -6,32 +6,32 @@ use isopod_api::Value;
 use isopod_api::schema::Schema;
 
 use super::set::FieldSet;
-use super::walk::{Compared, compare};
+use super::walk::{Comparison, compare};
 
 /// The versions of a kind.
 pub trait Versions {
-    /// The schema as field ownership reads it; `None` if there is no such version any more.
+    /// The schema for field ownership; `None` if the version no longer exists.
     fn schema(&self, api_version: &str) -> Option<&Schema>;
 
-    /// An object in another version; `None` if that cannot be said.
+    /// Converts an object to another version; `None` if that fails.
     fn convert(&self, object: &Value, api_version: &str) -> Option<Value>;
 }
 
-/// What a request changes, in each version that is asked for.
+/// The changes of a request, computed per API version on demand.
 pub(super) struct Changes<'a> {
     pub(super) old: &'a Value,
     pub(super) new: &'a Value,
-    /// The version of both.
+    /// The version of the old and the new object.
     pub(super) api_version: &'a str,
     pub(super) versions: &'a dyn Versions,
     /// Which top-level fields the request may set.
     pub(super) owns: &'a dyn Fn(&str) -> bool,
-    pub(super) known: BTreeMap<String, Option<Compared>>,
+    pub(super) known: BTreeMap<String, Option<Comparison>>,
 }
 
 impl Changes<'_> {
-    /// The change as a version has it; `None` if there is no such version any more.
-    pub(super) fn within(&mut self, api_version: &str) -> Option<&Compared> {
+    /// The changes in one version; `None` if the version no longer exists.
+    pub(super) fn within(&mut self, api_version: &str) -> Option<&Comparison> {
         if !self.known.contains_key(api_version) {
             let compared = self.compared(api_version);
             self.known.insert(api_version.to_owned(), compared);
@@ -39,14 +39,14 @@ impl Changes<'_> {
         self.known.get(api_version)?.as_ref()
     }
 
-    fn compared(&self, api_version: &str) -> Option<Compared> {
+    fn compared(&self, api_version: &str) -> Option<Comparison> {
         let root = self.versions.schema(api_version)?.root();
         let mut out = if api_version == self.api_version {
             compare(self.old, self.new, root)
         } else {
             match [self.old, self.new].map(|object| self.versions.convert(object, api_version)) {
                 [Some(old), Some(new)] => compare(&old, &new, root),
-                _ => Compared::default(),
+                _ => Comparison::default(),
             }
         };
         for set in [&mut out.added, &mut out.modified, &mut out.removed] {

@@ -10,15 +10,15 @@ use super::set::{FieldSet, field_element};
 /// How a value takes part in merging.
 #[derive(Clone, Copy)]
 pub(super) enum Shape<'t> {
-    /// One value as a whole.
+    /// An atomic value.
     Leaf,
     /// Declared fields.
     Struct(Node<'t>),
-    /// Any keys, values of one type: the type of the map.
+    /// A map with arbitrary keys and values of one type. Holds the map's type.
     Map(Node<'t>),
-    /// Scalars without order or repeats.
+    /// A set of scalars.
     Set,
-    /// Items told apart by some of their fields.
+    /// A list whose items are identified by key fields.
     Items(Field<'t>, Node<'t>),
 }
 
@@ -38,7 +38,7 @@ pub(super) fn shape_of(field: Field<'_>) -> Shape<'_> {
     }
 }
 
-/// The shape of a value whose field says nothing about merging.
+/// The shape of a value whose field has no merge directives.
 pub(super) fn shape_of_node(node: Node<'_>) -> Shape<'_> {
     match node.ty() {
         Ty::Struct(_) if !node.is_atomic_struct() => Shape::Struct(node),
@@ -61,7 +61,7 @@ pub(super) fn shape_of_key<'t>(node: Node<'t>, key: &str) -> Option<Shape<'t>> {
     node.field(key).map(shape_of).or_else(unknown)
 }
 
-/// Whether a value has parts of its own. Custom resources may hold anything where nothing is declared.
+/// Whether a value has no children. Undeclared parts of custom resources may hold anything.
 fn is_leaf(shape: Shape<'_>, value: &Value) -> bool {
     !matches!(
         (shape, value),
@@ -70,7 +70,7 @@ fn is_leaf(shape: Shape<'_>, value: &Value) -> bool {
     )
 }
 
-/// The element under which an item of a list is known.
+/// The path element of a list item.
 pub(super) fn item_element(field: Field<'_>, element: Node<'_>, item: &Value) -> Text {
     let key = |key| {
         let default = || element.field(key)?.default()?.parse().ok();
@@ -79,7 +79,7 @@ pub(super) fn item_element(field: Field<'_>, element: Node<'_>, item: &Value) ->
     element_of("k:", &field.list_keys().filter_map(key).collect())
 }
 
-/// The element under which a scalar of a set is known.
+/// The path element of a scalar in a set.
 pub(super) fn value_element(value: &Value) -> Text {
     element_of("v:", value)
 }
@@ -108,15 +108,15 @@ pub fn fields_of(value: &Value, root: Node<'_>) -> FieldSet {
     fields(value, shape_of_node(root))
 }
 
-/// What is below a value.
+/// The paths below a value.
 pub(super) fn fields(value: &Value, shape: Shape<'_>) -> FieldSet {
-    // Fields that are declared belong to nobody as a whole, unlike entries and items.
+    // Unlike map entries and list items, a struct field is not owned as a whole.
     let own = !matches!(shape, Shape::Struct(_));
     let mut out = FieldSet::default();
     each_child(value, shape, |element, value, shape| {
         let member = own || is_leaf(shape, value) || is_empty_map(value);
         let below = fields(value, shape);
-        // Of two items with one key, the later counts if it has any fields.
+        // Of two items with the same key, the later one wins if it has any fields.
         if !below.is_empty() || !out.has(&element) {
             out.insert(element, member, below);
         }
@@ -126,7 +126,7 @@ pub(super) fn fields(value: &Value, shape: Shape<'_>) -> FieldSet {
 
 /// How one value differs from another.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Compared {
+pub struct Comparison {
     /// In the new value only.
     pub added: FieldSet,
     /// In both, with different values.
@@ -135,13 +135,13 @@ pub struct Compared {
     pub removed: FieldSet,
 }
 
-impl Compared {
+impl Comparison {
     /// Whether the values are the same.
     pub fn is_same(&self) -> bool {
         self.added.is_empty() && self.modified.is_empty() && self.removed.is_empty()
     }
 
-    fn put(&mut self, element: &Text, below: Compared) {
+    fn put(&mut self, element: &Text, below: Comparison) {
         self.added.insert(element.clone(), false, below.added);
         self.modified.insert(element.clone(), false, below.modified);
         self.removed.insert(element.clone(), false, below.removed);
@@ -149,8 +149,8 @@ impl Compared {
 }
 
 /// Compares two values of the schema's root type.
-pub fn compare(old: &Value, new: &Value, root: Node<'_>) -> Compared {
-    let mut out = Compared::default();
+pub fn compare(old: &Value, new: &Value, root: Node<'_>) -> Comparison {
+    let mut out = Comparison::default();
     compare_shape(old, new, shape_of_node(root), &mut out);
     out
 }
@@ -158,7 +158,7 @@ pub fn compare(old: &Value, new: &Value, root: Node<'_>) -> Compared {
 /// One child on either side.
 pub(super) type Child<'v, 't> = (&'v Value, Shape<'t>);
 
-/// What stands below a value that is no leaf, by element.
+/// The children of a non-leaf value, by path element.
 pub(super) fn children<'v, 't>(value: &'v Value, shape: Shape<'t>) -> BTreeMap<Text, Child<'v, 't>> {
     let mut out = BTreeMap::new();
     each_child(value, shape, |element, value, shape| {
@@ -190,8 +190,8 @@ fn each_child<'v, 't>(value: &'v Value, shape: Shape<'t>, mut take: impl FnMut(T
     }
 }
 
-fn compare_shape(old: &Value, new: &Value, shape: Shape<'_>, out: &mut Compared) {
-    // Keys of objects are compared as they stand: few of them differ, and only those need an element.
+fn compare_shape(old: &Value, new: &Value, shape: Shape<'_>, out: &mut Comparison) {
+    // Object keys are compared directly: few differ, and only those need a path element.
     let key_shape = |key: &str| match shape {
         Shape::Struct(node) => shape_of_key(node, key),
         Shape::Map(node) => Some(shape_of_values(node)),
@@ -225,17 +225,23 @@ fn compare_shape(old: &Value, new: &Value, shape: Shape<'_>, out: &mut Compared)
     }
 }
 
-/// Compares what stands under an element and differs.
-fn compare_child(element: Text, before: Option<&Value>, value: &Value, shape: Shape<'_>, out: &mut Compared) {
+/// Compares a child that differs.
+fn compare_child(
+    element: Text,
+    before: Option<&Value>,
+    value: &Value,
+    shape: Shape<'_>,
+    out: &mut Comparison,
+) {
     let Some(before) = before else { return out.added.insert(element, true, all_below(value, shape)) };
-    // A list or map that was null, or is, differs by its entries; a scalar in its place, which custom resources may have,
-    // differs as a whole.
+    // A list or map that changes from or to null differs by its entries. A scalar in its place, which custom resources
+    // may have, differs as a whole.
     let scalar = |value: &Value| !value.is_null() && is_leaf(shape, value);
     let blank = is_blank(before) && is_blank(value);
     if matches!(shape, Shape::Leaf) || blank || scalar(before) || scalar(value) {
         out.modified.insert(element, true, FieldSet::default());
     } else {
-        let mut below = Compared::default();
+        let mut below = Comparison::default();
         compare_shape(before, value, shape, &mut below);
         out.put(&element, below);
     }

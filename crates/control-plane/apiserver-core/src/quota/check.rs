@@ -72,7 +72,7 @@ impl Evaluator<'_> {
         if charged.is_empty() {
             return Ok(None);
         }
-        // A status reports what has happened already: it is charged, and never refused for lack of room.
+        // A status reports what has already happened, so it is charged even beyond the limit.
         let used = charge(quota, &charged, change.subresource != "status")?;
         let mut status = quota["status"].clone();
         status["used"] = to_value(&used);
@@ -80,7 +80,7 @@ impl Evaluator<'_> {
     }
 }
 
-/// The quota's `status.used` with `more`.
+/// The quota's `status.used` plus `more`.
 fn charge(quota: &Value, more: &Amounts, enforce: bool) -> Result<Amounts, Refusal> {
     let name = quota["metadata"]["name"].as_str().unwrap_or("");
     let (hard, used) = (amounts(&quota["status"]["hard"]), amounts(&quota["status"]["used"]));
@@ -151,7 +151,7 @@ mod tests {
         match reserve(quota, resource, change) {
             Ok(None) => "unconcerned".into(),
             Ok(Some(reservation)) => pretty(&amounts(&reservation.status["used"])),
-            Err(why) => why,
+            Err(why) => why.to_string(),
         }
     }
 

@@ -22,9 +22,9 @@ pub(super) fn usage(claim: &Value) -> Amounts {
     }
     let asked = amounts(&claim["spec"]["resources"]["requests"]).get("storage").copied();
     let granted = amounts(&claim["status"]["allocatedResources"]).get("storage").copied();
-    // While a volume grows and the claim was shrunk again, the greater counts.
+    // If the request was lowered during an expansion, the greater amount counts.
     if let Some(storage) = asked.max(granted) {
-        // Storage comes in whole bytes.
+        // Storage is rounded up to whole bytes.
         let storage = Quantity::from_value(storage.value(), storage.format());
         usage.insert("requests.storage".into(), storage);
         if !class.is_empty() {

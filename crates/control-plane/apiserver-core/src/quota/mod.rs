@@ -84,7 +84,7 @@ pub fn counted_resources(name: &str) -> impl Iterator<Item = (&str, &str)> {
     counted_resource(name).into_iter().chain(pods::is_extended_request(name).then_some(RESOURCE_CLAIMS))
 }
 
-/// The resource that always counts towards a name; `None` when the name is of no known form.
+/// The resource that always counts towards a name; `None` if the name has an unknown form.
 fn counted_resource(name: &str) -> Option<(&str, &str)> {
     if let Some(counted) = name.strip_prefix("count/") {
         let counted = counted.split_once('.').map_or(("", counted), |(resource, group)| (group, resource));
@@ -131,7 +131,7 @@ impl Evaluator<'_> {
         matches_scopes(quota_spec, self.resource.0, self.resource.1, object)
     }
 
-    /// What an object uses, by every name a quota may have for it.
+    /// The usage of an object, under every name that a quota may limit.
     fn usage(&self, object: &Value) -> Amounts {
         let mut usage = match self.resource {
             ("", "pods") => pods::usage(object, self.now),

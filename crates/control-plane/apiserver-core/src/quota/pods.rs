@@ -48,8 +48,8 @@ fn raise(sum: &mut Amounts, other: &Amounts) {
     }
 }
 
-/// The greatest of: all that runs together, and each init container with the sidecars started before it; plus
-/// overhead. Amounts given for the whole pod take the place of the sum.
+/// The maximum of the sum of all concurrent containers and of each init container with the sidecars before it, plus
+/// overhead. Pod-level amounts replace the sum.
 fn aggregate(pod: &Value, kind: &str, of: impl Fn(&Value) -> Amounts) -> Amounts {
     let spec = &pod["spec"];
     let mut together = Amounts::new();
@@ -73,7 +73,7 @@ fn aggregate(pod: &Value, kind: &str, of: impl Fn(&Value) -> Amounts) -> Amounts
     together.extend(amounts(&spec["resources"][kind]));
     let mut overhead = amounts(&spec["overhead"]);
     if kind == "limits" {
-        // Where there is no limit, overhead makes none.
+        // Overhead does not create a limit where there is none.
         overhead.retain(|name, _| together.get(name).is_some_and(|limit| !limit.is_zero()));
     }
     add(&mut together, &overhead);
@@ -90,8 +90,8 @@ pub fn pod_limits(pod: &Value) -> Amounts {
     aggregate(pod, "limits", |container| amounts(&container["resources"]["limits"]))
 }
 
-/// A pod's `requests` or `limits` as quotas count them. While a container is resized, that is the greatest of what it
-/// asks for, was allocated and runs with; a resize that is infeasible does not count.
+/// A pod's `requests` or `limits` as quotas count them. During a resize, that is the maximum of the desired, allocated
+/// and actual resources. An infeasible resize does not count.
 fn effective(pod: &Value, kind: &str) -> Amounts {
     let status = &pod["status"];
     let pending =
@@ -119,8 +119,8 @@ fn effective(pod: &Value, kind: &str) -> Amounts {
     })
 }
 
-/// A pod that has ended is counted only as an object. So is one that is stuck in deletion, as on a lost node, which
-/// would otherwise keep its replacement out.
+/// A terminated pod counts only as an object. So does a pod that is stuck terminating, as on a lost node, which would
+/// otherwise block its replacement.
 fn has_ended(pod: &Value, now: Timestamp) -> bool {
     let stuck_from = || {
         let deleted: Timestamp = pod["metadata"]["deletionTimestamp"].as_str()?.parse().ok()?;
@@ -158,11 +158,11 @@ pub(super) fn usage(pod: &Value, now: Timestamp) -> Amounts {
 #[error("must specify {}", .0.join("; "))]
 pub struct UnspecifiedResources(Vec<String>);
 
-/// Under a quota of compute resources every container must say what it asks for, unless the pod has resources of its
-/// own.
+/// Under a compute resource quota, every container must specify the limited resources, unless the pod has pod-level
+/// resources.
 ///
 /// # Errors
-/// With upstream's words, naming resources and containers.
+/// The resources and containers that lack them.
 pub(super) fn must_specify(pod: &Value, hard: &Amounts) -> Result<(), UnspecifiedResources> {
     let required = ["cpu", "memory", "requests.cpu", "requests.memory", "limits.cpu", "limits.memory"];
     let spec = &pod["spec"];

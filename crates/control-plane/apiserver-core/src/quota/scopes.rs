@@ -29,7 +29,7 @@ pub fn matches_scopes(quota_spec: &Value, group: &str, resource: &str, object: &
     })
 }
 
-/// The classes of attributes that a claim asks for, has, or is about to get.
+/// The desired, current and target VolumeAttributesClasses of a PVC.
 fn attributes_classes(claim: &Value) -> Vec<&str> {
     let places = [
         "/spec/volumeAttributesClassName",
@@ -61,7 +61,7 @@ fn pod_in(scope: &str, pod: &Value) -> bool {
     }
 }
 
-/// Whether a pod's (anti-)affinity looks into other namespaces.
+/// Whether a pod's affinity or anti-affinity selects pods in other namespaces.
 fn crosses_namespaces(pod: &Value) -> bool {
     let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
     ["podAffinity", "podAntiAffinity"].iter().any(|kind| {

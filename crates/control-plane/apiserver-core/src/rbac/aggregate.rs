@@ -3,10 +3,10 @@
 use isopod_api::selector::LabelSelector;
 use isopod_api::{Value, json};
 
-/// The rules an aggregated role is to have, if it is one and they differ from those it has.
+/// The new rules of an aggregated ClusterRole; `None` if it is not aggregated or is up to date.
 ///
-/// Rules are taken from the chosen roles in order of name, each once, and never from the role itself, as
-/// upstream's controller does.
+/// As in upstream's controller, rules come from the selected roles in name order, without duplicates, and never from
+/// the role itself.
 pub fn aggregated_rules(role: &Value, all: &[Value]) -> Option<Value> {
     let selectors = role.pointer("/aggregationRule/clusterRoleSelectors")?.as_array()?;
     let own = name(role);

@@ -12,9 +12,9 @@ use super::{GROUP, escalation};
 const TABLE: &str = include_str!("bootstrap.txt");
 const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
 const CONTROLLER_PREFIX: &str = "system:controller:";
-/// The sum of all controllers' roles, for a controller manager that runs them all under one identity.
+/// The union of all controller roles, for a controller manager that runs under one identity.
 const ALL_CONTROLLERS: &str = "isopod:controllers";
-/// Whoever joins with a token for nodes: kubeadm's name, so that its tokens are such tokens.
+/// The group of node bootstrap tokens. It has kubeadm's name, so that kubeadm's tokens work.
 const JOINING_NODES: &str = "system:bootstrappers:kubeadm:default-node-token";
 const READ: &[&str] = &["get", "list", "watch"];
 const WRITE: &[&str] = &["create", "delete", "deletecollection", "patch", "update"];
@@ -44,7 +44,7 @@ pub fn policy() -> Policy {
     }
     policy.cluster_roles.push(all_controllers());
     let snapshot = policy.cluster_roles.clone();
-    // Twice, since admin is a sum of edit, which is a sum of view.
+    // Repeated, since `admin` aggregates `edit`, which aggregates `view`.
     for _ in 0..3 {
         let current = policy.cluster_roles.clone();
         for role in &mut policy.cluster_roles {
@@ -58,7 +58,7 @@ pub fn policy() -> Policy {
     policy
 }
 
-/// The rules of a ClusterRole of the policy, for callers that need no stored role (the node authoriser).
+/// The rules of a bootstrap ClusterRole, for callers that do not read stored roles, such as the Node authorizer.
 pub fn rules_of(name: &str) -> Vec<Rule> {
     blocks()
         .find(|block| block.namespace.is_empty() && block.name == name)
@@ -168,7 +168,7 @@ fn skeleton(kind: &str, namespace: &str, name: &str) -> Value {
 fn all_controllers() -> Value {
     let mut rules: Vec<Rule> = Vec::new();
     for rule in blocks().filter(|block| block.name.starts_with(CONTROLLER_PREFIX)).flat_map(|block| {
-        // Rights limited to a namespace must not become rights everywhere.
+        // Namespaced permissions must not become cluster-wide.
         if block.namespace.is_empty() { block.rules() } else { Vec::new() }
     }) {
         if !rules.contains(&rule) {
@@ -220,12 +220,12 @@ fn cluster_role_bindings(roles: &[Value]) -> Vec<Value> {
         same(scheduler, vec![user(scheduler)]),
         same("system:volume-scheduler", vec![user(scheduler)]),
         same("system:service-account-issuer-discovery", vec![group("system:serviceaccounts")]),
-        // Kept without subjects, as upstream does: the node authoriser has taken its place.
+        // Kept without subjects, as in upstream: the Node authorizer replaces it.
         same("system:node", Vec::new()),
         same(ALL_CONTROLLERS, vec![user(manager)]),
         same("isopod:cluster-dns", vec![user("system:kube-dns")]),
         same("isopod:ingress", vec![user("isopod:ingress")]),
-        // Who joins as a node asks for a client certificate, and gets it.
+        // A joining node requests a client certificate, which is approved automatically.
         binding("", "isopod:node-bootstrapper", "system:node-bootstrapper", vec![group(JOINING_NODES)]),
         binding(
             "",
@@ -317,7 +317,7 @@ pub fn reconcile_role(existing: &Value, expected: &Value) -> Option<Value> {
     let mut role = existing.clone();
     reconcile_metadata(&mut role, expected);
     match expected.get("aggregationRule") {
-        // The rules of a sum are another's business.
+        // The rules of an aggregated role are left to the aggregation controller.
         Some(rule) => {
             if existing.get("aggregationRule").is_none() {
                 role["aggregationRule"] = rule.clone();
@@ -341,9 +341,9 @@ pub fn reconcile_role(existing: &Value, expected: &Value) -> Option<Value> {
 /// The action that reconciles an existing binding.
 #[derive(Debug, PartialEq)]
 pub enum BindingPlan {
-    /// It is as it must be, or must not be touched.
+    /// It is up to date, or must not be modified.
     Keep,
-    /// Store this.
+    /// Update it to this object.
     Update(Value),
     /// It refers to another role, which cannot be changed: delete it and create the expected one.
     Recreate,
@@ -373,7 +373,7 @@ pub fn reconcile_binding(existing: &Value, expected: &Value) -> BindingPlan {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rbac::{Answer, RbacIndex, Request};
+    use crate::rbac::{RbacDecision, RbacIndex, Request};
     use isopod_api::identity::UserInfo;
 
     fn find<'a>(list: &'a [Value], name: &str) -> &'a Value {
@@ -415,7 +415,7 @@ mod tests {
         }
         let can = |user: UserInfo, verb, group, resource| {
             let request = Request { verb, group, resource, is_resource: true, ..Request::default() };
-            matches!(index.authorize(&user, &request), Answer::Allowed(_))
+            matches!(index.authorize(&user, &request), RbacDecision::Allowed(_))
         };
         let named = |name: &str| UserInfo { name: name.into(), ..Default::default() };
         assert!(can(UserInfo::authenticated("root", &["system:masters"]), "delete", "apps", "deployments"));
@@ -427,12 +427,13 @@ mod tests {
         assert!(!can(UserInfo::anonymous(), "get", "", "pods"));
         let open = |path| {
             let request = Request { verb: "get", path, ..Request::default() };
-            matches!(index.authorize(&UserInfo::anonymous(), &request), Answer::Allowed(_))
+            matches!(index.authorize(&UserInfo::anonymous(), &request), RbacDecision::Allowed(_))
         };
         assert!(open("/healthz") && open("/version") && !open("/metrics") && !open("/api"));
     }
 
-    /// Facts of upstream's policy that are easy to lose: role, verb, group, resource, whether the role grants it.
+    /// Permissions of upstream's policy that are easy to get wrong: role, verb, group, resource, and whether it is
+    /// granted.
     #[test]
     fn roles_grant_what_upstreams_do() {
         for (role, verb, group, resource, granted) in [

@@ -46,10 +46,10 @@ fn details(missing: &[Rule], unresolved: &[String]) -> String {
     details
 }
 
-/// Refuses a grant of `wanted` by a user who holds `held`; `unresolved` are roles that could not be found.
+/// Checks that a user who holds `held` may grant `wanted`. `unresolved` are errors for roles that were not found.
 ///
 /// # Errors
-/// With upstream's message, naming what the user does not hold.
+/// The permissions that the user does not hold.
 pub fn confirm(
     user: &UserInfo,
     held: &[Rule],
@@ -126,7 +126,7 @@ fn covers_resource(held: &[String], wanted: &str) -> bool {
     held.iter().any(|held| held == "*" || held == wanted || any_parent.as_ref() == Some(held))
 }
 
-/// Joins single permissions that differ in the verb alone.
+/// Merges single permissions that differ only in the verb.
 fn compact(singles: Vec<Rule>) -> Vec<Rule> {
     let mut joined: Vec<Rule> = Vec::new();
     for single in singles {

@@ -11,10 +11,10 @@ use super::rule::{Request, Rule};
 
 /// An authorization decision.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Answer {
-    /// Permitted; says by which binding.
+pub enum RbacDecision {
+    /// Allowed, with a reason that names the binding.
     Allowed(String),
-    /// No rule permits it; names roles that bindings refer to and that are not there.
+    /// No rule allows it. Lists the missing roles that bindings reference.
     NoRule(Vec<String>),
 }
 
@@ -133,7 +133,7 @@ impl RbacIndex {
     }
 
     /// Authorizes a request by `user`.
-    pub fn authorize(&self, user: &UserInfo, request: &Request<'_>) -> Answer {
+    pub fn authorize(&self, user: &UserInfo, request: &Request<'_>) -> RbacDecision {
         let subjects = subjects_of(user);
         let mut missing = Vec::new();
         for (name, binding, subject) in self.cluster_bindings.of(&subjects) {
@@ -142,7 +142,7 @@ impl RbacIndex {
                 Ok(rules) if rules.iter().any(|rule| rule.allows(request)) => {
                     let role = describe_role(&binding.role, "");
                     let subject = describe_subject(subject);
-                    return Answer::Allowed(format!(
+                    return RbacDecision::Allowed(format!(
                         "RBAC: allowed by ClusterRoleBinding {name:?} of {role} to {subject}"
                     ));
                 }
@@ -151,23 +151,23 @@ impl RbacIndex {
         }
         let Some(bindings) = self.bindings.get(request.namespace).filter(|_| !request.namespace.is_empty())
         else {
-            return Answer::NoRule(missing);
+            return RbacDecision::NoRule(missing);
         };
         for (name, binding, subject) in bindings.of(&subjects) {
             match self.rules(request.namespace, &binding.role) {
                 Err(error) => missing.push(error.to_string()),
-                // Paths are granted for the whole cluster or not at all.
+                // Non-resource URLs can be granted only cluster-wide.
                 Ok(rules) if request.is_resource && rules.iter().any(|rule| rule.allows(request)) => {
                     let role = describe_role(&binding.role, request.namespace);
                     let (namespace, subject) = (request.namespace, describe_subject(subject));
-                    return Answer::Allowed(format!(
+                    return RbacDecision::Allowed(format!(
                         "RBAC: allowed by RoleBinding \"{name}/{namespace}\" of {role} to {subject}"
                     ));
                 }
                 Ok(_) => {}
             }
         }
-        Answer::NoRule(missing)
+        RbacDecision::NoRule(missing)
     }
 
     /// All rules that apply to `user` in `namespace` (only cluster-wide rules if it is empty), and the role references
@@ -191,7 +191,7 @@ impl RbacIndex {
     /// The rules of a role that a binding in `namespace` refers to.
     ///
     /// # Errors
-    /// When there is no such role; the text is upstream's.
+    /// If the role does not exist, or its kind is unsupported.
     pub fn rules_of_ref(&self, namespace: &str, kind: &str, name: &str) -> Result<Vec<Rule>, RoleRefError> {
         let role = match kind {
             "ClusterRole" => RoleRef::ClusterRole(name.to_owned()),
@@ -316,8 +316,8 @@ mod tests {
         let request =
             Request { verb, resource: "pods", name: "p", namespace, is_resource: true, ..Request::default() };
         match index.authorize(&user, &request) {
-            Answer::Allowed(reason) => reason,
-            Answer::NoRule(missing) => format!("no {}", missing.join(", ")),
+            RbacDecision::Allowed(reason) => reason,
+            RbacDecision::NoRule(missing) => format!("no {}", missing.join(", ")),
         }
     }
 
@@ -348,7 +348,7 @@ mod tests {
     fn paths_are_not_granted_by_role_bindings() {
         let index = index();
         let request = Request { verb: "get", path: "/metrics", ..Request::default() };
-        let allowed = |user: &UserInfo| matches!(index.authorize(user, &request), Answer::Allowed(_));
+        let allowed = |user: &UserInfo| matches!(index.authorize(user, &request), RbacDecision::Allowed(_));
         assert!(allowed(&UserInfo { groups: vec!["ops".into()], ..Default::default() }));
         assert!(!allowed(&UserInfo { name: "jane".into(), ..Default::default() }));
     }

@@ -38,9 +38,9 @@ struct Source {
 #[derive(Debug, Default)]
 pub struct NodeGraph {
     pods: HashMap<(String, String), Source>,
-    /// How many pods of a node lead to a target.
+    /// The number of pods on each node that reference a target.
     reachable: HashMap<Key, HashMap<String, u32>>,
-    /// Claim and secrets behind a volume.
+    /// The PVC and Secrets of each volume.
     volumes: HashMap<String, (Key, Vec<Key>)>,
     /// Volumes bound to a claim.
     bound: HashMap<Key, BTreeSet<String>>,
@@ -66,7 +66,7 @@ impl NodeGraph {
         if node.is_empty() {
             return;
         }
-        // The kubelet itself makes mirror pods, so what they refer to proves nothing.
+        // The kubelet creates mirror pods itself, so their references grant nothing.
         let targets: Vec<Key> =
             if is_mirror(pod) { Vec::new() } else { pod_targets(namespace, pod).into_iter().collect() };
         for target in &targets {
@@ -325,7 +325,7 @@ fn related(graph: &NodeGraph, node: &str, target: Target, request: &Request<'_>)
     }
 }
 
-/// Secrets and config maps: also by list and watch, of one name.
+/// Secrets and ConfigMaps can also be listed and watched, by name.
 fn read_related(
     graph: &NodeGraph,
     node: &str,
@@ -392,7 +392,7 @@ fn lease(node: &str, request: &Request<'_>) -> Result<(), NodeDenial> {
             "can only access leases in the \"kube-node-lease\" system namespace",
         ));
     }
-    // The name of a lease to be created is in the object, where NodeRestriction looks at it.
+    // On create, the name is in the object, where NodeRestriction checks it.
     if request.verb != "create" && request.name != node {
         return Err(NodeDenial::Restricted(
             "can only access node lease with the same name as the requesting node",
@@ -416,8 +416,8 @@ fn csi_node(node: &str, request: &Request<'_>) -> Result<(), NodeDenial> {
     Ok(())
 }
 
-/// The slices of devices of a node, all at once by the field selector for it: the kubelet sweeps them when a driver is
-/// gone. Drivers publish under identities of their own.
+/// A kubelet may list, watch and delete its ResourceSlices by field selector, to clean up after a driver is gone.
+/// Drivers publish under their own identities.
 fn resource_slice(rules: &[Rule], node: &str, request: &Request<'_>) -> Result<(), NodeDenial> {
     if !request.subresource.is_empty() {
         return Err(NodeDenial::Restricted("cannot authorize ResourceSlice subresources"));
@@ -431,7 +431,7 @@ fn resource_slice(rules: &[Rule], node: &str, request: &Request<'_>) -> Result<(
     }
 }
 
-/// Whether the field selector keeps to objects of the node.
+/// Whether the field selector is limited to this node's objects.
 fn selects_own(node: &str, request: &Request<'_>) -> bool {
     request.field_selector.split(',').any(|requirement| {
         let requirement = requirement.strip_prefix("spec.nodeName=");
@@ -443,7 +443,7 @@ fn own_node(node: &str, request: &Request<'_>) -> Result<(), NodeDenial> {
     let other_node =
         |action| NodeDenial::OtherNode { node: node.to_owned(), action, name: request.name.to_owned() };
     match (request.verb, request.subresource) {
-        // NodeRestriction looks at the name in the object.
+        // NodeRestriction checks the name in the object.
         ("create", "") => Ok(()),
         ("get" | "list" | "watch", "") if request.name == node => Ok(()),
         ("get" | "list" | "watch", "") => Err(other_node("read")),
@@ -453,8 +453,8 @@ fn own_node(node: &str, request: &Request<'_>) -> Result<(), NodeDenial> {
     }
 }
 
-/// A kubelet reads the pods bound to its node: one by name, or all by the field selector for it. Which pods it
-/// may write is for NodeRestriction.
+/// A kubelet may read the pods bound to its node, by name or by field selector. NodeRestriction limits which pods it
+/// may write.
 fn pod(graph: &NodeGraph, rules: &[Rule], node: &str, request: &Request<'_>) -> Result<(), NodeDenial> {
     match (request.verb, request.subresource) {
         ("get", _) => {

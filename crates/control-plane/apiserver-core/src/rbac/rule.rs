@@ -10,7 +10,7 @@ pub struct Request<'a> {
     pub verb: &'a str,
     /// API group of a resource request.
     pub group: &'a str,
-    /// Plural resource; empty for a request that is not about a resource.
+    /// Plural resource; empty for a non-resource request.
     pub resource: &'a str,
     /// Subresource or empty.
     pub subresource: &'a str,
@@ -18,9 +18,9 @@ pub struct Request<'a> {
     pub namespace: &'a str,
     /// Object name or empty.
     pub name: &'a str,
-    /// Path of a request that is not about a resource.
+    /// The path of a non-resource request.
     pub path: &'a str,
-    /// Whether it is about a resource.
+    /// Whether this is a resource request.
     pub is_resource: bool,
     /// Field selector of a list or watch, as sent.
     pub field_selector: &'a str,
@@ -134,7 +134,7 @@ mod tests {
             (rule("*", "*", "*", "", ""), on("frobnicate", "example.com", "things", ""), true),
             (rule("get", "core", "secrets", "a b", ""), on("get", "", "secrets", "b"), true),
             (rule("get", "core", "secrets", "a b", ""), on("get", "", "secrets", "c"), false),
-            // A limit to names never covers a list without a name.
+            // A rule with resource names never covers a list without a name.
             (rule("list", "core", "secrets", "a", ""), on("list", "", "secrets", ""), false),
             (rule("get", "core", "pods", "", "/api"), on("get", "", "services", ""), false),
         ];

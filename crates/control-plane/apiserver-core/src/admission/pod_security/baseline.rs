@@ -8,7 +8,7 @@ use super::super::value::{has, items, list, text};
 use super::evaluate::{Check, Violation};
 use super::subject::{Setters, Subject, plural, quoted, these, uses, violation};
 
-/// In order of upstream's names for them.
+/// Sorted by upstream's check names.
 pub(super) static CHECKS: &[Check] = &[
     Check { since: 0, replaced_since: None, run: app_armor_profile },
     Check { since: 0, replaced_since: Some(22), run: capabilities },
@@ -87,7 +87,7 @@ fn capabilities(subject: &Subject<'_>) -> Option<Violation> {
     })
 }
 
-/// Containers that add capabilities other than those, and which.
+/// The containers that add capabilities beyond the allowed ones, and those capabilities.
 pub(super) fn added_capabilities(subject: &Subject<'_>, allowed: &[&str]) -> (Vec<String>, BTreeSet<String>) {
     let others = |container: &Value| -> Vec<String> {
         let added = list(container, "/securityContext/capabilities/add").iter().filter_map(Value::as_str);
@@ -161,7 +161,7 @@ fn proc_mount(subject: &Subject<'_>) -> Option<Violation> {
     if subject.has_user_namespace() { None } else { masked_proc(subject) }
 }
 
-/// The restricted level asks for it in user namespaces too.
+/// The restricted level requires the default `procMount` in user namespaces too.
 pub(super) fn masked_proc(subject: &Subject<'_>) -> Option<Violation> {
     let other = |container: &Value| {
         let mount = text(container, "/securityContext/procMount");
@@ -255,7 +255,7 @@ fn seccomp_profile(subject: &Subject<'_>) -> Option<Violation> {
     })
 }
 
-/// Kernel parameters that concern the pod alone, with the version that allows them.
+/// The safe sysctls, each with the minor version that first allows it.
 const SYSCTLS: &[(&str, u32)] = &[
     ("kernel.shm_rmid_forced", 0),
     ("net.ipv4.ip_local_port_range", 0),

@@ -26,16 +26,16 @@ impl fmt::Display for Violation {
     }
 }
 
-/// A check: looks at a pod under the rules of a minor version.
+/// A check of a pod under the rules of a minor version.
 pub(super) struct Check {
     /// The first minor version that has it.
     pub(super) since: u32,
-    /// The restricted check (by its first version) that takes its place at that level.
+    /// The first minor version in which a restricted check replaces this one at that level.
     pub(super) replaced_since: Option<u32>,
     pub(super) run: fn(&Subject<'_>) -> Option<Violation>,
 }
 
-/// What the pod, or pod template, violates; baseline checks first, each level's in order of name.
+/// The violations of a pod or pod template: baseline checks first, each level sorted by name.
 pub fn evaluate(policy: LevelVersion, pod: &Value) -> Vec<Violation> {
     if policy.level == Level::Privileged {
         return Vec::new();

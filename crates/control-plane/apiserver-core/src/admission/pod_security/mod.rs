@@ -23,10 +23,10 @@ use super::{Operation, Plugin, Query, Request, View};
 
 /// The version of the checks that `latest` means.
 pub const LATEST_MINOR: u32 = 36;
-/// Annotations of the audit log: the level that was enforced, and what the audited one would refuse.
+/// Audit annotations: the enforced level, and the violations of the audit level.
 const ENFORCED: &str = "pod-security.kubernetes.io/enforce-policy";
 const VIOLATED: &str = "pod-security.kubernetes.io/audit-violations";
-/// Existing pods that are looked at when a namespace's level rises.
+/// Maximum number of existing pods that are checked when a namespace's level is raised.
 const PODS_CHECKED_MAX: usize = 3000;
 
 pub(super) static PLUGIN: Plugin =
@@ -35,11 +35,11 @@ pub(super) static PLUGIN: Plugin =
 /// A Pod Security Standards level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
-    /// Everything.
+    /// Unrestricted.
     Privileged,
-    /// Nothing that is known to lead out of the container.
+    /// Prevents known privilege escalations.
     Baseline,
-    /// Only what good practice allows.
+    /// Enforces pod hardening best practices.
     Restricted,
 }
 
@@ -106,7 +106,7 @@ impl Policy {
                 });
             }
         }
-        // Whoever enforces without saying what to warn of is warned of the same, in pod templates.
+        // Without a `warn` label, the enforced level is also used for warnings about pod templates.
         let says = |mode: &str| labels[format!("pod-security.kubernetes.io/{mode}")].as_str();
         let enforced = says("enforce").and_then(parse_level).is_some_and(|level| level > policy.warn.level);
         if enforced && says("warn").is_none() {
@@ -139,7 +139,7 @@ fn parse_version(text: &str) -> Option<Option<u32>> {
     plain.then(|| minor.parse().ok()).flatten().map(Some)
 }
 
-/// Where the pod template stands in the kinds that have one.
+/// The JSON pointer of the pod template, for kinds that have one.
 fn template_pointer(group: &str, resource: &str) -> Option<&'static str> {
     match (group, resource) {
         ("", "podtemplates") => Some("/template"),
@@ -173,7 +173,7 @@ fn needs(request: &Request<'_>) -> Vec<Query> {
     if rises { vec![Query::list("", "pods", text(request.object, "/metadata/name"))] } else { Vec::new() }
 }
 
-/// Whether pods that are there may violate what the namespace now asks for.
+/// Whether existing pods may violate the namespace's new level.
 fn rises(old: &Value, new: &Value) -> bool {
     let (old, new) = (Policy::of(old).0.enforce, Policy::of(new).0.enforce);
     new != old && new.level != Level::Privileged && !(new.minor == old.minor && new.level <= old.level)
@@ -206,7 +206,7 @@ fn validate(request: &mut Request<'_>, view: &View) -> Result<(), Status> {
     Ok(())
 }
 
-/// What a level has against a pod, or against the template of one; `None` if nothing.
+/// The violation message for a pod or pod template; `None` if it complies.
 fn complaint(request: &Request<'_>, policy: LevelVersion, template: Option<&str>) -> Option<String> {
     let subject = match template {
         None => Some(&*request.object),
@@ -234,7 +234,7 @@ fn describe(violations: &[Violation]) -> String {
     texts.join(", ")
 }
 
-/// Of what may change in a pod, images and ephemeral containers count.
+/// Whether a pod update needs a check: only changes to images and ephemeral containers do.
 fn significant(new: &Value, old: &Value) -> bool {
     let images = |pod: &Value, field: &str| -> Vec<String> {
         list(pod, &format!("/spec/{field}")).iter().map(|c| text(c, "/image").to_owned()).collect()
@@ -262,8 +262,8 @@ fn validate_namespace(request: &mut Request<'_>, view: &View) -> Result<(), Stat
     Ok(())
 }
 
-/// Warnings about pods that are there: one for each set of violations, naming the first pod. Of the pods of one
-/// controller one is looked at before the others.
+/// Warnings about existing pods: one per set of violations, naming the first pod. One pod of each controller is checked
+/// before the others.
 fn existing_pods<'a>(
     namespace: &str,
     policy: LevelVersion,

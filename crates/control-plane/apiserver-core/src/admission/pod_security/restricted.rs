@@ -9,7 +9,7 @@ use super::baseline::{added_capabilities, masked_proc, seccomp_setters, seccomp_
 use super::evaluate::{Check, Violation};
 use super::subject::{Setters, Subject, plural, quoted, these, uses, violation};
 
-/// In order of upstream's names for them.
+/// Sorted by upstream's check names.
 pub(super) static CHECKS: &[Check] = &[
     Check { since: 8, replaced_since: None, run: allow_privilege_escalation },
     Check { since: 22, replaced_since: None, run: capabilities },

@@ -28,7 +28,7 @@ impl<'a> Subject<'a> {
         self.containers().filter(|c| bad(c)).map(|c| text(c, "/name").to_owned()).collect()
     }
 
-    /// From version 1.25 on, checks that mean nothing on Windows leave its pods alone.
+    /// From version 1.25 on, checks that do not apply to Windows skip Windows pods.
     pub(super) fn is_windows(&self) -> bool {
         self.minor >= 25 && text(self.spec, "/os/name") == "windows"
     }
@@ -39,7 +39,7 @@ impl<'a> Subject<'a> {
     }
 }
 
-/// Who sets a bad value: the pod, some containers.
+/// Where a forbidden value is set: on the pod, on containers, or both.
 #[derive(Default)]
 pub(super) struct Setters {
     pub(super) pod: bool,
@@ -48,7 +48,7 @@ pub(super) struct Setters {
 }
 
 impl Setters {
-    /// Looks at a field of the pod's and of every container's security context. `bad` gives the bad value.
+    /// Checks a field in the security context of the pod and of every container. `bad` returns the forbidden value.
     pub(super) fn find(subject: &Subject<'_>, pointer: &str, bad: impl Fn(&Value) -> Option<String>) -> Self {
         let mut setters = Self::default();
         let at =
@@ -97,7 +97,7 @@ pub(super) fn quoted<S: AsRef<str>>(items: impl IntoIterator<Item = S>) -> Strin
     items.join(", ")
 }
 
-/// `noun`, or with an `s` unless there is one.
+/// `noun`, in the plural unless `count` is 1.
 pub(super) fn plural(noun: &str, count: usize) -> String {
     if count == 1 { noun.to_owned() } else { format!("{noun}s") }
 }

@@ -164,7 +164,7 @@ fn versions() {
         pod(&[("/spec/securityContext/runAsUser", json!(0)), ("/spec/hostUsers", json!(false))]);
     assert_ne!(verdict(Level::Restricted, Some(34), &in_user_namespace), "");
     assert_eq!(verdict(Level::Restricted, None, &in_user_namespace), "");
-    // What is masked in /proc may be shown there too, but not at the restricted level.
+    // An unmasked /proc is allowed there too, except at the restricted level.
     let unmasked = pod(&[
         ("/spec/containers/0/securityContext/procMount", json!("Unmasked")),
         ("/spec/hostUsers", json!(false)),

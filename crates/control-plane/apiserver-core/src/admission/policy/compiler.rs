@@ -20,11 +20,11 @@ pub struct Expression {
 /// What the result of an expression is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
-    /// A variable of the policy's own: anything.
+    /// A policy variable, of any type.
     Variable,
     /// A condition or a validation.
-    Truth,
-    /// A `messageExpression`, which may not ask the authorisers.
+    Boolean,
+    /// A `messageExpression`, which may not use `authorizer`.
     Message,
     /// The value of an audit annotation.
     Annotation,
@@ -38,7 +38,7 @@ impl Purpose {
     fn wanted(self) -> Vec<Type> {
         match self {
             Purpose::Variable => Vec::new(),
-            Purpose::Truth => vec![Type::Bool],
+            Purpose::Boolean => vec![Type::Bool],
             Purpose::Message => vec![Type::String],
             Purpose::Annotation => vec![Type::String, Type::Null],
             Purpose::Apply => vec![Type::object("Object", [])],
@@ -119,7 +119,7 @@ impl Compiler {
     }
 }
 
-/// The type under which others see a variable: what is inside objects is not known any more, as upstream has it.
+/// The type of a variable in other expressions. As in upstream, the field types of objects are erased.
 fn shown(of: &Type) -> Type {
     match of {
         Type::List(item) => Type::list(shown(item)),

@@ -5,7 +5,7 @@ use isopod_cel::{Budget, Check, limits};
 
 use super::compiler::{Compiler, Expression, Purpose};
 use super::error::PolicyError;
-use super::scope::{Scope, Seen, Stop, Variable};
+use super::scope::{PolicyInput, Scope, Stop, Variable};
 use super::{Failure, list, text};
 
 /// The conditions of a policy or a webhook, all of which must hold.
@@ -16,7 +16,7 @@ impl Conditions {
     /// The match conditions of a webhook.
     pub fn of_webhook(webhook: &Value) -> Conditions {
         match list(webhook, "matchConditions") {
-            // Most have none, and nothing is to be compiled.
+            // Most webhooks have none, so no compiler is built.
             [] => Conditions::default(),
             _ => Conditions::new(webhook, &Compiler::new(false)),
         }
@@ -32,20 +32,25 @@ impl Conditions {
     ///
     /// # Errors
     /// An authorization check that must be answered first.
-    pub fn admit(&self, seen: Seen<'_>, failure: Failure) -> Result<Result<bool, PolicyError>, Box<Check>> {
+    pub fn admit(
+        &self,
+        seen: PolicyInput<'_>,
+        failure: Failure,
+    ) -> Result<Result<bool, PolicyError>, Box<Check>> {
         self.hold(seen, &[], failure)
     }
 
     pub(super) fn new(spec: &Value, compiler: &Compiler) -> Conditions {
         let conditions = list(spec, "matchConditions");
-        let compile = |condition| compiler.expression(text(condition, "expression"), Purpose::Truth);
+        let compile = |condition| compiler.expression(text(condition, "expression"), Purpose::Boolean);
         Conditions(conditions.iter().map(compile).collect())
     }
 
-    /// Whether they hold. One that fails does not matter if another does not hold; otherwise the failure policy decides.
+    /// Whether all conditions hold. An error is ignored if another condition is false; otherwise the failure policy
+    /// decides.
     pub(super) fn hold(
         &self,
-        seen: Seen<'_>,
+        seen: PolicyInput<'_>,
         variables: &[Variable],
         failure: Failure,
     ) -> Result<Result<bool, PolicyError>, Box<Check>> {
@@ -53,7 +58,7 @@ impl Conditions {
             return Ok(Ok(true));
         }
         // As upstream, conditions do not see the namespace.
-        let seen = Seen { namespace: &Value::Null, ..seen };
+        let seen = PolicyInput { namespace: &Value::Null, ..seen };
         let scope = Scope::new(seen, variables);
         let mut budget = Budget::new(limits::MATCH_CONDITIONS);
         let mut faults: Vec<PolicyError> = Vec::new();
@@ -63,7 +68,7 @@ impl Conditions {
                 Ok(Ok(_)) => {}
                 Ok(Err(fault)) if faults.contains(&fault) => {}
                 Ok(Err(fault)) => faults.push(fault),
-                Err(Stop::Asks(check)) => return Err(check),
+                Err(Stop::NeedsAuthorization(check)) => return Err(check),
                 Err(Stop::OverBudget) => {
                     faults = vec![PolicyError::OverBudget];
                     break;

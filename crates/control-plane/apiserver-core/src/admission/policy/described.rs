@@ -8,7 +8,7 @@ use isopod_cel::{Members, Type, escape};
 use super::text;
 use super::typecheck::MatchedKind;
 
-/// How many references may lead to each other.
+/// Maximum length of a chain of `$ref`s.
 const REFERENCES_MAX: usize = 8;
 
 /// The kind whose objects a resource holds.
@@ -33,15 +33,15 @@ pub fn of_kind(document: &Arc<Value>, group: &str, version: &str, kind: &str) ->
     made(document, below("/components/schemas", name), kind.to_owned())
 }
 
-/// An object of which a schema in the document tells.
+/// The fields of an object type, from a schema in the OpenAPI document.
 #[derive(Debug)]
-struct Described {
+struct SchemaMembers {
     document: Arc<Value>,
     at: String,
     name: String,
 }
 
-impl Members for Described {
+impl Members for SchemaMembers {
     fn member(&self, name: &str) -> Option<Type> {
         let properties = self.document.pointer(&self.at)?.get("properties")?.as_object()?;
         let field = properties.keys().find(|field| escape(field).is_some_and(|escaped| escaped == name))?;
@@ -55,7 +55,7 @@ fn below(at: &str, name: &str) -> String {
     format!("{at}/{}", name.replace('~', "~0").replace('/', "~1"))
 }
 
-/// The type of what a schema describes; `None` if expressions cannot look at it.
+/// The CEL type of a schema; `None` if expressions cannot access such values.
 fn made(document: &Arc<Value>, mut at: String, name: String) -> Option<Type> {
     for _ in 0..REFERENCES_MAX {
         let schema = document.pointer(&at)?;
@@ -82,7 +82,7 @@ fn made(document: &Arc<Value>, mut at: String, name: String) -> Option<Type> {
             Type::map(Type::String, made(document, at + "/additionalProperties", name + ".@elem")?)
         }
         ("object", _) => {
-            let of = Described { document: Arc::clone(document), at, name };
+            let of = SchemaMembers { document: Arc::clone(document), at, name };
             Type::Object(of.name.as_str().into(), Arc::new(of))
         }
         _ => return None,

@@ -16,9 +16,9 @@ mod verdict;
 pub use compiler::{Compiler, Expression, Purpose};
 pub use conditions::Conditions;
 pub use error::PolicyError;
-pub use mutating::{MutatingPolicy, Unmade};
-pub use scope::{Answers, Seen};
-pub use validating::{Denial, Judgement, ValidatingPolicy};
+pub use mutating::{MutatingPolicy, MutationAbort};
+pub use scope::{AuthorizationDecisions, PolicyInput};
+pub use validating::{Denial, ValidatingPolicy, ValidationResult};
 pub use verdict::{Actions, Refusals, Verdict};
 
 use isopod_api::Value;
@@ -26,9 +26,9 @@ use isopod_api::Value;
 /// `failurePolicy`: what happens to a request when a policy cannot be evaluated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Failure {
-    /// It is refused.
+    /// The request is rejected.
     Fail,
-    /// It passes.
+    /// The request is admitted.
     Ignore,
 }
 

@@ -10,7 +10,7 @@ use isopod_cel::{Budget, Check, limits};
 use super::compiler::{Compiler, Expression, Purpose};
 use super::conditions::Conditions;
 use super::error::PolicyError;
-use super::scope::{Scope, Seen, Stop, Variable};
+use super::scope::{PolicyInput, Scope, Stop, Variable};
 use super::{Failure, list, text, variables};
 use crate::managedfields::overlay;
 
@@ -34,10 +34,10 @@ enum Mutation {
 
 /// Why a mutation produced no object.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Unmade {
-    /// The authorisers must be asked first.
-    Asks(Box<Check>),
-    /// The request is refused, whatever the failure policy.
+pub enum MutationAbort {
+    /// This authorization check must be answered first.
+    NeedsAuthorization(Box<Check>),
+    /// The request is rejected, regardless of the failure policy.
     Refused(Status),
 }
 
@@ -68,7 +68,7 @@ impl MutatingPolicy {
     ///
     /// # Errors
     /// An authorization check that must be answered first.
-    pub fn wants(&self, seen: Seen<'_>) -> Result<Result<bool, PolicyError>, Box<Check>> {
+    pub fn wants(&self, seen: PolicyInput<'_>) -> Result<Result<bool, PolicyError>, Box<Check>> {
         self.conditions.hold(seen, &self.variables, self.failure)
     }
 
@@ -86,13 +86,13 @@ impl MutatingPolicy {
     /// policy. `schema` is that of the object's kind.
     ///
     /// # Errors
-    /// See [`Unmade`].
+    /// See [`MutationAbort`].
     pub fn mutate(
         &self,
         at: usize,
-        seen: Seen<'_>,
+        seen: PolicyInput<'_>,
         schema: &Schema,
-    ) -> Result<Result<Value, PolicyError>, Unmade> {
+    ) -> Result<Result<Value, PolicyError>, MutationAbort> {
         let mutation = &self.mutations[at];
         let (Mutation::Apply(expression) | Mutation::JsonPatch(expression)) = mutation;
         if let Err(error) = &expression.program {
@@ -103,9 +103,9 @@ impl MutatingPolicy {
             Ok(Ok(value)) => value,
             Ok(Err(fault)) => return Ok(Err(fault)),
             Err(Stop::OverBudget) => return Ok(Err(PolicyError::OverBudget)),
-            Err(Stop::Asks(check)) => return Err(Unmade::Asks(check)),
+            Err(Stop::NeedsAuthorization(check)) => return Err(MutationAbort::NeedsAuthorization(check)),
         };
-        // Before the names are checked, since it fails for what is too large to walk through.
+        // Runs before the type names are checked, because it rejects values that are too large to traverse.
         let Some(patch) = value.to_json() else {
             return Ok(Err(PolicyError::NotJson));
         };
@@ -125,17 +125,17 @@ impl MutatingPolicy {
 fn patched(object: &Value, operations: &Value) -> Result<Value, PolicyError> {
     let mut object = object.clone();
     match json_patch(&mut object, operations) {
-        // A test among the operations says whether the others are wanted.
+        // A failed `test` operation skips the patch, and is not an error.
         Ok(()) | Err(PatchError::TestFailed(_)) => Ok(object),
         Err(error) => Err(PolicyError::JsonPatch(error)),
     }
 }
 
-/// As upstream, an object with fields that its kind does not have is a fault that no failure policy hides.
-fn canonical(object: Value, schema: &Schema) -> Result<Value, Unmade> {
+/// As in upstream, unknown fields in the result are an error regardless of the failure policy.
+fn canonical(object: Value, schema: &Schema) -> Result<Value, MutationAbort> {
     let names = ["apiVersion", "kind"].map(|key| (key, object.get(key).cloned()));
     let decoded = normalize(object, schema, FieldValidation::Strict);
-    let mut object = decoded.map_err(|error| Unmade::Refused(Status::internal(error)))?.value;
+    let mut object = decoded.map_err(|error| MutationAbort::Refused(Status::internal(error)))?.value;
     for (key, value) in names {
         if let (Some(map), Some(value)) = (object.as_object_mut(), value) {
             map.insert(key, value);

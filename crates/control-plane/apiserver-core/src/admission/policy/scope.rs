@@ -7,17 +7,19 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::HashMap;
 
 use isopod_api::Value;
-use isopod_cel::{Asked, Budget, Check, Decision, EvaluationError, Fields, Value as Cel, Variables, limits};
+use isopod_cel::{
+    Budget, Check, CheckTarget, Decision, EvaluationError, Fields, Value as Cel, Variables, limits,
+};
 
 use super::compiler::Expression;
 use super::error::PolicyError;
 
 /// Decisions for the authorization checks that expressions have made so far.
-pub type Answers = HashMap<Check, Decision>;
+pub type AuthorizationDecisions = HashMap<Check, Decision>;
 
 /// A request as expressions see it.
 #[derive(Debug, Clone, Copy)]
-pub struct Seen<'a> {
+pub struct PolicyInput<'a> {
     /// `object`, in the version that the policy matched; null for a delete.
     pub object: &'a Value,
     /// `oldObject`; null for a create.
@@ -28,25 +30,25 @@ pub struct Seen<'a> {
     pub namespace: &'a Value,
     /// `params`; null if there are none.
     pub params: &'a Value,
-    /// What `authorizer.requestResource` asks about.
-    pub resource: &'a Asked,
+    /// The target of `authorizer.requestResource`.
+    pub resource: &'a CheckTarget,
     /// The authorization decisions obtained so far.
-    pub answers: &'a Answers,
+    pub answers: &'a AuthorizationDecisions,
 }
 
-/// Why a policy cannot be evaluated to its end.
+/// Why the evaluation of a policy stopped early.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Stop {
-    /// Its expressions cost more than they may.
+    /// The cost budget is exhausted.
     OverBudget,
-    /// The authorisers are to be asked first.
-    Asks(Box<Check>),
+    /// This authorization check must be answered first.
+    NeedsAuthorization(Box<Check>),
 }
 
-/// How high the expressions may be together that are evaluated within each other, as variables that name variables are:
-/// a thread's stack bears that even without the optimiser.
+/// Maximum total tree height of nested evaluations, as when variables reference variables. It fits a thread's stack
+/// even in unoptimized builds.
 const HEIGHT_MAX: u32 = 600;
-/// What evaluating one within another takes besides, in the same measure.
+/// The overhead of one nested evaluation, in the same unit.
 const HEIGHT_OF_CALL: u32 = 5;
 
 /// A variable of a policy.
@@ -58,26 +60,26 @@ pub(super) struct Variable {
 
 /// The variables of a policy for one request.
 pub(super) struct Scope<'s> {
-    seen: Seen<'s>,
+    seen: PolicyInput<'s>,
     variables: &'s [Variable],
     values: Vec<OnceCell<Result<Cel<'s>, PolicyError>>>,
-    /// The scope itself: what a variable refers to lives as long as the scope does.
+    /// A reference to the scope itself, so that a variable's value can borrow for as long as the scope lives.
     whole: Cell<Option<&'s Scope<'s>>>,
-    /// What variables may cost, and what they have cost since somebody last counted.
+    /// The budget of variables, and their cost since it was last charged.
     budget: RefCell<Budget>,
     spent: Cell<u64>,
-    /// How high the expressions are together that are being evaluated.
+    /// The total tree height of the expressions being evaluated.
     height: Cell<u32>,
 }
 
 impl<'s> Scope<'s> {
-    pub(super) fn new(seen: Seen<'s>, variables: &'s [Variable]) -> Scope<'s> {
+    pub(super) fn new(seen: PolicyInput<'s>, variables: &'s [Variable]) -> Scope<'s> {
         let values = variables.iter().map(|_| OnceCell::new()).collect();
         let (whole, spent, height) = Default::default();
         Scope { seen, variables, values, whole, budget: Budget::new(0).into(), spent, height }
     }
 
-    /// Evaluates an expression. One that fails gives upstream's text.
+    /// Evaluates an expression. The inner error is subject to the failure policy.
     pub(super) fn evaluate(
         &'s self,
         expression: &'s Expression,
@@ -92,8 +94,8 @@ impl<'s> Scope<'s> {
         self.budget.replace(budget.within(before));
         self.height.set(u32::from(program.height()));
         let result = program.evaluate(self, budget);
-        if let Err(EvaluationError::Asks(check)) = result {
-            return Err(Stop::Asks(check));
+        if let Err(EvaluationError::NeedsAuthorization(check)) = result {
+            return Err(Stop::NeedsAuthorization(check));
         }
         let is_spent = matches!(result, Err(EvaluationError::OverBudget)) && before <= limits::PER_CALL;
         if is_spent || !budget.spend(self.spent.take()) {
@@ -125,8 +127,8 @@ impl<'s> Scope<'s> {
                 self.height.set(height);
                 let result = program.evaluate(self, &mut budget);
                 self.height.set(around);
-                if let Err(EvaluationError::Asks(check)) = result {
-                    return Err(EvaluationError::Asks(check));
+                if let Err(EvaluationError::NeedsAuthorization(check)) = result {
+                    return Err(EvaluationError::NeedsAuthorization(check));
                 }
                 self.spent.set(self.spent.get() + before - budget.left());
                 result.map_err(|source| PolicyError::VariableEvaluation { name: name.clone(), source })

@@ -10,8 +10,8 @@ use super::{list, text};
 /// Maximum number of kinds that one policy is type-checked against.
 pub const KINDS_MAX: usize = 10;
 
-/// The resources that a policy names one by one, as group, version and plural, in order. Rules with wildcards and
-/// subresources are left out.
+/// The resources that a policy names explicitly, as sorted group, version and plural. Rules with wildcards and
+/// subresources are skipped.
 pub fn resources(policy: &Value) -> Vec<(String, String, String)> {
     let mut found = Vec::new();
     for rule in list(&policy["spec"]["matchConstraints"], "resourceRules") {
@@ -54,7 +54,7 @@ pub fn warnings(policy: &Value, kinds: &[MatchedKind], params: Option<&Type>) ->
         .map(|known| {
             let mut compiler = Compiler::typed(&known.of, params.clone()).with_variables();
             for variable in list(&policy["spec"], "variables") {
-                // What is wrong with a variable shows where it is used.
+                // An error in a variable is reported where the variable is used.
                 drop(compiler.variable(text(variable, "name"), text(variable, "expression")));
             }
             (known, compiler)

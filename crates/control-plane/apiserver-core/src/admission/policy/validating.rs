@@ -8,7 +8,7 @@ use isopod_cel::{Budget, Check, limits};
 use super::compiler::{Compiler, Expression, Purpose};
 use super::conditions::Conditions;
 use super::error::PolicyError;
-use super::scope::{Scope, Seen, Stop, Variable};
+use super::scope::{PolicyInput, Scope, Stop, Variable};
 use super::{Failure, list, text, variables};
 
 /// A compiled policy.
@@ -43,7 +43,7 @@ pub struct Denial {
 
 /// The result of evaluating a policy.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Judgement {
+pub struct ValidationResult {
     /// Validations that failed.
     pub denials: Vec<Denial>,
     /// Audit annotations, by the keys that the policy gives them.
@@ -59,7 +59,7 @@ impl ValidatingPolicy {
         let mut compiler = Compiler::new(!spec["paramKind"].is_null()).with_variables();
         let variables = variables(spec, &mut compiler);
         let validation = |validation: &Value| Validation {
-            expression: compiler.expression(text(validation, "expression"), Purpose::Truth),
+            expression: compiler.expression(text(validation, "expression"), Purpose::Boolean),
             message: text(validation, "message").trim().to_owned(),
             message_expression: Some(text(validation, "messageExpression"))
                 .filter(|source| !source.is_empty())
@@ -86,33 +86,33 @@ impl ValidatingPolicy {
     ///
     /// # Errors
     /// An authorization check that must be answered first.
-    pub fn judge(&self, seen: Seen<'_>) -> Result<Judgement, Box<Check>> {
+    pub fn judge(&self, seen: PolicyInput<'_>) -> Result<ValidationResult, Box<Check>> {
         match self.conditions.hold(seen, &self.variables, self.failure)? {
             Ok(true) => {}
-            Ok(false) => return Ok(Judgement::default()),
+            Ok(false) => return Ok(ValidationResult::default()),
             Err(why) => return Ok(self.failed(&why)),
         }
         let denials = match self.validate(seen) {
             Ok(denials) => denials,
-            Err(Stop::Asks(check)) => return Err(check),
+            Err(Stop::NeedsAuthorization(check)) => return Err(check),
             Err(Stop::OverBudget) => return Ok(self.failed(&PolicyError::OverBudget)),
         };
-        let mut judgement = Judgement { denials, ..Judgement::default() };
+        let mut judgement = ValidationResult { denials, ..ValidationResult::default() };
         match self.annotate(seen, &mut judgement) {
             Ok(()) => Ok(judgement),
-            Err(Stop::Asks(check)) => Err(check),
+            Err(Stop::NeedsAuthorization(check)) => Err(check),
             Err(Stop::OverBudget) => Ok(self.failed(&PolicyError::OverBudget)),
         }
     }
 
-    /// The judgement of a policy that could not be evaluated.
-    fn failed(&self, error: &PolicyError) -> Judgement {
+    /// The result of a policy that could not be evaluated.
+    fn failed(&self, error: &PolicyError) -> ValidationResult {
         let denial = Denial { index: 0, message: error.to_string(), reason: String::new() };
         let denials = if self.failure == Failure::Fail { vec![denial] } else { Vec::new() };
-        Judgement { denials, ..Judgement::default() }
+        ValidationResult { denials, ..ValidationResult::default() }
     }
 
-    fn validate(&self, seen: Seen<'_>) -> Result<Vec<Denial>, Stop> {
+    fn validate(&self, seen: PolicyInput<'_>) -> Result<Vec<Denial>, Stop> {
         let mut budget = Budget::new(limits::PER_OBJECT);
         let scope = Scope::new(seen, &self.variables);
         let mut failed = Vec::new();
@@ -143,7 +143,7 @@ impl ValidatingPolicy {
         Ok(denials)
     }
 
-    fn annotate(&self, seen: Seen<'_>, judgement: &mut Judgement) -> Result<(), Stop> {
+    fn annotate(&self, seen: PolicyInput<'_>, judgement: &mut ValidationResult) -> Result<(), Stop> {
         let mut budget = Budget::new(limits::PER_OBJECT);
         let scope = Scope::new(seen, &self.variables);
         for (key, expression) in &self.annotations {
@@ -161,7 +161,7 @@ impl ValidatingPolicy {
 }
 
 impl Validation {
-    /// Why the request is refused: the text of the `messageExpression` if it gives a line of reasonable length, else the
+    /// The denial message: the result of `messageExpression` if it is a single line within the length limit, else
     /// `message`, else the expression itself.
     fn message<'s>(&'s self, scope: &'s Scope<'s>, budget: &mut Budget) -> Result<String, Stop> {
         if let Some(expression) = &self.message_expression

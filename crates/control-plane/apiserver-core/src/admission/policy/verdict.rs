@@ -4,15 +4,15 @@ use isopod_api::Value;
 use isopod_api::status::{Cause, Status};
 use serde::Serialize;
 
-use super::validating::{Denial, Judgement};
+use super::validating::{Denial, ValidationResult};
 use super::{Failure, list};
 use crate::admission::Request;
 
 /// Audit annotation that lists validations which failed.
 const FAILURES: &str = "validation.policy.admission.k8s.io/validation_failure";
-/// Most failures that it lists, so that nobody fills the audit log.
+/// Maximum number of failures in the annotation, so that a policy cannot flood the audit log.
 const FAILURES_MAX: usize = 50;
-/// Most bytes of an audit annotation's value.
+/// Maximum size of an audit annotation's value, in bytes.
 const ANNOTATION_BYTES_MAX: usize = 10 * 1024;
 
 /// The actions that a binding takes when a validation fails.
@@ -31,10 +31,10 @@ impl Actions {
     }
 }
 
-/// One validation that failed, as the audit log has it.
+/// A failed validation, as recorded in the audit log.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Failed {
+struct AuditedFailure {
     message: String,
     policy: String,
     binding: String,
@@ -46,13 +46,13 @@ struct Failed {
 #[derive(Default)]
 pub struct Verdict {
     refusal: Option<(String, String)>,
-    failures: Vec<Failed>,
+    failures: Vec<AuditedFailure>,
     warnings: Vec<String>,
     annotations: Vec<(String, Vec<String>)>,
 }
 
 impl Verdict {
-    /// A policy, or its binding, that cannot be used for the request.
+    /// Records a policy or binding that is misconfigured for this request.
     pub fn unusable(&mut self, policy: &str, binding: Option<&str>, failure: Failure, why: &str) {
         if failure == Failure::Fail {
             let what = if binding.is_some() { "binding" } else { "policy" };
@@ -61,7 +61,7 @@ impl Verdict {
     }
 
     /// Adds the result of a policy under one of its bindings.
-    pub fn add(&mut self, policy: &str, binding: &str, actions: &Actions, judgement: Judgement) {
+    pub fn add(&mut self, policy: &str, binding: &str, actions: &Actions, judgement: ValidationResult) {
         for Denial { index, message, reason } in judgement.denials {
             if actions.has("Deny") {
                 self.refuse(policy, Some(binding), &message, &reason);
@@ -72,7 +72,7 @@ impl Verdict {
                 ));
             }
             if actions.has("Audit") {
-                self.failures.push(Failed {
+                self.failures.push(AuditedFailure {
                     message,
                     policy: policy.to_owned(),
                     binding: binding.to_owned(),
@@ -89,14 +89,14 @@ impl Verdict {
         }
     }
 
-    /// The first refusal is the one that the client hears of.
+    /// Only the first denial is reported to the client.
     fn refuse(&mut self, policy: &str, binding: Option<&str>, why: &str, reason: &str) {
         let by = binding.map_or_else(String::new, |binding| format!(" with binding '{binding}'"));
         let text = || format!("ValidatingAdmissionPolicy '{policy}'{by} denied request: {why}");
         self.refusal.get_or_insert_with(|| (text(), reason.to_owned()));
     }
 
-    /// Several bindings may give a key different values, by their parameters.
+    /// Bindings with different parameters may give one key several values.
     fn annotate(&mut self, key: String, mut value: String) {
         let mut end = ANNOTATION_BYTES_MAX.min(value.len());
         while !value.is_char_boundary(end) {
@@ -141,13 +141,13 @@ impl Verdict {
 pub struct Refusals(Vec<(String, &'static str)>);
 
 impl Refusals {
-    /// A policy, or its binding, that cannot be used for the request.
+    /// Records a policy or binding that is misconfigured for this request.
     pub fn unusable(&mut self, policy: &str, binding: Option<&str>, failure: Failure, why: &str) {
         let what = if binding.is_some() { "binding" } else { "policy" };
         self.add(policy, binding, failure, &format!("failed to configure {what}: {why}"), "Forbidden");
     }
 
-    /// A mutation that failed.
+    /// Records a failed mutation.
     pub fn failed(&mut self, policy: &str, binding: &str, failure: Failure, why: &str) {
         self.add(policy, Some(binding), failure, why, "Invalid");
     }

@@ -6,10 +6,10 @@ use isopod_api::field::{Error, ErrorList};
 use isopod_api::{Value, names};
 
 use super::validate::rule_with_operations;
-use crate::kinds::check::{At, check};
+use crate::kinds::check::{Cursor, check};
 use crate::kinds::podspec::label_selector;
 
-/// Operations that have an object which can be changed, or may have.
+/// Operations that may have an object to mutate.
 const MUTABLE: &[&str] = &["*", "CONNECT", "CREATE", "UPDATE"];
 
 /// A ValidatingAdmissionPolicyBinding.
@@ -42,7 +42,7 @@ pub(super) fn mutating(object: &Value) -> ErrorList {
     })
 }
 
-fn common(spec: &At<'_>) {
+fn common(spec: &Cursor<'_>) {
     spec.field("policyName").needs(names::is_dns1123_subdomain);
     let param = spec.field("paramRef");
     if param.is_set() {
@@ -54,7 +54,7 @@ fn common(spec: &At<'_>) {
     }
 }
 
-fn param_ref(param: &At<'_>) {
+fn param_ref(param: &Cursor<'_>) {
     let (name, selector) = (param.field("name"), param.field("selector"));
     let both = !name.is_empty() && selector.is_set();
     name.follows(names::is_path_segment_name);
@@ -75,7 +75,7 @@ fn param_ref(param: &At<'_>) {
 }
 
 /// `MatchResources`, which policies and bindings have.
-pub(super) fn match_resources(resources: &At<'_>) {
+pub(super) fn match_resources(resources: &Cursor<'_>) {
     resources.field("matchPolicy").must_be_one_of(&["Equivalent", "Exact"]);
     for field in ["namespaceSelector", "objectSelector"] {
         let selector = resources.field(field);
@@ -98,7 +98,7 @@ pub(super) fn match_resources(resources: &At<'_>) {
 }
 
 /// Rules of mutating policies name only operations that have an object.
-pub(super) fn mutable(resources: &At<'_>) {
+pub(super) fn mutable(resources: &Cursor<'_>) {
     let rules = resources.field("resourceRules");
     for rule in rules.items() {
         let operations = rule.field("operations");

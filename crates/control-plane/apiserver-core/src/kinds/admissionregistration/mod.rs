@@ -11,7 +11,8 @@ use isopod_api::field::ErrorList;
 use super::Strategy;
 use super::shared::keep_metadata;
 
-/// Faults of a changed object that the stored one does not have: what was taken once can be changed and deleted.
+/// The errors of an updated object that the stored one does not have, so that an object that was once accepted can
+/// still be updated and deleted.
 fn fresh(new: &Value, old: &Value, faults: fn(&Value, Option<&Value>) -> ErrorList) -> ErrorList {
     let mut errors = faults(new, Some(old));
     if !errors.is_empty() {
@@ -83,7 +84,7 @@ mod tests {
     use super::*;
     use isopod_api::json;
 
-    /// The released version stored such policies and looked at none of it.
+    /// Stored policies may never have been validated.
     #[test]
     fn what_is_stored_can_be_changed() {
         let policy = |labels: Value, rule: &str| {

@@ -8,13 +8,13 @@ use isopod_cel::{CompileError, is_identifier};
 
 use super::bindings::{self, match_resources};
 use crate::admission::policy::{Compiler, Purpose};
-use crate::kinds::check::{At, check};
+use crate::kinds::check::{Cursor, check};
 use crate::kinds::shared::at;
 
-/// Most conditions on when a policy applies.
+/// Maximum number of `matchConditions`.
 const MATCH_CONDITIONS_MAX: usize = 64;
 const AUDIT_ANNOTATIONS_MAX: usize = 20;
-/// Most bytes of the expression that gives an audit annotation.
+/// Maximum size of an audit annotation's `valueExpression`, in bytes.
 const VALUE_EXPRESSION_BYTES_MAX: usize = 5 * 1024;
 
 /// A ValidatingAdmissionPolicy; `old` is the one that it replaces.
@@ -69,8 +69,8 @@ pub(super) fn status(object: &Value) -> ErrorList {
     })
 }
 
-/// What policies of both sorts obey.
-fn common(spec: &At<'_>, old: Option<&Value>) -> Compiler {
+/// Validation common to validating and mutating policies.
+fn common(spec: &Cursor<'_>, old: Option<&Value>) -> Compiler {
     spec.field("failurePolicy").must_be_one_of(&["Fail", "Ignore"]);
     let kind = spec.field("paramKind");
     if kind.is_set() {
@@ -87,7 +87,7 @@ fn common(spec: &At<'_>, old: Option<&Value>) -> Compiler {
     }
     let compiler = Compiler::new(kind.is_set());
     let conditions = spec.field("matchConditions");
-    // Conditions that were accepted stay acceptable.
+    // Unchanged match conditions are not validated again.
     let is_same = |field: &str| {
         old.is_some_and(|old| at(old, "spec").and_then(|spec| spec.get(field)) == spec.value().get(field))
     };
@@ -97,7 +97,7 @@ fn common(spec: &At<'_>, old: Option<&Value>) -> Compiler {
     compiler
 }
 
-pub(super) fn match_conditions(conditions: &At<'_>, compiler: &Compiler) {
+pub(super) fn match_conditions(conditions: &Cursor<'_>, compiler: &Compiler) {
     if conditions.len() > MATCH_CONDITIONS_MAX {
         conditions.report(Error::too_many(&conditions.path(), conditions.len(), MATCH_CONDITIONS_MAX));
     }
@@ -106,7 +106,7 @@ pub(super) fn match_conditions(conditions: &At<'_>, compiler: &Compiler) {
         let (expression, name) = (condition.field("expression"), condition.field("name"));
         match expression.str().trim() {
             "" => expression.required(""),
-            source => compiles(&expression, source, compiler.compile(source, Purpose::Truth)),
+            source => compiles(&expression, source, compiler.compile(source, Purpose::Boolean)),
         }
         name.needs(names::is_qualified_name);
         if !name.is_empty() {
@@ -115,15 +115,15 @@ pub(super) fn match_conditions(conditions: &At<'_>, compiler: &Compiler) {
     }
 }
 
-/// Reports why an expression does not compile, showing `source` for it.
-fn compiles<T>(expression: &At<'_>, source: &str, result: Result<T, CompileError>) {
+/// Reports a compile error, with `source` as the invalid value.
+fn compiles<T>(expression: &Cursor<'_>, source: &str, result: Result<T, CompileError>) {
     if let Err(error) = result {
         expression.invalid_as(source, error.to_string());
     }
 }
 
-/// `group/version` of a kind, and its name.
-fn param_kind(kind: &At<'_>) {
+/// Validates `paramKind`.
+fn param_kind(kind: &Cursor<'_>) {
     let (version, name) = (kind.field("apiVersion"), kind.field("kind"));
     if version.needs_text() {
         match version.str().split('/').collect::<Vec<_>>().as_slice() {
@@ -140,7 +140,7 @@ fn param_kind(kind: &At<'_>) {
     }
 }
 
-fn group_version(at: &At<'_>, group: &str, version: &str) {
+fn group_version(at: &Cursor<'_>, group: &str, version: &str) {
     let faults = if group.is_empty() { Vec::new() } else { names::is_dns1123_subdomain(group) };
     if !faults.is_empty() {
         at.invalid_as(group, faults.join(","));
@@ -154,7 +154,7 @@ fn group_version(at: &At<'_>, group: &str, version: &str) {
     }
 }
 
-fn variables(spec: &At<'_>, compiler: &mut Compiler) {
+fn variables(spec: &Cursor<'_>, compiler: &mut Compiler) {
     for variable in spec.field("variables").items() {
         let (name, expression) = (variable.field("name"), variable.field("expression"));
         if name.str().trim().is_empty() {
@@ -170,12 +170,12 @@ fn variables(spec: &At<'_>, compiler: &mut Compiler) {
     }
 }
 
-fn validation(validation: &At<'_>, compiler: &Compiler) {
+fn validation(validation: &Cursor<'_>, compiler: &Compiler) {
     let expression = validation.field("expression");
     if expression.str().trim().is_empty() {
         expression.required("expression is not specified");
     } else {
-        compiles(&expression, expression.str(), compiler.compile(expression.str(), Purpose::Truth));
+        compiles(&expression, expression.str(), compiler.compile(expression.str(), Purpose::Boolean));
     }
     let by_expression = validation.field("messageExpression");
     match (by_expression.str(), by_expression.str().trim()) {
@@ -193,7 +193,7 @@ fn validation(validation: &At<'_>, compiler: &Compiler) {
     validation.field("reason").one_of(&["Forbidden", "Invalid", "RequestEntityTooLarge"]);
 }
 
-fn audit_annotation(annotation: &At<'_>, policy: &str, compiler: &Compiler) {
+fn audit_annotation(annotation: &Cursor<'_>, policy: &str, compiler: &Compiler) {
     let key = annotation.field("key");
     if policy.is_empty() {
         key.invalid("requires metadata.name be non-empty");
@@ -211,7 +211,7 @@ fn audit_annotation(annotation: &At<'_>, policy: &str, compiler: &Compiler) {
     }
 }
 
-fn mutation(mutation: &At<'_>, compiler: &Compiler) {
+fn mutation(mutation: &Cursor<'_>, compiler: &Compiler) {
     let kind = mutation.field("patchType");
     kind.needs_one_of(&["ApplyConfiguration", "JSONPatch"]);
     let (own, other, purpose) = match kind.str() {
@@ -327,7 +327,7 @@ mod tests {
             let text = format!("undeclared reference to '{unknown}' (in container '')");
             assert!(faults.len() == 1 && faults[0].contains(&text), "{faults:?}");
         }
-        // What was accepted once does not keep other changes from being made.
+        // A stored invalid expression does not block other updates.
         let stale = with(json!({"validations": [{"expression": "true"}],
             "matchConditions": [{"name": "a", "expression": "gone()"}]}));
         assert_eq!(validating(&stale, None).len(), 1);

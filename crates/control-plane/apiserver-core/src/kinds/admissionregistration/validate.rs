@@ -7,13 +7,13 @@ use isopod_api::{Value, names};
 
 use super::policies::match_conditions;
 use crate::admission::policy::Compiler;
-use crate::kinds::check::{At, check};
+use crate::kinds::check::{Cursor, check};
 use crate::kinds::podspec::label_selector;
 
 const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 
-/// The faults of a configuration. Conditions that are as they were in `old` are not compiled again: they stay valid
-/// whatever becomes of the language.
+/// Validates a webhook configuration. Match conditions that are unchanged from `old` are not compiled again, so they
+/// stay valid if the CEL environment changes.
 pub(super) fn webhooks(object: &Value, old: Option<&Value>) -> ErrorList {
     let conditions = |configuration: &Value| -> Vec<Value> {
         let webhooks = configuration["webhooks"].as_array().into_iter().flatten();
@@ -34,7 +34,7 @@ pub(super) fn webhooks(object: &Value, old: Option<&Value>) -> ErrorList {
     })
 }
 
-fn one_webhook(webhook: &At<'_>) {
+fn one_webhook(webhook: &Cursor<'_>) {
     let name = webhook.field("name");
     if name.needs_text() {
         let faults = names::is_dns1123_subdomain(name.str());
@@ -62,7 +62,7 @@ fn one_webhook(webhook: &At<'_>) {
     client(&webhook.field("clientConfig"));
 }
 
-fn review_versions(versions: &At<'_>) {
+fn review_versions(versions: &Cursor<'_>) {
     let known = REVIEW_VERSIONS.join(", ");
     if versions.is_empty() {
         return versions.required(&format!("must specify one of {known}"));
@@ -80,7 +80,7 @@ fn review_versions(versions: &At<'_>) {
     }
 }
 
-fn client(config: &At<'_>) {
+fn client(config: &Cursor<'_>) {
     let (url, service) = (config.field("url"), config.field("service"));
     if url.is_set() == service.is_set() {
         config.required("exactly one of url or service is required");
@@ -97,7 +97,7 @@ fn client(config: &At<'_>) {
     }
 }
 
-fn service_path(path: &At<'_>) {
+fn service_path(path: &Cursor<'_>) {
     let text = path.str();
     if matches!(text, "" | "/") {
         return;
@@ -120,14 +120,14 @@ fn service_path(path: &At<'_>) {
     }
 }
 
-fn https_url(url: &At<'_>) {
+fn https_url(url: &Cursor<'_>) {
     let form = "; desired format: https://host[/path]";
     let (rest, fragment) = url.str().split_once('#').unwrap_or((url.str(), ""));
     let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
     let (scheme, rest) = rest.split_once("://").unwrap_or(("", ""));
     let authority = rest.split('/').next().unwrap_or_default();
     let (user, host) = authority.rsplit_once('@').unwrap_or(("", authority));
-    // As upstream reads URLs, the scheme may have capitals.
+    // As in upstream, the scheme is case-insensitive.
     if !scheme.eq_ignore_ascii_case("https") {
         url.invalid_as(scheme.to_lowercase(), format!("'https' is the only allowed URL scheme{form}"));
     }
@@ -145,8 +145,8 @@ fn https_url(url: &At<'_>) {
     }
 }
 
-/// A list that says something, and nothing beside `*` if it says `*`.
-fn pattern_list(list: &At<'_>, what: &str) {
+/// The list must not be empty, and `*` must be its only item if present.
+fn pattern_list(list: &Cursor<'_>, what: &str) {
     if list.is_empty() {
         list.required("");
     }
@@ -155,7 +155,7 @@ fn pattern_list(list: &At<'_>, what: &str) {
     }
 }
 
-pub(super) fn rule_with_operations(rule: &At<'_>) {
+pub(super) fn rule_with_operations(rule: &Cursor<'_>) {
     let operations = rule.field("operations");
     pattern_list(&operations, "operations");
     operations.items().for_each(|o| o.one_of(&["*", "CONNECT", "CREATE", "DELETE", "UPDATE"]));
@@ -168,8 +168,8 @@ pub(super) fn rule_with_operations(rule: &At<'_>) {
     rule.field("scope").one_of(&["*", "Cluster", "Namespaced"]);
 }
 
-/// Resources with their subresources, none of them covered by another.
-fn resources(resources: &At<'_>) {
+/// No resource or subresource may be covered by a wildcard in the same list.
+fn resources(resources: &Cursor<'_>) {
     if resources.is_empty() {
         resources.required("");
     }

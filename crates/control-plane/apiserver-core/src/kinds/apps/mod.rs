@@ -87,7 +87,7 @@ const fn workload(kind: &'static str) -> Strategy {
     }
 }
 
-/// Where DaemonSets count the changes of their template, for clients that still look there.
+/// The deprecated annotation that counts template changes of a DaemonSet, for clients that still read it.
 const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
 
 fn known_template_generation(object: &Value) -> i64 {

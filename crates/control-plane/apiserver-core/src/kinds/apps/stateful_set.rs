@@ -10,7 +10,7 @@ use isopod_api::{Map, Value, json, names};
 use super::validate::{lasting, not_negative, selected, selector};
 use crate::kinds::Context;
 use crate::kinds::bounds::{amount, at_most_all, int_or_percent};
-use crate::kinds::check::{At, check, check_update};
+use crate::kinds::check::{Cursor, check, check_update};
 use crate::kinds::pod;
 use crate::kinds::podspec::{self, claim_spec};
 use crate::kinds::shared::{int_at, list_at, str_at};
@@ -41,7 +41,7 @@ pub(super) fn update(new: &Value, old: &Value, _: &Context<'_>) -> ErrorList {
     check_update(new, old, |new, old| {
         let (spec, before) = (new.field("spec"), old.field("spec"));
         changeable(&spec, was_valid);
-        let fixed = |spec: &At<'_>| {
+        let fixed = |spec: &Cursor<'_>| {
             let mut map: Map = spec.value().as_object().cloned().unwrap_or_default();
             map.retain(|key, _| !MUTABLE.contains(&key.as_str()));
             map
@@ -52,9 +52,9 @@ pub(super) fn update(new: &Value, old: &Value, _: &Context<'_>) -> ErrorList {
     })
 }
 
-/// What holds for a new set and a changed one. `judge_pods` is false where the stored set would be refused: its
-/// author must be able to change something else.
-fn changeable(spec: &At<'_>, judge_pods: bool) {
+/// Validation common to create and update. `judge_pods` is false if the stored StatefulSet is itself invalid, so that
+/// its other fields can still be updated.
+fn changeable(spec: &Cursor<'_>, judge_pods: bool) {
     let management = spec.field("podManagementPolicy");
     if management.needs_text() && !matches!(management.str(), "OrderedReady" | "Parallel") {
         management.invalid("must be 'OrderedReady' or 'Parallel'");
@@ -78,7 +78,7 @@ fn changeable(spec: &At<'_>, judge_pods: bool) {
     lasting(&template, "StatefulSet");
 }
 
-/// The template as the set's pods get it, with places as they were written.
+/// The template as the StatefulSet's pods receive it, keeping the original field paths.
 fn completed(template: &Value, claims: &[Value]) -> Value {
     let mut template = template.clone();
     let mut volumes = list_at(&template, "spec.volumes").to_vec();
@@ -99,7 +99,7 @@ fn completed(template: &Value, claims: &[Value]) -> Value {
     template
 }
 
-fn strategy(strategy: &At<'_>) {
+fn strategy(strategy: &Cursor<'_>) {
     let (kind, rolling) = (strategy.field("type"), strategy.field("rollingUpdate"));
     match kind.str() {
         "" => strategy.required(""),

@@ -6,7 +6,7 @@ use isopod_api::{Value, names};
 
 use crate::kinds::Context;
 use crate::kinds::bounds::{amount, at_most_all, int_or_percent};
-use crate::kinds::check::{At, check, check_update};
+use crate::kinds::check::{Cursor, check, check_update};
 use crate::kinds::podspec::{self, label_selector};
 use crate::kinds::shared::text_map;
 
@@ -23,7 +23,7 @@ of_spec!(replica_set, replica_set_spec);
 of_spec!(replication_controller, controller_spec);
 of_spec!(daemon_set, daemon_set_spec);
 
-/// Runs a rule over the new `spec`, whose selector stays as it was.
+/// Runs a rule over the new `spec`, and checks that the selector is unchanged.
 macro_rules! of_spec_update {
     ($name:ident, $rule:expr) => {
         pub(super) fn $name(new: &Value, old: &Value, _: &Context<'_>) -> ErrorList {
@@ -44,8 +44,8 @@ pub(super) fn replication_controller_update(new: &Value, _: &Value, context: &Co
 
 const NO_MATCH: &str = "`selector` does not match template `labels`";
 
-/// The template is one of pods that the workload selects and restarts for ever.
-fn template(spec: &At<'_>, selector: Option<LabelSelector>, kind: &str) {
+/// The template must match the selector and have `restartPolicy: Always`.
+fn template(spec: &Cursor<'_>, selector: Option<LabelSelector>, kind: &str) {
     let template = spec.field("template");
     if !template.is_set() {
         return template.required("");
@@ -55,16 +55,16 @@ fn template(spec: &At<'_>, selector: Option<LabelSelector>, kind: &str) {
     lasting(&template, kind);
 }
 
-/// The template's labels are selected.
-pub(super) fn selected(template: &At<'_>, selector: Option<LabelSelector>) {
+/// The template's labels must match the selector.
+pub(super) fn selected(template: &Cursor<'_>, selector: Option<LabelSelector>) {
     let labels = template.field("metadata.labels");
     if selector.is_some_and(|s| !s.is_everything() && !s.matches(&text_map(labels.value()))) {
         labels.invalid(NO_MATCH);
     }
 }
 
-/// The template's pods are restarted for ever.
-pub(super) fn lasting(template: &At<'_>, kind: &str) {
+/// The template's pods must always be restarted.
+pub(super) fn lasting(template: &Cursor<'_>, kind: &str) {
     let policy = template.field("spec.restartPolicy");
     if policy.str() != "Always" && !policy.is_empty() {
         policy.one_of(&["Always"]);
@@ -75,8 +75,8 @@ pub(super) fn lasting(template: &At<'_>, kind: &str) {
     }
 }
 
-/// A selector that is there, is well formed and selects something in particular.
-pub(super) fn selector(spec: &At<'_>, kind: &str) -> Option<LabelSelector> {
+/// The selector must be present, valid and not empty.
+pub(super) fn selector(spec: &Cursor<'_>, kind: &str) -> Option<LabelSelector> {
     let selector = spec.field("selector");
     if !selector.is_set() {
         selector.required("");
@@ -97,19 +97,19 @@ pub(super) fn selector(spec: &At<'_>, kind: &str) -> Option<LabelSelector> {
     }
 }
 
-/// Whether all values of a selector can be those of labels.
-fn has_label_values(selector: &At<'_>) -> bool {
-    let is_value = |value: &At<'_>| names::is_label_value(value.str()).is_empty();
+/// Whether all values of a selector are valid label values.
+fn has_label_values(selector: &Cursor<'_>) -> bool {
+    let is_value = |value: &Cursor<'_>| names::is_label_value(value.str()).is_empty();
     let expressions = selector.field("matchExpressions");
     let mut listed = expressions.items().flat_map(|requirement| requirement.field("values").items());
     selector.field("matchLabels").entries().all(|(_, value)| is_value(&value)) && listed.all(|v| is_value(&v))
 }
 
-pub(super) fn not_negative(spec: &At<'_>, fields: &[&'static str]) {
+pub(super) fn not_negative(spec: &Cursor<'_>, fields: &[&'static str]) {
     fields.iter().for_each(|field| spec.field(field).not_negative());
 }
 
-fn deployment_spec(spec: &At<'_>) {
+fn deployment_spec(spec: &Cursor<'_>) {
     not_negative(spec, &["replicas"]);
     let selector = selector(spec, "deployment");
     template(spec, selector, "ReplicaSet");
@@ -123,7 +123,7 @@ fn deployment_spec(spec: &At<'_>) {
     }
 }
 
-fn deployment_strategy(strategy: &At<'_>) {
+fn deployment_strategy(strategy: &Cursor<'_>) {
     let rolling = strategy.field("rollingUpdate");
     match strategy.field("type").str() {
         "Recreate" if rolling.is_set() => {
@@ -147,13 +147,13 @@ fn deployment_strategy(strategy: &At<'_>) {
     }
 }
 
-fn replica_set_spec(spec: &At<'_>) {
+fn replica_set_spec(spec: &Cursor<'_>) {
     not_negative(spec, &["replicas", "minReadySeconds"]);
     let selector = selector(spec, "deployment");
     template(spec, selector, "ReplicaSet");
 }
 
-fn controller_spec(spec: &At<'_>) {
+fn controller_spec(spec: &Cursor<'_>) {
     not_negative(spec, &["replicas", "minReadySeconds"]);
     let selector = spec.field("selector");
     if selector.is_empty() {
@@ -162,7 +162,7 @@ fn controller_spec(spec: &At<'_>) {
     template(spec, Some(LabelSelector::from_map(&text_map(selector.value()))), "ReplicationController");
 }
 
-fn daemon_set_spec(spec: &At<'_>) {
+fn daemon_set_spec(spec: &Cursor<'_>) {
     let selector = selector(spec, "daemonset");
     template(spec, selector, "DaemonSet");
     not_negative(spec, &["minReadySeconds", "revisionHistoryLimit"]);
@@ -185,7 +185,7 @@ fn daemon_set_spec(spec: &At<'_>) {
     }
 }
 
-/// Counts of a status, each with the counts it cannot exceed.
+/// The counters of a status, each with the counters that it must not exceed.
 type Counts = &'static [(&'static str, &'static [(&'static str, &'static str)])];
 
 const OF_REPLICAS: (&str, &str) = ("replicas", "cannot be greater than status.replicas");

@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use crate::kinds::columns::{Column, int_cell, or_unset};
 use crate::kinds::shared::{at, list_at, str_at};
 
-/// Most metrics shown.
+/// Maximum number of metrics shown.
 const SHOWN_MAX: usize = 2;
 
 pub(super) const AUTOSCALER: &[Column] = &[

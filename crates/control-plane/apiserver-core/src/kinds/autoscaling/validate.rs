@@ -4,12 +4,12 @@ use isopod_api::field::ErrorList;
 use isopod_api::{Value, names};
 
 use crate::kinds::Context;
-use crate::kinds::check::{At, check};
+use crate::kinds::check::{Cursor, check};
 use crate::kinds::podspec::{known_resource, label_selector};
 
-/// Longest look back at former recommendations, in seconds.
+/// Maximum stabilization window, in seconds.
 const STABILIZATION_SECONDS_MAX: i64 = 3600;
-/// Longest period that a policy counts changes over, in seconds.
+/// Maximum period of a scaling policy, in seconds.
 const PERIOD_SECONDS_MAX: i64 = 1800;
 
 /// Types of metrics and the fields that hold them.
@@ -21,15 +21,15 @@ const SOURCES: &[(&str, &str)] = &[
     ("Resource", "resource"),
 ];
 
-/// What references may name that are not checked: those of an object that is there already do no new harm.
+/// References whose `apiVersion` is not validated, because the stored object already has them.
 #[derive(Clone, Copy, Default)]
-struct Accepted {
+struct Grandfathered {
     target: bool,
     described: bool,
 }
 
 pub(super) fn autoscaler(object: &Value, _: &Context<'_>) -> ErrorList {
-    all(object, Accepted::default())
+    all(object, Grandfathered::default())
 }
 
 pub(super) fn autoscaler_update(new: &Value, old: &Value, _: &Context<'_>) -> ErrorList {
@@ -39,10 +39,10 @@ pub(super) fn autoscaler_update(new: &Value, old: &Value, _: &Context<'_>) -> Er
         let version = metric["object"]["describedObject"]["apiVersion"].as_str().unwrap_or_default();
         group_of(version).is_none()
     });
-    all(new, Accepted { target, described })
+    all(new, Grandfathered { target, described })
 }
 
-/// The group of an `apiVersion`, empty for the core's.
+/// The group of an `apiVersion`: empty for the core group, `None` if it is malformed.
 fn group_of(version: &str) -> Option<&str> {
     match version.split_once('/') {
         None => Some(""),
@@ -51,7 +51,7 @@ fn group_of(version: &str) -> Option<&str> {
     }
 }
 
-fn all(object: &Value, accepted: Accepted) -> ErrorList {
+fn all(object: &Value, accepted: Grandfathered) -> ErrorList {
     check(object, |autoscaler| {
         let spec = autoscaler.field("spec");
         let (min, max) = (spec.field("minReplicas"), spec.field("maxReplicas"));
@@ -80,13 +80,13 @@ fn all(object: &Value, accepted: Accepted) -> ErrorList {
     })
 }
 
-fn reference(target: &At<'_>) {
+fn reference(target: &Cursor<'_>) {
     target.field("kind").needs(names::is_path_segment_name);
     target.field("name").needs(names::is_path_segment_name);
 }
 
-/// A core kind can be described, but only one of them has a scale.
-fn api_version(target: &At<'_>, may_be_core: bool) {
+/// Any core kind can be a described object, but only ReplicationController can be a scale target.
+fn api_version(target: &Cursor<'_>, may_be_core: bool) {
     let version = target.field("apiVersion");
     match group_of(version.str()) {
         Some("") if !may_be_core => version.invalid_as(version.str(), "apiVersion must specify API group"),
@@ -95,7 +95,7 @@ fn api_version(target: &At<'_>, may_be_core: bool) {
     }
 }
 
-fn metric(metric: &At<'_>, accepted: Accepted) {
+fn metric(metric: &Cursor<'_>, accepted: Grandfathered) {
     let kind = metric.field("type");
     if kind.is_empty() {
         kind.required("must specify a metric source type");
@@ -113,7 +113,7 @@ fn metric(metric: &At<'_>, accepted: Accepted) {
     }
 }
 
-fn metric_source(source: &At<'_>, kind: &str, accepted: Accepted) {
+fn metric_source(source: &Cursor<'_>, kind: &str, accepted: Grandfathered) {
     let target = source.field("target");
     metric_target(&target);
     let (value, average) = (target.field("value"), target.field("averageValue"));
@@ -148,7 +148,7 @@ fn metric_source(source: &At<'_>, kind: &str, accepted: Accepted) {
                 average.required("must specify a positive target averageValue");
             }
         }
-        // An Object's metric may have both: its value is then what counts.
+        // An Object metric may set both; `value` then wins.
         "Object" => {
             let described = source.field("describedObject");
             reference(&described);
@@ -178,7 +178,7 @@ fn metric_source(source: &At<'_>, kind: &str, accepted: Accepted) {
     label_selector(&source.field("metric.selector"));
 }
 
-fn metric_target(target: &At<'_>) {
+fn metric_target(target: &Cursor<'_>) {
     let kind = target.field("type");
     if kind.is_empty() {
         kind.required("must specify a metric target type");
@@ -196,7 +196,7 @@ fn metric_target(target: &At<'_>) {
     }
 }
 
-fn scaling_rules(rules: &At<'_>) {
+fn scaling_rules(rules: &Cursor<'_>) {
     let window = rules.field("stabilizationWindowSeconds");
     match window.int() {
         Some(w) if w < 0 => window.invalid("must be greater than or equal to zero"),
@@ -300,7 +300,7 @@ mod tests {
             found(&odd),
             [format!("spec.scaleTargetRef.apiVersion: {unexpected}"), format!("{described}: {unexpected}")]
         );
-        // What is stored can be changed otherwise.
+        // Other fields of a stored object can still be updated.
         for object in [core, odd] {
             assert!(autoscaler_update(&object, &object, &Context::TEST).is_empty());
         }

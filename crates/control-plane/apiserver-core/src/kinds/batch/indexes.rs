@@ -18,10 +18,10 @@ pub(super) enum IndexError {
     TooManyParts(String),
 }
 
-/// The intervals of a list of indexes below `completions`.
+/// Parses a list of indexes below `completions` into intervals.
 ///
 /// # Errors
-/// What is wrong, in upstream's words.
+/// See [`IndexError`].
 pub(super) fn parse(list: &str, completions: i64) -> Result<Vec<Interval>, IndexError> {
     let mut intervals: Vec<Interval> = Vec::new();
     for part in list.split(',').filter(|_| !list.is_empty()) {
@@ -52,7 +52,7 @@ fn interval(part: &str, completions: i64) -> Result<Interval, IndexError> {
     }
 }
 
-/// The first index that both lists hold; parts that are malformed are passed over.
+/// The first index in both lists. Malformed intervals are skipped.
 pub(super) fn overlap(one: &str, other: &str, completions: i64) -> Option<i64> {
     let parts = |list: &str| -> Vec<Interval> {
         list.split(',').filter_map(|part| interval(part, completions).ok()).collect()

@@ -42,8 +42,8 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
     },
 ];
 
-/// Gives a job without a manual selector the selector on its own uid, and its pods the labels for it. A job without
-/// labels has those of its pods, which upstream fills in when it reads the job.
+/// Generates the selector and pod labels from the Job's UID, unless `manualSelector` is set. A Job without labels gets
+/// those of its pods, which upstream fills in when it reads the Job.
 fn prepare_job(job: &mut Value, _: &Context<'_>) {
     if at(job, "spec.manualSelector") == Some(&Value::Bool(true)) {
         return;
@@ -61,7 +61,7 @@ fn prepare_job(job: &mut Value, _: &Context<'_>) {
             ("batch.kubernetes.io/controller-uid", &uid),
             ("batch.kubernetes.io/job-name", &name),
         ] {
-            // Labels that the client has set are judged by validation.
+            // Labels that the client set are left to validation.
             labels.get_or_insert_with(key, || value.as_str().into());
         }
     }

@@ -9,7 +9,7 @@ use jiff::Timestamp;
 
 use super::indexes;
 use crate::kinds::Context;
-use crate::kinds::check::{At, check_update};
+use crate::kinds::check::{Cursor, check_update};
 
 pub(super) fn job_status(new: &Value, old: &Value, _: &Context<'_>) -> ErrorList {
     check_update(new, old, |new, old| {
@@ -27,29 +27,29 @@ pub(super) fn job_status(new: &Value, old: &Value, _: &Context<'_>) -> ErrorList
 }
 
 struct Change<'v> {
-    spec: At<'v>,
-    now: At<'v>,
-    was: At<'v>,
+    spec: Cursor<'v>,
+    now: Cursor<'v>,
+    was: Cursor<'v>,
 }
 
-fn has(status: &At<'_>, kind: &str, truth: &str) -> bool {
+fn has(status: &Cursor<'_>, kind: &str, truth: &str) -> bool {
     let mut conditions = status.field("conditions").items();
     conditions.any(|c| c.field("type").str() == kind && c.field("status").str() == truth)
 }
 
-fn is(status: &At<'_>, kind: &str) -> bool {
+fn is(status: &Cursor<'_>, kind: &str) -> bool {
     has(status, kind, "True")
 }
 
-fn is_finished(status: &At<'_>) -> bool {
+fn is_finished(status: &Cursor<'_>) -> bool {
     is(status, "Complete") || is(status, "Failed")
 }
 
-fn count(status: &At<'_>, field: &'static str) -> i64 {
+fn count(status: &Cursor<'_>, field: &'static str) -> i64 {
     status.field(field).int().unwrap_or(0)
 }
 
-fn time(at: &At<'_>) -> Option<Timestamp> {
+fn time(at: &Cursor<'_>) -> Option<Timestamp> {
     at.str().parse().ok()
 }
 
@@ -85,7 +85,7 @@ impl Change<'_> {
         }
     }
 
-    /// What goes together when a job ends.
+    /// Validates the consistency of a finished Job's status.
     fn ends(&self) {
         let [complete, failed, failing, succeeding] =
             ["Complete", "Failed", "FailureTarget", "SuccessCriteriaMet"].map(|kind| is(&self.now, kind));
@@ -130,7 +130,7 @@ impl Change<'_> {
                 self.now.field(field).invalid(detail);
             }
         }
-        // A suspended job with nothing to do ends without a start.
+        // A suspended Job with zero completions finishes without a start time.
         let idle = self.spec.field("suspend").is_true() && self.spec.field("completions").int() == Some(0);
         if (self.turns_finished() || self.touches("startTime"))
             && !self.now.field("startTime").is_set()
@@ -209,7 +209,7 @@ impl Change<'_> {
         {
             self.now.field("ready").invalid("cannot set more ready pods than active");
         }
-        // Indexed jobs that run all at once can be made smaller.
+        // Elastic Indexed Jobs, whose parallelism equals their completions, can be scaled down.
         let elastic = self.spec.field("completionMode").str() == "Indexed"
             && self.spec.field("completions").value() == self.spec.field("parallelism").value();
         for (field, may_shrink) in [("failed", false), ("succeeded", elastic)] {
@@ -311,7 +311,7 @@ mod tests {
             json!({"conditions": conditions(&["SuccessCriteriaMet", "Complete"]), "completionTime": START});
         let nothing = json!({"suspend": true, "completions": 0});
         assert_eq!(faults(nothing, json!({}), empty), Vec::<String>::new());
-        // An old status that breaks a rule can be worked on where it does not.
+        // A stored status that violates one rule can still be updated in other fields.
         let odd = json!({"conditions": conditions(&["Complete"]), "completionTime": START, "active": 1});
         let mut labelled = odd.clone();
         labelled["succeeded"] = json!(1);
@@ -353,7 +353,7 @@ mod tests {
                 "status.failedIndexes: Invalid value: \"1\": cannot set non-null failedIndexes when backoffLimitPerIndex is null",
             ]
         );
-        // An elastic job may forget successes when it shrinks.
+        // Scaling down an elastic Job may lower `succeeded`.
         assert_eq!(faults(indexed, json!({"succeeded": 5}), json!({"succeeded": 3})), Vec::<String>::new());
     }
 }

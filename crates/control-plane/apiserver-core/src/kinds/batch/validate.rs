@@ -9,13 +9,13 @@ use isopod_api::{Value, names};
 use super::{indexes, schedule};
 use crate::kinds::Context;
 use crate::kinds::bounds::domain_prefixed_path;
-use crate::kinds::check::{At, check, check_update};
+use crate::kinds::check::{Cursor, check, check_update};
 use crate::kinds::podspec::{self, label_selector};
 use crate::kinds::shared::{bool_at, text_map};
 
-/// Most pods at once of a job with indexes.
+/// Maximum parallelism of an Indexed Job.
 const INDEXED_PARALLELISM_MAX: i64 = 100_000;
-/// A CronJob's name leaves eleven bytes for the time in the names of its jobs.
+/// A CronJob's name must leave eleven bytes for the timestamp suffix of its Jobs.
 const CRON_NAME_BYTES_MAX: usize = 52;
 
 const UID_LABEL: &str = "batch.kubernetes.io/controller-uid";
@@ -28,8 +28,8 @@ pub(super) fn job(object: &Value, _: &Context<'_>) -> ErrorList {
     })
 }
 
-/// The names of pods of a job with indexes end with the index and must be labels.
-fn indexed_names(job: &At<'_>) {
+/// Pod names of an Indexed Job end with the index and must be DNS labels.
+fn indexed_names(job: &Cursor<'_>) {
     let (name, completions) = (job.field("metadata.name"), job.field("spec.completions").int());
     if job.field("spec.completionMode").str() == "Indexed"
         && let Some(last) = completions.filter(|c| *c > 0)
@@ -41,8 +41,8 @@ fn indexed_names(job: &At<'_>) {
     }
 }
 
-/// Without a manual selector, labels and selector are those that were made from the job's uid.
-fn generated_selector(job: &At<'_>) {
+/// Without `manualSelector`, the labels and selector must be those generated from the Job's UID.
+fn generated_selector(job: &Cursor<'_>) {
     if job.field("spec.manualSelector").is_true() {
         return;
     }
@@ -70,7 +70,7 @@ fn generated_selector(job: &At<'_>) {
     }
 }
 
-fn job_with_selector(spec: &At<'_>) {
+fn job_with_selector(spec: &Cursor<'_>) {
     job_spec(spec);
     let selector = spec.field("selector");
     if !selector.is_set() {
@@ -85,7 +85,7 @@ fn job_with_selector(spec: &At<'_>) {
     }
 }
 
-fn job_spec(spec: &At<'_>) {
+fn job_spec(spec: &Cursor<'_>) {
     for field in [
         "parallelism",
         "completions",
@@ -139,7 +139,7 @@ fn job_spec(spec: &At<'_>) {
     }
 }
 
-fn failure_policy(spec: &At<'_>) {
+fn failure_policy(spec: &Cursor<'_>) {
     let policy = spec.field("podFailurePolicy");
     if !policy.is_set() {
         return;
@@ -171,7 +171,7 @@ fn failure_policy(spec: &At<'_>) {
     }
 }
 
-fn exit_codes(codes: &At<'_>, spec: &At<'_>) {
+fn exit_codes(codes: &Cursor<'_>, spec: &Cursor<'_>) {
     let (operator, values, container) =
         (codes.field("operator"), codes.field("values"), codes.field("containerName"));
     operator.needs_one_of(&["In", "NotIn"]);
@@ -202,7 +202,7 @@ fn exit_codes(codes: &At<'_>, spec: &At<'_>) {
     }
 }
 
-fn success_policy(spec: &At<'_>) {
+fn success_policy(spec: &Cursor<'_>) {
     let policy = spec.field("successPolicy");
     if !policy.is_set() {
         return;
@@ -232,7 +232,7 @@ fn success_policy(spec: &At<'_>) {
     }
 }
 
-fn succeeded_indexes(list: &At<'_>, count: &At<'_>, completions: i64) {
+fn succeeded_indexes(list: &Cursor<'_>, count: &Cursor<'_>, completions: i64) {
     let parsed = indexes::parse(list.str(), completions);
     if let Err(error) = &parsed {
         list.invalid(format!("error parsing succeededIndexes: {error}"));
@@ -264,8 +264,8 @@ pub(super) fn job_update(new: &Value, old: &Value, _: &Context<'_>) -> ErrorList
     errors
 }
 
-/// Jobs with indexes can grow and shrink as long as all their pods run at once.
-fn completions(new: &At<'_>, old: &At<'_>) {
+/// An Indexed Job can change `completions` only if it stays equal to `parallelism`.
+fn completions(new: &Cursor<'_>, old: &Cursor<'_>) {
     let completions = new.field("completions");
     if new.field("completionMode").str() != "Indexed" {
         completions.unchanged(&old.field("completions"));
@@ -277,8 +277,8 @@ fn completions(new: &At<'_>, old: &At<'_>) {
     }
 }
 
-/// The template stays, but for where the pods of a suspended job that never ran may go and what they may use.
-fn template_update(new: &At<'_>, old: &At<'_>) {
+/// The template is immutable, except for the scheduling directives and resources of a suspended Job that never started.
+fn template_update(new: &Cursor<'_>, old: &Cursor<'_>) {
     let (template, before) = (new.field("spec.template"), old.field("spec.template"));
     if template.value() == before.value() {
         return;
@@ -304,7 +304,7 @@ fn template_update(new: &At<'_>, old: &At<'_>) {
     }
 }
 
-/// Of the affinities, the one to nodes may change.
+/// Node affinity is the only mutable affinity.
 fn take_node_affinity(to: &mut Value, from: &Value) {
     let others = |spec: &Value| {
         let affinity = spec.get("affinity").and_then(Value::as_object).cloned().unwrap_or_default();
@@ -333,12 +333,12 @@ pub(super) fn cron_job(object: &Value, _: &Context<'_>) -> ErrorList {
     })
 }
 
-/// Old names that are too long, and time zones in old schedules, are let be.
+/// Names that are too long, and time zones in schedules, are accepted if they are already stored.
 pub(super) fn cron_job_update(new: &Value, old: &Value, _: &Context<'_>) -> ErrorList {
     check_update(new, old, |new, old| cron_spec(&new.field("spec"), Some(&old.field("spec"))))
 }
 
-fn cron_spec(spec: &At<'_>, old: Option<&At<'_>>) {
+fn cron_spec(spec: &Cursor<'_>, old: Option<&Cursor<'_>>) {
     let when = spec.field("schedule");
     if when.needs_text() {
         let zoned = when.str().contains("TZ");
@@ -379,7 +379,7 @@ fn cron_spec(spec: &At<'_>, old: Option<&At<'_>>) {
     }
 }
 
-/// Whether the time zone database has a name, written as it is there.
+/// Whether the time zone database has exactly this name.
 fn is_zone(text: &str) -> bool {
     jiff::tz::TimeZone::get(text).is_ok_and(|zone| zone.iana_name() == Some(text))
 }

@@ -62,7 +62,7 @@ const POD_REQUEST: Strategy = Strategy {
     ..Strategy::DEFAULT
 };
 
-/// Who asks is what authentication says, whatever the request claims.
+/// Sets the requester from the authenticated user, overwriting what the client sent.
 fn record_requester(csr: &mut Value, context: &Context<'_>) {
     let spec = child_mut(csr, "spec");
     spec.insert("username", context.user.into());

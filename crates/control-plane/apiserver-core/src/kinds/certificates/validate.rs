@@ -7,12 +7,12 @@ use std::collections::BTreeSet;
 use isopod_api::field::{Error, ErrorList};
 use isopod_api::{Value, names};
 
-use crate::kinds::check::{At, check, check_update};
+use crate::kinds::check::{Cursor, check, check_update};
 use crate::kinds::{Context, base64};
 
-/// Shortest life of a certificate that can be asked for.
+/// Minimum `expirationSeconds` of a CSR.
 const SECONDS_MIN: i64 = 600;
-/// Longest domain of a signer, and longest name: domain, namespace and name of a resource, and what stands between them.
+/// Maximum lengths of a signer's domain and of its whole name: domain, namespace, name and separators.
 const SUBDOMAIN_BYTES_MAX: usize = 253;
 const SIGNER_BYTES_MAX: usize = 253 + 1 + 63 + 1 + 253;
 const USAGES: &[&str] = &[
@@ -41,7 +41,7 @@ const USAGES: &[&str] = &[
     "timestamping",
 ];
 
-/// Gives conditions the times they lack.
+/// Sets missing timestamps of conditions.
 pub(super) fn date_conditions(request: &mut Value, context: &Context<'_>) {
     let conditions =
         request.get_mut("status").and_then(|s| s.get_mut("conditions")).and_then(Value::as_array_mut);
@@ -83,7 +83,7 @@ pub(super) fn request(object: &Value, _: &Context<'_>) -> ErrorList {
     })
 }
 
-fn signer(name: &At<'_>) {
+fn signer(name: &Cursor<'_>) {
     if !name.needs_text() {
         return;
     }
@@ -114,8 +114,8 @@ fn signer(name: &At<'_>) {
     }
 }
 
-/// Bytes that hold one PEM block of a type.
-fn pem(bytes: &At<'_>, kind: &str) {
+/// The bytes must hold one PEM block of the given type.
+fn pem(bytes: &Cursor<'_>, kind: &str) {
     let text = base64::decode(bytes.str()).and_then(|b| String::from_utf8(b).ok()).unwrap_or_default();
     let framed =
         text.contains(&format!("-----BEGIN {kind}-----")) && text.contains(&format!("-----END {kind}-----"));
@@ -124,11 +124,11 @@ fn pem(bytes: &At<'_>, kind: &str) {
     }
 }
 
-fn has(conditions: &At<'_>, kind: &str) -> bool {
+fn has(conditions: &Cursor<'_>, kind: &str) -> bool {
     conditions.items().any(|c| c.field("type").str() == kind)
 }
 
-fn conditions(conditions: &At<'_>) {
+fn conditions(conditions: &Cursor<'_>) {
     let mut seen = BTreeSet::new();
     for condition in conditions.items() {
         let kind = condition.field("type");
@@ -173,8 +173,8 @@ pub(super) fn request_status(new: &Value, old: &Value, _: &Context<'_>) -> Error
     })
 }
 
-/// What was decided stays decided, and who signs does not decide.
-fn decisions_stay(new: &At<'_>, old: &At<'_>, only_approval_may_add: bool) {
+/// Approval and denial cannot be removed, and signers cannot change them.
+fn decisions_stay(new: &Cursor<'_>, old: &Cursor<'_>, only_approval_may_add: bool) {
     for kind in ["Approved", "Denied", "Failed"] {
         let (now, was) = (has(new, kind), has(old, kind));
         if was && !now {
@@ -190,7 +190,7 @@ pub(super) fn trust_bundle(object: &Value, _: &Context<'_>) -> ErrorList {
     check(object, |bundle| bundle_rules(&bundle))
 }
 
-fn bundle_rules(bundle: &At<'_>) {
+fn bundle_rules(bundle: &Cursor<'_>) {
     let (name, signer_name) = (bundle.field("metadata.name"), bundle.field("spec.signerName"));
     if signer_name.is_empty() {
         if name.str().contains(':') {
@@ -219,7 +219,7 @@ pub(super) fn trust_bundle_update(new: &Value, old: &Value, _: &Context<'_>) -> 
     })
 }
 
-/// Longest lives of certificates that pods can ask for: of Kubernetes' own signers, and of others.
+/// Maximum lifetimes of pod certificates: for Kubernetes' own signers, and for others.
 const POD_SECONDS_MAX: [i64; 2] = [24 * 3600, 91 * 24 * 3600];
 const POD_SECONDS_MIN: i64 = 3600;
 const UID_BYTES_MAX: usize = 128;
@@ -249,7 +249,7 @@ pub(super) fn pod_request(object: &Value, _: &Context<'_>) -> ErrorList {
     })
 }
 
-/// How a pod's request can end, once.
+/// The terminal conditions of a PodCertificateRequest, of which it can have one.
 const ENDS: [&str; 3] = ["Issued", "Denied", "Failed"];
 
 pub(super) fn pod_request_status(new: &Value, old: &Value, _: &Context<'_>) -> ErrorList {
@@ -274,7 +274,7 @@ pub(super) fn pod_request_status(new: &Value, old: &Value, _: &Context<'_>) -> E
     })
 }
 
-/// A ClusterTrustBundle's name begins with its signer's, in which colons stand for slashes.
+/// A ClusterTrustBundle's name starts with its signer's name, with colons in place of slashes.
 pub(super) fn bundle_name(name: &str, _: bool) -> Vec<String> {
     name.rsplit(':').next().map(names::is_dns1123_subdomain).unwrap_or_default()
 }

@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use crate::kinds::columns::{Column, or, with_more};
 use crate::kinds::shared::{at, int_at, list_at, str_at};
 
-/// Most ports or addresses shown in a cell.
+/// Maximum number of ports or addresses shown in a cell.
 const SHOWN_MAX: usize = 3;
 
 pub(super) const ENDPOINTS: &[Column] = &[Column::text("Endpoints", "Addresses and ports that serve.")];

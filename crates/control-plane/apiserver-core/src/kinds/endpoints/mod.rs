@@ -32,7 +32,7 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
     },
 ];
 
-/// Labels say to which Service a slice belongs, so that a change of them is one of what it says.
+/// Labels assign an EndpointSlice to its Service, so changing them increments the generation.
 fn count_labels(new: &mut Value, old: &Value) {
     fn labels(slice: &Value) -> Option<&Value> {
         at(slice, "metadata.labels").filter(|labels| !labels.is_null())

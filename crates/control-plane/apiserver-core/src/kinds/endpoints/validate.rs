@@ -8,7 +8,7 @@ use isopod_api::{Value, names};
 
 use crate::kinds::Context;
 use crate::kinds::bounds::reachable_ip;
-use crate::kinds::check::{At, check, check_update};
+use crate::kinds::check::{Cursor, check, check_update};
 use crate::kinds::podspec::ip_address;
 
 const ENDPOINTS_MAX: usize = 1000;
@@ -65,7 +65,7 @@ pub(super) fn slice(object: &Value, _: &Context<'_>) -> ErrorList {
     })
 }
 
-fn one_endpoint(endpoint: &At<'_>, kind: &str) {
+fn one_endpoint(endpoint: &Cursor<'_>, kind: &str) {
     let addresses = endpoint.field("addresses");
     match addresses.len() {
         0 => addresses.required("must contain at least 1 address"),
@@ -86,8 +86,8 @@ fn one_endpoint(endpoint: &At<'_>, kind: &str) {
     hints(&endpoint.field("hints.forNodes"), names::is_dns1123_subdomain);
 }
 
-/// Names of zones or nodes that an endpoint is meant for. Its own zone may be any text.
-fn hints(hints: &At<'_>, rule: fn(&str) -> Vec<String>) {
+/// Validates the zone or node names in topology hints. The endpoint's own zone may be any string.
+fn hints(hints: &Cursor<'_>, rule: fn(&str) -> Vec<String>) {
     if hints.len() > HINTS_MAX {
         return hints.report(Error::too_many(&hints.path(), hints.len(), HINTS_MAX));
     }
@@ -100,7 +100,7 @@ fn hints(hints: &At<'_>, rule: fn(&str) -> Vec<String>) {
     }
 }
 
-fn ports(ports: &At<'_>) {
+fn ports(ports: &Cursor<'_>) {
     if ports.len() > PORTS_MAX {
         ports.report(Error::too_many(&ports.path(), ports.len(), PORTS_MAX));
     }
@@ -112,7 +112,7 @@ fn ports(ports: &At<'_>) {
             name.report(Error::duplicate(&name.path(), name.str()));
         }
         port.field("protocol").must_be_one_of(PROTOCOLS);
-        // The number may be any: upstream looks at none here.
+        // Upstream does not validate the port number here.
         port.field("appProtocol").follows_if_set(names::is_qualified_name);
     }
 }

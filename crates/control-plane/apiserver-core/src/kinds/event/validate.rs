@@ -5,15 +5,15 @@ use isopod_api::field::{Error, ErrorList, Path};
 use isopod_api::{Value, names};
 
 use crate::kinds::Context;
-use crate::kinds::check::{At, check, check_update};
+use crate::kinds::check::{Cursor, check, check_update};
 
-/// The group whose events obey the newer rules as well.
+/// The API group with stricter validation of events.
 const STRICT_GROUP: &str = "events.k8s.io";
 /// Length limit of action, reason and reporting instance, in bytes.
 const WORD_MAX: usize = 128;
 /// Length limit of the message, in bytes.
 const MESSAGE_MAX: usize = 1024;
-/// What a changed event keeps; its series is what changes.
+/// The immutable fields of an event; only its series changes.
 const IMMUTABLE: [&str; 11] = [
     "involvedObject",
     "reason",
@@ -27,7 +27,7 @@ const IMMUTABLE: [&str; 11] = [
     "related",
     "reportingInstance",
 ];
-/// Who reports an event, as it is stored, and as faults of the newer group call it.
+/// The field of the reporting controller: its stored name, and its name in errors of `events.k8s.io`.
 const REPORTER: (&str, &str) = ("reportingComponent", "reportingController");
 
 pub(super) fn create(event: &Value, context: &Context<'_>) -> ErrorList {
@@ -76,7 +76,7 @@ pub(super) fn update(new: &Value, old: &Value, context: &Context<'_>) -> ErrorLi
             let fault = new.field(REPORTER.0).value().clone();
             new.report(Error::invalid(&Path::new(REPORTER.1), fault, crate::kinds::check::IMMUTABLE));
         }
-        // An event without a source may say so or not.
+        // An absent source equals an empty one.
         for field in ["source.component", "source.host"] {
             if new.field(field).str() != old.field(field).str() {
                 new.field("source").invalid(crate::kinds::check::IMMUTABLE);
@@ -85,11 +85,11 @@ pub(super) fn update(new: &Value, old: &Value, context: &Context<'_>) -> ErrorLi
     })
 }
 
-/// What all events obey. Those of the newer recorders are known by their `eventTime`.
-fn legacy(event: &At<'_>, context: &Context<'_>) {
+/// Validation of all events. New-style events are recognized by their `eventTime`.
+fn legacy(event: &Cursor<'_>, context: &Context<'_>) {
     let (own, about) = (event.field("metadata.namespace"), event.field("involvedObject.namespace"));
     let recent = event.field("eventTime").is_set();
-    // An event lives beside its object; one about an object of the cluster, in the default namespace.
+    // An event must be in its object's namespace, or in `default` for a cluster-scoped object.
     let beside = match (about.str(), own.str()) {
         ("", "" | "default") => true,
         ("", own) => recent && own == "kube-system",
@@ -116,13 +116,13 @@ fn legacy(event: &At<'_>, context: &Context<'_>) {
     at_most(&event.field("message"), MESSAGE_MAX);
 }
 
-fn at_most(text: &At<'_>, max: usize) {
+fn at_most(text: &Cursor<'_>, max: usize) {
     if text.str().len() > max {
         text.invalid_as("", format!("can have at most {max} characters"));
     }
 }
 
-fn series(event: &At<'_>) {
+fn series(event: &Cursor<'_>) {
     let series = event.field("series");
     if !series.is_set() {
         return;

@@ -12,7 +12,7 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
         validate_update: |new, _, context| validate::flow_schema(new, context),
         columns: columns::FLOW_SCHEMA,
         row: columns::flow_schema,
-        // As they are tried.
+        // In matching order.
         row_order: Some(|schema| int_at(schema, "spec.matchingPrecedence")),
         name_and_age: false,
         ..flow_control("FlowSchema")

@@ -4,7 +4,7 @@ use isopod_api::field::{Error, ErrorList};
 use isopod_api::{Value, names};
 
 use crate::kinds::Context;
-use crate::kinds::check::{At, check};
+use crate::kinds::check::{Cursor, check};
 
 const PRECEDENCE_MAX: i64 = 10_000;
 const QUEUES_MAX: i64 = 10_000_000;
@@ -47,7 +47,7 @@ pub(super) fn flow_schema(object: &Value, _: &Context<'_>) -> ErrorList {
     })
 }
 
-fn subject(subject: &At<'_>) {
+fn subject(subject: &Cursor<'_>) {
     let (kind, known) = (subject.field("kind"), ["Group", "ServiceAccount", "User"]);
     if !known.contains(&kind.str()) {
         return among(&kind, &known);
@@ -76,15 +76,15 @@ fn subject(subject: &At<'_>) {
     }
 }
 
-/// A text that must be one of a few, be it absent.
-fn among(text: &At<'_>, known: &[&str]) {
+/// The string must be a supported value, even if it is absent.
+fn among(text: &Cursor<'_>, known: &[&str]) {
     if !known.contains(&text.str()) {
         text.report(Error::not_supported(&text.path(), text.str(), known));
     }
 }
 
-/// Whether a list says `*`, beside which it may say nothing else.
-fn says_all(list: &At<'_>, what: &str) -> bool {
+/// Whether a list contains `*`, which must then be its only item.
+fn says_all(list: &Cursor<'_>, what: &str) -> bool {
     let all = list.texts().any(|text| text == "*");
     if all && list.len() > 1 {
         list.invalid(format!("if '*' is present, must not specify other {what}"));
@@ -92,7 +92,7 @@ fn says_all(list: &At<'_>, what: &str) -> bool {
     all
 }
 
-fn verbs(rule: &At<'_>) {
+fn verbs(rule: &Cursor<'_>) {
     let verbs = rule.field("verbs");
     if verbs.is_empty() {
         verbs.required("verbs must contain at least one value");
@@ -101,7 +101,7 @@ fn verbs(rule: &At<'_>) {
     }
 }
 
-fn url_rule(rule: &At<'_>) {
+fn url_rule(rule: &Cursor<'_>) {
     verbs(rule);
     let urls = rule.field("nonResourceURLs");
     if urls.is_empty() {
@@ -111,8 +111,8 @@ fn url_rule(rule: &At<'_>) {
     }
 }
 
-/// The path of a URL, with `*` at most for its last step.
-fn url_path(url: &At<'_>) {
+/// A URL path, in which only the last segment may be `*`.
+fn url_path(url: &Cursor<'_>) {
     let text = url.str();
     let steps = text.strip_suffix("/*").unwrap_or(text);
     let fault = if text.is_empty() {
@@ -133,7 +133,7 @@ fn url_path(url: &At<'_>) {
     url.invalid_as(text, fault);
 }
 
-fn resource_rule(rule: &At<'_>) {
+fn resource_rule(rule: &Cursor<'_>) {
     verbs(rule);
     for (field, what, missing) in [
         ("apiGroups", "api groups", "resource rules must supply at least one api group"),
@@ -186,7 +186,7 @@ pub(super) fn priority_level(object: &Value, _: &Context<'_>) -> ErrorList {
     })
 }
 
-fn limited_level(limited: &At<'_>) {
+fn limited_level(limited: &Cursor<'_>) {
     let shares = limited.field("nominalConcurrencyShares");
     if shares.int().is_some_and(|s| s < 0) {
         shares.invalid("must be a non-negative integer");
@@ -208,7 +208,7 @@ fn limited_level(limited: &At<'_>) {
     }
 }
 
-fn queues(queuing: &At<'_>) {
+fn queues(queuing: &Cursor<'_>) {
     for field in ["queueLengthLimit", "queues", "handSize"].map(|field| queuing.field(field)) {
         if field.int().unwrap_or(0) <= 0 {
             field.invalid_as(field.int().unwrap_or(0), "must be positive");

@@ -7,7 +7,7 @@ use isopod_api::quantity::Quantity;
 use isopod_api::{Value, names};
 
 use crate::kinds::Context;
-use crate::kinds::check::{At, check, check_update};
+use crate::kinds::check::{Cursor, check, check_update};
 use crate::kinds::podspec::{known_resource, resource_quantity};
 
 const QUOTA_RESOURCES: &[&str] = &[
@@ -51,7 +51,7 @@ pub(super) fn quota(object: &Value, _: &Context<'_>) -> ErrorList {
     })
 }
 
-fn hard(hard: &At<'_>) {
+fn hard(hard: &Cursor<'_>) {
     for (name, amount) in hard.entries() {
         known_resource(name, &amount);
         let huge = ["hugepages-", "requests.hugepages-"].iter().any(|prefix| name.starts_with(prefix));
@@ -62,7 +62,7 @@ fn hard(hard: &At<'_>) {
     }
 }
 
-fn scopes(spec: &At<'_>) {
+fn scopes(spec: &Cursor<'_>) {
     let scopes = spec.field("scopes");
     let mut names: Vec<&str> = scopes.texts().collect();
     for scope in names.iter().filter(|scope| !SCOPES.contains(scope)) {
@@ -104,7 +104,7 @@ fn scopes(spec: &At<'_>) {
 pub(super) fn quota_update(new: &Value, old: &Value, context: &Context<'_>) -> ErrorList {
     let mut errors = quota(new, context);
     errors.extend(check_update(new, old, |new, old| {
-        let sorted = |scopes: &At<'_>| scopes.texts().map(str::to_owned).collect::<BTreeSet<_>>();
+        let sorted = |scopes: &Cursor<'_>| scopes.texts().map(str::to_owned).collect::<BTreeSet<_>>();
         let (scopes, before) = (new.field("spec.scopes"), old.field("spec.scopes"));
         if sorted(&scopes) != sorted(&before) {
             scopes.unchanged(&before);
@@ -138,7 +138,7 @@ pub(super) fn limit_range(object: &Value, _: &Context<'_>) -> ErrorList {
     })
 }
 
-fn one_limit(limit: &At<'_>, kind: &str) {
+fn one_limit(limit: &Cursor<'_>, kind: &str) {
     if kind == "Pod" {
         for field in ["default", "defaultRequest"].map(|field| limit.field(field)) {
             if !field.is_empty() {
@@ -190,7 +190,7 @@ fn one_limit(limit: &At<'_>, kind: &str) {
     ratios(limit, &bound);
 }
 
-fn ratios(limit: &At<'_>, bound: &dyn Fn(&'static str, &str) -> Option<Quantity>) {
+fn ratios(limit: &Cursor<'_>, bound: &dyn Fn(&'static str, &str) -> Option<Quantity>) {
     for (name, ratio) in limit.field("maxLimitRequestRatio").entries() {
         let Some(value) = ratio.quantity() else { continue };
         if value < Quantity::from_milli(1000) {

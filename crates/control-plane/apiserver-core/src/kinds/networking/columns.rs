@@ -7,7 +7,7 @@ use crate::kinds::columns::{Column, NAME, join_texts, name, or, or_none, selecto
 use crate::kinds::service::load_balancer;
 use crate::kinds::shared::{at, list_at, str_at};
 
-/// Most hosts shown.
+/// Maximum number of hosts shown.
 const HOSTS_SHOWN_MAX: usize = 3;
 
 pub(super) const INGRESS: &[Column] = &[
@@ -28,7 +28,7 @@ pub(super) fn ingress(ingress: &Value, _: Timestamp) -> Vec<Value> {
     ]
 }
 
-/// The first hosts that are named. Rules without a host count among the others.
+/// The first hosts of the rules. Rules without a host count towards the remainder.
 fn hosts(ingress: &Value) -> String {
     let rules = list_at(ingress, "spec.rules");
     let named: Vec<(usize, &str)> = rules

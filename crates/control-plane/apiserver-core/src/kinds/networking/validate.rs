@@ -5,7 +5,7 @@ use isopod_api::{Value, names};
 
 use crate::kinds::Context;
 use crate::kinds::bounds::{cidr, domain_prefixed_path};
-use crate::kinds::check::{At, check, check_update};
+use crate::kinds::check::{Cursor, check, check_update};
 use crate::kinds::podspec::{ip_address, label_selector, port_or_name};
 use crate::kinds::service::load_balancer_ingress;
 
@@ -29,7 +29,7 @@ pub(super) fn ingress_status(new: &Value, _: &Value, _: &Context<'_>) -> ErrorLi
     check(new, |ingress| load_balancer_ingress(&ingress.field("status.loadBalancer.ingress")))
 }
 
-fn ingress_spec(spec: &At<'_>) {
+fn ingress_spec(spec: &Cursor<'_>) {
     let (rules, default) = (spec.field("rules"), spec.field("defaultBackend"));
     if rules.is_empty() && !default.is_set() {
         spec.invalid_as(rules.value().clone(), "either `defaultBackend` or `rules` must be specified");
@@ -63,7 +63,7 @@ fn ingress_spec(spec: &At<'_>) {
     }
 }
 
-fn host(host: &At<'_>) {
+fn host(host: &Cursor<'_>) {
     if host.is_empty() {
         return;
     }
@@ -76,7 +76,7 @@ fn host(host: &At<'_>) {
     }
 }
 
-fn one_path(entry: &At<'_>) {
+fn one_path(entry: &Cursor<'_>) {
     let (path, kind) = (entry.field("path"), entry.field("pathType"));
     match kind.str() {
         _ if !kind.is_set() => return kind.required("pathType must be specified"),
@@ -105,7 +105,7 @@ fn one_path(entry: &At<'_>) {
     backend(&entry.field("backend"));
 }
 
-fn backend(backend: &At<'_>) {
+fn backend(backend: &Cursor<'_>) {
     let (service, resource) = (backend.field("service"), backend.field("resource"));
     match (service.is_set(), resource.is_set()) {
         (true, true) => backend.invalid_as("", "cannot set both resource and service backends"),
@@ -132,7 +132,7 @@ pub(super) fn ingress_class(object: &Value, _: &Context<'_>) -> ErrorList {
     check(object, |class| class_spec(&class.field("spec")))
 }
 
-fn class_spec(spec: &At<'_>) {
+fn class_spec(spec: &Cursor<'_>) {
     let controller = spec.field("controller");
     controller.needs(domain_prefixed_path);
     if controller.str().len() > 250 {
@@ -181,7 +181,7 @@ pub(super) fn network_policy(object: &Value, _: &Context<'_>) -> ErrorList {
     })
 }
 
-fn policy_port(port: &At<'_>) {
+fn policy_port(port: &Cursor<'_>) {
     port.field("protocol").one_of(&["TCP", "UDP", "SCTP"]);
     let (first, last) = (port.field("port"), port.field("endPort"));
     if first.is_set() {
@@ -196,10 +196,10 @@ fn policy_port(port: &At<'_>) {
     }
 }
 
-fn policy_peer(peer: &At<'_>) {
+fn policy_peer(peer: &Cursor<'_>) {
     let (block, selectors) =
         (peer.field("ipBlock"), ["podSelector", "namespaceSelector"].map(|s| peer.field(s)));
-    let selects = selectors.iter().any(At::is_set);
+    let selects = selectors.iter().any(Cursor::is_set);
     selectors.iter().for_each(label_selector);
     if block.is_set() {
         ip_block(&block);
@@ -211,7 +211,7 @@ fn policy_peer(peer: &At<'_>) {
     }
 }
 
-fn ip_block(block: &At<'_>) {
+fn ip_block(block: &Cursor<'_>) {
     let range = block.field("cidr");
     range.needs(cidr);
     let Ok(net) = range.str().parse::<ipnet::IpNet>() else { return };
@@ -283,7 +283,7 @@ pub(super) fn service_cidr_update(new: &Value, old: &Value, context: &Context<'_
     let mut errors = service_cidr(new, context);
     errors.extend(check_update(new, old, |new, old| {
         let (now, was) = (new.field("spec.cidrs"), old.field("spec.cidrs"));
-        // A second family can be added.
+        // A CIDR of the second IP family can be added.
         if !(was.len() == 1 && now.len() == 2 && now.list()[0] == was.list()[0]) {
             now.unchanged(&was);
         }

@@ -9,7 +9,7 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
     &Strategy {
         group: "",
         kind: "Node",
-        // A kubelet registers with the status it has measured.
+        // A kubelet registers its node with a status.
         keep_status_on_create: true,
         validate: validate::node,
         validate_update: validate::node_update,

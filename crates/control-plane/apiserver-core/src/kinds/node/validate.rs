@@ -7,7 +7,7 @@ use isopod_api::{Value, names};
 
 use crate::kinds::Context;
 use crate::kinds::bounds::cidr;
-use crate::kinds::check::{At, check, check_update};
+use crate::kinds::check::{Cursor, check, check_update};
 use crate::kinds::podspec::{container_resource, resource_quantity};
 use crate::kinds::{meta, podspec};
 
@@ -15,7 +15,7 @@ pub(super) fn node(object: &Value, _: &Context<'_>) -> ErrorList {
     check(object, |node| rules(&node))
 }
 
-fn rules(node: &At<'_>) {
+fn rules(node: &Cursor<'_>) {
     let spec = node.field("spec");
     let mut seen = BTreeSet::new();
     for (i, taint) in spec.field("taints").items().enumerate() {
@@ -41,7 +41,7 @@ fn rules(node: &At<'_>) {
     resources(&node.field("status"));
 }
 
-fn resources(status: &At<'_>) {
+fn resources(status: &Cursor<'_>) {
     for list in ["capacity", "allocatable"] {
         for (name, amount) in status.field(list).entries() {
             resource_quantity(name, &amount);
@@ -49,7 +49,7 @@ fn resources(status: &At<'_>) {
     }
 }
 
-fn addresses(status: &At<'_>) {
+fn addresses(status: &Cursor<'_>) {
     let mut seen = BTreeSet::new();
     for address in status.field("addresses").items() {
         if !seen.insert(address.value().to_string()) {

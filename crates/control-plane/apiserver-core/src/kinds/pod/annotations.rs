@@ -2,44 +2,44 @@
 
 use isopod_api::field::{Error, Path};
 
-use crate::kinds::check::At;
+use crate::kinds::check::Cursor;
 
-/// Names the pod on a node's disk that this one mirrors.
+/// Marks the mirror pod of a static pod.
 pub(super) const MIRROR: &str = "kubernetes.io/config.mirror";
-/// How dear the pod is to its ReplicaSet: the cheapest goes first.
+/// The deletion cost: a ReplicaSet deletes the pod with the lowest first.
 const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
-/// Prefix of the annotations that named AppArmor profiles before there was a field.
+/// The prefix of the deprecated AppArmor annotations.
 const APPARMOR_PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
 
 fn path(key: &str) -> Path {
     Path::new("metadata").child("annotations").key(key)
 }
 
-/// What holds for every pod.
-pub(super) fn rules(pod: &At<'_>) {
+/// Validates the annotations of any pod.
+pub(super) fn rules(pod: &Cursor<'_>) {
     let mirror = pod.field("metadata.annotations").entry(MIRROR);
     if mirror.is_set() && pod.field("spec.nodeName").is_empty() {
         mirror.invalid("must set spec.nodeName if mirror pod annotation is set");
     }
 }
 
-/// The price of a deletion must be a number.
-pub(super) fn deletion_cost(pod: &At<'_>) {
+/// The deletion cost must be an integer.
+pub(super) fn deletion_cost(pod: &Cursor<'_>) {
     let cost = pod.field("metadata.annotations").entry(DELETION_COST);
     if !is_cost(&cost) {
         cost.invalid("must be a 32bit integer");
     }
 }
 
-/// Signs and leading zeros aside, any 32-bit number, or none.
-fn is_cost(cost: &At<'_>) -> bool {
+/// Whether the value is absent, or a 32-bit integer without a plus sign or leading zeros.
+fn is_cost(cost: &Cursor<'_>) -> bool {
     let text = cost.str();
     let canonical = text == "0" || text.starts_with(|c: char| c == '-' || ('1'..='9').contains(&c));
     !cost.is_set() || (canonical && text.parse::<i32>().is_ok())
 }
 
-/// What a change of the pod, by whatever subresource, may not do to them.
-pub(super) fn changes(new: &At<'_>, old: &At<'_>) {
+/// Validates annotation changes, for an update through any subresource.
+pub(super) fn changes(new: &Cursor<'_>, old: &Cursor<'_>) {
     let (now, was) = (new.field("metadata.annotations"), old.field("metadata.annotations"));
     for (key, value) in was.entries() {
         if now.entry(key).value() == value.value() {
@@ -60,7 +60,7 @@ pub(super) fn changes(new: &At<'_>, old: &At<'_>) {
             new.report(Error::forbidden(&path(key), "may not add mirror pod annotation"));
         }
     }
-    // What was let in once stays.
+    // An invalid value that is already stored is accepted.
     if is_cost(&was.entry(DELETION_COST)) {
         deletion_cost(new);
     }

@@ -45,7 +45,7 @@ impl<'v> Restarts<'v> {
     fn add(&mut self, status: &'v Value) {
         self.count += int_at(status, "restartCount");
         let finished = at(status, "lastState.terminated.finishedAt").and_then(Value::as_str);
-        // Timestamps of one form compare as texts.
+        // Timestamps in the same format compare as strings.
         self.last = self.last.max(finished);
     }
 
@@ -59,7 +59,7 @@ impl<'v> Restarts<'v> {
     }
 }
 
-/// What the walk over the containers finds out.
+/// The summary of a pod's container statuses.
 struct Summary<'v> {
     reason: String,
     ready: usize,
@@ -124,7 +124,7 @@ fn condition(conditions: &[Value], kind: &str) -> bool {
     conditions.iter().any(|c| str_at(c, "type") == kind && str_at(c, "status") == "True")
 }
 
-/// Whether some init container is still in the way, with the reason it gives.
+/// Whether an init container has not completed yet; sets its reason.
 fn init_containers<'v>(
     pod: &'v Value,
     sidecars: &[&str],
@@ -157,7 +157,7 @@ fn init_containers<'v>(
     false
 }
 
-/// Why a container ended.
+/// The reason why a container terminated.
 fn end_of(terminated: &Value) -> String {
     match (str_at(terminated, "reason"), int_at(terminated, "signal")) {
         ("", 0) => format!("ExitCode:{}", int_at(terminated, "exitCode")),

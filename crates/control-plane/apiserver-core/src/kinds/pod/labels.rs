@@ -9,7 +9,7 @@ use crate::kinds::shared::list_at;
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 
-/// Adds an expression for every such key that the pod has a label for.
+/// Adds a selector expression for every key in `matchLabelKeys` and `mismatchLabelKeys` that the pod has as a label.
 pub(super) fn merge_match_label_keys(pod: &mut Value) {
     let labels = pod["metadata"]["labels"].clone();
     if let Some(spec) = pod.get_mut("spec") {
@@ -55,7 +55,7 @@ fn merge(term: &mut Value, labels: &Value, field: &str, operator: &str) {
     let selector = child_mut(term, "labelSelector");
     let expressions = selector.get_or_insert_with("matchExpressions", || json!([]));
     if let Some(expressions) = expressions.as_array_mut() {
-        // A pod made from another one has them already.
+        // A pod that was copied from another already has them.
         added.retain(|expression| !expressions.contains(expression));
         expressions.extend(added);
     }

@@ -13,7 +13,7 @@ use isopod_api::field::ErrorList;
 use isopod_api::object::child_mut;
 use isopod_api::{Value, json};
 
-use super::check::{At, check};
+use super::check::{Cursor, check};
 use super::podspec::{self, Owner};
 use super::shared::{at, list_at, str_at};
 use super::{Absent, Context, Strategy};
@@ -86,7 +86,7 @@ fn shortest_grace(pod: &mut Value) {
     }
 }
 
-/// Pods that run somewhere get time to end; those on no node, or already over, go at once.
+/// Running pods get a grace period. Unscheduled and terminated pods are deleted immediately.
 fn graceful_seconds(pod: &Value, asked: Option<i64>) -> Option<i64> {
     let mut seconds = asked.unwrap_or_else(|| {
         at(pod, "spec.terminationGracePeriodSeconds").and_then(Value::as_i64).unwrap_or(30)
@@ -114,8 +114,8 @@ fn validate(pod: &Value, _: &Context<'_>) -> ErrorList {
     })
 }
 
-/// What every pod obeys, new or changed.
-fn rules(pod: &At<'_>) {
+/// Validation common to create and update.
+fn rules(pod: &Cursor<'_>) {
     podspec::spec_rules(&pod.field("spec"), Owner::Pod);
     annotations::rules(pod);
     let spec = pod.field("spec");

@@ -7,7 +7,7 @@ use crate::kinds::shared::{at, list_at};
 
 /// `Guaranteed`, `Burstable` or `BestEffort`.
 ///
-/// Requests and limits of the pod as a whole decide alone where they are given.
+/// If pod-level requests or limits are set, only they count.
 pub fn qos_class(pod: &Value) -> &'static str {
     let whole = at(pod, "spec.resources").filter(|r| r.get("requests").or(r.get("limits")).is_some());
     let spec = match whole {

@@ -7,11 +7,11 @@ use isopod_api::object::child_mut;
 use isopod_api::{Value, names};
 
 use crate::kinds::Context;
-use crate::kinds::check::{At, check_update};
+use crate::kinds::check::{Cursor, check_update};
 use crate::kinds::podspec::ip_address;
 use crate::kinds::shared::{at, str_at};
 
-/// Kubelets write statuses; owners and the class of service are not theirs to change.
+/// A status update from a kubelet cannot change the owner references or the QoS class.
 pub(super) fn prepare(new: &mut Value, old: &Value, _: &Context<'_>) {
     let owners = at(old, "metadata.ownerReferences").cloned();
     let meta = child_mut(new, "metadata");
@@ -59,8 +59,8 @@ pub(super) fn validate(new: &Value, old: &Value, _: &Context<'_>) -> ErrorList {
     })
 }
 
-/// Conditions of others' making have qualified names.
-fn conditions(status: &At<'_>) {
+/// Custom condition types must be qualified names.
+fn conditions(status: &Cursor<'_>) {
     for (i, condition) in status.field("conditions").items().enumerate() {
         let kind = condition.field("type").str();
         if matches!(kind, "PodScheduled" | "Ready" | "Initialized") {
@@ -73,8 +73,8 @@ fn conditions(status: &At<'_>) {
     }
 }
 
-/// Claims made for the pod are those it asks for, each once.
-fn claims(pod: &At<'_>) {
+/// Each resource claim status must refer to a distinct claim of the pod.
+fn claims(pod: &Cursor<'_>) {
     let asked = pod.field("spec.resourceClaims").list();
     let mut seen = BTreeSet::new();
     for status in pod.field("status.resourceClaimStatuses").items() {
@@ -87,8 +87,8 @@ fn claims(pod: &At<'_>) {
     }
 }
 
-/// The claim that was made for extended resources gives containers what they ask for, each request once.
-fn extended_claim(pod: &At<'_>) {
+/// The mappings of the extended resource claim must match the containers' requests, each once.
+fn extended_claim(pod: &Cursor<'_>) {
     let claim = pod.field("status.extendedResourceClaimStatus");
     if !claim.is_set() {
         return;
@@ -112,22 +112,22 @@ fn extended_claim(pod: &At<'_>) {
         }
         request.must_follow(names::is_dns1123_label);
         if !seen.insert(fields.each_ref().map(|field| field.str())) {
-            fields.iter().for_each(At::duplicate);
+            fields.iter().for_each(Cursor::duplicate);
         }
     }
     claim.field("resourceClaimName").needs(names::is_dns1123_subdomain);
 }
 
-/// Whether the end of one container can start all of them again, those that ended for good included.
-fn may_begin_anew(pod: &At<'_>) -> bool {
+/// Whether one container's exit can restart all containers, including permanently terminated ones.
+fn may_begin_anew(pod: &Cursor<'_>) -> bool {
     ["spec.initContainers", "spec.containers"].into_iter().any(|list| {
-        let restarts_all = |rule: At<'_>| rule.field("action").str() == "RestartAllContainers";
+        let restarts_all = |rule: Cursor<'_>| rule.field("action").str() == "RestartAllContainers";
         pod.field(list).items().any(|c| c.field("restartPolicyRules").items().any(restarts_all))
     })
 }
 
-/// A container that has ended for good does not run again.
-fn stays_ended(new: &At<'_>, old: &At<'_>, specs: &At<'_>, on_failure: bool, init: bool) {
+/// A permanently terminated container must not run again.
+fn stays_ended(new: &Cursor<'_>, old: &Cursor<'_>, specs: &Cursor<'_>, on_failure: bool, init: bool) {
     for before in old.items() {
         let Some(code) = before.field("state.terminated.exitCode").int() else { continue };
         let name = before.field("name").str();
@@ -146,7 +146,7 @@ fn stays_ended(new: &At<'_>, old: &At<'_>, specs: &At<'_>, on_failure: bool, ini
     }
 }
 
-fn addresses(status: &At<'_>) {
+fn addresses(status: &Cursor<'_>) {
     let first = status.field("hostIPs").items().next();
     if let Some(first) =
         first.map(|host| host.field("ip")).filter(|ip| ip.str() != status.field("hostIP").str())

@@ -6,10 +6,10 @@ use isopod_api::field::ErrorList;
 use super::annotations;
 use super::qos::qos_class;
 use crate::kinds::Context;
-use crate::kinds::check::{At, check_update};
+use crate::kinds::check::{Cursor, check_update};
 use crate::kinds::shared::str_at;
 
-/// Validates the pod that the subresource's handler has made of the request.
+/// Validates the pod that results from a subresource request.
 pub(super) fn validate(new: &Value, old: &Value, context: &Context<'_>) -> ErrorList {
     check_update(new, old, |new, old| match context.subresource {
         "ephemeralcontainers" => {
@@ -30,7 +30,7 @@ pub(super) fn validate(new: &Value, old: &Value, context: &Context<'_>) -> Error
 
 const CPU_AND_MEMORY: [&str; 2] = ["cpu", "memory"];
 
-fn resize(new: &At<'_>, old: &At<'_>) {
+fn resize(new: &Cursor<'_>, old: &Cursor<'_>) {
     let (spec, was) = (new.field("spec"), old.field("spec"));
     let class = qos_class(new.value());
     if old.field("status.qosClass").is_set() && str_at(old.value(), "status.qosClass") != class {
@@ -65,8 +65,8 @@ fn resize(new: &At<'_>, old: &At<'_>) {
     }
 }
 
-/// No request and no limit can be given up, neither by a container nor by the pod as a whole.
-fn kept(container: &At<'_>, before: &At<'_>) {
+/// Requests and limits cannot be removed, from a container or from the pod.
+fn kept(container: &Cursor<'_>, before: &Cursor<'_>) {
     for kind in ["requests", "limits"] {
         let (now, was) = (container.field("resources").field(kind), before.field("resources").field(kind));
         if was.entries().any(|(name, _)| !now.entry(name).is_set()) {
@@ -75,8 +75,8 @@ fn kept(container: &At<'_>, before: &At<'_>) {
     }
 }
 
-/// Whether anything but amounts of CPU and memory differs.
-fn others_changed(container: &At<'_>, before: &At<'_>) -> bool {
+/// Whether anything other than CPU and memory differs.
+fn others_changed(container: &Cursor<'_>, before: &Cursor<'_>) -> bool {
     let amounts = ["requests", "limits"].iter().any(|kind| {
         let (now, was) = (container.field("resources").field(kind), before.field("resources").field(kind));
         let names = now.entries().chain(was.entries()).map(|(name, _)| name);
@@ -87,7 +87,7 @@ fn others_changed(container: &At<'_>, before: &At<'_>) -> bool {
     amounts || changed(&container.field("resizePolicy"), &before.field("resizePolicy"))
 }
 
-/// Nothing and an empty object or list are the same.
-fn changed(now: &At<'_>, was: &At<'_>) -> bool {
+/// An absent value equals an empty object or list.
+fn changed(now: &Cursor<'_>, was: &Cursor<'_>) -> bool {
     !(now.value() == was.value() || now.is_empty() && was.is_empty())
 }

@@ -361,7 +361,7 @@ fn ended_containers_stay_ended() {
         texts(&errors),
         ["status.containerStatuses[0].state: Forbidden: may not be transitioned to non-terminated state"]
     );
-    // Unless another's end may restart all containers.
+    // Unless another container's exit may restart all containers.
     let with_restart_all = |mut pod: Value| {
         pod["spec"]["initContainers"] =
             json!([{"name": "i", "restartPolicyRules": [{"action": "RestartAllContainers"}]}]);
@@ -392,7 +392,7 @@ fn warned_of() {
     assert_eq!(warnings::pod(&new, Some(&new)), Vec::<String>::new());
 }
 
-/// A blank image in a template may stand for what a controller fills in.
+/// A blank image in a template may be a placeholder that a controller fills in.
 #[test]
 fn images_are_trimmed_in_pods_alone() {
     let spaced = json!({"spec": {"containers": [container(json!({"image": " "}))]}});

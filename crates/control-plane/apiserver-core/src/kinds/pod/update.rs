@@ -4,7 +4,7 @@ use isopod_api::field::ErrorList;
 use isopod_api::{Map, Value};
 
 use crate::kinds::Context;
-use crate::kinds::check::{At, check_update};
+use crate::kinds::check::{Cursor, check_update};
 use crate::kinds::podspec::INT32_MAX;
 use crate::kinds::shared::{int_at, list_at, str_at};
 
@@ -27,7 +27,7 @@ pub(super) fn validate(new: &Value, old: &Value, _: &Context<'_>) -> ErrorList {
     })
 }
 
-fn deadline(new: &At<'_>, old: &At<'_>) {
+fn deadline(new: &Cursor<'_>, old: &Cursor<'_>) {
     match (new.int(), old.int()) {
         (Some(n), _) if !(0..=INT32_MAX).contains(&n) => {
             new.invalid(isopod_api::names::range_error(0, INT32_MAX));
@@ -38,21 +38,21 @@ fn deadline(new: &At<'_>, old: &At<'_>) {
     }
 }
 
-/// Tolerations but for their seconds.
+/// A toleration without `tolerationSeconds`.
 fn without_seconds(toleration: &Value) -> Map {
     let mut map = toleration.as_object().cloned().unwrap_or_default();
     map.remove("tolerationSeconds");
     map
 }
 
-fn tolerations(new: &At<'_>, old: &At<'_>) {
+fn tolerations(new: &Cursor<'_>, old: &Cursor<'_>) {
     let kept = |o: &Value| new.list().iter().any(|n| without_seconds(n) == without_seconds(o));
     if !old.list().iter().all(kept) {
         new.forbidden("existing toleration can not be modified except its tolerationSeconds");
     }
 }
 
-fn gates(new: &At<'_>, old: &At<'_>) {
+fn gates(new: &Cursor<'_>, old: &Cursor<'_>) {
     for gate in new.items() {
         let name = gate.field("name").str();
         if !old.list().iter().any(|o| str_at(o, "name") == name) {
@@ -70,8 +70,8 @@ fn copy(to: &mut Value, from: &Value, key: &str) {
     };
 }
 
-/// Compares the specs with everything that may change made equal.
-fn everything_else(new: &At<'_>, old: &At<'_>) {
+/// Compares the specs, ignoring all mutable fields.
+fn everything_else(new: &Cursor<'_>, old: &Cursor<'_>) {
     if new.value() == old.value() {
         return;
     }
@@ -99,8 +99,8 @@ fn everything_else(new: &At<'_>, old: &At<'_>) {
     }
 }
 
-/// Where a gated pod can go may be narrowed.
-fn gated(new: &At<'_>, old: &At<'_>) {
+/// The placement constraints of a pod with scheduling gates may be tightened.
+fn gated(new: &Cursor<'_>, old: &Cursor<'_>) {
     let (selector, before) = (new.field("nodeSelector"), old.field("nodeSelector"));
     let kept = before.entries().all(|(key, value)| selector.entry(key).value() == value.value());
     if !kept {
@@ -128,7 +128,7 @@ fn gated(new: &At<'_>, old: &At<'_>) {
 fn copy_node_affinity(to: &mut Value, from: &Value) {
     let node = from.get("affinity").and_then(|a| a.get("nodeAffinity")).cloned();
     if from.get("affinity").is_none() && to["affinity"].as_object().is_some_and(|a| a.len() == 1) {
-        // Node affinity was the first affinity of the pod.
+        // The pod had no affinity before.
         return copy(to, from, "affinity");
     }
     let Some(affinity) = to.get_mut("affinity").and_then(Value::as_object_mut) else { return };

@@ -2,7 +2,7 @@
 
 use isopod_api::names;
 
-use crate::kinds::check::At;
+use crate::kinds::check::Cursor;
 use crate::kinds::meta;
 
 const NEEDS_VALUES: &str = "must be specified when `operator` is 'In' or 'NotIn'";
@@ -13,7 +13,7 @@ const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 
 /// Validates `affinity`.
-pub(super) fn affinity(affinity: &At<'_>) {
+pub(super) fn affinity(affinity: &Cursor<'_>) {
     let node = affinity.field("nodeAffinity");
     if node.field(REQUIRED).is_set() {
         node_selector(&node.field(REQUIRED));
@@ -32,15 +32,15 @@ pub(super) fn affinity(affinity: &At<'_>) {
     }
 }
 
-fn weight(term: &At<'_>) {
+fn weight(term: &Cursor<'_>) {
     let weight = term.field("weight");
     if !(1..=100).contains(&weight.int().unwrap_or(0)) {
         weight.invalid_as(weight.int().unwrap_or(0), WEIGHT);
     }
 }
 
-/// A selector of nodes.
-pub(in crate::kinds) fn node_selector(selector: &At<'_>) {
+/// Validates a node selector.
+pub(in crate::kinds) fn node_selector(selector: &Cursor<'_>) {
     let terms = selector.field("nodeSelectorTerms");
     if terms.is_empty() {
         terms.required("must have at least one node selector term");
@@ -48,7 +48,7 @@ pub(in crate::kinds) fn node_selector(selector: &At<'_>) {
     terms.items().for_each(|term| node_term(&term));
 }
 
-fn node_term(term: &At<'_>) {
+fn node_term(term: &Cursor<'_>) {
     for requirement in term.field("matchExpressions").items() {
         let values = requirement.field("values");
         match requirement.field("operator").str() {
@@ -80,7 +80,7 @@ fn node_term(term: &At<'_>) {
     }
 }
 
-fn pod_term(term: &At<'_>) {
+fn pod_term(term: &Cursor<'_>) {
     label_selector(&term.field("labelSelector"));
     label_selector(&term.field("namespaceSelector"));
     for namespace in term.field("namespaces").items() {
@@ -99,8 +99,8 @@ fn pod_term(term: &At<'_>) {
     }
 }
 
-/// A selector of labels.
-pub(in crate::kinds) fn label_selector(selector: &At<'_>) {
+/// Validates a label selector.
+pub(in crate::kinds) fn label_selector(selector: &Cursor<'_>) {
     if !selector.is_set() {
         return;
     }
@@ -109,8 +109,8 @@ pub(in crate::kinds) fn label_selector(selector: &At<'_>) {
     selector_requirements(&selector.field("matchExpressions"));
 }
 
-/// The expressions of a selector of labels.
-pub(in crate::kinds) fn selector_requirements(expressions: &At<'_>) {
+/// Validates the `matchExpressions` of a label selector.
+pub(in crate::kinds) fn selector_requirements(expressions: &Cursor<'_>) {
     for requirement in expressions.items() {
         let values = requirement.field("values");
         match requirement.field("operator").str() {

@@ -6,12 +6,12 @@ use isopod_api::field::Error;
 use isopod_api::{Value, names};
 
 use super::{env, handler, resources, security};
-use crate::kinds::check::At;
+use crate::kinds::check::Cursor;
 use crate::kinds::shared::str_at;
 
 const NO_RESTARTS: &str = "may not be set for init containers without restartPolicy=Always";
 const NOT_EPHEMERAL: &str = "cannot be set for an Ephemeral Container";
-/// Most rules for restarts in a container.
+/// Maximum number of `restartPolicyRules` of a container.
 const RESTART_RULES_MAX: usize = 20;
 const RESTART_POLICIES: &[&str] = &["Always", "Never", "OnFailure"];
 
@@ -19,7 +19,7 @@ const RESTART_POLICIES: &[&str] = &["Always", "Never", "OnFailure"];
 pub(in crate::kinds) type Volumes<'v> = BTreeMap<&'v str, &'v Value>;
 
 /// Validates `containers`.
-pub(super) fn containers(spec: &At<'_>, volumes: &Volumes<'_>) {
+pub(super) fn containers(spec: &Cursor<'_>, volumes: &Volumes<'_>) {
     let containers = spec.field("containers");
     if containers.is_empty() {
         containers.required("");
@@ -38,7 +38,7 @@ pub(super) fn containers(spec: &At<'_>, volumes: &Volumes<'_>) {
 }
 
 /// Validates `initContainers`.
-pub(super) fn init_containers(spec: &At<'_>, volumes: &Volumes<'_>) {
+pub(super) fn init_containers(spec: &Cursor<'_>, volumes: &Volumes<'_>) {
     let mut names: BTreeSet<String> = container_names(&spec.field("containers"));
     for container in spec.field("initContainers").items() {
         common(&container, spec, volumes);
@@ -62,7 +62,7 @@ pub(super) fn init_containers(spec: &At<'_>, volumes: &Volumes<'_>) {
 }
 
 /// Validates `ephemeralContainers`.
-pub(in crate::kinds) fn ephemeral_containers(spec: &At<'_>, volumes: &Volumes<'_>) {
+pub(in crate::kinds) fn ephemeral_containers(spec: &Cursor<'_>, volumes: &Volumes<'_>) {
     let ephemeral = spec.field("ephemeralContainers");
     if ephemeral.is_empty() {
         return;
@@ -105,22 +105,23 @@ pub(in crate::kinds) fn ephemeral_containers(spec: &At<'_>, volumes: &Volumes<'_
     }
 }
 
-/// What images of pods obey and those of templates need not: a blank one may stand for what a controller fills in.
-pub(super) fn images(spec: &At<'_>) {
+/// Validates the images of a pod. Templates are exempt, since a blank image may be a placeholder that a controller
+/// fills in.
+pub(super) fn images(spec: &Cursor<'_>) {
     let lists = ["initContainers", "containers", "ephemeralContainers"].map(|list| spec.field(list));
-    for image in lists.iter().flat_map(At::items).map(|container| container.field("image")) {
+    for image in lists.iter().flat_map(Cursor::items).map(|container| container.field("image")) {
         if image.str().trim() != image.str() {
             image.invalid("must not have leading or trailing whitespace");
         }
     }
 }
 
-fn container_names(containers: &At<'_>) -> BTreeSet<String> {
+fn container_names(containers: &Cursor<'_>) -> BTreeSet<String> {
     containers.list().iter().map(|c| str_at(c, "name").to_owned()).collect()
 }
 
-/// What containers of every sort obey.
-fn common(container: &At<'_>, spec: &At<'_>, volumes: &Volumes<'_>) {
+/// Validation common to all types of container.
+fn common(container: &Cursor<'_>, spec: &Cursor<'_>, volumes: &Volumes<'_>) {
     container.field("name").needs(names::is_dns1123_label);
     container.field("terminationMessagePolicy").needs_one_of(&["FallbackToLogsOnError", "File"]);
     ports(&container.field("ports"));
@@ -135,7 +136,7 @@ fn common(container: &At<'_>, spec: &At<'_>, volumes: &Volumes<'_>) {
     security::container(&container.field("securityContext"), spec);
 }
 
-fn lifecycle_and_probes(container: &At<'_>, spec: &At<'_>) {
+fn lifecycle_and_probes(container: &Cursor<'_>, spec: &Cursor<'_>) {
     let grace = spec.field("terminationGracePeriodSeconds").int().unwrap_or(0);
     let lifecycle = container.field("lifecycle");
     for hook in ["postStart", "preStop"].map(|hook| lifecycle.field(hook)) {
@@ -154,7 +155,7 @@ fn lifecycle_and_probes(container: &At<'_>, spec: &At<'_>) {
     }
 }
 
-fn restart_rules(container: &At<'_>) {
+fn restart_rules(container: &Cursor<'_>) {
     let policy = container.field("restartPolicy");
     policy.one_of(RESTART_POLICIES);
     let rules = container.field("restartPolicyRules");
@@ -179,7 +180,7 @@ fn restart_rules(container: &At<'_>) {
     }
 }
 
-fn ports(ports: &At<'_>) {
+fn ports(ports: &Cursor<'_>) {
     let mut seen = BTreeSet::new();
     for port in ports.items() {
         let name = port.field("name");
@@ -201,12 +202,12 @@ fn ports(ports: &At<'_>) {
     }
 }
 
-fn host_ports(containers: &At<'_>, seen: &mut BTreeSet<String>) {
+fn host_ports(containers: &Cursor<'_>, seen: &mut BTreeSet<String>) {
     containers.items().for_each(|container| host_ports_of(&container, seen));
 }
 
-/// A host port can be held once for an address and protocol.
-fn host_ports_of(container: &At<'_>, seen: &mut BTreeSet<String>) {
+/// A host port can be used once per address and protocol.
+fn host_ports_of(container: &Cursor<'_>, seen: &mut BTreeSet<String>) {
     for port in container.field("ports").items() {
         let Some(number) = port.field("hostPort").int().filter(|n| *n != 0) else { continue };
         let key = format!("{}/{}/{number}", port.field("protocol").str(), port.field("hostIP").str());
@@ -219,21 +220,21 @@ fn host_ports_of(container: &At<'_>, seen: &mut BTreeSet<String>) {
     }
 }
 
-/// A relative path without steps back.
-pub(super) fn descending_path(path: &At<'_>) {
+/// The path must be relative and must not contain `..`.
+pub(super) fn descending_path(path: &Cursor<'_>) {
     if path.str().starts_with('/') {
         path.invalid("must be a relative path");
     }
     no_backsteps(path);
 }
 
-pub(super) fn no_backsteps(path: &At<'_>) {
+pub(super) fn no_backsteps(path: &Cursor<'_>) {
     if path.str().split('/').any(|step| step == "..") {
         path.invalid("must not contain '..'");
     }
 }
 
-fn mounts(container: &At<'_>, volumes: &Volumes<'_>) {
+fn mounts(container: &Cursor<'_>, volumes: &Volumes<'_>) {
     let devices = container.field("volumeDevices");
     let has_device = |key: &str, value: &str| devices.list().iter().any(|d| str_at(d, key) == value);
     let mut seen = BTreeSet::new();
@@ -265,7 +266,7 @@ fn mounts(container: &At<'_>, volumes: &Volumes<'_>) {
     }
 }
 
-fn propagation(mount: &At<'_>, container: &At<'_>) {
+fn propagation(mount: &Cursor<'_>, container: &Cursor<'_>) {
     let propagation = mount.field("mountPropagation");
     propagation.one_of(&["Bidirectional", "HostToContainer", "None"]);
     let privileged = container.field("securityContext.privileged").is_true();
@@ -284,7 +285,7 @@ fn propagation(mount: &At<'_>, container: &At<'_>) {
     }
 }
 
-fn devices(container: &At<'_>, volumes: &Volumes<'_>) {
+fn devices(container: &Cursor<'_>, volumes: &Volumes<'_>) {
     let (mut names, mut paths) = (BTreeSet::new(), BTreeSet::new());
     for device in container.field("volumeDevices").items() {
         let (name, path) = (device.field("name"), device.field("devicePath"));
@@ -311,7 +312,7 @@ fn devices(container: &At<'_>, volumes: &Volumes<'_>) {
     }
 }
 
-fn resize_policy(policies: &At<'_>, pod_restarts: &str) {
+fn resize_policy(policies: &Cursor<'_>, pod_restarts: &str) {
     let mut seen = BTreeSet::new();
     // Errors in an entry are reported at the path of the list.
     let path = policies.path();

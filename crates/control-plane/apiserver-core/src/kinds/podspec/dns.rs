@@ -2,7 +2,7 @@
 
 use isopod_api::names;
 
-use crate::kinds::check::At;
+use crate::kinds::check::Cursor;
 
 const NAMESERVERS_MAX: usize = 3;
 const SEARCHES_MAX: usize = 32;
@@ -17,7 +17,7 @@ pub(in crate::kinds) fn ip_address(text: &str) -> Vec<String> {
 }
 
 /// Validates `dnsPolicy` and `dnsConfig`.
-pub(super) fn policy_and_config(spec: &At<'_>) {
+pub(super) fn policy_and_config(spec: &Cursor<'_>) {
     let policy = spec.field("dnsPolicy");
     policy.needs_one_of(&["ClusterFirst", "ClusterFirstWithHostNet", "Default", "None"]);
     let config = spec.field("dnsConfig");
@@ -58,7 +58,7 @@ pub(super) fn policy_and_config(spec: &At<'_>) {
 }
 
 /// Validates `hostAliases`.
-pub(super) fn host_aliases(aliases: &At<'_>) {
+pub(super) fn host_aliases(aliases: &Cursor<'_>) {
     for alias in aliases.items() {
         alias.field("ip").must_follow(ip_address);
         alias.field("hostnames").items().for_each(|name| name.must_follow(names::is_dns1123_subdomain));

@@ -4,7 +4,7 @@ use isopod_api::field::Error;
 use isopod_api::names;
 
 use super::container::Volumes;
-use crate::kinds::check::At;
+use crate::kinds::check::Cursor;
 
 const ENV_FIELDS: &[&str] = &[
     "metadata.name",
@@ -19,7 +19,7 @@ const ENV_FIELDS: &[&str] = &[
 ];
 const VOLUME_FIELDS: &[&str] =
     &["metadata.annotations", "metadata.labels", "metadata.name", "metadata.namespace", "metadata.uid"];
-/// Fields of a pod that are known but can be used neither in variables nor in volumes.
+/// Known pod fields that the downward API supports neither in environment variables nor in volumes.
 const OTHER_FIELDS: &[&str] = &["spec.restartPolicy", "spec.schedulerName", "status.phase"];
 const RESOURCES: &[&str] = &[
     "limits.cpu",
@@ -34,7 +34,7 @@ const BYTE_DIVISORS: &[&str] =
     &["1", "1k", "1M", "1G", "1T", "1P", "1E", "1Ki", "1Mi", "1Gi", "1Ti", "1Pi", "1Ei"];
 
 /// Validates `env`.
-pub(super) fn variables(variables: &At<'_>) {
+pub(super) fn variables(variables: &Cursor<'_>) {
     for variable in variables.items() {
         variable.field("name").needs(names::is_env_var_name);
         if variable.field("valueFrom").is_set() {
@@ -43,7 +43,7 @@ pub(super) fn variables(variables: &At<'_>) {
     }
 }
 
-fn value_from(variable: &At<'_>) {
+fn value_from(variable: &Cursor<'_>) {
     let from = variable.field("valueFrom");
     let sources = ["fieldRef", "resourceFieldRef", "configMapKeyRef", "secretKeyRef", "fileKeyRef"]
         .map(|s| from.field(s));
@@ -78,8 +78,8 @@ fn value_from(variable: &At<'_>) {
     }
 }
 
-/// Files that variables are read from must be in an `emptyDir` volume, which containers can write.
-pub(super) fn files(variables: &At<'_>, volumes: &Volumes<'_>) {
+/// Environment files must be in an `emptyDir` volume, which containers can write.
+pub(super) fn files(variables: &Cursor<'_>, volumes: &Volumes<'_>) {
     for variable in variables.items() {
         let file = variable.field("valueFrom").field("fileKeyRef");
         let volume = file.field("volumeName");
@@ -95,7 +95,7 @@ pub(super) fn files(variables: &At<'_>, volumes: &Volumes<'_>) {
 }
 
 /// Validates `envFrom`.
-pub(super) fn sources(sources: &At<'_>) {
+pub(super) fn sources(sources: &Cursor<'_>) {
     for source in sources.items() {
         source.field("prefix").follows(names::is_env_var_name);
         let references = ["configMapRef", "secretRef"].map(|key| source.field(key));
@@ -116,7 +116,7 @@ fn subscripted(path: &str) -> Option<(&str, &str)> {
 }
 
 /// A reference to a field of the pod.
-fn field_selector(selector: &At<'_>, allowed: &[&str]) {
+fn field_selector(selector: &Cursor<'_>, allowed: &[&str]) {
     selector.field("apiVersion").needs_text();
     let path = selector.field("fieldPath");
     if !path.needs_text() {
@@ -140,7 +140,7 @@ fn field_selector(selector: &At<'_>, allowed: &[&str]) {
 }
 
 /// A reference to a container's resource.
-fn resource_selector(selector: &At<'_>, in_volume: bool) {
+fn resource_selector(selector: &Cursor<'_>, in_volume: bool) {
     let resource = selector.field("resource");
     if in_volume && selector.field("containerName").is_empty() {
         selector.field("containerName").required("");
@@ -169,7 +169,7 @@ fn resource_selector(selector: &At<'_>, in_volume: bool) {
 }
 
 /// Items of a downward API volume.
-pub(super) fn downward_items(items: &At<'_>) {
+pub(super) fn downward_items(items: &Cursor<'_>) {
     for item in items.items() {
         if item.field("path").needs_text() {
             super::volume::file_path(&item.field("path"));

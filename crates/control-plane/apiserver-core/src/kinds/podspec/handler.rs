@@ -2,10 +2,10 @@
 
 use isopod_api::names;
 
-use crate::kinds::check::At;
+use crate::kinds::check::Cursor;
 
-/// Validates what a probe or a hook does.
-pub(super) fn handler(handler: &At<'_>, grace_seconds: i64) {
+/// Validates the handler of a probe or lifecycle hook.
+pub(super) fn handler(handler: &Cursor<'_>, grace_seconds: i64) {
     let mut handlers = 0;
     for kind in ["exec", "httpGet", "tcpSocket", "grpc", "sleep"] {
         let action = handler.field(kind);
@@ -30,7 +30,7 @@ pub(super) fn handler(handler: &At<'_>, grace_seconds: i64) {
     }
 }
 
-fn http_get(action: &At<'_>) {
+fn http_get(action: &Cursor<'_>) {
     action.field("path").needs_text();
     port_or_name(&action.field("port"));
     action.field("scheme").one_of(&["HTTP", "HTTPS"]);
@@ -41,7 +41,7 @@ fn http_get(action: &At<'_>) {
     }
 }
 
-fn sleep(action: &At<'_>, grace_seconds: i64) {
+fn sleep(action: &Cursor<'_>, grace_seconds: i64) {
     let seconds = action.field("seconds").int().unwrap_or(0);
     if !(0..=grace_seconds).contains(&seconds) {
         let detail =
@@ -51,7 +51,7 @@ fn sleep(action: &At<'_>, grace_seconds: i64) {
 }
 
 /// A port by number or by name.
-pub(in crate::kinds) fn port_or_name(port: &At<'_>) {
+pub(in crate::kinds) fn port_or_name(port: &Cursor<'_>) {
     match port.int() {
         Some(number) => names::is_port_number(number).into_iter().for_each(|m| port.invalid(m)),
         None => port.must_follow(names::is_port_name),
@@ -59,7 +59,7 @@ pub(in crate::kinds) fn port_or_name(port: &At<'_>) {
 }
 
 /// Validates a probe.
-pub(super) fn probe(probe: &At<'_>, kind: &str, grace_seconds: i64) {
+pub(super) fn probe(probe: &Cursor<'_>, kind: &str, grace_seconds: i64) {
     handler(probe, grace_seconds);
     for field in
         ["initialDelaySeconds", "timeoutSeconds", "periodSeconds", "successThreshold", "failureThreshold"]

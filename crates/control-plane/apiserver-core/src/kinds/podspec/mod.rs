@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use isopod_api::field::Error;
 use isopod_api::{Value, names};
 
-use super::check::At;
+use super::check::Cursor;
 use super::meta;
 
 pub(super) use affinity::{label_selector, node_selector};
@@ -28,12 +28,12 @@ pub(super) use resources::{
 pub(super) use spread::tolerations;
 pub(super) use volume::{access_modes, claim_spec, host_path};
 
-/// What the checks of a pod spec depend on.
+/// The kind of object that contains a pod spec.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Owner {
     /// A Pod.
     Pod,
-    /// A template of pods.
+    /// A pod template.
     Template,
 }
 
@@ -41,13 +41,13 @@ pub(super) enum Owner {
 pub(super) const INT32_MAX: i64 = i32::MAX as i64;
 
 /// Validates a pod template: labels, annotations and spec.
-pub(super) fn template(template: &At<'_>) {
+pub(super) fn template(template: &Cursor<'_>) {
     let metadata = template.field("metadata");
     for (field, validate) in [
         ("labels", meta::validate_labels as fn(Option<&Value>, &isopod_api::field::Path) -> _),
         ("annotations", meta::validate_annotations),
     ] {
-        // Upstream's places leave out `metadata`.
+        // Upstream's error paths omit `metadata`.
         let place = template.path().child(field);
         metadata.report_all(validate(Some(metadata.field(field).value()), &place));
     }
@@ -59,7 +59,7 @@ pub(super) fn template(template: &At<'_>) {
 }
 
 /// Validates a pod spec.
-pub(super) fn spec_rules(spec: &At<'_>, owner: Owner) {
+pub(super) fn spec_rules(spec: &Cursor<'_>, owner: Owner) {
     let volumes = volume::volumes(&spec.field("volumes"));
     container::containers(spec, &volumes);
     container::init_containers(spec, &volumes);
@@ -98,7 +98,7 @@ pub(super) fn spec_rules(spec: &At<'_>, owner: Owner) {
     security::os(spec);
 }
 
-fn scheduling_gates(gates: &At<'_>) {
+fn scheduling_gates(gates: &Cursor<'_>) {
     let mut seen = BTreeSet::new();
     for gate in gates.items() {
         let name = gate.field("name").str();
@@ -109,7 +109,7 @@ fn scheduling_gates(gates: &At<'_>) {
     }
 }
 
-fn hostname_override(spec: &At<'_>) {
+fn hostname_override(spec: &Cursor<'_>) {
     let hostname = spec.field("hostnameOverride");
     if !hostname.is_set() {
         return;
@@ -126,7 +126,7 @@ fn hostname_override(spec: &At<'_>) {
     }
 }
 
-fn resource_claims(claims: &At<'_>) {
+fn resource_claims(claims: &Cursor<'_>) {
     let mut seen = BTreeSet::new();
     for claim in claims.items() {
         let name = claim.field("name");

@@ -6,12 +6,12 @@ use isopod_api::field::Error;
 use isopod_api::names;
 use isopod_api::quantity::Quantity;
 
-use crate::kinds::check::{At, NOT_NEGATIVE};
+use crate::kinds::check::{Cursor, NOT_NEGATIVE};
 
 const HUGE_PAGES: &str = "hugepages-";
-/// Resources of containers that are not named by a domain.
+/// The container resources without a domain.
 const STANDARD: &[&str] = &["cpu", "memory", "ephemeral-storage"];
-/// All resources that are not named by a domain, for containers, quotas and volumes.
+/// All resources without a domain, for containers, quotas and volumes.
 const KNOWN: &[&str] = &[
     "requests.cpu",
     "requests.memory",
@@ -22,7 +22,7 @@ const KNOWN: &[&str] = &[
     "limits.ephemeral-storage",
     "storage",
 ];
-/// Resources that are counted.
+/// Resources whose quantities must be integers.
 const COUNTED: &[&str] = &[
     "pods",
     "services",
@@ -39,20 +39,20 @@ fn is_native(name: &str) -> bool {
     !name.contains('/') || name.contains("kubernetes.io/")
 }
 
-/// Whether a device plugin can have a resource of this name.
+/// Whether this is the name of an extended resource.
 pub(in crate::kinds) fn is_extended(name: &str) -> bool {
     !is_native(name)
         && !name.starts_with("requests.")
         && names::is_qualified_name(&format!("requests.{name}")).is_empty()
 }
 
-/// Whether pods may together be promised more of it than there is.
+/// Whether the resource can be overcommitted.
 fn overcommitted(name: &str) -> bool {
     is_native(name) && !name.starts_with(HUGE_PAGES)
 }
 
-/// An amount of a resource.
-pub(in crate::kinds) fn quantity(name: &str, amount: &At<'_>) {
+/// Validates the quantity of a resource.
+pub(in crate::kinds) fn quantity(name: &str, amount: &Cursor<'_>) {
     let Some(quantity) = amount.quantity() else { return };
     if quantity.signum() < 0 {
         amount.invalid(NOT_NEGATIVE);
@@ -62,8 +62,8 @@ pub(in crate::kinds) fn quantity(name: &str, amount: &At<'_>) {
     }
 }
 
-/// A name that says what it is by itself or by its domain.
-pub(in crate::kinds) fn known_name(name: &str, amount: &At<'_>) {
+/// The resource name must be standard or domain-qualified.
+pub(in crate::kinds) fn known_name(name: &str, amount: &Cursor<'_>) {
     let wrong = names::is_qualified_name(name);
     let huge = name.strip_prefix("requests.").unwrap_or(name).starts_with(HUGE_PAGES);
     if wrong.is_empty()
@@ -76,8 +76,8 @@ pub(in crate::kinds) fn known_name(name: &str, amount: &At<'_>) {
     wrong.into_iter().for_each(|message| amount.invalid_as(name, message));
 }
 
-/// An amount of a resource that containers can ask for.
-pub(in crate::kinds) fn container_resource(name: &str, amount: &At<'_>) {
+/// Validates the name and quantity of a container resource.
+pub(in crate::kinds) fn container_resource(name: &str, amount: &Cursor<'_>) {
     known_name(name, amount);
     if !name.contains('/') {
         if !STANDARD.contains(&name) && !name.starts_with(HUGE_PAGES) {
@@ -98,7 +98,7 @@ pub(in crate::kinds) fn container_resource(name: &str, amount: &At<'_>) {
 }
 
 /// Requests, limits and claims of a container.
-pub(in crate::kinds) fn requirements(resources: &At<'_>, pod_claims: &At<'_>) {
+pub(in crate::kinds) fn requirements(resources: &Cursor<'_>, pod_claims: &Cursor<'_>) {
     if !resources.is_set() {
         return;
     }
@@ -117,7 +117,7 @@ pub(in crate::kinds) fn requirements(resources: &At<'_>, pod_claims: &At<'_>) {
     }
 }
 
-fn bounds(resources: &At<'_>) {
+fn bounds(resources: &Cursor<'_>) {
     let (limits, requests) = (resources.field("limits"), resources.field("requests"));
     let all = || limits.entries().chain(requests.entries());
     for (name, amount) in all() {
@@ -145,8 +145,8 @@ fn bounds(resources: &At<'_>) {
     }
 }
 
-/// Resources of the pod as a whole.
-pub(super) fn pod_level(spec: &At<'_>) {
+/// Validates pod-level resources.
+pub(super) fn pod_level(spec: &Cursor<'_>) {
     let resources = spec.field("resources");
     if !resources.is_set() {
         return;
@@ -167,7 +167,7 @@ pub(super) fn pod_level(spec: &At<'_>) {
     }
 }
 
-fn requests_of_containers<'v>(spec: &At<'v>) -> BTreeMap<&'v str, Quantity> {
+fn requests_of_containers<'v>(spec: &Cursor<'v>) -> BTreeMap<&'v str, Quantity> {
     let mut sums: BTreeMap<&str, Quantity> = BTreeMap::new();
     for container in spec.field("containers").items() {
         for (name, amount) in container.field("resources.requests").entries() {

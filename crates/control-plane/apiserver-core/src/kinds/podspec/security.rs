@@ -4,21 +4,21 @@ use isopod_api::names;
 
 use super::Owner;
 use super::container::descending_path;
-use crate::kinds::check::At;
+use crate::kinds::check::Cursor;
 
 const USER_IDS: [&str; 2] = ["runAsUser", "runAsGroup"];
-/// Most bytes of a sysctl's name.
+/// Maximum length of a sysctl name.
 const SYSCTL_BYTES_MAX: usize = 253;
 const SYSCTL_FORMAT: &str = r"^([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\./])*[a-z0-9]([-_a-z0-9]*[a-z0-9])?$";
 
-fn id(id: &At<'_>) {
+fn id(id: &Cursor<'_>) {
     if let Some(number) = id.int() {
         names::is_user_id(number).into_iter().for_each(|message| id.invalid(message));
     }
 }
 
 /// Validates the pod's security context and its use of the host.
-pub(super) fn pod(spec: &At<'_>, owner: Owner) {
+pub(super) fn pod(spec: &Cursor<'_>, owner: Owner) {
     host_network(spec, owner);
     let context = spec.field("securityContext");
     if spec.field("shareProcessNamespace").is_true() && spec.field("hostPID").is_true() {
@@ -36,13 +36,13 @@ pub(super) fn pod(spec: &At<'_>, owner: Owner) {
     profiles(&context);
 }
 
-/// A pod with users of its own has nothing else of the host: neither its namespaces nor its disks.
-fn user_namespace(spec: &At<'_>) {
+/// A pod in a user namespace cannot use host namespaces or block devices.
+fn user_namespace(spec: &Cursor<'_>) {
     if spec.field("hostUsers").value() != false {
         return;
     }
     let detail = "when `hostUsers` is false";
-    // Spelt as in upstream's answers, which clients know.
+    // Spelt as in upstream's errors, which clients match.
     for (field, shown) in [("hostNetwork", "hostNetwork"), ("hostPID", "HostPID"), ("hostIPC", "HostIPC")] {
         if spec.field(field).is_true() {
             spec.field(shown).forbidden(detail);
@@ -58,8 +58,8 @@ fn user_namespace(spec: &At<'_>) {
     }
 }
 
-/// On the host's network a container's port is the host's port.
-fn host_network(spec: &At<'_>, owner: Owner) {
+/// With `hostNetwork`, `hostPort` must equal `containerPort`.
+fn host_network(spec: &Cursor<'_>, owner: Owner) {
     if !spec.field("hostNetwork").is_true() {
         return;
     }
@@ -77,7 +77,7 @@ fn host_network(spec: &At<'_>, owner: Owner) {
     }
 }
 
-fn sysctls(sysctls: &At<'_>) {
+fn sysctls(sysctls: &Cursor<'_>) {
     let mut seen = std::collections::BTreeSet::new();
     for sysctl in sysctls.items() {
         let name = sysctl.field("name");
@@ -104,7 +104,7 @@ fn is_sysctl(name: &str) -> bool {
 }
 
 /// seccomp and AppArmor.
-fn profiles(context: &At<'_>) {
+fn profiles(context: &Cursor<'_>) {
     for (field, name) in [("seccompProfile", "seccomp"), ("appArmorProfile", "AppArmor")] {
         let profile = context.field(field);
         if !profile.is_set() {
@@ -132,7 +132,7 @@ fn profiles(context: &At<'_>) {
 }
 
 /// Validates a container's security context.
-pub(super) fn container(context: &At<'_>, spec: &At<'_>) {
+pub(super) fn container(context: &Cursor<'_>, spec: &Cursor<'_>) {
     if !context.is_set() {
         return;
     }
@@ -185,8 +185,8 @@ const CONTAINER_NOT_ON_WINDOWS: [&str; 10] = [
     "runAsGroup",
 ];
 
-/// Validates `os` and what cannot be set for it.
-pub(super) fn os(spec: &At<'_>) {
+/// Validates `os`, and the fields that are forbidden for it.
+pub(super) fn os(spec: &Cursor<'_>) {
     let os = spec.field("os");
     if !os.is_set() {
         return;
@@ -202,7 +202,7 @@ pub(super) fn os(spec: &At<'_>) {
         ),
         _ => return,
     };
-    let forbid = |field: At<'_>| {
+    let forbid = |field: Cursor<'_>| {
         if field.is_set() && field.value() != false {
             field.forbidden(detail);
         }

@@ -6,13 +6,13 @@ use isopod_api::field::Error;
 use isopod_api::names;
 
 use super::affinity::label_selector;
-use crate::kinds::check::At;
+use crate::kinds::check::Cursor;
 
 const EFFECTS: &[&str] = &["NoSchedule", "PreferNoSchedule", "NoExecute"];
 const UNSATISFIABLE: &[&str] = &["DoNotSchedule", "ScheduleAnyway"];
 
 /// Validates `tolerations`.
-pub(in crate::kinds) fn tolerations(tolerations: &At<'_>) {
+pub(in crate::kinds) fn tolerations(tolerations: &Cursor<'_>) {
     for toleration in tolerations.items() {
         let (key, operator) = (toleration.field("key"), toleration.field("operator"));
         let (value, effect) = (toleration.field("value"), toleration.field("effect"));
@@ -35,7 +35,7 @@ pub(in crate::kinds) fn tolerations(tolerations: &At<'_>) {
                 operator.invalid_as(toleration.value().clone(), detail);
             }
             "Exists" => {}
-            // Whether they may be used at all is said by a feature gate.
+            // A feature gate decides whether these operators are allowed at all.
             "Lt" | "Gt" if value.str().parse::<i64>().is_ok_and(|n| n.to_string() == value.str()) => {}
             "Lt" | "Gt" => {
                 value.invalid_as(value.str(), "value must be a valid integer for numeric operators")
@@ -49,7 +49,7 @@ pub(in crate::kinds) fn tolerations(tolerations: &At<'_>) {
 }
 
 /// Validates `topologySpreadConstraints`.
-pub(super) fn topology(constraints: &At<'_>) {
+pub(super) fn topology(constraints: &Cursor<'_>) {
     let mut seen = BTreeSet::new();
     for constraint in constraints.items() {
         let (skew, key) = (constraint.field("maxSkew"), constraint.field("topologyKey"));
@@ -79,7 +79,7 @@ pub(super) fn topology(constraints: &At<'_>) {
     }
 }
 
-fn domains(constraint: &At<'_>, unsatisfiable: &str) {
+fn domains(constraint: &Cursor<'_>, unsatisfiable: &str) {
     let domains = constraint.field("minDomains");
     let Some(count) = domains.int() else { return };
     if count <= 0 {

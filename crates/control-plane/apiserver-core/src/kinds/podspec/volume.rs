@@ -6,17 +6,17 @@ use isopod_api::names;
 
 use super::container::{Volumes, descending_path, no_backsteps};
 use super::{affinity, env, resources};
-use crate::kinds::check::At;
+use crate::kinds::check::Cursor;
 use crate::kinds::meta;
 
-/// Longest life of a token, in seconds.
+/// Maximum lifetime of a projected token, in seconds.
 const TOKEN_SECONDS_MAX: i64 = 1 << 32;
 const ONE_SOURCE: &str = "may not specify more than 1 volume type";
 
-/// Checks of one source of volumes.
-type SourceRule = fn(&At<'_>);
+/// Validates one volume source.
+type SourceRule = fn(&Cursor<'_>);
 
-/// Every source with the texts it needs and its further checks.
+/// Every volume source, with its required string fields and further validation.
 const SOURCES: &[(&str, &[&str], SourceRule)] = &[
     ("emptyDir", &[], empty_dir),
     ("hostPath", &["path"], host_path),
@@ -50,10 +50,10 @@ const SOURCES: &[(&str, &[&str], SourceRule)] = &[
     ("image", &[], image),
 ];
 
-fn nothing(_: &At<'_>) {}
+fn nothing(_: &Cursor<'_>) {}
 
-/// Validates `volumes` and gives them by name.
-pub(super) fn volumes<'v>(volumes: &At<'v>) -> Volumes<'v> {
+/// Validates `volumes` and returns them by name.
+pub(super) fn volumes<'v>(volumes: &Cursor<'v>) -> Volumes<'v> {
     let mut by_name = BTreeMap::new();
     let mut seen = BTreeSet::new();
     for volume in volumes.items() {
@@ -66,7 +66,7 @@ pub(super) fn volumes<'v>(volumes: &At<'v>) -> Volumes<'v> {
     by_name
 }
 
-fn source(volume: &At<'_>) {
+fn source(volume: &Cursor<'_>) {
     let mut found = 0;
     for (kind, needed, rule) in SOURCES {
         let source = volume.field(kind);
@@ -88,18 +88,18 @@ fn source(volume: &At<'_>) {
     }
 }
 
-fn empty_dir(source: &At<'_>) {
+fn empty_dir(source: &Cursor<'_>) {
     let limit = source.field("sizeLimit");
     if limit.quantity().is_some_and(|q| q.signum() < 0) {
         limit.forbidden("SizeLimit field must be a valid resource quantity");
     }
 }
 
-/// What may stand at the path of a host; empty for anything.
+/// The `hostPath` types; empty means unchecked.
 const HOST_PATHS: &[&str] =
     &["", "BlockDevice", "CharDevice", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket"];
 
-pub(in crate::kinds) fn host_path(source: &At<'_>) {
+pub(in crate::kinds) fn host_path(source: &Cursor<'_>) {
     no_backsteps(&source.field("path"));
     let kind = source.field("type");
     if !kind.is_empty() {
@@ -107,46 +107,46 @@ pub(in crate::kinds) fn host_path(source: &At<'_>) {
     }
 }
 
-fn partition(source: &At<'_>) {
+fn partition(source: &Cursor<'_>) {
     source.field("partition").within(0, 255);
 }
 
-fn nfs(source: &At<'_>) {
+fn nfs(source: &Cursor<'_>) {
     let path = source.field("path");
     if !path.is_empty() && !path.str().starts_with('/') {
         path.invalid("must be an absolute path");
     }
 }
 
-fn monitors(source: &At<'_>) {
+fn monitors(source: &Cursor<'_>) {
     if source.field("monitors").is_empty() {
         source.field("monitors").required("");
     }
 }
 
-fn flocker(source: &At<'_>) {
+fn flocker(source: &Cursor<'_>) {
     let (name, uuid) = (source.field("datasetName"), source.field("datasetUUID"));
     if name.is_empty() == uuid.is_empty() {
         source.required("one of datasetName and datasetUUID is required");
     }
 }
 
-/// Permissions of a file.
-pub(super) fn mode(mode: &At<'_>) {
+/// Validates a file mode.
+pub(super) fn mode(mode: &Cursor<'_>) {
     if mode.int().is_some_and(|m| !(0..=0o777).contains(&m)) {
         mode.invalid("must be a number between 0 and 0777 (octal), both inclusive");
     }
 }
 
-/// The path of a file below a volume.
-pub(super) fn file_path(path: &At<'_>) {
+/// Validates the path of a file in a volume.
+pub(super) fn file_path(path: &Cursor<'_>) {
     descending_path(path);
     if path.str().starts_with("..") && !path.str().starts_with("../") && path.str() != ".." {
         path.invalid("must not start with '..'");
     }
 }
 
-fn key_files(source: &At<'_>) {
+fn key_files(source: &Cursor<'_>) {
     mode(&source.field("defaultMode"));
     for item in source.field("items").items() {
         item.field("key").needs_text();
@@ -157,12 +157,12 @@ fn key_files(source: &At<'_>) {
     }
 }
 
-fn downward_api(source: &At<'_>) {
+fn downward_api(source: &Cursor<'_>) {
     mode(&source.field("defaultMode"));
     env::downward_items(&source.field("items"));
 }
 
-fn projected(projected: &At<'_>) {
+fn projected(projected: &Cursor<'_>) {
     mode(&projected.field("defaultMode"));
     let mut paths = BTreeSet::new();
     for source in projected.field("sources").items() {
@@ -190,7 +190,7 @@ fn projected(projected: &At<'_>) {
     }
 }
 
-fn projected_source(kind: &str, part: &At<'_>) {
+fn projected_source(kind: &str, part: &Cursor<'_>) {
     match kind {
         "secret" | "configMap" => {
             part.field("name").needs_text();
@@ -226,14 +226,14 @@ fn projected_source(kind: &str, part: &At<'_>) {
     }
 }
 
-fn file(path: &At<'_>) {
+fn file(path: &Cursor<'_>) {
     if path.needs_text() {
         file_path(path);
     }
 }
 
 /// No two sources may write the same file.
-fn projected_paths<'v>(kind: &str, part: &At<'v>, seen: &mut BTreeSet<&'v str>) {
+fn projected_paths<'v>(kind: &str, part: &Cursor<'v>, seen: &mut BTreeSet<&'v str>) {
     let conflict = "conflicting duplicate paths";
     match kind {
         "secret" | "configMap" | "downwardAPI" => {
@@ -255,7 +255,7 @@ fn projected_paths<'v>(kind: &str, part: &At<'v>, seen: &mut BTreeSet<&'v str>) 
     }
 }
 
-fn csi(source: &At<'_>) {
+fn csi(source: &Cursor<'_>) {
     let driver = source.field("driver");
     if driver.str().len() > 63 {
         driver.report(isopod_api::field::Error::too_long(&driver.path(), 63));
@@ -270,14 +270,14 @@ fn csi(source: &At<'_>) {
     }
 }
 
-fn image(source: &At<'_>) {
+fn image(source: &Cursor<'_>) {
     if source.field("reference").is_empty() {
         source.field("reference").required("");
     }
     source.field("pullPolicy").one_of(&["Always", "IfNotPresent", "Never"]);
 }
 
-fn ephemeral(source: &At<'_>) {
+fn ephemeral(source: &Cursor<'_>) {
     let template = source.field("volumeClaimTemplate");
     if !template.is_set() {
         return template.required("");
@@ -295,8 +295,8 @@ fn ephemeral(source: &At<'_>) {
 
 const ACCESS_MODES: &[&str] = &["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
 
-/// Ways in which a volume can be mounted.
-pub(in crate::kinds) fn access_modes(modes: &At<'_>, if_none: &str) {
+/// Validates access modes.
+pub(in crate::kinds) fn access_modes(modes: &Cursor<'_>, if_none: &str) {
     if modes.is_empty() {
         modes.required(if_none);
     }
@@ -311,8 +311,8 @@ pub(in crate::kinds) fn access_modes(modes: &At<'_>, if_none: &str) {
     }
 }
 
-/// The spec of a claim.
-pub(in crate::kinds) fn claim_spec(spec: &At<'_>) {
+/// Validates the spec of a PVC.
+pub(in crate::kinds) fn claim_spec(spec: &Cursor<'_>) {
     affinity::label_selector(&spec.field("selector"));
     access_modes(&spec.field("accessModes"), "at least 1 access mode is required");
     let storage = spec.field("resources.requests").entry("storage");
@@ -331,7 +331,7 @@ pub(in crate::kinds) fn claim_spec(spec: &At<'_>) {
     }
 }
 
-fn data_source(source: &At<'_>) {
+fn data_source(source: &Cursor<'_>) {
     source.field("name").needs_text();
     source.field("kind").needs_text();
     let (group, kind) = (source.field("apiGroup"), source.field("kind"));

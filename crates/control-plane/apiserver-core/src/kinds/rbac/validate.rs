@@ -4,7 +4,7 @@ use isopod_api::field::{Error, ErrorList};
 use isopod_api::{Value, names};
 
 use crate::kinds::Context;
-use crate::kinds::check::{At, check, check_update};
+use crate::kinds::check::{Cursor, check, check_update};
 use crate::kinds::podspec::label_selector;
 
 const GROUP: &str = "rbac.authorization.k8s.io";
@@ -27,7 +27,7 @@ pub(super) fn cluster_role(object: &Value, _: &Context<'_>) -> ErrorList {
     })
 }
 
-fn policy_rule(rule: &At<'_>, namespaced: bool) {
+fn policy_rule(rule: &Cursor<'_>, namespaced: bool) {
     if rule.field("verbs").is_empty() {
         rule.field("verbs").required("verbs must contain at least one value");
     }
@@ -58,11 +58,11 @@ pub(super) fn cluster_role_binding(object: &Value, _: &Context<'_>) -> ErrorList
     check(object, |binding| bound(&binding, false))
 }
 
-fn not_supported(at: &At<'_>, supported: &[&str]) {
+fn not_supported(at: &Cursor<'_>, supported: &[&str]) {
     at.report(Error::not_supported(&at.path(), at.str(), supported));
 }
 
-fn bound(binding: &At<'_>, namespaced: bool) {
+fn bound(binding: &Cursor<'_>, namespaced: bool) {
     let kinds: &[&str] = if namespaced { &["Role", "ClusterRole"] } else { &["ClusterRole"] };
     let role = binding.field("roleRef");
     if role.field("apiGroup").str() != GROUP {
@@ -75,7 +75,7 @@ fn bound(binding: &At<'_>, namespaced: bool) {
     binding.field("subjects").items().for_each(|s| subject(&s, namespaced));
 }
 
-fn subject(subject: &At<'_>, namespaced: bool) {
+fn subject(subject: &Cursor<'_>, namespaced: bool) {
     let (kind, name, group) = (subject.field("kind"), subject.field("name"), subject.field("apiGroup"));
     name.needs_text();
     match kind.str() {
@@ -84,7 +84,7 @@ fn subject(subject: &At<'_>, namespaced: bool) {
             if !group.is_empty() {
                 not_supported(&group, &[""]);
             }
-            // The service accounts of a RoleBinding are of its own namespace where they name none.
+            // In a RoleBinding, a service account's namespace defaults to the binding's.
             if !namespaced {
                 subject.field("namespace").needs_text();
             }
@@ -98,7 +98,7 @@ fn subject(subject: &At<'_>, namespaced: bool) {
     }
 }
 
-/// A binding's role stays: who may change the subjects must not be able to change what is granted.
+/// `roleRef` is immutable, so that permission to change the subjects does not allow changing what is granted.
 fn role_stays(new: &Value, old: &Value) -> ErrorList {
     check_update(new, old, |new, old| {
         if new.field("roleRef").value() != old.field("roleRef").value() {

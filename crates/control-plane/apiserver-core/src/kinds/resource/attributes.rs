@@ -7,13 +7,13 @@ use isopod_api::{Value, names};
 use regex::Regex;
 
 use crate::kinds::bounds::driver_name;
-use crate::kinds::check::At;
+use crate::kinds::check::Cursor;
 
-/// Most attributes and capacities that a device has together.
+/// Maximum total number of attributes and capacities of a device.
 const COUNT_MAX: usize = 32;
-/// Longest name without its domain.
+/// Maximum length of a name without its domain.
 const IDENTIFIER_BYTES_MAX: usize = 32;
-/// Longest text that is a value.
+/// Maximum length of a string value.
 const VALUE_BYTES_MAX: usize = 64;
 
 /// The grammar of semver.org for 2.0.0.
@@ -24,7 +24,7 @@ static VERSION: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(&text).expect("the grammar is a regular expression")
 });
 
-pub(super) fn of_device(device: &At<'_>) {
+pub(super) fn of_device(device: &Cursor<'_>) {
     let (attributes, capacity) = (device.field("attributes"), device.field("capacity"));
     let count = attributes.len() + capacity.len();
     if count > COUNT_MAX {
@@ -38,7 +38,7 @@ pub(super) fn of_device(device: &At<'_>) {
     capacity.entries().for_each(|(name, amount)| qualified(&amount, name));
 }
 
-fn value(attribute: &At<'_>) {
+fn value(attribute: &Cursor<'_>) {
     if attribute.len() != 1 {
         attribute.invalid("exactly one value must be specified");
     }
@@ -53,16 +53,16 @@ fn value(attribute: &At<'_>) {
     }
 }
 
-/// A name that must say its domain.
-pub(super) fn fully_qualified(at: &At<'_>) {
+/// The name must have a domain.
+pub(super) fn fully_qualified(at: &Cursor<'_>) {
     qualified(at, at.str());
     if !at.is_empty() && !at.str().contains('/') {
         at.invalid_as(at.str(), "a fully qualified name must be a domain and a name separated by a slash");
     }
 }
 
-/// A name that may have a domain before it, without which it is the driver's.
-fn qualified(at: &At<'_>, name: &str) {
+/// A name with an optional domain, which defaults to the driver's.
+fn qualified(at: &Cursor<'_>, name: &str) {
     let Some((domain, rest)) = name.split_once('/') else { return identifier(at, name) };
     if rest.contains('/') {
         return at.invalid_as(name, "must not contain more than one slash");
@@ -79,7 +79,7 @@ fn qualified(at: &At<'_>, name: &str) {
     }
 }
 
-fn identifier(at: &At<'_>, text: &str) {
+fn identifier(at: &Cursor<'_>, text: &str) {
     if text.is_empty() {
         return at.required("name required");
     }

@@ -59,7 +59,7 @@ const fn resource(kind: &'static str) -> Strategy {
     Strategy { group: "resource.k8s.io", kind, prepare_for_status_update: keep_metadata, ..Strategy::DEFAULT }
 }
 
-/// A taint has the time at which it got its effect, unless the client says another.
+/// Sets `timeAdded` when a taint's effect changes, unless the client sets it.
 fn date_taint(rule: &mut Value, old: Option<&Value>, context: &Context<'_>) {
     const TIME: &str = "spec.taint.timeAdded";
     let time = |rule| at(rule, TIME).filter(|time| time.is_string()).cloned();

@@ -9,7 +9,7 @@ use isopod_cel::device::Selector;
 use super::attributes::{self, fully_qualified};
 use crate::kinds::Context;
 use crate::kinds::bounds::driver_name;
-use crate::kinds::check::{At, check, check_update};
+use crate::kinds::check::{Cursor, check, check_update};
 use crate::kinds::meta;
 use crate::kinds::podspec::{is_extended_resource, node_selector};
 
@@ -21,15 +21,15 @@ const CONSTRAINTS_MAX: usize = 32;
 const TOLERATIONS_MAX: usize = 16;
 const CONFIGS_MAX: usize = 32;
 const DEVICES_MAX: usize = 128;
-/// Most bytes of the name of a pool, and of what a driver gets to read.
+/// Maximum sizes of a pool name and of opaque driver parameters, in bytes.
 const POOL_BYTES_MAX: usize = 253;
 const PARAMETERS_BYTES_MAX: usize = 10 * 1024;
-/// What taints of devices do.
+/// The effects of device taints.
 const EFFECTS: &[&str] = &["NoExecute", "NoSchedule", "None"];
-/// Most bytes of a selector's expression.
+/// Maximum size of a selector's CEL expression, in bytes.
 const EXPRESSION_MAX: usize = 10 * 1024;
 
-fn at_most(list: &At<'_>, max: usize) {
+fn at_most(list: &Cursor<'_>, max: usize) {
     if list.len() > max {
         list.report(Error::too_many(&list.path(), list.len(), max));
     }
@@ -49,12 +49,12 @@ pub(super) fn claim_template(object: &Value, _: &Context<'_>) -> ErrorList {
     })
 }
 
-/// A claim is what it was made as.
+/// The spec of a claim is immutable.
 pub(super) fn spec_stays(new: &Value, old: &Value, _: &Context<'_>) -> ErrorList {
     check_update(new, old, |new, old| new.field("spec").unchanged(&old.field("spec")))
 }
 
-fn claim_spec(spec: &At<'_>) {
+fn claim_spec(spec: &Cursor<'_>) {
     let requests = spec.field("devices.requests");
     at_most(&requests, REQUESTS_MAX);
     let mut seen = BTreeSet::new();
@@ -106,15 +106,15 @@ fn claim_spec(spec: &At<'_>) {
     }
 }
 
-/// Names of a claim's requests, with those of their alternatives.
+/// The names of a claim's requests, each with those of its subrequests.
 type Requests<'v> = BTreeMap<&'v str, BTreeSet<&'v str>>;
 
-fn named<'v>(item: &At<'v>) -> &'v str {
+fn named<'v>(item: &Cursor<'v>) -> &'v str {
     item.field("name").str()
 }
 
-/// Requests that something is about, each named once, alone or with one of its alternatives.
-fn references(list: &At<'_>, known: &Requests<'_>) {
+/// Validates references to requests: each unique, and either a request or `request/subrequest`.
+fn references(list: &Cursor<'_>, known: &Requests<'_>) {
     let unknown = "must be the name of a request in the claim or the name of a request and a subrequest separated by '/'";
     at_most(list, REQUESTS_MAX);
     let mut seen = BTreeSet::new();
@@ -136,8 +136,8 @@ fn references(list: &At<'_>, known: &Requests<'_>) {
     }
 }
 
-/// What a driver gets to read, of which only the driver knows more than the form.
-fn config(config: &At<'_>) {
+/// Validates opaque driver configuration, of which only the format can be checked.
+fn config(config: &Cursor<'_>) {
     let opaque = config.field("opaque");
     if !opaque.is_set() {
         return opaque.required("");
@@ -153,7 +153,7 @@ fn config(config: &At<'_>) {
     }
 }
 
-fn device_request(request: &At<'_>) {
+fn device_request(request: &Cursor<'_>) {
     request.field("deviceClassName").needs(names::is_dns1123_subdomain);
     let (mode, count) = (request.field("allocationMode"), request.field("count"));
     match mode.str() {
@@ -170,8 +170,8 @@ fn device_request(request: &At<'_>) {
     request.field("tolerations").items().for_each(|one| toleration(&one));
 }
 
-/// Unlike those of pods, these tolerate by an operator that has to be there.
-fn toleration(toleration: &At<'_>) {
+/// Unlike in pod tolerations, the operator is required.
+fn toleration(toleration: &Cursor<'_>) {
     toleration.field("key").follows(names::is_qualified_name);
     let (operator, value) = (toleration.field("operator"), toleration.field("value"));
     match operator.str() {
@@ -185,7 +185,7 @@ fn toleration(toleration: &At<'_>) {
     }
 }
 
-fn selectors(selectors: &At<'_>) {
+fn selectors(selectors: &Cursor<'_>) {
     at_most(selectors, SELECTORS_MAX);
     for selector in selectors.items() {
         if selector.field("cel").is_set() {
@@ -216,7 +216,7 @@ pub(super) fn device_class(object: &Value, _: &Context<'_>) -> ErrorList {
     })
 }
 
-/// What a class was made with stays valid.
+/// Unchanged parts of a DeviceClass are not validated again.
 pub(super) fn device_class_update(new: &Value, old: &Value, context: &Context<'_>) -> ErrorList {
     if new["spec"] == old["spec"] { Vec::new() } else { device_class(new, context) }
 }
@@ -239,8 +239,8 @@ pub(super) fn slice(object: &Value, _: &Context<'_>) -> ErrorList {
     })
 }
 
-/// Segments with slashes between them, of which each is a domain.
-fn pool_name(name: &At<'_>) {
+/// A pool name is DNS subdomains separated by slashes.
+fn pool_name(name: &Cursor<'_>) {
     if name.needs_text() {
         if name.str().len() > POOL_BYTES_MAX {
             name.report(Error::too_long(&name.path(), POOL_BYTES_MAX));
@@ -251,8 +251,8 @@ fn pool_name(name: &At<'_>) {
     }
 }
 
-/// Where the devices of a slice are, which is said in one way.
-fn place(spec: &At<'_>) {
+/// Exactly one field must select the nodes of a ResourceSlice.
+fn place(spec: &Cursor<'_>) {
     let (node, selector) = (spec.field("nodeName"), spec.field("nodeSelector"));
     let mut said = Vec::new();
     if !node.is_empty() {
@@ -288,7 +288,7 @@ fn place(spec: &At<'_>) {
     }
 }
 
-fn devices(devices: &At<'_>) {
+fn devices(devices: &Cursor<'_>) {
     at_most(devices, DEVICES_MAX);
     let mut seen = BTreeSet::new();
     for device in devices.items() {
@@ -321,7 +321,7 @@ pub(super) fn taint_rule(object: &Value, _: &Context<'_>) -> ErrorList {
     })
 }
 
-/// Most pools that an answer may have.
+/// Maximum number of pools in a response.
 const POOLS_MAX: i64 = 1000;
 
 pub(super) fn pool_request(object: &Value, _: &Context<'_>) -> ErrorList {

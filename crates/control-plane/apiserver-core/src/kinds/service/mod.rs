@@ -36,12 +36,12 @@ pub fn needs_cluster_ip(service: &Value) -> bool {
     matches!(str_at(service, "spec.type"), "" | "ClusterIP" | "NodePort" | "LoadBalancer")
 }
 
-/// Whether Services of this type may have node ports, allocated or chosen by the client.
+/// Whether Services of this type may have NodePorts, allocated or chosen by the client.
 pub fn takes_node_ports(service: &Value) -> bool {
     matches!(str_at(service, "spec.type"), "NodePort" | "LoadBalancer")
 }
 
-/// Whether each port of the Service gets a node port.
+/// Whether each port of the Service gets a NodePort.
 pub fn needs_node_ports(service: &Value) -> bool {
     match str_at(service, "spec.type") {
         "NodePort" => true,
@@ -52,13 +52,13 @@ pub fn needs_node_ports(service: &Value) -> bool {
     }
 }
 
-/// Whether the Service load-balances at nodes that have endpoints only, and so needs a health check port.
+/// Whether the Service is a load balancer with `externalTrafficPolicy: Local`, and so needs a health check NodePort.
 pub fn needs_health_check_port(service: &Value) -> bool {
     str_at(service, "spec.type") == "LoadBalancer" && str_at(service, "spec.externalTrafficPolicy") == "Local"
 }
 
-/// What was allocated stays when an update leaves it out (clients send back old manifests), and goes when
-/// the new type has no use for it.
+/// Keeps allocated values that an update omits, since clients reapply old manifests, and drops those that the new type
+/// does not use.
 fn prepare_for_update(new: &mut Value, old: &Value, _: &Context<'_>) {
     let old_spec = old.get("spec").and_then(Value::as_object).cloned().unwrap_or_default();
     let (had_ip, has_ip) = (needs_cluster_ip(old), needs_cluster_ip(new));
@@ -70,7 +70,7 @@ fn prepare_for_update(new: &mut Value, old: &Value, _: &Context<'_>) {
     if had_ip && has_ip {
         keep_addresses(spec, &old_spec);
     } else if had_ip && !has_ip {
-        // Addresses sent back unchanged with the new type are meant to go.
+        // Cluster IPs that are sent back unchanged with the new type are dropped.
         for key in ["clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy"] {
             if spec.get(key) == old_spec.get(key) {
                 spec.remove(key);
@@ -98,8 +98,8 @@ fn prepare_for_update(new: &mut Value, old: &Value, _: &Context<'_>) {
     }
 }
 
-/// Keeps the addresses and families that were allocated where an update leaves them out, and takes `clusterIP` alone
-/// for all addresses. Who goes back to one family need not take out the second address.
+/// Keeps allocated cluster IPs and IP families that an update omits, and derives `clusterIPs` from a lone `clusterIP`.
+/// A downgrade to single-stack need not remove the second IP.
 fn keep_addresses(spec: &mut Map, old: &Map) {
     for key in ["clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy"] {
         if is_empty(spec.get(key)) {
@@ -148,7 +148,7 @@ fn drop_unused(new: &mut Value, old: &Value) {
     }
 }
 
-/// Things that are allowed and yet most likely mistakes.
+/// Warnings about settings that are valid but probably mistakes.
 fn warnings(service: &Value, _: Option<&Value>) -> Vec<String> {
     let mut warnings = Vec::new();
     if !str_at(service, "spec.externalName").is_empty() && str_at(service, "spec.type") != "ExternalName" {
@@ -177,7 +177,8 @@ fn node_ports(ports: &[Value]) -> BTreeSet<i64> {
     ports.iter().filter_map(|port| port["nodePort"].as_i64()).filter(|number| *number != 0).collect()
 }
 
-/// A port without a node port keeps that of the old port with its name, unless the update gives it to another.
+/// A port without a NodePort keeps that of the old port with the same name, unless the update assigns it to another
+/// port.
 fn keep_node_ports(ports: &mut [Value], old: &[Value]) {
     let chosen = node_ports(ports);
     for port in ports.iter_mut().filter(|port| port["nodePort"].as_i64().unwrap_or(0) == 0) {

@@ -9,20 +9,20 @@ use isopod_api::{Value, json, names};
 use super::needs_health_check_port;
 use crate::kinds::Context;
 use crate::kinds::bounds::{cidr, domain_prefixed_path, reachable_ip};
-use crate::kinds::check::{At, check, check_update};
+use crate::kinds::check::{Cursor, check, check_update};
 use crate::kinds::meta;
 use crate::kinds::podspec::{ip_address, port_or_name};
 
 const ONCE_SET: &str = "may not change once set";
 const LOAD_BALANCER_ONLY: &str = "may only be used when `type` is 'LoadBalancer'";
-/// Where endpoints are hinted to, by its present and its former name.
+/// The annotation for topology-aware routing, under its current and its deprecated name.
 const TOPOLOGY_MODE: &str = "service.kubernetes.io/topology-mode";
 const TOPOLOGY_HINTS: &str = "service.kubernetes.io/topology-aware-hints";
-/// Who may reach a load balancer, from before there was a field.
+/// The legacy annotation for `loadBalancerSourceRanges`.
 const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
-/// Longest time that a client keeps to a pod, in seconds.
+/// Maximum session affinity timeout, in seconds.
 const AFFINITY_SECONDS_MAX: i64 = 86_400;
-/// Kubelets' own port, which must not be exposed by accident.
+/// The kubelet's port, which must not be exposed by accident.
 const KUBELET_PORT: i64 = 10250;
 
 pub(super) fn service(object: &Value, _: &Context<'_>) -> ErrorList {
@@ -38,7 +38,7 @@ pub(super) fn service(object: &Value, _: &Context<'_>) -> ErrorList {
 }
 
 /// Annotations that are older or newer names of fields.
-fn annotations(service: &At<'_>) {
+fn annotations(service: &Cursor<'_>) {
     let annotations = service.field("metadata.annotations");
     let (mode, hints) = (annotations.entry(TOPOLOGY_MODE), annotations.entry(TOPOLOGY_HINTS));
     if mode.is_set() && hints.is_set() && mode.str() != hints.str() {
@@ -56,11 +56,11 @@ fn annotations(service: &At<'_>) {
     }
 }
 
-fn is_headless(spec: &At<'_>) -> bool {
+fn is_headless(spec: &Cursor<'_>) -> bool {
     spec.field("clusterIPs").texts().next() == Some("None") || spec.field("clusterIP").str() == "None"
 }
 
-fn rules(spec: &At<'_>) {
+fn rules(spec: &Cursor<'_>) {
     let kind = spec.field("type");
     let headless = is_headless(spec);
     if spec.field("ports").is_empty() && !headless && kind.str() != "ExternalName" {
@@ -91,7 +91,7 @@ fn rules(spec: &At<'_>) {
     traffic(spec);
 }
 
-fn external_name(spec: &At<'_>) {
+fn external_name(spec: &Cursor<'_>) {
     for field in ["clusterIPs", "ipFamilies", "ipFamilyPolicy"] {
         let field = spec.field(field);
         if !field.is_empty() {
@@ -107,7 +107,7 @@ fn external_name(spec: &At<'_>) {
     }
 }
 
-fn ports(spec: &At<'_>, headless: bool) {
+fn ports(spec: &Cursor<'_>, headless: bool) {
     let (mut seen, mut numbers, mut node_ports) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
     let all = spec.field("ports");
     let kind = spec.field("type");
@@ -147,7 +147,7 @@ fn ports(spec: &At<'_>, headless: bool) {
     }
 }
 
-fn affinity(spec: &At<'_>) {
+fn affinity(spec: &Cursor<'_>) {
     let (affinity, config) = (spec.field("sessionAffinity"), spec.field("sessionAffinityConfig"));
     affinity.needs_one_of(&["ClientIP", "None"]);
     match affinity.str() {
@@ -168,7 +168,7 @@ fn affinity(spec: &At<'_>) {
     }
 }
 
-fn addresses(spec: &At<'_>) {
+fn addresses(spec: &Cursor<'_>) {
     let (first, all) = (spec.field("clusterIP"), spec.field("clusterIPs"));
     let list: Vec<&str> = all.texts().collect();
     if let Some(primary) = list.first()
@@ -218,10 +218,10 @@ fn addresses(spec: &At<'_>) {
     }
 }
 
-fn load_balancer(spec: &At<'_>) {
+fn load_balancer(spec: &Cursor<'_>) {
     let balanced = spec.field("type").str() == "LoadBalancer";
     let ranges = spec.field("loadBalancerSourceRanges");
-    // Clients know the field by this name in faults.
+    // Upstream's errors use this spelling of the field.
     let path = spec.path().child("LoadBalancerSourceRanges");
     if !balanced && !ranges.is_empty() {
         ranges.report(Error::forbidden(&path, LOAD_BALANCER_ONLY));
@@ -237,7 +237,7 @@ fn load_balancer(spec: &At<'_>) {
     }
 }
 
-fn load_balancer_class(class: &At<'_>, spec: &At<'_>) {
+fn load_balancer_class(class: &Cursor<'_>, spec: &Cursor<'_>) {
     if spec.field("type").str() != "LoadBalancer" {
         class.forbidden(LOAD_BALANCER_ONLY);
         return;
@@ -249,7 +249,7 @@ fn load_balancer_class(class: &At<'_>, spec: &At<'_>) {
     }
 }
 
-fn traffic(spec: &At<'_>) {
+fn traffic(spec: &Cursor<'_>) {
     let external = matches!(spec.field("type").str(), "LoadBalancer" | "NodePort")
         || (spec.field("type").str() == "ClusterIP" && !spec.field("externalIPs").is_empty());
     let policy = spec.field("externalTrafficPolicy");
@@ -294,8 +294,9 @@ pub(super) fn service_update(new: &Value, old: &Value, _: &Context<'_>) -> Error
     })
 }
 
-/// The first of what was allocated stays; a second may come, and go with the policy that says so.
-fn allocation_stays(new: &At<'_>, old: &At<'_>, list: &'static str, (what, words): (&str, &str)) {
+/// The primary cluster IP or IP family is immutable. A secondary one may be added, or removed together with a change of
+/// `ipFamilyPolicy`.
+fn allocation_stays(new: &Cursor<'_>, old: &Cursor<'_>, list: &'static str, (what, words): (&str, &str)) {
     let (now, was) = (new.field(list), old.field(list));
     let (ours, before): (Vec<&str>, Vec<&str>) = (now.texts().collect(), was.texts().collect());
     let wrong = |i: usize, detail: &str| {
@@ -317,9 +318,9 @@ fn allocation_stays(new: &At<'_>, old: &At<'_>, list: &'static str, (what, words
     }
 }
 
-fn class_stays(new: &At<'_>, old: &At<'_>) {
+fn class_stays(new: &Cursor<'_>, old: &Cursor<'_>) {
     let (class, before) = (new.field("loadBalancerClass"), old.field("loadBalancerClass"));
-    let balanced = |spec: &At<'_>| spec.field("type").str() == "LoadBalancer";
+    let balanced = |spec: &Cursor<'_>| spec.field("type").str() == "LoadBalancer";
     if balanced(new) && balanced(old) && class.value() != before.value() {
         class.invalid(ONCE_SET);
     } else if class.is_set() {
@@ -337,8 +338,8 @@ pub(super) fn service_status(new: &Value, old: &Value, _: &Context<'_>) -> Error
     })
 }
 
-/// Addresses and names of a load balancer.
-pub(in crate::kinds) fn load_balancer_ingress(ingress: &At<'_>) {
+/// Validates the IPs and hostnames of a load balancer.
+pub(in crate::kinds) fn load_balancer_ingress(ingress: &Cursor<'_>) {
     for point in ingress.items() {
         point.field("ip").follows(ip_address);
         let host = point.field("hostname");
@@ -404,7 +405,7 @@ mod tests {
                 ],
             ),
         ] {
-            // The path of a fault joins the fields that were stepped through.
+            // The error path joins the traversed fields.
             assert_eq!(texts(&service(&with(spec), &CONTEXT)), want);
         }
     }

@@ -6,9 +6,9 @@ use isopod_api::field::{Error, ErrorList};
 use isopod_api::{Value, names};
 
 use crate::kinds::Context;
-use crate::kinds::check::{At, check, check_update};
+use crate::kinds::check::{Cursor, check, check_update};
 
-/// Most parameters of a class, and most bytes of all of them.
+/// Maximum number of parameters of a class, and their maximum total size in bytes.
 const PARAMETERS_MAX: usize = 512;
 const PARAMETERS_BYTES_MAX: usize = 256 * 1024;
 
@@ -16,7 +16,7 @@ fn qualified_lower(text: &str) -> Vec<String> {
     names::is_qualified_name(&text.to_lowercase())
 }
 
-fn parameters(parameters: &At<'_>) {
+fn parameters(parameters: &Cursor<'_>) {
     if parameters.len() > PARAMETERS_MAX {
         let path = parameters.path().child("Provisioner Parameters");
         parameters.report(Error::too_long(&path, PARAMETERS_MAX));
@@ -37,7 +37,7 @@ pub(super) fn storage_class(object: &Value, _: &Context<'_>) -> ErrorList {
     check(object, |class| storage_class_rules(&class))
 }
 
-fn storage_class_rules(class: &At<'_>) {
+fn storage_class_rules(class: &Cursor<'_>) {
     class.field("provisioner").needs(qualified_lower);
     parameters(&class.field("parameters"));
     if !class.field("reclaimPolicy").is_empty() {
@@ -47,9 +47,8 @@ fn storage_class_rules(class: &At<'_>) {
     topologies(&class.field("allowedTopologies"));
 }
 
-/// Terms that say where volumes may be: none of them empty, and no two the same, whatever the
-/// order.
-fn topologies(terms: &At<'_>) {
+/// Validates `allowedTopologies`: no term may be empty or a duplicate, in any order.
+fn topologies(terms: &Cursor<'_>) {
     let mut terms_seen = BTreeSet::new();
     for term in terms.items() {
         let expressions = term.field("matchLabelExpressions");
@@ -88,7 +87,7 @@ pub(super) fn attributes_class(object: &Value, _: &Context<'_>) -> ErrorList {
     check(object, |class| attributes_class_rules(&class))
 }
 
-fn attributes_class_rules(class: &At<'_>) {
+fn attributes_class_rules(class: &Cursor<'_>) {
     class.field("driverName").needs(qualified_lower);
     if class.field("parameters").is_empty() {
         class.field("parameters").required("must contain at least one key/value pair");

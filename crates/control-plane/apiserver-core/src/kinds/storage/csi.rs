@@ -8,18 +8,18 @@ use isopod_api::{Value, names};
 use super::validate::without;
 use crate::kinds::Context;
 use crate::kinds::bounds::driver_name;
-use crate::kinds::check::{At, check, check_update};
+use crate::kinds::check::{Cursor, check, check_update};
 use crate::kinds::podspec::{label_selector, resource_quantity};
 
-/// Most bytes of what a driver says of an attachment to the node.
+/// Maximum size of the attachment metadata, in bytes.
 const METADATA_BYTES_MAX: usize = 256 * 1024;
-/// Longest text of a driver's failure to attach.
+/// Maximum size of an attach error message, in bytes.
 const ERROR_BYTES_MAX: usize = 1024;
-/// Longest name of a node at its driver.
+/// Maximum length of a CSI node ID.
 const NODE_ID_MAX: usize = 256;
 
-/// Where a volume is at its driver. Upstream looks at all secrets but the one for staging.
-pub(super) fn volume_source(source: &At<'_>) {
+/// Validates a CSI volume source. Upstream validates all secret references except the one for staging.
+pub(super) fn volume_source(source: &Cursor<'_>) {
     driver_name(&source.field("driver"));
     source.field("volumeHandle").needs_text();
     for secret in [
@@ -111,7 +111,7 @@ pub(super) fn csi_node_update(new: &Value, old: &Value, context: &Context<'_>) -
         for driver in news.items() {
             let before = olds.items().find(|o| o.field("name").str() == driver.field("name").str());
             if let Some(before) = before {
-                let fixed = |d: &At<'_>| without(d, &["allocatable"]);
+                let fixed = |d: &Cursor<'_>| without(d, &["allocatable"]);
                 if fixed(&driver) != fixed(&before) {
                     // The error is reported at the path of the list, with the driver as its value.
                     news.invalid_as(driver.value().clone(), "field is immutable");

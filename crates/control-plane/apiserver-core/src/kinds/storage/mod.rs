@@ -102,7 +102,7 @@ const fn storage(kind: &'static str) -> Strategy {
     Strategy { group: "storage.k8s.io", kind, unconditional_update: false, ..Strategy::DEFAULT }
 }
 
-/// The old field knows claims and snapshots. What else it names was always ignored, and `dataSourceRef` is for that.
+/// `dataSource` supports only PVCs and snapshots. Other kinds are dropped, and need `dataSourceRef`.
 fn drop_unknown_data_source(claim: &mut Value) {
     let spec = child_mut(claim, "spec");
     let named = spec.get("dataSource").map(|source| (str_at(source, "apiGroup"), str_at(source, "kind")));
@@ -112,7 +112,7 @@ fn drop_unknown_data_source(claim: &mut Value) {
     }
 }
 
-/// The old and the new field for what a volume is filled from say the same, where both can.
+/// Keeps `dataSource` and `dataSourceRef` in sync where both can express the source.
 fn mirror_data_source(claim: &mut Value) {
     let spec = child_mut(claim, "spec");
     match (spec.get("dataSource").cloned(), spec.get("dataSourceRef").cloned()) {

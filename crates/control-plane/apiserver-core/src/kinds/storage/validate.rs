@@ -5,10 +5,10 @@ use isopod_api::{Map, Value, names};
 
 use super::csi::volume_source;
 use crate::kinds::Context;
-use crate::kinds::check::{At, check, check_update};
+use crate::kinds::check::{Cursor, check, check_update};
 use crate::kinds::podspec::{access_modes, claim_spec, host_path, node_selector, resource_quantity};
 
-/// Sources of volumes with the texts that each needs.
+/// The volume sources, each with its required string fields.
 const SOURCES: &[(&str, &[&str])] = &[
     ("hostPath", &["path"]),
     ("gcePersistentDisk", &["pdName"]),
@@ -41,13 +41,13 @@ pub(super) fn volume(object: &Value, _: &Context<'_>) -> ErrorList {
     })
 }
 
-fn attributes_need_a_driver(spec: &At<'_>) {
+fn attributes_need_a_driver(spec: &Cursor<'_>) {
     if spec.field("volumeAttributesClassName").is_set() && !spec.field("csi").is_set() {
         spec.field("csi").required("has to be specified when using volumeAttributesClassName");
     }
 }
 
-fn volume_rules(volume: &At<'_>) {
+fn volume_rules(volume: &Cursor<'_>) {
     let spec = volume.field("spec");
     access_modes(&spec.field("accessModes"), "");
     let capacity = spec.field("capacity");
@@ -87,7 +87,7 @@ fn volume_rules(volume: &At<'_>) {
     attributes.follows(names::is_dns1123_subdomain);
 }
 
-fn source(spec: &At<'_>) {
+fn source(spec: &Cursor<'_>) {
     let mut found = 0;
     for (kind, needed) in SOURCES {
         let source = spec.field(kind);
@@ -123,7 +123,7 @@ fn source(spec: &At<'_>) {
 }
 
 /// Copies of the spec without some of its fields.
-pub(super) fn without(spec: &At<'_>, fields: &[&str]) -> Map {
+pub(super) fn without(spec: &Cursor<'_>, fields: &[&str]) -> Map {
     let mut map = spec.value().as_object().cloned().unwrap_or_default();
     map.retain(|key, _| !fields.contains(&key.as_str()));
     map
@@ -133,7 +133,7 @@ pub(super) fn volume_update(new: &Value, old: &Value, _: &Context<'_>) -> ErrorL
     check_update(new, old, |new, old| {
         volume_rules(&new);
         let (spec, before) = (new.field("spec"), old.field("spec"));
-        // A secret for the resizer may come later than the volume.
+        // `controllerExpandSecretRef` may be added later.
         let late = !before.field("csi.controllerExpandSecretRef").is_set();
         let fixed = if late { &["controllerExpandSecretRef"][..] } else { &[] };
         let differs = |(kind, _): &(&str, _)| match *kind {
@@ -150,7 +150,7 @@ pub(super) fn volume_update(new: &Value, old: &Value, _: &Context<'_>) -> ErrorL
         }
         let attributes = spec.field("volumeAttributesClassName");
         if !before.field("volumeAttributesClassName").is_set() {
-            // A volume that was stored without a driver must stay one that can be changed, or it could not be deleted.
+            // A volume that was stored without a driver must remain updatable, or it could not be deleted.
             attributes_need_a_driver(&spec);
         } else if !attributes.is_set() {
             attributes.forbidden("update from non-nil value to nil is forbidden");
@@ -171,7 +171,7 @@ pub(super) fn claim_update(new: &Value, old: &Value, _: &Context<'_>) -> ErrorLi
         if bound {
             ignored.push("volumeAttributesClassName");
         }
-        // The volume is chosen once; the class may be filled in from the old annotation.
+        // `volumeName` can be set once. The class may be filled in from the legacy annotation.
         if before.field("volumeName").is_empty() {
             ignored.push("volumeName");
         }
@@ -183,7 +183,7 @@ pub(super) fn claim_update(new: &Value, old: &Value, _: &Context<'_>) -> ErrorLi
             }
         }
         if !was.contains_key("storageClassName") && fits_annotation(&new, &old) {
-            // A claim that waited for a default class gets it; the field takes over from the annotation.
+            // A PVC without a class may get the default one, and the field may replace the annotation.
             now.remove("storageClassName");
         } else {
             class_annotation_stays(&new, &old);
@@ -204,8 +204,8 @@ pub(super) fn claim_update(new: &Value, old: &Value, _: &Context<'_>) -> ErrorLi
     })
 }
 
-/// A claim whose volume has got attributes of a class does not lose them.
-fn keeps_attributes(spec: &At<'_>, stored: &At<'_>) {
+/// A PVC cannot unset a VolumeAttributesClass that was already applied.
+fn keeps_attributes(spec: &Cursor<'_>, stored: &Cursor<'_>) {
     let class = spec.field("volumeAttributesClassName");
     if !stored.field("status.currentVolumeAttributesClassName").is_set() || !class.str().is_empty() {
         return;
@@ -218,22 +218,22 @@ fn keeps_attributes(spec: &At<'_>, stored: &At<'_>) {
     }
 }
 
-/// The annotation for the class of a claim, from before there was a field.
+/// The legacy annotation for `storageClassName`.
 const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 
-fn class_annotation<'v>(claim: &At<'v>) -> At<'v> {
+fn class_annotation<'v>(claim: &Cursor<'v>) -> Cursor<'v> {
     claim.field("metadata.annotations").entry(CLASS_ANNOTATION)
 }
 
-/// Whether a class that is set now is the one that the old annotation named, if it did.
-fn fits_annotation(new: &At<'_>, old: &At<'_>) -> bool {
+/// Whether a newly set class matches the legacy annotation, if there is one.
+fn fits_annotation(new: &Cursor<'_>, old: &Cursor<'_>) -> bool {
     let (class, named) = (new.field("spec.storageClassName"), class_annotation(old));
     let kept = class_annotation(new);
     class.is_set()
         && (!named.is_set() || (class.str() == named.str() && (!kept.is_set() || kept.str() == named.str())))
 }
 
-fn class_annotation_stays(new: &At<'_>, old: &At<'_>) {
+fn class_annotation_stays(new: &Cursor<'_>, old: &Cursor<'_>) {
     let (now, was) = (class_annotation(new), class_annotation(old));
     if now.str() != was.str() {
         let path = Path::new("metadata").child("annotations").child(CLASS_ANNOTATION);
@@ -241,8 +241,8 @@ fn class_annotation_stays(new: &At<'_>, old: &At<'_>) {
     }
 }
 
-/// A claim grows; it shrinks only back to what it has already.
-fn shrink(new: &At<'_>, old: &At<'_>, stored: &At<'_>) {
+/// A PVC's request may grow, and shrink only down to its current capacity.
+fn shrink(new: &Cursor<'_>, old: &Cursor<'_>, stored: &Cursor<'_>) {
     let storage = new.field("resources.requests").entry("storage");
     let before = old.field("resources.requests").entry("storage").quantity();
     let capacity = stored.field("status.capacity").entry("storage").quantity();
@@ -280,7 +280,7 @@ pub(super) fn claim_status(new: &Value, _: &Value, _: &Context<'_>) -> ErrorList
     })
 }
 
-/// How far the growth of a volume has come.
+/// The states of a volume expansion.
 const RESIZE_STATUSES: &[&str] = &[
     "ControllerResizeInProgress",
     "ControllerResizeInfeasible",
@@ -289,8 +289,8 @@ const RESIZE_STATUSES: &[&str] = &[
     "NodeResizeInfeasible",
 ];
 
-/// Whether a volume can have more of a resource: of Kubernetes' own only storage.
-fn resizable(list: &At<'_>, name: &str) -> bool {
+/// Whether a resource of a volume can be resized. Storage is the only such built-in resource.
+fn resizable(list: &Cursor<'_>, name: &str) -> bool {
     let faults = names::is_qualified_name(name);
     let own = !name.contains('/') || name.contains("kubernetes.io/");
     if !faults.is_empty() {

@@ -5,32 +5,32 @@ mod typecheck;
 mod validating;
 
 use isopod_api::{Value, Value as Json, json};
-use isopod_cel::{Asked, Check, Decision};
+use isopod_cel::{Check, CheckTarget, Decision};
 
-use super::{Answers, Seen};
+use super::{AuthorizationDecisions, PolicyInput};
 
-/// A request that a test shows to a policy. The authorisers allow whatever has the verb `create`.
-pub(super) struct Shown {
+/// A request for tests of policies. The authorizer allows every check with the verb `create`.
+pub(super) struct TestRequest {
     pub(super) object: Value,
     pub(super) old: Value,
     pub(super) params: Value,
     pub(super) namespace: Value,
-    /// How often the authorisers were asked.
+    /// The number of authorization checks.
     pub(super) asked: usize,
 }
 
-impl Shown {
-    pub(super) fn new(object: Json) -> Shown {
+impl TestRequest {
+    pub(super) fn new(object: Json) -> TestRequest {
         let namespace = json!({"metadata": {"name": "ns", "labels": {"env": "prod"}}});
-        Shown { object, old: Json::Null, params: Json::Null, namespace, asked: 0 }
+        TestRequest { object, old: Json::Null, params: Json::Null, namespace, asked: 0 }
     }
 
-    /// Evaluates until no question is open.
-    pub(super) fn to<T>(&mut self, mut evaluate: impl FnMut(Seen<'_>) -> Result<T, Box<Check>>) -> T {
+    /// Evaluates until all authorization checks are answered.
+    pub(super) fn to<T>(&mut self, mut evaluate: impl FnMut(PolicyInput<'_>) -> Result<T, Box<Check>>) -> T {
         let kind = json!({"group": "apps", "version": "v1", "kind": "Deployment"});
         let request = json!({"kind": kind, "requestKind": kind, "name": "d", "namespace": "ns", "operation": "CREATE",
             "userInfo": {"username": "jane", "groups": ["dev"]}, "dryRun": false});
-        let resource = Asked::Resource {
+        let resource = CheckTarget::Resource {
             group: "apps".to_owned(),
             resource: "deployments".to_owned(),
             subresource: String::new(),
@@ -39,9 +39,9 @@ impl Shown {
             field_selector: String::new(),
             label_selector: String::new(),
         };
-        let mut answers = Answers::default();
+        let mut answers = AuthorizationDecisions::default();
         loop {
-            let seen = Seen {
+            let seen = PolicyInput {
                 object: &self.object,
                 old: &self.old,
                 request: &request,

@@ -2,8 +2,8 @@ use isopod_api::codec::{FieldValidation, normalize};
 use isopod_api::schema::Schema;
 use isopod_api::{Value, facts, json};
 
-use super::super::{MutatingPolicy, Unmade};
-use super::Shown;
+use super::super::{MutatingPolicy, MutationAbort};
+use super::TestRequest;
 
 fn schema() -> &'static Schema {
     &facts::builtin().kind("apps", "v1", "Deployment").unwrap().schema
@@ -21,19 +21,19 @@ fn patch(expression: &str) -> Value {
     json!({"patchType": "JSONPatch", "jsonPatch": {"expression": expression}})
 }
 
-/// What a policy makes of an object, or why it makes nothing of it.
+/// The object as mutated by a policy, or the error message.
 fn mutated(object: &Value, mutations: &[Value]) -> Result<Value, String> {
     let policy = MutatingPolicy::new(&json!({"spec": {"mutations": mutations,
         "variables": [{"name": "desired", "expression": "10"}]}}));
-    let mut shown = Shown::new(canonical(object.clone()));
+    let mut shown = TestRequest::new(canonical(object.clone()));
     shown.old = json!({"spec": {"replicas": 2}});
     for at in 0..policy.len() {
         let made = shown.to(|seen| match policy.mutate(at, seen, schema()) {
             Ok(made) => Ok(made.map_err(|error| error.to_string())),
-            Err(Unmade::Asks(check)) => Err(check),
-            Err(Unmade::Refused(status)) => Ok(Err(status.message)),
+            Err(MutationAbort::NeedsAuthorization(check)) => Err(check),
+            Err(MutationAbort::Refused(status)) => Ok(Err(status.message)),
         })?;
-        // As the API server does after each.
+        // As the API server does after each mutation.
         shown.object = canonical(made);
     }
     Ok(shown.object)

@@ -34,7 +34,7 @@ fn fields_and_types() {
     let kinds = [built_in("apps", "Deployment"), built_in("", "ConfigMap")];
     let told = |spec: isopod_api::Value, kinds: &[MatchedKind]| -> Vec<(String, Vec<String>)> {
         let found = warnings(&json!({"spec": spec}), kinds, None).into_iter();
-        // The first line of each kind says what is wrong, those after it where.
+        // For each kind, the first line is the error and the following lines show its position.
         let lines =
             |text: String| text.lines().filter(|line| line.contains("ERROR")).map(str::to_owned).collect();
         found.map(|(field, text)| (field, lines(text))).collect()
@@ -48,7 +48,7 @@ fn fields_and_types() {
             Some("ERROR: <input>:1:22: found no matching overload for '_>_' applied to '(int, string)'"),
         ),
         (one("object.spec.replicaz > 1"), Some("ERROR: <input>:1:12: undefined field 'replicaz'")),
-        // Parameters of a kind that nobody knows may have any field.
+        // Parameters of an unknown kind may have any field.
         (
             json!({"paramKind": {"apiVersion": "a.com/v1", "kind": "A"}, "validations": [{"expression": "params.x == 1"}]}),
             None,

@@ -1,7 +1,7 @@
 use isopod_api::{Value, json};
 
-use super::super::{Actions, Failure, Judgement, ValidatingPolicy, Verdict};
-use super::Shown;
+use super::super::{Actions, Failure, ValidatingPolicy, ValidationResult, Verdict};
+use super::TestRequest;
 use crate::admission::Plugin;
 use crate::admission::tests_support::Change;
 
@@ -14,10 +14,10 @@ fn policy(spec: Value) -> ValidatingPolicy {
     ValidatingPolicy::new(&json!({"metadata": {"name": "p"}, "spec": spec}))
 }
 
-/// What a policy with one validation says of a Deployment with one replica: its message and reason, or nothing.
+/// The denial message and reason of a policy with one validation for a Deployment with one replica, or nothing.
 fn one(validation: Value) -> String {
     let policy = policy(json!({"validations": [validation]}));
-    let judgement = Shown::new(deployment(1)).to(|seen| policy.judge(seen));
+    let judgement = TestRequest::new(deployment(1)).to(|seen| policy.judge(seen));
     judgement.denials.first().map_or(String::new(), |denial| format!("{} {}", denial.reason, denial.message))
 }
 
@@ -64,8 +64,8 @@ fn what_expressions_see() {
                 {"name": "images", "expression": "object.spec.template.spec.containers.map(c, c.image)"},
                 {"name": "many", "expression": "variables.images.size() > 1"}],
             "validations": [{"expression": expression}]}));
-        let judgement = Shown::new(deployment(1)).to(|seen| policy.judge(seen));
-        assert_eq!(judgement, Judgement::default(), "{expression}");
+        let judgement = TestRequest::new(deployment(1)).to(|seen| policy.judge(seen));
+        assert_eq!(judgement, ValidationResult::default(), "{expression}");
     }
 }
 
@@ -74,8 +74,8 @@ fn a_question_is_asked_once() {
     let question = "authorizer.group('').resource('endpoints').check('create').allowed()";
     let policy = policy(json!({"variables": [{"name": "may", "expression": question}],
         "validations": [{"expression": "variables.may"}, {"expression": question}, {"expression": "variables.may"}]}));
-    let mut shown = Shown::new(deployment(1));
-    assert_eq!(shown.to(|seen| policy.judge(seen)), Judgement::default());
+    let mut shown = TestRequest::new(deployment(1));
+    assert_eq!(shown.to(|seen| policy.judge(seen)), ValidationResult::default());
     assert_eq!(shown.asked, 1);
 }
 
@@ -83,7 +83,7 @@ fn a_question_is_asked_once() {
 fn failures() {
     let judged = |spec: Value| {
         let policy = policy(spec);
-        let judgement = Shown::new(deployment(1)).to(|seen| policy.judge(seen));
+        let judgement = TestRequest::new(deployment(1)).to(|seen| policy.judge(seen));
         judgement.denials.into_iter().map(|denial| denial.message).collect::<Vec<_>>()
     };
     let validations = json!([{"expression": "object.spec.nope > 1"}, {"expression": "variables.bad == 1"}]);
@@ -98,7 +98,7 @@ fn failures() {
     );
     let ignored = json!({"failurePolicy": "Ignore", "variables": variables, "validations": validations});
     assert_eq!(judged(ignored), Vec::<String>::new());
-    // What fails does not keep the others from their say.
+    // An error in one validation does not skip the others.
     let mixed = json!([{"expression": "object.spec.nope > 1"}, {"expression": "object.spec.replicas > 1"}]);
     let ignored = json!({"failurePolicy": "Ignore", "validations": mixed});
     assert_eq!(judged(ignored), ["failed expression: object.spec.replicas > 1"]);
@@ -114,21 +114,22 @@ fn costs() {
     let loops = "[0,1,2,3,4,5,6,7,8,9].all(a, variables.list.all(b, variables.list.all(c, variables.list.all(d, variables.list.all(e, variables.list.all(f, variables.list.all(g, 'x' == 'x')))))))";
     let loops = policy(json!({"variables": [{"name": "list", "expression": "[0,1,2,3,4,5,6,7,8,9]"}],
         "validations": [{"expression": loops}]}));
-    let judgement = Shown::new(deployment(1)).to(|seen| loops.judge(seen));
+    let judgement = TestRequest::new(deployment(1)).to(|seen| loops.judge(seen));
     assert!(judgement.denials[0].message.ends_with("operation cancelled: actual cost limit exceeded"));
-    // Half a million each, without as much work.
+    // Each costs half a million, but runs quickly.
     let dear = "variables.long.contains(variables.long)";
     let many: Vec<Value> = (0..64).map(|_| json!({"expression": dear})).collect();
     let long = format!("'{}'", "x".repeat(7_000));
     let policy = policy(json!({"validations": many, "variables": [{"name": "long", "expression": long}]}));
-    let judgement = Shown::new(deployment(1)).to(|seen| policy.judge(seen));
+    let judgement = TestRequest::new(deployment(1)).to(|seen| policy.judge(seen));
     assert_eq!(
         judgement.denials[0].message,
         "validation failed due to running out of cost budget, no further validation rules will be run"
     );
 }
 
-/// Variables that name each other, the first of which compares deep values: `step` makes the next of the one before.
+/// A chain of variables, the first of which compares deep values. `step` builds each expression from the previous
+/// variable.
 fn chained(count: usize, step: impl Fn(&str) -> String) -> Vec<Value> {
     let deep = format!("[0]{}", format!(".map(a, {}a{})", "[".repeat(95), "]".repeat(95)).repeat(2));
     let variable = |at: usize| {
@@ -141,12 +142,12 @@ fn chained(count: usize, step: impl Fn(&str) -> String) -> Vec<Value> {
     (0..count).map(variable).collect()
 }
 
-/// Variables are evaluated within each other, on one stack as large as that of a thread that serves.
+/// Variables are evaluated recursively, on a stack of the size of a server thread's.
 #[test]
 fn variables_that_name_each_other() {
     let judged = |variables: Vec<Value>, used: &str| {
         let policy = policy(json!({"variables": variables, "validations": [{"expression": used}]}));
-        Shown::new(deployment(1)).to(|seen| policy.judge(seen)).denials
+        TestRequest::new(deployment(1)).to(|seen| policy.judge(seen)).denials
     };
     let plain = |before: &str| before.to_owned();
     let chain = |before: &str| format!("{before}{}", " == true".repeat(100));
@@ -166,7 +167,7 @@ fn variables_that_name_each_other() {
             let denials = judged(variables, used);
             assert!(denials[0].message.contains("actual cost limit exceeded"), "{denials:?}");
         }
-        // Those that are known already are not evaluated again.
+        // Cached variables are not evaluated again.
         let all: Vec<String> = (0..50).map(|at| format!("variables.v{at}")).collect();
         assert_eq!(judged(chained(50, chain), &all.join(" && ")), []);
     };
@@ -182,7 +183,7 @@ fn variables_share_memory() {
     let validations: Vec<Value> =
         (0..100).map(|at| json!({"expression": format!("variables.v{at}.size() > 0")})).collect();
     let policy = policy(json!({"variables": variables, "validations": validations}));
-    let denials = Shown::new(deployment(1)).to(|seen| policy.judge(seen)).denials;
+    let denials = TestRequest::new(deployment(1)).to(|seen| policy.judge(seen)).denials;
     assert!(denials.last().is_some_and(|denial| denial.message.contains("cost")), "{denials:?}");
 }
 
@@ -193,7 +194,7 @@ fn conditions() {
             conditions.iter().map(|source| json!({"name": "c", "expression": source})).collect();
         let policy = policy(json!({"failurePolicy": failure, "matchConditions": conditions,
             "validations": [{"expression": "false", "message": "no"}]}));
-        let judgement = Shown::new(deployment(1)).to(|seen| policy.judge(seen));
+        let judgement = TestRequest::new(deployment(1)).to(|seen| policy.judge(seen));
         judgement.denials.first().map_or(String::new(), |denial| denial.message.clone())
     };
     let fault = "expression 'object.a == 1' resulted in error: no such key: a";
@@ -219,18 +220,22 @@ fn annotations() {
             {"key": "none", "valueExpression": "null"},
             {"key": "empty", "valueExpression": "''"},
             {"key": "bad", "valueExpression": "string(object.nope)"}]}));
-        Shown::new(deployment(1)).to(|seen| policy.judge(seen))
+        TestRequest::new(deployment(1)).to(|seen| policy.judge(seen))
     };
     let fault = "expression 'string(object.nope)' resulted in error: no such key: nope".to_owned();
     let annotations = vec![("replicas".to_owned(), "1".to_owned())];
     assert_eq!(
         judged("Fail"),
-        Judgement { annotations: annotations.clone(), faults: vec![fault], ..Judgement::default() }
+        ValidationResult {
+            annotations: annotations.clone(),
+            faults: vec![fault],
+            ..ValidationResult::default()
+        }
     );
-    assert_eq!(judged("Ignore"), Judgement { annotations, ..Judgement::default() });
+    assert_eq!(judged("Ignore"), ValidationResult { annotations, ..ValidationResult::default() });
 }
 
-/// What one policy says under three bindings.
+/// The result of one policy under three bindings.
 fn verdict() -> Verdict {
     let policy =
         policy(json!({"validations": [{"expression": "false", "message": "no", "reason": "Forbidden"}],
@@ -240,7 +245,7 @@ fn verdict() -> Verdict {
     for (binding, actions) in
         [("a", json!(["Warn", "Audit"])), ("b", json!(["Deny"])), ("c", json!(["Deny"]))]
     {
-        let mut shown = Shown::new(deployment(1));
+        let mut shown = TestRequest::new(deployment(1));
         shown.params = json!({"v": if binding == "b" { "2" } else { "1" }});
         let judgement = shown.to(|seen| policy.judge(seen));
         verdict.add("p", binding, &Actions::of(&json!({"spec": {"validationActions": actions}})), judgement);
