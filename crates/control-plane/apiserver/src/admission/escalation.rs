@@ -40,7 +40,7 @@ impl Escalation {
     async fn confirm(&self, request: &AdmissionRequest<'_>, wanted: &[Rule]) -> Result<(), String> {
         let held = self.rbac.rules_for(request.user, request.namespace).await;
         let (held, unresolved) = held.map_err(|status| status.message)?;
-        escalation::confirm(request.user, &held, &unresolved, wanted)
+        escalation::confirm(request.user, &held, &unresolved, wanted).map_err(|error| error.to_string())
     }
 
     async fn role(&self, request: &AdmissionRequest<'_>) -> Result<(), Status> {

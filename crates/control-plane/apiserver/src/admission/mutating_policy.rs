@@ -57,7 +57,7 @@ impl MutatingPolicy {
             Ok(Some(target)) => target,
             Ok(None) => return Ok(()),
             Err(why) => {
-                changing.refusals.unusable(&hook.name, None, hook.policy.failure, &why);
+                changing.refusals.unusable(&hook.name, None, hook.policy.failure, &why.to_string());
                 return Ok(());
             }
         };
@@ -70,7 +70,12 @@ impl MutatingPolicy {
                     }
                 }
                 Err(why) => {
-                    changing.refusals.unusable(&hook.name, Some(&binding.name), hook.policy.failure, &why);
+                    changing.refusals.unusable(
+                        &hook.name,
+                        Some(&binding.name),
+                        hook.policy.failure,
+                        &why.to_string(),
+                    );
                 }
             }
         }
@@ -91,7 +96,7 @@ impl MutatingPolicy {
             Ok(true) => {}
             Ok(false) => return Ok(()),
             Err(why) => {
-                refusals.failed(name, &binding.name, policy.failure, &why);
+                refusals.failed(name, &binding.name, policy.failure, &why.to_string());
                 return Ok(());
             }
         }
@@ -105,7 +110,7 @@ impl MutatingPolicy {
             let made = questions
                 .settle(|answers| {
                     match policy.mutate(mutation, subjects.seen(target, param, answers), &schema) {
-                        Err(Unmade::Asks(check)) => Err(check),
+                        Err(Unmade::NeedsAuthorization(check)) => Err(check),
                         Err(Unmade::Refused(status)) => Ok(Err(status)),
                         Ok(made) => Ok(Ok(made)),
                     }
@@ -114,7 +119,7 @@ impl MutatingPolicy {
             let changed = match made {
                 Ok(object) => request.versions.take(object, target).await?,
                 Err(why) => {
-                    refusals.failed(name, &binding.name, policy.failure, &why);
+                    refusals.failed(name, &binding.name, policy.failure, &why.to_string());
                     continue;
                 }
             };

@@ -128,7 +128,9 @@ impl Admission for ResourceQuota {
         let evaluator = Evaluator { resource: (group, resource), now, devices: &devices };
         let name = name_of(change.new, request.name);
         let reserve = |quota: &Value| {
-            evaluator.reserve(quota, &change).map_err(|why| Status::forbidden(group, resource, name, &why))
+            evaluator
+                .reserve(quota, &change)
+                .map_err(|why| Status::forbidden(group, resource, name, &why.to_string()))
         };
         for quota in quotas {
             match reserve(&quota) {

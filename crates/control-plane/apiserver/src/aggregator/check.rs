@@ -146,7 +146,7 @@ async fn look(
     let entry = discovery::entry(&list, &remote.group, &remote.version);
     Ok(entry
         .inspect_err(|error| {
-            tracing::debug!(name = remote.name, error, "failed to fetch discovery from extension API server")
+            tracing::debug!(name = remote.name, %error, "failed to fetch discovery from extension API server")
         })
         .ok())
 }

@@ -283,7 +283,8 @@ impl Aggregator {
         let found: Vec<SocketAddr> = if service["spec"]["type"] == "ExternalName" {
             external(service, remote.to.port).await?
         } else {
-            endpoints(&remote.to, service, &place.slices)?.into_iter().map(SocketAddr::from).collect()
+            let ready = endpoints(&remote.to, service, &place.slices).map_err(|error| error.to_string())?;
+            ready.into_iter().map(SocketAddr::from).collect()
         };
         let allowed = found.into_iter().filter(|address| check_address(address.ip()).is_ok());
         let addresses: Vec<SocketAddr> = allowed.collect();

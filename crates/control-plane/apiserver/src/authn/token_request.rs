@@ -67,7 +67,8 @@ impl TokenRequest {
             None => BTreeSet::new(),
         };
         let refused = |why: String| Status::forbidden("", "serviceaccounts", request.name, &why);
-        let further = node_may_request_token(node, object, pod.as_ref(), &for_drivers).map_err(refused)?;
+        let further = node_may_request_token(node, object, pod.as_ref(), &for_drivers)
+            .map_err(|denial| refused(denial.to_string()))?;
         let Some(audience) = further else { return Ok(()) };
         let attributes = Attributes {
             verb: "request-serviceaccounts-token-audience".to_owned(),

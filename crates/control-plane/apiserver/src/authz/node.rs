@@ -31,7 +31,7 @@ impl Node {
     }
 
     fn decide(&self, node: &str, request: &Request<'_>) -> Result<(), String> {
-        authorize(&self.graph.read(), &self.rules, node, request)
+        authorize(&self.graph.read(), &self.rules, node, request).map_err(|denial| denial.to_string())
     }
 
     /// Reads what the graph lacks for this request. Says whether there is anything to read.

@@ -59,7 +59,7 @@ impl Rbac {
         name: &str,
     ) -> Result<Result<Vec<Rule>, String>, Status> {
         self.refresh().await?;
-        Ok(self.index.read().rules_of_ref(namespace, kind, name))
+        Ok(self.index.read().rules_of_ref(namespace, kind, name).map_err(|error| error.to_string()))
     }
 
     async fn refresh(&self) -> Result<(), Status> {

@@ -99,7 +99,9 @@ impl Conversion {
         let uid = uuid::Uuid::new_v4().to_string();
         let review = Review { version: self.version, uid: &uid, desired, objects };
         let answer = self.ask(&review.request()).await;
-        review.converted(answer.map_err(|why| review.failed(&why))?, META_RULES)
+        review
+            .converted(answer.map_err(|why| review.failed(&why))?, META_RULES)
+            .map_err(|error| error.to_string())
     }
 
     async fn ask(&self, review: &Value) -> Result<Value, String> {

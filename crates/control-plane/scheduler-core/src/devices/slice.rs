@@ -150,7 +150,8 @@ impl Slice {
             capacity.map(|(name, has)| (name.as_str(), super::amount(&has.value))).collect();
         budget.spend(SHOWN * (1 + attributes.len() + capacity.len()) as u64);
         let is_shared = device.allow_multiple_allocations == Some(true);
-        selector.matches(&Seen::new(&self.object.spec.driver, is_shared, attributes, capacity)?, budget)
+        let device = Seen::new(&self.object.spec.driver, is_shared, attributes, capacity);
+        device.and_then(|device| selector.matches(&device, budget)).map_err(|error| error.to_string())
     }
 }
 

@@ -119,7 +119,7 @@ impl Hook {
     }
 
     fn read(&self, answered: &Value, version: &str, uid: &str, may_mutate: bool) -> Result<Said, String> {
-        let answer = answer(answered, version, uid, may_mutate)?;
+        let answer = answer(answered, version, uid, may_mutate).map_err(|error| error.to_string())?;
         let annotations = answer.annotations.iter();
         let named =
             |(key, value): &(&str, &str)| Some((annotation(&self.name, key)?.into(), (*value).to_owned()));

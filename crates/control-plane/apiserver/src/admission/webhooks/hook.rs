@@ -99,7 +99,7 @@ impl Hook {
         let (group, resource) = (request.asked.group, request.asked.resource);
         match questions.settle(evaluate).await {
             Ok(holds) => Ok(holds.then_some(target)),
-            Err(why) => Err(Status::forbidden(group, resource, request.name, &why)),
+            Err(why) => Err(Status::forbidden(group, resource, request.name, &why.to_string())),
         }
     }
 }
