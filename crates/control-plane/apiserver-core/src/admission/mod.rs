@@ -35,6 +35,7 @@ pub use matching::{Criteria, NamespaceMatch};
 pub use node_restriction::{TokenDenial, token as node_may_request_token};
 pub use plugin::{Phase, Plugin, Query, View};
 pub use reinvocation::{InvokedMutators, Reinvocation};
+pub use request::RequestDetails as Particulars;
 pub use request::{Operation, Request, RequestDetails, Target};
 pub use review::review;
 
