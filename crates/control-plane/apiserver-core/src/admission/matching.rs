@@ -6,7 +6,7 @@
 //!
 //! This module does no IO. [`Criteria::namespace`] reports whether the namespace's labels must be looked up.
 
-use isopod_api::selector::{LabelSelector, Labels};
+use isopod_api::selector::{self, LabelSelector, Labels};
 use isopod_api::{Map, Value};
 
 use super::{Operation, Request, Target};
@@ -35,14 +35,14 @@ pub enum NamespaceMatch<'a> {
 
 impl Criteria {
     /// The criteria of a webhook. Fails if a selector is invalid.
-    pub fn of_webhook(webhook: &Value) -> Result<Criteria, String> {
+    pub fn of_webhook(webhook: &Value) -> Result<Criteria, selector::Error> {
         let rules = Some(rules(webhook, "rules"));
         Ok(Criteria { rules, ..Criteria::selectors(webhook)? })
     }
 
     /// The criteria of `MatchResources`: a policy's `matchConstraints`, or a binding's optional `matchResources`.
     /// Without rules, every resource matches.
-    pub fn of_resources(resources: &Value) -> Result<Criteria, String> {
+    pub fn of_resources(resources: &Value) -> Result<Criteria, selector::Error> {
         let rules = |field| rules(resources, field);
         let wanted = Some(rules("resourceRules")).filter(|rules| !rules.is_empty());
         Ok(Criteria {
@@ -52,10 +52,10 @@ impl Criteria {
         })
     }
 
-    fn selectors(value: &Value) -> Result<Criteria, String> {
+    fn selectors(value: &Value) -> Result<Criteria, selector::Error> {
         let selector = |field: &str| match value.get(field) {
             None | Some(Value::Null) => Ok(LabelSelector::everything()),
-            Some(selector) => LabelSelector::from_value(selector).map_err(|error| error.to_string()),
+            Some(selector) => LabelSelector::from_value(selector),
         };
         Ok(Criteria {
             namespaces: selector("namespaceSelector")?,
