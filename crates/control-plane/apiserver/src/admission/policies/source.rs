@@ -153,7 +153,8 @@ impl<P> Source<P> {
     async fn make(&self) -> Result<Vec<Hook<P>>, Status> {
         let mut bound: HashMap<String, Vec<Binding>> = HashMap::new();
         for object in self.objects.list(GROUP, self.bindings, "").await? {
-            let criteria = Criteria::of_resources(&object["spec"]["matchResources"]);
+            let criteria =
+                Criteria::of_resources(&object["spec"]["matchResources"]).map_err(|error| error.to_string());
             let binding = Binding { name: text(&object, "/metadata/name").to_owned(), criteria, object };
             bound.entry(text(&binding.object, "/spec/policyName").to_owned()).or_default().push(binding);
         }
@@ -166,7 +167,8 @@ impl<P> Source<P> {
             let version = text(&policy, "/metadata/resourceVersion").to_owned();
             let same = before.iter().find(|known| known.name == name && known.version == version);
             hooks.push(Hook {
-                criteria: Criteria::of_resources(&policy["spec"]["matchConstraints"]),
+                criteria: Criteria::of_resources(&policy["spec"]["matchConstraints"])
+                    .map_err(|error| error.to_string()),
                 params: ParamKind::find(&policy["spec"]["paramKind"], &*self.objects).await?,
                 policy: same
                     .map_or_else(|| Arc::new((self.compile)(&policy)), |same| Arc::clone(&same.policy)),

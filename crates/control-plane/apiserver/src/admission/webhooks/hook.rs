@@ -66,7 +66,7 @@ impl Hook {
             review: versions.filter_map(known).next(),
             timeout: Duration::from_secs(webhook["timeoutSeconds"].as_u64().unwrap_or(TIMEOUT_SECONDS)),
             endpoint: Endpoint::new(client),
-            criteria: Criteria::of_webhook(webhook),
+            criteria: Criteria::of_webhook(webhook).map_err(|error| error.to_string()),
             conditions: Conditions::of_webhook(webhook),
             service_namespace: client["service"]["namespace"].as_str().map(str::to_owned),
         }
