@@ -20,6 +20,7 @@ mod annotations;
 mod classes;
 mod draft;
 pub mod endpoints;
+mod error;
 pub mod forwarding;
 mod gateway;
 mod guard;

@@ -1,5 +1,6 @@
 //! Match conditions of a rule other than host and path.
 
+use crate::error::RuleError;
 use http::{HeaderMap, HeaderName, Method};
 use regex_automata::meta::{Config, Regex};
 use regex_automata::util::syntax;
@@ -58,11 +59,11 @@ pub(crate) enum Text {
 
 impl Text {
     /// From the API's pair of `type` and `value`.
-    pub(crate) fn new(kind: Option<&str>, value: &str) -> Result<Self, String> {
+    pub(crate) fn new(kind: Option<&str>, value: &str) -> Result<Self, RuleError> {
         match kind {
             None | Some("Exact") => Ok(Self::Exact(value.into())),
             Some("RegularExpression") => regex(value).map(Self::Like),
-            Some(other) => Err(format!("type {other} is not supported")),
+            Some(other) => Err(RuleError::MatchType(other.to_owned())),
         }
     }
 
@@ -76,7 +77,7 @@ impl Text {
 
 /// A regular expression for a whole text. As with RE2, which others use, `\w`, `\d` and `\s` stand for ASCII: all letters of
 /// Unicode take far more memory. Only an expression that ASCII is not enough for gets them.
-pub(crate) fn regex(text: &str) -> Result<Arc<Regex>, String> {
+pub(crate) fn regex(text: &str) -> Result<Arc<Regex>, RuleError> {
     if let Some(known) = expressions().get(text).and_then(Weak::upgrade) {
         return Ok(known);
     }
@@ -94,8 +95,8 @@ pub(crate) fn regex(text: &str) -> Result<Arc<Regex>, String> {
         None => build(true),
     });
     let regex = Arc::new(built.map_err(|error| match error.size_limit() {
-        Some(_) => format!("the regular expression {text:?} takes too much memory"),
-        None => format!("{text:?} is no regular expression"),
+        Some(_) => RuleError::RegexTooLarge(text.to_owned()),
+        None => RuleError::InvalidRegex(text.to_owned()),
     })?);
     expressions().insert(text.into(), Arc::downgrade(&regex));
     Ok(regex)

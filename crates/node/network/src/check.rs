@@ -21,8 +21,8 @@ pub struct Probe {
 }
 
 impl Probe {
-    fn new(name: &'static str, hint: &'static str, result: Result<(), String>) -> Self {
-        Self { name, problem: result.err(), hint, optional: false }
+    fn new(name: &'static str, hint: &'static str, problem: Option<String>) -> Self {
+        Self { name, problem, hint, optional: false }
     }
 
     /// Whether the probe succeeded.
@@ -30,6 +30,17 @@ impl Probe {
     pub fn ok(&self) -> bool {
         self.problem.is_none()
     }
+}
+
+/// Why the probes could not run in a temporary network namespace.
+#[derive(Debug, thiserror::Error)]
+enum NamespaceError {
+    #[error("failed to create a network namespace: {0}")]
+    Unshare(nix::Error),
+    #[error(transparent)]
+    Start(#[from] std::io::Error),
+    #[error("the probe panicked")]
+    Panicked,
 }
 
 /// Probes the host. Reports a failure if not run as root.
@@ -42,7 +53,7 @@ pub fn check() -> BoxFuture<'static, Vec<Probe>> {
                 "without it isopod forwards Services and host ports itself, and what pods send to other machines keeps the \
                  pods' addresses; apt-get install nftables; \
                  modprobe nf_tables nft_chain_nat nft_masq nft_numgen nft_fib_ipv4 nft_reject_ipv4",
-                nft::probe().await.map(drop).map_err(|e| Error::from(e).report()),
+                nft::probe().await.err().map(|e| Error::from(e).report()),
             )
         }];
         let (send, receive) = tokio::sync::oneshot::channel();
@@ -51,21 +62,21 @@ pub fn check() -> BoxFuture<'static, Vec<Probe>> {
             let _ = send.send(in_scratch_namespace());
         });
         let scratch = match spawned {
-            Ok(_) => receive.await.unwrap_or_else(|_| Err("the probe panicked".into())),
-            Err(error) => Err(error.to_string()),
+            Ok(_) => receive.await.unwrap_or_else(|_| Err(NamespaceError::Panicked)),
+            Err(error) => Err(error.into()),
         };
         match scratch {
             Ok(links) => probes.push(links),
             Err(error) => probes.push(Probe::new(
                 "network namespaces",
                 "run as root, on a kernel with CONFIG_NET_NS",
-                Err(error),
+                Some(error.to_string()),
             )),
         }
         probes.push(Probe::new(
             "IPv4 forwarding",
             "allow it: sysctl -w net.ipv4.ip_forward=1",
-            crate::sysctl::settable("net/ipv4/ip_forward", "1").map_err(|e| e.to_string()),
+            crate::sysctl::settable("net/ipv4/ip_forward", "1").err().map(|e| e.to_string()),
         ));
         probes.push(forward_policy().await);
         probes
@@ -73,16 +84,13 @@ pub fn check() -> BoxFuture<'static, Vec<Probe>> {
 }
 
 /// Makes links in a namespace of the calling thread's own.
-fn in_scratch_namespace() -> Result<Probe, String> {
-    unshare(CloneFlags::CLONE_NEWNET).map_err(|e| format!("cannot make a network namespace: {e}"))?;
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(|error| error.to_string())?;
+fn in_scratch_namespace() -> Result<Probe, NamespaceError> {
+    unshare(CloneFlags::CLONE_NEWNET).map_err(NamespaceError::Unshare)?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     Ok(Probe::new(
         "bridge and veth links",
         "load the modules: modprobe bridge veth",
-        runtime.block_on(probe_links()).map_err(|e| e.report()),
+        runtime.block_on(probe_links()).err().map(|e| e.report()),
     ))
 }
 
@@ -106,15 +114,12 @@ async fn probe_links() -> Result<(), Error> {
 /// Another program's default of dropping what is forwarded would cut pods off.
 async fn forward_policy() -> Probe {
     let listing = nft::run(&["list", "chain", "ip", "filter", "FORWARD"], "").await.unwrap_or_default();
-    let result = if listing.contains("hook forward") && listing.contains("policy drop") {
-        Err("the chain FORWARD of table ip filter drops by default, which cuts pods off".to_owned())
-    } else {
-        Ok(())
-    };
+    let problem = (listing.contains("hook forward") && listing.contains("policy drop"))
+        .then(|| "the chain FORWARD of table ip filter drops by default, which cuts pods off".to_owned());
     Probe::new(
         "forwarding not dropped by another firewall",
         "accept the bridge there: iptables -I FORWARD -i isopod0 -j ACCEPT; iptables -I FORWARD -o isopod0 -j ACCEPT",
-        result,
+        problem,
     )
 }
 

@@ -88,7 +88,7 @@ pub enum Error {
     NoCniConfig(PathBuf),
     /// A network configuration that says nothing sensible.
     #[error("network configuration {0}: {1}")]
-    BadCniConfig(PathBuf, String),
+    BadCniConfig(PathBuf, CniConfigError),
     /// A plugin that is configured is not there.
     #[error("network plugin {0}: there is no such program in {1}")]
     NoPlugin(String, String),
@@ -102,12 +102,50 @@ pub enum Error {
         /// What it says of it.
         text: String,
     },
-    /// A pod asks for something of its network that makes no sense.
-    #[error("{0}")]
-    Annotation(String),
+    /// A bandwidth annotation of a pod is invalid.
+    #[error("annotation {annotation}: {value:?}: {reason}")]
+    Bandwidth {
+        /// The annotation's key.
+        annotation: String,
+        /// Its value.
+        value: String,
+        /// Why the value is invalid.
+        reason: BandwidthError,
+    },
     /// An address that is recorded for one sandbox is claimed by another.
     #[error("address {0} is already recorded")]
     AddressRecorded(IpAddr),
+}
+
+/// Why a CNI network configuration is invalid.
+#[derive(Debug, thiserror::Error)]
+pub enum CniConfigError {
+    /// The file is not valid JSON.
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    /// The network's name is empty or has invalid characters.
+    #[error("name {0:?} must consist of letters, digits, dots, dashes and underscores")]
+    Name(String),
+    /// The plugin list is empty.
+    #[error("it lists no plugins")]
+    NoPlugins,
+    /// A plugin's `type` is not a plain file name.
+    #[error("type {0:?} is not a valid plugin name")]
+    PluginType(String),
+    /// None of the listed CNI versions is supported.
+    #[error("cniVersion {} is not supported", .0.join(", "))]
+    Version(Vec<String>),
+}
+
+/// Why a bandwidth limit is invalid.
+#[derive(Debug, thiserror::Error)]
+pub enum BandwidthError {
+    /// It is not a quantity.
+    #[error(transparent)]
+    Quantity(#[from] isopod_api::quantity::ParseError),
+    /// It is too small or too large.
+    #[error("must be from 1k to 1P bits per second")]
+    OutOfRange,
 }
 
 impl Error {
@@ -143,7 +181,7 @@ impl From<Error> for isopod_cri::Error {
         match error {
             Error::NoPodCidr | Error::NoCniConfig(_) => Self::unavailable(text),
             Error::Exhausted(_) => Self::resource_exhausted(text),
-            Error::BadCidr(..) | Error::Annotation(_) => Self::invalid_argument(text),
+            Error::BadCidr(..) | Error::Bandwidth { .. } => Self::invalid_argument(text),
             Error::HostPortTaken { .. } => Self::already_exists(text),
             _ => Self::internal(text),
         }

@@ -41,7 +41,7 @@ mod ways;
 pub mod wireguard;
 
 pub use check::{Probe, check};
-pub use error::Error;
+pub use error::{BandwidthError, CniConfigError, Error};
 pub use network::{Config, Network};
 pub use purge::purge;
 pub use reached::reached;

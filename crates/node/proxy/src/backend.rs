@@ -164,33 +164,33 @@ mod tests {
     use isopod_testkit::without_netfilter;
 
     /// The mode chosen, and the log.
-    fn chosen(mode: Option<Mode>) -> (Result<Mode, String>, String) {
+    fn chosen(mode: Option<Mode>) -> (Result<Mode, Error>, String) {
         let log = tempfile::NamedTempFile::new().unwrap();
         let writer = Arc::new(log.reopen().unwrap());
         let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(writer).finish();
         let config = Config { mode, ..Config::new("node-1") };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let mode = tracing::subscriber::with_default(subscriber, || runtime.block_on(choose(&config)));
-        (mode.map_err(|error| error.to_string()), std::fs::read_to_string(log).unwrap())
+        (mode, std::fs::read_to_string(log).unwrap())
     }
 
     #[test]
     fn the_choice_is_logged_and_why() {
         isolated(|| {
             let (mode, log) = chosen(None);
-            assert_eq!(mode, Ok(Mode::Nftables));
+            assert_eq!(mode.unwrap(), Mode::Nftables);
             assert!(log.contains("kube-proxy mode chosen mode=nftables"), "{log}");
             let (mode, log) = chosen(Some(Mode::Userspace));
-            assert_eq!(mode, Ok(Mode::Userspace));
+            assert_eq!(mode.unwrap(), Mode::Userspace);
             assert!(log.contains("mode=userspace") && !log.contains("WARN"), "{log}");
         });
         isolated(|| {
             without_netfilter(|| {
                 let (mode, log) = chosen(None);
-                assert_eq!(mode, Ok(Mode::Userspace));
+                assert_eq!(mode.unwrap(), Mode::Userspace);
                 assert!(log.contains("mode=userspace") && log.contains("nftables is unavailable"), "{log}");
                 let (mode, _) = chosen(Some(Mode::Nftables));
-                let error = mode.unwrap_err();
+                let error = mode.unwrap_err().to_string();
                 assert!(error.starts_with("--proxy-mode nftables cannot be used: "), "{error}");
             });
         });

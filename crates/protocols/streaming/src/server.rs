@@ -126,7 +126,7 @@ impl StreamingServer {
         };
         let negotiated = match upgrade.negotiate(&session, request.headers()) {
             Ok(negotiated) => negotiated,
-            Err(message) => return text(StatusCode::FORBIDDEN, &message),
+            Err(error) => return text(StatusCode::FORBIDDEN, &error.to_string()),
         };
         let mut response = Response::new(Full::default());
         *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
@@ -169,7 +169,18 @@ enum Upgrade {
     Spdy,
 }
 
-/// What was agreed upon.
+/// Why an upgrade request is rejected. The text is the body of the 403 response.
+#[derive(Debug, thiserror::Error)]
+enum NegotiationError {
+    #[error(
+        "unable to upgrade: unable to negotiate protocol: client supports {offered:?}, server accepts {known:?}"
+    )]
+    NoCommonProtocol { offered: Vec<String>, known: &'static [&'static str] },
+    #[error("missing Sec-WebSocket-Key")]
+    MissingKey,
+}
+
+/// The result of protocol negotiation.
 struct Negotiated {
     upgrade: Upgrade,
     protocol: String,
@@ -198,7 +209,7 @@ impl Upgrade {
         }
     }
 
-    fn negotiate(self, session: &Session, headers: &HeaderMap) -> Result<Negotiated, String> {
+    fn negotiate(self, session: &Session, headers: &HeaderMap) -> Result<Negotiated, NegotiationError> {
         let ports = matches!(session, Session::PortForward { .. });
         let (offered, known) = match (self, ports) {
             (Self::WebSocket, false) => {
@@ -216,14 +227,13 @@ impl Upgrade {
             None if offered.is_empty() && self == Self::WebSocket && ports => "v4.channel.k8s.io".to_owned(),
             None if offered.is_empty() && !ports => "channel.k8s.io".to_owned(),
             None => {
-                return Err(format!(
-                    "unable to upgrade: unable to negotiate protocol: client supports {offered:?}, server accepts {known:?}"
-                ));
+                let offered = offered.into_iter().map(str::to_owned).collect();
+                return Err(NegotiationError::NoCommonProtocol { offered, known });
             }
         };
         let accept = match self {
             Self::WebSocket => {
-                let key = headers.get(header::SEC_WEBSOCKET_KEY).ok_or("missing Sec-WebSocket-Key")?;
+                let key = headers.get(header::SEC_WEBSOCKET_KEY).ok_or(NegotiationError::MissingKey)?;
                 Some(derive_accept_key(key.as_bytes()))
             }
             Self::Spdy => None,

@@ -197,7 +197,7 @@ pub(crate) fn pair_paths(directory: &Path, stem: &str) -> (PathBuf, PathBuf) {
 }
 
 pub(crate) fn parse_key(path: &Path, pem: &str) -> Result<KeyPair, Error> {
-    key::parse(pem).map_err(|reason| Error::Corrupt { path: path.to_owned(), reason })
+    key::parse(pem).map_err(|error| Error::Corrupt { path: path.to_owned(), reason: error.to_string() })
 }
 
 pub(crate) fn generate(subject: &str) -> Result<KeyPair, Error> {

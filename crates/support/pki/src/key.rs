@@ -19,9 +19,22 @@ const INTEGER_ZERO: &[u8] = &[0x02, 0x01, 0x00];
 const OCTET_STRING: u8 = 0x04;
 const SEQUENCE: u8 = 0x30;
 
+/// Why a private key cannot be parsed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum KeyError {
+    #[error("{0}")]
+    Pem(rustls_pki_types::pem::Error),
+    #[error("the curve is neither P-256 nor P-384")]
+    UnsupportedCurve,
+    #[error("unsupported key format")]
+    UnsupportedFormat,
+    #[error(transparent)]
+    Invalid(rcgen::Error),
+}
+
 /// Reads a key from PEM text.
-pub(crate) fn parse(pem: &str) -> Result<KeyPair, String> {
-    let key = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|error| error.to_string())?;
+pub(crate) fn parse(pem: &str) -> Result<KeyPair, KeyError> {
+    let key = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(KeyError::Pem)?;
     let pkcs8 = match &key {
         PrivateKeyDer::Pkcs8(key) => key.secret_pkcs8_der().to_vec(),
         PrivateKeyDer::Pkcs1(key) => wrap(RSA, key.secret_pkcs1_der()),
@@ -29,11 +42,11 @@ pub(crate) fn parse(pem: &str) -> Result<KeyPair, String> {
             let der = key.secret_sec1_der();
             let has = |curve: &[u8]| der.windows(curve.len()).any(|part| part == curve);
             let curve = [P256, P384].into_iter().find(|curve| has(curve));
-            wrap(&[EC, curve.ok_or("the curve is neither P-256 nor P-384")?].concat(), der)
+            wrap(&[EC, curve.ok_or(KeyError::UnsupportedCurve)?].concat(), der)
         }
-        _ => return Err("unsupported key format".into()),
+        _ => return Err(KeyError::UnsupportedFormat),
     };
-    KeyPair::try_from(pkcs8.as_slice()).map_err(|error| error.to_string())
+    KeyPair::try_from(pkcs8.as_slice()).map_err(KeyError::Invalid)
 }
 
 /// PKCS#8: the algorithm, then the key in its own form.

@@ -1,22 +1,21 @@
 //! The filters of rules and of their backends.
 
+use crate::error::RuleError;
 use crate::item::{list, port, text};
 use crate::rule::{Action, HeaderEdits, NewPath, Redirect, Rule};
 use http::{HeaderName, HeaderValue};
 use serde_json::Value;
 
 /// Reads `requestHeaderModifier` or `responseHeaderModifier`.
-fn edits(filter: &Value) -> Result<HeaderEdits, String> {
-    let name =
-        |text: &str| text.parse::<HeaderName>().map_err(|_| format!("{text:?} is no name of a header"));
+fn edits(filter: &Value) -> Result<HeaderEdits, RuleError> {
+    let name = |text: &str| text.parse::<HeaderName>().map_err(|_| RuleError::HeaderName(text.to_owned()));
     let pairs = |field| {
         let pair = |header: &Value| {
             let value = header["value"].as_str().unwrap_or_default();
-            let value =
-                HeaderValue::from_str(value).map_err(|_| format!("{value:?} is no value of a header"))?;
+            let value = HeaderValue::from_str(value).map_err(|_| RuleError::HeaderValue(value.to_owned()))?;
             Ok((name(text(header, "name").unwrap_or_default())?, value))
         };
-        list(filter, field).iter().map(pair).collect::<Result<Vec<_>, String>>()
+        list(filter, field).iter().map(pair).collect::<Result<Vec<_>, RuleError>>()
     };
     let remove = list(filter, "remove").iter().filter_map(Value::as_str).map(name);
     Ok(HeaderEdits { set: pairs("set")?, add: pairs("add")?, remove: remove.collect::<Result<_, _>>()? })
@@ -32,7 +31,7 @@ fn path(filter: &Value) -> Option<NewPath> {
 }
 
 /// Puts the filters of a rule into it. The error says what is not supported.
-pub(super) fn apply(filters: &[Value], rule: &mut Rule) -> Result<(), String> {
+pub(super) fn apply(filters: &[Value], rule: &mut Rule) -> Result<(), RuleError> {
     for filter in filters {
         match text(filter, "type").unwrap_or_default() {
             "RequestHeaderModifier" => rule.request = edits(&filter["requestHeaderModifier"])?,
@@ -53,7 +52,7 @@ pub(super) fn apply(filters: &[Value], rule: &mut Rule) -> Result<(), String> {
                     status: status.unwrap_or(302),
                 });
             }
-            other => return Err(format!("filter {other} is not supported")),
+            other => return Err(RuleError::Filter(other.to_owned())),
         }
     }
     Ok(())
@@ -76,14 +75,14 @@ pub(super) fn may_restrict(rule: &Value) -> bool {
 }
 
 /// Reads the filters of a backend: changes of the header of a request and of its answer.
-pub(super) fn of_backend(filters: &[Value]) -> Result<(HeaderEdits, HeaderEdits), String> {
+pub(super) fn of_backend(filters: &[Value]) -> Result<(HeaderEdits, HeaderEdits), RuleError> {
     let mut rule = Rule::new(Action::Fail);
     let plain = |filter: &&Value| {
         matches!(text(filter, "type"), Some("RequestHeaderModifier" | "ResponseHeaderModifier"))
     };
     if let Some(other) = filters.iter().find(|filter| !plain(filter)) {
         let kind = text(other, "type").unwrap_or_default();
-        return Err(format!("filter {kind} of a backend is not supported"));
+        return Err(RuleError::BackendFilter(kind.to_owned()));
     }
     apply(filters, &mut rule)?;
     Ok((rule.request, rule.response))

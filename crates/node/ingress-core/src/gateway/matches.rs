@@ -1,5 +1,6 @@
 //! The matches of HTTPRoutes and GRPCRoutes.
 
+use crate::error::RuleError;
 use crate::item::{Kind, list, text};
 use crate::matching::{Conditions, Text, regex};
 use crate::table::Path;
@@ -23,7 +24,7 @@ pub(super) fn expressions(matches: &Value) -> usize {
 }
 
 /// The ways to meet a rule. The error says what is not supported.
-pub(super) fn matches(kind: Kind, rule: &Value) -> Result<Vec<(Path, Conditions)>, String> {
+pub(super) fn matches(kind: Kind, rule: &Value) -> Result<Vec<(Path, Conditions)>, RuleError> {
     let one = |wanted: &Value| match kind {
         Kind::GrpcRoute => grpc(wanted),
         _ => http(wanted),
@@ -34,11 +35,11 @@ pub(super) fn matches(kind: Kind, rule: &Value) -> Result<Vec<(Path, Conditions)
     }
 }
 
-fn headers(wanted: &Value) -> Result<Vec<(HeaderName, Text)>, String> {
+fn headers(wanted: &Value) -> Result<Vec<(HeaderName, Text)>, RuleError> {
     let mut all: Vec<(HeaderName, Text)> = Vec::new();
     for header in list(wanted, "headers") {
         let name = text(header, "name").unwrap_or_default();
-        let name: HeaderName = name.parse().map_err(|_| format!("{name:?} is no name of a header"))?;
+        let name: HeaderName = name.parse().map_err(|_| RuleError::HeaderName(name.to_owned()))?;
         // Of two for the same name the first counts.
         if !all.iter().any(|(known, _)| *known == name) {
             all.push((name, Text::new(text(header, "type"), text(header, "value").unwrap_or_default())?));
@@ -47,14 +48,14 @@ fn headers(wanted: &Value) -> Result<Vec<(HeaderName, Text)>, String> {
     Ok(all)
 }
 
-fn http(wanted: &Value) -> Result<(Path, Conditions), String> {
+fn http(wanted: &Value) -> Result<(Path, Conditions), RuleError> {
     let path = &wanted["path"];
     let value = text(path, "value").unwrap_or("/");
     let path = match text(path, "type") {
         None | Some("PathPrefix") => Path::Prefix(value.to_owned()),
         Some("Exact") => Path::Exact(value.to_owned()),
         Some("RegularExpression") => Path::Like(regex(value)?),
-        Some(other) => return Err(format!("path type {other} is not supported")),
+        Some(other) => return Err(RuleError::PathType(other.to_owned())),
     };
     let method = text(wanted, "method").map(|method| Method::from_bytes(method.as_bytes()));
     let mut query: Vec<(String, Text)> = Vec::new();
@@ -65,12 +66,12 @@ fn http(wanted: &Value) -> Result<(Path, Conditions), String> {
             query.push((name.to_owned(), Text::new(text(parameter, "type"), value)?));
         }
     }
-    let method = method.transpose().map_err(|_| "the method is not one of HTTP".to_owned())?;
+    let method = method.transpose()?;
     Ok((path, Conditions { method, headers: headers(wanted)?, query }))
 }
 
 /// A method of gRPC is a path: `/package.Service/Method`.
-fn grpc(wanted: &Value) -> Result<(Path, Conditions), String> {
+fn grpc(wanted: &Value) -> Result<(Path, Conditions), RuleError> {
     let method = &wanted["method"];
     let (service, name) = (text(method, "service"), text(method, "method"));
     let path = match (text(method, "type"), service, name) {
@@ -84,7 +85,7 @@ fn grpc(wanted: &Value) -> Result<(Path, Conditions), String> {
             let any = "[^/]+";
             Path::Like(regex(&format!("/(?:{})/(?:{})", service.unwrap_or(any), name.unwrap_or(any)))?)
         }
-        (Some(other), ..) => return Err(format!("method type {other} is not supported")),
+        (Some(other), ..) => return Err(RuleError::MethodType(other.to_owned())),
     };
     Ok((path, Conditions { headers: headers(wanted)?, ..Conditions::default() }))
 }

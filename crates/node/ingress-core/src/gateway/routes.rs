@@ -9,6 +9,7 @@ use crate::access::Access;
 use crate::annotations::access_annotations;
 use crate::classes::GATEWAY_CONTROLLER;
 use crate::endpoints::find_port;
+use crate::error::RuleError;
 use crate::guard::{Coverage, Guard, Rank};
 use crate::hosts::Pattern;
 use crate::item::{Item, Kind, list, port, text};
@@ -201,23 +202,21 @@ impl Attaching<'_, '_> {
         read.works = rules.is_empty();
         let mut asked = 0;
         for (number, spec) in rules.iter().enumerate() {
-            let fault = |text: String| format!("rules[{number}]: {text}");
+            let fault = |error: RuleError| format!("rules[{number}]: {error}");
             asked += expressions(&spec["matches"]);
             let ways = match () {
                 () if !is_let_in => Ok(Vec::new()),
-                () if asked > EXPRESSIONS_MAX => {
-                    Err(format!("the route has more than {EXPRESSIONS_MAX} regular expressions"))
-                }
+                () if asked > EXPRESSIONS_MAX => Err(RuleError::TooManyRegexes { max: EXPRESSIONS_MAX }),
                 () => matches(kind, spec),
             };
             let annotation = self.access_annotation(route, spec);
             let is_restricted = annotation.is_some() || filters::may_restrict(spec);
             let ways: Ways = match ways {
                 Ok(ways) => ways.into_iter().map(|(path, conditions)| (path, Arc::new(conditions))).collect(),
-                Err(text) => {
+                Err(error) => {
                     // There is no telling which requests the rule was to protect.
                     read.denied.extend(is_restricted.then(|| (Coverage::all(Rank::Regex), Arc::default())));
-                    read.faults.push(fault(text));
+                    read.faults.push(fault(error));
                     continue;
                 }
             };
@@ -230,14 +229,14 @@ impl Attaching<'_, '_> {
             rule.request_timeout = timeout("request");
             rule.attempt_timeout = timeout("backendRequest");
             let applied = match annotation {
-                Some(key) => Err(format!("annotation {key} may restrict access and is not supported")),
+                Some(key) => Err(RuleError::AccessAnnotation(key)),
                 None => filters::apply(list(spec, "filters"), &mut rule),
             };
             match applied {
                 Ok(()) => read.works = true,
-                Err(text) => {
+                Err(error) => {
                     rule = Rule::new(Action::Fail);
-                    read.faults.push(fault(text));
+                    read.faults.push(fault(error));
                 }
             }
             read.rules.push((ways, Arc::new(rule)));
@@ -273,8 +272,8 @@ impl Attaching<'_, '_> {
                         }
                         Target::default()
                     }
-                    (_, Err(text)) => {
-                        read.faults.push(text);
+                    (_, Err(error)) => {
+                        read.faults.push(error.to_string());
                         Target::default()
                     }
                 };

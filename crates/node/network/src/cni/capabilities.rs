@@ -1,5 +1,6 @@
 //! CNI capability arguments of a pod: port mappings and bandwidth limits.
 
+use crate::error::{BandwidthError, Error};
 use isopod_api::quantity::Quantity;
 use isopod_cri::{PodNetworkRequest, v1::Protocol};
 use serde_json::{Map, Value, json};
@@ -8,7 +9,7 @@ use serde_json::{Map, Value, json};
 const RATES: std::ops::RangeInclusive<i64> = 1_000..=1_000_000_000_000_000;
 
 /// What there is to tell, by the name of the capability.
-pub(super) fn asked(request: &PodNetworkRequest) -> Result<Map<String, Value>, String> {
+pub(super) fn arguments(request: &PodNetworkRequest) -> Result<Map<String, Value>, Error> {
     let mut out = Map::new();
     if !request.host_ports.is_empty() {
         out.insert("portMappings".into(), host_ports(request));
@@ -35,15 +36,16 @@ fn host_ports(request: &PodNetworkRequest) -> Value {
 }
 
 /// Limits from annotations of the pod, each with the largest burst that plugins take.
-fn bandwidth(request: &PodNetworkRequest) -> Result<Map<String, Value>, String> {
+fn bandwidth(request: &PodNetworkRequest) -> Result<Map<String, Value>, Error> {
     let mut out = Map::new();
     for way in ["ingress", "egress"] {
         let annotation = format!("kubernetes.io/{way}-bandwidth");
         let Some(text) = request.annotations.get(&annotation) else { continue };
-        let refuse = |why: String| format!("annotation {annotation}: {text:?}: {why}");
-        let rate = text.parse::<Quantity>().map_err(|error| refuse(error.to_string()))?.value();
+        let refuse =
+            |reason| Error::Bandwidth { annotation: annotation.clone(), value: text.clone(), reason };
+        let rate = text.parse::<Quantity>().map_err(|error| refuse(error.into()))?.value();
         if !RATES.contains(&rate) {
-            return Err(refuse("must be from 1k to 1P bits a second".into()));
+            return Err(refuse(BandwidthError::OutOfRange));
         }
         out.insert(format!("{way}Rate"), rate.into());
         out.insert(format!("{way}Burst"), u32::MAX.into());
@@ -55,7 +57,7 @@ fn bandwidth(request: &PodNetworkRequest) -> Result<Map<String, Value>, String> 
 mod tests {
     use super::*;
 
-    fn limited(ingress: &str) -> Result<Value, String> {
+    fn limited(ingress: &str) -> Result<Value, Error> {
         let request = PodNetworkRequest {
             netns_path: String::new(),
             namespace: String::new(),
@@ -65,14 +67,17 @@ mod tests {
             host_ports: vec![],
             annotations: [("kubernetes.io/ingress-bandwidth".to_owned(), ingress.to_owned())].into(),
         };
-        asked(&request).map(|mut all| all.remove("bandwidth").unwrap_or_default())
+        arguments(&request).map(|mut all| all.remove("bandwidth").unwrap_or_default())
     }
 
     #[test]
     fn limits_of_the_network() {
-        assert_eq!(limited("10M"), Ok(json!({"ingressRate": 10_000_000, "ingressBurst": 4_294_967_295_u32})));
+        assert_eq!(
+            limited("10M").unwrap(),
+            json!({"ingressRate": 10_000_000, "ingressBurst": 4_294_967_295_u32})
+        );
         for wrong in ["10", "2P", "fast"] {
-            let error = limited(wrong).unwrap_err();
+            let error = limited(wrong).unwrap_err().to_string();
             assert!(error.starts_with("annotation kubernetes.io/ingress-bandwidth: "), "{error}");
         }
     }

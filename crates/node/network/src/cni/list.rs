@@ -2,6 +2,7 @@
 //!
 //! Follows the CNI specification 1.1.0, sections 1 (format), 3 (execution) and 5 (results).
 
+use crate::error::CniConfigError;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use std::net::IpAddr;
@@ -48,8 +49,8 @@ impl Command {
 
 impl List {
     /// Reads a file: a list of plugins, or a single one as the form before lists had it.
-    pub(crate) fn parse(bytes: &[u8]) -> Result<Self, String> {
-        let file: Value = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
+    pub(crate) fn parse(bytes: &[u8]) -> Result<Self, CniConfigError> {
+        let file: Value = serde_json::from_slice(bytes)?;
         let text = |key: &str| file[key].as_str().unwrap_or_default().to_owned();
         let plugins = match file["plugins"].as_array() {
             Some(plugins) => plugins.clone(),
@@ -57,16 +58,16 @@ impl List {
         };
         let name = text("name");
         if name.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c)) {
-            return Err(format!("name {name:?} is not one of letters, digits, dots, dashes and underscores"));
+            return Err(CniConfigError::Name(name));
         }
         if plugins.is_empty() {
-            return Err("it names no plugins".to_owned());
+            return Err(CniConfigError::NoPlugins);
         }
         for plugin in &plugins {
             // It is looked up as a file.
             let program = plugin["type"].as_str().unwrap_or_default();
             if program.is_empty() || program.starts_with('.') || program.contains('/') {
-                return Err(format!("type {program:?} is not the name of a plugin"));
+                return Err(CniConfigError::PluginType(program.to_owned()));
             }
         }
         let flag = |key: &str| file[key] == true || file[key] == "true";
@@ -132,13 +133,13 @@ impl List {
 }
 
 /// The newest version that both sides speak.
-fn version(file: &Value) -> Result<String, String> {
+fn version(file: &Value) -> Result<String, CniConfigError> {
     let listed = file["cniVersions"].as_array().into_iter().flatten();
     let offered: Vec<&str> = listed.chain([&file["cniVersion"]]).filter_map(Value::as_str).collect();
     let known = VERSIONS.iter().find(|version| offered.contains(version));
     known
         .map(|version| (*version).to_owned())
-        .ok_or_else(|| format!("cniVersion {} is not known", offered.join(", ")))
+        .ok_or_else(|| CniConfigError::Version(offered.into_iter().map(str::to_owned).collect()))
 }
 
 /// The pod's addresses in the result of the last plugin, one of each family, the first first.
@@ -182,7 +183,7 @@ mod tests {
             (json!({"cniVersion": "1.0.0", "name": "a", "plugins": []}), "no plugins"),
             (json!({"cniVersion": "2.0.0", "name": "a", "type": "ptp"}), "cniVersion 2.0.0"),
         ] {
-            assert!(parse(file).unwrap_err().contains(fault), "{fault}");
+            assert!(parse(file).unwrap_err().to_string().contains(fault), "{fault}");
         }
     }
 

@@ -65,7 +65,7 @@ pub struct Attached {
 
 impl Attached {
     fn new(request: &PodNetworkRequest, list: List, plugins: &[PathBuf]) -> Result<Self, Error> {
-        let runtime = capabilities::asked(request).map_err(Error::Annotation)?;
+        let runtime = capabilities::arguments(request)?;
         Ok(Self {
             sandbox_id: request.sandbox_id.clone(),
             namespace: request.namespace.clone(),
