@@ -1,11 +1,14 @@
-//! Benchmarks requests per second through the ingress proxy, through Debian's nginx with the same backend, and without
-//! a proxy. All run interleaved in a separate network namespace, with h2load as the client. Needs root. Prints the
-//! median of the rounds and each proxy's CPU time, which depends little on other load; asserts nothing.
+//! Benchmarks requests per second through the ingress proxy with its fast path (`isopod`) and without (`hyper`),
+//! through Debian's nginx with the same backend, and without a proxy. All get the same requests from h2load and run
+//! interleaved in a separate network namespace. Needs root. Prints the median of the rounds and each proxy's CPU time,
+//! which depends little on other load; asserts nothing.
+//!
+//! The fast path is a second HTTP/1 implementation to maintain, so its budget is a gain of more than 20 % over hyper.
 //!
 //! `cargo test -p isopod-ingress --bench ingress` runs a minimal smoke test. Names after `--` select scenarios, as in
 //! `-- isopod`; a number sets the requests per round, which is useful for profiling.
 
-use isopod_ingress::{Anything, Limits, bare};
+use isopod_ingress::{Anything, Limits, bare, bare_without_fast_path};
 use isopod_ingress_core::{INGRESS_CONTROLLER, Item, Table, World, evaluate};
 use isopod_testkit::netns::{isolated, run};
 use isopod_testkit::{Packages, until};
@@ -20,7 +23,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Rounds, and requests in each.
-const MUCH: (usize, usize) = (5, 100_000);
+const MUCH: (usize, usize) = (5, 50_000);
 const LITTLE: (usize, usize) = (1, 500);
 const CLIENTS: usize = 32;
 const SERVER: &str = "127.0.0.1:8080";
@@ -165,9 +168,12 @@ fn compare(packages: &Packages) {
     let server: SocketAddr = SERVER.parse().expect("an address");
     let proxy =
         runtime.block_on(bare(table(), server.ip(), &[server], Limits::default())).expect("the proxy");
+    let hyper = bare_without_fast_path(table(), server.ip(), &[server], Limits::default());
+    let hyper = runtime.block_on(hyper).expect("the proxy without its fast path");
     let ways = [
         ("no proxy", SERVER.to_owned(), Worker::Nobody),
         ("isopod", proxy.at.to_string(), Worker::Here),
+        ("hyper", hyper.at.to_string(), Worker::Here),
         ("nginx", NGINX.to_owned(), Worker::Nginx(&nginx)),
     ];
     let mut chosen: Vec<String> = std::env::args().skip(1).filter(|name| !name.starts_with('-')).collect();
@@ -189,13 +195,25 @@ fn compare(packages: &Packages) {
         }
     }
     println!("{CLIENTS} clients, HTTP/1.1, median of {rounds}");
-    println!("  {:<10} {:>10} {:>24}", "", "requests/s", "processor a request, µs");
+    println!("  {:<10} {:>10} {:>24}", "", "requests/s", "CPU per request, µs");
     for ((name, ..), rates, costs) in &mut ways {
         rates.sort_by(f64::total_cmp);
         costs.sort_by(f64::total_cmp);
         println!("  {name:<10} {:>10.0} {:>24.1}", rates[rounds / 2], costs[rounds / 2]);
     }
     println!("  budget: as many as nginx");
+    let medians = |scenario: &str| {
+        let (_, rates, costs) = ways.iter().find(|((name, ..), ..)| *name == scenario)?;
+        Some((rates[rounds / 2], costs[rounds / 2]))
+    };
+    if let (Some((fast_rate, fast_cost)), Some((hyper_rate, hyper_cost))) =
+        (medians("isopod"), medians("hyper"))
+    {
+        println!("fast path (isopod) relative to hyper");
+        println!("  requests per second      {:.2}×", fast_rate / hyper_rate);
+        println!("  requests per CPU second  {:.2}×", hyper_cost / fast_cost);
+        println!("  budget: more than 1.20×");
+    }
     drop(nginx);
     let _ = std::fs::remove_dir_all(&directory);
 }

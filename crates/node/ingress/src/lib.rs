@@ -81,8 +81,31 @@ pub async fn bare(
     servers: &[SocketAddr],
     limits: Limits,
 ) -> std::io::Result<StandaloneProxy> {
+    standalone(table, at, servers, limits, true).await
+}
+
+/// Like [`bare`], but hyper serves every request. The benchmark measures the fast path against it.
+///
+/// # Errors
+/// If no port can be bound.
+pub async fn bare_without_fast_path(
+    table: Table,
+    at: IpAddr,
+    servers: &[SocketAddr],
+    limits: Limits,
+) -> std::io::Result<StandaloneProxy> {
+    standalone(table, at, servers, limits, false).await
+}
+
+async fn standalone(
+    table: Table,
+    at: IpAddr,
+    servers: &[SocketAddr],
+    limits: Limits,
+    fast_path: bool,
+) -> std::io::Result<StandaloneProxy> {
     let stop = CancellationToken::new();
-    let proxy = proxy::Proxy::new(stop.clone(), limits, None);
+    let proxy = proxy::Proxy::new(stop.clone(), limits, None, fast_path);
     let balancers =
         table.backends.from(0).map(|backend| upstream::Balancer::of(servers, backend.http2)).collect();
     proxy.serve(proxy::Routing { table, balancers, ..proxy::Routing::default() });

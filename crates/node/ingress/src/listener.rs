@@ -163,7 +163,7 @@ async fn serve(
     let mut client = Client::new(peer, port, secure);
     client.source = source;
     let client = Arc::new(client);
-    let stream = if stream.is_http2() {
+    let stream = if stream.is_http2() || !proxy.fast_path {
         stream
     } else {
         match direct::serve(&proxy, stream, &client, &guest, &stop).await {

@@ -68,6 +68,8 @@ pub(crate) struct Proxy {
     pub(crate) tasks: TaskTracker,
     pub(crate) stop: CancellationToken,
     pub(crate) neighbours: Option<Neighbours>,
+    /// Whether HTTP/1 connections start on the [fast path](crate::direct). Only the benchmark turns it off.
+    pub(crate) fast_path: bool,
     pub(crate) passwords: Arc<Passwords>,
     workers: OnceLock<Workers>,
 }
@@ -126,13 +128,19 @@ struct Chosen<'t> {
 }
 
 impl Proxy {
-    pub(crate) fn new(stop: CancellationToken, limits: Limits, neighbours: Option<Neighbours>) -> Arc<Self> {
+    pub(crate) fn new(
+        stop: CancellationToken,
+        limits: Limits,
+        neighbours: Option<Neighbours>,
+        fast_path: bool,
+    ) -> Arc<Self> {
         Arc::new(Self {
             routing: ArcSwap::default(),
             places: Permits::new(limits),
             tasks: TaskTracker::new(),
             stop,
             neighbours,
+            fast_path,
             passwords: Arc::default(),
             workers: OnceLock::new(),
         })
