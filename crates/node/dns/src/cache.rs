@@ -14,7 +14,7 @@ const ENTRIES_MAX: usize = 4096;
 const KEEP_MAX: Duration = Duration::from_secs(30);
 
 /// What an answer is an answer to: lower-case name, type, and whether signatures were asked for.
-pub(crate) type Question = (String, RecordType, bool);
+pub(crate) type CacheKey = (String, RecordType, bool);
 
 struct Entry {
     message: Message,
@@ -24,11 +24,11 @@ struct Entry {
 
 /// The cache.
 #[derive(Default)]
-pub(crate) struct Cache(Mutex<HashMap<Question, Entry>>);
+pub(crate) struct Cache(Mutex<HashMap<CacheKey, Entry>>);
 
 impl Cache {
     /// An answer that may still be given, with the time it has been kept taken off its records.
-    pub(crate) fn get(&self, question: &Question) -> Option<Message> {
+    pub(crate) fn get(&self, question: &CacheKey) -> Option<Message> {
         let now = Instant::now();
         let (mut message, age) = {
             let entries = self.0.lock();
@@ -43,7 +43,7 @@ impl Cache {
     }
 
     /// Keeps an answer as long as it allows.
-    pub(crate) fn put(&self, question: Question, message: &Message) {
+    pub(crate) fn put(&self, question: CacheKey, message: &Message) {
         let Some(keep) = lifetime(message) else { return };
         let now = Instant::now();
         let mut entries = self.0.lock();

@@ -3,7 +3,7 @@
 //! Each attempt uses its own connected socket, so the source port is random and only that server can respond. A
 //! response must match the query's random ID and its question.
 
-use crate::cache::{Cache, Question};
+use crate::cache::{Cache, CacheKey};
 use crate::config::Config;
 use crate::metrics::METRICS;
 use crate::resolv_conf;
@@ -168,7 +168,7 @@ impl Forwarder {
     }
 }
 
-fn question(name: &Name, wanted: RecordType, dnssec: bool) -> Question {
+fn question(name: &Name, wanted: RecordType, dnssec: bool) -> CacheKey {
     (name.to_ascii().to_ascii_lowercase(), wanted, dnssec)
 }
 

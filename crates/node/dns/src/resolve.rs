@@ -26,13 +26,13 @@ pub(crate) enum Step {
     /// The answer.
     Done(Message),
     /// Upstream has to be asked.
-    Forward(Pending),
+    Forward(PendingQuery),
     /// Nothing must be said: it was no request.
     Ignore,
 }
 
 /// A request on its way: what is answered so far, and what is still to be asked.
-pub(crate) struct Pending {
+pub(crate) struct PendingQuery {
     answer: Message,
     next: Name,
     wanted: RecordType,
@@ -88,7 +88,7 @@ impl Resolver {
         if query.query_class != DNSClass::IN || is_transfer(query) {
             return refuse(answer, ResponseCode::Refused);
         }
-        let pending = Pending {
+        let pending = PendingQuery {
             answer,
             next: query.name.clone(),
             wanted: query.query_type,
@@ -99,10 +99,10 @@ impl Resolver {
     }
 
     /// Goes on until the answer is whole or upstream is needed.
-    fn advance(&self, mut pending: Pending) -> Step {
+    fn advance(&self, mut pending: PendingQuery) -> Step {
         loop {
             let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-            let Pending { answer, next, wanted, .. } = &mut pending;
+            let PendingQuery { answer, next, wanted, .. } = &mut pending;
             match self.zone.lookup(next, *wanted, turn) {
                 Lookup::NotOurs => break,
                 Lookup::NoName => {
@@ -144,7 +144,7 @@ impl Resolver {
     }
 
     /// Finishes a request with the help of upstream. `stream`: the client can take answers of any length.
-    pub(crate) async fn finish(&self, pending: Pending, stream: bool) -> Message {
+    pub(crate) async fn finish(&self, pending: PendingQuery, stream: bool) -> Message {
         match self.forwarder.ask(&pending.next, pending.wanted, pending.dnssec, stream).await {
             Ok(upstream) => merge(pending.answer, upstream),
             Err(error) => {

@@ -3,7 +3,7 @@
 use crate::ingress::{self, Counts};
 use crate::item::Item;
 use crate::table::{Builder, Table};
-use crate::{Lookup, Status, Warning, World};
+use crate::{ClusterObjects, Lookup, Status, Warning};
 
 /// Services that rules no longer name stay in the table until it has this many more than twice what it began with.
 const LEFT_MAX: usize = 1024;
@@ -40,7 +40,7 @@ impl Draft {
         &mut self,
         old: Option<Item<'_>>,
         new: Option<Item<'_>>,
-        world: &World<'_>,
+        world: &ClusterObjects<'_>,
         lookup: &dyn Lookup,
     ) -> Option<(Vec<Status>, Vec<Warning>)> {
         if self.builder.table.backends.len() > self.backends_max {

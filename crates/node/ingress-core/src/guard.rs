@@ -6,7 +6,7 @@
 //! whichever rule takes the request. It never changes which rule that is.
 
 use crate::access::Access;
-use crate::item::Age;
+use crate::item::Precedence;
 use crate::matching::{Conditions, Head, Weight};
 use crate::table::Path;
 use regex_automata::meta::Regex;
@@ -98,7 +98,7 @@ pub(crate) struct Guard {
     pub(crate) coverage: Coverage,
     pub(crate) conditions: Arc<Conditions>,
     /// The object that asks for it.
-    pub(crate) owner: Age,
+    pub(crate) owner: Precedence,
     pub(crate) of_ingress: bool,
     pub(crate) access: Arc<Access>,
 }
@@ -114,7 +114,7 @@ impl Guard {
     /// Whether it applies to a request that a rule of the same host takes. A more specific rule is a deliberate
     /// exception. An equally specific one is not, unless it is older and in another namespace: nobody can take over or
     /// shut down a rule by repeating it.
-    pub(crate) fn overrides(&self, rank: Rank, weight: Weight, owner: &Age) -> bool {
+    pub(crate) fn overrides(&self, rank: Rank, weight: Weight, owner: &Precedence) -> bool {
         let is_senior = *owner < self.owner && namespace(owner) != namespace(&self.owner);
         let (ours, theirs) =
             ((self.coverage.rank, Reverse(self.conditions.weight())), (rank, Reverse(weight)));
@@ -122,7 +122,7 @@ impl Guard {
     }
 }
 
-fn namespace((_, key): &Age) -> Option<&str> {
+fn namespace((_, key): &Precedence) -> Option<&str> {
     key.split('/').next()
 }
 

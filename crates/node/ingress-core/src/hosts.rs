@@ -42,19 +42,19 @@ impl Pattern {
 
 /// Something for each host, found by the name that a client asks for.
 #[derive(Debug, Clone)]
-pub(crate) struct ByHost<T> {
+pub(crate) struct HostMap<T> {
     pub(crate) exact: Names<T>,
     under: Names<T>,
     any: Option<Arc<T>>,
 }
 
-impl<T> Default for ByHost<T> {
+impl<T> Default for HostMap<T> {
     fn default() -> Self {
         Self { exact: Names::default(), under: Names::default(), any: None }
     }
 }
 
-impl<T: Clone> ByHost<T> {
+impl<T: Clone> HostMap<T> {
     pub(crate) fn entry(&mut self, pattern: &Pattern, new: impl FnOnce() -> T) -> &mut T {
         match pattern {
             Pattern::Any => Arc::make_mut(self.any.get_or_insert_with(|| Arc::new(new()))),
@@ -77,7 +77,7 @@ impl<T: Clone> ByHost<T> {
     }
 }
 
-impl<T> ByHost<T> {
+impl<T> HostMap<T> {
     /// What there is for a host in lower case, the most specific first, and whether a star stands for several labels.
     pub(crate) fn of<'a>(&'a self, host: &str) -> impl Iterator<Item = (&'a T, bool)> {
         let exact = self.exact.get(host).map(|found| (found, false));
@@ -116,7 +116,7 @@ mod tests {
 
     #[test]
     fn the_most_specific_comes_first() {
-        let mut hosts = ByHost::default();
+        let mut hosts = HostMap::default();
         for pattern in ["", "*.com", "*.example.com", "a.example.com"] {
             hosts.entry(&Pattern::parse(Some(pattern)), || pattern);
         }

@@ -12,7 +12,7 @@ use crate::item::{Item, Kind, list, port, text};
 use crate::rule::{Action, Redirect, Rule, Split};
 use crate::table::{Backend, Builder, Certificate, Path, PortName, Route, Routes};
 use crate::warning::Problem;
-use crate::{Lookup, Status, Warning, World};
+use crate::{ClusterObjects, Lookup, Status, Warning};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -25,7 +25,7 @@ const HTTPS: u16 = 443;
 const REDIRECT: &str = "isopod.io/https-redirect";
 
 /// What the objects are to be told.
-pub(crate) type Told = (Vec<Status>, Vec<Warning>);
+pub(crate) type Reports = (Vec<Status>, Vec<Warning>);
 
 /// Ingresses that are ours, and those of them that ask for TLS.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
@@ -46,10 +46,14 @@ impl Counts {
     }
 }
 
-pub(crate) fn evaluate(world: &World<'_>, lookup: &dyn Lookup, table: &mut Builder) -> (Counts, Told) {
+pub(crate) fn evaluate(
+    world: &ClusterObjects<'_>,
+    lookup: &dyn Lookup,
+    table: &mut Builder,
+) -> (Counts, Reports) {
     let classes = IngressClasses::new(&world.ingress_classes);
     let ours: Vec<_> = world.ingresses.iter().filter(|ingress| classes.has(ingress)).collect();
-    let (mut counts, mut told) = (Counts::default(), Told::default());
+    let (mut counts, mut told) = (Counts::default(), Reports::default());
     ours.iter().for_each(|ingress| counts.add(ingress));
     for ingress in ours {
         put(ingress, counts.secure > 0, world, lookup, table, &mut told);
@@ -60,11 +64,11 @@ pub(crate) fn evaluate(world: &World<'_>, lookup: &dyn Lookup, table: &mut Build
 /// Changes the table for one Ingress. None, with the table as it was, if ports open or close, which concerns others.
 pub(crate) fn change(
     (old, new): (Option<Item<'_>>, Option<Item<'_>>),
-    world: &World<'_>,
+    world: &ClusterObjects<'_>,
     lookup: &dyn Lookup,
     table: &mut Builder,
     counts: &mut Counts,
-) -> Option<Told> {
+) -> Option<Reports> {
     let classes = IngressClasses::new(&world.ingress_classes);
     let [old, new] = [old, new].map(|ingress| ingress.filter(|ingress| classes.has(ingress)));
     let mut after = *counts;
@@ -82,7 +86,7 @@ pub(crate) fn change(
             table.forget(&host, &age);
         }
     }
-    let mut told = Told::default();
+    let mut told = Reports::default();
     if let Some(new) = &new {
         put(new, after.secure > 0, world, lookup, table, &mut told);
     }
@@ -93,10 +97,10 @@ pub(crate) fn change(
 fn put(
     ingress: &Item<'_>,
     secure: bool,
-    world: &World<'_>,
+    world: &ClusterObjects<'_>,
     lookup: &dyn Lookup,
     table: &mut Builder,
-    (statuses, warnings): &mut Told,
+    (statuses, warnings): &mut Reports,
 ) {
     // The ports are open whatever the rules are, as `change` expects.
     table.plain(HTTP);
@@ -115,7 +119,7 @@ fn put(
     } else {
         let access = access.map(Arc::new);
         let redirect = redirect(ingress, access.as_deref());
-        Adding { ingress, secure, lookup, table, access, redirect, number: 0, problems: &mut problems }
+        RuleInserter { ingress, secure, lookup, table, access, redirect, number: 0, problems: &mut problems }
             .add(whole_hosts);
     }
     let missing = certificates(ingress, lookup, table);
@@ -145,7 +149,7 @@ fn redirect(ingress: &Item<'_>, access: Option<&Access>) -> Option<Arc<Rule>> {
 }
 
 /// Adds the rules of one Ingress to the table, on both ports.
-struct Adding<'a> {
+struct RuleInserter<'a> {
     ingress: &'a Item<'a>,
     secure: bool,
     lookup: &'a dyn Lookup,
@@ -157,7 +161,7 @@ struct Adding<'a> {
     problems: &'a mut Vec<Problem>,
 }
 
-impl Adding<'_> {
+impl RuleInserter<'_> {
     fn add(mut self, whole_hosts: bool) {
         let ingress = self.ingress;
         let use_regex = self.access.is_some()
@@ -278,7 +282,7 @@ fn certificates<'a>(ingress: &Item<'a>, lookup: &dyn Lookup, table: &mut Builder
     missing
 }
 
-fn status(ingress: &Item<'_>, world: &World<'_>) -> Option<Status> {
+fn status(ingress: &Item<'_>, world: &ClusterObjects<'_>) -> Option<Status> {
     let ports = [Some(HTTP), asks_for_tls(ingress).then_some(HTTPS)];
     let addresses = ports.iter().flatten().filter_map(|port| world.addresses.get(port)).flatten();
     let addresses: BTreeSet<_> = addresses.collect();

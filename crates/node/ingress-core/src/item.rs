@@ -31,7 +31,7 @@ pub struct Item<'a> {
 }
 
 /// Who comes first where two say the same: the older object, then by name.
-pub(crate) type Age = (i64, String);
+pub(crate) type Precedence = (i64, String);
 
 impl<'a> Item<'a> {
     pub(crate) fn name(&self) -> &'a str {
@@ -54,7 +54,7 @@ impl<'a> Item<'a> {
         self.meta.creation_timestamp.as_ref().map_or(i64::MAX, |time: &_| seconds(time.0))
     }
 
-    pub(crate) fn age(&self) -> Age {
+    pub(crate) fn age(&self) -> Precedence {
         (self.created(), format!("{}/{}", self.namespace(), self.name()))
     }
 

@@ -43,7 +43,7 @@ pub use item::{Item, Kind};
 pub use matching::{Fields, Head};
 pub use rule::{Action, HeaderEdits, Rule, Split, Target};
 pub use shared::Pages;
-pub use table::{Backend, Found, PortName, Route, Routes, Secret, Secure, Table};
+pub use table::{Backend, PortName, Route, RouteLookup, Routes, Secret, Table, TlsRoutes};
 pub use warning::{PasswordProblem, Warning};
 
 use jiff::Timestamp;
@@ -54,7 +54,7 @@ use std::sync::Arc;
 
 /// The API objects to evaluate. Kinds that are not served are empty.
 #[derive(Default)]
-pub struct World<'a> {
+pub struct ClusterObjects<'a> {
     /// `networking.k8s.io` IngressClasses.
     pub ingress_classes: Vec<Item<'a>>,
     /// Ingresses.
@@ -100,7 +100,7 @@ pub struct Status {
     pub status: Value,
 }
 
-/// The result of evaluating a [`World`].
+/// The result of evaluating a [`ClusterObjects`].
 #[derive(Debug)]
 pub struct Outcome {
     /// The routing table.
@@ -115,7 +115,7 @@ pub struct Outcome {
 
 /// Whether there is anything to serve. If not, Services, endpoints and Secrets need not be watched.
 #[must_use]
-pub fn is_used(world: &World<'_>) -> bool {
+pub fn is_used(world: &ClusterObjects<'_>) -> bool {
     let classes = classes::IngressClasses::new(&world.ingress_classes);
     let mut gateways = world.gateways.iter();
     world.ingresses.iter().any(|ingress| classes.has(ingress))
@@ -124,7 +124,7 @@ pub fn is_used(world: &World<'_>) -> bool {
 
 /// Builds the routing table, and the statuses and warnings of objects.
 #[must_use]
-pub fn evaluate(world: &World<'_>, lookup: &dyn Lookup, now: Timestamp) -> Outcome {
+pub fn evaluate(world: &ClusterObjects<'_>, lookup: &dyn Lookup, now: Timestamp) -> Outcome {
     let mut table = table::Builder::default();
     let (counts, (mut statuses, warnings)) = ingress::evaluate(world, lookup, &mut table);
     statuses.extend(gateway::evaluate(world, lookup, &mut table, now));

@@ -4,8 +4,8 @@
 
 use crate::access::Access;
 use crate::guard::{Guard, Rank, normalize};
-use crate::hosts::{ByHost, Pattern};
-use crate::item::Age;
+use crate::hosts::{HostMap, Pattern};
+use crate::item::Precedence;
 use crate::matching::{Conditions, Head, Weight};
 use crate::rule::{Action, Rule};
 use crate::shared::Pages;
@@ -19,7 +19,7 @@ pub struct Table {
     /// What is served on each port without TLS.
     pub plain: BTreeMap<u16, Routes>,
     /// What is served on each port with TLS.
-    pub secure: BTreeMap<u16, Secure>,
+    pub secure: BTreeMap<u16, TlsRoutes>,
     /// The Services that rules name.
     pub backends: Pages<Backend>,
     /// The Secrets that rules name for basic authentication.
@@ -28,13 +28,13 @@ pub struct Table {
 
 /// What is served with TLS.
 #[derive(Debug, Default, Clone)]
-pub struct Secure {
+pub struct TlsRoutes {
     /// Where requests go.
     pub routes: Routes,
-    certificates: ByHost<Vec<Certificate>>,
+    certificates: HostMap<Vec<Certificate>>,
 }
 
-impl Secure {
+impl TlsRoutes {
     /// The certificates for a host name, oldest object first, so that a newer object cannot displace another's.
     pub fn certificates(&self, host: &str) -> impl Iterator<Item = &Secret> {
         self.certificates.of(host).flat_map(|(named, _)| named).map(|named| &named.secret)
@@ -44,7 +44,7 @@ impl Secure {
 /// A certificate and who names it.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Certificate {
-    pub(crate) age: Age,
+    pub(crate) age: Precedence,
     pub(crate) of_ingress: bool,
     pub(crate) secret: Secret,
 }
@@ -85,7 +85,7 @@ pub(crate) enum Path {
 
 /// Who comes first where several rules fit equally well.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Order(Weight, Age, usize);
+struct Order(Weight, Precedence, usize);
 
 /// One match of a rule.
 #[derive(Debug, Clone)]
@@ -102,22 +102,22 @@ pub struct Route {
 
 impl Route {
     /// `number` tells the rules of one object apart.
-    pub(crate) fn new(conditions: Arc<Conditions>, age: Age, number: usize, rule: Arc<Rule>) -> Self {
+    pub(crate) fn new(conditions: Arc<Conditions>, age: Precedence, number: usize, rule: Arc<Rule>) -> Self {
         let order = Order(conditions.weight(), age, number);
         Self { conditions, order, one_label: false, matched: 0, rule }
     }
 
-    pub(crate) fn of_ingress(age: Age, number: usize, rule: Arc<Rule>) -> Self {
+    pub(crate) fn of_ingress(age: Precedence, number: usize, rule: Arc<Rule>) -> Self {
         Self { one_label: true, ..Self::new(Arc::default(), age, number, rule) }
     }
 
-    fn is_of_ingress(&self, age: &Age) -> bool {
+    fn is_of_ingress(&self, age: &Precedence) -> bool {
         self.one_label && self.order.1 == *age
     }
 }
 
 #[derive(Debug, Default, Clone)]
-struct AtPath {
+struct PathRoutes {
     exact: Vec<Route>,
     below: Vec<Route>,
 }
@@ -125,7 +125,7 @@ struct AtPath {
 /// The rules of one host.
 #[derive(Debug, Default, Clone)]
 struct Paths {
-    known: HashMap<Box<str>, AtPath>,
+    known: HashMap<Box<str>, PathRoutes>,
     like: Vec<(Arc<Regex>, Route)>,
     guards: Vec<Guard>,
     /// Most segments of a known path: longer ones are not taken apart to their end.
@@ -159,7 +159,7 @@ impl Paths {
     }
 
     /// Takes out the rules of an Ingress. Whether none is left.
-    fn forget(&mut self, age: &Age) -> bool {
+    fn forget(&mut self, age: &Precedence) -> bool {
         self.known.retain(|_, at| {
             at.exact.retain(|route| !route.is_of_ingress(age));
             at.below.retain(|route| !route.is_of_ingress(age));
@@ -210,7 +210,7 @@ impl Paths {
 
 /// The result of routing a request.
 #[derive(Debug, Default)]
-pub struct Found<'a> {
+pub struct RouteLookup<'a> {
     /// The matching route.
     pub route: Option<&'a Route>,
     /// The client has to pass all of these first.
@@ -220,16 +220,16 @@ pub struct Found<'a> {
 /// The rules of one port.
 #[derive(Debug, Default, Clone)]
 pub struct Routes {
-    hosts: ByHost<Paths>,
+    hosts: HostMap<Paths>,
     /// Default backends: for what no rule of any host takes.
-    rest: ByHost<Paths>,
+    rest: HostMap<Paths>,
 }
 
 impl Routes {
     /// The route that a request takes, and the restrictions on it.
     #[must_use]
-    pub fn find(&self, head: &Head<'_>) -> Found<'_> {
-        let mut found = Found::default();
+    pub fn find(&self, head: &Head<'_>) -> RouteLookup<'_> {
+        let mut found = RouteLookup::default();
         for (paths, several_labels) in self.hosts.of(head.host).chain(self.rest.of(head.host)) {
             let taken = paths.find(head, several_labels);
             found.restrictions.extend(paths.guarding(head, several_labels, taken));
@@ -259,7 +259,7 @@ impl Routes {
         self.rest.entry(host, Paths::default).add(Path::Prefix(String::new()), route);
     }
 
-    fn forget(&mut self, host: &Pattern, age: &Age) {
+    fn forget(&mut self, host: &Pattern, age: &Precedence) {
         self.hosts.take(host, |paths| paths.forget(age));
         self.rest.take(host, |paths| paths.forget(age));
     }
@@ -277,7 +277,7 @@ impl Builder {
         self.table.plain.entry(port).or_default()
     }
 
-    pub(crate) fn secure(&mut self, port: u16) -> &mut Secure {
+    pub(crate) fn secure(&mut self, port: u16) -> &mut TlsRoutes {
         self.table.secure.entry(port).or_default()
     }
 
@@ -304,7 +304,7 @@ impl Builder {
     }
 
     /// Takes out what an Ingress has for a host.
-    pub(crate) fn forget(&mut self, host: &Pattern, age: &Age) {
+    pub(crate) fn forget(&mut self, host: &Pattern, age: &Precedence) {
         self.table.plain.values_mut().for_each(|routes| routes.forget(host, age));
         for secure in self.table.secure.values_mut() {
             secure.routes.forget(host, age);

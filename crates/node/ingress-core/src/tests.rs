@@ -45,12 +45,12 @@ impl Objects {
         self
     }
 
-    fn world(&self) -> World<'_> {
+    fn world(&self) -> ClusterObjects<'_> {
         let all = |wanted: &str| {
             let of_kind = self.0.iter().filter(|(kind, ..)| kind == wanted);
             of_kind.map(|(_, meta, data)| Item { meta, data }).collect()
         };
-        World {
+        ClusterObjects {
             ingress_classes: all("IngressClass"),
             ingresses: all("Ingress"),
             gateway_classes: all("GatewayClass"),

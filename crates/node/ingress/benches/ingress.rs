@@ -8,8 +8,8 @@
 //! `cargo test -p isopod-ingress --bench ingress` runs a minimal smoke test. Names after `--` select scenarios, as in
 //! `-- isopod`; a number sets the requests per round, which is useful for profiling.
 
-use isopod_ingress::{Anything, Limits, bare, bare_without_fast_path};
-use isopod_ingress_core::{INGRESS_CONTROLLER, Item, Table, World, evaluate};
+use isopod_ingress::{Limits, StubLookup, bare, bare_without_fast_path};
+use isopod_ingress_core::{ClusterObjects, INGRESS_CONTROLLER, Item, Table, evaluate};
 use isopod_testkit::netns::{isolated, run};
 use isopod_testkit::{Packages, until};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -73,12 +73,12 @@ fn table() -> Table {
     let spec =
         json!({"ingressClassName": "isopod", "rules": [{"host": "127.0.0.1", "http": {"paths": paths}}]});
     let ingress = (meta("i"), json!({"spec": spec}));
-    let world = World {
+    let world = ClusterObjects {
         ingress_classes: vec![Item { meta: &class.0, data: &class.1 }],
         ingresses: vec![Item { meta: &ingress.0, data: &ingress.1 }],
-        ..World::default()
+        ..ClusterObjects::default()
     };
-    evaluate(&world, &Anything, jiff::Timestamp::UNIX_EPOCH).table
+    evaluate(&world, &StubLookup, jiff::Timestamp::UNIX_EPOCH).table
 }
 
 /// Ends nginx with its workers, whom a kill would leave behind.

@@ -45,7 +45,7 @@ impl Progress {
 /// The body of a request.
 pub(crate) enum Upload {
     Empty,
-    Streamed(Incoming, Arc<Progress>),
+    BackendBody(Incoming, Arc<Progress>),
 }
 
 impl Body for Upload {
@@ -56,7 +56,7 @@ impl Body for Upload {
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
-        let Self::Streamed(body, progress) = self.get_mut() else { return Poll::Ready(None) };
+        let Self::BackendBody(body, progress) = self.get_mut() else { return Poll::Ready(None) };
         let frame = Pin::new(body).poll_frame(context);
         progress.awaits_client.store(frame.is_pending(), Ordering::Relaxed);
         if let Poll::Ready(frame) = &frame {
@@ -69,20 +69,20 @@ impl Body for Upload {
     fn is_end_stream(&self) -> bool {
         match self {
             Self::Empty => true,
-            Self::Streamed(body, _) => body.is_end_stream(),
+            Self::BackendBody(body, _) => body.is_end_stream(),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Empty => SizeHint::with_exact(0),
-            Self::Streamed(body, _) => body.size_hint(),
+            Self::BackendBody(body, _) => body.size_hint(),
         }
     }
 }
 
 /// The body of an answer.
-pub(crate) struct Answer {
+pub(crate) struct ResponseBody {
     source: Source,
     /// When it has to be complete.
     deadline: Option<Pin<Box<Sleep>>>,
@@ -91,18 +91,18 @@ pub(crate) struct Answer {
 
 enum Source {
     Text(Option<&'static str>),
-    Http1(Streamed),
+    Http1(BackendBody),
     Http2(Incoming),
 }
 
 /// A body and the connection that brings it. The connection goes back as soon as the body is complete.
-struct Streamed {
+struct BackendBody {
     body: Incoming,
     connection: Option<Box<Connection>>,
     server: Arc<Server>,
 }
 
-impl Streamed {
+impl BackendBody {
     fn give_back(&mut self, context: &mut Context<'_>) {
         if let Some(stream) = self.connection.take().and_then(|connection| connection.into_free(context)) {
             self.server.keep(stream);
@@ -127,7 +127,7 @@ impl Streamed {
     }
 }
 
-impl Answer {
+impl ResponseBody {
     fn of(source: Source) -> Self {
         Self { source, deadline: None, _place: None }
     }
@@ -138,7 +138,7 @@ impl Answer {
 
     /// A body that `connection` brings.
     pub(crate) fn http1(body: Incoming, connection: Box<Connection>, server: Arc<Server>) -> Self {
-        Self::of(Source::Http1(Streamed { body, connection: Some(connection), server }))
+        Self::of(Source::Http1(BackendBody { body, connection: Some(connection), server }))
     }
 
     pub(crate) fn http2(body: Incoming) -> Self {
@@ -172,7 +172,7 @@ impl Answer {
     }
 }
 
-impl Body for Answer {
+impl Body for ResponseBody {
     type Data = Bytes;
     type Error = Error;
 

@@ -48,12 +48,12 @@ fn of_secret(secret: &DynamicObject) -> Option<Arc<CertifiedKey>> {
 }
 
 /// What was read of one version of a Secret.
-type Read = (Option<String>, Option<Arc<CertifiedKey>>);
+type CachedCertificate = (Option<String>, Option<Arc<CertifiedKey>>);
 
 /// The certificates of Secrets, each read once a version.
 pub(crate) struct Keys {
     secrets: Store<DynamicObject>,
-    known: Mutex<HashMap<Secret, Read>>,
+    known: Mutex<HashMap<Secret, CachedCertificate>>,
 }
 
 impl Keys {

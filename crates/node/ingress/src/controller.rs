@@ -12,7 +12,7 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use isopod_client::{Clock, EventRecorder, EventType, ObjectKey, SystemClock};
 use isopod_ingress_core::{
-    Draft, Kind, NAME, Outcome, Pages, Status, Warning, World, evaluate, is_made_default, is_used,
+    ClusterObjects, Draft, Kind, NAME, Outcome, Pages, Status, Warning, evaluate, is_made_default, is_used,
 };
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::api::PostParams;
@@ -102,7 +102,7 @@ pub fn run(mut config: Config, client: Client, shutdown: CancellationToken) -> B
 }
 
 /// What is served, as it can be changed for one Ingress.
-struct Served {
+struct IncrementalState {
     draft: Draft,
     balancers: Pages<Arc<Balancer>>,
     /// The Ingresses that it was made of.
@@ -110,7 +110,7 @@ struct Served {
 }
 
 /// An open port.
-struct Open {
+struct OpenPort {
     at: Vec<SocketAddr>,
     stop: CancellationToken,
 }
@@ -121,7 +121,7 @@ struct Controller {
     sources: Sources,
     proxy: Arc<Proxy>,
     upstreams: Arc<Upstreams>,
-    open: BTreeMap<u16, Open>,
+    open: BTreeMap<u16, OpenPort>,
     has_class: bool,
     has_gateway_class: bool,
     events: EventRecorder,
@@ -130,7 +130,7 @@ struct Controller {
     /// Whether nothing is left of ports that are no longer served.
     is_clean: bool,
     /// None while a look at a few Ingresses is not enough, since something is still to come.
-    served: Option<Served>,
+    served: Option<IncrementalState>,
     /// When the objects of our own were looked at.
     looked: Instant,
 }
@@ -156,7 +156,8 @@ impl Controller {
         let mut served = self.served.take()?;
         let classes = self.sources.classes.1.store().list();
         let addresses = self.addresses();
-        let world = World { ingress_classes: items(&classes), addresses, ..World::default() };
+        let world =
+            ClusterObjects { ingress_classes: items(&classes), addresses, ..ClusterObjects::default() };
         let mut all = Vec::new();
         for key in changed {
             let new = self.sources.ingresses.1.store().get(key);
@@ -214,7 +215,7 @@ impl Controller {
             (true, false) => next.or(Some(RESYNC)),
         };
         if next.is_none_or(|next| next == RESYNC) {
-            self.served = Some(Served { draft, balancers, ingresses });
+            self.served = Some(IncrementalState { draft, balancers, ingresses });
         }
         Ok(next)
     }
@@ -281,7 +282,7 @@ impl Controller {
                 }
                 if !at.is_empty() {
                     tracing::info!(port, ?at, "serving Ingresses and Gateways");
-                    self.open.insert(port, Open { at, stop });
+                    self.open.insert(port, OpenPort { at, stop });
                 }
             }
         }

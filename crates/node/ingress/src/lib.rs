@@ -114,9 +114,9 @@ async fn standalone(
 }
 
 /// A [`Lookup`] that knows every Service, with port 80, and no certificate.
-pub struct Anything;
+pub struct StubLookup;
 
-impl Lookup for Anything {
+impl Lookup for StubLookup {
     fn service(&self, _: &str, _: &str) -> Option<Arc<Service>> {
         let ports = Some(vec![ServicePort { port: 80, ..ServicePort::default() }]);
         let spec = Some(ServiceSpec { ports, ..ServiceSpec::default() });

@@ -22,13 +22,13 @@ pub(crate) fn count(status: StatusCode) {
 }
 
 /// A request as the log has it.
-pub(crate) struct Asked {
+pub(crate) struct AccessLogEntry {
     method: Method,
     host: Option<String>,
     path: String,
 }
 
-impl Asked {
+impl AccessLogEntry {
     /// None if nobody reads such a log. The query is not in it, since that may hold what is nobody's business.
     pub(crate) fn new(method: &Method, host: Option<&str>, path: &str) -> Option<Self> {
         tracing::enabled!(tracing::Level::DEBUG).then(|| Self {

@@ -36,9 +36,9 @@ impl Default for Limits {
 }
 
 /// Places that are left.
-struct Available(AtomicUsize);
+struct PermitPool(AtomicUsize);
 
-impl Available {
+impl PermitPool {
     /// Gives places to a client who has `taken` already. What two take for one client at the same moment may go beyond its
     /// share by one of them, and never beyond what there is.
     fn take(&self, taken: &AtomicUsize, count: usize) -> bool {
@@ -59,16 +59,16 @@ impl Available {
 
 /// What one client has.
 #[derive(Default)]
-struct Taken {
+struct ClientUsage {
     connections: AtomicUsize,
     requests: AtomicUsize,
 }
 
 /// All places.
 pub(crate) struct Permits {
-    connections: Available,
-    requests: Available,
-    clients: Mutex<HashMap<IpAddr, Arc<Taken>>>,
+    connections: PermitPool,
+    requests: PermitPool,
+    clients: Mutex<HashMap<IpAddr, Arc<ClientUsage>>>,
 }
 
 /// Who counts as one client: an address, and by IPv6 the network of 64 bits that a machine can have all addresses of.
@@ -81,7 +81,7 @@ fn client(address: IpAddr) -> IpAddr {
 
 impl Permits {
     pub(crate) fn new(limits: Limits) -> Arc<Self> {
-        let left = |places| Available(AtomicUsize::new(places));
+        let left = |places| PermitPool(AtomicUsize::new(places));
         let (connections, requests) = (left(limits.connections), left(limits.requests));
         Arc::new(Self { connections, requests, clients: Mutex::default() })
     }
@@ -102,7 +102,7 @@ impl Permits {
 pub(crate) struct ConnectionPermit {
     places: Arc<Permits>,
     address: IpAddr,
-    taken: Arc<Taken>,
+    taken: Arc<ClientUsage>,
 }
 
 impl ConnectionPermit {

@@ -15,10 +15,10 @@
 //! A request that did not reach a backend is retried on another, regardless of method. One that may have reached it is
 //! retried once, and only if its method is idempotent and it has no body.
 
-use crate::body::{Answer, Progress, Upload};
+use crate::body::{Progress, ResponseBody, Upload};
 use crate::certificates::Keys;
 use crate::connection::Connection;
-use crate::metrics::{self, Asked};
+use crate::metrics::{self, AccessLogEntry};
 use crate::neighbours::Neighbours;
 use crate::passwords::Passwords;
 use crate::places::{ConnectionPermit, Limits, Permits, RequestPermit};
@@ -75,39 +75,40 @@ pub(crate) struct Proxy {
 }
 
 /// An answer of our own.
-pub(crate) type Fault = (StatusCode, &'static str);
+pub(crate) type ErrorResponse = (StatusCode, &'static str);
 
-const BAD_HOST: Fault = (StatusCode::BAD_REQUEST, "the request names no host, or several\n");
-const BAD_PATH: Fault = (StatusCode::BAD_REQUEST, "the path is not one that can be served\n");
-const BAD_METHOD: Fault = (StatusCode::METHOD_NOT_ALLOWED, "this is no forward proxy\n");
-const NO_PASSWORD: Fault = (StatusCode::UNAUTHORIZED, "authentication required\n");
-const FORBIDDEN: Fault = (StatusCode::FORBIDDEN, "the client's address is not allowed\n");
-const UNKNOWN_SOURCE: Fault =
+const BAD_HOST: ErrorResponse = (StatusCode::BAD_REQUEST, "the request names no host, or several\n");
+const BAD_PATH: ErrorResponse = (StatusCode::BAD_REQUEST, "the path is not one that can be served\n");
+const BAD_METHOD: ErrorResponse = (StatusCode::METHOD_NOT_ALLOWED, "this is no forward proxy\n");
+const NO_PASSWORD: ErrorResponse = (StatusCode::UNAUTHORIZED, "authentication required\n");
+const FORBIDDEN: ErrorResponse = (StatusCode::FORBIDDEN, "the client's address is not allowed\n");
+const UNKNOWN_SOURCE: ErrorResponse =
     (StatusCode::FORBIDDEN, "access depends on the client's address, which was not preserved\n");
-const DENIED: Fault = (
+const DENIED: ErrorResponse = (
     StatusCode::FORBIDDEN,
     "an access restriction of the Ingress or route is not supported; see its events or conditions\n",
 );
-const NO_RULE: Fault = (StatusCode::NOT_FOUND, "no Ingress or route takes this request\n");
-const BAD_RULE: Fault =
+const NO_RULE: ErrorResponse = (StatusCode::NOT_FOUND, "no Ingress or route takes this request\n");
+const BAD_RULE: ErrorResponse =
     (StatusCode::INTERNAL_SERVER_ERROR, "the Ingress or route leads nowhere; its status may tell why\n");
-const BAD_BODY: Fault = (StatusCode::BAD_REQUEST, "the body of the request is broken\n");
-pub(crate) const BROKEN: Fault = (StatusCode::BAD_GATEWAY, "the server behind broke off\n");
-pub(crate) const NO_SERVER: Fault = (StatusCode::SERVICE_UNAVAILABLE, "the Service has no ready endpoint\n");
-pub(crate) const UNREACHABLE: Fault =
+const BAD_BODY: ErrorResponse = (StatusCode::BAD_REQUEST, "the body of the request is broken\n");
+pub(crate) const BROKEN: ErrorResponse = (StatusCode::BAD_GATEWAY, "the server behind broke off\n");
+pub(crate) const NO_SERVER: ErrorResponse =
+    (StatusCode::SERVICE_UNAVAILABLE, "the Service has no ready endpoint\n");
+pub(crate) const UNREACHABLE: ErrorResponse =
     (StatusCode::SERVICE_UNAVAILABLE, "no endpoint of the Service can be reached\n");
-const TOO_MUCH: Fault = (StatusCode::SERVICE_UNAVAILABLE, "too many requests are under way\n");
-pub(crate) const TOO_LATE: Fault =
+const TOO_MUCH: ErrorResponse = (StatusCode::SERVICE_UNAVAILABLE, "too many requests are under way\n");
+pub(crate) const TOO_LATE: ErrorResponse =
     (StatusCode::GATEWAY_TIMEOUT, "the server behind did not answer in time\n");
-const NO_BODY: Fault = (StatusCode::REQUEST_TIMEOUT, "the rest of the request did not come\n");
+const NO_BODY: ErrorResponse = (StatusCode::REQUEST_TIMEOUT, "the rest of the request did not come\n");
 
-fn own(status: StatusCode, text: &'static str) -> Response<Answer> {
-    let mut response = Response::new(Answer::text(text));
+fn own(status: StatusCode, text: &'static str) -> Response<ResponseBody> {
+    let mut response = Response::new(ResponseBody::text(text));
     *response.status_mut() = status;
     response
 }
 
-fn challenge(auth: &BasicAuth) -> Result<Response<Answer>, Fault> {
+fn challenge(auth: &BasicAuth) -> Result<Response<ResponseBody>, ErrorResponse> {
     let value = HeaderValue::try_from(format!("Basic realm=\"{}\"", auth.realm)).map_err(|_| BAD_RULE)?;
     let mut response = own(NO_PASSWORD.0, NO_PASSWORD.1);
     response.headers_mut().insert(WWW_AUTHENTICATE, value);
@@ -115,7 +116,7 @@ fn challenge(auth: &BasicAuth) -> Result<Response<Answer>, Fault> {
 }
 
 /// What the table says of a request.
-struct Chosen<'t> {
+struct RouteMatch<'t> {
     /// The passwords that the client still has to show.
     logins: Vec<&'t BasicAuth>,
     rule: Arc<Rule>,
@@ -170,9 +171,9 @@ impl Proxy {
         request: Request<Incoming>,
         client: &Client,
         guest: &Arc<ConnectionPermit>,
-    ) -> Response<Answer> {
+    ) -> Response<ResponseBody> {
         let host = request.headers().get(HOST).and_then(|host| host.to_str().ok());
-        let asked = Asked::new(request.method(), host, request.uri().path());
+        let asked = AccessLogEntry::new(request.method(), host, request.uri().path());
         let response = match guest.begin(&request) {
             Some(place) => {
                 let answered = self.forward(request, client, &place).await;
@@ -195,7 +196,7 @@ impl Proxy {
         mut request: Request<Incoming>,
         client: &Client,
         place: &Arc<RequestPermit>,
-    ) -> Result<Response<Answer>, Fault> {
+    ) -> Result<Response<ResponseBody>, ErrorResponse> {
         let routing = self.routing();
         let chosen = choose(&routing.table, &request, client)?;
         if let Some((status, location)) = chosen.redirect {
@@ -244,7 +245,7 @@ impl Proxy {
         }
         let uri = uri(&head.uri, &rule, chosen.matched, headers, http2)?;
         let progress = (!body.is_end_stream()).then(|| Progress::new(place));
-        let upload = progress.clone().map_or(Upload::Empty, |progress| Upload::Streamed(body, progress));
+        let upload = progress.clone().map_or(Upload::Empty, |progress| Upload::BackendBody(body, progress));
         let mut outgoing = Request::new(upload);
         (*outgoing.method_mut(), *outgoing.uri_mut(), *outgoing.headers_mut()) =
             (head.method, uri, head.headers);
@@ -267,10 +268,10 @@ impl Proxy {
     /// Joins client and server, who go on with another protocol.
     fn switch(
         &self,
-        response: Response<Answer>,
+        response: Response<ResponseBody>,
         client: Option<OnUpgrade>,
         place: &Arc<RequestPermit>,
-    ) -> Result<Response<Answer>, Fault> {
+    ) -> Result<Response<ResponseBody>, ErrorResponse> {
         let protocol = forwarding::upgrade(response.headers());
         let (mut head, body) = response.into_parts();
         // A server that switches unasked is not to be trusted with what comes next.
@@ -290,7 +291,7 @@ impl Proxy {
                 }
             }
         });
-        Ok(Response::from_parts(head, Answer::text("")))
+        Ok(Response::from_parts(head, ResponseBody::text("")))
     }
 }
 
@@ -301,7 +302,11 @@ async fn join(client: OnUpgrade, server: Box<Connection>) -> std::io::Result<(u6
     tokio::io::copy_bidirectional(&mut client, &mut server).await
 }
 
-fn choose<'t>(table: &'t Table, request: &Request<Incoming>, client: &Client) -> Result<Chosen<'t>, Fault> {
+fn choose<'t>(
+    table: &'t Table,
+    request: &Request<Incoming>,
+    client: &Client,
+) -> Result<RouteMatch<'t>, ErrorResponse> {
     let (uri, headers) = (request.uri(), request.headers());
     if request.method() == Method::CONNECT {
         return Err(BAD_METHOD);
@@ -335,11 +340,17 @@ fn choose<'t>(table: &'t Table, request: &Request<Incoming>, client: &Client) ->
         }
         _ => None,
     };
-    Ok(Chosen { logins, rule: route.rule.clone(), matched: route.matched, host: sent, redirect })
+    Ok(RouteMatch { logins, rule: route.rule.clone(), matched: route.matched, host: sent, redirect })
 }
 
 /// The URI for the server behind. HTTP/2 has the host there, and HTTP/1 in a field.
-fn uri(from: &Uri, rule: &Rule, matched: usize, headers: &mut HeaderMap, http2: bool) -> Result<Uri, Fault> {
+fn uri(
+    from: &Uri,
+    rule: &Rule,
+    matched: usize,
+    headers: &mut HeaderMap,
+    http2: bool,
+) -> Result<Uri, ErrorResponse> {
     let mut parts = http::uri::Parts::default();
     parts.path_and_query = match &rule.path {
         None => from.path_and_query().cloned(),
@@ -377,7 +388,11 @@ impl ResponseTimeout {
         }
     }
 
-    async fn wait<T>(&self, work: impl Future<Output = T>, progress: Option<&Progress>) -> Result<T, Fault> {
+    async fn wait<T>(
+        &self,
+        work: impl Future<Output = T>,
+        progress: Option<&Progress>,
+    ) -> Result<T, ErrorResponse> {
         let mut work = pin!(work);
         let left = self.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
         let limit = match left.into_iter().chain(self.attempt).min() {
@@ -406,7 +421,7 @@ async fn send_to_one(
     http2: bool,
     progress: Option<&Progress>,
     patience: &ResponseTimeout,
-) -> Result<Response<Answer>, Fault> {
+) -> Result<Response<ResponseBody>, ErrorResponse> {
     let idempotent = matches!(
         *request.method(),
         Method::GET | Method::HEAD | Method::OPTIONS | Method::TRACE | Method::PUT | Method::DELETE

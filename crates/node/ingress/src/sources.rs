@@ -14,7 +14,9 @@ use crate::passwords::{Passwords, SecretWatch};
 use crate::publish::{is_ours, is_own_slice};
 use crate::upstream::{ServiceEndpoints, Upstreams};
 use isopod_client::{Change, Informer, Informers, ObjectKey, Scope, Store};
-use isopod_ingress_core::{BasicAuth, Item, Lookup, PasswordProblem, Secret, World, access_annotations};
+use isopod_ingress_core::{
+    BasicAuth, ClusterObjects, Item, Lookup, PasswordProblem, Secret, access_annotations,
+};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::Client;
@@ -396,9 +398,9 @@ impl Objects {
         self.ingresses.iter().map(|ingress| (ObjectKey::of(&**ingress), ingress.clone())).collect()
     }
 
-    pub(crate) fn world(&self, addresses: BTreeMap<u16, Vec<String>>) -> World<'_> {
+    pub(crate) fn world(&self, addresses: BTreeMap<u16, Vec<String>>) -> ClusterObjects<'_> {
         let [gateway_classes, gateways, http_routes, grpc_routes, grants] = &self.gateway;
-        World {
+        ClusterObjects {
             ingress_classes: items(&self.classes),
             ingresses: items(&self.ingresses),
             gateway_classes: items(gateway_classes),

@@ -2,7 +2,7 @@
 //!
 //! Requests are distributed round-robin. An unreachable backend is skipped for a while, unless there is no other.
 
-use crate::body::{Answer, Upload};
+use crate::body::{ResponseBody, Upload};
 use crate::connection::Connection;
 use crate::workers;
 use arc_swap::ArcSwap;
@@ -153,7 +153,7 @@ impl Server {
         self: &Arc<Self>,
         mut request: Request<Upload>,
         again: bool,
-    ) -> Result<Response<Answer>, Failure> {
+    ) -> Result<Response<ResponseBody>, Failure> {
         let fresh = if again { KEPT_TIME_MAX } else { FRESH };
         loop {
             let (stream, is_kept) = match self.take(fresh) {
@@ -168,7 +168,8 @@ impl Server {
             };
             match connection.send(request).await {
                 Ok(response) => {
-                    let mut response = response.map(|body| Answer::http1(body, connection, self.clone()));
+                    let mut response =
+                        response.map(|body| ResponseBody::http1(body, connection, self.clone()));
                     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
                         poll_fn(|context| {
                             response.body_mut().settle(context);
@@ -205,14 +206,14 @@ impl Server {
         Some(sender)
     }
 
-    async fn http2(&self, request: Request<Upload>) -> Result<Response<Answer>, Failure> {
+    async fn http2(&self, request: Request<Upload>) -> Result<Response<ResponseBody>, Failure> {
         let Some(mut sender) = self.shared().await else { return Err(Failure::unsent(request)) };
         if sender.ready().await.is_err() {
             return Err(Failure::unsent(request));
         }
         let answer = sender.try_send_request(request).await;
         answer
-            .map(|response| response.map(Answer::http2))
+            .map(|response| response.map(ResponseBody::http2))
             .map_err(|mut error| Failure { request: error.take_message(), is_kept: false })
     }
 }
@@ -279,7 +280,7 @@ pub(crate) async fn send(
     request: Request<Upload>,
     http2: bool,
     again: bool,
-) -> Result<Response<Answer>, Failure> {
+) -> Result<Response<ResponseBody>, Failure> {
     if http2 { server.http2(request).await } else { server.http1(request, again).await }
 }
 

@@ -33,9 +33,9 @@ pub(crate) struct Workers {
 }
 
 /// A connection of a worker, as it counts them.
-pub(crate) struct Assigned(Arc<AtomicUsize>);
+pub(crate) struct WorkerLoadGuard(Arc<AtomicUsize>);
 
-impl Drop for Assigned {
+impl Drop for WorkerLoadGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -58,10 +58,10 @@ impl Workers {
     }
 
     /// The one with the fewest connections, which gets another.
-    pub(crate) fn assign(&self) -> (&Handle, Assigned) {
+    pub(crate) fn assign(&self) -> (&Handle, WorkerLoadGuard) {
         let fewest = self.all.iter().min_by_key(|worker| worker.connections.load(Ordering::Relaxed));
         let Worker { runtime, connections } = fewest.expect("there is a core");
         connections.fetch_add(1, Ordering::Relaxed);
-        (runtime, Assigned(connections.clone()))
+        (runtime, WorkerLoadGuard(connections.clone()))
     }
 }

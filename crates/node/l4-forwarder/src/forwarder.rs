@@ -130,7 +130,7 @@ pub struct Forwarder {
 
 /// A listening port, closed on drop. Established connections continue.
 #[derive(Debug)]
-pub struct Opening {
+pub struct ListenerGuard {
     number: u64,
     shared: Arc<Shared>,
 }
@@ -164,24 +164,29 @@ impl Forwarder {
     }
 
     /// Opens a port in the network namespace of the calling thread.
-    pub fn open(&self, at: Frontend, on: SocketAddr, policy: Arc<Policy>) -> io::Result<Opening> {
+    pub fn open(&self, at: Frontend, on: SocketAddr, policy: Arc<Policy>) -> io::Result<ListenerGuard> {
         let socket = sockets::serve(on, at.protocol(), &policy)?;
         let door = TcpAcceptor { socket, at, policy: RwLock::new(policy), turn: AtomicUsize::new(0) };
         let number = self.shared.next_door.fetch_add(1, Ordering::Relaxed);
         let mut doors = self.shared.doors.write();
         self.shared.watch(&door, number)?;
         doors.insert(number, door);
-        Ok(Opening { number, shared: self.shared.clone() })
+        Ok(ListenerGuard { number, shared: self.shared.clone() })
     }
 
     /// Opens a port that forwards all clients to one endpoint.
-    pub fn lead(&self, protocol: Protocol, on: SocketAddr, endpoint: SocketAddr) -> io::Result<Opening> {
+    pub fn lead(
+        &self,
+        protocol: Protocol,
+        on: SocketAddr,
+        endpoint: SocketAddr,
+    ) -> io::Result<ListenerGuard> {
         let at = Frontend::Ip(Tuple { protocol, ip: on.ip(), port: on.port() });
         self.open(at, on, Policy::only(at, endpoint).into())
     }
 }
 
-impl Opening {
+impl ListenerGuard {
     /// Changes how clients are treated from now on.
     pub fn set_policy(&self, policy: Arc<Policy>) {
         let Some(door) = self.shared.door(self.number) else { return };
@@ -192,7 +197,7 @@ impl Opening {
     }
 }
 
-impl Drop for Opening {
+impl Drop for ListenerGuard {
     fn drop(&mut self) {
         if let Some(door) = self.shared.doors.write().remove(&self.number) {
             door.socket.refuse();

@@ -18,6 +18,6 @@ mod sockets;
 mod tcp;
 mod udp;
 
-pub use forwarder::{Forwarder, Opening};
+pub use forwarder::{Forwarder, ListenerGuard};
 pub use isopod_proxy_core::Protocol;
 pub use sockets::node_addresses;

@@ -3,7 +3,7 @@
 //! Small amounts are still copied. A connection holds a pipe only while it contains data; empty pipes are pooled, so
 //! idle connections use none.
 
-use super::post::{Letter, Piece, Post};
+use super::post::{QueuedSend, SendBatch, SmallBuffer};
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, SpliceFFlags, fcntl, splice};
 use nix::sys::socket::{MsgFlags, recv, send};
@@ -74,14 +74,14 @@ impl Pipe {
 pub(super) struct Pipes {
     idle: Vec<Pipe>,
     lent: usize,
-    small: Piece,
+    small: SmallBuffer,
     /// `None` where pieces are sent as they are read.
-    post: Option<Post>,
+    post: Option<SendBatch>,
 }
 
 impl Default for Pipes {
     fn default() -> Self {
-        let post = Post::new();
+        let post = SendBatch::new();
         if let Err(error) = &post {
             tracing::debug!(%error, "io_uring is unavailable");
         }
@@ -146,7 +146,10 @@ impl Pipes {
     }
 
     /// Sends what was left for the end of the turn to whom the events lead, if to anybody; answers what was not taken whole.
-    pub(super) fn deliver<'a>(&mut self, receiver: impl Fn(u64) -> Option<BorrowedFd<'a>>) -> Vec<Letter> {
+    pub(super) fn deliver<'a>(
+        &mut self,
+        receiver: impl Fn(u64) -> Option<BorrowedFd<'a>>,
+    ) -> Vec<QueuedSend> {
         self.post.as_mut().map_or_else(Vec::new, |post| post.send(receiver))
     }
 

@@ -19,33 +19,33 @@ const LETTERS_MAX: usize = 128;
 /// Pieces kept for the next turns.
 const SPARE_MAX: usize = 32;
 
-pub(super) type Piece = Box<[u8; SMALL_BYTES]>;
+pub(super) type SmallBuffer = Box<[u8; SMALL_BYTES]>;
 
 /// A piece on its way.
 #[derive(Debug)]
-pub(super) struct Letter {
+pub(super) struct QueuedSend {
     /// The event by which it was read.
     pub(super) event: u64,
-    piece: Piece,
+    piece: SmallBuffer,
     length: usize,
     /// How much of it the receiver has.
     pub(super) taken: usize,
 }
 
-impl Letter {
+impl QueuedSend {
     pub(super) fn bytes(&self) -> &[u8] {
         &self.piece[..self.length]
     }
 }
 
 /// The pieces of a thread.
-pub(super) struct Post {
+pub(super) struct SendBatch {
     ring: IoUring,
-    letters: Vec<Letter>,
-    spare: Vec<Piece>,
+    letters: Vec<QueuedSend>,
+    spare: Vec<SmallBuffer>,
 }
 
-impl Post {
+impl SendBatch {
     /// Fails where io_uring cannot be used.
     pub(super) fn new() -> io::Result<Self> {
         let mut ring = IoUring::new(LETTERS_MAX as u32)?;
@@ -68,15 +68,15 @@ impl Post {
     }
 
     /// Takes a piece, and leaves another in its place.
-    pub(super) fn add(&mut self, event: u64, piece: &mut Piece, length: usize) {
+    pub(super) fn add(&mut self, event: u64, piece: &mut SmallBuffer, length: usize) {
         let other = self.spare.pop().unwrap_or_else(|| Box::new([0; SMALL_BYTES]));
         let piece = std::mem::replace(piece, other);
-        self.letters.push(Letter { event, piece, length, taken: 0 });
+        self.letters.push(QueuedSend { event, piece, length, taken: 0 });
     }
 
     /// Sends all pieces to the receivers that there still are; answers those that were not taken whole. Errors are not told:
     /// who sends the rest meets them again.
-    pub(super) fn send<'a>(&mut self, receiver: impl Fn(u64) -> Option<BorrowedFd<'a>>) -> Vec<Letter> {
+    pub(super) fn send<'a>(&mut self, receiver: impl Fn(u64) -> Option<BorrowedFd<'a>>) -> Vec<QueuedSend> {
         if let [letter] = &mut self.letters[..] {
             // One alone is cheaper without a ring.
             let sent = receiver(letter.event).map(|to| send(to.as_raw_fd(), letter.bytes(), flags()));
@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn what_a_receiver_does_not_take_comes_back() {
-        let mut post = Post::new().unwrap();
+        let mut post = SendBatch::new().unwrap();
         let (full, _reader) = UnixStream::pair().unwrap();
         full.set_nonblocking(true).unwrap();
         while (&full).write(&[0; 512]).is_ok() {}

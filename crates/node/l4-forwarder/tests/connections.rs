@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
 
-use isopod_l4_forwarder::{Forwarder, Opening, Protocol};
+use isopod_l4_forwarder::{Forwarder, ListenerGuard, Protocol};
 use isopod_proxy_core::chains::Front;
 use isopod_proxy_core::model::Tuple;
 use isopod_proxy_core::{Frontend, Offer, Policy};
@@ -18,7 +18,7 @@ use std::time::Duration;
 const DOOR: &str = "127.0.0.1:80";
 
 /// Opens the door for these endpoints.
-fn lead_to(forwarder: &Forwarder, endpoints: &[&str]) -> Opening {
+fn lead_to(forwarder: &Forwarder, endpoints: &[&str]) -> ListenerGuard {
     let on: SocketAddr = DOOR.parse().unwrap();
     let at = Frontend::Ip(Tuple { protocol: Protocol::Tcp, ip: on.ip(), port: on.port() });
     let endpoints: Arc<[SocketAddr]> = endpoints.iter().map(|endpoint| endpoint.parse().unwrap()).collect();

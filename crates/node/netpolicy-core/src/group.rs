@@ -58,7 +58,7 @@ pub(crate) struct Group {
 }
 
 /// A pod where it is: its namespace, and the labels of that, if they are known.
-pub(crate) struct Placed<'a> {
+pub(crate) struct NamespacedPod<'a> {
     pub(crate) namespace: &'a str,
     pub(crate) labels: Option<&'a Labels>,
     pub(crate) pod: &'a Pod,
@@ -95,8 +95,8 @@ impl Group {
         }
     }
 
-    fn of(&self, placed: &Placed<'_>) -> Vec<Element> {
-        let Placed { namespace, labels, pod } = placed;
+    fn of(&self, placed: &NamespacedPod<'_>) -> Vec<Element> {
+        let NamespacedPod { namespace, labels, pod } = placed;
         match &self.members {
             Members::Port(protocol, name) => {
                 let ports = pod.ports.iter().filter(|(p, n, _)| (p, n) == (protocol, name));
@@ -114,7 +114,7 @@ impl Group {
     }
 
     /// A pod is no more what it was, but what it is.
-    pub(crate) fn replace(&mut self, old: Option<&Placed<'_>>, new: Option<&Placed<'_>>) {
+    pub(crate) fn replace(&mut self, old: Option<&NamespacedPod<'_>>, new: Option<&NamespacedPod<'_>>) {
         let (old, new) =
             (old.map_or_else(Vec::new, |p| self.of(p)), new.map_or_else(Vec::new, |p| self.of(p)));
         for element in old.iter().filter(|element| !new.contains(element)) {

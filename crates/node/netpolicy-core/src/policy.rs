@@ -63,11 +63,11 @@ enum Peer {
 #[derive(Debug, PartialEq)]
 struct Port {
     protocol: Protocol,
-    which: Which,
+    which: PortMatch,
 }
 
 #[derive(Debug, PartialEq)]
-enum Which {
+enum PortMatch {
     Any,
     Numbers(u16, u16),
     Named(Kind),
@@ -129,7 +129,7 @@ impl Policy {
                 Peer::Block { .. } => None,
             });
             let ports = rule.ports.iter().flatten().filter_map(|port| match &port.which {
-                Which::Named(kind) => Some(kind),
+                PortMatch::Named(kind) => Some(kind),
                 _ => None,
             });
             peers.chain(ports)
@@ -217,11 +217,11 @@ impl Port {
         let protocol = Protocol::parse(port.protocol.as_deref())?;
         let number = |n: i32| u16::try_from(n).ok();
         let which = match &port.port {
-            None => Which::Any,
+            None => PortMatch::Any,
             Some(IntOrString::Int(first)) => {
-                Which::Numbers(number(*first)?, number(port.end_port.unwrap_or(*first))?)
+                PortMatch::Numbers(number(*first)?, number(port.end_port.unwrap_or(*first))?)
             }
-            Some(IntOrString::String(name)) => Which::Named(Kind::Port(protocol, name.clone())),
+            Some(IntOrString::String(name)) => PortMatch::Named(Kind::Port(protocol, name.clone())),
         };
         Some(Self { protocol, which })
     }
@@ -234,10 +234,12 @@ fn matching(ports: &[Port], family: Family, name: &impl Fn(&Kind) -> String) -> 
     for port in ports {
         let protocol = port.protocol.word();
         match &port.which {
-            Which::Any => out.push(format!("meta l4proto {protocol} ")),
-            Which::Numbers(first, last) => numbers.entry(port.protocol).or_default().push((*first, *last)),
+            PortMatch::Any => out.push(format!("meta l4proto {protocol} ")),
+            PortMatch::Numbers(first, last) => {
+                numbers.entry(port.protocol).or_default().push((*first, *last))
+            }
             // The name is that of the pod the packet goes to, in either direction.
-            Which::Named(kind) => {
+            PortMatch::Named(kind) => {
                 out.push(format!("{} daddr . {protocol} dport @{} ", family.word(), name(kind)));
             }
         }

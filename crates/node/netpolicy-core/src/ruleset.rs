@@ -4,7 +4,7 @@
 //! isolated local pod, and no other. After a failure, [`Ruleset::forget`] forces a full resync, also in one
 //! transaction, so an isolated pod is never exposed in between.
 
-use crate::group::{Group, Kind, Labels, Placed};
+use crate::group::{Group, Kind, Labels, NamespacedPod};
 use crate::input::Pod;
 use crate::messages::{self, Members, Removal};
 use crate::policy::{Direction, Policy};
@@ -108,7 +108,7 @@ impl Ruleset {
         }
         self.changed = true;
         for (_, pod) in within(&self.pods, name) {
-            let placed = |labels| Placed { namespace: name, labels, pod };
+            let placed = |labels| NamespacedPod { namespace: name, labels, pod };
             for group in self.groups.values_mut() {
                 group.replace(Some(&placed(old.as_ref())), Some(&placed(labels.as_ref())));
             }
@@ -122,7 +122,7 @@ impl Ruleset {
         if old != pod {
             self.changed = true;
             let labels = self.namespaces.get(&key.0);
-            let placed = |pod| Placed { namespace: &key.0, labels, pod };
+            let placed = |pod| NamespacedPod { namespace: &key.0, labels, pod };
             let (before, after) = (old.as_ref().map(placed), pod.as_ref().map(placed));
             for group in self.groups.values_mut() {
                 group.replace(before.as_ref(), after.as_ref());
@@ -176,7 +176,7 @@ impl Ruleset {
                 for ((namespace, _), pod) in &self.pods {
                     group.replace(
                         None,
-                        Some(&Placed { namespace, labels: self.namespaces.get(namespace), pod }),
+                        Some(&NamespacedPod { namespace, labels: self.namespaces.get(namespace), pod }),
                     );
                 }
                 self.groups.insert(kind.clone(), group);
@@ -247,7 +247,7 @@ fn change_group(
 }
 
 /// A pod of this node that policies isolate in one direction.
-struct Isolated<'a> {
+struct IsolatedPod<'a> {
     key: &'a Key,
     pod: &'a Pod,
     direction: Direction,
@@ -258,7 +258,7 @@ fn isolation<'a>(
     local: &'a BTreeSet<Key>,
     pods: &'a BTreeMap<Key, Pod>,
     policies: &'a BTreeMap<Key, Policy>,
-) -> Vec<Isolated<'a>> {
+) -> Vec<IsolatedPod<'a>> {
     let mut out = Vec::new();
     for key in local {
         let Some(pod) = pods.get(key) else { continue };
@@ -266,7 +266,7 @@ fn isolation<'a>(
             let selecting = within(policies, &key.0).filter(|(_, p)| p.isolates(&pod.labels, direction));
             let policies: Vec<_> = selecting.collect();
             if !policies.is_empty() {
-                out.push(Isolated { key, pod, direction, policies });
+                out.push(IsolatedPod { key, pod, direction, policies });
             }
         }
     }
@@ -275,7 +275,7 @@ fn isolation<'a>(
 
 fn rules(
     families: &[Family],
-    isolated: &[Isolated<'_>],
+    isolated: &[IsolatedPod<'_>],
     active: &BTreeMap<(Direction, u32), (&Key, &Policy)>,
     groups: &BTreeMap<Kind, Group>,
 ) -> Rules {

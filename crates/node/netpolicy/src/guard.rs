@@ -1,6 +1,6 @@
 //! Wraps the pod network for the container runtime: attaching a pod completes only once its policies are enforced.
 
-use crate::sandboxes::{Sandbox, Shared, Waiting};
+use crate::sandboxes::{PodWaiter, Sandbox, Shared};
 use async_trait::async_trait;
 use isopod_cri::{Error, PodNetwork, PodNetworkRequest};
 use std::net::IpAddr;
@@ -33,7 +33,7 @@ impl PodNetwork for Guard {
         }
         sandbox.ips.clone_from(&ips);
         let (done, told) = oneshot::channel();
-        let waiting = Waiting { pod: sandbox.key(), uid: sandbox.uid.clone(), done };
+        let waiting = PodWaiter { pod: sandbox.key(), uid: sandbox.uid.clone(), done };
         self.shared.attached(sandbox);
         let pod = waiting.pod.clone();
         self.shared.wait(waiting);

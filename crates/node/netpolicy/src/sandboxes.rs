@@ -40,7 +40,7 @@ pub(crate) fn is_pod(object: &Pod, uid: &str) -> bool {
 }
 
 /// Somebody who waits until the rules of a pod are in force.
-pub(crate) struct Waiting {
+pub(crate) struct PodWaiter {
     pub(crate) pod: ObjectKey,
     pub(crate) uid: String,
     pub(crate) done: oneshot::Sender<()>,
@@ -57,19 +57,19 @@ pub(crate) enum Kind {
 
 /// Keys of objects to look at again. Bounded by the number of objects there are.
 #[derive(Default)]
-pub(crate) struct Dirty {
+pub(crate) struct DirtyKeys {
     pub(crate) policies: BTreeSet<ObjectKey>,
     pub(crate) namespaces: BTreeSet<ObjectKey>,
     pub(crate) pods: BTreeSet<ObjectKey>,
     /// Slices that tell of pods.
     pub(crate) peers: BTreeSet<ObjectKey>,
     /// Bounded by the pods that start at once.
-    pub(crate) waiting: Vec<Waiting>,
+    pub(crate) waiting: Vec<PodWaiter>,
 }
 
 #[derive(Default)]
 pub(crate) struct Shared {
-    dirty: Mutex<Dirty>,
+    dirty: Mutex<DirtyKeys>,
     /// By id.
     sandboxes: Mutex<BTreeMap<String, Sandbox>>,
     /// Nobody tells this node of policies, so nobody is to wait for them.
@@ -93,7 +93,7 @@ impl Shared {
     }
 
     /// Has somebody told when the rules of a pod are in force.
-    pub(crate) fn wait(&self, waiting: Waiting) {
+    pub(crate) fn wait(&self, waiting: PodWaiter) {
         let mut dirty = self.dirty.lock();
         if !self.refused.load(Ordering::Relaxed) {
             dirty.waiting.push(waiting);
@@ -110,7 +110,7 @@ impl Shared {
         }
     }
 
-    pub(crate) fn take(&self) -> Dirty {
+    pub(crate) fn take(&self) -> DirtyKeys {
         std::mem::take(&mut self.dirty.lock())
     }
 
@@ -195,7 +195,7 @@ mod tests {
         let shared = Shared::default();
         let wait = || {
             let (done, told) = oneshot::channel();
-            shared.wait(Waiting { pod: ObjectKey::new("ns", "web"), uid: String::new(), done });
+            shared.wait(PodWaiter { pod: ObjectKey::new("ns", "web"), uid: String::new(), done });
             told
         };
         let mut before = wait();

@@ -2,7 +2,7 @@
 
 use crate::Config;
 use crate::enforcer::Enforcer;
-use crate::sandboxes::{Dirty, Kind, Shared, Waiting, is_pod};
+use crate::sandboxes::{DirtyKeys, Kind, PodWaiter, Shared, is_pod};
 use isopod_client::{EventRecorder, Informer, Informers, ObjectKey, Scope};
 use isopod_controller_manager_core::endpointslice::MANAGED_BY;
 use isopod_controller_manager_core::network_policy_peers::CONTROLLER;
@@ -72,7 +72,7 @@ fn key(key: &ObjectKey) -> Key {
 
 impl Follower<'_> {
     /// Takes in what changed.
-    fn take_in(&mut self, dirty: &Dirty) {
+    fn take_in(&mut self, dirty: &DirtyKeys) {
         for name in &dirty.policies {
             self.rules.set_policy(key(name), self.policies.store().get(name).as_deref());
         }
@@ -96,7 +96,7 @@ impl Follower<'_> {
     }
 
     /// Whether all that concerns a new pod was there to be taken in.
-    fn knows(&self, waiting: &Waiting) -> bool {
+    fn knows(&self, waiting: &PodWaiter) -> bool {
         let has_policies = !self.policies.store().list_namespace(waiting.pod.namespace()).is_empty();
         let known = |peers: &Peers| {
             peers.pods.store().get(&waiting.pod).is_some_and(|pod| is_pod(&pod, &waiting.uid))
@@ -142,7 +142,7 @@ pub(crate) async fn run(
     let rules = Ruleset::new(config.families());
     let mut follower = Follower { shared, policies, peers: None, rules };
     let (mut pause, mut checked) = (RETRY_MIN, Instant::now());
-    let mut waiting: Vec<Waiting> = Vec::new();
+    let mut waiting: Vec<PodWaiter> = Vec::new();
     loop {
         if follower.peers.is_none() && !follower.policies.store().is_empty() {
             follower.peers = Some(Peers::start(config, informers, shared).await);
@@ -153,7 +153,7 @@ pub(crate) async fn run(
         let (ready, later): (Vec<_>, Vec<_>) =
             waiting.into_iter().partition(|waiting| follower.knows(waiting));
         waiting = later;
-        for Waiting { pod, .. } in &ready {
+        for PodWaiter { pod, .. } in &ready {
             let policies = follower.policies.store().list_namespace(pod.namespace());
             dirty.policies.extend(policies.iter().map(|policy| ObjectKey::of(&**policy)));
             dirty.pods.insert(pod.clone());

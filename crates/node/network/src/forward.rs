@@ -6,7 +6,7 @@
 
 use crate::Error;
 use crate::addresses::{Lease, LeasedPort};
-use isopod_l4_forwarder::{Forwarder, Opening, Protocol};
+use isopod_l4_forwarder::{Forwarder, ListenerGuard, Protocol};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -15,7 +15,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 #[derive(Debug)]
 pub(crate) struct HostPorts {
     forwarder: Forwarder,
-    by_sandbox: Mutex<BTreeMap<String, Vec<Opening>>>,
+    by_sandbox: Mutex<BTreeMap<String, Vec<ListenerGuard>>>,
 }
 
 impl HostPorts {
@@ -59,7 +59,7 @@ impl HostPorts {
         drop(openings);
     }
 
-    fn by_sandbox(&self) -> MutexGuard<'_, BTreeMap<String, Vec<Opening>>> {
+    fn by_sandbox(&self) -> MutexGuard<'_, BTreeMap<String, Vec<ListenerGuard>>> {
         self.by_sandbox.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

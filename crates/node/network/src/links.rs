@@ -337,7 +337,7 @@ pub(crate) async fn remove_route(handle: &Handle, message: RouteMessage, what: &
 
 /// A route as the kernel has it.
 #[derive(Debug, Clone)]
-pub(crate) struct Installed {
+pub(crate) struct KernelRoute {
     pub(crate) to: IpNet,
     pub(crate) via: Option<IpAddr>,
     pub(crate) link: Option<u32>,
@@ -345,7 +345,7 @@ pub(crate) struct Installed {
 }
 
 /// All unicast routes of the main table, of both families.
-pub(crate) async fn routes(handle: &Handle) -> Result<Vec<Installed>, Error> {
+pub(crate) async fn routes(handle: &Handle) -> Result<Vec<KernelRoute>, Error> {
     let mut out = Vec::new();
     for query in
         [RouteMessageBuilder::<Ipv4Addr>::new().build(), RouteMessageBuilder::<Ipv6Addr>::new().build()]
@@ -359,7 +359,7 @@ pub(crate) async fn routes(handle: &Handle) -> Result<Vec<Installed>, Error> {
     Ok(out)
 }
 
-fn installed(message: RouteMessage, v6: bool) -> Option<Installed> {
+fn installed(message: RouteMessage, v6: bool) -> Option<KernelRoute> {
     use rtnetlink::packet_route::route::{RouteHeader, RouteType};
     if message.header.table != RouteHeader::RT_TABLE_MAIN || message.header.kind != RouteType::Unicast {
         return None;
@@ -380,7 +380,7 @@ fn installed(message: RouteMessage, v6: bool) -> Option<Installed> {
         }
     }
     let to = IpNet::new(to, message.header.destination_prefix_length).ok()?;
-    Some(Installed { to, via, link, message })
+    Some(KernelRoute { to, via, link, message })
 }
 
 /// What matters of each link when it comes to other nodes.

@@ -1,7 +1,7 @@
 //! The pod network of this node: startup, pod CIDR, leases and rules.
 
 use crate::addresses::{Addresses, Lease, gateway};
-use crate::ruleless::Ruleless;
+use crate::ruleless::UserspaceFallback;
 use crate::{BRIDGE, Error, host_ports, links, rules, sources, sysctl, udp};
 use futures::future::BoxFuture;
 use ipnet::IpNet;
@@ -41,7 +41,7 @@ pub struct Network {
     /// The node's pod ranges, at most one a family; empty until known.
     ranges: watch::Sender<Vec<IpNet>>,
     /// What does the work of rules where nftables cannot be used.
-    pub(crate) ruleless: Option<Ruleless>,
+    pub(crate) ruleless: Option<UserspaceFallback>,
     /// Held while rules are written, so that a full rendering and a change do not overtake each other.
     rules: tokio::sync::Mutex<()>,
     /// Whether the kernel holds pods to their own addresses.
@@ -82,7 +82,7 @@ impl Network {
                 rtnetlink::new_connection().map_err(Error::io("open", "netlink socket"))?;
             tokio::spawn(connection);
             let network = Arc::new(Self {
-                ruleless: Ruleless::find(&config.state_dir).await?,
+                ruleless: UserspaceFallback::find(&config.state_dir).await?,
                 addresses: Mutex::new(addresses),
                 ranges: watch::channel(Vec::new()).0,
                 rules: tokio::sync::Mutex::default(),

@@ -1,6 +1,6 @@
 //! The fields of Node objects that routes between nodes depend on. Pure.
 
-use crate::wireguard::Published;
+use crate::wireguard::WireguardAnnotation;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -21,7 +21,7 @@ pub(crate) struct Peer {
     /// that the end is taken for another node's.
     pub(crate) end: Option<IpNet>,
     /// Its end of WireGuard.
-    pub(crate) wireguard: Option<Published>,
+    pub(crate) wireguard: Option<WireguardAnnotation>,
     pub(crate) is_server: bool,
     /// Whether it is a server that is alive.
     pub(crate) is_ready: bool,
@@ -48,7 +48,7 @@ impl Peer {
                 .filter(|a| a.type_ == "InternalIP")
                 .filter_map(|a| a.address.parse().ok())
                 .collect(),
-            wireguard: Published::of(node),
+            wireguard: WireguardAnnotation::of(node),
             is_server,
             is_ready: is_server && conditions.any(|c| c.type_ == "Ready" && c.status == "True"),
             created: node.metadata.creation_timestamp.clone(),

@@ -177,7 +177,7 @@ impl RouteSyncer {
 
     async fn try_sync(&mut self, nodes: &BTreeMap<String, Peer>) -> Result<(), Error> {
         let handle = self.handle.clone();
-        let is_ours = |route: &links::Installed| route.message.header.protocol == links::ours();
+        let is_ours = |route: &links::KernelRoute| route.message.header.protocol == links::ours();
         let others = links::routes(&handle).await?.into_iter().filter(|route| !is_ours(route));
         let known: Vec<HostRoute> =
             others.map(|r| HostRoute { to: r.to, via: r.via, link: r.link }).collect();
@@ -280,7 +280,7 @@ async fn install(handle: &rtnetlink::Handle, wanted: BTreeMap<IpNet, DesiredRout
         report(links::remove_route(handle, old.message.clone(), &old.to.to_string()).await);
     }
     for (range, way) in wanted {
-        let is_it = |r: &links::Installed| {
+        let is_it = |r: &links::KernelRoute| {
             r.to == range && r.via == Some(way.via) && way.link.is_none_or(|link| r.link == Some(link))
         };
         if !ours.iter().any(is_it) {

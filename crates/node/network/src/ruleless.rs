@@ -17,12 +17,12 @@ use std::path::{Path, PathBuf};
 
 /// What does the work of rules, and why there are none.
 #[derive(Debug)]
-pub(crate) struct Ruleless {
+pub(crate) struct UserspaceFallback {
     pub(crate) host_ports: HostPorts,
     why: String,
 }
 
-impl Ruleless {
+impl UserspaceFallback {
     /// `None` where nftables can be used.
     pub(crate) async fn find(state_dir: &Path) -> Result<Option<Self>, Error> {
         let note = note(state_dir);

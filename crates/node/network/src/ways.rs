@@ -195,7 +195,7 @@ mod tests {
     use super::*;
 
     use crate::peer::tests::peer;
-    use crate::wireguard::{Hidden, Published};
+    use crate::wireguard::{UnreachableNode, WireguardAnnotation};
 
     /// Each range with its way; `eth0` is 2, a point-to-point link 3.
     fn ways(own: &Peer, other: &Peer) -> (Vec<String>, u32) {
@@ -263,10 +263,10 @@ mod tests {
     /// A node of pods in 10.42.N.0/24 with an end of WireGuard, whose key is N.
     fn sealed(number: u8, address: &str, router: Option<&str>) -> Peer {
         let mut node = peer(&[&format!("10.42.{number}.0/24")], &[address]);
-        node.wireguard = Some(Published {
+        node.wireguard = Some(WireguardAnnotation {
             public_key: Key([number; 32]),
             endpoint: SocketAddr::new(node.addresses[0], 1000 + u16::from(number)),
-            hidden: router.map(|router| Hidden { router: router.parse().ok() }),
+            hidden: router.map(|router| UnreachableNode { router: router.parse().ok() }),
         });
         node
     }

@@ -13,7 +13,7 @@ use std::net::{IpAddr, SocketAddr};
 
 /// A session affinity entry in the kernel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Remembered {
+pub struct AffinityEntry {
     /// Where it connected to.
     pub frontend: SocketAddr,
     /// Its address.
@@ -24,7 +24,7 @@ pub struct Remembered {
 
 /// Returns deletions for entries whose endpoint no longer belongs to their frontend.
 #[must_use]
-pub fn forget_stale(rules: &Ruleset, protocol: Protocol, remembered: &[Remembered]) -> Vec<Change> {
+pub fn forget_stale(rules: &Ruleset, protocol: Protocol, remembered: &[AffinityEntry]) -> Vec<Change> {
     let mut known: BTreeMap<Frontend, BTreeSet<SocketAddr>> = BTreeMap::new();
     let mut out = Vec::new();
     for one in remembered {
@@ -74,7 +74,7 @@ mod tests {
         let mut rules = Ruleset::new(NodeView::default());
         let elements = service_elements(&service, &[endpoint], rules.view());
         rules.set_service("ns/web", elements);
-        let of = |frontend: &str, client: u8, endpoint: &str| Remembered {
+        let of = |frontend: &str, client: u8, endpoint: &str| AffinityEntry {
             frontend: frontend.parse().unwrap(),
             client: [10, 42, 0, client].into(),
             endpoint: endpoint.parse().unwrap(),

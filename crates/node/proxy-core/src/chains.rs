@@ -32,7 +32,7 @@ pub fn room(endpoints: usize) -> u32 {
 
 /// The kinds of frontend, which differ in who is masqueraded and which list of endpoints is used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Front {
+pub enum FrontendKind {
     /// A cluster IP.
     ClusterIp,
     /// An external or load balancer IP, policy Cluster: the source is hidden, so that answers come back here.
@@ -45,7 +45,7 @@ pub enum Front {
     NodePortLocal,
 }
 
-impl Front {
+impl FrontendKind {
     fn word(self) -> &'static str {
         match self {
             Self::ClusterIp => "cluster",
@@ -72,7 +72,7 @@ pub struct Chain {
     /// Family, that is, table.
     pub family: Family,
     /// Kind of frontend.
-    pub front: Front,
+    pub front: FrontendKind,
     /// Transport protocol.
     pub protocol: Protocol,
     /// Whether session affinity is enabled.
@@ -85,7 +85,7 @@ pub struct Chain {
 
 /// A chain that DNATs to a random endpoint of a list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Draw {
+pub struct DnatChain {
     /// Family, that is, table.
     pub family: Family,
     /// Transport protocol.
@@ -100,7 +100,7 @@ pub struct Draw {
 
 /// A chain that records session affinity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Learn {
+pub struct AffinityChain {
     /// Family, that is, table.
     pub family: Family,
     /// Transport protocol.
@@ -117,7 +117,7 @@ impl fmt::Display for Chain {
     }
 }
 
-impl fmt::Display for Draw {
+impl fmt::Display for DnatChain {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let at = if self.is_node_port { "nodeport-" } else { "" };
         let list = if self.is_second { "any-" } else { "" };
@@ -125,7 +125,7 @@ impl fmt::Display for Draw {
     }
 }
 
-impl fmt::Display for Learn {
+impl fmt::Display for AffinityChain {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "learn-{}-{}", self.protocol.word(), self.seconds)
     }
@@ -143,15 +143,15 @@ impl Chain {
     }
 
     /// The chains that it leads to.
-    pub(crate) fn draws(self) -> impl Iterator<Item = Draw> {
+    pub(crate) fn draws(self) -> impl Iterator<Item = DnatChain> {
         [false, true]
             .into_iter()
             .take(if self.front.has_two_lists() { 2 } else { 1 })
             .map(move |s| self.draw(s))
     }
 
-    fn draw(&self, is_second: bool) -> Draw {
-        Draw {
+    fn draw(&self, is_second: bool) -> DnatChain {
+        DnatChain {
             family: self.family,
             protocol: self.protocol,
             is_node_port: self.front.is_node_port(),
@@ -167,14 +167,14 @@ impl Chain {
         let pods = cidr_set(view, self.family);
         let mut out = Vec::new();
         match self.front {
-            Front::ClusterIp if view.masquerade_all => out.push("jump mark-masquerade".into()),
-            Front::ClusterIp => {
+            FrontendKind::ClusterIp if view.masquerade_all => out.push("jump mark-masquerade".into()),
+            FrontendKind::ClusterIp => {
                 if let Some(pods) = &pods {
                     out.push(format!("{ip} saddr != {pods} jump mark-masquerade"));
                 }
             }
-            Front::External | Front::NodePort => out.push("jump mark-masquerade".into()),
-            Front::ExternalLocal | Front::NodePortLocal => {}
+            FrontendKind::External | FrontendKind::NodePort => out.push("jump mark-masquerade".into()),
+            FrontendKind::ExternalLocal | FrontendKind::NodePortLocal => {}
         }
         if self.affinity {
             out.push(self.remembered());
@@ -199,7 +199,7 @@ impl Chain {
     }
 }
 
-impl Draw {
+impl DnatChain {
     /// The rules of the chain, in order.
     #[must_use]
     pub fn rules(&self) -> Vec<String> {
@@ -221,7 +221,7 @@ impl Draw {
     }
 }
 
-impl Learn {
+impl AffinityChain {
     /// The rules of the chain, in order. It runs after DNAT, so the packet has the endpoint and conntrack has the
     /// frontend. `update` keeps a known client's endpoint and restarts the timeout. Empty for IPv6, whose rule is [sent
     /// over netlink](crate::learning).
@@ -256,8 +256,13 @@ mod tests {
     /// The share of each endpoint, by the numbers that the rules draw from.
     fn shares(endpoints: u16) -> Vec<f64> {
         let room = room(endpoints.into());
-        let draw =
-            Draw { family: Family::V4, protocol: Protocol::Tcp, is_node_port: false, is_second: false, room };
+        let draw = DnatChain {
+            family: Family::V4,
+            protocol: Protocol::Tcp,
+            is_node_port: false,
+            is_second: false,
+            room,
+        };
         let mut shares = vec![0.0; endpoints.into()];
         let mut left = 1.0;
         for rule in draw.rules() {

@@ -14,14 +14,14 @@ const SWEEP_MIN: usize = 1_024;
 /// The session affinity table.
 #[derive(Debug, Default)]
 pub struct Clients {
-    seen: HashMap<(Frontend, IpAddr), Seen>,
+    seen: HashMap<(Frontend, IpAddr), ClientAffinity>,
     /// The number of clients at which the next sweep is due: twice what the last one left, so that sweeping costs a
     /// constant for each client.
     sweep_at: usize,
 }
 
 #[derive(Debug)]
-struct Seen {
+struct ClientAffinity {
     endpoint: SocketAddr,
     until: Duration,
 }
@@ -51,7 +51,7 @@ impl Clients {
             return;
         }
         let until = now + Duration::from_secs(seconds.into());
-        self.seen.insert((at, client), Seen { endpoint, until });
+        self.seen.insert((at, client), ClientAffinity { endpoint, until });
     }
 }
 

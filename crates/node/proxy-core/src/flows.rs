@@ -9,7 +9,7 @@
 //! TCP connections. Unlike upstream, flows also end when no endpoint is left, so their clients are rejected like new
 //! ones.
 
-use crate::frontends::{Frontend, Offer};
+use crate::frontends::{Frontend, FrontendConfig};
 use crate::input::{Family, NodePortAddresses, NodeView, Protocol};
 use crate::model::{Port, Tuple};
 use crate::switchboard::Change;
@@ -20,7 +20,7 @@ use std::sync::Arc;
 /// The changed UDP frontends against which flows are checked.
 #[derive(Debug)]
 pub struct Flows {
-    frontends: HashMap<Frontend, Option<Arc<Offer>>>,
+    frontends: HashMap<Frontend, Option<Arc<FrontendConfig>>>,
     node_port_addresses: NodePortAddresses,
 }
 
@@ -45,7 +45,7 @@ impl Flows {
     #[must_use]
     pub fn is_astray(&self, to: SocketAddr, answered_by: SocketAddr) -> bool {
         let (ip, port, protocol) = (to.ip(), to.port(), Protocol::Udp);
-        let leads_on = |offer: &Option<Arc<Offer>>| {
+        let leads_on = |offer: &Option<Arc<FrontendConfig>>| {
             offer.as_ref().is_some_and(|offer| offer.serving.binary_search(&answered_by).is_ok())
         };
         if let Some(offer) = self.frontends.get(&Frontend::Ip(Tuple { protocol, ip, port })) {
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
     use crate::frontends::offers;
     use crate::input::{Endpoint, Service, ServicePort};
-    use crate::switchboard::Switchboard;
+    use crate::switchboard::FrontendTable;
 
     const CLUSTER_IP: &str = "10.43.0.10:53";
     const NODE_PORT: &str = "192.0.2.1:30053";
@@ -97,7 +97,7 @@ mod tests {
         };
         let view = NodeView { node_port_addresses, ..NodeView::default() };
         let endpoints: Vec<_> = endpoints.iter().enumerate().map(endpoint).collect();
-        let mut board = Switchboard::default();
+        let mut board = FrontendTable::default();
         board.set_service("ns/dns", offers(&service, &endpoints, &view));
         Flows::new(board.take_changes(), &view)
     }

@@ -2,7 +2,7 @@
 //!
 //! The nftables backend turns this into elements ([`crate::plan`]), and the userspace backend into a [`crate::Policy`].
 
-use crate::chains::Front;
+use crate::chains::FrontendKind;
 use crate::endpoints::{Selection, select};
 use crate::input::{Endpoint, Family, NodeView, Protocol, Service, ServicePort};
 use crate::model::{Port, Tuple};
@@ -40,11 +40,11 @@ impl Frontend {
 
 /// What a frontend offers.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Offer {
+pub struct FrontendConfig {
     /// The frontend.
     pub at: Frontend,
     /// Its kind.
-    pub front: Front,
+    pub front: FrontendKind,
     /// Endpoints for everyone; at an external frontend under policy Local, those on this node. Sorted.
     pub endpoints: Arc<[SocketAddr]>,
     /// At an external frontend with policy Local: the endpoints for pods and the node itself. Their traffic passed no
@@ -64,7 +64,7 @@ pub struct Offer {
 
 /// The offers of a Service, each frontend once. A frontend that another Service also claims is settled later.
 #[must_use]
-pub fn offers(service: &Service, endpoints: &[Endpoint], view: &NodeView) -> Vec<Offer> {
+pub fn offers(service: &Service, endpoints: &[Endpoint], view: &NodeView) -> Vec<FrontendConfig> {
     let mut seen = BTreeSet::new();
     let mut out = Vec::new();
     for &family in &view.families {
@@ -101,35 +101,50 @@ impl<'a> PortRule<'a> {
         Self { service, port, family, cluster, local: local.into(), serving, any }
     }
 
-    fn offer(&self, at: Frontend, front: Front) -> Offer {
+    fn offer(&self, at: Frontend, front: FrontendKind) -> FrontendConfig {
         let nobody: Arc<[SocketAddr]> = Arc::default();
         let (endpoints, inside) = match front {
-            Front::ClusterIp if self.service.internal_local => (self.local.clone(), nobody),
-            Front::ClusterIp | Front::External | Front::NodePort => (self.cluster.clone(), nobody),
-            Front::ExternalLocal | Front::NodePortLocal => (self.local.clone(), self.cluster.clone()),
+            FrontendKind::ClusterIp if self.service.internal_local => (self.local.clone(), nobody),
+            FrontendKind::ClusterIp | FrontendKind::External | FrontendKind::NodePort => {
+                (self.cluster.clone(), nobody)
+            }
+            FrontendKind::ExternalLocal | FrontendKind::NodePortLocal => {
+                (self.local.clone(), self.cluster.clone())
+            }
         };
         let affinity_seconds = self.service.affinity_seconds;
         let serving = self.serving.clone();
-        Offer { at, front, endpoints, inside, serving, elsewhere: self.any, affinity_seconds, sources: None }
+        FrontendConfig {
+            at,
+            front,
+            endpoints,
+            inside,
+            serving,
+            elsewhere: self.any,
+            affinity_seconds,
+            sources: None,
+        }
     }
 
     fn at(&self, ip: IpAddr) -> Frontend {
         Frontend::Ip(Tuple { ip, protocol: self.port.protocol, port: self.port.port })
     }
 
-    fn cluster_ip(&self, ip: IpAddr) -> Offer {
-        self.offer(self.at(ip), Front::ClusterIp)
+    fn cluster_ip(&self, ip: IpAddr) -> FrontendConfig {
+        self.offer(self.at(ip), FrontendKind::ClusterIp)
     }
 
-    fn external_ip(&self, ip: IpAddr) -> Offer {
-        let front = if self.service.external_local { Front::ExternalLocal } else { Front::External };
+    fn external_ip(&self, ip: IpAddr) -> FrontendConfig {
+        let front =
+            if self.service.external_local { FrontendKind::ExternalLocal } else { FrontendKind::External };
         let restricted =
             !self.service.source_ranges.is_empty() && self.service.load_balancer_ips.contains(&ip);
-        Offer { sources: restricted.then(|| self.sources()), ..self.offer(self.at(ip), front) }
+        FrontendConfig { sources: restricted.then(|| self.sources()), ..self.offer(self.at(ip), front) }
     }
 
-    fn node_port(&self, number: u16) -> Offer {
-        let front = if self.service.external_local { Front::NodePortLocal } else { Front::NodePort };
+    fn node_port(&self, number: u16) -> FrontendConfig {
+        let front =
+            if self.service.external_local { FrontendKind::NodePortLocal } else { FrontendKind::NodePort };
         let port = Port { family: self.family, protocol: self.port.protocol, port: number };
         self.offer(Frontend::NodePort(port), front)
     }

@@ -2,9 +2,9 @@
 //!
 //! All other rules are text. `nft` 1.0.6 (Debian 12) aborts with an assertion on this one: it allocates registers in
 //! groups of four, and an IPv6 frontend, client and endpoint need more than exist. The kernel addresses registers
-//! individually and has enough. The rule is the IPv6 equivalent of [`Learn::rules`].
+//! individually and has enough. The rule is the IPv6 equivalent of [`AffinityChain::rules`].
 
-use crate::chains::Learn;
+use crate::chains::AffinityChain;
 use crate::input::Family;
 use crate::model::affinity_map;
 use crate::netlink::{edge, family, text};
@@ -38,7 +38,7 @@ type Number = (u16, u32);
 
 /// A netlink batch that adds the rules of these chains, which must exist and be empty.
 #[must_use]
-pub fn rules(chains: &[Learn]) -> Vec<u8> {
+pub fn rules(chains: &[AffinityChain]) -> Vec<u8> {
     let mut out = Vec::new();
     edge(&mut out, true);
     for (sequence, learn) in (0..).zip(chains) {
@@ -58,7 +58,7 @@ pub fn rules(chains: &[Learn]) -> Vec<u8> {
     out
 }
 
-fn expressions(out: &mut Vec<u8>, learn: &Learn) {
+fn expressions(out: &mut Vec<u8>, learn: &AffinityChain) {
     let number = |out: &mut Vec<u8>, (kind, value): Number| {
         attribute(out, kind, |out| out.extend(value.to_be_bytes()))
     };

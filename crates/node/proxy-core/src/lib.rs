@@ -7,7 +7,7 @@
 //! → [`Ruleset`] (which Service owns each element) → one [`Transaction`], either full ([`Ruleset::render_full`]) or
 //! incremental ([`Ruleset::take_changes`]), as `nft` text or as netlink messages.
 //!
-//! The userspace backend keeps a [`Switchboard`] (which Service owns each frontend) and asks a [`Policy`] which
+//! The userspace backend keeps a [`FrontendTable`] (which Service owns each frontend) and asks a [`Policy`] which
 //! endpoints to try for each client.
 //!
 //! As in upstream's nftables backend (KEP-3866), packets are dispatched by a verdict map keyed by
@@ -40,11 +40,11 @@ pub mod wire;
 
 pub use clients::Clients;
 pub use flows::Flows;
-pub use frontends::{Frontend, Offer};
+pub use frontends::{Frontend, FrontendConfig};
 pub use input::{Endpoint, Family, NodeView, Protocol, Service, ServicePort};
-pub use policy::{Audience, Candidates, Policy};
+pub use policy::{AllowedSources, Candidates, Policy};
 pub use ruleset::Ruleset;
-pub use switchboard::Switchboard;
+pub use switchboard::FrontendTable;
 pub use transaction::{Change, Transaction};
 
 /// Name of the nft tables (one in family `ip`, one in `ip6`). Upstream's is `kube-proxy`; both may be present.

@@ -3,7 +3,7 @@
 //! [`Key::fields`] and [`Value::data`] define an element's layout once; both `nft` text and netlink messages are
 //! generated from them.
 
-use crate::chains::{Chain, Learn};
+use crate::chains::{AffinityChain, Chain};
 use crate::frontends::Frontend;
 use crate::input::{Family, Protocol};
 use ipnet::IpNet;
@@ -79,7 +79,7 @@ pub enum Value {
     /// Go to a balancing chain.
     Chain(Chain),
     /// Go to a chain that learns affinity.
-    Learn(Learn),
+    AffinityChain(AffinityChain),
 }
 
 /// A field of an element, by its nft data type.
@@ -113,7 +113,7 @@ impl Value {
             Self::Unit => None,
             Self::Endpoint(to) => Some(Data::Fields([Field::Address(to.ip()), Field::Port(to.port())])),
             Self::Chain(chain) => Some(Data::Goto(chain)),
-            Self::Learn(learn) => Some(Data::Goto(learn)),
+            Self::AffinityChain(learn) => Some(Data::Goto(learn)),
         }
     }
 }

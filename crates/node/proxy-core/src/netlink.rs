@@ -5,7 +5,7 @@
 //! numbers. Tables, chains, sets and all rules but [one](crate::learning) are created only from text.
 
 use crate::TABLE;
-use crate::affinity::Remembered;
+use crate::affinity::AffinityEntry;
 use crate::input::{Family, Protocol};
 use crate::model::{Data, Field, Key, Value, affinity_map};
 use crate::transaction::Change;
@@ -89,12 +89,12 @@ pub fn get_affinity(of: Family, protocol: Protocol) -> Vec<u8> {
 }
 
 /// Reads a message with elements of an affinity map.
-pub fn remembered(of: Family, message: wire::Message<'_>) -> impl Iterator<Item = Remembered> + '_ {
+pub fn remembered(of: Family, message: wire::Message<'_>) -> impl Iterator<Item = AffinityEntry> + '_ {
     let elements = wire::find(message.attributes(), LIST_ELEMENTS).unwrap_or(&[]);
     wire::attributes(elements).filter_map(move |(_, element)| {
         let (frontend, rest) = socket_address(of, wire::dig(element, &[ELEMENT_KEY, DATA_VALUE])?)?;
         let (endpoint, _) = socket_address(of, wire::dig(element, &[ELEMENT_DATA, DATA_VALUE])?)?;
-        Some(Remembered { frontend, client: address(of, rest)?.0, endpoint })
+        Some(AffinityEntry { frontend, client: address(of, rest)?.0, endpoint })
     })
 }
 
@@ -166,7 +166,7 @@ fn field(out: &mut Vec<u8>, field: Field, end: bool) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::chains::Learn;
+    use crate::chains::AffinityChain;
     use crate::model::Tuple;
     use expect_test::{Expect, expect};
 
@@ -195,9 +195,9 @@ mod tests {
             Change::Add(Key::RefusedIp(web), Value::Unit),
             expect!["14000180 10000100 0a2b0050 06000000 00500000"],
         );
-        let learn = Learn { family: Family::V4, protocol: Protocol::Tcp, seconds: 10 };
+        let learn = AffinityChain { family: Family::V4, protocol: Protocol::Tcp, seconds: 10 };
         check(
-            Change::Add(Key::AffinityIp(web), Value::Learn(learn)),
+            Change::Add(Key::AffinityIp(web), Value::AffinityChain(learn)),
             expect![
                 "14000180 10000100 0a2b0050 06000000 00500000 24000280 20000280 08000100 fffffffc 11000200 6c656172 6e2d7463 702d3130 00000000"
             ],
@@ -227,7 +227,7 @@ mod tests {
             let add = Change::Add(Key::Affinity(tuple, client), Value::Endpoint(endpoint));
             let batch = batch(&[add, add]);
             let read: Vec<_> = wire::messages(&batch).flat_map(|message| remembered(of, message)).collect();
-            let expected = Remembered { frontend: SocketAddr::new(tuple.ip, 53), client, endpoint };
+            let expected = AffinityEntry { frontend: SocketAddr::new(tuple.ip, 53), client, endpoint };
             assert_eq!(read, [expected, expected]);
         }
     }

@@ -1,7 +1,7 @@
 //! Computes the nftables elements that one Service and its endpoints need on this node.
 
-use crate::chains::{CLUSTER_SLOTS, Chain, Learn, room};
-use crate::frontends::{Frontend, Offer, offers};
+use crate::chains::{AffinityChain, CLUSTER_SLOTS, Chain, room};
+use crate::frontends::{Frontend, FrontendConfig, offers};
 use crate::input::{Endpoint, Family, NodePortAddresses, NodeView, Service};
 use crate::model::{Key, Tuple, Value};
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,7 +49,7 @@ pub fn node_elements(view: &NodeView) -> Elements {
 }
 
 /// The elements of a frontend. It has its chains also while it has no endpoints, so that the first one is a small change.
-fn frontend(out: &mut Elements, offer: &Offer) {
+fn frontend(out: &mut Elements, offer: &FrontendConfig) {
     let (first, second) = (&offer.endpoints, &offer.inside);
     let keys = Keys::of(offer.at);
     if let (Some(sources), Frontend::Ip(tuple)) = (&offer.sources, offer.at) {
@@ -72,7 +72,7 @@ fn frontend(out: &mut Elements, offer: &Offer) {
     let slots = (0..).zip(first.iter()).chain((CLUSTER_SLOTS..).zip(second.iter()));
     out.extend(slots.map(|(slot, endpoint)| ((keys.endpoint)(offer.at, slot), Value::Endpoint(*endpoint))));
     if let Some(seconds) = offer.affinity_seconds {
-        out.insert(keys.affinity, Value::Learn(Learn { family, protocol, seconds }));
+        out.insert(keys.affinity, Value::AffinityChain(AffinityChain { family, protocol, seconds }));
     }
 }
 

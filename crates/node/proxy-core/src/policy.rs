@@ -1,8 +1,8 @@
 //! The policy of one frontend in the userspace proxy: which sources it accepts, and which endpoints it tries in what
 //! order.
 
-use crate::chains::Front;
-use crate::frontends::{Frontend, Offer};
+use crate::chains::FrontendKind;
+use crate::frontends::{Frontend, FrontendConfig};
 use crate::input::Family;
 use ipnet::IpNet;
 use std::net::{IpAddr, SocketAddr};
@@ -14,37 +14,37 @@ const ATTEMPTS_MAX: usize = 5;
 
 /// The sources that a frontend accepts. Packets from all others are dropped silently.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Audience {
+pub enum AllowedSources {
     /// Everyone.
     All,
     /// Only these sources; nobody, if there are none.
     Only(Vec<IpNet>),
 }
 
-/// An [`Offer`] combined with the sources that count as inside the cluster on this node.
+/// An [`FrontendConfig`] combined with the sources that count as inside the cluster on this node.
 #[derive(Debug)]
 pub struct Policy {
-    offer: Arc<Offer>,
+    offer: Arc<FrontendConfig>,
     inside: Arc<[IpNet]>,
-    audience: Audience,
+    audience: AllowedSources,
 }
 
 impl Policy {
     /// `inside` are the addresses of pods and of the node itself. Returns `None` if all clients must be rejected, which
     /// the kernel does when nothing listens.
     #[must_use]
-    pub fn new(offer: Arc<Offer>, inside: Arc<[IpNet]>) -> Option<Self> {
+    pub fn new(offer: Arc<FrontendConfig>, inside: Arc<[IpNet]>) -> Option<Self> {
         let own = || {
             let family = offer.at.family();
             inside.iter().copied().filter(move |range| Family::of(range.addr()) == family).collect::<Vec<_>>()
         };
         let audience = match (offer.endpoints.is_empty(), offer.inside.is_empty(), &offer.sources) {
             (true, true, _) if !offer.elsewhere => return None,
-            (true, true, _) => Audience::Only(Vec::new()),
-            (true, false, None) => Audience::Only(own()),
-            (true, false, Some(sources)) => Audience::Only(common(&own(), sources)),
-            (false, _, None) => Audience::All,
-            (false, _, Some(sources)) => Audience::Only(sources.clone()),
+            (true, true, _) => AllowedSources::Only(Vec::new()),
+            (true, false, None) => AllowedSources::Only(own()),
+            (true, false, Some(sources)) => AllowedSources::Only(common(&own(), sources)),
+            (false, _, None) => AllowedSources::All,
+            (false, _, Some(sources)) => AllowedSources::Only(sources.clone()),
         };
         Some(Self { offer, inside, audience })
     }
@@ -53,9 +53,9 @@ impl Policy {
     #[must_use]
     pub fn only(at: Frontend, endpoint: SocketAddr) -> Self {
         let endpoints: Arc<[SocketAddr]> = [endpoint].into();
-        let offer = Offer {
+        let offer = FrontendConfig {
             at,
-            front: Front::External,
+            front: FrontendKind::External,
             endpoints: endpoints.clone(),
             inside: Arc::default(),
             serving: endpoints,
@@ -63,18 +63,18 @@ impl Policy {
             affinity_seconds: None,
             sources: None,
         };
-        Self { offer: offer.into(), inside: Arc::default(), audience: Audience::All }
+        Self { offer: offer.into(), inside: Arc::default(), audience: AllowedSources::All }
     }
 
     /// What is offered.
     #[must_use]
-    pub fn offer(&self) -> &Offer {
+    pub fn offer(&self) -> &FrontendConfig {
         &self.offer
     }
 
     /// The accepted sources.
     #[must_use]
-    pub fn audience(&self) -> &Audience {
+    pub fn audience(&self) -> &AllowedSources {
         &self.audience
     }
 
@@ -82,8 +82,8 @@ impl Policy {
     #[must_use]
     pub fn hears(&self, client: IpAddr) -> bool {
         match &self.audience {
-            Audience::All => true,
-            Audience::Only(sources) => sources.iter().any(|range| range.contains(&client)),
+            AllowedSources::All => true,
+            AllowedSources::Only(sources) => sources.iter().any(|range| range.contains(&client)),
         }
     }
 
@@ -231,6 +231,6 @@ mod tests {
         assert!(open.hears(OUTSIDE.into()) && open.hears(POD.into()) && !open.hears([10, 42, 0, 1].into()));
         // Under policy Local without an endpoint here only pods are heard, and of those only who may come.
         let closed = policy(&[12], service(true)).unwrap();
-        assert_eq!(*closed.audience(), Audience::Only(ranges(&["10.42.0.8/29"])));
+        assert_eq!(*closed.audience(), AllowedSources::Only(ranges(&["10.42.0.8/29"])));
     }
 }

@@ -7,7 +7,7 @@
 //! owns all related elements, and the next takes over when it is removed. So no input can make the kernel reject a
 //! whole transaction, and no client reaches another Service's endpoints.
 
-use crate::chains::{Chain, Draw, Learn};
+use crate::chains::{AffinityChain, Chain, DnatChain};
 use crate::claims::Claims;
 use crate::frontends::Frontend;
 use crate::input::{Family, NodeView, Protocol};
@@ -42,16 +42,16 @@ fn edit<K: Ord, V>(all: &mut BTreeMap<K, Claims<V>>, key: K, edit: impl FnOnce(&
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum OnDemand {
     // Before those that lead to it.
-    Draw(Draw),
+    DnatChain(DnatChain),
     Balance(Chain),
-    Learn(Learn),
+    AffinityChain(AffinityChain),
 }
 
 impl OnDemand {
     fn of(value: &Value) -> Option<Self> {
         match value {
             Value::Chain(chain) => Some(Self::Balance(*chain)),
-            Value::Learn(learn) => Some(Self::Learn(*learn)),
+            Value::AffinityChain(learn) => Some(Self::AffinityChain(*learn)),
             _ => None,
         }
     }
@@ -59,22 +59,24 @@ impl OnDemand {
     /// The chains that it leads to.
     fn leads_to(&self) -> impl Iterator<Item = Self> + use<> {
         let chain = if let Self::Balance(chain) = self { Some(*chain) } else { None };
-        chain.into_iter().flat_map(Chain::draws).map(Self::Draw)
+        chain.into_iter().flat_map(Chain::draws).map(Self::DnatChain)
     }
 
     /// Those of a family whose rule goes as a message.
-    fn learning(&self) -> Option<Learn> {
+    fn learning(&self) -> Option<AffinityChain> {
         match self {
-            Self::Learn(learn) if learn.family == Family::V6 => Some(*learn),
+            Self::AffinityChain(learn) if learn.family == Family::V6 => Some(*learn),
             _ => None,
         }
     }
 
     fn render(&self, out: &mut String, view: &NodeView) {
         match self {
-            Self::Draw(draw) => render::chain(out, draw.family, &draw.to_string(), &draw.rules()),
+            Self::DnatChain(draw) => render::chain(out, draw.family, &draw.to_string(), &draw.rules()),
             Self::Balance(chain) => render::chain(out, chain.family, &chain.to_string(), &chain.rules(view)),
-            Self::Learn(learn) => render::chain(out, learn.family, &learn.to_string(), &learn.rules()),
+            Self::AffinityChain(learn) => {
+                render::chain(out, learn.family, &learn.to_string(), &learn.rules())
+            }
         }
     }
 }

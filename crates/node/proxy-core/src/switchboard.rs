@@ -3,15 +3,15 @@
 //! Invariant: applying all changes taken so far, in order, yields the current offers.
 
 use crate::claims::Claims;
-use crate::frontends::{Frontend, Offer};
+use crate::frontends::{Frontend, FrontendConfig};
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 /// Every frontend of the node, with what it offers.
 #[derive(Debug, Default)]
-pub struct Switchboard {
+pub struct FrontendTable {
     owners: HashMap<Arc<str>, Vec<Frontend>>,
-    claims: HashMap<Frontend, Claims<Arc<Offer>>>,
+    claims: HashMap<Frontend, Claims<Arc<FrontendConfig>>>,
     touched: BTreeSet<Frontend>,
 }
 
@@ -21,12 +21,12 @@ pub struct Change {
     /// Where.
     pub at: Frontend,
     /// The owning Service (`namespace/name`) and its offer. `None` if the frontend was removed.
-    pub offer: Option<(Arc<str>, Arc<Offer>)>,
+    pub offer: Option<(Arc<str>, Arc<FrontendConfig>)>,
 }
 
-impl Switchboard {
+impl FrontendTable {
     /// The offers a Service has now; replaces what it had. `name` is `namespace/name`.
-    pub fn set_service(&mut self, name: &str, offers: Vec<Offer>) {
+    pub fn set_service(&mut self, name: &str, offers: Vec<FrontendConfig>) {
         let (owner, old) = match self.owners.remove_entry(name) {
             Some(entry) => entry,
             None if offers.is_empty() => return,
@@ -51,7 +51,7 @@ impl Switchboard {
 
     /// The offer in force at a frontend, and whose it is.
     #[must_use]
-    pub fn offer(&self, at: &Frontend) -> Option<(&Arc<str>, &Arc<Offer>)> {
+    pub fn offer(&self, at: &Frontend) -> Option<(&Arc<str>, &Arc<FrontendConfig>)> {
         self.claims.get(at).and_then(Claims::effective)
     }
 
@@ -73,7 +73,7 @@ impl Switchboard {
         changes
     }
 
-    fn change(&mut self, at: Frontend, edit: impl FnOnce(&mut Option<Claims<Arc<Offer>>>)) {
+    fn change(&mut self, at: Frontend, edit: impl FnOnce(&mut Option<Claims<Arc<FrontendConfig>>>)) {
         let mut claims = self.claims.remove(&at);
         let before =
             claims.as_ref().and_then(Claims::effective).map(|(who, offer)| (who.clone(), offer.clone()));
@@ -94,7 +94,7 @@ mod tests {
     use crate::frontends::offers;
     use crate::input::{Endpoint, NodeView, Protocol, Service, ServicePort};
 
-    fn web(external: u8, pod: u8) -> Vec<Offer> {
+    fn web(external: u8, pod: u8) -> Vec<FrontendConfig> {
         let service = Service {
             external_ips: vec![[198, 51, 100, external].into()],
             ports: vec![ServicePort {
@@ -121,7 +121,7 @@ mod tests {
     }
 
     /// The changes as `last byte of the address: owner → endpoint`.
-    fn changes(board: &mut Switchboard) -> Vec<String> {
+    fn changes(board: &mut FrontendTable) -> Vec<String> {
         let text = |change: Change| {
             let Frontend::Ip(at) = change.at else { panic!("an address") };
             let offer = change.offer.map(|(owner, offer)| format!("{owner} → {}", offer.endpoints[0]));
@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn the_first_by_name_has_a_frontend_and_the_next_takes_over() {
-        let mut board = Switchboard::default();
+        let mut board = FrontendTable::default();
         board.set_service("ns/b", web(7, 2));
         assert_eq!(changes(&mut board), ["198.51.100.7: ns/b → 10.42.0.2:8080"]);
         board.set_service("ns/c", web(7, 3));

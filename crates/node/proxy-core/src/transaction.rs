@@ -1,6 +1,6 @@
 //! An atomic nftables transaction, rendered as `nft` text or as netlink messages.
 
-use crate::chains::Learn;
+use crate::chains::AffinityChain;
 use crate::input::{Family, Protocol};
 use crate::model::{Key, Value};
 use crate::{TABLE, netlink, render};
@@ -32,7 +32,7 @@ pub struct Transaction {
     /// Changes of elements, in order.
     pub elements: Vec<Change>,
     /// New chains of IPv6 whose rule is to be added once all else is applied, by [`crate::learning::rules`].
-    pub learning: Vec<Learn>,
+    pub learning: Vec<AffinityChain>,
     /// Whether it replaces the whole ruleset.
     pub full: bool,
     /// The affinity maps that may have entries for removed endpoints.

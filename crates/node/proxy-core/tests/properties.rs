@@ -5,7 +5,7 @@
 
 mod decode;
 
-use decode::Declared;
+use decode::SetTypes;
 use isopod_proxy_core::input::{Endpoint, Family, NodeView, Protocol, Service, ServicePort};
 use isopod_proxy_core::model::{Key, Value};
 use isopod_proxy_core::{Change, Ruleset, Transaction, netlink, plan};
@@ -122,13 +122,13 @@ fn endpoints(r: &mut Random, service: &Service) -> Vec<Endpoint> {
 
 /// Two kernels that are given the same, one as text and one as messages.
 #[derive(Default)]
-struct Both {
+struct KernelPair {
     by_text: Kernel,
     by_netlink: Kernel,
-    declared: Declared,
+    declared: SetTypes,
 }
 
-impl Both {
+impl KernelPair {
     fn apply(&mut self, change: &Transaction) {
         self.declared.learn(&change.structure);
         self.by_text.apply(&change.text());
@@ -151,7 +151,7 @@ fn changes_add_up_to_the_whole() {
             ..NodeView::default()
         };
         let mut rules = Ruleset::new(view.clone());
-        let mut kernel = Both::default();
+        let mut kernel = KernelPair::default();
         let mut change = rules.render_full();
         rules.make_ahead(&mut change);
         kernel.apply(&change);
@@ -229,7 +229,7 @@ fn a_change_among_ten_thousand_services_is_small() {
     assert_eq!((first.structure.as_str(), first.elements.len()), ("", 2));
     // Elements that lead to a chain have the kernel look at all of their map.
     let leads_to_chain =
-        |change: &Change| matches!(change, Change::Add(_, Value::Chain(_) | Value::Learn(_)));
+        |change: &Change| matches!(change, Change::Add(_, Value::Chain(_) | Value::AffinityChain(_)));
     assert!(!change.elements.iter().chain(&first.elements).any(leads_to_chain));
 }
 

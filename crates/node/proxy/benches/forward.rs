@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 const CLIENTS: usize = 16;
 
 /// How much is done.
-struct Amounts {
+struct Workload {
     rounds: usize,
     /// Of each client in a round.
     connections: usize,
@@ -33,7 +33,7 @@ struct Amounts {
     quiet: Duration,
 }
 
-const MUCH: Amounts = Amounts {
+const MUCH: Workload = Workload {
     rounds: 7,
     connections: 250,
     requests: 2_000,
@@ -42,7 +42,7 @@ const MUCH: Amounts = Amounts {
     quiet: Duration::from_secs(10),
 };
 
-const LITTLE: Amounts = Amounts {
+const LITTLE: Workload = Workload {
     rounds: 1,
     connections: 2,
     requests: 10,
@@ -186,7 +186,7 @@ fn computed() -> Duration {
 
 /// What an open connection takes: both ends are in this process, so that is what a way has more than the first one.
 #[allow(clippy::disallowed_methods, reason = "nothing here is async")]
-fn hold(ways: &[Scenario], amounts: &Amounts) {
+fn hold(ways: &[Scenario], amounts: &Workload) {
     let (count, quiet) = (amounts.held, amounts.quiet);
     let mut direct = None;
     for way in ways {
@@ -330,7 +330,7 @@ fn main() {
         run_proxy(&ways[1], Mode::Nftables);
         run_proxy(&ways[2], Mode::Userspace);
         let _haproxy = HaProxy::start(&ways[3], directory.path());
-        let Amounts { rounds, connections, requests, streams, .. } = amounts;
+        let Workload { rounds, connections, requests, streams, .. } = amounts;
         let turns = (&ways[..], rounds);
         measure(("connections", "connections"), connections as f64, turns, |to| {
             (0..connections).try_for_each(|_| ask(&mut TcpStream::connect(to)?, 1))

@@ -45,7 +45,7 @@ pub(crate) trait Backend: Send {
     fn remove_service(&mut self, name: &str);
 
     /// Applies what changed. After an error the next call makes everything afresh.
-    fn sync(&mut self) -> BoxFuture<'_, Result<Synced, Failure>>;
+    fn sync(&mut self) -> BoxFuture<'_, Result<SyncOutcome, Failure>>;
 
     /// Whether what was made is still there; if not, the next [`sync`](Self::sync) makes it afresh.
     fn check(&mut self) -> BoxFuture<'_, Result<bool, Failure>>;
@@ -59,16 +59,16 @@ pub(crate) trait Backend: Send {
 
 /// What a round of [`Backend::sync`] did.
 #[derive(Debug, Default)]
-pub(crate) struct Synced {
+pub(crate) struct SyncOutcome {
     /// Number of things changed in the kernel.
     pub(crate) changes: usize,
     /// What cannot be served although everything else is.
-    pub(crate) obstacles: Vec<Obstacle>,
+    pub(crate) obstacles: Vec<PortProblem>,
 }
 
 /// Why a port of a Service cannot be served on this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Obstacle {
+pub(crate) struct PortProblem {
     /// `namespace/name` of the Service.
     pub(crate) service: Arc<str>,
     /// A reason in the sense of an event.
@@ -77,7 +77,7 @@ pub(crate) struct Obstacle {
     pub(crate) message: String,
 }
 
-impl Obstacle {
+impl PortProblem {
     /// Says which port it is, and why.
     pub(crate) fn new(service: Arc<str>, reason: &'static str, frontend: Frontend, why: &str) -> Self {
         let protocol = frontend.protocol().word().to_uppercase();

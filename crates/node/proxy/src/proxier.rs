@@ -1,6 +1,6 @@
 //! Resolves API objects into this node's view of each Service, and syncs changes to the backend.
 
-use crate::backend::{Backend, Failure, Obstacle};
+use crate::backend::{Backend, Failure, PortProblem};
 use crate::config::Config;
 use crate::convert::{self, NodeInfo};
 use crate::health::{Check, Health};
@@ -79,7 +79,7 @@ impl<'a> Proxier<'a> {
     }
 
     /// Applies what changed; answers what cannot be served. After an error the next call makes everything afresh.
-    pub(crate) async fn sync(&mut self) -> Result<Vec<Obstacle>, Failure> {
+    pub(crate) async fn sync(&mut self) -> Result<Vec<PortProblem>, Failure> {
         let timer = METRICS.sync_seconds.start_timer();
         let synced = match self.backend.sync().await {
             Ok(synced) => synced,

@@ -1,7 +1,7 @@
 //! The watch loop: runs [`Proxier::sync`] when API objects change.
 
 use crate::Error;
-use crate::backend::{self, Mode, Obstacle};
+use crate::backend::{self, Mode, PortProblem};
 use crate::config::Config;
 use crate::convert::{self, NodeInfo};
 use crate::health::Health;
@@ -45,7 +45,7 @@ const RETRY_MAX: Duration = Duration::from_secs(30);
 
 /// Services to look at again. Bounded by the number of Services there are.
 #[derive(Default)]
-struct Dirty {
+struct DirtyKeys {
     services: Mutex<BTreeSet<String>>,
     node: Mutex<bool>,
     wake: Notify,
@@ -55,12 +55,12 @@ struct Sources {
     services: Informer<Service>,
     slices: Informer<EndpointSlice>,
     nodes: Informer<Node>,
-    dirty: Arc<Dirty>,
+    dirty: Arc<DirtyKeys>,
 }
 
 impl Sources {
     fn start(config: &Config, informers: &Informers, health: &Arc<Health>) -> Self {
-        let dirty = Arc::new(Dirty::default());
+        let dirty = Arc::new(DirtyKeys::default());
         let services = informers.get::<Service>();
         let slices = informers.get::<EndpointSlice>();
         let nodes = informers.scoped::<Node>(Scope::fields(&format!("metadata.name={}", config.node_name)));
@@ -164,8 +164,8 @@ impl Sources {
     }
 
     /// Tells of what cannot be served, at the Service that it concerns.
-    fn report(&self, obstacles: Vec<Obstacle>, recorder: &EventRecorder) {
-        for Obstacle { service, reason, message } in obstacles {
+    fn report(&self, obstacles: Vec<PortProblem>, recorder: &EventRecorder) {
+        for PortProblem { service, reason, message } in obstacles {
             tracing::warn!(service = &*service, message, "failed to serve Service port");
             if let Some(object) = self.services.store().get(&ObjectKey::from(&*service)) {
                 recorder.event(object_reference(&*object), EventType::Warning, reason, message);

@@ -83,17 +83,17 @@ impl std::fmt::Debug for Streams {
 }
 
 /// The future returned by a backend.
-pub type Answer<'a, T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send + 'a>>;
+pub type BackendFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send + 'a>>;
 
 /// Runs commands and reaches ports. A future that is dropped means that the client went away; that does not happen
 /// while the backend is still reading [`Streams::stdin`].
 pub trait Backend: Send + Sync + 'static {
     /// Runs a command to its end, and answers its exit code.
-    fn exec<'a>(&'a self, command: &'a Command, streams: Streams) -> Answer<'a, i32>;
+    fn exec<'a>(&'a self, command: &'a Command, streams: Streams) -> BackendFuture<'a, i32>;
 
     /// Attaches to a container until it ends or the client's input does what ends it.
-    fn attach<'a>(&'a self, command: &'a Command, streams: Streams) -> Answer<'a, ()>;
+    fn attach<'a>(&'a self, command: &'a Command, streams: Streams) -> BackendFuture<'a, ()>;
 
     /// Connects to a port inside a sandbox.
-    fn connect<'a>(&'a self, sandbox: &'a str, port: u16) -> Answer<'a, Box<dyn PortStream>>;
+    fn connect<'a>(&'a self, sandbox: &'a str, port: u16) -> BackendFuture<'a, Box<dyn PortStream>>;
 }

@@ -27,13 +27,13 @@ const PIPE_GRACE: Duration = Duration::from_secs(60);
 const HANGUP_GRACE: Duration = Duration::from_secs(2);
 
 /// Decides how long a backend keeps running after its client has left.
-pub(crate) struct Closing {
+pub(crate) struct DisconnectPolicy {
     /// Cancelled when the backend drops its stdin.
     stdin_dropped: Option<CancellationToken>,
     grace: Duration,
 }
 
-impl Closing {
+impl DisconnectPolicy {
     pub(crate) fn new(kind: Kind, command: &Command) -> Self {
         let grace = match kind {
             // The container's streams stay open without the session.

@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::mpsc;
 
 use crate::backend::{Backend, Command, Streams, TerminalSize};
-use crate::closing::{Closing, discard};
+use crate::closing::{DisconnectPolicy, discard};
 use crate::spdy::{Connection, Reader, Stream, Writer};
 use crate::{Error, status};
 
@@ -65,7 +65,7 @@ pub(crate) fn parse_size(bytes: &[u8]) -> Option<TerminalSize> {
 }
 
 #[derive(Default)]
-struct Opened {
+struct CommandStreams {
     error: Option<Stream>,
     stdin: Option<Stream>,
     stdout: Option<Stream>,
@@ -77,8 +77,8 @@ async fn open_streams(
     connection: &mut Connection,
     command: &Command,
     wants_resize: bool,
-) -> Result<Opened, Error> {
-    let mut opened = Opened::default();
+) -> Result<CommandStreams, Error> {
+    let mut opened = CommandStreams::default();
     loop {
         let complete = opened.error.is_some()
             && opened.stdin.is_some() == command.stdin
@@ -129,13 +129,13 @@ pub(crate) async fn serve(
     let opened = tokio::time::timeout(STREAMS_TIMEOUT, open_streams(&mut connection, &command, wants_resize))
         .await
         .map_err(|_| Error::Timeout("the client did not open its streams"))??;
-    let Opened { error, stdin, stdout, stderr, resize } = opened;
+    let CommandStreams { error, stdin, stdout, stderr, resize } = opened;
     let mut error = error.ok_or_else(|| Error::protocol("no error stream"))?.writer;
     let (sizes, resizes) = mpsc::channel(SIZES_MAX);
     let mut tasks = tokio::task::JoinSet::new();
     let mut outputs = tokio::task::JoinSet::new();
     let mut streams = Streams { stdin: None, stdout: None, stderr: None, resize: resizes };
-    let mut closing = Closing::new(kind, &command);
+    let mut closing = DisconnectPolicy::new(kind, &command);
     if let Some(stream) = stdin {
         let (ours, theirs) = closing.stdin();
         streams.stdin = Some(theirs);

@@ -21,7 +21,9 @@ mod status;
 mod tokens;
 mod websocket;
 
-pub use backend::{Answer, Backend, Command, Input, Output, PortStream, Session, Streams, TerminalSize};
+pub use backend::{
+    Backend, BackendFuture, Command, Input, Output, PortStream, Session, Streams, TerminalSize,
+};
 pub use error::Error;
 pub use pipe::pipe;
 pub use server::StreamingServer;

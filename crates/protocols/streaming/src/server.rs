@@ -181,7 +181,7 @@ enum NegotiationError {
 }
 
 /// The result of protocol negotiation.
-struct Negotiated {
+struct NegotiatedUpgrade {
     upgrade: Upgrade,
     protocol: String,
     /// The answer to a WebSocket client's key.
@@ -209,7 +209,11 @@ impl Upgrade {
         }
     }
 
-    fn negotiate(self, session: &Session, headers: &HeaderMap) -> Result<Negotiated, NegotiationError> {
+    fn negotiate(
+        self,
+        session: &Session,
+        headers: &HeaderMap,
+    ) -> Result<NegotiatedUpgrade, NegotiationError> {
         let ports = matches!(session, Session::PortForward { .. });
         let (offered, known) = match (self, ports) {
             (Self::WebSocket, false) => {
@@ -238,11 +242,11 @@ impl Upgrade {
             }
             Self::Spdy => None,
         };
-        Ok(Negotiated { upgrade: self, protocol: chosen, accept })
+        Ok(NegotiatedUpgrade { upgrade: self, protocol: chosen, accept })
     }
 }
 
-impl Negotiated {
+impl NegotiatedUpgrade {
     fn fill(&self, headers: &mut HeaderMap) {
         let value = |text: &str| HeaderValue::from_str(text).expect("names of protocols are plain text");
         headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));

@@ -21,7 +21,7 @@ use tokio_tungstenite::tungstenite::{Message, Utf8Bytes};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::backend::{Backend, Command, Streams, TerminalSize};
-use crate::closing::{Closing, discard};
+use crate::closing::{DisconnectPolicy, discard};
 use crate::command::{CHUNK_BYTES, Kind, LINGER, PIPE_BYTES, SIZES_MAX, parse_size, run};
 use crate::{Error, status};
 
@@ -159,7 +159,7 @@ pub(crate) async fn serve<S: Socket>(
     let (sizes, resize) = mpsc::channel(SIZES_MAX);
     let mut streams = Streams { stdin: None, stdout: None, stderr: None, resize };
     let mut outputs = tokio::task::JoinSet::new();
-    let mut closing = Closing::new(kind, &command);
+    let mut closing = DisconnectPolicy::new(kind, &command);
     let (stdin, theirs) = command.stdin.then(|| closing.stdin()).unzip();
     streams.stdin = theirs;
     for (wanted, channel, slot) in

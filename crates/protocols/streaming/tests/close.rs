@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures::{SinkExt, StreamExt};
 use isopod_streaming::spdy::Frame;
-use isopod_streaming::{Answer, Backend, Command, PortStream, Session, StreamingServer, Streams};
+use isopod_streaming::{Backend, BackendFuture, Command, PortStream, Session, StreamingServer, Streams};
 use support::{data, spdy, syn, websocket};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
@@ -23,7 +23,7 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 struct Tee(mpsc::Sender<usize>);
 
 impl Backend for Tee {
-    fn exec<'a>(&'a self, command: &'a Command, streams: Streams) -> Answer<'a, i32> {
+    fn exec<'a>(&'a self, command: &'a Command, streams: Streams) -> BackendFuture<'a, i32> {
         Box::pin(async move {
             let (mut stdin, mut stdout) = (streams.stdin.unwrap(), streams.stdout.unwrap());
             let (mut buffer, mut copied) = (vec![0; 16 * 1024], 0);
@@ -46,11 +46,11 @@ impl Backend for Tee {
         })
     }
 
-    fn attach<'a>(&'a self, command: &'a Command, streams: Streams) -> Answer<'a, ()> {
+    fn attach<'a>(&'a self, command: &'a Command, streams: Streams) -> BackendFuture<'a, ()> {
         Box::pin(async move { self.exec(command, streams).await.map(drop) })
     }
 
-    fn connect<'a>(&'a self, _: &'a str, _: u16) -> Answer<'a, Box<dyn PortStream>> {
+    fn connect<'a>(&'a self, _: &'a str, _: u16) -> BackendFuture<'a, Box<dyn PortStream>> {
         unreachable!("nothing is forwarded")
     }
 }

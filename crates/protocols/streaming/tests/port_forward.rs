@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use futures::{SinkExt, StreamExt};
 use isopod_streaming::spdy::{Frame, FrameWriter};
-use isopod_streaming::{Answer, Backend, Command, Error, PortStream, Session, StreamingServer, Streams};
+use isopod_streaming::{
+    Backend, BackendFuture, Command, Error, PortStream, Session, StreamingServer, Streams,
+};
 use support::{Spdy, data, spdy, syn, websocket};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::mpsc;
@@ -26,15 +28,15 @@ const RESET: u16 = 3;
 struct Pod(mpsc::Sender<DuplexStream>);
 
 impl Backend for Pod {
-    fn exec<'a>(&'a self, _: &'a Command, _: Streams) -> Answer<'a, i32> {
+    fn exec<'a>(&'a self, _: &'a Command, _: Streams) -> BackendFuture<'a, i32> {
         unreachable!("only ports are forwarded")
     }
 
-    fn attach<'a>(&'a self, _: &'a Command, _: Streams) -> Answer<'a, ()> {
+    fn attach<'a>(&'a self, _: &'a Command, _: Streams) -> BackendFuture<'a, ()> {
         unreachable!("only ports are forwarded")
     }
 
-    fn connect<'a>(&'a self, _sandbox: &'a str, port: u16) -> Answer<'a, Box<dyn PortStream>> {
+    fn connect<'a>(&'a self, _sandbox: &'a str, port: u16) -> BackendFuture<'a, Box<dyn PortStream>> {
         Box::pin(async move {
             match port {
                 REFUSED => return Err(Error::Backend("connection refused".into())),

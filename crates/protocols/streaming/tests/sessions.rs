@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use futures::{SinkExt, StreamExt};
 use isopod_streaming::spdy::{Frame, FrameReader};
-use isopod_streaming::{Answer, Backend, Command, PortStream, Session, StreamingServer, Streams};
+use isopod_streaming::{Backend, BackendFuture, Command, PortStream, Session, StreamingServer, Streams};
 use support::{Connection, WEBSOCKET, data, spdy, syn, upgrade, websocket};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_tungstenite::WebSocketStream;
@@ -17,7 +17,7 @@ use tokio_tungstenite::tungstenite::Message;
 struct Echo;
 
 impl Backend for Echo {
-    fn exec<'a>(&'a self, command: &'a Command, mut streams: Streams) -> Answer<'a, i32> {
+    fn exec<'a>(&'a self, command: &'a Command, mut streams: Streams) -> BackendFuture<'a, i32> {
         Box::pin(async move {
             let mut input = Vec::new();
             if let Some(mut stdin) = streams.stdin {
@@ -37,11 +37,11 @@ impl Backend for Echo {
         })
     }
 
-    fn attach<'a>(&'a self, command: &'a Command, streams: Streams) -> Answer<'a, ()> {
+    fn attach<'a>(&'a self, command: &'a Command, streams: Streams) -> BackendFuture<'a, ()> {
         Box::pin(async move { self.exec(command, streams).await.map(drop) })
     }
 
-    fn connect<'a>(&'a self, _sandbox: &'a str, _port: u16) -> Answer<'a, Box<dyn PortStream>> {
+    fn connect<'a>(&'a self, _sandbox: &'a str, _port: u16) -> BackendFuture<'a, Box<dyn PortStream>> {
         unreachable!("nothing is forwarded")
     }
 }

@@ -38,7 +38,7 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Request
 }
 
 /// Hooks that a server runs around each turn (poll) of a connection.
-pub trait Turns: Unpin {
+pub trait PollHooks: Unpin {
     /// A turn begins.
     fn begin(&mut self) {}
 
@@ -52,7 +52,7 @@ pub trait Turns: Unpin {
 }
 
 /// Nothing.
-impl Turns for () {}
+impl PollHooks for () {}
 
 /// The task that all parts of a connection share.
 #[derive(Default)]
@@ -109,7 +109,7 @@ pub struct Connection<C, S: AsyncWrite + Unpin, T> {
     requests: (Arc<Part>, Waker),
 }
 
-impl<C: Future, S: AsyncWrite + Unpin, T: Turns> Connection<C, S, T> {
+impl<C: Future, S: AsyncWrite + Unpin, T: PollHooks> Connection<C, S, T> {
     /// `connection` gives its requests to `arrived`, and writes to `stream`.
     pub fn new(connection: C, arrived: Requests, stream: BufferedStream<S>, turns: T) -> Self {
         let task = Arc::new(Task::default());
@@ -167,7 +167,7 @@ impl<C, S: AsyncWrite + Unpin, T> Drop for Connection<C, S, T> {
     }
 }
 
-impl<C: Future, S: AsyncWrite + Unpin, T: Turns> Future for Connection<C, S, T> {
+impl<C: Future, S: AsyncWrite + Unpin, T: PollHooks> Future for Connection<C, S, T> {
     type Output = C::Output;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<C::Output> {

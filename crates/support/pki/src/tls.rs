@@ -133,11 +133,11 @@ pub fn server_config(
         Clients::Anonymous => builder.with_no_client_auth(),
         Clients::Optional { hint_pem } => {
             let hints = if hint_pem.is_empty() { Vec::new() } else { roots(hint_pem)?.subjects() };
-            builder.with_client_cert_verifier(Arc::new(AnyHolder { hints, provider: provider() }))
+            builder.with_client_cert_verifier(Arc::new(AnyClientCertificate { hints, provider: provider() }))
         }
         Clients::Judged(trust) => {
             let hints = trust.subjects();
-            builder.with_client_cert_verifier(Arc::new(AnyHolder { hints, provider: provider() }))
+            builder.with_client_cert_verifier(Arc::new(AnyClientCertificate { hints, provider: provider() }))
         }
         Clients::Required { ca_pem } => builder.with_client_cert_verifier(client_verifier(ca_pem)?),
     };
@@ -244,12 +244,12 @@ impl ClientTrust {
 
 /// Accepts any certificate whose key the client holds.
 #[derive(Debug)]
-struct AnyHolder {
+struct AnyClientCertificate {
     hints: Vec<DistinguishedName>,
     provider: Arc<CryptoProvider>,
 }
 
-impl ClientCertVerifier for AnyHolder {
+impl ClientCertVerifier for AnyClientCertificate {
     fn client_auth_mandatory(&self) -> bool {
         false
     }

@@ -32,7 +32,7 @@ pub enum Lookup {
     Alias(Record, Name),
 }
 
-struct Asked<'a> {
+struct ZoneQuery<'a> {
     zone: &'a Zone,
     index: &'a Index,
     name: &'a Name,
@@ -41,7 +41,7 @@ struct Asked<'a> {
 }
 
 pub(super) fn lookup(zone: &Zone, index: &Index, name: &Name, wanted: RecordType, turn: usize) -> Lookup {
-    let asked = Asked { zone, index, name, wanted, turn };
+    let asked = ZoneQuery { zone, index, name, wanted, turn };
     let Some(labels) = labels(name) else {
         // No name of ours has such a label.
         return if zone.domain.zone_of(name) { Lookup::NoName } else { Lookup::NotOurs };
@@ -73,7 +73,7 @@ fn strip<'a, 'b>(labels: &'a [&'b str], settings: &Settings) -> Option<&'a [&'b 
     Some(rest)
 }
 
-impl Asked<'_> {
+impl ZoneQuery<'_> {
     fn under_domain(&self, labels: &[&str]) -> Lookup {
         let exists = |namespace: &str| {
             if self.index.has_namespace(namespace) { Lookup::NoData } else { Lookup::NoName }

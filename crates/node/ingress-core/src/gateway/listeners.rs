@@ -6,9 +6,9 @@ use super::{GROUP, no_address};
 use crate::access::Access;
 use crate::guard::{Coverage, Guard, Rank};
 use crate::hosts::Pattern;
-use crate::item::{Age, Item, Kind, list, port, text};
+use crate::item::{Item, Kind, Precedence, list, port, text};
 use crate::table::{Builder, Certificate, Routes, Secret};
-use crate::{Lookup, World};
+use crate::{ClusterObjects, Lookup};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use serde_json::{Value, json};
@@ -39,7 +39,7 @@ pub(super) struct Listener<'a> {
 fn certificates(
     gateway: &Item<'_>,
     tls: &Value,
-    world: &World<'_>,
+    world: &ClusterObjects<'_>,
     lookup: &dyn Lookup,
 ) -> Result<Vec<Secret>, Condition> {
     let refuse = |reason, text: &str| Err(Condition::no("ResolvedRefs", reason, text));
@@ -67,7 +67,12 @@ fn certificates(
 }
 
 impl<'a> Listener<'a> {
-    pub(super) fn new(gateway: &Item<'a>, spec: &'a Value, world: &World<'_>, lookup: &dyn Lookup) -> Self {
+    pub(super) fn new(
+        gateway: &Item<'a>,
+        spec: &'a Value,
+        world: &ClusterObjects<'_>,
+        lookup: &dyn Lookup,
+    ) -> Self {
         let protocol = text(spec, "protocol").unwrap_or_default();
         let tls = &spec["tls"];
         let accepted = match protocol {
@@ -154,7 +159,7 @@ impl<'a> Listener<'a> {
     }
 
     /// Opens the port: also without routes somebody answers there.
-    pub(super) fn open(&self, age: &Age, table: &mut Builder) {
+    pub(super) fn open(&self, age: &Precedence, table: &mut Builder) {
         if self.served {
             self.routes(table);
             for secret in &self.certificates {
@@ -165,7 +170,7 @@ impl<'a> Listener<'a> {
     }
 
     /// Keeps the less specific listeners of an open port from serving a hostname that asks for client certificates.
-    pub(super) fn guard(&self, owner: Age, table: &mut Builder) {
+    pub(super) fn guard(&self, owner: Precedence, table: &mut Builder) {
         let is_restricted = self.checks_clients && self.is_secure() && self.host != Pattern::Any;
         if let Some(secure) = table.table.secure.get_mut(&self.port).filter(|_| is_restricted) {
             let (coverage, access) = (Coverage::all(Rank::Host), Arc::new(Access::Denied));

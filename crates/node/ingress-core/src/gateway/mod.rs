@@ -10,7 +10,7 @@ mod routes;
 use crate::classes::{is_our_gateway, is_our_gateway_class};
 use crate::item::{Item, Kind, list};
 use crate::table::Builder;
-use crate::{Lookup, Status, World, matching};
+use crate::{ClusterObjects, Lookup, Status, matching};
 use conditions::{Condition, merged};
 use jiff::Timestamp;
 use listeners::Listener;
@@ -24,7 +24,7 @@ pub(crate) const GROUP: &str = "gateway.networking.k8s.io";
 const ADDRESSES_MAX: usize = 16;
 
 pub(crate) fn evaluate(
-    world: &World<'_>,
+    world: &ClusterObjects<'_>,
     lookup: &dyn Lookup,
     table: &mut Builder,
     now: Timestamp,
@@ -42,7 +42,7 @@ pub(crate) fn evaluate(
     }
     for (kind, all) in [(Kind::HttpRoute, &world.http_routes), (Kind::GrpcRoute, &world.grpc_routes)] {
         for route in all {
-            let mut attaching = routes::Attaching { world, lookup, gateways: &mut gateways, table, now };
+            let mut attaching = routes::RouteAttacher { world, lookup, gateways: &mut gateways, table, now };
             statuses.extend(attaching.attach(kind, route));
         }
     }
@@ -76,7 +76,7 @@ struct Gateway<'a> {
 }
 
 impl<'a> Gateway<'a> {
-    fn new(item: Item<'a>, world: &World<'_>, lookup: &dyn Lookup) -> Self {
+    fn new(item: Item<'a>, world: &ClusterObjects<'_>, lookup: &dyn Lookup) -> Self {
         let refused = refusal(&item, world);
         let mut listeners: Vec<_> = list(item.spec(), "listeners")
             .iter()
@@ -89,7 +89,7 @@ impl<'a> Gateway<'a> {
         Self { item, refused, listeners }
     }
 
-    fn status(&self, world: &World<'_>, now: Timestamp) -> Option<Status> {
+    fn status(&self, world: &ClusterObjects<'_>, now: Timestamp) -> Option<Status> {
         let valid = self.listeners.iter().filter(|listener| listener.served).count();
         let ports: BTreeSet<u16> =
             self.listeners.iter().filter(|listener| listener.served).map(|listener| listener.port).collect();
@@ -130,7 +130,7 @@ fn no_address(port: u16) -> String {
 }
 
 /// Why a Gateway cannot be served at all: it asks for what would not be given.
-fn refusal(gateway: &Item<'_>, world: &World<'_>) -> Option<Condition> {
+fn refusal(gateway: &Item<'_>, world: &ClusterObjects<'_>) -> Option<Condition> {
     let spec = gateway.spec();
     let refuse = |reason, text| Some(Condition::no("Accepted", reason, text));
     if spec.pointer("/infrastructure/parametersRef").is_some() {

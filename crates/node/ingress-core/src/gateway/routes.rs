@@ -16,7 +16,7 @@ use crate::item::{Item, Kind, list, port, text};
 use crate::matching::Conditions;
 use crate::rule::{Action, Rule, Split, Target};
 use crate::table::{Backend, Builder, Path, PortName, Route, Routes};
-use crate::{Lookup, Status, World};
+use crate::{ClusterObjects, Lookup, Status};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -24,8 +24,8 @@ use std::sync::Arc;
 /// The types of conditions that are there only while they hold.
 const PARTIAL: &str = "PartiallyInvalid";
 
-pub(super) struct Attaching<'w, 'a> {
-    pub(super) world: &'w World<'a>,
+pub(super) struct RouteAttacher<'w, 'a> {
+    pub(super) world: &'w ClusterObjects<'a>,
     pub(super) lookup: &'w dyn Lookup,
     pub(super) gateways: &'w mut [Gateway<'a>],
     pub(super) table: &'w mut Builder,
@@ -33,11 +33,11 @@ pub(super) struct Attaching<'w, 'a> {
 }
 
 /// The ways to meet a rule.
-type Ways = Vec<(Path, Arc<Conditions>)>;
+type RuleMatches = Vec<(Path, Arc<Conditions>)>;
 
 /// The rules of a route, read once for all listeners.
-struct Read {
-    rules: Vec<(Ways, Arc<Rule>)>,
+struct ParsedRules {
+    rules: Vec<(RuleMatches, Arc<Rule>)>,
     /// The requests of rules whose access restriction is not supported.
     denied: Vec<(Coverage, Arc<Conditions>)>,
     /// What is asked for and not supported.
@@ -51,7 +51,7 @@ fn kind_name(kind: Kind) -> &'static str {
     if kind == Kind::GrpcRoute { "GRPCRoute" } else { "HTTPRoute" }
 }
 
-fn deny(routes: &mut Routes, hosts: &[Pattern], route: &Item<'_>, read: &Read) {
+fn deny(routes: &mut Routes, hosts: &[Pattern], route: &Item<'_>, read: &ParsedRules) {
     for (coverage, conditions) in read.denied.iter().cloned() {
         let access = Arc::new(Access::Denied);
         let guard = Guard { coverage, conditions, owner: route.age(), of_ingress: false, access };
@@ -59,7 +59,7 @@ fn deny(routes: &mut Routes, hosts: &[Pattern], route: &Item<'_>, read: &Read) {
     }
 }
 
-impl Attaching<'_, '_> {
+impl RouteAttacher<'_, '_> {
     /// Attaches a route to what it names of ours.
     pub(super) fn attach(&mut self, kind: Kind, route: &Item<'_>) -> Option<Status> {
         let parents: Vec<_> = list(route.spec(), "parentRefs")
@@ -145,7 +145,13 @@ impl Attaching<'_, '_> {
         Ok(named)
     }
 
-    fn attach_to(&mut self, route: &Item<'_>, read: &Read, gateway: usize, listeners: &[usize]) -> Condition {
+    fn attach_to(
+        &mut self,
+        route: &Item<'_>,
+        read: &ParsedRules,
+        gateway: usize,
+        listeners: &[usize],
+    ) -> Condition {
         let refuse = |reason, text: &str| Condition::no("Accepted", reason, text);
         let mut hosts: Vec<_> =
             list(route.spec(), "hostnames").iter().map(|host| Pattern::parse(host.as_str())).collect();
@@ -190,8 +196,8 @@ impl Attaching<'_, '_> {
     }
 
     /// Reads the rules; what they ask of requests only if the route is let in.
-    fn read(&mut self, kind: Kind, route: &Item<'_>, is_let_in: bool) -> Read {
-        let mut read = Read {
+    fn read(&mut self, kind: Kind, route: &Item<'_>, is_let_in: bool) -> ParsedRules {
+        let mut read = ParsedRules {
             rules: Vec::new(),
             denied: Vec::new(),
             faults: Vec::new(),
@@ -211,7 +217,7 @@ impl Attaching<'_, '_> {
             };
             let annotation = self.access_annotation(route, spec);
             let is_restricted = annotation.is_some() || filters::may_restrict(spec);
-            let ways: Ways = match ways {
+            let ways: RuleMatches = match ways {
                 Ok(ways) => ways.into_iter().map(|(path, conditions)| (path, Arc::new(conditions))).collect(),
                 Err(error) => {
                     // There is no telling which requests the rule was to protect.
@@ -255,7 +261,7 @@ impl Attaching<'_, '_> {
         own.or_else(|| list(rule, "backendRefs").iter().find_map(of_service))
     }
 
-    fn split(&mut self, kind: Kind, route: &Item<'_>, rule: &Value, read: &mut Read) -> Split {
+    fn split(&mut self, kind: Kind, route: &Item<'_>, rule: &Value, read: &mut ParsedRules) -> Split {
         let mut split = Split::default();
         for reference in list(rule, "backendRefs") {
             let weight =

@@ -3,9 +3,9 @@
 use super::*;
 
 /// Counts what is looked up.
-struct Counted(std::cell::Cell<usize>);
+struct CountingLookup(std::cell::Cell<usize>);
 
-impl Lookup for Counted {
+impl Lookup for CountingLookup {
     fn service(&self, namespace: &str, name: &str) -> Option<Arc<Service>> {
         self.0.set(self.0.get() + 1);
         FakeLookup.service(namespace, name)
@@ -58,8 +58,9 @@ fn a_change_of_one_ingress_is_as_if_all_were_read() {
         let (before, after) = (before.world(), after.world());
         let [old, new] = [&before, &after]
             .map(|world| world.ingresses.iter().find(|ingress| ingress.name() == name).copied());
-        let told =
-            draft.change(old, new, &World { ingresses: Vec::new(), ..after }, &FakeLookup).expect("a change");
+        let told = draft
+            .change(old, new, &ClusterObjects { ingresses: Vec::new(), ..after }, &FakeLookup)
+            .expect("a change");
         let is_told = |warning: &&Warning| warning.name == name;
         assert!(told.1.iter().eq(want.warnings.iter().filter(is_told)));
         assert!(told.0.iter().eq(want.statuses.iter().filter(|status| status.name == name)));
@@ -93,7 +94,7 @@ fn one_change_among_many_ingresses_is_little_work() {
     let (before, old) = (draft.table(), world.ingresses[5000]);
     // There is nothing else that it could look at.
     world.ingresses.clear();
-    let lookup = Counted(0.into());
+    let lookup = CountingLookup(0.into());
     assert!(draft.change(Some(old), Some(changed.world().ingresses[0]), &world, &lookup).is_some());
     let after = draft.table();
     assert_eq!(lookup.0.get(), 2, "its Service and its certificate");

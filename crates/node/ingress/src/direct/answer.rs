@@ -20,7 +20,7 @@ pub(super) enum Length {
 
 /// The head of an answer.
 #[derive(Debug, PartialEq)]
-pub(super) struct Answer {
+pub(super) struct ResponseHead {
     /// Bytes that it takes of what was read.
     pub(super) bytes: usize,
     pub(super) status: u16,
@@ -30,33 +30,35 @@ pub(super) struct Answer {
 }
 
 #[derive(Debug, PartialEq)]
-pub(super) enum Parsed {
+pub(super) enum ParsedResponse {
     /// There is more to come.
     Partial,
     /// Not HTTP, or something that nobody asked for.
     Broken,
     /// So many bytes that say to wait for the real one.
     Interim(usize),
-    Answer(Answer),
+    Head(ResponseHead),
 }
 
 /// Reads the head of an answer, and writes the one that the client gets to `output`.
-pub(super) fn parse(input: &[u8], is_head: bool, is_last: bool, output: &mut Vec<u8>) -> Parsed {
+pub(super) fn parse(input: &[u8], is_head: bool, is_last: bool, output: &mut Vec<u8>) -> ParsedResponse {
     let mut fields = [const { MaybeUninit::uninit() }; FIELDS_MAX];
     let mut response = httparse::Response::new(&mut []);
     let config = httparse::ParserConfig::default();
     let bytes = match config.parse_response_with_uninit_headers(&mut response, input, &mut fields) {
         Ok(httparse::Status::Complete(bytes)) => bytes,
-        Ok(httparse::Status::Partial) => return Parsed::Partial,
-        Err(_) => return Parsed::Broken,
+        Ok(httparse::Status::Partial) => return ParsedResponse::Partial,
+        Err(_) => return ParsedResponse::Broken,
     };
     match response.code {
-        Some(100 | 102..200) => Parsed::Interim(bytes),
+        Some(100 | 102..200) => ParsedResponse::Interim(bytes),
         Some(status @ 200..) => {
             let answer = answer(&response, status, is_head, is_last, output);
-            answer.map_or(Parsed::Broken, |answer| Parsed::Answer(Answer { bytes, ..answer }))
+            answer.map_or(ParsedResponse::Broken, |answer| {
+                ParsedResponse::Head(ResponseHead { bytes, ..answer })
+            })
         }
-        _ => Parsed::Broken,
+        _ => ParsedResponse::Broken,
     }
 }
 
@@ -70,7 +72,7 @@ fn answer(
     is_head: bool,
     is_last: bool,
     output: &mut Vec<u8>,
-) -> Option<Answer> {
+) -> Option<ResponseHead> {
     let is = |field: &httparse::Header<'_>, name: &str| field.name.eq_ignore_ascii_case(name);
     let connection = || response.headers.iter().filter(|field| is(field, "connection"));
     let says = |token: &[u8]| {
@@ -120,7 +122,7 @@ fn answer(
     let is_kept = body != Length::UntilClose
         && !(is_chunked && length.is_some())
         && if response.version == Some(1) { !says(b"close") } else { says(b"keep-alive") };
-    Some(Answer { bytes: 0, status, body, is_kept })
+    Some(ResponseHead { bytes: 0, status, body, is_kept })
 }
 
 fn decimal(value: &[u8]) -> Option<u64> {
@@ -171,7 +173,7 @@ mod tests {
     use super::*;
 
     /// The answer, and the header that the client gets, without its date.
-    fn check(head: &str, is_head: bool) -> (Parsed, String) {
+    fn check(head: &str, is_head: bool) -> (ParsedResponse, String) {
         let mut output = Vec::new();
         let parsed = parse(head.as_bytes(), is_head, false, &mut output);
         let text = String::from_utf8(output).unwrap();
@@ -209,13 +211,19 @@ mod tests {
             ),
         ] {
             let head = format!("HTTP/1.1 200 OK\r\n{fields}\r\n");
-            let answer = Answer { bytes: head.len(), status: 200, body, is_kept };
-            assert_eq!(check(&head, is_head), (Parsed::Answer(answer), sent.to_owned()), "{head:?}");
+            let answer = ResponseHead { bytes: head.len(), status: 200, body, is_kept };
+            assert_eq!(check(&head, is_head), (ParsedResponse::Head(answer), sent.to_owned()), "{head:?}");
         }
         let (none, _) = check("HTTP/1.1 204 X\r\n\r\n", false);
-        assert!(matches!(none, Parsed::Answer(Answer { body: Length::Bytes(0), is_kept: true, .. })));
+        assert!(matches!(
+            none,
+            ParsedResponse::Head(ResponseHead { body: Length::Bytes(0), is_kept: true, .. })
+        ));
         let (old, _) = check("HTTP/1.0 200 OK\r\ncontent-length: 1\r\n\r\n", false);
-        assert!(matches!(old, Parsed::Answer(Answer { body: Length::Bytes(1), is_kept: false, .. })));
+        assert!(matches!(
+            old,
+            ParsedResponse::Head(ResponseHead { body: Length::Bytes(1), is_kept: false, .. })
+        ));
     }
 
     #[test]
@@ -228,9 +236,9 @@ mod tests {
             "HTTP/1.1 200 OK\r\ntransfer-encoding: gzip, chunked\r\n\r\n",
             "HTTP/1.1 099 X\r\n\r\n",
         ] {
-            assert_eq!(check(head, false).0, Parsed::Broken, "{head:?}");
+            assert_eq!(check(head, false).0, ParsedResponse::Broken, "{head:?}");
         }
-        assert_eq!(check("HTTP/1.1 100 Continue\r\n\r\nHTTP", false).0, Parsed::Interim(25));
-        assert_eq!(check("HTTP/1.1 200 OK\r\ncontent-le", false).0, Parsed::Partial);
+        assert_eq!(check("HTTP/1.1 100 Continue\r\n\r\nHTTP", false).0, ParsedResponse::Interim(25));
+        assert_eq!(check("HTTP/1.1 200 OK\r\ncontent-le", false).0, ParsedResponse::Partial);
     }
 }

@@ -1,7 +1,7 @@
 //! Relays a response body to the client. A close-delimited body is sent with chunked encoding.
 
 use super::answer::Length;
-use super::chunks::{Broken, Chunks};
+use super::chunks::{Chunks, InvalidChunk};
 use std::io::Write;
 
 /// What is left of a body.
@@ -38,7 +38,7 @@ impl Body {
     }
 
     /// Moves what belongs to the body from `input` to `output`.
-    pub(super) fn take(&mut self, input: &mut Vec<u8>, output: &mut Vec<u8>) -> Result<(), Broken> {
+    pub(super) fn take(&mut self, input: &mut Vec<u8>, output: &mut Vec<u8>) -> Result<(), InvalidChunk> {
         match self {
             Self::Bytes(left) => {
                 let count = input.len().min(usize::try_from(*left).unwrap_or(usize::MAX));

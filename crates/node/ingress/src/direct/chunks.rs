@@ -28,7 +28,7 @@ pub(super) struct Chunks {
 
 /// What is no chunked body.
 #[derive(Debug, PartialEq)]
-pub(super) struct Broken;
+pub(super) struct InvalidChunk;
 
 impl Chunks {
     pub(super) fn new() -> Self {
@@ -41,7 +41,7 @@ impl Chunks {
 
     /// Takes from the beginning of `input` until there is data, and answers that; none when all is taken or the body is
     /// complete.
-    pub(super) fn next<'b>(&mut self, input: &mut &'b [u8]) -> Result<Option<&'b [u8]>, Broken> {
+    pub(super) fn next<'b>(&mut self, input: &mut &'b [u8]) -> Result<Option<&'b [u8]>, InvalidChunk> {
         while self.state != State::Done {
             if let State::Data(left) = self.state {
                 let count = input.len().min(usize::try_from(left).unwrap_or(usize::MAX));
@@ -56,7 +56,7 @@ impl Chunks {
             }
             let Some((byte, rest)) = input.split_first() else { return Ok(None) };
             *input = rest;
-            self.state = self.after(*byte).ok_or(Broken)?;
+            self.state = self.after(*byte).ok_or(InvalidChunk)?;
         }
         Ok(None)
     }

@@ -16,15 +16,15 @@ mod request;
 mod watch;
 
 use crate::places::ConnectionPermit;
-use crate::proxy::{BROKEN, Fault, NO_SERVER, Proxy, SERVERS_MAX, TOO_LATE, UNREACHABLE};
+use crate::proxy::{BROKEN, ErrorResponse, NO_SERVER, Proxy, SERVERS_MAX, TOO_LATE, UNREACHABLE};
 use crate::stream::Stream;
 use crate::upstream::{KEPT_TIME_MAX, Server};
-use answer::{Answer, Parsed};
+use answer::{ParsedResponse, ResponseHead};
 use body::Body;
 use buffer::Buffer;
 use http::StatusCode;
 use isopod_ingress_core::forwarding::Client;
-use request::{Judged, Plain, judge};
+use request::{ParsedRequest, SimpleRequest, parse_request};
 use std::future::poll_fn;
 use std::io;
 use std::sync::Arc;
@@ -40,16 +40,16 @@ const HEAD_BYTES_MAX: usize = 16 * 1024;
 const ANSWER_BYTES_MAX: usize = 128 * 1024;
 
 /// The client is gone, or nothing can be said to it any more.
-struct Gone;
+struct ClientGone;
 
-impl From<io::Error> for Gone {
+impl From<io::Error> for ClientGone {
     fn from(_: io::Error) -> Self {
         Self
     }
 }
 
 /// Why a server gave no answer.
-enum Failed {
+enum AttemptError {
     /// It was not reached.
     Unsent,
     /// It broke off, or answered with what is none, on a connection that was kept or on a new one.
@@ -58,12 +58,12 @@ enum Failed {
     },
     /// It said nothing.
     Late,
-    Gone,
+    ClientGone,
 }
 
 /// A server's answer as far as it came.
-struct Answered {
-    answer: Answer,
+struct BackendResponse {
+    answer: ResponseHead,
     /// The head that the client gets.
     head: Buffer,
     /// What was read after it.
@@ -105,14 +105,14 @@ pub(crate) async fn serve(
         match session.next().await {
             Ok(true) => {}
             Ok(false) => return Some(session.stream.after(std::mem::take(&mut session.input.0))),
-            Err(Gone) => return None,
+            Err(ClientGone) => return None,
         }
     }
 }
 
 impl Session<'_> {
     /// Waits for a request and answers it. Whether there was one that is for here.
-    async fn next(&mut self) -> Result<bool, Gone> {
+    async fn next(&mut self) -> Result<bool, ClientGone> {
         if self.input.0.is_empty() {
             self.read_request().await?;
         }
@@ -126,12 +126,12 @@ impl Session<'_> {
                     false => table.plain.get(&self.to_port),
                 };
                 let Some(routes) = routes else { return Ok(false) };
-                judge(&self.input.0, &routing, routes, &self.announcement, &mut output.0)
+                parse_request(&self.input.0, &routing, routes, &self.announcement, &mut output.0)
             };
             match judged {
-                Judged::Plain(plain) => break plain,
-                Judged::Partial if self.input.0.len() < HEAD_BYTES_MAX => self.read_request().await?,
-                Judged::Partial | Judged::Other => return Ok(false),
+                ParsedRequest::Simple(plain) => break plain,
+                ParsedRequest::Partial if self.input.0.len() < HEAD_BYTES_MAX => self.read_request().await?,
+                ParsedRequest::Partial | ParsedRequest::Other => return Ok(false),
             }
         };
         let Some(_place) = self.guest.begin_plain(plain.bytes) else { return Ok(false) };
@@ -139,13 +139,13 @@ impl Session<'_> {
         self.answer(&plain, &mut output).await?;
         if plain.is_last || self.watch.is_stopped() {
             let _ = self.stream.shutdown().await;
-            return Err(Gone);
+            return Err(ClientGone);
         }
         Ok(true)
     }
 
     /// Reads more of a request. Who says nothing is left, and so are all between two requests when the server stops.
-    async fn read_request(&mut self) -> Result<(), Gone> {
+    async fn read_request(&mut self) -> Result<(), ClientGone> {
         let read = poll_fn(|context| {
             let read = self.input.poll_read(&mut self.stream, HEAD_BYTES_MAX, context);
             let is_left = read.is_pending()
@@ -154,13 +154,13 @@ impl Session<'_> {
         });
         if read.await? == 0 {
             let _ = self.stream.shutdown().await;
-            return Err(Gone);
+            return Err(ClientGone);
         }
         self.watch.moved();
         Ok(())
     }
 
-    async fn write(&mut self, bytes: &[u8]) -> Result<(), Gone> {
+    async fn write(&mut self, bytes: &[u8]) -> Result<(), ClientGone> {
         self.stream.write_all(bytes).await?;
         // With TLS, what was written may still be here.
         self.stream.flush().await?;
@@ -168,10 +168,10 @@ impl Session<'_> {
     }
 
     /// Sends a request to one server after the other, and the answer to the client.
-    async fn answer(&mut self, plain: &Plain, request: &mut Buffer) -> Result<(), Gone> {
+    async fn answer(&mut self, plain: &SimpleRequest, request: &mut Buffer) -> Result<(), ClientGone> {
         let mut tried = Vec::new();
         let mut broke_off = 0;
-        let (status, text): Fault = loop {
+        let (status, text): ErrorResponse = loop {
             let next = plain.balancer.next(&tried).filter(|_| tried.len() < SERVERS_MAX && broke_off < 2);
             let Some(server) = next else {
                 break match (broke_off, tried.is_empty()) {
@@ -187,10 +187,10 @@ impl Session<'_> {
                     *request = Buffer::default();
                     return self.pass(answered, &server).await;
                 }
-                Err(Failed::Gone) => return Err(Gone),
-                Err(Failed::Late) => break TOO_LATE,
-                Err(Failed::Unsent) => tried.push(server.address),
-                Err(Failed::Broken { is_kept }) => {
+                Err(AttemptError::ClientGone) => return Err(ClientGone),
+                Err(AttemptError::Late) => break TOO_LATE,
+                Err(AttemptError::Unsent) => tried.push(server.address),
+                Err(AttemptError::Broken { is_kept }) => {
                     broke_off += 1;
                     // Else it may have closed a connection that it had no use for, and be well.
                     if !is_kept {
@@ -206,36 +206,43 @@ impl Session<'_> {
     }
 
     /// Sends a request to one server, and waits for the head of its answer.
-    async fn ask(&mut self, server: &Server, plain: &Plain, request: &[u8]) -> Result<Answered, Failed> {
+    async fn ask(
+        &mut self,
+        server: &Server,
+        plain: &SimpleRequest,
+        request: &[u8],
+    ) -> Result<BackendResponse, AttemptError> {
         let (mut stream, is_kept) = loop {
             let (mut stream, is_kept) = match server.take(KEPT_TIME_MAX) {
                 Some(stream) => (stream, true),
-                None => (server.connect().await.ok_or(Failed::Unsent)?, false),
+                None => (server.connect().await.ok_or(AttemptError::Unsent)?, false),
             };
             match stream.write_all(request).await {
                 Ok(()) => break (stream, is_kept),
                 // It was closed meanwhile.
                 Err(_) if is_kept => {}
-                Err(_) => return Err(Failed::Broken { is_kept }),
+                Err(_) => return Err(AttemptError::Broken { is_kept }),
             }
         };
         let mut input = Buffer::default();
         loop {
             let read = self.read_answer(&mut stream, &mut input, ANSWER_BYTES_MAX, true).await?;
             if read == 0 {
-                return Err(Failed::Broken { is_kept: is_kept && input.0.is_empty() });
+                return Err(AttemptError::Broken { is_kept: is_kept && input.0.is_empty() });
             }
             let mut head = Buffer::new();
             loop {
                 let is_last = plain.is_last || self.watch.is_stopped();
                 match answer::parse(&input.0, plain.is_head, is_last, &mut head.0) {
-                    Parsed::Answer(answer) => {
+                    ParsedResponse::Head(answer) => {
                         input.consume(answer.bytes);
-                        return Ok(Answered { answer, head, input, stream });
+                        return Ok(BackendResponse { answer, head, input, stream });
                     }
-                    Parsed::Interim(bytes) => input.consume(bytes),
-                    Parsed::Partial if input.0.len() < ANSWER_BYTES_MAX => break,
-                    Parsed::Partial | Parsed::Broken => return Err(Failed::Broken { is_kept: false }),
+                    ParsedResponse::Interim(bytes) => input.consume(bytes),
+                    ParsedResponse::Partial if input.0.len() < ANSWER_BYTES_MAX => break,
+                    ParsedResponse::Partial | ParsedResponse::Broken => {
+                        return Err(AttemptError::Broken { is_kept: false });
+                    }
                 }
             }
         }
@@ -248,25 +255,25 @@ impl Session<'_> {
         answer: &mut Buffer,
         max: usize,
         is_awaited: bool,
-    ) -> Result<usize, Failed> {
+    ) -> Result<usize, AttemptError> {
         let read = poll_fn(|context: &mut Context<'_>| {
             if let Poll::Ready(read) = answer.poll_read(server, max, context) {
                 // Of a body, an end by error is not the end.
                 return Poll::Ready(read.or(if is_awaited {
                     Ok(0)
                 } else {
-                    Err(Failed::Broken { is_kept: false })
+                    Err(AttemptError::Broken { is_kept: false })
                 }));
             }
             while self.input.0.len() < HEAD_BYTES_MAX {
                 match self.input.poll_read(&mut self.stream, HEAD_BYTES_MAX, context) {
                     Poll::Pending => break,
                     Poll::Ready(Ok(1..)) => {}
-                    Poll::Ready(_) => return Poll::Ready(Err(Failed::Gone)),
+                    Poll::Ready(_) => return Poll::Ready(Err(AttemptError::ClientGone)),
                 }
             }
             if self.watch.is_silent(context) && is_awaited {
-                return Poll::Ready(Err(Failed::Late));
+                return Poll::Ready(Err(AttemptError::Late));
             }
             Poll::Pending
         });
@@ -276,8 +283,8 @@ impl Session<'_> {
     }
 
     /// Hands an answer on: first the head with what there is of the body, then the rest as it comes.
-    async fn pass(&mut self, answered: Answered, server: &Server) -> Result<(), Gone> {
-        let Answered { answer, head: mut output, mut input, mut stream } = answered;
+    async fn pass(&mut self, answered: BackendResponse, server: &Server) -> Result<(), ClientGone> {
+        let BackendResponse { answer, head: mut output, mut input, mut stream } = answered;
         let mut body = Body::new(answer.body);
         loop {
             let taken = body.take(&mut input.0, &mut output.0);
@@ -285,16 +292,16 @@ impl Session<'_> {
             self.write(&output.0).await?;
             // The rest may take an hour to come.
             drop(output);
-            taken.map_err(|_| Gone)?;
+            taken.map_err(|_| ClientGone)?;
             if body.is_done() {
                 break;
             }
             let read = self.read_answer(&mut stream, &mut input, buffer::BYTES, false).await;
             output = Buffer::new();
             match read {
-                Ok(0) if !body.end(&mut output.0) => return Err(Gone),
+                Ok(0) if !body.end(&mut output.0) => return Err(ClientGone),
                 Ok(_) => {}
-                Err(_) => return Err(Gone),
+                Err(_) => return Err(ClientGone),
             }
         }
         if answer.is_kept && input.0.is_empty() {

@@ -1,9 +1,9 @@
 //! Parses a request head: decides whether it qualifies for the fast path, routes it and rewrites it for the backend.
 //!
-//! Anything unusual is [`Judged::Other`] and left to hyper to serve or reject. So the fast path serves nothing that
+//! Anything unusual is [`ParsedRequest::Other`] and left to hyper to serve or reject. So the fast path serves nothing that
 //! hyper would not serve identically.
 
-use crate::metrics::{self, Asked};
+use crate::metrics::{self, AccessLogEntry};
 use crate::proxy::Routing;
 use crate::upstream::Balancer;
 use http::{HeaderName, Method, StatusCode};
@@ -16,16 +16,16 @@ use std::sync::Arc;
 const FIELDS_MAX: usize = 64;
 
 #[derive(Debug)]
-pub(super) enum Judged {
+pub(super) enum ParsedRequest {
     /// There is more to come.
     Partial,
     /// Something that is not served here.
     Other,
-    Plain(Plain),
+    Simple(SimpleRequest),
 }
 
 /// A request without a body that goes on as it is.
-pub(super) struct Plain {
+pub(super) struct SimpleRequest {
     /// Bytes that it takes of what was read.
     pub(super) bytes: usize,
     pub(super) balancer: Arc<Balancer>,
@@ -33,10 +33,10 @@ pub(super) struct Plain {
     pub(super) is_head: bool,
     /// Whether the client wants no other.
     pub(super) is_last: bool,
-    asked: Option<Asked>,
+    asked: Option<AccessLogEntry>,
 }
 
-impl Plain {
+impl SimpleRequest {
     /// Counts the answer, and logs it.
     pub(super) fn tell(&self, status: StatusCode) {
         metrics::count(status);
@@ -46,7 +46,7 @@ impl Plain {
     }
 }
 
-impl std::fmt::Debug for Plain {
+impl std::fmt::Debug for SimpleRequest {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Plain").field("bytes", &self.bytes).finish_non_exhaustive()
     }
@@ -54,7 +54,7 @@ impl std::fmt::Debug for Plain {
 
 /// What a field means to a proxy.
 #[derive(Clone, Copy, PartialEq)]
-enum Meaning {
+enum HeaderRole {
     /// It says who asks, which is not the client's to say.
     Announcement,
     Connection,
@@ -66,34 +66,34 @@ enum Meaning {
     Other,
 }
 
-const MEANINGS: [(&str, Meaning); 16] = [
-    ("host", Meaning::Host),
-    ("cookie", Meaning::Cookie),
-    ("connection", Meaning::Connection),
-    ("keep-alive", Meaning::Hop),
-    ("proxy-connection", Meaning::Hop),
-    ("x-forwarded-for", Meaning::Announcement),
-    ("x-forwarded-host", Meaning::Announcement),
-    ("x-forwarded-port", Meaning::Announcement),
-    ("x-forwarded-proto", Meaning::Announcement),
-    ("x-real-ip", Meaning::Announcement),
-    ("content-length", Meaning::Other),
-    ("transfer-encoding", Meaning::Other),
-    ("upgrade", Meaning::Other),
-    ("expect", Meaning::Other),
-    ("te", Meaning::Other),
-    ("trailer", Meaning::Other),
+const HEADER_ROLES: [(&str, HeaderRole); 16] = [
+    ("host", HeaderRole::Host),
+    ("cookie", HeaderRole::Cookie),
+    ("connection", HeaderRole::Connection),
+    ("keep-alive", HeaderRole::Hop),
+    ("proxy-connection", HeaderRole::Hop),
+    ("x-forwarded-for", HeaderRole::Announcement),
+    ("x-forwarded-host", HeaderRole::Announcement),
+    ("x-forwarded-port", HeaderRole::Announcement),
+    ("x-forwarded-proto", HeaderRole::Announcement),
+    ("x-real-ip", HeaderRole::Announcement),
+    ("content-length", HeaderRole::Other),
+    ("transfer-encoding", HeaderRole::Other),
+    ("upgrade", HeaderRole::Other),
+    ("expect", HeaderRole::Other),
+    ("te", HeaderRole::Other),
+    ("trailer", HeaderRole::Other),
 ];
 
-fn meaning(name: &str) -> Option<Meaning> {
-    MEANINGS.iter().find(|(known, _)| name.eq_ignore_ascii_case(known)).map(|(_, meaning)| *meaning)
+fn meaning(name: &str) -> Option<HeaderRole> {
+    HEADER_ROLES.iter().find(|(known, _)| name.eq_ignore_ascii_case(known)).map(|(_, meaning)| *meaning)
 }
 
 /// A header as it was read, for conditions of rules.
 #[derive(Debug)]
-struct Raw<'a>(&'a [httparse::Header<'a>]);
+struct RawHeaders<'a>(&'a [httparse::Header<'a>]);
 
-impl Fields for Raw<'_> {
+impl Fields for RawHeaders<'_> {
     fn any(&self, name: &HeaderName, fits: &dyn Fn(&str) -> bool) -> bool {
         let mut named = self.0.iter().filter(|field| field.name.eq_ignore_ascii_case(name.as_str()));
         named.any(|field| text(field.value).is_some_and(fits))
@@ -112,23 +112,23 @@ fn is_path(target: &str) -> bool {
 }
 
 /// Judges what was read. Writes the request for the server behind to `output`, with `announcement` for who asks.
-pub(super) fn judge(
+pub(super) fn parse_request(
     input: &[u8],
     routing: &Routing,
     routes: &Routes,
     announcement: &[u8],
     output: &mut Vec<u8>,
-) -> Judged {
+) -> ParsedRequest {
     let mut fields = [const { MaybeUninit::uninit() }; FIELDS_MAX];
     let mut request = httparse::Request::new(&mut []);
     let bytes = match request.parse_with_uninit_headers(input, &mut fields) {
         Ok(httparse::Status::Complete(bytes)) => bytes,
-        Ok(httparse::Status::Partial) => return Judged::Partial,
-        Err(_) => return Judged::Other,
+        Ok(httparse::Status::Partial) => return ParsedRequest::Partial,
+        Err(_) => return ParsedRequest::Other,
     };
     match plain(&request, routing, routes, announcement, output) {
-        Some(plain) => Judged::Plain(Plain { bytes, ..plain }),
-        None => Judged::Other,
+        Some(plain) => ParsedRequest::Simple(SimpleRequest { bytes, ..plain }),
+        None => ParsedRequest::Other,
     }
 }
 
@@ -138,7 +138,7 @@ fn plain(
     routes: &Routes,
     announcement: &[u8],
     output: &mut Vec<u8>,
-) -> Option<Plain> {
+) -> Option<SimpleRequest> {
     let method = match request.method? {
         "GET" => Method::GET,
         "HEAD" => Method::HEAD,
@@ -153,14 +153,14 @@ fn plain(
     for field in request.headers.iter() {
         match meaning(field.name) {
             None => {}
-            Some(Meaning::Host) if host.is_none() => host = Some(text(field.value)?),
-            Some(Meaning::Cookie) if !has_cookie => has_cookie = true,
-            Some(Meaning::Connection) if field.value.eq_ignore_ascii_case(b"keep-alive") => continue,
-            Some(Meaning::Connection) if field.value.eq_ignore_ascii_case(b"close") => {
+            Some(HeaderRole::Host) if host.is_none() => host = Some(text(field.value)?),
+            Some(HeaderRole::Cookie) if !has_cookie => has_cookie = true,
+            Some(HeaderRole::Connection) if field.value.eq_ignore_ascii_case(b"keep-alive") => continue,
+            Some(HeaderRole::Connection) if field.value.eq_ignore_ascii_case(b"close") => {
                 is_last = true;
                 continue;
             }
-            Some(Meaning::Announcement | Meaning::Hop) => continue,
+            Some(HeaderRole::Announcement | HeaderRole::Hop) => continue,
             Some(_) => return None,
         }
         push_field(output, field);
@@ -168,7 +168,7 @@ fn plain(
     let (path, query) = target.split_once('?').map_or((target, None), |(path, query)| (path, Some(query)));
     let authority = host?;
     let host = host_name(authority).filter(|_| !climbs(path))?;
-    let head = Head { host: &host, path, query, method: &method, headers: &Raw(request.headers) };
+    let head = Head { host: &host, path, query, method: &method, headers: &RawHeaders(request.headers) };
     let found = routes.find(&head);
     let target =
         found.route.filter(|_| found.restrictions.is_empty())?.rule.hands_on()?.pick(rand::random)?;
@@ -181,8 +181,14 @@ fn plain(
     for part in ["x-forwarded-host: ", authority, "\r\n\r\n"] {
         output.extend_from_slice(part.as_bytes());
     }
-    let asked = Asked::new(&method, Some(authority), path);
-    Some(Plain { bytes: 0, balancer: balancer.clone(), is_head: method == Method::HEAD, is_last, asked })
+    let asked = AccessLogEntry::new(&method, Some(authority), path);
+    Some(SimpleRequest {
+        bytes: 0,
+        balancer: balancer.clone(),
+        is_head: method == Method::HEAD,
+        is_last,
+        asked,
+    })
 }
 
 /// Writes a field as it came, with its name in lower case, as HTTP/2 has it.

@@ -5,8 +5,8 @@
 mod direct;
 
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use isopod_ingress::{Anything, Limits, StandaloneProxy, bare};
-use isopod_ingress_core::{GATEWAY_CONTROLLER, INGRESS_CONTROLLER, Item, World, evaluate};
+use isopod_ingress::{Limits, StandaloneProxy, StubLookup, bare};
+use isopod_ingress_core::{ClusterObjects, GATEWAY_CONTROLLER, INGRESS_CONTROLLER, Item, evaluate};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
@@ -34,12 +34,13 @@ async fn limited(kind: &str, rule: Value, servers: &[SocketAddr], limits: Limits
     let route = object("r", json!({"parentRefs": [{"name": "g"}], "hostnames": ["a.com"], "rules": [rule]}));
     let item = |object: &'static (ObjectMeta, Value)| vec![Item { meta: &object.0, data: &object.1 }];
     let [class, gateway, route] = [class, gateway, route].map(|object| &*Box::leak(Box::new(object)));
-    let mut world = World { gateway_classes: item(class), gateways: item(gateway), ..World::default() };
+    let mut world =
+        ClusterObjects { gateway_classes: item(class), gateways: item(gateway), ..ClusterObjects::default() };
     match kind {
         "GRPCRoute" => world.grpc_routes = item(route),
         _ => world.http_routes = item(route),
     }
-    let table = evaluate(&world, &Anything, jiff::Timestamp::UNIX_EPOCH).table;
+    let table = evaluate(&world, &StubLookup, jiff::Timestamp::UNIX_EPOCH).table;
     bare(table, [127, 0, 0, 1].into(), servers, limits).await.unwrap()
 }
 
@@ -372,9 +373,9 @@ async fn http2_from_clients_and_to_servers() {
 }
 
 /// Asks by HTTP/2, and reads nothing of the answers' bodies.
-struct Reluctant(hyper::client::conn::http2::SendRequest<String>);
+struct StalledClient(hyper::client::conn::http2::SendRequest<String>);
 
-impl Reluctant {
+impl StalledClient {
     async fn new(proxy: &StandaloneProxy, from: [u8; 4]) -> Self {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind((from, 0).into()).unwrap();
@@ -402,7 +403,7 @@ async fn answers_that_a_client_leaves_unread_keep_their_places() {
     let limits = Limits { requests: 8, ..Limits::default() };
     let proxy = limited("HTTPRoute", json!({}), &[server(|_| ok("served")).await], limits).await;
     let (mut one, mut other) =
-        (Reluctant::new(&proxy, [127, 0, 0, 1]).await, Reluctant::new(&proxy, [127, 0, 0, 2]).await);
+        (StalledClient::new(&proxy, [127, 0, 0, 1]).await, StalledClient::new(&proxy, [127, 0, 0, 2]).await);
     let mut unread = Vec::new();
     for want in [200, 200, 200, 200, 503, 503] {
         let answer = one.ask().await;

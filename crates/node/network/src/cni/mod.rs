@@ -45,7 +45,7 @@ pub struct Config {
 
 /// A pod on the network, as it is kept on disk.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Attached {
+pub struct PodAttachment {
     /// Sandbox.
     pub sandbox_id: String,
     /// Namespace of the pod.
@@ -63,7 +63,7 @@ pub struct Attached {
     result: Option<Value>,
 }
 
-impl Attached {
+impl PodAttachment {
     fn new(request: &PodNetworkRequest, list: List, plugins: &[PathBuf]) -> Result<Self, Error> {
         let runtime = capabilities::arguments(request)?;
         Ok(Self {
@@ -151,7 +151,7 @@ impl Cni {
         self.config.state_dir.join(format!("{sandbox}.json"))
     }
 
-    fn keep(&self, pod: &Attached) -> Result<(), Error> {
+    fn keep(&self, pod: &PodAttachment) -> Result<(), Error> {
         let path = self.file(&pod.sandbox_id);
         let temporary = path.with_extension("new");
         let bytes = serde_json::to_vec(pod).expect("plain data");
@@ -168,7 +168,7 @@ impl Cni {
 
     /// Every pod that is, or may be, on the network.
     #[must_use]
-    pub fn attached(&self) -> Vec<Attached> {
+    pub fn attached(&self) -> Vec<PodAttachment> {
         let entries = std::fs::read_dir(&self.config.state_dir).into_iter().flatten().flatten();
         let files = entries
             .map(|entry| entry.path())
@@ -176,7 +176,7 @@ impl Cni {
         files.filter_map(|path| read(&path)).collect()
     }
 
-    async fn add(&self, pod: &mut Attached) -> Result<(), Error> {
+    async fn add(&self, pod: &mut PodAttachment) -> Result<(), Error> {
         let handle = netns::netlink(&pod.netns).await?;
         links::up(&handle, "lo").await?;
         let mut before = None;
@@ -188,7 +188,7 @@ impl Cni {
     }
 
     /// Undoes what plugins did, in the opposite order. Each gets its turn, whatever became of the others.
-    async fn del(&self, pod: &Attached) -> Result<(), Error> {
+    async fn del(&self, pod: &PodAttachment) -> Result<(), Error> {
         let mut failed = None;
         for plugin in pod.list.plugins.iter().rev() {
             match pod.run(plugin, Command::Del, pod.result.as_ref()).await {
@@ -269,7 +269,7 @@ impl Cni {
 }
 
 /// Reads what was kept of a pod. What cannot be read was cut short when the machine went down, and its pod with it.
-fn read(path: &Path) -> Option<Attached> {
+fn read(path: &Path) -> Option<PodAttachment> {
     let pod = std::fs::read(path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
     if pod.is_none() {
         tracing::warn!(file = %path.display(), "removing unreadable CNI attachment record");
@@ -285,7 +285,7 @@ impl PodNetwork for Cni {
             // Undo an interrupted attempt first.
             self.detach(request.clone()).await?;
         }
-        let mut pod = Attached::new(&request, self.list()?, &self.config.plugins)?;
+        let mut pod = PodAttachment::new(&request, self.list()?, &self.config.plugins)?;
         self.keep(&pod)?;
         if let Err(error) = self.add(&mut pod).await {
             if let Err(second) = self.del(&pod).await {
@@ -315,6 +315,6 @@ impl PodNetwork for Cni {
     }
 }
 
-fn read_known(path: &Path) -> Option<Attached> {
+fn read_known(path: &Path) -> Option<PodAttachment> {
     if path.exists() { read(path) } else { None }
 }

@@ -45,12 +45,12 @@ pub struct Config {
     /// The endpoint at which nodes behind NAT reach this node, if it differs from the node's own address.
     pub endpoint: Option<SocketAddr>,
     /// Whether an API server cannot connect to this node.
-    pub hidden: watch::Receiver<Option<Hidden>>,
+    pub hidden: watch::Receiver<Option<UnreachableNode>>,
 }
 
 /// A node that API servers cannot connect to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Hidden {
+pub struct UnreachableNode {
     /// The source address that they observe, if it is not the node's own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub router: Option<IpAddr>,
@@ -59,15 +59,15 @@ pub struct Hidden {
 /// What a Node tells of its end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Published {
+pub(crate) struct WireguardAnnotation {
     pub(crate) public_key: Key,
     /// Where nodes that cannot be connected to find it.
     pub(crate) endpoint: SocketAddr,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) hidden: Option<Hidden>,
+    pub(crate) hidden: Option<UnreachableNode>,
 }
 
-impl Published {
+impl WireguardAnnotation {
     pub(crate) fn of(node: &Node) -> Option<Self> {
         serde_json::from_str(node.metadata.annotations.as_ref()?.get(ANNOTATION)?).ok()
     }
@@ -117,13 +117,13 @@ impl Wireguard {
         handle: &Handle,
         node: &str,
         address: Option<IpAddr>,
-        known: Option<&Published>,
+        known: Option<&WireguardAnnotation>,
         is_needed: bool,
     ) -> Result<(), Error> {
         let hidden = self.config.hidden.borrow().clone();
         let wanted = match address.filter(|_| is_needed && self.config.on) {
             None => None,
-            Some(address) => self.public_key(handle).await?.map(|public_key| Published {
+            Some(address) => self.public_key(handle).await?.map(|public_key| WireguardAnnotation {
                 public_key,
                 endpoint: self.config.endpoint.unwrap_or(SocketAddr::new(address, PORT)),
                 hidden,

@@ -1,7 +1,7 @@
 //! Nodes with a pod each, in network namespaces.
 
 use isopod_cri::{PodNetwork, PodNetworkRequest};
-use isopod_network::wireguard::{self, Hidden};
+use isopod_network::wireguard::{self, UnreachableNode};
 use isopod_network::{Config, Network, routes};
 use isopod_testkit::eventually;
 use isopod_testkit::fake_api::FakeApi;
@@ -88,7 +88,7 @@ impl Node {
         let cluster_cidrs = config.cluster_cidrs.clone();
         let (state_dir, on) = (config.state_dir.clone(), self.sealed);
         let is_new = !self.directory.path().join("addresses").exists();
-        let hidden = self.router.map(|router| Hidden { router: Some(router) });
+        let hidden = self.router.map(|router| UnreachableNode { router: Some(router) });
         let run = async move {
             let network = Network::start(config).await.unwrap();
             network.set_pod_cidr(&ranges).await.unwrap();

@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 /// Data types of a set's key and of what it maps to, by family and name.
 #[derive(Default)]
-pub(crate) struct Declared(BTreeMap<String, (Vec<Type>, Vec<Type>)>);
+pub(crate) struct SetTypes(BTreeMap<String, (Vec<Type>, Vec<Type>)>);
 
 #[derive(Clone, Copy)]
 enum Type {
@@ -79,7 +79,7 @@ fn network(first: &str, last: &str) -> String {
     format!("{first}/{}", bits - (to - from + 1).trailing_zeros())
 }
 
-impl Declared {
+impl SetTypes {
     /// Takes in `add set` and `add map` commands.
     pub(crate) fn learn(&mut self, structure: &str) {
         for line in structure.lines() {

@@ -11,7 +11,7 @@
 use crate::metrics::METRICS;
 use isopod_netfilter::netlink::{Netlink, NetlinkError};
 use isopod_netfilter::nft::{self, NftError};
-use isopod_proxy_core::chains::Learn;
+use isopod_proxy_core::chains::AffinityChain;
 use isopod_proxy_core::input::{Family, Protocol};
 use isopod_proxy_core::{Change, Ruleset, Transaction, affinity, learning, netlink};
 
@@ -63,7 +63,7 @@ impl Kernel {
 
     /// Adds the rules by which clients of IPv6 come back to the endpoint they had. Without them they are served all
     /// the same.
-    async fn learn(&mut self, chains: &[Learn]) {
+    async fn learn(&mut self, chains: &[AffinityChain]) {
         if chains.is_empty() {
             return;
         }

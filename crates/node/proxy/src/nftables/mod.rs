@@ -8,11 +8,11 @@ mod own_ports;
 
 pub use kernel::Kernel;
 
-use crate::backend::{Backend, Failure, Synced};
+use crate::backend::{Backend, Failure, SyncOutcome};
 use crate::tracked;
 use futures::future::BoxFuture;
 use isopod_proxy_core::input::{Endpoint, Family, NodeView, Protocol, Service};
-use isopod_proxy_core::{Flows, Frontend, Ruleset, Switchboard, Transaction, frontends, plan};
+use isopod_proxy_core::{Flows, Frontend, FrontendTable, Ruleset, Transaction, frontends, plan};
 use own_ports::OwnPorts;
 
 /// What the kernel should hold, and how sure we are that it does.
@@ -21,7 +21,7 @@ pub(crate) struct Nftables {
     kernel: Kernel,
     own_ports: OwnPorts,
     /// What UDP frontends offer, to judge the flows that the kernel tracks.
-    udp: Switchboard,
+    udp: FrontendTable,
     /// The kernel's rules are unknown: the next transaction makes everything afresh.
     needs_full: bool,
     /// Whether it was said that connection tracking cannot be read.
@@ -31,11 +31,11 @@ pub(crate) struct Nftables {
 impl Nftables {
     pub(crate) fn new(view: NodeView) -> Self {
         let (rules, kernel) = (Ruleset::new(view), Kernel::default());
-        let (own_ports, udp) = (OwnPorts::new(), Switchboard::default());
+        let (own_ports, udp) = (OwnPorts::new(), FrontendTable::default());
         Self { rules, kernel, own_ports, udp, needs_full: true, conntrack_told: false }
     }
 
-    async fn apply(&mut self) -> Result<Synced, Failure> {
+    async fn apply(&mut self) -> Result<SyncOutcome, Failure> {
         let mut change = if self.needs_full { self.rules.render_full() } else { self.rules.take_changes() };
         self.rules.make_ahead(&mut change);
         if self.needs_full {
@@ -50,7 +50,7 @@ impl Nftables {
         }
         // Also without a change of rules: an endpoint without new clients may have ended.
         self.clean_up(&change).await;
-        Ok(Synced { changes, obstacles: self.own_ports.take_obstacles() })
+        Ok(SyncOutcome { changes, obstacles: self.own_ports.take_obstacles() })
     }
 
     async fn clean_up(&mut self, change: &Transaction) {
@@ -104,7 +104,7 @@ impl Backend for Nftables {
         self.rules.remove_service(name);
     }
 
-    fn sync(&mut self) -> BoxFuture<'_, Result<Synced, Failure>> {
+    fn sync(&mut self) -> BoxFuture<'_, Result<SyncOutcome, Failure>> {
         Box::pin(self.apply())
     }
 

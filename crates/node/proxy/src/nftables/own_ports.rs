@@ -5,7 +5,7 @@
 //! [`check`](crate::backend::Backend::check): a process that starts listening later gets its port back, and a released
 //! port goes to the Service.
 
-use crate::backend::Obstacle;
+use crate::backend::PortProblem;
 use crate::listeners::listens;
 use isopod_l4_forwarder::node_addresses;
 use isopod_proxy_core::Frontend;
@@ -16,7 +16,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 /// A Service with addresses that may be the node's own.
-struct Asking {
+struct LocalIpService {
     service: Service,
     endpoints: Vec<Endpoint>,
     taken: BTreeSet<Tuple>,
@@ -25,8 +25,8 @@ struct Asking {
 /// The ports of the node's own addresses that Services ask for.
 pub(super) struct OwnPorts {
     addresses: Vec<IpAddr>,
-    asking: BTreeMap<Arc<str>, Asking>,
-    obstacles: Vec<Obstacle>,
+    asking: BTreeMap<Arc<str>, LocalIpService>,
+    obstacles: Vec<PortProblem>,
 }
 
 impl OwnPorts {
@@ -44,7 +44,8 @@ impl OwnPorts {
         let told = before.map(|before| before.taken).unwrap_or_default();
         let name: Arc<str> = name.into();
         self.obstacles.extend(taken.difference(&told).map(|at| in_use(&name, *at)));
-        let asking = Asking { service: service.clone(), endpoints: endpoints.to_vec(), taken: taken.clone() };
+        let asking =
+            LocalIpService { service: service.clone(), endpoints: endpoints.to_vec(), taken: taken.clone() };
         self.asking.insert(name, asking);
         taken
     }
@@ -68,7 +69,7 @@ impl OwnPorts {
     }
 
     /// What is to be told of.
-    pub(super) fn take_obstacles(&mut self) -> Vec<Obstacle> {
+    pub(super) fn take_obstacles(&mut self) -> Vec<PortProblem> {
         std::mem::take(&mut self.obstacles)
     }
 }
@@ -84,6 +85,6 @@ fn taken(service: &Service, own: &[IpAddr]) -> BTreeSet<Tuple> {
     here.flat_map(ports).filter(listens).collect()
 }
 
-fn in_use(service: &Arc<str>, at: Tuple) -> Obstacle {
-    Obstacle::in_use(service.clone(), Frontend::Ip(at), (at.ip, at.port).into())
+fn in_use(service: &Arc<str>, at: Tuple) -> PortProblem {
+    PortProblem::in_use(service.clone(), Frontend::Ip(at), (at.ip, at.port).into())
 }

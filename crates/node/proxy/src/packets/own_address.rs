@@ -11,7 +11,7 @@ use std::net::TcpListener;
 use std::sync::Arc;
 
 /// Asks an address from somewhere.
-type Ask<'a> = &'a dyn Fn(&str) -> Answer;
+type Probe<'a> = &'a dyn Fn(&str) -> Answer;
 
 /// A Service with the load balancer's address 192.0.2.1 and the ports 80, 22 and 2222, all served by port 8080 of pods.
 fn put(proxier: &mut Proxier<'_>, sources: &[&str], pods: &[u8]) {
@@ -32,7 +32,7 @@ fn put(proxier: &mut Proxier<'_>, sources: &[&str], pods: &[u8]) {
 }
 
 pub(super) async fn the_nodes_own_address(world: World, proxier: &mut Proxier<'static>) {
-    let asks: [(&str, Ask<'_>); 3] = [
+    let asks: [(&str, Probe<'_>); 3] = [
         ("outside", &|to| world.outside.ask_tcp(to)),
         ("a pod", &|to| world.pods[1].ask_tcp(to)),
         ("the node", &ask_tcp),

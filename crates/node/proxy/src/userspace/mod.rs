@@ -32,15 +32,15 @@
 mod detour;
 mod namespace;
 
-use crate::backend::{Backend, Failure, Obstacle, Synced};
+use crate::backend::{Backend, Failure, PortProblem, SyncOutcome};
 use crate::tracked;
 use futures::future::BoxFuture;
 use ipnet::IpNet;
-use isopod_l4_forwarder::{Forwarder, Opening, node_addresses};
+use isopod_l4_forwarder::{Forwarder, ListenerGuard, node_addresses};
 use isopod_netfilter::netlink::Netlink;
-use isopod_proxy_core::chains::Front;
+use isopod_proxy_core::chains::FrontendKind;
 use isopod_proxy_core::input::{Endpoint, Family, NodePortAddresses, NodeView, Service};
-use isopod_proxy_core::{Flows, Frontend, Policy, Switchboard, frontends, switchboard};
+use isopod_proxy_core::{Flows, Frontend, FrontendTable, Policy, frontends, switchboard};
 use namespace::Namespace;
 use std::collections::HashMap;
 use std::io;
@@ -83,7 +83,7 @@ struct ListenAddress {
 struct FrontendSocket {
     place: ListenAddress,
     /// `None` while everyone is refused, or while something stands in the way.
-    opening: Option<Opening>,
+    opening: Option<ListenerGuard>,
 }
 
 /// A socket to be opened.
@@ -97,7 +97,7 @@ struct PendingSocket {
 /// All Services of the node, and the sockets on which they are served.
 pub(crate) struct Userspace {
     view: NodeView,
-    board: Switchboard,
+    board: FrontendTable,
     forwarder: Arc<Forwarder>,
     namespace: Namespace,
     spots: HashMap<Frontend, Vec<FrontendSocket>>,
@@ -115,7 +115,7 @@ impl Userspace {
         let namespace = Namespace::make(&view.service_cidrs).await?;
         Ok(Self {
             view,
-            board: Switchboard::default(),
+            board: FrontendTable::default(),
             forwarder,
             namespace,
             spots: HashMap::new(),
@@ -126,13 +126,13 @@ impl Userspace {
     }
 
     /// Where a frontend has to listen.
-    fn places(&self, at: Frontend, front: Front) -> Vec<ListenAddress> {
+    fn places(&self, at: Frontend, front: FrontendKind) -> Vec<ListenAddress> {
         match at {
             // Nothing can be sent there, and a socket that is bound to it could hear what is for others.
             Frontend::Ip(tuple) if !is_of_one_machine(tuple.ip) => Vec::new(),
             Frontend::Ip(tuple) => {
                 let ground = match front {
-                    Front::ClusterIp => AddressOwner::Service,
+                    FrontendKind::ClusterIp => AddressOwner::Service,
                     _ if self.addresses.contains(&tuple.ip) => AddressOwner::Node,
                     _ => AddressOwner::Other,
                 };
@@ -200,7 +200,7 @@ impl Userspace {
     }
 
     /// Opens sockets, on a thread in the right namespace; answers what stands in the way of those that stay closed.
-    async fn open(&mut self, wanted: Vec<PendingSocket>) -> Result<Vec<Obstacle>, UserspaceError> {
+    async fn open(&mut self, wanted: Vec<PendingSocket>) -> Result<Vec<PortProblem>, UserspaceError> {
         let mut obstacles = Vec::new();
         let (on_node, inside): (Vec<_>, Vec<_>) =
             wanted.into_iter().partition(|w| w.place.ground == AddressOwner::Node);
@@ -235,7 +235,7 @@ impl Userspace {
         Ok(obstacles)
     }
 
-    async fn apply(&mut self) -> Result<Synced, UserspaceError> {
+    async fn apply(&mut self) -> Result<SyncOutcome, UserspaceError> {
         let changes = self.board.take_changes();
         let count = changes.len();
         let inside = self.inside();
@@ -262,7 +262,7 @@ impl Userspace {
                 tracing::debug!(%error, "failed to list conntrack entries");
             }
         }
-        Ok(Synced { changes: count, obstacles })
+        Ok(SyncOutcome { changes: count, obstacles })
     }
 
     /// The flows that began when rules translated them. As the kernel tracks them, it would go on to do so, also when their
@@ -294,10 +294,10 @@ pub(crate) async fn purge() -> Result<(), rtnetlink::Error> {
 }
 
 /// Says what is the matter with a port of a Service.
-fn obstacle(wanted: &PendingSocket, error: &io::Error) -> Obstacle {
+fn obstacle(wanted: &PendingSocket, error: &io::Error) -> PortProblem {
     let owner = wanted.owner.clone();
     if error.kind() == io::ErrorKind::AddrInUse {
-        return Obstacle::in_use(owner, wanted.frontend, wanted.place.at);
+        return PortProblem::in_use(owner, wanted.frontend, wanted.place.at);
     }
     let why = if error.raw_os_error() == Some(nix::libc::EPROTONOSUPPORT) {
         // The kernel's word for it would be about protocols in general.
@@ -306,7 +306,7 @@ fn obstacle(wanted: &PendingSocket, error: &io::Error) -> Obstacle {
     } else {
         error.to_string()
     };
-    Obstacle::new(owner, "PortNotServed", wanted.frontend, &why)
+    PortProblem::new(owner, "PortNotServed", wanted.frontend, &why)
 }
 
 impl Backend for Userspace {
@@ -324,7 +324,7 @@ impl Backend for Userspace {
         self.board.remove_service(name);
     }
 
-    fn sync(&mut self) -> BoxFuture<'_, Result<Synced, Failure>> {
+    fn sync(&mut self) -> BoxFuture<'_, Result<SyncOutcome, Failure>> {
         Box::pin(async move {
             if !self.namespace.is_whole() {
                 self.begin_anew().await?;

@@ -65,7 +65,7 @@ pub struct Writer {
 }
 
 /// A stream as the connection's reader knows it, for as long as somebody holds one of its halves.
-struct Open {
+struct StreamEntry {
     /// None when the client has finished.
     pieces: Option<mpsc::Sender<Bytes>>,
     gone: Weak<CancellationToken>,
@@ -171,7 +171,7 @@ async fn read<R: AsyncRead + Unpin>(
     new_streams: mpsc::Sender<Stream>,
     connection_gone: &CancellationToken,
 ) -> Result<(), Error> {
-    let mut open: HashMap<u32, Open> = HashMap::new();
+    let mut open: HashMap<u32, StreamEntry> = HashMap::new();
     let mut last = 0;
     // A client that no longer reads may still have sent data that must be delivered.
     let answer = async |frame: Frame| drop(answers.send(frame).await);
@@ -189,7 +189,10 @@ async fn read<R: AsyncRead + Unpin>(
                 }
                 let (sender, pieces) = mpsc::channel(PIECES_MAX);
                 let gone = Arc::new(connection_gone.child_token());
-                open.insert(id, Open { pieces: (!fin).then_some(sender), gone: Arc::downgrade(&gone) });
+                open.insert(
+                    id,
+                    StreamEntry { pieces: (!fin).then_some(sender), gone: Arc::downgrade(&gone) },
+                );
                 answer(Frame::SynReply { id, fin: false, headers: Headers::default() }).await;
                 let writer = Writer { id, frames: answers.clone(), finished: false, gone: gone.clone() };
                 let stream = Stream { id, headers, reader: Reader { pieces, _gone: gone }, writer };
