@@ -207,7 +207,7 @@ pub(crate) fn wireguard(
     flags: OverlayFlags,
     client: kube::Client,
     data_dir: &Path,
-    hidden: watch::Receiver<Option<wireguard::Hidden>>,
+    hidden: watch::Receiver<Option<wireguard::UnreachableNode>>,
 ) -> wireguard::Config {
     let OverlayFlags { vxlan, endpoint } = flags;
     wireguard::Config { client, on: !vxlan, state_dir: data_dir.join(NETWORK), endpoint, hidden }

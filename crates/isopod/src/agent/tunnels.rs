@@ -4,7 +4,7 @@ use isopod_client::Servers;
 use isopod_kubelet::certificates;
 use isopod_kubelet::tunnel::{self, Reached};
 use isopod_membership::Joined;
-use isopod_network::wireguard::Hidden;
+use isopod_network::wireguard::UnreachableNode;
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -44,7 +44,7 @@ fn client(url: &str, data_dir: &Path, kubelet_dir: &Path) -> Option<kube::Client
 type Answers = Arc<Mutex<HashMap<String, Reached>>>;
 
 /// Whether one of them cannot connect to this node, and by which router's address it sees it.
-fn hidden(answers: &HashMap<String, Reached>, is_own: impl Fn(IpAddr) -> bool) -> Option<Hidden> {
+fn hidden(answers: &HashMap<String, Reached>, is_own: impl Fn(IpAddr) -> bool) -> Option<UnreachableNode> {
     let seen: Vec<Option<IpAddr>> = answers
         .values()
         .filter_map(|reached| match reached {
@@ -53,7 +53,7 @@ fn hidden(answers: &HashMap<String, Reached>, is_own: impl Fn(IpAddr) -> bool) -
         })
         .collect();
     let router = seen.iter().flatten().copied().filter(|ip| !is_own(*ip)).min();
-    (!seen.is_empty()).then_some(Hidden { router })
+    (!seen.is_empty()).then_some(UnreachableNode { router })
 }
 
 /// Whether a link of this machine has an address.
@@ -69,7 +69,7 @@ pub(super) async fn run(
     data_dir: PathBuf,
     kubelet_dir: PathBuf,
     kubelet: SocketAddr,
-    told: watch::Sender<Option<Hidden>>,
+    told: watch::Sender<Option<UnreachableNode>>,
     stop: CancellationToken,
 ) {
     let mut kept: HashMap<String, CancellationToken> = HashMap::new();

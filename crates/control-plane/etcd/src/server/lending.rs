@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use isopod_http_connection::Turns;
+use isopod_http_connection::PollHooks;
 
 use crate::engine::lend_thread;
 
@@ -28,7 +28,7 @@ impl Lending {
     }
 }
 
-impl Turns for Lending {
+impl PollHooks for Lending {
     fn begin(&mut self) {
         self.lent = false;
     }
