@@ -7,13 +7,13 @@ use std::collections::HashMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Most answers kept. At a few hundred bytes each this is a megabyte or two.
+/// Maximum number of cached responses, 1 to 2 MB in total.
 const ENTRIES_MAX: usize = 4096;
 
-/// Longest an answer is kept, whatever its records allow: what pods look up must not lag behind for long.
+/// Cap on the TTL of cached responses, so that pods do not see stale records for long.
 const KEEP_MAX: Duration = Duration::from_secs(30);
 
-/// What an answer is an answer to: lower-case name, type, and whether signatures were asked for.
+/// Lower-case name, record type, and whether DNSSEC records were requested.
 pub(crate) type CacheKey = (String, RecordType, bool);
 
 struct Entry {
@@ -27,7 +27,7 @@ struct Entry {
 pub(crate) struct Cache(Mutex<HashMap<CacheKey, Entry>>);
 
 impl Cache {
-    /// An answer that may still be given, with the time it has been kept taken off its records.
+    /// An unexpired response, with its TTLs reduced by the time spent in the cache.
     pub(crate) fn get(&self, question: &CacheKey) -> Option<Message> {
         let now = Instant::now();
         let (mut message, age) = {
@@ -42,7 +42,7 @@ impl Cache {
         Some(message)
     }
 
-    /// Keeps an answer as long as it allows.
+    /// Caches a response for its TTL.
     pub(crate) fn put(&self, question: CacheKey, message: &Message) {
         let Some(keep) = lifetime(message) else { return };
         let now = Instant::now();
@@ -51,7 +51,7 @@ impl Cache {
             entries.retain(|_, entry| entry.until > now);
         }
         if entries.len() >= ENTRIES_MAX {
-            // All are fresh: somebody asks for ever new names. Starting over costs a question each.
+            // Nothing has expired, so a client is querying ever new names. Clearing costs one query per entry.
             entries.clear();
         }
         entries.insert(question, Entry { message: message.clone(), stored: now, until: now + keep });
@@ -62,8 +62,8 @@ fn records_mut(message: &mut Message) -> impl Iterator<Item = &mut Record> {
     message.answers.iter_mut().chain(&mut message.authorities).chain(&mut message.additionals)
 }
 
-/// How long an answer may be kept: the least of its records' times; for the absence of a name what the SOA record
-/// says (RFC 2308). `None`: not at all.
+/// How long a response may be cached: its smallest TTL, or the SOA's for a negative response (RFC 2308). `None` if it
+/// is not cacheable.
 fn lifetime(message: &Message) -> Option<Duration> {
     let seconds = match message.metadata.response_code {
         ResponseCode::NoError | ResponseCode::NXDomain if !message.metadata.truncation => {

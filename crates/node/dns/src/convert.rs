@@ -6,7 +6,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// Label with which a slice names its Service.
+/// The label that names an EndpointSlice's Service.
 pub(crate) const SERVICE_NAME: &str = "kubernetes.io/service-name";
 
 /// `namespace/name` of the Service a slice belongs to.
@@ -57,8 +57,7 @@ fn is_headless(spec: &core::ServiceSpec) -> bool {
     spec.cluster_ip.as_deref() == Some("None") || spec.cluster_ips.iter().flatten().any(|ip| ip == "None")
 }
 
-/// The ready endpoints of a slice. (`publishNotReadyAddresses` has been seen to by whoever wrote the slice: it says
-/// ready then.)
+/// The ready endpoints of a slice. With `publishNotReadyAddresses`, the EndpointSlice controller marks all as ready.
 fn endpoints(slice: &EndpointSlice) -> Vec<Endpoint> {
     let ports: Vec<Port> = slice
         .ports

@@ -19,17 +19,17 @@ use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
-/// Most queries under way. A server that does not answer must not pile up memory and sockets.
+/// Maximum number of queries in flight, so that an unresponsive upstream cannot exhaust memory and sockets.
 const CONCURRENT_MAX: usize = 1000;
 
-/// How long one server may take, and how long all tries together: clients give up after 5 s.
+/// Timeouts per attempt and for all attempts. Clients give up after 5 s.
 const TRY_TIMEOUT: Duration = Duration::from_millis(2000);
 const TOTAL_TIMEOUT: Duration = Duration::from_millis(4500);
 
-/// UDP payload we accept from servers: what passes unfragmented nearly everywhere (DNS flag day 2020).
+/// The EDNS payload size advertised upstream, which avoids fragmentation nearly everywhere (DNS flag day 2020).
 pub(crate) const UDP_PAYLOAD_BYTES: u16 = 1232;
 
-/// How often `resolv.conf` is looked at for changes.
+/// How often `resolv.conf` is checked for changes.
 const REREAD: Duration = Duration::from_secs(5);
 
 struct Servers {
@@ -94,7 +94,7 @@ impl Forwarder {
         found
     }
 
-    /// Asks upstream. `stream`: the client can take answers of any length.
+    /// Queries the upstream servers. `stream`: the client uses TCP and accepts responses of any length.
     pub(crate) async fn ask(
         &self,
         name: &Name,
@@ -113,7 +113,7 @@ impl Forwarder {
         Ok(answer)
     }
 
-    /// Each server in turn, twice over. A server that fails is passed over; what it said is used if all fail.
+    /// Tries each server in turn, in two rounds. An error response is returned only if all fail.
     async fn try_servers(
         &self,
         servers: &[SocketAddr],
@@ -182,7 +182,7 @@ fn query(name: &Name, wanted: RecordType, dnssec: bool) -> Message {
     query
 }
 
-/// Whether `answer` is one to `query`.
+/// Whether `answer` is a response to `query`.
 fn matches(query: &Message, answer: &Message) -> bool {
     answer.metadata.id == query.metadata.id
         && answer.metadata.message_type == MessageType::Response

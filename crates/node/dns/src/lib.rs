@@ -38,7 +38,7 @@ use tokio_util::sync::CancellationToken;
 /// Why the server could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A field of the configuration.
+    /// A configuration field is invalid.
     #[error("invalid cluster DNS configuration: {0}")]
     Config(String),
     /// An address could not be bound, for UDP or TCP.
@@ -68,7 +68,7 @@ pub fn run_shared(
         config.validate()?;
         let zone = Arc::new(zone::Zone::new(config.zone_settings()));
         let sources = watch::start(informers, zone.clone());
-        // An empty zone would answer that names do not exist, and clients would remember that.
+        // An empty zone would answer NXDOMAIN, which clients would cache.
         tokio::select! {
             () = shutdown.cancelled() => return Ok(()),
             () = sources.wait_synced() => {}

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};
 use tokio_util::sync::CancellationToken;
 
-/// With what the names of all of them begin.
+/// The prefix of all metric names.
 const PREFIX: &str = "coredns_";
 
 /// All metrics of the server.
@@ -38,8 +38,8 @@ pub(crate) async fn serve(at: Option<SocketAddr>, shutdown: &CancellationToken) 
     plain::serve(at, Arc::new(respond), Box::new(drop), shutdown.clone()).await;
 }
 
-/// The server's own metrics. In `isopod server` the registry holds those of the whole process, with which whoever is on
-/// the machine has no business.
+/// Only the DNS metrics. In `isopod server` the registry has those of the whole process, which must not be exposed
+/// without authentication.
 fn own() -> Result<String, prometheus::Error> {
     let mut families = prometheus::gather();
     families.retain(|family| family.name().starts_with(PREFIX));

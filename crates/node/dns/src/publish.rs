@@ -27,12 +27,12 @@ const NAME: &str = "kube-dns";
 const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 const MANAGER: &str = "isopod-dns";
 
-/// How often all is compared although nothing changed, and pauses after a failure, doubling.
+/// Resync period, and the backoff after a failure.
 const RESYNC: Duration = Duration::from_secs(60);
 const RETRY_MIN: Duration = Duration::from_millis(100);
 const RETRY_MAX: Duration = Duration::from_secs(10);
 
-/// Keeps both objects until `shutdown`.
+/// Reconciles the Service and the EndpointSlices until `shutdown`.
 pub(crate) async fn run(
     config: &Config,
     informers: &Informers,
@@ -90,7 +90,7 @@ pub(crate) async fn run(
     }
 }
 
-/// Nodes have slices of their own, and a node one for each family.
+/// Each node has one slice per IP family.
 fn slice_name(node: &str, ip: IpAddr) -> String {
     format!("{NAME}-{node}{}", if ip.is_ipv6() { "-v6" } else { "" })
 }
@@ -120,7 +120,7 @@ impl Publisher<'_> {
         }
         let services = self.informers.get::<Service>().store();
         let api = Api::<Service>::namespaced(client.clone(), NAMESPACE);
-        // Pods that know the Service's present address are served whatever comes of this.
+        // Even if this fails, pods that use the Service's current IP are still served.
         let mut followed = Ok(());
         let (service, theirs) = match services.get(&ObjectKey::new(NAMESPACE, NAME)) {
             None => {
@@ -179,7 +179,7 @@ impl Publisher<'_> {
             spec.cluster_ips = Some(vec![old.to_string(), self.service_ip.to_string()]);
             api.replace(NAME, &PostParams::default(), &wanted).await.map(drop)
         } else {
-            // Somebody has chosen an address, and told the kubelets, it is to be hoped.
+            // An administrator chose this IP, and presumably configured the kubelets with it.
             return Ok(());
         };
         match result {
@@ -205,7 +205,7 @@ impl Publisher<'_> {
             }
         };
         match result {
-            // The cache lags behind what we or another wrote; its change wakes us.
+            // The cache is stale; its update triggers another sync.
             Err(error) if is_conflict(&error) => Ok(()),
             other => other.map(drop),
         }
@@ -252,7 +252,7 @@ impl Publisher<'_> {
             crate::convert::SERVICE_NAME: NAME,
             MANAGED_BY: MANAGER,
         }});
-        // With its node the slice goes too.
+        // The slice is garbage collected with its Node.
         if let Some(uid) = &self.node {
             metadata["ownerReferences"] =
                 json!([{"apiVersion": "v1", "kind": "Node", "name": self.config.node_name, "uid": uid}]);
@@ -286,7 +286,7 @@ fn cluster_ips(service: &Service) -> Vec<IpAddr> {
     all.filter_map(|ip| ip.parse().ok()).collect()
 }
 
-/// Whether the parts that we set are as we want them.
+/// Whether the fields that we manage are up to date.
 fn same(present: &EndpointSlice, wanted: &EndpointSlice) -> bool {
     present.endpoints == wanted.endpoints
         && present.ports == wanted.ports

@@ -2,10 +2,10 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-/// Most servers taken from the file, as in libc.
+/// Maximum number of nameservers read from the file, as in libc.
 const SERVERS_MAX: usize = 3;
 
-/// The servers that `text` names, without those in `own`: a query sent to ourselves would come round for ever.
+/// The nameservers in `text`, except those in `own`, which would cause a forwarding loop.
 pub(crate) fn servers(text: &str, own: &[IpAddr]) -> Vec<SocketAddr> {
     let mut out = Vec::new();
     for line in text.lines() {
@@ -13,7 +13,8 @@ pub(crate) fn servers(text: &str, own: &[IpAddr]) -> Vec<SocketAddr> {
         if words.next() != Some("nameserver") {
             continue;
         }
-        // A link-local address carries its interface: `fe80::1%eth0`. The kernel wants an index, which we have not.
+        // Skips link-local addresses with a zone, such as `fe80::1%eth0`: the kernel needs an interface index, which is
+        // not known here.
         let Some(Ok(ip)) = words.next().map(str::parse::<IpAddr>) else { continue };
         if !own.contains(&ip) && !out.contains(&SocketAddr::new(ip, 53)) {
             out.push(SocketAddr::new(ip, 53));

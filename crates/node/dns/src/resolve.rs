@@ -8,10 +8,10 @@ use hickory_proto::rr::{DNSClass, Name, Record, RecordType};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Most aliases followed for one answer; a longer chain is a loop.
+/// Maximum number of CNAMEs followed; a longer chain is treated as a loop.
 const ALIASES_MAX: usize = 8;
 
-/// Least UDP payload every client takes.
+/// The UDP payload size that every client accepts.
 const PAYLOAD_BYTES_MIN: u16 = 512;
 
 /// Answers requests.
@@ -21,17 +21,17 @@ pub(crate) struct Resolver {
     turn: AtomicUsize,
 }
 
-/// What became of a request.
+/// The next step in resolving a request.
 pub(crate) enum Step {
     /// The answer.
     Done(Message),
-    /// Upstream has to be asked.
+    /// The query must be forwarded upstream.
     Forward(PendingQuery),
-    /// Nothing must be said: it was no request.
+    /// The message is not a query and gets no response.
     Ignore,
 }
 
-/// A request on its way: what is answered so far, and what is still to be asked.
+/// A partly resolved request: the answer so far, and the name to look up next.
 pub(crate) struct PendingQuery {
     answer: Message,
     next: Name,
@@ -45,8 +45,8 @@ impl Resolver {
         Self { zone, forwarder, turn: AtomicUsize::new(0) }
     }
 
-    /// Answers from what is known here; takes microseconds and never waits. Also says how many bytes the answer may
-    /// have over UDP.
+    /// Resolves from the zone and the cache; takes microseconds and never blocks. Also returns the size limit of a UDP
+    /// response.
     pub(crate) fn begin(&self, request: &[u8]) -> (Step, usize) {
         let parsed = Message::from_vec(request);
         let edns = parsed.as_ref().ok().and_then(|message| message.edns.as_ref());
@@ -98,7 +98,7 @@ impl Resolver {
         self.advance(pending)
     }
 
-    /// Goes on until the answer is whole or upstream is needed.
+    /// Continues until the answer is complete or needs an upstream query.
     fn advance(&self, mut pending: PendingQuery) -> Step {
         loop {
             let turn = self.turn.fetch_add(1, Ordering::Relaxed);
@@ -143,7 +143,7 @@ impl Resolver {
         }
     }
 
-    /// Finishes a request with the help of upstream. `stream`: the client can take answers of any length.
+    /// Completes a request by querying upstream. `stream`: the client uses TCP and accepts responses of any length.
     pub(crate) async fn finish(&self, pending: PendingQuery, stream: bool) -> Message {
         match self.forwarder.ask(&pending.next, pending.wanted, pending.dnssec, stream).await {
             Ok(upstream) => merge(pending.answer, upstream),
@@ -176,12 +176,12 @@ fn blank_answer(request: &Message) -> Message {
     answer
 }
 
-/// Puts what upstream said into our answer.
+/// Merges the upstream response into the answer.
 fn merge(mut answer: Message, upstream: Message) -> Message {
     answer.metadata.response_code = upstream.metadata.response_code;
     answer.metadata.truncation = upstream.metadata.truncation;
     answer.metadata.authentic_data = upstream.metadata.authentic_data;
-    // What we added ourselves is an alias of ours; the rest is not.
+    // Only the CNAME records added here are authoritative.
     answer.metadata.authoritative = false;
     answer.add_answers(upstream.answers);
     answer.add_authorities(upstream.authorities);
@@ -189,8 +189,8 @@ fn merge(mut answer: Message, upstream: Message) -> Message {
     answer
 }
 
-/// Encodes an answer in at most `limit` bytes: additional records go first; if it is still too long, it is cut and
-/// says so, and the client comes again by TCP.
+/// Encodes a response in at most `limit` bytes. Drops additional records first; if it is still too long, truncates it
+/// and sets TC, so that the client retries over TCP.
 pub(crate) fn encode(mut answer: Message, limit: usize) -> Option<Vec<u8>> {
     let bytes = answer.to_vec().ok()?;
     if bytes.len() <= limit {
@@ -203,7 +203,7 @@ pub(crate) fn encode(mut answer: Message, limit: usize) -> Option<Vec<u8>> {
     }
     answer.metadata.truncation = true;
     answer.authorities.clear();
-    // Answers are alike in size, so as many as fit by proportion, and then one less at a time.
+    // Records have similar sizes: estimate how many fit, then drop one at a time.
     let keep = answer.answers.len() * limit / bytes.len().max(1);
     answer.answers.truncate(keep);
     loop {

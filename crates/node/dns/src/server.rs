@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-/// Most TCP connections at a time for each address; a client that comes while all are taken waits in the backlog.
+/// Maximum concurrent TCP connections per address. Further clients wait in the listen backlog.
 const CONNECTIONS_MAX: usize = 256;
 
 /// How long a TCP client may be silent, or leave an answer unread.
@@ -22,13 +22,13 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest UDP request. A query with EDNS options is some hundred bytes.
 const REQUEST_BYTES_MAX: usize = 4096;
 
-/// Longest TCP answer: what its length field can say.
+/// Largest TCP response, limited by its length prefix.
 const STREAM_BYTES_MAX: usize = u16::MAX as usize;
 
 /// Pause after a socket error that may last, such as a lack of descriptors.
 const ERROR_PAUSE: Duration = Duration::from_millis(50);
 
-/// Tries to bind an address that is not there yet (the bridge has just been made), and the pause between them.
+/// Attempts to bind an address that a newly created bridge does not have yet, and the pause between them.
 const BIND_TRIES: u32 = 50;
 const BIND_PAUSE: Duration = Duration::from_millis(100);
 
@@ -95,7 +95,7 @@ impl Sockets {
     }
 }
 
-/// Who is not heard gets no answer, which could be sent to somebody else in whose name it asks.
+/// Disallowed clients get no response at all, since their source address may be spoofed.
 fn hears(clients: Option<&Clients>, client: SocketAddr) -> bool {
     clients.is_none_or(|clients| clients.allow(client.ip()))
 }
@@ -105,7 +105,7 @@ async fn serve_udp(socket: Arc<UdpSocket>, resolver: Arc<Resolver>, clients: Opt
     loop {
         let (length, client) = match socket.recv_from(&mut buffer).await {
             Ok(received) => received,
-            // An ICMP error to an earlier answer surfaces here, at once and once.
+            // An ICMP error for an earlier response is reported here, once.
             Err(error) => {
                 tracing::debug!(error = %error, "failed to receive DNS query");
                 tokio::time::sleep(ERROR_PAUSE).await;
@@ -147,7 +147,7 @@ async fn serve_tcp(listener: TcpListener, resolver: Arc<Resolver>, clients: Opti
             Ok((stream, _)) => {
                 let resolver = resolver.clone();
                 tokio::spawn(async move {
-                    // Whatever ends a connection, the client sees it end.
+                    // On any error, the connection is simply closed.
                     let _ = converse(stream, &resolver).await;
                     drop(slot);
                 });

@@ -25,7 +25,8 @@ impl Sources {
     }
 }
 
-/// Starts the watches. The zone is changed on the informers' own tasks: a change is a look-up or two and a short lock.
+/// Starts the watches. The informers' tasks update the zone directly, since that takes only a few lookups and a short
+/// lock.
 pub(crate) fn start(informers: &Informers, zone: Arc<Zone>) -> Sources {
     let services = informers.get::<Service>();
     let slices = informers.get::<EndpointSlice>();

@@ -12,7 +12,7 @@ pub const INGRESS_CONTROLLER: &str = "isopod.io/ingress-controller";
 pub const GATEWAY_CONTROLLER: &str = "isopod.io/gateway-controller";
 
 const IS_DEFAULT: &str = "ingressclass.kubernetes.io/is-default-class";
-/// What named the class before there was a field for it.
+/// The legacy annotation that preceded `spec.ingressClassName`.
 const OLD_NAME: &str = "kubernetes.io/ingress.class";
 
 fn is_default(class: &Item<'_>) -> bool {
@@ -39,7 +39,7 @@ pub(crate) struct IngressClasses<'a> {
 
 impl<'a> IngressClasses<'a> {
     pub(crate) fn new(classes: &[Item<'a>]) -> Self {
-        // Of several the newest counts, as when an Ingress is admitted.
+        // If there are several, the newest wins, as in admission.
         let default = classes.iter().filter(|class| is_default(class));
         let default = default.max_by(|a, b| a.created().cmp(&b.created()).then(b.name().cmp(a.name())));
         Self {

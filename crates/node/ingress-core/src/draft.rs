@@ -5,7 +5,7 @@ use crate::item::Item;
 use crate::table::{Builder, Table};
 use crate::{ClusterObjects, Lookup, Status, Warning};
 
-/// Services that rules no longer name stay in the table until it has this many more than twice what it began with.
+/// Unreferenced Services stay in the table until it has this many more than twice its initial number.
 const LEFT_MAX: usize = 1024;
 
 /// A routing table that can be updated incrementally.

@@ -11,14 +11,15 @@ use std::net::SocketAddr;
 pub struct Endpoints {
     /// The addresses that accept requests, in order.
     pub addresses: Vec<SocketAddr>,
-    /// Whether they speak HTTP/2 without TLS.
+    /// Whether they use cleartext HTTP/2 (h2c).
     pub http2: bool,
 }
 
 /// The Service's port of that name or number.
 pub(crate) fn find_port<'s>(service: &'s Service, port: &PortName) -> Option<&'s ServicePort> {
     let spec = service.spec.as_ref()?;
-    // The name of another machine is nobody's endpoint: who may write a Service could send us anywhere with it.
+    // ExternalName Services have no endpoints: anyone who can write a Service could otherwise point the proxy at any
+    // host.
     if spec.type_.as_deref() == Some("ExternalName") {
         return None;
     }

@@ -13,10 +13,10 @@ const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 
-/// Longest host name that DNS has.
+/// Maximum length of a DNS name.
 const HOST_BYTES_MAX: usize = 253;
 
-/// Who sent a request, and how.
+/// The client of a request and its connection.
 #[derive(Debug, Clone)]
 pub struct Client {
     address: HeaderValue,
@@ -75,7 +75,7 @@ pub fn host<'r>(uri: &'r Uri, headers: &'r HeaderMap) -> Option<(Cow<'r, str>, O
     if told.next().is_some() {
         return None;
     }
-    // A URI with a host is the rule in HTTP/2. In HTTP/1 it takes the place of the field.
+    // HTTP/2 normally has the host in the URI. In HTTP/1, an absolute URI overrides the Host header.
     let (authority, sent) = match uri.authority() {
         Some(authority) => (authority.as_str(), Some(HeaderValue::from_str(authority.as_str()).ok()?)),
         None => (field?.to_str().ok()?, None),
@@ -107,7 +107,7 @@ pub fn host_name(authority: &str) -> Option<Cow<'_, str>> {
 #[must_use]
 pub fn climbs(path: &str) -> bool {
     let mut rest = path.as_bytes();
-    // Dots of the segment, while it has nothing else.
+    // The number of dots in the segment, while it has only dots.
     let mut dots = Some(0);
     loop {
         let (byte, length) = match rest {
@@ -151,7 +151,7 @@ pub fn end_hop(headers: &mut HeaderMap) {
     if headers.contains_key(CONNECTION) {
         let named: Vec<HeaderName> = tokens(headers).filter_map(|name| name.parse().ok()).collect();
         for name in named {
-            // What says where the request goes is not the client's to take away.
+            // The client must not remove a header that routing depends on.
             if name != HOST {
                 headers.remove(name);
             }
@@ -174,7 +174,7 @@ pub fn prepare(headers: &mut HeaderMap) {
     headers.remove(EXPECT);
     let cookies = headers.get_all(COOKIE);
     if cookies.iter().nth(1).is_some() {
-        // HTTP/2 may take the field apart, HTTP/1 may not.
+        // HTTP/2 may split the Cookie header; HTTP/1 may not.
         let all: Vec<_> = cookies.iter().map(HeaderValue::as_bytes).collect();
         if let Ok(joined) = HeaderValue::from_bytes(&all.join(&b"; "[..])) {
             headers.insert(COOKIE, joined);

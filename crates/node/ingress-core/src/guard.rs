@@ -97,7 +97,7 @@ impl Coverage {
 pub(crate) struct Guard {
     pub(crate) coverage: Coverage,
     pub(crate) conditions: Arc<Conditions>,
-    /// The object that asks for it.
+    /// The object that requests it.
     pub(crate) owner: Precedence,
     pub(crate) of_ingress: bool,
     pub(crate) access: Arc<Access>,

@@ -3,7 +3,7 @@
 use crate::shared::Names;
 use std::sync::Arc;
 
-/// A host as rules and listeners name it.
+/// A hostname or wildcard in a rule or listener.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Pattern {
     Any,
@@ -23,7 +23,7 @@ impl Pattern {
         }
     }
 
-    /// The hosts that both stand for, if there are any. One of two patterns always lies within the other.
+    /// The intersection of two patterns, if any. If they overlap, one contains the other.
     pub(crate) fn common(&self, other: &Self) -> Option<Self> {
         let within = |inner: &str, domain: &str| {
             inner.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
@@ -40,7 +40,7 @@ impl Pattern {
     }
 }
 
-/// Something for each host, found by the name that a client asks for.
+/// A map from host patterns to values, looked up by the requested hostname.
 #[derive(Debug, Clone)]
 pub(crate) struct HostMap<T> {
     pub(crate) exact: Names<T>,
@@ -63,7 +63,7 @@ impl<T: Clone> HostMap<T> {
         }
     }
 
-    /// Takes something out of what there is for a pattern; `take` says whether nothing is left.
+    /// Applies `take` to the value of a pattern, and removes the entry if it returns true.
     pub(crate) fn take(&mut self, pattern: &Pattern, take: impl FnOnce(&mut T) -> bool) {
         match pattern {
             Pattern::Exact(host) => self.exact.take(host, take),
@@ -78,10 +78,11 @@ impl<T: Clone> HostMap<T> {
 }
 
 impl<T> HostMap<T> {
-    /// What there is for a host in lower case, the most specific first, and whether a star stands for several labels.
+    /// The values that match a lower-case host, most specific first, each with whether a wildcard matched several
+    /// labels.
     pub(crate) fn of<'a>(&'a self, host: &str) -> impl Iterator<Item = (&'a T, bool)> {
         let exact = self.exact.get(host).map(|found| (found, false));
-        // Without wildcards no name is taken apart.
+        // Without wildcards, the name need not be split.
         let dots = host.match_indices('.').take(if self.under.is_empty() { 0 } else { usize::MAX });
         let under = dots
             .enumerate()

@@ -21,13 +21,13 @@ use std::sync::Arc;
 const HTTP: u16 = 80;
 const HTTPS: u16 = 443;
 
-/// With `true`, clients without TLS are sent to the same place with TLS.
+/// If `true`, HTTP requests are redirected to HTTPS.
 const REDIRECT: &str = "isopod.io/https-redirect";
 
-/// What the objects are to be told.
+/// Status updates and warnings.
 pub(crate) type Reports = (Vec<Status>, Vec<Warning>);
 
-/// Ingresses that are ours, and those of them that ask for TLS.
+/// The number of Ingresses of our class, and of those with TLS.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub(crate) struct Counts {
     all: usize,
@@ -61,7 +61,8 @@ pub(crate) fn evaluate(
     (counts, told)
 }
 
-/// Changes the table for one Ingress. None, with the table as it was, if ports open or close, which concerns others.
+/// Updates the table for one Ingress. Returns `None` and leaves the table unchanged if ports would open or close, which
+/// affects other Ingresses.
 pub(crate) fn change(
     (old, new): (Option<Item<'_>>, Option<Item<'_>>),
     world: &ClusterObjects<'_>,
@@ -186,7 +187,7 @@ impl RuleInserter<'_> {
             }
         }
         if let Some(backend) = ingress.spec().get("defaultBackend").filter(|backend| backend.is_object()) {
-            // That of an Ingress which names the host comes before others'.
+            // The default backend of an Ingress that names the host takes precedence over others.
             for host in hosts(ingress).into_iter().chain([Pattern::Any]) {
                 self.route(backend, &|routes, route| routes.add_default(&host, route));
             }
@@ -250,18 +251,18 @@ fn rule(ingress: &Item<'_>, backend: &Value, table: &mut Builder) -> Rule {
     let service = &backend["service"];
     let by_name = || text(&service["port"], "name").map(|name| PortName::Name(name.to_owned()));
     let named = port(&service["port"]["number"]).map(PortName::Number).or_else(by_name);
-    // A backend that is some other resource is nothing that could be asked.
+    // Resource backends are not supported.
     let (Some(name), Some(port)) = (text(service, "name"), named) else { return Rule::new(Action::Fail) };
     let namespace = ingress.namespace().to_owned();
     let backend = Backend { namespace, service: name.to_owned(), port, http2: false };
     Rule::new(Action::Forward(Split::one(table.backend(backend))))
 }
 
-/// Puts in the certificates; answers the Secrets that are not there.
+/// Adds the certificates, and returns the Secrets that are missing.
 fn certificates<'a>(ingress: &Item<'a>, lookup: &dyn Lookup, table: &mut Builder) -> BTreeSet<&'a str> {
     let mut missing = BTreeSet::new();
     for entry in list(ingress.spec(), "tls") {
-        // Without a Secret the certificate is the one that everybody gets who asks for an unknown name.
+        // Without a Secret, the default certificate is used.
         let Some(secret) = text(entry, "secretName") else { continue };
         if !lookup.has_certificate(ingress.namespace(), secret) {
             missing.insert(secret);

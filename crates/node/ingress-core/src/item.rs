@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::Value;
 
-/// The kinds whose status is kept.
+/// The kinds whose status the controller writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     /// `networking.k8s.io` Ingress.
@@ -30,7 +30,7 @@ pub struct Item<'a> {
     pub data: &'a Value,
 }
 
-/// Who comes first where two say the same: the older object, then by name.
+/// The order that resolves conflicts: the older object first, then by name.
 pub(crate) type Precedence = (i64, String);
 
 impl<'a> Item<'a> {

@@ -8,24 +8,24 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-/// Memory that one regular expression may take, as it is and reversed.
+/// Memory limit of a compiled regular expression, forward and reverse.
 const REGEX_BYTES_MAX: usize = 64 << 10;
-/// What may be remembered of texts that it was compared with, for each thread that does so.
+/// Size limit of a regular expression's lazy DFA cache, per thread.
 const REGEX_CACHE_BYTES_MAX: usize = 64 << 10;
 
 type Expressions = BTreeMap<Box<str>, Weak<Regex>>;
 
-/// The regular expressions that tables have. A new table takes over those of the one before it, since compiling them takes
-/// longer than all else.
+/// The compiled regular expressions in use. A new table reuses those of the previous one, since compiling them
+/// dominates the cost of a rebuild.
 static EXPRESSIONS: Mutex<Expressions> = Mutex::new(BTreeMap::new());
 
 fn expressions() -> MutexGuard<'static, Expressions> {
     EXPRESSIONS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Header fields, in whatever form a proxy has them.
+/// Header fields, independent of the proxy's representation.
 pub trait Fields: std::fmt::Debug {
-    /// Whether one of that name has a value that fits. Values that are more than ASCII text fit nothing.
+    /// Whether any value of the header satisfies `fits`. Non-ASCII values never match.
     fn any(&self, name: &HeaderName, fits: &dyn Fn(&str) -> bool) -> bool;
 }
 
@@ -50,7 +50,7 @@ pub struct Head<'a> {
     pub headers: &'a dyn Fields,
 }
 
-/// A text to be met.
+/// An exact or regular expression match on a string.
 #[derive(Debug)]
 pub(crate) enum Text {
     Exact(Box<str>),
@@ -75,13 +75,14 @@ impl Text {
     }
 }
 
-/// A regular expression for a whole text. As with RE2, which others use, `\w`, `\d` and `\s` stand for ASCII: all letters of
-/// Unicode take far more memory. Only an expression that ASCII is not enough for gets them.
+/// Compiles a regular expression that must match the whole string. As in RE2, which other implementations use, `\w`,
+/// `\d` and `\s` are ASCII classes, since Unicode classes take far more memory. Unicode is enabled only for expressions
+/// that need it.
 pub(crate) fn regex(text: &str) -> Result<Arc<Regex>, RuleError> {
     if let Some(known) = expressions().get(text).and_then(Weak::upgrade) {
         return Ok(known);
     }
-    // The other engine that is made ahead has a limit of its own, of a megabyte.
+    // The one-pass DFA is disabled because it has its own limit of 1 MB.
     let config = Config::new()
         .nfa_size_limit(Some(REGEX_BYTES_MAX))
         .hybrid_cache_capacity(REGEX_CACHE_BYTES_MAX)
@@ -102,7 +103,7 @@ pub(crate) fn regex(text: &str) -> Result<Arc<Regex>, RuleError> {
     Ok(regex)
 }
 
-/// Forgets the regular expressions that no table has any more.
+/// Drops the cache entries of regular expressions that no table uses.
 pub(crate) fn tidy() {
     expressions().retain(|_, regex| regex.strong_count() > 0);
 }
@@ -127,7 +128,7 @@ impl Conditions {
         self.method.as_ref().is_none_or(|method| method == head.method)
             && self.headers.iter().all(|(name, wanted)| head.headers.any(name, &|value| wanted.fits(value)))
             && self.query.iter().all(|(name, wanted)| {
-                // Of a parameter that is there several times the first counts.
+                // For a repeated query parameter, the first value counts.
                 let mut pairs = url::form_urlencoded::parse(head.query.unwrap_or_default().as_bytes());
                 pairs.find(|(key, _)| key == name).is_some_and(|(_, value)| wanted.fits(&value))
             })

@@ -9,7 +9,7 @@ use std::time::Duration;
 /// A rule.
 #[derive(Debug)]
 pub struct Rule {
-    /// What is done.
+    /// What to do with a matching request.
     pub action: Action,
     /// Who may use it; `None`: everybody.
     pub(crate) access: Option<Arc<Access>>,
@@ -146,14 +146,14 @@ impl HeaderEdits {
 /// A path rewrite.
 #[derive(Debug)]
 pub enum NewPath {
-    /// This one.
+    /// Replaces the full path.
     Full(String),
-    /// This one instead of the part that the rule names.
+    /// Replaces the matched prefix.
     Prefix(String),
 }
 
 impl NewPath {
-    /// The new path; `matched` bytes of the old one are what the rule names.
+    /// The rewritten path; `matched` is the length of the prefix that the rule matched.
     #[must_use]
     pub fn of(&self, path: &str, matched: usize) -> String {
         match self {
@@ -185,7 +185,7 @@ impl Redirect {
     pub fn location(&self, head: &Head<'_>, secure: bool, port: u16, matched: usize) -> String {
         let scheme = self.scheme.as_deref().unwrap_or(if secure { "https" } else { "http" });
         let usual = if scheme == "https" { 443 } else { 80 };
-        // With another scheme the client's port would be the wrong one.
+        // If the scheme changes, the client's port no longer applies.
         let port = self.port.unwrap_or(if self.scheme.is_some() { usual } else { port });
         let host = self.host.as_deref().unwrap_or(head.host);
         let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };

@@ -4,12 +4,13 @@ use std::collections::HashMap;
 use std::ops::Index;
 use std::sync::Arc;
 
-/// Parts of a map: with 10,000 names a change copies 40 of them, and each copy of the map counts up so many references.
+/// Shards per map. With 10,000 names, a change copies 40 entries, and a clone of the map increments this many reference
+/// counts.
 const PARTS: usize = 256;
-/// Items on a page of a list.
+/// Items per page of a list.
 const PAGE: usize = 256;
 
-/// Something by name.
+/// A sharded copy-on-write map by name.
 #[derive(Debug, Clone)]
 pub(crate) struct Names<T>(Vec<Arc<HashMap<Box<str>, Arc<T>>>>);
 
@@ -19,7 +20,7 @@ impl<T> Default for Names<T> {
     }
 }
 
-/// The part that a name is in. Who chooses names to have them all in one part makes changes slower, not requests.
+/// The shard of a name. Names chosen to collide slow down updates, not requests.
 fn part(name: &str) -> usize {
     let hash =
         name.bytes().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
@@ -35,7 +36,7 @@ impl<T> Names<T> {
         self.0.get(part(name))?.get(name).map(|found| &**found)
     }
 
-    /// How many parts are not the same as in another one.
+    /// The number of shards that are not shared with `other`.
     #[cfg(test)]
     pub(crate) fn copied(&self, other: &Self) -> usize {
         self.0.iter().zip(&other.0).filter(|(one, other)| !Arc::ptr_eq(one, other)).count()
@@ -51,7 +52,7 @@ impl<T: Clone> Names<T> {
         Arc::make_mut(part.entry(name.into()).or_insert_with(|| Arc::new(new())))
     }
 
-    /// Takes something out of what has that name; `take` says whether nothing is left.
+    /// Applies `take` to the value of a name, and removes the entry if it returns true.
     pub(crate) fn take(&mut self, name: &str, take: impl FnOnce(&mut T) -> bool) {
         if self.get(name).is_none() {
             return;

@@ -41,7 +41,7 @@ impl TlsRoutes {
     }
 }
 
-/// A certificate and who names it.
+/// A certificate and the object that references it.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Certificate {
     pub(crate) age: Precedence,
@@ -61,7 +61,7 @@ pub struct Backend {
     pub service: String,
     /// Its port.
     pub port: PortName,
-    /// Whether HTTP/2 is spoken whatever the Service says.
+    /// Whether to use HTTP/2 regardless of the Service's `appProtocol`.
     pub http2: bool,
 }
 
@@ -74,7 +74,7 @@ pub enum PortName {
     Name(String),
 }
 
-/// The part of a path that a rule names.
+/// The path match of a rule.
 #[derive(Debug, Clone)]
 pub(crate) enum Path {
     Exact(String),
@@ -83,7 +83,7 @@ pub(crate) enum Path {
     Like(Arc<Regex>),
 }
 
-/// Who comes first where several rules fit equally well.
+/// The precedence among rules that match equally well.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Order(Weight, Precedence, usize);
 
@@ -92,11 +92,11 @@ struct Order(Weight, Precedence, usize);
 pub struct Route {
     conditions: Arc<Conditions>,
     order: Order,
-    /// Whether the star of a host stands for one label alone, as in Ingresses.
+    /// Whether a wildcard matches exactly one label, as in Ingresses.
     one_label: bool,
-    /// Bytes of the path that the rule names, where it names a prefix.
+    /// Length of the matched path prefix, for a prefix match.
     pub matched: usize,
-    /// What is done.
+    /// What to do with a matching request.
     pub rule: Arc<Rule>,
 }
 
@@ -128,11 +128,11 @@ struct Paths {
     known: HashMap<Box<str>, PathRoutes>,
     like: Vec<(Arc<Regex>, Route)>,
     guards: Vec<Guard>,
-    /// Most segments of a known path: longer ones are not taken apart to their end.
+    /// The most segments of any path here. Lookups ignore segments beyond that.
     segments_max: usize,
 }
 
-/// Puts a route where its order says.
+/// Inserts a route in precedence order.
 fn insert(routes: &mut Vec<Route>, route: Route) {
     let at = routes.partition_point(|known| known.order <= route.order);
     routes.insert(at, route);
@@ -158,7 +158,7 @@ impl Paths {
         }
     }
 
-    /// Takes out the rules of an Ingress. Whether none is left.
+    /// Removes the rules of an Ingress. Returns whether no rules remain.
     fn forget(&mut self, age: &Precedence) -> bool {
         self.known.retain(|_, at| {
             at.exact.retain(|route| !route.is_of_ingress(age));
@@ -221,7 +221,7 @@ pub struct RouteLookup<'a> {
 #[derive(Debug, Default, Clone)]
 pub struct Routes {
     hosts: HostMap<Paths>,
-    /// Default backends: for what no rule of any host takes.
+    /// Default backends, for requests that match no rule of any host.
     rest: HostMap<Paths>,
 }
 
@@ -265,7 +265,7 @@ impl Routes {
     }
 }
 
-/// A table in the making.
+/// Builds a [`Table`].
 #[derive(Default)]
 pub(crate) struct Builder {
     pub(crate) table: Table,
@@ -303,7 +303,7 @@ impl Builder {
         }
     }
 
-    /// Takes out what an Ingress has for a host.
+    /// Removes the rules that an Ingress has for a host.
     pub(crate) fn forget(&mut self, host: &Pattern, age: &Precedence) {
         self.table.plain.values_mut().for_each(|routes| routes.forget(host, age));
         for secure in self.table.secure.values_mut() {
@@ -318,7 +318,7 @@ impl Builder {
 
 #[cfg(test)]
 impl Table {
-    /// How many parts of the hosts without TLS were copied for a change.
+    /// The number of shards of non-TLS hosts that an update copied.
     pub(crate) fn copied(&self, before: &Self) -> usize {
         let hosts =
             |table: &Self| table.plain.values().map(|routes| routes.hosts.exact.clone()).collect::<Vec<_>>();

@@ -32,7 +32,7 @@ impl Lookup for FakeLookup {
 }
 
 impl Objects {
-    /// Adds an object of namespace `d`, where it says nothing else; the later it is added the younger it is.
+    /// Adds an object, by default in namespace `d`. Objects added later are newer.
     fn add(&mut self, kind: &str, name: &str, spec: Value) -> &mut Self {
         let (namespace, name) = name.split_once('/').unwrap_or(("d", name));
         let second = self.0.len();
@@ -229,7 +229,7 @@ fn tls_of_an_ingress() {
     assert_eq!(statuses[0].status, json!({"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}}));
 }
 
-/// Nobody gets the clients of another's host by a certificate of his own.
+/// A newer Ingress cannot take over another's host with its own certificate.
 #[test]
 fn the_oldest_certificate_of_a_host_comes_first() {
     let mut objects = class();
@@ -265,7 +265,7 @@ fn from_http_to_https() {
     check(&objects, &[("GET a.com/x?y", "https://a.com/x?y"), ("GET b.com/x", "s")]);
 }
 
-/// Whoever has another controller keeps it: neither is our class made the default one, nor are Ingresses without a class ours.
+/// With another controller installed, our class does not become the default, and classless Ingresses are not served.
 #[test]
 fn ingresses_without_a_class() {
     let start = "2026-01-01T00:00:30Z".parse().unwrap();
@@ -490,7 +490,7 @@ fn regular_expressions_have_a_limit() {
     }
 }
 
-/// Who may not attach a route has nothing of it compiled either.
+/// The regular expressions of a route that may not attach are not compiled.
 #[test]
 fn a_route_that_is_left_out_costs_no_expression() {
     let mut objects = gateway(json!({}));

@@ -13,12 +13,12 @@ use tokio::time::{Instant, Sleep};
 
 pub(crate) type Error = Box<dyn std::error::Error + Send + Sync>;
 
-/// Whether a request's body moves, and if not, who keeps it.
+/// Tracks the progress of a request body, and which side is stalling it.
 pub(crate) struct Progress {
     frames: AtomicU64,
     awaits_client: AtomicBool,
     is_broken: AtomicBool,
-    /// A server may answer and leave the rest of the body unread.
+    /// Held because a backend may respond without reading the rest of the body.
     _place: Arc<RequestPermit>,
 }
 
@@ -36,7 +36,7 @@ impl Progress {
         self.awaits_client.load(Ordering::Relaxed)
     }
 
-    /// Whether the client broke off, or sent what is no body.
+    /// Whether the client disconnected or sent a malformed body.
     pub(crate) fn is_broken(&self) -> bool {
         self.is_broken.load(Ordering::Relaxed)
     }
@@ -81,10 +81,10 @@ impl Body for Upload {
     }
 }
 
-/// The body of an answer.
+/// A response body.
 pub(crate) struct ResponseBody {
     source: Source,
-    /// When it has to be complete.
+    /// Deadline for the complete body.
     deadline: Option<Pin<Box<Sleep>>>,
     _place: Option<Arc<RequestPermit>>,
 }
@@ -95,7 +95,7 @@ enum Source {
     Http2(Incoming),
 }
 
-/// A body and the connection that brings it. The connection goes back as soon as the body is complete.
+/// A backend's response body and its connection, which returns to the pool as soon as the body is complete.
 struct BackendBody {
     body: Incoming,
     connection: Option<Box<Connection>>,
@@ -136,7 +136,7 @@ impl ResponseBody {
         Self::of(Source::Text(Some(text).filter(|text| !text.is_empty())))
     }
 
-    /// A body that `connection` brings.
+    /// A body that is read from `connection`.
     pub(crate) fn http1(body: Incoming, connection: Box<Connection>, server: Arc<Server>) -> Self {
         Self::of(Source::Http1(BackendBody { body, connection: Some(connection), server }))
     }
@@ -145,7 +145,7 @@ impl ResponseBody {
         Self::of(Source::Http2(body))
     }
 
-    /// Holds the places of the request until all is sent.
+    /// Holds the request's permits until the whole body is sent.
     pub(crate) fn hold(&mut self, place: Arc<RequestPermit>) {
         self._place = Some(place);
     }
@@ -154,7 +154,7 @@ impl ResponseBody {
         self.deadline = Some(Box::pin(tokio::time::sleep_until(deadline)));
     }
 
-    /// Gives the connection back if there is no body to come.
+    /// Returns the connection to the pool if no more body is expected.
     pub(crate) fn settle(&mut self, context: &mut Context<'_>) {
         if let Source::Http1(streamed) = &mut self.source
             && streamed.body.is_end_stream()
@@ -163,7 +163,7 @@ impl ResponseBody {
         }
     }
 
-    /// The connection, which now is for something else than HTTP.
+    /// Takes the connection after a protocol upgrade.
     pub(crate) fn into_connection(self) -> Option<Box<Connection>> {
         match self.source {
             Source::Http1(streamed) => streamed.connection,

@@ -26,7 +26,7 @@ static PROVIDER: LazyLock<Arc<CryptoProvider>> =
 /// Validity of the default certificate, which is regenerated at every start.
 const OWN_LIFE: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
-/// What clients get who ask for a name without a certificate: nobody vouches for it, and their program says so.
+/// The self-signed default certificate, for server names that have no certificate.
 static OWN: LazyLock<Option<Arc<CertifiedKey>>> = LazyLock::new(|| {
     let identity = Identity::server("isopod ingress", ["ingress.invalid".to_owned()], []);
     let leaf = Leaf::self_signed(&identity, OWN_LIFE, SystemClock.now()).ok()?;
@@ -47,10 +47,10 @@ fn of_secret(secret: &DynamicObject) -> Option<Arc<CertifiedKey>> {
     certified(&field("tls.crt")?, &field("tls.key")?)
 }
 
-/// What was read of one version of a Secret.
+/// The resourceVersion of a Secret and the certificate parsed from it.
 type CachedCertificate = (Option<String>, Option<Arc<CertifiedKey>>);
 
-/// The certificates of Secrets, each read once a version.
+/// The certificates of Secrets, parsed once per resourceVersion.
 pub(crate) struct Keys {
     secrets: Store<DynamicObject>,
     known: Mutex<HashMap<Secret, CachedCertificate>>,
@@ -81,7 +81,7 @@ impl Keys {
     }
 }
 
-/// Chooses for one port.
+/// Selects the certificate for one port.
 struct Resolver {
     proxy: Arc<Proxy>,
     port: u16,
@@ -101,13 +101,13 @@ impl ResolvesServerCert for Resolver {
         let mut keys = routing.keys.iter().flat_map(|keys| {
             secure.certificates(&name).filter_map(|(namespace, name)| keys.get(namespace, name))
         });
-        // A client that knows one kind of signature gets the certificate that has it.
+        // Pick a certificate whose signature scheme the client supports.
         let fits = |key: &Arc<CertifiedKey>| key.key.choose_scheme(hello.signature_schemes()).is_some();
         keys.find(fits).or_else(|| OWN.clone())
     }
 }
 
-/// How TLS is spoken on a port.
+/// The TLS configuration of a port.
 pub(crate) fn config(proxy: Arc<Proxy>, port: u16) -> Arc<ServerConfig> {
     let builder = ServerConfig::builder_with_provider(PROVIDER.clone()).with_safe_default_protocol_versions();
     let builder = builder.expect("the provider has what the default versions need").with_no_client_auth();

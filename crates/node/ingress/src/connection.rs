@@ -14,7 +14,7 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 use tokio::net::TcpStream;
 
-/// What may wait to be read or written. It bounds the header of an answer too.
+/// Size limit of the read and write buffers, and thus of a response head.
 const BUFFER_BYTES_MAX: usize = 128 * 1024;
 
 /// A connection.
@@ -31,7 +31,7 @@ impl Connection {
         Ok(Box::new(Self { sender, driver, ended: false }))
     }
 
-    /// Lets it read and write what it can.
+    /// Polls the connection so that it makes I/O progress.
     pub(crate) fn drive(&mut self, context: &mut Context<'_>) {
         self.ended = self.ended || Pin::new(&mut self.driver).poll(context).is_ready();
     }
@@ -46,7 +46,7 @@ impl Connection {
         parts.read_buf.is_empty().then(|| parts.io.into_inner())
     }
 
-    /// Sends a request and waits for the head of its answer. On failure the request comes back if nothing of it was sent.
+    /// Sends a request and waits for the response head. On failure, returns the request if none of it was sent.
     pub(crate) async fn send(
         &mut self,
         request: Request<Upload>,
@@ -63,7 +63,7 @@ impl Connection {
         .await
     }
 
-    /// What is left after the server agreed to another protocol: the stream, and what was read of it already.
+    /// After a protocol upgrade, returns the stream and the bytes already read from it.
     pub(crate) async fn into_stream(mut self: Box<Self>) -> (TcpStream, Bytes) {
         poll_fn(|context| {
             self.drive(context);

@@ -25,20 +25,20 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// How often the objects of our own are looked at although nothing changed, while there is something to serve.
+/// Resync period of the controller's own objects, while there is something to serve.
 const RESYNC: Duration = Duration::from_secs(60);
-/// Pauses after a failure, doubling. The shortest is also how long kinds are waited for that are being installed.
+/// Backoff after a failed sync. The minimum is also the poll interval for CRDs that are being installed.
 const RETRY_MIN: Duration = Duration::from_millis(200);
 const RETRY_MAX: Duration = Duration::from_secs(30);
-/// How many times as long as a look took nothing is done after it, and at most: changes that come quickly are looked at
-/// together.
+/// The pause after a sync, as a multiple of its duration, and the longest pause. It batches changes that arrive in
+/// quick succession.
 const REST: u32 = 4;
 const REST_MAX: Duration = Duration::from_secs(1);
-/// Pause before a port is tried again at which nothing could listen.
+/// Delay before retrying a port that could not be bound.
 const LISTEN_AGAIN: Duration = Duration::from_secs(1);
-/// Statuses that are written at a time.
+/// Maximum number of concurrent status updates.
 const WRITES_MAX: usize = 16;
-/// Time that requests have to end when the server stops.
+/// Grace period for in-flight requests at shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Serves Ingresses and Gateways until `shutdown`.
@@ -101,11 +101,11 @@ pub fn run(mut config: Config, client: Client, shutdown: CancellationToken) -> B
     })
 }
 
-/// What is served, as it can be changed for one Ingress.
+/// The state needed to update the routing table for a single Ingress.
 struct IncrementalState {
     draft: Draft,
     balancers: Pages<Arc<Balancer>>,
-    /// The Ingresses that it was made of.
+    /// The Ingresses that the table was built from.
     ingresses: HashMap<ObjectKey, Arc<DynamicObject>>,
 }
 
@@ -127,16 +127,16 @@ struct Controller {
     events: EventRecorder,
     /// Current warnings that have already been reported, by Ingress.
     told: HashMap<ObjectKey, HashSet<Warning>>,
-    /// Whether nothing is left of ports that are no longer served.
+    /// Whether the objects of ports that are no longer served have been deleted.
     is_clean: bool,
-    /// None while a look at a few Ingresses is not enough, since something is still to come.
+    /// `None` while a full sync is pending, so that an incremental one is not enough.
     served: Option<IncrementalState>,
-    /// When the objects of our own were looked at.
+    /// When the controller's own objects were last synced.
     looked: Instant,
 }
 
 impl Controller {
-    /// Looks at what changed; answers when to look again if nothing changes.
+    /// Syncs what changed. Returns the delay until the next sync if nothing else changes.
     async fn look(&mut self, changes: Changes) -> Result<Option<Duration>, kube::Error> {
         let few = if changes.all { None } else { self.change(&changes.ingresses) };
         let Some(statuses) = few else {
@@ -151,7 +151,7 @@ impl Controller {
         Ok((!self.open.is_empty()).then_some(RESYNC))
     }
 
-    /// Serves some Ingresses as they are now, and answers their statuses. None if that is not enough.
+    /// Applies changes to a few Ingresses and returns their statuses. `None` if a full sync is needed.
     fn change(&mut self, changed: &HashSet<ObjectKey>) -> Option<Vec<Status>> {
         let mut served = self.served.take()?;
         let classes = self.sources.classes.1.store().list();
@@ -183,10 +183,10 @@ impl Controller {
         Some(all)
     }
 
-    /// Looks at everything once.
+    /// Runs a full sync.
     async fn look_at_all(&mut self) -> Result<Option<Duration>, kube::Error> {
         let gateway_api = self.sources.follow_gateway_api().await?;
-        // What is missing of it may be on its way, or of a release that does not have it.
+        // Missing CRDs may still be being installed, or may not exist in that Gateway API release.
         let installing = !gateway_api && self.sources.gateway_kind(2).is_none();
         let next = match (installing, gateway_api && self.open.is_empty()) {
             (true, _) => Some(RETRY_MIN),
@@ -223,7 +223,7 @@ impl Controller {
     async fn write_all(&self, statuses: Vec<Status>) -> Result<(), kube::Error> {
         let writes: Vec<_> = statuses.into_iter().map(|status| self.write(status)).collect();
         let written: Vec<_> = futures::stream::iter(writes).buffer_unordered(WRITES_MAX).collect().await;
-        // One that is refused keeps no other from being written.
+        // A rejected update does not block the others.
         written.into_iter().collect()
     }
 
@@ -248,8 +248,8 @@ impl Controller {
         self.open.keys().map(|port| (*port, self.sources.addresses(*port))).collect()
     }
 
-    /// What is to be served, what objects are to be told, and the Ingresses that this follows from. None while not everything
-    /// is known.
+    /// Evaluates all objects. Returns the outcome and the Ingresses it is based on, or `None` until the informers have
+    /// synced.
     fn decide(&mut self) -> Option<(Outcome, HashMap<ObjectKey, Arc<DynamicObject>>)> {
         let objects = self.sources.objects();
         let world = objects.world(self.addresses());
@@ -260,7 +260,7 @@ impl Controller {
         Some((evaluate(&world, &self.sources, SystemClock.now()), objects.ingresses()))
     }
 
-    /// Listens at these ports and no others. Whether that works for all of them.
+    /// Listens on exactly these ports. Returns whether all of them could be bound.
     async fn listen(&mut self, ports: &BTreeSet<u16>) -> bool {
         self.open.retain(|port, open| {
             let wanted = ports.contains(port);
@@ -289,7 +289,7 @@ impl Controller {
         ports.iter().all(|port| self.open.contains_key(port))
     }
 
-    /// Tells the cluster of the open ports.
+    /// Publishes Services and EndpointSlices for the open ports.
     async fn publish(&mut self) -> Result<(), kube::Error> {
         if !self.open.is_empty() || !self.is_clean {
             let wanted = self.open.iter().map(|(port, open)| (*port, open.at.clone())).collect();
@@ -300,7 +300,7 @@ impl Controller {
         Ok(())
     }
 
-    /// Tells what holds of an Ingress, once.
+    /// Emits an Event for each warning of an Ingress that has not been reported yet.
     fn warn(&mut self, key: &ObjectKey, warnings: Vec<Warning>) {
         let told = self.told.remove(key).unwrap_or_default();
         let warnings: HashSet<_> = warnings.into_iter().collect();
@@ -350,7 +350,7 @@ impl Controller {
             namespace => Api::namespaced_with(self.client.clone(), namespace, resource),
         };
         match api.replace_status(&status.name, &PostParams::default(), &object).await {
-            // Somebody changed it meanwhile, which wakes us.
+            // A conflict means that the object changed, which triggers another sync.
             Err(error) if !is_settled(&error) => Err(error),
             _ => Ok(()),
         }

@@ -29,24 +29,24 @@ use tokio_util::sync::CancellationToken;
 
 /// Port 80 is served at 20080 where that is free, so that a restart changes nothing for kube-proxy.
 const PORTS_FROM: u16 = 20_000;
-/// Below the node ports of Services.
+/// Below the NodePort range.
 const PORTS_TO: u16 = 29_999;
-/// Pause after a failed accept: out of descriptors, most likely.
+/// Pause after a failed accept, most likely for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// Time for TLS to be agreed on.
+/// TLS handshake timeout.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time for the head of a request, and between two requests. A connection without a new one for that long is ended when
-/// those under way are.
+/// Timeout for a request head and between requests. A connection without a new request for that long is closed once its
+/// in-flight requests finish.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
-/// Largest head of a request. Cookies and tokens of single sign-on take up to 32 KiB.
+/// Largest request head. SSO cookies and tokens take up to 32 KiB.
 const HEAD_BYTES_MAX: usize = 64 * 1024;
-/// Requests at a time on one connection by HTTP/2.
+/// Maximum concurrent streams per HTTP/2 connection.
 const STREAMS_MAX: u32 = 250;
-/// How long a client may leave unread what was sent to it, or not say that it is alive.
+/// `TCP_USER_TIMEOUT`: how long a client may leave data unread or keepalive probes unanswered.
 const UNREAD_MS_MAX: u32 = 60_000;
-/// Silence after which the kernel asks whether the client is still there.
+/// Idle time before TCP keepalive probes start.
 const ALIVE_S: u32 = 60;
-/// What a record of TLS that begins a handshake begins with; no method of HTTP does.
+/// First byte of a TLS handshake record. No HTTP method starts with it.
 const TLS_HANDSHAKE: u8 = 0x16;
 
 async fn bind(at: IpAddr, port: u16) -> io::Result<TcpListener> {
@@ -59,7 +59,7 @@ async fn bind(at: IpAddr, port: u16) -> io::Result<TcpListener> {
     TcpListener::bind((at, 0)).await
 }
 
-/// Serves what comes for `port` at an address of `at`, until `stop`.
+/// Listens on the IP `at` and serves the routes of `port` until `stop`.
 pub(crate) async fn open(
     proxy: &Arc<Proxy>,
     at: IpAddr,
@@ -92,7 +92,7 @@ async fn accept(
                     tracing::debug!(%peer, port, "rejected a connection that bypassed the ingress Service");
                     continue;
                 }
-                // Who comes when there is no place for him is sent away at once, and can try again.
+                // Close connections over the limit at once; the client can retry.
                 let Some(guest) = proxy.places.enter(peer.ip()) else { continue };
                 let (Ok(stream), Ok(workers)) = (stream.into_std(), proxy.workers()) else { continue };
                 let (worker, assigned) = workers.assign();
@@ -113,13 +113,13 @@ async fn accept(
 
 fn set_options(stream: &TcpStream) -> nix::Result<()> {
     setsockopt(stream, sockopt::TcpNoDelay, &true)?;
-    // Also ends connections whose client takes nothing of an answer.
+    // Also closes connections whose client does not read the response.
     setsockopt(stream, sockopt::TcpUserTimeout, &UNREAD_MS_MAX)?;
     setsockopt(stream, sockopt::KeepAlive, &true)?;
     setsockopt(stream, sockopt::TcpKeepIdle, &ALIVE_S)
 }
 
-/// Whether the client speaks TLS; none if it cannot be served or says nothing.
+/// Whether the client uses TLS. `None` if the port is not served or the client sends nothing.
 async fn speaks_tls(proxy: &Proxy, stream: &TcpStream, port: u16) -> Option<bool> {
     let table = &proxy.routing().table;
     match (table.plain.contains_key(&port), table.secure.contains_key(&port)) {
@@ -143,9 +143,9 @@ async fn serve(
     stop: CancellationToken,
     guest: Arc<ConnectionPermit>,
 ) {
-    // From here on it belongs to this worker.
+    // Registers the socket with this worker's runtime.
     let Ok(stream) = TcpStream::from_std(stream) else { return };
-    // A client that is gone already is noticed soon enough.
+    // If the client has already disconnected, the next read notices.
     let _ = set_options(&stream);
     // Only DNAT on this node keeps the client's address. A connection that another node or the userspace proxy passed on
     // has a node's address, which source ranges often include.
@@ -197,7 +197,8 @@ async fn serve(
     }
 }
 
-/// Waits until no request has come for a while. hyper sees to that for HTTP/1 alone, and not before it knows which it is.
+/// Resolves when no request has arrived for a while. hyper enforces this only for HTTP/1, and only after it has
+/// detected the protocol.
 async fn falls_silent(requests: &AtomicU64) {
     let mut before = 0;
     loop {

@@ -21,7 +21,7 @@ pub(crate) fn count(status: StatusCode) {
     }
 }
 
-/// A request as the log has it.
+/// The fields of a request for the access log.
 pub(crate) struct AccessLogEntry {
     method: Method,
     host: Option<String>,
@@ -29,7 +29,7 @@ pub(crate) struct AccessLogEntry {
 }
 
 impl AccessLogEntry {
-    /// None if nobody reads such a log. The query is not in it, since that may hold what is nobody's business.
+    /// `None` if the access log is disabled. The query is omitted, since it may hold sensitive data.
     pub(crate) fn new(method: &Method, host: Option<&str>, path: &str) -> Option<Self> {
         tracing::enabled!(tracing::Level::DEBUG).then(|| Self {
             method: method.clone(),

@@ -23,12 +23,12 @@ pub struct Neighbours {
 
 fn addresses(node: &Node) -> Vec<String> {
     let addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
-    // In the form that they are looked up in; hostnames are none.
+    // In canonical form, without hostnames.
     let ips = addresses.filter_map(|address| address.address.parse::<IpAddr>().ok());
     ips.map(|ip| ip.to_string()).collect()
 }
 
-/// Whether the destination of a connection was changed on this node. Without connection tracking nobody could have.
+/// Whether a connection was DNATed on this node. Always false without conntrack.
 pub(crate) fn is_redirected(stream: &TcpStream) -> bool {
     let Ok(at) = stream.local_addr() else { return false };
     let asked: nix::Result<SocketAddr> = match at {

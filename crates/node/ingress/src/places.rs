@@ -12,11 +12,11 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// What one place of a request has room for: the names and values of its header.
+/// Bytes of header names and values that one request permit covers.
 const HEAD_BYTES: usize = 4 * 1024;
-/// What a field of a header takes beside its text.
+/// Memory overhead of a header field.
 const FIELD_BYTES: usize = 64;
-/// Places of a body that comes by HTTP/2: a client may send a window of it that nobody reads.
+/// Permits for an HTTP/2 request body: a client may send a full flow control window that nobody reads.
 const UPLOAD_PLACES: usize = 4;
 
 /// Concurrency limits.
@@ -29,18 +29,18 @@ pub struct Limits {
 }
 
 impl Default for Limits {
-    /// As many requests as connections: by HTTP/1 each may have one that lasts.
+    /// As many requests as connections, since each HTTP/1 connection may carry a long-running request.
     fn default() -> Self {
         Self { connections: 16_384, requests: 16_384 }
     }
 }
 
-/// Places that are left.
+/// The number of available permits.
 struct PermitPool(AtomicUsize);
 
 impl PermitPool {
-    /// Gives places to a client who has `taken` already. What two take for one client at the same moment may go beyond its
-    /// share by one of them, and never beyond what there is.
+    /// Grants permits to a client that already holds `taken`. Concurrent calls for one client may exceed its share by
+    /// one call, but never the total.
     fn take(&self, taken: &AtomicUsize, count: usize) -> bool {
         let with_them = taken.load(Ordering::Relaxed) + count;
         let without = |left: usize| left.checked_sub(count).filter(|left| with_them <= *left);
@@ -57,21 +57,21 @@ impl PermitPool {
     }
 }
 
-/// What one client has.
+/// The permits that one client holds.
 #[derive(Default)]
 struct ClientUsage {
     connections: AtomicUsize,
     requests: AtomicUsize,
 }
 
-/// All places.
+/// All connection and request permits.
 pub(crate) struct Permits {
     connections: PermitPool,
     requests: PermitPool,
     clients: Mutex<HashMap<IpAddr, Arc<ClientUsage>>>,
 }
 
-/// Who counts as one client: an address, and by IPv6 the network of 64 bits that a machine can have all addresses of.
+/// The identity of a client: its IPv4 address, or its IPv6 /64, since one host can use a whole prefix.
 fn client(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() & (u128::MAX << 64)).into(),
@@ -86,7 +86,7 @@ impl Permits {
         Arc::new(Self { connections, requests, clients: Mutex::default() })
     }
 
-    /// A place for a connection, if there is one for that client.
+    /// Acquires a connection permit, if the client may have one.
     pub(crate) fn enter(self: &Arc<Self>, address: IpAddr) -> Option<Arc<ConnectionPermit>> {
         let address = client(address);
         let mut clients = self.clients.lock();
@@ -98,7 +98,7 @@ impl Permits {
     }
 }
 
-/// The place of a connection.
+/// The permit of a connection.
 pub(crate) struct ConnectionPermit {
     places: Arc<Permits>,
     address: IpAddr,
@@ -111,12 +111,12 @@ impl ConnectionPermit {
         is_given.then(|| RequestPermit { guest: self.clone(), count })
     }
 
-    /// Places for a request, if there are enough for that client.
+    /// Acquires the permits for a request, if the client may have them.
     pub(crate) fn begin<B: Body>(self: &Arc<Self>, request: &Request<B>) -> Option<Arc<RequestPermit>> {
         self.take(count(request)).map(Arc::new)
     }
 
-    /// Places for a request without a body whose head has so many bytes.
+    /// Acquires the permits for a request without a body whose head has `bytes` bytes.
     pub(crate) fn begin_plain(self: &Arc<Self>, bytes: usize) -> Option<RequestPermit> {
         self.take(1 + bytes / HEAD_BYTES)
     }
@@ -132,8 +132,8 @@ impl Drop for ConnectionPermit {
     }
 }
 
-/// The places of a request, which whatever is left of it holds. They hold that of the connection too, since an upgraded one
-/// goes on when HTTP has ended.
+/// The permits of a request, held by every part of it that is still alive. Includes the connection's permit, since an
+/// upgraded connection outlives HTTP.
 pub(crate) struct RequestPermit {
     guest: Arc<ConnectionPermit>,
     count: usize,

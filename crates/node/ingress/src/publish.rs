@@ -26,7 +26,7 @@ pub(crate) fn service_key(port: u16) -> ObjectKey {
     ObjectKey::new(NAMESPACE, &service_name(port))
 }
 
-/// Whether a Service is one of those.
+/// Whether a Service is one that this controller publishes.
 pub(crate) fn is_ours(service: &ObjectKey) -> bool {
     service.namespace() == NAMESPACE && service.name().starts_with("ingress-")
 }
@@ -51,7 +51,7 @@ fn ingress_classes() -> ApiResource {
     resource("networking.k8s.io", "v1", "IngressClass", "ingressclasses")
 }
 
-/// Whether an error says that things are as they were to be, or will be looked at again.
+/// Whether an error can be ignored: the desired state holds already, or another sync will follow.
 pub(crate) fn is_settled(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if matches!(status.code, 404 | 409))
 }
@@ -68,7 +68,7 @@ async fn create(api: &Api<DynamicObject>, object: Value) -> Result<(), kube::Err
     settled(api.create(&PostParams::default(), &object).await)
 }
 
-/// Makes the IngressClass. It stays as somebody changes it.
+/// Creates the IngressClass. Changes by users are preserved.
 pub(crate) async fn ingress_class(client: &Client, default: bool) -> Result<(), kube::Error> {
     let api = Api::all_with(client.clone(), &ingress_classes());
     let class = json!({
@@ -80,7 +80,7 @@ pub(crate) async fn ingress_class(client: &Client, default: bool) -> Result<(), 
     create(&api, class).await
 }
 
-/// Makes the GatewayClass.
+/// Creates the GatewayClass.
 pub(crate) async fn gateway_class(client: &Client, classes: &ApiResource) -> Result<(), kube::Error> {
     let class = json!({
         "apiVersion": classes.api_version,
@@ -117,7 +117,7 @@ fn slice(port: u16, at: SocketAddr, node: &str, node_uid: Option<&str>) -> Value
             "kubernetes.io/service-name": service_name(port),
         },
     });
-    // With its node the slice goes too.
+    // The slice is garbage collected with its Node.
     if let Some(uid) = node_uid {
         metadata["ownerReferences"] = json!([{"apiVersion": "v1", "kind": "Node", "name": node, "uid": uid}]);
     }
@@ -135,7 +135,7 @@ fn slice(port: u16, at: SocketAddr, node: &str, node_uid: Option<&str>) -> Value
     })
 }
 
-/// Those of the objects that are ours.
+/// Lists the objects that this controller manages.
 async fn ours(api: &Api<DynamicObject>) -> Result<Vec<DynamicObject>, kube::Error> {
     let ours = ListParams::default().labels(&format!("{MANAGED_BY}={MANAGER}"));
     let mut found = api.list(&ours).await?.items;
@@ -156,7 +156,7 @@ async fn delete(api: &Api<DynamicObject>, object: &DynamicObject) -> Result<(), 
     settled(api.delete(name, &DeleteParams::default()).await)
 }
 
-/// Makes Services for these ports and this node's slices, and takes away those of other ports.
+/// Creates the Services and this node's EndpointSlices for these ports, and deletes those of other ports.
 pub(crate) async fn ports(
     client: &Client,
     node: &str,

@@ -29,7 +29,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 const GATEWAY_GROUP: &str = "gateway.networking.k8s.io";
-/// Kinds of the Gateway API, by the place they have in [`GatewayApi::kinds`]. The first three are there in every release.
+/// The Gateway API kinds, in the order of [`GatewayApi::kinds`]. The first three exist in every release.
 const GATEWAY_KINDS: [(&str, &str); 5] = [
     ("GatewayClass", "gatewayclasses"),
     ("Gateway", "gateways"),
@@ -37,13 +37,13 @@ const GATEWAY_KINDS: [(&str, &str); 5] = [
     ("GRPCRoute", "grpcroutes"),
     ("ReferenceGrant", "referencegrants"),
 ];
-/// Versions that are asked for, the first that has a kind is taken.
+/// API versions to try, in order of preference.
 const GATEWAY_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 
-/// What changed since the controller looked last.
+/// What changed since the last sync.
 #[derive(Default)]
 pub(crate) struct Changes {
-    /// Something that may concern everything.
+    /// Whether a full sync is needed.
     pub(crate) all: bool,
     pub(crate) ingresses: HashSet<ObjectKey>,
 }
@@ -53,12 +53,12 @@ pub(crate) struct Changes {
 pub(crate) struct Wake {
     notify: Notify,
     changes: Mutex<Changes>,
-    /// Whether there are routes, whose statuses tell of the Services that they name. Ingresses have no place for that.
+    /// Whether there are routes, whose statuses depend on the Services they reference. Ingress statuses do not.
     has_routes: AtomicBool,
 }
 
 impl Wake {
-    /// Has everything looked at.
+    /// Requests a full sync.
     pub(crate) fn all(&self) {
         self.changes.lock().all = true;
         self.notify.notify_one();
@@ -108,7 +108,7 @@ impl Watches {
         Self { informers, end: stop.clone().drop_guard(), stop, wake: wake.clone() }
     }
 
-    /// Has all looked at when an informer knows everything, and at every change that counts.
+    /// Requests a full sync when an informer has synced, and on every relevant change.
     fn follow<K>(
         &self,
         informer: Informer<K>,
@@ -202,7 +202,7 @@ impl Sources {
         }
     }
 
-    /// Watches the kinds of the Gateway API that are served. Whether all of them are.
+    /// Watches the Gateway API kinds that are installed. Returns whether all of them are.
     pub(crate) async fn follow_gateway_api(&mut self) -> Result<bool, kube::Error> {
         if self.definition.store().is_empty() {
             self.gateway = None;
@@ -240,12 +240,12 @@ impl Sources {
         Ok(gateway.kinds.iter().all(Option::is_some))
     }
 
-    /// The watched kind of the Gateway API at that place.
+    /// The watched Gateway API kind at that index.
     pub(crate) fn gateway_kind(&self, place: usize) -> Option<&(ApiResource, Informer<DynamicObject>)> {
         self.gateway.as_ref()?.kinds[place].as_ref()
     }
 
-    /// Whether everything is known that is watched.
+    /// Whether all informers have synced.
     pub(crate) fn have_synced(&self) -> bool {
         let backends = self.backends.as_ref().is_none_or(|backends| {
             backends.services.has_synced() && backends.slices.has_synced() && backends.secrets.has_synced()
@@ -259,7 +259,7 @@ impl Sources {
         first && backends && gateway
     }
 
-    /// Begins or ends to watch Services, endpoints and certificates. Whether that changed anything.
+    /// Starts or stops watching Services, EndpointSlices and TLS Secrets. Returns whether that changed anything.
     pub(crate) fn follow_backends(&mut self, wanted: bool, upstreams: &Arc<Upstreams>, node: &str) -> bool {
         if wanted == self.backends.is_some() {
             return false;
@@ -280,7 +280,7 @@ impl Sources {
                         _ => true,
                     }
             });
-            // The other servers delete this server's slices while they take it for lost.
+            // Other servers delete this server's slices while they consider it down.
             let node = node.to_owned();
             let slices = watches.follow(
                 watches.informers.get::<EndpointSlice>(),
@@ -324,7 +324,7 @@ impl Sources {
         });
     }
 
-    /// What is known of a Service.
+    /// The cached Service and its EndpointSlices.
     pub(crate) fn known(&self, key: &ObjectKey) -> ServiceEndpoints {
         let Some(backends) = &self.backends else { return ServiceEndpoints::default() };
         known(&backends.services.store(), &backends.slices.store(), key)
@@ -334,9 +334,9 @@ impl Sources {
         self.backends.as_ref().map(|backends| &backends.keys)
     }
 
-    /// All objects that rules are made of.
+    /// A snapshot of all objects that rules are built from.
     pub(crate) fn objects(&self) -> Objects {
-        // Before they are read: what changes from now on has all looked at again.
+        // Set before reading the routes, so that any later change triggers a full sync.
         self.wake.has_routes.store(self.gateway.is_some(), Ordering::Relaxed);
         let of_gateway =
             |place| self.gateway_kind(place).map(|(_, kind)| kind.store().list()).unwrap_or_default();
@@ -347,7 +347,7 @@ impl Sources {
         }
     }
 
-    /// The addresses at which clients reach a port, or their names.
+    /// The IPs or hostnames at which clients reach a port.
     pub(crate) fn addresses(&self, port: u16) -> Vec<String> {
         let (service, _) = self.known(&crate::publish::service_key(port));
         let status = service.as_ref().and_then(|service| service.status.as_ref()?.load_balancer.as_ref());
@@ -377,7 +377,7 @@ fn known(services: &Store<Service>, slices: &Store<EndpointSlice>, key: &ObjectK
     (services.get(key), slices.by_index(BY_SERVICE, key.as_str()))
 }
 
-/// Objects as they were at one moment.
+/// A snapshot of the watched objects.
 pub(crate) struct Objects {
     classes: Vec<Arc<DynamicObject>>,
     ingresses: Vec<Arc<DynamicObject>>,

@@ -24,12 +24,12 @@ impl Stream {
         Self { early: Bytes::new(), socket }
     }
 
-    /// The same stream, with these bytes before what is yet to be read.
+    /// Prepends bytes that were already read to the stream.
     pub(crate) fn after(self, early: Vec<u8>) -> Self {
         Self { early: early.into(), socket: self.socket }
     }
 
-    /// Whether both sides agreed on HTTP/2 already.
+    /// Whether ALPN negotiated HTTP/2.
     pub(crate) fn is_http2(&self) -> bool {
         match &self.socket {
             Socket::Plain(_) => false,

@@ -26,31 +26,30 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
-/// Time to reach a server. On the pod network that takes a millisecond; who has not answered the second attempt of the
-/// kernel is gone.
+/// Connect timeout. Connecting takes a millisecond on the pod network; a backend that ignores the second SYN is down.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a server that could not be reached is passed over.
+/// How long an unreachable backend is skipped.
 const SHUNNED_MS: u64 = 5_000;
-/// Connections kept to one server: what a busy one has open at a time.
+/// Maximum idle connections per backend: about as many as a busy one has open.
 const KEPT_MAX: usize = 256;
-/// How long one is kept.
+/// How long an idle connection stays in the pool.
 pub(crate) const KEPT_TIME_MAX: Duration = Duration::from_secs(60);
-/// How fresh one has to be for a request that cannot be sent twice: common servers close theirs after five seconds, and may
-/// do so while the request is on its way.
+/// Maximum idle time of a connection for a request that cannot be retried. Common servers close idle connections after
+/// 5 s, possibly while the request is in flight.
 const FRESH: Duration = Duration::from_secs(4);
 
 static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 fn now_ms() -> u64 {
-    // Never 0, which stands for "not at all".
+    // Never 0, which means unset.
     u64::try_from(START.elapsed().as_millis()).unwrap_or(u64::MAX).saturating_add(1)
 }
 
-/// A request that got no answer.
+/// A request that got no response.
 pub(crate) struct Failure {
     /// The request, if nothing of it was sent.
     pub(crate) request: Option<Request<Upload>>,
-    /// Whether it was sent on a connection that was there already.
+    /// Whether it was sent on a reused connection.
     pub(crate) is_kept: bool,
 }
 
@@ -60,16 +59,16 @@ impl Failure {
     }
 }
 
-/// A connection that nobody uses.
+/// A pooled connection.
 struct IdleConnection {
     stream: TcpStream,
-    /// The thread that it belongs to: its events come there.
+    /// The worker whose runtime the socket is registered with.
     worker: usize,
     used: Instant,
 }
 
 impl IdleConnection {
-    /// The connection, as one of this thread; none if the server has closed it, or said what nobody asked for.
+    /// Moves the connection to this thread's runtime. `None` if the backend has closed it or sent unexpected data.
     fn into_stream(self) -> Option<TcpStream> {
         let is_open =
             matches!(self.stream.try_read(&mut [0]), Err(error) if error.kind() == ErrorKind::WouldBlock);
@@ -83,10 +82,10 @@ impl IdleConnection {
     }
 }
 
-/// A server.
+/// A backend endpoint and its connection pool.
 pub(crate) struct Server {
     pub(crate) address: SocketAddr,
-    /// The one that was used last is the last.
+    /// Most recently used last.
     kept: Mutex<Vec<IdleConnection>>,
     http2: tokio::sync::Mutex<Option<http2::SendRequest<Upload>>>,
     shunned_until_ms: AtomicU64,
@@ -120,8 +119,8 @@ impl Server {
         }
     }
 
-    /// A connection that was used within that time. Those of this thread come first; to take one of another costs two
-    /// calls of the kernel, which is less than a new one.
+    /// Takes a connection that was used within `fresh`, preferring this thread's. Taking another thread's costs two
+    /// system calls, which is less than connecting.
     pub(crate) fn take(&self, fresh: Duration) -> Option<TcpStream> {
         loop {
             let kept = {
@@ -138,17 +137,17 @@ impl Server {
         }
     }
 
-    /// Keeps a connection for the next request.
+    /// Returns a connection to the pool.
     pub(crate) fn keep(&self, stream: TcpStream) {
         let mut kept = self.kept.lock();
         if kept.len() == KEPT_MAX {
-            // Else those of a thread with nothing to do would keep out those of a busy one.
+            // Evict the oldest, or an idle thread's connections would crowd out those of a busy one.
             kept.remove(0);
         }
         kept.push(IdleConnection { stream, worker: workers::number(), used: Instant::now() });
     }
 
-    /// Sends a request; `again` says whether it could be sent twice.
+    /// Sends a request; `again` says whether it may be retried.
     async fn http1(
         self: &Arc<Self>,
         mut request: Request<Upload>,
@@ -179,14 +178,14 @@ impl Server {
                     }
                     return Ok(response);
                 }
-                // It was closed meanwhile.
+                // The backend closed the pooled connection.
                 Err(Some(back)) if is_kept => request = back,
                 Err(request) => return Err(Failure { request, is_kept }),
             }
         }
     }
 
-    /// The one connection that all requests by HTTP/2 share.
+    /// The connection that all HTTP/2 requests share.
     async fn shared(&self) -> Option<http2::SendRequest<Upload>> {
         let mut known = self.http2.lock().await;
         if let Some(sender) = known.as_ref().filter(|sender| !sender.is_closed()) {
@@ -200,7 +199,7 @@ impl Server {
             .initial_connection_window_size(4 << 20)
             .keep_alive_interval(Duration::from_secs(30));
         let (sender, driver) = builder.handshake(TokioIo::new(stream)).await.ok()?;
-        // It ends with the last sender.
+        // The task ends when the last sender is dropped.
         tokio::spawn(driver);
         *known = Some(sender.clone());
         Some(sender)
@@ -224,7 +223,7 @@ struct Members {
     servers: Vec<Arc<Server>>,
 }
 
-/// The servers of one port of a Service.
+/// The backends of one Service port.
 #[derive(Default)]
 pub(crate) struct Balancer {
     members: ArcSwap<Members>,
@@ -232,14 +231,14 @@ pub(crate) struct Balancer {
 }
 
 impl Balancer {
-    /// One with these servers.
+    /// A balancer over these backends.
     pub(crate) fn of(servers: &[SocketAddr], http2: bool) -> Arc<Self> {
         let balancer = Self::default();
         balancer.set(Endpoints { addresses: servers.to_vec(), http2 });
         Arc::new(balancer)
     }
 
-    /// Other servers from now on. What was begun with one that is gone may go on.
+    /// Replaces the backends. In-flight requests to removed ones continue.
     fn set(&self, endpoints: Endpoints) {
         let old = self.members.load();
         let known = |address: &SocketAddr| {
@@ -256,7 +255,7 @@ impl Balancer {
         self.members.load().http2
     }
 
-    /// The next server that was not tried yet.
+    /// The next backend that has not been tried.
     pub(crate) fn next(&self, tried: &[SocketAddr]) -> Option<Arc<Server>> {
         let members = self.members.load();
         let servers = &members.servers;
@@ -266,7 +265,7 @@ impl Balancer {
         order.clone().find(|server| !server.is_shunned()).or_else(|| order.next()).cloned()
     }
 
-    /// Closes connections that were of no use for long.
+    /// Closes connections that have been idle for too long.
     fn tidy(&self) {
         for server in &self.members.load().servers {
             server.kept.lock().retain(|kept| kept.used.elapsed() < KEPT_TIME_MAX);
@@ -274,7 +273,7 @@ impl Balancer {
     }
 }
 
-/// Sends a request to a server.
+/// Sends a request to a backend.
 pub(crate) async fn send(
     server: &Arc<Server>,
     request: Request<Upload>,
@@ -284,10 +283,10 @@ pub(crate) async fn send(
     if http2 { server.http2(request).await } else { server.http1(request, again).await }
 }
 
-/// What is known of a Service: itself and its slices.
+/// A Service and its EndpointSlices.
 pub(crate) type ServiceEndpoints = (Option<Arc<Service>>, Vec<Arc<EndpointSlice>>);
 
-/// The balancers of one Service, one a port.
+/// The balancers of one Service, one per port.
 type Ports = Vec<(Backend, Arc<Balancer>)>;
 
 /// The balancers of all Services that rules name.
@@ -295,7 +294,7 @@ type Ports = Vec<(Backend, Arc<Balancer>)>;
 pub(crate) struct Upstreams(Mutex<HashMap<ObjectKey, Ports>>);
 
 impl Upstreams {
-    /// Balancers for these, and no others from now on. Known ones keep their connections.
+    /// Replaces the set of balancers. Existing ones keep their connections.
     pub(crate) fn set<'b>(
         &self,
         backends: impl Iterator<Item = &'b Backend>,
@@ -308,7 +307,7 @@ impl Upstreams {
         balancers
     }
 
-    /// Balancers for more.
+    /// Adds balancers.
     pub(crate) fn extend<'b>(
         &self,
         backends: impl Iterator<Item = &'b Backend>,
@@ -324,8 +323,8 @@ impl Upstreams {
         backends.map(&mut added).collect()
     }
 
-    /// Looks at a Service again; nothing happens if no rule names it. `read` is called under the lock, so that of two who
-    /// look at the same time the later one knows more.
+    /// Reloads the endpoints of a Service, if a rule references it. `read` is called under the lock, so that the last
+    /// of two concurrent callers has the newest data.
     pub(crate) fn refresh(&self, key: &ObjectKey, read: impl FnOnce(&ObjectKey) -> ServiceEndpoints) {
         if let Some(balancers) = self.0.lock().get(key) {
             refresh(balancers, &read(key));
@@ -337,7 +336,7 @@ impl Upstreams {
     }
 }
 
-/// Adds a balancer, the one from before if there was one.
+/// Adds a balancer, reusing the existing one if there is one.
 fn add(
     all: &mut HashMap<ObjectKey, Ports>,
     before: Option<&HashMap<ObjectKey, Ports>>,

@@ -15,8 +15,8 @@ thread_local! {
     static NUMBER: Cell<usize> = const { Cell::new(0) };
 }
 
-/// Which worker the calling thread is, from 1 on; 0 is everybody else. Connections to servers belong to the runtime of
-/// one.
+/// The calling thread's worker number, from 1; 0 for other threads. Each backend connection belongs to one worker's
+/// runtime.
 pub(crate) fn number() -> usize {
     NUMBER.get()
 }
@@ -26,13 +26,13 @@ struct Worker {
     connections: Arc<AtomicUsize>,
 }
 
-/// The threads. They end with this.
+/// The worker threads, which stop when this is dropped.
 pub(crate) struct Workers {
     all: Vec<Worker>,
     _end: DropGuard,
 }
 
-/// A connection of a worker, as it counts them.
+/// Counts a connection against a worker until dropped.
 pub(crate) struct WorkerLoadGuard(Arc<AtomicUsize>);
 
 impl Drop for WorkerLoadGuard {
@@ -57,7 +57,7 @@ impl Workers {
         Ok(Self { all, _end: end.drop_guard() })
     }
 
-    /// The one with the fewest connections, which gets another.
+    /// Assigns a connection to the worker that has the fewest.
     pub(crate) fn assign(&self) -> (&Handle, WorkerLoadGuard) {
         let fewest = self.all.iter().min_by_key(|worker| worker.connections.load(Ordering::Relaxed));
         let Worker { runtime, connections } = fewest.expect("there is a core");

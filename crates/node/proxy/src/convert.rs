@@ -11,7 +11,7 @@ use std::net::IpAddr;
 const OTHER_PROXY: &str = "service.kubernetes.io/service-proxy-name";
 /// Label of the slices of headless Services.
 const HEADLESS: &str = "service.kubernetes.io/headless";
-/// Label with which a slice names its Service.
+/// The label that names an EndpointSlice's Service.
 pub(crate) const SERVICE_NAME: &str = "kubernetes.io/service-name";
 /// Label that tells a node's zone.
 const ZONE: &str = "topology.kubernetes.io/zone";

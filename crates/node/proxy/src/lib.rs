@@ -36,7 +36,7 @@ use tokio_util::sync::CancellationToken;
 /// Why the proxy ended or could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A field of the configuration.
+    /// A configuration field is invalid.
     #[error("invalid kube-proxy configuration: {0}")]
     Config(String),
     /// nftables was asked for and cannot be used.

@@ -6,7 +6,7 @@ use prometheus::{
 };
 use std::sync::LazyLock;
 
-/// With what the names of all of them begin.
+/// The prefix of all metric names.
 pub(crate) const PREFIX: &str = "kubeproxy_";
 
 /// All metrics of the proxy.

@@ -8,10 +8,10 @@ use std::task::{Context, Poll, Waker, ready};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Bytes held back at most: more are written as they come, since the cost of a write no longer matters then.
+/// Buffer limit. Larger writes go straight through, since the per-write cost no longer matters.
 const HELD_BYTES_MAX: usize = 64 << 10;
 
-/// Room for them that an idle connection keeps, in bytes.
+/// Buffer capacity that an idle connection keeps.
 const HELD_BYTES_KEPT: usize = 4 << 10;
 
 /// Padding before the data to write. TLS copies the data to offset five of a page, and AMD CPUs copy 30× slower when
@@ -30,15 +30,16 @@ impl<S: AsyncWrite + Unpin> Clone for BufferedStream<S> {
 struct Outgoing<S: AsyncWrite + Unpin> {
     stream: S,
     held: Vec<u8>,
-    /// Where in it what has not been written begins.
+    /// Offset of the first unwritten byte.
     written: usize,
-    /// Whether the stream below may still keep some of it back, as TLS does.
+    /// Whether the underlying stream may still buffer data, as TLS does.
     unflushed: bool,
-    /// Whether somebody writes out what is held.
+    /// Whether writes are buffered, because a connection will flush them.
     holds: bool,
-    /// Who has used it last while it held. After an upgrade that may be its new owner, who believes it has written.
+    /// The last task that used the stream while it was buffering. After an upgrade this may be the new owner, which
+    /// assumes that its data was written.
     user: Waker,
-    /// Why writing out has failed, until the connection hears of it.
+    /// The error of a failed flush, until it is reported to the connection.
     failed: Option<io::Error>,
 }
 
@@ -56,7 +57,7 @@ impl<S: AsyncWrite + Unpin> BufferedStream<S> {
         })))
     }
 
-    /// Writes out what is held, as much as goes now; `connection` is woken when more goes, or when nothing ever will.
+    /// Writes as much buffered data as possible. `connection` is woken when the stream is writable again or has failed.
     pub(crate) fn write_out(&self, connection: &Waker) {
         let mut outgoing = self.0.lock();
         match outgoing.write_held(&mut Context::from_waker(connection)) {
@@ -70,12 +71,12 @@ impl<S: AsyncWrite + Unpin> BufferedStream<S> {
         }
     }
 
-    /// The connection has ended. Whoever has the stream still, after an upgrade, writes to it directly.
+    /// Stops buffering when the connection ends. After an upgrade, the new owner writes directly.
     pub(crate) fn let_go(&self) {
         let mut outgoing = self.0.lock();
         if std::mem::take(&mut outgoing.holds) {
-            // As much as goes without waiting. The rest goes with the next use of the stream, which hears of a failure
-            // too.
+            // Write what is possible without blocking. The next use of the stream writes the rest and reports any
+            // error.
             let user = std::mem::replace(&mut outgoing.user, Waker::noop().clone());
             let _ = outgoing.write_held(&mut Context::from_waker(&user));
         }
@@ -115,7 +116,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for BufferedStream<S> {
         if outgoing.holds {
             outgoing.user.clone_from(cx.waker());
         } else {
-            // The other end may wait for it before it says anything.
+            // The peer may wait for this data before it sends anything.
             let _ = outgoing.write_held(cx)?;
         }
         Pin::new(&mut outgoing.stream).poll_read(cx, buffer)
@@ -159,7 +160,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for BufferedStream<S> {
         true
     }
 
-    /// While it holds, it says that all is well: what it has leaves at the end of the turn.
+    /// Succeeds at once while buffering, since the data is written at the end of the turn.
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut outgoing = self.0.lock();
         outgoing.check()?;
@@ -184,7 +185,7 @@ mod tests {
 
     use super::*;
 
-    /// What is held back leaves when it may, in order with what is too long to be held, and at the end in any case.
+    /// Buffered data is written when possible, in order with writes too large to buffer, and at the latest at the end.
     #[tokio::test]
     async fn holds_back_and_loses_nothing() {
         let (stream, mut other) = duplex(1 << 20);
@@ -208,7 +209,7 @@ mod tests {
         assert_eq!(rest, [&b"two"[..], &long, b"three"].concat());
     }
 
-    /// A connection that hears, when it writes next, that its other end has gone.
+    /// The next write reports that the peer has disconnected.
     #[tokio::test]
     async fn a_failure_to_write_out_is_told() {
         let (stream, other) = duplex(1 << 10);
@@ -219,7 +220,7 @@ mod tests {
         held.flush().await.expect_err("nobody is there");
     }
 
-    /// The answer to an upgrade is longer than the other end takes at once, and the stream's new owner listens already.
+    /// The upgrade response is larger than the peer accepts at once, and the stream's new owner is already reading.
     #[tokio::test]
     async fn a_stream_that_is_let_go_holds_nothing_back() {
         let (stream, mut other) = duplex(2);

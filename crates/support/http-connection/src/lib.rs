@@ -23,7 +23,7 @@ use tokio::io::AsyncWrite;
 
 pub use held::{BufferedStream, SKEW_BYTES};
 
-/// How often the connection and its requests take turns before other connections have theirs.
+/// Maximum rounds of polling the connection and its requests before yielding to other tasks.
 const ROUNDS_MAX: usize = 16;
 
 /// Collects the requests that a connection accepts.
@@ -32,7 +32,7 @@ pub struct Requests(Arc<Mutex<Vec<BoxFuture<'static, ()>>>>);
 
 impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Requests {
     fn execute(&self, request: F) {
-        // As a task of its own would, one that panics ends alone. It has been reported by then.
+        // As with a spawned task, a panic ends only this request. The panic hook has already reported it.
         self.0.lock().push(Box::pin(AssertUnwindSafe(request).catch_unwind().map(drop)));
     }
 }
@@ -42,22 +42,22 @@ pub trait PollHooks: Unpin {
     /// A turn begins.
     fn begin(&mut self) {}
 
-    /// So many requests have come.
+    /// This many requests have arrived.
     fn arrived(&mut self, _count: usize) {}
 
-    /// Has the requests polled, of which so many are running.
+    /// Wraps the polling of the requests, given how many are running.
     fn poll_requests(&mut self, _running: usize, poll: impl FnOnce()) {
         poll();
     }
 }
 
-/// Nothing.
+/// No hooks.
 impl PollHooks for () {}
 
 /// The task that all parts of a connection share.
 #[derive(Default)]
 struct Task {
-    /// Set while it runs: what is woken then has its turn without another wake-up.
+    /// Set while the task is being polled: a part that is woken then is polled without another wakeup.
     runs: AtomicBool,
     waker: AtomicWaker,
 }
@@ -88,7 +88,7 @@ impl Wake for Part {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        // In this order, and the other way round at the end of a turn: either side sees the other's mark.
+        // The end of a turn accesses the two flags in the opposite order, so at least one side sees the other's write.
         self.woken.store(true, Ordering::SeqCst);
         if !self.task.runs.load(Ordering::SeqCst) {
             self.task.waker.wake();
@@ -130,7 +130,7 @@ impl<C: Future, S: AsyncWrite + Unpin, T: PollHooks> Connection<C, S, T> {
         }
     }
 
-    /// Gives each part that was woken its turn, until none is.
+    /// Polls the woken parts until none is left.
     fn take_turns(&mut self) -> Poll<C::Output> {
         self.turns.begin();
         for _ in 0..ROUNDS_MAX {
@@ -175,7 +175,7 @@ impl<C: Future, S: AsyncWrite + Unpin, T: PollHooks> Future for Connection<C, S,
         this.task.waker.register(cx.waker());
         this.task.runs.store(true, Ordering::SeqCst);
         if let Poll::Ready(ended) = this.take_turns() {
-            // Whoever takes the stream over may have been told already.
+            // The stream's new owner may already have been notified.
             this.stream.let_go();
             return Poll::Ready(ended);
         }

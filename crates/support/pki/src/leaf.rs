@@ -52,7 +52,7 @@ impl Identity {
         }
     }
 
-    /// A server.
+    /// A backend endpoint and its connection pool.
     pub fn server(
         common_name: &str,
         dns_names: impl IntoIterator<Item = String>,

@@ -13,22 +13,22 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 /// Version of the DNS specification that this zone follows.
 const SCHEMA_VERSION: &str = "1.1.0";
 
-/// Most address records added to an answer with SRV records; a client asks for the others.
+/// Maximum number of address records added to an SRV response; clients query the rest.
 const ADDITIONALS_MAX: usize = 32;
 
 /// The result of a lookup.
 #[derive(Debug, Clone, PartialEq)]
 #[allow(clippy::large_enum_variant, reason = "lives for one answer, on the stack")]
 pub enum Lookup {
-    /// The name is in no zone of ours.
+    /// The name is outside the cluster's zones.
     NotOurs,
-    /// The name does not exist.
+    /// The name does not exist (NXDOMAIN).
     NoName,
-    /// The name exists, without such records.
+    /// The name exists but has no records of that type (NODATA).
     NoData,
     /// Records: the answer, and what goes into the additional section.
     Records(Vec<Record>, Vec<Record>),
-    /// The name stands for another one, which has to be looked up in turn.
+    /// A CNAME, whose target has to be looked up next.
     Alias(Record, Name),
 }
 
@@ -112,7 +112,7 @@ impl ZoneQuery<'_> {
         self.record(RData::SOA(SOA::new(server, person, self.index.generation(), 7200, 1800, 86_400, ttl)))
     }
 
-    /// `rest` is what stands before the Service's name.
+    /// `rest` is the labels before the Service's name.
     fn service(&self, service: &Service, rest: &[&str]) -> Lookup {
         match (&service.kind, rest) {
             (Kind::Headless(endpoints), _) if endpoints.is_empty() => Lookup::NoName,
@@ -171,7 +171,7 @@ impl ZoneQuery<'_> {
             }
             Kind::External(_) => {}
         }
-        // An endpoint of two families is one target with two addresses.
+        // A dual-stack endpoint is one target with two addresses.
         targets.sort();
         targets.dedup_by(|next, kept| {
             let same = next.0 == kept.0 && next.1 == kept.1;
@@ -230,7 +230,7 @@ impl ZoneQuery<'_> {
         let dotted = format!("{}.", target.trim_end_matches('.'));
         match Name::from_ascii(dotted) {
             Ok(target) => Lookup::Alias(self.record(RData::CNAME(CNAME(target.clone()))), target),
-            // Names of Services are checked when they are made; one that cannot be written has no records.
+            // Names are validated when a Service is created; one that cannot be encoded has no records.
             Err(_) => Lookup::NoData,
         }
     }
@@ -278,7 +278,7 @@ impl ZoneQuery<'_> {
     /// A name under the cluster's domain.
     fn absolute(&self, prefix: &str) -> Name {
         let text = format!("{prefix}.{}.", self.zone.settings.domain);
-        // Names of objects and host names are DNS labels; the root stands for what could not be one.
+        // Object names and hostnames are valid DNS labels; fall back to the root otherwise.
         Name::from_ascii(text).unwrap_or_else(|_| Name::root())
     }
 }
@@ -298,7 +298,7 @@ fn rotate<T>(list: &mut [T], turn: usize) {
     }
 }
 
-/// The address that a name under `in-addr.arpa` or `ip6.arpa` is about; `None` for a part of one.
+/// The IP of a name under `in-addr.arpa` or `ip6.arpa`. `None` for a partial address.
 fn reverse_address(labels: &[&str]) -> Option<IpAddr> {
     match labels {
         [d, c, b, a, "in-addr", "arpa"] => {

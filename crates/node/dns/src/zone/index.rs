@@ -49,7 +49,7 @@ pub struct Service {
 }
 
 impl Service {
-    /// The addresses that lead back to this Service, each with the name it has: the prefix before the zone.
+    /// The IPs that have PTR records for this Service, each with its name relative to the zone.
     fn reverse_names(&self) -> Vec<(IpAddr, String)> {
         let own = format!("{}.{}.svc", self.name, self.namespace);
         match &self.kind {
@@ -65,7 +65,7 @@ impl Service {
 /// The index.
 #[derive(Debug, Default)]
 pub(super) struct Index {
-    /// By namespace, then name: found by two borrowed words.
+    /// By namespace, then by name, so that lookups need no allocation.
     services: HashMap<String, HashMap<String, Arc<Service>>>,
     namespaces: BTreeSet<String>,
     reverse: BTreeMap<IpAddr, BTreeSet<String>>,

@@ -22,8 +22,8 @@ impl Condition {
     }
 }
 
-/// The conditions of `before` with the wanted ones in place; `gone` are types of ours that are no longer there. Others'
-/// stay as they are. A condition that does not change keeps its time.
+/// Merges the desired conditions into `before`, removing the types in `gone`. Other controllers' conditions are
+/// preserved, and so is the transition time of an unchanged condition.
 pub(super) fn merged(
     before: &Value,
     wanted: &[Condition],

@@ -30,7 +30,7 @@ fn path(filter: &Value) -> Option<NewPath> {
     }
 }
 
-/// Puts the filters of a rule into it. The error says what is not supported.
+/// Applies the filters to `rule`.
 pub(super) fn apply(filters: &[Value], rule: &mut Rule) -> Result<(), RuleError> {
     for filter in filters {
         match text(filter, "type").unwrap_or_default() {
@@ -74,7 +74,7 @@ pub(super) fn may_restrict(rule: &Value) -> bool {
     filters.any(|filter| !HARMLESS.contains(&text(filter, "type").unwrap_or_default()))
 }
 
-/// Reads the filters of a backend: changes of the header of a request and of its answer.
+/// Parses the filters of a backendRef into request and response header modifications.
 pub(super) fn of_backend(filters: &[Value]) -> Result<(HeaderEdits, HeaderEdits), RuleError> {
     let mut rule = Rule::new(Action::Fail);
     let plain = |filter: &&Value| {

@@ -21,7 +21,7 @@ pub(super) struct Listener<'a> {
     pub(super) port: u16,
     protocol: &'a str,
     pub(super) host: Pattern,
-    /// Kinds of routes that it takes.
+    /// The route kinds that it accepts.
     kinds: Vec<&'static str>,
     from: &'a Value,
     namespace: &'a str,
@@ -35,7 +35,7 @@ pub(super) struct Listener<'a> {
     pub(super) attached_routes: usize,
 }
 
-/// What is known of `tls.certificateRefs`.
+/// Resolves `tls.certificateRefs`.
 fn certificates(
     gateway: &Item<'_>,
     tls: &Value,
@@ -80,7 +80,7 @@ impl<'a> Listener<'a> {
             "HTTPS" if text(tls, "mode") == Some("Passthrough") => {
                 Err("TLS that is passed through is not supported")
             }
-            // An older place of the check of clients' certificates.
+            // An older field for client certificate validation.
             "HTTPS" if tls.get("frontendValidation").is_some() => Err("frontendValidation is not supported"),
             "HTTPS" => Ok(()),
             _ => Err("the protocols are HTTP and HTTPS"),
@@ -158,7 +158,7 @@ impl<'a> Listener<'a> {
         if self.is_secure() { &mut table.secure(self.port).routes } else { table.plain(self.port) }
     }
 
-    /// Opens the port: also without routes somebody answers there.
+    /// Opens the port, even if no route is attached.
     pub(super) fn open(&self, age: &Precedence, table: &mut Builder) {
         if self.served {
             self.routes(table);

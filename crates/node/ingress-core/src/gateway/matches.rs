@@ -7,11 +7,11 @@ use crate::table::Path;
 use http::{HeaderName, Method};
 use serde_json::Value;
 
-/// Regular expressions that all rules of a route may have together: each takes memory of every server, and time of each
-/// request that gets to it.
+/// Maximum number of regular expressions per route. Each costs memory on every server, and time for every request that
+/// reaches it.
 pub(super) const EXPRESSIONS_MAX: usize = 64;
 
-/// How many regular expressions matches ask for.
+/// Counts the regular expressions in `matches`.
 pub(super) fn expressions(matches: &Value) -> usize {
     match matches {
         Value::Array(all) => all.iter().map(expressions).sum(),
@@ -23,7 +23,7 @@ pub(super) fn expressions(matches: &Value) -> usize {
     }
 }
 
-/// The ways to meet a rule. The error says what is not supported.
+/// Parses the matches of a rule.
 pub(super) fn matches(kind: Kind, rule: &Value) -> Result<Vec<(Path, Conditions)>, RuleError> {
     let one = |wanted: &Value| match kind {
         Kind::GrpcRoute => grpc(wanted),
@@ -40,7 +40,7 @@ fn headers(wanted: &Value) -> Result<Vec<(HeaderName, Text)>, RuleError> {
     for header in list(wanted, "headers") {
         let name = text(header, "name").unwrap_or_default();
         let name: HeaderName = name.parse().map_err(|_| RuleError::HeaderName(name.to_owned()))?;
-        // Of two for the same name the first counts.
+        // For duplicate names, the first wins.
         if !all.iter().any(|(known, _)| *known == name) {
             all.push((name, Text::new(text(header, "type"), text(header, "value").unwrap_or_default())?));
         }
@@ -70,7 +70,7 @@ fn http(wanted: &Value) -> Result<(Path, Conditions), RuleError> {
     Ok((path, Conditions { method, headers: headers(wanted)?, query }))
 }
 
-/// A method of gRPC is a path: `/package.Service/Method`.
+/// A gRPC method is a path: `/package.Service/Method`.
 fn grpc(wanted: &Value) -> Result<(Path, Conditions), RuleError> {
     let method = &wanted["method"];
     let (service, name) = (text(method, "service"), text(method, "method"));

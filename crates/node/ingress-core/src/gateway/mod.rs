@@ -20,7 +20,7 @@ use std::net::IpAddr;
 
 pub(crate) const GROUP: &str = "gateway.networking.k8s.io";
 
-/// Most addresses that the status of a Gateway may have.
+/// Maximum number of addresses in a Gateway's status.
 const ADDRESSES_MAX: usize = 16;
 
 pub(crate) fn evaluate(
@@ -129,14 +129,14 @@ fn no_address(port: u16) -> String {
     format!("port {port} has no address: the events of Service kube-system/ingress-{port} tell why")
 }
 
-/// Why a Gateway cannot be served at all: it asks for what would not be given.
+/// The condition that rejects a Gateway because it requests an unsupported feature.
 fn refusal(gateway: &Item<'_>, world: &ClusterObjects<'_>) -> Option<Condition> {
     let spec = gateway.spec();
     let refuse = |reason, text| Some(Condition::no("Accepted", reason, text));
     if spec.pointer("/infrastructure/parametersRef").is_some() {
         return refuse("InvalidParameters", "infrastructure.parametersRef is not supported");
     }
-    // Without the check everybody would be let in.
+    // Serving it without client certificate validation would admit everyone.
     if spec.pointer("/tls/frontend").is_some() {
         return refuse("Invalid", "tls.frontend, the check of clients' certificates, is not supported");
     }

@@ -21,7 +21,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
-/// The types of conditions that are there only while they hold.
+/// A condition type that is present only while it is true.
 const PARTIAL: &str = "PartiallyInvalid";
 
 pub(super) struct RouteAttacher<'w, 'a> {
@@ -32,17 +32,17 @@ pub(super) struct RouteAttacher<'w, 'a> {
     pub(super) now: Timestamp,
 }
 
-/// The ways to meet a rule.
+/// The alternative matches of a rule.
 type RuleMatches = Vec<(Path, Arc<Conditions>)>;
 
-/// The rules of a route, read once for all listeners.
+/// The rules of a route, parsed once for all listeners.
 struct ParsedRules {
     rules: Vec<(RuleMatches, Arc<Rule>)>,
     /// The requests of rules whose access restriction is not supported.
     denied: Vec<(Coverage, Arc<Conditions>)>,
-    /// What is asked for and not supported.
+    /// Messages about unsupported features.
     faults: Vec<String>,
-    /// Whether some rule does what it says.
+    /// Whether at least one rule is valid.
     works: bool,
     resolved: Condition,
 }
@@ -60,7 +60,7 @@ fn deny(routes: &mut Routes, hosts: &[Pattern], route: &Item<'_>, read: &ParsedR
 }
 
 impl RouteAttacher<'_, '_> {
-    /// Attaches a route to what it names of ours.
+    /// Attaches a route to those of its parents that this controller manages.
     pub(super) fn attach(&mut self, kind: Kind, route: &Item<'_>) -> Option<Status> {
         let parents: Vec<_> = list(route.spec(), "parentRefs")
             .iter()
@@ -74,7 +74,7 @@ impl RouteAttacher<'_, '_> {
         if parents.is_empty() && !known.iter().any(is_ours) {
             return None;
         }
-        // What nobody lets in costs nothing but a status.
+        // A route that no listener accepts only gets a status; its matches are not compiled.
         let is_let_in = parents.iter().any(|(_, _, listeners)| listeners.is_ok());
         let read = self.read(kind, route, is_let_in);
         let named = |entry: &Value| parents.iter().any(|(parent, ..)| entry["parentRef"] == **parent);
@@ -98,7 +98,7 @@ impl RouteAttacher<'_, '_> {
             let entry = json!({
                 "parentRef": parent, "controllerName": GATEWAY_CONTROLLER, "conditions": conditions,
             });
-            // Where it stood, since another controller may care for the order as little as we do.
+            // Keep the entry's position, so that controllers do not keep reordering the list.
             match at {
                 Some(at) => entries[at] = entry,
                 None => entries.push(entry),
@@ -109,7 +109,7 @@ impl RouteAttacher<'_, '_> {
         changed(kind, route, status)
     }
 
-    /// The Gateway of ours that a reference names.
+    /// The Gateway that a parentRef names, if this controller manages it.
     fn gateway(&self, parent: &Value, namespace: &str) -> Option<usize> {
         let is_gateway = text(parent, "group").is_none_or(|group| group == GROUP)
             && text(parent, "kind").is_none_or(|kind| kind == "Gateway");
@@ -119,7 +119,7 @@ impl RouteAttacher<'_, '_> {
         self.gateways.iter().position(is_named).filter(|_| is_gateway)
     }
 
-    /// The listeners of a Gateway that a reference names and that let the route in, by their places.
+    /// The indices of the listeners that a parentRef selects and that accept the route.
     fn listeners(
         &self,
         kind: Kind,
@@ -195,7 +195,7 @@ impl RouteAttacher<'_, '_> {
         }
     }
 
-    /// Reads the rules; what they ask of requests only if the route is let in.
+    /// Parses the rules, and their matches only if a listener accepts the route.
     fn read(&mut self, kind: Kind, route: &Item<'_>, is_let_in: bool) -> ParsedRules {
         let mut read = ParsedRules {
             rules: Vec::new(),
@@ -288,7 +288,7 @@ impl RouteAttacher<'_, '_> {
         split
     }
 
-    /// The backend that a reference leads to.
+    /// Resolves a backendRef.
     fn backend(&mut self, kind: Kind, route: &Item<'_>, reference: &Value) -> Result<usize, Condition> {
         let refuse = |reason, text: &str| Err(Condition::no("ResolvedRefs", reason, text));
         if text(reference, "group").is_some() || text(reference, "kind").is_some_and(|kind| kind != "Service")

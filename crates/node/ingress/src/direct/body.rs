@@ -4,11 +4,11 @@ use super::answer::Length;
 use super::chunks::{Chunks, InvalidChunk};
 use std::io::Write;
 
-/// What is left of a body.
+/// The remainder of a response body.
 pub(super) enum Body {
     Bytes(u64),
     Chunked(Chunks),
-    /// Whether the server has closed.
+    /// Close-delimited; holds whether the backend has closed the connection.
     UntilClose(bool),
 }
 
@@ -71,7 +71,7 @@ impl Body {
         Ok(())
     }
 
-    /// The server has closed. Whether that was the end of the body.
+    /// Handles the backend closing the connection. Returns whether that completes the body.
     pub(super) fn end(&mut self, output: &mut Vec<u8>) -> bool {
         let Self::UntilClose(closed) = self else { return false };
         *closed = true;

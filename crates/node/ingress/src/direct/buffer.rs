@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 use tokio::io::AsyncRead;
 use tokio_util::io::poll_read_buf;
 
-/// What one has room for.
+/// Capacity of a buffer.
 pub(super) const BYTES: usize = 16 * 1024;
 /// Buffers that a thread keeps for the next request.
 const SPARE_MAX: usize = 32;
@@ -28,19 +28,19 @@ impl Buffer {
         }
     }
 
-    /// An empty one that there is room in.
+    /// An empty buffer with its capacity allocated.
     pub(super) fn new() -> Self {
         let mut buffer = Self::default();
         buffer.fill_up();
         buffer
     }
 
-    /// Forgets the first bytes.
+    /// Discards the first `count` bytes.
     pub(super) fn consume(&mut self, count: usize) {
         self.0.drain(..count);
     }
 
-    /// Reads what there is, until the buffer holds `max` bytes. No buffer is held while there is nothing.
+    /// Reads available data until the buffer holds `max` bytes. Holds no allocation while it is empty.
     pub(super) fn poll_read(
         &mut self,
         from: &mut (impl AsyncRead + Unpin),

@@ -1,6 +1,6 @@
 //! Decodes chunked bodies (RFC 9112, section 7.1). Extensions and trailers are dropped.
 
-/// What may come beside data: extensions and trailers.
+/// Size limit of chunk extensions and trailers.
 const EXTRA_BYTES_MAX: usize = 16 * 1024;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -12,21 +12,21 @@ enum State {
     Data(u64),
     DataReturn,
     DataEnd,
-    /// Within the trailer; whether a line begins.
+    /// In the trailers; holds whether this is the start of a line.
     Trailer(bool),
-    /// After a carriage return in it; whether its line was empty.
+    /// After a carriage return in the trailers; holds whether the line was empty.
     TrailerEnd(bool),
     Done,
 }
 
-/// A body that is being read.
+/// A decoder for a chunked body.
 #[derive(Debug)]
 pub(super) struct Chunks {
     state: State,
     extra: usize,
 }
 
-/// What is no chunked body.
+/// The chunked encoding is malformed.
 #[derive(Debug, PartialEq)]
 pub(super) struct InvalidChunk;
 
@@ -39,8 +39,7 @@ impl Chunks {
         self.state == State::Done
     }
 
-    /// Takes from the beginning of `input` until there is data, and answers that; none when all is taken or the body is
-    /// complete.
+    /// Consumes `input` up to the next data and returns it. `None` when the input is exhausted or the body is complete.
     pub(super) fn next<'b>(&mut self, input: &mut &'b [u8]) -> Result<Option<&'b [u8]>, InvalidChunk> {
         while self.state != State::Done {
             if let State::Data(left) = self.state {
@@ -92,7 +91,7 @@ impl Chunks {
 mod tests {
     use super::*;
 
-    /// Reads a body that comes in pieces of that many bytes; none if it is broken.
+    /// Decodes a body that arrives `step` bytes at a time. `None` if it is malformed.
     fn read(body: &str, step: usize) -> Option<(String, bool)> {
         let (mut chunks, mut data) = (Chunks::new(), Vec::new());
         for mut piece in body.as_bytes().chunks(step) {

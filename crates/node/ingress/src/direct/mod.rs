@@ -34,12 +34,12 @@ use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 use watch::Watch;
 
-/// Longest head of a request that is waited for here.
+/// Largest request head that the fast path handles.
 const HEAD_BYTES_MAX: usize = 16 * 1024;
-/// Longest head of an answer, as in [`connection`](crate::connection).
+/// Largest response head, as in [`connection`](crate::connection).
 const ANSWER_BYTES_MAX: usize = 128 * 1024;
 
-/// The client is gone, or nothing can be said to it any more.
+/// The client has disconnected, or its connection is no longer usable.
 struct ClientGone;
 
 impl From<io::Error> for ClientGone {
@@ -48,20 +48,20 @@ impl From<io::Error> for ClientGone {
     }
 }
 
-/// Why a server gave no answer.
+/// Why an attempt got no response from a backend.
 enum AttemptError {
-    /// It was not reached.
+    /// The backend was unreachable.
     Unsent,
-    /// It broke off, or answered with what is none, on a connection that was kept or on a new one.
+    /// The backend closed the connection or sent an invalid response. `is_kept`: the connection was a reused one.
     Broken {
         is_kept: bool,
     },
-    /// It said nothing.
+    /// The backend timed out.
     Late,
     ClientGone,
 }
 
-/// A server's answer as far as it came.
+/// The part of a backend's response that has been received.
 struct BackendResponse {
     answer: ResponseHead,
     /// The head that the client gets.
@@ -83,7 +83,7 @@ struct Session<'a> {
     watch: Watch,
 }
 
-/// Serves a client's requests. Answers the connection if there is one that is not for here.
+/// Serves a client's requests. Returns the connection at the first request that hyper has to handle.
 pub(crate) async fn serve(
     proxy: &Proxy,
     stream: Stream,
@@ -111,7 +111,7 @@ pub(crate) async fn serve(
 }
 
 impl Session<'_> {
-    /// Waits for a request and answers it. Whether there was one that is for here.
+    /// Reads a request and responds to it. Returns false if it does not qualify for the fast path.
     async fn next(&mut self) -> Result<bool, ClientGone> {
         if self.input.0.is_empty() {
             self.read_request().await?;
@@ -144,7 +144,7 @@ impl Session<'_> {
         Ok(true)
     }
 
-    /// Reads more of a request. Who says nothing is left, and so are all between two requests when the server stops.
+    /// Reads more of a request. Closes the connection on an idle timeout, or between requests at shutdown.
     async fn read_request(&mut self) -> Result<(), ClientGone> {
         let read = poll_fn(|context| {
             let read = self.input.poll_read(&mut self.stream, HEAD_BYTES_MAX, context);
@@ -162,12 +162,12 @@ impl Session<'_> {
 
     async fn write(&mut self, bytes: &[u8]) -> Result<(), ClientGone> {
         self.stream.write_all(bytes).await?;
-        // With TLS, what was written may still be here.
+        // TLS may still buffer what was written.
         self.stream.flush().await?;
         Ok(())
     }
 
-    /// Sends a request to one server after the other, and the answer to the client.
+    /// Tries backends in turn, and relays the response to the client.
     async fn answer(&mut self, plain: &SimpleRequest, request: &mut Buffer) -> Result<(), ClientGone> {
         let mut tried = Vec::new();
         let mut broke_off = 0;
@@ -183,7 +183,7 @@ impl Session<'_> {
             match self.ask(&server, plain, &request.0).await {
                 Ok(answered) => {
                     plain.tell(StatusCode::from_u16(answered.answer.status).unwrap_or_default());
-                    // An answer may take an hour to come.
+                    // Free the buffer, since the response may stream for a long time.
                     *request = Buffer::default();
                     return self.pass(answered, &server).await;
                 }
@@ -192,7 +192,7 @@ impl Session<'_> {
                 Err(AttemptError::Unsent) => tried.push(server.address),
                 Err(AttemptError::Broken { is_kept }) => {
                     broke_off += 1;
-                    // Else it may have closed a connection that it had no use for, and be well.
+                    // On a reused connection, a healthy backend may just have closed it as idle.
                     if !is_kept {
                         tried.push(server.address);
                     }
@@ -205,7 +205,7 @@ impl Session<'_> {
         self.write(&request.0).await
     }
 
-    /// Sends a request to one server, and waits for the head of its answer.
+    /// Sends a request to one backend and waits for the response head.
     async fn ask(
         &mut self,
         server: &Server,
@@ -219,7 +219,7 @@ impl Session<'_> {
             };
             match stream.write_all(request).await {
                 Ok(()) => break (stream, is_kept),
-                // It was closed meanwhile.
+                // The backend closed the pooled connection.
                 Err(_) if is_kept => {}
                 Err(_) => return Err(AttemptError::Broken { is_kept }),
             }
@@ -248,7 +248,7 @@ impl Session<'_> {
         }
     }
 
-    /// Reads more of an answer; nothing when the server has ended. The client may go meanwhile, and may send more requests.
+    /// Reads more of a response; 0 at EOF. Meanwhile notices a client disconnect and buffers pipelined requests.
     async fn read_answer(
         &mut self,
         server: &mut TcpStream,
@@ -258,7 +258,7 @@ impl Session<'_> {
     ) -> Result<usize, AttemptError> {
         let read = poll_fn(|context: &mut Context<'_>| {
             if let Poll::Ready(read) = answer.poll_read(server, max, context) {
-                // Of a body, an end by error is not the end.
+                // Within a body, a read error must not pass for EOF.
                 return Poll::Ready(read.or(if is_awaited {
                     Ok(0)
                 } else {
@@ -282,15 +282,15 @@ impl Session<'_> {
         Ok(read)
     }
 
-    /// Hands an answer on: first the head with what there is of the body, then the rest as it comes.
+    /// Relays a response: first the head with the body bytes already read, then the rest as it arrives.
     async fn pass(&mut self, answered: BackendResponse, server: &Server) -> Result<(), ClientGone> {
         let BackendResponse { answer, head: mut output, mut input, mut stream } = answered;
         let mut body = Body::new(answer.body);
         loop {
             let taken = body.take(&mut input.0, &mut output.0);
-            // Of a body that is broken the client gets what came before, and an end too early.
+            // If the body is malformed, the client gets the valid part and then a premature close.
             self.write(&output.0).await?;
-            // The rest may take an hour to come.
+            // Free the buffer, since the rest may take a long time.
             drop(output);
             taken.map_err(|_| ClientGone)?;
             if body.is_done() {

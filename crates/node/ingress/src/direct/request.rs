@@ -12,32 +12,32 @@ use isopod_ingress_core::{Fields, Head, Routes};
 use std::mem::MaybeUninit;
 use std::sync::Arc;
 
-/// Fields of a header. Browsers send twenty.
+/// Maximum number of header fields. Browsers send about 20.
 const FIELDS_MAX: usize = 64;
 
 #[derive(Debug)]
 pub(super) enum ParsedRequest {
-    /// There is more to come.
+    /// The head is incomplete.
     Partial,
-    /// Something that is not served here.
+    /// A request that does not qualify for the fast path.
     Other,
     Simple(SimpleRequest),
 }
 
-/// A request without a body that goes on as it is.
+/// A request without a body that is forwarded unchanged.
 pub(super) struct SimpleRequest {
-    /// Bytes that it takes of what was read.
+    /// Length of the head in the input.
     pub(super) bytes: usize,
     pub(super) balancer: Arc<Balancer>,
-    /// Whether its answer has no body, whatever the header says.
+    /// Whether it is a HEAD request, whose response has no body regardless of its headers.
     pub(super) is_head: bool,
-    /// Whether the client wants no other.
+    /// Whether the client sent `Connection: close`.
     pub(super) is_last: bool,
     asked: Option<AccessLogEntry>,
 }
 
 impl SimpleRequest {
-    /// Counts the answer, and logs it.
+    /// Records the response in the metrics and the access log.
     pub(super) fn tell(&self, status: StatusCode) {
         metrics::count(status);
         if let Some(asked) = &self.asked {
@@ -52,17 +52,17 @@ impl std::fmt::Debug for SimpleRequest {
     }
 }
 
-/// What a field means to a proxy.
+/// How the proxy treats a header field.
 #[derive(Clone, Copy, PartialEq)]
 enum HeaderRole {
-    /// It says who asks, which is not the client's to say.
+    /// Identifies the client; the proxy replaces it, since the client's value is untrusted.
     Announcement,
     Connection,
     Cookie,
-    /// It is for this hop alone, and has no meaning for a request without a body.
+    /// Hop-by-hop, and irrelevant to a request without a body.
     Hop,
     Host,
-    /// More than a plain request has.
+    /// Disqualifies the request from the fast path.
     Other,
 }
 
@@ -89,7 +89,7 @@ fn meaning(name: &str) -> Option<HeaderRole> {
     HEADER_ROLES.iter().find(|(known, _)| name.eq_ignore_ascii_case(known)).map(|(_, meaning)| *meaning)
 }
 
-/// A header as it was read, for conditions of rules.
+/// The header fields as parsed, for matching rule conditions.
 #[derive(Debug)]
 struct RawHeaders<'a>(&'a [httparse::Header<'a>]);
 
@@ -105,13 +105,14 @@ fn text(value: &[u8]) -> Option<&str> {
     if is_text { std::str::from_utf8(value).ok() } else { None }
 }
 
-/// Whether a target is a path that everybody reads alike.
+/// Whether a request target is a path that all parsers interpret alike.
 fn is_path(target: &str) -> bool {
     let is_usual = |byte: u8| byte.is_ascii_alphanumeric() || b"/-._~%?=&+,;:@!$'()*".contains(&byte);
     target.starts_with('/') && target.bytes().all(is_usual)
 }
 
-/// Judges what was read. Writes the request for the server behind to `output`, with `announcement` for who asks.
+/// Parses and routes a request. Writes the request for the backend to `output`, with the `X-Forwarded-*` headers in
+/// `announcement`.
 pub(super) fn parse_request(
     input: &[u8],
     routing: &Routing,
@@ -191,7 +192,7 @@ fn plain(
     })
 }
 
-/// Writes a field as it came, with its name in lower case, as HTTP/2 has it.
+/// Writes a header field with its name in lower case, as in HTTP/2.
 pub(super) fn push_field(output: &mut Vec<u8>, field: &httparse::Header<'_>) {
     let begin = output.len();
     output.extend_from_slice(field.name.as_bytes());

@@ -6,9 +6,9 @@ use std::time::Duration;
 use tokio::time::{Instant, Sleep, sleep};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
-/// How often is looked whether anything moved. A timer for each request would cost more than parsing it.
+/// How often activity is checked. A timer per request would cost more than parsing the request.
 const TICK: Duration = Duration::from_secs(15);
-/// Ticks without a sign that are a silence: of 60 s at least.
+/// Ticks without activity that make an idle timeout: at least 60 s.
 const TICKS_MAX: u32 = 5;
 
 pub(super) struct Watch {
@@ -30,7 +30,7 @@ impl Watch {
         }
     }
 
-    /// Something moved.
+    /// Records activity.
     pub(super) fn moved(&mut self) {
         self.silent = 0;
     }
@@ -39,8 +39,8 @@ impl Watch {
         self.stop.is_cancelled()
     }
 
-    /// Whether nothing moved for too long. Called before each wait: it sees to it that the task wakes for the next tick, and
-    /// when the server stops. All of it has to be one task, for which the timer and the token know whom to wake.
+    /// Whether the connection has been idle for too long. Call before each wait: it makes the task wake at the next
+    /// tick and at shutdown. All calls must come from one task, whose waker the timer and the token keep.
     pub(super) fn is_silent(&mut self, context: &mut Context<'_>) -> bool {
         if !self.has_begun {
             self.has_begun = true;
