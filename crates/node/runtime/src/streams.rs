@@ -10,7 +10,8 @@ use async_trait::async_trait;
 use futures::future::OptionFuture;
 use isopod_cri::{BoxedIo, Error as CriError, StreamingDial};
 use isopod_streaming::{
-    Answer, Backend, Command, Error as StreamError, Input, Output, PortStream, Session, Streams, TerminalSize,
+    Backend, BackendFuture, Command, Error as StreamError, Input, Output, PortStream, Session, Streams,
+    TerminalSize,
 };
 use nix::fcntl::OFlag;
 use nix::libc;
@@ -49,7 +50,7 @@ impl Processes {
 }
 
 impl Backend for Processes {
-    fn exec<'a>(&'a self, command: &'a Command, streams: Streams) -> Answer<'a, i32> {
+    fn exec<'a>(&'a self, command: &'a Command, streams: Streams) -> BackendFuture<'a, i32> {
         Box::pin(async move {
             let inner = self.inner()?;
             if command.tty {
@@ -60,11 +61,11 @@ impl Backend for Processes {
         })
     }
 
-    fn attach<'a>(&'a self, command: &'a Command, streams: Streams) -> Answer<'a, ()> {
+    fn attach<'a>(&'a self, command: &'a Command, streams: Streams) -> BackendFuture<'a, ()> {
         Box::pin(async move { self.inner()?.attach(command, streams).await.map_err(failed) })
     }
 
-    fn connect<'a>(&'a self, sandbox: &'a str, port: u16) -> Answer<'a, Box<dyn PortStream>> {
+    fn connect<'a>(&'a self, sandbox: &'a str, port: u16) -> BackendFuture<'a, Box<dyn PortStream>> {
         Box::pin(async move {
             let stream = self.inner()?.connect(sandbox, port).await.map_err(failed)?;
             Ok(Box::new(stream) as Box<dyn PortStream>)
