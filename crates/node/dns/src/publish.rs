@@ -8,6 +8,7 @@
 //! only if they differ. A Service with a selector belongs to another DNS server: it is left alone, and this node's
 //! slices are deleted.
 
+use isopod_backoff::Backoff;
 use crate::config::Config;
 use isopod_client::{Informers, ObjectKey};
 use k8s_openapi::api::core::v1::{Node, Service};
@@ -29,8 +30,10 @@ const MANAGER: &str = "isopod-dns";
 
 /// Resync period, and the backoff after a failure.
 const RESYNC: Duration = Duration::from_secs(60);
-const RETRY_MIN: Duration = Duration::from_millis(100);
+const RETRY_MIN: Duration = Duration::from_millis(200);
 const RETRY_MAX: Duration = Duration::from_secs(10);
+/// Failures are logged once the backoff has reached this delay, so that transient ones are not.
+const WARN_AFTER: Duration = Duration::from_secs(2);
 
 /// Reconciles the Service and the EndpointSlices until `shutdown`.
 pub(crate) async fn run(
@@ -64,22 +67,22 @@ pub(crate) async fn run(
         move |change| wake(own.iter().any(|own| own == change.key().as_str()), &changed)
     });
     let mut publisher = Publisher { config, informers, service_ip, slices, node: None };
-    let mut pause = RETRY_MIN;
+    let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
     loop {
         let wait = match publisher.sync().await {
             Ok(()) => {
-                pause = RETRY_MIN;
+                backoff.reset();
                 RESYNC
             }
             Err(error) => {
-                if pause >= Duration::from_secs(1) {
+                let pause = backoff.next_delay();
+if pause >= WARN_AFTER {
                     tracing::warn!(
                         error = &error as &dyn std::error::Error,
                         "failed to publish the DNS Service, retrying"
                     );
                 }
-                pause = (pause * 2).min(RETRY_MAX);
-                pause
+                                pause
             }
         };
         tokio::select! {

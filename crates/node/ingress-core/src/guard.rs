@@ -128,18 +128,7 @@ fn namespace((_, key): &Precedence) -> Option<&str> {
 
 /// Decodes percent escapes and merges repeated slashes. Requests with dot segments are rejected before routing.
 pub(crate) fn normalize(path: &str) -> String {
-    let digit = |byte: &u8| char::from(*byte).to_digit(16);
-    let (mut rest, mut bytes) = (path.as_bytes(), Vec::with_capacity(path.len()));
-    while let [first, tail @ ..] = rest {
-        let escaped = match rest {
-            [b'%', high, low, ..] => {
-                digit(high).zip(digit(low)).and_then(|(high, low)| u8::try_from(high * 16 + low).ok())
-            }
-            _ => None,
-        };
-        bytes.push(escaped.unwrap_or(*first));
-        rest = if escaped.is_some() { &tail[2..] } else { tail };
-    }
+let mut bytes: Vec<u8> = percent_encoding::percent_decode_str(path).collect();
     bytes.dedup_by(|byte, before| (*byte, *before) == (b'/', b'/'));
     String::from_utf8_lossy(&bytes).into_owned()
 }

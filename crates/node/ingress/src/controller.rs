@@ -1,6 +1,7 @@
 //! The reconcile loop. Any change triggers a full sync, except that changes to only a few Ingresses are applied
 //! incrementally.
 
+use isopod_backoff::Backoff;
 use crate::Config;
 use crate::listener;
 use crate::places::Limits;
@@ -27,9 +28,13 @@ use tokio_util::sync::CancellationToken;
 
 /// Resync period of the controller's own objects, while there is something to serve.
 const RESYNC: Duration = Duration::from_secs(60);
-/// Backoff after a failed sync. The minimum is also the poll interval for CRDs that are being installed.
-const RETRY_MIN: Duration = Duration::from_millis(200);
+/// Poll interval for Gateway API CRDs that are being installed.
+const INSTALL_POLL: Duration = Duration::from_millis(200);
+/// Backoff after a failed sync.
+const RETRY_MIN: Duration = Duration::from_millis(400);
 const RETRY_MAX: Duration = Duration::from_secs(30);
+/// Failures are logged once the backoff has reached this delay, so that transient ones are not.
+const WARN_AFTER: Duration = Duration::from_secs(2);
 /// The pause after a sync, as a multiple of its duration, and the longest pause. It batches changes that arrive in
 /// quick succession.
 const REST: u32 = 4;
@@ -61,24 +66,24 @@ pub fn run(mut config: Config, client: Client, shutdown: CancellationToken) -> B
             config,
             client,
         };
-        let mut pause = RETRY_MIN;
+        let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         loop {
             let begun = Instant::now();
             let next = match controller.look(wake.take()).await {
                 Ok(next) => {
-                    pause = RETRY_MIN;
+                    backoff.reset();
                     next
                 }
                 Err(error) => {
                     wake.all();
-                    if pause >= Duration::from_secs(1) {
+                    let pause = backoff.next_delay();
+if pause >= WARN_AFTER {
                         tracing::warn!(
                             error = &error as &dyn std::error::Error,
                             "failed to sync Ingresses and Gateways, retrying"
                         );
                     }
-                    pause = (pause * 2).min(RETRY_MAX);
-                    Some(pause)
+                                        Some(pause)
                 }
             };
             let rest = (begun.elapsed() * REST).min(REST_MAX);
@@ -189,7 +194,7 @@ impl Controller {
         // Missing CRDs may still be being installed, or may not exist in that Gateway API release.
         let installing = !gateway_api && self.sources.gateway_kind(2).is_none();
         let next = match (installing, gateway_api && self.open.is_empty()) {
-            (true, _) => Some(RETRY_MIN),
+            (true, _) => Some(INSTALL_POLL),
             (false, true) => None,
             (false, false) => Some(RESYNC),
         };

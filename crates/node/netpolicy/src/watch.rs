@@ -1,5 +1,6 @@
 //! The watch loop: runs [`Enforcer::sync`] when API objects or sandboxes change.
 
+use isopod_backoff::Backoff;
 use crate::Config;
 use crate::enforcer::Enforcer;
 use crate::sandboxes::{DirtyKeys, Kind, PodWaiter, Shared, is_pod};
@@ -109,7 +110,7 @@ impl Follower<'_> {
 /// start as they would without us.
 async fn permission(informers: &Informers, shared: &Shared) {
     let api = kube::Api::<NetworkPolicy>::all(informers.client());
-    let (mut told, mut pause) = (false, RETRY_MIN);
+    let (mut told, mut backoff) = (false, Backoff::new(RETRY_MIN, RETRY_MAX));
     // Whoever cannot be reached is asked again by the informers.
     while let Err(kube::Error::Api(status)) = api.list(&ListParams::default().limit(1)).await
         && status.code == 403
@@ -121,9 +122,8 @@ async fn permission(informers: &Informers, shared: &Shared) {
                 "network policies are not enforced: this node is forbidden to list them"
             );
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(RETRY_MAX);
-    }
+        tokio::time::sleep(backoff.next_delay()).await;
+            }
     shared.set_refused(false);
 }
 
@@ -141,7 +141,7 @@ pub(crate) async fn run(
     policies.wait_synced().await;
     let rules = Ruleset::new(config.families());
     let mut follower = Follower { shared, policies, peers: None, rules };
-    let (mut pause, mut checked) = (RETRY_MIN, Instant::now());
+    let (mut backoff, mut checked) = (Backoff::new(RETRY_MIN, RETRY_MAX), Instant::now());
     let mut waiting: Vec<PodWaiter> = Vec::new();
     loop {
         if follower.peers.is_none() && !follower.policies.store().is_empty() {
@@ -163,18 +163,18 @@ pub(crate) async fn run(
         let mut next = checked + CHECK_PERIOD;
         match enforcer.sync(&mut follower.rules, pods.as_ref(), recorder).await {
             Ok(()) => {
-                pause = RETRY_MIN;
+                backoff.reset();
                 for waiting in ready {
                     // The waiter may have timed out.
                     let _ = waiting.done.send(());
                 }
             }
             Err(error) => {
-                tracing::warn!(%error, retry_in = ?pause, "failed to apply network policies");
+                let pause = backoff.next_delay();
+tracing::warn!(%error, retry_in = ?pause, "failed to apply network policies");
                 waiting.extend(ready);
                 next = next.min(Instant::now() + pause);
-                pause = (pause * 2).min(RETRY_MAX);
-            }
+                            }
         }
         tokio::select! {
             () = shared.wake.notified() => tokio::time::sleep(REST).await,

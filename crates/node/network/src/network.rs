@@ -311,8 +311,6 @@ impl Network {
     fn save_ranges(&self, ranges: &[IpNet]) -> Result<(), Error> {
         let text: String = ranges.iter().map(|range| format!("{range}\n")).collect();
         let path = self.range_file();
-        let temporary = path.with_extension("new");
-        std::fs::write(&temporary, text).map_err(Error::io("write", &temporary))?;
-        std::fs::rename(&temporary, &path).map_err(Error::io("write", &path))
+        isopod_atomic_file::write(&path, text, isopod_atomic_file::Options::VOLATILE).map_err(Error::io("write", &path))
     }
 }

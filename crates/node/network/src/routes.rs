@@ -4,6 +4,7 @@
 //! Level-triggered: on any change, the desired routes are compared with the kernel's. Only routes with isopod's
 //! protocol number and a gateway are ever removed.
 
+use isopod_backoff::Backoff;
 use crate::addresses::gateway;
 use crate::peer::{Peer, without_borrowed_keys};
 use crate::ways::{self, HostRoute, HostState, PeerRoutes};
@@ -131,13 +132,13 @@ struct RouteSyncer {
     /// Nodes that WireGuard has not reached yet, when it is looked next, and how long that takes.
     unreached: BTreeSet<Key>,
     look: Instant,
-    pause: Duration,
+    backoff: Backoff,
 }
 
 impl RouteSyncer {
     fn new(handle: rtnetlink::Handle, mut config: Config) -> Self {
         let wireguard = config.wireguard.take().map(Wireguard::new);
-        Self { handle, config, wireguard, unreached: BTreeSet::new(), look: Instant::now(), pause: LOOK_MIN }
+        Self { handle, config, wireguard, unreached: BTreeSet::new(), look: Instant::now(), backoff: Backoff::new(LOOK_MIN, LOOK_MAX) }
     }
 
     async fn sync(&mut self, nodes: &BTreeMap<String, Peer>) {
@@ -154,8 +155,7 @@ impl RouteSyncer {
     }
 
     async fn has_reached_others(&mut self) -> bool {
-        self.pause = (self.pause * 2).min(LOOK_MAX);
-        self.look = Instant::now() + self.pause;
+                self.look = Instant::now() + self.backoff.next_delay();
         let open = self.open().await;
         open.is_ok_and(|open| self.unreached.iter().any(|key| open.contains(key)))
     }
@@ -238,7 +238,9 @@ impl RouteSyncer {
         let unreached: BTreeSet<Key> =
             ways.remotes.keys().filter(|key| !open.contains(*key)).copied().collect();
         if unreached != self.unreached {
-            (self.unreached, self.pause, self.look) = (unreached, LOOK_MIN, Instant::now() + LOOK_MIN);
+            self.unreached = unreached;
+self.backoff.reset();
+self.look = Instant::now() + self.backoff.next_delay();
         }
         install(&handle, wanted).await
     }

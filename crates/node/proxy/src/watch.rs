@@ -1,5 +1,6 @@
 //! The watch loop: runs [`Proxier::sync`] when API objects change.
 
+use isopod_backoff::Backoff;
 use crate::Error;
 use crate::backend::{self, Mode, PortProblem};
 use crate::config::Config;
@@ -190,7 +191,7 @@ pub(crate) async fn run(
         () = shutdown.cancelled() => return Ok(()),
         () = sources.wait_synced() => {}
     }
-    let mut pause = RETRY_MIN;
+    let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
     let mut checked = Instant::now();
     let mut dns = config.local_dns.as_ref().map(|dns| dns.listening.clone());
     if let Some(dns) = &mut dns {
@@ -204,14 +205,14 @@ pub(crate) async fn run(
             Ok(obstacles) => {
                 sources.report(obstacles, recorder);
                 health.synced();
-                pause = RETRY_MIN;
+                backoff.reset();
             }
             Err(error) => {
+                let pause = backoff.next_delay();
                 tracing::warn!(error = %error, source = ?std::error::Error::source(&error), retry_in = ?pause,
                     "failed to sync Service rules");
                 next_try = Some(Instant::now() + pause);
-                pause = (pause * 2).min(RETRY_MAX);
-            }
+                            }
         }
         let period = sync_period(config.min_sync_period, started.elapsed());
         tokio::select! {

@@ -1,14 +1,15 @@
 //! Private files: atomic writes with owner-only access.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{ErrorKind, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::fs::{self, DirBuilder};
+use std::io::ErrorKind;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
+
+use isopod_atomic_file::Options;
 
 use crate::error::Error;
 
 const DIRECTORY_MODE: u32 = 0o700;
-const FILE_MODE: u32 = 0o600;
 
 pub(crate) fn io(operation: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> Error {
     move |source| Error::Io { operation, path: path.to_owned(), source }
@@ -27,36 +28,7 @@ pub fn make_directory(path: &Path) -> Result<(), Error> {
 /// # Errors
 /// The directory is not writable or the disk is full. The old content is then unchanged.
 pub fn write_private(path: &Path, content: &[u8]) -> Result<(), Error> {
-    let mut name = path.file_name().unwrap_or_default().to_owned();
-    name.push(format!(".tmp{}", std::process::id()));
-    let temporary = path.with_file_name(name);
-    let written = write_synced(&temporary, content).and_then(|()| {
-        fs::rename(&temporary, path).map_err(io("rename a file to", path))?;
-        sync_parent(path)
-    });
-    if written.is_err() {
-        // Best effort: the error that matters is the one reported.
-        let _ = fs::remove_file(&temporary);
-    }
-    written
-}
-
-fn write_synced(path: &Path, content: &[u8]) -> Result<(), Error> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != ErrorKind::NotFound => return Err(io("remove", path)(error)),
-        _ => {}
-    }
-    let mut options = OpenOptions::new();
-    // `create_new` refuses a link that somebody put in the way.
-    let mut file =
-        options.write(true).create_new(true).mode(FILE_MODE).open(path).map_err(io("create", path))?;
-    file.write_all(content).map_err(io("write", path))?;
-    file.sync_all().map_err(io("sync", path))
-}
-
-fn sync_parent(path: &Path) -> Result<(), Error> {
-    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    File::open(parent).and_then(|directory| directory.sync_all()).map_err(io("sync directory", parent))
+isopod_atomic_file::write(path, content, Options::PRIVATE).map_err(io("write", path))
 }
 
 /// The content, or `None` when there is no such file.

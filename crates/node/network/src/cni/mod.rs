@@ -12,6 +12,7 @@ mod plugin;
 
 use crate::{Error, links, netns};
 use async_trait::async_trait;
+use isopod_atomic_file::Options;
 use isopod_cri::{PodNetwork, PodNetworkRequest};
 use list::{Command, List};
 use parking_lot::Mutex;
@@ -19,7 +20,6 @@ use plugin::Attachment;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
-use std::io::Write as _;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -153,17 +153,9 @@ impl Cni {
 
     fn keep(&self, pod: &PodAttachment) -> Result<(), Error> {
         let path = self.file(&pod.sandbox_id);
-        let temporary = path.with_extension("new");
         let bytes = serde_json::to_vec(pod).expect("plain data");
-        // Whole whenever the machine stops: what is not noted is never given back.
-        let write = || {
-            let mut file = std::fs::File::create(&temporary)?;
-            file.write_all(&bytes)?;
-            file.sync_all()?;
-            std::fs::rename(&temporary, &path)?;
-            std::fs::File::open(&self.config.state_dir)?.sync_all()
-        };
-        write().map_err(Error::io("write", &path))
+        // Must survive a power failure: an attachment that is not recorded is never released.
+isopod_atomic_file::write(&path, bytes, Options::DURABLE).map_err(Error::io("write", &path))
     }
 
     /// Every pod that is, or may be, on the network.
