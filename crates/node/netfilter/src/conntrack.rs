@@ -34,7 +34,7 @@ pub struct Flow {
     /// The reply source: the endpoint, if the connection was NATed.
     pub answered_by: SocketAddr,
     family: u8,
-    /// The original tuple as an attribute: what a deletion names the connection by.
+    /// The original tuple as a netlink attribute, which identifies the entry for deletion.
     original: Vec<u8>,
 }
 
@@ -51,7 +51,7 @@ pub fn delete_udp(
         for flow in flows {
             match channel.ask(&request_delete(&flow), |_| {}) {
                 Ok(()) => deleted += 1,
-                // It ended by itself meanwhile.
+                // The entry has expired meanwhile.
                 Err(error) if error.is_not_found() => {}
                 Err(error) => return Err(error),
             }
@@ -131,7 +131,7 @@ mod tests {
         assert_eq!(got.original, tuple(CTA_TUPLE_ORIG, client, service, UDP));
         assert_eq!(flow(AF_INET, &of(6)), None);
         for cut in 0..of(UDP).len() {
-            // Whatever arrives, nothing is read past its end.
+            // Truncated input causes no out-of-bounds read.
             let _ = flow(AF_INET, &of(UDP)[..cut]);
         }
     }

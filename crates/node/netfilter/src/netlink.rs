@@ -24,16 +24,16 @@ const RECEIVE_BYTES: usize = 65_536;
 /// Largest request: 100,000 elements take 13 MB.
 const SEND_BYTES_MAX: usize = 64 << 20;
 
-/// How often a list is begun again because others changed the rules meanwhile.
+/// Attempts at a dump that concurrent changes interrupt.
 const LIST_ATTEMPTS: usize = 5;
 
 /// A failed netlink request.
 #[derive(Debug, thiserror::Error)]
 pub enum NetlinkError {
-    /// It could not be asked, or did not answer.
+    /// Sending or receiving failed.
     #[error("netlink request failed")]
     Io(#[from] io::Error),
-    /// It refused these parts of the request, and with them the whole.
+    /// The kernel rejected these messages, and thus the whole batch.
     #[error("the kernel refused: {}", .0.first().map(ToString::to_string).unwrap_or_default())]
     Refused(Vec<Refusal>),
 }
@@ -45,7 +45,7 @@ pub struct Refusal {
     pub sequence: u32,
     /// The error.
     pub error: io::Error,
-    /// What the kernel adds to it; often nothing.
+    /// The extended error message; often empty.
     text: String,
 }
 
@@ -91,7 +91,7 @@ impl Channel {
         socket.bind_auto()?;
         socket.set_ext_ack(true)?;
         socket.set_cap_ack(true)?;
-        // Refused without privileges over the machine; then what is too large for the usual buffer is not sent.
+        // Needs `CAP_NET_ADMIN` in the initial user namespace. Without it, batches larger than the default buffer fail.
         let _ = setsockopt(&socket, sockopt::SndBufForce, &SEND_BYTES_MAX);
         Ok(Self { socket, buffer: Vec::with_capacity(RECEIVE_BYTES) })
     }
@@ -143,7 +143,7 @@ impl Channel {
     }
 }
 
-/// The refusal that an answer carries; `None` for an acknowledgement or the end of a list.
+/// The error in a response. `None` for an acknowledgement or the end of a dump.
 fn refusal(message: &Message<'_>) -> Option<Refusal> {
     let code = i32::from_ne_bytes(message.body.get(..4)?.try_into().ok()?);
     if code == 0 {
@@ -174,7 +174,7 @@ impl Netlink {
                 Err(error) => return (None, Err(error.into())),
             };
             let result = work(&mut channel);
-            // After a failure an answer may be left, which the next request would take for its own.
+            // After an I/O error, a leftover response could be mistaken for that of the next request.
             let keep = !matches!(result, Err(NetlinkError::Io(_)));
             (keep.then_some(channel), result)
         });

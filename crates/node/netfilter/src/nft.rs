@@ -8,7 +8,7 @@ use tokio::process::Command;
 /// Longest one transaction may take. Ten thousand Services load in under a second.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Most of nft's complaint that is passed on.
+/// Maximum length of nft's error output that is reported.
 const MESSAGE_BYTES_MAX: usize = 2_000;
 
 /// One rule of every sort that the pod network and kube-proxy write.
@@ -35,16 +35,16 @@ add rule ip isopod-probe pass ip daddr . ip protocol . th dport . ip saddr != @c
 /// An error from running `nft`.
 #[derive(Debug, thiserror::Error)]
 pub enum NftError {
-    /// The program is not there.
+    /// The `nft` binary is not installed.
     #[error("the program nft is not installed (Debian package nftables)")]
     Missing,
     /// It could not be run.
     #[error("cannot run nft")]
     Run(#[source] std::io::Error),
-    /// It did not end in time.
+    /// It timed out.
     #[error("nft timed out after {} s", TIMEOUT.as_secs())]
     Timeout,
-    /// It refused.
+    /// It rejected the input; holds its error output.
     #[error("nft refused: {0}")]
     Refused(String),
 }
@@ -59,7 +59,7 @@ impl From<std::io::Error> for NftError {
 /// Changes nothing.
 pub async fn probe() -> Result<String, NftError> {
     let version = run(&["--version"], "").await?;
-    // The kernel looks at the whole transaction, and does not commit it.
+    // The kernel validates the whole transaction without committing it.
     run(&["--check", "-f", "-"], SAMPLE).await?;
     Ok(version.trim().to_owned())
 }
@@ -80,7 +80,7 @@ pub async fn run(args: &[&str], input: &str) -> Result<String, NftError> {
         .spawn()?;
     let mut stdin = child.stdin.take().expect("stdin is piped");
     let feed = async move {
-        // A process that has failed already reads no more; its exit code tells.
+        // If the process has already failed, its exit code reports that.
         let _ = stdin.write_all(input.as_bytes()).await;
     };
     let both = async { tokio::join!(feed, child.wait_with_output()).1 };

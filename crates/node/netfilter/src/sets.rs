@@ -32,12 +32,12 @@ pub struct Element {
     pub key: Vec<u8>,
 }
 
-/// What is to be done with elements.
+/// An operation on set elements.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verb {
-    /// They are to be there.
+    /// Add the elements.
     Add,
-    /// They are to go. One that is not there is an error.
+    /// Delete the elements. A missing one is an error.
     Delete,
 }
 

@@ -32,7 +32,7 @@ pub async fn remove(name: &'static str) -> Result<(), NetlinkError> {
         Ok(())
     };
     match Netlink::default().with(removal).await {
-        // Who gets no socket made no tables.
+        // A process that cannot open the socket cannot have created tables.
         Err(NetlinkError::Io(_)) => Ok(()),
         other => other,
     }

@@ -11,12 +11,12 @@ use std::net::IpAddr;
 
 pub(crate) type Labels = BTreeMap<String, String>;
 
-/// What a group is. Selectors are kept as the API writes them, so that equal ones are seen to be equal.
+/// The identity of a group. Selectors are stored in serialized form, so that equal ones compare equal.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
     /// Pods of some namespaces.
     Pods { namespaces: Namespaces, pods: String },
-    /// Addresses with the port that has this name there.
+    /// Pod IPs, each with the number that this named port has in that pod.
     Port(Protocol, String),
 }
 
@@ -27,7 +27,7 @@ pub(crate) enum Namespaces {
     Selected(String),
 }
 
-/// A selector as text; none at all selects everything that is in question.
+/// Serializes a selector. An absent selector matches everything.
 pub(crate) fn text(selector: Option<&LabelSelector>) -> String {
     selector.and_then(|s| serde_json::to_string(s).ok()).unwrap_or_else(|| "{}".into())
 }
@@ -50,14 +50,13 @@ pub(crate) struct Group {
     members: Members,
     /// Part of the set's name.
     number: u32,
-    /// How many pods have each element. More than one has it for the moment in which the API still tells of the pod that
-    /// had the address before.
+    /// Reference counts of the elements. A count exceeds one while the API still lists the pod that had the IP before.
     elements: BTreeMap<Element, usize>,
     /// Elements changed since the last sync, and whether the kernel has them. `None`: the set does not exist yet.
     touched: Option<BTreeMap<Element, bool>>,
 }
 
-/// A pod where it is: its namespace, and the labels of that, if they are known.
+/// A pod with its namespace and, if known, the namespace's labels.
 pub(crate) struct NamespacedPod<'a> {
     pub(crate) namespace: &'a str,
     pub(crate) labels: Option<&'a Labels>,
@@ -113,7 +112,7 @@ impl Group {
         }
     }
 
-    /// A pod is no more what it was, but what it is.
+    /// Updates the members for a pod that changed from `old` to `new`.
     pub(crate) fn replace(&mut self, old: Option<&NamespacedPod<'_>>, new: Option<&NamespacedPod<'_>>) {
         let (old, new) =
             (old.map_or_else(Vec::new, |p| self.of(p)), new.map_or_else(Vec::new, |p| self.of(p)));
@@ -145,7 +144,7 @@ impl Group {
         }
     }
 
-    /// What the kernel is to delete and to add; `None` if it is to make the set with all elements.
+    /// The elements to delete and to add. `None` if the set has to be created with all elements.
     pub(crate) fn take_changes(&mut self) -> Option<(Vec<Element>, Vec<Element>)> {
         let touched = self.touched.replace(BTreeMap::new())?;
         let changed = touched.into_iter().filter(|(e, held)| self.elements.contains_key(e) != *held);

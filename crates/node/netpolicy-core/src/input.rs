@@ -30,7 +30,7 @@ impl Pod {
         if spec.host_network == Some(true) || matches!(phase, Some("Succeeded" | "Failed")) {
             return None;
         }
-        // Only those init containers that go on running serve anybody.
+        // Of the init containers, only sidecars serve ports.
         let beside = spec.init_containers.iter().flatten().filter(|c| c.restart_policy.is_some());
         let ports = spec.containers.iter().chain(beside).flat_map(|c| c.ports.iter().flatten());
         let named = |port: &core::ContainerPort| {

@@ -34,7 +34,7 @@ const EXPRESSION_DATA: u16 = 2;
 const APPEND: u16 = 0x800;
 const JUMP: i32 = -3;
 
-/// Elements in a message, whose list has to stay under 64 KiB.
+/// Maximum elements per message, whose list must stay under 64 KiB.
 const ELEMENTS_MAX: usize = 1_000;
 
 /// Elements of one set that are to be added or deleted.
@@ -44,7 +44,8 @@ pub(crate) struct Members {
     pub(crate) elements: Vec<Element>,
 }
 
-/// The changes as one batch: all or none. The last message asks for an answer, so that there is one.
+/// Encodes the changes as one atomic batch. The last message requests an acknowledgement, so that there is always a
+/// response.
 pub(crate) fn batch(changes: &[Members], families: &[Family]) -> Vec<u8> {
     let mut parts = Vec::new();
     for change in changes {
@@ -75,7 +76,7 @@ pub(crate) fn batch(changes: &[Members], families: &[Family]) -> Vec<u8> {
 /// A message's kind and flags, its family and what writes its attributes.
 type Part<'a> = ((u16, u16), Family, Box<dyn FnOnce(&mut Vec<u8>) + 'a>);
 
-/// One batch of messages, of which the last asks for an answer; nothing for none.
+/// Encodes one batch whose last message requests an acknowledgement. Empty if there are no messages.
 fn together(parts: Vec<Part<'_>>) -> Vec<u8> {
     let mut out = Vec::new();
     if parts.is_empty() {
@@ -94,7 +95,7 @@ fn together(parts: Vec<Part<'_>>) -> Vec<u8> {
     out
 }
 
-/// Has chains lead to others and to nothing else.
+/// Replaces the rules of each chain with a single jump.
 pub(crate) fn lead(chains: &[(Family, String, String)]) -> Vec<u8> {
     let mut parts: Vec<Part<'_>> = Vec::new();
     for (family, name, to) in chains {
@@ -112,7 +113,7 @@ pub(crate) fn lead(chains: &[(Family, String, String)]) -> Vec<u8> {
     together(parts)
 }
 
-/// The expression that goes on in another chain: a verdict put into the register for verdicts, 0.
+/// Writes a jump expression: an immediate verdict in register 0.
 fn jump(out: &mut Vec<u8>, to: &str) {
     text(out, EXPRESSION_NAME, "immediate");
     nested(out, EXPRESSION_DATA, |out| {
@@ -165,7 +166,7 @@ fn text(out: &mut Vec<u8>, kind: u16, text: &str) {
     });
 }
 
-/// Each field begins a register of four bytes and is padded at its end.
+/// Each field is padded to a whole number of 32-bit registers.
 fn key(out: &mut Vec<u8>, (ip, port): &Element) {
     match ip {
         IpAddr::V4(ip) => out.extend(ip.octets()),

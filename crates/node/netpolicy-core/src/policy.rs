@@ -9,7 +9,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use std::collections::BTreeMap;
 
-/// Which end of a connection a policy is about.
+/// Ingress or egress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Direction {
     Ingress,
@@ -26,7 +26,7 @@ impl Direction {
         }
     }
 
-    /// The address of the other end, as a packet has it.
+    /// The packet field that holds the peer's address.
     fn peer(self) -> &'static str {
         match self {
             Self::Ingress => "saddr",
@@ -35,19 +35,19 @@ impl Direction {
     }
 }
 
-/// A policy. A direction without rules is one that it says nothing about; an empty list lets nothing through.
+/// A NetworkPolicy. A direction without rules is not isolated; an empty rule list denies everything.
 #[derive(Debug)]
 pub(crate) struct Policy {
-    /// Part of its chains' names, for ever its own.
+    /// A stable part of its chains' names.
     pub(crate) number: u32,
-    /// Part of the names of the chains that hold its rules: another one whenever those change.
+    /// Part of the names of the chains that hold its rules. Changes whenever the rules do.
     pub(crate) version: u32,
     pods: LabelSelector,
     ingress: Option<Vec<Rule>>,
     egress: Option<Vec<Rule>>,
 }
 
-/// Lets through what is from or to one of the peers and has one of the ports; `None`: any.
+/// Allows traffic that matches one of the peers and one of the ports. `None` matches any.
 #[derive(Debug, PartialEq)]
 struct Rule {
     peers: Option<Vec<Peer>>,
@@ -100,18 +100,18 @@ impl Policy {
         }
     }
 
-    /// Whether a pod of its namespace with these labels is open in that direction only to what policies name.
+    /// Whether the policy isolates a pod of its namespace with these labels in that direction.
     pub(crate) fn isolates(&self, labels: &group::Labels, direction: Direction) -> bool {
         self.rules(direction).is_some() && matches(&self.pods, labels)
     }
 
-    /// Whether two policies let the same through.
+    /// Whether two policies allow the same traffic.
     pub(crate) fn says(&self, other: &Self) -> bool {
         (&self.pods, &self.ingress, &self.egress) == (&other.pods, &other.ingress, &other.egress)
     }
 
-    /// Name of the chain with the rules for a direction, to which [`chain`](Self::chain) leads. New rules are a new
-    /// chain, so that one rule is all that is replaced in the kernel.
+    /// The name of the chain with the rules for a direction, which [`chain`](Self::chain) jumps to. New rules get a new
+    /// chain, so that only one rule is replaced in the kernel.
     pub(crate) fn body(&self, direction: Direction) -> String {
         format!("{}-{}", self.chain(direction), self.version)
     }
@@ -136,7 +136,7 @@ impl Policy {
         })
     }
 
-    /// The lines of the chain for a direction. `name` tells the set of a group.
+    /// The rules of the chain for a direction. `name` returns the set name of a group.
     pub(crate) fn lines(
         &self,
         direction: Direction,
@@ -178,7 +178,7 @@ impl Peer {
     fn new(namespace: &str, peer: &api::NetworkPolicyPeer) -> Option<Self> {
         if let Some(block) = &peer.ip_block {
             let except = block.except.iter().flatten().map(|range| range.parse::<IpNet>().ok());
-            // Without one of its exceptions a range would let through too much.
+            // Skipping an invalid `except` entry would allow too much.
             let except = except.collect::<Option<Vec<_>>>()?;
             return Some(Self::Block { range: block.cidr.parse::<IpNet>().ok()?.trunc(), except });
         }
@@ -189,7 +189,7 @@ impl Peer {
         Some(Self::Pods(Kind::Pods { namespaces, pods: group::text(peer.pod_selector.as_ref()) }))
     }
 
-    /// What a packet from or to the peer has; `None` if nothing of this family is meant.
+    /// The match expression for the peer. `None` if it matches nothing in this IP family.
     fn matching(
         &self,
         direction: Direction,
@@ -227,7 +227,7 @@ impl Port {
     }
 }
 
-/// What a packet to one of the ports has. Numbers of one protocol are looked up together.
+/// The match expressions for the ports. Port numbers of one protocol share one lookup.
 fn matching(ports: &[Port], family: Family, name: &impl Fn(&Kind) -> String) -> Vec<String> {
     let mut numbers: BTreeMap<Protocol, Vec<(u16, u16)>> = BTreeMap::new();
     let mut out = Vec::new();
@@ -238,7 +238,7 @@ fn matching(ports: &[Port], family: Family, name: &impl Fn(&Kind) -> String) -> 
             PortMatch::Numbers(first, last) => {
                 numbers.entry(port.protocol).or_default().push((*first, *last))
             }
-            // The name is that of the pod the packet goes to, in either direction.
+            // A named port refers to the destination pod, in both directions.
             PortMatch::Named(kind) => {
                 out.push(format!("{} daddr . {protocol} dport @{} ", family.word(), name(kind)));
             }
@@ -254,7 +254,7 @@ fn matching(ports: &[Port], family: Family, name: &impl Fn(&Kind) -> String) -> 
     out
 }
 
-/// The ranges in order and without overlap, which the kernel would refuse.
+/// Sorts and merges ranges, since the kernel rejects overlaps.
 fn merged(mut ranges: Vec<(u16, u16)>) -> Vec<(u16, u16)> {
     ranges.retain(|(first, last)| first <= last);
     ranges.sort_unstable();

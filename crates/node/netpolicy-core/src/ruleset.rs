@@ -53,7 +53,7 @@ pub struct Ruleset {
     changed: bool,
     /// What the kernel holds, if that is known.
     held: Option<Rules>,
-    /// The last number given to a policy or group.
+    /// The last number assigned to a policy or group.
     number: u32,
 }
 
@@ -204,7 +204,7 @@ impl Ruleset {
                 changes.sweep = script::sweep(&gone);
             }
             Some(old) if old.chains.is_empty() && rules.chains.is_empty() => {}
-            // Nobody is isolated: no table, so that a node without policies pays nothing.
+            // No pod is isolated: remove the table, so that a node without policies has no overhead.
             _ if rules.chains.is_empty() => {
                 self.families.iter().for_each(|f| script::remove(&mut changes.script.text, *f));
             }

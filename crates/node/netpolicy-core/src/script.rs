@@ -9,7 +9,7 @@ use isopod_proxy_core::input::Family;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-/// Longest comment that a chain can have, less the zero at its end.
+/// Maximum length of a chain's comment, without the terminating NUL.
 const COMMENT_BYTES_MAX: usize = 127;
 
 /// A chain that the hooks lead to.
@@ -20,16 +20,16 @@ pub(crate) struct Chain {
     pub(crate) lines: Vec<String>,
 }
 
-/// All that there is for the pods of the node, but for groups.
+/// All rules for the node's pods, except for the groups' sets.
 #[derive(Debug, Default)]
 pub(crate) struct Rules {
     /// By name.
     pub(crate) chains: BTreeMap<(Family, String), Chain>,
-    /// Elements of the sets and maps that every table has, with what follows them.
+    /// Elements of the sets and maps that every table has, with their values.
     pub(crate) elements: BTreeMap<(Family, &'static str, String), String>,
 }
 
-/// Pairs of an address with itself: a pod reaches itself, by a Service too, whatever a policy says.
+/// Each pod IP paired with itself: a pod can always reach itself, also through a Service.
 pub(crate) const ITSELF: &str = "itself";
 
 /// The map from addresses of isolated pods to their chains.
@@ -52,13 +52,13 @@ pub(crate) fn remove(out: &mut String, family: Family) {
     line(out, format_args!("delete table {ip} {TABLE}"));
 }
 
-/// The table with its hooks, open to everything.
+/// The table with its base chains, allowing everything.
 pub(crate) fn skeleton(out: &mut String, family: Family) {
     let (ip, addr) = (family.word(), family.addr_type());
     remove(out, family);
     line(out, format_args!("add table {ip} {TABLE} {{ comment \"Network policies (isopod)\" ; }}"));
     line(out, format_args!("add set {ip} {TABLE} {ITSELF} {{ type {addr} . {addr} ; }}"));
-    // After kube-proxy, which refuses what nobody serves.
+    // After kube-proxy, which rejects traffic to Services without endpoints.
     for (direction, side, priority) in [(Direction::Egress, "saddr", 10), (Direction::Ingress, "daddr", 11)] {
         let (map, chain) = (map(direction), format!("forward-{}", direction.word()));
         line(out, format_args!("add map {ip} {TABLE} {map} {{ type {addr} : verdict ; }}"));
@@ -101,13 +101,13 @@ pub(crate) fn group(out: &mut String, family: Family, group: &Group) {
     members(out, "add", family, &set, group.elements());
 }
 
-/// The chain to which a policy's chain leads; `None` for a chain of another sort.
+/// The chain that a policy's chain jumps to. `None` for other chains.
 fn target(chain: &Chain) -> Option<&str> {
     if let [line] = &chain.lines[..] { line.strip_prefix("jump ") } else { None }
 }
 
-/// What leads from `old` to `new`. Answers the chains that are of no more use, for [`sweep`]: the kernel deletes no
-/// chain together with the last element or rule that leads there.
+/// Writes the changes from `old` to `new`. Returns the unused chains for [`sweep`], since the kernel cannot delete a
+/// chain in the same transaction as its last reference.
 pub(crate) fn difference(changes: &mut Changes, old: &Rules, new: &Rules) -> Vec<(Family, Removal)> {
     let mut leading = Vec::new();
     let mut changed: Vec<_> =

@@ -22,14 +22,14 @@ impl Enforcer {
     pub(crate) async fn find() -> Self {
         let Err(error) = nft::probe().await else { return Self::Nftables(Kernel::default()) };
         tracing::warn!(%error, "nftables is unavailable, network policies are not enforced on this node");
-        // Where only the program has gone, the rules of an earlier run would hold for ever.
+        // If only the `nft` binary is missing, the rules of an earlier run would otherwise stay forever.
         if let Err(error) = crate::purge().await {
             tracing::warn!(%error, "failed to remove network policy rules of a previous run");
         }
         Self::Nobody { why: error.to_string(), told: BTreeSet::new() }
     }
 
-    /// Applies what changed. After an error the next call makes everything afresh.
+    /// Applies pending changes. After an error, the next call does a full resync.
     pub(crate) async fn sync(
         &mut self,
         rules: &mut Ruleset,
@@ -59,7 +59,7 @@ impl Enforcer {
         }
     }
 
-    /// Whether the rules are still there; if not, the next [`sync`](Self::sync) makes them afresh.
+    /// Whether the rules still exist. If not, the next [`sync`](Self::sync) does a full resync.
     pub(crate) async fn check(&self, rules: &mut Ruleset) -> Result<bool, NftError> {
         if !matches!(self, Self::Nftables(_)) || !rules.has_table() {
             return Ok(true);

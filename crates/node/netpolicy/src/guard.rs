@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Longest that a pod is held up. Without the API nobody knows its policies, and static pods start all the same: one of
-/// them may be what the API waits for.
+/// The longest a pod waits for its policies. Without the API server they are unknown, but static pods must still start:
+/// the API server may depend on one.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
 pub(crate) struct Guard {
@@ -44,7 +44,7 @@ impl PodNetwork for Guard {
     }
 
     async fn detach(&self, request: PodNetworkRequest) -> Result<(), Error> {
-        // First, since the address may be another's as soon as it is free. Nothing of the pod runs any more.
+        // First, since the IP may be reassigned as soon as it is released. The pod's containers have already stopped.
         self.shared.detached(&request.sandbox_id);
         self.network.detach(request).await
     }

@@ -23,7 +23,7 @@ impl Kernel {
             if !messages.is_empty() {
                 match self.netlink.with(move |channel| channel.ask(&messages, |_| {})).await {
                     Ok(()) => continue,
-                    // Either it refuses the text too, or it is a kernel that wants messages otherwise.
+                    // Fall back to `nft`: either it fails too, or this kernel expects a different netlink encoding.
                     Err(error) => {
                         tracing::debug!(%error, "failed to apply network policy change over netlink, falling back to nft")
                     }

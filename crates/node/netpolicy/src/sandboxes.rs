@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::{Notify, oneshot};
 
-/// Annotations by which the object of a static pod tells the UID that the node knows the pod by.
+/// The annotations of a mirror pod that hold the static pod's UID.
 const STATIC_UIDS: [&str; 2] = ["kubernetes.io/config.mirror", "kubernetes.io/config.hash"];
 
 /// A sandbox with addresses of the pod network.
@@ -39,14 +39,14 @@ pub(crate) fn is_pod(object: &Pod, uid: &str) -> bool {
         || STATIC_UIDS.iter().any(|name| annotations.and_then(|a| a.get(*name)).is_some_and(|u| u == uid))
 }
 
-/// Somebody who waits until the rules of a pod are in force.
+/// A waiter for a pod's rules to take effect.
 pub(crate) struct PodWaiter {
     pub(crate) pod: ObjectKey,
     pub(crate) uid: String,
     pub(crate) done: oneshot::Sender<()>,
 }
 
-/// What can change.
+/// The kinds of watched objects.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Kind {
     Policy,
@@ -55,13 +55,13 @@ pub(crate) enum Kind {
     Peers,
 }
 
-/// Keys of objects to look at again. Bounded by the number of objects there are.
+/// Keys of objects to resync. Bounded by the number of objects.
 #[derive(Default)]
 pub(crate) struct DirtyKeys {
     pub(crate) policies: BTreeSet<ObjectKey>,
     pub(crate) namespaces: BTreeSet<ObjectKey>,
     pub(crate) pods: BTreeSet<ObjectKey>,
-    /// Slices that tell of pods.
+    /// EndpointSlices that describe peer pods.
     pub(crate) peers: BTreeSet<ObjectKey>,
     /// Bounded by the pods that start at once.
     pub(crate) waiting: Vec<PodWaiter>,
@@ -72,13 +72,13 @@ pub(crate) struct Shared {
     dirty: Mutex<DirtyKeys>,
     /// By id.
     sandboxes: Mutex<BTreeMap<String, Sandbox>>,
-    /// Nobody tells this node of policies, so nobody is to wait for them.
+    /// The node is forbidden to list policies, so pods must not wait for them.
     refused: AtomicBool,
     pub(crate) wake: Notify,
 }
 
 impl Shared {
-    /// Notes objects of one kind, and has a round begin.
+    /// Marks objects of one kind as dirty and triggers a sync.
     pub(crate) fn mark(&self, kind: Kind, keys: impl IntoIterator<Item = ObjectKey>) {
         let mut dirty = self.dirty.lock();
         let set = match kind {
@@ -92,7 +92,7 @@ impl Shared {
         self.wake.notify_one();
     }
 
-    /// Has somebody told when the rules of a pod are in force.
+    /// Registers a waiter that is notified when a pod's rules are in effect.
     pub(crate) fn wait(&self, waiting: PodWaiter) {
         let mut dirty = self.dirty.lock();
         if !self.refused.load(Ordering::Relaxed) {
@@ -101,7 +101,7 @@ impl Shared {
         }
     }
 
-    /// Whether the API refuses to tell of policies. Then who waits is let go.
+    /// Records whether listing policies is forbidden. If so, releases all waiters.
     pub(crate) fn set_refused(&self, refused: bool) {
         let mut dirty = self.dirty.lock();
         self.refused.store(refused, Ordering::Relaxed);
@@ -114,7 +114,7 @@ impl Shared {
         std::mem::take(&mut self.dirty.lock())
     }
 
-    /// A sandbox has addresses. Whoever the API still says had them before has them no more.
+    /// Records a sandbox's IPs. They override the stale API status of any pod that had them before.
     pub(crate) fn attached(&self, sandbox: Sandbox) {
         let mut changed = vec![sandbox.key()];
         let mut sandboxes = self.sandboxes.lock();
@@ -174,7 +174,7 @@ mod tests {
         shared.attached(sandbox("2", "new", "10.42.0.2"));
         assert_eq!((shared.addresses(&old).len(), shared.addresses(&new).len()), (0, 1));
         assert_eq!(shared.take().pods.len(), 2);
-        // Too late to take it from its heir.
+        // A late detach does not take the IP from its new owner.
         shared.detached("1");
         assert_eq!(shared.addresses(&new).len(), 1);
         shared.detached("2");

@@ -16,22 +16,22 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Shortest time between the ends of two rounds: what changes meanwhile is one transaction.
+/// Minimum interval between syncs. Changes in between are batched into one transaction.
 const REST: Duration = Duration::from_millis(5);
 
-/// Pauses after a round failed, doubling.
+/// Backoff after a failed sync.
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(30);
 
-/// How often it is checked that the rules are still there.
+/// How often to check that the rules still exist.
 const CHECK_PERIOD: Duration = Duration::from_secs(60);
 
-/// What tells whom policies mean. Watched from the first policy on.
+/// The informers that resolve policy selectors. Started with the first policy.
 struct Peers {
-    /// Those of this node.
+    /// The pods of this node.
     pods: Informer<core::Pod>,
     namespaces: Informer<core::Namespace>,
-    /// All pods, as the controller of policies' peers tells of them.
+    /// All pods, as published by the network policy peers controller.
     slices: Informer<EndpointSlice>,
 }
 
@@ -72,7 +72,7 @@ fn key(key: &ObjectKey) -> Key {
 }
 
 impl Follower<'_> {
-    /// Takes in what changed.
+    /// Updates the ruleset with the changed objects.
     fn take_in(&mut self, dirty: &DirtyKeys) {
         for name in &dirty.policies {
             self.rules.set_policy(key(name), self.policies.store().get(name).as_deref());
@@ -96,7 +96,7 @@ impl Follower<'_> {
         }
     }
 
-    /// Whether all that concerns a new pod was there to be taken in.
+    /// Whether the caches have everything that a new pod's rules depend on.
     fn knows(&self, waiting: &PodWaiter) -> bool {
         let has_policies = !self.policies.store().list_namespace(waiting.pod.namespace()).is_empty();
         let known = |peers: &Peers| {
@@ -106,12 +106,12 @@ impl Follower<'_> {
     }
 }
 
-/// Waits until this node may read policies. Where the control plane is not isopod's it may have no role for that; pods then
-/// start as they would without us.
+/// Waits until this node may list policies. Another distribution's control plane may not grant that; pods then start
+/// without enforcement.
 async fn permission(informers: &Informers, shared: &Shared) {
     let api = kube::Api::<NetworkPolicy>::all(informers.client());
     let (mut told, mut backoff) = (false, Backoff::new(RETRY_MIN, RETRY_MAX));
-    // Whoever cannot be reached is asked again by the informers.
+    // Connection errors are left to the informers, which retry.
     while let Err(kube::Error::Api(status)) = api.list(&ListParams::default().limit(1)).await
         && status.code == 403
     {
@@ -127,7 +127,7 @@ async fn permission(informers: &Informers, shared: &Shared) {
     shared.set_refused(false);
 }
 
-/// Follows the API for ever.
+/// Watches the API and syncs forever.
 pub(crate) async fn run(
     config: &Config,
     informers: &Informers,
@@ -149,7 +149,7 @@ pub(crate) async fn run(
         }
         let mut dirty = shared.take();
         waiting.append(&mut dirty.waiting);
-        // Asked before the objects are looked at: what is known then is taken in now.
+        // Checked before the objects are read, so that everything known at this point is included in this sync.
         let (ready, later): (Vec<_>, Vec<_>) =
             waiting.into_iter().partition(|waiting| follower.knows(waiting));
         waiting = later;

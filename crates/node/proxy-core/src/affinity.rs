@@ -14,9 +14,9 @@ use std::net::{IpAddr, SocketAddr};
 /// A session affinity entry in the kernel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AffinityEntry {
-    /// Where it connected to.
+    /// The frontend that the client connected to.
     pub frontend: SocketAddr,
-    /// Its address.
+    /// The client's IP.
     pub client: IpAddr,
     /// The endpoint it was given.
     pub endpoint: SocketAddr,

@@ -15,13 +15,13 @@
 use crate::input::{Family, NodeView, Protocol};
 use std::fmt;
 
-/// First slot of the endpoints of policy Cluster at a frontend which also has a list of local ones.
+/// The first slot of the cluster-wide endpoints, at a frontend that also has a list of local ones.
 pub const CLUSTER_SLOTS: u32 = 65_536;
 
-/// How often a slot is drawn among such as may be empty.
+/// How many random slots are tried, since a slot may be empty.
 const TRIES: usize = 8;
 
-/// The least room: most Services have few endpoints, and one more during an update.
+/// The minimum slot count. Most Services have few endpoints, and one more during a rollout.
 const ROOM_MIN: u32 = 4;
 
 /// The slot count for a number of endpoints. More than half of the slots are full, except at the minimum count.
@@ -35,7 +35,8 @@ pub fn room(endpoints: usize) -> u32 {
 pub enum FrontendKind {
     /// A cluster IP.
     ClusterIp,
-    /// An external or load balancer IP, policy Cluster: the source is hidden, so that answers come back here.
+    /// An external or load balancer IP with policy Cluster. The source is masqueraded, so that replies return through
+    /// this node.
     External,
     /// An external or load balancer IP, policy Local: the source is kept.
     ExternalLocal,
@@ -60,7 +61,7 @@ impl FrontendKind {
         matches!(self, Self::NodePort | Self::NodePortLocal)
     }
 
-    /// Whether it has a list of endpoints on this node beside that of all.
+    /// Whether it has a list of local endpoints in addition to the cluster-wide one.
     pub(crate) fn has_two_lists(self) -> bool {
         matches!(self, Self::ExternalLocal | Self::NodePortLocal)
     }
@@ -69,7 +70,7 @@ impl FrontendKind {
 /// A balancing chain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Chain {
-    /// Family, that is, table.
+    /// The IP family, which selects the table.
     pub family: Family,
     /// Kind of frontend.
     pub front: FrontendKind,
@@ -79,14 +80,14 @@ pub struct Chain {
     pub affinity: bool,
     /// [`room`] of the endpoints in the slots from 0: the only list, or the local one.
     pub first: u32,
-    /// That of those in the slots from [`CLUSTER_SLOTS`], for the kinds with two lists; else 0.
+    /// The same for the slots from [`CLUSTER_SLOTS`], for kinds with two lists; otherwise 0.
     pub second: u32,
 }
 
 /// A chain that DNATs to a random endpoint of a list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DnatChain {
-    /// Family, that is, table.
+    /// The IP family, which selects the table.
     pub family: Family,
     /// Transport protocol.
     pub protocol: Protocol,
@@ -101,7 +102,7 @@ pub struct DnatChain {
 /// A chain that records session affinity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct AffinityChain {
-    /// Family, that is, table.
+    /// The IP family, which selects the table.
     pub family: Family,
     /// Transport protocol.
     pub protocol: Protocol,
@@ -142,7 +143,7 @@ impl Chain {
         })
     }
 
-    /// The chains that it leads to.
+    /// The chains that this one jumps to.
     pub(crate) fn draws(self) -> impl Iterator<Item = DnatChain> {
         [false, true]
             .into_iter()
@@ -180,8 +181,8 @@ impl Chain {
             out.push(self.remembered());
         }
         if self.front.has_two_lists() {
-            // Pods and the node itself reach an external address as if it were the cluster IP: nobody outside
-            // balanced this packet, so there is no reason to insist on this node's endpoints.
+            // Pods and the node itself reach an external IP as if it were the cluster IP: no external load balancer
+            // chose this node, so local endpoints need not be preferred.
             let any = self.draw(true);
             if let Some(pods) = &pods {
                 out.push(format!("{ip} saddr {pods} jump {any}"));
@@ -253,7 +254,7 @@ fn cidr_set(view: &NodeView, family: Family) -> Option<String> {
 mod tests {
     use super::*;
 
-    /// The share of each endpoint, by the numbers that the rules draw from.
+    /// Each endpoint's share of traffic, computed from the rules' random number ranges.
     fn shares(endpoints: u16) -> Vec<f64> {
         let room = room(endpoints.into());
         let draw = DnatChain {

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The claims on one thing, each with a value.
+/// The competing claims on one key, each with a value.
 #[derive(Debug, Clone)]
 pub(crate) enum Claims<V> {
     One(Arc<str>, V),
@@ -12,7 +12,7 @@ pub(crate) enum Claims<V> {
 }
 
 impl<V> Claims<V> {
-    /// The claim in force.
+    /// The claim that wins.
     pub(crate) fn effective(&self) -> Option<(&Arc<str>, &V)> {
         match self {
             Self::One(owner, value) => Some((owner, value)),
@@ -50,7 +50,7 @@ impl<V> Claims<V> {
         });
     }
 
-    /// Takes the claim of an owner back.
+    /// Removes the claim of an owner.
     pub(crate) fn take(claims: &mut Option<Self>, owner: &str) {
         let none_left = match claims {
             None => true,

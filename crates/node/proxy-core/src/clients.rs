@@ -8,15 +8,14 @@ use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-/// Clients from which on those that are forgotten by now are looked for.
+/// The minimum number of entries before expired ones are swept.
 const SWEEP_MIN: usize = 1_024;
 
 /// The session affinity table.
 #[derive(Debug, Default)]
 pub struct Clients {
     seen: HashMap<(Frontend, IpAddr), ClientAffinity>,
-    /// The number of clients at which the next sweep is due: twice what the last one left, so that sweeping costs a
-    /// constant for each client.
+    /// The number of entries that triggers the next sweep: twice what the last one left, for amortized constant cost.
     sweep_at: usize,
 }
 

@@ -51,7 +51,7 @@ impl Flows {
         if let Some(offer) = self.frontends.get(&Frontend::Ip(Tuple { protocol, ip, port })) {
             return !leads_on(offer);
         }
-        // The same port of another machine, or of a container of someone else's, is not ours.
+        // Ignore the same port on another machine or on an unrelated container.
         let ours = match &self.node_port_addresses {
             NodePortAddresses::Only(only) => only.contains(&ip),
             NodePortAddresses::AnyLocal => answered_by != to,

@@ -38,7 +38,7 @@ impl Frontend {
     }
 }
 
-/// What a frontend offers.
+/// The endpoints and traffic settings of a frontend.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FrontendConfig {
     /// The frontend.
@@ -56,13 +56,13 @@ pub struct FrontendConfig {
     /// Whether any node could serve. If so, traffic without a local endpoint is dropped, so that a load balancer tries
     /// another node; otherwise it is rejected.
     pub elsewhere: bool,
-    /// Seconds of ClientIP affinity, when that is on.
+    /// The timeout of ClientIP session affinity, if enabled.
     pub affinity_seconds: Option<u32>,
     /// The allowed source CIDRs, without duplicates. `None` allows all.
     pub sources: Option<Vec<IpNet>>,
 }
 
-/// The offers of a Service, each frontend once. A frontend that another Service also claims is settled later.
+/// The configuration of each frontend of a Service. Conflicts with other Services are resolved later.
 #[must_use]
 pub fn offers(service: &Service, endpoints: &[Endpoint], view: &NodeView) -> Vec<FrontendConfig> {
     let mut seen = BTreeSet::new();
@@ -96,7 +96,7 @@ impl<'a> PortRule<'a> {
     fn new(service: &'a Service, port: &'a ServicePort, family: Family, chosen: Selection) -> Self {
         let Selection { cluster, local, serving, any } = chosen;
         let cluster: Arc<[SocketAddr]> = cluster.into();
-        // Mostly the same, and there are many Services.
+        // Usually equal, so share the allocation: there are many Services.
         let serving = if *serving == *cluster { cluster.clone() } else { serving.into() };
         Self { service, port, family, cluster, local: local.into(), serving, any }
     }

@@ -113,7 +113,7 @@ pub struct Service {
     pub internal_local: bool,
     /// `externalTrafficPolicy: Local`.
     pub external_local: bool,
-    /// Seconds of ClientIP affinity, when that is on.
+    /// The timeout of ClientIP session affinity, if enabled.
     pub affinity_seconds: Option<u32>,
     /// `spec.healthCheckNodePort`, when set.
     pub health_check_node_port: Option<u16>,
@@ -146,7 +146,7 @@ pub struct Endpoint {
     pub zone_hint: Option<bool>,
 }
 
-/// Which of the node's addresses answer on node ports.
+/// The node addresses on which NodePorts are served.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NodePortAddresses {
     /// Only these.
@@ -162,13 +162,13 @@ pub struct NodeView {
     pub families: Vec<Family>,
     /// Pod CIDRs. Traffic to a cluster IP from other sources is masqueraded; if empty, none is.
     pub cluster_cidrs: Vec<IpNet>,
-    /// Ranges of cluster IPs: packets to an unallocated one are dropped instead of leaving the node. May be empty.
+    /// Service CIDRs. Packets to an unallocated cluster IP are dropped instead of leaving the node. May be empty.
     pub service_cidrs: Vec<IpNet>,
     /// Masquerade all traffic to cluster IPs.
     pub masquerade_all: bool,
     /// Bit of the packet mark (0–31) that says "masquerade this".
     pub masquerade_bit: u8,
-    /// Addresses for node ports.
+    /// The addresses on which NodePorts are served.
     pub node_port_addresses: NodePortAddresses,
 }
 

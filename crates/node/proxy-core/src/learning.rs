@@ -28,9 +28,9 @@ const TRANSPORT_HEADER: u32 = 2;
 const EQUAL: u32 = 0;
 const UPDATE: u32 = 1;
 
-/// The first register of four bytes. An address takes four of them.
+/// The first 32-bit register. An address takes four.
 const FIRST: u32 = 8;
-/// Where the endpoint stands: behind address and port of the frontend, and the client.
+/// The register of the endpoint, after the frontend's address and port and the client's address.
 const ENDPOINT: u32 = FIRST + 4 + 1 + 4;
 
 /// A number attribute of an expression.
@@ -63,7 +63,7 @@ fn expressions(out: &mut Vec<u8>, learn: &AffinityChain) {
         attribute(out, kind, |out| out.extend(value.to_be_bytes()))
     };
     let numbers = |out: &mut Vec<u8>, all: &[Number]| all.iter().for_each(|one| number(out, *one));
-    // Of a connection as its client began it.
+    // Loads a field of the connection's original tuple.
     let original = |out: &mut Vec<u8>, key, register| {
         expression(out, "ct", |out| {
             numbers(out, &[(2, key), (1, register)]);

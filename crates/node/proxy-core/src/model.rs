@@ -49,13 +49,13 @@ pub enum Key {
     Endpoint(Tuple, u32),
     /// Map `nodeport-endpoints-PROTOCOL`.
     NodePortEndpoint(Port, u32),
-    /// Map `affinity-PROTOCOL`: a client that is remembered at a frontend. The kernel adds them, we only delete.
+    /// Map `affinity-PROTOCOL`: a client's affinity at a frontend. The kernel adds these; the proxy only deletes them.
     Affinity(Tuple, IpAddr),
-    /// Map `affinity-ips`: frontends which learn the client's endpoint.
+    /// Map `affinity-ips`: frontends with session affinity.
     AffinityIp(Tuple),
     /// Map `affinity-nodeports`.
     AffinityNodePort(Port),
-    /// Set `refused-services`: frontends that nobody serves.
+    /// Set `refused-services`: frontends without endpoints.
     RefusedIp(Tuple),
     /// Set `refused-nodeports`.
     RefusedNodePort(Port),
@@ -78,7 +78,7 @@ pub enum Value {
     Endpoint(SocketAddr),
     /// Go to a balancing chain.
     Chain(Chain),
-    /// Go to a chain that learns affinity.
+    /// Go to a chain that records session affinity.
     AffinityChain(AffinityChain),
 }
 
@@ -87,13 +87,13 @@ pub enum Value {
 pub enum Field {
     /// `ipv4_addr`, `ipv6_addr`.
     Address(IpAddr),
-    /// Such addresses from the first to the last of a network, in a set of intervals.
+    /// A CIDR, as an interval of addresses.
     Range(IpNet),
     /// `inet_proto`.
     Protocol(Protocol),
     /// `inet_service`.
     Port(u16),
-    /// What `numgen` draws.
+    /// A result of `numgen`.
     Slot(u32),
 }
 
@@ -118,7 +118,7 @@ impl Value {
     }
 }
 
-/// The map of the clients remembered for a protocol.
+/// The name of a protocol's affinity map.
 #[must_use]
 pub(crate) fn affinity_map(protocol: Protocol) -> &'static str {
     match protocol {

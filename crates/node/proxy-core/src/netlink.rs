@@ -145,7 +145,7 @@ fn element(out: &mut Vec<u8>, key: &Key, value: Option<&Value>) {
     });
 }
 
-/// Writes a field, padded to whole registers; of a range its first or its last address.
+/// Writes a field, padded to whole registers. For a range, writes its first or, with `end`, its last address.
 fn field(out: &mut Vec<u8>, field: Field, end: bool) {
     let mut address = |ip: IpAddr| match ip {
         IpAddr::V4(ip) => out.extend(ip.octets()),
@@ -170,7 +170,7 @@ mod tests {
     use crate::model::Tuple;
     use expect_test::{Expect, expect};
 
-    /// Compares the bytes of an element, a register a word, with those of a machine that keeps the low byte first.
+    /// Compares the bytes of an element, one register per word, with the expected little-endian encoding.
     fn check(change: Change, expected: Expect) {
         let batch = batch(&[change]);
         let message = wire::messages(&batch).nth(1).expect("a message between begin and end");

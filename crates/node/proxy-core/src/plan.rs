@@ -48,7 +48,8 @@ pub fn node_elements(view: &NodeView) -> Elements {
     out
 }
 
-/// The elements of a frontend. It has its chains also while it has no endpoints, so that the first one is a small change.
+/// The elements of a frontend. It keeps its chains while it has no endpoints, so that adding the first is a small
+/// change.
 fn frontend(out: &mut Elements, offer: &FrontendConfig) {
     let (first, second) = (&offer.endpoints, &offer.inside);
     let keys = Keys::of(offer.at);

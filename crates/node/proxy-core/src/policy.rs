@@ -8,8 +8,8 @@ use ipnet::IpNet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-/// Endpoints that one client is tried at before it is turned away. Endpoints that are about to go refuse for the moment
-/// until the API tells of it; more than a few at once mean that the Service is down.
+/// Maximum number of endpoints tried per client. Terminating endpoints refuse connections until the API reports them;
+/// more than a few at once mean that the Service is down.
 const ATTEMPTS_MAX: usize = 5;
 
 /// The sources that a frontend accepts. Packets from all others are dropped silently.
@@ -66,7 +66,7 @@ impl Policy {
         Self { offer: offer.into(), inside: Arc::default(), audience: AllowedSources::All }
     }
 
-    /// What is offered.
+    /// The frontend's configuration.
     #[must_use]
     pub fn offer(&self) -> &FrontendConfig {
         &self.offer
@@ -229,7 +229,7 @@ mod tests {
         };
         let open = policy(&[1], service(false)).unwrap();
         assert!(open.hears(OUTSIDE.into()) && open.hears(POD.into()) && !open.hears([10, 42, 0, 1].into()));
-        // Under policy Local without an endpoint here only pods are heard, and of those only who may come.
+        // With policy Local and no local endpoint, only pods within the source ranges are accepted.
         let closed = policy(&[12], service(true)).unwrap();
         assert_eq!(*closed.audience(), AllowedSources::Only(ranges(&["10.42.0.8/29"])));
     }

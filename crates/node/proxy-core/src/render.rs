@@ -116,7 +116,8 @@ fn plain_chains(family: Family, view: &NodeView) -> Vec<(&'static str, Vec<Strin
     let word = family.word();
     let bit = 1u32 << view.masquerade_bit;
     let frontend = format!("{word} daddr . meta l4proto . th dport");
-    // For a set of ranges, nftables 1.0 has the kernel turn the bytes of `meta l4proto`: newer ones refuse to turn one byte.
+    // In an interval set, nftables 1.0 makes the kernel byte-swap `meta l4proto`, and newer kernels refuse to swap a
+    // single byte.
     let protocol = if family == Family::V4 { "protocol" } else { "nexthdr" };
     let client = format!("{word} daddr . {word} {protocol} . th dport . {word} saddr");
     let local = match view.node_port_addresses {
@@ -165,15 +166,15 @@ fn plain_chains(family: Family, view: &NodeView) -> Vec<(&'static str, Vec<Strin
     ]
 }
 
-/// What refuses a packet. In IPv6, the redirects that the kernel has for pods count against the few ICMP messages that
-/// one host gets in a second, and cannot be switched off. So TCP is refused by a reset there.
+/// The rules that reject a packet. In IPv6, redirects to pods count against the per-host ICMP rate limit and cannot be
+/// disabled, so TCP is rejected with a reset there.
 fn refuse(family: Family) -> Vec<String> {
     let by_tcp = (family == Family::V6).then(|| "meta l4proto tcp reject with tcp reset".to_owned());
     by_tcp.into_iter().chain(["reject".to_owned()]).collect()
 }
 
-/// Base chains: name, hook, rules. Only the first packet of a connection is looked at: filter chains say so, and the
-/// kernel sees to it for nat chains.
+/// Base chains: name, hook, rules. Only the first packet of a connection is evaluated: filter chains check that, and
+/// the kernel ensures it for nat chains.
 fn hooks(family: Family, view: &NodeView) -> Vec<(&'static str, &'static str, Vec<String>)> {
     let bit = 1u32 << view.masquerade_bit;
     let on_new = |chains: &[&str]| -> Vec<String> {
@@ -186,12 +187,12 @@ fn hooks(family: Family, view: &NodeView) -> Vec<(&'static str, &'static str, Ve
     let mut passing = on_new(&["unserved", "unallocated"]);
     passing.push(learn);
     vec![
-        // Before translation, while the packet still shows the frontend.
+        // Before DNAT, while the packet still has the frontend's address.
         ("firewall-prerouting", "type filter hook prerouting priority -110", on_new(&["firewall"])),
         ("firewall-output", "type filter hook output priority -110", on_new(&["firewall"])),
         ("nat-prerouting", "type nat hook prerouting priority -100", services()),
         ("nat-output", "type nat hook output priority -100", services()),
-        // After translation: a packet that still has a frontend's address was not translated.
+        // After DNAT: a packet that still has a frontend's address was not NATed.
         ("filter-input", "type filter hook input priority 0", input),
         ("filter-forward", "type filter hook forward priority 0", passing.clone()),
         ("filter-output", "type filter hook output priority 0", passing),
@@ -201,7 +202,7 @@ fn hooks(family: Family, view: &NodeView) -> Vec<(&'static str, &'static str, Ve
 
 fn postrouting(ip: &str, bit: u32) -> Vec<String> {
     vec![
-        // A pod that reached itself through a Service must see the answer come from elsewhere.
+        // Hairpin: a pod that reaches itself through a Service must be masqueraded.
         format!("ct status dnat {ip} saddr . {ip} daddr @hairpin masquerade fully-random"),
         format!("meta mark and {bit:#x} == 0 return"),
         format!("meta mark set meta mark xor {bit:#x}"),

@@ -19,17 +19,18 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-/// Balancing chains left without use which are tolerated before a full rendering sweeps them. They are never deleted
-/// one by one: the kernel refuses to delete a chain in the transaction that deletes its last reference.
+/// The number of unused balancing chains tolerated before a full resync removes them. They are never deleted
+/// individually, since the kernel refuses to delete a chain in the transaction that deletes its last reference.
 const IDLE_CHAINS_MAX: usize = 512;
 
-/// Idle chains up to which others are made ahead: half of the above, so that a sweep is not followed by the next.
+/// Chains are created ahead of need up to this many idle ones: half the limit above, so that one cleanup does not
+/// trigger the next.
 const AHEAD_CHAINS_MAX: usize = IDLE_CHAINS_MAX / 2;
 
 /// Owner of the elements that belong to the node: sorts before every Service.
 const NODE_OWNER: &str = "";
 
-/// Changes who claims one thing.
+/// Edits the claims on one key.
 fn edit<K: Ord, V>(all: &mut BTreeMap<K, Claims<V>>, key: K, edit: impl FnOnce(&mut Option<Claims<V>>)) {
     let mut claims = all.remove(&key);
     edit(&mut claims);
@@ -41,7 +42,7 @@ fn edit<K: Ord, V>(all: &mut BTreeMap<K, Claims<V>>, key: K, edit: impl FnOnce(&
 /// A chain made on demand.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum OnDemand {
-    // Before those that lead to it.
+    // Sorts before the chains that jump to it.
     DnatChain(DnatChain),
     Balance(Chain),
     AffinityChain(AffinityChain),
@@ -56,13 +57,13 @@ impl OnDemand {
         }
     }
 
-    /// The chains that it leads to.
+    /// The chains that this one jumps to.
     fn leads_to(&self) -> impl Iterator<Item = Self> + use<> {
         let chain = if let Self::Balance(chain) = self { Some(*chain) } else { None };
         chain.into_iter().flat_map(Chain::draws).map(Self::DnatChain)
     }
 
-    /// Those of a family whose rule goes as a message.
+    /// The affinity chain, if its rule has to be sent over netlink.
     fn learning(&self) -> Option<AffinityChain> {
         match self {
             Self::AffinityChain(learn) if learn.family == Family::V6 => Some(*learn),
@@ -87,7 +88,7 @@ pub struct Ruleset {
     view: NodeView,
     owners: HashMap<Arc<str>, Elements>,
     claims: BTreeMap<Key, Claims<Value>>,
-    /// Who wants which frontend.
+    /// The Services that claim each frontend.
     frontends: BTreeMap<Frontend, Claims<()>>,
     /// Elements changed since the last transaction, with the value the kernel holds.
     touched: BTreeMap<Key, Option<Value>>,
@@ -120,7 +121,7 @@ impl Ruleset {
         &self.view
     }
 
-    /// The elements a Service has now; replaces what it had. `name` is `namespace/name`.
+    /// Replaces the elements of a Service. `name` is `namespace/name`.
     pub fn set_service(&mut self, name: &str, elements: Elements) {
         self.set_owner(name, elements);
     }
@@ -141,7 +142,7 @@ impl Ruleset {
         self.claims.iter().filter_map(|(key, claims)| Some((*key, self.in_force(key, claims)?)))
     }
 
-    /// The value in force for an element.
+    /// The effective value of an element.
     #[must_use]
     pub fn effective(&self, key: &Key) -> Option<Value> {
         self.claims.get(key).and_then(|claims| self.in_force(key, claims))
@@ -162,7 +163,8 @@ impl Ruleset {
         let frontends =
             |elements: &Elements| elements.keys().filter_map(Key::frontend).collect::<BTreeSet<_>>();
         let (had, has) = (frontends(&old), frontends(&elements));
-        // What may change, with its value until now: what this owner has, and what its rivals for a frontend have there.
+        // The elements that may change, with their old values: this owner's, and those of other claimants of its
+        // frontends.
         let own = old.iter().filter(|(key, value)| elements.get(key) != Some(value)).map(|(key, _)| *key);
         let new = elements.keys().filter(|key| !old.contains_key(key)).copied();
         let mut concerned: BTreeSet<Key> = own.chain(new).collect();
@@ -197,7 +199,7 @@ impl Ruleset {
         }
     }
 
-    /// Counts a change of an element in force.
+    /// Records a change of an effective element.
     fn note(&mut self, key: Key, before: Option<Value>, after: Option<Value>) {
         self.touched.entry(key).or_insert(before);
         if let Some(chain) = before.as_ref().and_then(OnDemand::of) {
@@ -212,7 +214,7 @@ impl Ruleset {
         }
     }
 
-    /// Has a chain made, and those that it leads to, unless they are there. Says whether it was made.
+    /// Creates a chain and those it jumps to, unless they exist. Returns whether it was created.
     fn install(&mut self, chain: OnDemand, structure: &mut String) -> bool {
         let is_new = self.installed.insert(chain);
         if is_new {
@@ -224,7 +226,7 @@ impl Ruleset {
         is_new
     }
 
-    /// What changed since the last one, as a transaction.
+    /// Takes the pending changes as a transaction.
     pub fn take_changes(&mut self) -> Transaction {
         if self.installed.len() > self.used.len() + IDLE_CHAINS_MAX {
             return self.render_full();
@@ -290,7 +292,7 @@ impl Ruleset {
         }
     }
 
-    /// Where clients are remembered for an endpoint, if they are.
+    /// The affinity map that may refer to an endpoint, if any.
     fn remembering(&self, key: &Key) -> Option<(Family, Protocol)> {
         let (learns, protocol) = match key {
             Key::Endpoint(tuple, _) => (Key::AffinityIp(*tuple), tuple.protocol),
@@ -300,7 +302,7 @@ impl Ruleset {
         self.claims.contains_key(&learns).then(|| (key.family(), protocol))
     }
 
-    /// The endpoints in force at a frontend.
+    /// The effective endpoints of a frontend.
     #[must_use]
     pub fn endpoints_at(&self, frontend: &Frontend) -> BTreeSet<SocketAddr> {
         let range = match *frontend {

@@ -7,7 +7,7 @@ use crate::frontends::{Frontend, FrontendConfig};
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-/// Every frontend of the node, with what it offers.
+/// All frontends of the node and their configuration.
 #[derive(Debug, Default)]
 pub struct FrontendTable {
     owners: HashMap<Arc<str>, Vec<Frontend>>,
@@ -20,12 +20,12 @@ pub struct FrontendTable {
 pub struct Change {
     /// Where.
     pub at: Frontend,
-    /// The owning Service (`namespace/name`) and its offer. `None` if the frontend was removed.
+    /// The owning Service (`namespace/name`) and its configuration. `None` if the frontend was removed.
     pub offer: Option<(Arc<str>, Arc<FrontendConfig>)>,
 }
 
 impl FrontendTable {
-    /// The offers a Service has now; replaces what it had. `name` is `namespace/name`.
+    /// Replaces the frontends of a Service. `name` is `namespace/name`.
     pub fn set_service(&mut self, name: &str, offers: Vec<FrontendConfig>) {
         let (owner, old) = match self.owners.remove_entry(name) {
             Some(entry) => entry,
@@ -49,7 +49,7 @@ impl FrontendTable {
         self.set_service(name, Vec::new());
     }
 
-    /// The offer in force at a frontend, and whose it is.
+    /// The owner and effective configuration of a frontend.
     #[must_use]
     pub fn offer(&self, at: &Frontend) -> Option<(&Arc<str>, &Arc<FrontendConfig>)> {
         self.claims.get(at).and_then(Claims::effective)

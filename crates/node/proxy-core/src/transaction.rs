@@ -9,9 +9,9 @@ use std::collections::BTreeSet;
 /// A change of one element.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change {
-    /// It is not there yet.
+    /// Adds an element that does not exist yet.
     Add(Key, Value),
-    /// It is there.
+    /// Deletes an existing element.
     Delete(Key),
 }
 
@@ -31,7 +31,7 @@ pub struct Transaction {
     pub structure: String,
     /// Changes of elements, in order.
     pub elements: Vec<Change>,
-    /// New chains of IPv6 whose rule is to be added once all else is applied, by [`crate::learning::rules`].
+    /// New IPv6 affinity chains, whose rules [`crate::learning::rules`] adds after everything else.
     pub learning: Vec<AffinityChain>,
     /// Whether it replaces the whole ruleset.
     pub full: bool,
@@ -54,7 +54,7 @@ impl Transaction {
         out
     }
 
-    /// All of it as one batch of messages; `None` if it makes more than elements.
+    /// The transaction as one netlink batch. `None` if it changes more than elements.
     #[must_use]
     pub fn messages(&self) -> Option<Vec<u8>> {
         self.structure.is_empty().then(|| netlink::batch(&self.elements))

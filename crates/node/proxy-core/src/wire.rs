@@ -151,7 +151,7 @@ mod tests {
             for message in messages(&data[..cut]) {
                 let _ = dig(message.attributes(), &[3, 2]);
             }
-            // A length of zero must not be read for ever.
+            // A zero length must not cause an endless loop.
             assert!(attributes(&data[cut..]).count() <= data.len());
             assert!(messages(&data[cut..]).count() <= data.len());
         }

@@ -18,9 +18,9 @@ use std::sync::Arc;
 /// The proxy mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
-    /// The kernel's packet filter translates their packets.
+    /// nftables rules DNAT packets to endpoints.
     Nftables,
-    /// This process forwards them.
+    /// This process forwards connections to endpoints.
     Userspace,
 }
 
@@ -33,36 +33,36 @@ impl fmt::Display for Mode {
     }
 }
 
-/// Brings connections to Services to their endpoints.
+/// The data plane that routes Service traffic to endpoints.
 pub(crate) trait Backend: Send {
-    /// What is known of the node changed. Every Service is set again before the next [`sync`](Self::sync).
+    /// Updates the node's configuration. Every Service is set again before the next [`sync`](Self::sync).
     fn set_node(&mut self, view: NodeView);
 
-    /// A Service (`namespace/name`) and its endpoints as they are now.
+    /// Adds or updates a Service (`namespace/name`) and its endpoints.
     fn set_service(&mut self, name: &str, service: &Service, endpoints: &[Endpoint]);
 
-    /// A Service is gone.
+    /// Removes a Service.
     fn remove_service(&mut self, name: &str);
 
-    /// Applies what changed. After an error the next call makes everything afresh.
+    /// Applies pending changes. After an error, the next call does a full resync.
     fn sync(&mut self) -> BoxFuture<'_, Result<SyncOutcome, Failure>>;
 
-    /// Whether what was made is still there; if not, the next [`sync`](Self::sync) makes it afresh.
+    /// Whether the kernel state is intact. If not, the next [`sync`](Self::sync) does a full resync.
     fn check(&mut self) -> BoxFuture<'_, Result<bool, Failure>>;
 
-    /// Whether something worked only by a way that is meant for other kernels.
+    /// Whether a fallback meant for other kernels was needed.
     #[cfg(test)]
     fn fell_back(&self) -> bool {
         false
     }
 }
 
-/// What a round of [`Backend::sync`] did.
+/// The result of one [`Backend::sync`].
 #[derive(Debug, Default)]
 pub(crate) struct SyncOutcome {
-    /// Number of things changed in the kernel.
+    /// The number of kernel objects changed.
     pub(crate) changes: usize,
-    /// What cannot be served although everything else is.
+    /// Ports that cannot be served although the sync succeeded.
     pub(crate) obstacles: Vec<PortProblem>,
 }
 
@@ -71,14 +71,14 @@ pub(crate) struct SyncOutcome {
 pub(crate) struct PortProblem {
     /// `namespace/name` of the Service.
     pub(crate) service: Arc<str>,
-    /// A reason in the sense of an event.
+    /// The reason of the Event.
     pub(crate) reason: &'static str,
-    /// What is the matter, in a sentence.
+    /// The message of the Event.
     pub(crate) message: String,
 }
 
 impl PortProblem {
-    /// Says which port it is, and why.
+    /// Builds a message that names the port and the cause.
     pub(crate) fn new(service: Arc<str>, reason: &'static str, frontend: Frontend, why: &str) -> Self {
         let protocol = frontend.protocol().word().to_uppercase();
         let what = match frontend {
@@ -88,23 +88,23 @@ impl PortProblem {
         Self { service, reason, message: format!("{what} cannot be served on this node: {why}") }
     }
 
-    /// A process of the node has the port.
+    /// The port is in use by a process on the node.
     pub(crate) fn in_use(service: Arc<str>, frontend: Frontend, at: SocketAddr) -> Self {
         let why = format!("another process of the node listens on {at}");
         Self::new(service, "PortInUse", frontend, &why)
     }
 }
 
-/// Why a backend could not do its work.
+/// Why a backend failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
-    /// nftables.
+    /// `nft` failed.
     #[error(transparent)]
     Nftables(#[from] NftError),
-    /// nftables, by netlink.
+    /// A netlink request to nftables failed.
     #[error(transparent)]
     Netlink(#[from] NetlinkError),
-    /// Forwarding.
+    /// The userspace proxy failed.
     #[error(transparent)]
     Userspace(#[from] UserspaceError),
 }
@@ -120,7 +120,7 @@ pub(crate) async fn find_mode() -> (Mode, Option<NftError>) {
     }
 }
 
-/// Chooses the mode: the one asked for, or what is to be had.
+/// Returns the configured mode, or else detects one.
 pub(crate) async fn choose(config: &Config) -> Result<Mode, Error> {
     let mode = match config.mode {
         Some(Mode::Nftables) => {
@@ -141,10 +141,10 @@ pub(crate) async fn choose(config: &Config) -> Result<Mode, Error> {
     Ok(mode)
 }
 
-/// Starts the backend of a mode; what another mode left is removed.
+/// Starts the backend of a mode, and removes what another mode left behind.
 pub(crate) async fn start(mode: Mode, view: NodeView) -> Result<Box<dyn Backend>, Error> {
     Ok(match mode {
-        // Its own rules stay until they are replaced, so that a restart cuts no connection.
+        // Existing rules stay until they are replaced, so that a restart drops no connection.
         Mode::Nftables => {
             let purged = userspace::purge().await;
             purged.map_err(|error| Error::Purge(error.to_string()))?;

@@ -6,10 +6,10 @@ use isopod_proxy_core::input::Family;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-/// Which of the node's addresses answer on node ports.
+/// The node addresses on which NodePorts are served.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum NodePortAddresses {
-    /// The addresses the node object names (upstream's `primary`, the default of its nftables mode).
+    /// The addresses in the Node object (upstream's `primary`, the default of its nftables mode).
     #[default]
     Primary,
     /// Every local address but loopback.
@@ -21,22 +21,22 @@ pub enum NodePortAddresses {
 pub struct Config {
     /// Name of the node object (`hostnameOverride`).
     pub node_name: String,
-    /// How connections get to endpoints (`mode`); `None`: by nftables where it is to be had, else by forwarding.
+    /// The proxy mode (`mode`). `None`: nftables if available, otherwise userspace.
     pub mode: Option<Mode>,
-    /// Ranges of pod addresses (`clusterCIDR`). Traffic to a cluster IP from elsewhere is masqueraded. Together with
-    /// the ranges of cluster IPs they tell which families are served.
+    /// Pod CIDRs (`clusterCIDR`). Traffic to a cluster IP from elsewhere is masqueraded. Together with the Service
+    /// CIDRs they determine the IP families.
     pub cluster_cidrs: Vec<IpNet>,
-    /// Ranges of cluster IPs. Packets to one that no Service has are dropped. May be empty: then they leave the node.
+    /// Service CIDRs. Packets to an unallocated cluster IP are dropped. If empty, they leave the node.
     pub service_cidrs: Vec<IpNet>,
     /// Masquerade all traffic to cluster IPs.
     pub masquerade_all: bool,
     /// Bit of the packet mark used for masquerading, 0–31. 14 as upstream.
     pub masquerade_bit: u8,
-    /// Addresses for node ports.
+    /// The addresses on which NodePorts are served.
     pub node_port_addresses: NodePortAddresses,
     /// Minimum interval between syncs; changes in between are batched. Expensive syncs run less often.
     pub min_sync_period: Duration,
-    /// How often it is checked that the rules are still there. Zero: never.
+    /// How often to check that the rules still exist. Zero disables the check.
     pub check_period: Duration,
     /// Where `/healthz` and `/livez` are served; `None` disables them. 0.0.0.0 means all addresses, including IPv6 if
     /// that family is served.
@@ -67,14 +67,14 @@ impl Config {
         }
     }
 
-    /// The families of the cluster's ranges; none if no range is known.
+    /// The IP families of the cluster's CIDRs; empty if none is configured.
     pub(crate) fn families(&self) -> Vec<Family> {
         let ranges = || self.cluster_cidrs.iter().chain(&self.service_cidrs);
         let has = |family: &Family| ranges().any(|range| Family::of(range.addr()) == *family);
         [Family::V4, Family::V6].into_iter().filter(has).collect()
     }
 
-    /// Where to listen to be reached at `at`. A socket of all addresses of IPv6 hears IPv4 too.
+    /// The address to bind in order to be reachable at `at`. A socket on `[::]` accepts IPv4 too.
     pub(crate) fn listen(&self, at: SocketAddr) -> SocketAddr {
         let all = at.ip() == IpAddr::V4(Ipv4Addr::UNSPECIFIED);
         let all = all && self.families().contains(&Family::V6);

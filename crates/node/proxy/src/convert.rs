@@ -7,18 +7,18 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// Label with which a Service, or a slice, says that another proxy serves it.
+/// The label that assigns a Service or EndpointSlice to another proxy.
 const OTHER_PROXY: &str = "service.kubernetes.io/service-proxy-name";
 /// Label of the slices of headless Services.
 const HEADLESS: &str = "service.kubernetes.io/headless";
 /// The label that names an EndpointSlice's Service.
 pub(crate) const SERVICE_NAME: &str = "kubernetes.io/service-name";
-/// Label that tells a node's zone.
+/// The zone label of a node.
 const ZONE: &str = "topology.kubernetes.io/zone";
 /// Taint of a node that is about to be removed: load balancers should send it no more traffic.
 const TO_BE_DELETED: &str = "ToBeDeletedByClusterAutoscaler";
 
-/// Seconds of ClientIP affinity when the Service does not say.
+/// Default timeout of ClientIP session affinity.
 const AFFINITY_SECONDS_DEFAULT: u32 = 10_800;
 
 type Labels = Option<BTreeMap<String, String>>;
@@ -27,7 +27,7 @@ fn has(labels: &Labels, name: &str) -> bool {
     labels.as_ref().is_some_and(|labels| labels.contains_key(name))
 }
 
-/// What we know of our own node.
+/// The relevant fields of this node's Node object.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct NodeInfo {
     pub(crate) addresses: Vec<IpAddr>,
@@ -55,7 +55,7 @@ impl NodeInfo {
         }
     }
 
-    /// The families to serve: those of the cluster, or where nobody told its ranges IPv4, and IPv6 if the node has it.
+    /// The IP families to serve: the cluster's or, if no CIDRs are configured, IPv4, plus IPv6 if the node has it.
     fn families(&self, config: &Config) -> Vec<Family> {
         let mut families = config.families();
         if families.is_empty() {
@@ -80,7 +80,7 @@ impl NodeInfo {
     }
 }
 
-/// The Service as the rules see it; `None` if it is not ours to serve.
+/// Converts a Service to the rules' input. `None` if this proxy does not serve it.
 pub(crate) fn service(service: &core::Service) -> Option<Service> {
     let spec = service.spec.as_ref()?;
     let labels = &service.metadata.labels;
@@ -149,7 +149,7 @@ fn ips<'a>(texts: impl Iterator<Item = &'a String>) -> Vec<IpAddr> {
     texts.filter_map(|text| text.parse().ok()).collect()
 }
 
-/// Whether a slice is ours to look at.
+/// Whether this proxy handles the slice.
 pub(crate) fn is_ours(slice: &EndpointSlice) -> bool {
     !has(&slice.metadata.labels, OTHER_PROXY) && !has(&slice.metadata.labels, HEADLESS)
 }
@@ -171,7 +171,7 @@ pub(crate) fn endpoints(slice: &EndpointSlice, node_name: &str, node: &NodeInfo,
             continue;
         };
         for endpoint in slice.endpoints.iter().flatten() {
-            // Upstream looks at the first address alone; the others mean the same endpoint.
+            // Like upstream, use only the first address; the others belong to the same endpoint.
             let Some(address) = endpoint.addresses.first().and_then(|a| a.parse().ok()) else { continue };
             let conditions = endpoint.conditions.as_ref();
             let ready = conditions.and_then(|c| c.ready).unwrap_or(true);

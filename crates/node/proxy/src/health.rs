@@ -24,7 +24,7 @@ const JSON: &str = "application/json";
 
 #[derive(Debug, Default)]
 struct State {
-    /// When the first change that is not yet applied came.
+    /// When the oldest unapplied change arrived.
     waiting_since: Option<jiff::Timestamp>,
     last_updated: Option<jiff::Timestamp>,
     node_eligible: bool,
@@ -33,12 +33,12 @@ struct State {
     servers: BTreeMap<u16, CancellationToken>,
 }
 
-/// What the proxy tells of itself.
+/// The proxy's health state.
 #[derive(Debug, Default)]
 pub(crate) struct Health {
     state: Mutex<State>,
     recorder: Option<EventRecorder>,
-    /// Where all health check node ports are served.
+    /// The address on which health check NodePorts are served.
     everywhere: Option<SocketAddr>,
 }
 
@@ -59,13 +59,13 @@ impl Health {
         Self { recorder: Some(recorder), everywhere: Some(everywhere), ..Self::default() }
     }
 
-    /// Changes came that have to be applied.
+    /// Records that changes are pending.
     pub(crate) fn queued(&self) {
         let now = SystemClock.now();
         self.state.lock().waiting_since.get_or_insert(now);
     }
 
-    /// All changes so far are applied.
+    /// Records that all changes have been applied.
     pub(crate) fn synced(&self) {
         let mut state = self.state.lock();
         state.waiting_since = None;
@@ -128,7 +128,7 @@ impl Health {
         state.waiting_since.is_none_or(|since| SystemClock.now().duration_since(since) < limit)
     }
 
-    /// `/healthz` (fit to receive traffic) and `/livez` (alive).
+    /// Serves `/healthz` (readiness for traffic) and `/livez` (liveness).
     fn answer(&self, live_only: bool) -> Answer {
         let state = self.state.lock();
         let healthy = Self::alive(&state) && (live_only || state.node_eligible);
@@ -187,8 +187,8 @@ pub(crate) fn serve(
     async move { while servers.join_next().await.is_some() {} }
 }
 
-/// The proxy's own metrics. In `isopod server` the registry holds those of the whole process, with which whoever is on
-/// the machine has no business.
+/// Only kube-proxy's metrics. In `isopod server` the registry has those of the whole process, which must not be exposed
+/// without authentication.
 fn metrics() -> Answer {
     let mut text = Vec::new();
     let encoder = prometheus::TextEncoder::new();

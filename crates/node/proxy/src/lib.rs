@@ -39,18 +39,18 @@ pub enum Error {
     /// A configuration field is invalid.
     #[error("invalid kube-proxy configuration: {0}")]
     Config(String),
-    /// nftables was asked for and cannot be used.
+    /// nftables mode is configured but unavailable.
     #[error("--proxy-mode nftables cannot be used: {0}")]
     NoBackend(#[source] NftError),
-    /// Connections cannot be forwarded.
+    /// The userspace proxy failed to start.
     #[error("--proxy-mode userspace cannot be used: {0}")]
     Userspace(#[source] UserspaceError),
-    /// What an earlier kube-proxy left in the kernel cannot be removed.
+    /// The kernel state of an earlier kube-proxy cannot be removed.
     #[error("cannot remove the rules of an earlier kube-proxy: {0}")]
     Purge(String),
 }
 
-/// Runs until `shutdown`. The rules of nftables stay in the kernel when it ends, so that a restart cuts no connection.
+/// Runs until `shutdown`. The nftables rules stay in the kernel afterwards, so that a restart drops no connection.
 pub fn run(
     config: Config,
     client: kube::Client,
@@ -86,7 +86,7 @@ pub fn find_mode() -> BoxFuture<'static, (Mode, Option<NftError>)> {
     Box::pin(backend::find_mode())
 }
 
-/// Removes what the proxy leaves in the kernel when it ends, if anything.
+/// Removes the kernel state that the proxy leaves behind when it exits.
 pub fn purge() -> BoxFuture<'static, Result<(), Error>> {
     Box::pin(async {
         let removed = isopod_netfilter::tables::remove(isopod_proxy_core::TABLE).await;

@@ -11,8 +11,8 @@ use std::os::fd::AsRawFd;
 
 /// Whether a process listens there, in the network namespace of the calling thread.
 pub(crate) fn listens(at: &Tuple) -> bool {
-    // To ask for the port is cheap. Only where it is refused is the kernel's table read, since a connection that began
-    // on the node may have that port as its own, which keeps nobody from being served.
+    // Trying to bind is cheap. Read `/proc/net` only if that fails, since the port may just be the source port of an
+    // outgoing connection, which does not conflict.
     refuses(at) && is_in_table(at).unwrap_or(true)
 }
 
@@ -25,7 +25,7 @@ fn refuses(at: &Tuple) -> bool {
     let family = if at.ip.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
     let asked = socket(family, kind, SockFlag::SOCK_CLOEXEC, protocol).and_then(|socket| {
         if at.protocol != Protocol::Udp {
-            // Connections that are about to end do not count.
+            // Ignore connections in TIME_WAIT.
             setsockopt(&socket, sockopt::ReuseAddr, &true)?;
         }
         if at.ip.is_ipv6() {
@@ -36,24 +36,24 @@ fn refuses(at: &Tuple) -> bool {
     asked == Err(Errno::EADDRINUSE)
 }
 
-/// Whether the kernel's tables have a socket on that port which waits for clients. `None` where they cannot be read.
+/// Whether `/proc/net` lists a listening socket on the port. `None` if it cannot be read.
 fn is_in_table(at: &Tuple) -> Option<bool> {
     let name = match at.protocol {
         Protocol::Tcp => "tcp",
         Protocol::Udp => "udp",
         Protocol::Sctp => return None,
     };
-    // A socket for both families is in the table of IPv6.
+    // Dual-stack sockets are in the IPv6 table.
     let table = |suffix| std::fs::read_to_string(format!("/proc/thread-self/net/{name}{suffix}"));
     let (v4, v6) = (table("").ok()?, table("6").unwrap_or_default());
     Some(v4.lines().chain(v6.lines()).any(|line| waits(line, at.port)))
 }
 
-/// Whether a line of `/proc/net/tcp` or `/proc/net/udp` is of a socket that waits for clients on a port.
+/// Whether a line of `/proc/net/tcp` or `/proc/net/udp` is a socket listening on `port`.
 fn waits(line: &str, port: u16) -> bool {
     let mut fields = line.split_ascii_whitespace().skip(1);
     let local = fields.next().and_then(|local| u16::from_str_radix(local.rsplit(':').next()?, 16).ok());
-    // TCP_LISTEN, and what a socket of UDP without a peer has.
+    // TCP_LISTEN, and the state of an unconnected UDP socket.
     local == Some(port) && matches!(fields.nth(1), Some("0A" | "07"))
 }
 

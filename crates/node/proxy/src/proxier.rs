@@ -15,7 +15,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
-/// What is known of the node, and the backend that serves its Services.
+/// The node's state and the backend that serves its Services.
 pub(crate) struct Proxier<'a> {
     config: &'a Config,
     node: NodeInfo,
@@ -27,7 +27,7 @@ pub(crate) struct Proxier<'a> {
 }
 
 impl<'a> Proxier<'a> {
-    /// `backend` was started with the view of a node of which nothing is known yet.
+    /// `backend` must have been started with the view of a node that is not known yet.
     pub(crate) fn new(
         config: &'a Config,
         backend: Box<dyn Backend>,
@@ -37,7 +37,7 @@ impl<'a> Proxier<'a> {
         Self { config, node: NodeInfo::default(), dns_listening: Vec::new(), backend, health, shutdown }
     }
 
-    /// What is known of the node; `true` if it changed in a way that concerns every Service.
+    /// Updates the node. Returns true if the change affects every Service.
     pub(crate) fn set_node(&mut self, node: NodeInfo) -> bool {
         self.health.set_node_eligible(node.eligible);
         let same = node.addresses == self.node.addresses && node.zone == self.node.zone;
@@ -48,7 +48,7 @@ impl<'a> Proxier<'a> {
         !same
     }
 
-    /// Takes in a Service and its slices as they are now.
+    /// Updates a Service and its EndpointSlices.
     pub(crate) fn set_service(
         &mut self,
         name: &str,
@@ -78,7 +78,8 @@ impl<'a> Proxier<'a> {
         self.health.set_service(name, check, &self.shutdown);
     }
 
-    /// Applies what changed; answers what cannot be served. After an error the next call makes everything afresh.
+    /// Applies pending changes and returns the ports that cannot be served. After an error, the next call does a full
+    /// resync.
     pub(crate) async fn sync(&mut self) -> Result<Vec<PortProblem>, Failure> {
         let timer = METRICS.sync_seconds.start_timer();
         let synced = match self.backend.sync().await {

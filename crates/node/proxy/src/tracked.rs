@@ -5,7 +5,7 @@ use isopod_netfilter::conntrack;
 use isopod_netfilter::netlink::{Channel, Netlink, NetlinkError};
 use isopod_proxy_core::Flows;
 
-/// Ends those that lead astray. `ipv6` says whether Services have addresses of it.
+/// Deletes stale conntrack entries. `ipv6` says whether any Service has IPv6 addresses.
 pub(crate) async fn end_astray(netlink: &mut Netlink, flows: Flows, ipv6: bool) -> Result<(), NetlinkError> {
     if flows.is_empty() {
         return Ok(());

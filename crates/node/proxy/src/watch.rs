@@ -32,19 +32,19 @@ const HOLDS_DNS_IP: &str = "proxy-holds-dns-ip";
 /// Time limit for redirecting DNS to other nodes at shutdown.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long after a first change others are waited for: a rollout touches several objects at once.
+/// Debounce delay after a first change, since a rollout touches several objects at once.
 const SETTLE: Duration = Duration::from_millis(1);
 
-/// After a transaction the next is put off for so many times what it took, so that a stream of changes leaves most of
-/// the time to others; but for no more than [`PERIOD_MAX`].
+/// The next transaction is delayed by this multiple of the last one's duration, at most [`PERIOD_MAX`], which bounds
+/// CPU use under a stream of changes.
 const REST: u32 = 10;
 const PERIOD_MAX: Duration = Duration::from_millis(50);
 
-/// Pauses after a round failed, doubling.
+/// Backoff after a failed sync.
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(30);
 
-/// Services to look at again. Bounded by the number of Services there are.
+/// Services to resync. Bounded by the number of Services.
 #[derive(Default)]
 struct DirtyKeys {
     services: Mutex<BTreeSet<String>>,
@@ -164,7 +164,7 @@ impl Sources {
         }
     }
 
-    /// Tells of what cannot be served, at the Service that it concerns.
+    /// Emits Events on the Services whose ports cannot be served.
     fn report(&self, obstacles: Vec<PortProblem>, recorder: &EventRecorder) {
         for PortProblem { service, reason, message } in obstacles {
             tracing::warn!(service = &*service, message, "failed to serve Service port");
@@ -251,7 +251,7 @@ async fn dns_change(dns: &mut Option<watch::Receiver<Vec<SocketAddr>>>) -> Vec<S
     std::future::pending().await
 }
 
-/// Time from the start of a transaction that took so long to that of the next.
+/// The interval from the start of a transaction that lasted `took` to the start of the next.
 fn sync_period(least: Duration, took: Duration) -> Duration {
     least.max((took * REST).min(PERIOD_MAX))
 }
@@ -260,7 +260,7 @@ fn check_due(config: &Config, checked: Instant) -> Option<Instant> {
     (!config.check_period.is_zero()).then(|| checked + config.check_period)
 }
 
-/// Waits until then; for ever if there is no such time.
+/// Sleeps until `time`, or forever if it is `None`.
 async fn at(time: Option<Instant>) {
     match time {
         Some(time) => tokio::time::sleep_until(time).await,

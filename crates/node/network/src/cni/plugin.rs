@@ -81,7 +81,7 @@ async fn output(
     let mut child = process.spawn()?;
     let mut stdin = child.stdin.take().expect("stdin is piped");
     let feed = async move {
-        // A process that has failed already reads no more; its exit code tells.
+        // If the process has already failed, its exit code reports that.
         let _ = stdin.write_all(input.to_string().as_bytes()).await;
     };
     let both = async { tokio::join!(feed, child.wait_with_output()).1 };

@@ -22,7 +22,7 @@ const BATCH_ELEMENTS: usize = 1_000;
 #[derive(Default)]
 pub struct Kernel {
     netlink: Netlink,
-    /// Whether it was said that messages are refused which are accepted as text.
+    /// Whether the fallback from netlink to `nft` has been logged.
     pub(crate) refusal_told: bool,
 }
 
@@ -40,7 +40,7 @@ impl Kernel {
                 self.learn(&change.learning).await;
                 return Ok(());
             }
-            // The text below replaces what was made.
+            // The script below replaces what was applied.
         }
         let mut refused = None;
         if let Some(batch) = change.messages() {
@@ -61,8 +61,7 @@ impl Kernel {
         Ok(())
     }
 
-    /// Adds the rules by which clients of IPv6 come back to the endpoint they had. Without them they are served all
-    /// the same.
+    /// Adds the IPv6 session affinity rules. If that fails, clients are served without affinity.
     async fn learn(&mut self, chains: &[AffinityChain]) {
         if chains.is_empty() {
             return;
@@ -74,13 +73,13 @@ impl Kernel {
         }
     }
 
-    /// Whether none of our tables is there.
+    /// Whether none of the proxy's tables exists.
     async fn is_empty(&mut self) -> bool {
         let tables = [self.has_table(Family::V4).await, self.has_table(Family::V6).await];
         tables.iter().all(|there| matches!(there, Ok(false)))
     }
 
-    /// Whether our table of a family is there.
+    /// Whether the proxy's table exists in a family.
     pub(crate) async fn has_table(&mut self, family: Family) -> Result<bool, NetlinkError> {
         let request = netlink::get_chain(family, "nat-prerouting");
         match self.netlink.with(move |channel| channel.ask(&request, |_| {})).await {
@@ -90,7 +89,7 @@ impl Kernel {
         }
     }
 
-    /// Deletes the clients that are remembered for endpoints which are gone.
+    /// Deletes the affinity entries of removed endpoints.
     pub(crate) async fn forget_stale(
         &mut self,
         rules: &Ruleset,
@@ -109,13 +108,13 @@ impl Kernel {
         Ok(())
     }
 
-    /// The socket, for what else netfilter knows.
+    /// The netlink socket, for other netfilter subsystems.
     pub(crate) fn netlink(&mut self) -> &mut Netlink {
         &mut self.netlink
     }
 }
 
-/// Deletes elements that may end by themselves meanwhile: those are left out and the others tried again.
+/// Deletes elements that may expire concurrently. Retries without those that no longer exist.
 fn delete(
     mut elements: Vec<Change>,
     mut apply: impl FnMut(&[u8]) -> Result<(), NetlinkError>,
@@ -166,7 +165,7 @@ mod tests {
         }
     }
 
-    /// Elements of every kind in both families, and what they need to be there.
+    /// Elements of every kind in both families, with the sets and chains they need.
     fn everything() -> Transaction {
         let view = NodeView {
             families: vec![Family::V4, Family::V6],
@@ -195,7 +194,7 @@ mod tests {
                 .flat_map(|(a, b)| [endpoint(*a, protocol == Protocol::Tcp), endpoint(*b, false)])
                 .collect();
             rules.set_service(&format!("ns/{n}"), plan::service_elements(&service(n, protocol), &all, &view));
-            // One that nobody serves, and what the kernel would learn.
+            // A Service without endpoints, and an affinity entry as the kernel would add it.
             let lonely = Service {
                 ports: vec![ServicePort { name: String::new(), protocol, port: 81, node_port: Some(30_001) }],
                 ..service(n, protocol)

@@ -15,16 +15,16 @@ use isopod_proxy_core::input::{Endpoint, Family, NodeView, Protocol, Service};
 use isopod_proxy_core::{Flows, Frontend, FrontendTable, Ruleset, Transaction, frontends, plan};
 use own_ports::OwnPorts;
 
-/// What the kernel should hold, and how sure we are that it does.
+/// The desired nftables state, and whether the kernel is known to match it.
 pub(crate) struct Nftables {
     rules: Ruleset,
     kernel: Kernel,
     own_ports: OwnPorts,
-    /// What UDP frontends offer, to judge the flows that the kernel tracks.
+    /// The UDP frontends, for finding stale conntrack entries.
     udp: FrontendTable,
-    /// The kernel's rules are unknown: the next transaction makes everything afresh.
+    /// The kernel's rules are unknown, so the next transaction is a full resync.
     needs_full: bool,
-    /// Whether it was said that connection tracking cannot be read.
+    /// Whether a failure to read conntrack has been logged.
     conntrack_told: bool,
 }
 
@@ -48,7 +48,7 @@ impl Nftables {
             self.needs_full = false;
             changes = change.elements.len().max(1);
         }
-        // Also without a change of rules: an endpoint without new clients may have ended.
+        // Also if no rule changed: a terminating endpoint that got no new clients may be gone.
         self.clean_up(&change).await;
         Ok(SyncOutcome { changes, obstacles: self.own_ports.take_obstacles() })
     }

@@ -22,7 +22,7 @@ struct LocalIpService {
     taken: BTreeSet<Tuple>,
 }
 
-/// The ports of the node's own addresses that Services ask for.
+/// The ports that Services request on the node's own IPs.
 pub(super) struct OwnPorts {
     addresses: Vec<IpAddr>,
     asking: BTreeMap<Arc<str>, LocalIpService>,
@@ -34,7 +34,7 @@ impl OwnPorts {
         Self { addresses: node_addresses(), asking: BTreeMap::new(), obstacles: Vec::new() }
     }
 
-    /// Takes in a Service; answers which of its ports somebody listens on.
+    /// Records a Service, and returns those of its ports that a host process listens on.
     pub(super) fn set(&mut self, name: &str, service: &Service, endpoints: &[Endpoint]) -> BTreeSet<Tuple> {
         let before = self.asking.remove(name);
         if service.external_ips.is_empty() && service.load_balancer_ips.is_empty() {
@@ -68,13 +68,13 @@ impl OwnPorts {
         changed
     }
 
-    /// What is to be told of.
+    /// Takes the problems to report.
     pub(super) fn take_obstacles(&mut self) -> Vec<PortProblem> {
         std::mem::take(&mut self.obstacles)
     }
 }
 
-/// The ports at the node's own addresses that somebody listens on.
+/// The ports on the node's own IPs that a host process listens on.
 fn taken(service: &Service, own: &[IpAddr]) -> BTreeSet<Tuple> {
     let outside = service.external_ips.iter().chain(&service.load_balancer_ips);
     let here = outside.filter(|ip| own.contains(ip));

@@ -15,10 +15,10 @@ use std::sync::mpsc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// Longer than anything here takes.
+/// A timeout that no test should reach.
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// More than all buffers on the way hold, so that each side waits for the other.
+/// More than all socket buffers hold, so that backpressure applies in both directions.
 const LARGE: usize = 24 << 20;
 
 fn connect(from: &Machine, to: &str) -> TcpStream {
@@ -36,7 +36,7 @@ fn serve_once<T: Send + 'static>(
     let listener = pod.within(|| TcpListener::bind(here("0.0.0.0:9000"))).unwrap();
     std::thread::spawn(move || {
         let (stream, _) = listener.accept().unwrap();
-        // The next one can have the port, also while a program that another test starts has this socket too.
+        // Frees the port even if a child process of another test has inherited the socket.
         socket::shutdown(listener.as_raw_fd(), socket::Shutdown::Both).unwrap();
         stream.set_read_timeout(Some(LIMIT)).unwrap();
         serve(stream)
@@ -60,8 +60,7 @@ pub(super) async fn ports_by_name(world: World, proxier: &mut Proxier<'static>) 
     assert_eq!(world.outside.ask_tcp("10.43.0.80:81").server(), Some("admin"));
 }
 
-/// A process that listens on all addresses of the node neither keeps a Service from its port nor gets what is sent to a
-/// Service.
+/// A host process that listens on all addresses neither blocks a Service's port nor receives its traffic.
 pub(super) async fn a_process_of_the_node_on_the_same_port(world: World, proxier: &mut Proxier<'static>) {
     Machine::current().serve_tcp("0.0.0.0:80", "node");
     Machine::current().serve_tcp("0.0.0.0:81", "node");
@@ -73,11 +72,11 @@ pub(super) async fn a_process_of_the_node_on_the_same_port(world: World, proxier
         assert_eq!(world.pods[0].within(|| ask("10.43.0.80:81")), Answer::Refused);
     }
     assert_eq!(world.outside.ask_tcp("192.0.2.1:80").server(), Some("node"));
-    // And one that comes later gets its port.
+    // A process that starts later can still bind the port.
     Machine::current().serve_tcp("0.0.0.0:8080", "late");
 }
 
-/// A client that has said all still hears the whole answer, however slow either side is.
+/// After a half-close, the client still gets the whole response, however slow either side is.
 pub(super) async fn half_closed(world: World, proxier: &mut Proxier<'static>) {
     put(proxier, json!({}), "TCP", 9000, &[2]);
     proxier.sync().await.unwrap();
@@ -117,12 +116,12 @@ pub(super) async fn a_reset_is_passed_on(world: World, proxier: &mut Proxier<'st
     });
     let mut client = connect(&world.outside, "10.43.0.80:80");
     client.write_all(b"hello").unwrap();
-    // The answer to a question of the kernel: all was received.
+    // The kernel reports that everything was received.
     abort(&client);
     drop(client);
     assert_eq!(server.join().unwrap(), ErrorKind::ConnectionReset);
 
-    // Also to a server that has heard all and still thinks.
+    // Also for a server that has read everything and not yet responded.
     let (heard, all) = mpsc::channel();
     let server = serve_once(&world.pods[0], move |mut stream| {
         stream.read_to_end(&mut Vec::new()).unwrap();
@@ -138,7 +137,7 @@ pub(super) async fn a_reset_is_passed_on(world: World, proxier: &mut Proxier<'st
     assert_eq!(server.join().unwrap(), 1, "the server saw a broken connection");
 }
 
-/// Who is connected stays so when the endpoint leaves the Service, and when the Service goes; who comes is served by others.
+/// Established connections survive the removal of their endpoint and of the Service. New ones go to other endpoints.
 pub(super) async fn endpoints_that_are_gone_finish_their_connections(
     world: World,
     proxier: &mut Proxier<'static>,
@@ -170,11 +169,11 @@ pub(super) async fn endpoints_that_are_gone_finish_their_connections(
     server.join().unwrap();
 }
 
-/// An endpoint that refuses costs a try at the next one: nftables cannot do that, since the client has its answer.
+/// If an endpoint refuses, the next is tried. nftables cannot do that, since the client has already got the reset.
 #[test]
 fn an_endpoint_that_refuses_is_passed_over() {
     check(Mode::Userspace, Family::V4, async |world, proxier| {
-        // The third pod serves neither port, and says so however often it is asked.
+        // The third pod serves neither port, and its ICMP errors are not rate limited.
         world.pods[1].run("sysctl -qw net.ipv4.icmp_ratelimit=0");
         for (protocol, ask) in [("TCP", ask_tcp as fn(&str) -> Answer), ("UDP", ask_udp)] {
             let port = if protocol == "TCP" { 9000 } else { 9001 };
@@ -193,7 +192,7 @@ fn an_endpoint_that_refuses_is_passed_over() {
     });
 }
 
-/// So is one that says nothing at all, as when its machine is gone.
+/// An endpoint that does not respond, as when its node is down, is skipped too.
 #[test]
 fn an_endpoint_that_is_silent_is_passed_over() {
     check(Mode::Userspace, Family::V4, async |world, proxier| {

@@ -10,10 +10,10 @@ use std::time::Duration;
 
 const WAYS: [&str; 2] = ["10.43.0.80:80", "192.0.2.1:30080"];
 
-/// Longer than an answer takes.
+/// A timeout that no response should reach.
 const LIMIT: Duration = Duration::from_secs(20);
 
-/// A client outside for each way to the Service.
+/// One external client per frontend of the Service.
 fn clients(world: &World) -> Vec<UdpSocket> {
     let client = |to: &&str| {
         let socket = world.outside.within(|| UdpSocket::bind(here("0.0.0.0:0"))).unwrap();
@@ -24,7 +24,7 @@ fn clients(world: &World) -> Vec<UdpSocket> {
     WAYS.iter().map(client).collect()
 }
 
-/// Who answers a client.
+/// The name of the server that responds.
 fn ask(client: &UdpSocket) -> io::Result<String> {
     client.send(b"?")?;
     let mut buffer = [0; 64];
@@ -73,7 +73,7 @@ pub(super) async fn udp_clients_stay_while_their_endpoint_drains(
     all_get("pod3");
 }
 
-/// Who began to ask while nobody served, and goes on from the same port, is served as soon as someone does.
+/// A client that started while there were no endpoints, and keeps its source port, is served as soon as there is one.
 pub(super) async fn udp_clients_may_come_before_the_service(world: World, proxier: &mut Proxier<'static>) {
     proxier.sync().await.unwrap();
     let clients = clients(&world);

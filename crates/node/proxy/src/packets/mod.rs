@@ -63,7 +63,7 @@ for_every_backend! {
     endpoints_that_are_gone_finish_their_connections,
 }
 
-/// What may come otherwise where the forwarder has to send each piece by itself.
+/// The cases that may differ when the forwarder sends without io_uring batching.
 #[test]
 fn connections_without_io_uring() {
     isopod_testkit::without_io_uring(|| {
@@ -93,7 +93,7 @@ async fn cluster_ip(world: World, proxier: &mut Proxier<'static>) {
             other => panic!("{other:?}"),
         }
     }
-    // A port that the Service has not is refused, an address that nobody has stays silent.
+    // A port that the Service lacks is rejected; an unallocated cluster IP is dropped.
     assert_eq!(ask_tcp("10.43.0.80:81"), Answer::Refused);
     assert_eq!(pod2.ask_tcp("10.43.0.80:81"), Answer::Refused);
     assert_eq!(ask_tcp("10.43.0.81:80").server(), None);
@@ -126,7 +126,7 @@ async fn node_ports_and_external_addresses(world: World, proxier: &mut Proxier<'
         assert_eq!(World::servers(|| world.outside.ask_tcp(to), 32), both, "{to}");
         assert_eq!(World::servers(|| pod2.ask_tcp(to), 32), both, "{to}");
         assert_eq!(World::servers(|| ask_tcp(to), 32), both, "{to}");
-        // Policy Cluster hides the source.
+        // Policy Cluster masquerades the source.
         let Answer::From(_, client) = world.outside.ask_tcp(to) else { panic!("no answer") };
         assert_eq!(client, ip("10.42.0.1"));
     }
@@ -214,7 +214,7 @@ async fn session_affinity(world: World, proxier: &mut Proxier<'static>) {
     let first = pod2.ask_tcp("10.43.0.80:80");
     let (gone, other) = if first.server() == Some("pod2") { (2, 3) } else { (3, 2) };
 
-    // More endpoints do not move a client; the loss of its own does, and it stays where it went.
+    // Adding endpoints does not move a client. Removing its endpoint does, and it then sticks to the new one.
     put(proxier, sticky.clone(), "TCP", 8080, &[other]);
     proxier.sync().await.unwrap();
     assert_eq!(World::servers(|| pod2.ask_tcp("10.43.0.80:80"), 4), set(&[&format!("pod{other}")]));
@@ -241,7 +241,7 @@ async fn an_endpoint_on_the_node_itself(world: World, proxier: &mut Proxier<'sta
     }
 }
 
-/// The ports that a Service has there are the Service's, and all others still the machine's.
+/// The Service gets its own ports on that IP; all others still reach the other machine.
 async fn an_external_address_of_another_machine(world: World, proxier: &mut Proxier<'static>) {
     world.outside.run("ip route add 10.42.0.0/16 via 192.0.2.1");
     world.outside.serve_tcp("192.0.2.9:81", "outside");
@@ -259,7 +259,7 @@ async fn an_external_address_of_another_machine(world: World, proxier: &mut Prox
     assert_eq!(ask_tcp("192.0.2.9:80").server(), Some("outside"));
 }
 
-/// Whoever writes the status of a Service may name any address: it costs no other one its port.
+/// A Service's status may hold any IP, which must not take a port from another Service.
 async fn addresses_that_no_machine_can_have(world: World, proxier: &mut Proxier<'static>) {
     let ingress = ["0.0.0.0", "224.0.0.1", "255.255.255.255", "127.0.0.1"].map(|ip| json!({"ip": ip}));
     let service: Service = object(json!({

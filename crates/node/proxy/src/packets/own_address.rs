@@ -10,7 +10,7 @@ use serde_json::json;
 use std::net::TcpListener;
 use std::sync::Arc;
 
-/// Asks an address from somewhere.
+/// Connects to an address from some client.
 type Probe<'a> = &'a dyn Fn(&str) -> Answer;
 
 /// A Service with the load balancer's address 192.0.2.1 and the ports 80, 22 and 2222, all served by port 8080 of pods.
@@ -57,7 +57,7 @@ pub(super) async fn the_nodes_own_address(world: World, proxier: &mut Proxier<'s
         assert_eq!(ask("192.0.2.1:22").server(), Some("node"), "{who}");
     }
 
-    // Neither its sources nor its lack of endpoints keep anybody from the node's own port.
+    // Neither source ranges nor missing endpoints block the node's own port.
     put(proxier, &["203.0.113.0/24"], &[2]);
     proxier.sync().await.unwrap();
     assert_eq!(world.outside.ask_tcp("192.0.2.1:80"), Answer::Nothing);
@@ -69,12 +69,12 @@ pub(super) async fn the_nodes_own_address(world: World, proxier: &mut Proxier<'s
         assert_eq!(ask("192.0.2.1:22").server(), Some("node"), "{who}");
     }
 
-    // A port that is let go is the Service's, and with rules a process that comes later has its port again.
+    // A released port goes to the Service. In nftables mode, a process that binds it later gets it back.
     put(proxier, &[], &[2]);
     proxier.sync().await.unwrap();
     drop(holder);
     let served = || world.outside.ask_tcp("192.0.2.1:2222").server() == Some("pod2");
-    // A program that another test starts has the socket too until it runs.
+    // A child process of another test inherits the socket until it calls exec.
     for _ in 0..20 {
         proxier.backend.check().await.unwrap();
         proxier.sync().await.unwrap();

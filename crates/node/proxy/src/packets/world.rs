@@ -22,8 +22,8 @@ thread_local! {
     static FAMILY: Cell<Family> = const { Cell::new(Family::V4) };
 }
 
-/// Translates the addresses of IPv4 in a text to the family of the test. In IPv6, 10.42.0.2 is fd00::a2a:2, and ranges
-/// hold the same addresses.
+/// Translates the IPv4 addresses in a text to the test's IP family. In IPv6, 10.42.0.2 is fd00::a2a:2, and CIDRs cover
+/// the same addresses.
 pub(super) fn here(text: &str) -> String {
     if FAMILY.get() == Family::V4 {
         return text.to_owned();
@@ -82,7 +82,7 @@ pub(super) fn ask_udp(to: &str) -> Answer {
     netns::ask_udp(&here(to))
 }
 
-/// A machine or pod, told of addresses as the tests write them.
+/// A host or pod. Addresses are translated to the test's IP family.
 pub(super) struct Machine(Netns);
 
 impl Machine {
@@ -128,7 +128,7 @@ impl Machine {
         self.0.ask_udp(here(to))
     }
 
-    /// The kernel takes in addresses of IPv6 a moment after it has said so.
+    /// IPv6 addresses become usable shortly after the kernel acknowledges them.
     fn settle(&self) {
         while !self.run("ip -6 address show tentative").is_empty() {
             std::thread::yield_now();
@@ -136,7 +136,7 @@ impl Machine {
     }
 }
 
-/// Nobody else has the addresses of IPv6 that a test gives out.
+/// Disables duplicate address detection.
 const NO_PROBES: &str = "sysctl -qw net.ipv6.conf.all.accept_dad=0 net.ipv6.conf.default.accept_dad=0";
 
 /// The node's namespace with two pods, 10.42.0.2 and 10.42.0.3, and a machine outside, 192.0.2.9.
@@ -154,8 +154,8 @@ impl World {
         let outside = Machine::new();
         node.join("up0", "192.0.2.1/24", &outside, "eth0", "192.0.2.9/24");
         run("ip route add default via 192.0.2.9");
-        // For what nobody serves, that route leads back to who asks, which the kernel would tell by redirects. It
-        // sends one machine few messages at a time, so the refusal that is waited for would be missing.
+        // Without endpoints, this route leads back to the client, and the kernel would send ICMP redirects. They count
+        // against the ICMP rate limit, which would suppress the expected rejection.
         run("sysctl -qw net.ipv4.conf.all.send_redirects=0 net.ipv4.conf.up0.send_redirects=0");
         outside.run("ip route add 10.43.0.0/16 via 192.0.2.1");
         outside.run("ip route add 198.51.100.0/24 via 192.0.2.1");
@@ -174,12 +174,12 @@ impl World {
         world
     }
 
-    /// The servers that `count` questions from the calling thread's namespace get to.
+    /// The servers that `count` requests from the calling thread's namespace reach.
     pub(super) fn servers(ask: impl Fn() -> Answer, count: usize) -> BTreeSet<String> {
         (0..count).map(|_| ask().server().unwrap_or("nobody").to_owned()).collect()
     }
 
-    /// What an endpoint sees as the address of a client that a packet filter need not hide: forwarding hides all.
+    /// The source IP that an endpoint sees for a client that nftables does not masquerade. Userspace mode replaces all.
     pub(super) fn seen(&self, client: &str) -> IpAddr {
         let seen = if self.mode == Mode::Nftables { client } else { "10.42.0.1" };
         ip(seen)

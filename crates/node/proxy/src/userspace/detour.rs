@@ -15,10 +15,10 @@ use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage, RulePortRange};
 use rtnetlink::{Error, Handle, IpVersion};
 
-/// The table to which the rules lead: a number that nobody else has a reason to choose, kube-proxy's port.
+/// The routing table that the rules select. The number, kube-proxy's metrics port, is unlikely to be in use.
 pub(super) const TABLE: u32 = 10_249;
 
-/// Before the rules of VPNs and the like, which are about whole ranges.
+/// Ahead of the rules of VPNs and the like, which cover whole CIDRs.
 const PRIORITY: u32 = 1_000;
 
 fn rule(to: Tuple) -> RuleMessage {
@@ -38,22 +38,22 @@ fn rule(to: Tuple) -> RuleMessage {
     rule
 }
 
-/// Leads the packets for a port of an address to [`TABLE`].
+/// Adds a policy routing rule that sends packets for an IP and port to [`TABLE`].
 pub(super) async fn add(handle: &Handle, to: Tuple) -> Result<(), Error> {
     let mut request = handle.rule().add();
     *request.message_mut() = rule(to);
     unless(request.execute().await, libc::EEXIST)
 }
 
-/// Lets them take their usual way again.
+/// Removes that rule.
 pub(super) async fn remove(handle: &Handle, to: Tuple) -> Result<(), Error> {
     unless(handle.rule().del(rule(to)).execute().await, libc::ENOENT)
 }
 
-/// Removes the rules of a process that has ended. A kernel that shows none has none.
+/// Removes the rules of an earlier process. A kernel that cannot list rules has none.
 pub(crate) async fn purge() -> Result<(), Error> {
     let Ok((connection, handle, _)) = rtnetlink::new_connection() else { return Ok(()) };
-    // It ends with the handle.
+    // The task ends when the handle is dropped.
     tokio::spawn(connection);
     for version in [IpVersion::V4, IpVersion::V6] {
         let rules = handle.rule().get(version).execute().try_collect::<Vec<_>>().await.unwrap_or_default();
@@ -64,7 +64,7 @@ pub(crate) async fn purge() -> Result<(), Error> {
     Ok(())
 }
 
-/// Takes one error for success: what was to be done had been done.
+/// Treats the errno `done` as success.
 fn unless(result: Result<(), Error>, done: i32) -> Result<(), Error> {
     result.or_else(|error| if code(&error) == done { Ok(()) } else { Err(error) })
 }

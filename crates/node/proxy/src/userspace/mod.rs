@@ -47,28 +47,28 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
-/// Why connections cannot be forwarded.
+/// Why the userspace proxy failed.
 #[derive(Debug, thiserror::Error)]
 pub enum UserspaceError {
-    /// The network namespace of Services cannot be made.
+    /// The network namespace for Services cannot be created.
     #[error("failed to create the Service network namespace: {0}")]
     Namespace(#[source] io::Error),
-    /// A link or route cannot be made.
+    /// A link or route cannot be created.
     #[error("cannot {0}: {1}")]
     Route(String, #[source] Box<rtnetlink::Error>),
-    /// The threads that forward cannot be started.
+    /// The forwarding threads cannot be started.
     #[error("cannot start forwarding: {0}")]
     Start(#[source] io::Error),
 }
 
-/// Whose an address is, which says how packets get from there to a socket.
+/// The owner of an IP, which determines how its packets reach a socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum AddressOwner {
-    /// The node's own: the socket is on the node. The others are in the namespace of Services.
+    /// The node: the socket is in the host's namespace. All others are in the Services' namespace.
     Node,
-    /// A Service's alone.
+    /// Only a Service.
     Service,
-    /// Another machine's, maybe; a Service has ports there.
+    /// Possibly another machine; a Service uses some ports of the IP.
     Other,
 }
 
@@ -79,10 +79,10 @@ struct ListenAddress {
     at: SocketAddr,
 }
 
-/// A place of a frontend. What is sent there comes to this process or is refused, as long as a Service has it.
+/// One listen address of a frontend. While a Service has it, its traffic reaches this process or is rejected.
 struct FrontendSocket {
     place: ListenAddress,
-    /// `None` while everyone is refused, or while something stands in the way.
+    /// `None` while all clients are rejected, or while the socket cannot be opened.
     opening: Option<ListenerGuard>,
 }
 
@@ -103,9 +103,9 @@ pub(crate) struct Userspace {
     spots: HashMap<Frontend, Vec<FrontendSocket>>,
     /// Frontends with a socket that could not be opened.
     missing: Vec<Frontend>,
-    /// The node's addresses, as of the last look.
+    /// The node's addresses, as last read.
     addresses: Vec<IpAddr>,
-    /// Whether flows may be left that the rules of another mode translate.
+    /// Whether conntrack may still have NAT entries from nftables mode.
     translated: bool,
 }
 
@@ -128,7 +128,7 @@ impl Userspace {
     /// Where a frontend has to listen.
     fn places(&self, at: Frontend, front: FrontendKind) -> Vec<ListenAddress> {
         match at {
-            // Nothing can be sent there, and a socket that is bound to it could hear what is for others.
+            // Such an IP is unreachable, and a socket bound to it could receive traffic meant for others.
             Frontend::Ip(tuple) if !is_of_one_machine(tuple.ip) => Vec::new(),
             Frontend::Ip(tuple) => {
                 let ground = match front {
@@ -153,13 +153,13 @@ impl Userspace {
         }
     }
 
-    /// The sources for which policy Local does not count: pods, and the node itself.
+    /// The sources to which policy Local does not apply: pods and the node itself.
     fn inside(&self) -> Arc<[IpNet]> {
         let node = self.addresses.iter().map(|ip| IpNet::from(*ip));
         self.view.cluster_cidrs.iter().copied().chain(node).collect()
     }
 
-    /// Brings the sockets of a frontend to what is offered there; adds those that are to be opened to `wanted`.
+    /// Updates the sockets of a frontend to match its configuration, and adds those to open to `wanted`.
     fn change(
         &mut self,
         change: switchboard::Change,
@@ -199,7 +199,7 @@ impl Userspace {
         }
     }
 
-    /// Opens sockets, on a thread in the right namespace; answers what stands in the way of those that stay closed.
+    /// Opens sockets on a thread in the right namespace. Returns the problems of those that stay closed.
     async fn open(&mut self, wanted: Vec<PendingSocket>) -> Result<Vec<PortProblem>, UserspaceError> {
         let mut obstacles = Vec::new();
         let (on_node, inside): (Vec<_>, Vec<_>) =
@@ -257,7 +257,7 @@ impl Userspace {
         obstacles.extend(self.open(wanted).await?);
         if let Some(flows) = translated {
             let ipv6 = self.view.families.contains(&Family::V6);
-            // Where the kernel has no packet filter for us, nobody translated.
+            // Without netfilter, no flow can have been NATed.
             if let Err(error) = tracked::end_astray(&mut Netlink::default(), flows, ipv6).await {
                 tracing::debug!(%error, "failed to list conntrack entries");
             }
@@ -265,14 +265,13 @@ impl Userspace {
         Ok(SyncOutcome { changes: count, obstacles })
     }
 
-    /// The flows that began when rules translated them. As the kernel tracks them, it would go on to do so, also when their
-    /// endpoint is gone.
+    /// The flows that nftables rules NATed. conntrack would keep NATing them, even after their endpoint is gone.
     fn translated_flows(&self, changes: &[switchboard::Change]) -> Flows {
         let nobody = changes.iter().map(|change| switchboard::Change { at: change.at, offer: None });
         Flows::new(nobody.collect(), &self.view)
     }
 
-    /// After a failure nothing that was made is relied on.
+    /// Starts over after a failure, without relying on existing state.
     async fn begin_anew(&mut self) -> Result<(), UserspaceError> {
         self.spots.clear();
         self.missing.clear();
@@ -282,25 +281,25 @@ impl Userspace {
     }
 }
 
-/// Whether packets can be sent to an address over a network, and reach one machine.
+/// Whether an IP is a routable unicast address.
 fn is_of_one_machine(ip: IpAddr) -> bool {
     let broadcast = ip == IpAddr::V4(Ipv4Addr::BROADCAST);
     !(ip.is_unspecified() || ip.is_loopback() || ip.is_multicast() || broadcast)
 }
 
-/// Removes what does not end with its process.
+/// Removes the state that outlives the process.
 pub(crate) async fn purge() -> Result<(), rtnetlink::Error> {
     detour::purge().await
 }
 
-/// Says what is the matter with a port of a Service.
+/// Describes why a port of a Service could not be opened.
 fn obstacle(wanted: &PendingSocket, error: &io::Error) -> PortProblem {
     let owner = wanted.owner.clone();
     if error.kind() == io::ErrorKind::AddrInUse {
         return PortProblem::in_use(owner, wanted.frontend, wanted.place.at);
     }
     let why = if error.raw_os_error() == Some(nix::libc::EPROTONOSUPPORT) {
-        // The kernel's word for it would be about protocols in general.
+        // The kernel's error message would not name the protocol.
         let protocol = wanted.frontend.protocol().word().to_uppercase();
         format!("its kernel has no {protocol}, which kube-proxy needs in userspace mode")
     } else {

@@ -25,28 +25,28 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
 
-/// The node's end of the link. Shorter than the names of pods' links, by which the pod network knows those.
+/// The host end of the veth pair. Shorter than the names of pod links, by which the pod network recognizes those.
 const LINK: &str = "isopod-svc";
 
 /// The other end.
 const INSIDE: &str = "eth0";
 
-/// The link address of both ends.
+/// The MAC address of both ends.
 const LINK_ADDRESS: [u8; 6] = [0x0a, 0x58, 0, 0, 0, 1];
 
 const LOOPBACK: u32 = 1;
 
-/// The gateway: the dummy address of IPv4 (RFC 7600), which no machine has. A kernel refuses a gateway that is its own.
+/// The gateway: the IPv4 dummy address (RFC 7600), which no host has. The kernel rejects a local address as gateway.
 const GATEWAY: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
 
-/// Where refusals of IPv6 come from: an address that no machine has (RFC 6666). The kernel sends none from addresses
-/// that are its own by a route alone, as those of Services are here.
+/// The source of ICMPv6 errors: a discard address (RFC 6666). The kernel sends none from addresses that are local only
+/// by a route, as Service IPs are here.
 const REFUSING: Ipv6Addr = Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0, 1);
 
-/// Something that has to be there for packets to reach a place.
+/// A route or rule that packets need to reach a listen address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum RouteEntry {
-    /// The address counts as the namespace's own.
+    /// A local route for the IP inside the namespace.
     In(IpAddr),
     /// The node routes the address here.
     To(IpAddr),
@@ -54,7 +54,8 @@ enum RouteEntry {
     ToPort(Tuple),
 }
 
-/// The namespace. It ends, with the link and all routes to it, when its sockets are closed and this is dropped.
+/// The Services' network namespace. It disappears, with its link and routes, once its sockets are closed and this is
+/// dropped.
 pub(super) struct Namespace {
     file: Arc<File>,
     node: Handle,
@@ -63,9 +64,9 @@ pub(super) struct Namespace {
     link: u32,
     /// The other end.
     uplink: u32,
-    /// What is routed as a whole.
+    /// CIDRs that are routed as a whole.
     ranges: Vec<IpNet>,
-    /// How many places need a way, beyond what is routed as a whole.
+    /// Reference counts of the routes outside those CIDRs.
     needed: HashMap<RouteEntry, usize>,
     made: HashSet<RouteEntry>,
     changed: BTreeSet<RouteEntry>,
@@ -91,7 +92,7 @@ impl Namespace {
         };
         let (file, inside) = on_thread(None, make).await.map_err(UserspaceError::Namespace)?;
         let node = netlink().map_err(UserspaceError::Namespace)?;
-        // Of a process that has just ended, or of an earlier attempt.
+        // Left by a process that has just exited, or by an earlier attempt.
         detour::purge().await.map_err(failed("remove old routing rules"))?;
         if let Some(old) = find(&node, LINK).await? {
             let _ = node.link().del(old.header.index).execute().await;
@@ -116,10 +117,10 @@ impl Namespace {
             let up = LinkUnspec::new_with_index(index).up().build();
             inside.link().set(up).execute().await.map_err(failed("bring up the Service links"))?;
         }
-        // A kernel without IPv6 has nobody to refuse there.
+        // Fails harmlessly on a kernel without IPv6.
         let _ = inside.address().add(LOOPBACK, REFUSING.into(), 128).execute().await;
-        // What comes out is on its way to a client, which may be a pod, and the node may have its route to the source
-        // elsewhere.
+        // Packets from this link must be forwarded to clients such as pods, and the node's route to their source may
+        // use another link.
         for (setting, value) in [("forwarding", "1"), ("rp_filter", "2")] {
             let file = format!("/proc/sys/net/ipv4/conf/{LINK}/{setting}");
             if let Err(error) = std::fs::write(&file, value) {
@@ -148,7 +149,7 @@ impl Namespace {
             detour.attributes.push(RouteAttribute::Table(detour::TABLE));
             for (handle, route) in [(&self.inside, back), (&self.node, detour)] {
                 let result = handle.route().add(route).replace().execute().await;
-                // A kernel without IPv6 has no clients there.
+                // Errors for IPv6 are ignored, since the kernel may lack it.
                 if everything.addr().is_ipv4() {
                     result.map_err(failed("route Service replies"))?;
                 }
@@ -164,7 +165,7 @@ impl Namespace {
         Ok(())
     }
 
-    /// A Service has a place.
+    /// Registers a listen address.
     pub(super) fn enter(&mut self, place: ListenAddress, protocol: Protocol) {
         for way in self.ways(place, protocol).into_iter().flatten() {
             *self.needed.entry(way).or_default() += 1;
@@ -172,7 +173,7 @@ impl Namespace {
         }
     }
 
-    /// No Service has the place any more.
+    /// Unregisters a listen address.
     pub(super) fn leave(&mut self, place: ListenAddress, protocol: Protocol) {
         for way in self.ways(place, protocol).into_iter().flatten() {
             let Some(count) = self.needed.get_mut(&way) else { continue };
@@ -184,7 +185,7 @@ impl Namespace {
         }
     }
 
-    /// What a place needs beyond what is routed as a whole.
+    /// The routes that a listen address needs beyond the routed CIDRs.
     fn ways(&self, place: ListenAddress, protocol: Protocol) -> [Option<RouteEntry>; 2] {
         let (ip, port) = (place.at.ip(), place.at.port());
         if place.ground == AddressOwner::Node || self.ranges.iter().any(|range| range.contains(&ip)) {
@@ -198,8 +199,8 @@ impl Namespace {
         [Some(RouteEntry::In(ip)), Some(there)]
     }
 
-    /// Brings the ways to the places there are. Answers the ports that cannot be reached, with the kernel's reasons; they
-    /// are tried again the next time.
+    /// Syncs the routes with the listen addresses. Returns the unreachable ports with their errors; the next call
+    /// retries them.
     pub(super) async fn route(&mut self) -> Result<Vec<(Tuple, io::Error)>, UserspaceError> {
         let (mut come, mut go) = (Vec::new(), Vec::new());
         for way in std::mem::take(&mut self.changed) {
@@ -221,7 +222,7 @@ impl Namespace {
         Ok(refused)
     }
 
-    /// Makes a way. A kernel may lack detours, which are for single ports, and serve all others.
+    /// Adds a route. A kernel may lack per-port policy routing and still serve everything else.
     async fn open(&self, way: RouteEntry) -> Result<Option<(Tuple, io::Error)>, UserspaceError> {
         match way {
             RouteEntry::In(ip) => add(&self.inside, local(ip.into()), &ip.into()).await?,
@@ -250,22 +251,22 @@ impl Namespace {
         }
     }
 
-    /// What leads into it.
+    /// The namespace's file, for `setns`.
     pub(super) fn file(&self) -> Arc<File> {
         self.file.clone()
     }
 
-    /// Whether all that was made is there, as far as is known.
+    /// Whether the namespace and its routes are believed to be intact.
     pub(super) fn is_whole(&self) -> bool {
         self.whole
     }
 
-    /// Something is not as it should be.
+    /// Marks the namespace as broken.
     pub(super) fn distrust(&mut self) {
         self.whole = false;
     }
 
-    /// Looks whether the link is there and up.
+    /// Checks that the link exists and is up.
     pub(super) async fn look(&mut self) -> Result<bool, UserspaceError> {
         let link = find(&self.node, LINK).await?;
         let same =
@@ -275,8 +276,8 @@ impl Namespace {
     }
 }
 
-/// Runs `work` on a thread of its own, in a namespace or in that of the caller. Workers of the async runtime never change
-/// theirs.
+/// Runs `work` on a dedicated thread, in the given network namespace or the caller's. Async workers never switch
+/// namespaces.
 pub(super) async fn on_thread<T: Send + 'static>(
     namespace: Option<Arc<File>>,
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
@@ -287,13 +288,13 @@ pub(super) async fn on_thread<T: Send + 'static>(
         // A netlink socket that `work` makes registers with the caller's runtime.
         let _entered = runtime.enter();
         let entered = namespace.map_or(Ok(()), |file| setns(&*file, CloneFlags::CLONE_NEWNET));
-        // Nobody listens any more if the caller was cancelled.
+        // The receiver is gone if the caller was cancelled.
         let _ = send.send(entered.map_err(io::Error::from).and_then(|()| work()));
     })?;
     receive.await.map_err(io::Error::other)?
 }
 
-/// The kernel's number for an error; 0 if it is none of the kernel's.
+/// The errno of an error; 0 if it is not from the kernel.
 pub(super) fn code(error: &rtnetlink::Error) -> i32 {
     match error {
         rtnetlink::Error::NetlinkError(message) => message.raw_code().saturating_neg(),
@@ -340,7 +341,7 @@ fn through(to: IpNet, link: u32) -> RouteMessage {
     }
 }
 
-/// A route that has addresses count as the namespace's own.
+/// A route that makes addresses local to the namespace.
 fn local(to: IpNet) -> RouteMessage {
     let table = u32::from(libc::RT_TABLE_LOCAL);
     match to {
