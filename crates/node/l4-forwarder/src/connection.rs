@@ -14,7 +14,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 use std::time::Instant;
 
-/// Which end of the connection an event is of.
+/// The end of the connection that an event concerns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Side {
     Client,
@@ -22,22 +22,21 @@ pub(super) enum Side {
 }
 
 impl Side {
-    /// Whose event it is, by its lowest bit.
+    /// The side that an event's lowest bit encodes.
     pub(super) fn of(event: u64) -> Self {
         if event & 1 == 0 { Self::Client } else { Self::Server }
     }
 }
 
-/// What the kernel tells of a socket: once, that more can be read, something urgent among it, or that no more comes.
-/// That the connection broke off it tells unasked.
+/// The epoll events of a socket, edge-triggered: readable, urgent data and EOF. Errors and hangups are always reported.
 const NEWS: EpollFlags =
     EpollFlags::EPOLLIN.union(EpollFlags::EPOLLPRI).union(EpollFlags::EPOLLRDHUP).union(EpollFlags::EPOLLET);
 
-/// A socket, and what the kernel was asked to tell of it.
+/// A socket and its epoll registration.
 #[derive(Debug)]
 struct End {
     stream: TcpStream,
-    /// `None` before the first time.
+    /// `None` until it is registered.
     watched: Option<EpollFlags>,
 }
 
@@ -46,8 +45,8 @@ impl End {
         Self { stream, watched: None }
     }
 
-    /// Asks to be told of news; with `writes`, also when it can be written. That was said once is said again only if
-    /// `again`. Most sockets are spoken of with the kernel once.
+    /// Registers for read events and, with `writes`, for writability. An edge that was already reported is re-armed
+    /// only with `again`. Most sockets need a single `epoll_ctl`.
     fn watch(&mut self, events: &Epoll, event: u64, writes: bool, again: bool) -> nix::Result<()> {
         let mut wanted = NEWS;
         wanted.set(EpollFlags::EPOLLOUT, writes);
@@ -62,22 +61,22 @@ impl End {
     }
 }
 
-/// The way to an endpoint.
+/// A connection attempt to an endpoint.
 #[derive(Debug)]
 pub(super) struct Attempt {
     pub(super) policy: Arc<Policy>,
     pub(super) client: IpAddr,
     pub(super) endpoint: SocketAddr,
-    /// What the client has said already.
+    /// Data that the client has already sent.
     pub(super) said: Box<[u8]>,
-    /// When it is looked at again.
+    /// When the attempt times out.
     pub(super) due: Instant,
-    /// How often it may still be found without an answer when there is no other endpoint.
+    /// How many more timeouts are tolerated if there is no other endpoint.
     pub(super) patience: u32,
     pub(super) candidates: Candidates,
 }
 
-/// Begins to connect to the next endpoint that can be tried.
+/// Starts connecting to the next usable endpoint.
 pub(super) fn next(
     candidates: &mut Candidates,
     protocol: Protocol,
@@ -103,7 +102,7 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// One whose endpoint has answered, unless there is an `attempt`.
+    /// A connection that is established, unless there is an `attempt`.
     pub(super) fn new(
         client: TcpStream,
         server: TcpStream,
@@ -119,12 +118,13 @@ impl Connection {
         }
     }
 
-    /// The way to an endpoint, while there is none yet.
+    /// The pending connection attempt, if any.
     pub(super) fn attempt(&mut self) -> Option<&mut Attempt> {
         self.attempt.as_deref_mut()
     }
 
-    /// Asks to be told of what can be done next. `event` names the connection; its lowest bit, the side.
+    /// Registers for the events that the connection waits for. `event` identifies the connection; its lowest bit is the
+    /// side.
     pub(super) fn watch(&mut self, events: &Epoll, event: u64) -> nix::Result<()> {
         if self.attempt.is_some() {
             return self.server.watch(events, event | 1, true, false);
@@ -133,8 +133,7 @@ impl Connection {
         self.server.watch(events, event | 1, self.up.writes(), self.down.asks_again())
     }
 
-    /// The endpoint took the connection or refused it; answers the attempt that succeeded. An error says that the next
-    /// endpoint is to be tried.
+    /// Handles the result of a connect, and returns the attempt if it succeeded. On an error, try the next endpoint.
     pub(super) fn connected(&mut self, events: EpollFlags) -> std::io::Result<Option<Box<Attempt>>> {
         if events.intersects(EpollFlags::EPOLLERR | EpollFlags::EPOLLHUP)
             && let Some(error) = self.server.stream.take_error()?
@@ -151,12 +150,12 @@ impl Connection {
         let speaks = !attempt.said.is_empty();
         let Some((endpoint, server)) = next(&mut attempt.candidates, protocol, speaks) else { return false };
         attempt.endpoint = endpoint;
-        // The kernel forgets the old one when it is closed.
+        // Closing the old socket removes it from epoll.
         self.server = End::new(server);
         true
     }
 
-    /// Hands on what a side said, which `pipes` has read; the other one has `taken` so many bytes of it.
+    /// Forwards data from one side that `pipes` has read. The other side has already accepted `taken` bytes of it.
     pub(super) fn pass(
         &mut self,
         from: Side,
@@ -170,7 +169,7 @@ impl Connection {
         }
     }
 
-    /// Where that goes which a side says.
+    /// The socket that receives data from a side.
     pub(super) fn receiver(&self, from: Side) -> BorrowedFd<'_> {
         match from {
             Side::Client => self.server.stream.as_fd(),
@@ -178,12 +177,12 @@ impl Connection {
         }
     }
 
-    /// Whether to move on may take long.
+    /// Whether forwarding may take long.
     pub(super) fn is_bulk(&self) -> bool {
         self.up.is_bulk() || self.down.is_bulk()
     }
 
-    /// Moves on what can be moved after an event; `true` if all is said in both directions. An error means that the
+    /// Forwards what it can after an event. Returns true when both directions have ended, and an error if the
     /// connection is broken.
     pub(super) fn advance(&mut self, event: u64, events: EpollFlags, pipes: &mut Pipes) -> nix::Result<bool> {
         let (here, there, out, back) = match Side::of(event) {
@@ -202,7 +201,7 @@ impl Connection {
             back.pump(there, here, None, pipes)?;
         }
         if self.up.is_over() && self.down.is_over() {
-            // To close the sockets says the rest.
+            // Closing the sockets sends the remaining FINs.
             return Ok(true);
         }
         self.up.tell(&self.server.stream);
@@ -210,7 +209,7 @@ impl Connection {
         Ok(false)
     }
 
-    /// Ends it; `broken` has both sides see that not all was said.
+    /// Closes the connection. With `broken`, both sides get a reset.
     pub(super) fn end(mut self, broken: bool, pipes: &mut Pipes) {
         self.up.release(pipes);
         self.down.release(pipes);
@@ -221,8 +220,8 @@ impl Connection {
     }
 }
 
-/// Has a connection end by a reset when it is closed.
+/// Makes closing the socket send a reset.
 pub(super) fn reset(stream: &TcpStream) {
-    // What cannot be set any more belongs to a connection that has ended.
+    // This fails only if the connection has already ended.
     let _ = setsockopt(stream, sockopt::Linger, &linger { l_onoff: 1, l_linger: 0 });
 }

@@ -12,14 +12,14 @@ use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{IpAddr, SocketAddr, SocketAddrV4, SocketAddrV6, UdpSocket};
 use std::os::fd::{AsFd, AsRawFd};
 
-/// Who asks, and which address, if the socket has several.
+/// A client's address and, on a wildcard socket, the local address that it sent to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Peer {
     pub(super) client: SocketAddr,
     asked: Option<IpAddr>,
 }
 
-/// Has a socket of all addresses tell which one was asked.
+/// Makes a wildcard socket report the destination address of each datagram.
 pub(super) fn tell_asked(socket: &impl AsFd, at: SocketAddr) -> nix::Result<()> {
     match at.ip() {
         ip if !ip.is_unspecified() => Ok(()),
@@ -53,7 +53,7 @@ pub(super) fn send(socket: &UdpSocket, peer: Peer, data: &[u8]) -> io::Result<us
     let send = |from: &[ControlMessage<'_>]| {
         sendmsg(socket.as_raw_fd(), &[IoSlice::new(data)], from, MsgFlags::MSG_DONTWAIT, Some(&to))
     };
-    // No link is named: that is the routes' choice.
+    // No interface is specified, so routing picks it.
     Ok(match peer.asked {
         None => send(&[]),
         Some(IpAddr::V4(ip)) => send(&[ControlMessage::Ipv4PacketInfo(&in_pktinfo {

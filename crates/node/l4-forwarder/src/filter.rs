@@ -13,11 +13,12 @@ use std::os::fd::AsFd;
 
 sockopt_impl!(AttachFilter, SetOnly, libc::SOL_SOCKET, libc::SO_ATTACH_FILTER, sock_fprog);
 
-/// What a program answers to let a packet through whole, and to drop it.
+/// The BPF return values that accept and drop a packet.
 const PASS: u32 = u32::MAX;
 const DROP: u32 = 0;
 
-/// Has a socket hear only its audience. Fails if there are more sources than a program can hold, about a thousand.
+/// Attaches a socket filter that accepts only the allowed sources. Fails if they do not fit in a BPF program: about
+/// 1,000.
 pub(super) fn attach(socket: &impl AsFd, audience: &Audience) -> io::Result<()> {
     let mut program = match audience {
         Audience::All => vec![answer(PASS)],
@@ -27,7 +28,7 @@ pub(super) fn attach(socket: &impl AsFd, audience: &Audience) -> io::Result<()> 
     Ok(setsockopt(socket, AttachFilter, &sock_fprog { len, filter: program.as_mut_ptr() })?)
 }
 
-/// One block a source: compare the words of the packet's source address that the range fixes, and let it pass.
+/// One block per source: compare the words of the source address that the CIDR fixes, and accept on a match.
 fn program(sources: &[IpNet]) -> Vec<sock_filter> {
     let mut out = Vec::new();
     for source in sources {
@@ -41,7 +42,7 @@ fn program(sources: &[IpNet]) -> Vec<sock_filter> {
         let fixed: Vec<_> =
             words.map(|(n, (net, mask))| (n, word(net), word(mask))).filter(|w| w.2 != 0).collect();
         for (number, (n, network, mask)) in (1..).zip(&fixed) {
-            // What is left of this block after the comparison, the answer included.
+            // The instructions left in this block after the comparison, including the return.
             let rest = (fixed.len() - number) * 3 + 1;
             let at = (libc::SKF_NET_OFF + offset + n * 4) as u32;
             out.push(instruction(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, at, 0));
@@ -78,7 +79,7 @@ mod tests {
             attach(&socket, &Audience::Only(sources)).unwrap();
             let client = UdpSocket::bind(at).unwrap();
             client.send_to(b"x", socket.local_addr().unwrap()).unwrap();
-            // On loopback a datagram is there, or dropped, when sending it has ended.
+            // On loopback, a datagram has been delivered or dropped when the send returns.
             socket.set_nonblocking(true).unwrap();
             match socket.recv_from(&mut [0; 8]) {
                 Ok(_) => true,

@@ -22,11 +22,11 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::Instant;
 
-/// Most threads for TCP. Each has every listening socket in its set, which takes 100 bytes and a microsecond.
+/// Maximum number of TCP threads. Each has every listening socket in its epoll set, at 100 bytes and 1 µs apiece.
 const THREADS_MAX: usize = 8;
 
-/// Open files that this process allows itself. Containers inherit it, and some programs close every file there could be
-/// when they start.
+/// The open file limit that this process sets. Containers inherit it, and some programs close every possible descriptor
+/// at startup.
 const FILES_MAX: u64 = 1 << 18;
 
 /// Set in an event of a listening socket; the rest is its number.
@@ -66,8 +66,8 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    /// The door of an event. It cannot be closed while the answer is held, and is when it has been taken out: whoever comes
-    /// after that is refused. So nobody may wait, or ask for another door, meanwhile.
+    /// The listener of an event. It cannot be closed while the guard is held, and refuses clients once it is removed.
+    /// Do not block or look up another listener while holding the guard.
     pub(super) fn door(&self, event: u64) -> Option<MappedRwLockReadGuard<'_, TcpAcceptor>> {
         RwLockReadGuard::try_map(self.doors.read(), |doors| doors.get(&(event & !DOOR))).ok()
     }
@@ -76,7 +76,7 @@ impl Shared {
         door.policy.read().clone()
     }
 
-    /// The endpoints to try for a client of a door.
+    /// The endpoints to try for a client of a listener.
     pub(super) fn candidates(
         &self,
         door: &TcpAcceptor,
@@ -89,7 +89,7 @@ impl Shared {
         policy.candidates(client, remembered, door.turn.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// A client has got an endpoint.
+    /// Records a client's endpoint for session affinity.
     pub(super) fn remember(&self, offer: &Offer, client: IpAddr, endpoint: SocketAddr) {
         if let Some(seconds) = offer.affinity_seconds {
             let now = self.started.elapsed();
@@ -97,7 +97,7 @@ impl Shared {
         }
     }
 
-    /// What the threads for connections know of each other.
+    /// The state that the TCP threads share for load balancing.
     pub(super) fn lanes(&self) -> &[Lane] {
         &self.lanes
     }
@@ -187,7 +187,7 @@ impl Forwarder {
 }
 
 impl ListenerGuard {
-    /// Changes how clients are treated from now on.
+    /// Replaces the policy for new clients.
     pub fn set_policy(&self, policy: Arc<Policy>) {
         let Some(door) = self.shared.door(self.number) else { return };
         let old = std::mem::replace(&mut *door.policy.write(), policy.clone());
@@ -219,14 +219,14 @@ impl Drop for Forwarder {
     }
 }
 
-/// A port takes a file, and a connection two.
+/// Raises the open file limit: a port takes one descriptor, and a connection two.
 fn allow_files() {
     let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else { return };
     let allow = |files, hard| setrlimit(Resource::RLIMIT_NOFILE, files, hard).is_ok();
     if soft >= FILES_MAX || allow(FILES_MAX, hard.max(FILES_MAX)) {
         return;
     }
-    // Without the right to more there is what others left.
+    // Without the privilege to raise the hard limit, the inherited limit applies.
     let files = if allow(hard, hard) { hard } else { soft };
     tracing::warn!(files, "failed to raise the open file limit, which caps Service ports and connections");
 }
@@ -259,7 +259,7 @@ mod tests {
                     (client, server)
                 })
                 .collect();
-            // A thread says what it has after it has forwarded the last word.
+            // A thread updates its count only after forwarding the last data.
             let start = Instant::now();
             let open = loop {
                 let open: Vec<usize> = lanes.iter().map(|lane| lane.open()).collect();

@@ -10,33 +10,32 @@ use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::sys::epoll::EpollFlags;
 use std::net::{Shutdown, TcpStream};
 
-/// What was read at a time from which on more is likely to be there already.
+/// A read of this size suggests that more data is already waiting.
 const BULK_BYTES: usize = 64 << 10;
 
-/// Reads of one turn, after which others have theirs.
+/// Maximum reads per turn, before other connections get theirs.
 const ROUNDS_MAX: usize = 8;
 
-/// What is on its way from one end to the other.
+/// One direction of a connection.
 #[derive(Debug, Default)]
 pub(super) struct Half {
     /// Data that the receiver has not taken yet.
     waiting: Option<Pipe>,
     /// There may be something to read.
     more: bool,
-    /// A read that brings less than there was room for did not bring all: the end follows, or what is urgent, at which
-    /// reads stop.
+    /// A short read did not drain the socket: EOF follows, or urgent data, at which reads stop.
     goes_on: bool,
-    /// Something was copied before.
+    /// Data has been copied before.
     lasts: bool,
-    /// The last read brought more than is copied.
+    /// The last read was large enough to splice instead of copying.
     bulk: bool,
-    /// The sockets never wait, which pipes take; copying does without.
+    /// The sockets are non-blocking, which splicing requires and copying does not.
     piped: bool,
-    /// Of SCTP, the message that comes in or is to be taken; `None` for bytes.
+    /// For SCTP, the message being received or sent. `None` for TCP.
     message: Option<Box<Message>>,
-    /// The sender has said all.
+    /// The sender has sent EOF.
     ended: bool,
-    /// The receiver knows.
+    /// EOF has been passed on to the receiver.
     told: bool,
 }
 
@@ -56,30 +55,30 @@ impl Half {
         self.waiting.is_some() || self.message.as_ref().is_some_and(|message| message.is_whole())
     }
 
-    /// Whether nothing will come this way any more.
+    /// Whether this direction has ended.
     pub(super) fn is_over(&self) -> bool {
         self.ended && !self.writes()
     }
 
-    /// Whether much is on its way, which takes time.
+    /// Whether a bulk transfer is in progress.
     pub(super) fn is_bulk(&self) -> bool {
         self.bulk || self.waiting.is_some()
     }
 
-    /// Takes in what the kernel tells of the sender.
+    /// Records the sender's epoll events.
     pub(super) fn hear(&mut self, events: EpollFlags) {
         let last = EpollFlags::EPOLLRDHUP | EpollFlags::EPOLLHUP | EpollFlags::EPOLLERR;
         self.goes_on |= events.intersects(last | EpollFlags::EPOLLPRI);
         self.more |= self.goes_on || events.contains(EpollFlags::EPOLLIN);
     }
 
-    /// Whether the kernel is to look once more for something to read, as it told of what may still be there.
+    /// Whether epoll must be re-armed, because data that it reported may still be unread.
     pub(super) fn asks_again(&mut self) -> bool {
         self.reads() && std::mem::take(&mut self.more)
     }
 
-    /// Moves on what can be moved. An error means that the connection is broken. If this is the turn's one `event` of the
-    /// sender, its last words may be left to be sent at the end of the turn.
+    /// Forwards as much as possible. An error means that the connection is broken. If `event` is the sender's only one
+    /// in this turn, the last data read may be deferred to the end of the turn.
     pub(super) fn pump(
         &mut self,
         from: &TcpStream,
@@ -98,7 +97,7 @@ impl Half {
         }
     }
 
-    /// Hands on the first bytes of what `pipes` has read, but for those that the receiver has already.
+    /// Forwards the first bytes that `pipes` has read, except those that the receiver already has.
     pub(super) fn pass(
         &mut self,
         read: usize,
@@ -131,7 +130,7 @@ impl Half {
                 Ok(read) if self.waiting.is_some() => {
                     self.empty(from, to, pipes)?;
                     if read < BULK_BYTES {
-                        // More is moved at a time if it may come in first.
+                        // Yield, so that more data accumulates for the next splice.
                         return Ok(());
                     }
                 }
@@ -152,9 +151,9 @@ impl Half {
         let read = pipes.read(from)?;
         self.ended = read == 0;
         self.more = self.goes_on || read == SMALL_BYTES;
-        // Nothing follows that could overtake it: this half is left alone until the next turn.
+        // Nothing can overtake it, since this half is not touched until the next turn.
         let last = read > 0 && !self.more;
-        // First words are often the only ones: who gets them is not to wait, and then soon ends the connection.
+        // The first data is often all there is: send it at once, since the receiver then soon closes the connection.
         let lasts = std::mem::replace(&mut self.lasts, true);
         let posted = last && lasts && event.is_some_and(|event| pipes.post(event, read));
         if !posted {
@@ -163,7 +162,7 @@ impl Half {
         Ok(read)
     }
 
-    /// Takes many bytes into a pipe.
+    /// Splices bulk data into a pipe.
     fn fill(&mut self, from: &TcpStream, to: &TcpStream, pipes: &mut Pipes) -> nix::Result<usize> {
         self.never_wait(from, to)?;
         let mut pipe = pipes.take()?;
@@ -172,12 +171,12 @@ impl Half {
             Ok(1..) => self.waiting = Some(pipe),
             _ => pipes.give(pipe),
         }
-        // Nothing is the end, or something urgent, which a copying read tells apart.
+        // Zero bytes mean EOF or urgent data, which a plain read distinguishes.
         self.bulk = !read.is_ok_and(|read| read < SMALL_BYTES);
         read
     }
 
-    /// Hands on what waits.
+    /// Sends the pending data.
     fn empty(&mut self, from: &TcpStream, to: &TcpStream, pipes: &mut Pipes) -> nix::Result<()> {
         if self.waiting.is_some() {
             self.never_wait(from, to)?;
@@ -189,7 +188,7 @@ impl Half {
         Ok(())
     }
 
-    /// Prepares the sockets for pipes.
+    /// Makes the sockets non-blocking, for splicing.
     fn never_wait(&mut self, from: &TcpStream, to: &TcpStream) -> nix::Result<()> {
         if !self.piped {
             for end in [from, to] {
@@ -221,16 +220,16 @@ impl Half {
         Ok(())
     }
 
-    /// Tells the receiver that all was said, once that is so.
+    /// Passes EOF on to the receiver once all data has been sent.
     pub(super) fn tell(&mut self, to: &TcpStream) {
         if self.is_over() && !self.told {
-            // It may be gone altogether, which its other direction tells.
+            // If the receiver is gone, the other direction notices.
             let _ = to.shutdown(Shutdown::Write);
             self.told = true;
         }
     }
 
-    /// Gives back the pipe, which is empty or of a connection that ends.
+    /// Returns the pipe, which is empty or belongs to a closing connection.
     pub(super) fn release(&mut self, pipes: &mut Pipes) {
         if let Some(pipe) = self.waiting.take() {
             pipes.give(pipe);

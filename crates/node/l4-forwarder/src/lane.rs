@@ -14,11 +14,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 /// The event that says that clients were handed over.
 pub(super) const HANDED: u64 = u64::MAX - 1;
 
-/// How many more connections than another thread one has before it hands over: to wake somebody costs more than a few
-/// connections weigh, above all those that are soon over.
+/// How many more connections than another thread a thread may have before it hands clients over. A wakeup costs more
+/// than a small imbalance, especially with short connections.
 pub(super) const MORE: usize = 4;
 
-/// A client that has been accepted and let in.
+/// An accepted client that the policy allows.
 #[derive(Debug)]
 pub(super) struct Client {
     pub(super) stream: TcpStream,
@@ -27,12 +27,13 @@ pub(super) struct Client {
     pub(super) candidates: Candidates,
 }
 
-/// A thread's events, and its share of the connections.
+/// A thread's epoll instance and connection count.
 #[derive(Debug)]
 pub(super) struct Lane {
     pub(super) events: Epoll,
     bell: EventFd,
-    /// Clients from others. There are not many: each counts at once, and who has as many as the others gets no more.
+    /// Clients handed over by other threads. Few, since each counts towards the load at once, and a thread with as many
+    /// as the others gets no more.
     handed: Mutex<Vec<Client>>,
     open: AtomicUsize,
 }
@@ -41,17 +42,17 @@ impl Lane {
     pub(super) fn new() -> nix::Result<Self> {
         let events = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
         let bell = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?;
-        // Each ring is an event of its own, so that nobody has to read it.
+        // Edge-triggered, so that the eventfd need not be read.
         events.add(&bell, EpollEvent::new(EpollFlags::EPOLLIN | EpollFlags::EPOLLET, HANDED))?;
         Ok(Self { events, bell, handed: Mutex::default(), open: AtomicUsize::new(0) })
     }
 
-    /// Says how many connections the thread has.
+    /// Publishes the thread's connection count.
     pub(super) fn has(&self, open: usize) {
         self.open.store(open, Ordering::Relaxed);
     }
 
-    /// How many it has, and is to have.
+    /// The thread's connections, including those handed over.
     pub(super) fn open(&self) -> usize {
         self.open.load(Ordering::Relaxed)
     }
@@ -60,7 +61,7 @@ impl Lane {
     pub(super) fn hand(&self, client: Client) {
         self.open.fetch_add(1, Ordering::Relaxed);
         self.handed.lock().push(client);
-        // It fails only when it has rung 2⁶⁴ times.
+        // Fails only after 2⁶⁴ writes.
         let _ = self.bell.write(1);
     }
 
@@ -70,7 +71,7 @@ impl Lane {
     }
 }
 
-/// Whom a thread with so many connections is to hand a client to, unless it keeps it.
+/// The thread to which one with `open` connections should hand a client, if any.
 pub(super) fn idler(lanes: &[Lane], open: usize) -> Option<&Lane> {
     lanes.iter().min_by_key(|lane| lane.open()).filter(|lane| open >= lane.open() + MORE)
 }

@@ -12,17 +12,17 @@ use std::net::TcpStream;
 use std::ops::Range;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 
-/// Most bytes in a pipe. The kernel takes 40 bytes for each page that could be in it, not the pages.
+/// Capacity of a pipe. The kernel allocates 40 bytes per page of capacity, not the pages.
 const PIPE_BYTES: usize = 1 << 20;
 
-/// What all connections of a thread may have in pipes together, about. Each has its share, so that one fast connection
-/// moves much at a time, and thousands whose receivers are slow do not fill the memory.
+/// Approximate limit on the data in all pipes of a thread. Each connection gets a share, so that one fast connection
+/// moves much at a time, and thousands with slow receivers do not exhaust memory.
 const HELD_BYTES_MAX: usize = 32 << 20;
 
-/// The least share: below, system calls cost more than they move.
+/// The minimum share; below it, system call overhead dominates.
 const SHARE_MIN: usize = 16 << 10;
 
-/// What is copied instead: for a few bytes two copies are cheaper than the way through a pipe.
+/// Data up to this size is copied, since two small copies are cheaper than splicing.
 pub(super) const SMALL_BYTES: usize = 4 << 10;
 
 /// Empty pipes kept for the next data.
@@ -39,24 +39,24 @@ pub(super) struct Pipe {
 impl Pipe {
     fn new() -> nix::Result<Self> {
         let (read, write) = pipe2(OFlag::O_CLOEXEC | OFlag::O_NONBLOCK)?;
-        // Refused where pipes may not be so large; a smaller one takes more calls.
+        // May exceed the system's pipe size limit; a smaller pipe only needs more calls.
         let _ = fcntl(&write, FcntlArg::F_SETPIPE_SZ(PIPE_BYTES as i32));
         Ok(Self { read, write, held: 0 })
     }
 
-    /// Takes in what there is to read, at most `bytes`; answers how much, and 0 at the end of the stream.
+    /// Splices up to `bytes` into the pipe. Returns the count, or 0 at EOF.
     pub(super) fn fill(&mut self, from: impl AsFd, bytes: usize) -> nix::Result<usize> {
         self.held = splice(from, None, &self.write, None, bytes, SpliceFFlags::SPLICE_F_NONBLOCK)?;
         Ok(self.held)
     }
 
-    /// Takes in bytes that fit, as any do that are no more than [`SMALL_BYTES`] when the pipe is empty.
+    /// Writes bytes that must fit. Up to [`SMALL_BYTES`] always fit in an empty pipe.
     fn put(&mut self, bytes: &[u8]) -> nix::Result<()> {
         self.held = write(&self.write, bytes)?;
         if self.held == bytes.len() { Ok(()) } else { Err(Errno::EPIPE) }
     }
 
-    /// Hands on what it holds; [`Errno::EAGAIN`] if not all of it was taken.
+    /// Splices the content out. Returns [`Errno::EAGAIN`] if the receiver did not accept all of it.
     pub(super) fn empty(&mut self, to: impl AsFd) -> nix::Result<()> {
         while self.held > 0 {
             match splice(&self.read, None, &to, None, self.held, SpliceFFlags::SPLICE_F_NONBLOCK) {
@@ -75,7 +75,7 @@ pub(super) struct Pipes {
     idle: Vec<Pipe>,
     lent: usize,
     small: SmallBuffer,
-    /// `None` where pieces are sent as they are read.
+    /// `None` if sends are not batched.
     post: Option<SendBatch>,
 }
 
@@ -97,7 +97,7 @@ impl Pipes {
         Ok(pipe)
     }
 
-    /// Takes a pipe back. One that holds data is of no more use.
+    /// Returns a pipe to the pool. One that still holds data is dropped.
     pub(super) fn give(&mut self, pipe: Pipe) {
         self.lent -= 1;
         if pipe.held == 0 && self.idle.len() < IDLE_MAX {
@@ -105,8 +105,7 @@ impl Pipes {
         }
     }
 
-    /// Reads what there is, at most [`SMALL_BYTES`]; answers how much, and 0 at the end of the stream. It is kept until the
-    /// next read.
+    /// Reads up to [`SMALL_BYTES`], which are kept until the next read. Returns the count, or 0 at EOF.
     pub(super) fn read(&mut self, from: &TcpStream) -> nix::Result<usize> {
         recv(from.as_raw_fd(), &mut *self.small, MsgFlags::MSG_DONTWAIT)
     }
@@ -116,13 +115,13 @@ impl Pipes {
         &self.small[..end]
     }
 
-    /// Takes in bytes as if they had been read; answers how many.
+    /// Loads bytes as if they had been read, and returns their count.
     pub(super) fn recall(&mut self, bytes: &[u8]) -> usize {
         self.small[..bytes.len()].copy_from_slice(bytes);
         bytes.len()
     }
 
-    /// Sends a part of what was read last; answers how much of it was taken, if there was no room for all.
+    /// Sends part of the last read. Returns how much was accepted, which is less if the socket is full.
     pub(super) fn send(&self, part: Range<usize>, to: &TcpStream) -> nix::Result<usize> {
         let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL;
         let mut rest = &self.small[part.clone()];
@@ -137,15 +136,14 @@ impl Pipes {
         Ok(part.len() - rest.len())
     }
 
-    /// Leaves what was read last to be sent at the end of the turn, and says by which event it was read. `false` if that
-    /// has to be done at once.
+    /// Queues the last read, from `event`, to be sent at the end of the turn. Returns false if it must be sent at once.
     pub(super) fn post(&mut self, event: u64, read: usize) -> bool {
         let Some(post) = self.post.as_mut().filter(|post| post.has_room()) else { return false };
         post.add(event, &mut self.small, read);
         true
     }
 
-    /// Sends what was left for the end of the turn to whom the events lead, if to anybody; answers what was not taken whole.
+    /// Sends the queued data to the receivers that still exist. Returns the sends that were incomplete.
     pub(super) fn deliver<'a>(
         &mut self,
         receiver: impl Fn(u64) -> Option<BorrowedFd<'a>>,

@@ -13,22 +13,22 @@ use nix::sys::socket::{MsgFlags, send};
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
 
-/// Most pieces of a turn. More are sent at once.
+/// Maximum queued sends per turn. Further data is sent at once.
 const LETTERS_MAX: usize = 128;
 
-/// Pieces kept for the next turns.
+/// Buffers kept for reuse.
 const SPARE_MAX: usize = 32;
 
 pub(super) type SmallBuffer = Box<[u8; SMALL_BYTES]>;
 
-/// A piece on its way.
+/// Data queued for sending.
 #[derive(Debug)]
 pub(super) struct QueuedSend {
     /// The event by which it was read.
     pub(super) event: u64,
     piece: SmallBuffer,
     length: usize,
-    /// How much of it the receiver has.
+    /// How much of it the receiver has accepted.
     pub(super) taken: usize,
 }
 
@@ -38,7 +38,7 @@ impl QueuedSend {
     }
 }
 
-/// The pieces of a thread.
+/// A thread's queued sends, submitted together through io_uring.
 pub(super) struct SendBatch {
     ring: IoUring,
     letters: Vec<QueuedSend>,
@@ -62,23 +62,23 @@ impl SendBatch {
         Ok(Self { ring, letters: Vec::new(), spare: Vec::new() })
     }
 
-    /// Whether there is room for a piece.
+    /// Whether another send can be queued.
     pub(super) fn has_room(&self) -> bool {
         self.letters.len() < LETTERS_MAX
     }
 
-    /// Takes a piece, and leaves another in its place.
+    /// Queues a buffer and leaves a spare one in its place.
     pub(super) fn add(&mut self, event: u64, piece: &mut SmallBuffer, length: usize) {
         let other = self.spare.pop().unwrap_or_else(|| Box::new([0; SMALL_BYTES]));
         let piece = std::mem::replace(piece, other);
         self.letters.push(QueuedSend { event, piece, length, taken: 0 });
     }
 
-    /// Sends all pieces to the receivers that there still are; answers those that were not taken whole. Errors are not told:
-    /// who sends the rest meets them again.
+    /// Sends all buffers to the receivers that still exist, and returns the incomplete sends. Errors are not reported:
+    /// sending the rest hits them again.
     pub(super) fn send<'a>(&mut self, receiver: impl Fn(u64) -> Option<BorrowedFd<'a>>) -> Vec<QueuedSend> {
         if let [letter] = &mut self.letters[..] {
-            // One alone is cheaper without a ring.
+            // A single send is cheaper without io_uring.
             let sent = receiver(letter.event).map(|to| send(to.as_raw_fd(), letter.bytes(), flags()));
             letter.taken = sent.and_then(Result::ok).unwrap_or(0);
         } else {
@@ -106,7 +106,7 @@ impl SendBatch {
             under_way += 1;
         }
         while under_way > 0 {
-            // No send waits for its receiver.
+            // The sends are non-blocking.
             if let Err(error) = self.ring.submit_and_wait(under_way) {
                 let passes = [Errno::EINTR, Errno::EAGAIN, Errno::EBUSY].map(|errno| Some(errno as i32));
                 assert!(passes.contains(&error.raw_os_error()), "failed to send with io_uring: {error}");

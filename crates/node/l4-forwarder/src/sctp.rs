@@ -25,12 +25,12 @@ sockopt_impl!(Initial, SetOnly, libc::IPPROTO_SCTP, libc::SCTP_INITMSG, sctp_ini
 sockopt_impl!(TellOrigin, SetOnly, libc::IPPROTO_SCTP, libc::SCTP_RECVRCVINFO, bool);
 sockopt_impl!(SendAs, SetOnly, libc::IPPROTO_SCTP, libc::SCTP_DEFAULT_SNDINFO, sctp_sndinfo);
 
-/// Settings of a socket before it listens or connects; accepted ones inherit them.
+/// Sets socket options before listening or connecting. Accepted sockets inherit them.
 pub(super) fn settle(socket: &impl AsFd) -> nix::Result<()> {
     let initial = sctp_initmsg {
         sinit_num_ostreams: STREAMS,
         sinit_max_instreams: STREAMS,
-        // The kernel's own.
+        // The kernel's default.
         sinit_max_attempts: 0,
         sinit_max_init_timeo: 0,
     };
@@ -39,7 +39,7 @@ pub(super) fn settle(socket: &impl AsFd) -> nix::Result<()> {
     setsockopt(socket, TellOrigin, &true)
 }
 
-/// A message on its way.
+/// A message being forwarded.
 #[derive(Debug)]
 pub(super) struct Message {
     data: Vec<u8>,
@@ -60,7 +60,7 @@ impl Message {
         self.whole
     }
 
-    /// Takes in what there is of a message; answers how much, and 0 when none will come any more.
+    /// Reads the available part of a message. Returns the count, or 0 at EOF.
     pub(super) fn fill(&mut self, from: &impl AsFd) -> nix::Result<usize> {
         let start = self.data.len();
         if start >= MESSAGE_BYTES_MAX {
@@ -86,11 +86,11 @@ impl Message {
         self.sent_as.snd_ppid = word(8);
     }
 
-    /// Sends it on; [`Errno::EAGAIN`] if there is no room.
+    /// Sends the message. Returns [`Errno::EAGAIN`] if the socket is full.
     pub(super) fn empty(&mut self, to: &impl AsFd) -> nix::Result<()> {
         setsockopt(to, SendAs, &self.sent_as)?;
         send(to.as_fd().as_raw_fd(), &self.data, MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL)?;
-        // Quiet associations keep no memory.
+        // Idle associations hold no memory.
         self.data = Vec::new();
         self.whole = false;
         Ok(())

@@ -7,7 +7,7 @@ pub(super) struct Key {
     generation: u32,
 }
 
-/// Most entries, by the bits of a key.
+/// Maximum number of entries, limited by the bits of a key.
 const ENTRIES_MAX: usize = 1 << 30;
 
 impl Key {

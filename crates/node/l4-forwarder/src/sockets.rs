@@ -16,7 +16,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 
 sockopt_impl!(QuickAck, SetOnly, libc::IPPROTO_TCP, libc::TCP_QUICKACK, bool);
 
-/// Connections that wait to be accepted, for each port of a Service. The kernel takes memory for those that wait alone.
+/// The listen backlog of each Service port. The kernel uses memory only for pending connections.
 const BACKLOG: i32 = 4_096;
 
 /// A socket on which a port of a Service is served.
@@ -28,15 +28,15 @@ pub(super) enum Socket {
 }
 
 impl Socket {
-    /// Has the kernel refuse whoever comes from now on. To close it is not enough: a process that is being started has it
-    /// too, until it gets to its program.
+    /// Makes the kernel refuse new clients. Closing the socket is not enough, since a forked child shares it until
+    /// exec.
     pub(super) fn refuse(&self) {
-        // What cannot be done here is done when it is closed.
+        // If this fails, closing the socket has the same effect.
         let _ = match self {
             Self::Connections(listener) => {
                 shutdown(listener.as_raw_fd(), Shutdown::Both).map_err(io::Error::from)
             }
-            // Who talks to itself hears nobody else.
+            // A socket connected to itself receives from nobody else.
             Self::Udp(socket) => socket.local_addr().and_then(|own| socket.connect(own)),
         };
     }
@@ -55,10 +55,9 @@ fn open_for_connections(at: SocketAddr, protocol: Protocol) -> nix::Result<Owned
         return Ok(socket);
     }
     let socket = open(at, SockType::Stream, SockProtocol::Tcp)?;
-    // What the sender wrote at once is passed on at once.
+    // Forward data without delay.
     setsockopt(&socket, sockopt::TcpNoDelay, &true)?;
-    // Who vanished without a word is found out by the kernel's probes, since nobody else would end the connection to the
-    // other side.
+    // TCP keepalive detects a vanished peer; nothing else would close the other side's connection.
     setsockopt(&socket, sockopt::KeepAlive, &true)?;
     Ok(socket)
 }
@@ -71,13 +70,13 @@ pub(super) fn serve(at: SocketAddr, protocol: Protocol, policy: &Policy) -> io::
         socket
     } else {
         let socket = open_for_connections(at, protocol)?;
-        // Connections of an earlier socket that are about to end do not keep the port.
+        // Connections in TIME_WAIT must not block the port.
         setsockopt(&socket, sockopt::ReuseAddr, &true)?;
         socket
     };
     if at.is_ipv6() {
         setsockopt(&socket, sockopt::Ipv6V6Only, &true)?;
-        // A local route is enough to the kernel for an address of IPv4, and not for one of IPv6.
+        // A local route is enough to bind an IPv4 address, but not an IPv6 one.
         setsockopt(&socket, sockopt::IpFreebind, &true)?;
     }
     if *policy.audience() != Audience::All {
@@ -91,15 +90,15 @@ pub(super) fn serve(at: SocketAddr, protocol: Protocol, policy: &Policy) -> io::
     Ok(Socket::Connections(socket.into()))
 }
 
-/// Has the kernel drop what a policy does not hear. Where it cannot, clients are turned away once they are accepted.
+/// Makes the kernel drop sources that the policy does not allow. If that fails, such clients are closed after accept.
 pub(super) fn hear(socket: &impl std::os::fd::AsFd, policy: &Policy) {
     if let Err(error) = filter::attach(socket, policy.audience()) {
         tracing::debug!(%error, "failed to attach source filter, checking source addresses after accept");
     }
 }
 
-/// Begins to connect to an endpoint. If there is something to say to it at once (`speaks`), that also tells it that the
-/// connection is there, and no packet of its own does.
+/// Starts connecting to an endpoint. If data will be sent at once (`speaks`), it carries the handshake's final ACK,
+/// which saves a packet.
 pub(super) fn reach(endpoint: SocketAddr, protocol: Protocol, speaks: bool) -> io::Result<TcpStream> {
     let socket = open_for_connections(endpoint, protocol)?;
     if speaks {

@@ -22,11 +22,10 @@ use std::time::{Duration, Instant};
 /// Events taken from the kernel at a time.
 const EVENTS_MAX: usize = 128;
 
-/// How long an endpoint may leave a connection attempt without an answer before the next one is tried. The kernel asks
-/// three times within it.
+/// Connect timeout before the next endpoint is tried. The kernel sends three SYNs within it.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How many times that an endpoint gets if there is no other.
+/// How many timeouts an endpoint gets if there is no other.
 const PATIENCE: u32 = 5;
 
 /// Runs until the forwarder ends.
@@ -68,7 +67,7 @@ fn key(event: u64) -> Key {
     Key::from_bits(event >> 1)
 }
 
-/// A file that can be closed to accept a connection when no other can be opened.
+/// A spare descriptor, closed to accept a connection when descriptors run out.
 fn spare() -> Option<File> {
     File::open("/dev/null").ok()
 }
@@ -78,8 +77,7 @@ struct Worker<'a> {
     lane: &'a Lane,
     connections: Slots<Connection>,
     pipes: Pipes,
-    /// Connections that had no endpoint when they were put in, by the time at which they are looked at again. That is the
-    /// same time away for all, so the first is always the next.
+    /// Pending connection attempts with their deadlines. All have the same timeout, so the queue is sorted.
     attempts: VecDeque<(Instant, Key)>,
     spare: Option<File>,
 }
@@ -106,7 +104,7 @@ impl Worker<'_> {
         drop(door);
         let client = Client { stream, from, policy, candidates };
         let open = self.connections.len();
-        // Not what it was before this turn, by which it might be the idler itself.
+        // Publish the current count first, or a stale one might select this thread itself.
         self.lane.has(open);
         match lane::idler(self.shared.lanes(), open) {
             Some(other) => other.hand(client),
@@ -114,8 +112,8 @@ impl Worker<'_> {
         }
     }
 
-    /// Without files left a connection would wait, and wake us, for ever. It is accepted in place of the spare file and
-    /// ended.
+    /// Out of descriptors, a pending connection would wake this thread forever. Accept it using the spare descriptor,
+    /// and close it.
     fn turn_away(&mut self, listener: &TcpListener) {
         drop(self.spare.take());
         if let Ok((client, _)) = listener.accept() {
@@ -124,23 +122,23 @@ impl Worker<'_> {
         self.spare = spare();
     }
 
-    /// Leads a client to the first endpoint that does not refuse at once.
+    /// Connects a client to the first endpoint that does not refuse immediately.
     fn begin(&mut self, client: Client) {
         let Client { stream: client, from, policy, mut candidates } = client;
         let protocol = policy.offer().at.protocol();
-        // Messages of SCTP are more than their bytes.
+        // SCTP messages carry metadata, so they cannot be read as plain bytes.
         let said = if protocol == Protocol::Tcp { self.pipes.read(&client) } else { Ok(0) };
         let said = match said {
             Ok(read) => read,
             Err(Errno::EAGAIN | Errno::EINTR) => 0,
-            // It is gone again.
+            // The client has already disconnected.
             Err(_) => return,
         };
         let (endpoint, server, taken) = loop {
             let Some((endpoint, server)) = connection::next(&mut candidates, protocol, said > 0) else {
                 return reset(&client);
             };
-            // An endpoint on this machine has answered by now.
+            // A local endpoint has accepted the connection by now.
             if let Ok(taken) = self.pipes.send(0..said, &server) {
                 break (endpoint, server, taken);
             }
@@ -168,7 +166,7 @@ impl Worker<'_> {
         }
     }
 
-    /// Asks for the next events of a connection.
+    /// Registers for a connection's next events.
     fn watch(&mut self, key: Key) {
         let Some(connection) = self.connections.get_mut(key) else { return };
         if let Err(error) = connection.watch(&self.lane.events, key.to_bits() << 1) {
@@ -180,7 +178,7 @@ impl Worker<'_> {
     fn advance(&mut self, event: u64, events: EpollFlags) {
         let key = key(event);
         if self.connections.get(key).is_some_and(Connection::is_bulk) {
-            // Others' few words do not wait for it.
+            // Flush first, so that small sends do not wait for a bulk transfer.
             self.deliver();
         }
         let Some(connection) = self.connections.get_mut(key) else { return };
@@ -200,14 +198,14 @@ impl Worker<'_> {
             Ok(false) => self.watch(key),
             Ok(true) => self.end(key, false),
             Err(_) => {
-                // What was said until then still counts.
+                // Data that was read before the close must still be sent.
                 self.deliver();
                 self.end(key, true);
             }
         }
     }
 
-    /// Sends what was read in this turn and left for its end. What a receiver does not take, waits.
+    /// Sends the data queued in this turn. What a receiver does not accept stays pending.
     fn deliver(&mut self) {
         let connections = &self.connections;
         let receiver = |event| Some(connections.get(key(event))?.receiver(Side::of(event)));
@@ -239,7 +237,7 @@ impl Worker<'_> {
         }
     }
 
-    /// Looks at the attempts that are due; answers when the next one is.
+    /// Handles the attempts that have timed out, and returns the time until the next deadline.
     fn expire(&mut self) -> EpollTimeout {
         while let Some((due, key)) = self.attempts.front().copied() {
             let attempt = self.connections.get_mut(key).and_then(Connection::attempt);

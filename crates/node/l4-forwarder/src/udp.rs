@@ -25,32 +25,31 @@ const BATCH: usize = 32;
 
 const DATAGRAM_BYTES_MAX: usize = 65_536;
 
-/// Flows at a time; each has a socket. When there are more, those that were quiet longest go.
+/// Maximum number of flows, each with a socket. Beyond it, the least recently active are evicted.
 const FLOWS_MAX: usize = 16_384;
 
-/// How long a flow is kept while nothing passes. The kernel's connection tracking has the same times for flows without an
-/// answer and for those with several questions; one question and its answer, as DNS has it, is over sooner here, since a
-/// socket costs more than an entry.
+/// Idle timeouts of a flow. Those for unanswered flows and for flows with several requests match conntrack's. A single
+/// request and reply, as in DNS, expires sooner, since a socket costs more than a conntrack entry.
 const UNANSWERED: Duration = Duration::from_secs(30);
 const ANSWERED_ONCE: Duration = Duration::from_secs(5);
 const CONVERSATION: Duration = Duration::from_secs(120);
 
-/// How often flows are looked through, while there are any.
+/// How often flows are checked for expiry, while there are any.
 const SWEEP: Duration = Duration::from_secs(1);
 
 struct Flow {
     server: UdpSocket,
     peer: Peer,
-    /// The event of the door that it came in by.
+    /// The event of the listener that it arrived on.
     door: u64,
     policy: Arc<Policy>,
     endpoint: SocketAddr,
     candidates: Peekable<Candidates>,
-    /// The first datagram until there is an answer, so that it can be put to the next endpoint if this one refuses.
+    /// The first datagram, kept until there is a reply, so that it can be retried on the next endpoint.
     question: Option<Box<[u8]>>,
     asked_again: bool,
     answered: bool,
-    /// The endpoint did not listen lately.
+    /// The endpoint recently refused a datagram.
     refused: bool,
     used: Instant,
 }
@@ -103,14 +102,14 @@ struct Worker<'a> {
 }
 
 impl Worker<'_> {
-    /// Takes in what clients sent to a door.
+    /// Receives clients' datagrams on a listener.
     fn questions(&mut self, event: u64, buffer: &mut [u8]) {
         let Some(door) = self.shared.door(event) else { return };
         let Socket::Udp(socket) = &door.socket else { return };
         for _ in 0..BATCH {
             match datagram::receive(socket, buffer) {
                 Ok((length, peer)) => self.question(event, &door, peer, &buffer[..length]),
-                // Nothing more, or an error about an answer whose client is gone.
+                // No more datagrams, or an ICMP error for a reply whose client is gone.
                 Err(_) => return,
             }
         }
@@ -127,10 +126,10 @@ impl Worker<'_> {
                 flow.asked_again = true;
                 flow.used = self.now;
                 match flow.server.send(data) {
-                    // Datagrams that find no room are lost, as anywhere.
+                    // Datagrams are dropped if the socket is full.
                     Ok(_) => return,
                     Err(error) if error.kind() == ErrorKind::WouldBlock => return,
-                    // It refused an earlier one.
+                    // The endpoint refused an earlier datagram.
                     Err(_) => {}
                 }
             }
@@ -143,7 +142,7 @@ impl Worker<'_> {
         }
     }
 
-    /// Puts a first question to the first endpoint that takes it.
+    /// Sends a flow's first datagram to the first endpoint that accepts it.
     fn begin(
         &mut self,
         door: u64,
@@ -185,14 +184,15 @@ impl Worker<'_> {
         }
     }
 
-    /// Hands on what an endpoint answered.
+    /// Forwards an endpoint's replies.
     fn answers(&mut self, key: Key, buffer: &mut [u8]) {
         for _ in 0..BATCH {
             let Some(flow) = self.flows.get_mut(key) else { return };
             let length = match flow.server.recv(buffer) {
                 Ok(length) => length,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return,
-                // What was refused is an earlier question: with nobody else to ask, the answer to a later one may come.
+                // The refusal concerns an earlier datagram. With no other endpoint to try, wait for a reply to a later
+                // one.
                 Err(_) if flow.asked_again && flow.candidates.peek().is_none() => {
                     flow.refused = true;
                     continue;
@@ -208,13 +208,13 @@ impl Worker<'_> {
             flow.refused = false;
             flow.question = None;
             if let Socket::Udp(socket) = &door.socket {
-                // Lost if there is no room.
+                // Dropped if the socket is full.
                 let _ = datagram::send(socket, flow.peer, &buffer[..length]);
             }
         }
     }
 
-    /// An endpoint does not serve: a question without an answer is put to the next.
+    /// Handles a refusal by retrying an unanswered datagram on the next endpoint.
     fn refused(&mut self, key: Key) {
         if let Some(Flow { door, peer, policy, candidates, question: Some(question), .. }) = self.end(key) {
             self.begin(door, peer, policy, candidates, question);
@@ -239,7 +239,7 @@ impl Worker<'_> {
         }
     }
 
-    /// Ends the half that was quiet longest, so that it is long until room is needed again.
+    /// Evicts the least recently active half of the flows, so that evictions are rare.
     fn make_room(&mut self) {
         let mut all: Vec<(Instant, Key)> = self.flows.iter().map(|(key, flow)| (flow.used, key)).collect();
         let half = all.len() / 2;

@@ -27,7 +27,7 @@ pub struct LeasedPort {
 }
 
 impl LeasedPort {
-    /// The protocol as Kubernetes writes it.
+    /// The protocol's name in the Kubernetes API.
     pub(crate) fn protocol_name(&self) -> &'static str {
         match self.protocol.as_str() {
             "tcp" => "TCP",
@@ -73,7 +73,7 @@ pub struct Lease {
 }
 
 impl Lease {
-    /// The lease that `request` is to have.
+    /// The lease for `request`.
     #[must_use]
     pub fn new(request: &PodNetworkRequest) -> Self {
         Self {
@@ -87,8 +87,8 @@ impl Lease {
     }
 }
 
-/// The name of the node's end of a sandbox's veth pair: `isopod` and nine hex digits, 15 bytes being the most a link
-/// name can have. FNV-1a, since the name must be the same in every version of the program.
+/// The name of the host end of a sandbox's veth pair: `isopod` and nine hex digits, since a link name has at most 15
+/// bytes. Uses FNV-1a, because the name must be stable across versions.
 #[must_use]
 pub fn link_name(sandbox_id: &str) -> String {
     let hash = sandbox_id.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
@@ -102,12 +102,12 @@ pub fn link_name(sandbox_id: &str) -> String {
 pub struct Addresses {
     dir: PathBuf,
     leases: BTreeMap<IpAddr, Lease>,
-    /// Where the next search starts, by range, so that an address rests as long as possible before it is used again.
+    /// Where the next search starts, per CIDR, so that a released IP is reused as late as possible.
     next: BTreeMap<IpNet, u128>,
 }
 
 impl Addresses {
-    /// Reads the leases in `dir`, making it if need be.
+    /// Reads the leases in `dir`, creating it if needed.
     pub fn open(dir: &Path) -> Result<Self, Error> {
         std::fs::create_dir_all(dir).map_err(Error::io("create directory", dir))?;
         let mut leases = BTreeMap::new();
@@ -144,7 +144,7 @@ impl Addresses {
     pub fn take(&mut self, range: IpNet, lease: Lease) -> Result<IpAddr, Error> {
         let (first, count) = usable(range);
         let start = *self.next.get(&range).unwrap_or(&0);
-        // At most one look past every lease there is: a range of 2^64 addresses is not walked through.
+        // One more try than there are leases is enough, so a CIDR of 2^64 addresses is never scanned.
         let tries = count.min(self.leases.len() as u128 + 1);
         for i in 0..tries.max(1) {
             let offset = (start + i) % count.max(1);

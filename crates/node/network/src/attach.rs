@@ -23,8 +23,8 @@ impl Network {
         let mtu = self.mtu();
         let path = &request.netns_path;
         let pod = netns::within(path, || {
-            // A pod must not let its neighbours reconfigure it, nor reach them by addresses of the link, past the node
-            // and its policies. Set before the link exists, so that it is born so.
+            // Other pods must not reconfigure this one, and it must not reach them by link-local addresses, bypassing
+            // the node and its policies. Set before the link exists, so that it inherits the settings.
             for (setting, value) in
                 [("all/accept_ra", "0"), ("default/accept_ra", "0"), ("default/addr_gen_mode", "1")]
             {
@@ -69,7 +69,7 @@ impl Network {
 
     async fn open_host_ports(&self, lease: &Lease, ips: &[IpAddr]) -> Result<(), Error> {
         if let Some(ruleless) = &self.ruleless {
-            // What was opened is closed with all else that a failed attempt leaves.
+            // Ports that were opened are closed when the failed attempt is cleaned up.
             return ruleless.host_ports.open(lease, ips).into_iter().next().map_or(Ok(()), Err);
         }
         let ports: String = ips.iter().map(|ip| rules::host_ports("add", *ip, lease)).collect();
@@ -93,7 +93,7 @@ impl Network {
             }
         }
         let ports: String = held.iter().map(|(ip, lease)| rules::host_ports("delete", *ip, lease)).collect();
-        // Host ports go before the lease: one that outlives it would lead to whoever gets the address next.
+        // Remove host ports before the lease, or they would lead to the next pod that gets the IP.
         self.close_host_ports(sandbox_id);
         let unruled =
             if ports.is_empty() || self.ruleless.is_some() { Ok(()) } else { nft::apply(&ports).await };

@@ -58,7 +58,7 @@ pub fn check() -> BoxFuture<'static, Vec<Probe>> {
         }];
         let (send, receive) = tokio::sync::oneshot::channel();
         let spawned = std::thread::Builder::new().name("check".into()).spawn(move || {
-            // Nobody waits any more if the receiver is gone.
+            // The receiver is gone if the caller was cancelled.
             let _ = send.send(in_scratch_namespace());
         });
         let scratch = match spawned {
@@ -83,7 +83,7 @@ pub fn check() -> BoxFuture<'static, Vec<Probe>> {
     })
 }
 
-/// Makes links in a namespace of the calling thread's own.
+/// Moves the calling thread to a new network namespace and creates links in it.
 fn in_scratch_namespace() -> Result<Probe, NamespaceError> {
     unshare(CloneFlags::CLONE_NEWNET).map_err(NamespaceError::Unshare)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -111,7 +111,7 @@ async fn probe_links() -> Result<(), Error> {
     links::add_veth(&handle, veth).await
 }
 
-/// Another program's default of dropping what is forwarded would cut pods off.
+/// Another firewall's default DROP policy for forwarding would cut pods off.
 async fn forward_policy() -> Probe {
     let listing = nft::run(&["list", "chain", "ip", "filter", "FORWARD"], "").await.unwrap_or_default();
     let problem = (listing.contains("hook forward") && listing.contains("policy drop"))

@@ -6,16 +6,16 @@ use std::path::PathBuf;
 /// A failure of the pod network.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The node has no pod range yet. Retry: it comes with the node object.
+    /// The node has no pod CIDR yet. Retry: it arrives with the Node object.
     #[error("network is not ready: this node has no pod CIDR yet")]
     NoPodCidr,
-    /// The pod range is used up.
+    /// The pod CIDR is exhausted.
     #[error("no free address in {0}")]
     Exhausted(ipnet::IpNet),
-    /// A range that is no use for pods.
+    /// The pod CIDR is unusable.
     #[error("pod CIDR {0:?} is invalid: {1}")]
     BadCidr(String, &'static str),
-    /// Two pods want one port of the node.
+    /// Two pods request the same host port.
     #[error("host port {protocol}/{port} is already used by pod {holder}")]
     HostPortTaken {
         /// Transport protocol.
@@ -30,7 +30,7 @@ pub enum Error {
     Netlink {
         /// What was attempted.
         operation: String,
-        /// The kernel's answer.
+        /// The netlink error.
         #[source]
         source: rtnetlink::Error,
     },
@@ -44,7 +44,7 @@ pub enum Error {
         operation: &'static str,
         /// On which file.
         path: PathBuf,
-        /// The system's answer.
+        /// The I/O error.
         #[source]
         source: std::io::Error,
     },
@@ -53,14 +53,14 @@ pub enum Error {
     Netns {
         /// The namespace.
         path: String,
-        /// The system's answer.
+        /// The I/O error.
         #[source]
         source: std::io::Error,
     },
-    /// The key of WireGuard cannot be kept.
+    /// The WireGuard key cannot be stored.
     #[error("failed to store the WireGuard key")]
     Key(#[source] isopod_pki::Error),
-    /// The other nodes cannot be told of this one's end.
+    /// The Node's WireGuard annotation cannot be updated.
     #[error("failed to publish this node's WireGuard annotation")]
     Publish(#[source] kube::Error),
     /// The threads that forward host ports cannot be started.
@@ -83,23 +83,23 @@ pub enum Error {
     /// Rules could not be removed.
     #[error("failed to remove the pod network's nftables rules")]
     Tables(#[source] isopod_netfilter::netlink::NetlinkError),
-    /// The node's network is left to plugins, and none are configured.
+    /// The node uses CNI plugins, and none are configured.
     #[error("cni plugin not initialized: no network configuration in {0}")]
     NoCniConfig(PathBuf),
-    /// A network configuration that says nothing sensible.
+    /// The CNI network configuration is invalid.
     #[error("network configuration {0}: {1}")]
     BadCniConfig(PathBuf, CniConfigError),
-    /// A plugin that is configured is not there.
+    /// A configured plugin is not installed.
     #[error("network plugin {0}: there is no such program in {1}")]
     NoPlugin(String, String),
-    /// A plugin did not do what it was asked.
+    /// A plugin failed.
     #[error("network plugin {program}, {command}: {text}")]
     Plugin {
         /// Its name.
         program: String,
         /// The command.
         command: &'static str,
-        /// What it says of it.
+        /// Its error message.
         text: String,
     },
     /// A bandwidth annotation of a pod is invalid.

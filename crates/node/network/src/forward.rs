@@ -25,8 +25,8 @@ impl HostPorts {
         Ok(Self { forwarder, by_sandbox: Mutex::default() })
     }
 
-    /// Opens the host ports of a sandbox, to be forwarded until [`close`](Self::close). Answers why any is not to be had;
-    /// the others are open all the same.
+    /// Forwards the host ports of a sandbox until [`close`](Self::close). Returns the errors of those that cannot be
+    /// opened; the others stay open.
     pub(crate) fn open(&self, lease: &Lease, pods: &[IpAddr]) -> Vec<Error> {
         let (mut openings, mut failures) = (Vec::new(), Vec::new());
         for port in &lease.host_ports {
@@ -53,7 +53,7 @@ impl HostPorts {
         failures
     }
 
-    /// Closes the host ports of a sandbox; when this returns another one can have them.
+    /// Closes the host ports of a sandbox. They are free when this returns.
     pub(crate) fn close(&self, sandbox_id: &str) {
         let openings = self.by_sandbox().remove(sandbox_id);
         drop(openings);

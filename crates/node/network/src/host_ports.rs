@@ -7,7 +7,7 @@ use crate::Error;
 use crate::addresses::{Lease, LeasedPort};
 use std::net::IpAddr;
 
-/// Fails if a port `wanted` has is held by another sandbox.
+/// Fails if another sandbox holds one of the host ports of `wanted`.
 pub fn check_free<'a>(wanted: &Lease, held: impl Iterator<Item = &'a Lease>) -> Result<(), Error> {
     for other in held.filter(|lease| lease.sandbox_id != wanted.sandbox_id) {
         for port in &wanted.host_ports {

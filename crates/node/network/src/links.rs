@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::RawFd;
 
-/// Largest transmission unit used when the node has no default route to take it from.
+/// The MTU to use if the node has no default route.
 pub(crate) const MTU_DEFAULT: u32 = 1500;
 
 fn code(error: &rtnetlink::Error) -> i32 {
@@ -88,8 +88,8 @@ pub(crate) async fn remove(handle: &Handle, name: &str) -> Result<(), Error> {
     tolerate(result, &[libc::ENODEV]).map_err(Error::netlink(format!("remove link {name}")))
 }
 
-/// A link address derived from an IP address, as containers have it elsewhere: `0a:58` and four bytes. The same
-/// address gives the same link address, so no neighbour holds a stale one when an address is used again.
+/// Derives a MAC address from an IP as other container networks do: `0a:58` and four bytes. A reused IP gets the same
+/// MAC, so no neighbour entry goes stale.
 pub(crate) fn mac(ip: IpAddr) -> Vec<u8> {
     let tail = match ip {
         IpAddr::V4(ip) => ip.octets(),
@@ -101,8 +101,8 @@ pub(crate) fn mac(ip: IpAddr) -> Vec<u8> {
     [&[0x0a, 0x58][..], &tail].concat()
 }
 
-/// Makes the bridge, or takes over the one there is; answers its index. Its link address is fixed: a bridge that
-/// borrows those of its ports would change it as pods come and go.
+/// Creates or adopts the bridge, and returns its index. Its MAC address is fixed, since one inherited from its ports
+/// would change as pods come and go.
 pub(crate) async fn ensure_bridge(handle: &Handle, gateways: &[IpNet], mtu: u32) -> Result<u32, Error> {
     let address = mac(gateways.first().map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpNet::addr));
     let present = find(handle, BRIDGE).await?;
@@ -120,8 +120,8 @@ pub(crate) async fn ensure_bridge(handle: &Handle, gateways: &[IpNet], mtu: u32)
     };
     ignore_advertisements().map_err(Error::io("set", "accept_ra of the bridge"))?;
     let mut message = LinkUnspec::new_with_index(bridge).mtu(mtu).up();
-    // When a link gets an address, be it the one that it has, the kernel forgets its neighbours: the pods, which for IPv6
-    // nobody but this program may tell it of.
+    // Setting a link's MAC address, even to the same value, flushes its neighbour entries. For IPv6, only this process
+    // can restore those of pods.
     if !has_address {
         message = message.address(address);
     }
@@ -147,10 +147,10 @@ pub(crate) async fn ensure_bridge(handle: &Handle, gateways: &[IpNet], mtu: u32)
     Ok(bridge)
 }
 
-/// Pods may send router advertisements; a node that believed them would send its own traffic to a pod.
+/// Pods may send router advertisements; a node that accepted them would route its own traffic to a pod.
 fn ignore_advertisements() -> std::io::Result<()> {
     match sysctl::set(&format!("net/ipv6/conf/{BRIDGE}/accept_ra"), "0") {
-        // The kernel has no IPv6: nobody listens.
+        // The kernel has no IPv6.
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(()),
         other => other,
     }
@@ -189,7 +189,7 @@ pub(crate) async fn own_addresses(handle: &Handle) -> Result<BTreeSet<IpAddr>, E
     let mut stream = std::pin::pin!(handle.address().get().execute());
     let mut out = BTreeSet::new();
     while let Some(message) = stream.try_next().await.map_err(Error::netlink("list addresses"))? {
-        // At a link between two points, `Address` is the other end's.
+        // On a point-to-point link, `Address` is the peer's.
         let own = |a: &AddressAttribute| if let AddressAttribute::Local(ip) = a { Some(*ip) } else { None };
         let plain =
             |a: &AddressAttribute| if let AddressAttribute::Address(ip) = a { Some(*ip) } else { None };
@@ -200,7 +200,7 @@ pub(crate) async fn own_addresses(handle: &Handle) -> Result<BTreeSet<IpAddr>, E
     Ok(out)
 }
 
-/// Gives a link an address. IPv6 addresses skip duplicate detection: we hand them out ourselves.
+/// Adds an address to a link. IPv6 addresses skip duplicate address detection, since this crate allocates them.
 pub(crate) async fn add_address(handle: &Handle, link: u32, net: IpNet) -> Result<(), Error> {
     let mut request = handle.address().add(link, net.addr(), net.prefix_len()).replace();
     if net.addr().is_ipv6() {
@@ -219,8 +219,8 @@ pub(crate) struct Veth<'a> {
     pub(crate) bridge: u32,
 }
 
-/// Makes a veth pair with the bridge's end up. The other end cannot be born so: it has no partner yet. What is for the
-/// pod's link address goes there and nowhere else from the beginning, and no other port can draw it to itself.
+/// Creates a veth pair with the bridge end up; the other end cannot be created up, as it has no peer yet. From the
+/// start, frames for the pod's MAC address go only to its port, and no other port can claim that address.
 pub(crate) async fn add_veth(handle: &Handle, veth: Veth<'_>) -> Result<(), Error> {
     let peer = LinkMessageBuilder::<LinkUnspec>::new()
         .name(veth.peer)
@@ -241,15 +241,15 @@ pub(crate) async fn add_veth(handle: &Handle, veth: Veth<'_>) -> Result<(), Erro
         .execute()
         .await
         .map_err(Error::netlink(format!("create veth pair {}", veth.name)))?;
-    // Where the kernel passes bridged packets to netfilter, a packet that a pod sent to itself through a Service is
-    // translated inside the bridge and has to leave by the port it came in.
+    // Hairpin mode: with br_netfilter, a packet that a pod sends to itself through a Service is DNATed inside the
+    // bridge and must leave by the port it arrived on.
     let link = index(handle, veth.name).await?;
     let message = LinkMessageBuilder::<LinkUnspec>::default()
         .index(link)
         .set_port_kind(InfoPortKind::Bridge)
         .set_port_data(InfoPortData::BridgePort(vec![
             InfoBridgePort::HairpinMode(true),
-            // Whose link address it is, is known: a pod that sends from another's would get what is sent to that.
+            // No MAC learning: a pod that spoofed another's MAC address would receive its traffic.
             InfoBridgePort::Learning(false),
         ]))
         .build();
@@ -260,7 +260,7 @@ pub(crate) async fn add_veth(handle: &Handle, veth: Veth<'_>) -> Result<(), Erro
     entry.map_err(Error::netlink(format!("add bridge FDB entry for {}", veth.name)))
 }
 
-/// Brings a link up; answers its index.
+/// Brings a link up and returns its index.
 pub(crate) async fn up(handle: &Handle, name: &str) -> Result<u32, Error> {
     let link = index(handle, name).await?;
     let message = LinkUnspec::new_with_index(link).up().build();
@@ -268,15 +268,15 @@ pub(crate) async fn up(handle: &Handle, name: &str) -> Result<u32, Error> {
     Ok(link)
 }
 
-/// Records for good which link address an IP address has, so that neither side ever asks for it: the first packet
-/// goes out at once, and no pod can claim another one's address.
+/// Adds a permanent neighbour entry, so that neither side needs ARP or NDP: the first packet leaves at once, and no pod
+/// can claim another's IP.
 pub(crate) async fn add_neighbour(handle: &Handle, link: u32, ip: IpAddr, mac: &[u8]) -> Result<(), Error> {
     let request =
         handle.neighbours().add(link, ip).link_layer_address(mac).state(NeighbourState::Permanent).replace();
     request.execute().await.map_err(Error::netlink(format!("add neighbour {ip}")))
 }
 
-/// Forgets a neighbour; it may be forgotten already.
+/// Removes a neighbour entry, if it exists.
 pub(crate) async fn remove_neighbour(handle: &Handle, link: u32, ip: IpAddr) -> Result<(), Error> {
     let mut message = NeighbourMessage::default();
     message.header.family = family(ip);
@@ -289,7 +289,7 @@ pub(crate) async fn remove_neighbour(handle: &Handle, link: u32, ip: IpAddr) -> 
     tolerate(result, &[libc::ENOENT, libc::ENODEV]).map_err(Error::netlink(format!("remove neighbour {ip}")))
 }
 
-/// The mark of our routes.
+/// The route protocol number that marks isopod's routes.
 pub(crate) fn ours() -> RouteProtocol {
     RouteProtocol::Other(ROUTE_PROTOCOL)
 }
@@ -383,7 +383,7 @@ fn installed(message: RouteMessage, v6: bool) -> Option<KernelRoute> {
     Some(KernelRoute { to, via, link, message })
 }
 
-/// What matters of each link when it comes to other nodes.
+/// The properties of each link that matter for reaching other nodes.
 pub(crate) async fn facts(handle: &Handle) -> Result<BTreeMap<u32, Link>, Error> {
     let mut stream = std::pin::pin!(handle.link().get().execute());
     let mut out = BTreeMap::new();
@@ -399,7 +399,7 @@ pub(crate) async fn facts(handle: &Handle) -> Result<BTreeMap<u32, Link>, Error>
     Ok(out)
 }
 
-/// The largest transmission unit of the link that the default route goes out by.
+/// The MTU of the default route's link.
 pub(crate) async fn uplink_mtu(handle: &Handle) -> Result<u32, Error> {
     let uplink = routes(handle).await?.into_iter().find(|r| r.to.prefix_len() == 0).and_then(|r| r.link);
     let Some(uplink) = uplink else { return Ok(MTU_DEFAULT) };

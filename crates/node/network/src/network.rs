@@ -38,28 +38,28 @@ pub struct Network {
     pub(crate) config: Config,
     pub(crate) handle: rtnetlink::Handle,
     addresses: Mutex<Addresses>,
-    /// The node's pod ranges, at most one a family; empty until known.
+    /// The node's pod CIDRs, at most one per family; empty until known.
     ranges: watch::Sender<Vec<IpNet>>,
-    /// What does the work of rules where nftables cannot be used.
+    /// The fallback for nodes without nftables.
     pub(crate) ruleless: Option<UserspaceFallback>,
-    /// Held while rules are written, so that a full rendering and a change do not overtake each other.
+    /// Held while rules are written, so that full and incremental updates stay in order.
     rules: tokio::sync::Mutex<()>,
-    /// Whether the kernel holds pods to their own addresses.
+    /// Whether the kernel enforces pods' source addresses (anti-spoofing).
     guards_sources: AtomicBool,
     /// Held while the bridge is changed.
     bridge: tokio::sync::Mutex<()>,
-    /// The socket to netfilter, for the connections it tracks.
+    /// The netlink socket for conntrack.
     pub(crate) netfilter: tokio::sync::Mutex<Netlink>,
-    /// Whether it was said that tracked connections cannot be ended.
+    /// Whether a failure to delete conntrack entries has been logged.
     pub(crate) untracked_told: AtomicBool,
-    /// Largest transmission unit of pods' links, fixed when the pod range becomes known.
+    /// The MTU of pod links, fixed when the pod CIDR becomes known.
     mtu: AtomicU32,
 }
 
-/// What a pod sends to a Service turns round on the bridge, and the kernel wants to tell the pod of a shorter way. It
-/// counts that against the few ICMP messages that one host gets in a second, so that a connection to a Service without
-/// endpoints would run into its time limit instead of being refused. Other links keep what they have: the setting of
-/// a link and that of all are alternatives.
+/// Disables ICMP redirects on the bridge. Traffic from a pod to a Service leaves by the link it arrived on, which
+/// triggers redirects. They count against the per-host ICMP rate limit, so a connection to a Service without endpoints
+/// would time out instead of being refused. Other links keep their behaviour, given that the kernel ORs a link's
+/// setting with that of `all`.
 fn quiet_redirects() {
     for scope in ["all", BRIDGE] {
         if let Err(error) = sysctl::set(&format!("net/ipv4/conf/{scope}/send_redirects"), "0") {
@@ -205,7 +205,7 @@ impl Network {
         self.mtu.load(Ordering::Relaxed)
     }
 
-    /// Takes an address of every range for a sandbox.
+    /// Allocates one IP from each pod CIDR for a sandbox.
     pub(crate) fn lease(&self, lease: &Lease) -> Result<Vec<IpAddr>, Error> {
         let ranges = self.pod_cidrs();
         if ranges.is_empty() {
@@ -226,14 +226,14 @@ impl Network {
         Ok(taken)
     }
 
-    /// Ends the forwarding of a sandbox's host ports, where no rule does it.
+    /// Stops the userspace forwarding of a sandbox's host ports.
     pub(crate) fn close_host_ports(&self, sandbox_id: &str) {
         if let Some(ruleless) = &self.ruleless {
             ruleless.host_ports.close(sandbox_id);
         }
     }
 
-    /// Writes all rules afresh, where there are rules.
+    /// Rewrites all rules, if nftables is in use.
     pub(crate) async fn write_rules(&self) -> Result<(), Error> {
         if self.ruleless.is_some() {
             return Ok(());
@@ -259,7 +259,7 @@ impl Network {
             return Ok(());
         };
         nft::apply(&script).await?;
-        // One left from before would cut off every new pod.
+        // A leftover table would cut off every new pod.
         let _ = nft::apply(&sources::no_table()).await;
         if self.guards_sources.swap(false, Ordering::Relaxed) {
             tracing::warn!(
@@ -270,7 +270,8 @@ impl Network {
         Ok(())
     }
 
-    /// Changes what pods may send from; if the kernel's rules are not what we think, writes all afresh.
+    /// Updates the source addresses that pods may use. Rewrites all rules if the kernel's differ from the expected
+    /// ones.
     pub(crate) async fn change_sources(&self, verb: Verb, elements: Vec<Element>) -> Result<(), Error> {
         if self.ruleless.is_some() || !self.guards_sources.load(Ordering::Relaxed) {
             return Ok(());
@@ -284,8 +285,8 @@ impl Network {
         Ok(())
     }
 
-    /// Applies a change of host ports; if the kernel's rules are not what we think, writes all afresh (the leases
-    /// already hold the change).
+    /// Applies a change of host ports. Rewrites all rules if the kernel's differ from the expected ones; the leases
+    /// already include the change.
     pub(crate) async fn change_rules(&self, script: &str) -> Result<(), Error> {
         if script.is_empty() {
             return Ok(());

@@ -21,26 +21,26 @@ use rtnetlink::{Handle, LinkUnspec, LinkVxlan};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-/// Name of this node's end.
+/// Name of this node's tunnel link.
 pub(crate) const LINK: &str = "isopod-vxlan";
 /// Name of the table that guards it.
 pub(crate) const TABLE: &str = "isopod-overlay";
 /// The port that Linux, and most pod networks, use.
 pub(crate) const PORT: u16 = 8472;
-/// Tells our packets from those of other networks on the same port.
+/// The VXLAN network identifier (VNI), which separates this overlay from others on the same port.
 const ID: u32 = 4_242;
 
-/// This node's end: what it is made with.
+/// The configuration of this node's VXLAN tunnel endpoint.
 pub(crate) struct End {
     /// The node's address, from which packets leave.
     pub(crate) node: IpAddr,
     pub(crate) mac: Vec<u8>,
-    /// The gateways of its pods. What is masqueraded on its way into the overlay gets the address of one, to which
-    /// answers find back.
+    /// The pod gateways. Traffic that is masqueraded into the overlay gets one of these as its source, so that replies
+    /// can return.
     pub(crate) gateways: Vec<IpAddr>,
 }
 
-/// Makes the overlay as it is to be; answers the index of its link. `nodes` are the addresses of all others.
+/// Creates or updates the overlay and returns the index of its link. `nodes` are the addresses of all other nodes.
 pub(crate) async fn bring(
     handle: &Handle,
     end: &End,
@@ -73,7 +73,7 @@ pub(crate) async fn bring(
     Ok(index)
 }
 
-/// Whether it is an end of ours that sends from the node's address.
+/// Whether the link is isopod's VXLAN link with the node's address as its source.
 fn leaves_from(link: &LinkMessage, node: IpAddr) -> bool {
     let local = match node {
         IpAddr::V4(ip) => InfoVxlan::Local(ip),
@@ -100,8 +100,8 @@ async fn make(handle: &Handle, node: IpAddr) -> Result<LinkMessage, Error> {
     links::find(handle, LINK).await?.ok_or_else(|| Error::NoLink(LINK.into()))
 }
 
-/// Settings of a link between nodes. Nobody on it is to tell this node where to go, or to be reached by an address of the
-/// link. And answers may come by another one while only one of two nodes knows that a way is open.
+/// Sets the sysctls of a tunnel link. Peers must not change this node's routes or be reachable by link-local addresses.
+/// Replies may arrive on another link while only one of two nodes knows that a tunnel works.
 pub(crate) fn closed(link: &str) -> Result<(), Error> {
     for (setting, value) in [
         ("ipv6/conf", "accept_ra", "0"),
@@ -119,7 +119,7 @@ pub(crate) fn closed(link: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// Removes neighbours and forwarding entries that lead to no node any more.
+/// Removes the neighbour and FDB entries of nodes that are gone.
 async fn forget_others(handle: &Handle, link: u32, ways: &PeerRoutes) -> Result<(), Error> {
     let wanted = |message: &NeighbourMessage| {
         message.attributes.iter().any(|attribute| match attribute {
@@ -144,14 +144,14 @@ async fn forget_others(handle: &Handle, link: u32, ways: &PeerRoutes) -> Result<
         let listed: Vec<NeighbourMessage> =
             listed.try_collect().await.map_err(Error::netlink("list neighbours"))?;
         for old in listed.into_iter().filter(|old| old.header.ifindex == link && !wanted(old)) {
-            // It may have gone by itself.
+            // It may already be gone.
             let _ = handle.neighbours().del(old).execute().await;
         }
     }
     Ok(())
 }
 
-/// Lets in only what comes from nodes. Where there is no packet filter, everybody who reaches the port reaches pods.
+/// Accepts VXLAN packets only from nodes. Without nftables, anyone who reaches the port can reach pods.
 async fn guard(ipv6: bool, nodes: &BTreeSet<IpAddr>) {
     let (ip, addr) = if ipv6 { ("ip6", "ipv6_addr") } else { ("ip", "ipv4_addr") };
     let nodes: Vec<String> =
@@ -177,8 +177,8 @@ pub(crate) async fn remove(handle: &Handle) -> Result<(), Error> {
     Ok(())
 }
 
-/// The route to a range through the overlay. What the node itself sends there has its gateway's address, to which
-/// answers find back.
+/// The route to a CIDR through the overlay. The node's own traffic uses its gateway as the source, so that replies can
+/// return.
 pub(crate) fn route(to: IpNet, via: IpAddr, link: u32, source: IpAddr) -> RouteMessage {
     let mut route = links::route(to, Some(via), Some(link));
     route.header.flags.insert(RouteFlags::Onlink);

@@ -7,23 +7,23 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-/// Only servers have it: no node can give it to itself.
+/// Only servers have this label; a node cannot set it on itself.
 const SERVER: &str = "node-role.kubernetes.io/control-plane";
 
-/// What a Node object tells of its pods and itself.
+/// The routing-related fields of a Node object.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Peer {
-    /// Ranges of its pods, at most one a family.
+    /// Its pod CIDRs, at most one per family.
     pub(crate) ranges: Vec<IpNet>,
     /// Its addresses inside the cluster.
     pub(crate) addresses: Vec<IpAddr>,
-    /// The first of its ranges, by which the overlay knows its end. Without it no way leads there: it could be made up so
-    /// that the end is taken for another node's.
+    /// Its first pod CIDR, which identifies its VXLAN endpoint. Without it there is no route to the node, since a
+    /// forged one could impersonate another node's endpoint.
     pub(crate) end: Option<IpNet>,
-    /// Its end of WireGuard.
+    /// Its WireGuard annotation.
     pub(crate) wireguard: Option<WireguardAnnotation>,
     pub(crate) is_server: bool,
-    /// Whether it is a server that is alive.
+    /// Whether it is a ready server.
     pub(crate) is_ready: bool,
     created: Option<Time>,
 }
@@ -55,7 +55,7 @@ impl Peer {
         }
     }
 
-    /// The node without ranges that cannot be those of its pods.
+    /// The node without those CIDRs that cannot be its pod CIDRs.
     pub(crate) fn believed(&self, cluster: &[IpNet], own: &[IpNet]) -> Self {
         let is_believed = |range: &IpNet| is_of_pods(*range, cluster, own);
         Self {
@@ -74,14 +74,15 @@ impl Peer {
         self.wireguard.as_ref().is_some_and(|end| end.hidden.is_some())
     }
 
-    /// The router that translates its address. Who is behind another one may have the same addresses, and is not near.
+    /// The public IP of its NAT router. Nodes behind different routers may have the same addresses without sharing a
+    /// link.
     pub(crate) fn router(&self) -> Option<IpAddr> {
         self.wireguard.as_ref()?.hidden.as_ref()?.router
     }
 }
 
-/// Takes the ends of WireGuard from nodes that name the key of another one, which would get that one's packets or keep them
-/// from it. Whose node is older has it.
+/// Ignores the WireGuard annotation of nodes that claim another node's key, which would divert or block that node's
+/// traffic. The older node keeps the key.
 pub(crate) fn without_borrowed_keys(own: Option<&Peer>, others: &mut [Peer]) {
     let mut known: BTreeSet<_> =
         own.iter().filter_map(|own| Some(own.wireguard.as_ref()?.public_key)).collect();
@@ -95,9 +96,9 @@ pub(crate) fn without_borrowed_keys(own: Option<&Peer>, others: &mut [Peer]) {
     }
 }
 
-/// Whether pods of another node can be in a range: a machine that joined could otherwise draw any traffic to itself, for a
-/// control plane of upstream's lets a kubelet write what it likes there. `cluster` are the ranges of all pods, as far as
-/// configured, and `own` those of this node.
+/// Whether a CIDR can be another node's pod CIDR. Without this check any node could attract arbitrary traffic, since
+/// upstream's control plane lets a kubelet set the field freely. `cluster` are the configured cluster CIDRs, and `own`
+/// this node's pod CIDRs.
 fn is_of_pods(range: IpNet, cluster: &[IpNet], own: &[IpNet]) -> bool {
     let holds = |one: &IpNet, other: &IpNet| one.contains(other);
     if own.iter().any(|own| holds(own, &range) || holds(&range, own)) {

@@ -27,13 +27,13 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// How often the kernel's routes are compared although nothing is known to have changed.
+/// Resync period of the kernel's routes.
 const RESYNC: Duration = Duration::from_secs(60);
 
 /// Changes within this time are handled together.
 const SETTLE: Duration = Duration::from_millis(50);
 
-/// How soon it is looked whether WireGuard has reached a node, from the first time to later ones.
+/// Backoff between checks whether WireGuard has completed a handshake with a node.
 const LOOK_MIN: Duration = Duration::from_millis(100);
 const LOOK_MAX: Duration = Duration::from_secs(5);
 
@@ -83,7 +83,7 @@ pub fn run(
                     due = due.min(Instant::now() + SETTLE);
                 }
                 event = watch.next() => {
-                    // The watch tells of its failures itself, and goes on.
+                    // The watcher logs its own errors and retries.
                     let Ok(event) = event else { continue };
                     match event {
                         Event::Listing => listed.clear(),
@@ -110,7 +110,7 @@ async fn changed(wireguard: &mut Option<Wireguard>) {
     }
 }
 
-/// Whether a change of links or addresses may concern the ways to nodes. Those of pods come and go all the time.
+/// Whether a link or address change may affect the routes to nodes. Pod links change all the time and do not.
 fn matters(change: &NetlinkPayload<RouteNetlinkMessage>) -> bool {
     let NetlinkPayload::InnerMessage(change) = change else { return false };
     match change {
@@ -124,12 +124,12 @@ fn matters(change: &NetlinkPayload<RouteNetlinkMessage>) -> bool {
     }
 }
 
-/// Compares what is to be with what the kernel has.
+/// Reconciles the kernel's routes with the desired ones.
 struct RouteSyncer {
     handle: rtnetlink::Handle,
     config: Config,
     wireguard: Option<Wireguard>,
-    /// Nodes that WireGuard has not reached yet, when it is looked next, and how long that takes.
+    /// Nodes without a WireGuard handshake yet, the time of the next check, and its backoff.
     unreached: BTreeSet<Key>,
     look: Instant,
     backoff: Backoff,
@@ -160,7 +160,7 @@ impl RouteSyncer {
         open.is_ok_and(|open| self.unreached.iter().any(|key| open.contains(key)))
     }
 
-    /// The other nodes, without what cannot be true of them.
+    /// The other nodes, without their implausible claims.
     fn others(&self, nodes: &BTreeMap<String, Peer>, own_ranges: &[IpNet]) -> Vec<Peer> {
         let (own, cluster) = (&self.config.node_name, &self.config.cluster_cidrs);
         let mut peers = Vec::new();
@@ -184,7 +184,7 @@ impl RouteSyncer {
         let links = links::facts(&handle).await?;
         let here = links::own_addresses(&handle).await?;
         let own = self.config.node_name.clone();
-        // Only where the pods are ours does the overlay end on this node.
+        // The overlay ends on this node only if it runs the built-in pod network.
         let own_node =
             nodes.get(&own).filter(|node| node.ranges.iter().any(|range| here.contains(&gateway(*range))));
         let peers = self.others(nodes, nodes.get(&own).map_or(&[][..], |node| &node.ranges));
@@ -227,7 +227,7 @@ impl RouteSyncer {
             let link = overlay::bring(&handle, &end, &ways, &all).await?;
             through(&mut ways.tunnels.keys().copied(), link);
         }
-        // What is wrong with it must not keep packets from the other ways.
+        // A WireGuard failure must not break the other routes.
         match self.seal(node, &ways, &gateways).await {
             Ok(Some(link)) => through(&mut ways.sealed.iter().copied(), link),
             Ok(None) => {}
@@ -245,7 +245,7 @@ self.look = Instant::now() + self.backoff.next_delay();
         install(&handle, wanted).await
     }
 
-    /// Keeps this node's end of WireGuard, and what the others know of it; answers the index of its link.
+    /// Syncs this node's WireGuard link and annotation, and returns the index of the link.
     async fn seal(
         &mut self,
         node: &Peer,
@@ -256,7 +256,7 @@ self.look = Instant::now() + self.backoff.next_delay();
         let (handle, name) = (&self.handle, &self.config.node_name);
         let is_needed = wireguard.is_hidden() || !ways.tunnels.is_empty() || !ways.sealed.is_empty();
         let address = node.addresses.first().copied();
-        // Those who know it already go on.
+        // If this fails, nodes that already have the annotation are unaffected.
         report(wireguard.publish(handle, name, address, node.wireguard.as_ref(), is_needed).await);
         if ways.remotes.is_empty() {
             wireguard.remove(handle).await?;
@@ -266,10 +266,10 @@ self.look = Instant::now() + self.backoff.next_delay();
     }
 }
 
-/// A route that is to be.
+/// A desired route.
 struct DesiredRoute {
     via: IpAddr,
-    /// None: that on which the next node is.
+    /// `None`: the link on which the next hop is.
     link: Option<u32>,
     route: RouteMessage,
 }
@@ -286,7 +286,8 @@ async fn install(handle: &rtnetlink::Handle, wanted: BTreeMap<IpNet, DesiredRout
             r.to == range && r.via == Some(way.via) && way.link.is_none_or(|link| r.link == Some(link))
         };
         if !ours.iter().any(is_it) {
-            // For IPv6 the kernel refuses a gateway that it reaches by another link, as it does by the route to be replaced.
+            // For IPv6, the kernel rejects a gateway that it reaches over another link, as it does by the route being
+            // replaced.
             let by_another =
                 ours.iter().filter(|r| r.to == range && way.link.is_some() && r.link != way.link);
             for old in by_another.filter(|r| r.to.addr().is_ipv6()) {

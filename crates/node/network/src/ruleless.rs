@@ -15,7 +15,7 @@ use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-/// What does the work of rules, and why there are none.
+/// The userspace replacement for nftables rules, and why nftables is unavailable.
 #[derive(Debug)]
 pub(crate) struct UserspaceFallback {
     pub(crate) host_ports: HostPorts,
@@ -40,7 +40,7 @@ impl UserspaceFallback {
             "nftables is unavailable: host ports are forwarded in userspace, and pod egress is not masqueraded and \
              keeps the pod's address"
         );
-        // Rules of an earlier run, where only the program has gone: they would lead host ports to pods of that time.
+        // If only the `nft` binary is missing, an earlier run's rules would still DNAT host ports to old pods.
         tables::remove(TABLE).await.map_err(Error::Tables)?;
         std::fs::write(&note, &why).map_err(Error::io("write", note))?;
         Ok(Some(Self { host_ports: HostPorts::start()?, why }))
@@ -66,7 +66,7 @@ impl UserspaceFallback {
         }
     }
 
-    /// Tells a pod what it cannot have.
+    /// Emits Events on a pod about network features that are unavailable to it.
     pub(crate) fn tell(&self, lease: &Lease, ips: &[IpAddr], recorder: &EventRecorder) {
         let ips: Vec<String> = ips.iter().map(ToString::to_string).collect();
         let message = format!(
@@ -79,7 +79,7 @@ impl UserspaceFallback {
     }
 }
 
-/// The words that kube-proxy has for a Service's ports.
+/// The same Event reasons as kube-proxy uses for a Service's ports.
 fn reason(failure: &Error) -> &'static str {
     match failure {
         Error::HostPort { source, .. } if source.kind() == io::ErrorKind::AddrInUse => "PortInUse",
@@ -108,7 +108,7 @@ pub fn without_nftables(state_dir: &Path) -> Option<String> {
     std::fs::read_to_string(note(state_dir)).ok()
 }
 
-/// Removes what was noted for [`without_nftables`].
+/// Removes the record that [`without_nftables`] reads.
 pub(crate) fn forget(state_dir: &Path) -> io::Result<()> {
     std::fs::remove_file(note(state_dir))
 }

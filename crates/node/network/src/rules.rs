@@ -18,7 +18,7 @@ pub(crate) struct Inputs<'a> {
     pub(crate) leases: &'a BTreeMap<IpAddr, Lease>,
 }
 
-/// The script that makes all tables afresh, in one transaction.
+/// The script that recreates all tables in one transaction.
 pub(crate) fn full(inputs: &Inputs<'_>) -> String {
     let mut out = String::new();
     family(&mut out, inputs, false);
@@ -81,15 +81,15 @@ fn family(out: &mut String, inputs: &Inputs<'_>, v6: bool) {
     // What comes from loopback itself could not leave towards the pod.
     let from_node = format!("fib daddr type local {ip} saddr != {loopback} jump host-ports");
     chain("hostport-output", "nat hook output priority -101", &[from_node]);
-    // Neighbours talk through the gateway on purpose; it must not tell them a shorter way.
+    // Pods deliberately talk through the gateway, so it must not send them ICMP redirects.
     chain("redirects", "filter hook output priority 0", &[format!("oifname \"{BRIDGE}\" {redirect} drop")]);
     let mut leaving =
         vec![format!("ct status dnat {ip} saddr . {ip} daddr @hostport-pods masquerade fully-random")];
     if let Some(cluster) = list(inputs.cluster_cidrs) {
-        // Nodes take packets for pods from each other's addresses, and one of those is what masquerading gives a pod.
+        // Nodes accept overlay packets from each other's addresses, and masquerading would give a pod one of those.
         let forged = format!("iifname \"{BRIDGE}\" udp dport {PORT} {ip} daddr != {cluster} drop");
         chain("overlay", "filter hook forward priority 0", &[forged]);
-        // Services do not leave the node: where kube-proxy forwards by itself, it has to know its clients.
+        // Service traffic is not masqueraded, since kube-proxy in userspace mode needs the client's address.
         let services = list(inputs.service_cidrs).map(|s| format!(" {ip} daddr != {s}")).unwrap_or_default();
         leaving.push(format!(
             "{ip} saddr {cluster} {ip} daddr != {cluster}{services} {ip} daddr != {multicast} masquerade fully-random"

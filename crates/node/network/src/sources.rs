@@ -15,11 +15,11 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::net::IpAddr;
 
-/// Bytes that the kernel keeps the name of a link in.
+/// Size of a link name in the kernel (`IFNAMSIZ`).
 const LINK_BYTES: usize = 16;
 
-/// The table with its chains. By what a frame says it carries, tags of VLANs included: pods have none of these.
-/// A neighbour's advertisement could name any address, and nobody asks pods for one.
+/// The table and its chains. Matches the frame's EtherType, so VLAN tags count, and pods have none. Neighbour
+/// advertisements could claim any address, and pods are never asked for one.
 const CHAINS: &str = "\
 add set bridge isopod-net pods { type ifname . ipv4_addr ; }
 add set bridge isopod-net pods6 { type ifname . ipv6_addr ; }
@@ -41,12 +41,12 @@ add rule bridge isopod-net sources ether type vmap { ip : goto from-ip, ip6 : go
 add rule bridge isopod-net sources drop
 ";
 
-/// The commands after which there is no table.
+/// The commands that delete the table, if it exists.
 pub(crate) fn no_table() -> String {
     format!("add table bridge {TABLE}\ndelete table bridge {TABLE}\n")
 }
 
-/// The commands that make the table afresh. `gateway` is the first of the node, if it is known yet.
+/// The commands that recreate the table. `gateway` is the node's first gateway, if it is known.
 pub(crate) fn table(gateway: Option<IpAddr>, leases: &BTreeMap<IpAddr, Lease>) -> String {
     let mut out = no_table();
     write!(
@@ -75,7 +75,7 @@ fn element(set: &'static str, key: Vec<u8>) -> Element {
     Element { family: BRIDGE, table: TABLE, set, key }
 }
 
-/// What lets the pod at the other end of `link` send from `ips`.
+/// The set elements that let the pod on `link` send from `ips`.
 pub(crate) fn pod(link: &str, ips: impl IntoIterator<Item = IpAddr>) -> Vec<Element> {
     let key = |ip| {
         let mut key = link.as_bytes().to_vec();
@@ -89,7 +89,7 @@ pub(crate) fn pod(link: &str, ips: impl IntoIterator<Item = IpAddr>) -> Vec<Elem
     ips.into_iter().map(|ip| element(set(ip), key(ip))).collect()
 }
 
-/// What lets pods send to their gateway.
+/// The set element that lets pods send to their gateway.
 pub(crate) fn gateway(ip: IpAddr) -> Element {
     element("gateways", links::mac(ip))
 }

@@ -19,8 +19,8 @@ pub(crate) fn require(name: &str, value: &str) -> Result<(), Error> {
     set(name, value).map_err(Error::io("set", Path::new("/proc/sys").join(name)))
 }
 
-/// Has the node forward IPv6. The kernel then takes no router advertisements by default, and forgets the routes it learnt
-/// from them, often the node's only way out; so links that accept them are set to keep doing so.
+/// Enables IPv6 forwarding. By default the kernel then ignores router advertisements and drops the routes learnt from
+/// them, often the node's only default route. So links that accept them are set to keep doing so.
 pub(crate) fn forward_ipv6() -> Result<(), Error> {
     const FORWARDING: &str = "net/ipv6/conf/all/forwarding";
     let links = Path::new("/proc/sys/net/ipv6/conf");
@@ -28,7 +28,7 @@ pub(crate) fn forward_ipv6() -> Result<(), Error> {
         std::fs::read_to_string(Path::new("/proc/sys").join(FORWARDING)).is_ok_and(|v| v.trim() == "0");
     for link in std::fs::read_dir(links).into_iter().flatten().flatten().filter(|_| is_off) {
         let name = link.file_name();
-        // New links are no uplinks: what containers are connected by must not tell the node where to go.
+        // New links are not uplinks: container links must not change the node's routes.
         if name == "all" || name == "default" {
             continue;
         }
@@ -40,7 +40,7 @@ pub(crate) fn forward_ipv6() -> Result<(), Error> {
     require(FORWARDING, "1")
 }
 
-/// Whether `net/…` has `value`, or could be given it. Changes nothing.
+/// Whether `net/…` has `value` or could be set to it. Changes nothing.
 pub(crate) fn settable(name: &str, value: &str) -> io::Result<()> {
     let path = Path::new("/proc/sys").join(name);
     if std::fs::read_to_string(&path)?.trim() == value {

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::Ordering;
 
-/// Where the node's UDP ports lead.
+/// The node's UDP host ports and their pods.
 struct Ports {
     leases: BTreeMap<IpAddr, Lease>,
     ranges: Vec<IpNet>,
@@ -33,14 +33,15 @@ impl Ports {
         })
     }
 
-    /// Whether a connection to `to`, which `answered_by` answers, leads elsewhere than a new one would.
+    /// Whether a conntrack entry with destination `to` and reply source `answered_by` differs from what a new flow
+    /// would get.
     fn is_stale(&self, to: SocketAddr, answered_by: SocketAddr) -> bool {
         if !self.node.contains(&to.ip()) {
             return false;
         }
         match self.endpoint(to) {
             Some(pod) => answered_by != pod,
-            // What kube-proxy translates is its own business, unless it leads to a pod that is gone.
+            // Leave kube-proxy's NAT entries alone, unless they lead to a pod that is gone.
             None => {
                 let ip = answered_by.ip();
                 self.ranges.iter().any(|range| range.contains(&ip))
@@ -51,14 +52,14 @@ impl Ports {
     }
 }
 
-/// Whether a lease has a UDP port of the node.
+/// Whether a lease has a UDP host port.
 pub(crate) fn has_ports(lease: &Lease) -> bool {
     lease.host_ports.iter().any(|port| port.protocol == "udp")
 }
 
 impl Network {
-    /// Ends the tracked connections that lead elsewhere than the host ports do. To be called after the rules changed.
-    /// A failure is logged once: the pod runs all the same.
+    /// Deletes conntrack entries that disagree with the host ports. Call after the rules change. A failure is logged
+    /// once and does not fail the pod.
     pub(crate) async fn end_stale_udp(&self) {
         let node = match links::own_addresses(&self.handle).await {
             Ok(node) => node,

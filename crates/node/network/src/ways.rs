@@ -16,17 +16,17 @@ use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-/// What a packet has around it in VXLAN, in bytes: the inner Ethernet header, VXLAN, UDP and IP.
+/// VXLAN overhead in bytes: the inner Ethernet header, VXLAN, UDP and IP.
 const AROUND_IPV4: u32 = 14 + 8 + 8 + 20;
 const AROUND_IPV6: u32 = 14 + 8 + 8 + 40;
-/// In WireGuard: its own header and seal, UDP, and the larger of both IP. With IPv4 that leaves 20 bytes for what routers
-/// on the way to a home add.
+/// WireGuard overhead: its header and authentication tag, UDP, and IPv6. With IPv4 that leaves 20 bytes for
+/// encapsulation on residential links.
 const AROUND_WIREGUARD: u32 = 32 + 8 + 40;
 
-/// The least that a link of IPv6 carries.
+/// The minimum MTU of IPv6.
 const MTU_MIN: u32 = 1280;
 
-/// A route of the node that is not ours.
+/// A route on the node that isopod does not manage.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct HostRoute {
     pub(crate) to: IpNet,
@@ -34,30 +34,30 @@ pub(crate) struct HostRoute {
     pub(crate) link: Option<u32>,
 }
 
-/// A link, as far as it matters.
+/// The relevant properties of a link.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Link {
     pub(crate) mtu: u32,
-    /// Whether machines on it find each other, so that one can be a router for another.
+    /// Whether hosts on it share a layer 2 segment, so that one can be the next hop of another.
     pub(crate) shared: bool,
 }
 
-/// A way through the overlay.
+/// A route through the VXLAN overlay.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Tunnel {
-    /// The other node's gateway, which stands for its end.
+    /// The other node's gateway, which is the next hop.
     pub(crate) gateway: IpAddr,
-    /// The link address of its end follows from the first range, so that nobody has to publish it.
+    /// The MAC address of its VXLAN link, derived from its first pod CIDR so that it need not be published.
     pub(crate) mac: Vec<u8>,
-    /// Where the other node is.
+    /// The other node's address.
     pub(crate) node: IpAddr,
 }
 
-/// What the kernel has, and knows.
+/// The kernel's routes, links and WireGuard state.
 pub(crate) struct HostState<'a> {
     pub(crate) routes: &'a [HostRoute],
     pub(crate) links: &'a BTreeMap<u32, Link>,
-    /// Ends of WireGuard that a connection was made with.
+    /// WireGuard peers with a completed handshake.
     pub(crate) open: &'a BTreeSet<Key>,
 }
 
@@ -70,15 +70,15 @@ impl HostState<'_> {
         self.links.get(&self.best(ip)?.link?).copied()
     }
 
-    /// Largest packet on the way to an address, with something around it.
+    /// The MTU towards an address, less the encapsulation overhead.
     fn mtu(&self, ip: IpAddr, around: u32) -> u32 {
         let mtu = self.link(ip).map_or(crate::links::MTU_DEFAULT, |link| link.mtu);
         mtu.saturating_sub(around).max(MTU_MIN)
     }
 
-    /// The address of a family by which a node is reached straight, if it is on a link of this one's.
+    /// A node's address in one family, if it shares a link with this node and can be routed to directly.
     fn near(&self, own: Option<&Peer>, other: &Peer, ipv6: bool) -> Option<IpAddr> {
-        // A default route without a router leads to one machine, which knows nothing of pods.
+        // A default route without a gateway is point-to-point, and its peer has no routes to pods.
         let is_near = |ip: &IpAddr| {
             self.best(*ip).is_some_and(|route| route.via.is_none() && route.to.prefix_len() > 0)
                 && self.link(*ip).is_some_and(|link| link.shared)
@@ -88,26 +88,26 @@ impl HostState<'_> {
     }
 }
 
-/// The ways to all ranges of pods on other nodes.
+/// The routes to the pod CIDRs of all other nodes.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct PeerRoutes {
-    /// Ranges by the address of their node, or of the hub.
+    /// Direct routes: each CIDR with the address of its node or of the hub.
     pub(crate) direct: BTreeMap<IpNet, IpAddr>,
     /// Through WireGuard.
     pub(crate) sealed: BTreeSet<IpNet>,
     /// Through VXLAN.
     pub(crate) tunnels: BTreeMap<IpNet, Tunnel>,
-    /// The ends that WireGuard is to know, some of which it may not have reached.
+    /// The WireGuard peers to configure, including those without a handshake.
     pub(crate) remotes: BTreeMap<Key, Remote>,
-    /// Largest packet that VXLAN carries.
+    /// The VXLAN MTU.
     pub(crate) mtu: u32,
-    /// Largest packet that WireGuard carries.
+    /// The WireGuard MTU.
     pub(crate) sealed_mtu: u32,
-    /// Ranges of nodes that have no address of a family that this one has.
+    /// CIDRs of nodes that share no IP family with this one.
     pub(crate) none: Vec<IpNet>,
 }
 
-/// Finds the ways from a node. Without knowing itself, a node has direct ways only.
+/// Computes the routes from a node. Until its own Node object is known, it has only direct routes.
 pub(crate) fn find(own: Option<&Peer>, others: &[Peer], here: &HostState<'_>) -> PeerRoutes {
     let mut ways = PeerRoutes { mtu: u32::MAX, sealed_mtu: u32::MAX, ..PeerRoutes::default() };
     let hub = own.and_then(|own| hub(own, others));
@@ -146,8 +146,7 @@ pub(crate) fn find(own: Option<&Peer>, others: &[Peer], here: &HostState<'_>) ->
     ways
 }
 
-/// The server that passes on packets from and to nodes that nobody can connect to: the first one, of those that are alive if
-/// there are any.
+/// The server that relays traffic for nodes behind NAT: the first ready server, or the first server if none is ready.
 fn hub<'a>(own: &'a Peer, others: &'a [Peer]) -> Option<&'a Peer> {
     let all = std::iter::once(own).chain(others);
     let can =
@@ -155,18 +154,19 @@ fn hub<'a>(own: &'a Peer, others: &'a [Peer]) -> Option<&'a Peer> {
     all.filter(can).min_by_key(|peer| (!peer.is_ready, peer.end))
 }
 
-/// The hub, if it is between two nodes.
+/// The hub, if it relays between these two nodes.
 fn passes_on<'a>(own: &Peer, other: &Peer, hub: &'a Peer, open: &BTreeSet<Key>) -> Option<&'a Peer> {
     if hub.end == own.end || hub.end == other.end {
         return None;
     }
-    // What is between this node and the hub may let VXLAN alone pass, which needs no hub.
+    // The path to the hub may pass only VXLAN, which needs no hub.
     let is_reached = || hub.wireguard.as_ref().is_some_and(|end| open.contains(&end.public_key));
     let is_between = if own.is_hidden() { is_reached() } else { other.is_hidden() };
     is_between.then_some(hub)
 }
 
-/// The other end of WireGuard between two nodes and where it is, if they are to be connected by it. Both find the same.
+/// The WireGuard peer and its endpoint, if two nodes should be connected by WireGuard. Both nodes reach the same
+/// decision.
 fn wireguard(own: &Peer, next: &Peer, hub: Option<&Peer>, ipv6: bool) -> Option<(Key, Option<SocketAddr>)> {
     let there = own.wireguard.as_ref().and(next.wireguard.as_ref())?;
     let is_hub = |peer: &Peer| hub.is_some_and(|hub| hub.end == peer.end);
@@ -179,14 +179,15 @@ fn wireguard(own: &Peer, next: &Peer, hub: Option<&Peer>, ipv6: bool) -> Option<
     Some((there.public_key, endpoint))
 }
 
-/// The link address of a node's end: the last 40 bits of its first range's prefix, in which all nodes of a cluster differ.
+/// The MAC address of a node's VXLAN link: the last 40 bits of its first pod CIDR's prefix, which are unique in a
+/// cluster.
 pub(crate) fn mac(range: IpNet) -> Vec<u8> {
     let number = match range.network() {
         IpAddr::V4(ip) => u128::from(ip.to_bits()),
         IpAddr::V6(ip) => ip.to_bits(),
     };
     let prefix = number.checked_shr(u32::from(range.max_prefix_len() - range.prefix_len())).unwrap_or(0);
-    // The first byte says that nobody sold it.
+    // The first byte marks a locally administered address.
     [&[0x0a][..], &prefix.to_be_bytes()[11..]].concat()
 }
 
@@ -197,7 +198,7 @@ mod tests {
     use crate::peer::tests::peer;
     use crate::wireguard::{UnreachableNode, WireguardAnnotation};
 
-    /// Each range with its way; `eth0` is 2, a point-to-point link 3.
+    /// Each CIDR with its route; `eth0` is 2, a point-to-point link 3.
     fn ways(own: &Peer, other: &Peer) -> (Vec<String>, u32) {
         let route = |to: &str, via: Option<&str>, link| HostRoute {
             to: to.parse().unwrap(),
@@ -260,7 +261,7 @@ mod tests {
         }
     }
 
-    /// A node of pods in 10.42.N.0/24 with an end of WireGuard, whose key is N.
+    /// A node with pod CIDR 10.42.N.0/24 and WireGuard key N.
     fn sealed(number: u8, address: &str, router: Option<&str>) -> Peer {
         let mut node = peer(&[&format!("10.42.{number}.0/24")], &[address]);
         node.wireguard = Some(WireguardAnnotation {
@@ -271,7 +272,7 @@ mod tests {
         node
     }
 
-    /// How one node reaches the others: the node's number, and the way. `open` are those that WireGuard has reached.
+    /// How one node reaches the others, by node number. `open` are those with a WireGuard handshake.
     fn all_ways(own: &Peer, others: &[&Peer], open: &[u8]) -> Vec<String> {
         let route = |to: &str, via: Option<&str>| HostRoute {
             to: to.parse().unwrap(),
@@ -318,7 +319,7 @@ mod tests {
         assert_eq!(all_ways(&one, &[&sealed(2, "192.0.2.2", None)], &[2]), ["2 by 192.0.2.2"]);
     }
 
-    /// Two homes have the same network as each other, and as the server.
+    /// Two networks behind NAT use the same CIDR as each other and as the server.
     #[test]
     fn hidden_nodes_are_reached_through_a_server() {
         let mut server = sealed(1, "192.168.1.1", None);
@@ -381,7 +382,7 @@ mod tests {
         ];
         assert_eq!(ways(&other_home, &[1]), near_home);
 
-        // Another server is the hub if the first is not alive, and nobody is without any.
+        // If the first server is not ready, another becomes the hub; without servers there is none.
         let mut second = sealed(7, "198.51.100.7", None);
         (second.is_server, second.is_ready) = (true, true);
         let hub = |first: &Peer, second: &Peer| all_ways(&home, &[first, second], &[1, 7]).pop();

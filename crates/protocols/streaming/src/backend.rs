@@ -31,7 +31,7 @@ pub struct Command {
     pub container: String,
     /// The program and its arguments.
     pub args: Vec<String>,
-    /// A terminal: stdin, stdout and stderr are one.
+    /// Allocate a TTY, which stdin, stdout and stderr share.
     pub tty: bool,
     /// The client sends input.
     pub stdin: bool,
@@ -88,10 +88,10 @@ pub type BackendFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, Error>> + 
 /// Runs commands and reaches ports. A future that is dropped means that the client went away; that does not happen
 /// while the backend is still reading [`Streams::stdin`].
 pub trait Backend: Send + Sync + 'static {
-    /// Runs a command to its end, and answers its exit code.
+    /// Runs a command to completion and returns its exit code.
     fn exec<'a>(&'a self, command: &'a Command, streams: Streams) -> BackendFuture<'a, i32>;
 
-    /// Attaches to a container until it ends or the client's input does what ends it.
+    /// Attaches to a container until it exits or the client's input ends the session.
     fn attach<'a>(&'a self, command: &'a Command, streams: Streams) -> BackendFuture<'a, ()>;
 
     /// Connects to a port inside a sandbox.

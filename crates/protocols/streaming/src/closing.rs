@@ -18,8 +18,8 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use crate::backend::{Command, Input};
 use crate::command::{Kind, LINGER, PIPE_BYTES};
 
-/// Most bytes that are read and dropped for a peer that is gone: well above the echo of all input that can be in
-/// flight, and an end for a writer such as `yes`.
+/// Maximum bytes read and discarded after a peer is gone: well above the echo of all in-flight input, but a bound for a
+/// writer such as `yes`.
 pub(crate) const DISCARD_BYTES_MAX: u64 = 256 << 20;
 /// Time for a command to process the input that is left in its pipe.
 const PIPE_GRACE: Duration = Duration::from_secs(60);

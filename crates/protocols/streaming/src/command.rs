@@ -19,13 +19,13 @@ const STREAMS_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) const PIPE_BYTES: usize = 64 * 1024;
 /// Bytes read from the backend at a time.
 pub(crate) const CHUNK_BYTES: usize = 32 * 1024;
-/// Sizes that wait to be applied; only the last one matters, older ones are dropped when full.
+/// Queued terminal resizes. Only the last matters, so older ones are dropped when the queue is full.
 pub(crate) const SIZES_MAX: usize = 16;
-/// The end of a session is written for so long, to a client that is there and reads slowly: upstream's limit for idle
-/// connections. Somebody may read a page of `kubectl exec pod -- cat log | less` for hours.
+/// How long the remaining output is written to a slow client: upstream's idle connection timeout. A user may stay on
+/// one page of `kubectl exec pod -- cat log | less` for hours.
 pub(crate) const LINGER: Duration = Duration::from_secs(4 * 60 * 60);
 
-/// Versions of the protocol that are spoken over SPDY.
+/// The protocol versions supported over SPDY.
 pub(crate) const PROTOCOLS: &[&str] =
     &["v4.channel.k8s.io", "v3.channel.k8s.io", "v2.channel.k8s.io", "channel.k8s.io"];
 
@@ -36,7 +36,7 @@ pub(crate) enum Kind {
     Attach,
 }
 
-/// Runs the command with the backend. Failures are worded as upstream's, whose users know them.
+/// Runs the command on the backend. Error messages match upstream's.
 pub(crate) async fn run(
     backend: &dyn Backend,
     kind: Kind,
@@ -109,7 +109,7 @@ async fn open_streams(
     }
 }
 
-/// Completes when the client leaves. It may open further streams, but nobody needs them.
+/// Completes when the client disconnects. Any further streams that it opens are ignored.
 async fn left(connection: &mut Connection) {
     while let Some(mut stream) = connection.accept().await {
         let _ = stream.writer.reset().await;

@@ -6,13 +6,13 @@ pub enum Error {
     /// The connection failed or was closed.
     #[error("connection: {0}")]
     Io(#[from] std::io::Error),
-    /// The other end broke the protocol.
+    /// The peer violated the protocol.
     #[error("protocol: {0}")]
     Protocol(String),
     /// The WebSocket layer failed.
     #[error("websocket: {0}")]
     WebSocket(Box<tokio_tungstenite::tungstenite::Error>),
-    /// The other end did not do in time what the protocol asks of it.
+    /// The peer timed out.
     #[error("timed out: {0}")]
     Timeout(&'static str),
     /// The backend failed.

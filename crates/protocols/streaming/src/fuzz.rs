@@ -14,7 +14,7 @@ pub type Target = (&'static str, fn(&[u8]), fn() -> Vec<Vec<u8>>);
 /// All fuzz targets of this crate.
 pub const TARGETS: &[Target] = &[("spdy", spdy, spdy_seeds), ("websocket", websocket, websocket_seeds)];
 
-/// Data that is taken at once by the other end of a connection.
+/// Buffer size of the in-memory connection.
 const CONNECTION_BYTES: usize = 1 << 20;
 
 fn block_on<T>(future: impl Future<Output = T>) -> T {
@@ -45,7 +45,7 @@ pub fn spdy(data: &[u8]) {
     });
 }
 
-/// Names in lower case, as they are written; streams without the bit that no stream has.
+/// Normalizes a frame as the encoder does: lower-case names, and stream IDs without the reserved bit.
 fn lower(frame: Frame) -> Frame {
     let lower = |headers: Headers| {
         Headers(headers.0.into_iter().map(|(name, value)| (name.to_ascii_lowercase(), value)).collect())

@@ -34,8 +34,8 @@ pub(crate) async fn after(token: &CancellationToken, delay: Duration) {
     sleep(delay).await;
 }
 
-/// Carries bytes to their end, and tells it. An end that takes no more may still have something to say, which a reset
-/// for unread bytes would destroy: they are read and dropped.
+/// Copies until EOF and passes that on. If the receiver stops reading, the input is discarded, since a reset caused by
+/// unread bytes would destroy what the receiver still sends.
 async fn carry(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,

@@ -21,7 +21,7 @@ use crate::{Error, command, portforward, spdy, websocket};
 
 const SPDY: &str = "SPDY/3.1";
 const STREAM_PROTOCOL: HeaderName = HeaderName::from_static("x-stream-protocol-version");
-/// Sessions at a time: each holds buffers and tasks.
+/// Maximum concurrent sessions, each of which holds buffers and tasks.
 const SESSIONS_MAX: usize = 1000;
 /// Bytes in flight on an in-memory connection.
 const DUPLEX_BYTES: usize = 64 * 1024;
@@ -86,7 +86,8 @@ impl StreamingServer {
                 accepted = listener.accept() => match accepted {
                     Ok((socket, _)) => {
                         let _ = socket.set_nodelay(true);
-                        // What a client still sends when its session ends must not cost it the rest of the answer.
+                        // Data that a client still sends when its session ends must not cause a reset that loses the
+                        // remaining output.
                         tokio::spawn(crate::pipe(socket, self.dial()));
                     }
                     Err(e) => {
@@ -184,7 +185,7 @@ enum NegotiationError {
 struct NegotiatedUpgrade {
     upgrade: Upgrade,
     protocol: String,
-    /// The answer to a WebSocket client's key.
+    /// The value of `Sec-WebSocket-Accept`.
     accept: Option<String>,
 }
 
@@ -227,7 +228,7 @@ impl Upgrade {
         };
         let chosen = match offered.iter().find(|offer| known.contains(offer)) {
             Some(offer) => (*offer).to_owned(),
-            // Clients from before there were versions name none.
+            // Clients that predate protocol versions offer none.
             None if offered.is_empty() && self == Self::WebSocket && ports => "v4.channel.k8s.io".to_owned(),
             None if offered.is_empty() && !ports => "channel.k8s.io".to_owned(),
             None => {

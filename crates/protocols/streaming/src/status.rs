@@ -26,7 +26,7 @@ pub(crate) fn of_exit(outcome: &Result<i32, Error>) -> Value {
     }
 }
 
-/// What versions before 4 write: nothing if all went well, else a text.
+/// The outcome for protocol versions before 4: nothing on success, otherwise a message.
 pub(crate) fn text_of_exit(outcome: &Result<i32, Error>) -> String {
     match outcome {
         Ok(0) => String::new(),

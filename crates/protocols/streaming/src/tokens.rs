@@ -5,19 +5,19 @@ use std::time::{Duration, Instant};
 
 use crate::Session;
 
-/// How long a token works, as in upstream.
+/// Lifetime of a token, as in upstream.
 const LIFETIME: Duration = Duration::from_secs(60);
 /// Tokens that may be unused at a time, as in upstream; more means that a client leaks them.
 const TOKENS_MAX: usize = 1000;
 
-/// The tokens that are out.
+/// The outstanding tokens.
 #[derive(Debug, Default)]
 pub(crate) struct Tokens {
     out: HashMap<String, (Session, Instant)>,
 }
 
 impl Tokens {
-    /// Makes a token for a session; none if too many are out.
+    /// Creates a token for a session. `None` if too many are outstanding.
     pub(crate) fn insert(&mut self, session: Session, now: Instant) -> Option<String> {
         self.out.retain(|_, (_, made)| now.duration_since(*made) < LIFETIME);
         if self.out.len() >= TOKENS_MAX {

@@ -25,7 +25,7 @@ use crate::closing::{DisconnectPolicy, discard};
 use crate::command::{CHUNK_BYTES, Kind, LINGER, PIPE_BYTES, SIZES_MAX, parse_size, run};
 use crate::{Error, status};
 
-/// Versions of exec and attach over WebSocket, in no order: the client's first choice counts.
+/// The exec and attach protocol versions over WebSocket. Unordered: the client's preference decides.
 pub(crate) const PROTOCOLS: &[&str] = &[
     "v5.channel.k8s.io",
     "v4.channel.k8s.io",
@@ -35,7 +35,7 @@ pub(crate) const PROTOCOLS: &[&str] = &[
 ];
 /// Versions of port-forward over WebSocket.
 pub(crate) const PORT_PROTOCOLS: &[&str] = &[TUNNEL, "v4.channel.k8s.io", "v4.base64.channel.k8s.io"];
-/// SPDY inside of binary messages: what kubectl speaks since 1.31.
+/// SPDY tunnelled in binary messages, which kubectl uses since 1.31.
 pub(crate) const TUNNEL: &str = "SPDY/3.1+portforward.k8s.io";
 
 const STDIN: u8 = 0;
@@ -49,11 +49,10 @@ const CLOSE: u8 = 255;
 pub const WEBSOCKET_MESSAGE_BYTES_MAX: usize = 32 << 20;
 /// Messages that wait to be written.
 pub(crate) const MESSAGES_MAX: usize = 16;
-/// A silent connection is asked for a sign of life at this interval, so that what watches idle connections
-/// on the way does not close it.
+/// An idle connection is pinged at this interval, so that proxies do not close it.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Any connection below.
+/// The underlying transport.
 pub(crate) trait Socket: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Socket for T {}
 
@@ -64,7 +63,7 @@ pub(crate) async fn open<S: Socket>(io: S) -> WebSocketStream<S> {
     WebSocketStream::from_raw_socket(io, Role::Server, Some(config)).await
 }
 
-/// The end of a connection. Clients take one without a status for a failure.
+/// The Close frame. Clients treat one without a status as a failure.
 fn goodbye() -> Message {
     Message::Close(Some(CloseFrame { code: CloseCode::Normal, reason: Utf8Bytes::default() }))
 }
@@ -171,7 +170,7 @@ pub(crate) async fn serve<S: Socket>(
             outputs.spawn(pump_out(ours, base64, channel, messages.clone()));
         }
     }
-    // Some clients wait for a first message before they believe in the connection.
+    // Some clients wait for a first message before they consider the connection established.
     let first = match (command.stdout, command.stderr) {
         (true, _) => STDOUT,
         (false, true) => STDERR,

@@ -16,9 +16,9 @@ use crate::files::{read_text, write_private};
 use crate::key;
 use crate::leaf::{Identity, Leaf, Validity};
 
-/// Life of an authority.
+/// Validity period of a CA.
 const CA_LIFE: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
-/// Certificates begin a little before now, for clocks that are behind.
+/// Certificates are backdated to tolerate clock skew.
 const BACKDATE: Duration = Duration::from_secs(5 * 60);
 
 /// The permitted usages of a requested certificate.
@@ -33,16 +33,16 @@ pub enum RequestedUsage {
 /// A certificate authority.
 pub struct Authority {
     name: String,
-    /// Its own certificate first, then those of others that are trusted with it.
+    /// Its own certificate, followed by those of other trusted CAs.
     bundle_pem: String,
-    /// Identifier of its key, which the certificates it signs name.
+    /// Its subject key identifier, which the certificates it signs refer to.
     key_id: Vec<u8>,
     issuer: Issuer<'static, KeyPair>,
 }
 
 impl Authority {
-    /// Loads or makes the authority kept in `directory` as `stem.crt` and `stem.key`. Renewal keeps the key, so
-    /// what it signed stays valid. Returns whether a certificate was made.
+    /// Loads or creates the CA stored in `directory` as `stem.crt` and `stem.key`. Renewal keeps the key, so issued
+    /// certificates stay valid. Returns whether a certificate was created.
     pub(crate) fn ensure(
         directory: &Path,
         stem: &str,
@@ -100,7 +100,7 @@ impl Authority {
         &self.bundle_pem
     }
 
-    /// Identifier of the authority's key.
+    /// The CA's subject key identifier.
     pub(crate) fn key_id(&self) -> &[u8] {
         &self.key_id
     }
@@ -162,7 +162,7 @@ impl std::fmt::Debug for Authority {
     }
 }
 
-/// The certificates of a bundle, each with its lines.
+/// Splits a bundle into PEM blocks.
 pub(crate) fn blocks(pem: &str) -> Vec<String> {
     const END: &str = "-----END CERTIFICATE-----";
     let blocks = pem.split_inclusive(END).filter(|block| block.ends_with(END));

@@ -6,18 +6,18 @@ use std::path::PathBuf;
 /// A PKI error, naming the file involved.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The operating system refused.
+    /// An I/O operation failed.
     #[error("failed to {operation} {path}")]
     Io {
         /// What was tried.
         operation: &'static str,
         /// On which file or directory.
         path: PathBuf,
-        /// Why not.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
-    /// A file's content is not what it must be.
+    /// A file has invalid content.
     #[error("{path} is corrupt: {reason}; restore it from a backup, or remove it to have it regenerated")]
     Corrupt {
         /// The file.
@@ -36,9 +36,9 @@ pub enum Error {
     /// A certificate could not be made.
     #[error("failed to create certificate for {subject}")]
     Make {
-        /// Whom it names.
+        /// The certificate's subject.
         subject: String,
-        /// Why not.
+        /// The underlying error.
         #[source]
         source: rcgen::Error,
     },
@@ -48,7 +48,7 @@ pub enum Error {
     /// A TLS configuration could not be made.
     #[error("{what} cannot be used for TLS: {reason}")]
     Tls {
-        /// Of which part.
+        /// The part that is unusable.
         what: &'static str,
         /// Why.
         reason: String,

@@ -49,13 +49,13 @@ pub(crate) fn parse(pem: &str) -> Result<KeyPair, KeyError> {
     KeyPair::try_from(pkcs8.as_slice()).map_err(KeyError::Invalid)
 }
 
-/// PKCS#8: the algorithm, then the key in its own form.
+/// Wraps a key in PKCS#8: the algorithm identifier, then the key in its native format.
 fn wrap(algorithm: &[u8], key: &[u8]) -> Vec<u8> {
     let content = [INTEGER_ZERO, &element(SEQUENCE, algorithm), &element(OCTET_STRING, key)].concat();
     element(SEQUENCE, &content)
 }
 
-/// An element of DER.
+/// Encodes a DER element.
 fn element(tag: u8, content: &[u8]) -> Vec<u8> {
     let length = content.len();
     let bytes = length.to_be_bytes();

@@ -79,7 +79,7 @@ pub struct Pki {
     pub kubelet_serving: Leaf,
     /// Private key that service account tokens are signed with (PKCS#8 PEM).
     pub service_account_key_pem: String,
-    /// Its public half (SPKI PEM).
+    /// The corresponding public key (SPKI PEM).
     pub service_account_public_key_pem: String,
     /// The encryption-at-rest configuration: an `apiserver.config.k8s.io/v1` `EncryptionConfiguration` with its keys.
     /// It is the content of `encryption-config.yaml`, which an administrator may edit.
@@ -246,8 +246,8 @@ fn service_account_key(config: &Config) -> Result<(KeyPair, bool), Error> {
     Ok((key, made))
 }
 
-/// Reads how the store is encrypted, or makes it: with a new key, or with that of an older version, which kept the
-/// bare key in `encryption.key`.
+/// Reads the encryption-at-rest configuration, or creates it with a new key or with the one that an older version
+/// stored in `encryption.key`.
 fn encryption_config(config: &Config) -> Result<(String, bool), Error> {
     let path = config.directory.join("encryption-config.yaml");
     if let Some(text) = read_text(&path)? {
@@ -282,7 +282,7 @@ resources:
 
 type Task<'a, T> = Box<dyn FnOnce() -> Result<T, Error> + Send + 'a>;
 
-/// Runs all side by side: what takes time is the disk's syncs, and file systems join those under way together.
+/// Runs the tasks in parallel: fsync dominates their time, and filesystems batch concurrent ones.
 fn all<T: Send>(tasks: Vec<Task<'_, T>>) -> Result<Vec<T>, Error> {
     std::thread::scope(|scope| {
         let running: Vec<_> = tasks.into_iter().map(|task| scope.spawn(task)).collect();
@@ -347,7 +347,7 @@ mod tests {
         fs::write(config.directory.join("encryption.key"), [1; ENCRYPTION_KEY_BYTES]).expect("write");
         let first = ensure(&config, now()).expect("start").encryption_config;
         assert!(first.contains("secret: AQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQE="), "{first}");
-        // What an administrator makes of the file stays.
+        // An administrator's edits are preserved.
         fs::write(config.directory.join("encryption-config.yaml"), "changed").expect("write");
         assert_eq!(ensure(&config, now()).expect("start").encryption_config, "changed");
     }

@@ -19,7 +19,7 @@ use crate::authority::{Authority, generate, pair_paths, parse_key, set_life};
 use crate::error::Error;
 use crate::files::{read_text, write_private};
 
-/// Life of a leaf: upstream's, a year.
+/// Validity period of a leaf certificate: one year, as upstream.
 const LEAF_LIFE: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// The subject, alternative names and usages of a certificate.
@@ -157,7 +157,7 @@ impl Leaf {
     }
 }
 
-/// What a certificate says of itself.
+/// The metadata of a certificate that decides its renewal.
 pub(crate) struct Validity {
     pub(crate) public_key: Vec<u8>,
     pub(crate) key_id: Vec<u8>,
@@ -219,7 +219,7 @@ impl Validity {
         }
     }
 
-    /// Less than a third of its life is left, or it is not valid yet by more than the clock can be wrong.
+    /// Whether less than a third of its validity is left, or it starts further in the future than clock skew explains.
     pub(crate) fn wants_renewal(&self, now: Timestamp) -> bool {
         let left = self.not_after - now.as_second();
         left < (self.not_after - self.not_before) / 3

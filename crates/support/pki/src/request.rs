@@ -22,7 +22,7 @@ pub struct RequestedNames {
     pub dns_names: Vec<String>,
     /// Addresses among them.
     pub addresses: Vec<IpAddr>,
-    /// Alternative names of other sorts.
+    /// The number of alternative names of other types.
     pub other_names: usize,
 }
 

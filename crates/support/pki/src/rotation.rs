@@ -24,9 +24,9 @@ use crate::leaf::Validity;
 /// The progress of a CA rotation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
-    /// There is one authority of each sort.
+    /// No rotation is in progress: there is one CA of each kind.
     Settled,
-    /// New ones are trusted, the old ones sign.
+    /// The new CAs are trusted; the old ones still sign.
     Added,
     /// The new ones sign, the old ones are still trusted.
     Switched,
@@ -46,7 +46,7 @@ fn key(path: &Path) -> Result<KeyPair, Error> {
     parse_key(path, &read_text(path)?.ok_or_else(missing)?)
 }
 
-/// The certificate of the authority that signs, and those of others that are trusted.
+/// The certificate of the signing CA, and those of the other trusted CAs.
 fn signing(cert: &Path, key_path: &Path) -> Result<(String, String), Error> {
     split(cert, key_path, &bundle(cert)?.concat(), &key(key_path)?)
 }
@@ -98,7 +98,7 @@ pub fn switch(directory: &Path) -> Result<(), Error> {
         if next.exists() {
             fs::rename(&next, &key).map_err(io("rename a file to", &key))?;
         }
-        // Who reads one certificate alone reads the first.
+        // The signer goes first, for readers that take only one certificate.
         let (own, others) = signing(&cert, &key)?;
         write_private(&cert, format!("{own}{others}").as_bytes())?;
     }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::Error;
 use crate::files::{make_directory, read, read_text, write_private};
 
-/// Files below `pki/` that all servers have alike; from them each makes its own certificates.
+/// The files below `pki/` that all servers share. Each server issues its own certificates from them.
 const SHARED: [&str; 11] = [
     "client-ca.crt",
     "client-ca.key",

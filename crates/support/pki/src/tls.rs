@@ -108,7 +108,7 @@ pub enum Clients {
         /// CAs advertised to the client, in PEM; may be empty.
         hint_pem: String,
     },
-    /// The same, with the names of those that are trusted as the hint.
+    /// Like `Optional`, with the currently trusted CAs as the hint.
     Judged(Arc<ClientTrust>),
     /// The client must present a certificate signed by a CA of this bundle.
     Required {
@@ -191,7 +191,7 @@ impl ClientTls {
         *self.0.write() = config;
     }
 
-    /// What a new connection is to be made with.
+    /// The configuration for new connections.
     pub fn current(&self) -> Arc<ClientConfig> {
         self.0.read().clone()
     }

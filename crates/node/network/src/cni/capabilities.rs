@@ -5,10 +5,10 @@ use isopod_api::quantity::Quantity;
 use isopod_cri::{PodNetworkRequest, v1::Protocol};
 use serde_json::{Map, Value, json};
 
-/// Bits a second that a pod may ask for, as upstream has it.
+/// The valid bandwidth limits in bits per second, as upstream.
 const RATES: std::ops::RangeInclusive<i64> = 1_000..=1_000_000_000_000_000;
 
-/// What there is to tell, by the name of the capability.
+/// The pod's capability arguments, by capability name.
 pub(super) fn arguments(request: &PodNetworkRequest) -> Result<Map<String, Value>, Error> {
     let mut out = Map::new();
     if !request.host_ports.is_empty() {
@@ -35,7 +35,7 @@ fn host_ports(request: &PodNetworkRequest) -> Value {
     mappings.collect()
 }
 
-/// Limits from annotations of the pod, each with the largest burst that plugins take.
+/// The limits in the pod's annotations, each with the largest burst that plugins accept.
 fn bandwidth(request: &PodNetworkRequest) -> Result<Map<String, Value>, Error> {
     let mut out = Map::new();
     for way in ["ingress", "egress"] {

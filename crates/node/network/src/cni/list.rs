@@ -7,13 +7,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use std::net::IpAddr;
 
-/// Versions that are spoken here, newest first.
+/// The supported CNI versions, newest first.
 const VERSIONS: [&str; 5] = ["1.1.0", "1.0.0", "0.4.0", "0.3.1", "0.3.0"];
 
 /// Key under which CNI GC receives the attachments that are still in use.
 const VALID: &str = "cni.dev/valid-attachments";
 
-/// A chain of plugins. Kept with each pod, so that it is taken off the network by the plugins that put it there.
+/// A plugin chain. Stored with each pod, so that the plugins that attached the pod also detach it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct List {
     pub(crate) name: String,
@@ -23,7 +23,7 @@ pub(crate) struct List {
     disable_gc: bool,
 }
 
-/// What plugins are asked to do.
+/// A CNI operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Command {
     Add,
@@ -48,7 +48,7 @@ impl Command {
 }
 
 impl List {
-    /// Reads a file: a list of plugins, or a single one as the form before lists had it.
+    /// Parses a configuration list, or a legacy single-plugin configuration.
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, CniConfigError> {
         let file: Value = serde_json::from_slice(bytes)?;
         let text = |key: &str| file[key].as_str().unwrap_or_default().to_owned();
@@ -64,7 +64,7 @@ impl List {
             return Err(CniConfigError::NoPlugins);
         }
         for plugin in &plugins {
-            // It is looked up as a file.
+            // The type is used as a file name.
             let program = plugin["type"].as_str().unwrap_or_default();
             if program.is_empty() || program.starts_with('.') || program.contains('/') {
                 return Err(CniConfigError::PluginType(program.to_owned()));
@@ -80,7 +80,7 @@ impl List {
         })
     }
 
-    /// Whether the plugins know of a command, and are to be given it.
+    /// Whether the list's CNI version supports a command and the configuration does not disable it.
     pub(crate) fn has(&self, command: Command) -> bool {
         let since = |first: &str| {
             VERSIONS.iter().position(|v| *v == self.version) <= VERSIONS.iter().position(|v| *v == first)
@@ -93,8 +93,8 @@ impl List {
         }
     }
 
-    /// What a plugin is given to read: its part of the list, with what was decided since. `runtime` has what pods ask for by
-    /// capability; a plugin gets of it what it says that it can do.
+    /// A plugin's stdin: its configuration, plus the previous result and those capability arguments from `runtime` that
+    /// it declares.
     pub(crate) fn input(
         &self,
         plugin: &Value,
@@ -119,7 +119,7 @@ impl List {
         input.into()
     }
 
-    /// What a plugin is given when it is to remove all but these sandboxes, by id.
+    /// A plugin's stdin for CNI GC, with the IDs of the sandboxes to keep.
     pub(crate) fn collection<'a>(
         &self,
         plugin: &Value,
@@ -132,7 +132,7 @@ impl List {
     }
 }
 
-/// The newest version that both sides speak.
+/// The newest CNI version that both sides support.
 fn version(file: &Value) -> Result<String, CniConfigError> {
     let listed = file["cniVersions"].as_array().into_iter().flatten();
     let offered: Vec<&str> = listed.chain([&file["cniVersion"]]).filter_map(Value::as_str).collect();
@@ -142,11 +142,11 @@ fn version(file: &Value) -> Result<String, CniConfigError> {
         .ok_or_else(|| CniConfigError::Version(offered.into_iter().map(str::to_owned).collect()))
 }
 
-/// The pod's addresses in the result of the last plugin, one of each family, the first first.
+/// The pod's IPs in the last plugin's result: the first of each family, in order.
 pub(crate) fn addresses(result: &Value) -> Vec<IpAddr> {
     let mut found: Vec<IpAddr> = Vec::new();
     for entry in result["ips"].as_array().into_iter().flatten() {
-        // Without an interface it is the pod's; else that has to be one inside.
+        // An IP belongs to the pod if it names no interface, or one inside the sandbox.
         let inside = entry["interface"].as_u64().is_none_or(|index| {
             let sandbox = &result["interfaces"][usize::try_from(index).unwrap_or(usize::MAX)]["sandbox"];
             sandbox.as_str().is_some_and(|sandbox| !sandbox.is_empty())

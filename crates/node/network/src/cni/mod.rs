@@ -29,7 +29,7 @@ use tokio::time::Instant;
 /// Name of the link inside the pod.
 const POD_LINK: &str = "eth0";
 
-/// How long plugins that said they were ready are taken at their word: the kubelet asks every few seconds.
+/// How long a successful readiness check is cached. The kubelet asks every few seconds.
 const READY_FOR: Duration = Duration::from_secs(30);
 
 /// Where CNI plugins are found, and how they are configured.
@@ -43,7 +43,7 @@ pub struct Config {
     pub state_dir: PathBuf,
 }
 
-/// A pod on the network, as it is kept on disk.
+/// The on-disk record of an attached pod.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct PodAttachment {
     /// Sandbox.
@@ -55,11 +55,11 @@ pub struct PodAttachment {
     /// UID of the pod.
     pub uid: String,
     netns: String,
-    /// Where its plugins are.
+    /// The plugin directories.
     plugins: Vec<PathBuf>,
     list: List,
     runtime: Map<String, Value>,
-    /// Of the last plugin; absent while they run.
+    /// The last plugin's result; absent while the plugins run.
     result: Option<Value>,
 }
 
@@ -114,7 +114,7 @@ impl PodAttachment {
 #[derive(Debug)]
 pub struct Cni {
     config: Config,
-    /// Since when plugins of which list are known to be ready.
+    /// The plugin list that was last found ready, and when.
     ready: Mutex<Option<(List, Instant)>>,
 }
 
@@ -126,7 +126,7 @@ impl Cni {
         Ok(Arc::new(Self { config, ready: Mutex::default() }))
     }
 
-    /// The configuration as it is now.
+    /// Loads the current configuration.
     fn list(&self) -> Result<List, Error> {
         let directory = &self.config.configuration;
         let entries = std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
@@ -141,7 +141,7 @@ impl Cni {
         List::parse(&bytes).map_err(|fault| Error::BadCniConfig(file.clone(), fault))
     }
 
-    /// Runs a plugin for no pod in particular.
+    /// Runs a plugin command that concerns no pod.
     async fn run(&self, plugin: &Value, command: Command, input: &Value) -> Result<Option<Value>, Error> {
         let program = plugin["type"].as_str().unwrap_or_default();
         plugin::run(&self.config.plugins, program, command, &Attachment::default(), input).await
@@ -179,12 +179,12 @@ isopod_atomic_file::write(&path, bytes, Options::DURABLE).map_err(Error::io("wri
         self.keep(pod)
     }
 
-    /// Undoes what plugins did, in the opposite order. Each gets its turn, whatever became of the others.
+    /// Runs CNI DEL in reverse order. Every plugin runs, even if an earlier one fails.
     async fn del(&self, pod: &PodAttachment) -> Result<(), Error> {
         let mut failed = None;
         for plugin in pod.list.plugins.iter().rev() {
             match pod.run(plugin, Command::Del, pod.result.as_ref()).await {
-                // It has not done anything either.
+                // A missing plugin cannot have set anything up.
                 Err(Error::NoPlugin(..)) if pod.result.is_none() => {}
                 outcome => failed = failed.or(outcome.err()),
             }
@@ -218,7 +218,7 @@ isopod_atomic_file::write(&path, bytes, Options::DURABLE).map_err(Error::io("wri
                 }
             }
         }
-        // Plugins may hold more than we know of.
+        // Plugins may hold resources of sandboxes that are not recorded here.
         let Ok(list) = self.list() else { return };
         for plugin in list.plugins.iter().filter(|_| list.has(Command::Gc)) {
             let input = list.collection(plugin, POD_LINK, live.iter());
@@ -241,7 +241,7 @@ isopod_atomic_file::write(&path, bytes, Options::DURABLE).map_err(Error::io("wri
         Ok(out)
     }
 
-    /// Asks the plugins whether pods can come; that they speak the version of the configuration too.
+    /// Checks that the plugins are ready and support the configuration's CNI version.
     async fn ask(&self, list: &List) -> Result<(), Error> {
         for (program, versions) in self.versions().await? {
             if !versions
@@ -260,7 +260,7 @@ isopod_atomic_file::write(&path, bytes, Options::DURABLE).map_err(Error::io("wri
     }
 }
 
-/// Reads what was kept of a pod. What cannot be read was cut short when the machine went down, and its pod with it.
+/// Reads a pod's record. An unreadable one was truncated by a machine crash, which also ended its pod.
 fn read(path: &Path) -> Option<PodAttachment> {
     let pod = std::fs::read(path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
     if pod.is_none() {

@@ -8,13 +8,13 @@ use std::process::Stdio;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 
-/// Longest that a plugin may take. The kubelet gives up on a sandbox after four minutes, and a chain has several plugins.
+/// Timeout for one plugin. The kubelet gives up on a sandbox after four minutes, and a chain has several plugins.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Most of a complaint that is passed on.
+/// Maximum length of a plugin's error output that is reported.
 const MESSAGE_BYTES_MAX: usize = 2_000;
 
-/// What a plugin finds in its environment beside the command.
+/// The `CNI_*` environment variables of a plugin, other than the command.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Attachment<'a> {
     pub(crate) sandbox: &'a str,
@@ -23,7 +23,7 @@ pub(crate) struct Attachment<'a> {
     pub(crate) arguments: String,
 }
 
-/// Runs the plugin `program` of the first of `directories` that has it. `None`: it printed nothing.
+/// Runs the plugin `program` from the first of `directories` that has it. Returns `None` if it printed nothing.
 pub(crate) async fn run(
     directories: &[PathBuf],
     program: &str,

@@ -20,12 +20,12 @@ use std::fmt::Debug;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
-/// Nodes in one request: what the kernel takes is 64 KiB long, and a node takes less than 300 bytes.
+/// Peers per request: the kernel accepts 64 KiB, and a peer takes less than 300 bytes.
 const NODES_AT_ONCE: usize = 100;
 /// Receive buffer; the kernel fills at most 32 KiB a message when listing.
 const RECEIVE_BYTES: usize = 65_536;
 
-/// A node that the kernel knows.
+/// A WireGuard peer as the kernel reports it.
 struct KernelPeer {
     key: Key,
     ranges: BTreeSet<IpNet>,
@@ -33,7 +33,7 @@ struct KernelPeer {
     is_open: bool,
 }
 
-/// Has the kernel know `wanted` and nobody else. Who does not change keeps his connection.
+/// Sets the kernel's peers to exactly `wanted`. Unchanged peers keep their sessions.
 pub(super) async fn connect(
     secret: Secret,
     before: BTreeMap<Key, Remote>,
@@ -69,7 +69,7 @@ pub(super) async fn connect(
     .await
 }
 
-/// Gives the link its key; answers the public half.
+/// Sets the link's private key and returns the public key.
 pub(super) async fn identify(secret: Secret) -> io::Result<Key> {
     off_the_workers(move || {
         let mut channel = Channel::open()?;
@@ -91,7 +91,7 @@ fn identity(secret: &Secret) -> Vec<WireguardAttribute> {
     ]
 }
 
-/// Whom a connection was made with, and where they are.
+/// The peers with a completed handshake, and their endpoints.
 pub(super) async fn open_to() -> io::Result<BTreeMap<Key, Option<SocketAddr>>> {
     off_the_workers(|| {
         let known = Channel::open()?.list()?;
@@ -128,7 +128,7 @@ fn peer(key: &Key, remote: &Remote) -> WireguardPeer {
     WireguardPeer(attributes)
 }
 
-/// What the kernel tells of a node, or a part of it: with many ranges it takes several messages.
+/// Parses a peer, or part of one: a peer with many allowed IPs spans several messages.
 fn known(peer: &WireguardPeer) -> Option<KernelPeer> {
     let key = peer.iter().find_map(|a| match a {
         WireguardPeerAttribute::PublicKey(key) => Some(Key(*key)),
@@ -206,7 +206,7 @@ impl Channel {
         self.ask(WireguardMessage { cmd: WireguardCmd::SetDevice, attributes }, NLM_F_ACK).map(drop)
     }
 
-    /// Asks, and waits for the end of the answer: an acknowledgement, or that of a list.
+    /// Sends a request and reads responses up to the acknowledgement or the end of the dump.
     fn ask<M>(&mut self, payload: M, flags: u16) -> io::Result<Vec<M>>
     where
         M: GenlFamily + Emitable + ParseableParametrized<[u8], GenlHeader> + Debug,
@@ -235,7 +235,7 @@ impl Channel {
                     NetlinkPayload::InnerMessage(answer) => answers.push(answer.payload),
                     _ => {}
                 }
-                // Messages begin at multiples of four.
+                // Messages are aligned to four bytes.
                 let length = (message.header.length as usize).next_multiple_of(4);
                 rest = rest.get(length.max(4)..).unwrap_or(&[]);
             }

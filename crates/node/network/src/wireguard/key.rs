@@ -17,7 +17,8 @@ pub(crate) struct Key(pub(crate) [u8; 32]);
 pub(crate) struct Secret(pub(super) [u8; 32]);
 
 impl Secret {
-    /// The key in a file, which is made if there is none, or no key in it: the others learn the new one.
+    /// Loads the key from a file, or generates one if the file is missing or invalid. Other nodes then learn the new
+    /// one.
     pub(super) fn kept(file: &Path) -> Result<Self, Error> {
         match std::fs::read_to_string(file) {
             Ok(text) => match parse(text.trim()) {

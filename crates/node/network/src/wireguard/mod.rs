@@ -21,17 +21,17 @@ use tokio::sync::watch;
 pub(crate) use key::Key;
 use key::Secret;
 
-/// Name of this node's end.
+/// Name of this node's tunnel link.
 pub(crate) const LINK: &str = "isopod-wg";
 /// The listening UDP port, next to VXLAN's. WireGuard's usual port may be in use by the administrator.
 pub const PORT: u16 = 8473;
 /// The Node annotation that describes the node's WireGuard peer.
 pub const ANNOTATION: &str = "isopod.dev/wireguard";
-/// The key's file, in the form that `wg` reads.
+/// The private key file, in the format that `wg` reads.
 pub(crate) const KEY_FILE: &str = "wireguard.key";
-/// Where nodes were last that do not tell it themselves: after a restart they are asked, and need not notice first.
+/// The last known endpoints of nodes behind NAT, so that after a restart this node can contact them first.
 pub(crate) const PLACES_FILE: &str = "wireguard-places.json";
-/// Translators forget who is silent for half a minute or more.
+/// NAT mappings expire after 30 s or more of inactivity.
 const KEEPALIVE_SECONDS: u16 = 25;
 
 /// WireGuard configuration of this node.
@@ -56,12 +56,12 @@ pub struct UnreachableNode {
     pub router: Option<IpAddr>,
 }
 
-/// What a Node tells of its end.
+/// The content of a Node's WireGuard annotation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct WireguardAnnotation {
     pub(crate) public_key: Key,
-    /// Where nodes that cannot be connected to find it.
+    /// The endpoint at which nodes behind NAT reach it.
     pub(crate) endpoint: SocketAddr,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) hidden: Option<UnreachableNode>,
@@ -73,20 +73,20 @@ impl WireguardAnnotation {
     }
 }
 
-/// Another node's end, as this one is to know it.
+/// The desired configuration of a WireGuard peer.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Remote {
-    /// Where it is. None: it will tell.
+    /// Its endpoint. `None`: learnt from its packets.
     pub(crate) endpoint: Option<SocketAddr>,
-    /// What may come from it, and goes there.
+    /// Its allowed IPs.
     pub(crate) ranges: BTreeSet<IpNet>,
 }
 
-/// This node's end.
+/// This node's WireGuard link.
 pub(crate) struct Wireguard {
     config: Config,
     key: Option<Secret>,
-    /// The public half, or that the kernel has no WireGuard, once it was asked.
+    /// Once queried: the public key, or `None` if the kernel has no WireGuard.
     known_as: Option<Option<Key>>,
     remotes: BTreeMap<Key, Remote>,
     places: BTreeMap<Key, SocketAddr>,
@@ -95,12 +95,12 @@ pub(crate) struct Wireguard {
 impl Wireguard {
     pub(crate) fn new(config: Config) -> Self {
         let places = std::fs::read(config.state_dir.join(PLACES_FILE)).unwrap_or_default();
-        // Without them connections take longer.
+        // Without the saved endpoints, reconnecting only takes longer.
         let places = serde_json::from_slice(&places).unwrap_or_default();
         Self { config, key: None, known_as: None, remotes: BTreeMap::new(), places }
     }
 
-    /// Until API servers begin or cease to reach this node.
+    /// Waits until this node's reachability from the API servers changes.
     pub(crate) async fn changed(&mut self) {
         if self.config.hidden.changed().await.is_err() {
             std::future::pending::<()>().await;
@@ -111,7 +111,7 @@ impl Wireguard {
         self.config.hidden.borrow().is_some()
     }
 
-    /// Tells the others of this end, if it is of use to anybody, and if they do not know already.
+    /// Publishes the WireGuard annotation, if it is needed and not up to date.
     pub(crate) async fn publish(
         &mut self,
         handle: &Handle,
@@ -146,7 +146,7 @@ impl Wireguard {
         }
     }
 
-    /// The public half of the key, which the kernel works out; none if it has no WireGuard.
+    /// The public key, as derived by the kernel. `None` if the kernel has no WireGuard.
     async fn public_key(&mut self, handle: &Handle) -> Result<Option<Key>, Error> {
         if let Some(known) = self.known_as {
             return Ok(known);
@@ -162,7 +162,7 @@ impl Wireguard {
         Ok(known)
     }
 
-    /// Makes this end as it is to be; answers the index of its link.
+    /// Creates or updates the link and returns its index.
     pub(crate) async fn bring(
         &mut self,
         handle: &Handle,
@@ -194,9 +194,9 @@ impl Wireguard {
         Ok(index)
     }
 
-    /// The nodes with which a connection was made. That proves that nothing on the way keeps it out.
+    /// The peers with a completed handshake, which proves that no firewall blocks WireGuard.
     pub(crate) async fn open(&mut self, handle: &Handle) -> Result<BTreeSet<Key>, Error> {
-        // It may have been made by an earlier process.
+        // An earlier process may have created the link.
         if links::find(handle, LINK).await?.is_none() {
             return Ok(BTreeSet::new());
         }
@@ -217,7 +217,7 @@ impl Wireguard {
         Ok(open.into_keys().collect())
     }
 
-    /// Removes this end, if there is one.
+    /// Removes the link, if it exists.
     pub(crate) async fn remove(&mut self, handle: &Handle) -> Result<(), Error> {
         self.remotes.clear();
         if links::find(handle, LINK).await?.is_some() {
@@ -227,7 +227,7 @@ impl Wireguard {
     }
 }
 
-/// Has the kernel make the link; false if it has no WireGuard.
+/// Creates the link. Returns false if the kernel has no WireGuard.
 async fn make(handle: &Handle) -> bool {
     let made = handle.link().add(LinkWireguard::new(LINK).build()).execute().await;
     if let Err(error) = &made {

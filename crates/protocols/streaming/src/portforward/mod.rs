@@ -34,25 +34,25 @@ pub(crate) use websocket::serve as serve_channels;
 const LAST_WORDS: Duration = Duration::from_secs(1);
 /// After the client has left, time for the port to accept the connection, and to close it once it has all data.
 const PORT_GRACE: Duration = Duration::from_secs(10);
-/// A port that is silent for so long after the client has closed its side has no answer: a client that is gone
-/// altogether looks the same, and it may have hundreds of connections.
+/// Idle timeout for the port after the client has half-closed. A client that is gone entirely looks the same, and may
+/// have hundreds of connections.
 const CLIENT_ENDED: Duration = Duration::from_secs(10 * 60);
 
-/// Takes to the client what a port sends.
+/// Sends a port's data to the client.
 trait ToClient {
     async fn write(&mut self, bytes: Bytes) -> Result<(), Error>;
-    /// Tells the end, if the protocol can.
+    /// Signals EOF, if the protocol can.
     async fn finish(&mut self) -> Result<(), Error>;
-    /// Completes when the client takes no more.
+    /// Completes when the client stops receiving.
     async fn gone(&self);
 }
 
-/// How a connection ended that could be made.
+/// How an established connection ended.
 #[derive(Debug, PartialEq, Eq)]
 enum End {
     /// Both sides have closed, or were given the time to.
     Closed,
-    /// The pod broke it off.
+    /// The pod reset the connection.
     Reset,
 }
 
@@ -88,7 +88,7 @@ async fn copy(
     let client_ended = CancellationToken::new();
     let outbound_ended = CancellationToken::new();
     let (ended, no_answers) = (client_ended.clone(), outbound_ended.clone());
-    // It owns the client's data: whatever comes when nobody takes it any more must not hold up other connections.
+    // Owns the client's stream, so that data arriving after the port has closed does not block other connections.
     let inbound = async move {
         loop {
             let next = tokio::select! {

@@ -19,7 +19,7 @@ use crate::spdy::{Connection, Stream, Writer};
 pub(crate) const PROTOCOL: &str = "portforward.k8s.io";
 /// The second stream of a pair must follow the first within this time, as in upstream.
 const PAIR_TIMEOUT: Duration = Duration::from_secs(30);
-/// Connections of one client at a time.
+/// Maximum concurrent connections per client.
 const PAIRS_MAX: usize = 500;
 
 impl ToClient for Writer {
@@ -73,7 +73,7 @@ impl PendingPair {
         Self { data: None, error: None, deadline: Instant::now() + PAIR_TIMEOUT }
     }
 
-    /// Tells the client that its other stream did not come.
+    /// Reports to the client that the pair's second stream did not arrive.
     async fn give_up(self, request: &str) {
         if let Some(mut error) = self.error {
             let text = format!("(request={request}) timed out waiting for streams");

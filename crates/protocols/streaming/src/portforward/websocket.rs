@@ -20,7 +20,7 @@ use crate::backend::Backend;
 use crate::command::{CHUNK_BYTES, LINGER};
 use crate::websocket::{MESSAGES_MAX, Socket, decode, encode, open, write_messages};
 
-/// Chunks that wait for a port. Messages are cut into chunks, so that few large ones are in memory at a time.
+/// Chunks queued for a port. Messages are split into chunks, so that few large ones are in memory at a time.
 const WAITING_MAX: usize = 8;
 
 /// One channel, to the client.
@@ -85,7 +85,7 @@ pub(crate) async fn serve<S: Socket>(
         () = ended => return Ok(()),
         outcome = receive(source, base64, to_ports) => outcome,
     };
-    // Nobody is there to write to any more. What was sent until then still reaches the ports.
+    // The client is gone. What it has sent still reaches the ports.
     while connections.join_next().await.is_some() {}
     outcome
 }

@@ -16,7 +16,7 @@ use super::frame::{Frame, FrameReader, FrameWriter};
 use super::headers::Headers;
 use crate::Error;
 
-/// Streams of one connection at a time: port-forward takes two for each connection of the client.
+/// Maximum concurrent streams per connection. Port-forward uses two for each client connection.
 const STREAMS_MAX: usize = 1024;
 /// Pieces of data (of up to 32 KiB) that wait for a stream's reader.
 const PIECES_MAX: usize = 8;
@@ -64,7 +64,7 @@ pub struct Writer {
     gone: Arc<CancellationToken>,
 }
 
-/// A stream as the connection's reader knows it, for as long as somebody holds one of its halves.
+/// The connection reader's entry for a stream, kept while either half of the stream is in use.
 struct StreamEntry {
     /// None when the client has finished.
     pieces: Option<mpsc::Sender<Bytes>>,
@@ -203,7 +203,7 @@ async fn read<R: AsyncRead + Unpin>(
             Frame::Data { id, fin, bytes } => {
                 let Some(stream) = open.get_mut(&id) else { continue };
                 let Some(pieces) = &stream.pieces else { continue };
-                // Nobody reads a stream whose reader was dropped; what still comes for it is let go.
+                // Data for a stream whose reader was dropped is discarded.
                 let unread = !bytes.is_empty() && pieces.send(bytes).await.is_err();
                 if fin || unread {
                     stream.pieces = None;
@@ -219,7 +219,7 @@ async fn read<R: AsyncRead + Unpin>(
                     gone.cancel();
                 }
             }
-            // Pings with odd numbers are the client's; even ones are answers to ours.
+            // Odd ping IDs are the client's; even ones are replies to ours.
             Frame::Ping(id) if id % 2 == 1 => answer(Frame::Ping(id)).await,
             Frame::GoAway { .. } => tracing::debug!("received GOAWAY from the client"),
             Frame::Ping(_) | Frame::SynReply { .. } | Frame::Headers { .. } | Frame::Ignored => {}

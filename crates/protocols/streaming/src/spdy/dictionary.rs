@@ -1,6 +1,6 @@
 //! The compression dictionary of SPDY/3 (draft-mbelshe-httpbis-spdy-00, section 2.6.10.1).
 
-/// Words that stand in the dictionary with their length before them.
+/// The dictionary's length-prefixed words.
 const WORDS: &[&str] = &[
     "options",
     "head",

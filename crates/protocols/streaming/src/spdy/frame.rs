@@ -75,7 +75,7 @@ pub enum Frame {
         /// The bytes.
         bytes: Bytes,
     },
-    /// A frame that means nothing here: settings, windows.
+    /// A frame that is ignored: SETTINGS or WINDOW_UPDATE.
     Ignored,
 }
 
@@ -234,7 +234,7 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
         Ok(())
     }
 
-    /// Ends the connection's direction.
+    /// Shuts down the write side of the connection.
     pub async fn shutdown(&mut self) -> Result<(), Error> {
         Ok(self.io.shutdown().await?)
     }

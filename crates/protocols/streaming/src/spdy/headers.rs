@@ -86,7 +86,7 @@ impl Compressor {
                 .compress_vec(&input[done..], &mut out, FlushCompress::Sync)
                 .map_err(|e| Error::protocol(format!("failed to compress headers: {e}")))?;
             let done = usize::try_from(self.0.total_in() - start).unwrap_or(usize::MAX);
-            // Room left over means that the flush is complete.
+            // Spare output capacity means that the flush is complete.
             if done == input.len() && out.len() < out.capacity() {
                 return Ok(out);
             }
