@@ -34,7 +34,7 @@ pub enum NetlinkError {
     #[error("netlink request failed")]
     Io(#[from] io::Error),
     /// The kernel rejected these messages, and thus the whole batch.
-    #[error("the kernel refused: {}", .0.first().map(ToString::to_string).unwrap_or_default())]
+    #[error("the kernel rejected the request: {}", .0.first().map(ToString::to_string).unwrap_or_default())]
     Refused(Vec<Refusal>),
 }
 

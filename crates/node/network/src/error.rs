@@ -90,7 +90,7 @@ pub enum Error {
     #[error("network configuration {0}: {1}")]
     BadCniConfig(PathBuf, CniConfigError),
     /// A configured plugin is not installed.
-    #[error("network plugin {0}: there is no such program in {1}")]
+    #[error("network plugin {0}: binary not found in {1}")]
     NoPlugin(String, String),
     /// A plugin failed.
     #[error("network plugin {program}, {command}: {text}")]

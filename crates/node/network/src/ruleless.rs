@@ -59,7 +59,7 @@ impl UserspaceFallback {
                 tracing::warn!(pod = %format_args!("{}/{}", lease.namespace, lease.name), error, "failed to restore host port forwarding");
                 if let Some(recorder) = recorder {
                     let message =
-                        format!("not forwarded since the node's network was started again: {error}");
+                        format!("not forwarded since the pod network restarted: {error}");
                     recorder.event(pod(lease), EventType::Warning, reason(&failure), message);
                 }
             }

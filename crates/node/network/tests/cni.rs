@@ -94,7 +94,7 @@ async fn on_a_node() {
     broken["plugins"][1]["type"] = "absent".into();
     std::fs::write(dir.join("net.d/05-broken.conflist"), broken.to_string()).unwrap();
     let error = network.attach(request(&c, "c")).await.unwrap_err();
-    assert!(error.message.starts_with("network plugin absent: there is no such program in"), "{error:?}");
+    assert!(error.message.starts_with("network plugin absent: binary not found in"), "{error:?}");
     assert!(network.ready().await.is_err());
     std::fs::remove_file(dir.join("net.d/05-broken.conflist")).unwrap();
 

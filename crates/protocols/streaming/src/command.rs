@@ -91,7 +91,7 @@ async fn open_streams(
         let mut stream = connection
             .accept()
             .await
-            .ok_or_else(|| Error::protocol("the client went away before it opened its streams"))?;
+            .ok_or_else(|| Error::protocol("the client disconnected before it opened its streams"))?;
         let slot = match stream.headers.get("streamType") {
             Some("error") => &mut opened.error,
             Some("stdin") if command.stdin => &mut opened.stdin,

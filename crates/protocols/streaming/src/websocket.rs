@@ -90,7 +90,7 @@ pub(crate) fn decode(base64: bool, message: Message) -> Result<Option<(u8, Bytes
     if !base64 {
         return Ok(Some((first, bytes.slice(1..))));
     }
-    let data = BASE64.decode(&bytes[1..]).map_err(|_| Error::protocol("a message is no base64"))?;
+    let data = BASE64.decode(&bytes[1..]).map_err(|_| Error::protocol("message is not valid base64"))?;
     match first.checked_sub(b'0') {
         Some(channel) => Ok(Some((channel, data.into()))),
         None => Err(Error::protocol("a message has no channel")),

@@ -49,7 +49,7 @@ fn certificates(
         let namespace = text(reference, "namespace").unwrap_or(gateway.namespace());
         if text(reference, "group").is_some() || text(reference, "kind").is_some_and(|kind| kind != "Secret")
         {
-            return refuse("InvalidCertificateRef", "a certificate has to be in a Secret");
+            return refuse("InvalidCertificateRef", "a certificate must be in a Secret");
         }
         if !permits(&world.grants, ("Gateway", gateway.namespace()), ("Secret", namespace, name)) {
             let text = format!("no ReferenceGrant in namespace {namespace} allows Secret {name}");
@@ -78,12 +78,12 @@ impl<'a> Listener<'a> {
         let accepted = match protocol {
             "HTTP" => Ok(()),
             "HTTPS" if text(tls, "mode") == Some("Passthrough") => {
-                Err("TLS that is passed through is not supported")
+                Err("TLS passthrough is not supported")
             }
             // An older field for client certificate validation.
             "HTTPS" if tls.get("frontendValidation").is_some() => Err("frontendValidation is not supported"),
             "HTTPS" => Ok(()),
-            _ => Err("the protocols are HTTP and HTTPS"),
+            _ => Err("only HTTP and HTTPS are supported"),
         };
         let allowed = &spec["allowedRoutes"];
         let is_known = |kind: &Value, known: &str| {
@@ -92,7 +92,7 @@ impl<'a> Listener<'a> {
         let asked = list(allowed, "kinds");
         let taken = |known: &&str| asked.is_empty() || asked.iter().any(|kind| is_known(kind, known));
         let kinds: Vec<_> = KINDS.into_iter().filter(taken).collect();
-        let mut resolved = Condition::yes("ResolvedRefs", "ResolvedRefs", "all references lead somewhere");
+        let mut resolved = Condition::yes("ResolvedRefs", "ResolvedRefs", "all references are resolved");
         let mut found = Vec::new();
         if protocol == "HTTPS" && accepted.is_ok() {
             match certificates(gateway, tls, world, lookup) {
@@ -103,7 +103,7 @@ impl<'a> Listener<'a> {
         let served = accepted.is_ok() && resolved.holds && !kinds.is_empty();
         if resolved.holds && asked.iter().any(|kind| !KINDS.iter().any(|known| is_known(kind, known))) {
             resolved =
-                Condition::no("ResolvedRefs", "InvalidRouteKinds", "a kind of routes is not supported");
+                Condition::no("ResolvedRefs", "InvalidRouteKinds", "a route kind is not supported");
         }
         Self {
             name: text(spec, "name").unwrap_or_default(),
@@ -190,7 +190,7 @@ impl<'a> Listener<'a> {
             Some(reason) => {
                 Condition::yes("Conflicted", reason, "another listener of the Gateway has the same port")
             }
-            None => Condition::no("Conflicted", "NoConflicts", "no other listener is in the way"),
+            None => Condition::no("Conflicted", "NoConflicts", "no conflicts with other listeners"),
         };
         let programmed = match (self.served, has_address) {
             (false, _) => Condition::no("Programmed", "Invalid", "the listener is not served"),

@@ -126,7 +126,7 @@ impl<'a> Gateway<'a> {
 }
 
 fn no_address(port: u16) -> String {
-    format!("port {port} has no address: the events of Service kube-system/ingress-{port} tell why")
+    format!("port {port} has no address: the events of Service kube-system/ingress-{port} explain why")
 }
 
 /// The condition that rejects a Gateway because it requests an unsupported feature.
@@ -138,7 +138,7 @@ fn refusal(gateway: &Item<'_>, world: &ClusterObjects<'_>) -> Option<Condition> 
     }
     // Serving it without client certificate validation would admit everyone.
     if spec.pointer("/tls/frontend").is_some() {
-        return refuse("Invalid", "tls.frontend, the check of clients' certificates, is not supported");
+        return refuse("Invalid", "tls.frontend, client certificate validation, is not supported");
     }
     let known: Vec<&String> = world.addresses.values().flatten().collect();
     let asked = list(spec, "addresses").iter().filter_map(|address| {
@@ -147,7 +147,7 @@ fn refusal(gateway: &Item<'_>, world: &ClusterObjects<'_>) -> Option<Condition> 
         (kind != "IPAddress" || value.is_some_and(|value| !known.iter().any(|ip| *ip == value))).then_some(())
     });
     if !known.is_empty() && asked.count() > 0 {
-        return refuse("UnsupportedAddress", "the addresses of the nodes are all that there are");
+        return refuse("UnsupportedAddress", "spec.addresses is not supported: only the nodes' addresses are available");
     }
     None
 }

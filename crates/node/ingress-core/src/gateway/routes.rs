@@ -140,7 +140,7 @@ impl RouteAttacher<'_, '_> {
         }
         named.retain(|at| listeners[*at].allows(kind, route.namespace(), self.lookup));
         if named.is_empty() {
-            return refuse("NotAllowedByListeners", "allowedRoutes of the listener leaves this route out");
+            return refuse("NotAllowedByListeners", "the listener's allowedRoutes excludes this route");
         }
         Ok(named)
     }
@@ -191,7 +191,7 @@ impl RouteAttacher<'_, '_> {
         } else if !read.works {
             refuse("UnsupportedValue", &read.faults.join("; "))
         } else {
-            refuse("NoMatchingListenerHostname", "no listener has a host name of the route")
+            refuse("NoMatchingListenerHostname", "no listener matches a hostname of the route")
         }
     }
 
@@ -202,7 +202,7 @@ impl RouteAttacher<'_, '_> {
             denied: Vec::new(),
             faults: Vec::new(),
             works: false,
-            resolved: Condition::yes("ResolvedRefs", "ResolvedRefs", "all references lead somewhere"),
+            resolved: Condition::yes("ResolvedRefs", "ResolvedRefs", "all references are resolved"),
         };
         let rules = list(route.spec(), "rules");
         read.works = rules.is_empty();
@@ -293,7 +293,7 @@ impl RouteAttacher<'_, '_> {
         let refuse = |reason, text: &str| Err(Condition::no("ResolvedRefs", reason, text));
         if text(reference, "group").is_some() || text(reference, "kind").is_some_and(|kind| kind != "Service")
         {
-            return refuse("InvalidKind", "a backend has to be a Service");
+            return refuse("InvalidKind", "a backend must be a Service");
         }
         let name = text(reference, "name").unwrap_or_default();
         let namespace = text(reference, "namespace").unwrap_or(route.namespace());

@@ -248,7 +248,7 @@ isopod_atomic_file::write(&path, bytes, Options::DURABLE).map_err(Error::io("wri
                 .as_array()
                 .is_some_and(|all| all.iter().any(|version| *version == list.version.as_str()))
             {
-                let text = format!("it does not speak version {}, only {versions}", list.version);
+                let text = format!("it does not support CNI version {}, only {versions}", list.version);
                 return Err(Error::Plugin { program, command: Command::Version.word(), text });
             }
         }

@@ -137,7 +137,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     fn control(&mut self, kind: u16, fin: bool, mut body: &[u8]) -> Result<Frame, Error> {
         let number = |body: &mut &[u8]| -> Result<u32, Error> {
             let (head, rest) =
-                body.split_first_chunk::<4>().ok_or_else(|| Error::protocol("control frame ends early"))?;
+                body.split_first_chunk::<4>().ok_or_else(|| Error::protocol("truncated control frame"))?;
             *body = rest;
             Ok(u32::from_be_bytes(*head))
         };
@@ -147,7 +147,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                 let id = number(&mut body)? & id_mask;
                 let _associated = number(&mut body)?;
                 // Priority and slot.
-                let block = body.get(2..).ok_or_else(|| Error::protocol("control frame ends early"))?;
+                let block = body.get(2..).ok_or_else(|| Error::protocol("truncated control frame"))?;
                 Frame::SynStream { id, fin, headers: self.headers.decompress(block)? }
             }
             SYN_REPLY => {

@@ -42,7 +42,7 @@ impl Headers {
             let name = take_text(&mut bytes)?;
             let value = take_text(&mut bytes)?;
             if name.is_empty() {
-                return Err(Error::protocol("a header without a name"));
+                return Err(Error::protocol("header has an empty name"));
             }
             headers.push((name, value));
         }
@@ -52,7 +52,7 @@ impl Headers {
 
 fn take_u32(bytes: &mut &[u8]) -> Result<u32, Error> {
     let (head, rest) =
-        bytes.split_first_chunk::<4>().ok_or_else(|| Error::protocol("header block ends early"))?;
+        bytes.split_first_chunk::<4>().ok_or_else(|| Error::protocol("truncated header block"))?;
     *bytes = rest;
     Ok(u32::from_be_bytes(*head))
 }
@@ -60,9 +60,9 @@ fn take_u32(bytes: &mut &[u8]) -> Result<u32, Error> {
 fn take_text(bytes: &mut &[u8]) -> Result<String, Error> {
     let length = take_u32(bytes)? as usize;
     let (text, rest) =
-        bytes.split_at_checked(length).ok_or_else(|| Error::protocol("header block ends early"))?;
+        bytes.split_at_checked(length).ok_or_else(|| Error::protocol("truncated header block"))?;
     *bytes = rest;
-    String::from_utf8(text.to_vec()).map_err(|_| Error::protocol("a header is no text"))
+    String::from_utf8(text.to_vec()).map_err(|_| Error::protocol("header is not valid UTF-8"))
 }
 
 /// Compresses the header blocks of one direction.
