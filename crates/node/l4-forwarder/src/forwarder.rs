@@ -30,21 +30,21 @@ const THREADS_MAX: usize = 8;
 const FILES_MAX: u64 = 1 << 18;
 
 /// Set in an event of a listening socket; the rest is its number.
-pub(super) const DOOR: u64 = 1 << 63;
+pub(super) const LISTENER_BIT: u64 = 1 << 63;
 
 /// The event that ends a thread.
 pub(super) const STOP: u64 = u64::MAX;
 
 /// A socket on which a frontend is served.
 #[derive(Debug)]
-pub(super) struct TcpAcceptor {
+pub(super) struct ListeningPort {
     pub(super) socket: Socket,
     at: Frontend,
     policy: RwLock<Arc<Policy>>,
     turn: AtomicUsize,
 }
 
-impl AsFd for TcpAcceptor {
+impl AsFd for ListeningPort {
     fn as_fd(&self) -> BorrowedFd<'_> {
         match &self.socket {
             Socket::Connections(socket) => socket.as_fd(),
@@ -56,7 +56,7 @@ impl AsFd for TcpAcceptor {
 /// What all threads share.
 #[derive(Debug)]
 pub(super) struct Shared {
-    doors: RwLock<HashMap<u64, TcpAcceptor>>,
+    listening_ports: RwLock<HashMap<u64, ListeningPort>>,
     next_door: AtomicU64,
     lanes: Vec<Lane>,
     udp: Epoll,
@@ -68,25 +68,25 @@ pub(super) struct Shared {
 impl Shared {
     /// The listener of an event. It cannot be closed while the guard is held, and refuses clients once it is removed.
     /// Do not block or look up another listener while holding the guard.
-    pub(super) fn door(&self, event: u64) -> Option<MappedRwLockReadGuard<'_, TcpAcceptor>> {
-        RwLockReadGuard::try_map(self.doors.read(), |doors| doors.get(&(event & !DOOR))).ok()
+    pub(super) fn listening_port(&self, event: u64) -> Option<MappedRwLockReadGuard<'_, ListeningPort>> {
+        RwLockReadGuard::try_map(self.listening_ports.read(), |listening_ports| listening_ports.get(&(event & !LISTENER_BIT))).ok()
     }
 
-    pub(super) fn policy(door: &TcpAcceptor) -> Arc<Policy> {
-        door.policy.read().clone()
+    pub(super) fn policy(listening_port: &ListeningPort) -> Arc<Policy> {
+        listening_port.policy.read().clone()
     }
 
     /// The endpoints to try for a client of a listener.
     pub(super) fn candidates(
         &self,
-        door: &TcpAcceptor,
+        listening_port: &ListeningPort,
         policy: &Policy,
         client: IpAddr,
     ) -> isopod_proxy_core::Candidates {
         let sticky = policy.offer().affinity_seconds.is_some();
         let remembered =
-            sticky.then(|| self.clients.lock().recall(door.at, client, self.started.elapsed())).flatten();
-        policy.candidates(client, remembered, door.turn.fetch_add(1, Ordering::Relaxed))
+            sticky.then(|| self.clients.lock().recall(listening_port.at, client, self.started.elapsed())).flatten();
+        policy.candidates(client, remembered, listening_port.turn.fetch_add(1, Ordering::Relaxed))
     }
 
     /// Records a client's endpoint for session affinity.
@@ -106,14 +106,14 @@ impl Shared {
         &self.udp
     }
 
-    fn watch(&self, door: &TcpAcceptor, number: u64) -> nix::Result<()> {
-        match &door.socket {
+    fn watch(&self, listening_port: &ListeningPort, number: u64) -> nix::Result<()> {
+        match &listening_port.socket {
             Socket::Connections(_) => {
                 let flags = EpollFlags::EPOLLIN | EpollFlags::EPOLLEXCLUSIVE;
-                let event = EpollEvent::new(flags, DOOR | number);
-                self.lanes.iter().try_for_each(|lane| lane.events.add(door, event))
+                let event = EpollEvent::new(flags, LISTENER_BIT | number);
+                self.lanes.iter().try_for_each(|lane| lane.events.add(listening_port, event))
             }
-            Socket::Udp(_) => self.udp.add(door, EpollEvent::new(EpollFlags::EPOLLIN, DOOR | number)),
+            Socket::Udp(_) => self.udp.add(listening_port, EpollEvent::new(EpollFlags::EPOLLIN, LISTENER_BIT | number)),
         }
     }
 }
@@ -141,7 +141,7 @@ impl Forwarder {
         allow_files();
         let count = std::thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
         let shared = Arc::new(Shared {
-            doors: RwLock::default(),
+            listening_ports: RwLock::default(),
             next_door: AtomicU64::new(0),
             lanes: (0..count).map(|_| Lane::new()).collect::<Result<_, _>>()?,
             udp: Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?,
@@ -166,11 +166,11 @@ impl Forwarder {
     /// Opens a port in the network namespace of the calling thread.
     pub fn open(&self, at: Frontend, on: SocketAddr, policy: Arc<Policy>) -> io::Result<ListenerGuard> {
         let socket = sockets::serve(on, at.protocol(), &policy)?;
-        let door = TcpAcceptor { socket, at, policy: RwLock::new(policy), turn: AtomicUsize::new(0) };
+        let listening_port = ListeningPort { socket, at, policy: RwLock::new(policy), turn: AtomicUsize::new(0) };
         let number = self.shared.next_door.fetch_add(1, Ordering::Relaxed);
-        let mut doors = self.shared.doors.write();
-        self.shared.watch(&door, number)?;
-        doors.insert(number, door);
+        let mut listening_ports = self.shared.listening_ports.write();
+        self.shared.watch(&listening_port, number)?;
+        listening_ports.insert(number, listening_port);
         Ok(ListenerGuard { number, shared: self.shared.clone() })
     }
 
@@ -189,18 +189,18 @@ impl Forwarder {
 impl ListenerGuard {
     /// Replaces the policy for new clients.
     pub fn set_policy(&self, policy: Arc<Policy>) {
-        let Some(door) = self.shared.door(self.number) else { return };
-        let old = std::mem::replace(&mut *door.policy.write(), policy.clone());
+        let Some(listening_port) = self.shared.listening_port(self.number) else { return };
+        let old = std::mem::replace(&mut *listening_port.policy.write(), policy.clone());
         if old.audience() != policy.audience() {
-            sockets::hear(&*door, &policy);
+            sockets::hear(&*listening_port, &policy);
         }
     }
 }
 
 impl Drop for ListenerGuard {
     fn drop(&mut self) {
-        if let Some(door) = self.shared.doors.write().remove(&self.number) {
-            door.socket.refuse();
+        if let Some(listening_port) = self.shared.listening_ports.write().remove(&self.number) {
+            listening_port.socket.refuse();
         }
     }
 }
@@ -243,16 +243,16 @@ mod tests {
     #[test]
     fn connections_that_come_one_by_one_and_stay_are_shared_by_all_threads() {
         isolated(|| {
-            let (door, endpoint) = ("127.0.0.1:80", "127.0.0.1:81");
+            let (listening_port, endpoint) = ("127.0.0.1:80", "127.0.0.1:81");
             let forwarder = Forwarder::start().unwrap();
             let listener = TcpListener::bind(endpoint).unwrap();
             let _open =
-                forwarder.lead(Protocol::Tcp, door.parse().unwrap(), endpoint.parse().unwrap()).unwrap();
+                forwarder.lead(Protocol::Tcp, listening_port.parse().unwrap(), endpoint.parse().unwrap()).unwrap();
             let lanes = forwarder.shared.lanes();
             let count = lanes.len() * 3 * MORE;
             let _held: Vec<_> = (0..count)
                 .map(|_| {
-                    let mut client = TcpStream::connect(door).unwrap();
+                    let mut client = TcpStream::connect(listening_port).unwrap();
                     client.write_all(b"?").unwrap();
                     let (mut server, _) = listener.accept().unwrap();
                     server.read_exact(&mut [0]).unwrap();

@@ -14,7 +14,7 @@ use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
 
 /// Maximum queued sends per turn. Further data is sent at once.
-const LETTERS_MAX: usize = 128;
+const SENDS_MAX: usize = 128;
 
 /// Buffers kept for reuse.
 const SPARE_MAX: usize = 32;
@@ -48,7 +48,7 @@ pub(super) struct SendBatch {
 impl SendBatch {
     /// Fails where io_uring cannot be used.
     pub(super) fn new() -> io::Result<Self> {
-        let mut ring = IoUring::new(LETTERS_MAX as u32)?;
+        let mut ring = IoUring::new(SENDS_MAX as u32)?;
         let mut known = Probe::new();
         ring.submitter().register_probe(&mut known)?;
         if !known.is_supported(opcode::Send::CODE) {
@@ -64,7 +64,7 @@ impl SendBatch {
 
     /// Whether another send can be queued.
     pub(super) fn has_room(&self) -> bool {
-        self.letters.len() < LETTERS_MAX
+        self.letters.len() < SENDS_MAX
     }
 
     /// Queues a buffer and leaves a spare one in its place.

@@ -6,7 +6,7 @@
 //! that finds nothing costs more than another notification.
 
 use super::connection::{self, Attempt, Connection, Side, reset};
-use super::forwarder::{DOOR, STOP, Shared};
+use super::forwarder::{LISTENER_BIT, STOP, Shared};
 use super::lane::{self, Client, HANDED, Lane};
 use super::pipes::Pipes;
 use super::slots::{Key, Slots};
@@ -51,7 +51,7 @@ pub(super) fn run(shared: &Shared, thread: usize) {
             match event.data() {
                 STOP => return,
                 HANDED => lane.take().into_iter().for_each(|client| worker.begin(client)),
-                door if door & DOOR != 0 => worker.accept(door),
+                listening_port if listening_port & LISTENER_BIT != 0 => worker.accept(listening_port),
                 connection => worker.advance(connection, event.events()),
             }
         }
@@ -84,8 +84,8 @@ struct Worker<'a> {
 
 impl Worker<'_> {
     fn accept(&mut self, event: u64) {
-        let Some(door) = self.shared.door(event) else { return };
-        let Socket::Connections(listener) = &door.socket else { return };
+        let Some(listening_port) = self.shared.listening_port(event) else { return };
+        let Socket::Connections(listener) = &listening_port.socket else { return };
         let (stream, from) = match listener.accept() {
             Ok(accepted) => accepted,
             Err(error) => {
@@ -95,13 +95,13 @@ impl Worker<'_> {
                 return;
             }
         };
-        let policy = Shared::policy(&door);
+        let policy = Shared::policy(&listening_port);
         if !policy.hears(from.ip()) {
             return reset(&stream);
         }
         let from = from.ip();
-        let candidates = self.shared.candidates(&door, &policy, from);
-        drop(door);
+        let candidates = self.shared.candidates(&listening_port, &policy, from);
+        drop(listening_port);
         let client = Client { stream, from, policy, candidates };
         let open = self.connections.len();
         // Publish the current count first, or a stale one might select this thread itself.

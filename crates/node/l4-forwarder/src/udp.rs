@@ -5,7 +5,7 @@
 //! An endpoint that only stops getting new clients, because it is terminating or another is closer, keeps its flows.
 
 use super::datagram::{self, Peer};
-use super::forwarder::{DOOR, STOP, Shared, TcpAcceptor};
+use super::forwarder::{LISTENER_BIT, STOP, Shared, ListeningPort};
 use super::slots::{Key, Slots};
 use super::sockets::{self, Socket};
 use isopod_proxy_core::{Candidates, Policy};
@@ -41,7 +41,7 @@ struct Flow {
     server: UdpSocket,
     peer: Peer,
     /// The event of the listener that it arrived on.
-    door: u64,
+    listening_port: u64,
     policy: Arc<Policy>,
     endpoint: SocketAddr,
     candidates: Peekable<Candidates>,
@@ -85,7 +85,7 @@ pub(super) fn run(shared: &Shared) {
         for event in &events[..count] {
             match event.data() {
                 STOP => return,
-                door if door & DOOR != 0 => worker.questions(door, &mut buffer),
+                listening_port if listening_port & LISTENER_BIT != 0 => worker.questions(listening_port, &mut buffer),
                 flow => worker.answers(Key::from_bits(flow), &mut buffer),
             }
         }
@@ -104,19 +104,19 @@ struct Worker<'a> {
 impl Worker<'_> {
     /// Receives clients' datagrams on a listener.
     fn questions(&mut self, event: u64, buffer: &mut [u8]) {
-        let Some(door) = self.shared.door(event) else { return };
-        let Socket::Udp(socket) = &door.socket else { return };
+        let Some(listening_port) = self.shared.listening_port(event) else { return };
+        let Socket::Udp(socket) = &listening_port.socket else { return };
         for _ in 0..BATCH {
             match datagram::receive(socket, buffer) {
-                Ok((length, peer)) => self.question(event, &door, peer, &buffer[..length]),
+                Ok((length, peer)) => self.question(event, &listening_port, peer, &buffer[..length]),
                 // No more datagrams, or an ICMP error for a reply whose client is gone.
                 Err(_) => return,
             }
         }
     }
 
-    fn question(&mut self, event: u64, door: &TcpAcceptor, peer: Peer, data: &[u8]) {
-        let policy = Shared::policy(door);
+    fn question(&mut self, event: u64, listening_port: &ListeningPort, peer: Peer, data: &[u8]) {
+        let policy = Shared::policy(listening_port);
         if let Some(key) = self.by_peer.get(&(event, peer)).copied() {
             if let Some(flow) = self.flows.get_mut(key)
                 && !flow.refused
@@ -137,7 +137,7 @@ impl Worker<'_> {
         }
         let client = peer.client.ip();
         if policy.hears(client) {
-            let candidates = self.shared.candidates(door, &policy, client);
+            let candidates = self.shared.candidates(listening_port, &policy, client);
             self.begin(event, peer, policy, candidates.peekable(), data.into());
         }
     }
@@ -145,7 +145,7 @@ impl Worker<'_> {
     /// Sends a flow's first datagram to the first endpoint that accepts it.
     fn begin(
         &mut self,
-        door: u64,
+        listening_port: u64,
         peer: Peer,
         policy: Arc<Policy>,
         mut candidates: Peekable<Candidates>,
@@ -164,7 +164,7 @@ impl Worker<'_> {
         let key = self.flows.insert(Flow {
             server,
             peer,
-            door,
+            listening_port,
             policy,
             endpoint,
             candidates,
@@ -175,7 +175,7 @@ impl Worker<'_> {
             used: self.now,
         });
         let Some(key) = key else { return };
-        self.by_peer.insert((door, peer), key);
+        self.by_peer.insert((listening_port, peer), key);
         if let Some(flow) = self.flows.get_mut(key) {
             let event = EpollEvent::new(EpollFlags::EPOLLIN, key.to_bits());
             if self.shared.udp_events().add(&flow.server, event).is_err() {
@@ -199,15 +199,15 @@ impl Worker<'_> {
                 }
                 Err(_) => return self.refused(key),
             };
-            let door = self.shared.door(flow.door);
-            let Some(door) = door.filter(|door| Shared::policy(door).keeps(&flow.endpoint)) else {
+            let listening_port = self.shared.listening_port(flow.listening_port);
+            let Some(listening_port) = listening_port.filter(|listening_port| Shared::policy(listening_port).keeps(&flow.endpoint)) else {
                 return drop(self.end(key));
             };
             flow.used = self.now;
             flow.answered = true;
             flow.refused = false;
             flow.question = None;
-            if let Socket::Udp(socket) = &door.socket {
+            if let Socket::Udp(socket) = &listening_port.socket {
                 // Dropped if the socket is full.
                 let _ = datagram::send(socket, flow.peer, &buffer[..length]);
             }
@@ -216,14 +216,14 @@ impl Worker<'_> {
 
     /// Handles a refusal by retrying an unanswered datagram on the next endpoint.
     fn refused(&mut self, key: Key) {
-        if let Some(Flow { door, peer, policy, candidates, question: Some(question), .. }) = self.end(key) {
-            self.begin(door, peer, policy, candidates, question);
+        if let Some(Flow { listening_port, peer, policy, candidates, question: Some(question), .. }) = self.end(key) {
+            self.begin(listening_port, peer, policy, candidates, question);
         }
     }
 
     fn end(&mut self, key: Key) -> Option<Flow> {
         let flow = self.flows.remove(key)?;
-        self.by_peer.remove(&(flow.door, flow.peer));
+        self.by_peer.remove(&(flow.listening_port, flow.peer));
         Some(flow)
     }
 
