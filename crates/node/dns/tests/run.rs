@@ -29,7 +29,7 @@ async fn becomes<F: Future<Output = bool>>(what: &str, mut holds: impl FnMut() -
     }
 }
 
-/// The Service of a cluster whose first range was of IPv4 and is of IPv6; and the same when the first is gone.
+/// The Service of a cluster whose primary Service CIDR changed from IPv4 to IPv6; also once the old CIDR is gone.
 #[tokio::test]
 async fn pods_find_the_server_by_the_old_range_and_the_new() {
     let api = FakeApi::default();

@@ -22,13 +22,13 @@ use std::process::{Child, Command};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// Rounds, and requests in each.
+/// Rounds, and requests per round.
 const MUCH: (usize, usize) = (5, 50_000);
 const LITTLE: (usize, usize) = (1, 500);
 const CLIENTS: usize = 32;
 const SERVER: &str = "127.0.0.1:8080";
 const NGINX: &str = "127.0.0.1:8081";
-/// Name of the thread that is the server behind.
+/// Name of the backend's thread.
 const BEHIND: &str = "behind";
 const BODY: &str = "{\"message\": \"an answer as small as those of many services are\"}\n";
 
@@ -81,7 +81,7 @@ fn table() -> Table {
     evaluate(&world, &StubLookup, jiff::Timestamp::UNIX_EPOCH).table
 }
 
-/// Ends nginx with its workers, whom a kill would leave behind.
+/// Stops nginx with SIGTERM, since SIGKILL would orphan its workers.
 struct Nginx(Child);
 
 impl Drop for Nginx {
@@ -91,7 +91,7 @@ impl Drop for Nginx {
     }
 }
 
-/// nginx as a proxy that keeps connections to the server, with as many processes as there are cores.
+/// Starts nginx as a reverse proxy with upstream keepalive and one worker per core.
 fn nginx(packages: &Packages, directory: &Path) -> Nginx {
     let config = directory.join("nginx.conf");
     let text = format!(
@@ -118,15 +118,15 @@ fn nginx(packages: &Packages, directory: &Path) -> Nginx {
     Nginx(started.expect("start nginx"))
 }
 
-/// Who works for requests on one of the ways.
+/// The processes whose CPU time a scenario is charged.
 enum Worker<'a> {
     Nobody,
-    /// This process, but for the server behind.
+    /// This process, except for the backend's thread.
     Here,
     Nginx(&'a Nginx),
 }
 
-/// Microseconds that a process had a processor, without threads of that name.
+/// The CPU time of a process in microseconds, excluding threads named `without`.
 fn busy_us(process: &str, without: &str) -> f64 {
     let tasks = std::fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten().flatten();
     let read = |path: std::path::PathBuf| std::fs::read_to_string(path).unwrap_or_default();
@@ -150,7 +150,7 @@ impl Worker<'_> {
     }
 }
 
-/// Requests a second at an address.
+/// Measures requests per second at an address.
 fn measure(at: &str, requests: usize) -> f64 {
     let text = run(&format!("h2load --h1 -t 1 -c {CLIENTS} -n {requests} http://{at}/"));
     assert!(text.contains(&format!("{requests} succeeded")), "{text}");

@@ -16,9 +16,9 @@ use tokio_util::sync::CancellationToken;
 const MUCH: (usize, usize) = (10_000, 11);
 const LITTLE: (usize, usize) = (10, 1);
 const SLICES: &str = "apis/discovery.k8s.io/v1/endpointslices";
-/// Longest that anything here takes.
+/// The timeout of every wait.
 const PATIENCE: Duration = Duration::from_secs(120);
-/// The controller rests after a look, and one change is to be looked at alone.
+/// The controller pauses after a sync, and each change must be synced alone.
 const REST: Duration = Duration::from_secs(2);
 
 fn object(name: &str, spec: Value) -> Value {
@@ -61,7 +61,7 @@ fn serve() -> SocketAddr {
     at
 }
 
-/// Whether the proxy has a way for a host.
+/// Whether the proxy routes a host.
 fn is_served(at: SocketAddr, host: &str) -> bool {
     let ask = || -> std::io::Result<String> {
         let mut stream = TcpStream::connect(at)?;
@@ -73,7 +73,7 @@ fn is_served(at: SocketAddr, host: &str) -> bool {
     ask().is_ok_and(|answer| answer.starts_with("HTTP/1.1 200"))
 }
 
-/// The time from `begun` until something is so.
+/// The time from `begun` until a condition holds.
 fn until(begun: Instant, what: &str, holds: impl Fn() -> bool) -> Duration {
     while !holds() {
         assert!(begun.elapsed() < PATIENCE, "{what} did not come true");

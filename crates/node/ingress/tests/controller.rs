@@ -115,7 +115,7 @@ async fn follows_the_api() {
     api.delete(SLICES, "kube-system", "ingress-80-node-1");
     becomes("the slice again", || std::future::ready(port(&api, 80).is_some())).await;
 
-    // Another comes, changes and goes, which is no matter of the first one.
+    // Adding, changing and deleting another Ingress does not affect the first.
     let other = |host: &str| {
         let mut other = ingress(json!([]));
         other["metadata"]["name"] = json!("other");
@@ -199,7 +199,7 @@ async fn follows_the_api() {
     running.await.unwrap();
 }
 
-/// What a client in a namespace is answered; nothing if it is sent away.
+/// The response that a client in a namespace gets; empty if it is rejected.
 fn ask(from: &Netns, at: SocketAddr) -> String {
     let ask = || -> std::io::Result<String> {
         let mut stream = std::net::TcpStream::connect_timeout(&at, Duration::from_secs(10))?;
@@ -212,7 +212,7 @@ fn ask(from: &Netns, at: SocketAddr) -> String {
     from.within(|| ask().unwrap_or_default())
 }
 
-/// On a node whose own addresses are listened at: clients come by the Service's port, other nodes to ours.
+/// When listening on the node's own IPs, clients come through the Service's port and other nodes directly.
 async fn on_a_node() {
     let (node, outside, other) = (Netns::current(), Netns::new(), Netns::new());
     node.join("eth0", "192.0.2.1/24", &outside, "eth0", "192.0.2.2/24");
@@ -263,7 +263,7 @@ async fn on_a_node() {
 #[test]
 fn the_ports_of_a_node_are_for_the_cluster() {
     isolated(|| {
-        // Asking blocks this thread, and the others answer.
+        // Requests block this thread while the workers respond.
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
         runtime.unwrap().block_on(on_a_node());
     });

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 const DOOR: &str = "127.0.0.1:80";
 
-/// Opens the door for these endpoints.
+/// Opens the port with these endpoints.
 fn lead_to(forwarder: &Forwarder, endpoints: &[&str]) -> ListenerGuard {
     let on: SocketAddr = DOOR.parse().unwrap();
     let at = Frontend::Ip(Tuple { protocol: Protocol::Tcp, ip: on.ip(), port: on.port() });
@@ -71,7 +71,7 @@ fn the_first_words_reach_the_endpoint_that_serves() {
     });
 }
 
-/// Reads stop at an urgent byte, which is the kernel's to give and is not passed on.
+/// Reads stop at an urgent byte, which is not forwarded.
 #[test]
 fn what_follows_urgent_data_is_not_held_back() {
     check(|| {

@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Who, to whom, and whether that gets through.
+/// Source, destination, and whether the traffic is allowed.
 type Line<'a> = (&'a str, &'a str, bool);
 
 const NODES: [&str; 2] = ["node-1", "node-2"];
@@ -74,7 +74,7 @@ impl Node {
         self.tell(&key(name).0);
     }
 
-    /// Tells of a namespace's pods by new slices.
+    /// Publishes a namespace's pods in new slices.
     fn tell(&mut self, namespace: &str) {
         let object = serde_json::from_value(json!({"metadata": {"name": namespace}})).unwrap();
         let pods = self.pods.iter().filter(|(name, _)| key(name).0 == namespace);
@@ -136,7 +136,7 @@ impl World {
         }
     }
 
-    /// Everybody reaches everybody but as the lines say, of which later ones win; a pod always reaches itself.
+    /// All pods reach each other except as the lines say; later lines win. A pod always reaches itself.
     fn expect(&self, protocol: &str, port: u16, lines: &[Line<'_>]) {
         let is = |pattern: &str, name: &str| {
             pattern == "*"
@@ -355,7 +355,7 @@ fn what_changes_while_policies_hold() {
     world.expect("tcp", 80, &[none]);
     world.each(|node| node.put_pod("x/b", Some(pod("x/b", &json!({"pod": "b", "new": "yes"})))));
     world.expect("tcp", 80, &[none, ("x/b", "x/a", true)]);
-    // A peer that is gone; and whose address another pod has before the API has told of its end.
+    // A deleted peer, and one whose IP is reused before the API reports its deletion.
     world.each(|node| {
         node.put_pod("x/heir", Some(pod("x/b", &json!({"new": "yes"}))));
     });

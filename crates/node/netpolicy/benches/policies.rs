@@ -11,7 +11,7 @@ const PODS: u16 = 1_000;
 const LOCAL: u16 = 100;
 const CHANGES: u16 = 200;
 
-/// Time between two changes: what comes as one burst would find everything in the processor's caches.
+/// Pause between changes, since a burst would find everything in the CPU caches.
 const PAUSE: Duration = Duration::from_millis(20);
 
 fn pod(n: u16) -> Pod {

@@ -47,7 +47,7 @@ fn pod_object(pod: usize, status: Value) -> Value {
         "spec": {"nodeName": "node-1", "containers": [{"name": "c", "ports": ports}]}, "status": status})
 }
 
-/// What the controller manager tells of a pod.
+/// Publishes a pod as the peers controller does.
 fn put_peers(api: &FakeApi, pod: usize, ips: &[String]) {
     for ip in ips {
         let family = if ip.contains(':') { "IPv6" } else { "IPv4" };
@@ -106,7 +106,7 @@ impl World {
         self.api.put(POLICIES, policy);
     }
 
-    /// Starts what enforces policies, as a process that finds the pods attached.
+    /// Starts policy enforcement as a process that finds the pods already attached.
     fn start(&self, attached: &[usize]) -> (Policies, CancellationToken, JoinHandle<()>) {
         let (policies, shutdown) = (Policies::default(), CancellationToken::new());
         policies.take_over(attached.iter().map(|n| sandbox(*n, &[address(*n)])));
@@ -185,7 +185,7 @@ fn a_policy_judges_true_addresses_and_new_connections() {
         assert!(answers(&web.ask_tcp("10.43.0.80:80")));
         // Probes come from the node.
         assert!(answers(&ask_tcp("10.42.0.2:8081")));
-        // What the pod sends is nobody's business, and who was connected stays so.
+        // Egress is unrestricted, and established connections continue.
         assert!(answers(&web.ask_tcp("10.42.0.4:8080")));
         old.write_all(b"still").unwrap();
         let mut heard = [0; 5];
@@ -228,8 +228,8 @@ fn a_restart_opens_nobody() {
         rules(|rules| rules.contains("to-10.42.0.2")).await;
         shutdown.cancel();
         running.await.unwrap();
-        // A stream of datagrams while nobody is there, and while another process makes the rules afresh, which the
-        // chain of a second pod tells.
+        // Sends datagrams while no enforcer runs, and while a new process rewrites the rules, which a second pod's
+        // chain signals.
         let heard = world.pods[0].within(|| UdpSocket::bind("0.0.0.0:9001")).unwrap();
         heard.set_nonblocking(true).unwrap();
         let sender = world.pods[2].within(|| UdpSocket::bind("0.0.0.0:0")).unwrap();
@@ -248,7 +248,7 @@ fn a_restart_opens_nobody() {
         stop.store(true, Ordering::Relaxed);
         let sender = sending.join().unwrap();
         assert_eq!(heard.recv(&mut [0; 8]).unwrap_err().kind(), ErrorKind::WouldBlock);
-        // It would have been heard.
+        // Control: without the policy, the datagrams arrive.
         world.api.delete(POLICIES, "ns", "deny");
         rules(|rules| !rules.contains("to-10.42.0.2")).await;
         sender.send_to(b"?", "10.42.0.2:9001").unwrap();

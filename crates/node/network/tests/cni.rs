@@ -98,7 +98,7 @@ async fn on_a_node() {
     assert!(network.ready().await.is_err());
     std::fs::remove_file(dir.join("net.d/05-broken.conflist")).unwrap();
 
-    // Another process knows what there is, and frees what belongs to nobody.
+    // A new process adopts the state and frees orphaned attachments.
     let network = Cni::open(config(dir)).unwrap();
     network.reconcile(&["a".to_owned()].into()).await;
     assert_eq!(held(dir), a_ips.iter().map(ToString::to_string).collect());

@@ -45,7 +45,7 @@ fn pods_of_nodes_behind_a_router() {
     assert!(one.machine.run("ip link show isopod-vxlan").contains("mtu 1450"));
     carries_much(&one, &far);
 
-    // As node ports lead there: who comes from outside is masqueraded, and its answer finds back.
+    // As with NodePorts: external clients are masqueraded, and replies return.
     one.machine.run("nft add table ip ports");
     one.machine.run("nft add chain ip ports pre { type nat hook prerouting priority dstnat ; }");
     one.machine.run("nft add rule ip ports pre tcp dport 3080 dnat to 10.42.3.2:80");
@@ -58,7 +58,7 @@ fn pods_of_nodes_behind_a_router() {
     router.run("ip address add 10.42.9.1/32 dev stranger");
     router.run("ip link set stranger up");
     router.run("ip route add 10.42.1.2/32 dev stranger");
-    // The node's end, as everybody can work it out.
+    // The node's VXLAN endpoint, which anyone can derive.
     router.run("ip neighbour add 10.42.1.2 lladdr 0a:00:00:0a:2a:01 dev stranger");
     one.machine.run("ip route add 10.42.9.1/32 via 192.0.2.254");
     assert_eq!(router.ask_tcp("10.42.1.2:80"), Answer::Nothing);
@@ -75,13 +75,13 @@ fn pods_of_nodes_behind_a_router() {
     assert_eq!(one.pod.ask_tcp("10.42.3.2:80"), forged, "it is the rule that keeps them");
     one.pod.run("ip link delete forged");
 
-    // A network that comes back needs nobody's help.
+    // Connectivity recovers by itself when the link returns.
     router.run("ip link set far down");
     assert!(!one.reaches(&far));
     router.run("ip link set far up");
     eventually("the way is open again", LIMIT, || one.reaches(&far) && far.reaches(&two)).unwrap();
 
-    // A node that moves next to the others is reached straight, and the overlay goes with its last use.
+    // A node that moves to the others' link is routed directly, and the overlay is removed once unused.
     router.run("ip address flush dev far");
     router.run("ip link set far master lan");
     far.machine.run("ip address flush dev eth0");

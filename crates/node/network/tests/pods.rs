@@ -94,7 +94,7 @@ fn pods_reach_pods_node_and_outside() {
         assert_eq!(a.ask_tcp("192.0.2.9:80"), from("outside", "192.0.2.1".parse().unwrap()));
         assert!(a.run("ip link show eth0").contains("mtu 1400"));
         assert!(a.run("ip -4 route").contains("default via 10.42.0.1"));
-        // By an address of the link a pod would reach its neighbours past the node, and past policies.
+        // With a link-local address, a pod could reach its neighbours bypassing the node and its policies.
         assert_eq!(a.run("ip -6 -oneline address show dev eth0 scope link"), "");
 
         network.detach(request(&b, "b")).await.unwrap();
@@ -104,7 +104,7 @@ fn pods_reach_pods_node_and_outside() {
     });
 }
 
-/// The gateway comes into the rules that are there: writing all afresh takes longer than the rest of the start.
+/// The gateway is added to the existing rules, since a full rewrite would dominate the startup time.
 #[test]
 fn the_gateway_joins_the_rules() {
     on_a_node(|| async {
@@ -211,7 +211,7 @@ fn without_nftables_pods_are_reached_and_host_ports_forwarded() {
             outside.serve_tcp("192.0.2.9:80".parse().unwrap(), "outside");
             assert_eq!(a.ask_tcp("192.0.2.9:80"), Answer::From("outside".into(), ips[0]));
 
-            // What cannot be had is said, and leaves nothing.
+            // A port that is in use is reported, and leaves no state behind.
             node.serve_tcp("0.0.0.0:7000".parse().unwrap(), "node");
             let mut refused = request(&c, "c");
             refused.host_ports = vec![host_port(7002, None), host_port(7000, None)];
@@ -228,7 +228,7 @@ fn without_nftables_pods_are_reached_and_host_ports_forwarded() {
             c.serve_tcp((ips[0], 80).into(), "next");
             assert_eq!(outside.ask_tcp("192.0.2.1:8080").server(), Some("next"));
         });
-        // Whoever takes over forwards them again but what is taken, unless their sandbox is gone.
+        // A new process forwards the ports again, except those in use or whose sandbox is gone.
         node.serve_tcp("192.0.2.2:8081".parse().unwrap(), "node");
         as_a_process(async {
             let network = started(dir.path()).await;
@@ -326,7 +326,7 @@ fn advertise(router: &Netns, link: &str, to: Ipv6Addr) {
     router.within(|| {
         let socket =
             socket(AddressFamily::Inet6, SockType::Raw, SockFlag::empty(), SockProtocol::IcmpV6).unwrap();
-        // What was forwarded is not believed.
+        // Router advertisements with a lower hop limit are ignored.
         setsockopt(&socket, sockopt::Ipv6Ttl, &255).unwrap();
         let to = SocketAddrV6::new(to, 0, 0, nix::net::if_::if_nametoindex(link).unwrap());
         // Type, code, checksum (filled in by the kernel), hop limit, flags, half an hour's validity, no timers.
@@ -351,12 +351,12 @@ fn the_way_out_learnt_from_router_advertisements_stays() {
         let _network = started(dir.path()).await;
         assert_eq!(run("cat /proc/sys/net/ipv6/conf/all/forwarding"), "1\n");
         assert!(learnt());
-        // A pod's advertisements are nothing to go by.
+        // A pod's router advertisements are ignored.
         assert_eq!(run("cat /proc/sys/net/ipv6/conf/isopod0/accept_ra"), "0\n");
     });
 }
 
-/// Refusals must not fall victim to the kernel's limit of ICMP messages, of which redirects take their part.
+/// Rejections must not be lost to the ICMP rate limit, which redirects also count against.
 #[test]
 fn refusals_reach_the_pod_each_time() {
     on_a_node(|| async {
@@ -398,7 +398,7 @@ fn a_restart_takes_over_and_purge_leaves_nothing() {
         network.reconcile(&BTreeSet::from(["a".to_owned()])).await.unwrap();
         assert_eq!(ask_tcp("10.42.7.2:80").server(), Some("a"));
         assert_eq!(ask_tcp("10.42.7.1:8080").server(), Some("a"));
-        // The kernel still knows where the pod is, which it may not ask one of IPv6.
+        // The pod's neighbour entry survives; for IPv6 the kernel could not resolve it again.
         assert!(run("ip neighbour show 10.42.7.2 nud permanent").contains("isopod0"));
         assert!(!b.run("ip link").contains("eth0"));
         // Attaching the same sandbox again is a retry, not an error.
@@ -436,7 +436,7 @@ fn loopback_is_not_reachable_from_outside() {
     });
 }
 
-/// Sends from `pod`, as `from`, and then as itself; answers whom the server at `to` heard of first.
+/// Sends from `pod` with the source `from`, then with its own. Returns the source that the server at `to` saw first.
 fn first_heard(server: &UdpSocket, pod: &Netns, from: &str, own: IpAddr) -> IpAddr {
     let to = server.local_addr().unwrap();
     for from in [from.parse().unwrap(), own] {
@@ -446,7 +446,7 @@ fn first_heard(server: &UdpSocket, pod: &Netns, from: &str, own: IpAddr) -> IpAd
     heard.ip()
 }
 
-/// The test has addresses made up by the pod's own kernel, as a program with `NET_RAW` would by itself.
+/// The pod's kernel spoofs the addresses, as a program with `NET_RAW` could.
 #[test]
 fn a_pod_sends_from_its_own_addresses_alone() {
     on_a_node(|| async {

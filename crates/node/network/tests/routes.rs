@@ -43,7 +43,7 @@ fn nodes_come_move_and_go() {
             put_node(&api, "two", "10.42.1.0/24", "192.0.2.2");
             // Not on the link: no route, and no harm to the others.
             put_node(&api, "far", "10.42.9.0/24", "198.51.100.9");
-            // On the link, and after traffic that is not its pods'.
+            // On the link, but claims a CIDR outside the cluster's.
             put_node(&api, "greedy", "198.51.0.0/16", "192.0.2.5");
             let shutdown = CancellationToken::new();
             let cluster = vec!["10.42.0.0/16".parse().unwrap()];

@@ -42,8 +42,8 @@ fn main() {
     assert!(text.contains(DONE), "{text}{}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// Two nodes at the same address in two homes, whose routers translate it and let nobody in; a server, and another node of
-/// its provider's.
+/// Two nodes with the same address behind different NAT routers that block inbound traffic; a server, and another node
+/// on its network.
 fn pods_of_nodes_behind_address_translation() {
     let api = FakeApi::default();
     let internet = Netns::new();
@@ -103,7 +103,7 @@ fn pods_of_nodes_behind_address_translation() {
     server.start(&api);
     all_reach_each_other(&[(&server, &one), (&one, &two)]);
 
-    // A router that forgets, and gives another port, needs nobody's help; nor does a network that comes back.
+    // Connectivity recovers by itself after a NAT mapping changes its port, and after a link returns.
     homes[0].run("ip link set outside down");
     assert!(!server.reaches(&one));
     homes[0].run("ip link set outside up");

@@ -227,7 +227,7 @@ fn a_change_among_ten_thousand_services_is_small() {
     rules.set_service("ns/new", plain_service(10_000, 1, &view));
     let first = rules.take_changes();
     assert_eq!((first.structure.as_str(), first.elements.len()), ("", 2));
-    // Elements that lead to a chain have the kernel look at all of their map.
+    // Elements that jump to a chain make the kernel validate their whole map.
     let leads_to_chain =
         |change: &Change| matches!(change, Change::Add(_, Value::Chain(_) | Value::AffinityChain(_)));
     assert!(!change.elements.iter().chain(&first.elements).any(leads_to_chain));

@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 /// Clients at a time.
 const CLIENTS: usize = 16;
 
-/// How much is done.
+/// The size of a benchmark run.
 struct Workload {
     rounds: usize,
     /// Of each client in a round.
@@ -61,7 +61,7 @@ const SERVICE: &str = "10.43.0.80:80";
 const POD: &str = "10.42.0.2:8080";
 const HAPROXY: &str = "192.0.2.1:8000";
 
-/// The way that HAProxy is the peer of.
+/// The scenario that is compared with HAProxy.
 const FORWARDING: &str = "userspace";
 
 /// What a client asks for with its first byte: an answer to each message, that many bytes, or an answer and then nothing
@@ -70,7 +70,7 @@ const ECHO: u8 = 0;
 const STREAM: u8 = 1;
 const HOLD: u8 = 2;
 
-/// A way to the pod.
+/// A path from the client to the pod.
 struct Scenario {
     name: &'static str,
     to: &'static str,
@@ -85,7 +85,7 @@ impl Scenario {
         node.join("up0", "192.0.2.1/24", &client, "eth0", "192.0.2.9/24");
         node.join("pod", "10.42.0.1/24", &pod, "eth0", "10.42.0.2/24");
         for from in [&client, &node] {
-            // Ports of connections that are over are not used again for a minute, and to look for a free one takes long.
+            // Ports in TIME_WAIT are not reused for a minute, and searching for a free one is slow.
             let range = || std::fs::write("/proc/sys/net/ipv4/ip_local_port_range", "1024 65535");
             from.within(range).expect("more ports");
         }
@@ -107,7 +107,7 @@ impl Scenario {
         Self { name, to, client, node }
     }
 
-    /// Has all clients do the same at once; answers how long that took.
+    /// Runs `work` on all clients concurrently, and returns the elapsed time.
     fn time(&self, work: impl Fn(&str) -> std::io::Result<()> + Sync) -> Duration {
         self.client.within(|| {
             let start = Instant::now();
@@ -121,7 +121,7 @@ impl Scenario {
     }
 }
 
-/// Answers whether the connection is to be held.
+/// Returns whether the connection should be held open.
 fn serve(stream: &mut TcpStream) -> std::io::Result<bool> {
     stream.set_nodelay(true)?;
     let mut buffer = vec![0; 256 << 10];
@@ -177,14 +177,15 @@ fn memory_kib() -> i64 {
     value("/proc/self/status", "VmRSS:") + value("/proc/meminfo", "Slab:")
 }
 
-/// What this process has computed so far.
+/// The CPU time of this process.
 fn computed() -> Duration {
     let used = getrusage(UsageWho::RUSAGE_SELF).expect("the process's own usage");
     let time = |t: TimeVal| Duration::from_micros(t.num_microseconds() as u64);
     time(used.user_time()) + time(used.system_time())
 }
 
-/// What an open connection takes: both ends are in this process, so that is what a way has more than the first one.
+/// Measures memory per open connection. Both ends are in this process, so a scenario's cost is its excess over the
+/// first.
 #[allow(clippy::disallowed_methods, reason = "nothing here is async")]
 fn hold(ways: &[Scenario], amounts: &Workload) {
     let (count, quiet) = (amounts.held, amounts.quiet);
@@ -218,7 +219,7 @@ fn hold(ways: &[Scenario], amounts: &Workload) {
     }
 }
 
-/// Runs kube-proxy in a mode on the node of a way, with one Service, until the process ends.
+/// Runs kube-proxy in a mode on a scenario's node, with one Service, until the process ends.
 fn run_proxy(way: &Scenario, mode: Mode) {
     way.node.within(|| {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
@@ -251,7 +252,7 @@ fn run_proxy(way: &Scenario, mode: Mode) {
     }
 }
 
-/// HAProxy on the node of a way, ended with the benchmark.
+/// HAProxy on a scenario's node, stopped with the benchmark.
 struct HaProxy(Child);
 
 impl HaProxy {
@@ -286,7 +287,7 @@ fn chosen(what: &str) -> bool {
     names.peek().is_none() || names.any(|name| name == what)
 }
 
-/// Has each way do the work in turn; `amount` is how much each client does. The first way is direct, the last HAProxy's.
+/// Runs the work in each scenario in turn; `amount` is per client. The first scenario is direct, the last uses HAProxy.
 fn measure(
     (what, unit): (&str, &str),
     amount: f64,
@@ -308,7 +309,7 @@ fn measure(
         values[values.len() / 2]
     };
     for (way, own) in ways.iter().zip(&rates) {
-        // Within a round, so that it matters little what else the machine does.
+        // Compare within a round, to reduce the effect of other load.
         let of = |other: &[f64]| median(&mut own.iter().zip(other).map(|(own, other)| own / other));
         let (of_direct, of_peer) = (of(&rates[0]), of(&rates[ways.len() - 1]));
         let median = median(&mut own.iter().copied());
@@ -321,7 +322,7 @@ fn measure(
 }
 
 fn main() {
-    // What cargo says to benchmarks that it runs as such.
+    // `cargo bench` passes `--bench`.
     let amounts = if std::env::args().any(|argument| argument == "--bench") { MUCH } else { LITTLE };
     isolated(|| {
         let directory = tempfile::tempdir().expect("a directory for HAProxy's configuration");

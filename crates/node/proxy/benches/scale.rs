@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 const SERVICES: u16 = 10_000;
 const CHANGES: u16 = 200;
 
-/// Time between two changes: what comes as one burst would find everything in the processor's caches.
+/// Pause between changes, since a burst would find everything in the CPU caches.
 const PAUSE: Duration = Duration::from_millis(20);
 
 fn elements(n: u16, endpoints: impl Iterator<Item = u8>, view: &NodeView) -> plan::Elements {

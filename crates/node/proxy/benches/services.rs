@@ -41,7 +41,7 @@ fn put_endpoints(api: &FakeApi, n: u16, count: u8) {
     );
 }
 
-/// Number of rounds so far, and the seconds that they took.
+/// The number of syncs so far, and their total seconds.
 fn rounds() -> (u64, f64) {
     let families = prometheus::gather();
     let family = families.iter().find(|family| family.name() == ROUND);
@@ -51,7 +51,7 @@ fn rounds() -> (u64, f64) {
     })
 }
 
-/// Waits for the next round; answers how long it took.
+/// Waits for the next sync and returns its duration.
 async fn round(change: impl FnOnce()) -> Duration {
     let (count, seconds) = rounds();
     change();
@@ -75,7 +75,7 @@ async fn changes(mode: Mode, what: &str, count: u16, change: impl Fn(u16)) {
 }
 
 fn main() {
-    // What cargo says to benchmarks that it runs as such.
+    // `cargo bench` passes `--bench`.
     let much = std::env::args().any(|argument| argument == "--bench");
     let (services, count) = if much { MUCH } else { LITTLE };
     for (mode, endpoints) in [Mode::Nftables, Mode::Userspace]

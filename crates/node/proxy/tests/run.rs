@@ -57,7 +57,7 @@ fn put_node(api: &FakeApi, address: &str) {
     );
 }
 
-/// Waits until `ask` answers as wanted; nothing else tells from outside that a change has come through.
+/// Polls until `holds` is true, the only external sign that a change has been applied.
 async fn becomes(what: &str, mut holds: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(60);
     while !holds() {
@@ -76,7 +76,7 @@ fn get(at: &str, path: &str) -> String {
     text
 }
 
-/// The mode is found by itself, and is what the kernel permits.
+/// The mode is detected from what the kernel permits.
 #[test]
 fn follows_the_api_by_nftables() {
     on_a_node(async |node| follows_the_api(node, "nftables").await);
@@ -113,7 +113,7 @@ fn on_a_node(test: impl AsyncFnOnce(Node) + Send) {
 }
 
 impl Node {
-    /// Starts kube-proxy; answers what ends it, and its task.
+    /// Starts kube-proxy, and returns its shutdown token and task.
     fn start(&self, mode: Option<Mode>) -> (CancellationToken, JoinHandle<Result<(), isopod_proxy::Error>>) {
         let config =
             Config { mode, cluster_cidrs: vec!["10.42.0.0/16".parse().unwrap()], ..Config::new("node-1") };
@@ -161,7 +161,7 @@ async fn follows_the_api(node: Node, mode: &str) {
     if mode == "nftables" {
         assert!(run("nft list tables").contains("isopod-proxy"), "rules outlive the proxy");
     }
-    // Also when there is nothing any more.
+    // Purging is idempotent.
     isopod_proxy::purge().await.unwrap();
     isopod_proxy::purge().await.unwrap();
     assert!(!run("ip rule show").contains("10249"));
@@ -170,7 +170,7 @@ async fn follows_the_api(node: Node, mode: &str) {
     }
 }
 
-/// What a mode makes is there while it is in use, and gone when another one has taken its place.
+/// A mode's kernel state exists while it is in use, and is removed when another mode replaces it.
 #[test]
 fn another_mode_after_a_restart_finds_nothing_of_the_one_before() {
     on_a_node(async |node| {
@@ -198,11 +198,11 @@ fn another_mode_after_a_restart_finds_nothing_of_the_one_before() {
     });
 }
 
-/// The kernel treats what a client of UDP sends from one port as it did the first time, in whatever mode that was.
+/// conntrack keeps a UDP flow's first NAT decision, whichever mode made it.
 #[test]
 fn udp_clients_that_keep_their_port_are_served_in_the_next_mode_too() {
     on_a_node(async |node| {
-        // As the pod network's: with the last such chain the kernel would forget the translations of all.
+        // Stands in for the pod network's NAT chain: without any, the kernel would drop all NAT state.
         run("nft add table ip pods");
         run("nft add chain ip pods post { type nat hook postrouting priority 100 ; }");
         put_node(&node.api, "192.0.2.1");

@@ -87,7 +87,7 @@ fn say(socket: &impl AsFd, (stream, protocol, length): (u16, u32, usize)) {
     assert_eq!(send(socket.as_fd().as_raw_fd(), &vec![7; length], MsgFlags::empty()), Ok(length));
 }
 
-/// Answers each message by one of its kind that is a byte longer.
+/// Replies to each message with one of the same kind that is one byte longer.
 fn serve(pod: &Netns) {
     let socket = pod.within(open);
     bind(socket.as_raw_fd(), &address("10.42.0.2:8080")).unwrap();

@@ -68,7 +68,7 @@ async fn bodies_of_every_kind() {
     assert_eq!(got, format!("abcde|200 1|hints|200 0|{long}|200 0|"));
 }
 
-/// Serves one request a connection, and closes that without a word of it.
+/// Serves one request per connection, then closes it without `Connection: close`.
 async fn closing(text: &'static str) -> (std::net::SocketAddr, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (at, served) = (listener.local_addr().unwrap(), Arc::new(AtomicUsize::new(0)));

@@ -154,7 +154,7 @@ async fn requests_that_are_none() {
     }
 }
 
-/// What a server behind sees of a message that says two things of its length: one message, and the connection ends.
+/// A request with conflicting lengths reaches the backend as one message, and the connection is closed.
 #[tokio::test]
 async fn a_message_with_two_lengths_is_one_message() {
     let heads = Arc::new(std::sync::Mutex::new(Vec::new()));
@@ -184,7 +184,7 @@ async fn a_body_that_is_none() {
     let proxy = plain(&[server(|_| ok("served")).await]).await;
     let head = "POST / HTTP/1.1\r\nhost: a.com\r\ntransfer-encoding: chunked\r\n\r\n";
     let answer = ask(&proxy, format!("{head}zz\r\nab\r\n").as_bytes()).await;
-    // The server may have answered before the body was seen to be none.
+    // The backend may respond before the body is found to be malformed.
     assert!(answer.starts_with("HTTP/1.1 400") || answer.starts_with("HTTP/1.1 200"), "{answer}");
 }
 
@@ -367,12 +367,12 @@ async fn http2_from_clients_and_to_servers() {
         curl(&[&version[..], &["--resolve", &of(proxy), &url(proxy)]].concat()).await
     };
     assert_eq!(ask(&to_http1).await, "GET /x HTTP/1.1 by HTTP/2");
-    // A proxy as the server behind: it takes both.
+    // Another proxy serves as the backend, since it accepts both protocols.
     let to_http2 = proxy("GRPCRoute", json!({}), &[to_http1.at]).await;
     assert_eq!(ask(&to_http2).await, "GET /x HTTP/1.1 by HTTP/2");
 }
 
-/// Asks by HTTP/2, and reads nothing of the answers' bodies.
+/// An HTTP/2 client that never reads response bodies.
 struct StalledClient(hyper::client::conn::http2::SendRequest<String>);
 
 impl StalledClient {

@@ -24,7 +24,7 @@ pub(crate) struct Node {
     number: u8,
     /// Whether it uses WireGuard.
     pub(crate) sealed: bool,
-    /// The router that hides it.
+    /// The NAT router that it is behind.
     pub(crate) router: Option<IpAddr>,
     pub(crate) is_server: bool,
     pub(crate) directory: tempfile::TempDir,
@@ -120,7 +120,7 @@ impl Node {
     pub(crate) fn stop(&mut self) {
         if let Some((shutdown, thread)) = self.running.take() {
             shutdown.cancel();
-            // What panicked there has been told.
+            // The panic hook has already reported any panic.
             let _ = thread.join();
         }
     }
@@ -171,7 +171,7 @@ pub(crate) fn connect(
     machine.run(&format!("ip route add default via {gateway}"));
 }
 
-/// A large answer takes the way, whatever its packets are cut to.
+/// A large response arrives, whatever the path's MTU.
 pub(crate) fn carries_much(from: &Node, to: &Node) {
     let [at, _] = to.ips();
     let listener = to.pod.within(|| TcpListener::bind((at, 82))).unwrap();
