@@ -8,8 +8,8 @@
 //! only if they differ. A Service with a selector belongs to another DNS server: it is left alone, and this node's
 //! slices are deleted.
 
-use isopod_backoff::Backoff;
 use crate::config::Config;
+use isopod_backoff::Backoff;
 use isopod_client::{Informers, ObjectKey};
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -76,13 +76,13 @@ pub(crate) async fn run(
             }
             Err(error) => {
                 let pause = backoff.next_delay();
-if pause >= WARN_AFTER {
+                if pause >= WARN_AFTER {
                     tracing::warn!(
                         error = &error as &dyn std::error::Error,
                         "failed to publish the DNS Service, retrying"
                     );
                 }
-                                pause
+                pause
             }
         };
         tokio::select! {

@@ -128,7 +128,7 @@ fn namespace((_, key): &Precedence) -> Option<&str> {
 
 /// Decodes percent escapes and merges repeated slashes. Requests with dot segments are rejected before routing.
 pub(crate) fn normalize(path: &str) -> String {
-let mut bytes: Vec<u8> = percent_encoding::percent_decode_str(path).collect();
+    let mut bytes: Vec<u8> = percent_encoding::percent_decode_str(path).collect();
     bytes.dedup_by(|byte, before| (*byte, *before) == (b'/', b'/'));
     String::from_utf8_lossy(&bytes).into_owned()
 }

@@ -1,7 +1,6 @@
 //! The reconcile loop. Any change triggers a full sync, except that changes to only a few Ingresses are applied
 //! incrementally.
 
-use isopod_backoff::Backoff;
 use crate::Config;
 use crate::listener;
 use crate::places::Limits;
@@ -11,6 +10,7 @@ use crate::sources::{Changes, Sources, Wake, item, items};
 use crate::upstream::{Balancer, Upstreams};
 use futures::StreamExt;
 use futures::future::BoxFuture;
+use isopod_backoff::Backoff;
 use isopod_client::{Clock, EventRecorder, EventType, ObjectKey, SystemClock};
 use isopod_ingress_core::{
     ClusterObjects, Draft, Kind, NAME, Outcome, Pages, Status, Warning, evaluate, is_made_default, is_used,
@@ -77,13 +77,13 @@ pub fn run(mut config: Config, client: Client, shutdown: CancellationToken) -> B
                 Err(error) => {
                     wake.all();
                     let pause = backoff.next_delay();
-if pause >= WARN_AFTER {
+                    if pause >= WARN_AFTER {
                         tracing::warn!(
                             error = &error as &dyn std::error::Error,
                             "failed to sync Ingresses and Gateways, retrying"
                         );
                     }
-                                        Some(pause)
+                    Some(pause)
                 }
             };
             let rest = (begun.elapsed() * REST).min(REST_MAX);

@@ -91,14 +91,14 @@ const NO_RULE: ErrorResponse = (StatusCode::NOT_FOUND, "no Ingress or route matc
 const BAD_RULE: ErrorResponse =
     (StatusCode::INTERNAL_SERVER_ERROR, "the Ingress or route has no valid backend; see its status\n");
 const BAD_BODY: ErrorResponse = (StatusCode::BAD_REQUEST, "malformed request body\n");
-pub(crate) const BROKEN: ErrorResponse = (StatusCode::BAD_GATEWAY, "the backend closed the connection or sent an invalid response\n");
+pub(crate) const BROKEN: ErrorResponse =
+    (StatusCode::BAD_GATEWAY, "the backend closed the connection or sent an invalid response\n");
 pub(crate) const NO_SERVER: ErrorResponse =
     (StatusCode::SERVICE_UNAVAILABLE, "the Service has no ready endpoint\n");
 pub(crate) const UNREACHABLE: ErrorResponse =
     (StatusCode::SERVICE_UNAVAILABLE, "no endpoint of the Service can be reached\n");
 const TOO_MUCH: ErrorResponse = (StatusCode::SERVICE_UNAVAILABLE, "too many requests in flight\n");
-pub(crate) const TOO_LATE: ErrorResponse =
-    (StatusCode::GATEWAY_TIMEOUT, "the backend timed out\n");
+pub(crate) const TOO_LATE: ErrorResponse = (StatusCode::GATEWAY_TIMEOUT, "the backend timed out\n");
 const NO_BODY: ErrorResponse = (StatusCode::REQUEST_TIMEOUT, "timed out reading the request body\n");
 
 fn own(status: StatusCode, text: &'static str) -> Response<ResponseBody> {

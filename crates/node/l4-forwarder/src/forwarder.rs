@@ -69,7 +69,10 @@ impl Shared {
     /// The listener of an event. It cannot be closed while the guard is held, and refuses clients once it is removed.
     /// Do not block or look up another listener while holding the guard.
     pub(super) fn listening_port(&self, event: u64) -> Option<MappedRwLockReadGuard<'_, ListeningPort>> {
-        RwLockReadGuard::try_map(self.listening_ports.read(), |listening_ports| listening_ports.get(&(event & !LISTENER_BIT))).ok()
+        RwLockReadGuard::try_map(self.listening_ports.read(), |listening_ports| {
+            listening_ports.get(&(event & !LISTENER_BIT))
+        })
+        .ok()
     }
 
     pub(super) fn policy(listening_port: &ListeningPort) -> Arc<Policy> {
@@ -84,8 +87,9 @@ impl Shared {
         client: IpAddr,
     ) -> isopod_proxy_core::Candidates {
         let sticky = policy.offer().affinity_seconds.is_some();
-        let remembered =
-            sticky.then(|| self.clients.lock().recall(listening_port.at, client, self.started.elapsed())).flatten();
+        let remembered = sticky
+            .then(|| self.clients.lock().recall(listening_port.at, client, self.started.elapsed()))
+            .flatten();
         policy.candidates(client, remembered, listening_port.turn.fetch_add(1, Ordering::Relaxed))
     }
 
@@ -113,7 +117,9 @@ impl Shared {
                 let event = EpollEvent::new(flags, LISTENER_BIT | number);
                 self.lanes.iter().try_for_each(|lane| lane.events.add(listening_port, event))
             }
-            Socket::Udp(_) => self.udp.add(listening_port, EpollEvent::new(EpollFlags::EPOLLIN, LISTENER_BIT | number)),
+            Socket::Udp(_) => {
+                self.udp.add(listening_port, EpollEvent::new(EpollFlags::EPOLLIN, LISTENER_BIT | number))
+            }
         }
     }
 }
@@ -166,7 +172,8 @@ impl Forwarder {
     /// Opens a port in the network namespace of the calling thread.
     pub fn open(&self, at: Frontend, on: SocketAddr, policy: Arc<Policy>) -> io::Result<ListenerGuard> {
         let socket = sockets::serve(on, at.protocol(), &policy)?;
-        let listening_port = ListeningPort { socket, at, policy: RwLock::new(policy), turn: AtomicUsize::new(0) };
+        let listening_port =
+            ListeningPort { socket, at, policy: RwLock::new(policy), turn: AtomicUsize::new(0) };
         let number = self.shared.next_door.fetch_add(1, Ordering::Relaxed);
         let mut listening_ports = self.shared.listening_ports.write();
         self.shared.watch(&listening_port, number)?;
@@ -246,8 +253,9 @@ mod tests {
             let (listening_port, endpoint) = ("127.0.0.1:80", "127.0.0.1:81");
             let forwarder = Forwarder::start().unwrap();
             let listener = TcpListener::bind(endpoint).unwrap();
-            let _open =
-                forwarder.lead(Protocol::Tcp, listening_port.parse().unwrap(), endpoint.parse().unwrap()).unwrap();
+            let _open = forwarder
+                .lead(Protocol::Tcp, listening_port.parse().unwrap(), endpoint.parse().unwrap())
+                .unwrap();
             let lanes = forwarder.shared.lanes();
             let count = lanes.len() * 3 * MORE;
             let _held: Vec<_> = (0..count)

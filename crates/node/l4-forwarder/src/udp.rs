@@ -5,7 +5,7 @@
 //! An endpoint that only stops getting new clients, because it is terminating or another is closer, keeps its flows.
 
 use super::datagram::{self, Peer};
-use super::forwarder::{LISTENER_BIT, STOP, Shared, ListeningPort};
+use super::forwarder::{LISTENER_BIT, ListeningPort, STOP, Shared};
 use super::slots::{Key, Slots};
 use super::sockets::{self, Socket};
 use isopod_proxy_core::{Candidates, Policy};
@@ -85,7 +85,9 @@ pub(super) fn run(shared: &Shared) {
         for event in &events[..count] {
             match event.data() {
                 STOP => return,
-                listening_port if listening_port & LISTENER_BIT != 0 => worker.questions(listening_port, &mut buffer),
+                listening_port if listening_port & LISTENER_BIT != 0 => {
+                    worker.questions(listening_port, &mut buffer)
+                }
                 flow => worker.answers(Key::from_bits(flow), &mut buffer),
             }
         }
@@ -200,7 +202,9 @@ impl Worker<'_> {
                 Err(_) => return self.refused(key),
             };
             let listening_port = self.shared.listening_port(flow.listening_port);
-            let Some(listening_port) = listening_port.filter(|listening_port| Shared::policy(listening_port).keeps(&flow.endpoint)) else {
+            let Some(listening_port) =
+                listening_port.filter(|listening_port| Shared::policy(listening_port).keeps(&flow.endpoint))
+            else {
                 return drop(self.end(key));
             };
             flow.used = self.now;
@@ -216,7 +220,9 @@ impl Worker<'_> {
 
     /// Handles a refusal by retrying an unanswered datagram on the next endpoint.
     fn refused(&mut self, key: Key) {
-        if let Some(Flow { listening_port, peer, policy, candidates, question: Some(question), .. }) = self.end(key) {
+        if let Some(Flow { listening_port, peer, policy, candidates, question: Some(question), .. }) =
+            self.end(key)
+        {
             self.begin(listening_port, peer, policy, candidates, question);
         }
     }

@@ -1,9 +1,9 @@
 //! The watch loop: runs [`Enforcer::sync`] when API objects or sandboxes change.
 
-use isopod_backoff::Backoff;
 use crate::Config;
 use crate::enforcer::Enforcer;
 use crate::sandboxes::{DirtyKeys, Kind, PodWaiter, Shared, is_pod};
+use isopod_backoff::Backoff;
 use isopod_client::{EventRecorder, Informer, Informers, ObjectKey, Scope};
 use isopod_controller_manager_core::endpointslice::MANAGED_BY;
 use isopod_controller_manager_core::network_policy_peers::CONTROLLER;
@@ -123,7 +123,7 @@ async fn permission(informers: &Informers, shared: &Shared) {
             );
         }
         tokio::time::sleep(backoff.next_delay()).await;
-            }
+    }
     shared.set_refused(false);
 }
 
@@ -171,10 +171,10 @@ pub(crate) async fn run(
             }
             Err(error) => {
                 let pause = backoff.next_delay();
-tracing::warn!(%error, retry_in = ?pause, "failed to apply network policies");
+                tracing::warn!(%error, retry_in = ?pause, "failed to apply network policies");
                 waiting.extend(ready);
                 next = next.min(Instant::now() + pause);
-                            }
+            }
         }
         tokio::select! {
             () = shared.wake.notified() => tokio::time::sleep(REST).await,

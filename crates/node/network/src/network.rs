@@ -312,6 +312,7 @@ impl Network {
     fn save_ranges(&self, ranges: &[IpNet]) -> Result<(), Error> {
         let text: String = ranges.iter().map(|range| format!("{range}\n")).collect();
         let path = self.range_file();
-        isopod_atomic_file::write(&path, text, isopod_atomic_file::Options::VOLATILE).map_err(Error::io("write", &path))
+        isopod_atomic_file::write(&path, text, isopod_atomic_file::Options::VOLATILE)
+            .map_err(Error::io("write", &path))
     }
 }

@@ -4,7 +4,6 @@
 //! Level-triggered: on any change, the desired routes are compared with the kernel's. Only routes with isopod's
 //! protocol number and a gateway are ever removed.
 
-use isopod_backoff::Backoff;
 use crate::addresses::gateway;
 use crate::peer::{Peer, without_borrowed_keys};
 use crate::ways::{self, HostRoute, HostState, PeerRoutes};
@@ -13,6 +12,7 @@ use crate::{Error, links, overlay};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use ipnet::IpNet;
+use isopod_backoff::Backoff;
 use isopod_client::{Event, Watch};
 use k8s_openapi::api::core::v1::Node;
 use kube::{Client, ResourceExt};
@@ -138,7 +138,14 @@ struct RouteSyncer {
 impl RouteSyncer {
     fn new(handle: rtnetlink::Handle, mut config: Config) -> Self {
         let wireguard = config.wireguard.take().map(Wireguard::new);
-        Self { handle, config, wireguard, unreached: BTreeSet::new(), look: Instant::now(), backoff: Backoff::new(LOOK_MIN, LOOK_MAX) }
+        Self {
+            handle,
+            config,
+            wireguard,
+            unreached: BTreeSet::new(),
+            look: Instant::now(),
+            backoff: Backoff::new(LOOK_MIN, LOOK_MAX),
+        }
     }
 
     async fn sync(&mut self, nodes: &BTreeMap<String, Peer>) {
@@ -155,7 +162,7 @@ impl RouteSyncer {
     }
 
     async fn has_reached_others(&mut self) -> bool {
-                self.look = Instant::now() + self.backoff.next_delay();
+        self.look = Instant::now() + self.backoff.next_delay();
         let open = self.open().await;
         open.is_ok_and(|open| self.unreached.iter().any(|key| open.contains(key)))
     }
@@ -239,8 +246,8 @@ impl RouteSyncer {
             ways.remotes.keys().filter(|key| !open.contains(*key)).copied().collect();
         if unreached != self.unreached {
             self.unreached = unreached;
-self.backoff.reset();
-self.look = Instant::now() + self.backoff.next_delay();
+            self.backoff.reset();
+            self.look = Instant::now() + self.backoff.next_delay();
         }
         install(&handle, wanted).await
     }

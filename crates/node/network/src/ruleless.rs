@@ -58,8 +58,7 @@ impl UserspaceFallback {
                 let error = failure.report();
                 tracing::warn!(pod = %format_args!("{}/{}", lease.namespace, lease.name), error, "failed to restore host port forwarding");
                 if let Some(recorder) = recorder {
-                    let message =
-                        format!("not forwarded since the pod network restarted: {error}");
+                    let message = format!("not forwarded since the pod network restarted: {error}");
                     recorder.event(pod(lease), EventType::Warning, reason(&failure), message);
                 }
             }

@@ -1,6 +1,5 @@
 //! The watch loop: runs [`Proxier::sync`] when API objects change.
 
-use isopod_backoff::Backoff;
 use crate::Error;
 use crate::backend::{self, Mode, PortProblem};
 use crate::config::Config;
@@ -9,6 +8,7 @@ use crate::health::Health;
 use crate::local_dns;
 use crate::metrics::METRICS;
 use crate::proxier::Proxier;
+use isopod_backoff::Backoff;
 use isopod_client::{
     Change, EventRecorder, EventType, Informer, Informers, ObjectKey, Scope, object_reference,
 };
@@ -212,7 +212,7 @@ pub(crate) async fn run(
                 tracing::warn!(error = %error, source = ?std::error::Error::source(&error), retry_in = ?pause,
                     "failed to sync Service rules");
                 next_try = Some(Instant::now() + pause);
-                            }
+            }
         }
         let period = sync_period(config.min_sync_period, started.elapsed());
         tokio::select! {

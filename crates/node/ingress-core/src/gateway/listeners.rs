@@ -77,9 +77,7 @@ impl<'a> Listener<'a> {
         let tls = &spec["tls"];
         let accepted = match protocol {
             "HTTP" => Ok(()),
-            "HTTPS" if text(tls, "mode") == Some("Passthrough") => {
-                Err("TLS passthrough is not supported")
-            }
+            "HTTPS" if text(tls, "mode") == Some("Passthrough") => Err("TLS passthrough is not supported"),
             // An older field for client certificate validation.
             "HTTPS" if tls.get("frontendValidation").is_some() => Err("frontendValidation is not supported"),
             "HTTPS" => Ok(()),
@@ -102,8 +100,7 @@ impl<'a> Listener<'a> {
         }
         let served = accepted.is_ok() && resolved.holds && !kinds.is_empty();
         if resolved.holds && asked.iter().any(|kind| !KINDS.iter().any(|known| is_known(kind, known))) {
-            resolved =
-                Condition::no("ResolvedRefs", "InvalidRouteKinds", "a route kind is not supported");
+            resolved = Condition::no("ResolvedRefs", "InvalidRouteKinds", "a route kind is not supported");
         }
         Self {
             name: text(spec, "name").unwrap_or_default(),

@@ -147,7 +147,7 @@ fn refusal(gateway: &Item<'_>, world: &ClusterObjects<'_>) -> Option<Condition> 
         (kind != "IPAddress" || value.is_some_and(|value| !known.iter().any(|ip| *ip == value))).then_some(())
     });
     if !known.is_empty() && asked.count() > 0 {
-        return refuse("UnsupportedAddress", "spec.addresses is not supported: only the nodes' addresses are available");
+        return refuse("UnsupportedAddress", "only the nodes' addresses can be requested");
     }
     None
 }

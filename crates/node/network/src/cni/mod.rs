@@ -155,7 +155,7 @@ impl Cni {
         let path = self.file(&pod.sandbox_id);
         let bytes = serde_json::to_vec(pod).expect("plain data");
         // Must survive a power failure: an attachment that is not recorded is never released.
-isopod_atomic_file::write(&path, bytes, Options::DURABLE).map_err(Error::io("write", &path))
+        isopod_atomic_file::write(&path, bytes, Options::DURABLE).map_err(Error::io("write", &path))
     }
 
     /// Every pod that is, or may be, on the network.
