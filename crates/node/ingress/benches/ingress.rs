@@ -168,8 +168,9 @@ fn compare(packages: &Packages) {
     let server: SocketAddr = SERVER.parse().expect("an address");
     let proxy =
         runtime.block_on(bare(table(), server.ip(), &[server], Limits::default())).expect("the proxy");
-    let hyper = bare_without_fast_path(table(), server.ip(), &[server], Limits::default());
-    let hyper = runtime.block_on(hyper).expect("the proxy without its fast path");
+    let hyper = runtime
+        .block_on(bare_without_fast_path(table(), server.ip(), &[server], Limits::default()))
+        .expect("the proxy without its fast path");
     let ways = [
         ("no proxy", SERVER.to_owned(), Worker::Nobody),
         ("isopod", proxy.at.to_string(), Worker::Here),

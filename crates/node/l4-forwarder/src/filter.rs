@@ -4,7 +4,7 @@
 //! socket it drops the SYN, so the client gets no response, as with a firewall.
 
 use ipnet::IpNet;
-use isopod_proxy_core::Audience;
+use isopod_proxy_core::AllowedSources;
 use nix::libc::{self, sock_filter, sock_fprog};
 use nix::sys::socket::setsockopt;
 use nix::{setsockopt_impl, sockopt_impl};
@@ -19,10 +19,10 @@ const DROP: u32 = 0;
 
 /// Attaches a socket filter that accepts only the allowed sources. Fails if they do not fit in a BPF program: about
 /// 1,000.
-pub(super) fn attach(socket: &impl AsFd, audience: &Audience) -> io::Result<()> {
+pub(super) fn attach(socket: &impl AsFd, audience: &AllowedSources) -> io::Result<()> {
     let mut program = match audience {
-        Audience::All => vec![answer(PASS)],
-        Audience::Only(sources) => program(sources),
+        AllowedSources::All => vec![answer(PASS)],
+        AllowedSources::Only(sources) => program(sources),
     };
     let len = program.len().try_into().map_err(|_| io::ErrorKind::InvalidInput)?;
     Ok(setsockopt(socket, AttachFilter, &sock_fprog { len, filter: program.as_mut_ptr() })?)
@@ -76,7 +76,7 @@ mod tests {
         let heard = |at: &str, sources: &[&str]| {
             let socket = UdpSocket::bind(at).unwrap();
             let sources = sources.iter().map(|source| source.parse().unwrap()).collect();
-            attach(&socket, &Audience::Only(sources)).unwrap();
+            attach(&socket, &AllowedSources::Only(sources)).unwrap();
             let client = UdpSocket::bind(at).unwrap();
             client.send_to(b"x", socket.local_addr().unwrap()).unwrap();
             // On loopback, a datagram has been delivered or dropped when the send returns.
@@ -102,8 +102,8 @@ mod tests {
     fn a_new_audience_takes_the_place_of_the_old() {
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
         socket.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
-        attach(&socket, &Audience::Only(Vec::new())).unwrap();
-        attach(&socket, &Audience::All).unwrap();
+        attach(&socket, &AllowedSources::Only(Vec::new())).unwrap();
+        attach(&socket, &AllowedSources::All).unwrap();
         socket.send_to(b"x", socket.local_addr().unwrap()).unwrap();
         assert_eq!(socket.recv(&mut [0; 8]).unwrap(), 1);
     }

@@ -8,7 +8,7 @@ use super::lane::Lane;
 use super::sockets::{self, Socket};
 use super::{tcp, udp};
 use isopod_proxy_core::model::Tuple;
-use isopod_proxy_core::{Clients, Frontend, Offer, Policy, Protocol};
+use isopod_proxy_core::{Clients, Frontend, FrontendConfig, Policy, Protocol};
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags};
 use nix::sys::eventfd::{EfdFlags, EventFd};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
@@ -94,7 +94,7 @@ impl Shared {
     }
 
     /// Records a client's endpoint for session affinity.
-    pub(super) fn remember(&self, offer: &Offer, client: IpAddr, endpoint: SocketAddr) {
+    pub(super) fn remember(&self, offer: &FrontendConfig, client: IpAddr, endpoint: SocketAddr) {
         if let Some(seconds) = offer.affinity_seconds {
             let now = self.started.elapsed();
             self.clients.lock().remember(offer.at, client, endpoint, seconds, now);

@@ -2,7 +2,7 @@
 
 use super::{datagram, filter, sctp};
 use isopod_proxy_core::input::Protocol;
-use isopod_proxy_core::{Audience, Policy};
+use isopod_proxy_core::{AllowedSources, Policy};
 use nix::errno::Errno;
 use nix::libc;
 use nix::sys::socket::{
@@ -79,7 +79,7 @@ pub(super) fn serve(at: SocketAddr, protocol: Protocol, policy: &Policy) -> io::
         // A local route is enough to bind an IPv4 address, but not an IPv6 one.
         setsockopt(&socket, sockopt::IpFreebind, &true)?;
     }
-    if *policy.audience() != Audience::All {
+    if *policy.audience() != AllowedSources::All {
         hear(&socket, policy);
     }
     bind(socket.as_raw_fd(), &SockaddrStorage::from(at))?;

@@ -3,9 +3,9 @@
 #![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
 
 use isopod_l4_forwarder::{Forwarder, ListenerGuard, Protocol};
-use isopod_proxy_core::chains::Front;
+use isopod_proxy_core::chains::FrontendKind;
 use isopod_proxy_core::model::Tuple;
-use isopod_proxy_core::{Frontend, Offer, Policy};
+use isopod_proxy_core::{Frontend, FrontendConfig, Policy};
 use isopod_testkit::netns::isolated;
 use isopod_testkit::without_io_uring;
 use nix::sys::socket::{MsgFlags, send};
@@ -22,9 +22,9 @@ fn lead_to(forwarder: &Forwarder, endpoints: &[&str]) -> ListenerGuard {
     let on: SocketAddr = DOOR.parse().unwrap();
     let at = Frontend::Ip(Tuple { protocol: Protocol::Tcp, ip: on.ip(), port: on.port() });
     let endpoints: Arc<[SocketAddr]> = endpoints.iter().map(|endpoint| endpoint.parse().unwrap()).collect();
-    let offer = Offer {
+    let offer = FrontendConfig {
         at,
-        front: Front::ClusterIp,
+        front: FrontendKind::ClusterIp,
         endpoints: endpoints.clone(),
         inside: Arc::default(),
         serving: endpoints,
