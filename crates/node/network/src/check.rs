@@ -62,7 +62,7 @@ pub fn check() -> BoxFuture<'static, Vec<Probe>> {
             let _ = send.send(in_scratch_namespace());
         });
         let scratch = match spawned {
-            Ok(_) => receive.await.unwrap_or_else(|_| Err(NamespaceError::Panicked)),
+            Ok(_) => receive.await.unwrap_or(Err(NamespaceError::Panicked)),
             Err(error) => Err(error.into()),
         };
         match scratch {
