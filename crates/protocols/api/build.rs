@@ -15,7 +15,7 @@ const OWN: &str = "facts/descriptions.txt";
 
 macro_rules! kinds {
     ($($module:path { $($kind:ident)* })*) => {
-        /// Asks the generator for every kind, and what their types refer to.
+        /// Runs the generator for every kind and the types that they reference.
         fn generate(generator: &mut SchemaGenerator) {
             $({
                 use $module as module;
@@ -69,7 +69,7 @@ fn description(schema: &Value) -> Value {
     schema.get("description").cloned().unwrap_or_default()
 }
 
-/// What stands in the file, whose head describes its format, as if the types had a stable version.
+/// Parses the descriptions in the file, whose header explains its format, and files them under a stable version.
 fn own_texts(file: &str) -> Map<String, Value> {
     let mut texts: Map<String, Value> = Map::new();
     let mut last = String::new();
@@ -87,7 +87,7 @@ fn own_texts(file: &str) -> Map<String, Value> {
     texts
 }
 
-/// For each definition its text, and those of its fields.
+/// The description of each definition and of its fields.
 fn texts(definitions: Map<String, Value>) -> Map<String, Value> {
     let texts = definitions.into_iter().map(|(name, definition)| {
         let fields = definition.get("properties").and_then(Value::as_object).into_iter().flatten();
@@ -104,7 +104,7 @@ fn main() {
     generate(&mut generator);
     let mut texts = texts(generator.take_definitions(false));
     for (name, own) in own_texts(&std::fs::read_to_string(OWN).expect("a file of this crate")) {
-        // Of a type that has changed since, the fields that are gone.
+        // For a type that has changed since, add the fields that were removed.
         let known = texts.entry(name).or_insert_with(|| json!([own[0], {}]));
         for (field, text) in own[1].as_object().expect("fields by name") {
             known[1][field] = text.clone();

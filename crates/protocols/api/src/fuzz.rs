@@ -17,7 +17,7 @@ pub type Target = (&'static str, fn(&[u8]), fn() -> Vec<Vec<u8>>);
 pub const TARGETS: &[Target] =
     &[("objects", objects, object_seeds), ("patches", patches, patch_seeds), ("texts", texts, text_seeds)];
 
-/// A kind, named by two bytes.
+/// The kind that the first two bytes select.
 fn kind(input: &[u8]) -> Option<(&'static KindFacts, &[u8])> {
     let [low, high, rest @ ..] = input else { return None };
     let kinds = builtin().kinds();
@@ -33,7 +33,7 @@ pub fn objects(data: &[u8]) {
     let Ok(decoded) = codec::decode(document, media, &kind.schema, FieldValidation::Ignore) else { return };
     let value = decoded.value;
     let schema = match media {
-        // The document says itself of what kind it is.
+        // A protobuf document names its own kind.
         MediaType::Protobuf => {
             let text = |key: &str| value.get(key).and_then(Value::as_str).unwrap_or_default().to_owned();
             let api_version = text("apiVersion");
@@ -183,7 +183,7 @@ mod tests {
         }
     }
 
-    /// Pieces that mean something somewhere.
+    /// Tokens with special meaning to some parser.
     const WORDS: &[&str] = &[
         "null",
         "{}",
@@ -243,7 +243,7 @@ mod tests {
         input
     }
 
-    /// Seeds and some thousand mutations of them, always the same ones.
+    /// Runs a target on its seeds and a few thousand deterministic mutations.
     fn run(name: &str, count: usize) {
         let (_, target, seeds) = TARGETS.iter().find(|(other, ..)| *other == name).expect("a target");
         let mut corpus = seeds();

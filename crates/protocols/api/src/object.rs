@@ -34,7 +34,7 @@ pub fn typed<K: DeserializeOwned>(value: &Value) -> serde_json::Result<K> {
     serde_json::from_str(&value.to_string()).map_err(without_place)
 }
 
-/// Line and column are those of a text that nobody has seen.
+/// Removes the line and column, which refer to intermediate JSON that the user never sees.
 fn without_place(error: serde_json::Error) -> serde_json::Error {
     let (text, place) = (error.to_string(), format!(" at line {} column {}", error.line(), error.column()));
     serde::de::Error::custom(text.strip_suffix(&place).unwrap_or(&text))

@@ -8,7 +8,7 @@ use std::cmp::Ordering;
 use std::fmt;
 use std::str::FromStr;
 
-/// Nano units in one.
+/// Nano units per unit.
 const NANO: i128 = 1_000_000_000;
 /// Largest amount: 2^63 - 1, in nano units.
 const NANOS_MAX: i128 = (i64::MAX as i128) * NANO;

@@ -43,9 +43,9 @@ pub enum Operator {
     In(Vec<String>),
     /// The key is absent, or its value is none of these.
     NotIn(Vec<String>),
-    /// The key is there.
+    /// The key exists.
     Exists,
-    /// The key is not there.
+    /// The key does not exist.
     DoesNotExist,
     /// The key's value is an integer greater than this.
     GreaterThan(i64),

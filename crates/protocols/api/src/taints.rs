@@ -24,7 +24,7 @@ pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
         }
 }
 
-/// A number as Kubernetes writes it: neither plus sign nor leading zeros.
+/// Parses an integer in Kubernetes' strict format: no plus sign or leading zeros.
 fn integer(text: &str) -> Option<i64> {
     text.parse().ok().filter(|n: &i64| n.to_string() == text)
 }

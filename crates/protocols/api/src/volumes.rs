@@ -11,9 +11,9 @@ use std::sync::Arc;
 
 /// Claim annotation: the node that the scheduler selected for the claim's first pod.
 pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
-/// On a claim or volume: its class, as it was written before there was a field.
+/// The legacy annotation for the StorageClass of a PVC or PV.
 const CLASS: &str = "volume.beta.kubernetes.io/storage-class";
-/// On a class: claims without one get it.
+/// The annotation that marks a StorageClass as the default.
 const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
 
 fn annotation<'a>(all: Option<&'a BTreeMap<String, String>>, name: &str) -> Option<&'a str> {

@@ -9,21 +9,21 @@ use crate::{Map, Text, Value};
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use std::fmt;
 
-/// Deepest nesting of lists and objects, whatever the format. The parsers below have such a bound of their own, but
-/// values in memory come without.
+/// Maximum nesting depth of lists and objects, in any format. The parsers have their own limit, but in-memory values do
+/// not.
 const NESTING_MAX: usize = 130;
 
-/// Room that a struct with more fields than this begins with: defaults soon fill it, as with a pod's spec.
+/// Initial capacity for a struct with more fields than this, which defaulting soon fills, as in a pod spec.
 const FIELDS_MANY: usize = 16;
 
-/// A step of the way to the value being read.
+/// One segment of the path to the value being decoded.
 enum Step<'t> {
     Field { owner: TypeId, name: &'t str },
     Key(Text),
     Index(usize),
 }
 
-/// What decoding gathers on the way.
+/// State collected during decoding.
 pub(crate) struct Context<'t> {
     types: &'t Types,
     track: bool,
@@ -39,12 +39,12 @@ impl<'t> Context<'t> {
         Context { types, track, steps: Vec::with_capacity(16), problems: Vec::new(), error: None, depth: 0 }
     }
 
-    /// The first error of type or form, and the unknown and duplicate fields.
+    /// The first type or format error, and the unknown and duplicate fields.
     pub(crate) fn into_parts(self) -> (Option<String>, Vec<String>) {
         (self.error, self.problems)
     }
 
-    /// The way as strict errors show it: `spec.containers[0].image`.
+    /// The path as strict decoding errors show it: `spec.containers[0].image`.
     fn path(&self, last: &str) -> String {
         let mut path = String::new();
         for step in &self.steps {
@@ -73,7 +73,7 @@ impl<'t> Context<'t> {
         E::custom("")
     }
 
-    /// Goes one level down, unless that is too deep.
+    /// Descends one level, unless that exceeds the nesting limit.
     fn deeper<E: Error>(&mut self) -> Result<(), E> {
         self.depth += 1;
         match self.depth > NESTING_MAX {
@@ -114,7 +114,7 @@ fn join(path: &mut String, name: &str) {
     path.push_str(name);
 }
 
-/// Name of a type as upstream's errors have it.
+/// The Go name of a type, as in upstream's errors.
 fn go_type(types: &Types, ty: Ty) -> String {
     match ty {
         Ty::Bool => "bool".into(),
@@ -279,7 +279,7 @@ impl<'de> Visitor<'de> for Seed<'_, '_> {
     }
 }
 
-/// The type of the schemas inside a schema.
+/// The type of nested schemas in a JSON schema.
 pub(crate) fn schema_props(types: &Types) -> Ty {
     types.find("apiextensions/v1", "JSONSchemaProps").map_or(Ty::Any, Ty::Struct)
 }
@@ -308,7 +308,7 @@ fn read_map<'de, A: MapAccess<'de>>(
     mut access: A,
 ) -> Result<Value, A::Error> {
     let element = context.types.element(element);
-    // Strict errors name a key only for what lies below it.
+    // Strict errors include a map key only for fields nested below it.
     let nested = matches!(element, Ty::Struct(_) | Ty::List(_) | Ty::Map(_));
     let mut map = Map::new();
     while let Some(key) = access.next_key_seed(Key)? {
@@ -338,7 +338,7 @@ fn read_any<'de, A: MapAccess<'de>>(context: &mut Context<'_>, mut access: A) ->
     Ok(Value::Object(map))
 }
 
-/// Reads a value of which the schema says nothing.
+/// Decodes a schemaless value.
 fn read_free<'de, A: MapAccess<'de>>(
     context: &mut Context<'_>,
     key: Text,

@@ -54,10 +54,10 @@ impl MediaType {
 pub enum FieldValidation {
     /// Drop them.
     Ignore,
-    /// Drop them and say so.
+    /// Drop them and return warnings.
     #[default]
     Warn,
-    /// Refuse the object.
+    /// Reject the object.
     Strict,
 }
 
@@ -87,7 +87,7 @@ pub struct Decoded {
 /// An error from decoding an object against a schema.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// Not a document at all.
+    /// A syntax error.
     #[error("{0}")]
     Syntax(String),
     /// A value of the wrong type or form.
@@ -96,7 +96,7 @@ pub enum DecodeError {
     /// Unknown or duplicate fields under [`FieldValidation::Strict`].
     #[error("strict decoding error: {}", .0.join(", "))]
     Strict(Vec<String>),
-    /// Bytes that are no protobuf message of the kind.
+    /// Invalid protobuf for the kind.
     #[error(transparent)]
     Proto(#[from] proto::ProtoError),
 }
@@ -135,8 +135,8 @@ pub fn decode(
 }
 
 fn decode_yaml(bytes: &[u8], schema: &Schema, validation: FieldValidation) -> Result<Decoded, DecodeError> {
-    // Most of what is sent as YAML is JSON, whose parser is many times as fast: so do kubectl and client-go for
-    // server-side apply. Where it finds anything wrong, YAML's words are what clients know.
+    // Most bodies sent as YAML are JSON, such as server-side apply from kubectl and client-go, and the JSON parser is
+    // many times faster. On any error, fall back to YAML, whose messages clients expect.
     if bytes.starts_with(b"{")
         && let Ok(decoded) = decode(bytes, MediaType::Json, schema, validation)
         && decoded.warnings.is_empty()
@@ -175,7 +175,7 @@ pub fn fault_line(bytes: &[u8], schema: &Schema) -> Option<usize> {
     document.to_seed(json::Seed::new(&mut context, schema.root().ty)).err()?.line()
 }
 
-/// All keys that stand twice, as the one error that upstream's YAML library makes of them.
+/// Formats all duplicate keys as a single error, as upstream's YAML library does.
 fn twice(duplicates: &[String]) -> Option<String> {
     (!duplicates.is_empty()).then(|| format!("yaml: unmarshal errors:\n  {}", duplicates.join("\n  ")))
 }
@@ -238,7 +238,7 @@ pub fn peek(bytes: &[u8], media: MediaType) -> Result<(String, String), DecodeEr
             let read = || {
                 let read = yaml::read(bytes).map_err(|error| error.to_string())?;
                 let meta = crate::object::typed(&read.value).map_err(|error| error.to_string());
-                // All their names are of ASCII, so that the character is not meant.
+                // API versions and kinds are ASCII, so a lookalike character in them is a mistake.
                 let named = |name: &Option<String>| name.as_ref().is_none_or(|name| name.is_ascii());
                 let fits = |meta: &TypeMeta| named(&meta.api_version) && named(&meta.kind);
                 match (meta, read.lookalikes.cause(None)) {

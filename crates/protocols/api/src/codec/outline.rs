@@ -18,7 +18,7 @@ pub fn field<'t>(object: &'t str, name: &str) -> Option<&'t str> {
     fields(object).find_map(|(found, value)| (found == name).then_some(value))
 }
 
-/// The value that a text begins with, and what follows it; both without spaces before them.
+/// Splits off the first JSON value. Returns it and the rest, both without leading whitespace.
 fn split_value(text: &str) -> Option<(&str, &str)> {
     let text = text.trim_ascii_start();
     let bytes = text.as_bytes();
@@ -31,7 +31,7 @@ fn split_value(text: &str) -> Option<(&str, &str)> {
     Some((value, rest.trim_ascii_start()))
 }
 
-/// The place behind the quote that ends a text within which `at` is.
+/// The offset after the closing quote of the string that contains `at`.
 fn end_of_text(bytes: &[u8], mut at: usize) -> Option<usize> {
     loop {
         at += bytes.get(at..)?.iter().position(|byte| matches!(byte, b'"' | b'\\'))? + 1;
@@ -42,7 +42,7 @@ fn end_of_text(bytes: &[u8], mut at: usize) -> Option<usize> {
     }
 }
 
-/// The place behind the bracket that closes the first one.
+/// The offset after the bracket that closes the first one.
 fn end_of_nested(bytes: &[u8]) -> Option<usize> {
     let (mut at, mut depth) = (1, 1_usize);
     while depth > 0 {

@@ -187,7 +187,7 @@ mod compat {
     fn torn_bytes_are_errors_not_panics() {
         for Sample { schema, proto, .. } in samples().iter().step_by(9) {
             for end in (0..proto.len()).step_by(7) {
-                // Cut anywhere: an error or a smaller object, and nothing else.
+                // Truncated input yields an error or a smaller object, and never panics.
                 if let Ok(decoded) = proto::decode_as(schema, &proto[..end]) {
                     assert!(decoded.value.is_object());
                 }

@@ -3,7 +3,7 @@
 use crate::schema::{FieldDef, Ty, TypeId, Types, flag};
 use crate::{Map, Value};
 
-/// Value of a type that nothing was read into.
+/// The Go zero value of a type.
 pub(crate) fn zero(types: &Types, ty: Ty) -> Value {
     match ty {
         Ty::Bool => Value::Bool(false),
@@ -39,7 +39,7 @@ fn absent(types: &Types, def: &FieldDef) -> Option<Value> {
     if def.flags & flag::POINTER != 0 {
         return if omitempty { None } else { Some(Value::Null) };
     }
-    // Go's omitempty does not touch structs, and these are structs there.
+    // Go's `omitempty` does not apply to structs, and these are structs in Go.
     let is_struct = matches!(
         def.ty,
         Ty::Struct(_) | Ty::Time | Ty::MicroTime | Ty::Raw | Ty::Json | Ty::Quantity | Ty::IntOrString
@@ -47,8 +47,8 @@ fn absent(types: &Types, def: &FieldDef) -> Option<Value> {
     if omitempty && !is_struct { None } else { Some(zero(types, def.ty)) }
 }
 
-/// What is left of a value in the store, whose protobuf has neither empty lists and maps nor null bytes; `None` if that is
-/// all of it, as it mostly is. What stays the same stays shared.
+/// A value as it reads back from storage, where protobuf drops empty lists, empty maps and null bytes. `None` if it is
+/// unchanged, which is the usual case. Unchanged parts stay shared.
 pub(super) fn settled(types: &Types, ty: Ty, value: &Value) -> Option<Value> {
     let mut changed = None;
     match (ty, value) {

@@ -13,7 +13,7 @@ const TOLERANCES: [&str; 2] = [
     "autoscaling.alpha.kubernetes.io/scale-up-tolerance",
 ];
 
-/// Member of a metric that holds it, by its type.
+/// The field that holds a metric's source, by metric type.
 fn member(metric: &Map) -> &'static str {
     match metric.get("type").and_then(Value::as_str) {
         Some("Pods") => "pods",
@@ -115,14 +115,14 @@ fn take_list(map: &mut Map, key: &str) -> Vec<Value> {
     }
 }
 
-/// Percent of CPU use that a v2 metric aims at or observes.
+/// The target or current CPU utilization of a v2 metric, in percent.
 fn cpu_percent(metric: &Value, what: &str) -> Option<i64> {
     let resource = metric.get("resource").filter(|_| metric.get("type") == Some(&json!("Resource")))?;
     let cpu = resource.get("name").and_then(Value::as_str) == Some("cpu");
     resource.get(what)?.get("averageUtilization")?.as_i64().filter(|_| cpu)
 }
 
-/// Names of amounts in v1, for what is aimed at or observed: value, average value, average utilization.
+/// The v1 field names of a target or current value: value, average value, average utilization.
 fn amounts(kind: &str, status: bool) -> [(&'static str, &'static str); 3] {
     match (status, kind) {
         (false, "object") => {
@@ -194,7 +194,7 @@ fn metric_to_v1(metric: Value, status: bool) -> Value {
                 old.insert(to, value);
             }
         }
-        // Required there, though nothing says it in v2.
+        // Required in v1, although v2 has no counterpart.
         let required = match (kind, status) {
             ("object", false) => "targetValue",
             ("object" | "external", true) => "currentValue",
@@ -220,7 +220,7 @@ fn metric_to_v1(metric: Value, status: bool) -> Value {
     Value::Object(metric)
 }
 
-/// The behaviour's annotation spells names with capitals.
+/// The behavior annotation capitalizes field names.
 fn with_initials(value: Value, upper: bool) -> Value {
     match value {
         Value::Object(map) => {

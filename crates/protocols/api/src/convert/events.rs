@@ -13,7 +13,7 @@ const NAMES: [(&str, &str); 7] = [
     ("reportingComponent", "reportingController"),
 ];
 
-/// Between the core group (`forward` from it) and events.k8s.io.
+/// Renames fields between the core group and events.k8s.io; `forward` is from the core group.
 pub(super) fn rename(event: &mut Map, forward: bool) {
     rename_fields(event, &NAMES, forward);
 }

@@ -25,7 +25,7 @@ pub enum ConvertError {
         /// Kind of the object.
         kind: String,
     },
-    /// The object does not fit the target, or was no object of its kind.
+    /// The object does not match the schema of its own or the target version.
     #[error(transparent)]
     Decode(#[from] DecodeError),
 }
@@ -35,7 +35,7 @@ pub fn convert(value: Value, group: &str, version: &str) -> Result<Value, Conver
     convert_with(value, group, version, FieldValidation::Ignore)
 }
 
-/// Like [`convert`], but a field that has no place in the target version is an error.
+/// Like [`convert`], but fails if the target version lacks a field that is set.
 pub(crate) fn convert_lossless(value: Value, group: &str, version: &str) -> Result<Value, ConvertError> {
     convert_with(value, group, version, FieldValidation::Strict)
 }

@@ -4,7 +4,7 @@ use super::{child, objects, rename_fields};
 use crate::defaults::object_or_new;
 use crate::{Map, Value, json};
 
-/// Label by which a selector says in one version of `policy` what the empty selector means in the other.
+/// The label that lets a selector in one version of `policy` express what the empty selector means in the other.
 const EMPTY_SELECTOR_LABEL: &str = "pdb.kubernetes.io/deprecated-v1beta1-empty-selector-match";
 
 /// An empty selector matches no pod in v1beta1, and every pod in v1.

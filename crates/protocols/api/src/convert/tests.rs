@@ -3,7 +3,7 @@
 use super::*;
 use crate::json;
 
-/// Decodes canonically, converts there and back, and gives what is there.
+/// Decodes an object, checks that it round-trips through another version, and returns it in that version.
 fn there_and_back(value: Value, to: (&str, &str)) -> Value {
     let (group, version) = object::split_api_version(value["apiVersion"].as_str().unwrap());
     let kind = facts::builtin().kind(group, version, value["kind"].as_str().unwrap()).unwrap();

@@ -61,7 +61,7 @@ fn stateful_set(stateful: &mut Map) {
     name_claims(spec);
 }
 
-/// Says of what kind the claims of a StatefulSet are, as upstream does whenever it reads one: protobuf does not.
+/// Sets the kind of a StatefulSet's volume claim templates, as upstream does on every read, since protobuf omits it.
 pub(crate) fn name_claims(spec: &mut Map) {
     for claim in objects(spec, "volumeClaimTemplates") {
         set(claim, "apiVersion", "v1");

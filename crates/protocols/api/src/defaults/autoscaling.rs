@@ -3,7 +3,7 @@
 use super::{Hook, is_empty, object, object_or_new, set};
 use crate::{Map, Value, json};
 
-/// Average CPU use that autoscalers aim at which name no metric, in percent.
+/// The default target CPU utilization of an HPA without metrics, in percent.
 pub(crate) const CPU_UTILIZATION_DEFAULT: i64 = 80;
 
 pub(super) fn hook(package: &str, name: &str) -> Option<Hook> {
@@ -33,7 +33,7 @@ fn v2(autoscaler: &mut Map) {
     }
 }
 
-/// The metric that says to keep the average CPU use at so many percent.
+/// A metric with a target average CPU utilization, in percent.
 pub(crate) fn cpu_metric(percent: i64) -> Value {
     json!({
         "type": "Resource",

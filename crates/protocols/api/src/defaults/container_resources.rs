@@ -5,7 +5,7 @@ use crate::quantity::Quantity;
 use crate::{Map, Text, Value};
 use std::collections::BTreeMap;
 
-/// Requests of a container that names a limit only are that limit.
+/// Defaults a container's missing requests to its limits.
 pub(super) fn requests_from_limits(container: &mut Map) {
     let Some(resources) = object(container, "resources") else { return };
     let Some(Value::Object(limits)) = resources.get("limits").cloned() else { return };
@@ -18,7 +18,7 @@ pub(super) fn requests_from_limits(container: &mut Map) {
     }
 }
 
-/// Requests of the pod as a whole, where it sets limits as a whole: those of its containers together, or the limits.
+/// Defaults the pod-level requests if pod-level limits are set: to the containers' total, or else to the limits.
 pub(super) fn pod_level(spec: &mut Map) {
     let Some(resources) = spec.get("resources").and_then(Value::as_object) else { return };
     let limits = resources.get("limits").and_then(Value::as_object).cloned().unwrap_or_default();
@@ -47,8 +47,8 @@ pub(super) fn pod_level(spec: &mut Map) {
 
 const HUGE_PAGES: &str = "hugepages-";
 
-/// What the containers of a pod need together: all containers and sidecars at once, or at its turn an init container
-/// with the sidecars before it, whichever is more.
+/// The effective total of a pod's containers: the larger of all containers plus sidecars, and each init container plus
+/// the sidecars before it.
 fn aggregate(spec: &mut Map, which: &str) -> BTreeMap<Text, Quantity> {
     let mut sum = BTreeMap::new();
     for container in objects(spec, "containers") {

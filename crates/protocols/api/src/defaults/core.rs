@@ -60,7 +60,7 @@ fn pod_spec(spec: &mut Map) {
     set(spec, "securityContext", json!({}));
     set(spec, "terminationGracePeriodSeconds", 30);
     set(spec, "schedulerName", "default-scheduler");
-    // One field under two names; the older one follows.
+    // `serviceAccount` is a deprecated alias that follows `serviceAccountName`.
     let account = if missing(spec, "serviceAccountName") { "serviceAccount" } else { "serviceAccountName" };
     let account = text(spec, account).to_owned();
     if !account.is_empty() {
@@ -76,7 +76,7 @@ fn container(container: &mut Map) {
     set(container, "terminationMessagePolicy", "File");
 }
 
-/// `Always` for images that say `latest` or neither tag nor digest; what is no name of an image says neither.
+/// `Always` for images tagged `latest` or without tag and digest. An invalid image reference counts as neither.
 fn pull_policy(image: &str) -> &'static str {
     let (name, digest) = image.split_once('@').unwrap_or((image, ""));
     let tag = name.rfind(':').filter(|at| !name[*at..].contains('/'));
@@ -85,13 +85,13 @@ fn pull_policy(image: &str) -> &'static str {
     if newest && is_repository(repository) { "Always" } else { "IfNotPresent" }
 }
 
-/// Most bytes of a repository's name, registry included.
+/// Maximum length of a repository name, including the registry.
 const REPOSITORY_MAX: usize = 255;
-/// What goes before a name that says no registry, or no folder in Docker's.
+/// The prefixes for names without a registry, and for Docker Hub names without a namespace.
 const REGISTRY: &str = "docker.io/";
 const FOLDER: &str = "library/";
 
-/// Whether an image can be called so, by the grammar of `distribution/reference`.
+/// Whether a repository name is valid in the grammar of `distribution/reference`.
 fn is_repository(name: &str) -> bool {
     let is_host =
         |part: &str| part.contains(['.', ':']) || part == "localhost" || part.contains(char::is_uppercase);
@@ -221,7 +221,7 @@ fn namespace(namespace: &mut Map) {
     }
 }
 
-/// The first of a list has a field of its own, which is older and counts where both are set.
+/// Syncs a list with the older field for its first item, which wins if both are set.
 fn same_first(map: &mut Map, one: &str, all: &str, item: fn(&str) -> Value) {
     let single = text(map, one).to_owned();
     let first = map.get(all).and_then(|all| all.get(0)).cloned();

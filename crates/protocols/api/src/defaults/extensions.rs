@@ -4,7 +4,7 @@
 use super::{Hook, object, object_or_new, set, set_number, set_text, text};
 use crate::{Map, json};
 
-/// Marks a v1beta3 PriorityLevelConfiguration whose zero shares are meant, since that version cannot leave them out.
+/// Marks a v1beta3 PriorityLevelConfiguration whose zero shares are intentional, since that version cannot omit them.
 pub(crate) const PRESERVE_ZERO_SHARES: &str = "flowcontrol.k8s.io/v1beta3-preserve-zero-concurrency-shares";
 
 pub(super) fn hook(package: &str, name: &str) -> Option<Hook> {

@@ -29,15 +29,15 @@ pub(crate) use apps::name_claims;
 pub(crate) use autoscaling::{CPU_UTILIZATION_DEFAULT, cpu_metric};
 pub(crate) use extensions::PRESERVE_ZERO_SHARES;
 
-/// Fills in what a value of one type leaves out, not looking below it.
+/// Applies the defaults of one type, without recursing.
 type Hook = fn(&mut Map);
 
-/// What there is to fill in below each type of an arena.
+/// The defaults that apply at or below each type of an arena.
 struct Plan {
     hooks: Vec<Option<Hook>>,
-    /// Whether anything is filled in at or below the type.
+    /// Whether any default applies at or below the type.
     reaches: Vec<bool>,
-    /// The fields of the type at or below which that is.
+    /// The type's fields that lead to defaults.
     fields: Vec<Box<[u32]>>,
 }
 
@@ -84,7 +84,7 @@ impl Plan {
             })
             .collect();
         let mut reaches: Vec<bool> = hooks.iter().map(Option::is_some).collect();
-        // Types refer to each other in circles, so go on until nothing changes.
+        // Types are mutually recursive, so iterate to a fixed point.
         loop {
             let mut changed = false;
             for id in types.ids() {
@@ -102,7 +102,7 @@ impl Plan {
     }
 }
 
-/// The fields of a type at or below which anything is filled in.
+/// The fields of a type that lead to defaults.
 fn reaching(types: &Types, reaches: &[bool], id: TypeId) -> impl Iterator<Item = u32> {
     types.json_fields(id).iter().copied().filter(|number| {
         let def = types.field_def(*number);
@@ -160,12 +160,12 @@ fn walk_struct(types: &Types, plan: Option<&Plan>, id: TypeId, map: &mut Map) {
     }
 }
 
-/// Whether a value takes the place of a default.
+/// Whether a value counts as set, so that its default does not apply.
 fn is_set(def: &FieldDef, value: &Value) -> bool {
     *value != "" || def.flags & flag::POINTER != 0
 }
 
-/// Amounts of resources are kept in thousandths.
+/// Resource quantities are rounded up to milli-units.
 fn round_up(value: &mut Value) {
     let Some(text) = value.as_str().filter(|text| text.ends_with(['n', 'u'])) else { return };
     if let Ok(quantity) = text.parse::<crate::quantity::Quantity>() {
@@ -173,26 +173,27 @@ fn round_up(value: &mut Value) {
     }
 }
 
-/// Whether a field holds nothing. An empty text that canonical form keeps is a value: upstream has a pointer there.
+/// Whether a field is unset. An empty string that survives canonicalization counts as set, since upstream has a pointer
+/// there.
 fn missing(map: &Map, key: &str) -> bool {
     map.get(key).is_none_or(Value::is_null)
 }
 
-/// Sets a field that holds nothing.
+/// Sets a field if it is unset.
 fn set(map: &mut Map, key: &str, value: impl Into<Value>) {
     if missing(map, key) {
         map.insert(key, value.into());
     }
 }
 
-/// Sets a text that is empty or absent, where upstream writes it in either case.
+/// Sets a string field if it is empty or absent, for fields that upstream always serializes.
 fn set_text(map: &mut Map, key: &str, value: &str) {
     if text(map, key).is_empty() {
         map.insert(key, value.into());
     }
 }
 
-/// Sets a number that is absent or zero, where upstream takes zero for absent.
+/// Sets a number if it is absent or zero, for fields where upstream treats zero as unset.
 fn set_number(map: &mut Map, key: &str, value: i64) {
     if missing(map, key) || map.get(key).and_then(Value::as_i64) == Some(0) {
         map.insert(key, value.into());

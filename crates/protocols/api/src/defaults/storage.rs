@@ -37,7 +37,7 @@ fn device_request(request: &mut Map) {
     }
 }
 
-/// There, a request is either exact itself or a list of alternatives.
+/// In v1beta1, a request is either exact itself or a list of alternatives.
 fn device_request_v1beta1(request: &mut Map) {
     if is_empty(request, "firstAvailable") {
         device_request(request);

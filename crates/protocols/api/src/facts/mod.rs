@@ -11,7 +11,7 @@ use std::borrow::Cow;
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
 
-/// The API of Kubernetes, and `metrics.k8s.io`, which is one of its own.
+/// The Kubernetes API, and the separately defined `metrics.k8s.io`.
 const TYPES: &str =
     concat!(include_str!("../../facts/types.txt"), include_str!("../../facts/metrics-types.txt"));
 const RESOURCES: &str =

@@ -7,17 +7,17 @@ use flate2::read::ZlibDecoder;
 
 use crate::{Map, Value};
 
-/// A line for each definition: its name, a tab, and as JSON its text and those of its fields.
+/// One line per definition: its name, a tab, and JSON with its description and those of its fields.
 static TEXTS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptions.zlib"));
 
-/// All texts. They are large and documents are seldom asked for, so nobody keeps them.
+/// All descriptions. They are large and rarely requested, so they are not cached.
 pub(super) fn read() -> String {
     let mut text = String::new();
     ZlibDecoder::new(TEXTS).read_to_string(&mut text).expect("the build has written it");
     text
 }
 
-/// The texts by definition, each of which is parsed when it is asked for.
+/// The descriptions by definition, each parsed on demand.
 pub(super) struct Texts<'t>(HashMap<&'t str, &'t str>);
 
 impl<'t> Texts<'t> {
@@ -51,7 +51,7 @@ impl<'t> Texts<'t> {
     }
 }
 
-/// Name of the same type in the first stable version, whose documentation holds for those before it.
+/// The name of the same type in the first stable version, whose descriptions also apply to earlier versions.
 fn stable(name: &str) -> Option<String> {
     let (rest, kind) = name.rsplit_once('.')?;
     let (package, version) = rest.rsplit_once('.')?;

@@ -104,7 +104,7 @@ fn kinds_by_model() -> HashMap<String, Vec<&'static KindFacts>> {
     named
 }
 
-/// Tells of a definition that is a kind which group, version and kind it is.
+/// Sets `x-kubernetes-group-version-kind` on a definition.
 fn name_kinds(definition: &mut Value, kinds: &[&KindFacts], groups: &BTreeSet<(&str, &str)>) {
     let mut names = Vec::new();
     for kind in kinds {
@@ -127,7 +127,7 @@ struct Builder<'t> {
     flavor: Flavor,
     pending: Vec<TypeId>,
     seen: BTreeSet<u32>,
-    /// Types with a form of their own that have been defined.
+    /// The types with a custom serialization that have been defined so far.
     special: Vec<String>,
     take: &'t mut dyn FnMut(&str, Value),
 }
@@ -214,7 +214,7 @@ impl Builder<'_> {
         if let Some(key) = field.patch_merge_key() {
             map.insert("x-kubernetes-patch-merge-key", key.into());
         }
-        // In OpenAPI 3.0, what stands beside a reference is ignored.
+        // OpenAPI 3.0 ignores the siblings of a `$ref`.
         if self.flavor == Flavor::V3
             && let Some(reference) = map.remove("$ref")
         {
@@ -266,7 +266,7 @@ impl Builder<'_> {
         element
     }
 
-    /// Refers to one of the types that have a form of their own, defining it on the way.
+    /// References a type with a custom serialization, defining it on first use.
     fn special(&mut self, ty: Ty) -> Value {
         const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1";
         const EXTENSIONS: &str = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1";

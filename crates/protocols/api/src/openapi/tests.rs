@@ -10,7 +10,7 @@ fn definitions<'r>(resources: impl Iterator<Item = &'r ResourceFacts>, flavor: F
     all
 }
 
-/// Every reference of a document leads somewhere.
+/// Checks that every `$ref` in a document resolves.
 fn check_references(value: &Value, prefix: &str, definitions: &Map) {
     match value {
         Value::Object(map) => {
@@ -59,7 +59,7 @@ fn one_group() {
     assert_eq!(model_name("apps", "v1", "Deployment").unwrap(), "io.k8s.api.apps.v1.Deployment");
 }
 
-/// What has no stable version is documented too.
+/// Types without a stable version have descriptions too.
 #[test]
 fn versions_before_the_stable_one() {
     let others = facts::builtin().resources().iter().filter(|resource| !resource.served);

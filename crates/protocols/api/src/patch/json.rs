@@ -13,11 +13,11 @@
 use super::PatchError;
 use crate::{Map, Value};
 
-/// Most bytes, roughly, that the copies of one patch may add: as much as a request may hold. Copies of copies grow
-/// without bound otherwise.
+/// Approximate limit on the bytes that the `copy` operations of one patch may add: the request size limit. Repeated
+/// copies would otherwise grow exponentially.
 const COPIED_BYTES_MAX: usize = 3 << 20;
 
-/// Deepest nesting that a patch may make; documents are read no deeper either.
+/// Maximum nesting depth that a patch may produce, the same as the parser's.
 const NESTING_MAX: usize = 128;
 
 /// The operations of a patch, without validating them.

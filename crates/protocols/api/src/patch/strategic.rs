@@ -77,7 +77,7 @@ fn merge_map(node: Option<Node<'_>>, mut original: Map, mut patch: Map) -> Resul
     Ok(original)
 }
 
-/// Schema of a value: that of the field, or of the map's values.
+/// The schema of a field, or of a map's values.
 fn below<'t>(node: Option<Node<'t>>, field: Option<Field<'t>>) -> Option<Node<'t>> {
     match field {
         Some(field) => Some(field.node()),
@@ -206,7 +206,7 @@ fn key_of<'m>(item: &'m Map, key: &str) -> Result<&'m Value, PatchError> {
     })
 }
 
-/// Carries out the items of a patch list that delete items or replace the list.
+/// Applies the `$patch: delete` and `$patch: replace` directives of a list.
 fn special_items(
     mut old: Vec<Value>,
     new: Vec<Value>,
@@ -249,8 +249,8 @@ fn holds(list: &[Value], item: &Value, key: Option<&str>) -> bool {
     position(list, item, key).is_some()
 }
 
-/// Items that `order` names in that order, the others as the server had them, and between the two kinds the server's
-/// order where both were there.
+/// Orders the merged items: those in `order` as given, the others as in the live list. The two groups are interleaved
+/// by the live order where it has both items.
 fn in_order(merged: Vec<Value>, order: &[Value], server_order: &[Value], key: Option<&str>) -> Vec<Value> {
     let (mut named, mut others): (Vec<Value>, Vec<Value>) =
         merged.into_iter().partition(|item| holds(order, item, key));
@@ -270,8 +270,8 @@ fn in_order(merged: Vec<Value>, order: &[Value], server_order: &[Value], key: Op
     out
 }
 
-/// A patch value that meets nothing to patch: directives and nulls fall away. `None` when nothing is left by
-/// directive.
+/// Strips directives and nulls from a patch value that has no counterpart to merge into. `None` if a directive deletes
+/// it.
 fn without_directives(value: Value) -> Option<Value> {
     match value {
         Value::Object(mut map) => {

@@ -14,7 +14,7 @@ use std::sync::Arc;
 pub use build::{Builder, NewField};
 pub(crate) use table::parse;
 
-/// Most fields that are looked through one by one, which beats a bisection since most names differ in length.
+/// Up to this many fields are searched linearly, which beats binary search since most names differ in length.
 const SCANNED_MAX: usize = 64;
 
 /// A piece of the arena's text.
@@ -144,8 +144,8 @@ pub struct Types {
     pub(crate) fields: Vec<FieldDef>,
     pub(crate) by_name: Vec<u32>,
     pub(crate) elements: Vec<Ty>,
-    /// For an element type whose values merge otherwise than the type says, one more than the number of the field that says
-    /// how; 0 or nothing for all others.
+    /// For an element type whose values have their own merge settings, one plus the index of the field that holds them.
+    /// 0 or absent otherwise.
     pub(crate) held: Vec<u32>,
     pub(crate) enums: Vec<Span>,
     /// Type numbers ordered by (package key, name).
@@ -195,7 +195,7 @@ impl Types {
         id: TypeId,
         map: impl Iterator<Item = (impl AsRef<str>, V)>,
     ) -> impl Iterator<Item = (u32, V)> {
-        // Both are in order of names, so each is looked for behind the last.
+        // Both are sorted by name, so each search resumes after the previous match.
         let mut fields = self.json_fields(id);
         map.filter_map(move |(key, value)| {
             let at = self.among(fields, key.as_ref())?;
@@ -258,8 +258,8 @@ impl Schema {
         Schema { types, ty }
     }
 
-    /// The schema by which objects are decoded. Custom resources are read as they are, their metadata apart: whether
-    /// they fit their definition is found out afterwards, and told in other words.
+    /// The schema for decoding. Custom resources are decoded without a schema, except for their metadata; they are
+    /// validated against their CRD later, with different messages.
     pub(crate) fn reading(&self) -> &Schema {
         if self.types.structural { crate::facts::builtin().unstructured() } else { self }
     }

@@ -4,7 +4,7 @@ use super::{ElementId, FieldDef, ListType, PackageDef, Span, Ty, TypeDef, TypeId
 use std::borrow::Cow;
 use std::collections::HashMap;
 
-/// Most fields a type may have as JSON shows it: decoding marks them in a machine word.
+/// Maximum number of JSON fields per type, since decoding tracks them in a bitmask.
 pub(crate) const FIELDS_MAX: usize = 128;
 
 struct Parser {

@@ -49,15 +49,15 @@ pub enum Error {
     Decode {
         /// `apiVersion` of the value.
         api_version: String,
-        /// What does not fit.
+        /// The underlying error.
         cause: DecodeError,
     },
-    /// The object does not fit the version that is asked for.
+    /// The object cannot be converted to the requested version.
     #[error("failed to convert from version {api_version:?} without loss: {cause}")]
     Convert {
         /// `apiVersion` of the value.
         api_version: String,
-        /// What does not fit.
+        /// The underlying error.
         cause: ConvertError,
     },
 }

@@ -48,7 +48,7 @@ impl GatedDefault {
         )
     }
 
-    /// Takes it out of the defaulted object.
+    /// Removes the field from the defaulted object.
     pub(super) fn remove_from(self, object: &mut Value) {
         if let Some((parent, name)) = self.0
             && let Some(parent) = object.pointer_mut(parent).and_then(Value::as_object_mut)
@@ -94,7 +94,7 @@ fn ip_families(spec: &mut Map, primary: IpFamily) {
     }
     let families = match cluster_ip {
         Some(ip) if ip == "None" && spec.contains_key("selector") => vec![primary],
-        // Its endpoints are written by hand, and may be of either family.
+        // Its endpoints are managed manually, and may be of either family.
         Some(ip) if ip == "None" => vec![primary, primary.other()],
         _ => {
             let ips = spec.get("clusterIPs").and_then(Value::as_array).into_iter().flatten();
@@ -114,7 +114,7 @@ fn ip_families(spec: &mut Map, primary: IpFamily) {
     );
 }
 
-/// `dataSource` and `dataSourceRef` of a PVC say the same, unless the source is in another namespace.
+/// Mirrors `dataSource` and `dataSourceRef` of a PVC, unless the source is in another namespace.
 fn data_sources(spec: &mut Map) {
     match (spec.get("dataSource").cloned(), spec.get("dataSourceRef").cloned()) {
         (Some(source), None) => drop(spec.insert("dataSourceRef", source)),
@@ -128,7 +128,7 @@ fn data_sources(spec: &mut Map) {
     }
 }
 
-/// A CRD from before multiple versions has stored its one version.
+/// Fills `storedVersions` of a CRD that predates multiple versions with its only version.
 fn stored_versions(definition: &mut Value) {
     if definition["status"]["storedVersions"].as_array().is_some_and(|versions| !versions.is_empty()) {
         return;

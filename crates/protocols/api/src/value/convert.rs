@@ -12,7 +12,7 @@ pub trait ToValue {
     fn to_value(&self) -> Value;
 }
 
-/// For types that become a value as a whole.
+/// Implements conversions for scalar types.
 macro_rules! whole {
     ($($($type:ty)* => $make:expr;)*) => {$($(
         impl From<$type> for Value {
@@ -33,7 +33,7 @@ whole! {
     bool => Value::Bool;
     u8 u16 u32 u64 usize i8 i16 i32 i64 isize => |number| Value::Number(Number::from(number));
     Number => Value::Number;
-    // JSON has neither infinity nor what is no number.
+    // JSON has neither infinity nor NaN.
     f64 => |number| Number::from_f64(number).map_or(Value::Null, Value::Number);
     Text => Value::String;
     Map => Value::Object;
@@ -137,7 +137,7 @@ holders!(
     [T: ToValue + ?Sized] Arc<T>
 );
 
-/// A value equals a text, number or truth if it is that.
+/// Implements `PartialEq` between values and strings, numbers or booleans.
 macro_rules! comparisons {
     ($($($type:ty),* => |$value:ident, $other:ident| $equal:expr;)*) => {$($(
         impl PartialEq<$type> for Value {
@@ -162,7 +162,7 @@ comparisons! {
     f64 => |value, number| value.as_f64() == Some(*number);
 }
 
-/// As fields are often at hand.
+/// The same for references, which is how fields are usually accessed.
 macro_rules! comparisons_by_reference {
     ($($type:ty)*) => {$(
         impl PartialEq<$type> for &Value {

@@ -5,19 +5,19 @@ use std::ops::{Index, IndexMut};
 
 use super::{Map, Text, Value};
 
-/// What stands where nothing does.
+/// The result of indexing something absent.
 pub(super) static NULL: Value = Value::Null;
 
 /// A field name or an array index.
 pub trait Step {
-    /// Where it leads in a value.
+    /// Indexes into a value.
     fn within<'v>(&self, value: &'v Value) -> Option<&'v Value>;
-    /// The same, to be changed.
+    /// Indexes into a value mutably.
     fn within_mut<'v>(&self, value: &'v mut Value) -> Option<&'v mut Value>;
-    /// The same, where a field that is missing is made, and so is an object in the place of null.
+    /// Indexes mutably, inserting a missing field and replacing null with an object.
     ///
     /// # Panics
-    /// When the value is of another type, or the list too short.
+    /// If the value has another type, or the index is out of bounds.
     fn made_within<'v>(&self, value: &'v mut Value) -> &'v mut Value;
 }
 
@@ -53,7 +53,7 @@ impl Step for usize {
     }
 }
 
-/// What holds a step is one.
+/// Implements [`Step`] for types that dereference to one.
 macro_rules! holders {
     ($([$($bounds:tt)*] $holder:ty),*) => {$(
         impl<$($bounds)*> Step for $holder {
@@ -74,7 +74,7 @@ macro_rules! holders {
 
 holders!([] String, [] Text, [S: Step + ?Sized] &S);
 
-/// Null where there is nothing.
+/// Yields null for a missing field or item.
 impl<S: Step> Index<S> for Value {
     type Output = Value;
 
@@ -90,7 +90,7 @@ impl<S: Step> IndexMut<S> for Value {
     }
 }
 
-/// The steps of a JSON pointer; `None` if it is none.
+/// The tokens of a JSON pointer; `None` if it is invalid.
 pub(super) fn tokens(pointer: &str) -> Option<impl Iterator<Item = Cow<'_, str>>> {
     let mut tokens = pointer.split('/');
     tokens.next().filter(|before| before.is_empty())?;
@@ -100,7 +100,7 @@ pub(super) fn tokens(pointer: &str) -> Option<impl Iterator<Item = Cow<'_, str>>
     }))
 }
 
-/// The item that a step of a pointer means: digits, without zeros in front.
+/// Parses a pointer token as an array index: digits without leading zeros.
 pub(super) fn position(token: &str) -> Option<usize> {
     let plain = token == "0" || token.starts_with(|first| matches!(first, '1'..='9'));
     token.parse().ok().filter(|_| plain)

@@ -41,9 +41,10 @@ impl<T: Serialize + ?Sized> Typed<'_, T> {
     }
 }
 
-/// A [`Value`](crate::Value) out of JSON, in which expressions may stand for keys and values.
+/// Builds a [`Value`](crate::Value) from a JSON literal, in which keys and values may be expressions.
 ///
-/// Keys are whatever becomes a [`Text`](crate::Text). Values are only looked at, and may be all that serde writes.
+/// A key is anything that converts to a [`Text`](crate::Text). Values are borrowed, and may be anything that implements
+/// `Serialize`.
 #[macro_export]
 macro_rules! json {
     (null) => { $crate::Value::Null };
@@ -57,7 +58,7 @@ macro_rules! json {
     ($value:expr) => { $crate::value::Leaf::of(&$value).value() };
 }
 
-/// The items of a list: first those that have been read, then the rest. What is one token may be JSON, all else is an
+/// Parses list items: first those already parsed, then the rest. A single token may be JSON; anything longer is an
 /// expression.
 #[macro_export]
 #[doc(hidden)]
@@ -71,7 +72,8 @@ macro_rules! json_items {
     };
 }
 
-/// The same for the fields of an object, which are put into a map. A key of several tokens is gathered up to its colon.
+/// The same for the fields of an object, which are inserted into a map. A key of several tokens is collected up to its
+/// colon.
 #[macro_export]
 #[doc(hidden)]
 macro_rules! json_fields {

@@ -12,7 +12,7 @@ use ecow::EcoVec;
 
 use super::{Text, Value};
 
-/// Most fields that lie side by side: more than any struct of the API has.
+/// Maximum number of fields stored in a flat vector: more than any API struct has.
 const FEW_MAX: usize = 64;
 
 /// A JSON object. Clones are copy-on-write.
@@ -25,17 +25,17 @@ enum Fields {
     Many(Arc<BTreeMap<Text, Value>>),
 }
 
-/// Where a field stands. Most names differ in length from the one that is looked for, so that this beats a bisection.
+/// The index of a field. Linear search beats binary search here, since most names differ in length from the key.
 fn find(fields: &[(Text, Value)], key: &str) -> Option<usize> {
     fields.iter().position(|(name, _)| name.as_str() == key)
 }
 
-/// The order of texts, which the first bytes mostly tell.
+/// Compares strings; the first byte usually decides.
 fn order(left: &str, right: &str) -> Ordering {
     left.as_bytes().first().cmp(&right.as_bytes().first()).then_with(|| left.cmp(right))
 }
 
-/// Where a field stands, or else where it belongs. Fields mostly come in order, so the search begins at the end.
+/// The index of a field, or where to insert it. Fields mostly arrive sorted, so the search starts at the end.
 fn place(fields: &[(Text, Value)], key: &str) -> Result<usize, usize> {
     for (at, (name, _)) in fields.iter().enumerate().rev() {
         match order(name, key) {
@@ -202,7 +202,7 @@ impl std::fmt::Debug for Map {
     }
 }
 
-/// Null where there is nothing, as with values.
+/// Yields null for a missing field, as values do.
 impl Index<&str> for Map {
     type Output = Value;
 
@@ -243,7 +243,7 @@ pub struct IterMut<'m>(Either<std::slice::IterMut<'m, (Text, Value)>, btree_map:
 /// An owning iterator over the fields of a [`Map`].
 pub struct IntoIter(Either<ecow::vec::IntoIter<(Text, Value)>, btree_map::IntoIter<Text, Value>>);
 
-/// A step in a tree is much code, and seldom taken: it is kept out of the loops over fields.
+/// Advancing a B-tree iterator is a lot of code and rare, so it is kept out of the loops over fields.
 #[cold]
 #[inline(never)]
 fn next_of_many<I: Iterator>(fields: &mut I) -> Option<I::Item> {

@@ -53,7 +53,7 @@ impl Value {
     /// # Errors
     /// If the bytes are not valid JSON.
     pub fn from_json(bytes: &[u8]) -> serde_json::Result<Value> {
-        // All at once is faster than text by text; what is no UTF-8 is left to the parser to name.
+        // Validating UTF-8 once is faster than per string. Invalid input is left to the parser to report.
         str::from_utf8(bytes).map_or_else(|_| serde_json::from_slice(bytes), str::parse)
     }
 }
@@ -128,7 +128,7 @@ impl<'de> Visitor<'de> for AnyMap {
     }
 }
 
-/// For readers that take whatever comes, as the one that a schema drives. Typed objects are read from text: see
+/// For self-describing deserialization, such as the schema-driven decoder. Typed objects are read from text: see
 /// [`typed`](crate::object::typed).
 impl<'de> Deserializer<'de> for &Value {
     type Error = serde_json::Error;

@@ -45,7 +45,7 @@ impl Value {
     }
 }
 
-/// Ends a list or an object, in the place of the comma after its last part.
+/// Closes a list or an object, replacing the trailing comma.
 fn close(out: &mut Vec<u8>, bracket: u8) {
     match out.last_mut() {
         Some(last @ b',') => *last = bracket,
@@ -58,7 +58,7 @@ pub fn write_text(out: &mut Vec<u8>, text: &str) {
     let is_special = |byte: u8| (byte < b' ') | (byte == b'"') | (byte == b'\\');
     out.reserve(text.len() + 4);
     out.push(b'"');
-    // Without a way out before the end, many bytes are looked at in one step.
+    // A fold without early exit is vectorized.
     if !text.bytes().fold(false, |any, byte| any | is_special(byte)) {
         out.extend_from_slice(text.as_bytes());
     } else {

@@ -71,7 +71,7 @@ impl Document {
         self.find(field).map(|(line, _)| line)
     }
 
-    /// The line of the last part of a way that is there, and whether that is the whole way.
+    /// The line of the last existing segment of a path, and whether the whole path exists.
     fn find(&self, field: &str) -> Option<(usize, bool)> {
         let (mut node, mut line) = (&self.root, None);
         for name in field.split(['.', '[', ']']).filter(|name| !name.is_empty()) {
@@ -101,7 +101,7 @@ impl Document {
         self.to_seed(PhantomData::<T>)
     }
 
-    /// As [`Document::to`], by a seed.
+    /// Like [`Document::to`], with a `DeserializeSeed`.
     pub(crate) fn to_seed<'de, S: DeserializeSeed<'de>>(&'de self, seed: S) -> Result<S::Value, Error> {
         seed.deserialize(&self.root).map_err(|error| {
             let cause = self.lookalikes.cause(error.line());

@@ -9,23 +9,23 @@ use granit_parser::Marker;
 use std::fmt;
 use std::ops::RangeInclusive;
 
-/// How many are kept of one document.
+/// Maximum number of lookalikes recorded per document.
 const KEPT_MAX: usize = 100;
 
-/// What a character does to the scalar that it stands in.
+/// How a lookalike character affects its scalar.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Effect {
-    /// It is a space at an end, which YAML keeps.
+    /// A leading or trailing space, which YAML does not trim.
     Kept,
     /// It hides a colon, a dash or a comment from YAML.
     Hides,
-    /// It is a quotation mark or dash that prose has, and no setting.
+    /// A typographic quote or dash, usual in prose but not in settings.
     Prose,
-    /// It may be meant.
+    /// It may be intentional.
     Perhaps,
 }
 
-/// One such character.
+/// One lookalike character.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Lookalike {
     /// The lines of the scalar.
@@ -53,14 +53,13 @@ impl Lookalikes {
         self.0.iter().find(certain).map(ToString::to_string)
     }
 
-    /// The first for which a configuration file would say something else than was meant. Spaces at the ends of its
-    /// values do not count.
+    /// The first lookalike that changes the meaning of a configuration file. Spaces around values do not count.
     pub(super) fn misleading(&self) -> Option<Error> {
         let found = self.0.iter().find(|found| matches!(found.effect, Effect::Hides | Effect::Prose))?;
         Some(Error::new(0, found.to_string()))
     }
 
-    /// Looks at a plain scalar, or a key, as it was written.
+    /// Scans a plain scalar or a key, as it was written.
     pub(super) fn scalar(&mut self, written: &str, start: &Marker, key: bool) {
         if written.is_ascii() || self.0.len() >= KEPT_MAX {
             return;
@@ -71,7 +70,7 @@ impl Lookalikes {
         self.0.extend(Lookalike::new(written, at, (start.line(), start.col()), effect));
     }
 
-    /// Looks at text that was not understood.
+    /// Scans text that the parser did not accept.
     pub(super) fn rest(&mut self, text: &str, start: &Marker) {
         let lines = (start.line()..).zip(text.split('\n'));
         let found = lines.filter_map(|(line, written)| {
@@ -85,7 +84,7 @@ impl Lookalikes {
 }
 
 impl Lookalike {
-    /// The character at this byte of what was written from a line and column on.
+    /// The character at byte `at` of a text that starts at the given line and column.
     fn new(written: &str, at: usize, (first, column): (usize, usize), effect: Effect) -> Option<Self> {
         let (before, from) = written.split_at_checked(at)?;
         let line = first + before.matches('\n').count();
@@ -98,13 +97,13 @@ impl Lookalike {
     }
 }
 
-/// Whether it looks like a space, or like nothing.
+/// Whether it looks like a space or is invisible.
 pub(super) fn is_space(c: char) -> bool {
     !c.is_ascii() && c.is_whitespace()
         || matches!(c, '\u{AD}' | '\u{180E}' | '\u{200B}'..='\u{200F}' | '\u{202A}'..='\u{202E}' | '\u{2060}'..='\u{2069}' | '\u{FEFF}')
 }
 
-/// Whether it ends lines elsewhere.
+/// Whether other programs treat it as a line break.
 fn is_line_end(c: char) -> bool {
     matches!(c, '\u{85}' | '\u{2028}' | '\u{2029}')
 }
@@ -121,7 +120,7 @@ fn is_colon(c: char) -> bool {
     matches!(c, '：' | '﹕' | '∶')
 }
 
-/// What a character that looks like one of YAML's own is called, and what belongs there.
+/// The name of a character that resembles YAML syntax, and the character to use instead.
 fn describe(c: char) -> Option<(&'static str, &'static str)> {
     Some(match c {
         '\t' => ("a tab", "spaces belong"),
@@ -144,7 +143,7 @@ fn describe(c: char) -> Option<(&'static str, &'static str)> {
     })
 }
 
-/// Finds the character in a scalar that makes it another one than was meant.
+/// Finds a character that changes the meaning of a scalar.
 fn find(scalar: &str) -> Option<(usize, Effect)> {
     let mut before = None;
     for (at, c) in scalar.char_indices() {
@@ -156,7 +155,7 @@ fn find(scalar: &str) -> Option<(usize, Effect)> {
         if is_space(c) && hides() {
             return Some((at, Effect::Hides));
         }
-        // After a name of ASCII, since other scripts have this colon in their texts.
+        // Only after an ASCII name, since other scripts use this colon in prose.
         if is_colon(c) && before.is_some_and(|before| before.is_ascii_alphanumeric()) {
             return Some((at, Effect::Perhaps));
         }
@@ -179,13 +178,13 @@ fn find(scalar: &str) -> Option<(usize, Effect)> {
     }
 }
 
-/// Where a line is indented by a tab.
+/// The position of a tab in a line's indentation.
 fn tab(line: &str) -> Option<usize> {
     let spaces = line.len() - line.trim_start_matches(' ').len();
     line[spaces..].starts_with('\t').then_some(spaces)
 }
 
-/// Finds the character in what seem to be the scalars of a line.
+/// Finds a lookalike in a line, outside its comment.
 fn outside_comments(line: &str) -> Option<usize> {
     let code = line.split(" #").next().filter(|code| !code.trim_start().starts_with('#'))?;
     let mut begin = 0;

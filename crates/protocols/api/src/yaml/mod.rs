@@ -33,9 +33,9 @@ pub use write::to_string;
 /// A YAML syntax or type error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Error {
-    /// From 1; 0 where none is to blame.
+    /// 1-based; 0 if unknown.
     line: usize,
-    /// The field with the fault, such as `jwt[0].issuer.url`; empty where that is the document.
+    /// The path of the invalid field, such as `jwt[0].issuer.url`; empty for the whole document.
     field: String,
     why: String,
 }
@@ -50,7 +50,7 @@ impl Error {
         (self.line > 0).then_some(self.line)
     }
 
-    /// Blames a line, unless one is to blame already.
+    /// Sets the line, unless it is already set.
     fn at(mut self, line: usize) -> Self {
         if self.line == 0 {
             self.line = line;
@@ -58,7 +58,7 @@ impl Error {
         self
     }
 
-    /// Says what the field with the fault is part of: a name, or a place such as `[0]`.
+    /// Prepends a name or an index such as `[0]` to the field path.
     fn within(mut self, whole: &str) -> Self {
         let point = if self.field.is_empty() || self.field.starts_with('[') { "" } else { "." };
         self.field.insert_str(0, point);
@@ -66,7 +66,7 @@ impl Error {
         self
     }
 
-    /// Adds what is the cause, if that is known.
+    /// Appends the cause, if it is known.
     fn because(mut self, cause: Option<String>) -> Self {
         if let Some(cause) = cause {
             self.why = format!("{} ({cause})", self.why);

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-/// What a text stands for.
+/// The resolved value of a scalar.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Scalar {
     Null,
@@ -10,11 +10,11 @@ pub(super) enum Scalar {
     /// Within the range of `i64` or `u64`.
     Integer(i128),
     Float(f64),
-    /// Itself.
+    /// A string.
     Text,
 }
 
-/// What a plain scalar is.
+/// Resolves a plain scalar.
 pub(super) fn resolve(text: &str) -> Scalar {
     match text {
         "" | "~" | "null" | "Null" | "NULL" => return Scalar::Null,
@@ -41,7 +41,7 @@ pub(super) fn resolve(text: &str) -> Scalar {
     number.unwrap_or(Scalar::Text)
 }
 
-/// What a scalar with a tag of YAML's own is, by the tag's name; `None` if it cannot be that.
+/// Resolves a scalar with a standard YAML tag. `None` if the text is invalid for the tag.
 pub(super) fn tagged(tag: &str, text: &str) -> Option<Scalar> {
     match (tag, resolve(text)) {
         ("int", scalar @ Scalar::Integer(_))
@@ -53,7 +53,7 @@ pub(super) fn tagged(tag: &str, text: &str) -> Option<Scalar> {
     }
 }
 
-/// A whole number as Go's `ParseInt` takes it with base 0: a leading zero makes it octal.
+/// Parses an integer like Go's `ParseInt` with base 0: a leading zero means octal.
 fn integer(text: &str) -> Option<i128> {
     let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
     let (radix, digits) = match unsigned.as_bytes() {
@@ -63,7 +63,7 @@ fn integer(text: &str) -> Option<i128> {
         [b'0', _, ..] => (8, &unsigned[1..]),
         _ => (10, unsigned),
     };
-    // A second sign would be taken.
+    // `from_str_radix` would accept a second sign.
     if !digits.starts_with(|c: char| c.is_ascii_hexdigit()) {
         return None;
     }
@@ -75,7 +75,7 @@ fn integer(text: &str) -> Option<i128> {
 
 fn decimal(text: &str) -> Option<Scalar> {
     let shaped = text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'.' | b'e' | b'E' | b'+' | b'-'));
-    // A number that is too large stays a text.
+    // A number that is too large stays a string.
     let number = text.parse::<f64>().ok().filter(|number| shaped && number.is_finite())?;
     Some(Scalar::Float(number))
 }

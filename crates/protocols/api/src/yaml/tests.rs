@@ -187,7 +187,7 @@ fn characters_that_only_look_like_yamls_are_named() {
         let got = found(text);
         assert!(got.contains(want), "{text:?}: {got}");
     }
-    // Texts of people, and what is quoted.
+    // Prose and quoted scalars.
     for text in [
         "a: 10\u{A0}000 €",
         "a: don’t “quote” – or do",

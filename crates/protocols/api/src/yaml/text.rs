@@ -14,7 +14,7 @@ pub fn text(bytes: &[u8]) -> Result<Cow<'_, str>, Error> {
         [0xFF, 0xFE, 0x00, 0x00, rest @ ..] => utf32(rest, u32::from_le_bytes),
         [0xFE, 0xFF, rest @ ..] => utf16(rest, u16::from_be_bytes),
         [0xFF, 0xFE, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        // Without a mark the first character tells, since YAML begins with one of ASCII.
+        // Without a BOM the first character decides, since YAML starts with an ASCII one.
         [0, 0, 0, _, ..] => utf32(bytes, u32::from_be_bytes),
         [_, 0, 0, 0, ..] => utf32(bytes, u32::from_le_bytes),
         [0, _, ..] => utf16(bytes, u16::from_be_bytes),
@@ -44,7 +44,7 @@ fn utf8(bytes: &[u8]) -> Result<Cow<'_, str>, Error> {
     Err(Error::new(line, why))
 }
 
-/// What a file that is no Unicode seems to be, by its first byte above ASCII.
+/// Guesses the encoding of a non-Unicode file from its first non-ASCII byte.
 fn guess(bytes: &[u8], at: usize) -> &'static str {
     let letter = |at: Option<usize>| at.and_then(|at| bytes.get(at)).is_some_and(u8::is_ascii_alphabetic);
     let run = bytes[at..].iter().take_while(|byte| !byte.is_ascii()).count();
@@ -52,7 +52,7 @@ fn guess(bytes: &[u8], at: usize) -> &'static str {
         _ if run > 2 => "a code page of another script, such as Windows-1251 or Shift-JIS",
         // The apostrophe of word processors.
         0x92 => "Windows-1252",
-        // Letters there, punctuation in Windows-1252.
+        // Letters in that encoding, punctuation in Windows-1252.
         0x80..=0x9F if letter(at.checked_sub(1)) && letter(Some(at + 1)) => "DOS code page 850",
         0x81 | 0x8D | 0x8F | 0x90 | 0x9D => "DOS code page 850",
         0x80..=0x9F => "Windows-1252",
@@ -70,7 +70,7 @@ fn utf32(bytes: &[u8], unit: fn([u8; 4]) -> u32) -> Result<Cow<'static, str>, Er
     collect(units, "UTF-32")
 }
 
-/// The characters as a text; the first that is none ends it.
+/// Collects characters into a string, and fails at the first invalid one.
 fn collect(
     characters: impl Iterator<Item = Option<char>>,
     encoding: &str,

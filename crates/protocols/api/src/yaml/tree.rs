@@ -9,17 +9,17 @@ use granit_parser::{Event, Marker, Parser, ScalarStyle, ScanError, Tag};
 use std::borrow::Cow;
 use std::collections::HashMap;
 
-/// Deepest nesting of lists and mappings. No object of Kubernetes has half of it.
+/// Maximum nesting depth of lists and mappings, more than twice that of any Kubernetes object.
 const NESTING_MAX: usize = 255;
 
-/// How much anchors and aliases may copy: a few of them can describe more than a machine holds. Each node counts with
-/// [`NODE_BYTES`] and its text.
+/// Limit on what anchors and aliases may copy, since a few can expand beyond any memory. Each node counts as
+/// [`NODE_BYTES`] plus its text.
 const COPIED_BYTES_MAX: usize = 16 << 20;
 const NODE_BYTES: usize = 64;
 
 #[derive(Clone, Debug)]
 pub(super) struct Node {
-    /// Where it begins, from 1.
+    /// The 1-based line where it starts.
     pub(super) line: usize,
     pub(super) data: Data,
 }
@@ -52,14 +52,14 @@ pub(super) struct First {
     pub(super) lookalikes: Lookalikes,
 }
 
-/// Reads the first document. What is wrong with the next one is nobody's matter.
+/// Parses the first document. Errors in later ones are ignored.
 pub(super) fn parse(text: &str) -> Result<First, Error> {
     let options = granit_parser::options! {
         emit_comments: false,
         flow_nesting_limit: NESTING_MAX,
         block_nesting_limit: NESTING_MAX,
     };
-    // Files that were joined have a mark in the middle, which upstream skips where a line begins.
+    // Concatenated files have a BOM in the middle, which upstream skips at the start of a line.
     let text = &*match text.contains("\n\u{FEFF}") {
         true => Cow::Owned(text.replace("\n\u{FEFF}", "\n")),
         false => Cow::Borrowed(text),
@@ -74,7 +74,7 @@ pub(super) fn parse(text: &str) -> Result<First, Error> {
         if let (Event::Scalar(_, ScalarStyle::Plain, ..), Some(written)) = (&event, span.slice(text)) {
             lookalikes.scalar(written, &span.start, builder.wants_key());
         }
-        // A root that is a scalar may go on with what makes it none.
+        // A scalar root may be followed by text that makes the document invalid.
         if root.is_some() && matches!(event, Event::DocumentEnd | Event::StreamEnd) {
             break;
         }
@@ -85,19 +85,19 @@ pub(super) fn parse(text: &str) -> Result<First, Error> {
     Ok(First { root, next: next_document(parser), lookalikes })
 }
 
-/// What the parser says, with the character that it does not know to be the cause. All was understood up to `end`.
+/// The parser's error, with a lookalike character as its cause if there is one. Parsing succeeded up to `end`.
 fn syntax(error: &ScanError, text: &str, end: &Marker, lookalikes: &mut Lookalikes) -> Error {
     let (line, why) = (error.marker().line(), error.info());
     let from = end.byte_offset().unwrap_or_default();
     let to = error.marker().byte_offset().unwrap_or(from).max(from);
-    // A text that the next line would continue is blamed for that line.
+    // If the next line would continue a scalar, the error is attributed to that scalar.
     let blamed =
         text.get(to..).unwrap_or_default().split_inclusive('\n').take(2).map(str::len).sum::<usize>();
     lookalikes.rest(text.get(from..to + blamed).unwrap_or_default(), end);
     Error::new(line, why).because(lookalikes.cause(Some(line)))
 }
 
-/// Where the next document with a content begins.
+/// The line where the next non-empty document starts.
 fn next_document<'a>(
     mut events: impl Iterator<Item = Result<(Event<'a>, granit_parser::Span), ScanError>>,
 ) -> Option<usize> {
@@ -109,7 +109,7 @@ fn next_document<'a>(
     })
 }
 
-/// A list or mapping whose end has not come. A mapping's keys and values take turns.
+/// A list or mapping that is still being parsed. A mapping's keys and values alternate.
 struct Open {
     line: usize,
     mapping: bool,
@@ -136,7 +136,7 @@ impl Builder {
         self.open.last().is_some_and(|open| open.mapping && open.nodes.len().is_multiple_of(2))
     }
 
-    /// Takes an event; the tree when it was the last of the document.
+    /// Consumes an event. Returns the tree after the document's last event.
     fn take(&mut self, event: Event<'_>, line: usize) -> Result<Option<Node>, Error> {
         let (anchor, node) = match event {
             Event::Scalar(text, style, anchor, tag) => {
@@ -204,8 +204,7 @@ fn scalar(line: usize, mut text: String, plain: bool, tag: Option<&Tag>) -> Resu
     Ok(Node { line, data: Data::Scalar { text, plain: plain && tag.is_none(), scalar } })
 }
 
-/// The entries of a mapping whose keys and values take turns. What a merge key brings stands in its place: upstream lets
-/// it win over what stands before.
+/// Pairs alternating keys and values. A merge key is expanded in place: as in upstream, it overrides earlier entries.
 fn entries(nodes: Vec<Node>) -> Result<Vec<Entry>, Error> {
     let mut entries = Vec::with_capacity(nodes.len() / 2);
     let mut nodes = nodes.into_iter();

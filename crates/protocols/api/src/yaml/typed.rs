@@ -24,7 +24,7 @@ impl<'de> IntoDeserializer<'de, Error> for &'de Node {
     }
 }
 
-/// The entries of a mapping on their way to a type. A fault in one of them names its field.
+/// Deserializes the entries of a mapping. An error in one names its field.
 struct Entries<'de> {
     left: std::vec::IntoIter<&'de Entry>,
     /// The entry whose key was taken.
@@ -77,7 +77,7 @@ impl<'de> SeqAccess<'de> for Items<'de> {
     }
 }
 
-/// Without spaces at the ends, whatever their kind.
+/// Trims all kinds of spaces from both ends.
 fn trimmed(text: &str) -> &str {
     text.trim_matches(|c: char| c.is_whitespace() || is_space(c))
 }
@@ -87,7 +87,7 @@ impl Node {
         matches!(self.data, Data::Scalar { scalar: Scalar::Null, .. })
     }
 
-    /// The text of a scalar as it was written. Spaces of other kinds than YAML's around a plain one are not meant.
+    /// The text of a scalar as written. Non-YAML spaces around a plain scalar are trimmed as unintentional.
     fn text(&self) -> Option<&str> {
         match &self.data {
             Data::Scalar { scalar: Scalar::Null, .. } => None,
@@ -97,7 +97,7 @@ impl Node {
         }
     }
 
-    /// What the scalar is where a number or a boolean is wanted, so that quotes do not matter.
+    /// Resolves the scalar where a number or boolean is expected, ignoring quotes.
     fn scalar(&self) -> Result<Scalar, Error> {
         let Some(text) = self.text().map(trimmed) else { return Ok(Scalar::Null) };
         let digits = text.trim_start_matches(['+', '-']);
@@ -123,8 +123,8 @@ impl Node {
     }
 }
 
-/// The entries of a mapping that count. Of two with the same key the last one does, if one of them is merged; if both are
-/// written, one of them is a mistake.
+/// The effective entries of a mapping. For a duplicate key the last wins if either comes from a merge key; otherwise it
+/// is an error.
 fn effective(entries: &[Entry]) -> Result<Vec<&Entry>, Error> {
     let mut found: Vec<&Entry> = Vec::with_capacity(entries.len());
     let mut places = HashMap::new();
@@ -230,8 +230,8 @@ impl<'de> Deserializer<'de> for &'de Node {
         }
     }
 
-    // As in JSON of Kubernetes, null is an empty list, and an empty mapping. A text in their place may be all of a file
-    // that is something else, a key perhaps: it is not quoted.
+    // As in Kubernetes JSON, null is an empty list or mapping. A string in their place is not quoted in the error,
+    // since it may be the whole content of a wrong file, such as a private key.
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         match self.data {
             Data::Scalar { scalar: Scalar::Null, .. } => visitor.visit_seq(Items::new(&[])),

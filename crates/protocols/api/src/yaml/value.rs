@@ -73,7 +73,7 @@ fn float(number: f64) -> Value {
     if whole { integer(number as i128) } else { number.into() }
 }
 
-/// The text that a key becomes.
+/// Converts a key to a string.
 pub(super) fn name(key: &Node) -> Result<String, Error> {
     let Data::Scalar { text, scalar, .. } = &key.data else {
         return Err(Error::new(key.line, "a list or a mapping cannot be a key"));
@@ -87,7 +87,7 @@ pub(super) fn name(key: &Node) -> Result<String, Error> {
     })
 }
 
-/// A float as Go writes it with the format `g` and the fewest digits that tell it from other numbers of 32 bits.
+/// Formats a float as Go does with format `g` and the shortest 32-bit precision.
 fn float_name(number: f64) -> String {
     let number = number as f32;
     if !number.is_finite() {

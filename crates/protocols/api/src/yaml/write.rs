@@ -18,7 +18,7 @@ pub fn to_string(value: &Value) -> String {
     out
 }
 
-/// Writes a list or a mapping that is not empty. The cursor stands where its first line begins.
+/// Writes a non-empty list or mapping. The output is positioned at the start of its first line.
 fn block(out: &mut String, value: &Value, indent: usize) {
     let mut first = true;
     let mut begin = |out: &mut String| {
@@ -67,17 +67,17 @@ fn nested(out: &mut String, value: &Value, indent: usize) {
     block(out, value, indent);
 }
 
-/// Writes what begins on the line of its key; `indent` is that of further lines.
+/// Writes a value that starts on the line of its key; `indent` applies to further lines.
 fn inline(out: &mut String, value: &Value, indent: usize) {
     match value {
         Value::String(text) if is_literal(text) => literal(out, text, indent),
         Value::String(text) => quoted_or_plain(out, text),
-        // JSON's form of all others is YAML's too.
+        // For all other values, JSON is valid YAML.
         other => out.push_str(&other.to_string()),
     }
 }
 
-/// Whether a text of several lines can be written as they are.
+/// Whether a multi-line string can be written as a literal block.
 fn is_literal(text: &str) -> bool {
     let body = text.trim_end_matches('\n');
     body.contains('\n')
@@ -105,7 +105,7 @@ fn literal(out: &mut String, text: &str, indent: usize) {
 }
 
 fn is_printable(c: char) -> bool {
-    // Some of these break lines in one version and not in the other.
+    // Some of these are line breaks in YAML 1.1 but not in 1.2.
     !c.is_control() && !matches!(c, '\u{2028}' | '\u{2029}' | '\u{FEFF}' | '\u{FFFE}' | '\u{FFFF}')
 }
 
@@ -120,7 +120,7 @@ fn quoted_or_plain(out: &mut String, text: &str) {
             '\n' => out.push_str("\\n"),
             '\t' => out.push_str("\\t"),
             c if is_printable(c) => out.push(c),
-            // The characters in question are all in the first plane.
+            // All escaped characters are in the Basic Multilingual Plane.
             c => write!(out, "\\u{:04X}", u32::from(c)).expect("a String takes all"),
         }
     }
@@ -128,7 +128,7 @@ fn quoted_or_plain(out: &mut String, text: &str) {
 }
 
 fn is_plain(text: &str) -> bool {
-    // Numbers and times in any version, and what might be one.
+    // Anything that is, or might be, a number or timestamp in any YAML version.
     let numeric = text.starts_with(|c: char| c.is_ascii_digit() || matches!(c, '+' | '.'))
         && text.chars().all(|c| c.is_ascii_hexdigit() || "+-.:_oxTZ ".contains(c));
     !numeric

@@ -59,7 +59,7 @@ fn string(bytes: &[u8]) -> Cow<'_, str> {
     Cow::Owned(text)
 }
 
-/// The depth that is left inside one more object or array of the JSON form.
+/// The remaining depth inside one more object or array of the JSON form.
 fn deeper(depth: usize) -> Result<usize, ProtoError> {
     depth.checked_sub(1).ok_or(ProtoError::Depth)
 }

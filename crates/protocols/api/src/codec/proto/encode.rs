@@ -13,7 +13,7 @@ pub(super) fn message(node: Node<'_>, value: &Value, out: &mut Vec<u8>) {
     }
 }
 
-/// Fields of nearly all messages.
+/// A field count that nearly all messages stay within.
 const FIELDS_FEW: usize = 16;
 
 fn fields(types: &Types, id: TypeId, map: &Map, out: &mut Vec<u8>) {
@@ -24,7 +24,7 @@ fn fields(types: &Types, id: TypeId, map: &Map, out: &mut Vec<u8>) {
         &mut many
     });
     for (number, value) in types.present(id, map.iter()) {
-        // Others are of a struct that is written inline, and found again for that.
+        // The others belong to an inlined struct, and are encoded with it.
         if let Some(place) = types.own_position(id, number) {
             values[place] = Some(value);
         }
@@ -67,7 +67,7 @@ fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-/// Writes one value, zero where it does not fit its type.
+/// Encodes one value, or the zero value if it does not match its type.
 fn single(types: &Types, ty: Ty, tag: u16, value: &Value, out: &mut Vec<u8>) {
     match ty {
         Ty::Bool => wire::number(out, tag, value.as_bool().unwrap_or_default().into()),
@@ -107,7 +107,7 @@ fn single(types: &Types, ty: Ty, tag: u16, value: &Value, out: &mut Vec<u8>) {
         Ty::SchemaOrArray => wire::message(out, tag, |out| schema_or_list(types, value, true, out)),
         Ty::SchemaOrStrings => wire::message(out, tag, |out| schema_or_list(types, value, false, out)),
         Ty::SchemaOrBool => wire::message(out, tag, |out| {
-            // A schema allows by being there.
+            // A schema implies `allows: true`.
             wire::number(out, 1, (value.is_object() || *value == Value::Bool(true)).into());
             if value.is_object() {
                 single(types, schema_props(types), 2, value, out);

@@ -37,7 +37,7 @@ impl Envelope {
         out
     }
 
-    /// The same of a message that is yet to be written.
+    /// Wraps the message that a closure writes.
     pub(super) fn around(self, message: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
         let mut out = Vec::with_capacity(2048);
         out.extend_from_slice(&self.0);
@@ -69,7 +69,7 @@ pub fn event(out: &mut Vec<u8>, name: &str, document: &[u8]) {
     out.extend_from_slice(document);
 }
 
-/// A `metav1.WatchEvent` behind its length, up to where its document begins.
+/// Appends a length-prefixed `metav1.WatchEvent`, up to the start of its document.
 fn open_event(out: &mut Vec<u8>, name: &str, document: usize) {
     let extension = wire::field_len(document);
     let whole = wire::field_len(name.len()) + wire::field_len(extension);
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
     use crate::{facts, json, object};
 
-    /// Lengths on both sides of those that need one more byte.
+    /// Lengths on both sides of each varint size boundary.
     fn lengths() -> impl Iterator<Item = usize> {
         (0..140).chain(16_300..16_400)
     }

@@ -29,13 +29,13 @@ pub(super) fn double(out: &mut Vec<u8>, field: u16, value: f64) {
     out.extend_from_slice(&value.to_le_bytes());
 }
 
-/// Writes what stands before the content of a field of so many bytes.
+/// Writes the tag and length of a length-delimited field.
 pub(super) fn begin(out: &mut Vec<u8>, field: u16, length: usize) {
     tag(out, field, BYTES);
     varint(out, length as u64);
 }
 
-/// How long such a field is as a whole, if its number is below 16.
+/// The total size of a length-delimited field whose number is below 16.
 pub(super) fn field_len(length: usize) -> usize {
     1 + (length | 1).ilog2() as usize / 7 + 1 + length
 }
