@@ -13,16 +13,16 @@ use isopod_cri::v1::security_profile::ProfileType;
 use crate::Error;
 use crate::error::Context;
 
-/// The profile of containers that name none.
+/// The profile of containers that specify none.
 const DEFAULT: &str = "isopod-default";
 const DEFAULT_TEXT: &str = include_str!("apparmor.profile");
 const PARSERS: [&str; 3] = ["/sbin/apparmor_parser", "/usr/sbin/apparmor_parser", "/usr/bin/apparmor_parser"];
 
-/// AppArmor of this machine.
+/// The host's AppArmor support.
 pub(crate) struct AppArmor {
     /// The kernel's `/sys`.
     sys: PathBuf,
-    /// What compiles profiles, if it is installed.
+    /// The profile compiler, if it is installed.
     parser: Option<PathBuf>,
 }
 
@@ -32,7 +32,7 @@ impl AppArmor {
         Self { sys: PathBuf::from("/sys"), parser }
     }
 
-    /// Whether the kernel confines anything.
+    /// Whether AppArmor is enabled.
     pub(crate) fn is_on(&self) -> bool {
         let enabled = std::fs::read(self.sys.join("module/apparmor/parameters/enabled"));
         enabled.is_ok_and(|answer| answer.starts_with(b"Y")) && self.profiles().exists()
@@ -46,14 +46,14 @@ impl AppArmor {
         self.sys.join("kernel/security/apparmor/profiles")
     }
 
-    /// Whether the kernel knows a profile. It lists them as `name (mode)`.
+    /// Whether a profile is loaded. The kernel lists them as `name (mode)`.
     fn is_loaded(&self, profile: &str) -> Result<bool, Error> {
         let path = self.profiles();
         let list = std::fs::read_to_string(&path).what(|| format!("read {}", path.display()))?;
         Ok(list.lines().any(|line| line.rsplit_once(" (").is_some_and(|(name, _)| name == profile)))
     }
 
-    /// The profile of a container. None is no confinement.
+    /// The profile of a container; `None` means unconfined.
     pub(crate) fn profile(&self, security: &LinuxContainerSecurityContext) -> Result<Option<String>, Error> {
         let asked = security.apparmor.as_ref();
         let kind = asked.map(|profile| ProfileType::try_from(profile.profile_type).unwrap_or_default());
@@ -62,7 +62,7 @@ impl AppArmor {
             (Some(ProfileType::Localhost), false) => {
                 Err(Error::Precondition("apparmor is not supported".to_owned()))
             }
-            // The default of a machine without AppArmor is none.
+            // Without AppArmor, the default is unconfined.
             (_, false) => Ok(None),
             (Some(ProfileType::Localhost), true) => {
                 let name = asked.map_or("", |profile| profile.localhost_ref.as_str());
@@ -100,7 +100,7 @@ impl AppArmor {
     }
 }
 
-/// Replaces a profile of the kernel by what the text says, and leaves no compiled copy behind.
+/// Loads or replaces a profile from its text, without caching the compiled form.
 fn run(parser: &Path, profile: &str) -> std::io::Result<std::process::Output> {
     let mut child = Command::new(parser)
         .args(["--skip-cache", "--replace"])
@@ -110,7 +110,7 @@ fn run(parser: &Path, profile: &str) -> std::io::Result<std::process::Output> {
         .spawn()?;
     let written = child.stdin.take().map_or(Ok(()), |mut stdin| stdin.write_all(profile.as_bytes()));
     let output = child.wait_with_output()?;
-    // One that ends early says why, which is more than a broken pipe tells.
+    // If the parser exits early, its message is more useful than a broken pipe.
     written.or_else(|e| if output.status.success() { Err(e) } else { Ok(()) })?;
     Ok(output)
 }
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
     use isopod_cri::v1::SecurityProfile;
 
-    /// A machine's `/sys`, and a parser that does what the script says.
+    /// A fake `/sys`, and a parser that runs `script`.
     fn machine(enabled: &str, script: Option<&str>) -> (tempfile::TempDir, AppArmor) {
         let dir = tempfile::tempdir().unwrap();
         let write = |file: &str, text: &str| {

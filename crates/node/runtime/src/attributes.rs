@@ -9,21 +9,21 @@ use std::path::Path;
 
 use nix::libc;
 
-/// Largest value, and largest list of names, that Linux has (`XATTR_SIZE_MAX`, `XATTR_LIST_MAX`).
+/// Linux's limit for a value and for a list of names (`XATTR_SIZE_MAX`, `XATTR_LIST_MAX`).
 const BYTES_MAX: usize = 64 * 1024;
 
 fn c_string(bytes: &[u8]) -> Result<CString> {
     CString::new(bytes).map_err(Error::other)
 }
 
-/// What a call that fills a buffer answers: the number of bytes, or an error.
+/// Truncates `buffer` to the length that a system call returned, or returns its error.
 fn filled(mut buffer: Vec<u8>, answer: libc::ssize_t) -> Result<Vec<u8>> {
     let length = usize::try_from(answer).map_err(|_| Error::last_os_error())?;
     buffer.truncate(length);
     Ok(buffer)
 }
 
-/// Nothing, where the file has no such attribute or its file system has none at all.
+/// `None` if the attribute is missing or the filesystem has no xattr support.
 fn optional(value: Result<Vec<u8>>) -> Result<Option<Vec<u8>>> {
     match value {
         Ok(value) => Ok(Some(value)),
@@ -62,7 +62,7 @@ pub(crate) fn set(file: &impl AsRawFd, name: impl AsRef<[u8]>, value: &[u8]) -> 
     }
 }
 
-/// Sets an attribute of what a path leads to.
+/// Sets an attribute by path, following symlinks.
 pub(crate) fn set_at(path: &Path, name: &str, value: &[u8]) -> Result<()> {
     let (path, name) = (c_string(path.as_os_str().as_bytes())?, c_string(name.as_bytes())?);
     // SAFETY: path and name are C strings, and the value's length is its own.
@@ -74,14 +74,13 @@ pub(crate) fn set_at(path: &Path, name: &str, value: &[u8]) -> Result<()> {
     }
 }
 
-/// Whether an attribute may come with a file of an image: those of users, and file capabilities. Others are the node's:
-/// labels of its security module, and what overlayfs notes.
+/// Whether an image may set this xattr: only user attributes and file capabilities. Others, such as LSM labels and
+/// overlayfs metadata, belong to the node.
 pub(crate) fn is_of_file(name: &[u8]) -> bool {
     name.starts_with(b"user.") || name == b"security.capability"
 }
 
-/// Gives an open file the attributes of another that belong to the file. Those of users are left out where the file
-/// system has none.
+/// Copies the xattrs that [`is_of_file`] allows. User attributes are skipped if the filesystem does not support them.
 pub(crate) fn copy(from: &impl AsRawFd, to: &impl AsRawFd) -> Result<()> {
     let mut names = vec![0u8; BYTES_MAX];
     // SAFETY: the descriptor is open, and the length passed is that of the buffer.

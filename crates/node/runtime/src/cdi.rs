@@ -13,9 +13,9 @@ use serde_json::{Value, json};
 
 use crate::Error;
 
-/// Where descriptions lie; those of a later directory outweigh those of an earlier one.
+/// The CDI spec directories; a later one takes precedence.
 pub(crate) const DIRECTORIES: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
-/// Largest description that is read.
+/// Size limit of a CDI spec.
 const BYTES_MAX: u64 = 16 << 20;
 
 #[derive(Debug, Deserialize)]
@@ -81,7 +81,7 @@ struct Hook {
     timeout: Option<i64>,
 }
 
-/// All descriptions of a directory that can be read, in the order of their names.
+/// The readable CDI specs in a directory, sorted by file name.
 fn read(directory: &Path) -> Vec<Description> {
     let entries = std::fs::read_dir(directory).into_iter().flatten().filter_map(Result::ok);
     let is_description = |path: &PathBuf| {
@@ -100,7 +100,7 @@ fn read(directory: &Path) -> Vec<Description> {
     paths.into_iter().filter_map(parse).collect()
 }
 
-/// What the named devices need, each description's general part once.
+/// The container edits for the named devices, with each spec's common edits once.
 fn wanted(names: &[&str], directories: &[&Path]) -> Result<Vec<Edits>, Error> {
     let all: Vec<Vec<Description>> = directories.iter().rev().map(|directory| read(directory)).collect();
     let (mut out, mut general) = (Vec::new(), Vec::<*const Description>::new());
@@ -153,7 +153,7 @@ fn mount(edit: MountEdit) -> Result<Mount, Error> {
     })
 }
 
-/// Adds to a container what the devices that it names need. Answers the hooks for its `config.json`.
+/// Applies the edits of a container's CDI devices. Returns the hooks for its `config.json`.
 pub(crate) fn inject(config: &mut ContainerConfig, directories: &[&Path]) -> Result<Option<Value>, Error> {
     if config.cdi_devices.is_empty() {
         return Ok(None);

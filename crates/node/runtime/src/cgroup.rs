@@ -25,11 +25,11 @@ pub struct Cgroups {
 /// Resource usage of a cgroup.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Stats {
-    /// CPU time used since the group was made, nanoseconds.
+    /// Cumulative CPU time in nanoseconds.
     pub cpu_nanos: u64,
     /// Memory in use with page cache, bytes.
     pub memory_usage_bytes: u64,
-    /// Memory in use without the cache that can be dropped at once, bytes.
+    /// The working set in bytes: usage without inactive page cache.
     pub working_set_bytes: u64,
     /// Anonymous memory, bytes.
     pub rss_bytes: u64,
@@ -66,10 +66,10 @@ pub struct Limits {
     pub unified: BTreeMap<String, String>,
 }
 
-/// How often a container's first process is followed to another group.
+/// Attempts to follow a container's init process into another cgroup.
 const JOIN_ATTEMPTS: u32 = 10;
 
-/// How long a group may stay busy after its processes were killed.
+/// How long a cgroup may stay busy after its processes were killed.
 const REMOVE_PATIENCE: Duration = Duration::from_secs(10);
 
 impl Cgroups {
@@ -110,7 +110,7 @@ impl Cgroups {
         self.v1.keys().all(|name| name.starts_with("name="))
     }
 
-    /// The directory of a group for a controller.
+    /// The directory of a cgroup for a controller.
     pub fn dir(&self, controller: &str, group: &str) -> Option<PathBuf> {
         let group = group.trim_start_matches('/');
         if self.is_v2() {
@@ -119,8 +119,8 @@ impl Cgroups {
         Some(self.v1.get(controller)?.join(group))
     }
 
-    /// The directories of a container's group by controller, on version 1. Named hierarchies are their owners'
-    /// business, and for `rdma` the OCI runtime makes no group.
+    /// A container's cgroup v1 directories by controller. Named hierarchies are left to their owners, and the OCI
+    /// runtime creates no cgroup for `rdma`.
     pub(crate) fn v1_dirs(&self, group: &str) -> Vec<(String, PathBuf)> {
         let group = group.trim_start_matches('/');
         let controllers =
@@ -156,7 +156,7 @@ impl Cgroups {
         Ok(())
     }
 
-    /// The hierarchies of supervisors, and the group that `/proc/self/cgroup` says for each.
+    /// The hierarchies that supervisors use, each with this process's cgroup according to `/proc/self/cgroup`.
     fn supervised<'a>(&self, own: &'a str) -> Vec<(PathBuf, &'a str)> {
         let mut found = Vec::new();
         for line in own.lines() {
@@ -172,7 +172,7 @@ impl Cgroups {
         found
     }
 
-    /// Moves a process into the group of a container whose first process is `init`.
+    /// Moves a process into the cgroup of the container whose init process is `init`.
     pub(crate) fn join(&self, group: &str, init: i32, pid: u32) -> io::Result<()> {
         for dir in self.dirs(group) {
             let Err(refused) = std::fs::write(dir.join("cgroup.procs"), pid.to_string()) else { continue };
@@ -181,7 +181,7 @@ impl Cgroups {
                 Some(mount) if dir.starts_with(mount) && (self.is_v2() || !missing) => {
                     follow(mount, init, pid).map_err(|e| e.unwrap_or(refused))?;
                 }
-                // Not every hierarchy of version 1 has a group for the container.
+                // Not every v1 hierarchy has a cgroup for the container.
                 _ if missing => {}
                 _ => return Err(refused),
             }
@@ -189,12 +189,12 @@ impl Cgroups {
         Ok(())
     }
 
-    /// Whether the group exists.
+    /// Whether the cgroup exists.
     pub fn exists(&self, group: &str) -> bool {
         self.dirs(group).iter().any(|dir| dir.exists())
     }
 
-    /// Processes of the group and of the groups below it.
+    /// The processes in the cgroup and its descendants.
     pub fn pids(&self, group: &str) -> Vec<i32> {
         fn collect(dir: &Path, pids: &mut Vec<i32>) {
             let procs = std::fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default();
@@ -212,7 +212,7 @@ impl Cgroups {
         pids
     }
 
-    /// Sends SIGKILL to every process of the group.
+    /// Sends SIGKILL to every process in the cgroup.
     pub fn kill(&self, group: &str) {
         if self.is_v2()
             && let Some(dir) = self.dir("", group)
@@ -226,13 +226,12 @@ impl Cgroups {
         }
     }
 
-    /// Kills what is left in the group, and removes it with the groups below it.
+    /// Kills the remaining processes, and removes the cgroup and its descendants.
     pub fn remove(&self, group: &str) -> Result<(), Error> {
         if group.trim_matches('/').is_empty() {
             return Err(Error::Invalid("refusing to remove the root cgroup".to_owned()));
         }
-        // A killed process leaves its group when it is reaped, by whoever is its parent: on a busy machine that
-        // takes a while.
+        // A killed process leaves its cgroup only when its parent reaps it, which can be slow on a busy host.
         let until = std::time::Instant::now() + REMOVE_PATIENCE;
         for attempt in 0u32.. {
             let mut busy = None;
@@ -275,7 +274,7 @@ impl Cgroups {
         field(&text, "oom_kill").unwrap_or(0)
     }
 
-    /// Resource use of a group.
+    /// The resource usage of a cgroup.
     pub fn stats(&self, group: &str) -> Result<Stats, Error> {
         let missing = || Error::NotFound(format!("cgroup {group} not found"));
         let memory = self.dir("memory", group).ok_or_else(missing)?;
@@ -307,7 +306,7 @@ impl Cgroups {
         stats
     }
 
-    /// Applies limits to a group.
+    /// Applies limits to a cgroup.
     pub fn update(&self, group: &str, limits: &Limits) -> Result<(), Error> {
         let mut files = if self.is_v2() { limits.files_v2() } else { limits.files_v1() };
         if !self.is_v2() && limits.memory_swap != 0 {
@@ -315,7 +314,7 @@ impl Cgroups {
                 ("memory", "memory.memsw.limit_in_bytes".to_owned(), limits.memory_swap.max(-1).to_string());
             let known = self.dir("memory", group).and_then(|dir| number(&dir.join("memory.limit_in_bytes")));
             let grows = limits.memory < 0 || known.is_some_and(|known| limits.memory.unsigned_abs() > known);
-            // Memory and swap together never have less than memory alone.
+            // The memory+swap limit must never be below the memory limit.
             let at = files.iter().position(|(_, name, _)| name == "memory.limit_in_bytes");
             files.insert(at.map_or(files.len(), |at| if grows { at } else { at + 1 }), both);
         }
@@ -394,7 +393,7 @@ impl Limits {
             set("memory.max", bytes(self.memory));
         }
         if self.memory_swap != 0 {
-            // Version 2 counts swap alone.
+            // cgroup v2 limits swap separately from memory.
             let swap = if self.memory_swap < 0 { -1 } else { (self.memory_swap - self.memory.max(0)).max(0) };
             set("memory.swap.max", bytes(swap));
         }
@@ -405,8 +404,8 @@ impl Limits {
     }
 }
 
-/// The weight of version 2 for shares of version 1, as the OCI runtimes map them since 2025: so that the default
-/// of one, 1024, is the default of the other, 100.
+/// Converts cgroup v1 CPU shares to a v2 weight as OCI runtimes have since 2025: the default of 1024 shares maps to the
+/// default weight of 100.
 pub(crate) fn weight_of_shares(shares: u64) -> u64 {
     if shares <= 2 {
         return 1;
@@ -471,12 +470,12 @@ fn number(path: &Path) -> Option<u64> {
     std::fs::read_to_string(path).ok()?.trim().parse().ok()
 }
 
-/// Moves a process to where `init` is. A container's processes may have made groups below theirs and moved there, as
-/// systemd and Docker do; on version 2 the container's own group then takes no processes any more. runc does the same.
-/// Fails without a reason of its own if there is no such place.
+/// Moves a process into the current cgroup of `init`, as runc does. A container may have moved its processes into child
+/// cgroups, as systemd and Docker do; on cgroup v2 its own cgroup then accepts no processes. Fails without a specific
+/// error if there is no such cgroup.
 fn follow(mount: &Path, init: i32, pid: u32) -> Result<(), Option<io::Error>> {
     let (mut last, mut reason) = (String::new(), None);
-    // It may move on while we look.
+    // Init may move again in the meantime.
     for _ in 0..JOIN_ATTEMPTS {
         let own = std::fs::read_to_string(format!("/proc/{init}/cgroup"))?;
         let Some(group) = own.lines().find_map(|line| line.strip_prefix("0::/")) else { break };
@@ -516,7 +515,7 @@ mod tests {
         assert_eq!(unified.dir("memory", "/a/b"), Some("/sys/fs/cgroup/a/b".into()));
     }
 
-    /// Needs root and a mounted version 2 hierarchy, which every supported machine has.
+    /// Needs root and a mounted cgroup v2 hierarchy, which every supported host has.
     #[test]
     fn a_process_follows_where_the_containers_group_takes_none() {
         let mount = Cgroups::detect().unwrap().v2.unwrap();
@@ -533,8 +532,8 @@ mod tests {
 
         groups.join(&container, first, plain.id()).unwrap();
         assert!(place(plain.id()).contains(&container));
-        // The first process goes elsewhere, and the group is no longer one for processes: here because a neighbour
-        // holds threads, which takes no controller to show.
+        // Init moves elsewhere, and the cgroup stops accepting processes: here because a sibling is threaded, which
+        // needs no controller.
         for child in [&init, &plain] {
             std::fs::write(mount.join(&moved_to).join("cgroup.procs"), child.id().to_string()).unwrap();
         }

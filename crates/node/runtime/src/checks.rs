@@ -12,9 +12,9 @@ use crate::snapshot::{Layers, overlay, unmount};
 /// The outcome of a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Level {
-    /// All is there.
+    /// The requirement is met.
     Good,
-    /// Containers run, but something of them does not work as asked.
+    /// Containers run, but some feature is unavailable.
     Degraded,
     /// Containers do not run.
     Missing,
@@ -71,7 +71,7 @@ fn privileges() -> Check {
     }
 }
 
-/// `mount_setattr` is the newest of what is needed.
+/// `mount_setattr` is the newest kernel feature that the runtime needs.
 const KERNEL_MIN: (u32, u32) = (5, 12);
 
 /// The kernel's release, and its major and minor version.
@@ -141,7 +141,7 @@ fn namespaces() -> Check {
     }
 }
 
-/// Mounts an overlay where the images will be: not every file system can be the upper one.
+/// Mounts an overlay in the data directory, since not every filesystem can hold the upper layer.
 fn overlayfs(root: &Path) -> Check {
     let name = "overlayfs";
     let base = existing(root);
@@ -166,7 +166,7 @@ fn overlayfs(root: &Path) -> Check {
     }
 }
 
-/// The directory that is there already of those that lead to `root`.
+/// The nearest existing ancestor of `root`.
 fn existing(root: &Path) -> &Path {
     root.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("/"))
 }
@@ -230,7 +230,7 @@ fn selinux() -> Check {
 fn capabilities() -> Check {
     let name = "capabilities";
     let own = caps::read(None, caps::CapSet::Permitted).unwrap_or_default();
-    // What setting up containers takes.
+    // The capabilities needed to create containers.
     let needed = [
         caps::Capability::CAP_SYS_ADMIN,
         caps::Capability::CAP_NET_ADMIN,

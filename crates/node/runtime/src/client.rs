@@ -13,21 +13,21 @@ use crate::shim::protocol::{Call, Exec, Exit, Ready, Reply, Request, Setup, Star
 use crate::shim::protocol::{decode, encode, receive, send};
 use crate::shim::{SETUP, SOCKET};
 
-/// Longest answer of a starting shim.
+/// Size limit of a shim's startup response.
 const ANSWER_BYTES_MAX: u64 = 64 * 1024;
 
-/// A shim, known by the directory of its socket.
+/// A client for one shim, identified by the directory of its socket.
 #[derive(Debug, Clone)]
 pub(crate) struct ShimClient {
     dir: PathBuf,
 }
 
-/// A connection on which answers arrive.
+/// A connection on which a shim's replies arrive.
 #[derive(Debug)]
 pub(crate) struct Replies {
     socket: UnixStream,
     buffer: Vec<u8>,
-    /// Descriptors that came with answers.
+    /// File descriptors received with the replies.
     pub(crate) fds: Vec<OwnedFd>,
 }
 
@@ -43,7 +43,7 @@ impl ShimClient {
         Self { dir: dir.to_owned() }
     }
 
-    /// Starts the shim of a new sandbox, and returns when it serves.
+    /// Starts the shim of a new sandbox, and waits until it is ready.
     pub(crate) async fn launch(exe: &Path, args: &[String], setup: &Setup) -> Result<(Self, Ready), Error> {
         let client = Self::new(Path::new(&setup.dir));
         let path = client.dir.join(SETUP);
@@ -75,7 +75,7 @@ impl ShimClient {
 
     async fn request(&self, call: Call, fds: &[RawFd]) -> Result<Replies, Error> {
         let what = || format!("failed to reach the shim in {}", self.dir.display());
-        // Through a descriptor the address is short however long the state directory's path is.
+        // Going through a file descriptor keeps the socket address short, however long the state directory's path is.
         let dir = std::fs::File::open(&self.dir).what(what)?;
         let address = format!("/proc/self/fd/{}/{SOCKET}", dir.as_raw_fd());
         let socket = UnixStream::connect(address).await.what(what)?;
@@ -93,17 +93,17 @@ impl ShimClient {
         Ok(Replies { socket, buffer: Vec::new(), fds: Vec::new() })
     }
 
-    /// A request that is answered at once.
+    /// Sends a request that has a single reply.
     async fn call(&self, call: Call) -> Result<Reply, Error> {
         self.request(call, &[]).await?.next().await?.checked()
     }
 
-    /// All containers, and then every change.
+    /// Streams the state of all containers, and then every change.
     pub(crate) async fn watch(&self) -> Result<Replies, Error> {
         self.request(Call::Watch, &[]).await
     }
 
-    /// Starts a container; answers its process and the time.
+    /// Starts a container, and returns its PID and start time.
     pub(crate) async fn start(&self, start: Start) -> Result<(i32, i64), Error> {
         match self.call(Call::Start(start)).await? {
             Reply::Started { pid, at_nanos } => Ok((pid, at_nanos)),
@@ -121,17 +121,17 @@ impl ShimClient {
         self.call(Call::ReopenLog { id: id.to_owned() }).await.map(drop)
     }
 
-    /// Forgets a container that ended.
+    /// Removes an exited container from the shim.
     pub(crate) async fn remove(&self, id: &str) -> Result<(), Error> {
         self.call(Call::Remove { id: id.to_owned() }).await.map(drop)
     }
 
-    /// Ends the shim and everything in the sandbox.
+    /// Stops the shim and all processes in the sandbox.
     pub(crate) async fn shutdown(&self) -> Result<(), Error> {
         self.call(Call::Shutdown).await.map(drop)
     }
 
-    /// Runs a process; the descriptors are those of its streams. With a terminal, its descriptor comes back.
+    /// Runs a process with `fds` as its stdio. With a TTY, the reply carries the terminal's descriptor.
     pub(crate) async fn exec(&self, exec: Exec, fds: &[RawFd]) -> Result<Replies, Error> {
         let mut replies = self.request(Call::Exec(exec), fds).await?;
         match replies.next().await?.checked()? {
@@ -140,7 +140,7 @@ impl ShimClient {
         }
     }
 
-    /// Attaches to a container; a descriptor for its input comes back.
+    /// Attaches to a container. The reply carries a descriptor for its stdin.
     pub(crate) async fn attach(&self, streams: Streams, fds: &[RawFd]) -> Result<Replies, Error> {
         let mut replies = self.request(Call::Attach(streams), fds).await?;
         match replies.next().await?.checked()? {
@@ -164,7 +164,7 @@ impl Reply {
 }
 
 impl Replies {
-    /// The next answer. An error means that the shim is gone.
+    /// The next reply. An error means that the shim is gone.
     pub(crate) async fn next(&mut self) -> Result<Reply, Error> {
         let gone = |e: std::io::Error| Error::Shim(format!("lost connection to the shim: {e}"));
         loop {
@@ -184,7 +184,7 @@ impl Replies {
         }
     }
 
-    /// Waits for the end of the process.
+    /// Waits for the process to exit.
     pub(crate) async fn exited(&mut self) -> Result<Exit, Error> {
         loop {
             match self.next().await?.checked()? {

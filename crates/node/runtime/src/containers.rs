@@ -28,11 +28,11 @@ use crate::snapshot::{Layers, Snapshot, make_dir_inside};
 use crate::spec::{CgroupMounts, Input, Namespaces, PidNamespace, Staging, build, pid_mode, security};
 use crate::userns::Mapping;
 
-/// How long the end of a killed process may take; longer means that the kernel does not let it go.
+/// How long to wait for a killed process to exit; after that it is assumed to be stuck in the kernel.
 pub(crate) const KILL_TIMEOUT: Duration = Duration::from_secs(10);
-/// Name, in a container's directory, of where all layers are mounted while file systems are made of them.
+/// The temporary mount point for all layers, in a container's directory, while its filesystems are being mounted.
 const LAYERS: &str = "layers";
-/// What a container that could not be started reports as its exit code, as containerd does.
+/// The exit code of a container that failed to start, as in containerd.
 const START_ERROR_CODE: i32 = 128;
 
 impl Inner {
@@ -98,12 +98,12 @@ impl Inner {
         Ok(id)
     }
 
-    /// The program that makes the containers of a pod; none if we do.
+    /// The pod's external OCI runtime; `None` for the built-in one.
     fn oci_runtime(&self, sandbox: &Sandbox) -> Result<Option<PathBuf>, Error> {
         self.config.handlers.program(&sandbox.record.lock().runtime_handler)
     }
 
-    /// Root file system, user, OCI configuration, record.
+    /// Mounts the root filesystem, resolves the user, and writes the OCI spec and the record.
     fn prepare(
         &self,
         sandbox: &Sandbox,
@@ -202,7 +202,7 @@ impl Inner {
         if let Some(users) = &users {
             record.node_uid = Some(node_user(&record, &users.mapping)?);
         }
-        // Images name working directories that are not in any layer; Docker makes them.
+        // An image's working directory may be in none of its layers; Docker creates it.
         let cwd = spec["process"]["cwd"].as_str().unwrap_or("/");
         make_dir_inside(&snapshot.rootfs(), cwd, users.as_ref())?;
         write_json(&bundle.join("config.json"), &spec)?;
@@ -216,7 +216,7 @@ impl Inner {
         Ok(record)
     }
 
-    /// Mounts of images (volumes of type image) lie beside the root file system.
+    /// Mounts image volumes next to the root filesystem.
     fn mount_images(
         &self,
         dir: &Path,
@@ -382,7 +382,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Changes limits of a container.
+    /// Updates the resource limits of a container.
     pub(crate) async fn update_container(
         &self,
         container: &Container,
@@ -406,7 +406,7 @@ impl Inner {
     }
 }
 
-/// A failure to signal matters only if the container goes on.
+/// A failure to send a signal matters only if the container is still running.
 fn still_running(container: &Container, error: Error) -> Result<(), Error> {
     if container.has_ended() { Ok(()) } else { Err(error) }
 }
@@ -435,7 +435,7 @@ fn merge(known: &mut LinuxContainerResources, change: LinuxContainerResources) {
     }
 }
 
-/// The name that the user knows the image by, if the image still has it; else any.
+/// The image name that the user specified, if the image still has it; otherwise any of its names.
 fn image_name(image: &ImageRecord, config: &ContainerConfig) -> String {
     let wanted = config.image.as_ref().map(|spec| spec.user_specified_image.as_str()).unwrap_or_default();
     let wanted = isopod_cri::Reference::parse(wanted).map(|r| r.canonical()).unwrap_or_default();
@@ -450,7 +450,7 @@ fn log_path(sandbox: &PodSandboxConfig, container: &ContainerConfig) -> String {
     }
 }
 
-/// The user of a container: what the configuration says, else what the image says.
+/// The user of a container: from its configuration, or else from the image.
 fn user(snapshot: &Snapshot, config: &ContainerConfig, image: &ImageConfig) -> Result<User, Error> {
     let security = security(config);
     let id = |value: i64, what: &str| match u32::try_from(value) {
@@ -473,7 +473,7 @@ fn user(snapshot: &Snapshot, config: &ContainerConfig, image: &ImageConfig) -> R
     Ok(user)
 }
 
-/// The number of the signal that asks the program to end.
+/// The number of the container's stop signal.
 fn stop_signal(config: &ContainerConfig, image: &ImageConfig) -> i32 {
     let of_config = Signal::try_from(config.stop_signal).unwrap_or_default();
     let name = match of_config {
@@ -503,7 +503,7 @@ fn parse_signal(name: &str) -> Option<i32> {
     format!("SIG{name}").parse::<nix::sys::signal::Signal>().ok().map(|signal| signal as i32)
 }
 
-/// The user of the node that a container's process is. Users and groups that are not the pod's cannot be had.
+/// The host UID of a container's process. Fails for a user or group outside the pod's ID mapping.
 fn node_user(record: &ContainerRecord, mapping: &Mapping) -> Result<u32, Error> {
     let foreign = |kind: &str, id: u32| {
         let count = mapping.uids.count;

@@ -34,8 +34,8 @@ fn times(stat: &FileStat) -> (TimeSpec, TimeSpec) {
     (TimeSpec::new(stat.st_atime, stat.st_atime_nsec), TimeSpec::new(stat.st_mtime, stat.st_mtime_nsec))
 }
 
-/// Gives an open file or directory what another has beside its content. The owner first, since a change of owner clears
-/// the set-id bits and the capabilities.
+/// Copies the metadata of an open file or directory. The owner comes first, since `chown` clears the set-ID bits and
+/// capabilities.
 pub(crate) fn copy_metadata(from: &impl AsFd, to: &impl AsFd) -> Result<(), Error> {
     let what = || "copy owner, mode and attributes".to_owned();
     let stat = fstat(from).what(what)?;
@@ -46,7 +46,7 @@ pub(crate) fn copy_metadata(from: &impl AsFd, to: &impl AsFd) -> Result<(), Erro
     futimens(to, &accessed, &modified).what(what)
 }
 
-/// Copies a file, a link, or a special file from one directory to another, where the name is free. Answers its size.
+/// Copies a regular file, symlink or special file to a directory in which the name is unused. Returns its size.
 pub(crate) fn copy_file(
     from: BorrowedFd<'_>,
     name: &OsStr,
@@ -82,7 +82,7 @@ pub(crate) fn copy_file(
     Ok(0)
 }
 
-/// A directory below another, to be listed.
+/// Opens a directory below `root` for listing.
 fn open_below(root: BorrowedFd<'_>, path: &Path) -> nix::Result<OwnedFd> {
     let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
     let how = OpenHow::new()
@@ -91,9 +91,9 @@ fn open_below(root: BorrowedFd<'_>, path: &Path) -> nix::Result<OwnedFd> {
     openat2(root, path, how)
 }
 
-/// Makes an empty directory a copy of another, with everything in it.
+/// Recursively copies a directory into an empty one.
 pub(crate) fn copy_tree(from: BorrowedFd<'_>, to: BorrowedFd<'_>) -> Result<(), Error> {
-    // By device and inode: the first copy of a file with several names.
+    // The first copy of each hard-linked file, by device and inode.
     let mut linked: HashMap<(u64, u64), PathBuf> = HashMap::new();
     // Whole paths instead of recursion: a deep tree takes neither stack nor descriptors.
     let mut dirs = vec![PathBuf::new()];
@@ -125,7 +125,7 @@ pub(crate) fn copy_tree(from: BorrowedFd<'_>, to: BorrowedFd<'_>) -> Result<(), 
             copy_file(source.as_fd(), name, target.as_fd(), name)?;
         }
     }
-    // Last and from the deepest on, since filling a directory changes its time.
+    // Last and deepest first, since adding entries changes a directory's mtime.
     for dir in dirs.iter().rev() {
         let what = || format!("copy {}", dir.display());
         copy_metadata(&open_below(from, dir).what(what)?, &open_below(to, dir).what(what)?)?;

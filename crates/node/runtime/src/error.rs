@@ -16,28 +16,28 @@ pub enum Error {
         #[source]
         source: io::Error,
     },
-    /// The input (an image, a request, a stored record) is wrong.
+    /// The input (an image, a request, a stored record) is invalid.
     #[error("{0}")]
     Invalid(String),
-    /// The image, sandbox or container is not there.
+    /// The image, sandbox or container does not exist.
     #[error("{0}")]
     NotFound(String),
     /// The object is not in the state that the operation needs.
     #[error("{0}")]
     Precondition(String),
-    /// A registry could not be used.
+    /// A registry request failed.
     #[error("{0}")]
     Registry(String),
-    /// A registry refused the credentials, or wants some.
+    /// A registry rejected the credentials, or requires some.
     #[error("{0}")]
     Unauthorized(String),
     /// A limit of the runtime was reached.
     #[error("{0}")]
     TooLarge(String),
-    /// A shim could not be reached or refused.
+    /// A shim was unreachable or reported an error.
     #[error("{0}")]
     Shim(String),
-    /// The operation took longer than its limit.
+    /// The operation timed out.
     #[error("{0}")]
     Timeout(String),
 }

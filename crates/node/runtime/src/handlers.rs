@@ -9,7 +9,7 @@ use isopod_cri::v1::{RuntimeHandler, RuntimeHandlerFeatures};
 
 use crate::Error;
 
-/// Handlers as containerd's settings commonly name them, and the programs that stand for them.
+/// The usual handler names in containerd configurations, and their binaries.
 const PROGRAMS: [(&str, &str); 5] = [
     ("crun", "crun"),
     ("nvidia", "nvidia-container-runtime"),
@@ -17,7 +17,7 @@ const PROGRAMS: [(&str, &str); 5] = [
     ("nvidia-legacy", "nvidia-container-runtime.legacy"),
     ("youki", "youki"),
 ];
-/// What the built-in runtime answers to: it makes the same containers as runc.
+/// The handler names of the built-in runtime, which creates the same containers as runc.
 const BUILT_IN: [&str; 2] = ["", "runc"];
 
 /// The directories searched for OCI runtimes.
@@ -25,7 +25,7 @@ const BUILT_IN: [&str; 2] = ["", "runc"];
 pub struct Handlers(Vec<PathBuf>);
 
 impl Default for Handlers {
-    /// Where packages install them, and where NVIDIA's operator does.
+    /// The install locations of distribution packages and of NVIDIA's operator.
     fn default() -> Self {
         let directories =
             ["/usr/local/nvidia/toolkit", "/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin"];
@@ -34,12 +34,12 @@ impl Default for Handlers {
 }
 
 impl Handlers {
-    /// OCI runtimes of one directory.
+    /// Searches only `directory`.
     pub fn of(directory: PathBuf) -> Self {
         Self(vec![directory])
     }
 
-    /// The program of a handler; none for the built-in runtime.
+    /// The binary of a handler; `None` for the built-in runtime.
     pub(crate) fn program(&self, handler: &str) -> Result<Option<PathBuf>, Error> {
         if BUILT_IN.contains(&handler) {
             return Ok(None);
@@ -51,7 +51,7 @@ impl Handlers {
             .ok_or_else(|| Error::NotFound(format!("no runtime for {handler:?} is configured")))
     }
 
-    /// The program that makes checkpoints, if there is one.
+    /// The CRIU binary, if it is installed.
     pub(crate) fn criu(&self) -> Option<PathBuf> {
         self.find("criu")
     }
@@ -60,7 +60,7 @@ impl Handlers {
         self.0.iter().map(|directory| directory.join(program)).find(|path| path.is_file())
     }
 
-    /// All that there are, as nodes tell them.
+    /// All available handlers, as the node's status reports them.
     pub(crate) fn told(&self, user_namespaces: bool) -> Vec<RuntimeHandler> {
         let built_in = BUILT_IN.map(|name| (name, user_namespaces));
         let found = PROGRAMS.iter().filter(|(_, program)| self.find(program).is_some());

@@ -25,7 +25,7 @@ fn item(image: &ImageRecord) -> Image {
         uid,
         username,
         spec: Some(ImageSpec { image: image.id.clone(), ..ImageSpec::default() }),
-        // One that lost its names to a newer one is no use to anybody.
+        // An image that lost its tags to a newer one no longer needs to be pinned.
         pinned: image.pinned && !image.tags.is_empty(),
     }
 }

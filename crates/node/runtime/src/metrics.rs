@@ -10,12 +10,12 @@ use isopod_cri::v1::*;
 use crate::error::Error;
 use crate::runtime::{Inner, Sandbox};
 
-/// Labels of all metrics. Those of a pod as a whole have no container and no image.
+/// The labels of all metrics. Pod-level metrics have an empty container and image.
 const LABELS: [&str; 6] = ["container", "id", "image", "name", "namespace", "pod"];
-/// One more, of metrics of the network.
+/// The additional label of network metrics.
 const INTERFACE: &str = "interface";
 
-/// Names, what they say, and their types.
+/// Names, help texts and types.
 const METRICS: [(&str, &str, MetricType); 12] = [
     ("container_cpu_usage_seconds_total", "Seconds of CPU time used", Counter),
     ("container_memory_usage_bytes", "Memory in use, with all caches", Gauge),
@@ -35,7 +35,7 @@ fn is_of_interface(name: &str) -> bool {
     name.starts_with("container_network_")
 }
 
-/// What metrics there are.
+/// The descriptors of all metrics.
 pub(crate) fn descriptors() -> Vec<MetricDescriptor> {
     let descriptor = |(name, help, _): &(&str, &str, MetricType)| MetricDescriptor {
         name: (*name).to_owned(),
@@ -48,7 +48,7 @@ pub(crate) fn descriptors() -> Vec<MetricDescriptor> {
     METRICS.iter().map(descriptor).collect()
 }
 
-/// Metrics of something with its labels.
+/// Metrics that share a set of label values.
 struct Series {
     labels: Vec<String>,
     found: Vec<Metric>,
@@ -101,7 +101,7 @@ impl Series {
 }
 
 impl Inner {
-    /// The metrics of a sandbox, and of its containers that run.
+    /// The metrics of a sandbox and its running containers.
     pub(crate) async fn sandbox_metrics(&self, sandbox: &Arc<Sandbox>) -> Result<PodSandboxMetrics, Error> {
         let stats = self.sandbox_stats(sandbox).await?.linux.unwrap_or_default();
         let metadata = sandbox.config.metadata.clone().unwrap_or_default();

@@ -13,9 +13,9 @@ use crate::error::{Context, Error};
 use crate::runtime::{Container, Inner};
 use crate::shim::protocol::Exec;
 
-/// Output of a command that is kept; what goes beyond is read and dropped. A gRPC message holds both streams.
+/// Limit on each output stream of a command; the rest is read and discarded. One gRPC message holds both streams.
 const OUTPUT_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// A command's children may keep its output open after its end; nobody waits for them longer.
+/// How long to keep reading after a command exits, since its children may hold the output open.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A pipe that we read and a process writes.
@@ -40,7 +40,7 @@ async fn collect(mut pipe: Receiver) -> Vec<u8> {
 }
 
 impl Inner {
-    /// Runs a command and answers its output; `timeout` in seconds, zero for none.
+    /// Runs a command and returns its output. `timeout` is in seconds; zero means none.
     pub(crate) async fn exec_sync(
         &self,
         container: &Container,
@@ -73,7 +73,7 @@ impl Inner {
         };
         let exit = match u64::try_from(timeout) {
             Ok(seconds) if seconds > 0 => {
-                // Leaving closes the connection, whereupon the shim kills the process.
+                // A timeout closes the connection, which makes the shim kill the process.
                 tokio::time::timeout(Duration::from_secs(seconds), run).await.map_err(|_| {
                     Error::Timeout(format!("command {args:?} timed out: timeout {seconds}s exceeded"))
                 })?

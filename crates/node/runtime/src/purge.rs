@@ -21,7 +21,7 @@ pub fn purge(root: &Path, state: &Path) -> Result<(), Error> {
 /// As [`purge`], but images stay.
 pub fn stop_all(root: &Path, state: &Path) -> Result<(), Error> {
     let cgroups = Cgroups::detect()?;
-    // One that cannot be removed must not spare the others.
+    // A failure to remove one must not stop the removal of the others.
     let mut failed = Ok(());
     if root.join("containers").exists() {
         for dir in directories(&root.join("containers"))? {
@@ -32,7 +32,7 @@ pub fn stop_all(root: &Path, state: &Path) -> Result<(), Error> {
             unmount_all(&dir)?;
         }
     }
-    // They must be gone before their mounts are.
+    // The shims must exit before their mounts are removed.
     kill_shims(root, state);
     if root.join("sandboxes").exists() {
         for dir in directories(&root.join("sandboxes"))? {
@@ -55,7 +55,7 @@ pub fn stop_all(root: &Path, state: &Path) -> Result<(), Error> {
     for dir in [&root.join("containers"), &root.join("sandboxes"), state] {
         remove_tree(dir)?;
     }
-    // Shared with other runtimes on this machine: they go with the last.
+    // Shared with other runtimes on this host, so the last one removes them.
     for group in ["/isopod", "/isopod-shim"] {
         cgroups.remove_if_unused(group);
     }

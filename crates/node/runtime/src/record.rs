@@ -33,9 +33,9 @@ pub(crate) struct SandboxRecord {
     pub(crate) ips: Vec<String>,
     pub(crate) shim_pid: i32,
     pub(crate) pause_pid: Option<i32>,
-    /// Whether the network was given back.
+    /// Whether the pod network was torn down.
     pub(crate) detached: bool,
-    /// Of SELinux, and no other pod's; empty where nothing is labelled.
+    /// The pod's unique SELinux level; empty if labelling is off.
     #[serde(default)]
     pub(crate) level: String,
     /// Whether the shim prepares root filesystems itself. One of an earlier version leaves that to libcontainer.
@@ -50,7 +50,7 @@ pub(crate) struct ContainerRecord {
     pub(crate) sandbox_id: String,
     pub(crate) image_id: String,
     pub(crate) image_ref: String,
-    /// A name of the image, to be shown.
+    /// The image name to display.
     #[serde(default)]
     pub(crate) image_name: String,
     pub(crate) created_at: i64,
@@ -64,7 +64,7 @@ pub(crate) struct ContainerRecord {
     pub(crate) log_path: String,
     pub(crate) stop_signal: i32,
     pub(crate) uid: u32,
-    /// What that user is on the node, if the pod has users of its own.
+    /// The host UID of that user, if the pod has a user namespace.
     #[serde(default)]
     pub(crate) node_uid: Option<u32>,
     pub(crate) gid: u32,
@@ -113,13 +113,13 @@ pub(crate) fn load<T: DeserializeOwned, C: Message + Default>(dir: &Path) -> Res
     Ok((record.record, config))
 }
 
-/// Writes a container's configuration: whole to its bundle, without what may be secret to its directory.
+/// Writes a container's configuration: in full to its bundle, and without potential secrets to its directory on disk.
 pub(crate) fn save_container(dir: &Path, bundle: &Path, config: &ContainerConfig) -> Result<(), Error> {
     save_config(bundle, config)?;
     save_config(dir, &without_secrets(config))
 }
 
-/// Reads a container's record and the fullest configuration that is left of it.
+/// Reads a container's record and the most complete configuration that remains.
 pub(crate) fn load_container(dir: &Path, bundle: &Path) -> Result<(ContainerRecord, ContainerConfig), Error> {
     let (record, on_disk) = load(dir)?;
     let whole = std::fs::read(bundle.join("config.pb")).ok();
@@ -136,7 +136,7 @@ pub(crate) fn bundles(state: &Path) -> PathBuf {
     state.join("c")
 }
 
-/// Makes the directory of bundles: a tmpfs of its own where the state directory is not on one.
+/// Creates the bundle directory, and mounts a tmpfs there unless the state directory is on one.
 pub(crate) fn make_bundles(state: &Path) -> Result<(), Error> {
     let dir = bundles(state);
     let what = || format!("set up a tmpfs at {}", dir.display());
@@ -149,8 +149,8 @@ pub(crate) fn make_bundles(state: &Path) -> Result<(), Error> {
     std::fs::set_permissions(&dir, mode).what(what)
 }
 
-/// Moves what an earlier version kept on disk. A link stays, since the shim of a container that runs knows the
-/// old place.
+/// Moves secrets that an earlier release stored on disk into the bundle. A symlink remains, since a running container's
+/// shim uses the old path.
 pub(crate) fn move_secrets(dir: &Path, bundle: &Path) -> Result<(), Error> {
     let old = dir.join("config.json");
     if !std::fs::symlink_metadata(&old).is_ok_and(|metadata| metadata.is_file()) {
@@ -166,13 +166,13 @@ pub(crate) fn move_secrets(dir: &Path, bundle: &Path) -> Result<(), Error> {
     save_container(dir, bundle, &config)
 }
 
-/// Names and ids of the images that containers are made of, or have as volumes.
+/// The names and IDs of the images that containers use as root filesystems or volumes.
 pub(crate) fn images_in_use(root: &Path) -> Result<Vec<String>, Error> {
     let dir = root.join("containers");
     let mut images = Vec::new();
     if dir.exists() {
         for dir in directories(&dir)? {
-            // What cannot be read runs no container.
+            // An unreadable record has no running container.
             let Ok((record, config)) = load::<ContainerRecord, ContainerConfig>(&dir) else { continue };
             images.push(record.image_id);
             images.extend(config.mounts.into_iter().filter_map(|mount| Some(mount.image?.image)));
@@ -221,12 +221,12 @@ mod tests {
         for _ in 0..2 {
             move_secrets(&dir, &bundle).unwrap();
         }
-        // By the link both are found, so it goes before the look.
+        // The symlink would lead to both files, so it is removed before the search.
         assert_eq!(std::fs::read_link(dir.join("config.json")).unwrap(), bundle.join("config.json"));
         std::fs::remove_file(dir.join("config.json")).unwrap();
         assert!(!holds(&dir, "hunter2") && holds(&bundle, "hunter2"));
         assert_eq!(load_container(&dir, &bundle).unwrap().1, config);
-        // After a restart of the machine.
+        // After a reboot.
         std::fs::remove_dir_all(&bundle).unwrap();
         let (_, left) = load_container(&dir, &bundle).unwrap();
         assert_eq!((left.working_dir.as_str(), left.envs.len()), ("/work", 0));

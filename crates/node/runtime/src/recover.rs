@@ -90,7 +90,7 @@ impl Inner {
         }))
     }
 
-    /// Learns from the shim what happened meanwhile, and follows it from now on.
+    /// Catches up on a shim's state, and starts watching it.
     async fn take_back(self: &Arc<Self>, sandbox: &Arc<Sandbox>) {
         if !sandbox.is_ready() {
             return;
@@ -124,7 +124,7 @@ impl Inner {
         }
     }
 
-    /// Shims, bundles and namespaces that no record knows.
+    /// Removes shims, bundles and namespaces that have no record.
     async fn remove_strays(&self) -> Result<(), Error> {
         for dir in directories(&bundles(&self.config.state))? {
             let id = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();

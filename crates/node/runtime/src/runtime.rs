@@ -30,19 +30,19 @@ const EVENTS_MAX: usize = 4096;
 /// Runtime configuration.
 #[derive(Clone)]
 pub struct Config {
-    /// Images, root file systems and records; on a file system that overlayfs takes as upper layer.
+    /// Images, root filesystems and records. The filesystem must support overlayfs upper layers.
     pub root: PathBuf,
     /// Sockets, namespaces and mounts that do not survive a reboot, such as `/run/isopod`.
     pub state: PathBuf,
-    /// Gives pods their addresses.
+    /// Attaches pods to the network.
     pub network: Arc<dyn PodNetwork>,
     /// The program to execute as a shim.
     pub shim_exe: PathBuf,
-    /// Arguments that make it a shim, before the shim's directory.
+    /// The arguments that run `shim_exe` as a shim; the shim's directory follows them.
     pub shim_args: Vec<String>,
-    /// Other OCI runtimes, for pods that ask for one.
+    /// External OCI runtimes, for pods that select one with a RuntimeClass.
     pub handlers: Handlers,
-    /// How registries are reached.
+    /// Registry endpoints and proxies.
     pub registries: Registries,
     /// The base URL of the streaming server. Only out-of-process clients use it: see [`Runtime::serve_streaming`].
     pub streaming_url: String,
@@ -79,12 +79,12 @@ pub(crate) struct Inner {
     pub(crate) sandboxes: RwLock<HashMap<String, Arc<Sandbox>>>,
     pub(crate) containers: RwLock<HashMap<String, Arc<Container>>>,
     pub(crate) events: broadcast::Sender<ContainerEventResponse>,
-    /// Why pods cannot have users of their own, once that was looked at.
+    /// Why user namespaces are unsupported, determined on first use.
     pub(crate) no_user_namespaces: tokio::sync::OnceCell<Option<String>>,
     /// Number of the next pod's SELinux level.
     levels: AtomicU32,
     streaming: std::sync::OnceLock<StreamingServer>,
-    /// Ends the tasks that follow shims.
+    /// Cancels the tasks that watch shims.
     pub(crate) closing: CancellationToken,
 }
 
@@ -98,7 +98,7 @@ pub(crate) struct Sandbox {
     pub(crate) run_dir: PathBuf,
     pub(crate) record: Mutex<SandboxRecord>,
     pub(crate) shim: ShimClient,
-    /// Held by whatever changes the sandbox as a whole.
+    /// Serializes lifecycle operations on the sandbox.
     pub(crate) changing: tokio::sync::Mutex<()>,
     pub(crate) cpu: Mutex<Option<CpuSample>>,
 }
@@ -109,12 +109,12 @@ pub(crate) struct Container {
     pub(crate) config: RwLock<ContainerConfig>,
     pub(crate) sandbox: Arc<Sandbox>,
     pub(crate) dir: PathBuf,
-    /// What the OCI runtime and the shim read, in memory.
+    /// The OCI bundle, on tmpfs.
     pub(crate) bundle: PathBuf,
     pub(crate) record: Mutex<ContainerRecord>,
-    /// Becomes true when the container has ended.
+    /// Becomes true when the container has exited.
     pub(crate) ended: watch::Sender<bool>,
-    /// Held by whatever changes the container as a whole.
+    /// Serializes lifecycle operations on the container.
     pub(crate) changing: tokio::sync::Mutex<()>,
     pub(crate) cpu: Mutex<Option<CpuSample>>,
     pub(crate) disk: Mutex<Option<crate::usage::DiskSample>>,
@@ -171,8 +171,8 @@ impl Runtime {
         self.inner.closing.cancel();
     }
 
-    /// Serves exec, attach and port-forward to kubelets outside of this process: on `listener`, which must be
-    /// on loopback and be what `streaming_url` says, until `shutdown` completes.
+    /// Serves exec, attach and port-forward to out-of-process kubelets until `shutdown` completes. `listener` must be
+    /// on loopback and match `streaming_url`.
     pub async fn serve_streaming(
         &self,
         listener: tokio::net::TcpListener,
@@ -203,12 +203,12 @@ impl Inner {
         self.streaming.get().ok_or_else(|| Error::Precondition("the runtime is starting".to_owned()))
     }
 
-    /// The sandbox of this id or unambiguous prefix of an id.
+    /// Finds a sandbox by ID or unambiguous ID prefix.
     pub(crate) fn sandbox(&self, id: &str) -> Result<Arc<Sandbox>, Error> {
         find(&self.sandboxes.read(), id).ok_or_else(|| Error::NotFound(format!("sandbox {id:?} not found")))
     }
 
-    /// The container of this id or unambiguous prefix of an id.
+    /// Finds a container by ID or unambiguous ID prefix.
     pub(crate) fn container(&self, id: &str) -> Result<Arc<Container>, Error> {
         find(&self.containers.read(), id)
             .ok_or_else(|| Error::NotFound(format!("container {id:?} not found")))
@@ -219,7 +219,7 @@ impl Inner {
         self.containers.read().values().filter(|container| container.sandbox.id == sandbox).cloned().collect()
     }
 
-    /// A level of SELinux that no other pod has; none where nothing is labelled.
+    /// An SELinux level that no other pod has; empty if labelling is off.
     pub(crate) fn free_level(&self) -> String {
         if !matches!(selinux::State::of_machine(), selinux::State::Labels(_)) {
             return String::new();
@@ -262,7 +262,7 @@ impl Sandbox {
         self.record.lock().ready
     }
 
-    /// Changes the record, and keeps it.
+    /// Updates and saves the record.
     pub(crate) fn update(&self, change: impl FnOnce(&mut SandboxRecord)) -> Result<(), Error> {
         let mut record = self.record.lock();
         change(&mut record);
@@ -280,8 +280,8 @@ impl Container {
         self.record.lock().finished_at > 0
     }
 
-    /// Changes the record, and keeps it. A record that cannot be written is worth no container's life: the
-    /// shim still knows.
+    /// Updates and saves the record. A failure to save is only logged: the shim still has the state, and the container
+    /// should keep running.
     pub(crate) fn update(&self, change: impl FnOnce(&mut ContainerRecord)) {
         let mut record = self.record.lock();
         change(&mut record);
@@ -291,12 +291,12 @@ impl Container {
     }
 }
 
-/// The directories through which containers see their cgroups.
+/// The directory with the mount points for containers' cgroup v1 controllers.
 pub(crate) fn cgroup_places(state: &std::path::Path) -> PathBuf {
     state.join("cgroup")
 }
 
-/// A new id, as other runtimes make them.
+/// A random ID of 64 hexadecimal digits, as in other runtimes.
 pub(crate) fn new_id() -> String {
     format!("{}{}", uuid::Uuid::new_v4().simple(), uuid::Uuid::new_v4().simple())
 }

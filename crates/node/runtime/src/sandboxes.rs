@@ -105,7 +105,7 @@ impl Inner {
         Ok(id)
     }
 
-    /// Refuses what would run with less than was asked for.
+    /// Rejects a sandbox that would get less isolation than it requests.
     async fn check_user_namespace(self: &Arc<Self>, modes: &NamespaceOption) -> Result<(), Error> {
         if [modes.network, modes.ipc, modes.pid].into_iter().any(is_node) {
             return Err(Error::invalid("a pod with a user namespace cannot use host namespaces"));
@@ -118,7 +118,7 @@ impl Inner {
         }
     }
 
-    /// Why pods cannot have users of their own; nothing if they can. Found out once.
+    /// Why user namespaces are unsupported, or `None` if they work. The result is cached.
     pub(crate) async fn no_user_namespaces(self: &Arc<Self>) -> Option<String> {
         let find_out = || async {
             let root = self.config.root.clone();
@@ -143,7 +143,7 @@ impl Inner {
                 .what(|| format!("mount {}", shm.display()))?;
         }
         save_config(&sandbox.dir, &sandbox.config)?;
-        // Recorded before it runs: whatever happens next, a later server finds it and cleans up.
+        // Saved before the shim starts, so that the next server can clean up after a crash.
         save(&sandbox.dir, &*sandbox.record.lock())?;
         let config = &self.config;
         let (_, ready) = ShimClient::launch(&config.shim_exe, &config.shim_args, setup).await?;
@@ -163,7 +163,7 @@ impl Inner {
         })
     }
 
-    /// Stops everything in the sandbox and gives its network back. Succeeds if that is done already.
+    /// Stops all processes in the sandbox and tears down its network. Idempotent.
     pub(crate) async fn stop_sandbox(self: &Arc<Self>, id: &str) -> Result<(), Error> {
         let sandbox = match self.sandbox(id) {
             Err(Error::NotFound(_)) => return Ok(()),
@@ -210,7 +210,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Takes the sandbox apart: network, shim, namespaces, mounts. Each step succeeds if it was done before.
+    /// Tears down the sandbox's network, shim, namespaces and mounts. Each step is idempotent.
     pub(crate) async fn tear_down(&self, sandbox: &Sandbox) -> Result<(), Error> {
         let (netns, detached, shim_pid) = {
             let record = sandbox.record.lock();
@@ -241,7 +241,7 @@ impl Inner {
         Ok(())
     }
 
-    /// What sandboxes take on disk beyond images: the records.
+    /// Disk usage apart from images: the records.
     pub(crate) fn containers_usage(&self) -> Usage {
         let containers: Vec<_> = self.containers.read().values().cloned().collect();
         containers.iter().fold(Usage::default(), |mut sum, container| {
@@ -263,7 +263,7 @@ impl Sandbox {
         self.run_dir.join(USERNS)
     }
 
-    /// The pod's own users, if it has some.
+    /// The pod's user namespace, if it has one.
     pub(crate) fn users(&self) -> Result<Option<Users>, Error> {
         let Some(mapping) = Mapping::of(&modes(&self.config))? else { return Ok(None) };
         let path = self.userns();
@@ -271,8 +271,8 @@ impl Sandbox {
         Ok(Some(Users { mapping, namespace }))
     }
 
-    /// The SELinux labels of a container that asks for these options, or of what all of the pod's share; none where
-    /// nothing is labelled.
+    /// The SELinux labels for a container with these options, or for files shared by the pod; `None` if labelling is
+    /// off.
     pub(crate) fn labels(
         &self,
         asked: Option<&SeLinuxOption>,
@@ -295,7 +295,7 @@ impl Sandbox {
         }
     }
 
-    /// The parent group, if nobody gave one: then it is ours to remove.
+    /// The parent cgroup if the caller specified none, in which case the runtime removes it.
     fn own_cgroup(&self) -> Option<String> {
         let group = self.cgroup_parent();
         (group == format!("/isopod/{}", self.id)).then_some(group)
@@ -318,8 +318,7 @@ fn hostname(config: &PodSandboxConfig, metadata: &PodSandboxMetadata) -> String 
     name.chars().take(HOSTNAME_BYTES_MAX).collect()
 }
 
-/// The kernel parameters of the sandbox's namespaces. One that is not of a namespace the sandbox has of its
-/// own would change the node.
+/// The sandbox's sysctls. Only those of its own namespaces are allowed, since others would change the node.
 fn sysctls(config: &PodSandboxConfig, modes: &NamespaceOption) -> Result<Vec<(String, String)>, Error> {
     let mut sysctls = Vec::new();
     if !is_node(modes.network) {

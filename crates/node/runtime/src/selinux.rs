@@ -26,18 +26,18 @@ use crate::attributes;
 use crate::error::Context;
 
 const ATTRIBUTE: &str = "security.selinux";
-/// Categories that policies of this sort have.
+/// The number of MCS categories in the usual policies.
 const CATEGORIES: u32 = 1024;
-/// Pairs of two different ones.
+/// The number of pairs of distinct categories.
 const PAIRS: u32 = CATEGORIES * (CATEGORIES - 1) / 2;
 
-/// Directories that are the system's, whoever calls them a volume: with the label of a pod it would not start again.
+/// System directories, which are never relabelled even as a volume: the host would not boot with a pod's label on them.
 const OF_SYSTEM: &[&str] = &[
     "/", "/bin", "/boot", "/dev", "/etc", "/home", "/lib", "/lib64", "/media", "/opt", "/proc", "/root",
     "/run", "/sbin", "/srv", "/sys", "/tmp", "/usr", "/var", "/var/lib", "/var/log",
 ];
 
-/// The contexts that the policy means for containers: `user:role:type`, and where it has levels, `:level`.
+/// The policy's container contexts: `user:role:type`, plus `:level` if it has levels.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Policy {
     process: String,
@@ -45,22 +45,22 @@ pub(crate) struct Policy {
     layers: String,
 }
 
-/// What a container gets.
+/// The SELinux labels of a container.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Labels {
-    /// Of its processes; none if nothing confines them.
+    /// The process label; `None` if unconfined.
     pub(crate) process: Option<String>,
     pub(crate) files: String,
-    /// Of layers of images, which many containers read.
+    /// The label of image layers, which many containers read.
     pub(crate) layers: String,
 }
 
-/// What SELinux of this machine does for containers.
+/// The host's SELinux support for containers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum State {
     Off,
     Labels(Policy),
-    /// The policy knows no containers, or does not let this program start them.
+    /// The policy has no container contexts, or does not let this process start containers.
     Refuses(&'static str),
 }
 
@@ -91,7 +91,7 @@ impl Policy {
         Some(Self { process: value(&contexts, "process")?, files, layers })
     }
 
-    /// Asks the kernel whether this process may start one of a container, and that may write to its log.
+    /// Asks the kernel whether this process may start a container process, and whether that may write to its log.
     fn is_allowed(&self, root: &Path, kernel: &Path) -> Option<bool> {
         let own = std::fs::read_to_string(root.join("proc/self/attr/current")).ok()?;
         let own = own.trim_end_matches(['\0', '\n']);
@@ -107,7 +107,7 @@ impl Policy {
                 .ok()?;
             let mut answer = [0; 256];
             let length = access.read(&mut answer).ok()?;
-            // First what is allowed, last whether the subject's type is only watched.
+            // The first field is the allowed access, and the last whether the subject's domain is permissive.
             let numbers = std::str::from_utf8(&answer[..length]).ok()?.split_whitespace();
             let numbers: Vec<u32> = numbers.filter_map(|n| u32::from_str_radix(n, 16).ok()).collect();
             let [allowed, .., flags] = numbers[..] else { return None };
@@ -118,7 +118,7 @@ impl Policy {
         Some(true)
     }
 
-    /// The labels of a container that asks for these options, in a pod of that level.
+    /// The labels for a container with these options, in a pod with this level.
     pub(crate) fn labels(
         &self,
         asked: Option<&SeLinuxOption>,
@@ -133,7 +133,7 @@ impl Policy {
             ("type", &asked.r#type, ""),
             ("level", &asked.level, ":,"),
         ] {
-            // Labels become options of mounts: with a quote in it, one could bring others along.
+            // Labels become mount options, so a quote could inject further options.
             if !part.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c) || more.contains(c)) {
                 return Err(Error::Invalid(format!("the format of '{name}' {part:?} is not correct")));
             }
@@ -142,7 +142,7 @@ impl Policy {
             process: (!privileged).then(|| {
                 context(&self.process, [&asked.user, &asked.role, &asked.r#type, &asked.level], level)
             }),
-            // Roles and types are those of processes.
+            // The role and type apply only to processes.
             files: context(&self.files, [&asked.user, "", "", &asked.level], level),
             layers: self.layers.clone(),
         })
@@ -150,7 +150,7 @@ impl Policy {
 }
 
 impl Labels {
-    /// Puts them into the configuration of a container that we make ourselves, or that another OCI runtime makes.
+    /// Adds the labels to an OCI spec, for the built-in runtime (`by_us`) or an external one.
     pub(crate) fn apply(&self, spec: &mut Value, by_us: bool) {
         if let Some(label) = &self.process {
             spec["process"]["selinuxLabel"] = json!(label);
@@ -170,7 +170,7 @@ impl Labels {
     }
 }
 
-/// A context with the parts that are asked for, in a pod of that level.
+/// The policy's context with the requested parts replaced, in a pod with this level.
 fn context(of_policy: &str, asked: [&str; 4], of_pod: &str) -> String {
     let parts = of_policy.splitn(4, ':').zip(asked).enumerate().map(|(i, (own, asked))| match asked {
         "" if i == 3 && !of_pod.is_empty() => of_pod,
@@ -187,7 +187,7 @@ fn value(text: &str, name: &str) -> Option<String> {
     Some(found.trim().trim_matches('"').to_owned())
 }
 
-/// The level of a pod: a pair of categories for each number, and the same again after all pairs.
+/// Maps a number to a level with a pair of categories, wrapping around after the last pair.
 pub(crate) fn level(number: u32) -> String {
     let (mut low, mut high) = (number % PAIRS, 1);
     while low >= high {
@@ -197,13 +197,13 @@ pub(crate) fn level(number: u32) -> String {
     format!("s0:c{low},c{high}")
 }
 
-/// The option by which everything on a file system has this label, for `mount(2)`.
+/// The `mount(2)` option that gives all files of a filesystem the container's label.
 pub(crate) fn mount_option(labels: Option<&Labels>) -> String {
     labels.map(|labels| format!(",context=\"{}\"", labels.files)).unwrap_or_default()
 }
 
-/// Has the calling process take this label with the next program that it runs. The container may have put anything in
-/// the place of `/proc`: only the kernel's own is written to.
+/// Sets the label for this process's next `execve`. The container may have mounted anything over `/proc`, so only a
+/// verified procfs is written to.
 pub(crate) fn label_next_program(label: &str) -> Result<(), String> {
     let failed = |e: &dyn std::fmt::Display| format!("failed to set the SELinux label {label}: {e}");
     let flags = OpenFlags::O_WRONLY | OpenFlags::O_CLOEXEC;
@@ -212,8 +212,8 @@ pub(crate) fn label_next_program(label: &str) -> Result<(), String> {
     file.write_all(label.as_bytes()).map_err(|e| failed(&e))
 }
 
-/// Labels a volume with all that is in it. The root comes last: where it has the label, everything has. Links are not
-/// followed, and file systems that keep no labels are left alone.
+/// Relabels a volume recursively. The root comes last, so its label shows that the work is complete. Symlinks are not
+/// followed, and filesystems without label support are skipped.
 pub(crate) fn relabel(root: &Path, label: &str) -> Result<(), Error> {
     let what = || format!("label {}", root.display());
     if attributes::get(root, ATTRIBUTE).what(what)?.is_some_and(|own| is_label(&own, label)) {
@@ -231,7 +231,7 @@ pub(crate) fn relabel(root: &Path, label: &str) -> Result<(), Error> {
             let how = OpenHow::new()
                 .flags(OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC)
                 .resolve(ResolveFlag::RESOLVE_NO_XDEV);
-            // Gone by now, or something else is mounted there.
+            // Deleted in the meantime, or another mount.
             let Ok(found) = openat2(walk.directory().what(what)?, name.as_c_str(), how) else { continue };
             if !set(found.as_fd(), label).what(what)? {
                 return Ok(());
@@ -252,9 +252,9 @@ fn is_label(value: &[u8], label: &str) -> bool {
     value.strip_suffix(&[0]).unwrap_or(value) == label.as_bytes()
 }
 
-/// Labels what the descriptor stands for. Answers whether its file system keeps labels.
+/// Labels an open file. Returns whether its filesystem supports labels.
 fn set(file: BorrowedFd<'_>, label: &str) -> std::io::Result<bool> {
-    // The magic link leads to what is open, be it a link itself.
+    // The magic link resolves to the open file, even if that is a symlink.
     let path = PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()));
     match attributes::set_at(&path, ATTRIBUTE, label.as_bytes()) {
         Err(e) if matches!(e.raw_os_error(), Some(libc::ENOTSUP | libc::EROFS)) => Ok(false),
@@ -353,7 +353,7 @@ mod tests {
         assert!(matches!(State::read(tmp.path()), State::Refuses(_)), "nobody answers");
     }
 
-    /// Any kernel lets root set the attribute where no module judges it.
+    /// Without an LSM, any kernel lets root set the attribute.
     #[test]
     fn all_of_a_volume_is_labelled_and_nothing_outside() {
         let tmp = tempfile::tempdir().unwrap();

@@ -18,7 +18,7 @@ fn has_labels(labels: &BTreeMap<String, String>, wanted: &BTreeMap<String, Strin
 }
 
 impl Inner {
-    /// What a streaming request asks for, checked; `streams` are stdin, stdout, stderr.
+    /// Validates a streaming request; `streams` are stdin, stdout and stderr.
     fn command(&self, container: &str, tty: bool, streams: [bool; 3]) -> Result<Command, Error> {
         let container = self.container(container)?;
         if !container.is_running() {

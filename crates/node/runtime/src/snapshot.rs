@@ -34,13 +34,13 @@ impl Snapshot {
         self.dir.join("rootfs")
     }
 
-    /// What the container wrote.
+    /// The container's writable layer.
     pub(crate) fn upper(&self) -> PathBuf {
         self.dir.join("upper")
     }
 
-    /// Makes the directories and mounts the overlay. `layers` are names below those of the image store, the top
-    /// first. The root belongs to root of the pod.
+    /// Creates the directories and mounts the overlay. `layers` are directory names in the image store, top first. The
+    /// root directory is owned by the pod's root user.
     pub(crate) fn mount(
         &self,
         store: &Layers,
@@ -67,7 +67,7 @@ impl Snapshot {
     }
 }
 
-/// The directories of the image store's layers, as a container is to see them.
+/// The image store's layer directories, with the ownership that a container should see.
 #[derive(Debug)]
 pub(crate) struct Layers {
     root: File,
@@ -75,11 +75,11 @@ pub(crate) struct Layers {
 }
 
 impl Layers {
-    /// Opens the directory of all layers. Without users of the pod's own, files have the owners that they have on
-    /// disk. With them, those are mapped: by one mount of all layers, which is at the given place while this lives,
-    /// since overlayfs takes none that is mounted nowhere. File systems that are made of it go on without.
+    /// Opens the directory of all layers. With a user namespace, it is idmapped by a single mount, attached at the
+    /// given path until this value is dropped, since overlayfs rejects detached mounts. Overlays created from it stay
+    /// valid afterwards.
     pub(crate) fn open(root: &Path, mapped: Option<(&Users, PathBuf)>) -> Result<Self, Error> {
-        // An image without layers: overlayfs wants one.
+        // overlayfs needs a lower layer even for an image without layers.
         let empty = root.join("0");
         std::fs::create_dir_all(&empty).what(|| format!("create {}", empty.display()))?;
         let on_disk = File::open(root).what(|| format!("open {}", root.display()))?;
@@ -119,7 +119,7 @@ pub(crate) fn overlay(
     let layers = if layers.is_empty() { &[0] } else { layers };
     let mut lower: Vec<String> = layers.iter().map(|layer| store.path(*layer)).collect();
     if let Some(labels) = labels {
-        // Programs in memory are judged by the label that they have there.
+        // Access to mapped executables is checked against their label in the layer.
         for layer in &lower {
             relabel(Path::new(layer), &labels.layers)?;
         }
@@ -137,7 +137,7 @@ pub(crate) fn overlay(
         let number = dir.as_raw_fd();
         options = format!(",upperdir=/proc/self/fd/{number}/upper,workdir=/proc/self/fd/{number}/work");
     } else if let [only] = lower.as_slice() {
-        // Without an upper directory overlayfs wants two: the layer itself does as a bind mount.
+        // Without an upper directory overlayfs needs two layers, so a single one is bind-mounted.
         mount(Some(only.as_str()), target, None::<&str>, MsFlags::MS_BIND, None::<&str>).what(what)?;
         let flags = MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY;
         return mount(None::<&str>, target, None::<&str>, flags, None::<&str>).what(what);
@@ -160,8 +160,8 @@ pub(crate) fn unmount(target: &Path) -> Result<(), Error> {
     }
 }
 
-/// Makes a directory below `root`, whose symbolic links are followed as if `root` were `/`. What is made belongs to
-/// root of the pod.
+/// Creates a directory below `root`, resolving symlinks as if `root` were `/`. New directories are owned by the pod's
+/// root user.
 pub(crate) fn make_dir_inside(root: &Path, path: &str, users: Option<&Users>) -> Result<(), Error> {
     let what = || format!("create directory {path:?} in the container");
     let root_fd = OwnedFd::from(File::open(root).what(what)?);
@@ -188,7 +188,7 @@ pub(crate) fn make_dir_inside(root: &Path, path: &str, users: Option<&Users>) ->
     Ok(())
 }
 
-/// A path below a mounted image, checked to lie there.
+/// Resolves a path in a mounted image, and checks that it stays inside.
 pub(crate) fn inside(root: &Path, path: &str) -> Result<PathBuf, Error> {
     let mut out = root.to_owned();
     for component in Path::new(path).components() {
@@ -205,7 +205,7 @@ pub(crate) fn inside(root: &Path, path: &str) -> Result<PathBuf, Error> {
     Ok(out)
 }
 
-/// Gives what was just made to root of a pod. No container runs yet that could put something else in its place.
+/// Makes the pod's root user the owner of a new directory. No container runs yet that could replace it.
 fn give(parent: &OwnedFd, name: &Path, mapping: &Mapping) -> nix::Result<()> {
     let (uid, gid) = (Uid::from_raw(mapping.uids.first), Gid::from_raw(mapping.gids.first));
     fchownat(parent, name, Some(uid), Some(gid), AtFlags::AT_SYMLINK_NOFOLLOW)

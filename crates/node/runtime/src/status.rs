@@ -110,7 +110,7 @@ impl Container {
     }
 }
 
-/// The kubelet asks for a container by the id of its image; users know the name.
+/// The kubelet creates containers by image ID, but users expect the name.
 fn shown_image(config: &ContainerConfig, record: &ContainerRecord) -> Option<ImageSpec> {
     let mut spec = config.image.clone()?;
     if !record.image_name.is_empty() {
@@ -120,14 +120,14 @@ fn shown_image(config: &ContainerConfig, record: &ContainerRecord) -> Option<Ima
 }
 
 impl Inner {
-    /// Tells subscribers that something of a sandbox changed.
+    /// Publishes a container event for a sandbox.
     pub(crate) fn publish(&self, sandbox: &Sandbox, id: &str, kind: ContainerEventType) {
         if self.events.receiver_count() == 0 {
             return;
         }
         let containers_statuses =
             self.containers_of(&sandbox.id).iter().map(|container| container.status()).collect();
-        // Nobody listening any more is no failure.
+        // Having no subscribers is not an error.
         let _ = self.events.send(ContainerEventResponse {
             container_id: id.to_owned(),
             container_event_type: kind as i32,
@@ -137,13 +137,14 @@ impl Inner {
         });
     }
 
-    /// A container runs; known from the answer to a start, or from its shim, whichever comes first.
+    /// Records that a container started, from the start reply or the shim's watch, whichever comes first.
     pub(crate) fn started(&self, container: &Container, pid: i32, at: i64) {
         let mut first = false;
         container.update(|record| {
             if record.started_at == 0 {
                 first = true;
-                // Of a container that ended at once the shim says its end first, and both by the same clock.
+                // For a container that exits immediately, the shim reports the exit first; both times come from the
+                // same clock.
                 record.started_at = if record.finished_at > 0 { at.min(record.finished_at) } else { at };
                 record.pid = pid;
             }
@@ -153,7 +154,7 @@ impl Inner {
         }
     }
 
-    /// A container ended.
+    /// Records that a container exited.
     pub(crate) fn exited(&self, container: &Arc<Container>, exit: &Exit, message: &str) {
         let mut first = false;
         container.update(|record| {
@@ -188,7 +189,7 @@ impl Inner {
         });
     }
 
-    /// Follows a sandbox's shim until it is gone.
+    /// Watches a sandbox's shim until it exits.
     pub(crate) fn watch(self: &Arc<Self>, sandbox: Arc<Sandbox>) {
         let inner = self.clone();
         tokio::spawn(async move {
@@ -205,7 +206,7 @@ impl Inner {
                 }
             };
             let error = tokio::select! {
-                // First: a runtime that is closed says nothing of shims that end after it.
+                // Checked first: a closed runtime must not record shims that exit later.
                 biased;
                 () = inner.closing.cancelled() => return,
                 error = followed => error,
@@ -216,7 +217,7 @@ impl Inner {
         });
     }
 
-    /// Takes over what a shim says of a container.
+    /// Applies a container state that a shim reported.
     pub(crate) fn apply(&self, reply: Reply) {
         let Reply::State(state) = reply else { return };
         let Ok(container) = self.container(&state.id) else { return };
@@ -226,13 +227,13 @@ impl Inner {
         }
     }
 
-    /// Without its shim a pod is lost: nobody collects its output or its exit codes.
+    /// A pod cannot survive its shim, which collects its output and exit codes.
     pub(crate) async fn shim_died(self: &Arc<Self>, sandbox: &Arc<Sandbox>, why: &str) {
         let _changing = sandbox.changing.lock().await;
         if !sandbox.is_ready() {
             return;
         }
-        // What is kept in memory ends with the machine, the shims' directories with it.
+        // The shims' directories are on tmpfs, so a missing one means a reboot.
         let told = if sandbox.run_dir.exists() {
             tracing::error!(sandbox = sandbox.id, "shim died, killing the pod's containers: {why}");
             "the shim of the pod died"

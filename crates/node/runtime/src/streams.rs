@@ -29,9 +29,9 @@ use crate::processes::output_pipe;
 use crate::runtime::{Inner, Runtime};
 use crate::shim::protocol::{Exec, Streams as Wanted};
 
-/// An output that is silent for so long after its process has ended is held open by children.
+/// Output that stays silent this long after the process exited is held open by its children.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
-/// A port inside a pod is near: it accepts at once or not at all.
+/// A port in a local pod accepts immediately or not at all.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Bytes copied at a time.
 const CHUNK_BYTES: usize = 32 * 1024;
@@ -80,7 +80,7 @@ impl StreamingDial for Runtime {
     }
 }
 
-/// A terminal as seen from outside.
+/// The master side of a terminal.
 struct Terminal(AsyncFd<OwnedFd>);
 
 impl Terminal {
@@ -91,7 +91,7 @@ impl Terminal {
         registered.map(Self).map_err(std::io::Error::from).what(|| "set up the terminal".to_owned())
     }
 
-    /// Nothing more comes when this answers zero.
+    /// Returns zero at EOF.
     async fn read(&self, buffer: &mut [u8]) -> usize {
         loop {
             let Ok(mut guard) = self.0.readable().await else { return 0 };
@@ -120,7 +120,7 @@ impl Terminal {
         unsafe { libc::ioctl(self.0.as_raw_fd(), libc::TIOCSWINSZ, &size) };
     }
 
-    /// Follows the client's size and input until the client has no more input.
+    /// Forwards the client's input and resize events until its input ends.
     async fn feed(&self, stdin: Option<Input>, mut sizes: mpsc::Receiver<TerminalSize>) {
         let input = async {
             let Some(mut stdin) = stdin else { return };
@@ -140,8 +140,8 @@ impl Terminal {
     }
 }
 
-/// Copies output to the client until it ends, and lets the client see the end. However slowly the client reads, it
-/// gets all that the process has written.
+/// Copies output to the client, and closes the client's stream at EOF. A slow client still gets everything that the
+/// process wrote.
 async fn copy_out(mut from: Receiver, to: Option<Output>, exited: &CancellationToken) {
     let Some(mut to) = to else { return };
     let mut buffer = vec![0; CHUNK_BYTES];
@@ -153,7 +153,7 @@ async fn copy_out(mut from: Receiver, to: Option<Output>, exited: &CancellationT
     let _ = to.shutdown().await;
 }
 
-/// Reads, unless the process has ended and nothing comes.
+/// Reads, but gives up if the process has exited and no data arrives.
 async fn unless_silent<T>(exited: &CancellationToken, read: impl Future<Output = T>) -> Option<T> {
     let silent = async {
         exited.cancelled().await;
@@ -173,7 +173,7 @@ async fn copy_in(from: Option<Input>, to: Option<Sender>) {
     }
 }
 
-/// Waits for the end of a process while its streams are copied, tells the output of it, and waits for the rest of that.
+/// Copies a process's streams until it exits, signals the exit to the output tasks, and waits for them to drain.
 async fn until_exit(
     mut replies: Replies,
     input: impl Future<Output = ()>,
@@ -345,7 +345,7 @@ fn connect_in(sandbox: &str, netns: Option<&str>, port: u16) -> Result<std::net:
         std::net::TcpStream::connect_timeout(&address, CONNECT_TIMEOUT)
             .map_err(|e| format!("dial tcp {address}: connect: {}", reason(&e)))
     };
-    // What is in the pod may listen on one of the families only.
+    // The process in the pod may listen on only one IP family.
     let stream = connect(Ipv4Addr::LOCALHOST.into())
         .or_else(|v4| connect(Ipv6Addr::LOCALHOST.into()).map_err(|v6| refusal(sandbox, port, &v4, &v6)))?;
     stream.set_nonblocking(true).what(|| "set up the connection".to_owned())?;
@@ -353,7 +353,7 @@ fn connect_in(sandbox: &str, netns: Option<&str>, port: u16) -> Result<std::net:
     Ok(stream)
 }
 
-/// What kubectl shows of a port that cannot be reached, in the form of containerd.
+/// The error that kubectl shows for an unreachable port, in containerd's format.
 fn refusal(sandbox: &str, port: u16, v4: &str, v6: &str) -> Error {
     let tried = format!("IPv4: {v4}, IPv6: {v6}");
     Error::Precondition(format!(
@@ -361,7 +361,7 @@ fn refusal(sandbox: &str, port: u16, v4: &str, v6: &str) -> Error {
     ))
 }
 
-/// The system's word for a failure as other runtimes print it: `connection refused`.
+/// The OS error text as other runtimes print it, such as `connection refused`.
 fn reason(error: &std::io::Error) -> String {
     match error.raw_os_error() {
         Some(code) => nix::errno::Errno::from_raw(code).desc().to_ascii_lowercase(),

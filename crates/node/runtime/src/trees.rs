@@ -36,7 +36,7 @@ impl Depth {
     }
 }
 
-/// Owns the descriptor that a call answered.
+/// Takes ownership of the descriptor that a system call returned.
 fn made(answer: libc::c_long) -> nix::Result<OwnedFd> {
     let number = nix::Error::result(answer)?;
     let number = i32::try_from(number).map_err(|_| nix::Error::EBADF)?;
@@ -44,8 +44,7 @@ fn made(answer: libc::c_long) -> nix::Result<OwnedFd> {
     Ok(unsafe { OwnedFd::from_raw_fd(number) })
 }
 
-/// A detached clone of the mount that was opened, from that very file or directory on, with all that is mounted
-/// below it.
+/// A detached recursive clone of the mount tree at an open file or directory.
 pub(crate) fn clone_tree(opened: &impl AsFd) -> nix::Result<OwnedFd> {
     clone(opened, Depth::Recursive)
 }
@@ -58,8 +57,7 @@ pub(crate) fn clone(opened: &impl AsFd, depth: Depth) -> nix::Result<OwnedFd> {
     made(unsafe { libc::syscall(libc::SYS_open_tree, number, c"".as_ptr(), flags) })
 }
 
-/// Lets owners of files appear as the user namespace maps them. The mount must be detached; what is mounted below it
-/// stays as it is, since other file systems may not be able to do it.
+/// Idmaps a detached mount with a user namespace. Submounts are left alone, since their filesystems may not support it.
 pub(crate) fn map_ids(tree: &impl AsFd, userns: BorrowedFd<'_>) -> nix::Result<()> {
     let userns = u64::try_from(userns.as_raw_fd()).map_err(|_| nix::Error::EBADF)?;
     change(
@@ -126,7 +124,7 @@ fn move_mount(from: &impl AsFd, dir: BorrowedFd<'_>, path: &CStr, flags: libc::c
     nix::Error::result(answer).map(drop)
 }
 
-/// A new filesystem that is mounted nowhere. Options are `key` or `key=value`, attributes are `MOUNT_ATTR_*`.
+/// Creates a detached filesystem. Options are `key` or `key=value`, attributes are `MOUNT_ATTR_*`.
 pub(crate) fn new_filesystem(kind: &str, options: &[&str], attributes: u64) -> nix::Result<OwnedFd> {
     let kind = c_string(kind)?;
     // SAFETY: the name is a C string.

@@ -13,12 +13,12 @@ use crate::images::Usage;
 use crate::runtime::{Container, Inner, Sandbox, now};
 use crate::snapshot::Snapshot;
 
-/// Rates over a shorter time are noise; the last one is answered again.
+/// A rate over a shorter interval is noise, so the previous one is reported again.
 const RATE_NANOS_MIN: i64 = 500_000_000;
-/// A walk over what a container wrote is repeated after this time.
+/// How long the measured size of a container's writable layer is cached.
 const DISK_NANOS_MAX: i64 = 60_000_000_000;
 
-/// CPU time used up to a moment, and the rate before it.
+/// Cumulative CPU time at a point in time, and the preceding rate.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct CpuSample {
     at: i64,
@@ -26,7 +26,7 @@ pub(crate) struct CpuSample {
     rate: Option<u64>,
 }
 
-/// What a container's own directory took at a moment.
+/// The disk usage of a container's directory at a point in time.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct DiskSample {
     at: i64,
@@ -98,7 +98,7 @@ impl Inner {
         usage
     }
 
-    /// Statistics of a container; those of one that does not run have no CPU and no memory.
+    /// The statistics of a container; a stopped one has no CPU or memory usage.
     pub(crate) async fn container_stats(&self, container: &Arc<Container>) -> ContainerStats {
         let at = now();
         let disk = self.disk(container).await;

@@ -23,14 +23,14 @@ use serde::{Deserialize, Serialize};
 use crate::error::{Context, Error};
 use crate::trees;
 
-/// Users of the node that stand for users 0, 1, 2, … of a pod.
+/// The host IDs that a pod's IDs 0, 1, 2, … map to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Range {
     pub(crate) first: u32,
     pub(crate) count: u32,
 }
 
-/// The users and groups of a pod.
+/// The UID and GID mappings of a pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Mapping {
     pub(crate) uids: Range,
@@ -38,7 +38,7 @@ pub(crate) struct Mapping {
 }
 
 impl Range {
-    /// As containerd, one range that begins with root; and never one with root of the node in it.
+    /// As in containerd, a single range that starts at the pod's root. It must not include the host's root.
     fn parse(list: &[IdMapping], what: &str) -> Result<Self, Error> {
         let [IdMapping { host_id, container_id: 0, length }] = list else {
             return Err(Error::Invalid(format!(
@@ -46,7 +46,7 @@ impl Range {
             )));
         };
         let range = Self { first: *host_id, count: *length };
-        // Users up to 65534 ("nobody") are what images count on, and the last id of all means "none".
+        // Images expect IDs up to 65534 ("nobody"), and the highest ID means "none".
         match range.first > 0 && range.count >= 1 << 16 && range.first.checked_add(range.count).is_some() {
             true => Ok(range),
             false => Err(Error::Invalid(format!(
@@ -56,7 +56,7 @@ impl Range {
         }
     }
 
-    /// What an id of the pod is on the node.
+    /// The host ID of an ID in the pod.
     pub(crate) fn on_node(self, id: u32) -> Option<u32> {
         (id < self.count).then(|| self.first + id)
     }
@@ -68,7 +68,7 @@ impl Range {
 }
 
 impl Mapping {
-    /// The mapping that a sandbox asks for; none if it shares the node's users.
+    /// The mapping that a sandbox requests; `None` if it uses the host's user namespace.
     pub(crate) fn of(modes: &NamespaceOption) -> Result<Option<Self>, Error> {
         match &modes.userns_options {
             Some(options) if options.mode == NamespaceMode::Pod as i32 => Ok(Some(Self {
@@ -82,7 +82,7 @@ impl Mapping {
         }
     }
 
-    /// Whether a mount is to be mapped. Mappings of its own it cannot have.
+    /// Whether a mount is idmapped. Its mappings must be the pod's.
     pub(crate) fn maps(
         mapping: Option<&Self>,
         uids: &[IdMapping],
@@ -99,21 +99,21 @@ impl Mapping {
     }
 }
 
-/// The users of a pod that runs.
+/// The user namespace of a running pod.
 #[derive(Debug)]
 pub(crate) struct Users {
     pub(crate) mapping: Mapping,
     pub(crate) namespace: File,
 }
 
-/// A process that does nothing but hold new namespaces, until they are taken from it.
+/// An idle process that holds new namespaces until they have been opened or joined.
 pub(crate) struct Holder {
     pid: Pid,
 }
 
 impl Holder {
-    /// Makes a user namespace, and the others that `more` asks for, which belong to it: root of the pod may then do
-    /// in them what root does.
+    /// Creates a user namespace and the namespaces in `more`. It owns them, so the pod's root user is privileged in
+    /// them.
     pub(crate) fn new(mapping: &Mapping, more: CloneFlags) -> Result<Self, Error> {
         let flags = CloneFlags::CLONE_NEWUSER | more;
         // SAFETY: without a stack, clone is fork. The child makes nothing but system calls, so it does not matter
@@ -144,7 +144,7 @@ impl Holder {
         File::open(format!("/proc/{}/ns/user", self.pid)).what(|| "open the user namespace".to_owned())
     }
 
-    /// Takes the calling process, which has one thread, to others of its namespaces.
+    /// Moves the calling process, which must be single-threaded, into the holder's other namespaces.
     pub(crate) fn enter(&self, namespaces: CloneFlags) -> Result<(), Error> {
         let what = || "enter the namespaces of the pod".to_owned();
         // SAFETY: a system call that makes a descriptor.
@@ -166,7 +166,7 @@ impl Drop for Holder {
 /// Why pods cannot use user namespaces with images and files stored in `root`, or `None` if they can.
 pub(crate) fn missing(root: &Path) -> Option<String> {
     let outcome = || -> Result<(), String> {
-        // Any range does to find out.
+        // Any range works for this probe.
         let range = Range { first: 1 << 16, count: 1 << 16 };
         let holder = Holder::new(&Mapping { uids: range, gids: range }, CloneFlags::empty())
             .map_err(|e| format!("failed to create a user namespace: {e}"))?;

@@ -15,11 +15,11 @@ use crate::error::{Context, Error};
 use crate::snapshot::open_inside;
 use crate::userns::Users;
 
-/// Directory of the volumes, in a container's.
+/// The directory of image-declared volumes, in a container's directory.
 const VOLUMES: &str = "volumes";
 
-/// Makes the volumes at these paths of a root file system, but not where the pod mounts something itself. Answers where
-/// each belongs, and where it is. Files have the owners on disk that the root file system shows.
+/// Creates the volumes that an image declares, except where the pod has its own mount. Returns the target and source of
+/// each. On disk, files get the owners that the root filesystem shows.
 pub(crate) fn make(
     container_dir: &Path,
     rootfs: &Path,
@@ -31,7 +31,7 @@ pub(crate) fn make(
     for mount in mounts {
         wanted.remove(&clean(&mount.container_path));
     }
-    // What is written to a false `/proc` confines nobody.
+    // A fake `/proc` would swallow the writes that confine the container.
     if let Some(path) = wanted.iter().find(|path| path.as_os_str().is_empty() || path.starts_with("proc")) {
         return Err(Error::Invalid(format!("the image declares a volume at /{}", path.display())));
     }

@@ -52,7 +52,7 @@ fn import_error(store: &ImageStore, content: &str) -> String {
     store.import(file.path(), &ImportOptions::default()).unwrap_err().to_string()
 }
 
-/// Names used to be kept as they were given: `docker.io/busybox` and `busybox` were two.
+/// An earlier release stored names verbatim, so `docker.io/busybox` and `busybox` were distinct.
 #[test]
 fn a_store_of_an_earlier_version_stays_usable() {
     let dir = tempfile::tempdir_in("/var/tmp").unwrap();
@@ -83,7 +83,7 @@ fn a_store_of_an_earlier_version_stays_usable() {
         assert_eq!((store.layer_dirs(&image).unwrap(), image.pinned), (vec![2, 1], true));
         assert_eq!(store.config(&image).unwrap().cmd, ["sh"]);
     }
-    // What was unpacked serves further images, and no layer comes twice.
+    // Unpacked layers are reused by further images, and none is stored twice.
     let archive = dir.path().join("busybox.tar");
     std::fs::write(&archive, support::docker_archive(support::IMAGE)).unwrap();
     store.import(&archive, &ImportOptions::default()).unwrap();

@@ -59,7 +59,7 @@ async fn serve() -> (Node, Channel) {
     (node, channel)
 }
 
-/// Asks for a stream at a URL that the runtime gave, as clients do that dial it themselves.
+/// Opens a stream at a URL that the runtime returned, as clients that dial it directly do.
 async fn upgrade(url: &str, protocol: &str) {
     let (address, path) = url.strip_prefix("http://").unwrap().split_once('/').unwrap();
     let mut io = TcpStream::connect(address).await.unwrap();
@@ -74,7 +74,7 @@ async fn upgrade(url: &str, protocol: &str) {
     assert_eq!(&head, b"HTTP/1.1 101", "{url}");
 }
 
-/// The items of a call that streams them, of which the client's definitions know nothing yet.
+/// Collects the items of a streaming list call, which the client library does not define yet.
 async fn list<Q, A>(channel: &Channel, call: &str, request: Q) -> Vec<A>
 where
     Q: prost::Message + Send + Sync + 'static,
@@ -94,7 +94,7 @@ where
 }
 
 impl Pod {
-    /// Makes the pod, by the calls that do it.
+    /// Creates the pod through CRI calls.
     async fn new(node: Node, channel: Channel) -> Self {
         let mut runtime = RuntimeServiceClient::new(channel.clone());
         let images = ImageServiceClient::new(channel.clone());
@@ -225,7 +225,7 @@ impl Pod {
         let request = ContainerStatusRequest { container_id: id.clone(), verbose: false };
         let status = self.runtime.container_status(request).await.unwrap().into_inner().status.unwrap();
         assert_eq!(status.resources.unwrap().linux.unwrap().memory_limit_in_bytes, 96 << 20);
-        // Without a place for the archive.
+        // Without a location for the archive.
         let request =
             CheckpointContainerRequest { container_id: id, ..CheckpointContainerRequest::default() };
         let error = self.runtime.checkpoint_container(request).await.unwrap_err();
@@ -316,14 +316,14 @@ impl Pod {
         assert!(found[0].repo_tags.contains(&name), "{found:?}");
         let usage = self.images.image_fs_info(ImageFsInfoRequest {}).await.unwrap().into_inner();
         assert!(usage.image_filesystems[0].used_bytes.unwrap().value > 0);
-        // Who removes what is gone has what they want.
+        // Removal is idempotent.
         for _ in 0..2 {
             self.images.remove_image(RemoveImageRequest { image: image(&name) }).await.unwrap();
             assert_eq!(status(&mut self.images).await, None);
         }
     }
 
-    /// Ends the pod; each call may be made again.
+    /// Stops and removes the pod; each call is idempotent.
     async fn end(&mut self) {
         let (container_id, pod_sandbox_id) = (self.container.clone(), self.sandbox.clone());
         for _ in 0..2 {

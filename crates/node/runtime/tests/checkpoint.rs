@@ -12,7 +12,7 @@ use isopod_cri::v1::*;
 use isopod_runtime::Handlers;
 use support::{Node, container};
 
-/// Does as criu does on the way out, and fails where a file says so.
+/// A fake CRIU, which fails if a marker file exists.
 const CRIU: &str = r#"#!/bin/sh
 for word; do
     case $last in
@@ -74,6 +74,6 @@ async fn a_running_container_becomes_an_archive() {
         ["written", "etc/.wh.group"].iter().all(|name| layer.iter().any(|found| found == name)),
         "{layer:?}"
     );
-    // It goes on.
+    // The container keeps running.
     assert_eq!(node.exec(&id, "cat /written").await.0, "text\n");
 }

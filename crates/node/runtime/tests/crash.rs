@@ -13,7 +13,7 @@ use isopod_cri::v1::*;
 use isopod_runtime::Runtime;
 use support::{Node, container};
 
-/// Says to the test below that it is the server to be killed, and where.
+/// Tells the test below that it is the server to be killed, and which directory to use.
 const DIRECTORY: &str = "ISOPOD_TEST_CRASH_DIRECTORY";
 
 #[tokio::test(flavor = "multi_thread")]
@@ -88,8 +88,7 @@ async fn killed_again_and_again() {
             .stderr(Stdio::null())
             .spawn()
             .unwrap();
-        // The server is at work; how far it comes from here differs from round to round, and so does the step
-        // that the kill hits.
+        // The server's progress from here varies between rounds, so the kill hits different steps.
         node.until("a sandbox is made", || entries(&node, "sandboxes") != known).await;
         if round == ROUNDS - 1 {
             node.until("a container runs", || runs(&node)).await;
@@ -116,7 +115,7 @@ async fn killed_again_and_again() {
         assert!(left.is_empty(), "{sub}: {left:?}");
     }
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap();
-    // The runtime that is open has a directory in memory.
+    // The open runtime has a tmpfs mounted.
     let left: Vec<&str> = mounts.lines().filter(|l| l.contains(&dir) && !l.contains("/state/c ")).collect();
     assert!(left.is_empty(), "{left:#?}");
     let cgroups = isopod_runtime::cgroup::Cgroups::detect().unwrap();

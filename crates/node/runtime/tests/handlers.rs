@@ -39,7 +39,7 @@ async fn containers_are_made_by_the_runtime_that_the_pod_asks_for() {
     node.runtime.stop_container(stop).await.unwrap();
     assert_eq!(node.wait_exit(&id).await.exit_code, 137);
 
-    // runc is what the built-in runtime stands for.
+    // The built-in runtime serves the `runc` handler.
     let sandbox = run("built-in", "runc").await.unwrap();
     let id = node.create(&sandbox, container("other", "true")).await;
     node.start(&id).await;

@@ -20,7 +20,7 @@ fn holders(dir: &Path, text: &str, found: &mut Vec<String>) {
         if kind.is_dir() {
             holders(&path, text, found);
         } else if kind.is_file() {
-            // What pins a namespace cannot be read.
+            // Namespace bind mounts cannot be read.
             let bytes = std::fs::read(&path).unwrap_or_default();
             if bytes.windows(text.len()).any(|part| part == text.as_bytes()) {
                 found.push(path.display().to_string());
@@ -76,7 +76,7 @@ async fn secrets_of_the_environment_stay_in_memory() {
     assert_eq!(left, Vec::<String>::new());
 }
 
-/// After a restart of the machine memory is empty: the container is known to have ended, by what is on disk.
+/// A reboot clears tmpfs; the records on disk show that the container exited.
 #[tokio::test(flavor = "multi_thread")]
 async fn containers_are_known_after_a_restart_of_the_machine() {
     let node = Node::new().await;
@@ -267,7 +267,7 @@ async fn limits_are_not_the_containers_to_change() {
     assert_eq!(node.exec(&id, &script).await.0, "mounted\n");
 }
 
-/// A container may be any number of its pod's processes, also one that no process of the node has.
+/// A container can start with any PID in its pod's namespace, including one that is unused on the host.
 #[tokio::test(flavor = "multi_thread")]
 async fn containers_start_as_any_process_of_the_pod() {
     let node = Node::new().await;

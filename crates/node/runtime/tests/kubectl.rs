@@ -216,7 +216,7 @@ async fn attach(address: &str, websockets: bool) {
 
 const LIMIT: std::time::Duration = std::time::Duration::from_secs(20);
 
-/// A port-forward to one port, the address at which kubectl listens for it, and what it says.
+/// Starts a port-forward, and returns kubectl's listen address and output.
 async fn forwarded(
     address: &str,
     websockets: bool,
@@ -229,7 +229,7 @@ async fn forwarded(
     (child, line.split_whitespace().nth(2).unwrap().to_owned(), stdout)
 }
 
-/// Connections that the pod ends, or does not take.
+/// Connections that the pod closes or refuses.
 async fn ended_and_refused(address: &str, websockets: bool) {
     let (mut child, local, _stdout) = forwarded(address, websockets, ":8081").await;
     for _ in 0..3 {

@@ -44,7 +44,7 @@ async fn containers_outlive_the_server() {
     assert_eq!(node.log("ends.log")[0], "stdout F before");
 }
 
-/// A pod whose container runs, what asks for its status, and its shim.
+/// A pod with a running container, its status request, and its shim.
 async fn with_shim(node: &Node) -> (String, PodSandboxStatusRequest, Pid) {
     let sandbox = node.run_sandbox(&node.sandbox("pod")).await;
     let id = node.create(&sandbox, container("main", "exec sleep 1000")).await;
@@ -190,7 +190,7 @@ async fn one_process_namespace_and_rotated_logs() {
     let second = node.create(&sandbox, shared(container("second", "sleep 1000 & exec sleep 1001"))).await;
     node.start(&first).await;
     node.start(&second).await;
-    // Each shell has become, or started, what it is to.
+    // Each shell has executed or started its command.
     node.until_exec(&first, "ps | busybox grep -c '[s]leep 100'", "3\n").await;
     let (ps, _, _) = node.exec(&first, "cat /proc/1/comm; ps | busybox grep -c '[s]leep 100'; ls /proc/1/root/ 2>&1 | busybox grep -c denied").await;
     assert_eq!(ps, "pause\n3\n1\n");
@@ -261,7 +261,7 @@ async fn users_groups_and_read_only_roots() {
     assert_eq!(out, "mounted|Seccomp:\t0|sys");
     let out = run("plain", &|_| {}, "mount -t tmpfs none /tmp 2>/dev/null || echo denied; mknod /tmp/sda b 8 0 2>/dev/null; cat /tmp/sda 2>/dev/null || echo denied").await;
     assert_eq!(out, "denied|denied");
-    // Clients of private networks make their device themselves.
+    // VPN clients create their device themselves.
     let out = run("tun", &|_| {}, "mknod /tmp/tun c 10 200 && : < /tmp/tun && echo tun").await;
     assert_eq!(out, "tun");
 }

@@ -61,7 +61,7 @@ async fn mounts_of_every_kind() {
     assert_eq!(node.runtime.create_container(request).await.unwrap_err().code, Code::InvalidArgument);
 }
 
-/// As drivers have it, with a directory in the place of the node's `/dev`.
+/// As driver pods do, with a directory that stands in for the node's `/dev`.
 #[tokio::test(flavor = "multi_thread")]
 async fn devices_of_the_node() {
     let node = Node::new().await;
@@ -110,7 +110,7 @@ async fn volumes_of_the_image() {
         let said = ["1777", "640", "755", "seed", "read-only"].map(|line| format!("stdout F {line}"));
         node.until("the container has written", || node.log(&format!("{name}.log")) == said).await;
     }
-    // What the pod mounts there counts.
+    // The pod's own mount takes precedence.
     let own = node.dir.path().join("own");
     std::fs::create_dir(&own).unwrap();
     let mut config = made("third");
@@ -126,7 +126,7 @@ async fn volumes_of_the_image() {
     assert!(own.join("of-pod").exists() && node.log("third.log").is_empty());
     let dir = node.config.root.join("containers").join(&ids[0]);
     assert!(dir.exists());
-    // Whoever opens the store, the image stays as long as containers are made of it.
+    // An image that containers use cannot be removed, even through another handle to the store.
     let store = isopod_runtime::images::ImageStore::open(&node.config.root).unwrap();
     let error = store.remove(support::IMAGE).unwrap_err().to_string();
     assert_eq!(error, format!("image {:?} is used by a container", support::IMAGE));
@@ -213,7 +213,7 @@ async fn sysctls_devices_and_bad_requests() {
         (error.code, error.message.as_str()),
         (Code::NotFound, "no runtime for \"gvisor\" is configured")
     );
-    // What failed left nothing.
+    // The failed container left nothing behind.
     let left = std::fs::read_dir(node.config.root.join("sandboxes")).unwrap().count();
     assert_eq!(left, 1);
 }

@@ -173,7 +173,7 @@ async fn what_breaks_off_goes_on() {
     let size = parts.first.len();
     registry.fail("plain", [Status(429), Status(503), Status(408)]);
     registry.fail(&layer, [Cut, Status(502), Cut, Whole, Cut, Status(404)]);
-    // One that has no parts is asked for the whole once more.
+    // A registry without range support is asked for the whole blob again.
     registry.fail(&sha(&parts.second), [Cut, Status(416)]);
     pull(&node, &name, "secret").await.unwrap();
     let begins: Vec<bool> =
@@ -182,7 +182,7 @@ async fn what_breaks_off_goes_on() {
     let request = |from: usize| format!("GET /v2/app/blobs/{layer} {from}");
     let (half, more) = (size / 2, size / 2 + (size - size / 2) / 2);
     assert_eq!(registry.asked(&layer), [request(0), request(half), request(half), request(more)]);
-    // Of a pull that fails, the next one takes over what came.
+    // The next pull resumes the partial downloads of a failed one.
     remove(&node, &name).await;
     assert_eq!(pull(&node, &name, "secret").await.unwrap_err().code, Code::NotFound);
     pull(&node, &name, "secret").await.unwrap();
@@ -227,7 +227,7 @@ async fn mirrors_are_asked_first() {
     let registries =
         Registries { endpoints: Arc::new(move |_| Ok(endpoints.to_vec())), ..Registries::default() };
     let node = node(registries).await;
-    // What the pod has is for the registry itself: the mirrors have credentials of their own.
+    // The pod's credentials are for the registry itself; the mirrors have their own.
     pull(&node, "registry.example/team/app:plain", "wrong").await.unwrap();
     let asked = |tag: &str| format!("GET /v2/mirrored/app/manifests/{tag}?ns=registry.example 0");
     assert_eq!(empty.asked("manifests"), [asked("plain")]);

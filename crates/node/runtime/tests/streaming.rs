@@ -76,8 +76,8 @@ async fn exec_and_attach() {
     let mut ws = exec(true, true, "tty; while read x; do stty size; done").await;
     assert!(read(&mut ws, "\r\n").await[1].starts_with("/dev/pts/"));
     ws.send(Message::binary(b"\x04{\"Width\":123,\"Height\":45}".to_vec())).await.unwrap();
-    // The size and the input come by different ways: ask until it is there, and wait for each answer, since the
-    // terminal echoes the question much faster than the shell answers it.
+    // Resize events and input use different channels, so retry until the size applies. Wait for each reply, since the
+    // terminal echoes the command much faster than the shell runs it.
     let mut seen = String::new();
     for _ in 0..100 {
         ws.send(Message::binary(b"\0\n".to_vec())).await.unwrap();
@@ -99,7 +99,7 @@ async fn exec_and_attach() {
     let mut ws = connect(&node, &url, "v4.channel.k8s.io").await;
     ws.send(Message::binary(b"\0hello\n".to_vec())).await.unwrap();
     assert_eq!(read(&mut ws, "got hello\n").await[1], "got hello\n");
-    // Leaving closes the input of a container that has it once.
+    // Detaching closes the stdin of a container with `stdin_once`.
     drop(ws);
     assert_eq!(node.wait_exit(&id).await.exit_code, 4);
     assert_eq!(node.log("main.log"), ["stdout F got hello", "stdout F end"]);
@@ -161,7 +161,7 @@ async fn port_forward() {
     }
     assert_eq!(data, [&8080u16.to_le_bytes()[..], b"echo"].concat());
 
-    // One that the pod ends, and one that nobody listens at: the client sees the end without ending anything itself.
+    // One connection that the pod closes, and one to a closed port: the client sees EOF on both without closing them.
     let request = PortForwardRequest { pod_sandbox_id: sandbox.clone(), port: vec![8081, 8082] };
     let url = node.runtime.port_forward(request).await.unwrap().url;
     let [data, _, _, error] = read(&mut connect(&node, &url, "v4.channel.k8s.io").await, "").await;

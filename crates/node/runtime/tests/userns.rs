@@ -18,7 +18,7 @@ fn ids() -> Vec<IdMapping> {
     vec![IdMapping { host_id: FIRST, container_id: 0, length: 1 << 16 }]
 }
 
-/// A sandbox with users of its own, and other changes to its namespaces.
+/// A sandbox with a user namespace, and other changes to its namespaces.
 fn with_users(mut config: PodSandboxConfig, change: impl FnOnce(&mut NamespaceOption)) -> PodSandboxConfig {
     let mut options = NamespaceOption {
         pid: NamespaceMode::Container as i32,
@@ -47,7 +47,7 @@ fn file(path: &Path, owner: u32, mode: u32) {
     chown(path, Some(owner), Some(owner)).unwrap();
 }
 
-/// The process on the node that a container's first process is.
+/// The host process of a container's init.
 async fn process(runtime: &Runtime, id: &str) -> String {
     let request = ContainerStatusRequest { container_id: id.to_owned(), verbose: true };
     let info = runtime.container_status(request).await.unwrap().info;
@@ -117,7 +117,7 @@ async fn root_of_a_pod_is_nobody_on_the_node() {
     );
     assert_eq!(fs::read_to_string(volume.join("of-root")).unwrap(), "old\n");
 
-    // What the container wrote beside volumes is no user's of the node.
+    // Files in the container's writable layer belong to no host user.
     let upper = node.config.root.join("containers").join(&id).join("upper/new");
     assert_eq!(fs::metadata(upper).unwrap().uid(), FIRST);
     node.runtime.remove_pod_sandbox(RemovePodSandboxRequest { pod_sandbox_id: sandbox }).await.unwrap();
@@ -170,7 +170,7 @@ async fn users_terminals_and_one_process_namespace() {
     let log = node.log("terminal.log").join("|").replace("stdout F ", "").replace('\r', "");
     assert_eq!(log, "/dev/pts/0|0|x|console");
 
-    // Everything in its own namespaces, nothing of the node: neither disks nor kernel.
+    // Privileged in its own namespaces only, without access to the host's disks or kernel.
     let privileged = of_pod(
         container(
             "privileged",
@@ -249,7 +249,7 @@ async fn less_than_asked_for_is_refused() {
         |config: &mut ContainerConfig| config.mounts = vec![mount(Path::new("/etc"), "/etc", other.clone())];
     let error = create(&foreign_ids).await.unwrap_err();
     assert_eq!(error, "the ID mappings of a mount must match the pod's user namespace");
-    // A file system that cannot do it is named, and the container does not run with less.
+    // A filesystem without idmapped mounts is named in the error, and the container does not start.
     let id =
         create(&|config| config.mounts = vec![mount(Path::new("/proc/bus"), "/bus", ids())]).await.unwrap();
     let started = node.runtime.start_container(StartContainerRequest { container_id: id }).await;

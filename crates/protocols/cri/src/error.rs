@@ -2,12 +2,12 @@
 
 use std::fmt;
 
-/// The gRPC status codes that runtimes answer with and callers act upon.
+/// The gRPC status codes that runtimes return and callers act on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Code {
-    /// A field of the request does not make sense.
+    /// A field of the request is invalid.
     InvalidArgument,
-    /// The sandbox, container or image is not there; callers treat this as success when they remove.
+    /// The sandbox, container or image does not exist. Callers treat this as success when removing it.
     NotFound,
     /// An object of that name exists.
     AlreadyExists,
@@ -17,13 +17,13 @@ pub enum Code {
     PermissionDenied,
     /// A limit was reached.
     ResourceExhausted,
-    /// The runtime does not have this call.
+    /// The runtime does not implement this call.
     Unimplemented,
     /// The runtime cannot be reached; trying again may help.
     Unavailable,
-    /// The call took longer than its limit.
+    /// The call timed out.
     DeadlineExceeded,
-    /// The caller went away.
+    /// The caller cancelled the call.
     Cancelled,
     /// Anything else.
     Unknown,
@@ -75,7 +75,7 @@ impl Error {
         internal => Internal,
     }
 
-    /// Whether the object was not there.
+    /// Whether the code is [`Code::NotFound`].
     pub fn is_not_found(&self) -> bool {
         self.code == Code::NotFound
     }

@@ -33,7 +33,7 @@ pub struct PodNetworkRequest {
     pub uid: String,
     /// Id of the sandbox, unique over all time; the key of what the network stores.
     pub sandbox_id: String,
-    /// Ports of the node that lead to the pod.
+    /// The pod's host port mappings.
     pub host_ports: Vec<HostPort>,
     /// Annotations of the pod (bandwidth limits and the like).
     pub annotations: std::collections::BTreeMap<String, String>,
@@ -42,7 +42,7 @@ pub struct PodNetworkRequest {
 /// Attaches pods to the network and assigns their IP addresses.
 #[async_trait]
 pub trait PodNetwork: Send + Sync + 'static {
-    /// Connects the namespace and answers the pod's addresses, the primary one first. Brings loopback up.
+    /// Attaches the network namespace, brings loopback up, and returns the pod's IP addresses, the primary one first.
     async fn attach(&self, request: PodNetworkRequest) -> Result<Vec<IpAddr>, Error>;
 
     /// Undoes [`attach`](Self::attach). Succeeds if there is nothing to undo.
@@ -53,7 +53,7 @@ pub trait PodNetwork: Send + Sync + 'static {
         Ok(())
     }
 
-    /// The runtime learnt from the kubelet which address ranges this node's pods take theirs from.
+    /// Sets the node's pod CIDR, which the kubelet reports to the runtime.
     async fn set_pod_cidr(&self, _pod_cidr: &str) -> Result<(), Error> {
         Ok(())
     }

@@ -4,27 +4,27 @@
 
 use std::fmt;
 
-/// Registry of names that say none.
+/// The registry of references that name none.
 const DEFAULT_REGISTRY: &str = "docker.io";
 /// An older name of that registry, which is still in use.
 const LEGACY_REGISTRY: &str = "index.docker.io";
-/// Where that registry keeps images of names with one part.
+/// The namespace of single-component names in that registry.
 const OFFICIAL: &str = "library";
 /// Longest repository, without its registry.
 const REPOSITORY_BYTES_MAX: usize = 255;
-/// Fewest digits of a digest, whatever the algorithm.
+/// The minimum length of a digest, for any algorithm.
 const DIGEST_DIGITS_MIN: usize = 32;
 
 /// Why a string is not a valid image reference.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReferenceError {
-    /// It has not the form of one.
+    /// The syntax is invalid.
     #[error("invalid reference format")]
     Format,
-    /// Registries know lower-case repositories only.
+    /// The repository has upper-case letters.
     #[error("invalid reference format: repository name ({0}) must be lowercase")]
     Uppercase(String),
-    /// Nobody could tell it from the id of an image.
+    /// The name is indistinguishable from an image ID.
     #[error("invalid repository name ({0}), cannot specify 64-byte hexadecimal strings")]
     Identifier(String),
     /// The repository is too long.
@@ -33,7 +33,7 @@ pub enum ReferenceError {
     /// The digest is of an unknown algorithm.
     #[error("unsupported digest algorithm")]
     DigestAlgorithm,
-    /// The digest has not as many digits as its algorithm makes.
+    /// The digest has the wrong length for its algorithm.
     #[error("invalid checksum digest length")]
     DigestLength,
     /// The digest has other characters than lower-case hexadecimal digits.
@@ -120,11 +120,11 @@ impl fmt::Display for Reference {
     }
 }
 
-/// The registry of a name, and the rest with its repository complete.
+/// Splits a name into its registry and the rest, with the repository normalized.
 fn split_registry(name: &str) -> (&str, String) {
     let (registry, rest) = match name.split_once('/') {
         Some((LEGACY_REGISTRY, rest)) => (DEFAULT_REGISTRY, rest),
-        // No namespace of the default registry has upper-case letters: what does must be a host.
+        // Namespaces in the default registry are lower-case, so a component with upper-case letters is a host.
         Some((first, rest))
             if first == "localhost" || first.contains(['.', ':']) || first.to_lowercase() != first =>
         {

@@ -11,10 +11,10 @@ use futures::Stream;
 use crate::Error;
 use crate::v1::*;
 
-/// Changes of containers and sandboxes as they happen.
+/// A stream of container and sandbox events.
 pub type EventStream = Pin<Box<dyn Stream<Item = Result<ContainerEventResponse, Error>> + Send>>;
 
-/// Sandboxes and containers.
+/// CRI's `RuntimeService`: sandboxes and containers.
 #[async_trait]
 pub trait RuntimeService: Send + Sync + 'static {
     /// Name and version of the runtime and of its API.
@@ -23,7 +23,7 @@ pub trait RuntimeService: Send + Sync + 'static {
     /// Creates and starts a pod sandbox; it is ready when this returns.
     async fn run_pod_sandbox(&self, request: RunPodSandboxRequest) -> Result<RunPodSandboxResponse, Error>;
 
-    /// Stops every process of the sandbox and gives its network back. Succeeds if it is stopped or gone.
+    /// Stops all processes in the sandbox and tears down its network. Succeeds if it is stopped or gone.
     async fn stop_pod_sandbox(&self, request: StopPodSandboxRequest)
     -> Result<StopPodSandboxResponse, Error>;
 
@@ -39,7 +39,7 @@ pub trait RuntimeService: Send + Sync + 'static {
         request: PodSandboxStatusRequest,
     ) -> Result<PodSandboxStatusResponse, Error>;
 
-    /// Sandboxes that pass the filter.
+    /// Lists the sandboxes that match the filter.
     async fn list_pod_sandbox(&self, request: ListPodSandboxRequest)
     -> Result<ListPodSandboxResponse, Error>;
 
@@ -61,7 +61,7 @@ pub trait RuntimeService: Send + Sync + 'static {
         request: RemoveContainerRequest,
     ) -> Result<RemoveContainerResponse, Error>;
 
-    /// Containers that pass the filter.
+    /// Lists the containers that match the filter.
     async fn list_containers(&self, request: ListContainersRequest) -> Result<ListContainersResponse, Error>;
 
     /// State of a container; `NotFound` if there is none.
@@ -82,7 +82,7 @@ pub trait RuntimeService: Send + Sync + 'static {
         request: ReopenContainerLogRequest,
     ) -> Result<ReopenContainerLogResponse, Error>;
 
-    /// Runs a command in a container and answers its output and exit code.
+    /// Runs a command in a container, and returns its output and exit code.
     async fn exec_sync(&self, request: ExecSyncRequest) -> Result<ExecSyncResponse, Error>;
 
     /// Prepares a streaming URL to run a command in a container.
@@ -97,7 +97,7 @@ pub trait RuntimeService: Send + Sync + 'static {
     /// Resource usage of a container.
     async fn container_stats(&self, request: ContainerStatsRequest) -> Result<ContainerStatsResponse, Error>;
 
-    /// Resource usage of the containers that pass the filter.
+    /// Resource usage of the containers that match the filter.
     async fn list_container_stats(
         &self,
         request: ListContainerStatsRequest,
@@ -109,13 +109,13 @@ pub trait RuntimeService: Send + Sync + 'static {
         request: PodSandboxStatsRequest,
     ) -> Result<PodSandboxStatsResponse, Error>;
 
-    /// Resource usage of the sandboxes that pass the filter.
+    /// Resource usage of the sandboxes that match the filter.
     async fn list_pod_sandbox_stats(
         &self,
         request: ListPodSandboxStatsRequest,
     ) -> Result<ListPodSandboxStatsResponse, Error>;
 
-    /// Tells the runtime the pod address range of this node.
+    /// Passes the node's pod CIDR to the runtime.
     async fn update_runtime_config(
         &self,
         request: UpdateRuntimeConfigRequest,
@@ -132,7 +132,7 @@ pub trait RuntimeService: Send + Sync + 'static {
         Err(Error::unimplemented("CheckpointContainer is not implemented by this runtime"))
     }
 
-    /// Descriptors of the metrics that [`list_pod_sandbox_metrics`](Self::list_pod_sandbox_metrics) answers.
+    /// Descriptors of the metrics that [`list_pod_sandbox_metrics`](Self::list_pod_sandbox_metrics) returns.
     async fn list_metric_descriptors(
         &self,
         _request: ListMetricDescriptorsRequest,
@@ -148,10 +148,10 @@ pub trait RuntimeService: Send + Sync + 'static {
         Err(Error::unimplemented("ListPodSandboxMetrics is not implemented by this runtime"))
     }
 
-    /// What the runtime needs the kubelet to know: the cgroup driver.
+    /// The runtime's configuration for the kubelet: the cgroup driver.
     async fn runtime_config(&self, request: RuntimeConfigRequest) -> Result<RuntimeConfigResponse, Error>;
 
-    /// Tells the runtime of changed resources of the pod.
+    /// Notifies the runtime that the pod's resources changed.
     async fn update_pod_sandbox_resources(
         &self,
         _request: UpdatePodSandboxResourcesRequest,
@@ -164,16 +164,16 @@ pub trait RuntimeService: Send + Sync + 'static {
     async fn get_container_events(&self, request: GetEventsRequest) -> Result<EventStream, Error>;
 }
 
-/// Images.
+/// CRI's `ImageService`.
 #[async_trait]
 pub trait ImageService: Send + Sync + 'static {
-    /// Images that pass the filter.
+    /// Lists the images that match the filter.
     async fn list_images(&self, request: ListImagesRequest) -> Result<ListImagesResponse, Error>;
 
     /// The image, or none if it is not present.
     async fn image_status(&self, request: ImageStatusRequest) -> Result<ImageStatusResponse, Error>;
 
-    /// Pulls an image and answers its reference.
+    /// Pulls an image, and returns its reference.
     async fn pull_image(&self, request: PullImageRequest) -> Result<PullImageResponse, Error>;
 
     /// Removes an image. Succeeds if it is gone.

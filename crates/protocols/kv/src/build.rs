@@ -11,12 +11,12 @@ use crate::{
 };
 
 impl RangeRequest {
-    /// One key, now.
+    /// Reads one key at the current revision.
     pub fn key(key: impl Into<Bytes>) -> RangeRequest {
         RangeRequest { key: key.into(), ..Default::default() }
     }
 
-    /// All keys with a prefix, now. An empty prefix stands for all keys.
+    /// Reads all keys with a prefix at the current revision. An empty prefix matches all keys.
     pub fn prefix(prefix: impl Into<Bytes>) -> RangeRequest {
         let (key, range_end) = prefix_range(prefix.into());
         RangeRequest { key, range_end, ..Default::default() }
@@ -44,12 +44,12 @@ impl DeleteRangeRequest {
 }
 
 impl WatchCreateRequest {
-    /// One key, from a revision on; 0 stands for "from now".
+    /// Watches one key from a revision; 0 means from now.
     pub fn key(key: impl Into<Bytes>, start_revision: i64) -> WatchCreateRequest {
         WatchCreateRequest { key: key.into(), start_revision, ..Default::default() }
     }
 
-    /// All keys with a prefix, from a revision on; 0 stands for "from now".
+    /// Watches all keys with a prefix from a revision; 0 means from now.
     pub fn prefix(prefix: impl Into<Bytes>, start_revision: i64) -> WatchCreateRequest {
         let (key, range_end) = prefix_range(prefix.into());
         WatchCreateRequest { key, range_end, start_revision, ..Default::default() }
@@ -57,7 +57,7 @@ impl WatchCreateRequest {
 }
 
 impl Compare {
-    /// The key's last modification was at `revision`; 0 stands for a key that does not exist.
+    /// Holds if the key was last modified at `revision`; 0 means that it does not exist.
     pub fn mod_revision_is(key: impl Into<Bytes>, revision: i64) -> Compare {
         Compare {
             result: CompareResult::Equal as i32,
@@ -99,8 +99,8 @@ impl From<response_op::Response> for ResponseOp {
     }
 }
 
-/// The key and range end that stand for a prefix. An empty key is an error on the wire, so that "all keys" begins
-/// at the smallest key there is.
+/// The key and range end for a prefix. An empty key is an error on the wire, so the range of all keys starts at the
+/// smallest key.
 fn prefix_range(prefix: Bytes) -> (Bytes, Bytes) {
     let end = prefix_end(&prefix);
     if prefix.is_empty() { (Bytes::from_static(&[0]), end) } else { (prefix, end) }

@@ -62,13 +62,13 @@ errors! {
     Compacted, OutOfRange, "etcdserver: mvcc: required revision has been compacted";
     /// A revision that the store has not reached.
     FutureRevision, OutOfRange, "etcdserver: mvcc: required revision is a future revision";
-    /// The quota is used up, or the disk is full: only deletes, compaction and defragmentation are taken.
+    /// The quota is exhausted or the disk is full: only deletes, compaction and defragmentation are accepted.
     NoSpace, ResourceExhausted, "etcdserver: mvcc: database space exceeded";
     /// No lease of this ID.
     LeaseNotFound, NotFound, "etcdserver: requested lease not found";
     /// A lease of this ID exists.
     LeaseExists, FailedPrecondition, "etcdserver: lease already exists";
-    /// A TTL beyond nine thousand million seconds.
+    /// A TTL above nine billion seconds.
     LeaseTtlTooLarge, OutOfRange, "etcdserver: too large lease TTL";
     /// The watch has ended.
     WatchCanceled, Cancelled, "etcdserver: watch canceled";
@@ -92,7 +92,7 @@ errors! {
     ClusterIdMismatch, FailedPrecondition, "etcdserver: cluster ID mismatch";
     /// A request above the byte limit.
     RequestTooLarge, InvalidArgument, "etcdserver: request is too large";
-    /// More unapplied requests than the server takes.
+    /// Too many requests are waiting to be applied.
     TooManyRequests, ResourceExhausted, "etcdserver: too many requests";
     /// Authentication cannot be enabled without root.
     RootUserNotExist, FailedPrecondition, "etcdserver: root user does not exist";
@@ -132,17 +132,17 @@ errors! {
     NoLeader, Unavailable, "etcdserver: no leader";
     /// This member is not the leader.
     NotLeader, FailedPrecondition, "etcdserver: not leader";
-    /// The leader changed while the request was under way.
+    /// The leader changed while the request was in flight.
     LeaderChanged, Unavailable, "etcdserver: leader changed";
     /// The server does not have the feature.
     NotCapable, FailedPrecondition, "etcdserver: not capable";
     /// The server is stopping.
     Stopped, Unavailable, "etcdserver: server stopped";
-    /// The request took too long.
+    /// The request timed out.
     Timeout, Unavailable, "etcdserver: request timed out";
-    /// The request took too long, the leader having failed.
+    /// The request timed out because the leader failed.
     TimeoutDueToLeaderFail, Unavailable, "etcdserver: request timed out, possibly due to previous leader failure";
-    /// The request took too long, a connection having failed.
+    /// The request timed out because a connection was lost.
     TimeoutDueToConnectionLost, Unavailable, "etcdserver: request timed out, possibly due to connection lost";
     /// The member lags too far behind to answer.
     TimeoutWaitAppliedIndex, Unavailable, "etcdserver: request timed out, waiting for the applied index took too long";
@@ -150,19 +150,19 @@ errors! {
     Unhealthy, Unavailable, "etcdserver: unhealthy cluster";
     /// The corruption alarm is on.
     Corrupt, DataLoss, "etcdserver: corrupt cluster";
-    /// A learner does not answer this.
+    /// A learner does not serve this request.
     NotSupportedForLearner, FailedPrecondition, "etcdserver: rpc not supported for learner";
     /// The member named cannot become leader.
     BadLeaderTransferee, FailedPrecondition, "etcdserver: bad leader transferee";
     /// The version does not parse.
     WrongDowngradeVersionFormat, InvalidArgument, "etcdserver: wrong downgrade target version format";
-    /// The version is not the one before.
+    /// The target is not the previous version.
     InvalidDowngradeTargetVersion, InvalidArgument, "etcdserver: invalid downgrade target version";
     /// A downgrade is under way.
     DowngradeInProcess, FailedPrecondition, "etcdserver: cluster has a downgrade job in progress";
     /// No downgrade is under way.
     NoInflightDowngrade, FailedPrecondition, "etcdserver: no inflight downgrade job";
-    /// The caller gave up.
+    /// The caller cancelled the request.
     Canceled, Cancelled, "etcdserver: request canceled";
     /// The caller's deadline passed.
     DeadlineExceeded, DeadlineExceeded, "etcdserver: context deadline exceeded";
@@ -188,8 +188,8 @@ impl From<tonic::Status> for Error {
         if let Some(error) = Error::from_text(status.message()) {
             return error;
         }
-        // A status that came over the wire has no source: this one is the transport's. It did not reach the server,
-        // or the answer did not reach us; another attempt or another endpoint may do better.
+        // A status from the server has no source, so this is a transport error: the request or the response was lost. A
+        // retry or another endpoint may succeed.
         if let Some(mut source) = std::error::Error::source(&status) {
             let mut message = format!("{}: {source}", status.message());
             while let Some(inner) = source.source() {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-/// The `range_end` that stands for "to the end of the key space".
+/// The `range_end` that means the end of the key space.
 pub const FROM_KEY: &[u8] = &[0];
 
 /// The `range_end` under which `prefix` as the key covers exactly the keys that begin with it.

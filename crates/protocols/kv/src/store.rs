@@ -29,13 +29,13 @@ pub trait Store: Send + Sync + 'static {
     /// Deletes a range.
     async fn delete_range(&self, request: DeleteRangeRequest) -> Result<DeleteRangeResponse, Error>;
 
-    /// Compares, then does one of two lists of operations, at one revision.
+    /// Evaluates the comparisons, then applies one of two lists of operations, atomically.
     async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Error>;
 
     /// Drops history older than `revision`.
     async fn compact(&self, revision: i64) -> Result<(), Error>;
 
-    /// Follows a range. Answers once the watch exists; `watch_id` and `fragment` of the request are ignored.
+    /// Watches a range, and returns once the watch is established. The request's `watch_id` and `fragment` are ignored.
     async fn watch(&self, request: WatchCreateRequest) -> Result<WatchStream, Error>;
 
     /// Grants a lease; an ID of 0 lets the store choose one.
@@ -60,7 +60,7 @@ pub trait Store: Send + Sync + 'static {
     async fn status(&self) -> Result<StatusResponse, Error>;
 }
 
-/// The back channel of a watch.
+/// Sends requests on an open watch.
 pub trait WatchControl: Send + Sync {
     /// Asks for a [`WatchResponse`] without events, sent once all events up to its revision have been.
     fn request_progress(&self);
@@ -81,7 +81,7 @@ pub struct WatchStream {
 }
 
 impl WatchStream {
-    /// A watch made of a stream of plain responses (a cancelled one is turned into an error here) and its control.
+    /// Wraps a stream of raw responses and its control. A cancellation response becomes an error.
     pub fn new(
         created_revision: i64,
         inner: impl Stream<Item = Result<WatchResponse, Error>> + Send + 'static,
@@ -95,7 +95,7 @@ impl WatchStream {
         self.created_revision
     }
 
-    /// The oldest revision still there, once the stream has ended with [`Error::Compacted`]; 0 before.
+    /// The oldest available revision, once the stream has ended with [`Error::Compacted`]; 0 until then.
     pub fn compact_revision(&self) -> i64 {
         self.compact_revision
     }

@@ -15,7 +15,7 @@ pub const NODE_UNPUBLISH_VOLUME: &str = "/csi.v1.Node/NodeUnpublishVolume";
 pub const NODE_EXPAND_VOLUME: &str = "/csi.v1.Node/NodeExpandVolume";
 pub const NODE_GET_VOLUME_STATS: &str = "/csi.v1.Node/NodeGetVolumeStats";
 
-/// Any request or answer without fields.
+/// Any request or response without fields.
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
 pub struct Empty {}
 

@@ -89,7 +89,7 @@ pub struct PreferredAllocationResponse {
     pub container_responses: Vec<DeviceIds>,
 }
 
-/// Devices by their ids: in requests and answers alike.
+/// A list of device IDs, used in both requests and responses.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct DeviceIds {
     #[prost(string, repeated, tag = "1")]

@@ -19,7 +19,7 @@ pub const VERSIONS: [(&str, &str, &str); 2] = [
     ),
 ];
 
-/// The claims to prepare, or to undo the preparation of.
+/// The claims to prepare or unprepare.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct ClaimsRequest {
     #[prost(message, repeated, tag = "1")]

@@ -5,11 +5,11 @@
 
 use std::collections::BTreeMap;
 
-/// Asks how the plugin is: [`StatusRequest`], answered by [`StatusResponse`].
+/// Checks the plugin's health: takes a [`StatusRequest`], returns a [`StatusResponse`].
 pub const STATUS: &str = "/v2.KeyManagementService/Status";
-/// [`EncryptRequest`], answered by [`EncryptResponse`].
+/// Takes an [`EncryptRequest`], returns an [`EncryptResponse`].
 pub const ENCRYPT: &str = "/v2.KeyManagementService/Encrypt";
-/// [`DecryptRequest`], answered by [`DecryptResponse`].
+/// Takes a [`DecryptRequest`], returns a [`DecryptResponse`].
 pub const DECRYPT: &str = "/v2.KeyManagementService/Decrypt";
 
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]

@@ -1,47 +1,47 @@
 //! Registration of plugins, `k8s.io/kubelet/pkg/apis/pluginregistration/v1`.
 
-/// Asks a plugin who it is: [`InfoRequest`], answered by [`PluginInfo`].
+/// Identifies a plugin: takes an [`InfoRequest`], returns a [`PluginInfo`].
 pub const GET_INFO: &str = "/pluginregistration.Registration/GetInfo";
-/// Tells a plugin whether it is registered: [`RegistrationStatus`], answered by [`RegistrationStatusResponse`].
+/// Reports the result of the registration: takes a [`RegistrationStatus`], returns a [`RegistrationStatusResponse`].
 pub const NOTIFY: &str = "/pluginregistration.Registration/NotifyRegistrationStatus";
 
-/// Type of CSI drivers.
+/// The plugin type of CSI drivers.
 pub const CSI_PLUGIN: &str = "CSIPlugin";
-/// Type of drivers of dynamic resources.
+/// The plugin type of DRA drivers.
 pub const DRA_PLUGIN: &str = "DRAPlugin";
 
-/// Asks nothing more.
+/// The empty request of [`GET_INFO`].
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
 pub struct InfoRequest {}
 
-/// Who a plugin is.
+/// The identity of a plugin.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct PluginInfo {
-    /// What sort of plugin it is.
+    /// The plugin type.
     #[prost(string, tag = "1")]
     pub r#type: String,
     /// Its name, unique for the type.
     #[prost(string, tag = "2")]
     pub name: String,
-    /// Path of the socket where it does its work; empty if that is the one it registers by.
+    /// The socket of the plugin's service; empty if it is the registration socket.
     #[prost(string, tag = "3")]
     pub endpoint: String,
-    /// Versions of its type's interface.
+    /// The API versions that it supports.
     #[prost(string, repeated, tag = "4")]
     pub supported_versions: Vec<String>,
 }
 
-/// What came of the registration.
+/// The result of the registration.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct RegistrationStatus {
-    /// Whether the plugin is in use.
+    /// Whether the registration succeeded.
     #[prost(bool, tag = "1")]
     pub plugin_registered: bool,
-    /// Why not.
+    /// The reason if it failed.
     #[prost(string, tag = "2")]
     pub error: String,
 }
 
-/// Says nothing more.
+/// The empty response of [`NOTIFY`].
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
 pub struct RegistrationStatusResponse {}

@@ -20,7 +20,7 @@ pub type Answer = Arc<
     dyn Fn(String, Vec<u8>) -> Pin<Box<dyn Future<Output = Result<Vec<u8>, Status>> + Send>> + Send + Sync,
 >;
 
-/// Clients at once; more wait for one of them to go.
+/// Limit on concurrent clients; further ones wait.
 const CLIENTS_MAX: usize = 100;
 
 /// Listens at `path`, replacing a stale socket.
@@ -69,6 +69,6 @@ async fn attend(stream: UnixStream, answer: Answer) {
         }
     });
     let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
-    // A client that goes away in the middle is no fault of the server.
+    // A client that disconnects mid-call is not a server error.
     let _ = server.serve_connection(TokioIo::new(stream), service).await;
 }

@@ -126,7 +126,7 @@ impl Socket {
         within(limit, begin).await
     }
 
-    /// Boxed, since it takes kilobytes, which everything that might call a plugin would carry around.
+    /// Boxed, since the future takes kilobytes, which every caller's future would include.
     fn connect(&self) -> BoxFuture<'_, Result<tonic::client::Grpc<Channel>, Error>> {
         Box::pin(self.dial())
     }

@@ -34,7 +34,7 @@ pub(crate) fn render(packages: &Packages) -> Result<String> {
     Ok(out)
 }
 
-/// What every custom resource is, before its own schema is known.
+/// The base type of every custom resource, before its schema is applied.
 const CUSTOM: &str = "\
 P custom - - -
 T Object k u
@@ -179,7 +179,7 @@ fn default(package: &Package, value: &str) -> Result<String> {
     Ok(found.with_context(|| format!("no constant {name}"))?.2.clone())
 }
 
-/// The types with a form of their own in JSON or protobuf, which are scalars of the table.
+/// The types with a custom JSON or protobuf encoding, which the table treats as scalars.
 fn special(package: &str, name: &str) -> Option<&'static str> {
     Some(match (package, name) {
         ("meta/v1", "Time" | "Timestamp") => "time",

@@ -19,12 +19,12 @@ use tar::{Builder, EntryType, Header};
 
 use crate::error::{Context, Error};
 
-/// Marks a file as removed (image specification, "whiteouts").
+/// The whiteout prefix of the OCI image specification, which marks a deleted file.
 const REMOVED: &str = ".wh.";
-/// Marks a directory in place of another, of which nothing is to be seen.
+/// The opaque whiteout, which hides a directory's content in lower layers.
 const REPLACED: &str = ".wh..wh..opq";
 
-/// Writes the layer of an upper directory of overlayfs to a new file.
+/// Writes an overlayfs upper directory to a new file as an image layer.
 pub(super) fn write(upper: &Path, target: &Path) -> Result<(), Error> {
     let what = || format!("write {}", target.display());
     let file = File::options().write(true).create_new(true).mode(0o600).open(target).what(what)?;
@@ -37,7 +37,7 @@ fn layer(root: File, out: impl io::Write) -> io::Result<()> {
     let mut walk = Walk::new(root.into())?;
     let mut path: Vec<PathBuf> = Vec::new();
     while let Some(name) = walk.next() {
-        // What goes away while it is read was never there.
+        // Files that are deleted during the walk are skipped.
         let Ok(name) = name else { continue };
         path.truncate(walk.depth());
         let whole = path.last().cloned().unwrap_or_default().join(OsStr::from_bytes(name.to_bytes()));
@@ -75,7 +75,7 @@ fn entry(
             let size = file.metadata()?.len();
             header.set_entry_type(EntryType::Regular);
             header.set_size(size);
-            // As long as it was said to be, whatever happens to it.
+            // Write exactly the size in the header, even if the file changes.
             builder.append_data(&mut header, path, file.chain(io::repeat(0)).take(size))
         }
         FileType::Directory => {
@@ -102,7 +102,7 @@ fn entry(
             header.set_device_minor(minor(stat.st_rdev))?;
             builder.append_data(&mut header, path, io::empty())
         }
-        // Sockets are made by those who listen.
+        // Sockets are recreated by their listeners.
         _ => Ok(()),
     }
 }

@@ -24,12 +24,12 @@ use crate::error::{Context, Error};
 use crate::record::ContainerRecord;
 use crate::runtime::{Container, Inner};
 
-/// How long criu may take where the caller names no time.
+/// The timeout for CRIU if the caller sets none.
 const TIME_MAX: Duration = Duration::from_secs(600);
 const LOG: &str = "dump.log";
 
 impl Inner {
-    /// Writes the state of a running container to an archive at `location`; zero seconds are no limit of the caller's.
+    /// Checkpoints a running container to an archive at `location`. A timeout of zero seconds selects the default.
     pub(crate) async fn checkpoint(
         &self,
         container: &Container,
@@ -57,8 +57,8 @@ impl Inner {
     }
 }
 
-/// Has criu write the state of a process and all that it started. What the pod's containers share, such as the network,
-/// and what is mounted from outside stay outside.
+/// Runs CRIU to dump a process tree. The pod's shared namespaces, such as the network, and external mounts are
+/// excluded.
 async fn dump(criu: &Path, record: &ContainerRecord, work: &Path, limit: Duration) -> Result<(), Error> {
     let (pid, shares_pids) = (record.pid, record.shared_pids);
     let images = work.join("checkpoint");
@@ -94,7 +94,7 @@ async fn dump(criu: &Path, record: &ContainerRecord, work: &Path, limit: Duratio
     Err(Error::Shim(format!("criu failed: {}", reason(&String::from_utf8_lossy(&log), ran.status))))
 }
 
-/// What a log tells last, but for the end itself and for programs that criu tried.
+/// The last error in CRIU's log, ignoring its final line and failures of helper programs.
 fn reason(log: &str, status: std::process::ExitStatus) -> String {
     let mut errors =
         log.lines().filter_map(|line| Some(line.split_once("Error (")?.1.split_once("): ")?.1.trim()));
@@ -127,7 +127,7 @@ fn pack(
     });
     std::fs::write(work.join("config.dump"), config.to_string()).what(what)?;
     diff::write(&dir.join("upper"), &work.join("rootfs-diff.tar"))?;
-    // Nobody sees half an archive, or reads one who is not root.
+    // The archive appears atomically, and only root can read it.
     let new = location.with_extension("tar.new");
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new).what(what)?;
     let written = archive(

@@ -13,10 +13,10 @@ use super::layers::{Digesting, decompress, is_compressed};
 use super::{DOCUMENT_BYTES_MAX, ImageConfig, ImageStore, ImportOptions, parse_reference};
 use crate::error::{Context, Error};
 
-/// Most files an archive may hold; an image has a few per layer.
+/// Limit on the files in an archive; an image has a few per layer.
 const MEMBERS_MAX: usize = 100_000;
 
-/// Most bytes that a compressed archive may unpack to; it may hold several images.
+/// Limit on the decompressed size of an archive, which may hold several images.
 const ARCHIVE_BYTES_MAX: u64 = 512 << 30;
 
 /// Imports every image of the archive.
@@ -65,11 +65,11 @@ struct ArchivedImage {
     config: String,
     layers: Vec<Blob>,
     names: Vec<String>,
-    /// Digests by which registries know the image, where the archive has them: of its index, and of the manifest.
+    /// The registry digests of the image's index and manifest, if the archive has them.
     manifests: Vec<String>,
 }
 
-/// A layer's file, and its digest where the archive promises one.
+/// A layer's file, and its expected digest if the archive has one.
 struct Blob {
     path: String,
     digest: Option<String>,
@@ -161,7 +161,7 @@ fn oci_images(archive: &Archive) -> Result<Vec<ArchivedImage>, Error> {
     Ok(images)
 }
 
-/// Follows an index in the layout down to the manifest for this machine.
+/// Resolves an index in an OCI layout to the manifest for this platform.
 fn resolve_index(archive: &Archive, descriptor: &Descriptor) -> Result<(String, Manifest), Error> {
     let mut descriptor = descriptor.clone();
     // An index may hold an index; deeper nesting has no use.
@@ -175,7 +175,7 @@ fn resolve_index(archive: &Archive, descriptor: &Descriptor) -> Result<(String, 
     Err(Error::Invalid("image indexes are nested too deeply".to_owned()))
 }
 
-/// The names that tools put on a manifest of a layout. A bare tag is no name.
+/// The image names in the annotations of an OCI layout's manifest. A bare tag is not a name.
 fn names_of(descriptor: &Descriptor) -> Vec<String> {
     ["io.containerd.image.name", "org.opencontainers.image.ref.name"]
         .iter()

@@ -19,11 +19,11 @@ pub struct ImageConfig {
     pub cmd: Vec<String>,
     /// Directory to start in.
     pub working_dir: String,
-    /// Signal that asks the program to end.
+    /// The signal that stops the container.
     pub stop_signal: String,
     /// Labels.
     pub labels: BTreeMap<String, String>,
-    /// Paths that the image wants as volumes.
+    /// The paths that the image declares as volumes.
     pub volumes: Vec<String>,
     /// Digests of the uncompressed layers, the lowest first.
     pub diff_ids: Vec<String>,
@@ -84,7 +84,7 @@ impl ImageConfig {
         })
     }
 
-    /// Chain ids of the layers, the lowest first: a chain id names a layer together with all below it.
+    /// The chain IDs of the layers, lowest first. A chain ID identifies a layer together with all layers below it.
     pub fn chain_ids(&self) -> Vec<String> {
         use sha2::{Digest, Sha256};
         let mut chain_ids: Vec<String> = Vec::with_capacity(self.diff_ids.len());
@@ -105,7 +105,7 @@ impl ImageConfig {
 const OCI_CONFIG: &str = "application/vnd.oci.image.config.v1+json";
 const DOCKER_CONFIG: &str = "application/vnd.docker.container.image.v1+json";
 
-/// A pointer to a blob.
+/// An OCI content descriptor.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Descriptor {
@@ -120,7 +120,7 @@ pub(crate) struct Descriptor {
     pub(crate) annotations: BTreeMap<String, String>,
 }
 
-/// For what an image of an index is.
+/// The platform of a manifest in an index.
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct Platform {
     #[serde(default)]
@@ -165,24 +165,24 @@ impl Manifest {
         Ok(manifest)
     }
 
-    /// What the manifest is of, if that is no container image.
+    /// The artifact type, if the manifest is not a container image.
     pub(crate) fn artifact_type(&self) -> Option<&str> {
         let config = self.config.as_ref().map(|config| config.media_type.as_str()).unwrap_or_default();
         match config {
-            // Old tools gave no type, or none in particular.
+            // Old tools set no media type, or a generic one.
             "" | "application/octet-stream" | OCI_CONFIG | DOCKER_CONFIG => None,
             "application/vnd.oci.empty.v1+json" => self.artifact_type.as_deref().or(Some(config)),
             other => Some(other),
         }
     }
 
-    /// The manifest of an index that suits this machine.
+    /// The manifest in an index that matches the host's platform.
     pub(crate) fn for_this_machine(&self) -> Result<&Descriptor, Error> {
         self.for_machine(std::env::consts::ARCH)
     }
 
     fn for_machine(&self, machine: &str) -> Result<&Descriptor, Error> {
-        // What the machine is, then what it can run too: as containerd chooses.
+        // The native platform first, then compatible ones, as in containerd.
         let platforms: &[(&str, &str)] = match machine {
             "x86_64" => &[("amd64", ""), ("amd64", "v1"), ("386", "")],
             "aarch64" => &[("arm64", ""), ("arm64", "v8"), ("arm", "v8"), ("arm", "v7"), ("arm", "v6")],

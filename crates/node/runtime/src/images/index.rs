@@ -37,7 +37,7 @@ pub struct ImageRecord {
 /// An unpacked layer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LayerRecord {
-    /// Name of its directory under `l/`; short, since overlayfs takes all of them in one page of options.
+    /// The name of its directory under `l/`. It is short because overlayfs limits its mount options to one page.
     pub dir: u64,
     /// Size of its files, bytes.
     pub bytes: u64,
@@ -48,7 +48,7 @@ pub struct LayerRecord {
 /// The whole index.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Index {
-    /// Format of this file; a newer one is refused.
+    /// The format version; a newer one is rejected.
     pub(crate) version: u32,
     /// The next free directory name.
     pub(crate) next_dir: u64,
@@ -59,7 +59,7 @@ pub(crate) struct Index {
 
 const VERSION: u32 = 1;
 
-/// How long what came of a layer is kept for another attempt. The kubelet makes one every five minutes at least.
+/// How long a partial download is kept for resuming. The kubelet retries at least every five minutes.
 const PARTIAL_SECONDS_MAX: i64 = 3600;
 
 impl Index {
@@ -97,12 +97,12 @@ impl Index {
         self.images.iter().position(|image| image.tags.contains(&name) || image.digests.contains(&name))
     }
 
-    /// Completes names that an earlier version wrote as they were given, such as `docker.io/nginx:1`. Answers whether
-    /// there were any.
+    /// Normalizes names that an earlier release stored verbatim, such as `docker.io/nginx:1`. Returns whether any
+    /// changed.
     pub(crate) fn complete_names(&mut self) -> bool {
         let mut changed = false;
         let mut taken = BTreeSet::new();
-        // Of images whose names turn out to be the same one, the youngest keeps it.
+        // If several images normalize to the same name, the newest keeps it.
         for image in self.images.iter_mut().rev() {
             for names in [&mut image.tags, &mut image.digests] {
                 for name in names.iter_mut() {
@@ -119,7 +119,7 @@ impl Index {
         changed
     }
 
-    /// Puts the image in, takes over what is known of it, and takes its names from other images.
+    /// Inserts an image, merges it with its existing record, and removes its names from other images.
     pub(crate) fn insert(&mut self, mut image: ImageRecord) {
         for other in &mut self.images {
             if other.id != image.id {
@@ -144,7 +144,7 @@ impl Index {
         }
     }
 
-    /// Removes what `name` stands for: by id the image, by name the name, and the image with its last name.
+    /// Removes an image by ID, or one of its names. Removing the last name removes the image.
     pub(crate) fn remove(&mut self, name: &str) -> bool {
         let Some(position) = self.position(name) else { return false };
         if self.position_by_name(name) == Some(position)
@@ -182,7 +182,7 @@ impl ImageStore {
         Ok(index)
     }
 
-    /// Changes the index: nobody else does meanwhile, and readers see the old one or the new one.
+    /// Updates the index under an exclusive lock. Readers see either the old or the new version.
     pub(crate) fn change<T>(&self, change: impl FnOnce(&mut Index) -> Result<T, Error>) -> Result<T, Error> {
         let dir = self.root.join("images");
         let lock_path = dir.join("lock");
@@ -222,8 +222,8 @@ impl ImageStore {
         Ok((file, path))
     }
 
-    /// Removes layers and documents that no image uses, unless an image is being received: then whoever is
-    /// done last collects.
+    /// Removes unreferenced layers and blobs. While a pull or import is running, this is left to the last one to
+    /// finish.
     pub(crate) fn collect_garbage(&self) -> Result<(), Error> {
         let (file, _) = self.busy_file()?;
         if file.try_lock().is_err() {
@@ -245,13 +245,13 @@ impl ImageStore {
         })
     }
 
-    /// Removes layers that were not unpacked to their end.
+    /// Removes partially unpacked layers.
     fn remove_stray_layers(&self, index: &Index) -> Result<(), Error> {
         let known: BTreeSet<u64> = index.layers.values().map(|layer| layer.dir).collect();
         let dir = self.layers_root();
         for entry in std::fs::read_dir(&dir).what(|| format!("list {}", dir.display()))? {
             let entry = entry.what(|| format!("list {}", dir.display()))?;
-            // The first stands for images without layers.
+            // Layer 0 is the empty layer for images without layers.
             let number: Option<u64> = entry.file_name().to_str().and_then(|name| name.parse().ok());
             if number.is_some_and(|number| number > 0 && !known.contains(&number)) {
                 remove_tree(&entry.path())?;
@@ -277,7 +277,7 @@ impl ImageStore {
         Ok(())
     }
 
-    /// Stores a document, and answers its digest.
+    /// Stores a blob, and returns its digest.
     pub(crate) fn write_blob(&self, bytes: &[u8]) -> Result<String, Error> {
         let hex = hex(&Sha256::digest(bytes));
         let path = self.root.join("images/blobs/sha256").join(&hex);
@@ -287,7 +287,7 @@ impl ImageStore {
         Ok(format!("sha256:{hex}"))
     }
 
-    /// Reads a document, and verifies it.
+    /// Reads a blob, and verifies its digest.
     pub(crate) fn read_blob(&self, digest: &str) -> Result<Vec<u8>, Error> {
         let hex_wanted = digest.strip_prefix("sha256:").unwrap_or(digest);
         if hex_wanted.len() != 64 || !hex_wanted.bytes().all(|b| b.is_ascii_hexdigit()) {
@@ -305,7 +305,7 @@ impl ImageStore {
         self.root.join("images/tmp").join(chain_id.trim_start_matches("sha256:"))
     }
 
-    /// What came of a layer's blob, perhaps nothing yet.
+    /// Opens or creates the partial download of a layer.
     pub(crate) fn partial(&self, chain_id: &str) -> Result<File, Error> {
         let path = self.partial_path(chain_id);
         let mut options = File::options();
@@ -313,7 +313,7 @@ impl ImageStore {
         options.open(&path).what(|| format!("open {}", path.display()))
     }
 
-    /// Removes it.
+    /// Removes the partial download of a layer.
     pub(crate) fn remove_partial(&self, chain_id: &str) -> Result<(), Error> {
         let path = self.partial_path(chain_id);
         match std::fs::remove_file(&path) {
@@ -324,7 +324,7 @@ impl ImageStore {
         }
     }
 
-    /// Removes what came of layers that nobody has gone on with.
+    /// Removes abandoned partial downloads.
     fn remove_old_partials(&self) -> Result<(), Error> {
         let dir = self.root.join("images/tmp");
         let before = crate::runtime::now() / 1_000_000_000 - PARTIAL_SECONDS_MAX;
@@ -364,7 +364,7 @@ pub(crate) fn write_atomically(path: &std::path::Path, bytes: &[u8]) -> Result<(
     Ok(())
 }
 
-/// Removes a directory tree; one that is not there is removed already.
+/// Removes a directory tree. Succeeds if it does not exist.
 pub(crate) fn remove_tree(path: &std::path::Path) -> Result<(), Error> {
     isopod_dir_tree::remove(path).what(|| format!("remove {}", path.display()))
 }

@@ -15,7 +15,7 @@ use super::zstd::Frames;
 use super::{ImageConfig, ImageRecord, ImageStore};
 use crate::error::{Context, Error};
 
-/// Passes bytes through and digests them.
+/// A reader that computes the digest of what it reads.
 pub(crate) struct Digesting<R> {
     inner: R,
     hash: Sha256,
@@ -26,7 +26,7 @@ impl<R: Read> Digesting<R> {
         Self { inner, hash: Sha256::new() }
     }
 
-    /// Reads what is left, and answers the digest of everything.
+    /// Reads the rest, and returns the digest of the whole content.
     pub(crate) fn finish(mut self) -> std::io::Result<String> {
         let mut buffer = vec![0; 64 * 1024];
         while self.read(&mut buffer)? > 0 {}
@@ -42,7 +42,7 @@ impl<R: Read> Read for Digesting<R> {
     }
 }
 
-/// How content is compressed, by its first bytes.
+/// A compression format, detected by its magic bytes.
 enum Compression {
     None,
     Gzip,
@@ -53,7 +53,7 @@ impl Compression {
     fn of(magic: [u8; 4]) -> Self {
         match magic {
             [0x1f, 0x8b, ..] => Self::Gzip,
-            // A frame, or one of those to skip, whose first number varies.
+            // A zstd frame, or a skippable frame, whose first byte varies.
             [0x28, 0xb5, 0x2f, 0xfd] | [0x50..=0x5f, 0x2a, 0x4d, 0x18] => Self::Zstd,
             _ => Self::None,
         }
@@ -67,7 +67,7 @@ pub(crate) fn is_compressed(file: &File) -> std::io::Result<bool> {
     Ok(n == magic.len() && !matches!(Compression::of(magic), Compression::None))
 }
 
-/// The content of a layer blob, decompressed by its first bytes.
+/// Decompresses a layer blob according to its magic bytes.
 pub(crate) fn decompress<'a>(mut blob: impl Read + 'a) -> Result<Box<dyn Read + 'a>, Error> {
     let mut magic = [0u8; 4];
     let mut filled = 0;
@@ -86,7 +86,7 @@ pub(crate) fn decompress<'a>(mut blob: impl Read + 'a) -> Result<Box<dyn Read + 
 }
 
 impl ImageStore {
-    /// Whether a layer is there already.
+    /// Whether a layer is already unpacked.
     pub(crate) fn has_layer(&self, chain_id: &str) -> Result<bool, Error> {
         Ok(self.index()?.layers.contains_key(chain_id))
     }
@@ -155,13 +155,13 @@ impl ImageStore {
         if digest != diff_id {
             return Err(Error::Invalid(format!("layer content has digest {digest}, expected {diff_id}")));
         }
-        // The index must never name a layer whose files a power failure could take back.
+        // The index must never refer to a layer whose files could be lost in a power failure.
         let root = std::fs::File::open(dir).what(|| format!("open {}", dir.display()))?;
         nix::unistd::syncfs(&root).what(|| format!("sync {}", dir.display()))?;
         Ok(usage)
     }
 
-    /// Takes an image whose layers are installed into the index.
+    /// Adds an image whose layers are installed to the index.
     pub(crate) fn install_image(
         &self,
         config_bytes: &[u8],

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use crate::attributes;
 
-/// Attribute by which a directory hides those of the same name below it.
+/// The xattr that makes a directory opaque, hiding those of the same name in lower layers.
 pub(super) const OPAQUE: &str = "trusted.overlay.opaque";
 
 /// The layers, the top first. Nothing changes them once they are unpacked.
@@ -38,7 +38,7 @@ impl Lower {
                 };
                 let is_first = merged.is_empty();
                 if !metadata.is_dir() {
-                    // It hides what is below, and is itself hidden by a directory above.
+                    // A non-directory hides lower layers, and is itself hidden by a directory in a higher one.
                     if is_first && !is_whiteout(&metadata) {
                         found = Some((path, metadata));
                     }
@@ -59,7 +59,7 @@ impl Lower {
     }
 }
 
-/// Whether it is how overlayfs says that there is nothing.
+/// Whether the file is an overlayfs whiteout.
 pub(super) fn is_whiteout(metadata: &Metadata) -> bool {
     metadata.file_type().is_char_device() && metadata.rdev() == 0
 }

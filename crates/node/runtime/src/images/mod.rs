@@ -45,7 +45,7 @@ pub(crate) const DOCUMENT_BYTES_MAX: u64 = 4 * 1024 * 1024;
 #[derive(Debug, Clone)]
 pub struct ImageStore {
     root: Arc<PathBuf>,
-    /// Layers that are being pulled.
+    /// One lock for each layer that is being pulled.
     turns: KeyedLocks,
 }
 
@@ -58,7 +58,7 @@ pub struct ImportOptions {
     pub pinned: bool,
 }
 
-/// Space taken by the store.
+/// Disk usage of the store.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Usage {
     /// Bytes.
@@ -93,7 +93,7 @@ impl ImageStore {
         Ok(self.index()?.images)
     }
 
-    /// The image that `name` (a reference, a digest reference, or an id) stands for.
+    /// Finds an image by reference, digest reference or ID.
     pub fn find(&self, name: &str) -> Result<Option<ImageRecord>, Error> {
         Ok(self.index()?.find(name).cloned())
     }
@@ -104,7 +104,7 @@ impl ImageStore {
         ImageConfig::parse(&bytes)
     }
 
-    /// Directories of the image's layers, the top one first, as overlayfs wants them.
+    /// The directories of the image's layers, top first, in the order that overlayfs expects.
     pub fn layer_dirs(&self, image: &ImageRecord) -> Result<Vec<u64>, Error> {
         self.layer_numbers(&image.chain_ids)
     }
@@ -154,7 +154,7 @@ impl ImageStore {
         Ok(removed)
     }
 
-    /// Space taken by layers and documents.
+    /// Disk usage of all layers.
     pub fn usage(&self) -> Result<Usage, Error> {
         let index = self.index()?;
         let mut usage = Usage::default();
@@ -177,7 +177,7 @@ impl ImageStore {
     }
 }
 
-/// Reads the name of an image that somebody gave.
+/// Parses a user-supplied image reference.
 pub(crate) fn parse_reference(name: &str) -> Result<Reference, Error> {
     Reference::parse(name)
         .map_err(|e| Error::Invalid(format!("failed to parse image reference {name:?}: {e}")))

@@ -19,7 +19,7 @@ pub struct PackOptions {
     pub target: String,
     /// What the image runs.
     pub entrypoint: Vec<String>,
-    /// Arguments unless a container gives its own.
+    /// The default arguments.
     pub cmd: Vec<String>,
     /// Symlinks to the program, created in its directory.
     pub links: Vec<String>,
@@ -57,7 +57,7 @@ pub fn pack_binary(store: &ImageStore, path: &Path, options: &PackOptions) -> Re
     let parsed = ImageConfig::parse(&config_bytes)?;
     std::io::Seek::rewind(&mut &layer).what(|| "read layer".to_owned())?;
     store.install_layer(&parsed.chain_ids(), &diff_id, &layer)?;
-    // What a registry would call the image: a digest over what determines it.
+    // A digest of the image's configuration, in place of a registry's manifest digest.
     let digest = hex(&Sha256::digest(&config_bytes));
     let digests = vec![format!("{}@sha256:{digest}", reference.name())];
     store.install_image(&config_bytes, &parsed, vec![reference.canonical()], digests, options.pinned)?;

@@ -22,7 +22,7 @@ use crate::error::{Context, Error};
 
 /// Layers of one image downloaded at once, as containerd does.
 const PARALLEL_LAYERS: usize = 3;
-/// Most layers an image may have: overlayfs takes them in one page of options.
+/// Limit on the layers of an image, since overlayfs limits its mount options to one page.
 const LAYERS_MAX: usize = 250;
 
 /// An image that is being pulled.
@@ -30,10 +30,10 @@ struct Pull<'a> {
     registry: &'a Registry,
     config: &'a ImageConfig,
     chain_ids: Vec<String>,
-    /// Holds off the removal of what no image names yet, as long as anything is being unpacked.
+    /// Blocks garbage collection of unreferenced layers while any is being unpacked.
     busy: Arc<File>,
     downloads: Semaphore,
-    /// How many layers are there, from the lowest on.
+    /// The number of installed layers, counted from the lowest.
     installed: watch::Sender<usize>,
 }
 
@@ -73,7 +73,7 @@ impl ImageStore {
         try_join_all(layers.map(|(i, layer)| self.pull_layer(&pull, i, layer))).await?;
         drop(pull);
         let digests = digests.iter().map(|digest| format!("{}@{digest}", image.name())).collect();
-        // A digest says which image is meant: the tag beside it may be another's by now, and stays with that.
+        // The digest identifies the image. A tag next to it may have moved to another image, and stays there.
         let tags = if image.digest.is_none() { vec![image.canonical()] } else { Vec::new() };
         let store = self.clone();
         blocking(move || {
@@ -85,13 +85,13 @@ impl ImageStore {
         .await
     }
 
-    /// Whether an image of this repository is here, whatever its tag.
+    /// Whether the store has an image of this repository, with any tag.
     fn knows(&self, image: &Reference) -> Result<bool, Error> {
         let repository = format!("{}@", image.name());
         Ok(self.list()?.iter().any(|known| known.digests.iter().any(|name| name.starts_with(&repository))))
     }
 
-    /// Gives the image that a registry knows by this digest the name, if it is here.
+    /// Tags the image with this registry digest, if the store has it.
     fn name_again(&self, image: &Reference, digest: &str) -> Result<Option<ImageRecord>, Error> {
         let known = format!("{}@{digest}", image.name());
         if self.find(&known)?.is_none() {
@@ -122,7 +122,7 @@ impl ImageStore {
             return Err(Error::TooLarge(format!("a layer has more than {LAYER_BYTES_MAX} bytes")));
         }
         let chain_id = &pull.chain_ids[i];
-        // Another pull may be at the same layer. It waits for lower layers only, so nobody waits in a circle.
+        // Another pull may be fetching the same layer. It waits only for lower layers, so this cannot deadlock.
         let _turn = self.turns.take(chain_id).await;
         let mut blob = None;
         if !self.has_layer(chain_id)? {
@@ -148,7 +148,7 @@ impl ImageStore {
     }
 }
 
-/// The configuration of an image; other things in registries have none.
+/// The configuration descriptor of an image; other artifacts are rejected.
 fn image_config<'a>(image: &Reference, manifest: &'a Manifest) -> Result<&'a Descriptor, Error> {
     let config = manifest
         .config

@@ -6,12 +6,12 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 
-/// Turns by what is wanted.
+/// A set of async mutexes, one per key.
 #[derive(Debug, Clone, Default)]
 pub(super) struct KeyedLocks(Arc<Mutex<HashMap<String, Weak<tokio::sync::Mutex<()>>>>>);
 
 impl KeyedLocks {
-    /// Waits until nobody else is at it. The turn ends when the answer is dropped.
+    /// Locks `key` until the guard is dropped.
     pub(super) async fn take(&self, what: &str) -> OwnedMutexGuard<()> {
         let turn = {
             let mut turns = self.0.lock();

@@ -34,14 +34,14 @@ use meta::{Meta, own, set_attributes, set_owner_and_time};
 use names::{clear, is_dir, is_whiteout, make_opaque, whiteout};
 use reader::Reader;
 
-/// Most files that a layer may have: inodes are a shared resource of the node.
+/// Limit on the files in a layer, since inodes are a shared resource of the node.
 const ENTRIES_MAX: u64 = 5_000_000;
 
-/// Most bytes that the files of a layer may have, unpacked. The largest layers that are in use, of models for
-/// machine learning, have some tens of GiB; a bomb of zeros has as many as one likes.
+/// Limit on the unpacked size of a layer, against decompression bombs. The largest real layers, with machine learning
+/// models, have tens of GiB.
 pub(crate) const LAYER_BYTES_MAX: u64 = 128 << 30;
 
-/// Unpacks the tar stream into `dir`, which exists and is empty. `lower` is what the layer will lie on.
+/// Unpacks the tar stream into `dir`, which exists and is empty. `lower` are the layers below it.
 pub(crate) fn unpack(stream: impl Read, dir: &Path, lower: Lower) -> Result<Usage, Error> {
     unpack_within(stream, dir, lower, LAYER_BYTES_MAX)
 }
@@ -194,7 +194,7 @@ impl Unpacker {
         outcome.what(|| format!("link to {}", target.display()))
     }
 
-    /// Copies a file from the layers below, as overlayfs does when one gets another name. Answers whether it is there.
+    /// Copies a file up from the lower layers, as overlayfs does for a new hard link. Returns whether it exists.
     fn copy_up(&mut self, path: &Path, dir: BorrowedFd<'_>, name: &OsStr) -> Result<bool, Error> {
         let what = || format!("copy {} from a lower layer", path.display());
         let found = self.directories.lower.find(path).what(what)?;

@@ -5,10 +5,10 @@ use std::io::{BufRead, BufReader, Error, Read, Result};
 use ruzstd::decoding::errors::{FrameDecoderError, ReadFrameHeaderError};
 use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
 
-/// Memory that the content may ask for, as `zstd` itself allows it.
+/// Limit on the decoder's window, as in the `zstd` tool.
 const WINDOW_BYTES_MAX: u64 = 128 << 20;
 
-/// Reads what frames contain.
+/// Decompresses a sequence of zstd frames.
 pub(super) struct Frames<R> {
     source: BufReader<R>,
     decoder: FrameDecoder,
@@ -22,7 +22,7 @@ impl<R: Read> Frames<R> {
         Self { source: BufReader::new(source), decoder, is_in_frame: false }
     }
 
-    /// Goes to the next frame with content. Answers whether there is one.
+    /// Advances to the next frame with content. Returns whether there is one.
     fn next_frame(&mut self) -> Result<bool> {
         while !self.source.fill_buf()?.is_empty() {
             match self.decoder.init(&mut self.source) {
@@ -69,7 +69,7 @@ mod tests {
     fn frames_follow_one_another() {
         let large = vec![7; 1 << 20];
         let frame = |content: &[u8]| compress_to_vec(content, CompressionLevel::Fastest);
-        // A frame to be skipped: its number, its length, and what it holds.
+        // A skippable frame: magic number, length and content.
         let skipped = [&0x184D_2A50_u32.to_le_bytes()[..], &3_u32.to_le_bytes(), b"abc"].concat();
         let stream =
             [&skipped[..], &frame(b"one "), &frame(b""), &skipped, &frame(&large), &skipped].concat();

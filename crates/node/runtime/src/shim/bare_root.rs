@@ -24,10 +24,10 @@ use serde::{Deserialize, Serialize};
 use super::stage::{self, STAGING, Tree};
 use crate::spec::Staged;
 
-/// Name, in a bundle, of what its root is to hold.
+/// The file in a bundle that holds a [`BareRoot`].
 pub(crate) const BARE_ROOT: &str = "root.json";
 
-/// What a root holds beyond what every one does.
+/// The container-specific content of the minimal root.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct BareRoot {
     /// The pod's user namespace.
@@ -36,8 +36,8 @@ pub(crate) struct BareRoot {
     pub(crate) staged: Vec<Staged>,
 }
 
-/// Moves the calling process to the root that the bundle asks for, if it does. Returns where the bundle is
-/// from then on. The process must have one thread, and is to make the container.
+/// Switches the calling process to a minimal root if the bundle specifies one. Returns the bundle's path afterwards.
+/// The process must be single-threaded, and goes on to create the container.
 pub(crate) fn enter(bundle: &Path, shim_dir: &Path) -> Result<PathBuf, String> {
     let bytes = match std::fs::read(bundle.join(BARE_ROOT)) {
         Ok(bytes) => bytes,
@@ -53,7 +53,7 @@ pub(crate) fn enter(bundle: &Path, shim_dir: &Path) -> Result<PathBuf, String> {
     let always = [("/proc", "/proc"), ("/sys", "/sys")].map(|(from, to)| Staged::plain(from, to));
     let for_us = [Staged::plain(bundle, "/bundle")];
     let staged: Vec<Staged> = always.into_iter().chain(for_us).chain(root.staged).collect();
-    // While the mounts are still the node's, so that what is mounted there later reaches the container.
+    // Clone while still in the host's mount namespace, so that later host mounts propagate to the container.
     let trees =
         staged.iter().map(|staged| Tree::of(staged, Some(userns.as_fd()))).collect::<Result<Vec<_>, _>>()?;
     let new = shim_dir.join(STAGING);

@@ -7,17 +7,17 @@ use std::os::unix::net::UnixStream;
 
 use super::protocol::{Reply, Request, decode, encode, receive, send};
 
-/// Answers that may wait on one connection. A server reads all the time; one that does not is gone.
+/// Limit on queued replies per connection. A server reads continuously, so one that falls this far behind is gone.
 const QUEUE_MAX: usize = 4096;
 
 /// A connection.
 pub(crate) struct Conn {
     pub(crate) socket: UnixStream,
     input: Vec<u8>,
-    /// Descriptors that came and belong to the next request.
+    /// Received file descriptors that belong to the next request.
     fds: Vec<OwnedFd>,
     output: VecDeque<(Vec<u8>, Vec<OwnedFd>)>,
-    /// Gets every change of a container.
+    /// Whether it receives every container state change.
     pub(crate) watcher: bool,
     /// A process to kill when this connection closes.
     pub(crate) kill_on_close: Option<i32>,
@@ -38,7 +38,7 @@ impl Conn {
         })
     }
 
-    /// Reads what is there; a whole request comes out with its descriptors.
+    /// Reads the available bytes, and returns a request with its descriptors once it is complete.
     pub(crate) fn read(&mut self) -> Option<(Request, Vec<OwnedFd>)> {
         match receive(self.socket.as_raw_fd(), &mut self.input, &mut self.fds) {
             Ok(0) => self.closed = true,
@@ -56,7 +56,7 @@ impl Conn {
         }
     }
 
-    /// Queues an answer and sends what the socket takes.
+    /// Queues a reply, and sends as much as the socket accepts.
     pub(crate) fn reply(&mut self, reply: &Reply, fds: Vec<OwnedFd>) {
         if self.output.len() >= QUEUE_MAX {
             self.closed = true;
@@ -66,7 +66,7 @@ impl Conn {
         self.write();
     }
 
-    /// Sends what the socket takes.
+    /// Sends as much as the socket accepts.
     pub(crate) fn write(&mut self) {
         while let Some((bytes, fds)) = self.output.front_mut() {
             let raw: Vec<_> = fds.iter().map(AsRawFd::as_raw_fd).collect();

@@ -20,12 +20,12 @@ pub(crate) struct Container {
     pub(crate) start: Start,
     pub(crate) state: State,
     pub(crate) log: Log,
-    /// Where its output arrives; with a terminal, only the first, and it is the terminal.
+    /// The read ends of its output. With a TTY, `stdout` is the terminal and there is no `stderr`.
     pub(crate) stdout: Option<OwnedFd>,
     pub(crate) stderr: Option<OwnedFd>,
     stdin: Option<OwnedFd>,
     sinks: Vec<Sink>,
-    /// Connections that wait for the end.
+    /// Connections that wait for the container to exit.
     pub(crate) attached: Vec<u64>,
 }
 
@@ -36,7 +36,7 @@ struct Sink {
     waiting: VecDeque<u8>,
 }
 
-/// Our ends and the container's ends of the streams.
+/// Creates the shim's and the container's ends of the stdio streams.
 pub(crate) fn make_streams(start: &Start) -> io::Result<(Stdio, Stdio)> {
     let (mut ours, mut theirs) = (Stdio::default(), Stdio::default());
     if start.tty {
@@ -81,7 +81,7 @@ impl Container {
         Self { start, state, log, stdout, stderr, stdin, sinks: Vec::new(), attached: Vec::new() }
     }
 
-    /// Connects a client: takes its descriptors for output, and answers the one for input.
+    /// Attaches a client: takes its output descriptors, and returns the one for stdin.
     pub(crate) fn attach(&mut self, streams: &Streams, fds: Vec<OwnedFd>) -> io::Result<Vec<OwnedFd>> {
         let mut fds = fds.into_iter();
         for (wanted, stream) in [(streams.stdout, Stream::Stdout), (streams.stderr, Stream::Stderr)] {
@@ -103,7 +103,7 @@ impl Container {
         }
     }
 
-    /// Moves output of a stream to the log and to clients. Answers whether more may come.
+    /// Copies a stream's output to the log and to attached clients. Returns whether more may follow.
     pub(crate) fn pump(&mut self, stream: Stream) -> bool {
         let mut buffer = [0u8; 32 * 1024];
         let source = match stream {
@@ -131,18 +131,18 @@ impl Container {
         }
     }
 
-    /// Descriptors of clients that have output waiting.
+    /// The descriptors of clients with pending output.
     pub(crate) fn waiting_sinks(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
         use std::os::fd::AsFd;
         self.sinks.iter().filter(|sink| !sink.waiting.is_empty()).map(|sink| sink.fd.as_fd())
     }
 
-    /// Gives clients what waits for them.
+    /// Writes pending output to clients.
     pub(crate) fn flush_sinks(&mut self) {
         self.sinks.retain_mut(Sink::flush);
     }
 
-    /// The container ended: takes the rest of its output, and closes everything.
+    /// Drains the output of an exited container, and closes its streams.
     pub(crate) fn finish(&mut self, exit: Exit) {
         while self.pump(Stream::Stdout) {}
         while self.pump(Stream::Stderr) {}
@@ -166,7 +166,7 @@ impl Sink {
         self.flush() && self.waiting.len() <= SINK_BYTES_MAX
     }
 
-    /// Answers whether the client is still there.
+    /// Returns whether the client is still connected.
     fn flush(&mut self) -> bool {
         while !self.waiting.is_empty() {
             let (front, _) = self.waiting.as_slices();
@@ -190,7 +190,7 @@ impl std::fmt::Debug for Container {
     }
 }
 
-/// Nanoseconds since 1970, which is how CRI says times.
+/// A CRI timestamp: nanoseconds since the Unix epoch.
 pub(crate) fn nanos(time: Timestamp) -> i64 {
     i64::try_from(time.as_nanosecond()).unwrap_or(i64::MAX)
 }

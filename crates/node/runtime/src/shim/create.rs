@@ -15,14 +15,14 @@ use serde::{Deserialize, Serialize};
 
 use super::protocol::{Start, send};
 
-/// What the child tells the shim; one packet each.
+/// A message from the child to the shim; one packet each.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Report {
-    /// The descriptor of the terminal comes with it.
+    /// Carries the terminal's file descriptor.
     Terminal,
-    /// The process runs its program.
+    /// The process has executed its program.
     Running { pid: i32 },
-    /// Nothing runs.
+    /// The process failed to start.
     Failed { message: String },
 }
 
@@ -34,8 +34,8 @@ pub(crate) struct Stdio {
     pub(crate) stderr: Option<OwnedFd>,
 }
 
-/// Runs `work` in a child, which may report as it goes; its error becomes a last report. Answers where the reports
-/// arrive, and the child.
+/// Runs `work` in a child process, which may send reports; an error is sent as the last one. Returns the socket on
+/// which they arrive, and the child's PID.
 pub(crate) fn in_child(work: impl FnOnce(&OwnedFd) -> Result<(), String>) -> std::io::Result<(OwnedFd, Pid)> {
     let (ours, theirs) = socketpair(AddressFamily::Unix, SockType::SeqPacket, None, SockFlag::SOCK_CLOEXEC)?;
     // SAFETY: the shim has one thread.
@@ -81,7 +81,7 @@ pub(crate) fn create(start: &Start, stdio: Stdio, to: &OwnedFd, dir: &Path) -> R
     report(to, &Report::Running { pid }, &[])
 }
 
-/// What the new process said before it became its program: nothing if all went well.
+/// The error that the new process wrote before `execve`; `None` on success.
 pub(crate) fn read_status(status: OwnedFd) -> Option<String> {
     let mut text = String::new();
     match std::fs::File::from(status).read_to_string(&mut text) {
@@ -91,8 +91,8 @@ pub(crate) fn read_status(status: OwnedFd) -> Option<String> {
     }
 }
 
-/// Executes `args[0]`, looked for in `path` unless it has a slash. Returns only to say why not, in the words
-/// that clients of other runtimes know.
+/// Executes `args[0]`, searching `path` unless it contains a slash. Returns only on failure, with the message that
+/// other runtimes use.
 pub(crate) fn execute(args: &[String], path: &str) -> String {
     let Some(program) = args.first().filter(|p| !p.is_empty()) else {
         return "no command specified".to_owned();

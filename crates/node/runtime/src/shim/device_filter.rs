@@ -31,7 +31,7 @@ const JUMP_NOT_EQUAL_VALUE: u8 = 0x56;
 const JUMP_NOT_EQUAL_REGISTER: u8 = 0x5e;
 const EXIT: u8 = 0x95;
 
-/// Registers: r0 is the answer, r1 the context and then scratch.
+/// Registers: r0 is the verdict, r1 the context and then scratch.
 const TYPE: u8 = 2;
 const ACCESS: u8 = 3;
 const MAJOR: u8 = 4;
@@ -50,7 +50,7 @@ const PROG_TYPE_CGROUP_DEVICE: u32 = 15;
 const ATTACH_TYPE_DEVICE: u32 = 6;
 const ATTACH_FLAG_MULTI: u32 = 2;
 
-/// Instructions that answer and end.
+/// The number of instructions that set the verdict and exit.
 const ANSWER: usize = 2;
 
 fn instruction(code: u8, destination: u8, source: u8, offset: i16, value: i32) -> Instruction {
@@ -102,7 +102,7 @@ fn rule_block(rule: &LinuxDeviceCgroup) -> Vec<Instruction> {
         })
     });
     if access != ACCESS_ALL {
-        // All that is asked for must be among what the rule speaks of.
+        // The requested access must be a subset of the rule's.
         checks.push(instruction(MOVE_REGISTER, 1, ACCESS, 0, 0));
         checks.push(instruction(AND_VALUE, 1, 0, 0, access));
         checks.push(instruction(JUMP_NOT_EQUAL_REGISTER, 1, ACCESS, 0, 0));
@@ -133,7 +133,7 @@ pub(crate) fn allows_all(rules: &[LinuxDeviceCgroup]) -> bool {
     })
 }
 
-/// Attaches the rules to the group at `dir`.
+/// Attaches the rules to the cgroup at `dir`.
 pub(crate) fn attach(dir: &Path, rules: &[LinuxDeviceCgroup]) -> io::Result<()> {
     let group = File::open(dir)?;
     let program = load(&program(rules))?;
@@ -163,7 +163,7 @@ fn load(program: &[Instruction]) -> io::Result<OwnedFd> {
 }
 
 fn bpf(command: libc::c_long, attributes: &[u32; 32]) -> io::Result<i32> {
-    // SAFETY: the attributes are as large as said, and what they point to outlives the call.
+    // SAFETY: the size passed is that of the attributes, and what they point to outlives the call.
     let answer =
         unsafe { libc::syscall(libc::SYS_bpf, command, attributes.as_ptr(), size_of_val(attributes)) };
     match i32::try_from(answer) {
@@ -203,8 +203,8 @@ mod tests {
         assert!(!allows_all(&rules()));
     }
 
-    /// What a script prints in a group with these rules. Needs root and a mounted version 2 hierarchy, which every
-    /// supported machine has.
+    /// The output of a script in a cgroup with these rules. Needs root and a mounted cgroup v2 hierarchy, which every
+    /// supported host has.
     fn run_with(name: &str, rules: &[LinuxDeviceCgroup], script: &str) -> String {
         let mount = crate::cgroup::Cgroups::detect().unwrap().v2.unwrap();
         let dir = mount.join(format!("isopod-test-{name}-{}", std::process::id()));

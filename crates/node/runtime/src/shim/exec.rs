@@ -29,13 +29,13 @@ pub(crate) struct Target<'a> {
     pub(crate) pid: i32,
     pub(crate) bundle: &'a str,
     pub(crate) cgroup: &'a str,
-    /// User of the node that the container's process runs as.
+    /// The host UID of the container's process.
     pub(crate) uid: u32,
 }
 
 /// Runs in a child of the shim: starts the process, and reports.
 pub(crate) fn exec(request: &Exec, target: &Target<'_>, stdio: Stdio, to: &OwnedFd) -> Result<(), String> {
-    // Until it runs its program this process has descriptors of the shim's, and others of the container may trace it.
+    // Until `execve` this process holds the shim's descriptors, and processes in the container could ptrace it.
     nix::sys::prctl::set_dumpable(false)
         .map_err(|e| format!("failed to make the process non-dumpable: {e}"))?;
     let spec = Spec::load(Path::new(target.bundle).join("config.json"))
@@ -46,7 +46,7 @@ pub(crate) fn exec(request: &Exec, target: &Target<'_>, stdio: Stdio, to: &Owned
         .join(target.cgroup, target.pid, std::process::id())
         .map_err(|e| format!("failed to join the container's cgroup: {e}"))?;
     if let Some(score) = process.oom_score_adj() {
-        // Lowering needs a privilege that the machine may not give; the process then keeps the shim's.
+        // Lowering needs a capability that the host may withhold; the process then keeps the shim's score.
         let _ = File::options()
             .write(true)
             .open("/proc/self/oom_score_adj")

@@ -37,7 +37,7 @@ use crate::error::{Context, Error};
 /// Longest error that is passed on, in characters: a message must fit what `receive` reads at once.
 const MESSAGE_CHARS_MAX: usize = 1024;
 
-/// What the three processes tell each other; one packet each.
+/// A message between the three processes; one packet each.
 #[derive(Debug, Serialize, Deserialize)]
 enum Message {
     /// From the intermediate process.
@@ -94,7 +94,7 @@ impl Container<'_> {
             Some(Message::Failed { message }) => Err(Error::Shim(message)),
             other => Ok(other),
         };
-        // Init may be faster than the process that forked it.
+        // Init's message may arrive before that of the process that forked it.
         let ((Some(Message::Forked { pid }), Some(Message::Mounted))
         | (Some(Message::Mounted), Some(Message::Forked { pid }))) = (next()?, next()?)
         else {
@@ -235,7 +235,7 @@ pub(super) fn clone_flag(namespace: LinuxNamespaceType) -> CloneFlags {
     }
 }
 
-/// Forks a child of this process's parent. Returns its pid, and nothing in the child.
+/// Forks a sibling of this process. Returns its PID, or `None` in the new process.
 fn fork_sibling() -> Result<Option<i32>, Error> {
     // SAFETY: without a stack and with one thread, clone is fork.
     let pid = unsafe { libc::syscall(libc::SYS_clone, libc::CLONE_PARENT | libc::SIGCHLD, 0, 0, 0, 0) };
@@ -249,7 +249,7 @@ fn send(to: &OwnedFd, message: &Message) -> Result<(), Error> {
     nix::unistd::write(to, &bytes).map(drop).what(|| "write to the container's start socket".to_owned())
 }
 
-/// Nothing if the other end is closed.
+/// Returns `None` if the other end is closed.
 fn next_message(from: &OwnedFd) -> Result<Option<Message>, Error> {
     let mut bytes = Vec::new();
     match receive(from.as_raw_fd(), &mut bytes, &mut Vec::new()) {

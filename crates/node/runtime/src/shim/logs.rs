@@ -9,7 +9,7 @@ use std::os::unix::fs::OpenOptionsExt;
 
 use jiff::Timestamp;
 
-/// Longest part of a line, bytes: what the Docker and CRI loggers agree upon.
+/// Lines are split at this many bytes, as by the Docker and CRI loggers.
 const PART_BYTES_MAX: usize = 16 * 1024;
 
 /// One of the two output streams.
@@ -37,7 +37,7 @@ pub(crate) struct Log {
 }
 
 impl Log {
-    /// Opens or continues the log at `path`; an empty path keeps none.
+    /// Opens the log at `path` for appending; an empty path disables logging.
     pub(crate) fn open(path: &str) -> std::io::Result<Self> {
         let mut log = Self { path: path.to_owned(), file: None, partial: [Vec::new(), Vec::new()] };
         log.reopen()?;
@@ -52,7 +52,7 @@ impl Log {
         Ok(())
     }
 
-    /// Takes output of a stream.
+    /// Logs the output of a stream.
     pub(crate) fn write(&mut self, stream: Stream, output: &[u8], now: Timestamp) {
         let mut out = Vec::with_capacity(output.len() + 64);
         let partial = &mut self.partial[stream as usize];
@@ -77,8 +77,8 @@ impl Log {
         self.append(&out);
     }
 
-    /// Writes what the stream left without a line end: a part that nothing follows, so that readers add no line end
-    /// that the container did not write.
+    /// Writes an unterminated last line as a partial entry, so that readers add no newline that the container did not
+    /// write.
     pub(crate) fn flush(&mut self, stream: Stream, now: Timestamp) {
         let partial = std::mem::take(&mut self.partial[stream as usize]);
         if !partial.is_empty() {

@@ -40,7 +40,7 @@ pub(crate) use stage::{STAGED, STAGING};
 pub(crate) const SOCKET: &str = "shim.sock";
 /// Name of the file in a shim's directory that holds its process ID.
 pub(crate) const PID_FILE: &str = "shim.pid";
-/// Name of the file in a shim's directory that a shim is started with.
+/// Name of the file in a shim's directory that holds its [`Setup`].
 pub(crate) const SETUP: &str = "setup.json";
 
 /// Name, in a shim's directory, of the file at which the pod's user namespace is mounted, if it has one.
@@ -75,7 +75,7 @@ fn run(dir: &Path) -> Result<(), String> {
     let _ = std::fs::remove_file(SOCKET);
     let listener =
         UnixListener::bind(SOCKET).map_err(|e| format!("failed to listen on the shim socket: {e}"))?;
-    // Containers have their own masks; what the shim makes for them is made with explicit modes.
+    // Containers set their own umask; the shim creates files for them with explicit modes.
     nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
     sandbox::daemonize(&setup).map_err(|e| e.to_string())?;
     std::fs::write(PID_FILE, std::process::id().to_string())
@@ -101,7 +101,7 @@ fn run(dir: &Path) -> Result<(), String> {
     let pid = i32::try_from(std::process::id()).unwrap_or(0);
     let ready = Ready { pid, pause_pid: pause.map(nix::unistd::Pid::as_raw) };
     let ready = serde_json::to_string(&ready).map_err(|e| e.to_string())?;
-    // The server may have died meanwhile. The next one finds this shim by its socket, and ends it.
+    // The server may have died meanwhile. The next one finds this shim by its socket, and stops it.
     let _ = std::io::stdout().write_all(format!("{ready}\n").as_bytes());
     let null = File::options()
         .read(true)

@@ -48,7 +48,7 @@ impl<'a> Prepared<'a> {
         set_user(process)?;
         set_capabilities(process, keeps_admin)?;
         if let Err(e) = as_root {
-            // A network filesystem may refuse root what it allows the container's user.
+            // A network filesystem may deny root the access that it grants the container's user.
             enter(process.cwd())
                 .map_err(|_| e)
                 .verbatim(|| format!("chdir to cwd ({:?}) set in config.json failed", process.cwd()))?;
@@ -99,7 +99,7 @@ pub(super) fn set_rlimits(process: &Process) -> Result<(), Error> {
     Ok(())
 }
 
-/// Becomes root of the user namespace just entered, in which the host's root is nobody.
+/// Becomes root in the user namespace just entered, in which the host's root is unmapped.
 pub(super) fn become_root() -> Result<(), Error> {
     let what = || "become root of the user namespace".to_owned();
     let (gid, uid) = (Gid::from_raw(0), Uid::from_raw(0));

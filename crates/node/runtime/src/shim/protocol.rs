@@ -18,9 +18,9 @@ use crate::userns::Mapping;
 
 /// Version of the protocol.
 pub(crate) const VERSION: u32 = 1;
-/// Largest message: a request to start a container names paths, an exec request holds a command.
+/// Size limit of a message. Start requests contain paths, and exec requests a command line.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Most descriptors with one message: stdin, stdout, stderr.
+/// Limit on the descriptors in one message: stdin, stdout, stderr.
 pub(crate) const FDS_MAX: usize = 3;
 
 /// A request.
@@ -30,10 +30,10 @@ pub(crate) struct Request {
     pub(crate) call: Call,
 }
 
-/// What a server asks of a shim.
+/// A call from the server to a shim.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Call {
-    /// All containers, then each change, until either end closes.
+    /// Streams the state of all containers, then each change, until either end closes.
     Watch,
     /// Creates and starts a container; answered by `Started`.
     Start(Start),
@@ -45,9 +45,9 @@ pub(crate) enum Call {
     Attach(Streams),
     /// Reopens the log file.
     ReopenLog { id: String },
-    /// Forgets a container that ended, and removes what the OCI runtime left.
+    /// Removes an exited container and its OCI runtime state.
     Remove { id: String },
-    /// Kills everything and ends.
+    /// Kills all processes and exits.
     Shutdown,
 }
 
@@ -61,13 +61,13 @@ pub(crate) struct Start {
     pub(crate) log_path: String,
     /// The container's cgroup.
     pub(crate) cgroup: String,
-    /// User of the node that the process runs as: owner of its streams.
+    /// The host UID of the process, which owns its stdio.
     pub(crate) uid: u32,
     pub(crate) tty: bool,
     pub(crate) stdin: bool,
     /// Close stdin when the first client that attached to it leaves.
     pub(crate) stdin_once: bool,
-    /// The processes of the container may outlive its first: it has no process namespace of its own.
+    /// The container has no PID namespace of its own, so its processes may outlive its init process.
     pub(crate) shared_pids: bool,
     /// An OCI runtime to use instead of the built-in one.
     pub(crate) oci_runtime: Option<PathBuf>,
@@ -83,12 +83,12 @@ pub(crate) struct Exec {
     pub(crate) stdin: bool,
     pub(crate) stdout: bool,
     pub(crate) stderr: bool,
-    /// Kill the process when the connection closes: the caller's time is up.
+    /// Kill the process when the connection closes, which means that the caller timed out.
     pub(crate) kill_on_close: bool,
 }
 
-/// Streams of a container to connect to. Descriptors to write output to come with the request; the one for
-/// input (or the terminal) comes with the answer.
+/// The streams of a container to attach to. The request carries the output descriptors, and the reply the one for stdin
+/// or the terminal.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Streams {
     pub(crate) id: String,
@@ -97,7 +97,7 @@ pub(crate) struct Streams {
     pub(crate) stderr: bool,
 }
 
-/// What a shim answers.
+/// A reply from a shim.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Reply {
     Done,
@@ -110,9 +110,9 @@ pub(crate) enum Reply {
     },
     Attached,
     Exited(Exit),
-    /// A container as it is now.
+    /// The current state of a container.
     State(State),
-    /// All containers there were when the watch began have been sent.
+    /// The initial state of all containers has been sent.
     Synced,
 }
 
@@ -125,16 +125,16 @@ pub(crate) struct State {
     pub(crate) exit: Option<Exit>,
 }
 
-/// How a process ended.
+/// The exit status of a process.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Exit {
-    /// Exit code; 128 and the number of the signal that ended it.
+    /// The exit code, or 128 plus the number of the fatal signal.
     pub(crate) code: i32,
     pub(crate) at_nanos: i64,
     pub(crate) oom_killed: bool,
 }
 
-/// How a shim is to set up its sandbox: the content of the file it is started with.
+/// The sandbox configuration that a shim reads at startup.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Setup {
     pub(crate) id: String,
@@ -146,13 +146,13 @@ pub(crate) struct Setup {
     pub(crate) new_ipc: bool,
     /// Host name in a new UTS namespace; none for the node's.
     pub(crate) hostname: Option<String>,
-    /// One process namespace for all containers.
+    /// One PID namespace for all containers.
     pub(crate) shared_pid_namespace: bool,
-    /// Kernel parameters of the new namespaces.
+    /// The sysctls of the new namespaces.
     pub(crate) sysctls: Vec<(String, String)>,
     /// The shim's own cgroup.
     pub(crate) cgroup: String,
-    /// Users of the pod's own.
+    /// The ID mapping of the pod's user namespace.
     #[serde(default)]
     pub(crate) users: Option<Mapping>,
 }
@@ -161,11 +161,11 @@ pub(crate) struct Setup {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Ready {
     pub(crate) pid: i32,
-    /// First process of the shared process namespace.
+    /// The init process of the shared PID namespace.
     pub(crate) pause_pid: Option<i32>,
 }
 
-/// Bytes of a message.
+/// Encodes a message.
 pub(crate) fn encode(message: &impl Serialize) -> Vec<u8> {
     let json = serde_json::to_vec(message).expect("messages are plain data");
     let mut bytes = u32::try_from(json.len()).expect("messages are small").to_be_bytes().to_vec();
@@ -193,7 +193,7 @@ pub(crate) fn send(socket: RawFd, bytes: &[u8], fds: &[RawFd]) -> nix::Result<us
     sendmsg::<UnixAddr>(socket, &[IoSlice::new(bytes)], control, MsgFlags::MSG_NOSIGNAL, None)
 }
 
-/// Receives what is there, with descriptors. No bytes means that the other end closed.
+/// Receives the available bytes and descriptors. Zero bytes means that the other end closed.
 pub(crate) fn receive(socket: RawFd, buffer: &mut Vec<u8>, fds: &mut Vec<OwnedFd>) -> nix::Result<usize> {
     let mut chunk = [0u8; 8192];
     let mut control = cmsg_space!([RawFd; FDS_MAX]);

@@ -20,7 +20,7 @@ use crate::cgroup::Cgroups;
 use crate::error::{Context, Error};
 use crate::userns::Holder;
 
-/// Closes every descriptor that the server may have left open in us.
+/// Closes all descriptors inherited from the server, except stdio.
 pub(crate) fn close_inherited() {
     // SAFETY: runs before this process has opened any descriptor of its own beyond stdio.
     unsafe { libc::syscall(libc::SYS_close_range, 3u32, u32::MAX, 0u32) };
@@ -28,7 +28,7 @@ pub(crate) fn close_inherited() {
 
 /// Enters new namespaces and prepares them.
 pub(crate) fn prepare(setup: &Setup) -> Result<(), Error> {
-    // Those of whoever started the server would be in the way of a container's own.
+    // The server's supplementary groups would interfere with a container's own.
     nix::unistd::setgroups(&[]).what(|| "drop supplementary groups".to_owned())?;
     let mut flags = CloneFlags::empty();
     flags.set(CloneFlags::CLONE_NEWNET, setup.netns.is_some());
@@ -57,7 +57,7 @@ pub(crate) fn prepare(setup: &Setup) -> Result<(), Error> {
         if name.contains("..") || name.starts_with('/') {
             return Err(Error::Invalid(format!("sysctl name {name:?} is not valid")));
         }
-        // Parameters of IPC are to be had as root of their namespace alone, and root of the node is not.
+        // Only root of the owning user namespace may set IPC sysctls, and the host's root is not that.
         let root = setup.users.filter(|_| !name.starts_with("net.")).map(|mapping| mapping.uids.first);
         let root = Uid::from_raw(root.unwrap_or(0));
         let set = seteuid(root).map_err(std::io::Error::from).and_then(|()| std::fs::write(&path, value));
@@ -67,7 +67,7 @@ pub(crate) fn prepare(setup: &Setup) -> Result<(), Error> {
     Ok(())
 }
 
-/// Keeps a namespace, by a mount of it at `path`.
+/// Keeps a namespace alive by bind-mounting it at `path`.
 fn pin(namespace: &File, path: &Path) -> Result<(), Error> {
     let what = || format!("pin a namespace of the pod at {}", path.display());
     File::options().create(true).truncate(false).write(true).mode(0o600).open(path).what(what)?;
@@ -110,13 +110,13 @@ pub(crate) fn send_signal(pid: i32, signal: i32) -> nix::Result<()> {
     nix::Error::result(unsafe { libc::kill(pid, signal) }).map(drop)
 }
 
-/// Protects the shim from the out-of-memory killer, where the machine lets us.
+/// Protects the shim from the OOM killer, if the host allows it.
 pub(crate) fn lower_oom_score() -> Result<(), std::io::Error> {
     File::options().write(true).open("/proc/self/oom_score_adj")?.write_all(b"-998")
 }
 
-/// Starts the first process of a shared process namespace: it reaps, and holds the namespace. With users of the
-/// pod's own it is one of them, so that root of the pod may mount procfs.
+/// Starts the init process of a shared PID namespace, which reaps zombies and holds the namespace. It joins the pod's
+/// user namespace, if there is one, so that the pod's root can mount procfs.
 pub(crate) fn start_pause(dir: &Path, userns: Option<&File>) -> Result<Pid, Error> {
     let (ours, theirs) = nix::unistd::pipe().what(|| "create a pipe".to_owned())?;
     // SAFETY: the process has one thread.
@@ -138,7 +138,7 @@ pub(crate) fn start_pause(dir: &Path, userns: Option<&File>) -> Result<Pid, Erro
     }
 }
 
-/// A child of the shim, not of this process, in a new process namespace.
+/// Forks a child of the shim, not of this process, in a new PID namespace.
 fn make_pause(userns: Option<&File>) -> Result<Pid, Error> {
     if let Some(userns) = userns {
         setns(userns, CloneFlags::CLONE_NEWUSER).what(|| "enter the user namespace".to_owned())?;
@@ -170,12 +170,12 @@ fn pause() -> ! {
     }
 }
 
-/// Containers of the pod see this process: it gets an empty root and no rights, so that `/proc/1/root` is
-/// nothing to be had even for a privileged container.
+/// The pod's containers can see this process. It gets an empty root and no privileges, so that even a privileged
+/// container gains nothing from `/proc/1/root`.
 fn confine(dir: &Path) -> Result<(), Error> {
     let null =
         File::options().read(true).write(true).open("/dev/null").what(|| "open /dev/null".to_owned())?;
-    // The server waits for the end of the shim's standard output.
+    // The server waits for EOF on the shim's stdout.
     nix::unistd::dup2_stdin(&null).what(|| "close stdio".to_owned())?;
     nix::unistd::dup2_stdout(&null).what(|| "close stdio".to_owned())?;
     let none: Option<&str> = None;

@@ -21,16 +21,16 @@ use super::logs::{Log, Stream};
 use super::protocol::{Call, Exec, Exit, Reply, Request, Start, Streams, VERSION, receive};
 use crate::cgroup::{Cgroups, pause};
 
-/// Ends of processes that nobody claimed yet; an end may be seen before the report that names the process.
+/// Limit on unclaimed exit statuses; an exit may be seen before the report that names the process.
 const UNCLAIMED_MAX: usize = 1024;
 
-/// How long the ends of killed children are waited for; the server waits longer for the answer.
+/// How long to wait for killed children to exit; the server waits longer for the reply.
 const END_PATIENCE: Duration = Duration::from_secs(5);
 
-/// How long containers may take to end when the machine goes down, which is a pod's usual grace.
+/// How long containers get to exit at host shutdown: the default termination grace period.
 const GOING_DOWN_PATIENCE: Duration = Duration::from_secs(30);
 
-/// A shim at work.
+/// The state of a running shim.
 pub(crate) struct Shim {
     dir: PathBuf,
     listener: UnixListener,
@@ -41,10 +41,10 @@ pub(crate) struct Shim {
     next_conn: u64,
     containers: BTreeMap<String, Container>,
     jobs: Vec<Job>,
-    /// Connections that wait for the end of a process started by exec, by process.
+    /// Connections that wait for an exec process to exit, by PID.
     execs: BTreeMap<i32, u64>,
     unclaimed: Vec<(i32, Exit)>,
-    /// When the machine goes down: the latest end of the containers.
+    /// During host shutdown, the deadline for containers to exit.
     down_by: Option<Instant>,
     finished: bool,
 }
@@ -100,7 +100,7 @@ impl Shim {
         })
     }
 
-    /// Serves until told to end.
+    /// Serves until shutdown.
     pub(crate) fn run(mut self) {
         while !self.finished {
             for token in self.wait() {
@@ -115,7 +115,7 @@ impl Shim {
                 }
             }
         }
-        // What was answered last must arrive.
+        // Flush the last replies.
         for conn in self.conns.values_mut() {
             let _ = conn.socket.set_nonblocking(false);
             conn.write();
@@ -152,7 +152,7 @@ impl Shim {
             }
         }
         let left = self.down_by.map(|latest| latest.saturating_duration_since(Instant::now()));
-        // Rounded up, so that it is over when the time is.
+        // Rounded up, so that the poll does not return before the deadline.
         let left = left.map(|left| PollTimeout::try_from(left + Duration::from_millis(1)));
         match poll(&mut fds, left.and_then(Result::ok).unwrap_or(PollTimeout::NONE)) {
             Ok(_) => {}
@@ -164,7 +164,7 @@ impl Shim {
         }
         let ready = fds.iter().zip(&tokens).filter(|(fd, _)| fd.any().unwrap_or(true));
         let mut ready: Vec<Token> = ready.map(|(_, token)| token.clone()).collect();
-        // Jobs are removed from their list while handled: the last one first keeps the numbers right.
+        // Handling a job removes it from the list; going in reverse order keeps the indexes valid.
         ready.sort_by_key(|token| match token {
             Token::Job(i) => std::cmp::Reverse(*i + 1),
             _ => std::cmp::Reverse(0),
@@ -265,11 +265,11 @@ impl Shim {
         }
     }
 
-    /// Kills containers, also those that are being made, and waits for the ends of all children: whoever asked
-    /// for it takes away what they work in.
+    /// Kills all containers, including those being created, and waits for all children to exit, since the caller then
+    /// removes their directories.
     fn end_children(&self) {
         let until = Instant::now() + END_PATIENCE;
-        // Once, since an id that was reaped may become another process's.
+        // Only once, since a reaped PID may be reused.
         for job in &self.jobs {
             let _ = kill(job.pid, Signal::SIGKILL);
         }
@@ -394,7 +394,7 @@ impl Shim {
         }
     }
 
-    /// A report of a child arrived.
+    /// Handles a report from a child.
     fn job(&mut self, i: usize) {
         let Some(job) = self.jobs.get_mut(i) else { return };
         let (mut bytes, mut fds) = (Vec::new(), Vec::new());
@@ -468,8 +468,8 @@ impl Shim {
         }
     }
 
-    /// The first process of the machine has sent SIGTERM to all others, containers among them, as it does last before
-    /// it ends. Those that handle it have some time; the first process of a container that does not will never hear it.
+    /// Handles host shutdown, in which PID 1 finally sends SIGTERM to all processes, including containers. Those with a
+    /// handler get a grace period; a container's init process without one never receives the signal.
     fn go_down(&mut self) {
         self.down_by = Some(Instant::now() + GOING_DOWN_PATIENCE);
         for container in self.containers.values().filter(|container| container.state.exit.is_none()) {
@@ -518,7 +518,7 @@ impl Shim {
         self.publish(&id);
     }
 
-    /// Tells watchers how a container is now.
+    /// Sends a container's state to watchers.
     fn publish(&mut self, id: &str) {
         let Some(state) = self.containers.get(id).map(|c| c.state.clone()) else { return };
         for conn in self.conns.values_mut().filter(|conn| conn.watcher) {

@@ -23,13 +23,13 @@ use nix::sys::stat::{Mode, fstat};
 use crate::spec::Staged;
 use crate::trees;
 
-/// Name, in a bundle, of the list of what is to be staged.
+/// The file in a bundle that lists the mounts to stage.
 pub(crate) const STAGED: &str = "staged.json";
-/// Name, in a shim's directory, of the directory where it is put.
+/// The staging directory, in a shim's directory.
 pub(crate) const STAGING: &str = "m";
 
-/// Puts in place what the bundle asks for. The calling process gets a mount namespace of its own if that is
-/// anything; it must have one thread, and is to make the container.
+/// Stages the mounts that the bundle lists. If there are any, the calling process gets a new mount namespace. It must
+/// be single-threaded, and goes on to create the container.
 pub(crate) fn stage(bundle: &Path, shim_dir: &Path) -> Result<(), String> {
     let bytes = match std::fs::read(bundle.join(STAGED)) {
         Ok(bytes) => bytes,
@@ -38,7 +38,7 @@ pub(crate) fn stage(bundle: &Path, shim_dir: &Path) -> Result<(), String> {
     };
     let staged: Vec<Staged> =
         serde_json::from_slice(&bytes).map_err(|e| format!("failed to read {STAGED}: {e}"))?;
-    // While the mounts are still the node's: only such clones propagate to them.
+    // Clone while still in the host's mount namespace: only such clones propagate to the host.
     let trees = staged.iter().map(|staged| Tree::of(staged, None)).collect::<Result<Vec<_>, _>>()?;
     let dir = shim_dir.join(STAGING);
     own_mounts(&dir, "mode=0700")?;
@@ -48,7 +48,7 @@ pub(crate) fn stage(bundle: &Path, shim_dir: &Path) -> Result<(), String> {
     Ok(())
 }
 
-/// Gives the calling process a mount namespace of its own, with an empty tmpfs at `dir` that nobody else sees.
+/// Moves the calling process to a new mount namespace, with a private tmpfs at `dir`.
 pub(super) fn own_mounts(dir: &Path, options: &str) -> Result<(), String> {
     unshare(CloneFlags::CLONE_NEWNS).map_err(|e| format!("failed to create a mount namespace: {e}"))?;
     let none: Option<&str> = None;
@@ -68,8 +68,7 @@ pub(super) struct Tree {
 }
 
 impl Tree {
-    /// Opens the source once, compares what was opened with what it is to be, and clones that. Owners of files are
-    /// mapped as in the user namespace, if the source asks for it.
+    /// Opens the source once, verifies its identity, and clones it. The clone is idmapped if `staged` requests that.
     pub(super) fn of(staged: &Staged, userns: Option<BorrowedFd<'_>>) -> Result<Self, String> {
         let shown = staged.source.display();
         let found = open(&staged.source, OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty())
@@ -92,7 +91,7 @@ impl Tree {
         Ok(Self { mounts, is_dir, source: shown.to_string() })
     }
 
-    /// Mounts it, at a place that is made for it.
+    /// Creates a mount point at `target`, and attaches the clone there.
     pub(super) fn put(&self, target: &Path) -> Result<(), String> {
         let failed = |e: std::io::Error| format!("failed to create {}: {e}", target.display());
         std::fs::create_dir_all(target.parent().unwrap_or(target)).map_err(failed)?;

@@ -15,34 +15,34 @@ use crate::error::Context;
 /// Devices that the OCI runtime gives to every container.
 const STANDARD: &[&str] = &["/dev/null", "/dev/zero", "/dev/full", "/dev/random", "/dev/urandom", "/dev/tty"];
 
-/// What the node has and the runtime may use.
+/// The node's features and the runtime's privileges.
 #[derive(Debug, Clone)]
 pub(crate) struct Node {
-    /// Capabilities that the runtime can give.
+    /// The capabilities that the runtime can grant.
     pub(crate) capabilities: CapsHashSet,
     /// Swap accounting is enabled.
     pub(crate) swap_accounting: bool,
     /// The host uses cgroup v2.
     pub(crate) cgroup_v2: bool,
-    /// There is a controller of huge pages.
+    /// The hugetlb controller is available.
     pub(crate) hugetlb: bool,
-    /// The kernel filters system calls.
+    /// The kernel supports seccomp.
     pub(crate) seccomp: bool,
     /// Major and minor version of the kernel.
     pub(crate) kernel: (u32, u32),
-    /// Our own out-of-memory score.
+    /// The runtime's own OOM score adjustment.
     pub(crate) oom_score: i32,
 }
 
 impl Node {
-    /// Looks at the node.
+    /// Detects the node's features.
     pub(crate) fn detect(cgroups: &Cgroups) -> Result<Self, Error> {
         let capabilities = caps::read(None, CapSet::Permitted)
             .map_err(|e| Error::Precondition(format!("failed to read own capabilities: {e}")))?;
         let memory = cgroups.dir("memory", "/");
         let swap_accounting = match (&memory, cgroups.is_v2()) {
             (Some(dir), false) => dir.join("memory.memsw.limit_in_bytes").exists(),
-            // The root group of version 2 has no swap files; groups have them if the kernel counts swap.
+            // The cgroup v2 root has no swap files; child cgroups have them if swap accounting is on.
             (_, true) => Path::new("/proc/swaps").exists(),
             (None, false) => false,
         };
@@ -67,8 +67,7 @@ impl Node {
         })
     }
 
-    /// The out-of-memory score nearest to the wanted one that this node lets us set: lowering it takes
-    /// CAP_SYS_RESOURCE.
+    /// The OOM score adjustment closest to `wanted` that the runtime may set; lowering it needs CAP_SYS_RESOURCE.
     pub(crate) fn attainable_oom_score(&self, wanted: i64) -> i64 {
         match self.capabilities.contains(&caps::Capability::CAP_SYS_RESOURCE) {
             true => wanted,
@@ -119,7 +118,7 @@ impl Device {
     }
 }
 
-/// The devices that a configuration asks for, with the access to them.
+/// The devices that a container requests, with their permissions.
 fn wanted(container: &ContainerConfig) -> Result<Vec<(Device, String)>, Error> {
     let mut devices = Vec::new();
     for device in &container.devices {
@@ -156,7 +155,7 @@ fn devices_below(dir: &Path, target: &str, depth: usize, found: &mut impl FnMut(
     }
 }
 
-/// Devices beyond those that every container has.
+/// The container's devices in addition to the default ones.
 fn given(
     container: &ContainerConfig,
     security: &LinuxContainerSecurityContext,
@@ -169,14 +168,14 @@ fn given(
             }
         });
     }
-    // Those of the node do not hide one that is asked for by name, such as a volume.
+    // Host devices must not hide an explicitly requested one, such as a block volume.
     let asked: Vec<Device> = wanted(container)?.into_iter().map(|(device, _)| device).collect();
     found.retain(|device| asked.iter().all(|wanted| wanted.path != device.path));
     found.extend(asked);
     Ok(found)
 }
 
-/// Device nodes to make; those that every container has are made by the OCI runtime.
+/// The device nodes to create; the OCI runtime creates the default ones.
 pub(super) fn nodes(
     container: &ContainerConfig,
     security: &LinuxContainerSecurityContext,
@@ -184,8 +183,8 @@ pub(super) fn nodes(
     Ok(given(container, security)?.iter().map(Device::node).collect())
 }
 
-/// In a user namespace nobody makes device nodes: the container gets the node's, which keep their owners, so that a
-/// privileged container has no disk by being root of its pod.
+/// Device nodes cannot be created in a user namespace, so the host's are bind-mounted. They keep their owners, so being
+/// root in a privileged pod gives no access to disks.
 pub(super) fn staged(
     container: &ContainerConfig,
     security: &LinuxContainerSecurityContext,
@@ -214,7 +213,7 @@ pub(crate) fn rules(
         }
         rule
     };
-    // As runc does: a node of any device may be made, which lets nobody read or write it.
+    // As in runc, `mknod` is allowed for any device; that grants no read or write access.
     rules.extend(['c', 'b'].map(|kind| allow(kind, None, None, "m")));
     for minor in [3, 5, 7, 8, 9] {
         rules.push(allow('c', Some(1), Some(minor), "rwm"));
@@ -223,7 +222,7 @@ pub(crate) fn rules(
         rules.push(allow('c', Some(5), Some(minor), "rwm"));
     }
     rules.push(allow('c', Some(136), None, "rwm"));
-    // TUN: programs of virtual private networks make the node themselves, and no pod has a field to ask for it.
+    // TUN: VPN clients create the node themselves, and no pod field can request it.
     rules.push(allow('c', Some(10), Some(200), "rwm"));
     for (device, access) in wanted(container)? {
         if access.bytes().any(|b| !b"rwm".contains(&b)) {

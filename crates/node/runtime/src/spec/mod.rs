@@ -28,7 +28,7 @@ use crate::Error;
 use crate::images::{ImageConfig, User};
 use crate::userns::Mapping;
 
-/// All that a configuration is made of.
+/// The inputs of an OCI spec.
 pub(crate) struct Input<'a> {
     pub(crate) container: &'a ContainerConfig,
     pub(crate) sandbox: &'a PodSandboxConfig,
@@ -44,21 +44,21 @@ pub(crate) struct Input<'a> {
     pub(crate) cgroup_mounts: CgroupMounts,
     /// Mounts whose source is a mounted image: target and source.
     pub(crate) image_mounts: Vec<(String, PathBuf)>,
-    /// Volumes that the image asks for: target and source.
+    /// The volumes that the image declares: target and source.
     pub(crate) volumes: Vec<(String, PathBuf)>,
     pub(crate) staging: Staging,
-    /// The pod's own users.
+    /// The ID mapping of the pod's user namespace.
     pub(crate) users: Option<&'a Mapping>,
     /// The pod's shim outlived an upgrade, and has libcontainer prepare root filesystems.
     pub(crate) legacy_shim: bool,
 }
 
-/// What a container sees at `/sys/fs/cgroup` on version 1.
+/// What a container sees at `/sys/fs/cgroup` on cgroup v1.
 #[derive(Debug, Clone)]
 pub(crate) struct CgroupMounts {
-    /// A directory with an empty one for each controller.
+    /// A directory with an empty mount point for each controller.
     pub(crate) places: PathBuf,
-    /// The container's group by controller, there once the container is made; none on version 2, or if another OCI
+    /// The container's cgroups by controller, which exist once it is created. Empty on cgroup v2, or if an external OCI
     /// runtime mounts them.
     pub(crate) groups: Vec<(String, PathBuf)>,
 }
@@ -66,30 +66,30 @@ pub(crate) struct CgroupMounts {
 /// Where the OCI runtime finds the sources of mounts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Staging {
-    /// Where they are: another OCI runtime does the mounting.
+    /// At their host paths, for an external OCI runtime.
     None,
-    /// Below this directory, if one of them was checked before.
+    /// Below this directory, if the kubelet checked any of them.
     Checked(PathBuf),
-    /// With everything else that the container is made of, in a root that holds nothing more: root of the pod, who
-    /// makes the container, cannot enter the node's directories. See `shim/bare_root.rs`.
+    /// In a minimal root with the container's other files, since the pod's root user creates the container and cannot
+    /// enter the host's directories. See `shim/bare_root.rs`.
     BareRoot,
 }
 
-/// Something that the shim puts at `target`, in a mount namespace of its own, before the OCI runtime looks there.
-/// See `shim/stage.rs`.
+/// A mount source that the shim attaches at `target`, in a private mount namespace, before the OCI runtime uses it. See
+/// `shim/stage.rs`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Staged {
     pub(crate) source: PathBuf,
     pub(crate) target: PathBuf,
     /// Device and inode that the source must have.
     pub(crate) identity: Option<(u64, u64)>,
-    /// Its files are to belong to the pod's users.
+    /// Whether to idmap it into the pod's user namespace.
     #[serde(default)]
     pub(crate) mapped: bool,
 }
 
 impl Staged {
-    /// Something of the runtime's own, or of the node's, as it is.
+    /// A source that is neither checked nor idmapped.
     pub(crate) fn plain(source: impl Into<PathBuf>, target: impl Into<PathBuf>) -> Self {
         Self { source: source.into(), target: target.into(), identity: None, mapped: false }
     }
@@ -100,13 +100,13 @@ pub(crate) fn security(container: &ContainerConfig) -> LinuxContainerSecurityCon
     container.linux.as_ref().and_then(|linux| linux.security_context.clone()).unwrap_or_default()
 }
 
-/// The mode that a container asks for its process namespace.
+/// The container's PID namespace mode.
 pub(crate) fn pid_mode(container: &ContainerConfig) -> NamespaceMode {
     let options = security(container).namespace_options.unwrap_or_default();
     NamespaceMode::try_from(options.pid).unwrap_or_default()
 }
 
-/// Makes the configuration, and says what is to be staged for it.
+/// Builds the OCI spec, and the list of mounts to stage for it.
 pub(crate) fn build(input: &Input<'_>) -> Result<(Value, Vec<Staged>), Error> {
     let security = security(input.container);
     let (namespaces, mut staged) = input.namespaces.render();
@@ -143,7 +143,7 @@ pub(crate) fn build(input: &Input<'_>) -> Result<(Value, Vec<Staged>), Error> {
     Ok((spec, staged))
 }
 
-/// What hooks and other OCI runtimes know a container of a pod by.
+/// The annotations by which hooks and external OCI runtimes identify a pod's container.
 fn annotations(input: &Input<'_>) -> BTreeMap<&'static str, String> {
     let pod = input.sandbox.metadata.clone().unwrap_or_default();
     let container = input.container.metadata.clone().unwrap_or_default();

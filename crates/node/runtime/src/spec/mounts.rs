@@ -16,14 +16,14 @@ use crate::userns::Mapping;
 /// Where a legacy shim expects a volume that belongs at `/dev`; it moves it there itself.
 const LEGACY_DEV: &str = "/dev/.node";
 
-/// Puts sources where the OCI runtime will look for them.
+/// Collects the mount sources to stage.
 struct Stage<'a> {
     dir: Option<&'a Path>,
     staged: Vec<Staged>,
 }
 
 impl Stage<'_> {
-    /// Answers the path for the OCI runtime.
+    /// Returns the source path for the OCI runtime.
     fn put(&mut self, source: PathBuf, identity: Option<(u64, u64)>, mapped: bool) -> PathBuf {
         let Some(dir) = self.dir else { return source };
         let target = dir.join(self.staged.len().to_string());
@@ -37,10 +37,10 @@ pub(super) fn mounts(
     security: &LinuxContainerSecurityContext,
 ) -> Result<(Vec<Value>, Vec<Staged>), Error> {
     let identities = identities(input.container)?;
-    // What is the runtime's own needs staging only if everything does.
+    // The runtime's own sources are staged only in a minimal root.
     let (of_runtime, of_pod) = match &input.staging {
         Staging::None => (None, None),
-        // All or none: the namespace in which they are staged gets no mounts of the node's any more.
+        // All or none, since the staging namespace receives no further host mounts.
         Staging::Checked(dir) => (None, (!identities.is_empty()).then_some(dir.as_path())),
         Staging::BareRoot => (Some(Path::new("/m")), Some(Path::new("/v"))),
     };
@@ -68,7 +68,7 @@ pub(super) fn mounts(
         let options = ["nosuid", "noexec", "nodev", "relatime", access];
         add("/sys/fs/cgroup", entry("/sys/fs/cgroup", "cgroup", "cgroup", &options));
     } else {
-        // Not left to the OCI runtime, which lets the container write: it could change its own limits and devices.
+        // The OCI runtime would mount these writable, which would let the container change its own limits and devices.
         let places = own.put(places.clone(), None, true);
         add(
             "/sys/fs/cgroup",
@@ -106,7 +106,7 @@ pub(super) fn mounts(
     Ok((mounts.into_values().collect(), own.staged))
 }
 
-/// What the kubelet found the sources of mounts to be when it checked them, by path in the container.
+/// The device and inode of each mount source that the kubelet checked, by container path.
 fn identities(container: &ContainerConfig) -> Result<BTreeMap<String, (u64, u64)>, Error> {
     match container.annotations.get(MOUNT_IDENTITIES) {
         Some(text) => serde_json::from_str(text)
@@ -115,8 +115,7 @@ fn identities(container: &ContainerConfig) -> Result<BTreeMap<String, (u64, u64)
     }
 }
 
-/// The source of a mount on the node. One that is missing is made a directory, as containerd does, unless it was
-/// checked before.
+/// The host path of a mount. A missing one is created as a directory, as in containerd, unless the kubelet checked it.
 fn source(mount: &Mount, target: &str, identity: Option<(u64, u64)>) -> Result<PathBuf, Error> {
     if !mount.host_path.starts_with('/') {
         return Err(Error::Invalid(format!(
@@ -210,7 +209,7 @@ fn clean_target(path: &str) -> Result<String, Error> {
     }
 }
 
-/// The root must propagate for a mount below it to.
+/// The root mount must propagate for any mount below it to do so.
 pub(super) fn rootfs_propagation(input: &Input<'_>) -> Option<&'static str> {
     let asks = |kind: MountPropagation| input.container.mounts.iter().any(|m| m.propagation == kind as i32);
     // libcontainer knows only the names without the `r`.

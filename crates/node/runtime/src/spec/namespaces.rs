@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::Staged;
 
-/// Where the namespaces of a container come from; none means the node's.
+/// The namespaces that a container joins; `None` means the host's.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Namespaces {
     pub(crate) user: Option<PathBuf>,
@@ -18,21 +18,21 @@ pub(crate) struct Namespaces {
     pub(crate) new_cgroup: bool,
 }
 
-/// Which process namespace a container is in.
+/// The PID namespace of a container.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) enum PidNamespace {
-    /// One of its own.
+    /// A new one.
     #[default]
     New,
-    /// The node's.
+    /// The host's.
     Node,
-    /// That of a process.
+    /// That of the process with this PID.
     Of(i32),
 }
 
 impl Namespaces {
-    /// The list for the OCI runtime. Once in a user namespace it could not open any other by the path on the node,
-    /// so then they are staged.
+    /// The namespace list of the OCI spec. From inside a user namespace the other namespaces' host paths cannot be
+    /// opened, so they are staged.
     pub(super) fn render(&self) -> (Vec<Value>, Vec<Staged>) {
         let pid = match self.pid {
             PidNamespace::Of(pid) => Some(PathBuf::from(format!("/proc/{pid}/ns/pid"))),

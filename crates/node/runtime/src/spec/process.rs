@@ -70,7 +70,7 @@ fn environment(input: &Input<'_>) -> Vec<String> {
         set("TERM", "xterm");
     }
     for entry in &input.container.envs {
-        // The OCI configuration is JSON: what is no text cannot be passed unchanged.
+        // The OCI spec is JSON, so invalid UTF-8 cannot be passed unchanged.
         set(&entry.key, &String::from_utf8_lossy(&entry.value));
     }
     if !env.iter().any(|(name, _)| name == "HOME") {

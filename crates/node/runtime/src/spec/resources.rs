@@ -57,7 +57,7 @@ pub(super) fn resources(
     let mut unified = resources.unified.clone();
     let (memory, both) = (resources.memory_limit_in_bytes, resources.memory_swap_limit_in_bytes);
     if node.cgroup_v2 && node.swap_accounting && memory > 0 && both == memory {
-        // No swap at all: the OCI runtime takes the difference, zero, for "leave it".
+        // No swap: the OCI runtime would treat the difference, zero, as unset.
         unified.entry("memory.swap.max".to_owned()).or_insert_with(|| "0".to_owned());
     }
     if !unified.is_empty() {

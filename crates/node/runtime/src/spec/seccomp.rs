@@ -51,7 +51,7 @@ const ALLOWED: &str = "accept accept4 access adjtimex alarm arch_prctl bind brk 
     uretprobe utime utimensat utimensat_time64 utimes vfork vmsplice wait4 waitid waitpid write writev \
     process_vm_readv process_vm_writev ptrace";
 
-/// Calls that go with a capability.
+/// System calls that are allowed only with a capability.
 const GUARDED: &[(Capability, &str)] = &[
     (Capability::CAP_DAC_READ_SEARCH, "open_by_handle_at"),
     (
@@ -111,7 +111,7 @@ fn default(capabilities: &CapsHashSet) -> Value {
             rules.push(allow(names.split_whitespace().collect(), json!([])));
         }
     }
-    // Sockets to the host of a virtual machine are no business of a container.
+    // Containers may not open vsock connections to a VM's host.
     rules.push(allow(vec!["socket"], json!([{"index": 0, "value": AF_VSOCK, "op": "SCMP_CMP_NE"}])));
     for persona in [0u64, 0x8, 0x2_0000, 0x2_0008, 0xffff_ffff] {
         rules.push(allow(vec!["personality"], json!([{"index": 0, "value": persona, "op": "SCMP_CMP_EQ"}])));

@@ -79,7 +79,7 @@ struct Condition {
     min_kernel: Option<String>,
 }
 
-/// What conditions are tested against.
+/// What the conditions of a rule are evaluated against.
 pub(super) struct Facts<'a> {
     pub(super) capabilities: &'a CapsHashSet,
     /// Major and minor version.

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::Node;
 use crate::Error;
 
-/// What a container may do unless it says otherwise: the set that containerd and CRI-O give.
+/// The default capabilities, as in containerd and CRI-O.
 const DEFAULT: &[Capability] = &[
     Capability::CAP_CHOWN,
     Capability::CAP_DAC_OVERRIDE,
@@ -36,7 +36,7 @@ pub(super) fn effective(security: &LinuxContainerSecurityContext, node: &Node) -
     let mut set: CapsHashSet = DEFAULT.iter().copied().filter(|c| node.capabilities.contains(c)).collect();
     let Some(changes) = &security.capabilities else { return Ok(set) };
     let all = |names: &[String]| names.iter().any(|name| name.eq_ignore_ascii_case("ALL"));
-    // As containerd: first what ALL says, then the single ones.
+    // As in containerd, `ALL` is applied before individual capabilities.
     if all(&changes.add_capabilities) {
         set = node.capabilities.clone();
     }
@@ -68,14 +68,14 @@ pub(super) fn capabilities(security: &LinuxContainerSecurityContext, node: &Node
     for name in security.capabilities.iter().flat_map(|changes| &changes.add_ambient_capabilities) {
         ambient.insert(parse(name)?.to_string());
     }
-    // What is inheritable by default would let a program of another user gain rights (CVE-2022-24769).
+    // Inheritable capabilities would let another user's program gain privileges (CVE-2022-24769).
     Ok(json!({
         "bounding": names, "effective": names, "permitted": names,
         "inheritable": ambient, "ambient": ambient,
     }))
 }
 
-/// Paths to hide; the kubelet says which, privileged containers see all.
+/// The masked paths, as specified by the kubelet; none for privileged containers.
 pub(super) fn masked_paths(security: &LinuxContainerSecurityContext) -> &[String] {
     if security.privileged { &[] } else { &security.masked_paths }
 }

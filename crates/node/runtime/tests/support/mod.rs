@@ -35,7 +35,7 @@ impl Node {
         Self::open(|config| config.handlers = handlers).await
     }
 
-    /// One whose clients find streams at this address.
+    /// A runtime with this streaming URL.
     pub(crate) async fn streaming_at(url: &str) -> Self {
         Self::open(|config| url.clone_into(&mut config.streaming_url)).await
     }
@@ -97,7 +97,7 @@ impl Node {
         tokio::time::timeout(limit, wait).await.expect("the container ends")
     }
 
-    /// Waits until something is so; fails after 20 seconds.
+    /// Waits for a condition; fails after 20 seconds.
     pub(crate) async fn until(&self, what: &str, mut check: impl FnMut() -> bool) {
         let wait = async {
             while !check() {

@@ -21,23 +21,23 @@ use tokio::net::{TcpListener, TcpStream};
 const OCI_MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 const OCI_INDEX: &str = "application/vnd.oci.image.index.v1+json";
 
-/// What an answer is instead of the right one.
+/// A fault injected in place of a response.
 pub(crate) enum Fault {
-    /// Half of it, then the connection ends.
+    /// Half of the body, then the connection closes.
     Cut,
-    /// All of it, whatever part was asked for.
+    /// The whole body, ignoring the range.
     Whole,
-    /// A refusal that says to come again at once.
+    /// An error status that asks for an immediate retry.
     Status(u16),
 }
 
-/// How a registry wants to be told who asks.
+/// The authentication that a registry requires.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Challenges {
-    /// By a token that it gives for a password, and for nothing that is posted.
+    /// A bearer token, issued for a password but not for a POST.
     #[default]
     Token,
-    /// By the password itself.
+    /// Basic authentication.
     Basic,
 }
 
@@ -94,7 +94,7 @@ impl Registry {
         Self::listen("http", |socket| async { Some(socket) }).await
     }
 
-    /// One that shows a certificate, and wants to see the same of its clients.
+    /// A registry with TLS, which requires the same certificate from its clients.
     pub(crate) async fn start_with_tls(leaf: &Leaf) -> Arc<Self> {
         let clients = Clients::Required { ca_pem: leaf.certificate_pem.clone() };
         let config = server_config(ServingCertificate::new(leaf).unwrap(), &clients, &["http/1.1"]).unwrap();
@@ -149,17 +149,17 @@ impl Registry {
         content.insert(tag.to_owned(), entry);
     }
 
-    /// Lets the next answers about something be faults.
+    /// Injects faults into the next responses for `what`.
     pub(crate) fn fail(&self, what: &str, faults: impl IntoIterator<Item = Fault>) {
         self.faults.lock().unwrap().entry(what.to_owned()).or_default().extend(faults);
     }
 
-    /// Changes how the registry wants to be told who asks.
+    /// Sets the authentication that the registry requires.
     pub(crate) fn wants(&self, challenges: Challenges) {
         *self.wants.lock().unwrap() = challenges;
     }
 
-    /// The requests about something, since the last call.
+    /// The requests for `what` since the last call.
     pub(crate) fn asked(&self, what: &str) -> Vec<String> {
         let mut asked = self.asked.lock().unwrap();
         let (found, left) = std::mem::take(&mut *asked).into_iter().partition(|line| line.contains(what));

@@ -21,7 +21,7 @@ use crate::{Error, ImageService, RuntimeService};
 
 type Answer = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
 type Items<T> = Pin<Box<dyn Stream<Item = Result<T, tonic::Status>> + Send>>;
-/// A call from its encoded message on.
+/// Handles one call, given its encoded request.
 type Method<T> = Box<dyn FnOnce(Vec<u8>) -> BoxFuture<'static, Result<T, Error>> + Send>;
 
 /// Serves both services on a new unix socket of mode 0600 at `path` until `shutdown` completes. A socket
@@ -134,7 +134,7 @@ where
     })
 }
 
-/// A method as the service of one request.
+/// Adapts a method to a tower service for a single request.
 struct Called<T>(Option<Method<T>>);
 
 impl<T: 'static> tower::Service<tonic::Request<Vec<u8>>> for Called<T> {

@@ -18,7 +18,7 @@ use crate::{
     StatusResponse, Store, TxnRequest, TxnResponse, WatchCreateRequest, WatchStream,
 };
 
-/// The client. Cheap in calls: a channel is a handle to a shared connection.
+/// A client for a list of endpoints. Calls are cheap, since a channel is a handle to a shared connection.
 pub(super) struct Client {
     channels: Vec<Channel>,
     /// Index of the endpoint that answered last.
@@ -30,7 +30,7 @@ impl Client {
         Client { channels, current: AtomicUsize::new(0) }
     }
 
-    /// One attempt at the current endpoint; moves on when it is out of reach.
+    /// Makes one attempt at the current endpoint, and switches to the next if it is unavailable.
     async fn once<R, F>(&self, call: impl FnOnce(Channel) -> F) -> Result<R, Error>
     where
         F: Future<Output = Result<R, Error>>,
@@ -39,13 +39,13 @@ impl Client {
         let result = call(self.channels[index].clone()).await;
         if matches!(&result, Err(error) if error.is_unavailable()) {
             let next = (index + 1) % self.channels.len();
-            // Lost races are fine: somebody else has moved on already.
+            // Losing this race is fine: another call has switched already.
             let _ = self.current.compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed);
         }
         result
     }
 
-    /// Attempts at all endpoints in turn, for requests that change nothing.
+    /// Tries each endpoint in turn; only for read-only requests.
     async fn read<R, F>(&self, call: impl Fn(Channel) -> F) -> Result<R, Error>
     where
         F: Future<Output = Result<R, Error>>,
@@ -130,7 +130,7 @@ impl Store for Client {
     }
 }
 
-/// One renewal on a stream of its own: the method is bidirectional, but one request has one answer.
+/// Renews a lease on a new stream: the method is bidirectional, but each request has one response.
 async fn keep_alive(channel: Channel, id: i64) -> Result<LeaseKeepAliveResponse, Error> {
     let mut grpc = ready(&channel).await?;
     let codec = ProstCodec::<LeaseKeepAliveRequest, LeaseKeepAliveResponse>::default();
@@ -139,7 +139,7 @@ async fn keep_alive(channel: Channel, id: i64) -> Result<LeaseKeepAliveResponse,
     let mut answers = grpc.streaming(requests, path, codec).await?.into_inner();
     match answers.next().await {
         Some(Ok(answer)) if answer.ttl > 0 => Ok(answer),
-        // The server's way to say that the lease is gone.
+        // This is how the server reports an expired lease.
         Some(Ok(_)) => Err(Error::LeaseNotFound),
         Some(Err(status)) => Err(status.into()),
         None => Err(Error::other(crate::Code::Unavailable, "the keep-alive stream ended without an answer")),

@@ -17,17 +17,17 @@ pub use rpc::{method, unary};
 
 use crate::{Error, Store};
 
-/// How long the making of a connection may take.
+/// The timeout for establishing a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Idle time after which a connection is probed, so that a vanished machine is noticed.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a probe may stay unanswered.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What a server may send ahead on one stream, in bytes.
+/// The HTTP/2 flow control window of a stream, in bytes.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
-/// What a server may send ahead on a connection, in bytes. The transport also bounds small frames by this, and takes
-/// more of them for an attack: a window that begins small would end connections with many watches.
+/// The HTTP/2 flow control window of a connection, in bytes. The transport also derives its limit on small frames from
+/// this, and treats more as an attack, so a small window would close connections with many watches.
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 
 /// A client's TLS configuration, in PEM.

@@ -67,7 +67,7 @@ pub mod method {
 /// Calls a unary method.
 ///
 /// # Errors
-/// What the server answered, or `Unavailable` when it was not reached.
+/// The server's error, or `Unavailable` if it was unreachable.
 pub async fn unary<Q, R>(channel: &Channel, path: &'static str, request: Q) -> Result<R, Error>
 where
     Q: Message + Send + Sync + 'static,
@@ -78,8 +78,8 @@ where
     Ok(grpc.unary(tonic::Request::new(request), PathAndQuery::from_static(path), codec).await?.into_inner())
 }
 
-/// A dispatcher that can take a request now. Answers have no size limit: the server bounds them, and a page of the
-/// API server may hold many megabytes.
+/// A gRPC client that is ready for a request. Responses have no size limit: the server bounds them, and one page of a
+/// list may be many megabytes.
 pub(super) async fn ready(channel: &Channel) -> Result<Grpc<Channel>, Error> {
     let mut grpc = Grpc::new(channel.clone()).max_decoding_message_size(usize::MAX);
     grpc.ready().await.map_err(|error| Error::other(crate::Code::Unavailable, error.to_string()))?;

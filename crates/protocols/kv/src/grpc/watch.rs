@@ -16,8 +16,8 @@ use crate::{
     Error, WatchControl, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse, WatchStream,
 };
 
-/// Requests that may wait to be sent: the creation, and progress requests. More than a few of the latter at once
-/// ask the same question.
+/// Limit on queued requests: the create request, and progress requests. More than a few progress requests are
+/// redundant.
 const REQUEST_QUEUE: usize = 4;
 
 /// The sending half; dropping it ends the stream and with it the watch.
@@ -28,7 +28,7 @@ struct Control {
 impl WatchControl for Control {
     fn request_progress(&self) {
         let request = RequestUnion::ProgressRequest(WatchProgressRequest {});
-        // A full queue holds the same question already.
+        // A full queue already holds a progress request.
         let _ = self.requests.try_send(WatchRequest { request_union: Some(request) });
     }
 }
@@ -51,7 +51,7 @@ pub(super) async fn open(channel: Channel, mut create: WatchCreateRequest) -> Re
         None => return Err(Error::other(crate::Code::Unavailable, "the watch stream ended before it began")),
     };
     let created_revision = first.header.as_ref().map_or(0, |header| header.revision);
-    // A server may refuse in its first answer (no permission); the stream then says so.
+    // The server may reject the watch in its first response (permission denied); the stream then yields that error.
     let refused = (first.canceled || !first.created).then_some(Ok(first));
     let answers = futures::stream::iter(refused).chain(answers.map(|answer| answer.map_err(Error::from)));
     Ok(WatchStream::new(created_revision, answers, Box::new(Control { requests })))

@@ -16,9 +16,9 @@ pub struct Credentials(pub(super) Secret);
 pub(super) enum Secret {
     None,
     Basic(String, String),
-    /// Exchanged for tokens.
+    /// Exchanged for access tokens.
     IdentityToken(String),
-    /// Shown as it is.
+    /// Sent as a bearer token.
     RegistryToken(String),
 }
 
@@ -65,11 +65,11 @@ impl Credentials {
     }
 }
 
-/// What a registry wants.
+/// A `WWW-Authenticate` challenge.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Challenge {
     Basic,
-    /// A token that `realm` gives out.
+    /// A token issued by `realm`.
     Bearer {
         realm: String,
         service: Option<String>,
@@ -78,7 +78,7 @@ pub(super) enum Challenge {
 }
 
 impl Challenge {
-    /// The challenge of an answer; where there are several, that for a token.
+    /// The challenge in a response; `Bearer` is preferred if there are several.
     pub(super) fn of(headers: &HeaderMap) -> Option<Self> {
         let all =
             headers.get_all(WWW_AUTHENTICATE).iter().filter_map(|value| Self::parse(value.to_str().ok()?));
@@ -127,7 +127,7 @@ fn parameters(mut text: &str) -> HashMap<String, String> {
     found
 }
 
-/// A request for a token: its URL, and the form to post, if it is posted.
+/// Builds a token request: its URL, and the form body if it is a POST.
 pub(super) fn token_request(
     realm: &str,
     service: Option<&str>,

@@ -16,10 +16,10 @@ use crate::error::{Context, Error};
 use crate::images::config::Descriptor;
 use crate::images::index::hex;
 
-/// Transfers of one blob from one host: each may bring a little more and break off again.
+/// Limit on the transfers of one blob from one host; each may make progress and be interrupted again.
 const TRANSFERS_MAX: u32 = 100;
 
-/// What has come of a blob.
+/// A partially downloaded blob.
 pub(in crate::images) struct Partial {
     file: tokio::fs::File,
     hash: Sha256,
@@ -27,7 +27,7 @@ pub(in crate::images) struct Partial {
 }
 
 impl Partial {
-    /// Goes on with a file, which holds what came earlier.
+    /// Resumes from a file with the bytes downloaded so far.
     pub(in crate::images) async fn open(mut file: std::fs::File) -> Result<Self, Error> {
         blocking(move || {
             let what = || "read a partially downloaded blob".to_owned();
@@ -61,7 +61,7 @@ impl Partial {
 }
 
 impl Registry {
-    /// Downloads a blob; its size and digest are verified on the way. Answers the file, to be read from its beginning.
+    /// Downloads a blob, verifying its size and digest. Returns the file, positioned at its start.
     pub(in crate::images) async fn blob(
         &self,
         descriptor: &Descriptor,
@@ -110,7 +110,8 @@ impl Host {
                 Err(failure) => failure,
             };
             match failure.kind {
-                // What came in earlier transfers, perhaps from another host, may be to blame; or this one has no parts.
+                // Bytes from earlier transfers, possibly from another host, may be at fault, or this host does not
+                // support ranges.
                 Kind::Corrupt | Kind::NoSuchRange | Kind::TooLarge => {
                     partial.clear().await.map_err(failed)?;
                     if before == 0 || std::mem::replace(&mut was_restarted, true) {
@@ -135,7 +136,7 @@ impl Host {
         Err(self.failure(Kind::Unreachable, format!("the download was interrupted {TRANSFERS_MAX} times")))
     }
 
-    /// Receives the rest of a blob, until it ends or breaks off.
+    /// Downloads the rest of a blob, until it is complete or interrupted.
     async fn receive(
         &self,
         descriptor: &Descriptor,
@@ -158,7 +159,7 @@ impl Host {
         Ok(())
     }
 
-    /// The byte that an answer begins with. Some registries always begin with the first.
+    /// The offset at which a response starts. Some registries ignore the range and start at zero.
     fn start(&self, response: &Response, asked: u64) -> Result<u64, Failure> {
         if response.status() != StatusCode::PARTIAL_CONTENT {
             return Ok(0);
@@ -175,7 +176,7 @@ impl Host {
     }
 }
 
-/// A transfer that brought something is followed by the next at once.
+/// A transfer that made progress is retried immediately.
 async fn sleep_unless_new(pause: Duration, was_fruitful: bool) {
     if !was_fruitful {
         tokio::time::sleep(pause).await;

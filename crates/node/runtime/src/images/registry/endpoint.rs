@@ -54,12 +54,12 @@ impl Endpoint {
     }
 }
 
-/// The host that a registry is served by.
+/// The host that serves a registry.
 pub(super) fn host_of(registry: &str) -> &str {
     if registry == "docker.io" { "registry-1.docker.io" } else { registry }
 }
 
-/// Whether a host, perhaps with a port, is this machine.
+/// Whether a host, with an optional port, is a loopback address.
 fn is_loopback(host: &str) -> bool {
     let name = match host.rsplit_once(':') {
         Some((name, port)) if !port.ends_with(']') => name,
@@ -72,17 +72,17 @@ fn is_loopback(host: &str) -> bool {
 /// Returns the endpoints for an image, in the order to try them. Called on every pull.
 pub type Endpoints = Arc<dyn Fn(&Reference) -> Result<Vec<Endpoint>, Error> + Send + Sync>;
 
-/// How registries are reached.
+/// Registry endpoints and proxies.
 #[derive(Clone)]
 pub struct Registries {
-    /// The hosts of an image.
+    /// Returns the endpoints for an image.
     pub endpoints: Endpoints,
-    /// The proxies to them.
+    /// The HTTP proxies for registry requests.
     pub proxies: Proxies,
 }
 
 impl Default for Registries {
-    /// Each registry by its own name, without a proxy.
+    /// No mirrors and no proxy.
     fn default() -> Self {
         let endpoints: Endpoints = Arc::new(|image| Ok(vec![Endpoint::of_registry(&image.registry)]));
         Self { endpoints, proxies: Proxies::default() }

@@ -17,28 +17,28 @@ use super::endpoint::host_of;
 use super::{Credentials, Endpoint, Failure, Kind, Proxies, retry};
 use crate::images::DOCUMENT_BYTES_MAX;
 
-/// A registry that sends nothing for so long is given up, or asked again where it stopped.
+/// After this long without data, a request fails or is resumed.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 const USER_AGENT: &str = concat!("isopod/", env!("CARGO_PKG_VERSION"));
-/// The name that stands for nobody in particular where a token is shown as a password, as Docker writes it.
+/// Docker's placeholder username for an identity token that is sent as a password.
 const TOKEN_USER: &str = "<token>";
-/// Characters of a registry's own words that a message may have.
+/// Limit on the characters quoted from a registry's error message.
 const WORDS_MAX: usize = 300;
 
-/// A host, with what is needed to use it.
+/// A registry host, with its HTTP client and credentials.
 pub(super) struct Host {
-    /// As it is shown.
+    /// The name in messages.
     pub(super) name: String,
-    /// What comes before `manifests` and `blobs`.
+    /// The URL prefix before `manifests` and `blobs`.
     base: String,
     repository: String,
-    /// The registry that it stands for, if it is a mirror.
+    /// The mirrored registry, if this host is a mirror.
     mirrored: Option<String>,
     pub(super) resolves: bool,
     http: reqwest::Client,
     secret: Secret,
-    /// What the last answer 401 led to.
+    /// The `Authorization` header obtained after the last 401 response.
     authorization: Mutex<Option<HeaderValue>>,
 }
 
@@ -75,8 +75,7 @@ impl Host {
         })
     }
 
-    /// Asks for a manifest or a blob, or for the part of it from a byte on. The answer is a success, whose body is
-    /// still to come.
+    /// Requests a manifest or a blob, starting at byte `from`. Returns a successful response with its body unread.
     pub(super) async fn ask(
         &self,
         method: Method,
@@ -115,7 +114,7 @@ impl Host {
         }
     }
 
-    /// Sends a request, and again where that is worth it. The answer may be a refusal.
+    /// Sends a request, and retries transient failures. The response may have an error status.
     async fn send(&self, request: impl Fn() -> RequestBuilder, is_last: bool) -> Result<Response, Failure> {
         let mut attempt = 1;
         loop {
@@ -131,7 +130,8 @@ impl Host {
         }
     }
 
-    /// Gets what the host wants to see. `shown` is what it did not take; another request may have got something newer.
+    /// Obtains authorization for a challenge. `shown` is the rejected header; another request may have replaced it
+    /// already.
     async fn authorize(
         &self,
         challenge: Challenge,
@@ -178,7 +178,7 @@ impl Host {
             access_token: Option<String>,
         }
         let mut response = self.ask_for_token(realm, service, scope, secret, is_last).await?;
-        // Not every authority takes a form. What those answer that do not is containerd's experience.
+        // Not every token server accepts a POST. These are the status codes on which containerd falls back to GET.
         if let (Secret::IdentityToken(token), 400 | 401 | 404 | 405) = (secret, response.status().as_u16()) {
             let secret = Secret::Basic(TOKEN_USER.to_owned(), token.clone());
             response = self.ask_for_token(realm, service, scope, &secret, is_last).await?;
@@ -216,7 +216,7 @@ impl Host {
         self.send(request, is_last).await
     }
 
-    /// Reads a document.
+    /// Reads a response body of limited size.
     pub(super) async fn body(&self, mut response: Response) -> Result<Vec<u8>, Failure> {
         let mut bytes = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(|e| self.unreachable(e))? {
@@ -233,7 +233,7 @@ impl Host {
         Failure { kind, message: format!("{}: {message}", self.name) }
     }
 
-    /// A request or an answer that was cut off. Its URL may have secrets of a storage service in it.
+    /// A transport failure. The URL is dropped, since it may contain the secrets of a storage service.
     pub(super) fn unreachable(&self, error: reqwest::Error) -> Failure {
         let error = error.without_url();
         let mut message = error.to_string();
@@ -245,7 +245,7 @@ impl Host {
         self.failure(Kind::Unreachable, message)
     }
 
-    /// An answer that is no success, in the registry's words if it has some.
+    /// The failure for an error response, with the registry's message if there is one.
     async fn refused(&self, response: Response) -> Failure {
         #[derive(Deserialize)]
         struct Answer {
@@ -279,7 +279,7 @@ fn header(scheme: &str, value: &str) -> Result<HeaderValue, String> {
 }
 
 fn client(endpoint: &Endpoint, proxies: Proxies) -> Result<reqwest::Client, String> {
-    // The client brings no cryptography of its own. Where the process has chosen already, that stays.
+    // reqwest is built without a crypto provider. One that the process has installed already is kept.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let shown = |e: reqwest::Error| e.to_string();
     let mut headers = HeaderMap::new();

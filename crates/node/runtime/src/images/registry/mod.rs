@@ -24,7 +24,7 @@ use super::config::{Manifest, check_digest};
 use super::index::hex;
 use crate::error::Error;
 
-/// Indexes that may lie one in another.
+/// Limit on the nesting of image indexes.
 const INDEXES_MAX: usize = 3;
 
 const MEDIA_TYPES: &str = "application/vnd.oci.image.index.v1+json, \
@@ -32,33 +32,32 @@ const MEDIA_TYPES: &str = "application/vnd.oci.image.index.v1+json, \
                            application/vnd.oci.image.manifest.v1+json, \
                            application/vnd.docker.distribution.manifest.v2+json";
 
-/// What went wrong with a host, from what says least of the image to what says most.
+/// The kind of a host's failure, ordered from least to most informative about the image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Kind {
-    /// It was not reached, or broke off.
+    /// The connection failed or was interrupted.
     Unreachable,
     NotFound,
     Refused,
     NoSuchRange,
     Unauthorized,
-    /// Its content is not what the digest says.
+    /// The content does not match its digest.
     Corrupt,
     TooLarge,
-    /// The trouble is on this machine.
+    /// A local failure, such as a disk error.
     Local,
 }
 
-/// Why a host did not give what it was asked for.
+/// A failed request to one host.
 #[derive(Debug)]
 struct Failure {
     kind: Kind,
     message: String,
 }
 
-/// An image of a registry.
+/// An image reference, resolved to its manifest.
 pub(super) struct ResolvedImage {
-    /// Digests by which the registry knows it: of what the name stands for, then, where that is an index, of what was
-    /// chosen from it.
+    /// The digest that the reference resolves to and, if that is an index, those of the manifests selected from it.
     pub(super) digests: Vec<String>,
     pub(super) manifest: Manifest,
 }
@@ -82,8 +81,7 @@ impl Registry {
         Ok(Self { image, hosts })
     }
 
-    /// The digest that the image's tag stands for at present, if a host says so. It costs no download, and registries
-    /// that count those do not count it.
+    /// Resolves the image's tag to a digest with a HEAD request, which does not count against registries' pull limits.
     pub(super) async fn digest(&self) -> Option<String> {
         let path = format!("manifests/{}", self.image.tag.as_ref().filter(|_| self.image.digest.is_none())?);
         for host in self.hosts.iter().filter(|host| host.resolves) {
@@ -95,7 +93,7 @@ impl Registry {
         None
     }
 
-    /// The manifest for this machine.
+    /// The manifest for the host's platform.
     pub(super) async fn manifest(&self) -> Result<ResolvedImage, Error> {
         let mut digests = Vec::new();
         let mut wanted = self.image.digest.clone();
@@ -140,7 +138,7 @@ impl Registry {
         Err(failures.into_error(&self.image, "get the manifest"))
     }
 
-    /// The hosts to ask, and whether there is no other after each.
+    /// The hosts to try, each with whether it is the last.
     fn hosts(&self, for_tag: bool) -> impl Iterator<Item = (&Host, bool)> {
         let fit = move |host: &&Host| host.resolves || !for_tag;
         let count = self.hosts.iter().filter(fit).count();
@@ -148,7 +146,7 @@ impl Registry {
     }
 }
 
-/// What went wrong with several hosts; what says most of the image counts.
+/// The most informative of several hosts' failures.
 #[derive(Default)]
 struct Failures(Option<Failure>);
 

@@ -5,12 +5,12 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use reqwest::Url;
 
-/// The proxies of the environment.
+/// The proxy settings from the environment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Proxies {
     http: Option<Url>,
     https: Option<Url>,
-    /// Who is spoken to without.
+    /// The destinations that bypass the proxy.
     direct: Vec<Direct>,
 }
 
@@ -20,12 +20,12 @@ enum Direct {
     All,
     Range(IpNet),
     Address(IpAddr, Option<u16>),
-    /// `.example.com`, and whether `example.com` itself is meant too.
+    /// `.example.com`, and whether `example.com` itself matches too.
     Domain(String, bool, Option<u16>),
 }
 
 impl Proxies {
-    /// Reads `HTTP_PROXY`, `HTTPS_PROXY`, `ALL_PROXY` and `NO_PROXY`, or the same in small letters, by `variable`.
+    /// Reads `HTTP_PROXY`, `HTTPS_PROXY`, `ALL_PROXY` and `NO_PROXY`, or their lower-case forms, through `variable`.
     pub fn read(variable: impl Fn(&str) -> Option<String>) -> Self {
         let get = |name: &str| {
             let set = |name: &str| variable(name).filter(|value| !value.trim().is_empty());
@@ -40,7 +40,7 @@ impl Proxies {
         }
     }
 
-    /// The proxy for a URL, if it takes one. What is on this machine never does.
+    /// The proxy for a URL, if any. Loopback addresses are never proxied.
     pub(super) fn of(&self, url: &Url) -> Option<Url> {
         let proxy = match url.scheme() {
             "https" => self.https.as_ref(),
@@ -55,7 +55,7 @@ impl Proxies {
     }
 }
 
-/// A proxy's URL; without a scheme it is one of HTTP.
+/// Parses a proxy URL; the scheme defaults to HTTP.
 fn parse(text: &str) -> Option<Url> {
     let whole = Url::parse(text).ok().filter(|url| url.has_host());
     whole.or_else(|| Url::parse(&format!("http://{text}")).ok())
@@ -142,7 +142,7 @@ mod tests {
             ("http://host.test", "http://plain.example/"),
             ("http://[2001:db8::1]", "direct"),
             ("http://[2001:db8::1]:81", "http://plain.example/"),
-            // What is on this machine no proxy can reach.
+            // A proxy cannot reach this host's loopback interface.
             ("http://127.0.0.1:5000", "direct"),
             ("http://127.1.2.3:5000", "direct"),
             ("http://localhost:5000", "direct"),

@@ -6,20 +6,19 @@ use jiff::Timestamp;
 use jiff::fmt::rfc2822;
 use reqwest::StatusCode;
 
-/// Times that one request is sent, as containerd does.
+/// Attempts per request, as in containerd.
 const ATTEMPTS_MAX: u32 = 5;
-/// Longest pause that a registry may ask for. Who is to wait longer comes again by itself: the kubelet does.
+/// The longest `Retry-After` that is honoured. Beyond it the pull fails, and the kubelet retries later.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
-/// Pause after the first attempt; each further one is twice as long.
+/// The delay after the first attempt; it doubles with each further one.
 const PAUSE_FIRST: Duration = Duration::from_millis(500);
 
-/// The pause after an attempt, counted from 1.
+/// The delay after an attempt, counted from 1; `None` after the last.
 pub(super) fn back_off(attempt: u32) -> Option<Duration> {
     (attempt < ATTEMPTS_MAX).then(|| PAUSE_FIRST * (1 << attempt.saturating_sub(1)))
 }
 
-/// The pause after an answer, if the request is worth another attempt. Errors of the server are taken for an answer
-/// while there is another host to ask.
+/// The delay before a retry, if the response is retryable. Server errors are retried only on the last host.
 pub(super) fn pause(
     attempt: u32,
     status: StatusCode,

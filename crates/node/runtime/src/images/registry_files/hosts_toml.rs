@@ -11,7 +11,7 @@ use super::{read, read_identity, read_pem, within};
 use crate::error::{Context, Error};
 use crate::images::Endpoint;
 
-/// What is said of one host.
+/// The configuration of one host.
 #[derive(Deserialize, Default)]
 #[serde(default)]
 struct Host {
@@ -24,9 +24,9 @@ struct Host {
     dial_timeout: Option<String>,
 }
 
-/// The hosts of a registry; nothing, if the directory says nothing of it.
+/// The endpoints of a registry; `None` if the directory does not configure it.
 pub(super) fn endpoints(directory: &Path, registry: &str) -> Result<Option<Vec<Endpoint>>, Error> {
-    // A colon is no character for every file system.
+    // Not every filesystem allows colons in names.
     let other = registry.rsplit_once(':').map(|(host, port)| format!("{host}_{port}_"));
     let names = other.iter().map(String::as_str).chain([registry, "_default"]);
     let Some(dir) = names.map(|name| directory.join(name)).find(|dir| dir.is_dir()) else { return Ok(None) };
@@ -55,7 +55,7 @@ fn parse(text: &str, dir: &Path, registry: &str) -> Result<Vec<Endpoint>, Error>
     for (name, value) in hosts {
         let host: Host = value.try_into().map_err(|e| within(&name, e))?;
         let can = |what: &str| host.capabilities.iter().any(|known| known.eq_ignore_ascii_case(what));
-        // One that may only be pushed to has nothing for a node.
+        // A push-only host is of no use to a node.
         if host.capabilities.is_empty() || can("pull") {
             endpoints.push(host.endpoint(&name, dir, registry).map_err(|e| within(&name, e))?);
         }
@@ -95,11 +95,11 @@ impl Host {
     }
 }
 
-/// A server's URL up to the repositories.
+/// A server's URL prefix before the repository.
 fn url(server: &str, is_path_whole: bool) -> String {
     let server = server.trim_end_matches('/');
     let url = match server.split_once("://").map_or(server, |(_, rest)| rest) {
-        // Its website, which many files name all the same.
+        // This is Docker Hub's website, but many files use it for the registry.
         "docker.io" => return Endpoint::of_registry("docker.io").url,
         _ if server.contains("://") => server.to_owned(),
         _ => format!("https://{server}"),
@@ -107,7 +107,7 @@ fn url(server: &str, is_path_whole: bool) -> String {
     if is_path_whole || url.ends_with("/v2") { url } else { format!("{url}/v2") }
 }
 
-/// What stands alone is a list of one.
+/// A single value counts as a list of one.
 fn list(value: &Value) -> &[Value] {
     match value {
         Value::Array(values) => values,

@@ -45,12 +45,12 @@ impl RegistryFiles {
     }
 }
 
-/// Says where something is wrong.
+/// Prefixes an error with its location.
 fn within(place: impl Display, error: impl Display) -> Error {
     Error::Invalid(format!("{place}: {error}"))
 }
 
-/// The content of a file, if there is one.
+/// Reads a file, if it exists.
 fn read(path: &Path) -> Result<Option<String>, Error> {
     match std::fs::read_to_string(path) {
         Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
@@ -58,7 +58,7 @@ fn read(path: &Path) -> Result<Option<String>, Error> {
     }
 }
 
-/// The content of a file that has to be there.
+/// Reads a file that must exist.
 fn read_pem(path: &Path) -> Result<Vec<u8>, Error> {
     std::fs::read(path).what(|| format!("read {}", path.display()))
 }

@@ -26,7 +26,7 @@ struct File {
 #[serde(default)]
 struct Mirror {
     endpoint: Vec<String>,
-    /// Regular expressions, and what to write for them in repositories.
+    /// Regular expressions and their replacements, applied to repository names.
     rewrite: BTreeMap<String, String>,
 }
 
@@ -57,7 +57,7 @@ struct Tls {
 
 /// The mirrors of an image's registry, then the registry itself.
 pub(super) fn endpoints(text: &str, image: &Reference) -> Result<Vec<Endpoint>, Error> {
-    // A file of nothing but comments is none.
+    // A file with only comments parses as null.
     let file: Option<File> = isopod_api::yaml::from_slice(text.as_bytes()).map_err(Error::invalid)?;
     let file = file.unwrap_or_default();
     let mut endpoints = Vec::new();
@@ -85,7 +85,7 @@ impl File {
         Ok(endpoint)
     }
 
-    /// Adds what is said of a host.
+    /// Applies the host's configuration to an endpoint.
     fn configure(&self, host: &str, endpoint: &mut Endpoint) -> Result<(), Error> {
         let Some(config) = self.configs.get(host).or_else(|| self.configs.get(ANY)) else { return Ok(()) };
         if let Some(auth) = &config.auth {
@@ -111,7 +111,7 @@ impl File {
 }
 
 impl Mirror {
-    /// The repository under which the mirrors have an image: by the first expression that changes it.
+    /// The repository name on the mirrors, according to the first rewrite rule that changes it.
     fn rewritten(&self, repository: &str) -> Result<String, Error> {
         for (pattern, text) in &self.rewrite {
             let pattern = Regex::new(pattern).map_err(|e| within("rewrite", e))?;
@@ -124,7 +124,7 @@ impl Mirror {
     }
 }
 
-/// The host of an endpoint, and its URL up to the repositories. A path is taken as it is.
+/// The host of an endpoint, and its URL prefix before the repository. An explicit path is kept.
 fn url(address: &str) -> (&str, String) {
     let (scheme, rest) = match address.split_once("://") {
         Some((scheme, rest)) => (Some(scheme), rest),

@@ -18,15 +18,15 @@ use crate::copies::copy_metadata;
 use crate::error::{Context, Error};
 use crate::images::lower::{Lower, OPAQUE};
 
-/// Links that may lead to one directory, as Linux has it: they may lead in a circle.
+/// Limit on the symlinks followed for one directory, as in Linux, since they may form a loop.
 const LINKS_MAX: u32 = 40;
 
 pub(super) struct Directories {
     root: OwnedFd,
     pub(super) lower: Lower,
-    /// The one last used: entries of a directory follow one another.
+    /// The most recently used directory, since its entries are usually consecutive.
     last: Option<(PathBuf, OwnedFd)>,
-    /// Set at the end, since filling a directory changes its time.
+    /// Set at the end, since adding entries changes a directory's mtime.
     times: Vec<(PathBuf, TimeSpec)>,
 }
 
@@ -35,12 +35,12 @@ impl Directories {
         Self { root: root.into(), lower, last: None, times: Vec::new() }
     }
 
-    /// A descriptor of a directory, made with its parents if it is not there.
+    /// Opens a directory, creating it and its parents if they are missing.
     pub(super) fn get(&mut self, path: &Path) -> Result<OwnedFd, Error> {
         self.reach(path, 0)
     }
 
-    /// `links` to directories that are not in the layer were followed on the way.
+    /// `links` counts the symlinks followed so far to directories outside this layer.
     fn reach(&mut self, path: &Path, links: u32) -> Result<OwnedFd, Error> {
         let duplicate = |fd: &OwnedFd| fd.try_clone().what(|| "duplicate a descriptor".to_owned());
         if path.as_os_str().is_empty() {
@@ -53,7 +53,7 @@ impl Directories {
         }
         let fd = match self.open(path) {
             Ok(fd) => fd,
-            // The second, where the layer has a whiteout of it.
+            // ENOTDIR means that the layer has a whiteout for it.
             Err(nix::Error::ENOENT | nix::Error::ENOTDIR) => self.make(path, links)?,
             Err(e) => return Err(e).what(|| format!("open {}", path.display())),
         };
@@ -61,13 +61,13 @@ impl Directories {
         Ok(fd)
     }
 
-    /// Makes a directory that there has been no entry of: as it is below.
+    /// Creates a directory that has no tar entry, with its metadata from the lower layers.
     fn make(&mut self, path: &Path, links: u32) -> Result<OwnedFd, Error> {
         let what = || format!("create directory {}", path.display());
         let (above, name) = (path.parent().unwrap_or(Path::new("")), path.file_name().unwrap_or_default());
         let parent = self.reach(above, links)?;
         if let Ok(target) = readlinkat(&parent, name) {
-            // A link of this layer to a directory of a lower one.
+            // A symlink in this layer to a directory in a lower one.
             if links == LINKS_MAX {
                 return Err(nix::Error::ELOOP).what(what);
             }
@@ -98,7 +98,7 @@ impl Directories {
         openat2(self.root.as_fd(), path, how)
     }
 
-    /// Something was removed, which may have been the directory last used, or a link to it.
+    /// Clears the cached directory after a removal, which may have hit it or a symlink to it.
     pub(super) fn forget(&mut self) {
         self.last = None;
     }
@@ -119,7 +119,7 @@ impl Directories {
     }
 }
 
-/// Where a link in a directory leads, within the root.
+/// Resolves the target of a symlink in `dir`, confined to the root.
 pub(super) fn resolve(dir: &Path, target: &Path) -> PathBuf {
     let mut path = dir.to_owned();
     for component in target.components() {

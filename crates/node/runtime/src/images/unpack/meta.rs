@@ -52,7 +52,7 @@ pub(super) fn set_owner_and_time(dir: BorrowedFd<'_>, name: &OsStr, meta: &Meta)
         .what(|| "set times".to_owned())
 }
 
-/// Attributes of files that may come with a layer: those of users, and file capabilities.
+/// Sets the xattrs that a layer may carry: user attributes and file capabilities.
 pub(super) fn set_attributes(fd: &OwnedFd, entry: &Header) -> Result<(), Error> {
     for (key, value) in &entry.pax {
         let Some(name) = key.strip_prefix(b"SCHILY.xattr.") else { continue };
@@ -60,7 +60,7 @@ pub(super) fn set_attributes(fd: &OwnedFd, entry: &Header) -> Result<(), Error> 
             continue;
         }
         match attributes::set(fd, name, value) {
-            // The file system of the store has no attributes of users (tmpfs of old kernels): files still work.
+            // The store's filesystem lacks user xattrs (tmpfs on old kernels); the files still work.
             Err(e) if e.raw_os_error() == Some(libc::ENOTSUP) && name.starts_with(b"user.") => {}
             other => other.what(|| format!("set attribute {}", String::from_utf8_lossy(name)))?,
         }

@@ -14,7 +14,7 @@ use crate::attributes;
 use crate::error::{Context, Error};
 use crate::images::lower::OPAQUE;
 
-/// `.wh.NAME` hides NAME of the layers below, `.wh..wh..opq` all that the directory has below.
+/// `.wh.NAME` hides NAME in the lower layers, and `.wh..wh..opq` the directory's whole content in them.
 pub(super) fn whiteout(dir: BorrowedFd<'_>, hidden: &[u8]) -> Result<(), Error> {
     if hidden == b".wh..opq" {
         return attributes::set(&dir, OPAQUE, b"y").what(|| "mark directory as opaque".to_owned());
@@ -25,7 +25,7 @@ pub(super) fn whiteout(dir: BorrowedFd<'_>, hidden: &[u8]) -> Result<(), Error> 
     }
     match mknodat(dir, OsStr::from_bytes(hidden), SFlag::S_IFCHR, Mode::empty(), 0) {
         Ok(()) => Ok(()),
-        // The layer has the name itself: that is what counts, and nothing of what is below.
+        // The layer has the directory itself, which replaces the lower ones.
         Err(nix::Error::EEXIST) if is_dir(dir, OsStr::from_bytes(hidden)) => {
             make_opaque(dir, OsStr::from_bytes(hidden))
         }
@@ -34,7 +34,7 @@ pub(super) fn whiteout(dir: BorrowedFd<'_>, hidden: &[u8]) -> Result<(), Error> 
     }
 }
 
-/// Lets a directory hide those of the same name below.
+/// Makes a directory opaque, hiding those of the same name in lower layers.
 pub(super) fn make_opaque(dir: BorrowedFd<'_>, name: &OsStr) -> Result<(), Error> {
     let what = || "mark directory as opaque".to_owned();
     let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
@@ -52,7 +52,7 @@ pub(super) fn is_dir(dir: BorrowedFd<'_>, name: &OsStr) -> bool {
         .is_ok_and(|stat| stat.st_mode & libc::S_IFMT == libc::S_IFDIR)
 }
 
-/// Removes what is there. Answers whether there was anything.
+/// Removes an entry. Returns whether it existed.
 pub(super) fn clear(dir: BorrowedFd<'_>, name: &OsStr) -> Result<bool, Error> {
     match unlinkat(dir, name, UnlinkatFlags::NoRemoveDir) {
         Ok(()) => Ok(true),

@@ -9,7 +9,7 @@ use std::io::{self, Read, Seek, SeekFrom};
 use super::header::{self, BLOCK_BYTES, Block, Header, Kind, Records};
 use crate::error::{Context, Error};
 
-/// Most bytes that the headers of one entry may have: long names, PAX records and sparse maps are read into memory.
+/// Limit on the headers of one entry, since long names, PAX records and sparse maps are read into memory.
 const HEADERS_BYTES_MAX: u64 = 1 << 20;
 
 /// A tar stream.
@@ -18,7 +18,7 @@ pub(super) struct Reader<R> {
     /// Bytes of the current entry that are not read yet, and the padding after them.
     unread: u64,
     padding: u64,
-    /// What further headers of the current entry may take.
+    /// The bytes left for further headers of the current entry.
     budget: u64,
     /// Offset and length of the stored parts of the current entry, if it is a sparse file.
     sparse: Option<Vec<(u64, u64)>>,

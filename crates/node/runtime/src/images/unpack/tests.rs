@@ -72,7 +72,7 @@ fn what_a_layer_only_leads_through_is_as_below() {
     assert_eq!(look("srv/app"), (0o2750, 7, 8, 1000));
     assert_eq!(look("srv/app/tool"), (0o4755, 7, 8, 1000));
     assert_eq!(look("usr/bin").0, 0o711);
-    // One that was removed before is new, and hides what was there.
+    // A directory that was whited out and recreated is opaque.
     assert_eq!((look("old").0, look("old").1), (0o755, 0));
     assert_eq!((look("none").0, look("none").1), (0o755, 0));
     let opaque = |path: &str| attributes::get(&upper.path().join("layer").join(path), OPAQUE).unwrap();
@@ -122,7 +122,7 @@ fn what_was_replaced_is_gone() {
         .unpack();
     outcome.unwrap();
     let layer = dir.path().join("layer");
-    // Times of directories that are gone are nobody's, and make none.
+    // Restoring the mtime of a removed directory does not recreate it.
     assert!(!layer.join("elsewhere").exists());
     assert!(layer.join("opt/y").is_file() && !layer.join("opt/x").exists());
 }
@@ -220,14 +220,14 @@ fn bytes_are_limited() {
     assert_eq!(unpack_within(layer().as_slice(), dir().path(), Lower::default(), 101).unwrap().bytes, 101);
     let error = unpack_within(layer().as_slice(), dir().path(), Lower::default(), 100).unwrap_err();
     assert!(matches!(&error, Error::TooLarge(m) if m == "layer has more than 100 bytes"), "{error}");
-    // The limit on headers is not one on content.
+    // The limit on headers does not apply to content.
     let large = Layer::new().add(EntryType::Regular, "a", 0o644, "", &vec![0; 3 << 20]);
     assert_eq!(large.unpack().1.unwrap().bytes, 3 << 20);
 }
 
 #[test]
 fn names_are_limited() {
-    // A name that would be read into memory before anybody could look at it.
+    // A name that is too long to be read into memory.
     let mut header = tar::Header::new_gnu();
     header.set_entry_type(EntryType::GNULongName);
     header.set_size(8 << 30);

@@ -103,7 +103,7 @@ impl<'a> Rootfs<'a> {
     /// Creates the working directory, which may be inside a volume.
     pub(super) fn create_working_dir(&self, path: &Path) -> Result<(), Error> {
         match self.root.create(path, Kind::Directory) {
-            // A network filesystem may refuse root what it allows the container's user.
+            // A network filesystem may deny root the access that it grants the container's user.
             Ok(_) | Err(nix::Error::EACCES) => Ok(()),
             Err(e) => Err(e).what(|| format!("create the working directory {}", path.display())),
         }

@@ -8,7 +8,7 @@ use crate::trees::Depth;
 /// Parsed options.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Options<'a> {
-    /// How much of the source is bound; nothing for a new filesystem.
+    /// Whether a bind mount is recursive; `None` for a new filesystem.
     pub(super) bind: Option<Depth>,
     pub(super) propagation: Option<MsFlags>,
     /// `MOUNT_ATTR_*` of the top mount.

@@ -98,7 +98,7 @@ impl Root {
             }
         };
         match created {
-            // Another container that has the same volume may have been faster.
+            // Another container with the same volume may have created it first.
             Ok(()) | Err(nix::Error::EEXIST) => self.open(path),
             Err(e) => Err(e),
         }
