@@ -10,8 +10,7 @@ use tokio::net::UnixStream;
 
 use crate::error::{Context, Error};
 use crate::shim::protocol::{Call, Exec, Exit, Ready, Reply, Request, Setup, Start, Streams, VERSION};
-use crate::shim::protocol::{decode, encode, receive, send};
-use crate::shim::{SETUP, SOCKET};
+use crate::shim::protocol::{SETUP, SOCKET, decode, encode, receive, send};
 
 /// Size limit of a shim's startup response.
 const ANSWER_BYTES_MAX: u64 = 64 * 1024;

@@ -7,8 +7,9 @@ use isopod_cri::v1::*;
 use isopod_cri::{Error, ImageService};
 
 use crate::client::blocking;
+use crate::clock::now;
 use crate::images::{Credentials, ImageRecord};
-use crate::runtime::{Inner, Runtime, now};
+use crate::runtime::{Inner, Runtime};
 
 fn item(image: &ImageRecord) -> Image {
     let user = image.user.split(':').next().unwrap_or_default();

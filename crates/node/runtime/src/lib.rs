@@ -11,6 +11,7 @@ pub mod cgroup;
 mod checkpoint;
 mod checks;
 mod client;
+mod clock;
 mod containers;
 mod copies;
 mod error;

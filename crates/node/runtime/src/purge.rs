@@ -7,7 +7,7 @@ use crate::containers::unmount_all;
 use crate::error::Error;
 use crate::images::remove_tree;
 use crate::record::{ContainerRecord, SandboxRecord, bundles, directories, load};
-use crate::shim::USERNS;
+use crate::shim::protocol::USERNS;
 use crate::shim_process::kill_shims;
 use crate::snapshot::unmount;
 

@@ -9,12 +9,13 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
 use crate::client::ShimClient;
+use crate::clock::now;
 use crate::containers::unmount_all;
 use crate::error::Error;
 use crate::images::remove_tree;
 use crate::record::{SandboxRecord, bundles, directories, load, load_container, move_secrets};
-use crate::runtime::{Container, Inner, Sandbox, now};
-use crate::shim::USERNS;
+use crate::runtime::{Container, Inner, Sandbox};
+use crate::shim::protocol::USERNS;
 use crate::shim::protocol::{Exit, Reply};
 use crate::snapshot::unmount;
 

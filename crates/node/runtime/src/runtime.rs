@@ -300,8 +300,3 @@ pub(crate) fn cgroup_places(state: &std::path::Path) -> PathBuf {
 pub(crate) fn new_id() -> String {
     format!("{}{}", uuid::Uuid::new_v4().simple(), uuid::Uuid::new_v4().simple())
 }
-
-/// The time as CRI says it.
-pub(crate) fn now() -> i64 {
-    i64::try_from(jiff::Timestamp::now().as_nanosecond()).unwrap_or(i64::MAX)
-}

@@ -9,13 +9,14 @@ use nix::mount::{MsFlags, mount};
 use parking_lot::Mutex;
 
 use crate::client::{ShimClient, blocking};
+use crate::clock::now;
 use crate::error::{Context, Error};
 use crate::images::Usage;
 use crate::record::{SandboxRecord, save, save_config};
-use crate::runtime::{Inner, Sandbox, new_id, now};
+use crate::runtime::{Inner, Sandbox, new_id};
 use crate::selinux::{self, Labels, mount_option};
-use crate::shim::USERNS;
 use crate::shim::protocol::Setup;
+use crate::shim::protocol::USERNS;
 use crate::snapshot::unmount;
 use crate::userns::{Mapping, Users};
 

@@ -10,7 +10,8 @@ use isopod_cri::{Error, EventStream, RuntimeService};
 use isopod_streaming::{Command, Session};
 use tokio_stream::wrappers::BroadcastStream;
 
-use crate::runtime::{Inner, Runtime, now};
+use crate::clock::now;
+use crate::runtime::{Inner, Runtime};
 
 /// Whether all of `wanted` is among `labels`.
 fn has_labels(labels: &BTreeMap<String, String>, wanted: &BTreeMap<String, String>) -> bool {

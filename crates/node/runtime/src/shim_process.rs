@@ -14,7 +14,7 @@ use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 
 use crate::record::{SandboxRecord, directories, load};
-use crate::shim::PID_FILE;
+use crate::shim::protocol::PID_FILE;
 
 /// How long killed shims may take to exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use isopod_cri::v1::*;
 
 use crate::client::blocking;
+use crate::clock::now;
 use crate::record::ContainerRecord;
-use crate::runtime::{Container, Inner, Sandbox, now};
+use crate::runtime::{Container, Inner, Sandbox};
 use crate::shim::protocol::{Exit, Reply};
 
 impl Sandbox {

@@ -8,9 +8,10 @@ use parking_lot::Mutex;
 
 use crate::cgroup::Stats;
 use crate::client::blocking;
+use crate::clock::now;
 use crate::error::Error;
 use crate::images::Usage;
-use crate::runtime::{Container, Inner, Sandbox, now};
+use crate::runtime::{Container, Inner, Sandbox};
 use crate::snapshot::Snapshot;
 
 /// A rate over a shorter interval is noise, so the previous one is reported again.

@@ -122,7 +122,7 @@ fn pack(
         "rootfsImageName": record.image_name,
         "runtime": "isopod",
         "createdTime": time(record.created_at),
-        "checkpointedTime": time(crate::runtime::now()),
+        "checkpointedTime": time(crate::clock::now()),
         "restored": false,
     });
     std::fs::write(work.join("config.dump"), config.to_string()).what(what)?;

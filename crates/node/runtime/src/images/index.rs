@@ -327,7 +327,7 @@ impl ImageStore {
     /// Removes abandoned partial downloads.
     fn remove_old_partials(&self) -> Result<(), Error> {
         let dir = self.root.join("images/tmp");
-        let before = crate::runtime::now() / 1_000_000_000 - PARTIAL_SECONDS_MAX;
+        let before = crate::clock::now() / 1_000_000_000 - PARTIAL_SECONDS_MAX;
         for entry in std::fs::read_dir(&dir).what(|| format!("list {}", dir.display()))? {
             let entry = entry.what(|| format!("list {}", dir.display()))?;
             if entry.metadata().is_ok_and(|metadata| metadata.mtime() < before) {

@@ -33,18 +33,8 @@ use nix::unistd::{dup2_stderr, dup2_stdin, dup2_stdout};
 
 pub(crate) use bare_root::{BARE_ROOT, BareRoot};
 pub(crate) use container::set_nonblocking;
-use protocol::{Ready, Setup};
+use protocol::{PID_FILE, Ready, SETUP, SOCKET, Setup, USERNS};
 pub(crate) use stage::{STAGED, STAGING};
-
-/// Name of a shim's socket in its directory.
-pub(crate) const SOCKET: &str = "shim.sock";
-/// Name of the file in a shim's directory that holds its process ID.
-pub(crate) const PID_FILE: &str = "shim.pid";
-/// Name of the file in a shim's directory that holds its [`Setup`].
-pub(crate) const SETUP: &str = "setup.json";
-
-/// Name, in a shim's directory, of the file at which the pod's user namespace is mounted, if it has one.
-pub(crate) const USERNS: &str = "userns";
 
 /// Runs a shim. `args` are the arguments after `shim`, and contain the shim's directory. `main` must call this before
 /// it starts any thread. Prints one line of JSON when ready, and continues in the background.

@@ -23,6 +23,15 @@ pub(crate) const MESSAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Limit on the descriptors in one message: stdin, stdout, stderr.
 pub(crate) const FDS_MAX: usize = 3;
 
+/// Name of a shim's socket in its directory.
+pub(crate) const SOCKET: &str = "shim.sock";
+/// Name of the file in a shim's directory that holds its process ID.
+pub(crate) const PID_FILE: &str = "shim.pid";
+/// Name of the file in a shim's directory that holds its [`Setup`].
+pub(crate) const SETUP: &str = "setup.json";
+/// Name, in a shim's directory, of the file at which the pod's user namespace is mounted, if it has one.
+pub(crate) const USERNS: &str = "userns";
+
 /// A request.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Request {

@@ -14,8 +14,7 @@ use nix::sys::signal::{SigHandler, SigSet, Signal, signal};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{ForkResult, Pid, Uid, fork, seteuid, setsid};
 
-use super::USERNS;
-use super::protocol::Setup;
+use super::protocol::{Setup, USERNS};
 use crate::cgroup::Cgroups;
 use crate::error::{Context, Error};
 use crate::userns::Holder;

@@ -120,7 +120,7 @@ impl Host {
         loop {
             let response = request().send().await.map_err(|e| self.unreachable(e))?;
             let retry_after = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok());
-            let now = Timestamp::from_nanosecond(crate::runtime::now().into()).unwrap_or_default();
+            let now = Timestamp::from_nanosecond(crate::clock::now().into()).unwrap_or_default();
             let Some(pause) = retry::pause(attempt, response.status(), retry_after, is_last, now) else {
                 return Ok(response);
             };
