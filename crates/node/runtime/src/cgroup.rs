@@ -70,7 +70,7 @@ pub struct Limits {
 const JOIN_ATTEMPTS: u32 = 10;
 
 /// How long a cgroup may stay busy after its processes were killed.
-const REMOVE_PATIENCE: Duration = Duration::from_secs(10);
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Cgroups {
     /// Finds the mounts in `/proc/self/mountinfo`.
@@ -232,7 +232,7 @@ impl Cgroups {
             return Err(Error::Invalid("refusing to remove the root cgroup".to_owned()));
         }
         // A killed process leaves its cgroup only when its parent reaps it, which can be slow on a busy host.
-        let until = std::time::Instant::now() + REMOVE_PATIENCE;
+        let until = std::time::Instant::now() + REMOVE_TIMEOUT;
         for attempt in 0u32.. {
             let mut busy = None;
             for dir in self.dirs(group) {

@@ -13,7 +13,7 @@ use crate::shim::protocol::{Call, Exec, Exit, Ready, Reply, Request, Setup, Star
 use crate::shim::protocol::{SETUP, SOCKET, decode, encode, receive, send};
 
 /// Size limit of a shim's startup response.
-const ANSWER_BYTES_MAX: u64 = 64 * 1024;
+const RESPONSE_BYTES_MAX: u64 = 64 * 1024;
 
 /// A client for one shim, identified by the directory of its socket.
 #[derive(Debug, Clone)]
@@ -32,7 +32,7 @@ pub(crate) struct Replies {
 
 #[derive(Deserialize)]
 #[serde(untagged)]
-enum Answer {
+enum StartupResponse {
     Ready(Ready),
     Failed { error: String },
 }
@@ -59,13 +59,13 @@ impl ShimClient {
             .what(|| format!("start {}", exe.display()))?;
         let mut text = String::new();
         if let Some(stdout) = child.stdout.take() {
-            let mut lines = tokio::io::BufReader::new(stdout.take(ANSWER_BYTES_MAX));
+            let mut lines = tokio::io::BufReader::new(stdout.take(RESPONSE_BYTES_MAX));
             lines.read_line(&mut text).await.what(|| "read the shim's response".to_owned())?;
         }
         child.wait().await.what(|| "wait for the shim".to_owned())?;
         match serde_json::from_str(text.trim()) {
-            Ok(Answer::Ready(ready)) => Ok((client, ready)),
-            Ok(Answer::Failed { error }) => {
+            Ok(StartupResponse::Ready(ready)) => Ok((client, ready)),
+            Ok(StartupResponse::Failed { error }) => {
                 Err(Error::Shim(format!("failed to set up the sandbox: {error}")))
             }
             Err(_) => Err(Error::Shim(format!("invalid response from the shim: {text:?}"))),

@@ -20,7 +20,7 @@ use crate::clock::now;
 use crate::error::{Context, Error};
 use crate::images::{ImageConfig, ImageRecord, User, remove_tree, resolve_user};
 use crate::record::{ContainerRecord, save, save_container};
-use crate::runtime::{Container, Inner, Sandbox, cgroup_places, new_id};
+use crate::runtime::{Container, Inner, Sandbox, cgroup_mount_points, new_id};
 use crate::sandboxes::modes;
 use crate::selinux::{self, Labels};
 use crate::shim::protocol::Start;
@@ -170,7 +170,7 @@ impl Inner {
                 false => sandbox.shm(),
             },
             cgroup_mounts: CgroupMounts {
-                places: cgroup_places(&self.config.state),
+                places: cgroup_mount_points(&self.config.state),
                 groups: match oci_runtime {
                     None => self.cgroups.v1_dirs(&record.cgroup),
                     Some(_) => Vec::new(),
@@ -256,7 +256,7 @@ impl Inner {
             NamespaceMode::Container => PidNamespace::New,
             NamespaceMode::Node => PidNamespace::Node,
             NamespaceMode::Pod => match pause {
-                Some(pause) => PidNamespace::Of(pause),
+                Some(pause) => PidNamespace::OfProcess(pause),
                 None => PidNamespace::New,
             },
             NamespaceMode::Target => {
@@ -268,7 +268,7 @@ impl Inner {
                         target.id
                     )));
                 }
-                PidNamespace::Of(target.record.lock().pid)
+                PidNamespace::OfProcess(target.record.lock().pid)
             }
         };
         let user = Mapping::of(&of_pod)?.map(|_| sandbox.userns());

@@ -61,7 +61,7 @@ impl Handlers {
     }
 
     /// All available handlers, as the node's status reports them.
-    pub(crate) fn told(&self, user_namespaces: bool) -> Vec<RuntimeHandler> {
+    pub(crate) fn list(&self, user_namespaces: bool) -> Vec<RuntimeHandler> {
         let built_in = BUILT_IN.map(|name| (name, user_namespaces));
         let found = PROGRAMS.iter().filter(|(_, program)| self.find(program).is_some());
         let all = built_in.into_iter().chain(found.map(|(name, _)| (*name, false)));

@@ -140,7 +140,7 @@ impl Runtime {
             make_bundles(&config.state)?;
             let cgroups = Cgroups::detect()?;
             for (controller, _) in cgroups.v1_dirs("/") {
-                let dir = cgroup_places(&config.state).join(controller);
+                let dir = cgroup_mount_points(&config.state).join(controller);
                 std::fs::create_dir_all(&dir).what(|| format!("create {}", dir.display()))?;
             }
             let node = Node::detect(&cgroups)?;
@@ -292,7 +292,7 @@ impl Container {
 }
 
 /// The directory with the mount points for containers' cgroup v1 controllers.
-pub(crate) fn cgroup_places(state: &std::path::Path) -> PathBuf {
+pub(crate) fn cgroup_mount_points(state: &std::path::Path) -> PathBuf {
     state.join("cgroup")
 }
 

@@ -368,7 +368,7 @@ impl RuntimeService for Runtime {
                 conditions: vec![condition("RuntimeReady", Ok(())), condition("NetworkReady", network)],
             }),
             info,
-            runtime_handlers: self.inner.config.handlers.told(user_namespaces),
+            runtime_handlers: self.inner.config.handlers.list(user_namespaces),
             features: Some(RuntimeFeatures {
                 supplemental_groups_policy: true,
                 ..RuntimeFeatures::default()

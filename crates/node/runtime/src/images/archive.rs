@@ -9,7 +9,7 @@ use std::path::Path;
 use serde::Deserialize;
 
 use super::config::{Descriptor, Manifest};
-use super::layers::{Digesting, decompress, is_compressed};
+use super::layers::{DigestReader, decompress, is_compressed};
 use super::{DOCUMENT_BYTES_MAX, ImageConfig, ImageStore, ImportOptions, parse_reference};
 use crate::error::{Context, Error};
 
@@ -104,7 +104,7 @@ fn install(
             continue;
         }
         if let Some(wanted) = &blob.digest {
-            let digest = Digesting::new(archive.member(&blob.path)?)
+            let digest = DigestReader::new(archive.member(&blob.path)?)
                 .finish()
                 .what(|| format!("read {}", blob.path))?;
             if digest != *wanted {

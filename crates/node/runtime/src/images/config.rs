@@ -32,7 +32,7 @@ pub struct ImageConfig {
 #[derive(Deserialize)]
 struct Document {
     #[serde(default)]
-    config: Option<Run>,
+    config: Option<ExecutionConfig>,
     #[serde(default)]
     rootfs: Option<RootFs>,
     #[serde(default)]
@@ -47,7 +47,7 @@ struct RootFs {
 
 #[derive(Deserialize, Default)]
 #[serde(rename_all = "PascalCase", default)]
-struct Run {
+struct ExecutionConfig {
     user: Option<String>,
     env: Option<Vec<String>>,
     entrypoint: Option<Vec<String>>,

@@ -9,19 +9,19 @@ use flate2::read::MultiGzDecoder;
 use sha2::{Digest, Sha256};
 
 use super::index::{LayerRecord, hex, remove_tree};
-use super::lower::Lower;
+use super::lower::LowerLayers;
 use super::unpack::unpack;
 use super::zstd::Frames;
 use super::{ImageConfig, ImageRecord, ImageStore};
 use crate::error::{Context, Error};
 
 /// A reader that computes the digest of what it reads.
-pub(crate) struct Digesting<R> {
+pub(crate) struct DigestReader<R> {
     inner: R,
     hash: Sha256,
 }
 
-impl<R: Read> Digesting<R> {
+impl<R: Read> DigestReader<R> {
     pub(crate) fn new(inner: R) -> Self {
         Self { inner, hash: Sha256::new() }
     }
@@ -34,7 +34,7 @@ impl<R: Read> Digesting<R> {
     }
 }
 
-impl<R: Read> Read for Digesting<R> {
+impl<R: Read> Read for DigestReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
         let n = self.inner.read(buffer)?;
         self.hash.update(&buffer[..n]);
@@ -106,7 +106,7 @@ impl ImageStore {
         let lower = self.layer_numbers(below)?;
         let lower = lower.iter().map(|number| self.layers_root().join(number.to_string())).collect();
         let (number, dir) = self.new_layer_dir()?;
-        let outcome = self.fill_layer(&dir, diff_id, blob, Lower::new(lower));
+        let outcome = self.fill_layer(&dir, diff_id, blob, LowerLayers::new(lower));
         let usage = match outcome {
             Ok(usage) => usage,
             Err(e) => {
@@ -147,9 +147,9 @@ impl ImageStore {
         dir: &std::path::Path,
         diff_id: &str,
         blob: impl Read,
-        lower: Lower,
+        lower: LowerLayers,
     ) -> Result<super::Usage, Error> {
-        let mut content = Digesting::new(decompress(blob)?);
+        let mut content = DigestReader::new(decompress(blob)?);
         let usage = unpack(&mut content, dir, lower)?;
         let digest = content.finish().what(|| "read layer".to_owned())?;
         if digest != diff_id {

@@ -15,9 +15,9 @@ pub(super) const OPAQUE: &str = "trusted.overlay.opaque";
 
 /// The layers, the top first. Nothing changes them once they are unpacked.
 #[derive(Debug, Default)]
-pub(crate) struct Lower(Vec<PathBuf>);
+pub(crate) struct LowerLayers(Vec<PathBuf>);
 
-impl Lower {
+impl LowerLayers {
     pub(crate) fn new(layers: Vec<PathBuf>) -> Self {
         Self(layers)
     }
@@ -87,7 +87,7 @@ mod tests {
             mknod(&gone, SFlag::S_IFCHR, Mode::empty(), 0).unwrap();
         }
         attributes::set(&std::fs::File::open(middle.join("opaque")).unwrap(), OPAQUE, b"y").unwrap();
-        let lower = Lower::new(vec![top.clone(), middle.clone(), bottom.clone()]);
+        let lower = LowerLayers::new(vec![top.clone(), middle.clone(), bottom.clone()]);
         let find = |path: &str| lower.find(Path::new(path)).unwrap().map(|(path, _)| path);
         assert_eq!(find("d"), Some(top.join("d")));
         assert_eq!(find("d/file"), Some(bottom.join("d/file")));

@@ -11,13 +11,13 @@
 mod archive;
 mod config;
 mod index;
+mod keyed_locks;
 mod layers;
 mod lower;
 mod pack;
 mod pull;
 mod registry;
 mod registry_files;
-mod turns;
 mod unpack;
 mod users;
 mod zstd;
@@ -28,10 +28,10 @@ use std::sync::Arc;
 pub use config::ImageConfig;
 pub(crate) use index::remove_tree;
 pub use index::{ImageRecord, LayerRecord};
+use keyed_locks::KeyedLocks;
 pub use pack::{PackOptions, pack_binary};
 pub use registry::{Credentials, Endpoint, Endpoints, Proxies, Registries};
 pub use registry_files::RegistryFiles;
-use turns::KeyedLocks;
 pub use users::{User, resolve_user};
 
 use isopod_cri::Reference;
@@ -46,7 +46,7 @@ pub(crate) const DOCUMENT_BYTES_MAX: u64 = 4 * 1024 * 1024;
 pub struct ImageStore {
     root: Arc<PathBuf>,
     /// One lock for each layer that is being pulled.
-    turns: KeyedLocks,
+    layer_locks: KeyedLocks,
 }
 
 /// How to import an archive.
@@ -80,7 +80,7 @@ impl ImageStore {
             std::fs::set_permissions(&dir, mode)
                 .what(|| format!("restrict permissions of {}", dir.display()))?;
         }
-        let store = Self { root: Arc::new(root.to_owned()), turns: KeyedLocks::default() };
+        let store = Self { root: Arc::new(root.to_owned()), layer_locks: KeyedLocks::default() };
         if store.index()?.complete_names() {
             store.change(|index| Ok(index.complete_names()))?;
         }

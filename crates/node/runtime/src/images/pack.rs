@@ -35,7 +35,7 @@ pub fn pack_binary(store: &ImageStore, path: &Path, options: &PackOptions) -> Re
     let reference = parse_reference(&options.tag)?;
     let busy = store.busy()?;
     let layer = layer(store, path, options)?;
-    let mut content = super::layers::Digesting::new(&layer);
+    let mut content = super::layers::DigestReader::new(&layer);
     let mut sink = std::io::sink();
     std::io::copy(&mut content, &mut sink).what(|| "read layer".to_owned())?;
     let diff_id = content.finish().what(|| "read layer".to_owned())?;

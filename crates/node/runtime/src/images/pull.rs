@@ -1,6 +1,6 @@
 //! Pulls images from registries (OCI distribution, Docker schema 2).
 //!
-//! Layers are downloaded in parallel and unpacked bottom-up, since each depends on those below it. Partial downloads
+//! Layers are downloaded in parallel and unpacked bottom-up, since each depends on those below it. PartialBlob downloads
 //! are kept, so that the next pull can resume after a failure.
 
 use std::fs::File;
@@ -12,7 +12,7 @@ use isopod_cri::Reference;
 use tokio::sync::{Semaphore, watch};
 
 use super::config::{Descriptor, Manifest};
-use super::registry::{Partial, Registry, ResolvedImage};
+use super::registry::{PartialBlob, Registry, ResolvedImage};
 use super::unpack::LAYER_BYTES_MAX;
 use super::{
     Credentials, DOCUMENT_BYTES_MAX, ImageConfig, ImageRecord, ImageStore, Registries, parse_reference,
@@ -111,7 +111,7 @@ impl ImageStore {
                 "image configuration has more than {DOCUMENT_BYTES_MAX} bytes"
             )));
         }
-        let mut file = registry.blob(descriptor, Partial::open(self.temporary()?).await?).await?;
+        let mut file = registry.blob(descriptor, PartialBlob::open(self.temporary()?).await?).await?;
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes).what(|| "read the image configuration".to_owned())?;
         Ok(bytes)
@@ -123,11 +123,11 @@ impl ImageStore {
         }
         let chain_id = &pull.chain_ids[i];
         // Another pull may be fetching the same layer. It waits only for lower layers, so this cannot deadlock.
-        let _turn = self.turns.take(chain_id).await;
+        let _guard = self.layer_locks.lock(chain_id).await;
         let mut blob = None;
         if !self.has_layer(chain_id)? {
             let _slot = pull.downloads.acquire().await;
-            let partial = Partial::open(self.partial(chain_id)?).await?;
+            let partial = PartialBlob::open(self.partial(chain_id)?).await?;
             blob = Some(pull.registry.blob(layer, partial).await?);
         }
         // The sender lives as long as this does.

@@ -25,7 +25,7 @@ use nix::sys::stat::{FchmodatFlags, Mode, SFlag, fchmodat, mkdirat, mknodat};
 use nix::unistd::{linkat, symlinkat};
 
 use super::Usage;
-use super::lower::Lower;
+use super::lower::LowerLayers;
 use crate::copies::copy_file;
 use crate::error::{Context, Error};
 use directories::{Directories, resolve};
@@ -42,11 +42,11 @@ const ENTRIES_MAX: u64 = 5_000_000;
 pub(crate) const LAYER_BYTES_MAX: u64 = 128 << 30;
 
 /// Unpacks the tar stream into `dir`, which exists and is empty. `lower` are the layers below it.
-pub(crate) fn unpack(stream: impl Read, dir: &Path, lower: Lower) -> Result<Usage, Error> {
+pub(crate) fn unpack(stream: impl Read, dir: &Path, lower: LowerLayers) -> Result<Usage, Error> {
     unpack_within(stream, dir, lower, LAYER_BYTES_MAX)
 }
 
-fn unpack_within(stream: impl Read, dir: &Path, lower: Lower, bytes_max: u64) -> Result<Usage, Error> {
+fn unpack_within(stream: impl Read, dir: &Path, lower: LowerLayers, bytes_max: u64) -> Result<Usage, Error> {
     let root = File::open(dir).what(|| format!("open {}", dir.display()))?;
     let directories = Directories::new(root, lower);
     let mut unpacker = Unpacker { directories, usage: Usage::default(), bytes_max };

@@ -22,7 +22,7 @@ use nix::unistd::{chdir, pivot_root};
 use serde::{Deserialize, Serialize};
 
 use super::stage::{self, STAGING, Tree};
-use crate::spec::Staged;
+use crate::spec::StagedMount;
 
 /// The file in a bundle that holds a [`BareRoot`].
 pub(crate) const BARE_ROOT: &str = "root.json";
@@ -33,7 +33,7 @@ pub(crate) struct BareRoot {
     /// The pod's user namespace.
     pub(crate) userns: PathBuf,
     /// Targets are paths in the new root.
-    pub(crate) staged: Vec<Staged>,
+    pub(crate) staged: Vec<StagedMount>,
 }
 
 /// Switches the calling process to a minimal root if the bundle specifies one. Returns the bundle's path afterwards.
@@ -50,12 +50,14 @@ pub(crate) fn enter(bundle: &Path, shim_dir: &Path) -> Result<PathBuf, String> {
         serde_json::from_slice(&bytes).map_err(|e| format!("failed to read {BARE_ROOT}: {e}"))?;
     let userns = std::fs::File::open(&root.userns)
         .map_err(|e| format!("failed to open the user namespace {}: {e}", root.userns.display()))?;
-    let always = [("/proc", "/proc"), ("/sys", "/sys")].map(|(from, to)| Staged::plain(from, to));
-    let for_us = [Staged::plain(bundle, "/bundle")];
-    let staged: Vec<Staged> = always.into_iter().chain(for_us).chain(root.staged).collect();
+    let always = [("/proc", "/proc"), ("/sys", "/sys")].map(|(from, to)| StagedMount::plain(from, to));
+    let for_us = [StagedMount::plain(bundle, "/bundle")];
+    let staged: Vec<StagedMount> = always.into_iter().chain(for_us).chain(root.staged).collect();
     // Clone while still in the host's mount namespace, so that later host mounts propagate to the container.
-    let trees =
-        staged.iter().map(|staged| Tree::of(staged, Some(userns.as_fd()))).collect::<Result<Vec<_>, _>>()?;
+    let trees = staged
+        .iter()
+        .map(|staged| Tree::open(staged, Some(userns.as_fd())))
+        .collect::<Result<Vec<_>, _>>()?;
     let new = shim_dir.join(STAGING);
     stage::own_mounts(&new, "mode=0755")?;
     for (staged, tree) in staged.iter().zip(trees) {

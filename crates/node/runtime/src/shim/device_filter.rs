@@ -51,7 +51,7 @@ const ATTACH_TYPE_DEVICE: u32 = 6;
 const ATTACH_FLAG_MULTI: u32 = 2;
 
 /// The number of instructions that set the verdict and exit.
-const ANSWER: usize = 2;
+const VERDICT_LENGTH: usize = 2;
 
 fn instruction(code: u8, destination: u8, source: u8, offset: i16, value: i32) -> Instruction {
     Instruction { code, registers: destination | source << 4, offset, value }
@@ -69,7 +69,7 @@ fn program(rules: &[LinuxDeviceCgroup]) -> Vec<Instruction> {
     ];
     for rule in rules.iter().rev() {
         let block = rule_block(rule);
-        let decides_all = block.len() == ANSWER;
+        let decides_all = block.len() == VERDICT_LENGTH;
         out.extend(block);
         if decides_all {
             // The kernel refuses instructions that are never reached.
@@ -115,7 +115,8 @@ fn rule_block(rule: &LinuxDeviceCgroup) -> Vec<Instruction> {
     let length = checks.len();
     for (i, check) in checks.iter_mut().enumerate() {
         if matches!(check.code, JUMP_NOT_EQUAL_VALUE | JUMP_NOT_EQUAL_REGISTER) {
-            check.offset = i16::try_from(length - i - 1 + ANSWER).expect("a rule is a few instructions");
+            check.offset =
+                i16::try_from(length - i - 1 + VERDICT_LENGTH).expect("a rule is a few instructions");
         }
     }
     checks.push(instruction(MOVE_VALUE, 0, 0, 0, i32::from(rule.allow())));

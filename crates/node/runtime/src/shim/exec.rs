@@ -19,7 +19,7 @@ use nix::unistd::{Uid, pipe2, setsid};
 
 use super::create::{Report, Stdio, read_status, report};
 use super::init::clone_flag;
-use super::process::{self, Prepared};
+use super::process::{self, PreparedProcess};
 use super::protocol::Exec;
 use crate::cgroup::Cgroups;
 use crate::error::{Context, Error};
@@ -111,5 +111,5 @@ fn become_process(request: &Exec, spec: &Spec, stdio: Stdio, to: &OwnedFd) -> Re
         true => drop(process::connect_terminal(process::process_of(spec)?.user().uid(), to)?),
         false => process::connect_streams(stdio)?,
     }
-    Err(Prepared::new(spec, request.tty)?.execute(&request.args))
+    Err(PreparedProcess::new(spec, request.tty)?.execute(&request.args))
 }

@@ -28,7 +28,7 @@ use serde::{Deserialize, Serialize};
 
 use super::create::Stdio;
 use super::device_filter;
-use super::process::{self, Prepared, process_of};
+use super::process::{self, PreparedProcess, process_of};
 use super::protocol::{Start, receive};
 use super::rootfs::Rootfs;
 use crate::cgroup::Cgroups;
@@ -195,7 +195,7 @@ impl Container<'_> {
             false => process::connect_streams(stdio)?,
         }
         rootfs.finish()?;
-        let prepared = Prepared::new(self.spec, self.start.tty)?;
+        let prepared = PreparedProcess::new(self.spec, self.start.tty)?;
         self.run_hooks("startContainer", Hooks::start_container, ContainerStatus::Created, pid)?;
         send(creator, &Message::Executing)?;
         Err(prepared.execute(process.args().as_deref().unwrap_or_default()))

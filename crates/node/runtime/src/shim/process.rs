@@ -21,14 +21,14 @@ use crate::error::{Context, Error};
 use crate::selinux::label_next_program;
 
 /// A process that has the container's user and environment, and has yet to load its filter and run its program.
-pub(super) struct Prepared<'a> {
+pub(super) struct PreparedProcess<'a> {
     process: &'a Process,
     filter: Option<Filter>,
     /// It still has CAP_SYS_ADMIN, since loading a filter needs that or `no_new_privs`.
     keeps_admin: bool,
 }
 
-impl<'a> Prepared<'a> {
+impl<'a> PreparedProcess<'a> {
     /// Takes the labels, user, capabilities, working directory and environment of the spec's process.
     pub(super) fn new(spec: &'a Spec, tty: bool) -> Result<Self, Error> {
         let process = process_of(spec)?;

@@ -25,10 +25,10 @@ use crate::cgroup::{Cgroups, pause};
 const UNCLAIMED_MAX: usize = 1024;
 
 /// How long to wait for killed children to exit; the server waits longer for the reply.
-const END_PATIENCE: Duration = Duration::from_secs(5);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long containers get to exit at host shutdown: the default termination grace period.
-const GOING_DOWN_PATIENCE: Duration = Duration::from_secs(30);
+const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(30);
 
 /// The state of a running shim.
 pub(crate) struct Shim {
@@ -55,10 +55,10 @@ struct Job {
     reports: OwnedFd,
     conn: u64,
     terminal: Option<OwnedFd>,
-    work: Work,
+    work: JobKind,
 }
 
-enum Work {
+enum JobKind {
     Start { start: Start, ours: Stdio, log: Log },
     Exec { request: Exec },
 }
@@ -268,7 +268,7 @@ impl Shim {
     /// Kills all containers, including those being created, and waits for all children to exit, since the caller then
     /// removes their directories.
     fn end_children(&self) {
-        let until = Instant::now() + END_PATIENCE;
+        let until = Instant::now() + EXIT_TIMEOUT;
         // Only once, since a reaped PID may be reused.
         for job in &self.jobs {
             let _ = kill(job.pid, Signal::SIGKILL);
@@ -279,7 +279,7 @@ impl Shim {
                 let _ = kill(Pid::from_raw(container.state.pid), Signal::SIGKILL);
             }
             for job in &self.jobs {
-                if let Work::Start { start, .. } = &job.work {
+                if let JobKind::Start { start, .. } = &job.work {
                     self.cgroups.kill(&start.cgroup);
                 }
             }
@@ -309,7 +309,7 @@ impl Shim {
 
     fn start(&mut self, conn: u64, start: Start) {
         let starting =
-            |job: &Job| matches!(&job.work, Work::Start { start: other, .. } if other.id == start.id);
+            |job: &Job| matches!(&job.work, JobKind::Start { start: other, .. } if other.id == start.id);
         if self.containers.contains_key(&start.id) || self.jobs.iter().any(starting) {
             return self.fail(conn, format!("container {} was already started", start.id));
         }
@@ -332,7 +332,7 @@ impl Shim {
         });
         match child {
             Ok((reports, pid)) => {
-                let work = Work::Start { start, ours, log };
+                let work = JobKind::Start { start, ours, log };
                 self.jobs.push(Job { pid, reports, conn, terminal: None, work });
             }
             Err(e) => self.fail(conn, format!("failed to fork: {e}")),
@@ -355,7 +355,7 @@ impl Shim {
             Stdio { stdin: take(request.stdin), stdout: take(request.stdout), stderr: take(request.stderr) };
         match in_child(|to| exec(&request, &target, stdio, to)) {
             Ok((reports, pid)) => {
-                self.jobs.push(Job { pid, reports, conn, terminal: None, work: Work::Exec { request } });
+                self.jobs.push(Job { pid, reports, conn, terminal: None, work: JobKind::Exec { request } });
             }
             Err(e) => self.fail(conn, format!("failed to fork: {e}")),
         }
@@ -411,7 +411,7 @@ impl Shim {
             Report::Terminal => job.terminal = fds.pop(),
             Report::Failed { message } => {
                 let job = self.jobs.swap_remove(i);
-                if let Work::Start { start, .. } = &job.work {
+                if let JobKind::Start { start, .. } = &job.work {
                     self.cgroups.kill(&start.cgroup);
                     let _ = std::fs::remove_dir_all(self.dir.join("oci").join(&start.id));
                 }
@@ -427,7 +427,7 @@ impl Shim {
     fn running(&mut self, job: Job, pid: i32) {
         let mut started = Reply::Started { pid, at_nanos: nanos(Timestamp::now()) };
         match job.work {
-            Work::Start { start, ours, log } => {
+            JobKind::Start { start, ours, log } => {
                 let id = start.id.clone();
                 let container = Container::new(start, pid, ours, job.terminal, log);
                 if let Reply::Started { at_nanos, .. } = &mut started {
@@ -437,7 +437,7 @@ impl Shim {
                 self.reply(job.conn, &started, Vec::new());
                 self.publish(&id);
             }
-            Work::Exec { request } => {
+            JobKind::Exec { request } => {
                 self.execs.insert(pid, job.conn);
                 match self.conns.get_mut(&job.conn) {
                     Some(conn) => {
@@ -471,7 +471,7 @@ impl Shim {
     /// Handles host shutdown, in which PID 1 finally sends SIGTERM to all processes, including containers. Those with a
     /// handler get a grace period; a container's init process without one never receives the signal.
     fn go_down(&mut self) {
-        self.down_by = Some(Instant::now() + GOING_DOWN_PATIENCE);
+        self.down_by = Some(Instant::now() + SHUTDOWN_GRACE_PERIOD);
         for container in self.containers.values().filter(|container| container.state.exit.is_none()) {
             let status = std::fs::read_to_string(format!("/proc/{}/status", container.state.pid));
             if !status.is_ok_and(|status| handles(&status, Signal::SIGTERM)) {

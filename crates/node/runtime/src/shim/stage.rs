@@ -20,7 +20,7 @@ use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::stat::{Mode, fstat};
 
-use crate::spec::Staged;
+use crate::spec::StagedMount;
 use crate::trees;
 
 /// The file in a bundle that lists the mounts to stage.
@@ -36,10 +36,10 @@ pub(crate) fn stage(bundle: &Path, shim_dir: &Path) -> Result<(), String> {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(()),
         Err(e) => return Err(format!("failed to read {STAGED}: {e}")),
     };
-    let staged: Vec<Staged> =
+    let staged: Vec<StagedMount> =
         serde_json::from_slice(&bytes).map_err(|e| format!("failed to read {STAGED}: {e}"))?;
     // Clone while still in the host's mount namespace: only such clones propagate to the host.
-    let trees = staged.iter().map(|staged| Tree::of(staged, None)).collect::<Result<Vec<_>, _>>()?;
+    let trees = staged.iter().map(|staged| Tree::open(staged, None)).collect::<Result<Vec<_>, _>>()?;
     let dir = shim_dir.join(STAGING);
     own_mounts(&dir, "mode=0700")?;
     for (staged, tree) in staged.iter().zip(trees) {
@@ -69,7 +69,7 @@ pub(super) struct Tree {
 
 impl Tree {
     /// Opens the source once, verifies its identity, and clones it. The clone is idmapped if `staged` requests that.
-    pub(super) fn of(staged: &Staged, userns: Option<BorrowedFd<'_>>) -> Result<Self, String> {
+    pub(super) fn open(staged: &StagedMount, userns: Option<BorrowedFd<'_>>) -> Result<Self, String> {
         let shown = staged.source.display();
         let found = open(&staged.source, OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty())
             .map_err(|e| format!("failed to open {shown}: {e}"))?;

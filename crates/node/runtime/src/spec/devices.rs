@@ -7,7 +7,7 @@ use caps::{CapSet, CapsHashSet};
 use isopod_cri::v1::{ContainerConfig, LinuxContainerSecurityContext};
 use serde_json::{Value, json};
 
-use super::Staged;
+use super::StagedMount;
 use crate::Error;
 use crate::cgroup::Cgroups;
 use crate::error::Context;
@@ -188,10 +188,10 @@ pub(super) fn nodes(
 pub(super) fn staged(
     container: &ContainerConfig,
     security: &LinuxContainerSecurityContext,
-) -> Result<Vec<Staged>, Error> {
-    let standard = STANDARD.iter().map(|path| Staged::plain(path, path));
+) -> Result<Vec<StagedMount>, Error> {
+    let standard = STANDARD.iter().map(|path| StagedMount::plain(path, path));
     let given = given(container, security)?;
-    Ok(standard.chain(given.iter().map(|device| Staged::plain(&device.on_node, &device.path))).collect())
+    Ok(standard.chain(given.iter().map(|device| StagedMount::plain(&device.on_node, &device.path))).collect())
 }
 
 /// Device access rules, the same on cgroup v1 and v2 and as in runc: everything is denied except the given devices and

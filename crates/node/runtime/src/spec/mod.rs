@@ -78,7 +78,7 @@ pub(crate) enum Staging {
 /// A mount source that the shim attaches at `target`, in a private mount namespace, before the OCI runtime uses it. See
 /// `shim/stage.rs`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Staged {
+pub(crate) struct StagedMount {
     pub(crate) source: PathBuf,
     pub(crate) target: PathBuf,
     /// Device and inode that the source must have.
@@ -88,7 +88,7 @@ pub(crate) struct Staged {
     pub(crate) mapped: bool,
 }
 
-impl Staged {
+impl StagedMount {
     /// A source that is neither checked nor idmapped.
     pub(crate) fn plain(source: impl Into<PathBuf>, target: impl Into<PathBuf>) -> Self {
         Self { source: source.into(), target: target.into(), identity: None, mapped: false }
@@ -107,7 +107,7 @@ pub(crate) fn pid_mode(container: &ContainerConfig) -> NamespaceMode {
 }
 
 /// Builds the OCI spec, and the list of mounts to stage for it.
-pub(crate) fn build(input: &Input<'_>) -> Result<(Value, Vec<Staged>), Error> {
+pub(crate) fn build(input: &Input<'_>) -> Result<(Value, Vec<StagedMount>), Error> {
     let security = security(input.container);
     let (namespaces, mut staged) = input.namespaces.render();
     let (mounts, of_mounts) = mounts::mounts(input, &security)?;
@@ -116,7 +116,7 @@ pub(crate) fn build(input: &Input<'_>) -> Result<(Value, Vec<Staged>), Error> {
     if input.staging == Staging::BareRoot {
         staged.extend(devices::staged(input.container, &security)?);
         let target = PathBuf::from("/rootfs");
-        staged.push(Staged::plain(std::mem::replace(&mut rootfs, target.clone()), target));
+        staged.push(StagedMount::plain(std::mem::replace(&mut rootfs, target.clone()), target));
     }
     let mut linux = json!({
         "namespaces": namespaces,

@@ -8,7 +8,7 @@ use isopod_cri::MOUNT_IDENTITIES;
 use isopod_cri::v1::{ContainerConfig, LinuxContainerSecurityContext, Mount, MountPropagation};
 use serde_json::{Value, json};
 
-use super::{CgroupMounts, Input, Staged, Staging};
+use super::{CgroupMounts, Input, StagedMount, Staging};
 use crate::Error;
 use crate::error::Context;
 use crate::userns::Mapping;
@@ -19,7 +19,7 @@ const LEGACY_DEV: &str = "/dev/.node";
 /// Collects the mount sources to stage.
 struct Stage<'a> {
     dir: Option<&'a Path>,
-    staged: Vec<Staged>,
+    staged: Vec<StagedMount>,
 }
 
 impl Stage<'_> {
@@ -27,7 +27,7 @@ impl Stage<'_> {
     fn put(&mut self, source: PathBuf, identity: Option<(u64, u64)>, mapped: bool) -> PathBuf {
         let Some(dir) = self.dir else { return source };
         let target = dir.join(self.staged.len().to_string());
-        self.staged.push(Staged { source, target: target.clone(), identity, mapped });
+        self.staged.push(StagedMount { source, target: target.clone(), identity, mapped });
         target
     }
 }
@@ -35,7 +35,7 @@ impl Stage<'_> {
 pub(super) fn mounts(
     input: &Input<'_>,
     security: &LinuxContainerSecurityContext,
-) -> Result<(Vec<Value>, Vec<Staged>), Error> {
+) -> Result<(Vec<Value>, Vec<StagedMount>), Error> {
     let identities = identities(input.container)?;
     // The runtime's own sources are staged only in a minimal root.
     let (of_runtime, of_pod) = match &input.staging {

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use super::Staged;
+use super::StagedMount;
 
 /// The namespaces that a container joins; `None` means the host's.
 #[derive(Debug, Clone, Default)]
@@ -27,15 +27,15 @@ pub(crate) enum PidNamespace {
     /// The host's.
     Node,
     /// That of the process with this PID.
-    Of(i32),
+    OfProcess(i32),
 }
 
 impl Namespaces {
     /// The namespace list of the OCI spec. From inside a user namespace the other namespaces' host paths cannot be
     /// opened, so they are staged.
-    pub(super) fn render(&self) -> (Vec<Value>, Vec<Staged>) {
+    pub(super) fn render(&self) -> (Vec<Value>, Vec<StagedMount>) {
         let pid = match self.pid {
-            PidNamespace::Of(pid) => Some(PathBuf::from(format!("/proc/{pid}/ns/pid"))),
+            PidNamespace::OfProcess(pid) => Some(PathBuf::from(format!("/proc/{pid}/ns/pid"))),
             PidNamespace::New | PidNamespace::Node => None,
         };
         let (mut list, mut staged) = (vec![json!({"type": "mount"})], Vec::new());
@@ -50,7 +50,7 @@ impl Namespaces {
             let mut shown = path.clone();
             if self.user.is_some() {
                 shown = Path::new("/ns").join(kind);
-                staged.push(Staged::plain(path, &shown));
+                staged.push(StagedMount::plain(path, &shown));
             }
             list.push(json!({"type": kind, "path": shown}));
         }
@@ -78,7 +78,7 @@ mod tests {
         );
         assert!(staged.is_empty());
         namespaces.user = Some("/user".into());
-        namespaces.pid = PidNamespace::Of(7);
+        namespaces.pid = PidNamespace::OfProcess(7);
         let (list, staged) = namespaces.render();
         let kinds: Vec<_> = list.iter().map(|n| (n["type"].as_str().unwrap(), n["path"].as_str())).collect();
         assert_eq!(

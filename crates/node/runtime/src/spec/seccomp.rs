@@ -92,7 +92,8 @@ pub(super) fn profile(security: &LinuxContainerSecurityContext, node: &Node) -> 
         ProfileType::Localhost => {
             let path = std::path::Path::new(profile.localhost_ref.trim_start_matches("localhost/"));
             let capabilities = &security::effective(security, node)?;
-            seccomp_file::read(path, &seccomp_file::Facts { capabilities, kernel: node.kernel }).map(Some)
+            seccomp_file::read(path, &seccomp_file::ConditionInput { capabilities, kernel: node.kernel })
+                .map(Some)
         }
     }
 }

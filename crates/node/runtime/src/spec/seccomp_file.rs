@@ -80,14 +80,14 @@ struct Condition {
 }
 
 /// What the conditions of a rule are evaluated against.
-pub(super) struct Facts<'a> {
+pub(super) struct ConditionInput<'a> {
     pub(super) capabilities: &'a CapsHashSet,
     /// Major and minor version.
     pub(super) kernel: (u32, u32),
 }
 
 /// Reads a profile.
-pub(super) fn read(path: &Path, facts: &Facts<'_>) -> Result<Value, Error> {
+pub(super) fn read(path: &Path, facts: &ConditionInput<'_>) -> Result<Value, Error> {
     let name = format!("seccomp profile {}", path.display());
     if !path.is_absolute() {
         return Err(Error::Invalid(format!("{name} is not absolute")));
@@ -102,7 +102,7 @@ pub(super) fn read(path: &Path, facts: &Facts<'_>) -> Result<Value, Error> {
     convert(&bytes, facts).map_err(|e| Error::Invalid(format!("{name}: {e}")))
 }
 
-fn convert(bytes: &[u8], facts: &Facts<'_>) -> Result<Value, Error> {
+fn convert(bytes: &[u8], facts: &ConditionInput<'_>) -> Result<Value, Error> {
     let profile: Profile = serde_json::from_slice(bytes).map_err(Error::invalid)?;
     let mut architectures = profile.architectures.unwrap_or_default();
     for map in profile.arch_map.into_iter().flatten().filter(|map| map.architecture == NATIVE.0) {
@@ -136,7 +136,7 @@ fn convert(bytes: &[u8], facts: &Facts<'_>) -> Result<Value, Error> {
 
 impl Condition {
     /// Whether each part holds: the architecture, each capability, the kernel version.
-    fn test(&self, facts: &Facts<'_>) -> Result<Vec<bool>, Error> {
+    fn test(&self, facts: &ConditionInput<'_>) -> Result<Vec<bool>, Error> {
         let arches = self.arches.iter().filter(|arches| !arches.is_empty());
         let mut parts: Vec<bool> = arches.map(|arches| arches.iter().any(|arch| arch == NATIVE.1)).collect();
         let has =
@@ -161,7 +161,7 @@ mod tests {
     #[test]
     fn conditions_select_rules() {
         let capabilities = CapsHashSet::from([Capability::CAP_CHOWN]);
-        let facts = Facts { capabilities: &capabilities, kernel: (6, 1) };
+        let facts = ConditionInput { capabilities: &capabilities, kernel: (6, 1) };
         for (key, condition, applies) in [
             ("includes", json!({}), true),
             (

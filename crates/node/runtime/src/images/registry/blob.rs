@@ -20,13 +20,13 @@ use crate::images::index::hex;
 const TRANSFERS_MAX: u32 = 100;
 
 /// A partially downloaded blob.
-pub(in crate::images) struct Partial {
+pub(in crate::images) struct PartialBlob {
     file: tokio::fs::File,
     hash: Sha256,
     length: u64,
 }
 
-impl Partial {
+impl PartialBlob {
     /// Resumes from a file with the bytes downloaded so far.
     pub(in crate::images) async fn open(mut file: std::fs::File) -> Result<Self, Error> {
         blocking(move || {
@@ -65,7 +65,7 @@ impl Registry {
     pub(in crate::images) async fn blob(
         &self,
         descriptor: &Descriptor,
-        mut partial: Partial,
+        mut partial: PartialBlob,
     ) -> Result<std::fs::File, Error> {
         let mut failures = Failures::default();
         for (host, is_last) in self.hosts(false) {
@@ -86,7 +86,7 @@ impl Host {
     async fn blob(
         &self,
         descriptor: &Descriptor,
-        partial: &mut Partial,
+        partial: &mut PartialBlob,
         is_last: bool,
     ) -> Result<(), Failure> {
         let failed = |e: std::io::Error| self.failure(Kind::Local, format!("failed to store a blob: {e}"));
@@ -140,7 +140,7 @@ impl Host {
     async fn receive(
         &self,
         descriptor: &Descriptor,
-        partial: &mut Partial,
+        partial: &mut PartialBlob,
         is_last: bool,
     ) -> Result<(), Failure> {
         let path = format!("blobs/{}", descriptor.digest);

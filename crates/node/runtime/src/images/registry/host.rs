@@ -24,7 +24,7 @@ const USER_AGENT: &str = concat!("isopod/", env!("CARGO_PKG_VERSION"));
 /// Docker's placeholder username for an identity token that is sent as a password.
 const TOKEN_USER: &str = "<token>";
 /// Limit on the characters quoted from a registry's error message.
-const WORDS_MAX: usize = 300;
+const MESSAGE_CHARS_MAX: usize = 300;
 
 /// A registry host, with its HTTP client and credentials.
 pub(super) struct Host {
@@ -89,7 +89,7 @@ impl Host {
         if let Some(registry) = &self.mirrored {
             url.query_pairs_mut().append_pair("ns", registry);
         }
-        let mut was_asked_who = false;
+        let mut was_challenged = false;
         loop {
             let shown = self.authorization.lock().await.clone();
             let request = || {
@@ -104,9 +104,9 @@ impl Host {
                 return Ok(response);
             }
             let challenge = Challenge::of(response.headers());
-            match challenge.filter(|_| response.status() == StatusCode::UNAUTHORIZED && !was_asked_who) {
+            match challenge.filter(|_| response.status() == StatusCode::UNAUTHORIZED && !was_challenged) {
                 Some(challenge) => {
-                    was_asked_who = true;
+                    was_challenged = true;
                     self.authorize(challenge, shown, is_last).await?;
                 }
                 None => return Err(self.refused(response).await),
@@ -173,7 +173,7 @@ impl Host {
         is_last: bool,
     ) -> Result<String, Failure> {
         #[derive(Deserialize)]
-        struct Answer {
+        struct TokenResponse {
             token: Option<String>,
             access_token: Option<String>,
         }
@@ -187,7 +187,7 @@ impl Host {
             return Err(self.refused(response).await);
         }
         let bytes = self.body(response).await?;
-        let answer: Option<Answer> = serde_json::from_slice(&bytes).ok();
+        let answer: Option<TokenResponse> = serde_json::from_slice(&bytes).ok();
         answer
             .and_then(|answer| answer.token.filter(|token| !token.is_empty()).or(answer.access_token))
             .ok_or_else(|| self.failure(Kind::Unauthorized, "the token server returned no token"))
@@ -248,11 +248,11 @@ impl Host {
     /// The failure for an error response, with the registry's message if there is one.
     async fn refused(&self, response: Response) -> Failure {
         #[derive(Deserialize)]
-        struct Answer {
-            errors: Vec<Fault>,
+        struct ErrorResponse {
+            errors: Vec<ErrorEntry>,
         }
         #[derive(Deserialize)]
-        struct Fault {
+        struct ErrorEntry {
             message: String,
         }
         let status = response.status();
@@ -263,9 +263,9 @@ impl Host {
             _ => Kind::Refused,
         };
         let bytes = self.body(response).await.unwrap_or_default();
-        let answer = serde_json::from_slice::<Answer>(&bytes).ok();
+        let answer = serde_json::from_slice::<ErrorResponse>(&bytes).ok();
         let words = answer.and_then(|answer| answer.errors.into_iter().next()).map(|fault| fault.message);
-        let words: String = words.unwrap_or_default().chars().take(WORDS_MAX).collect();
+        let words: String = words.unwrap_or_default().chars().take(MESSAGE_CHARS_MAX).collect();
         let words = if words.is_empty() { words } else { format!(": {words}") };
         self.failure(kind, format!("the registry returned {status}{words}"))
     }

@@ -15,7 +15,7 @@ use reqwest::Method;
 use sha2::{Digest, Sha256};
 
 pub use auth::Credentials;
-pub(super) use blob::Partial;
+pub(super) use blob::PartialBlob;
 pub use endpoint::{Endpoint, Endpoints, Registries};
 use host::Host;
 pub use proxy::Proxies;

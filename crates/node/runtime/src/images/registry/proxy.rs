@@ -11,12 +11,12 @@ pub struct Proxies {
     http: Option<Url>,
     https: Option<Url>,
     /// The destinations that bypass the proxy.
-    direct: Vec<Direct>,
+    direct: Vec<NoProxyEntry>,
 }
 
 /// An entry of `NO_PROXY`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Direct {
+enum NoProxyEntry {
     All,
     Range(IpNet),
     Address(IpAddr, Option<u16>),
@@ -36,7 +36,7 @@ impl Proxies {
         Self {
             http: proxy("HTTP_PROXY"),
             https: proxy("HTTPS_PROXY"),
-            direct: direct.split(',').filter_map(Direct::parse).collect(),
+            direct: direct.split(',').filter_map(NoProxyEntry::parse).collect(),
         }
     }
 
@@ -61,7 +61,7 @@ fn parse(text: &str) -> Option<Url> {
     whole.or_else(|| Url::parse(&format!("http://{text}")).ok())
 }
 
-impl Direct {
+impl NoProxyEntry {
     fn parse(text: &str) -> Option<Self> {
         let text = text.trim().to_ascii_lowercase();
         if text == "*" {

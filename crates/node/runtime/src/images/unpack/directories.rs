@@ -16,14 +16,14 @@ use super::names::{clear, is_whiteout};
 use crate::attributes;
 use crate::copies::copy_metadata;
 use crate::error::{Context, Error};
-use crate::images::lower::{Lower, OPAQUE};
+use crate::images::lower::{LowerLayers, OPAQUE};
 
 /// Limit on the symlinks followed for one directory, as in Linux, since they may form a loop.
 const LINKS_MAX: u32 = 40;
 
 pub(super) struct Directories {
     root: OwnedFd,
-    pub(super) lower: Lower,
+    pub(super) lower: LowerLayers,
     /// The most recently used directory, since its entries are usually consecutive.
     last: Option<(PathBuf, OwnedFd)>,
     /// Set at the end, since adding entries changes a directory's mtime.
@@ -31,7 +31,7 @@ pub(super) struct Directories {
 }
 
 impl Directories {
-    pub(super) fn new(root: File, lower: Lower) -> Self {
+    pub(super) fn new(root: File, lower: LowerLayers) -> Self {
         Self { root: root.into(), lower, last: None, times: Vec::new() }
     }
 

@@ -38,7 +38,7 @@ impl Layer {
         let outer = tempfile::tempdir_in("/var/tmp").unwrap();
         let dir = outer.path().join("layer");
         std::fs::create_dir(&dir).unwrap();
-        let lower = Lower::new(lower.iter().map(|layer| layer.path().join("layer")).collect());
+        let lower = LowerLayers::new(lower.iter().map(|layer| layer.path().join("layer")).collect());
         let outcome = unpack(self.0.into_inner().unwrap().as_slice(), &dir, lower);
         (outer, outcome)
     }
@@ -217,8 +217,11 @@ fn bytes_are_limited() {
             .unwrap()
     };
     let dir = || tempfile::tempdir().unwrap();
-    assert_eq!(unpack_within(layer().as_slice(), dir().path(), Lower::default(), 101).unwrap().bytes, 101);
-    let error = unpack_within(layer().as_slice(), dir().path(), Lower::default(), 100).unwrap_err();
+    assert_eq!(
+        unpack_within(layer().as_slice(), dir().path(), LowerLayers::default(), 101).unwrap().bytes,
+        101
+    );
+    let error = unpack_within(layer().as_slice(), dir().path(), LowerLayers::default(), 100).unwrap_err();
     assert!(matches!(&error, Error::TooLarge(m) if m == "layer has more than 100 bytes"), "{error}");
     // The limit on headers does not apply to content.
     let large = Layer::new().add(EntryType::Regular, "a", 0o644, "", &vec![0; 3 << 20]);
@@ -234,7 +237,7 @@ fn names_are_limited() {
     header.set_cksum();
     let stream = header.as_bytes().chain(std::io::repeat(b'a').take(8 << 30));
     let dir = tempfile::tempdir().unwrap();
-    let error = unpack(stream, dir.path(), Lower::default()).unwrap_err().to_string();
+    let error = unpack(stream, dir.path(), LowerLayers::default()).unwrap_err().to_string();
     assert!(error.contains("the headers of an entry have more than 1048576 bytes"), "{error}");
 }
 
@@ -250,7 +253,8 @@ fn ids_are_checked() {
     let mut builder = tar::Builder::new(Vec::new());
     builder.append(&header, &b""[..]).unwrap();
     let dir = tempfile::tempdir().unwrap();
-    let error = unpack(builder.into_inner().unwrap().as_slice(), dir.path(), Lower::default()).unwrap_err();
+    let error =
+        unpack(builder.into_inner().unwrap().as_slice(), dir.path(), LowerLayers::default()).unwrap_err();
     assert_eq!(error.to_string(), "layer entry f: uid 4294967296 is not between 0 and 4294967294");
 }
 

@@ -12,19 +12,19 @@ pub(super) struct KeyedLocks(Arc<Mutex<HashMap<String, Weak<tokio::sync::Mutex<(
 
 impl KeyedLocks {
     /// Locks `key` until the guard is dropped.
-    pub(super) async fn take(&self, what: &str) -> OwnedMutexGuard<()> {
-        let turn = {
-            let mut turns = self.0.lock();
-            turns.retain(|_, turn| turn.strong_count() > 0);
-            match turns.get(what).and_then(Weak::upgrade) {
-                Some(turn) => turn,
+    pub(super) async fn lock(&self, key: &str) -> OwnedMutexGuard<()> {
+        let lock = {
+            let mut locks = self.0.lock();
+            locks.retain(|_, lock| lock.strong_count() > 0);
+            match locks.get(key).and_then(Weak::upgrade) {
+                Some(lock) => lock,
                 None => {
-                    let turn = Arc::default();
-                    turns.insert(what.to_owned(), Arc::downgrade(&turn));
-                    turn
+                    let lock = Arc::default();
+                    locks.insert(key.to_owned(), Arc::downgrade(&lock));
+                    lock
                 }
             }
         };
-        turn.lock_owned().await
+        lock.lock_owned().await
     }
 }
