@@ -6,6 +6,7 @@ use nix::unistd::geteuid;
 
 use crate::apparmor::AppArmor;
 use crate::cgroup::Cgroups;
+use crate::error::{Context, Error};
 use crate::selinux;
 use crate::snapshot::{Layers, overlay, unmount};
 
@@ -145,22 +146,23 @@ fn namespaces() -> Check {
 fn overlayfs(root: &Path) -> Check {
     let name = "overlayfs";
     let base = existing(root);
-    let attempt = || -> Result<(), String> {
-        let dir = tempfile::tempdir_in(base).map_err(|e| e.to_string())?;
+    let attempt = || -> Result<(), Error> {
+        let dir = tempfile::tempdir_in(base).what(|| "create a temporary directory".to_owned())?;
         for sub in ["l/1", "upper", "work", "rootfs"] {
-            std::fs::create_dir_all(dir.path().join(sub)).map_err(|e| e.to_string())?;
+            let path = dir.path().join(sub);
+            std::fs::create_dir_all(&path).what(|| format!("create {}", path.display()))?;
         }
         let target = dir.path().join("rootfs");
-        let layers = Layers::open(&dir.path().join("l"), None).map_err(|e| e.to_string())?;
-        overlay(&layers, &[1], Some(dir.path()), &target, None).map_err(|e| e.to_string())?;
-        unmount(&target).map_err(|e| e.to_string())
+        let layers = Layers::open(&dir.path().join("l"), None)?;
+        overlay(&layers, &[1], Some(dir.path()), &target, None)?;
+        unmount(&target)
     };
     match attempt() {
         Ok(()) => Check::good(name, format!("works in {}", base.display())),
         Err(e) => Check::bad(
             name,
             Level::Missing,
-            e,
+            e.to_string(),
             "load the module (modprobe overlay), or put --data-dir on ext4 or xfs",
         ),
     }

@@ -204,12 +204,11 @@ pub(crate) fn mount_option(labels: Option<&Labels>) -> String {
 
 /// Sets the label for this process's next `execve`. The container may have mounted anything over `/proc`, so only a
 /// verified procfs is written to.
-pub(crate) fn label_next_program(label: &str) -> Result<(), String> {
-    let failed = |e: &dyn std::fmt::Display| format!("failed to set the SELinux label {label}: {e}");
+pub(crate) fn label_next_program(label: &str) -> Result<(), Error> {
+    let what = || format!("set the SELinux label {label}");
     let flags = OpenFlags::O_WRONLY | OpenFlags::O_CLOEXEC;
-    let proc = ProcfsHandle::new().map_err(|e| failed(&e))?;
-    let mut file = proc.open(ProcfsBase::ProcSelf, "attr/exec", flags).map_err(|e| failed(&e))?;
-    file.write_all(label.as_bytes()).map_err(|e| failed(&e))
+    let file = ProcfsHandle::new().and_then(|proc| proc.open(ProcfsBase::ProcSelf, "attr/exec", flags));
+    file.map_err(std::io::Error::other).what(what)?.write_all(label.as_bytes()).what(what)
 }
 
 /// Relabels a volume recursively. The root comes last, so its label shows that the work is complete. Symlinks are not

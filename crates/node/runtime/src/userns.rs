@@ -163,26 +163,41 @@ impl Drop for Holder {
     }
 }
 
+/// The step at which the probe for user namespace support failed.
+#[derive(Debug, thiserror::Error)]
+enum ProbeError<'a> {
+    #[error("failed to create a user namespace: {0}")]
+    CreateNamespace(#[source] Error),
+    #[error(transparent)]
+    OpenNamespace(Error),
+    #[error("failed to open {}: {source}", root.display())]
+    Open { root: &'a Path, source: std::io::Error },
+    #[error("failed to clone the mount at {}: {source}", root.display())]
+    CloneMount { root: &'a Path, source: nix::Error },
+    #[error("the filesystem of {} does not support idmapped mounts: {source}", root.display())]
+    Idmap { root: &'a Path, source: nix::Error },
+    #[error("failed to create a tmpfs: {0}")]
+    CreateTmpfs(#[source] nix::Error),
+    #[error("tmpfs does not support idmapped mounts, which needs Linux 6.3: {0}")]
+    IdmapTmpfs(#[source] nix::Error),
+}
+
 /// Why pods cannot use user namespaces with images and files stored in `root`, or `None` if they can.
 pub(crate) fn missing(root: &Path) -> Option<String> {
-    let outcome = || -> Result<(), String> {
-        // Any range works for this probe.
-        let range = Range { first: 1 << 16, count: 1 << 16 };
-        let holder = Holder::new(&Mapping { uids: range, gids: range }, CloneFlags::empty())
-            .map_err(|e| format!("failed to create a user namespace: {e}"))?;
-        let userns = holder.user_namespace().map_err(|e| e.to_string())?;
-        let shown = root.display();
-        let dir = File::open(root).map_err(|e| format!("failed to open {shown}: {e}"))?;
-        let tree =
-            trees::clone_tree(&dir).map_err(|e| format!("failed to clone the mount at {shown}: {e}"))?;
-        trees::map_ids(&tree, userns.as_fd())
-            .map_err(|e| format!("the filesystem of {shown} does not support idmapped mounts: {e}"))?;
-        let tmpfs =
-            trees::new_filesystem("tmpfs", &[], 0).map_err(|e| format!("failed to create a tmpfs: {e}"))?;
-        trees::map_ids(&tmpfs, userns.as_fd())
-            .map_err(|e| format!("tmpfs does not support idmapped mounts, which needs Linux 6.3: {e}"))
-    };
-    outcome().err()
+    probe(root).err().map(|error| error.to_string())
+}
+
+fn probe(root: &Path) -> Result<(), ProbeError<'_>> {
+    // Any range works for this probe.
+    let range = Range { first: 1 << 16, count: 1 << 16 };
+    let holder = Holder::new(&Mapping { uids: range, gids: range }, CloneFlags::empty())
+        .map_err(ProbeError::CreateNamespace)?;
+    let userns = holder.user_namespace().map_err(ProbeError::OpenNamespace)?;
+    let dir = File::open(root).map_err(|source| ProbeError::Open { root, source })?;
+    let tree = trees::clone_tree(&dir).map_err(|source| ProbeError::CloneMount { root, source })?;
+    trees::map_ids(&tree, userns.as_fd()).map_err(|source| ProbeError::Idmap { root, source })?;
+    let tmpfs = trees::new_filesystem("tmpfs", &[], 0).map_err(ProbeError::CreateTmpfs)?;
+    trees::map_ids(&tmpfs, userns.as_fd()).map_err(ProbeError::IdmapTmpfs)
 }
 
 #[cfg(test)]

@@ -94,13 +94,10 @@ async fn containers_are_known_after_a_restart_of_the_machine() {
     assert_eq!((status.exit_code, status.labels["io.kubernetes.container.name"].as_str()), (3, "main"));
 }
 
-async fn exec(node: &Node, id: &str) -> Result<String, String> {
+async fn exec(node: &Node, id: &str) -> Result<String, isopod_cri::Error> {
     let cmd = vec!["/bin/busybox".into(), "pwd".into()];
     let request = ExecSyncRequest { container_id: id.to_owned(), cmd, timeout: 10 };
-    match node.runtime.exec_sync(request).await {
-        Ok(answer) => Ok(String::from_utf8(answer.stdout).unwrap()),
-        Err(e) => Err(e.message),
-    }
+    Ok(String::from_utf8(node.runtime.exec_sync(request).await?.stdout).unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -127,7 +124,7 @@ async fn a_working_directory_lies_inside_of_the_root() {
         node.start(&id).await;
         let upper = node.config.root.join("containers").join(&id).join("upper/tmp/done");
         node.until("the link is set", || upper.exists()).await;
-        let error = exec(&node, &id).await.unwrap_err();
+        let error = exec(&node, &id).await.unwrap_err().message;
         assert!(error.contains("chdir to cwd"), "{fd}: {error}");
         let request = RemoveContainerRequest { container_id: id };
         node.runtime.remove_container(request).await.unwrap();
@@ -155,7 +152,7 @@ async fn another_null_device_is_not_opened() {
         node.start(&id).await;
         let upper = node.config.root.join("containers").join(&id).join("upper/tmp/done");
         node.until("the device is replaced", || upper.exists()).await;
-        let error = exec(&node, &id).await.unwrap_err();
+        let error = exec(&node, &id).await.unwrap_err().message;
         assert!(error.ends_with("open /dev/null: it is not the null device"), "{replace}: {error}");
         let request = RemoveContainerRequest { container_id: id };
         node.runtime.remove_container(request).await.unwrap();

@@ -23,7 +23,7 @@ async fn run(
     profile: &Value,
     script: &str,
     change: impl FnOnce(&mut LinuxContainerSecurityContext),
-) -> Result<String, String> {
+) -> Result<String, isopod_cri::Error> {
     let node = Node::new().await;
     let sandbox = node.run_sandbox(&node.sandbox("pod")).await;
     let path = node.dir.path().join("profile.json");
@@ -37,9 +37,9 @@ async fn run(
     change(security);
     let request =
         CreateContainerRequest { pod_sandbox_id: sandbox, config: Some(config), sandbox_config: None };
-    let id = node.runtime.create_container(request).await.map_err(|e| e.message)?.container_id;
+    let id = node.runtime.create_container(request).await?.container_id;
     let request = StartContainerRequest { container_id: id.clone() };
-    node.runtime.start_container(request).await.map_err(|e| e.message)?;
+    node.runtime.start_container(request).await?;
     node.wait_exit(&id).await;
     Ok(node.log("main.log").join("\n").replace("stdout F ", ""))
 }
@@ -120,9 +120,9 @@ async fn a_profile_that_cannot_be_enforced_is_refused() {
     let notify = json!({"names": ["mkdir"], "action": "SCMP_ACT_NOTIFY"});
     let profile =
         json!({"defaultAction": "SCMP_ACT_ALLOW", "listenerPath": "/run/agent", "syscalls": [notify]});
-    let error = run(&profile, "true", |_| {}).await.unwrap_err();
+    let error = run(&profile, "true", |_| {}).await.unwrap_err().message;
     assert!(error.contains("SCMP_ACT_NOTIFY is not supported"), "{error}");
-    let error = run(&json!({"defaultAction": "ALLOW"}), "true", |_| {}).await.unwrap_err();
+    let error = run(&json!({"defaultAction": "ALLOW"}), "true", |_| {}).await.unwrap_err().message;
     assert!(error.contains("profile.json: unknown variant `ALLOW`"), "{error}");
 }
 

@@ -202,15 +202,22 @@ impl Manifest {
     }
 }
 
+/// A digest that [`check_digest`] rejects.
+#[derive(Debug, thiserror::Error)]
+#[error("{digest:?} is not sha256: and 64 hexadecimal digits")]
+pub(crate) struct InvalidDigest {
+    digest: String,
+}
+
 /// Checks `sha256:<64 hex digits>`, the only algorithm that registries use.
-pub(crate) fn check_digest(digest: &str) -> Result<(), String> {
+pub(crate) fn check_digest(digest: &str) -> Result<(), InvalidDigest> {
     match digest.split_once(':') {
         Some(("sha256", hex))
             if hex.len() == 64 && hex.bytes().all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b)) =>
         {
             Ok(())
         }
-        _ => Err(format!("{digest:?} is not sha256: and 64 hexadecimal digits")),
+        _ => Err(InvalidDigest { digest: digest.to_owned() }),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Pulls images from registries (OCI distribution, Docker schema 2).
 //!
-//! Layers are downloaded in parallel and unpacked bottom-up, since each depends on those below it. PartialBlob downloads
+//! Layers are downloaded in parallel and unpacked bottom-up, since each depends on those below it. Partial downloads
 //! are kept, so that the next pull can resume after a failure.
 
 use std::fs::File;

@@ -21,6 +21,7 @@ use nix::mount::{MntFlags, umount2};
 use nix::unistd::{chdir, pivot_root};
 use serde::{Deserialize, Serialize};
 
+use super::error::{FailedTo, ShimError};
 use super::stage::{self, STAGING, Tree};
 use crate::spec::StagedMount;
 
@@ -38,18 +39,17 @@ pub(crate) struct BareRoot {
 
 /// Switches the calling process to a minimal root if the bundle specifies one. Returns the bundle's path afterwards.
 /// The process must be single-threaded, and goes on to create the container.
-pub(crate) fn enter(bundle: &Path, shim_dir: &Path) -> Result<PathBuf, String> {
+pub(crate) fn enter(bundle: &Path, shim_dir: &Path) -> Result<PathBuf, ShimError> {
     let bytes = match std::fs::read(bundle.join(BARE_ROOT)) {
         Ok(bytes) => bytes,
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
             return Ok(bundle.to_owned());
         }
-        Err(e) => return Err(format!("failed to read {BARE_ROOT}: {e}")),
+        Err(e) => return Err(e).failed_to(format_args!("read {BARE_ROOT}")),
     };
-    let root: BareRoot =
-        serde_json::from_slice(&bytes).map_err(|e| format!("failed to read {BARE_ROOT}: {e}"))?;
+    let root: BareRoot = serde_json::from_slice(&bytes).failed_to(format_args!("read {BARE_ROOT}"))?;
     let userns = std::fs::File::open(&root.userns)
-        .map_err(|e| format!("failed to open the user namespace {}: {e}", root.userns.display()))?;
+        .failed_to(format_args!("open the user namespace {}", root.userns.display()))?;
     let always = [("/proc", "/proc"), ("/sys", "/sys")].map(|(from, to)| StagedMount::plain(from, to));
     let for_us = [StagedMount::plain(bundle, "/bundle")];
     let staged: Vec<StagedMount> = always.into_iter().chain(for_us).chain(root.staged).collect();
@@ -64,10 +64,10 @@ pub(crate) fn enter(bundle: &Path, shim_dir: &Path) -> Result<PathBuf, String> {
         let target = staged.target.strip_prefix("/").unwrap_or(&staged.target);
         tree.put(&new.join(target))?;
     }
-    let failed = |e: nix::Error| format!("failed to change root to {}: {e}", new.display());
-    chdir(&new).map_err(failed)?;
-    pivot_root(".", ".").map_err(failed)?;
-    umount2(".", MntFlags::MNT_DETACH).map_err(failed)?;
-    chdir("/").map_err(failed)?;
+    chdir(&new)
+        .and_then(|()| pivot_root(".", "."))
+        .and_then(|()| umount2(".", MntFlags::MNT_DETACH))
+        .and_then(|()| chdir("/"))
+        .failed_to(format_args!("change root to {}", new.display()))?;
     Ok(PathBuf::from("/bundle"))
 }

@@ -13,6 +13,7 @@ use nix::sys::socket::{AddressFamily, SockFlag, SockType, socketpair};
 use nix::unistd::{ForkResult, Pid, fork};
 use serde::{Deserialize, Serialize};
 
+use super::error::{FailedTo, ShimError};
 use super::protocol::{Start, send};
 
 /// A message from the child to the shim; one packet each.
@@ -36,7 +37,9 @@ pub(crate) struct Stdio {
 
 /// Runs `work` in a child process, which may send reports; an error is sent as the last one. Returns the socket on
 /// which they arrive, and the child's PID.
-pub(crate) fn in_child(work: impl FnOnce(&OwnedFd) -> Result<(), String>) -> std::io::Result<(OwnedFd, Pid)> {
+pub(crate) fn in_child(
+    work: impl FnOnce(&OwnedFd) -> Result<(), ShimError>,
+) -> std::io::Result<(OwnedFd, Pid)> {
     let (ours, theirs) = socketpair(AddressFamily::Unix, SockType::SeqPacket, None, SockFlag::SOCK_CLOEXEC)?;
     // SAFETY: the shim has one thread.
     match unsafe { fork() }? {
@@ -49,8 +52,8 @@ pub(crate) fn in_child(work: impl FnOnce(&OwnedFd) -> Result<(), String>) -> std
             }
             let _ = signals.thread_unblock();
             restore_signals();
-            if let Err(message) = work(&theirs) {
-                let _ = report(&theirs, &Report::Failed { message }, &[]);
+            if let Err(error) = work(&theirs) {
+                let _ = report(&theirs, &Report::Failed { message: error.to_string() }, &[]);
             }
             // SAFETY: ends the child at once, without the shim's destructors.
             unsafe { nix::libc::_exit(0) }
@@ -68,16 +71,16 @@ pub(crate) fn restore_signals() {
 }
 
 /// Sends a report.
-pub(crate) fn report(to: &impl AsRawFd, report: &Report, fds: &[RawFd]) -> Result<(), String> {
-    let bytes = serde_json::to_vec(report).map_err(|e| e.to_string())?;
-    send(to.as_raw_fd(), &bytes, fds).map(drop).map_err(|e| format!("failed to report to the shim: {e}"))
+pub(crate) fn report(to: &impl AsRawFd, report: &Report, fds: &[RawFd]) -> Result<(), ShimError> {
+    let bytes = serde_json::to_vec(report).failed_to("encode a report")?;
+    send(to.as_raw_fd(), &bytes, fds).map(drop).failed_to("report to the shim")
 }
 
 /// Creates and starts a container with the built-in runtime; returns when its program runs.
-pub(crate) fn create(start: &Start, stdio: Stdio, to: &OwnedFd, dir: &Path) -> Result<(), String> {
+pub(crate) fn create(start: &Start, stdio: Stdio, to: &OwnedFd, dir: &Path) -> Result<(), ShimError> {
     super::stage::stage(Path::new(&start.bundle), dir)?;
     let bundle = super::bare_root::enter(Path::new(&start.bundle), dir)?;
-    let pid = super::init::start(start, &bundle, stdio, to).map_err(|e| e.to_string())?;
+    let pid = super::init::start(start, &bundle, stdio, to)?;
     report(to, &Report::Running { pid }, &[])
 }
 

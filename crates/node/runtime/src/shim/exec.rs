@@ -18,6 +18,7 @@ use nix::sched::{CloneFlags, setns};
 use nix::unistd::{Uid, pipe2, setsid};
 
 use super::create::{Report, Stdio, read_status, report};
+use super::error::{FailedTo, ShimError};
 use super::init::clone_flag;
 use super::process::{self, PreparedProcess};
 use super::protocol::Exec;
@@ -34,17 +35,14 @@ pub(crate) struct Target<'a> {
 }
 
 /// Runs in a child of the shim: starts the process, and reports.
-pub(crate) fn exec(request: &Exec, target: &Target<'_>, stdio: Stdio, to: &OwnedFd) -> Result<(), String> {
+pub(crate) fn exec(request: &Exec, target: &Target<'_>, stdio: Stdio, to: &OwnedFd) -> Result<(), ShimError> {
     // Until `execve` this process holds the shim's descriptors, and processes in the container could ptrace it.
-    nix::sys::prctl::set_dumpable(false)
-        .map_err(|e| format!("failed to make the process non-dumpable: {e}"))?;
+    nix::sys::prctl::set_dumpable(false).failed_to("make the process non-dumpable")?;
     let spec = Spec::load(Path::new(target.bundle).join("config.json"))
-        .map_err(|e| format!("failed to read the container's configuration: {e}"))?;
-    let process = spec.process().as_ref().ok_or("the container's configuration has no process")?;
-    let cgroups = Cgroups::detect().map_err(|e| e.to_string())?;
-    cgroups
-        .join(target.cgroup, target.pid, std::process::id())
-        .map_err(|e| format!("failed to join the container's cgroup: {e}"))?;
+        .failed_to("read the container's configuration")?;
+    let process = spec.process().as_ref().ok_or(ShimError::NoProcess)?;
+    let cgroups = Cgroups::detect()?;
+    cgroups.join(target.cgroup, target.pid, std::process::id()).failed_to("join the container's cgroup")?;
     if let Some(score) = process.oom_score_adj() {
         // Lowering needs a capability that the host may withhold; the process then keeps the shim's score.
         let _ = File::options()
@@ -52,18 +50,17 @@ pub(crate) fn exec(request: &Exec, target: &Target<'_>, stdio: Stdio, to: &Owned
             .open("/proc/self/oom_score_adj")
             .and_then(|mut file| file.write_all(score.to_string().as_bytes()));
     }
-    process::set_rlimits(process).map_err(|e| e.to_string())?;
+    process::set_rlimits(process)?;
     for pipe in [&stdio.stdin, &stdio.stdout, &stdio.stderr].into_iter().flatten() {
         // So that a program may open /dev/stdout by name.
         let _ = nix::unistd::fchown(pipe, Some(Uid::from_raw(target.uid)), None);
     }
     enter_namespaces(&spec, target.pid)?;
-    let (status_in, status_out) =
-        pipe2(OFlag::O_CLOEXEC).map_err(|e| format!("failed to create a pipe: {e}"))?;
+    let (status_in, status_out) = pipe2(OFlag::O_CLOEXEC).failed_to("create a pipe")?;
     // SAFETY: without a stack and with one thread, clone is fork; the child's parent is the shim.
     let pid = unsafe { libc::syscall(libc::SYS_clone, libc::CLONE_PARENT | libc::SIGCHLD, 0, 0, 0, 0) };
     match pid {
-        -1 => Err(format!("failed to fork: {}", nix::Error::last())),
+        -1 => Err(nix::Error::last()).failed_to("fork"),
         0 => {
             drop(status_in);
             let Err(error) = become_process(request, &spec, stdio, to);
@@ -77,17 +74,17 @@ pub(crate) fn exec(request: &Exec, target: &Target<'_>, stdio: Stdio, to: &Owned
             drop(stdio);
             match read_status(status_in) {
                 None => report(to, &Report::Running { pid: i32::try_from(pid).unwrap_or(-1) }, &[]),
-                Some(message) => Err(message),
+                Some(message) => Err(ShimError::Exec { message }),
             }
         }
     }
 }
 
-fn enter_namespaces(spec: &Spec, pid: i32) -> Result<(), String> {
+fn enter_namespaces(spec: &Spec, pid: i32) -> Result<(), ShimError> {
     // SAFETY: a system call that makes a descriptor.
     let pidfd = unsafe { libc::syscall(libc::SYS_pidfd_open, pid, 0) };
     if pidfd < 0 {
-        return Err(format!("the container is not running: {}", nix::Error::last()));
+        return Err(ShimError::NotRunning(nix::Error::last()));
     }
     let number = i32::try_from(pidfd).unwrap_or(-1);
     // SAFETY: the descriptor was just made for us.
@@ -97,9 +94,9 @@ fn enter_namespaces(spec: &Spec, pid: i32) -> Result<(), String> {
     for namespace in namespaces.into_iter().flatten() {
         flags |= clone_flag(namespace.typ());
     }
-    setns(pidfd, flags).map_err(|e| format!("failed to enter the container's namespaces: {e}"))?;
+    setns(pidfd, flags).failed_to("enter the container's namespaces")?;
     if flags.contains(CloneFlags::CLONE_NEWUSER) {
-        process::become_root().map_err(|e| e.to_string())?;
+        process::become_root()?;
     }
     Ok(())
 }

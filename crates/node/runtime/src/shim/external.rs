@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::{Command, Stdio as Standard};
 
 use super::create::{Report, Stdio, report};
+use super::error::{FailedTo, ShimError};
 use super::protocol::{Start, receive};
 
 /// Creates and starts the container. The runtime exits, and the shim adopts the container's first process.
@@ -15,11 +16,11 @@ pub(crate) fn create(
     stdio: Stdio,
     to: &OwnedFd,
     dir: &Path,
-) -> Result<(), String> {
+) -> Result<(), ShimError> {
     let name = runtime.display();
     let root = dir.join("oci");
-    std::fs::create_dir_all(&root).map_err(|e| format!("failed to create {}: {e}", root.display()))?;
-    std::env::set_current_dir(dir).map_err(|e| format!("failed to enter {}: {e}", dir.display()))?;
+    std::fs::create_dir_all(&root).failed_to(format_args!("create {}", root.display()))?;
+    std::env::set_current_dir(dir).failed_to(format_args!("enter {}", dir.display()))?;
     let pid_file = root.join(format!("{}.pid", start.id));
     let mut command = Command::new(runtime);
     command.arg("--root").arg(&root).arg("create").arg("--bundle").arg(&start.bundle);
@@ -27,8 +28,7 @@ pub(crate) fn create(
     let listener = match start.tty {
         true => {
             let name = format!("tty-{}", std::process::id());
-            let listener =
-                UnixListener::bind(&name).map_err(|e| format!("failed to listen for the terminal: {e}"))?;
+            let listener = UnixListener::bind(&name).failed_to("listen for the terminal")?;
             command.arg("--console-socket").arg(&name);
             Some((listener, dir.join(name)))
         }
@@ -40,22 +40,20 @@ pub(crate) fn create(
         .stdin(stream(stdio.stdin))
         .stdout(stream(stdio.stdout))
         .stderr(stream(stdio.stderr));
-    let status = command.status().map_err(|e| format!("failed to run {name}: {e}"))?;
+    let status = command.status().failed_to(format_args!("run {name}"))?;
     if !status.success() {
-        return Err(format!("{name} create: {status}; its message is in the container's log"));
+        return Err(ShimError::OciCreate { runtime: runtime.to_owned(), status });
     }
     if let Some((listener, path)) = listener {
-        let (socket, _) = listener.accept().map_err(|e| format!("failed to receive the terminal: {e}"))?;
+        let (socket, _) = listener.accept().failed_to("receive the terminal")?;
         let (mut bytes, mut fds) = (Vec::new(), Vec::new());
-        receive(socket.as_raw_fd(), &mut bytes, &mut fds)
-            .map_err(|e| format!("failed to receive the terminal: {e}"))?;
+        receive(socket.as_raw_fd(), &mut bytes, &mut fds).failed_to("receive the terminal")?;
         let _ = std::fs::remove_file(path);
-        let terminal = fds.pop().ok_or("the runtime sent no terminal")?;
+        let terminal = fds.pop().ok_or(ShimError::NoTerminal)?;
         report(to, &Report::Terminal, &[terminal.as_raw_fd()])?;
     }
-    let pid = std::fs::read_to_string(&pid_file)
-        .map_err(|e| format!("failed to read {}: {e}", pid_file.display()))?;
-    let pid = pid.trim().parse().map_err(|e| format!("failed to read {}: {e}", pid_file.display()))?;
+    let pid = std::fs::read_to_string(&pid_file).failed_to(format_args!("read {}", pid_file.display()))?;
+    let pid = pid.trim().parse().failed_to(format_args!("read {}", pid_file.display()))?;
     let _ = std::fs::remove_file(&pid_file);
     let output = Command::new(runtime)
         .arg("--root")
@@ -63,9 +61,11 @@ pub(crate) fn create(
         .arg("start")
         .arg(&start.id)
         .output()
-        .map_err(|e| format!("failed to run {name}: {e}"))?;
+        .failed_to(format_args!("run {name}"))?;
     if !output.status.success() {
-        return Err(String::from_utf8_lossy(&output.stderr).trim().to_owned());
+        return Err(ShimError::OciStart {
+            stderr: String::from_utf8_lossy(&output.stderr).trim().to_owned(),
+        });
     }
     report(to, &Report::Running { pid }, &[])
 }

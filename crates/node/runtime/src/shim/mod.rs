@@ -11,6 +11,7 @@ mod conn;
 mod container;
 mod create;
 mod device_filter;
+mod error;
 mod exec;
 mod external;
 mod init;
@@ -33,6 +34,7 @@ use nix::unistd::{dup2_stderr, dup2_stdin, dup2_stdout};
 
 pub(crate) use bare_root::{BARE_ROOT, BareRoot};
 pub(crate) use container::set_nonblocking;
+use error::{FailedTo, ShimError};
 use protocol::{PID_FILE, Ready, SETUP, SOCKET, Setup, USERNS};
 pub(crate) use stage::{STAGED, STAGING};
 
@@ -46,60 +48,49 @@ pub fn main(args: &[String]) -> ExitCode {
     };
     match run(Path::new(dir)) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(message) => {
-            println!("{}", serde_json::json!({ "error": message }));
+        Err(error) => {
+            println!("{}", serde_json::json!({ "error": error.to_string() }));
             ExitCode::FAILURE
         }
     }
 }
 
-fn run(dir: &Path) -> Result<(), String> {
+fn run(dir: &Path) -> Result<(), ShimError> {
     let path = dir.join(SETUP);
-    let bytes = std::fs::read(&path).map_err(|e| format!("failed to read {}: {e}", path.display()))?;
-    let setup: Setup =
-        serde_json::from_slice(&bytes).map_err(|e| format!("failed to read {}: {e}", path.display()))?;
+    let bytes = std::fs::read(&path).failed_to(format_args!("read {}", path.display()))?;
+    let setup: Setup = serde_json::from_slice(&bytes).failed_to(format_args!("read {}", path.display()))?;
     nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o077));
     // The socket's address is relative: absolute paths may be longer than addresses can be.
-    std::env::set_current_dir(dir).map_err(|e| format!("failed to enter {}: {e}", dir.display()))?;
-    sandbox::prepare(&setup).map_err(|e| e.to_string())?;
+    std::env::set_current_dir(dir).failed_to(format_args!("enter {}", dir.display()))?;
+    sandbox::prepare(&setup)?;
     let _ = std::fs::remove_file(SOCKET);
-    let listener =
-        UnixListener::bind(SOCKET).map_err(|e| format!("failed to listen on the shim socket: {e}"))?;
+    let listener = UnixListener::bind(SOCKET).failed_to("listen on the shim socket")?;
     // Containers set their own umask; the shim creates files for them with explicit modes.
     nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
-    sandbox::daemonize(&setup).map_err(|e| e.to_string())?;
-    std::fs::write(PID_FILE, std::process::id().to_string())
-        .map_err(|e| format!("failed to write {PID_FILE}: {e}"))?;
-    let log = File::options()
-        .create(true)
-        .append(true)
-        .open("shim.log")
-        .map_err(|e| format!("failed to open shim.log: {e}"))?;
-    dup2_stderr(&log).map_err(|e| format!("failed to open shim.log: {e}"))?;
+    sandbox::daemonize(&setup)?;
+    std::fs::write(PID_FILE, std::process::id().to_string()).failed_to(format_args!("write {PID_FILE}"))?;
+    let log = File::options().create(true).append(true).open("shim.log").failed_to("open shim.log")?;
+    dup2_stderr(&log).failed_to("open shim.log")?;
     if let Err(e) = sandbox::lower_oom_score() {
         eprintln!("not protected from the OOM killer: {e}");
     }
     let userns = match setup.users {
-        Some(_) => Some(File::open(USERNS).map_err(|e| format!("failed to open the user namespace: {e}"))?),
+        Some(_) => Some(File::open(USERNS).failed_to("open the user namespace")?),
         None => None,
     };
     let pause = match setup.shared_pid_namespace {
-        true => Some(sandbox::start_pause(dir, userns.as_ref()).map_err(|e| e.to_string())?),
+        true => Some(sandbox::start_pause(dir, userns.as_ref())?),
         false => None,
     };
     let shim = server::Shim::new(dir, listener, pause)?;
     let pid = i32::try_from(std::process::id()).unwrap_or(0);
     let ready = Ready { pid, pause_pid: pause.map(nix::unistd::Pid::as_raw) };
-    let ready = serde_json::to_string(&ready).map_err(|e| e.to_string())?;
+    let ready = serde_json::to_string(&ready).failed_to("encode the ready message")?;
     // The server may have died meanwhile. The next one finds this shim by its socket, and stops it.
     let _ = std::io::stdout().write_all(format!("{ready}\n").as_bytes());
-    let null = File::options()
-        .read(true)
-        .write(true)
-        .open("/dev/null")
-        .map_err(|e| format!("failed to open /dev/null: {e}"))?;
-    dup2_stdin(&null).map_err(|e| format!("failed to open /dev/null: {e}"))?;
-    dup2_stdout(&null).map_err(|e| format!("failed to open /dev/null: {e}"))?;
+    let null = File::options().read(true).write(true).open("/dev/null").failed_to("open /dev/null")?;
+    dup2_stdin(&null).failed_to("open /dev/null")?;
+    dup2_stdout(&null).failed_to("open /dev/null")?;
     drop((null, log, userns));
     shim.run();
     Ok(())

@@ -40,7 +40,7 @@ impl<'a> PreparedProcess<'a> {
                 .map_err(|e| Error::Shim(format!("failed to apply AppArmor profile {profile}: {e}")))?;
         }
         if let Some(label) = process.selinux_label() {
-            label_next_program(label).map_err(Error::Shim)?;
+            label_next_program(label)?;
         }
         let no_new_privileges = process.no_new_privileges() == Some(true);
         let keeps_admin = filter.is_some() && !no_new_privileges;
@@ -176,7 +176,7 @@ pub(super) fn connect_terminal(uid: u32, shim: &OwnedFd) -> Result<OwnedFd, Erro
     // A read-only devpts refuses, and the terminal still works.
     let _ = nix::unistd::fchown(&peer, Some(Uid::from_raw(uid)), None);
     connect([&peer; 3])?;
-    report(shim, &Report::Terminal, &[master.as_raw_fd()]).map_err(Error::Shim)?;
+    report(shim, &Report::Terminal, &[master.as_raw_fd()]).map_err(|e| Error::Shim(e.to_string()))?;
     Ok(peer)
 }
 

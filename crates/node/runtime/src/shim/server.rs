@@ -16,6 +16,7 @@ use nix::unistd::Pid;
 use super::conn::Conn;
 use super::container::{Container, make_streams, nanos};
 use super::create::{Report, Stdio, create, in_child};
+use super::error::{FailedTo, ShimError};
 use super::exec::{Target, exec};
 use super::logs::{Log, Stream};
 use super::protocol::{Call, Exec, Exit, Reply, Request, Start, Streams, VERSION, receive};
@@ -75,19 +76,19 @@ enum Token {
 }
 
 impl Shim {
-    pub(crate) fn new(dir: &Path, listener: UnixListener, pause: Option<Pid>) -> Result<Self, String> {
-        listener.set_nonblocking(true).map_err(|e| e.to_string())?;
+    pub(crate) fn new(dir: &Path, listener: UnixListener, pause: Option<Pid>) -> Result<Self, ShimError> {
+        listener.set_nonblocking(true).failed_to("make the shim socket non-blocking")?;
         let mut mask = SigSet::empty();
         mask.add(Signal::SIGCHLD);
         mask.add(Signal::SIGTERM);
-        mask.thread_block().map_err(|e| format!("failed to block signals: {e}"))?;
+        mask.thread_block().failed_to("block signals")?;
         let signals = SignalFd::with_flags(&mask, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)
-            .map_err(|e| format!("failed to receive signals: {e}"))?;
+            .failed_to("receive signals")?;
         Ok(Self {
             dir: dir.to_owned(),
             listener,
             signals,
-            cgroups: Cgroups::detect().map_err(|e| e.to_string())?,
+            cgroups: Cgroups::detect()?,
             pause,
             conns: BTreeMap::new(),
             next_conn: 0,
@@ -242,7 +243,7 @@ impl Shim {
             Call::Attach(streams) => self.attach(conn, &streams, fds),
             Call::Signal { id, signal, all } => match self.signal(&id, signal, all) {
                 Ok(()) => self.reply(conn, &Reply::Done, Vec::new()),
-                Err(message) => self.fail(conn, message),
+                Err(error) => self.fail(conn, error),
             },
             Call::ReopenLog { id } => match self.containers.get_mut(&id).map(|c| c.log.reopen()) {
                 Some(Ok(())) => self.reply(conn, &Reply::Done, Vec::new()),
@@ -374,8 +375,9 @@ impl Shim {
         }
     }
 
-    fn signal(&self, id: &str, signal: i32, all: bool) -> Result<(), String> {
-        let container = self.containers.get(id).ok_or_else(|| format!("no container {id}"))?;
+    fn signal(&self, id: &str, signal: i32, all: bool) -> Result<(), ShimError> {
+        let container =
+            self.containers.get(id).ok_or_else(|| ShimError::NoContainer { id: id.to_owned() })?;
         if container.state.exit.is_some() {
             return Ok(());
         }
@@ -390,7 +392,7 @@ impl Shim {
         }
         match super::sandbox::send_signal(container.state.pid, signal) {
             Ok(()) | Err(nix::Error::ESRCH) => Ok(()),
-            Err(e) => Err(format!("failed to signal container {id}: {e}")),
+            Err(e) => Err(e).failed_to(format_args!("signal container {id}")),
         }
     }
 

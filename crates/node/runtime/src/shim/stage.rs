@@ -20,6 +20,7 @@ use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::stat::{Mode, fstat};
 
+use super::error::{FailedTo, ShimError};
 use crate::spec::StagedMount;
 use crate::trees;
 
@@ -30,14 +31,13 @@ pub(crate) const STAGING: &str = "m";
 
 /// Stages the mounts that the bundle lists. If there are any, the calling process gets a new mount namespace. It must
 /// be single-threaded, and goes on to create the container.
-pub(crate) fn stage(bundle: &Path, shim_dir: &Path) -> Result<(), String> {
+pub(crate) fn stage(bundle: &Path, shim_dir: &Path) -> Result<(), ShimError> {
     let bytes = match std::fs::read(bundle.join(STAGED)) {
         Ok(bytes) => bytes,
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(()),
-        Err(e) => return Err(format!("failed to read {STAGED}: {e}")),
+        Err(e) => return Err(e).failed_to(format_args!("read {STAGED}")),
     };
-    let staged: Vec<StagedMount> =
-        serde_json::from_slice(&bytes).map_err(|e| format!("failed to read {STAGED}: {e}"))?;
+    let staged: Vec<StagedMount> = serde_json::from_slice(&bytes).failed_to(format_args!("read {STAGED}"))?;
     // Clone while still in the host's mount namespace: only such clones propagate to the host.
     let trees = staged.iter().map(|staged| Tree::open(staged, None)).collect::<Result<Vec<_>, _>>()?;
     let dir = shim_dir.join(STAGING);
@@ -49,15 +49,15 @@ pub(crate) fn stage(bundle: &Path, shim_dir: &Path) -> Result<(), String> {
 }
 
 /// Moves the calling process to a new mount namespace, with a private tmpfs at `dir`.
-pub(super) fn own_mounts(dir: &Path, options: &str) -> Result<(), String> {
-    unshare(CloneFlags::CLONE_NEWNS).map_err(|e| format!("failed to create a mount namespace: {e}"))?;
+pub(super) fn own_mounts(dir: &Path, options: &str) -> Result<(), ShimError> {
+    unshare(CloneFlags::CLONE_NEWNS).failed_to("create a mount namespace")?;
     let none: Option<&str> = None;
     mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_SLAVE, none)
-        .map_err(|e| format!("failed to stop mount propagation to the host: {e}"))?;
-    std::fs::create_dir_all(dir).map_err(|e| format!("failed to create {}: {e}", dir.display()))?;
+        .failed_to("stop mount propagation to the host")?;
+    std::fs::create_dir_all(dir).failed_to(format_args!("create {}", dir.display()))?;
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
     mount(Some("isopod"), dir, Some("tmpfs"), flags, Some(options))
-        .map_err(|e| format!("failed to mount {}: {e}", dir.display()))
+        .failed_to(format_args!("mount {}", dir.display()))
 }
 
 /// A detached clone of the mounts at a source.
@@ -69,34 +69,30 @@ pub(super) struct Tree {
 
 impl Tree {
     /// Opens the source once, verifies its identity, and clones it. The clone is idmapped if `staged` requests that.
-    pub(super) fn open(staged: &StagedMount, userns: Option<BorrowedFd<'_>>) -> Result<Self, String> {
+    pub(super) fn open(staged: &StagedMount, userns: Option<BorrowedFd<'_>>) -> Result<Self, ShimError> {
         let shown = staged.source.display();
         let found = open(&staged.source, OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty())
-            .map_err(|e| format!("failed to open {shown}: {e}"))?;
-        let stat = fstat(&found).map_err(|e| format!("failed to stat {shown}: {e}"))?;
+            .failed_to(format_args!("open {shown}"))?;
+        let stat = fstat(&found).failed_to(format_args!("stat {shown}"))?;
         if staged.identity.is_some_and(|wanted| wanted != (stat.st_dev, stat.st_ino)) {
-            return Err(format!("{shown} was replaced after it was checked"));
+            return Err(ShimError::SourceReplaced { path: staged.source.clone() });
         }
-        let mounts =
-            trees::clone_tree(&found).map_err(|e| format!("failed to clone the mounts at {shown}: {e}"))?;
+        let mounts = trees::clone_tree(&found).failed_to(format_args!("clone the mounts at {shown}"))?;
         if let Some(userns) = userns.filter(|_| staged.mapped) {
-            trees::map_ids(&mounts, userns).map_err(|e| {
-                format!(
-                    "the filesystem of {shown} does not support idmapped mounts, which a user \
-                     namespace requires: {e}"
-                )
-            })?;
+            trees::map_ids(&mounts, userns)
+                .map_err(|source| ShimError::IdmapUnsupported { path: staged.source.clone(), source })?;
         }
         let is_dir = stat.st_mode & libc::S_IFMT == libc::S_IFDIR;
         Ok(Self { mounts, is_dir, source: shown.to_string() })
     }
 
     /// Creates a mount point at `target`, and attaches the clone there.
-    pub(super) fn put(&self, target: &Path) -> Result<(), String> {
-        let failed = |e: std::io::Error| format!("failed to create {}: {e}", target.display());
-        std::fs::create_dir_all(target.parent().unwrap_or(target)).map_err(failed)?;
-        let made = if self.is_dir { std::fs::create_dir_all(target) } else { File::create(target).map(drop) };
-        made.map_err(failed)?;
-        trees::attach(&self.mounts, target).map_err(|e| format!("failed to mount {}: {e}", self.source))
+    pub(super) fn put(&self, target: &Path) -> Result<(), ShimError> {
+        let create = || {
+            std::fs::create_dir_all(target.parent().unwrap_or(target))?;
+            if self.is_dir { std::fs::create_dir_all(target) } else { File::create(target).map(drop) }
+        };
+        create().failed_to(format_args!("create {}", target.display()))?;
+        trees::attach(&self.mounts, target).failed_to(format_args!("mount {}", self.source))
     }
 }

@@ -63,9 +63,9 @@ impl Pod {
     }
 
     /// Returns the container's pid.
-    async fn start(&self, id: &str) -> Result<String, String> {
+    async fn start(&self, id: &str) -> Result<String, isopod_cri::Error> {
         let request = StartContainerRequest { container_id: id.to_owned() };
-        self.node.runtime.start_container(request).await.map_err(|e| e.message)?;
+        self.node.runtime.start_container(request).await?;
         let request = ContainerStatusRequest { container_id: id.to_owned(), verbose: true };
         let info = self.node.runtime.container_status(request).await.unwrap().info;
         Ok(serde_json::from_str::<serde_json::Value>(&info["info"]).unwrap()["pid"].to_string())
@@ -241,7 +241,7 @@ fn hooks_run_in_order_in_their_namespaces() {
 
         let id = pod.create(config).await;
         add_hooks(&id, serde_json::json!({"createContainer": hook("exit 3".into())}));
-        let error = pod.start(&id).await.unwrap_err();
+        let error = pod.start(&id).await.unwrap_err().message;
         assert!(error.contains("non-zero exit code: 3"), "{error}");
     });
 }

@@ -18,6 +18,12 @@ struct Runc {
     id: String,
 }
 
+/// runc exited with an error.
+#[derive(Debug)]
+struct RuncFailure {
+    stderr: String,
+}
+
 impl Runc {
     fn command(&self) -> Command {
         let mut command = Command::new(RUNC);
@@ -26,14 +32,14 @@ impl Runc {
     }
 
     /// Returns the container's pid, or what runc printed.
-    fn run(&self, pod: &Pod) -> Result<String, String> {
+    fn run(&self, pod: &Pod) -> Result<String, RuncFailure> {
         let (pid, log) = (pod.path("runc.pid"), pod.path("runc.log"));
         let mut command = self.command();
         command.args(["run", "--detach", "--bundle"]).arg(pod.node.config.state.join("c").join(&self.id));
         command.arg("--pid-file").arg(&pid).arg(&self.id).stderr(fs::File::create(&log).unwrap());
         match command.status().expect("runc is installed").success() {
             true => Ok(fs::read_to_string(pid).unwrap()),
-            false => Err(fs::read_to_string(log).unwrap()),
+            false => Err(RuncFailure { stderr: fs::read_to_string(log).unwrap() }),
         }
     }
 }
@@ -74,10 +80,10 @@ async fn compare(pod: &Pod, config: ContainerConfig) {
 
 /// Both runtimes refuse the container.
 async fn both_refuse(pod: &Pod, config: ContainerConfig, ours: &str, of_runc: &str) {
-    let error = pod.start(&pod.create(config.clone()).await).await.unwrap_err();
+    let error = pod.start(&pod.create(config.clone()).await).await.unwrap_err().message;
     assert!(error.contains(ours), "{error}");
     let runc = Runc { state: pod.path("runc"), id: pod.create(config).await };
-    let error = runc.run(pod).unwrap_err();
+    let error = runc.run(pod).unwrap_err().stderr;
     assert!(error.contains(of_runc), "{error}");
 }
 

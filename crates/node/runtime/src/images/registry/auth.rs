@@ -6,6 +6,7 @@ use isopod_cri::v1::AuthConfig;
 use reqwest::Url;
 use reqwest::header::{HeaderMap, WWW_AUTHENTICATE};
 
+use super::endpoint::UrlError;
 use crate::error::Error;
 
 /// Registry credentials. They are never printed.
@@ -127,14 +128,22 @@ fn parameters(mut text: &str) -> HashMap<String, String> {
     found
 }
 
+/// The realm of a challenge is not a URL.
+#[derive(Debug, thiserror::Error)]
+#[error("invalid token realm {realm:?}: {source}")]
+pub(super) struct InvalidRealm {
+    realm: String,
+    source: UrlError,
+}
+
 /// Builds a token request: its URL, and the form body if it is a POST.
 pub(super) fn token_request(
     realm: &str,
     service: Option<&str>,
     scope: &str,
     secret: &Secret,
-) -> Result<(Url, Option<String>), String> {
-    let mut url = Url::parse(realm).map_err(|e| format!("invalid token realm {realm:?}: {e}"))?;
+) -> Result<(Url, Option<String>), InvalidRealm> {
+    let mut url = Url::parse(realm).map_err(|source| InvalidRealm { realm: realm.to_owned(), source })?;
     let mut fields: Vec<(&str, &str)> = service.map(|service| ("service", service)).into_iter().collect();
     let Secret::IdentityToken(token) = secret else {
         fields.extend(scope.split(' ').map(|scope| ("scope", scope)));
@@ -147,7 +156,9 @@ pub(super) fn token_request(
         ("client_id", "isopod"),
         ("refresh_token", token),
     ]);
-    let mut form = Url::parse("form:/").map_err(|e| e.to_string())?;
+    // A form is encoded like a query.
+    let mut form = url.clone();
+    form.set_query(None);
     form.query_pairs_mut().extend_pairs(fields);
     Ok((url, Some(form.query().unwrap_or_default().to_owned())))
 }

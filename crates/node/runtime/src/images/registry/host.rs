@@ -6,14 +6,15 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use reqwest::header::{
-    ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, RANGE, RETRY_AFTER,
+    ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, InvalidHeaderName,
+    InvalidHeaderValue, RANGE, RETRY_AFTER,
 };
 use reqwest::{Certificate, Identity, Method, Proxy, RequestBuilder, Response, StatusCode, Url};
 use serde::Deserialize;
 use tokio::sync::Mutex;
 
 use super::auth::{Challenge, Secret, token_request};
-use super::endpoint::host_of;
+use super::endpoint::{UrlError, host_of};
 use super::{Credentials, Endpoint, Failure, Kind, Proxies, retry};
 use crate::images::DOCUMENT_BYTES_MAX;
 
@@ -25,6 +26,28 @@ const USER_AGENT: &str = concat!("isopod/", env!("CARGO_PKG_VERSION"));
 const TOKEN_USER: &str = "<token>";
 /// Limit on the characters quoted from a registry's error message.
 const MESSAGE_CHARS_MAX: usize = 300;
+
+/// An endpoint or its credentials are unusable.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum HostError {
+    #[error("registry URL {url:?}: {source}")]
+    Url { url: String, source: UrlError },
+    #[error("{host}: {source}")]
+    Client { host: String, source: ClientError },
+    #[error("credentials contain characters that are invalid in an HTTP header")]
+    Credentials(#[source] InvalidHeaderValue),
+}
+
+/// The headers or TLS settings of an endpoint are invalid.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ClientError {
+    #[error("header {name:?}: {source}")]
+    HeaderName { name: String, source: InvalidHeaderName },
+    #[error(transparent)]
+    HeaderValue(#[from] InvalidHeaderValue),
+    #[error(transparent)]
+    Tls(#[from] reqwest::Error),
+}
 
 /// A registry host, with its HTTP client and credentials.
 pub(super) struct Host {
@@ -50,8 +73,9 @@ impl Host {
         image: &isopod_cri::Reference,
         credentials: &Credentials,
         proxies: &Proxies,
-    ) -> Result<Self, String> {
-        let url = Url::parse(&endpoint.url).map_err(|e| format!("registry URL {:?}: {e}", endpoint.url))?;
+    ) -> Result<Self, HostError> {
+        let url = Url::parse(&endpoint.url)
+            .map_err(|source| HostError::Url { url: endpoint.url.clone(), source })?;
         let host = url.host_str().unwrap_or_default();
         let name = url.port().map_or_else(|| host.to_owned(), |port| format!("{host}:{port}"));
         let mirrored = (name != host_of(&image.registry)).then(|| image.registry.clone());
@@ -62,7 +86,8 @@ impl Host {
         let repository = endpoint.repository.clone().unwrap_or_else(|| image.repository.clone());
         Ok(Self {
             base: format!("{}/{repository}", endpoint.url.trim_end_matches('/')),
-            http: client(&endpoint, proxies.clone()).map_err(|e| format!("{name}: {e}"))?,
+            http: client(&endpoint, proxies.clone())
+                .map_err(|source| HostError::Client { host: name.clone(), source })?,
             authorization: Mutex::new(match &credentials.0 {
                 Secret::RegistryToken(token) => Some(header("Bearer", token)?),
                 _ => None,
@@ -160,7 +185,7 @@ impl Host {
                 header("Bearer", &token)
             }
         };
-        *authorization = Some(value.map_err(|e| unauthorized(&e))?);
+        *authorization = Some(value.map_err(|e| self.failure(Kind::Unauthorized, e))?);
         Ok(())
     }
 
@@ -271,21 +296,20 @@ impl Host {
     }
 }
 
-fn header(scheme: &str, value: &str) -> Result<HeaderValue, String> {
-    let mut value = HeaderValue::from_str(&format!("{scheme} {value}"))
-        .map_err(|_| "credentials contain characters that are invalid in an HTTP header".to_owned())?;
+fn header(scheme: &str, value: &str) -> Result<HeaderValue, HostError> {
+    let mut value = HeaderValue::from_str(&format!("{scheme} {value}")).map_err(HostError::Credentials)?;
     value.set_sensitive(true);
     Ok(value)
 }
 
-fn client(endpoint: &Endpoint, proxies: Proxies) -> Result<reqwest::Client, String> {
+fn client(endpoint: &Endpoint, proxies: Proxies) -> Result<reqwest::Client, ClientError> {
     // reqwest is built without a crypto provider. One that the process has installed already is kept.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let shown = |e: reqwest::Error| e.to_string();
     let mut headers = HeaderMap::new();
     for (name, value) in &endpoint.headers {
-        let name = HeaderName::from_bytes(name.as_bytes()).map_err(|e| format!("header {name:?}: {e}"))?;
-        headers.append(name, HeaderValue::from_str(value).map_err(|e| e.to_string())?);
+        let name = HeaderName::from_bytes(name.as_bytes())
+            .map_err(|source| ClientError::HeaderName { name: name.clone(), source })?;
+        headers.append(name, HeaderValue::from_str(value)?);
     }
     let mut builder = reqwest::Client::builder()
         .read_timeout(READ_TIMEOUT)
@@ -297,13 +321,13 @@ fn client(endpoint: &Endpoint, proxies: Proxies) -> Result<reqwest::Client, Stri
         .tls_danger_accept_invalid_certs(endpoint.skip_verify);
     let mut ca_certs = Vec::new();
     for pem in &endpoint.ca_certs {
-        ca_certs.extend(Certificate::from_pem_bundle(pem).map_err(shown)?);
+        ca_certs.extend(Certificate::from_pem_bundle(pem)?);
     }
     if !ca_certs.is_empty() {
         builder = builder.tls_certs_merge(ca_certs);
     }
     if let Some(pem) = &endpoint.identity {
-        builder = builder.identity(Identity::from_pem(pem).map_err(shown)?);
+        builder = builder.identity(Identity::from_pem(pem)?);
     }
-    builder.build().map_err(shown)
+    Ok(builder.build()?)
 }

@@ -74,10 +74,10 @@ impl Registry {
         credentials: &Credentials,
         registries: &Registries,
     ) -> Result<Self, Error> {
-        let failed = |e: String| Error::Registry(format!("pull {image}: {e}"));
-        let endpoints = (registries.endpoints)(&image).map_err(|e| failed(e.to_string()))?;
+        let failed = |e: &dyn std::fmt::Display| Error::Registry(format!("pull {image}: {e}"));
+        let endpoints = (registries.endpoints)(&image).map_err(|e| failed(&e))?;
         let host = |endpoint| Host::new(endpoint, &image, credentials, &registries.proxies);
-        let hosts = endpoints.into_iter().map(host).collect::<Result<Vec<_>, _>>().map_err(failed)?;
+        let hosts = endpoints.into_iter().map(host).collect::<Result<Vec<_>, _>>().map_err(|e| failed(&e))?;
         Ok(Self { image, hosts })
     }
 

@@ -80,29 +80,32 @@ mod tests {
     #[test]
     fn the_directory_goes_before_the_file() {
         let tmp = tempfile::tempdir().expect("a directory");
-        let mut places = RegistryFiles {
+        let mut files = RegistryFiles {
             file: tmp.path().join("registries.yaml"),
             is_file_given: false,
             directory: tmp.path().join("certs.d"),
         };
-        let urls = |places: &RegistryFiles, image: &str| {
+        let urls = |files: &RegistryFiles, image: &str| {
             let image = Reference::parse(image).expect("a name");
-            let found = places.endpoints(&image).map_err(|error| error.to_string())?;
-            Ok::<_, String>(found.into_iter().map(|e| e.url).collect::<Vec<_>>())
+            files.endpoints(&image).map(|found| found.into_iter().map(|e| e.url).collect::<Vec<_>>())
         };
-        let own: Result<_, String> = Ok(vec!["https://registry-1.docker.io/v2".to_owned()]);
-        assert_eq!(urls(&places, "busybox"), own);
-        places.is_file_given = true;
-        assert!(urls(&places, "busybox").expect_err("no file").ends_with("registries.yaml does not exist"));
-        std::fs::write(&places.file, "mirrors: {docker.io: {endpoint: [\"https://a.example\"]}}")
+        assert_eq!(urls(&files, "busybox").expect("endpoints"), ["https://registry-1.docker.io/v2"]);
+        files.is_file_given = true;
+        assert!(
+            urls(&files, "busybox")
+                .expect_err("no file")
+                .to_string()
+                .ends_with("registries.yaml does not exist")
+        );
+        std::fs::write(&files.file, "mirrors: {docker.io: {endpoint: [\"https://a.example\"]}}")
             .expect("written");
-        assert_eq!(urls(&places, "busybox").expect("endpoints")[0], "https://a.example/v2");
-        let host = places.directory.join("docker.io");
+        assert_eq!(urls(&files, "busybox").expect("endpoints")[0], "https://a.example/v2");
+        let host = files.directory.join("docker.io");
         std::fs::create_dir_all(&host).expect("a directory");
         std::fs::write(host.join("hosts.toml"), "[host.\"https://b.example\"]").expect("written");
-        assert_eq!(urls(&places, "busybox").expect("endpoints")[0], "https://b.example/v2");
-        assert_eq!(urls(&places, "r.example/x"), Ok(vec!["https://r.example/v2".to_owned()]));
-        std::fs::write(&places.file, "mirrors: [").expect("written");
-        assert!(urls(&places, "r.example/x").expect_err("no YAML").contains("registries.yaml: "));
+        assert_eq!(urls(&files, "busybox").expect("endpoints")[0], "https://b.example/v2");
+        assert_eq!(urls(&files, "r.example/x").expect("endpoints"), ["https://r.example/v2"]);
+        std::fs::write(&files.file, "mirrors: [").expect("written");
+        assert!(urls(&files, "r.example/x").expect_err("no YAML").to_string().contains("registries.yaml: "));
     }
 }
