@@ -18,17 +18,17 @@ const INTERFACE: &str = "interface";
 /// Names, help texts and types.
 const METRICS: [(&str, &str, MetricType); 12] = [
     ("container_cpu_usage_seconds_total", "Seconds of CPU time used", Counter),
-    ("container_memory_usage_bytes", "Memory in use, with all caches", Gauge),
-    ("container_memory_working_set_bytes", "Memory in use that cannot be had back at once", Gauge),
-    ("container_memory_rss", "Memory of processes that belongs to no file, in bytes", Gauge),
-    ("container_memory_swap", "Memory on the swap device, in bytes", Gauge),
-    ("container_fs_usage_bytes", "Bytes that the container has written to its own root", Gauge),
-    ("container_fs_inodes_used", "Files that the container has written to its own root", Gauge),
+    ("container_memory_usage_bytes", "Memory usage in bytes, including page cache", Gauge),
+    ("container_memory_working_set_bytes", "Working set in bytes", Gauge),
+    ("container_memory_rss", "Anonymous memory (RSS) in bytes", Gauge),
+    ("container_memory_swap", "Swap usage in bytes", Gauge),
+    ("container_fs_usage_bytes", "Bytes used by the container's writable layer", Gauge),
+    ("container_fs_inodes_used", "Inodes used by the container's writable layer", Gauge),
     ("container_processes", "Processes and threads", Gauge),
     ("container_network_receive_bytes_total", "Bytes received", Counter),
-    ("container_network_receive_errors_total", "Errors in receiving", Counter),
+    ("container_network_receive_errors_total", "Receive errors", Counter),
     ("container_network_transmit_bytes_total", "Bytes sent", Counter),
-    ("container_network_transmit_errors_total", "Errors in sending", Counter),
+    ("container_network_transmit_errors_total", "Transmit errors", Counter),
 ];
 
 fn is_of_interface(name: &str) -> bool {

@@ -142,6 +142,6 @@ async fn keep_alive(channel: Channel, id: i64) -> Result<LeaseKeepAliveResponse,
         // This is how the server reports an expired lease.
         Some(Ok(_)) => Err(Error::LeaseNotFound),
         Some(Err(status)) => Err(status.into()),
-        None => Err(Error::other(crate::Code::Unavailable, "the keep-alive stream ended without an answer")),
+        None => Err(Error::other(crate::Code::Unavailable, "the keep-alive stream ended without a response")),
     }
 }

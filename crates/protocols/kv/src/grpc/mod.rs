@@ -85,7 +85,7 @@ fn channel(endpoint: &str, tls: Option<&TlsConfig>) -> Result<Channel, Error> {
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
     if secure {
-        let tls = tls.ok_or_else(|| bad(&"https needs a certificate authority"))?;
+        let tls = tls.ok_or_else(|| bad(&"https requires a CA certificate"))?;
         builder = builder.tls_config(client_tls(tls)).map_err(|error| bad(&error))?;
     }
     Ok(builder.connect_lazy())
