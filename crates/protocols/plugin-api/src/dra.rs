@@ -40,11 +40,11 @@ pub struct Claim {
 pub struct PrepareResponse {
     /// By uid of the claim.
     #[prost(map = "string, message", tag = "1")]
-    pub claims: HashMap<String, Prepared>,
+    pub claims: HashMap<String, PrepareResult>,
 }
 
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
-pub struct Prepared {
+pub struct PrepareResult {
     #[prost(message, repeated, tag = "1")]
     pub devices: Vec<Device>,
     #[prost(string, tag = "2")]
@@ -69,11 +69,11 @@ pub struct Device {
 pub struct UnprepareResponse {
     /// By uid of the claim.
     #[prost(map = "string, message", tag = "1")]
-    pub claims: HashMap<String, Unprepared>,
+    pub claims: HashMap<String, UnprepareResult>,
 }
 
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
-pub struct Unprepared {
+pub struct UnprepareResult {
     #[prost(string, tag = "1")]
     pub error: String,
 }

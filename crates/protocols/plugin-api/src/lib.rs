@@ -15,6 +15,6 @@ pub mod registration;
 mod serve;
 mod socket;
 
-pub use serve::{Answer, listen, serve};
-pub use socket::{Answers, Bytes, Error, Socket};
+pub use serve::{UnaryHandler, listen, serve};
+pub use socket::{Bytes, Error, ResponseStream, Socket};
 pub use tonic::{Code, Status};

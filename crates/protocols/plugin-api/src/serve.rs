@@ -16,7 +16,7 @@ use tonic::Status;
 use crate::Bytes;
 
 /// Handles a call: takes the method path and the encoded request, and returns the encoded response.
-pub type Answer = Arc<
+pub type UnaryHandler = Arc<
     dyn Fn(String, Vec<u8>) -> Pin<Box<dyn Future<Output = Result<Vec<u8>, Status>> + Send>> + Send + Sync,
 >;
 
@@ -44,7 +44,7 @@ pub fn listen(path: &Path) -> Result<UnixListener, Error> {
 ///
 /// # Errors
 /// Accepting connections failed.
-pub async fn serve(listener: UnixListener, answer: Answer) -> Result<(), Error> {
+pub async fn serve(listener: UnixListener, handler: UnaryHandler) -> Result<(), Error> {
     let mut clients = JoinSet::new();
     loop {
         let (stream, _) = listener.accept().await?;
@@ -52,18 +52,18 @@ pub async fn serve(listener: UnixListener, answer: Answer) -> Result<(), Error> 
         if clients.len() >= CLIENTS_MAX {
             clients.join_next().await;
         }
-        clients.spawn(attend(stream, answer.clone()));
+        clients.spawn(attend(stream, handler.clone()));
     }
 }
 
-async fn attend(stream: UnixStream, answer: Answer) {
+async fn attend(stream: UnixStream, handler: UnaryHandler) {
     let service = hyper::service::service_fn(move |request: hyper::Request<hyper::body::Incoming>| {
-        let answer = answer.clone();
+        let handler = handler.clone();
         async move {
             let call = request.uri().path().to_owned();
             let method = tower::service_fn(move |request: tonic::Request<Vec<u8>>| {
-                let answering = answer(call.clone(), request.into_inner());
-                async move { answering.await.map(tonic::Response::new) }
+                let response = handler(call.clone(), request.into_inner());
+                async move { response.await.map(tonic::Response::new) }
             });
             Ok::<_, Infallible>(tonic::server::Grpc::new(Bytes).unary(method, request).await)
         }

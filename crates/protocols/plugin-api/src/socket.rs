@@ -97,12 +97,12 @@ impl Socket {
         method: &'static str,
         request: &Q,
         limit: Duration,
-    ) -> Result<Answers, Error> {
+    ) -> Result<ResponseStream, Error> {
         let begin = async {
             let mut grpc = self.connect().await?;
             let request = tonic::Request::new(request.encode_to_vec());
             let stream = grpc.server_streaming(request, PathAndQuery::from_static(method), Bytes).await?;
-            Ok(Answers { stream: stream.into_inner(), _connection: grpc })
+            Ok(ResponseStream { stream: stream.into_inner(), _connection: grpc })
         };
         within(limit, begin).await
     }
@@ -116,12 +116,12 @@ impl Socket {
         method: &'static str,
         messages: impl futures::Stream<Item = Vec<u8>> + Send + 'static,
         limit: Duration,
-    ) -> Result<Answers, Error> {
+    ) -> Result<ResponseStream, Error> {
         let begin = async {
             let mut grpc = self.connect().await?;
             let request = tonic::Request::new(messages);
             let stream = grpc.streaming(request, PathAndQuery::from_static(method), Bytes).await?;
-            Ok(Answers { stream: stream.into_inner(), _connection: grpc })
+            Ok(ResponseStream { stream: stream.into_inner(), _connection: grpc })
         };
         within(limit, begin).await
     }
@@ -163,12 +163,12 @@ impl Socket {
 }
 
 /// The response stream of one call.
-pub struct Answers {
+pub struct ResponseStream {
     stream: tonic::Streaming<Vec<u8>>,
     _connection: tonic::client::Grpc<Channel>,
 }
 
-impl Answers {
+impl ResponseStream {
     /// The next response, or `None` when the plugin has closed the stream.
     ///
     /// # Errors
