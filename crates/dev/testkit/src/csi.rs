@@ -16,7 +16,7 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use prost::Message;
 use tonic::{Code, Status};
 
-use crate::plugin::{Answer, PluginServer, registrar, serve_plugin};
+use crate::plugin::{PluginServer, UnaryHandler, registrar, serve_plugin};
 
 /// The location and identity of a mock CSI driver.
 #[derive(Debug, Clone)]
@@ -72,7 +72,7 @@ impl Driver {
             fs::create_dir_all(directory)?;
         }
         let (driver, endpoint) = (Arc::new(self.clone()), own.join("csi.sock"));
-        let answer: Answer = Arc::new(move |call, message| {
+        let answer: UnaryHandler = Arc::new(move |call, message| {
             let driver = driver.clone();
             Box::pin(async move { driver.answer(&call, &message).await })
         });

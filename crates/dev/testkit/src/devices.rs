@@ -14,7 +14,9 @@ use isopod_plugin_api::device_plugin::{
     ListAndWatchResponse, PRE_START_CONTAINER, PreferredAllocationRequest, PreferredAllocationResponse,
     REGISTER, RegisterRequest, VERSION,
 };
-use isopod_plugin_api::dra::{self, ClaimsRequest, PrepareResponse, Prepared, UnprepareResponse, Unprepared};
+use isopod_plugin_api::dra::{
+    self, ClaimsRequest, PrepareResponse, PrepareResult, UnprepareResponse, UnprepareResult,
+};
 use isopod_plugin_api::dra_health::{
     DeviceHealth, DeviceIdentifier, HealthStatus, WATCH_RESOURCES, WatchResponse,
 };
@@ -58,7 +60,7 @@ impl DevicePlugin {
         let runtime = Runtime::new()?;
         let path = directory.join(file_name(resource));
         let served = state.clone();
-        let answer: isopod_plugin_api::Answer =
+        let answer: isopod_plugin_api::UnaryHandler =
             Arc::new(move |call, message| Box::pin(std::future::ready(served.answer(&call, &message))));
         let server = {
             let _within = runtime.enter();
@@ -187,7 +189,7 @@ impl DraDriver {
         std::fs::create_dir_all(kubelet.join("plugins_registry"))?;
         let served = state.clone();
         let cdi = format!("{kind}=gift");
-        let answer: isopod_plugin_api::Answer =
+        let answer: isopod_plugin_api::UnaryHandler =
             Arc::new(move |call, message| Box::pin(std::future::ready(served.answer(&call, &message, &cdi))));
         let endpoint = home.join("dra.sock");
         let versions = [dra::VERSIONS[0].0];
@@ -254,13 +256,13 @@ impl Driver {
                     cdi_device_ids: vec![cdi.to_owned()],
                     ..dra::Device::default()
                 };
-                (uid, Prepared { devices: vec![device], error: String::new() })
+                (uid, PrepareResult { devices: vec![device], error: String::new() })
             };
             Ok(PrepareResponse { claims: uids.map(give).collect() }.encode_to_vec())
         } else if call == unprepare {
             let take = |uid: String| {
                 prepared.remove(&uid);
-                (uid, Unprepared::default())
+                (uid, UnprepareResult::default())
             };
             Ok(UnprepareResponse { claims: uids.map(take).collect() }.encode_to_vec())
         } else {

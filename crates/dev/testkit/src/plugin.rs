@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-pub use isopod_plugin_api::Answer;
+pub use isopod_plugin_api::UnaryHandler;
 use isopod_plugin_api::{Bytes, registration};
 use prost::Message;
 use tokio::net::UnixStream;
@@ -27,7 +27,7 @@ impl Drop for PluginServer {
 }
 
 /// Serves on a new socket at `path`, in place of one that is there.
-pub fn serve_plugin(path: &Path, answer: Answer) -> std::io::Result<PluginServer> {
+pub fn serve_plugin(path: &Path, answer: UnaryHandler) -> std::io::Result<PluginServer> {
     let listener = isopod_plugin_api::listen(path)?;
     Ok(PluginServer(tokio::spawn(isopod_plugin_api::serve(listener, answer)).abort_handle()))
 }
@@ -53,7 +53,7 @@ impl Told {
 }
 
 /// Like [`serve_plugin`], for a plugin with a server-streaming method.
-pub fn serve_telling_plugin(path: &Path, answer: Answer, told: Told) -> std::io::Result<PluginServer> {
+pub fn serve_telling_plugin(path: &Path, answer: UnaryHandler, told: Told) -> std::io::Result<PluginServer> {
     let listener = isopod_plugin_api::listen(path)?;
     let serving = async move {
         let mut clients = tokio::task::JoinSet::new();
@@ -64,7 +64,7 @@ pub fn serve_telling_plugin(path: &Path, answer: Answer, told: Told) -> std::io:
     Ok(PluginServer(tokio::spawn(serving).abort_handle()))
 }
 
-async fn attend(stream: UnixStream, answer: Answer, told: Told) {
+async fn attend(stream: UnixStream, answer: UnaryHandler, told: Told) {
     let service = hyper::service::service_fn(move |request: http::Request<hyper::body::Incoming>| {
         let (answer, told) = (answer.clone(), told.clone());
         async move {
@@ -97,7 +97,7 @@ pub fn registrar(
     endpoint: &str,
     versions: &[&str],
     told: impl Fn(registration::RegistrationStatus) + Send + Sync + 'static,
-) -> Answer {
+) -> UnaryHandler {
     let info = registration::PluginInfo {
         r#type: r#type.to_owned(),
         name: name.to_owned(),

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use isopod_plugin_api::konnectivity::{CloseRequest, Data, DialRequest, PROXY, Packet, Payload};
-use isopod_plugin_api::{Answers, Socket};
+use isopod_plugin_api::{ResponseStream, Socket};
 use prost::Message;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 use tokio::sync::mpsc;
@@ -53,7 +53,7 @@ pub(super) async fn connect(socket: &Socket, place: &str) -> Result<Box<dyn Stre
 }
 
 /// Carries bytes between a connection and the proxy until either is closed.
-async fn carry(stream: DuplexStream, id: i64, out: mpsc::Sender<Vec<u8>>, mut answers: Answers) {
+async fn carry(stream: DuplexStream, id: i64, out: mpsc::Sender<Vec<u8>>, mut answers: ResponseStream) {
     let (mut written, mut read) = tokio::io::split(stream);
     let there = async {
         let mut buffer = vec![0; PACKET_BYTES];

@@ -264,7 +264,7 @@ mod tests {
     use futures::FutureExt;
     use isopod_api::json;
     use isopod_cri::v1;
-    use isopod_plugin_api::dra::{Device, Unprepared, VERSIONS};
+    use isopod_plugin_api::dra::{Device, UnprepareResult, VERSIONS};
     use isopod_plugin_api::{Socket, Status};
     use isopod_testkit::plugin::serve_plugin;
     use prost::Message;
@@ -287,7 +287,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let fails = Arc::new(AtomicBool::new(true));
         let told = fails.clone();
-        let answer: isopod_plugin_api::Answer = Arc::new(move |call, message| {
+        let answer: isopod_plugin_api::UnaryHandler = Arc::new(move |call, message| {
             let request = ClaimsRequest::decode(message.as_slice()).unwrap();
             let fails = told.load(Ordering::SeqCst);
             let uid = request.claims[0].uid.clone();
@@ -300,10 +300,10 @@ mod tests {
                 Err(Status::internal("on fire"))
             } else if call == VERSIONS[0].1 {
                 let devices = vec![device("a", "x/y=a"), device("b/sub", "x/y=b")];
-                let prepared = isopod_plugin_api::dra::Prepared { devices, error: String::new() };
+                let prepared = isopod_plugin_api::dra::PrepareResult { devices, error: String::new() };
                 Ok(PrepareResponse { claims: [(uid, prepared)].into() }.encode_to_vec())
             } else {
-                Ok(UnprepareResponse { claims: [(uid, Unprepared::default())].into() }.encode_to_vec())
+                Ok(UnprepareResponse { claims: [(uid, UnprepareResult::default())].into() }.encode_to_vec())
             };
             Box::pin(std::future::ready(answer))
         });
@@ -353,11 +353,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (heard, mut hears) = watch::channel(false);
         let (go_on, waits) = watch::channel(false);
-        let answer: isopod_plugin_api::Answer = Arc::new(move |call, message| {
+        let answer: isopod_plugin_api::UnaryHandler = Arc::new(move |call, message| {
             let uid = ClaimsRequest::decode(message.as_slice()).unwrap().claims[0].uid.clone();
             if call == VERSIONS[0].1 {
                 let devices = vec![Device { cdi_device_ids: vec!["x/y=a".into()], ..Device::default() }];
-                let prepared = isopod_plugin_api::dra::Prepared { devices, error: String::new() };
+                let prepared = isopod_plugin_api::dra::PrepareResult { devices, error: String::new() };
                 let answer = PrepareResponse { claims: [(uid, prepared)].into() }.encode_to_vec();
                 return Box::pin(std::future::ready(Ok(answer)));
             }
@@ -365,7 +365,7 @@ mod tests {
             let mut waits = waits.clone();
             Box::pin(async move {
                 waits.wait_for(|go_on| *go_on).await.unwrap();
-                Ok(UnprepareResponse { claims: [(uid, Unprepared::default())].into() }.encode_to_vec())
+                Ok(UnprepareResponse { claims: [(uid, UnprepareResult::default())].into() }.encode_to_vec())
             })
         });
         let socket = dir.path().join("dra.sock");

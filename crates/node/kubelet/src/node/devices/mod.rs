@@ -23,7 +23,7 @@ use isopod_api::devices::{claims_of, extended_claim};
 use isopod_client::{Clock, Informer};
 use isopod_cri::v1;
 use isopod_kubelet_core::spec;
-use isopod_plugin_api::Answer;
+use isopod_plugin_api::UnaryHandler;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, watch};
@@ -169,7 +169,7 @@ pub(crate) async fn run(cx: &Arc<Context>, pods: &Informer<Pod>, status: &Notify
 }
 
 /// Serves gRPC on a Unix socket, which is recreated after a failure.
-async fn offer(path: &Path, answer: &Answer) {
+async fn offer(path: &Path, answer: &UnaryHandler) {
     loop {
         let served = match isopod_plugin_api::listen(path) {
             Ok(listener) => isopod_plugin_api::serve(listener, answer.clone()).await,

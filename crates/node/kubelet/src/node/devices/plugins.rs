@@ -13,7 +13,7 @@ use isopod_plugin_api::device_plugin::{
     DevicePluginOptions, Empty, HEALTHY, LIST_AND_WATCH, ListAndWatchResponse, REGISTER, RegisterRequest,
     VERSION,
 };
-use isopod_plugin_api::{Answer, Socket, Status};
+use isopod_plugin_api::{Socket, Status, UnaryHandler};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use prost::Message;
@@ -65,7 +65,7 @@ pub(super) struct Resource {
 pub(super) async fn serve(cx: &Arc<Context>) {
     let path = cx.registry.dir.join("device-plugins/kubelet.sock");
     let weak = Arc::downgrade(cx);
-    let answer: Answer = Arc::new(move |call, message| {
+    let answer: UnaryHandler = Arc::new(move |call, message| {
         let cx = weak.upgrade();
         Box::pin(async move {
             let cx = cx.ok_or_else(|| Status::unavailable("the kubelet ends"))?;

@@ -10,7 +10,7 @@ use isopod_plugin_api::pod_resources::{
     DynamicResource, GET, GET_ALLOCATABLE, GetPodResourcesRequest, GetPodResourcesResponse, LIST,
     ListPodResourcesResponse, PodResources,
 };
-use isopod_plugin_api::{Answer, Status};
+use isopod_plugin_api::{Status, UnaryHandler};
 use k8s_openapi::api::core::v1::Pod;
 use prost::Message;
 
@@ -22,7 +22,7 @@ use crate::node::placement::Placement;
 pub(super) async fn serve(cx: &Arc<Context>) {
     let path = cx.registry.dir.join("pod-resources/kubelet.sock");
     let weak = Arc::downgrade(cx);
-    let answer: Answer = Arc::new(move |call, message| {
+    let answer: UnaryHandler = Arc::new(move |call, message| {
         let answer = weak.upgrade().ok_or_else(|| Status::unavailable("the kubelet ends"));
         Box::pin(std::future::ready(answer.and_then(|cx| ask(&cx, &call, &message))))
     });
