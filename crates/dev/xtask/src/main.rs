@@ -1,12 +1,14 @@
 //! Developer tasks: `cargo xtask <task>`.
 
 mod import_api;
+mod import_proto;
 
 fn main() -> anyhow::Result<()> {
     let mut args = std::env::args().skip(1);
     match args.next().as_deref() {
         Some("import-api") => import_api::run(args),
-        Some(other) => anyhow::bail!("unknown task {other:?}; tasks: import-api"),
-        None => anyhow::bail!("usage: cargo xtask import-api …"),
+        Some("import-proto") => import_proto::run(args),
+        Some(other) => anyhow::bail!("unknown task {other:?}; tasks: import-api, import-proto"),
+        None => anyhow::bail!("usage: cargo xtask import-api|import-proto …"),
     }
 }
