@@ -10,6 +10,7 @@
 
 use std::path::{Path, PathBuf};
 
+use isopod_atomic_file::Options;
 use isopod_cri::v1::ContainerConfig;
 use nix::mount::{MsFlags, mount};
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
@@ -82,9 +83,8 @@ struct Versioned<T> {
 /// Writes a record.
 pub(crate) fn save<T: Serialize>(dir: &Path, record: &T) -> Result<(), Error> {
     let bytes = serde_json::to_vec(&Versioned { version: VERSION, record }).map_err(Error::invalid)?;
-    let (new, path) = (dir.join("record.new"), dir.join("record.json"));
-    std::fs::write(&new, bytes).what(|| format!("write {}", new.display()))?;
-    std::fs::rename(&new, &path).what(|| format!("replace {}", path.display()))
+    let path = dir.join("record.json");
+    isopod_atomic_file::write(&path, bytes, Options::VOLATILE).what(|| format!("write {}", path.display()))
 }
 
 /// Writes a configuration.

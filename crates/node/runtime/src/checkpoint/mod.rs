@@ -8,12 +8,12 @@
 mod diff;
 
 use std::ffi::OsString;
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::Write as _;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use isopod_atomic_file::{Durability, Options};
 use isopod_cri::Error as CriError;
 use jiff::Timestamp;
 use serde_json::json;
@@ -128,22 +128,13 @@ fn pack(
     std::fs::write(work.join("config.dump"), config.to_string()).what(what)?;
     diff::write(&dir.join("upper"), &work.join("rootfs-diff.tar"))?;
     // The archive appears atomically, and only root can read it.
-    let new = location.with_extension("tar.new");
-    let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new).what(what)?;
-    let written = archive(
-        file,
-        work,
-        &[("spec.dump", bundle.join("config.json")), ("container.log", record.log_path.clone().into())],
-    );
-    let placed = written.and_then(|()| std::fs::rename(&new, location)).what(what);
-    if placed.is_err() {
-        let _ = std::fs::remove_file(&new);
-    }
-    placed
+    let options = Options { mode: 0o600, durability: Durability::ProcessCrash };
+    let more = [("spec.dump", bundle.join("config.json")), ("container.log", record.log_path.clone().into())];
+    isopod_atomic_file::write_with(location, options, |file| archive(file, work, &more)).what(what)
 }
 
 /// Archives the contents of `directory`, plus those files of `more` that exist.
-fn archive(file: File, directory: &Path, more: &[(&str, PathBuf)]) -> std::io::Result<()> {
+fn archive(file: &mut File, directory: &Path, more: &[(&str, PathBuf)]) -> std::io::Result<()> {
     let mut builder = tar::Builder::new(std::io::BufWriter::new(file));
     builder.follow_symlinks(false);
     builder.append_dir_all("", directory)?;

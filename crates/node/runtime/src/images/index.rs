@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::io::Write;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+use isopod_atomic_file::Options;
 use isopod_cri::Reference;
 
 use super::ImageStore;
@@ -355,13 +355,7 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
 
 /// Replaces `path`: a crash leaves the old content or the new one.
 pub(crate) fn write_atomically(path: &std::path::Path, bytes: &[u8]) -> Result<(), Error> {
-    let dir = path.parent().unwrap_or(path);
-    let mut file =
-        tempfile::NamedTempFile::new_in(dir).what(|| format!("create a file in {}", dir.display()))?;
-    file.write_all(bytes).what(|| format!("write {}", path.display()))?;
-    file.as_file().sync_all().what(|| format!("sync {}", path.display()))?;
-    file.persist(path).map_err(|e| e.error).what(|| format!("replace {}", path.display()))?;
-    Ok(())
+    isopod_atomic_file::write(path, bytes, Options::PRIVATE).what(|| format!("write {}", path.display()))
 }
 
 /// Removes a directory tree. Succeeds if it does not exist.

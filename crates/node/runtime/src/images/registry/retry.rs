@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use isopod_backoff::Exponential;
 use jiff::Timestamp;
 use jiff::fmt::rfc2822;
 use reqwest::StatusCode;
@@ -10,12 +11,12 @@ use reqwest::StatusCode;
 const ATTEMPTS_MAX: u32 = 5;
 /// The longest `Retry-After` that is honoured. Beyond it the pull fails, and the kubelet retries later.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
-/// The delay after the first attempt; it doubles with each further one.
-const PAUSE_FIRST: Duration = Duration::from_millis(500);
+/// The delays between attempts, unless the registry sends `Retry-After`.
+const BACKOFF: Exponential = Exponential::new(Duration::from_millis(500), PAUSE_MAX);
 
 /// The delay after an attempt, counted from 1; `None` after the last.
 pub(super) fn back_off(attempt: u32) -> Option<Duration> {
-    (attempt < ATTEMPTS_MAX).then(|| PAUSE_FIRST * (1 << attempt.saturating_sub(1)))
+    (attempt < ATTEMPTS_MAX).then(|| BACKOFF.delay(attempt.saturating_sub(1)))
 }
 
 /// The delay before a retry, if the response is retryable. Server errors are retried only on the last host.
