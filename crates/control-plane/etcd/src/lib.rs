@@ -37,4 +37,4 @@ pub use engine::{Backup, Engine, is_member, open, open_in, open_member};
 pub use error::OpenError;
 pub use peer::{GroupInfo, PeerTls, discover, serve_peers};
 pub use server::{Listeners, serve};
-pub use token::{AuthToken, Clock, JWT_TTL, Jwt, SignMethod, TokenError, TokenOptions};
+pub use token::{AuthToken, Clock, JWT_TTL, Jwt, TokenError, TokenOptions};

@@ -1,18 +1,13 @@
-//! JWT signing and verification (RFC 7519, RFC 7515 compact serialization).
+//! Issues JWTs with etcd's claims, and validates those claims.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use isopod_jwt::{Algorithm, Jws};
 use serde_json::{Value, json};
 
 use super::TokenError;
-use super::key::Key;
-use super::method::SignMethod;
-
-/// A token longer than this is not looked at; ours have some hundred bytes.
-const TOKEN_BYTES_MAX: usize = 16 << 10;
+use super::key::TokenKeys;
 
 /// Returns Unix time in seconds.
 pub type Clock = Arc<dyn Fn() -> i64 + Send + Sync>;
@@ -20,8 +15,8 @@ pub type Clock = Arc<dyn Fn() -> i64 + Send + Sync>;
 /// Issues and verifies tokens with one key and one algorithm. The algorithm named in a token can only cause it to be
 /// rejected.
 pub struct Jwt {
-    method: SignMethod,
-    key: Key,
+    method: Algorithm,
+    keys: TokenKeys,
     ttl: Duration,
     clock: Clock,
 }
@@ -44,19 +39,19 @@ impl Jwt {
     /// Takes the contents of the key files. With only a public key, tokens can be verified but not issued.
     ///
     /// # Errors
-    /// [`TokenError::MissingKey`], [`TokenError::KeyMismatch`], [`TokenError::Key`].
+    /// [`TokenError::MissingKey`], [`TokenError::KeyMismatch`], [`TokenError::Key`], [`TokenError::PublicKeyType`].
     pub fn new(
-        method: SignMethod,
+        method: Algorithm,
         public: Option<&[u8]>,
         private: Option<&[u8]>,
         ttl: Duration,
         clock: Clock,
     ) -> Result<Jwt, TokenError> {
-        Ok(Jwt { method, key: Key::load(method, public, private)?, ttl, clock })
+        Ok(Jwt { method, keys: TokenKeys::load(method, public, private)?, ttl, clock })
     }
 
     /// # Errors
-    /// [`TokenError::VerifyOnly`], [`TokenError::Key`].
+    /// [`TokenError::VerifyOnly`], [`TokenError::Sign`].
     pub(crate) fn issue(&self, claims: &Claims) -> Result<String, TokenError> {
         let ttl = i64::try_from(self.ttl.as_secs()).unwrap_or(i64::MAX);
         let header = json!({"alg": self.method.name(), "typ": "JWT"});
@@ -65,30 +60,14 @@ impl Jwt {
             "revision": claims.revision,
             "exp": (self.clock)().saturating_add(ttl),
         });
-        let encode = |value: &Value| URL_SAFE_NO_PAD.encode(value.to_string());
-        let message = format!("{}.{}", encode(&header), encode(&claims));
-        let signature = self.key.sign(message.as_bytes())?;
-        Ok(format!("{message}.{}", URL_SAFE_NO_PAD.encode(signature)))
+        let key = self.keys.signing.as_ref().ok_or(TokenError::VerifyOnly)?;
+        Ok(isopod_jwt::sign(key, &header.to_string(), &claims.to_string())?)
     }
 
     /// Whom a token stands for, if it was signed with the key and is not too old.
     pub(crate) fn verify(&self, token: &str) -> Option<Claims> {
-        if token.len() > TOKEN_BYTES_MAX {
-            return None;
-        }
-        let (message, signature) = token.rsplit_once('.')?;
-        let (header, claims) = message.split_once('.').filter(|(_, claims)| !claims.contains('.'))?;
-        let decode = |part: &str| URL_SAFE_NO_PAD.decode(part).ok();
-        let parse = |part: &str| serde_json::from_slice::<Value>(&decode(part)?).ok();
-        let header = parse(header)?;
-        // An extension would have to be understood.
-        if header.get("alg")?.as_str()? != self.method.name() || header.get("crit").is_some() {
-            return None;
-        }
-        if !self.key.verify(message.as_bytes(), &decode(signature)?) {
-            return None;
-        }
-        let claims = parse(claims)?;
+        let jws = Jws::parse(token).ok().filter(|jws| jws.verify(&self.keys.verifying, self.method))?;
+        let claims: Value = serde_json::from_slice(&jws.payload().ok()?).ok()?;
         let now = (self.clock)() as f64;
         // Who signs tokens elsewhere may leave these out, as etcd has it; what is there has to be a time.
         let in_time = |name: &str, holds: fn(f64, f64) -> bool| match claims.get(name) {
@@ -109,6 +88,10 @@ mod tests {
     use std::collections::BTreeMap;
     use std::sync::LazyLock;
     use std::sync::atomic::{AtomicI64, Ordering};
+
+    use base64::Engine;
+    use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+    use isopod_jwt::TOKEN_BYTES_MAX;
 
     use super::*;
 
@@ -149,7 +132,7 @@ mod tests {
         Arc::new(|| 1_000_000)
     }
 
-    fn jwt(method: SignMethod, public: Option<&str>, private: Option<&str>) -> Result<Jwt, TokenError> {
+    fn jwt(method: Algorithm, public: Option<&str>, private: Option<&str>) -> Result<Jwt, TokenError> {
         let (public, private) = (public.map(pem), private.map(pem));
         Jwt::new(method, public.as_deref(), private.as_deref(), Duration::from_secs(300), still())
     }
@@ -160,7 +143,7 @@ mod tests {
 
     #[test]
     fn every_method_signs_and_a_public_key_is_enough_to_verify() {
-        use SignMethod as M;
+        use Algorithm as M;
         let rsa = [M::Rs256, M::Rs384, M::Rs512, M::Ps256, M::Ps384, M::Ps512].map(|m| (m, "rsa"));
         let others = [(M::Es256, "p256"), (M::Es256, "p256-sec1"), (M::Es384, "p384"), (M::EdDsa, "ed25519")];
         for (method, key) in rsa.into_iter().chain(others) {
@@ -180,6 +163,13 @@ mod tests {
             assert_eq!(secret.verify(&token), Some(claims()));
             assert!(jwt(method, None, Some("rsa-public")).expect("any file").verify(&token).is_none());
         }
+        // Service account key IDs are digests of this encoding, so it must equal OpenSSL's.
+        for name in ["rsa-public", "p256-public", "p384-public", "ed25519-public"] {
+            use rustls::pki_types::{SubjectPublicKeyInfoDer, pem::PemObject};
+            let expected = SubjectPublicKeyInfoDer::from_pem_slice(&pem(name)).expect(name);
+            let key = isopod_jwt::VerifyingKey::from_pem(&pem(name)).expect(name);
+            assert_eq!(key.to_spki(), Some(expected.to_vec()), "{name}");
+        }
         let certificate = jwt(M::Rs256, Some("rsa-certificate"), None).expect("a certificate");
         let token = jwt(M::Rs256, None, Some("rsa")).expect("a key").issue(&claims()).expect("signs");
         assert_eq!(certificate.verify(&token), Some(claims()));
@@ -187,7 +177,7 @@ mod tests {
 
     #[test]
     fn keys_have_to_fit() {
-        use SignMethod as M;
+        use Algorithm as M;
         let refused =
             |method, public, private| jwt(method, public, private).expect_err("refused").to_string();
         assert_eq!(refused(M::Rs256, None, None), "auth: missing key data");
@@ -205,7 +195,7 @@ mod tests {
         let time = Arc::new(AtomicI64::new(1000));
         let clock = time.clone();
         let jwt = Jwt::new(
-            SignMethod::Es256,
+            Algorithm::Es256,
             None,
             Some(&pem("p256")),
             Duration::from_secs(60),
@@ -237,9 +227,8 @@ mod tests {
             assert_eq!(jwt.verify(&forged), None, "{forged}");
         }
         let signed = |claims: Value| {
-            let message = format!("{}.{}", parts[0], encode(claims));
-            let signature = jwt.key.sign(message.as_bytes()).expect("signs");
-            jwt.verify(&format!("{message}.{}", URL_SAFE_NO_PAD.encode(signature)))
+            let key = jwt.keys.signing.as_ref().expect("a private key");
+            jwt.verify(&isopod_jwt::sign(key, r#"{"alg":"ES256"}"#, &claims.to_string()).expect("signs"))
         };
         assert_eq!(signed(json!({"username": "app", "revision": 7})), Some(claims()));
         assert_eq!(signed(json!({"username": "app", "revision": 7.0, "nbf": 999})), Some(claims()));

@@ -4,20 +4,18 @@
 //! key accepts it, even after a restart, and issuing it writes nothing. As in etcd, it is valid for key requests only
 //! until a user or role changes. Unlike in etcd, it becomes invalid for all requests once its user is recreated or
 //! changes password.
-//!
-//! Signatures use `ring` directly. JWT crates bring their own algorithm selection, which is easy to get wrong.
 
 mod jwt;
 mod key;
-mod method;
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use isopod_jwt::{Algorithm, KeyError, SignError};
+
 pub(crate) use jwt::Claims;
 pub use jwt::{Clock, Jwt};
-pub use method::SignMethod;
 
 /// The default lifetime of a JWT, as in etcd.
 pub const JWT_TTL: Duration = Duration::from_secs(300);
@@ -68,7 +66,13 @@ pub enum TokenError {
     },
     /// A key cannot be used.
     #[error("invalid key: {0}")]
-    Key(String),
+    Key(KeyError),
+    /// The public key is not of the type that `sign-method` needs.
+    #[error("invalid key: not a public key for {0}")]
+    PublicKeyType(Algorithm),
+    /// A token could not be signed.
+    #[error(transparent)]
+    Sign(#[from] SignError),
 }
 
 /// The parsed value of `--auth-token`.
@@ -79,7 +83,7 @@ pub enum TokenOptions {
     /// `jwt`, with its options.
     Jwt {
         /// `sign-method`.
-        method: SignMethod,
+        method: Algorithm,
         /// `pub-key`: a file.
         public_key: Option<String>,
         /// `priv-key`: a file.
@@ -110,7 +114,10 @@ impl TokenOptions {
                 let mut take = |name| pairs.remove(name).filter(|value: &String| !value.is_empty());
                 let (public_key, private_key) = (take("pub-key"), take("priv-key"));
                 let (ttl, method) = (take("ttl"), take("sign-method"));
-                let method = SignMethod::parse(&method.unwrap_or_default())?;
+                let method = match method.as_deref().unwrap_or_default() {
+                    "ES512" => return Err(TokenError::Unsupported("ES512")),
+                    name => Algorithm::from_name(name).ok_or(TokenError::Method)?,
+                };
                 if let Some(name) = pairs.keys().next() {
                     tracing::warn!(name, "ignoring unknown --auth-token option");
                 }
@@ -164,7 +171,7 @@ mod tests {
         let options =
             TokenOptions::parse("jwt,pub-key=a,sign-method=EdDSA,ttl=10m,other=x").expect("options");
         let expected = TokenOptions::Jwt {
-            method: SignMethod::EdDsa,
+            method: Algorithm::EdDsa,
             public_key: Some("a".to_owned()),
             private_key: None,
             ttl: Some("10m".to_owned()),
