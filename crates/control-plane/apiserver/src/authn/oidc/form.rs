@@ -70,15 +70,15 @@ pub(super) struct ClaimRule {
 #[derive(Deserialize, Default)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub(super) struct Mappings {
-    pub(super) username: Mapped,
-    pub(super) groups: Mapped,
-    pub(super) uid: Mapped,
+    pub(super) username: ClaimOrExpression,
+    pub(super) groups: ClaimOrExpression,
+    pub(super) uid: ClaimOrExpression,
     pub(super) extra: Vec<Extra>,
 }
 
 #[derive(Deserialize, Default)]
 #[serde(deny_unknown_fields, default)]
-pub(super) struct Mapped {
+pub(super) struct ClaimOrExpression {
     pub(super) claim: String,
     pub(super) prefix: Option<String>,
     pub(super) expression: String,

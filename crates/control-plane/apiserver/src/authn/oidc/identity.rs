@@ -31,43 +31,99 @@ pub(super) struct Mapping {
     pub(super) extra: Vec<(String, Program)>,
     /// Claims that must be there, with their values.
     pub(super) required: Vec<(String, String)>,
-    pub(super) of_claims: Vec<Condition>,
-    pub(super) of_user: Vec<Condition>,
+    pub(super) claim_rules: Vec<Condition>,
+    pub(super) user_rules: Vec<Condition>,
+}
+
+/// Why verified claims do not map to a user.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ClaimError {
+    #[error("parse username claims {0:?}")]
+    UsernameClaim(String),
+    #[error("email not verified")]
+    EmailNotVerified,
+    #[error("error evaluating username claim expression: {0}")]
+    UsernameExpression(ExpressionError),
+    #[error("username claim expression must return a string")]
+    UsernameType,
+    #[error("the username is empty")]
+    EmptyUsername,
+    #[error("parse groups claim {0:?}")]
+    GroupsClaim(String),
+    #[error("error evaluating group claim expression: {0}")]
+    GroupsExpression(ExpressionError),
+    #[error("parse uid claim {0:?}")]
+    UidClaim(String),
+    #[error("error evaluating uid claim expression: {0}")]
+    UidExpression(ExpressionError),
+    #[error("error evaluating extra claim expression: {key}: {error}")]
+    ExtraExpression { key: String, error: ExpressionError },
+    #[error("required claim {0} not present in ID token")]
+    RequiredMissing(String),
+    #[error("required claim {claim} value does not match. Got = {actual}, want = {expected}")]
+    RequiredMismatch { claim: String, actual: Value, expected: String },
+    #[error("error evaluating claim validation expression: {0}")]
+    ClaimValidation(ExpressionError),
+    #[error("error evaluating user info validation rule: {0}")]
+    UserValidation(ExpressionError),
+}
+
+/// A CEL expression that failed or has an unusable result.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ExpressionError {
+    #[error(transparent)]
+    Evaluation(#[from] isopod_cel::EvaluationError),
+    #[error("the expression's result cannot be converted to JSON")]
+    NotJson,
+    #[error("it must return a string")]
+    NotString,
+    #[error("expression must return a string or a list of strings")]
+    NotStrings,
+    #[error("validation expression '{expression}' failed: {message}")]
+    ValidationFailed { expression: String, message: String },
 }
 
 /// The one thing that expressions see here.
-struct Named<'v>(&'static str, &'v Value);
+struct Binding<'v>(&'static str, &'v Value);
 
-impl Variables for Named<'_> {
+impl Variables for Binding<'_> {
     fn get(&self, name: &str) -> Option<isopod_cel::Value<'_>> {
         (name == self.0).then(|| self.1.into())
     }
 }
 
-fn evaluate(program: &Program, named: &Named<'_>, budget: &mut Budget) -> Result<Value, String> {
-    let value = program.evaluate(named, budget).map_err(|error| error.to_string())?;
-    value.to_json().ok_or_else(|| "the expression gives no plain value".to_owned())
+fn evaluate(program: &Program, binding: &Binding<'_>, budget: &mut Budget) -> Result<Value, ExpressionError> {
+    let value = program.evaluate(binding, budget)?;
+    value.to_json().ok_or(ExpressionError::NotJson)
 }
 
 /// A text or a list of texts, without empty ones.
-fn texts(value: &Value) -> Result<Vec<String>, String> {
+fn strings(value: &Value) -> Result<Vec<String>, ExpressionError> {
     let items = match value {
         Value::Null => return Ok(Vec::new()),
         Value::Array(items) => &items[..],
         one => std::slice::from_ref(one),
     };
-    let text = |item: &Value| {
-        let text = item.as_str().ok_or("expression must return a string or a list of strings")?;
-        Ok(text.to_owned())
-    };
-    let texts = items.iter().map(text).collect::<Result<Vec<String>, String>>()?;
-    Ok(texts.into_iter().filter(|text| !text.is_empty()).collect())
+    let strings: Option<Vec<&str>> = items.iter().map(Value::as_str).collect();
+    Ok(strings
+        .ok_or(ExpressionError::NotStrings)?
+        .into_iter()
+        .filter(|text| !text.is_empty())
+        .map(str::to_owned)
+        .collect())
 }
 
-fn hold(conditions: &[Condition], named: &Named<'_>, budget: &mut Budget) -> Result<(), String> {
+fn check_rules(
+    conditions: &[Condition],
+    binding: &Binding<'_>,
+    budget: &mut Budget,
+) -> Result<(), ExpressionError> {
     for Condition { program, expression, message } in conditions {
-        if evaluate(program, named, budget)? != Value::Bool(true) {
-            return Err(format!("validation expression '{expression}' failed: {message}"));
+        if evaluate(program, binding, budget)? != Value::Bool(true) {
+            return Err(ExpressionError::ValidationFailed {
+                expression: expression.clone(),
+                message: message.clone(),
+            });
         }
     }
     Ok(())
@@ -75,48 +131,45 @@ fn hold(conditions: &[Condition], named: &Named<'_>, budget: &mut Budget) -> Res
 
 impl Mapping {
     /// Whom the claims stand for. They have been verified.
-    pub(super) fn user(&self, claims: &Value) -> Result<UserInfo, String> {
-        let named = Named("claims", claims);
+    pub(super) fn user(&self, claims: &Value) -> Result<UserInfo, ClaimError> {
+        let binding = Binding("claims", claims);
         let mut budget = Budget::new(limits::PER_OBJECT);
-        let mut user = UserInfo { name: self.name(claims, &named, &mut budget)?, ..UserInfo::default() };
-        user.groups = self.groups(claims, &named, &mut budget)?;
+        let mut user = UserInfo { name: self.name(claims, &binding, &mut budget)?, ..UserInfo::default() };
+        user.groups = self.groups(claims, &binding, &mut budget)?;
         user.uid = match &self.uid {
             None => String::new(),
             Some(Source::Claim { name, .. }) => {
-                claims[name].as_str().ok_or_else(|| format!("parse uid claim {name:?}"))?.to_owned()
+                claims[name].as_str().ok_or_else(|| ClaimError::UidClaim(name.clone()))?.to_owned()
             }
             Some(Source::Expression(program)) => {
-                let uid = evaluate(program, &named, &mut budget)
-                    .map_err(|why| format!("error evaluating uid claim expression: {why}"))?;
-                uid.as_str()
-                    .ok_or("error evaluating uid claim expression: it must return a string")?
-                    .to_owned()
+                let uid = evaluate(program, &binding, &mut budget).map_err(ClaimError::UidExpression)?;
+                uid.as_str().ok_or(ClaimError::UidExpression(ExpressionError::NotString))?.to_owned()
             }
         };
         for (key, program) in &self.extra {
-            let values = evaluate(program, &named, &mut budget).and_then(|value| texts(&value));
-            let values =
-                values.map_err(|why| format!("error evaluating extra claim expression: {key}: {why}"))?;
+            let values = evaluate(program, &binding, &mut budget).and_then(|value| strings(&value));
+            let values = values.map_err(|error| ClaimError::ExtraExpression { key: key.clone(), error })?;
             if !values.is_empty() {
                 user.extra.insert(key.clone(), values);
             }
         }
         for (claim, wanted) in &self.required {
             let found = claims.get(claim);
-            let found = found.ok_or_else(|| format!("required claim {claim} not present in ID token"))?;
+            let found = found.ok_or_else(|| ClaimError::RequiredMissing(claim.clone()))?;
             if found.as_str() != Some(wanted) {
-                return Err(format!(
-                    "required claim {claim} value does not match. Got = {found}, want = {wanted}"
-                ));
+                return Err(ClaimError::RequiredMismatch {
+                    claim: claim.clone(),
+                    actual: found.clone(),
+                    expected: wanted.clone(),
+                });
             }
         }
-        hold(&self.of_claims, &named, &mut budget)
-            .map_err(|why| format!("error evaluating claim validation expression: {why}"))?;
-        if !self.of_user.is_empty() {
+        check_rules(&self.claim_rules, &binding, &mut budget).map_err(ClaimError::ClaimValidation)?;
+        if !self.user_rules.is_empty() {
             let extra: &BTreeMap<_, _> = &user.extra;
             let seen = json!({"username": user.name, "uid": user.uid, "groups": user.groups, "extra": extra});
-            hold(&self.of_user, &Named("user", &seen), &mut budget)
-                .map_err(|why| format!("error evaluating user info validation rule: {why}"))?;
+            check_rules(&self.user_rules, &Binding("user", &seen), &mut budget)
+                .map_err(ClaimError::UserValidation)?;
         }
         if !user.groups.iter().any(|group| group == GROUP_AUTHENTICATED) {
             user.groups.push(GROUP_AUTHENTICATED.to_owned());
@@ -124,39 +177,42 @@ impl Mapping {
         Ok(user)
     }
 
-    fn name(&self, claims: &Value, named: &Named<'_>, budget: &mut Budget) -> Result<String, String> {
+    fn name(&self, claims: &Value, binding: &Binding<'_>, budget: &mut Budget) -> Result<String, ClaimError> {
         let name = match &self.username {
             Source::Claim { name, prefix } => {
-                let text = claims[name].as_str().ok_or_else(|| format!("parse username claims {name:?}"))?;
+                let text = claims[name].as_str().ok_or_else(|| ClaimError::UsernameClaim(name.clone()))?;
                 if name == "email" && claims.get("email_verified").is_some_and(|known| known != true) {
-                    return Err("email not verified".to_owned());
+                    return Err(ClaimError::EmailNotVerified);
                 }
                 format!("{prefix}{text}")
             }
             Source::Expression(program) => {
-                let name = evaluate(program, named, budget)
-                    .map_err(|why| format!("error evaluating username claim expression: {why}"))?;
-                let text = name.as_str().ok_or("username claim expression must return a string")?;
+                let name = evaluate(program, binding, budget).map_err(ClaimError::UsernameExpression)?;
+                let text = name.as_str().ok_or(ClaimError::UsernameType)?;
                 text.to_owned()
             }
         };
-        // Nobody is somebody without a name.
-        if name.is_empty() { Err("the username is empty".to_owned()) } else { Ok(name) }
+        if name.is_empty() { Err(ClaimError::EmptyUsername) } else { Ok(name) }
     }
 
-    fn groups(&self, claims: &Value, named: &Named<'_>, budget: &mut Budget) -> Result<Vec<String>, String> {
+    fn groups(
+        &self,
+        claims: &Value,
+        binding: &Binding<'_>,
+        budget: &mut Budget,
+    ) -> Result<Vec<String>, ClaimError> {
         match &self.groups {
             None => Ok(Vec::new()),
             Some(Source::Claim { name, prefix }) => match claims.get(name) {
                 None => Ok(Vec::new()),
                 Some(value) => {
-                    let groups = texts(value).map_err(|_| format!("parse groups claim {name:?}"))?;
+                    let groups = strings(value).map_err(|_| ClaimError::GroupsClaim(name.clone()))?;
                     Ok(groups.into_iter().map(|group| format!("{prefix}{group}")).collect())
                 }
             },
-            Some(Source::Expression(program)) => evaluate(program, named, budget)
-                .and_then(|value| texts(&value))
-                .map_err(|why| format!("error evaluating group claim expression: {why}")),
+            Some(Source::Expression(program)) => evaluate(program, binding, budget)
+                .and_then(|value| strings(&value))
+                .map_err(ClaimError::GroupsExpression),
         }
     }
 }

@@ -6,7 +6,6 @@
 
 mod form;
 mod identity;
-mod keys;
 mod provider;
 mod settings;
 
@@ -22,9 +21,12 @@ use jiff::Timestamp;
 use super::jwt;
 use crate::layers::AuthenticationError;
 use crate::reload::{Followed, Reloads};
-use identity::Mapping;
-pub use keys::ALGORITHMS;
-use provider::Provider;
+use identity::{ClaimError, Mapping};
+use provider::{Provider, SignatureError};
+
+/// The algorithms that an issuer may sign with. HMAC is excluded, since an issuer's keys are public.
+pub const ALGORITHMS: [&str; 9] =
+    ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "EdDSA"];
 
 /// How far clocks may differ when a token says from when on it is valid.
 const NOT_BEFORE_LEEWAY_SECONDS: i64 = 5 * 60;
@@ -45,6 +47,21 @@ pub enum Error {
     /// Fields have faults; the text is upstream's.
     #[error("{0}")]
     Fields(String),
+}
+
+/// Why a token of a configured issuer is rejected.
+#[derive(Debug, thiserror::Error)]
+enum TokenError {
+    #[error("verify token: {0}")]
+    Signature(SignatureError),
+    #[error("verify token: oidc: token is expired")]
+    Expired,
+    #[error("verify token: oidc: current time is before the nbf (not before) time")]
+    NotYetValid,
+    #[error("verify token: oidc: expected audience in {expected:?} got {actual:?}")]
+    Audience { expected: Vec<String>, actual: Vec<String> },
+    #[error(transparent)]
+    Claims(ClaimError),
 }
 
 /// Who signs tokens for whom.
@@ -132,31 +149,36 @@ impl Issuers {
             named => named,
         };
         let Some(issuer) = issuers.iter().find(|issuer| issuer.url == named) else { return Ok(None) };
-        let user = issuer.judge(token, &claims, now).await;
+        let user = issuer.authenticate(token, &claims, now).await;
         user.map(Some).map_err(|why| AuthenticationError(format!("oidc: {why}")))
     }
 }
 
 impl Issuer {
-    async fn judge(&self, token: &str, claims: &Value, now: Timestamp) -> Result<UserInfo, String> {
-        self.provider.verify(token).await.map_err(|why| format!("verify token: {why}"))?;
+    async fn authenticate(
+        &self,
+        token: &str,
+        claims: &Value,
+        now: Timestamp,
+    ) -> Result<UserInfo, TokenError> {
+        self.provider.verify(token).await.map_err(TokenError::Signature)?;
         let now = now.as_second();
         let seconds = |claim: &str| claims[claim].as_f64().map(|seconds| seconds as i64);
         if seconds("exp").is_none_or(|end| end <= now) {
-            return Err("verify token: oidc: token is expired".to_owned());
+            return Err(TokenError::Expired);
         }
         if seconds("nbf").is_some_and(|start| start > now + NOT_BEFORE_LEEWAY_SECONDS) {
-            return Err("verify token: oidc: current time is before the nbf (not before) time".to_owned());
+            return Err(TokenError::NotYetValid);
         }
         let audiences = match &claims["aud"] {
             Value::Array(all) => all.iter().filter_map(Value::as_str).collect(),
             one => Vec::from_iter(one.as_str()),
         };
         if !audiences.iter().any(|audience| self.audiences.iter().any(|wanted| wanted == audience)) {
-            let wanted = &self.audiences;
-            return Err(format!("verify token: oidc: expected audience in {wanted:?} got {audiences:?}"));
+            let actual = audiences.into_iter().map(str::to_owned).collect();
+            return Err(TokenError::Audience { expected: self.audiences.clone(), actual });
         }
-        crate::expressions::evaluate(|| self.mapping.user(claims))
+        crate::expressions::evaluate(|| self.mapping.user(claims)).map_err(TokenError::Claims)
     }
 }
 

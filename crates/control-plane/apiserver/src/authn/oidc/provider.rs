@@ -8,26 +8,63 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use isopod_api::Value;
+use isopod_jwt::{Algorithm, Jwk, Jws, ParseError};
 use rustls::ClientConfig;
+use serde_json::Value;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
-
-use super::keys::Key;
 
 /// How long an issuer may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Most bytes of an answer.
-const ANSWER_BYTES_MAX: usize = 1024 * 1024;
+const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 /// How soon it is asked again.
-const ASK_AGAIN: Duration = Duration::from_secs(5);
+const FETCH_INTERVAL_MIN: Duration = Duration::from_secs(5);
 /// How long keys are good without a look at them, so that those which an issuer takes back do not last.
 const KEYS_AGE_MAX: Duration = Duration::from_secs(60 * 60);
 
 /// Keys, and when they were fetched.
-type CachedKeys = (Vec<Key>, Option<Instant>);
+type CachedKeys = (Vec<Jwk>, Option<Instant>);
+
+/// Why a token's signature is not accepted.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SignatureError {
+    #[error("malformed jwt")]
+    Malformed(#[from] ParseError),
+    #[error("oidc: id token signed with unsupported algorithm, expected {expected:?} got {actual:?}")]
+    Algorithm { expected: Vec<String>, actual: String },
+    #[error("failed to verify signature: failed to verify id token signature")]
+    Invalid,
+    #[error("authenticator not initialized")]
+    NotInitialized,
+    #[error("fetching keys {0}")]
+    Fetch(FetchError),
+}
+
+/// A failure to fetch an issuer's discovery document or keys.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum FetchError {
+    #[error("{}", with_causes(.0))]
+    Request(reqwest::Error),
+    #[error("{url}: {status}")]
+    Status { url: String, status: reqwest::StatusCode },
+    #[error("{url}: the response is larger than {} bytes", RESPONSE_BYTES_MAX)]
+    TooLarge { url: String },
+    #[error("{url}: {error}")]
+    Json { url: String, error: serde_json::Error },
+    #[error(
+        "oidc: issuer did not match the issuer returned by provider, expected {expected:?} got {actual:?}"
+    )]
+    IssuerMismatch { expected: String, actual: String },
+    #[error("the discovery document has no jwks_uri")]
+    NoJwksUri,
+}
+
+/// Appends the chain of causes, because reqwest's own message does not say what went wrong.
+fn with_causes(error: &dyn std::error::Error) -> String {
+    let chain = std::iter::successors(Some(error), |&error| error.source());
+    chain.map(ToString::to_string).collect::<Vec<_>>().join(": ")
+}
 
 /// An issuer's server.
 pub(super) struct Provider {
@@ -35,9 +72,9 @@ pub(super) struct Provider {
     discovery: String,
     algorithms: Vec<String>,
     client: reqwest::Client,
-    known: ArcSwap<CachedKeys>,
+    cached: ArcSwap<CachedKeys>,
     /// When it was asked last; held by the one who asks.
-    asked: Mutex<Option<Instant>>,
+    last_fetch: Mutex<Option<Instant>>,
 }
 
 impl Provider {
@@ -47,118 +84,104 @@ impl Provider {
         discovery: Option<&str>,
         trust: &Arc<ClientConfig>,
         algorithms: Vec<String>,
-    ) -> Result<Provider, String> {
+    ) -> Result<Provider, reqwest::Error> {
         // The client brings no cryptography of its own. Where the process has chosen already, that stays.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let builder = reqwest::Client::builder().tls_backend_preconfigured(ClientConfig::clone(trust));
         let client = builder.https_only(true).timeout(TIMEOUT).user_agent("kube-apiserver").build();
-        let below = || format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
+        let below = || format!("{}/.well-cached/openid-configuration", issuer.trim_end_matches('/'));
         Ok(Provider {
             issuer: issuer.to_owned(),
             discovery: discovery.map_or_else(below, str::to_owned),
             algorithms,
-            client: client.map_err(|error| error.to_string())?,
-            known: ArcSwap::default(),
-            asked: Mutex::default(),
+            client: client?,
+            cached: ArcSwap::default(),
+            last_fetch: Mutex::default(),
         })
     }
 
     /// Whether the issuer signed the token.
-    pub(super) async fn verify(self: &Arc<Self>, token: &str) -> Result<(), String> {
-        let (message, signature) = token.rsplit_once('.').ok_or("malformed jwt")?;
-        let decoded = |part: &str| URL_SAFE_NO_PAD.decode(part).map_err(|_| "malformed jwt".to_owned());
-        let signature = decoded(signature)?;
-        let header = decoded(message.split_once('.').map_or("", |(header, _)| header))?;
-        let header: Value = serde_json::from_slice(&header).map_err(|_| "malformed jwt")?;
-        let algorithm = header["alg"].as_str().unwrap_or_default();
-        // An extension that must be understood, and is not.
-        if header.get("crit").is_some() || !self.algorithms.iter().any(|known| known == algorithm) {
-            let known = &self.algorithms;
-            return Err(format!(
-                "oidc: id token signed with unsupported algorithm, expected {known:?} got {algorithm:?}"
-            ));
-        }
-        let id = header["kid"].as_str().unwrap_or_default();
-        let good = |known: &CachedKeys| {
-            known.0.iter().any(|key| key.signed(id, algorithm, message.as_bytes(), &signature))
+    pub(super) async fn verify(self: &Arc<Self>, token: &str) -> Result<(), SignatureError> {
+        let jws = Jws::parse(token)?;
+        let name = jws.algorithm_name();
+        let allowed = !jws.has_critical_extensions() && self.algorithms.iter().any(|allowed| allowed == name);
+        let Some(algorithm) = Algorithm::from_name(name).filter(|_| allowed) else {
+            return Err(SignatureError::Algorithm {
+                expected: self.algorithms.clone(),
+                actual: name.to_owned(),
+            });
         };
-        let known = self.known.load_full();
-        if good(&known) {
-            let is_old = known.1.is_none_or(|at| at.elapsed() >= KEYS_AGE_MAX);
+        let verifies = |(keys, _): &CachedKeys| {
+            keys.iter().any(|jwk| jws.matches_key_id(&jwk.id) && jws.verify(&jwk.key, algorithm))
+        };
+        let cached = self.cached.load_full();
+        if verifies(&cached) {
+            let is_old = cached.1.is_none_or(|at| at.elapsed() >= KEYS_AGE_MAX);
             // Nobody waits for this: an issuer that is away, or hangs, does not lock out its users.
-            if is_old && self.asked.try_lock().is_ok() {
+            if is_old && self.last_fetch.try_lock().is_ok() {
                 let provider = Arc::clone(self);
-                tokio::spawn(async move { provider.refresh(&known).await });
+                tokio::spawn(async move { provider.refresh(&cached).await });
             }
             return Ok(());
         }
-        self.refresh(&known).await?;
-        if good(&self.known.load()) {
+        self.refresh(&cached).await?;
+        if verifies(&self.cached.load()) {
             return Ok(());
         }
-        Err("failed to verify signature: failed to verify id token signature".to_owned())
+        Err(SignatureError::Invalid)
     }
 
     /// Fetches the keys, unless another has done so since `seen`, or somebody asked just now.
-    async fn refresh(&self, seen: &Arc<CachedKeys>) -> Result<(), String> {
-        let mut asked = self.asked.lock().await;
-        if !Arc::ptr_eq(seen, &self.known.load()) {
+    async fn refresh(&self, seen: &Arc<CachedKeys>) -> Result<(), SignatureError> {
+        let mut last_fetch = self.last_fetch.lock().await;
+        if !Arc::ptr_eq(seen, &self.cached.load()) {
             return Ok(());
         }
-        if asked.is_some_and(|at| at.elapsed() < ASK_AGAIN) {
+        if last_fetch.is_some_and(|at| at.elapsed() < FETCH_INTERVAL_MIN) {
             return match seen.1 {
                 Some(_) => Ok(()),
-                None => Err("authenticator not initialized".to_owned()),
+                None => Err(SignatureError::NotInitialized),
             };
         }
         let keys = self.fetch().await;
-        *asked = Some(Instant::now());
+        *last_fetch = Some(Instant::now());
         match keys {
             Ok(keys) => {
-                self.known.store(Arc::new((keys, Some(Instant::now()))));
+                self.cached.store(Arc::new((keys, Some(Instant::now()))));
                 Ok(())
             }
-            Err(why) => {
-                tracing::warn!(issuer = self.issuer, error = why, "failed to fetch OIDC signing keys");
-                Err(format!("fetching keys {why}"))
+            Err(error) => {
+                tracing::warn!(issuer = self.issuer, %error, "failed to fetch OIDC signing keys");
+                Err(SignatureError::Fetch(error))
             }
         }
     }
 
-    async fn fetch(&self) -> Result<Vec<Key>, String> {
+    async fn fetch(&self) -> Result<Vec<Jwk>, FetchError> {
         let document = self.get(&self.discovery).await?;
         let named = document["issuer"].as_str().unwrap_or_default();
         if named != self.issuer {
-            let expected = &self.issuer;
-            return Err(format!(
-                "oidc: issuer did not match the issuer returned by provider, expected {expected:?} got {named:?}"
-            ));
+            return Err(FetchError::IssuerMismatch {
+                expected: self.issuer.clone(),
+                actual: named.to_owned(),
+            });
         }
-        let keys = document["jwks_uri"].as_str().ok_or("the issuer names no jwks_uri")?;
-        Ok(Key::all(&self.get(keys).await?))
+        let keys = document["jwks_uri"].as_str().ok_or(FetchError::NoJwksUri)?;
+        Ok(isopod_jwt::parse_key_set(&self.get(keys).await?))
     }
 
-    async fn get(&self, url: &str) -> Result<Value, String> {
-        let told = |error: reqwest::Error| {
-            let mut text = error.to_string();
-            let mut cause = std::error::Error::source(&error);
-            while let Some(error) = cause {
-                text = format!("{text}: {error}");
-                cause = error.source();
-            }
-            text
-        };
-        let mut answer = self.client.get(url).send().await.map_err(told)?;
-        if !answer.status().is_success() {
-            return Err(format!("{url}: {}", answer.status()));
+    async fn get(&self, url: &str) -> Result<Value, FetchError> {
+        let mut response = self.client.get(url).send().await.map_err(FetchError::Request)?;
+        if !response.status().is_success() {
+            return Err(FetchError::Status { url: url.to_owned(), status: response.status() });
         }
         let mut body = Vec::new();
-        while let Some(part) = answer.chunk().await.map_err(told)? {
+        while let Some(part) = response.chunk().await.map_err(FetchError::Request)? {
             body.extend_from_slice(&part);
-            if body.len() > ANSWER_BYTES_MAX {
-                return Err(format!("{url}: the answer is larger than {ANSWER_BYTES_MAX} bytes"));
+            if body.len() > RESPONSE_BYTES_MAX {
+                return Err(FetchError::TooLarge { url: url.to_owned() });
             }
         }
-        serde_json::from_slice(&body).map_err(|error| format!("{url}: {error}"))
+        serde_json::from_slice(&body).map_err(|error| FetchError::Json { url: url.to_owned(), error })
     }
 }

@@ -7,7 +7,7 @@ use isopod_api::field::{Error as Fault, ErrorList, Path, aggregate};
 use isopod_api::{names, yaml};
 use isopod_cel::{Environment, Program, Type, admission};
 
-use super::form::{ClaimRule, Document, Extra, IssuerSettings, Jwt, Mapped, UserRule};
+use super::form::{ClaimOrExpression, ClaimRule, Document, Extra, IssuerSettings, Jwt, UserRule};
 use super::identity::{Condition, Mapping, Source};
 use super::provider::Provider;
 use super::{Error, Issuer};
@@ -83,7 +83,7 @@ fn issuer(
         .map_err(|why| faults.push(Fault::invalid(&at.child("certificateAuthority"), "<omitted>", why)));
     let discovery = Some(settings.discovery_url.as_str()).filter(|url| !url.is_empty());
     let provider = Provider::new(&settings.url, discovery, &trust.ok()?, algorithms.to_vec())
-        .map_err(|why| faults.push(Fault::internal(&at, why)));
+        .map_err(|error| faults.push(Fault::internal(&at, error.to_string())));
     let (url, audiences) = (settings.url.clone(), settings.audiences.clone());
     Some(Issuer { url, audiences, mapping, provider: Arc::new(provider.ok()?) })
 }
@@ -171,7 +171,12 @@ fn compile(
 
 /// Where a part of a user comes from; `None` if nothing says so. Only `has_prefix` can have a text before a claim, and must
 /// say which.
-fn source(mapped: &Mapped, has_prefix: bool, path: &Path, faults: &mut ErrorList) -> Option<Source> {
+fn source(
+    mapped: &ClaimOrExpression,
+    has_prefix: bool,
+    path: &Path,
+    faults: &mut ErrorList,
+) -> Option<Source> {
     match (mapped.claim.is_empty(), mapped.expression.is_empty()) {
         (false, false) => {
             faults.push(Fault::invalid(path, "", "claim and expression can't both be set"));
@@ -198,7 +203,7 @@ fn source(mapped: &Mapped, has_prefix: bool, path: &Path, faults: &mut ErrorList
 }
 
 fn mapping(jwt: &Jwt, path: &Path, faults: &mut ErrorList) -> Option<Mapping> {
-    let (required, of_claims) = claim_rules(&jwt.claim_validation_rules, path, faults);
+    let (required, claim_rules) = claim_rules(&jwt.claim_validation_rules, path, faults);
     let (mappings, at) = (&jwt.claim_mappings, path.child("claimMappings"));
     let before = faults.len();
     let username = source(&mappings.username, true, &at.child("username"), faults);
@@ -212,15 +217,15 @@ fn mapping(jwt: &Jwt, path: &Path, faults: &mut ErrorList) -> Option<Mapping> {
     if let Some(Source::Expression(name)) = &username
         && reads(name, "email")
     {
-        let others = extra.iter().map(|(_, program)| program).chain(of_claims.iter().map(|c| &c.program));
+        let others = extra.iter().map(|(_, program)| program).chain(claim_rules.iter().map(|c| &c.program));
         if !std::iter::once(name).chain(others).any(|program| reads(program, "email_verified")) {
             let why = "claims.email_verified must be used in claimMappings.username.expression or claimMappings.extra[*].valueExpression or claimValidationRules[*].expression when claims.email is used in claimMappings.username.expression";
             let at = at.child("username").child("expression");
             faults.push(Fault::invalid(&at, mappings.username.expression.as_str(), why));
         }
     }
-    let of_user = user_rules(&jwt.user_validation_rules, &path.child("userValidationRules"), faults);
-    Some(Mapping { username: username?, groups, uid, extra, required, of_claims, of_user })
+    let user_rules = user_rules(&jwt.user_validation_rules, &path.child("userValidationRules"), faults);
+    Some(Mapping { username: username?, groups, uid, extra, required, claim_rules, user_rules })
 }
 
 fn claim_rules(

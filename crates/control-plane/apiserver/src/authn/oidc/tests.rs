@@ -202,7 +202,7 @@ fn expressions_say_who_it_is() {
         (json!({"roles": [1]}), "expression must return a string or a list of strings"),
         (json!({"tenant": {}}), "error evaluating extra claim expression"),
     ] {
-        let told = user(more).unwrap_err();
+        let told = user(more).unwrap_err().to_string();
         assert!(told.contains(why), "{told}");
     }
 }
