@@ -125,14 +125,13 @@ pub(crate) fn announce() {
     LazyLock::force(&WAL_FSYNC);
 }
 
-/// What is only looked at when somebody asks.
-pub(crate) fn scrape(shared: &crate::member::Shared) {
+/// Updates the metrics that are sampled only when scraped.
+pub(crate) fn scrape(version: &str, member_id: u64, quota_bytes: u64, is_learner: bool) {
     process::look();
-    let version = crate::engine::VERSION;
     SERVER_VERSION.with_label_values(&[version]).set(1);
     let minor = version.rsplit_once('.').map_or(version, |(minor, _)| minor);
     CLUSTER_VERSION.with_label_values(&[minor]).set(1);
-    SERVER_ID.with_label_values(&[format!("{:x}", shared.member_id).as_str()]).set(1);
-    QUOTA.set(i64::try_from(shared.quota()).unwrap_or(i64::MAX));
-    IS_LEARNER.set(i64::from(shared.is_learner()));
+    SERVER_ID.with_label_values(&[format!("{member_id:x}").as_str()]).set(1);
+    QUOTA.set(i64::try_from(quota_bytes).unwrap_or(i64::MAX));
+    IS_LEARNER.set(i64::from(is_learner));
 }

@@ -9,17 +9,7 @@
 //! only clients that retry with such numbers, which etcd's protocol does not have.
 
 use super::Member;
-
-/// Where a proposal is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ProposalRoute {
-    /// It waits here.
-    ToNobody,
-    /// The leader of this term has it, or it got lost on the way.
-    ToLeaderOf(u64),
-    /// It may have been applied unseen: a snapshot has taken the place of the entries.
-    Unseen,
-}
+use super::client::ProposalRoute;
 
 impl Member {
     /// Takes back what can no longer be applied, as far as the log has been.

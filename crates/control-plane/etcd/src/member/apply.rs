@@ -4,51 +4,15 @@ use std::sync::Arc;
 
 use isopod_etcd_core::{Applied, Command, Op, State};
 use isopod_kv::Error;
-use prost::Message;
-use raft::eraftpb::{ConfChange, ConfChangeType, Entry, EntryType};
+use raft::eraftpb::{Entry, EntryType};
 
 use super::hub::Signal;
 use super::membership::{Change, StoredChange};
-use super::proposal::{Payload, Proposal};
+use super::proposal::{Payload, Proposal, content, reconfiguration};
 use super::{Member, Outcome, Output};
 
 /// Entries applied under one hold of the state's lock: how long a batch keeps readers out.
 const APPLY_STEP: usize = 64;
-
-/// Raft's record of a change of membership, tag for tag, with the proposal as its context. Read here rather than by
-/// Raft's own means, which are not meant for data from elsewhere.
-#[derive(Clone, PartialEq, Eq, ::prost::Message)]
-struct Reconfiguration {
-    #[prost(int32, tag = "2")]
-    change_type: i32,
-    #[prost(uint64, tag = "3")]
-    node_id: u64,
-    #[prost(bytes = "bytes", tag = "4")]
-    proposal: bytes::Bytes,
-}
-
-/// What an entry carries; nothing in the entry with which a leader begins its term.
-pub(super) fn content(entry: &Entry) -> Result<Option<Proposal>, String> {
-    if entry.get_entry_type() != EntryType::EntryNormal {
-        let change = Reconfiguration::decode(&entry.data[..])
-            .map_err(|error| format!("failed to decode membership change: {error}"))?;
-        return Proposal::decode(&change.proposal).map(Some);
-    }
-    if entry.data.is_empty() { Ok(None) } else { Proposal::decode(&entry.data).map(Some) }
-}
-
-/// Raft's part of a change.
-pub(super) fn reconfiguration(change: &Change, proposal: bytes::Bytes) -> Option<ConfChange> {
-    let kind = match change {
-        Change::Add(member) if member.is_learner => ConfChangeType::AddLearnerNode,
-        Change::Add(_) | Change::Promote(_) => ConfChangeType::AddNode,
-        Change::Remove(_) => ConfChangeType::RemoveNode,
-        Change::Update(_) | Change::Publish(_) => return None,
-    };
-    let mut raft = ConfChange { node_id: change.member_id(), context: proposal, ..ConfChange::default() };
-    raft.set_change_type(kind);
-    Some(raft)
-}
 
 impl Member {
     pub(super) fn apply(&mut self, entries: Vec<Entry>, out: &mut dyn FnMut(Output)) {

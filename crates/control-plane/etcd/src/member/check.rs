@@ -5,7 +5,7 @@
 
 use raft::eraftpb::{Message, MessageType};
 
-use super::apply::content;
+use super::proposal::content;
 use super::wire::{Body, PeerMessage};
 use super::{Member, Output, ReceivedSnapshot};
 use crate::config::POSITION_MAX;

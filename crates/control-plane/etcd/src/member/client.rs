@@ -10,10 +10,8 @@ use isopod_etcd_core::Command;
 use isopod_kv::{Code, Error, Member as Info};
 use raft::eraftpb::{Entry, Message, MessageType};
 
-use super::again::ProposalRoute;
-use super::apply::reconfiguration;
 use super::membership::{Change, StoredChange, enough_started};
-use super::proposal::{Payload, Proposal};
+use super::proposal::{Payload, Proposal, reconfiguration};
 use super::{Member, Outcome, Output, Ticket, out_of_order};
 
 /// Own proposals on their way. The engine's queue bounds what waits before; this bounds what waits for a majority.
@@ -43,6 +41,17 @@ pub(super) struct Pending {
     deadline: Duration,
 }
 
+/// Where a proposal is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ProposalRoute {
+    /// It waits here.
+    ToNobody,
+    /// The leader of this term has it, or it got lost on the way.
+    ToLeaderOf(u64),
+    /// It may have been applied unseen: a snapshot has taken the place of the entries.
+    Unseen,
+}
+
 /// A question that only the leader can answer, and that may be asked again.
 pub(super) struct Question {
     pub(super) ticket: Ticket,
@@ -65,7 +74,9 @@ impl Question {
 
 impl Member {
     pub(super) fn accept_command(&mut self, ticket: Ticket, command: Command, out: &mut dyn FnMut(Output)) {
-        if let Some(error) = self.refusal().or_else(|| self.shortage_refusal(command.op.as_ref()?)) {
+        if let Some(error) =
+            self.refusal().or_else(|| self.shortages.refusal(&self.shared, command.op.as_ref()?))
+        {
             crate::metrics::FAILED.inc();
             return out(Output::Done { ticket, result: Err(error) });
         }

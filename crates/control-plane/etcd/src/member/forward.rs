@@ -12,7 +12,7 @@ use bytes::Bytes;
 use isopod_kv::{Code, Error};
 use raft::eraftpb::Entry;
 
-use super::again::ProposalRoute;
+use super::client::ProposalRoute;
 use super::membership::Change;
 use super::proposal::{Payload, Proposal};
 use super::wire::{Body, PeerMessage, Propose, Refused};

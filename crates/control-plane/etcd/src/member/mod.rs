@@ -31,6 +31,7 @@ mod forward;
 mod group_test;
 mod heard;
 mod hub;
+mod install;
 mod lease;
 mod log;
 #[cfg(test)]
@@ -148,7 +149,7 @@ impl Member {
     pub fn step(&mut self, now: Duration, inputs: Vec<Input>, out: &mut dyn FnMut(Output)) {
         self.now = self.now.max(now);
         self.update_shortage();
-        let shortage = self.shortage_report();
+        let shortage = self.shortages.report(self.is_leader());
         let out: &mut dyn FnMut(Output) = &mut |mut output| {
             if let Output::Send { message, .. } = &mut output {
                 message.shortage = shortage;
@@ -188,7 +189,7 @@ impl Member {
         match input {
             Input::Tick => self.tick(out),
             Input::Message(message) => {
-                self.note_shortage(&message);
+                self.shortages.record(&self.shared, &message, self.now);
                 self.receive(message, out);
             }
             Input::Snapshot(snapshot) => self.receive_snapshot(*snapshot, out),
@@ -374,6 +375,11 @@ impl Member {
         );
         self.shared.set_log_failed();
         self.failed = Some(reason);
+    }
+
+    fn update_shortage(&mut self) {
+        let disk = self.disk_shortage();
+        self.shortages.update(&self.shared, disk, self.now);
     }
 
     fn election_ticks(&self) -> u64 {

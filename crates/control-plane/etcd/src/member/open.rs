@@ -15,7 +15,7 @@ use super::forward::ForwardedProposals;
 use super::heard::PeerActivity;
 use super::log::Log;
 use super::membership::{Change, Membership};
-use super::proposal::{Payload, Proposal};
+use super::proposal::{Payload, Proposal, content};
 use super::read::Reads;
 use super::shared::Shared;
 use super::space::Space;
@@ -322,7 +322,7 @@ impl Replay {
 
 /// Applies an entry while nobody looks on.
 fn apply(state: &mut State, membership: &mut Membership, entry: &Entry) -> Result<(), String> {
-    let command = match super::apply::content(entry)? {
+    let command = match content(entry)? {
         None => Command::default(),
         Some(Proposal { payload: Payload::Command(command), .. }) => command,
         Some(Proposal { payload: Payload::Change(change), .. }) => {

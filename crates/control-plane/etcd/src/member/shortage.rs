@@ -27,7 +27,7 @@ use std::time::Duration;
 use isopod_etcd_core::{Op, State};
 use isopod_kv::Error;
 
-use super::Member;
+use super::shared::Shared;
 use super::wire::{PeerMessage, WireShortage};
 use crate::config::WhenFull;
 
@@ -87,29 +87,26 @@ pub(super) struct Shortages {
     base_bytes: u64,
 }
 
-impl Member {
-    /// Re-evaluates this member's shortage and that of the group.
-    pub(super) fn update_shortage(&mut self) {
-        if self.shared.config.when_full == WhenFull::Alarm {
+impl Shortages {
+    /// Re-evaluates this member's shortage and the cluster's. `disk` is the state of this member's disk.
+    pub(super) fn update(&mut self, shared: &Shared, disk: Option<Cause>, now: Duration) {
+        if shared.config.when_full == WhenFull::Alarm {
             return;
         }
-        let (live, quota) = (self.shared.state.read().live_bytes() as u64, self.shared.quota());
-        let disk = self.disk_shortage();
-        let known = &mut self.shortages;
+        let (live, quota) = (shared.state.read().live_bytes() as u64, shared.quota());
         // It ends at 95 %, so that a single delete does not toggle it.
-        known.over_quota = live > if known.over_quota { quota - quota / 20 } else { quota };
-        let cause = disk.or(known.over_quota.then_some(Cause::Quota));
-        known.own = cause.map(|cause| Shortage { cause, member: self.id });
-        let lifetime = REPORT_TIMEOUTS * self.shared.config.election_timeout;
-        known.reports.retain(|from, (_, at)| {
-            self.now < *at + lifetime && self.shared.membership.read().get(*from).is_some()
-        });
-        let active = known.reports.values().map(|(shortage, _)| *shortage).chain(known.own).max();
-        known.base_bytes = if known.active.is_some() { known.base_bytes.min(live) } else { live };
-        if std::mem::replace(&mut known.active, active) == active {
+        self.over_quota = live > if self.over_quota { quota - quota / 20 } else { quota };
+        let cause = disk.or(self.over_quota.then_some(Cause::Quota));
+        self.own = cause.map(|cause| Shortage { cause, member: shared.member_id });
+        let lifetime = REPORT_TIMEOUTS * shared.config.election_timeout;
+        self.reports
+            .retain(|from, (_, at)| now < *at + lifetime && shared.membership.read().get(*from).is_some());
+        let active = self.reports.values().map(|(shortage, _)| *shortage).chain(self.own).max();
+        self.base_bytes = if self.active.is_some() { self.base_bytes.min(live) } else { live };
+        if std::mem::replace(&mut self.active, active) == active {
             return;
         }
-        self.shared.set_shortage(active);
+        shared.set_shortage(active);
         match active {
             Some(Shortage { cause, member }) => tracing::error!(
                 %cause,
@@ -123,35 +120,35 @@ impl Member {
     }
 
     /// What to attach to outgoing messages. Only the leader relays, and only first-hand reports, so none can circulate.
-    pub(super) fn shortage_report(&self) -> Option<WireShortage> {
-        let reports = self.shortages.reports.iter();
-        let relayed = reports.filter(|(from, (shortage, _))| shortage.member == **from && self.is_leader());
-        let worst = relayed.map(|(_, (shortage, _))| *shortage).chain(self.shortages.own).max()?;
+    pub(super) fn report(&self, is_leader: bool) -> Option<WireShortage> {
+        let reports = self.reports.iter();
+        let relayed = reports.filter(|(from, (shortage, _))| shortage.member == **from && is_leader);
+        let worst = relayed.map(|(_, (shortage, _))| *shortage).chain(self.own).max()?;
         Some(WireShortage { member: worst.member, cause: worst.cause as u32 })
     }
 
     /// Records what a peer's message reports, or that it reports nothing.
-    pub(super) fn note_shortage(&mut self, message: &PeerMessage) {
-        if message.to != self.id || self.shared.config.when_full == WhenFull::Alarm {
+    pub(super) fn record(&mut self, shared: &Shared, message: &PeerMessage, now: Duration) {
+        if message.to != shared.member_id || shared.config.when_full == WhenFull::Alarm {
             return;
         }
-        match message.shortage.and_then(Shortage::from_wire).filter(|shortage| shortage.member != self.id) {
-            Some(shortage) => self.shortages.reports.insert(message.from, (shortage, self.now)),
-            None => self.shortages.reports.remove(&message.from),
+        match message
+            .shortage
+            .and_then(Shortage::from_wire)
+            .filter(|shortage| shortage.member != shared.member_id)
+        {
+            Some(shortage) => self.reports.insert(message.from, (shortage, now)),
+            None => self.reports.remove(&message.from),
         };
     }
 
     /// Why a client's operation must not be proposed, if there is a shortage.
-    pub(super) fn shortage_refusal(&self, op: &Op) -> Option<Error> {
-        let cause = self.shortages.active?.cause;
-        let WhenFull::Restrict { essential_prefixes } = self.shared.config.when_full else { return None };
-        let reserve = Reserve {
-            base_bytes: self.shortages.base_bytes,
-            bytes: self.shared.quota() / 16,
-            essential_prefixes,
-        };
+    pub(super) fn refusal(&self, shared: &Shared, op: &Op) -> Option<Error> {
+        let cause = self.active?.cause;
+        let WhenFull::Restrict { essential_prefixes } = shared.config.when_full else { return None };
+        let reserve = Reserve { base_bytes: self.base_bytes, bytes: shared.quota() / 16, essential_prefixes };
         let admitted =
-            !op.adds_data() || (cause != Cause::DiskFull && reserve.admits(&self.shared.state.read(), op));
+            !op.adds_data() || (cause != Cause::DiskFull && reserve.admits(&shared.state.read(), op));
         (!admitted).then_some(Error::NoSpace)
     }
 }

@@ -1,8 +1,7 @@
 //! Snapshot transfer between members.
 //!
 //! A snapshot is a checkpoint file, which the sender produces while it keeps running. The receiver writes it to a
-//! temporary file and reads it back before touching its own data. It then records the intent in its WAL, renames the
-//! file, and starts a new WAL, so that after a crash at any point the next start knows which state is valid.
+//! temporary file and reads it back before touching its own data; `install.rs` does the rest.
 
 use std::io;
 use std::sync::Arc;
@@ -10,13 +9,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 
+use super::membership::Membership;
 use super::shared::Shared;
 use super::wire::{PeerMessage, WireSnapshot};
-use super::{Member, Membership, Output};
-use crate::checkpoint::{self, Loaded, Producer, Written};
+use crate::checkpoint::{self, Loaded, Producer};
 use crate::error::OpenError;
 use crate::storage::{File, Storage};
-use crate::wal::{AppendError, HardState};
 
 const TEMPORARY: &str = "incoming-";
 
@@ -163,7 +161,7 @@ fn is_conf(membership: &Membership, snapshot: &WireSnapshot) -> bool {
 pub struct ReceivedSnapshot {
     pub(super) message: PeerMessage,
     /// Taken when it is installed.
-    loaded: Option<Box<Loaded>>,
+    pub(super) loaded: Option<Box<Loaded>>,
     temporary: Temporary,
     index: u64,
 }
@@ -172,6 +170,20 @@ impl ReceivedSnapshot {
     /// Index of the last entry in it.
     pub(crate) fn index(&self) -> u64 {
         self.index
+    }
+
+    /// Whether the file has its final name.
+    pub(super) fn is_persisted(&self) -> bool {
+        self.temporary.kept
+    }
+
+    /// Durably renames the file to the name of the checkpoint at its index.
+    pub(super) fn persist(&mut self) -> io::Result<()> {
+        let Temporary { storage, name, kept } = &mut self.temporary;
+        storage.rename(name, &checkpoint::file_name(self.index))?;
+        storage.sync_dir()?;
+        *kept = true;
+        Ok(())
     }
 }
 
@@ -188,62 +200,5 @@ pub(super) fn remove_leftovers(storage: &Arc<dyn Storage>) {
         if let Err(error) = storage.remove(name) {
             tracing::warn!(%error, name, "failed to remove leftover snapshot file");
         }
-    }
-}
-
-impl Member {
-    /// Puts the incoming snapshot in the place of log and checkpoint.
-    pub(super) fn write_snapshot(&mut self, index: u64, hard: HardState) -> Result<(), AppendError> {
-        let Some(incoming) = self.incoming.as_mut().filter(|incoming| incoming.index == index) else {
-            return Err(AppendError::Failed(Arc::new(io::Error::other(
-                "Raft accepted a snapshot without data",
-            ))));
-        };
-        let term = incoming.message.snapshot().map_or(0, |snapshot| snapshot.term);
-        if !incoming.temporary.kept {
-            self.wal.announce_install(index, term)?;
-            let name = checkpoint::file_name(index);
-            let renamed = self.storage.rename(&incoming.temporary.name, &name);
-            renamed
-                .and_then(|()| self.storage.sync_dir())
-                .map_err(|error| AppendError::Failed(Arc::new(error)))?;
-            incoming.temporary.kept = true;
-        }
-        self.wal.set_hard_state(hard);
-        self.wal.begin_at(index + 1)
-    }
-
-    /// Takes over the state of the snapshot that has been put in place.
-    pub(super) fn install_snapshot(&mut self, out: &mut dyn FnMut(Output)) {
-        let Some(mut incoming) = self.incoming.take() else { return };
-        let Some(loaded) = incoming.loaded.take() else { return };
-        let loaded = *loaded;
-        let membership = loaded.membership.expect("looked at when it arrived");
-        let position = (loaded.state.applied_index(), loaded.state.applied_term());
-        tracing::info!(
-            index = position.0,
-            from = incoming.message.from,
-            "restoring state from the leader's snapshot"
-        );
-        let alone = membership.is_alone(self.id);
-        let learner = membership.get(self.id).is_some_and(|member| member.is_learner);
-        let mut wake = Vec::new();
-        {
-            let mut state = self.shared.state.write();
-            let log = self.raft.mut_store();
-            log.reset(position);
-            log.set_conf(membership.conf_state());
-            state.replace(loaded.state);
-            *self.shared.membership.write() = membership;
-            self.shared.hub.mark_all(&mut wake);
-        }
-        self.shared.set_standing(alone, learner);
-        wake.into_iter().for_each(|signal| signal.wake());
-        self.last_checkpoint = Written { index: position.0, bytes: loaded.bytes };
-        if let Err(error) = checkpoint::remove_older(&self.storage, position.0) {
-            tracing::warn!(%error, "failed to remove old checkpoint");
-        }
-        self.lose_sight();
-        out(Output::Membership);
     }
 }

@@ -195,7 +195,8 @@ impl<'a> Query<'a> {
 }
 
 fn metrics(engine: &Engine) -> Response<Body> {
-    crate::metrics::scrape(engine.shared());
+    let shared = engine.shared();
+    crate::metrics::scrape(VERSION, shared.member_id, shared.quota(), shared.is_learner());
     let mut body = Vec::new();
     let encoder = TextEncoder::new();
     match encoder.encode(&prometheus::gather(), &mut body) {
