@@ -27,9 +27,31 @@ pub struct InitialCluster {
 /// Invalid flags, or an unreachable cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum BootstrapError {
-    /// The flags contradict each other or do not parse.
-    #[error("{0}")]
-    Flags(String),
+    /// An item of `--initial-cluster` is malformed.
+    #[error("--initial-cluster: {0:?} is not NAME=URL")]
+    InvalidItem(String),
+    /// A peer URL is malformed.
+    #[error("--initial-cluster: {0:?} is not a URL of the form http://HOST:PORT")]
+    InvalidUrl(String),
+    /// A peer URL is listed more than once.
+    #[error("--initial-cluster: {0} occurs twice")]
+    DuplicateUrl(String),
+    /// `--name` is not in `--initial-cluster`.
+    #[error("--initial-cluster does not name this member, {0:?}")]
+    NotListed(String),
+    /// The flags disagree about this member's peer URLs.
+    #[error("--initial-cluster has {name}={} but --initial-advertise-peer-urls is {}", .listed.join(","), .advertised.join(","))]
+    PeerUrlMismatch {
+        /// `--name`.
+        name: String,
+        /// The URLs in `--initial-cluster`.
+        listed: Vec<String>,
+        /// `--initial-advertise-peer-urls`.
+        advertised: Vec<String>,
+    },
+    /// The existing cluster has no member with these peer URLs.
+    #[error("--initial-cluster-state: the cluster has no member with the peer URLs {}: add it first", .0.join(","))]
+    NotAdded(Vec<String>),
     /// No member of an existing group says who belongs to it.
     #[error("failed to fetch the member list from the other members")]
     Discover(#[source] std::io::Error),
@@ -45,10 +67,9 @@ impl InitialCluster {
         tls: Option<Arc<rustls::ClientConfig>>,
     ) -> BoxFuture<'_, Result<Bootstrap, BootstrapError>> {
         Box::pin(async move {
-            let flags = |message: String| BootstrapError::Flags(message);
-            let named = self.members().map_err(flags)?;
+            let named = self.members()?;
             if !self.existing {
-                return self.new_group(named).map_err(flags);
+                return self.new_group(named);
             }
             let others: Vec<String> = named
                 .iter()
@@ -59,10 +80,7 @@ impl InitialCluster {
             let own = sorted(&self.peer_urls);
             let member = group.members.iter().find(|member| sorted(&member.peer_urls) == own);
             let Some(member) = member else {
-                return Err(BootstrapError::Flags(format!(
-                    "--initial-cluster-state: the cluster has no member with the peer URLs {}: add it first",
-                    own.join(",")
-                )));
+                return Err(BootstrapError::NotAdded(own));
             };
             Ok(Bootstrap::Join {
                 cluster_id: group.cluster_id,
@@ -73,35 +91,34 @@ impl InitialCluster {
     }
 
     /// Peer URLs by name.
-    fn members(&self) -> Result<BTreeMap<&str, Vec<String>>, String> {
+    fn members(&self) -> Result<BTreeMap<&str, Vec<String>>, BootstrapError> {
         let mut named: BTreeMap<&str, Vec<String>> = BTreeMap::new();
         let mut seen = Vec::new();
         for pair in &self.initial_cluster {
             let Some((name, url)) = pair.split_once('=').filter(|(name, _)| !name.is_empty()) else {
-                return Err(format!("--initial-cluster: {pair:?} is not NAME=URL"));
+                return Err(BootstrapError::InvalidItem(pair.clone()));
             };
             let Some(address) = Address::parse(url) else {
-                return Err(format!("--initial-cluster: {url:?} is not a URL of the form http://HOST:PORT"));
+                return Err(BootstrapError::InvalidUrl(url.to_owned()));
             };
             if seen.contains(&address) {
-                return Err(format!("--initial-cluster: {url} occurs twice"));
+                return Err(BootstrapError::DuplicateUrl(url.to_owned()));
             }
             seen.push(address);
             named.entry(name).or_default().push(url.to_owned());
         }
         match named.get(self.name.as_str()) {
-            None => Err(format!("--initial-cluster does not name this member, {:?}", self.name)),
-            Some(urls) if sorted(urls) != sorted(&self.peer_urls) => Err(format!(
-                "--initial-cluster has {}={} but --initial-advertise-peer-urls is {}",
-                self.name,
-                urls.join(","),
-                self.peer_urls.join(",")
-            )),
+            None => Err(BootstrapError::NotListed(self.name.clone())),
+            Some(urls) if sorted(urls) != sorted(&self.peer_urls) => Err(BootstrapError::PeerUrlMismatch {
+                name: self.name.clone(),
+                listed: urls.clone(),
+                advertised: self.peer_urls.clone(),
+            }),
             Some(_) => Ok(named),
         }
     }
 
-    fn new_group(&self, named: BTreeMap<&str, Vec<String>>) -> Result<Bootstrap, String> {
+    fn new_group(&self, named: BTreeMap<&str, Vec<String>>) -> Result<Bootstrap, BootstrapError> {
         let members: Vec<Member> = named
             .into_iter()
             .map(|(name, urls)| {
@@ -112,7 +129,7 @@ impl InitialCluster {
             .collect();
         let ids: Vec<u64> = members.iter().map(|member| member.id).collect();
         let own = members.iter().find(|member| member.name == self.name).map(|member| member.id);
-        let member_id = own.ok_or("--initial-cluster does not name this member")?;
+        let member_id = own.ok_or_else(|| BootstrapError::NotListed(self.name.clone()))?;
         Ok(Bootstrap::New { cluster_id: cluster_id(&ids), member_id, members })
     }
 }

@@ -1,6 +1,6 @@
 //! Errors from opening a data directory.
 
-use std::io;
+use std::{fmt, io};
 
 /// A failure to open the store. The files are left unchanged.
 #[derive(Debug, thiserror::Error)]
@@ -49,7 +49,7 @@ pub enum OpenError {
     #[error(
         "{0}; nothing was changed, remove the affected member and add it again with an empty data directory"
     )]
-    Differs(String),
+    Differs(Divergence),
     /// A file was written by a newer version.
     #[error(
         "{file} has format version {found}, this program reads versions up to {supported}; use a newer one"
@@ -64,6 +64,17 @@ pub enum OpenError {
     },
 }
 
+/// A failed initial corruption check. Each variant has a report of the members' checksums, for the operator.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Divergence {
+    /// A majority agrees, and this member is not part of it.
+    #[error("this member's data differ from the others', {0}")]
+    Local(String),
+    /// No majority agrees.
+    #[error("the members' data differ, and no majority agrees, {0}")]
+    NoMajority(String),
+}
+
 impl OpenError {
     pub(crate) fn io(
         operation: &'static str,
@@ -73,7 +84,7 @@ impl OpenError {
         move |source| OpenError::Io { operation, file, source }
     }
 
-    pub(crate) fn corrupt(file: impl Into<String>, offset: u64, reason: impl Into<String>) -> OpenError {
-        OpenError::Corrupt { file: file.into(), offset, reason: reason.into() }
+    pub(crate) fn corrupt(file: impl Into<String>, offset: u64, reason: impl fmt::Display) -> OpenError {
+        OpenError::Corrupt { file: file.into(), offset, reason: reason.to_string() }
     }
 }

@@ -142,7 +142,7 @@ impl Cluster {
         })
     }
 
-    fn until<T>(&self, what: &str, mut attempt: impl FnMut() -> Result<T, String>) -> T {
+    fn until<T, E: std::fmt::Display>(&self, what: &str, mut attempt: impl FnMut() -> Result<T, E>) -> T {
         let deadline = Instant::now() + PATIENCE;
         loop {
             match attempt() {

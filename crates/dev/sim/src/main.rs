@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use clap::Parser;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use isopod_sim::world::{Options, Sabotage, Stats, members_of_seed, run};
 
 /// Simulates clusters of isopod's etcd, one for each seed, and judges them.
@@ -25,9 +26,8 @@ struct Args {
     /// Threads.
     #[arg(long, default_value_t = 2)]
     jobs: usize,
-    /// A fault put in on purpose, to be found: no-sync, lying-disks, stale-reads, skipped-events, lost-vote or
-    /// altered-write.
-    #[arg(long, value_parser = sabotage)]
+    /// Inject a bug that the checkers must detect.
+    #[arg(long, value_parser = sabotage_parser())]
     sabotage: Option<Sabotage>,
     /// Judge by what clients saw alone.
     #[arg(long)]
@@ -37,15 +37,18 @@ struct Args {
     verbose: bool,
 }
 
-fn sabotage(name: &str) -> Result<Sabotage, String> {
-    Ok(match name {
-        "no-sync" => Sabotage::NoSync,
-        "lying-disks" => Sabotage::LyingDisks,
-        "stale-reads" => Sabotage::StaleReads,
-        "skipped-events" => Sabotage::SkippedEvents,
-        "lost-vote" => Sabotage::LostVote,
-        "altered-write" => Sabotage::AlteredWrite,
-        _ => return Err("no such fault".to_owned()),
+const SABOTAGES: [(&str, Sabotage); 6] = [
+    ("no-sync", Sabotage::NoSync),
+    ("lying-disks", Sabotage::LyingDisks),
+    ("stale-reads", Sabotage::StaleReads),
+    ("skipped-events", Sabotage::SkippedEvents),
+    ("lost-vote", Sabotage::LostVote),
+    ("altered-write", Sabotage::AlteredWrite),
+];
+
+fn sabotage_parser() -> impl TypedValueParser<Value = Sabotage> {
+    PossibleValuesParser::new(SABOTAGES.map(|(name, _)| name)).map(|value| {
+        SABOTAGES.into_iter().find(|(name, _)| *name == value).expect("clap has checked the name").1
     })
 }
 

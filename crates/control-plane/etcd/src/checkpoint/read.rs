@@ -137,12 +137,12 @@ impl Reader {
         let (kind, end) = self.next_record()?;
         let payload = &self.bytes[self.start + RECORD_OVERHEAD_BYTES - 1..end - 1];
         let piece = match kind {
-            kind::CHECKPOINT => {
-                FileHeader::decode(payload).map(|header| Piece::Header(Box::new(header))).map_err(text)
-            }
+            kind::CHECKPOINT => FileHeader::decode(payload)
+                .map(|header| Piece::Header(Box::new(header)))
+                .map_err(PayloadError::Decode),
             kind::RECORDS => decode_block(payload).map(Piece::Records),
-            kind::END => FileEnd::decode(payload).map(Piece::End).map_err(text),
-            kind => Err(format!("unexpected record of kind {kind}")),
+            kind::END => FileEnd::decode(payload).map(Piece::End).map_err(PayloadError::Decode),
+            kind => Err(PayloadError::UnexpectedKind(kind)),
         };
         let piece = piece.map_err(|reason| OpenError::corrupt(&self.path, self.offset, reason))?;
         let begin = self.offset;
@@ -171,7 +171,7 @@ impl Reader {
         self.want(RECORD_OVERHEAD_BYTES + length.min(MAX_RECORD_BYTES))?;
         match parse_record(&self.bytes, self.start) {
             Ok(record) => Ok((record.kind, record.end)),
-            Err(error) => Err(OpenError::corrupt(&self.path, self.offset, error.to_string())),
+            Err(error) => Err(OpenError::corrupt(&self.path, self.offset, error)),
         }
     }
 
@@ -200,20 +200,27 @@ impl Reader {
     }
 }
 
-fn text(error: prost::DecodeError) -> String {
-    error.to_string()
+/// A checkpoint record with a valid checksum but invalid content.
+#[derive(Debug, thiserror::Error)]
+enum PayloadError {
+    #[error(transparent)]
+    Decode(#[from] prost::DecodeError),
+    #[error("unexpected record of kind {0}")]
+    UnexpectedKind(u8),
+    #[error("truncated record at the end of a block")]
+    Truncated,
 }
 
-fn decode_block(mut payload: &[u8]) -> Result<Vec<StoredRecord>, String> {
+fn decode_block(mut payload: &[u8]) -> Result<Vec<StoredRecord>, PayloadError> {
     let mut records = Vec::new();
     while !payload.is_empty() {
-        let length = decode_varint(&mut payload).map_err(text)?;
+        let length = decode_varint(&mut payload)?;
         let length = usize::try_from(length).unwrap_or(usize::MAX);
         let Some((record, rest)) = payload.split_at_checked(length) else {
-            return Err("truncated record at the end of a block".to_owned());
+            return Err(PayloadError::Truncated);
         };
         // Decoding from a slice copies key and value: the block is not kept alive by its records.
-        records.push(StoredRecord::decode(record).map_err(text)?);
+        records.push(StoredRecord::decode(record)?);
         payload = rest;
     }
     Ok(records)

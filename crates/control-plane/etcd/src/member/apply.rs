@@ -8,7 +8,7 @@ use raft::eraftpb::{Entry, EntryType};
 
 use super::hub::Signal;
 use super::membership::{Change, StoredChange};
-use super::proposal::{Payload, Proposal, content, reconfiguration};
+use super::proposal::{EntryError, Payload, Proposal, content, reconfiguration};
 use super::{Member, Outcome, Output};
 
 /// Entries applied under one hold of the state's lock: how long a batch keeps readers out.
@@ -22,8 +22,8 @@ impl Member {
             let (mut wake, mut outputs) = (Vec::new(), Vec::new());
             let mut state = shared.state.write();
             for entry in entries.by_ref().take(APPLY_STEP) {
-                if let Err(reason) = self.apply_entry(&mut state, entry, &mut wake, &mut outputs) {
-                    self.fail(reason);
+                if let Err(error) = self.apply_entry(&mut state, entry, &mut wake, &mut outputs) {
+                    self.fail(error.to_string());
                     break;
                 }
             }
@@ -47,7 +47,7 @@ impl Member {
         entry: Entry,
         wake: &mut Vec<Arc<Signal>>,
         outputs: &mut Vec<Output>,
-    ) -> Result<(), String> {
+    ) -> Result<(), EntryError> {
         let (index, term) = (entry.index, entry.term);
         let (command, change, sequence) = self.open_entry(&entry)?;
         let revoked = match &command.op {
@@ -80,7 +80,7 @@ impl Member {
     }
 
     /// Command or change, and the sequence of a proposal of this member's.
-    fn open_entry(&mut self, entry: &Entry) -> Result<(Command, Option<Change>, Option<u64>), String> {
+    fn open_entry(&mut self, entry: &Entry) -> Result<(Command, Option<Change>, Option<u64>), EntryError> {
         let simple = entry.get_entry_type() == EntryType::EntryNormal;
         if let Some((origin, sequence)) = simple.then(|| Proposal::head(&entry.data)).flatten()
             && origin == self.id

@@ -74,7 +74,7 @@ pub(crate) use self::shared::Shared;
 pub(crate) use self::shortage::SMALL_BYTES_MAX;
 pub use self::snapshot::{OutgoingSnapshot, ReceivedSnapshot, SnapshotReceiver};
 pub use self::step::{Input, MemberInfo, Outcome, Output, Ticket};
-pub use self::wire::PeerMessage;
+pub use self::wire::{MessageError, PeerMessage};
 
 use self::client::{Pending, Question};
 use self::compactor::Compactor;

@@ -15,7 +15,7 @@ use super::forward::ForwardedProposals;
 use super::heard::PeerActivity;
 use super::log::Log;
 use super::membership::{Change, Membership};
-use super::proposal::{Payload, Proposal, content};
+use super::proposal::{EntryError, Payload, Proposal, content};
 use super::read::Reads;
 use super::shared::Shared;
 use super::space::Space;
@@ -64,6 +64,27 @@ pub enum Bootstrap {
         /// Members to speak to.
         members: Vec<Info>,
     },
+}
+
+/// A WAL that cannot be replayed on top of the checkpoint.
+#[derive(Debug, thiserror::Error)]
+enum ReplayError {
+    #[error("WAL and checkpoint belong to different clusters")]
+    ClusterMismatch,
+    #[error("the WAL ends before the checkpoint")]
+    EndsBeforeCheckpoint,
+    #[error("the checkpoint that the WAL continues from is missing")]
+    MissingCheckpoint,
+    #[error("a member has no ID")]
+    ZeroMemberId,
+    #[error("empty membership change")]
+    EmptyChange,
+    #[error("entries between the checkpoint and {index} are missing")]
+    Gap { index: u64 },
+    #[error("term {previous} is followed by {term}")]
+    TermDecreases { previous: u64, term: u64 },
+    #[error(transparent)]
+    Entry(#[from] EntryError),
 }
 
 impl Member {
@@ -126,9 +147,9 @@ pub(crate) fn read_whole(storage: &Arc<dyn Storage>, config: &Config) -> Result<
 }
 
 /// Whether a log continues the checkpoint.
-fn check(scan: &Scan, replay: &Replay) -> Result<(), String> {
+fn check(scan: &Scan, replay: &Replay) -> Result<(), ReplayError> {
     if replay.cluster_id.is_some_and(|id| id != scan.meta.cluster_id) {
-        return Err("WAL and checkpoint belong to different clusters".to_owned());
+        return Err(ReplayError::ClusterMismatch);
     }
     // The checkpoint's position; without one, that with which the group began.
     let (base, last) = (replay.log.first() - 1, replay.log.last());
@@ -136,11 +157,11 @@ fn check(scan: &Scan, replay: &Replay) -> Result<(), String> {
         return Ok(());
     }
     if scan.last_index < base {
-        return Err("the WAL ends before the checkpoint".to_owned());
+        return Err(ReplayError::EndsBeforeCheckpoint);
     }
     // Where entries are left that follow nothing, there is more to say of them than this.
     if scan.last_index != last && replay.replaced.is_none() {
-        return Err("the checkpoint that the WAL continues from is missing".to_owned());
+        return Err(ReplayError::MissingCheckpoint);
     }
     Ok(())
 }
@@ -207,7 +228,7 @@ struct Replay {
     began: bool,
     /// Set while entries are read that cannot follow the checkpoint, so that they must have been replaced by what the
     /// log says later: why they cannot.
-    replaced: Option<String>,
+    replaced: Option<ReplayError>,
 }
 
 impl Replay {
@@ -237,7 +258,7 @@ impl Replay {
         }
     }
 
-    fn take(&mut self, item: Item) -> Result<(), String> {
+    fn take(&mut self, item: Item) -> Result<(), ReplayError> {
         match item {
             Item::Begin(meta) => self.begin(&meta),
             Item::Install(index) if index == self.checkpoint.index => self.reset(),
@@ -247,7 +268,7 @@ impl Replay {
             // Of the tail that `replaced` begins.
             Item::Entry(entry) if entry.index > self.log.last() + 1 && self.replaced.is_some() => {}
             Item::Entry(entry) if entry.index > self.log.last() + 1 => {
-                return Err(format!("entries between the checkpoint and {} are missing", entry.index));
+                return Err(ReplayError::Gap { index: entry.index });
             }
             Item::Entry(entry) => {
                 let before = self.log.term_of(entry.index - 1).unwrap_or(0);
@@ -256,7 +277,7 @@ impl Replay {
                     self.log.append([entry]);
                     return Ok(());
                 }
-                let reason = format!("term {before} is followed by {}", entry.term);
+                let reason = ReplayError::TermDecreases { previous: before, term: entry.term };
                 if entry.index != self.log.first() {
                     return Err(reason);
                 }
@@ -274,7 +295,7 @@ impl Replay {
     }
 
     /// Applies what is known to be committed.
-    fn finish(&mut self, id: u64, hard: HardState) -> Result<(), String> {
+    fn finish(&mut self, id: u64, hard: HardState) -> Result<(), ReplayError> {
         if let Some(reason) = self.replaced.take() {
             return Err(reason);
         }
@@ -282,7 +303,7 @@ impl Replay {
         // A log of the first version belongs to the only member of its group.
         let membership = self.membership.get_or_insert_with(|| Membership::new([own_info(config, id)]));
         if membership.get(0).is_some() {
-            return Err("a member has no ID".to_owned());
+            return Err(ReplayError::ZeroMemberId);
         }
         loop {
             let index = self.state.applied_index() + 1;
@@ -321,12 +342,12 @@ impl Replay {
 }
 
 /// Applies an entry while nobody looks on.
-fn apply(state: &mut State, membership: &mut Membership, entry: &Entry) -> Result<(), String> {
+fn apply(state: &mut State, membership: &mut Membership, entry: &Entry) -> Result<(), ReplayError> {
     let command = match content(entry)? {
         None => Command::default(),
         Some(Proposal { payload: Payload::Command(command), .. }) => command,
         Some(Proposal { payload: Payload::Change(change), .. }) => {
-            let change: Change = change.change.ok_or("empty membership change")?;
+            let change: Change = change.change.ok_or(ReplayError::EmptyChange)?;
             if membership.check(&change).is_ok() {
                 membership.apply(change);
             }

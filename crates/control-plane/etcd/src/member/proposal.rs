@@ -27,6 +27,23 @@ pub(crate) enum Payload {
     Change(StoredChange),
 }
 
+/// A log entry that cannot be decoded.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum EntryError {
+    #[error("the proposal is too short")]
+    TooShort,
+    #[error("unknown proposal kind {0}")]
+    UnknownKind(u8),
+    #[error("failed to decode command: {0}")]
+    Command(prost::DecodeError),
+    #[error("the command is unknown to this version")]
+    UnknownCommand,
+    #[error("failed to decode membership change: {0}")]
+    Change(prost::DecodeError),
+    #[error("the membership change is unknown to this version")]
+    UnknownChange,
+}
+
 const HEAD_BYTES: usize = 17;
 /// Kinds of payloads. A kind is never given a new meaning; an unknown one stops a member, like an unknown command.
 const COMMAND: u8 = 1;
@@ -56,16 +73,14 @@ impl Proposal {
         Some((head.get_u64_le(), head.get_u64_le()))
     }
 
-    /// # Errors
-    /// What is wrong with it.
-    pub(crate) fn decode(data: &[u8]) -> Result<Proposal, String> {
-        let (origin, sequence) = Proposal::head(data).ok_or("the proposal is too short")?;
+    pub(crate) fn decode(data: &[u8]) -> Result<Proposal, EntryError> {
+        let (origin, sequence) = Proposal::head(data).ok_or(EntryError::TooShort)?;
         // From a slice: keys and values are copied, and the entry can go.
         let payload = &data[HEAD_BYTES..];
         let payload = match data[0] {
             COMMAND => Payload::Command(command(payload)?),
             CHANGE => Payload::Change(change(payload)?),
-            kind => return Err(format!("unknown proposal kind {kind}")),
+            kind => return Err(EntryError::UnknownKind(kind)),
         };
         Ok(Proposal { origin, sequence, payload })
     }
@@ -92,10 +107,9 @@ struct Reconfiguration {
 }
 
 /// What an entry carries; nothing in the entry with which a leader begins its term.
-pub(super) fn content(entry: &Entry) -> Result<Option<Proposal>, String> {
+pub(super) fn content(entry: &Entry) -> Result<Option<Proposal>, EntryError> {
     if entry.get_entry_type() != EntryType::EntryNormal {
-        let change = Reconfiguration::decode(&entry.data[..])
-            .map_err(|error| format!("failed to decode membership change: {error}"))?;
+        let change = Reconfiguration::decode(&entry.data[..]).map_err(EntryError::Change)?;
         return Proposal::decode(&change.proposal).map(Some);
     }
     if entry.data.is_empty() { Ok(None) } else { Proposal::decode(&entry.data).map(Some) }
@@ -114,20 +128,19 @@ pub(super) fn reconfiguration(change: &Change, proposal: bytes::Bytes) -> Option
     Some(raft)
 }
 
-fn command(payload: &[u8]) -> Result<Command, String> {
-    let command = Command::decode(payload).map_err(|error| format!("failed to decode command: {error}"))?;
+fn command(payload: &[u8]) -> Result<Command, EntryError> {
+    let command = Command::decode(payload).map_err(EntryError::Command)?;
     // An unknown operation decodes to none. A member that skipped it would differ from the others from here on.
     if command.op.is_none() && !payload.is_empty() {
-        return Err("the command is unknown to this version".to_owned());
+        return Err(EntryError::UnknownCommand);
     }
     Ok(command)
 }
 
-fn change(payload: &[u8]) -> Result<StoredChange, String> {
-    let change = StoredChange::decode(payload)
-        .map_err(|error| format!("failed to decode membership change: {error}"))?;
+fn change(payload: &[u8]) -> Result<StoredChange, EntryError> {
+    let change = StoredChange::decode(payload).map_err(EntryError::Change)?;
     if change.change.is_none() {
-        return Err("the membership change is unknown to this version".to_owned());
+        return Err(EntryError::UnknownChange);
     }
     Ok(change)
 }
@@ -154,6 +167,6 @@ mod tests {
         }
         assert!(Proposal::decode(&[9; 30]).is_err());
         let unknown = [&[COMMAND][..], &[0; 16], &[0xfa, 0x7f, 0]].concat();
-        assert!(Proposal::decode(&unknown).unwrap_err().contains("unknown to this version"));
+        assert_eq!(Proposal::decode(&unknown), Err(EntryError::UnknownCommand));
     }
 }

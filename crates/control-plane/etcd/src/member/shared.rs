@@ -16,6 +16,7 @@ use super::hub::Hub;
 use super::membership::Membership;
 use super::shortage::Shortage;
 use crate::config::Config;
+use crate::error::Divergence;
 
 /// The part of a member that others read. See the module's documentation.
 pub(crate) struct Shared {
@@ -51,7 +52,7 @@ pub(crate) struct Shared {
     /// Set once the log is in an unknown state.
     log_failed: AtomicBool,
     /// The outcome of the comparison by which a member begins.
-    checked: watch::Sender<Option<Result<(), String>>>,
+    checked: watch::Sender<Option<Result<(), Divergence>>>,
 }
 
 impl Shared {
@@ -208,12 +209,12 @@ impl Shared {
     }
 
     /// Says how the comparison with other members has ended by which this one begins.
-    pub(super) fn set_checked(&self, outcome: Result<(), String>) {
+    pub(super) fn set_checked(&self, outcome: Result<(), Divergence>) {
         self.checked.send_replace(Some(outcome));
     }
 
     /// Waits for that.
-    pub(crate) async fn checked(&self) -> Result<(), String> {
+    pub(crate) async fn checked(&self) -> Result<(), Divergence> {
         match self.checked.subscribe().wait_for(Option::is_some).await {
             Ok(outcome) => outcome.clone().unwrap_or(Ok(())),
             Err(_) => Ok(()),

@@ -216,6 +216,17 @@ const KINDS: [(u32, MessageType); 12] = [
     (12, MessageType::MsgRequestPreVoteResponse),
 ];
 
+/// A peer message that cannot be decoded.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum MessageError {
+    /// It is not valid protobuf.
+    #[error(transparent)]
+    Decode(#[from] prost::DecodeError),
+    /// It has no body that this version knows.
+    #[error("unknown message type")]
+    UnknownType,
+}
+
 impl PeerMessage {
     pub(crate) fn new(from: u64, to: u64, body: Body) -> PeerMessage {
         PeerMessage { from, to, body: Some(body), shortage: None }
@@ -247,10 +258,10 @@ impl PeerMessage {
     ///
     /// # Errors
     /// The message is malformed.
-    pub fn decode(bytes: Bytes) -> Result<PeerMessage, String> {
-        let message = <PeerMessage as Message>::decode(bytes).map_err(|error| error.to_string())?;
+    pub fn decode(bytes: Bytes) -> Result<PeerMessage, MessageError> {
+        let message = <PeerMessage as Message>::decode(bytes)?;
         if message.body.is_none() {
-            return Err("unknown message type".to_owned());
+            return Err(MessageError::UnknownType);
         }
         Ok(message)
     }

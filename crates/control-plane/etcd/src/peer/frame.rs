@@ -3,7 +3,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 
-use crate::member::PeerMessage;
+use crate::member::{MessageError, PeerMessage};
 
 /// Largest message that is read, in bytes: an append carries half a megabyte, or one entry, which is bounded by the
 /// largest record of the log.
@@ -32,6 +32,15 @@ pub(crate) fn encode(message: &PeerMessage) -> Bytes {
     let mut frame = BytesMut::new();
     append(message, &mut frame);
     frame.freeze()
+}
+
+/// An invalid frame.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum FrameError {
+    #[error("invalid message length: {0} bytes")]
+    TooLarge(usize),
+    #[error(transparent)]
+    Message(#[from] MessageError),
 }
 
 /// Finds messages in what arrives.
@@ -65,10 +74,10 @@ impl Frames {
     ///
     /// # Errors
     /// It is too large, or none. Nothing more is to be read then.
-    pub(crate) fn next(&mut self) -> Result<Option<(PeerMessage, usize)>, String> {
+    pub(crate) fn next(&mut self) -> Result<Option<(PeerMessage, usize)>, FrameError> {
         while let Some(length) = self.length() {
             if length > MESSAGE_MAX_BYTES {
-                return Err(format!("invalid message length: {length} bytes"));
+                return Err(FrameError::TooLarge(length));
             }
             if self.buffer.len() < HEAD_BYTES + length {
                 return Ok(None);
@@ -76,7 +85,7 @@ impl Frames {
             self.buffer.advance(HEAD_BYTES);
             if length > 0 {
                 let message = self.buffer.split_to(length).freeze();
-                return PeerMessage::decode(message).map(|message| Some((message, length)));
+                return Ok(Some((PeerMessage::decode(message)?, length)));
             }
             self.probes += 1;
         }

@@ -117,7 +117,7 @@ impl Transport for Network {
             metrics.snapshot_sent(delivered.is_ok());
             if let Err(error) = &delivered {
                 metrics.not_sent();
-                tracing::warn!(peer = format!("{to:x}"), error, "failed to send snapshot to peer");
+                tracing::warn!(peer = format!("{to:x}"), %error, "failed to send snapshot to peer");
                 // Raft sends the next one as soon as it hears of this, however large, and though nothing has changed.
                 tokio::time::sleep(SNAPSHOT_RETRY).await;
             }

@@ -18,12 +18,13 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 
 use super::client::Body;
-use super::frame::{Frames, PROBE};
+use super::frame::{FrameError, Frames, PROBE};
 use super::{
     CLUSTER, FROM, GroupInfo, MEMBERS_PATH, MESSAGES_PATH, PROTOCOL, PROTOCOL_VERSION, SNAPSHOT_PATH, TO,
     URLS, VERSION,
 };
 use crate::engine::Engine;
+use crate::error::OpenError;
 use crate::member::{Input, PeerMessage, SnapshotReceiver};
 use crate::metrics;
 use crate::stream::{acceptor, handshake};
@@ -47,6 +48,23 @@ const SNAPSHOT_QUEUE: usize = 16;
 const SNAPSHOTS_MAX: usize = 2;
 /// Size of the list of headers, in bytes.
 const HEADERS_MAX: u32 = 16 << 10;
+
+/// Why a peer's message stream or snapshot is rejected.
+#[derive(Debug, thiserror::Error)]
+enum ReceiveError {
+    #[error("the peer has been removed from the cluster")]
+    Removed,
+    #[error("sender or recipient ID mismatch")]
+    IdMismatch,
+    #[error("truncated snapshot")]
+    TruncatedSnapshot,
+    #[error(transparent)]
+    Frame(#[from] FrameError),
+    #[error(transparent)]
+    Write(#[from] std::io::Error),
+    #[error(transparent)]
+    InvalidSnapshot(#[from] OpenError),
+}
 
 /// Takes what peers send.
 #[derive(Clone)]
@@ -219,7 +237,7 @@ impl Server {
             }
             if let Err(reason) = self.take(from, &mut frames) {
                 metrics.not_received();
-                tracing::warn!(peer = format!("{from:x}"), reason, "closing peer stream");
+                tracing::warn!(peer = format!("{from:x}"), %reason, "closing peer stream");
                 return;
             }
             for _ in 0..frames.take_probes() {
@@ -230,14 +248,14 @@ impl Server {
         }
     }
 
-    fn take(&self, from: u64, frames: &mut Frames) -> Result<(), String> {
+    fn take(&self, from: u64, frames: &mut Frames) -> Result<(), ReceiveError> {
         // The peer may not know, since nothing is sent to it once its removal commits. It finds out on reconnecting.
         if self.engine.shared().membership.read().is_removed(from) {
-            return Err("the peer has been removed from the cluster".to_owned());
+            return Err(ReceiveError::Removed);
         }
         while let Some((message, bytes)) = frames.next()? {
             if message.from() != from || message.to() != self.engine.member_id() {
-                return Err("sender or recipient ID mismatch".to_owned());
+                return Err(ReceiveError::IdMismatch);
             }
             // One that does not fit is lost, which Raft is used to.
             self.engine.live().queue.push_input(Input::Message(message), bytes);
@@ -254,7 +272,7 @@ impl Server {
                 (message, rest)
             }
             Ok(_) => return respond(StatusCode::BAD_REQUEST, "sender ID mismatch"),
-            Err(reason) => return respond(StatusCode::BAD_REQUEST, reason),
+            Err(reason) => return respond(StatusCode::BAD_REQUEST, reason.to_string()),
         };
         let metrics = self.metrics(from);
         let (pieces, receiver) = mpsc::channel(SNAPSHOT_QUEUE);
@@ -291,8 +309,8 @@ impl Server {
                 respond(StatusCode::OK, "")
             }
             Ok(Err(reason)) => {
-                tracing::warn!(peer = format!("{from:x}"), reason, "rejected snapshot from peer");
-                respond(StatusCode::BAD_REQUEST, reason)
+                tracing::warn!(peer = format!("{from:x}"), %reason, "rejected snapshot from peer");
+                respond(StatusCode::BAD_REQUEST, reason.to_string())
             }
             _ => respond(StatusCode::BAD_REQUEST, "truncated snapshot"),
         }
@@ -300,7 +318,7 @@ impl Server {
 }
 
 /// The message before a snapshot's content, and what of the content has come with it.
-async fn announcement(body: &mut Incoming) -> Result<(PeerMessage, Bytes), String> {
+async fn announcement(body: &mut Incoming) -> Result<(PeerMessage, Bytes), ReceiveError> {
     let mut frames = Frames::default();
     loop {
         if let Some((message, _)) = frames.next()? {
@@ -308,7 +326,7 @@ async fn announcement(body: &mut Incoming) -> Result<(PeerMessage, Bytes), Strin
         }
         match body.frame().await {
             Some(Ok(frame)) => frames.push(&frame.into_data().unwrap_or_default()),
-            _ => return Err("truncated snapshot".to_owned()),
+            _ => return Err(ReceiveError::TruncatedSnapshot),
         }
     }
 }
@@ -318,11 +336,11 @@ fn receive(
     mut sink: SnapshotReceiver,
     mut pieces: mpsc::Receiver<Bytes>,
     message: PeerMessage,
-) -> Result<Input, String> {
+) -> Result<Input, ReceiveError> {
     while let Some(piece) = pieces.blocking_recv() {
-        sink.push(&piece).map_err(|error| error.to_string())?;
+        sink.push(&piece)?;
     }
-    let snapshot = sink.finish(message).map_err(|error| error.to_string())?;
+    let snapshot = sink.finish(message)?;
     Ok(Input::Snapshot(Box::new(snapshot)))
 }
 

@@ -13,27 +13,39 @@ const SNAPSHOT_QUEUE: usize = 2;
 /// How long a peer may take to put a snapshot in its place once it has all of it.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 
+/// Why a snapshot was not delivered.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SendError {
+    #[error("member has no peer URL")]
+    NoPeerUrl,
+    #[error("{url}: {error}")]
+    Connect { url: String, error: std::io::Error },
+    #[error("timed out")]
+    Timeout,
+    #[error(transparent)]
+    Http(#[from] hyper::Error),
+    #[error("unexpected status {0}")]
+    Status(hyper::StatusCode),
+}
+
 /// Sends a snapshot to the first of `urls` that answers.
-///
-/// # Errors
-/// Why it was not taken.
 pub(super) async fn send(
     shared: &Arc<Shared>,
     metrics: &metrics::Peer,
     tls: Tls,
     urls: Vec<String>,
     mut snapshot: OutgoingSnapshot,
-) -> Result<(), String> {
+) -> Result<(), SendError> {
     let to = snapshot.to();
     let mut sender = None;
-    let mut failure = "member has no peer URL".to_owned();
+    let mut failure = SendError::NoPeerUrl;
     for url in urls {
         match client::connect(&url, tls.as_ref()).await {
             Ok(connected) => {
                 sender = Some(connected);
                 break;
             }
-            Err(error) => failure = format!("{url}: {error}"),
+            Err(error) => failure = SendError::Connect { url, error },
         }
     }
     let mut sender = sender.ok_or(failure)?;
@@ -57,10 +69,10 @@ pub(super) async fn send(
     });
     let request = client::request(SNAPSHOT_PATH, shared.cluster_id, shared.member_id, to, request_body);
     let answer = tokio::time::timeout(SNAPSHOT_TIMEOUT, sender.send_request(request)).await;
-    let response = answer.map_err(|_| "timed out")?.map_err(|error| error.to_string())?;
+    let response = answer.map_err(|_| SendError::Timeout)??;
     let _ = reader.await;
     match response.status() {
         hyper::StatusCode::OK => Ok(()),
-        status => Err(format!("unexpected status {status}")),
+        status => Err(SendError::Status(status)),
     }
 }

@@ -27,6 +27,23 @@ enum Check {
     DiskSpace,
 }
 
+/// Why a health check failed.
+#[derive(Debug, thiserror::Error)]
+enum CheckError {
+    #[error("alarm activated: CORRUPT")]
+    Corrupt,
+    #[error("not supported for learner")]
+    Learner,
+    #[error("the log cannot be written")]
+    LogFailed,
+    #[error("no space left for the log")]
+    DiskFull,
+    #[error("range error: {0}")]
+    Range(isopod_kv::Error),
+    #[error("range error: timed out")]
+    RangeTimeout,
+}
+
 /// A full disk does not make a restart useful; a log in an unknown state does.
 const LIVEZ: &[Check] = &[Check::SerializableRead, Check::LogWritable];
 const READYZ: &[Check] = &[
@@ -50,23 +67,23 @@ impl Check {
         }
     }
 
-    async fn run(self, engine: &Engine) -> Result<(), String> {
+    async fn run(self, engine: &Engine) -> Result<(), CheckError> {
         let shared = engine.shared();
-        let fails = |bad: bool, reason: &str| if bad { Err(reason.to_owned()) } else { Ok(()) };
+        let fails = |bad: bool, error: CheckError| if bad { Err(error) } else { Ok(()) };
         match self {
             Check::DataCorruption => {
-                fails(shared.state.read().has_alarm(AlarmType::Corrupt), "alarm activated: CORRUPT")
+                fails(shared.state.read().has_alarm(AlarmType::Corrupt), CheckError::Corrupt)
             }
             Check::SerializableRead => read(engine, true).await,
             Check::LinearizableRead => read(engine, false).await,
-            Check::NonLearner => fails(engine.status().is_learner, "not supported for learner"),
-            Check::LogWritable => fails(shared.is_log_failed(), "the log cannot be written"),
-            Check::DiskSpace => fails(shared.is_disk_full(), "no space left for the log"),
+            Check::NonLearner => fails(engine.status().is_learner, CheckError::Learner),
+            Check::LogWritable => fails(shared.is_log_failed(), CheckError::LogFailed),
+            Check::DiskSpace => fails(shared.is_disk_full(), CheckError::DiskFull),
         }
     }
 }
 
-async fn read(engine: &Engine, serializable: bool) -> Result<(), String> {
+async fn read(engine: &Engine, serializable: bool) -> Result<(), CheckError> {
     let request = RangeRequest { serializable: true, count_only: true, ..RangeRequest::key(&b"\0"[..]) };
     let read = async {
         if !serializable {
@@ -76,8 +93,8 @@ async fn read(engine: &Engine, serializable: bool) -> Result<(), String> {
     };
     match tokio::time::timeout(CHECK_TIMEOUT, read).await {
         Ok(Ok(_)) => Ok(()),
-        Ok(Err(error)) => Err(format!("range error: {error}")),
-        Err(_) => Err("range error: timed out".to_owned()),
+        Ok(Err(error)) => Err(CheckError::Range(error)),
+        Err(_) => Err(CheckError::RangeTimeout),
     }
 }
 

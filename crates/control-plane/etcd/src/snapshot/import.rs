@@ -39,11 +39,11 @@ impl Import {
                         records.push(record);
                     }
                 }
-                Err(reason) => failure = failure.take().or(Some(reason)),
+                Err(error) => failure = failure.take().or(Some(error)),
             }
         })?;
-        if let Some(reason) = failure {
-            return Err(damaged(reason));
+        if let Some(error) = failure {
+            return Err(error);
         }
         let compacted = compacted(database)?;
         if revision.max(compacted) > REVISION_MAX {
@@ -106,18 +106,19 @@ fn each<'a>(
     }
 }
 
-fn parse_record(key: &[u8], value: &[u8]) -> Result<StoredRecord, String> {
+fn parse_record(key: &[u8], value: &[u8]) -> Result<StoredRecord, SnapshotError> {
     let (main, sub, tombstone) =
-        buckets::parse_revision(key).ok_or("invalid revision key in the key bucket")?;
+        buckets::parse_revision(key).ok_or_else(|| damaged("invalid revision key in the key bucket"))?;
     // From a slice: what is kept does not keep the file.
-    let kv = KeyValue::decode(value).map_err(|error| format!("invalid value at revision {main}: {error}"))?;
+    let kv = KeyValue::decode(value)
+        .map_err(|error| damaged(format!("invalid value at revision {main}: {error}")))?;
     let empty = kv.key.is_empty();
     let record = StoredRecord { key: kv.key, mod_revision: main, sub, ..StoredRecord::default() };
     if tombstone || empty {
         return Ok(record);
     }
     if kv.version < 1 || kv.create_revision < 1 || kv.create_revision > main {
-        return Err(format!("invalid key version at revision {main}"));
+        return Err(damaged(format!("invalid key version at revision {main}")));
     }
     Ok(StoredRecord {
         value: kv.value,

@@ -1,11 +1,12 @@
 //! Reads the WAL at startup.
 
+use std::fmt::Display;
 use std::sync::Arc;
 
 use prost::Message;
 use raft::eraftpb;
 
-use super::record::{Tail, judge_tail};
+use super::record::{RecordError, Tail, judge_tail};
 use super::{
     HardState, Meta, PRELUDE_BYTES, WAL_MAGIC, WAL_VERSION, check_prelude, kind, parse_record,
     parse_segment_name,
@@ -50,10 +51,39 @@ pub(crate) struct Scan {
     pub(crate) bytes: u64,
 }
 
+/// Invalid content in a WAL segment.
+#[derive(Debug, thiserror::Error)]
+enum SegmentError {
+    #[error(transparent)]
+    Record(#[from] RecordError),
+    #[error("failed to decode segment header: {0}")]
+    Header(prost::DecodeError),
+    #[error("the segment does not start with a header")]
+    MissingHeader,
+    #[error("first index out of range")]
+    FirstIndexOutOfRange,
+    #[error("the segment's file name does not match its header")]
+    NameMismatch,
+    #[error("the segment belongs to another member")]
+    MemberMismatch,
+    #[error("log position out of range")]
+    PositionOutOfRange,
+    #[error("a record is too short")]
+    ShortRecord,
+    #[error("entries are missing: {previous} is followed by {index}")]
+    Gap { previous: u64, index: u64 },
+    #[error("term {0} out of range")]
+    TermOutOfRange(u64),
+    #[error("term {previous} is followed by {term}")]
+    TermDecreases { previous: u64, term: u64 },
+    #[error("unexpected record of kind {0}")]
+    UnexpectedKind(u8),
+}
+
 /// Reads all files, handing every entry to `visit`; none if there is no log. Changes nothing.
-pub(crate) fn read_all(
+pub(crate) fn read_all<E: Display>(
     storage: &Arc<dyn Storage>,
-    visit: &mut dyn FnMut(Item) -> Result<(), String>,
+    visit: &mut dyn FnMut(Item) -> Result<(), E>,
 ) -> Result<Option<Scan>, OpenError> {
     let names = storage.list().map_err(OpenError::io("list", storage.path("")))?;
     let segments: Vec<(String, u64, u64)> = names
@@ -84,12 +114,12 @@ pub(crate) fn read_all(
     Ok(Some(scan))
 }
 
-fn read_segment(
+fn read_segment<E: Display>(
     storage: &Arc<dyn Storage>,
     scan: &mut Scan,
     position: usize,
     buffer: &mut Vec<u8>,
-    visit: &mut dyn FnMut(Item) -> Result<(), String>,
+    visit: &mut dyn FnMut(Item) -> Result<(), E>,
 ) -> Result<(), OpenError> {
     let (name, sequence, first_index) = scan.segments[position].clone();
     let path = storage.path(&name);
@@ -117,14 +147,17 @@ fn read_segment(
             Err(error) => {
                 let tail = judge_tail(bytes, offset);
                 if tail == Tail::Corrupt || (tail == Tail::Torn && !last) {
-                    return Err(OpenError::corrupt(path, offset as u64, error.to_string()));
+                    return Err(OpenError::corrupt(path, offset as u64, error));
                 }
                 scan.torn = tail == Tail::Torn;
                 break;
             }
         };
-        read_record(&record, scan, visit)
-            .map_err(|reason| OpenError::corrupt(&path, offset as u64, reason))?;
+        let item =
+            read_record(&record, scan).map_err(|error| OpenError::corrupt(&path, offset as u64, error))?;
+        if let Some(item) = item {
+            visit(item).map_err(|error| OpenError::corrupt(&path, offset as u64, error))?;
+        }
         offset = record.end;
     }
     scan.version = version;
@@ -141,67 +174,62 @@ fn read_meta(
     scan: &mut Scan,
     position: usize,
     first_index: u64,
-) -> Result<usize, String> {
-    let record = parse_record(bytes, offset).map_err(|error| error.to_string())?;
+) -> Result<usize, SegmentError> {
+    let record = parse_record(bytes, offset)?;
     if record.kind != kind::META {
-        return Err("the segment does not start with a header".to_owned());
+        return Err(SegmentError::MissingHeader);
     }
-    let meta =
-        Meta::decode(record.payload).map_err(|error| format!("failed to decode segment header: {error}"))?;
+    let meta = Meta::decode(record.payload).map_err(SegmentError::Header)?;
     if first_index.max(meta.term).max(meta.commit) > POSITION_MAX {
-        return Err("first index out of range".to_owned());
+        return Err(SegmentError::FirstIndexOutOfRange);
     }
     if meta.first_index != first_index || first_index == 0 {
-        return Err("the segment's file name does not match its header".to_owned());
+        return Err(SegmentError::NameMismatch);
     }
     if position == 0 {
         scan.last_index = first_index.saturating_sub(1);
     } else if (meta.cluster_id, meta.member_id) != (scan.meta.cluster_id, scan.meta.member_id) {
-        return Err("the segment belongs to another member".to_owned());
+        return Err(SegmentError::MemberMismatch);
     } else if first_index != scan.last_index + 1 && scan.installed == Some(first_index - 1) {
         (scan.last_index, scan.last_term) = (first_index - 1, 0);
     } else if first_index != scan.last_index + 1 {
-        return Err(format!("entries are missing: {} is followed by {first_index}", scan.last_index));
+        return Err(SegmentError::Gap { previous: scan.last_index, index: first_index });
     }
     scan.hard = meta.hard_state();
     scan.meta = meta;
     Ok(record.end)
 }
 
-fn read_record(
-    record: &super::record::Record<'_>,
-    scan: &mut Scan,
-    visit: &mut dyn FnMut(Item) -> Result<(), String>,
-) -> Result<(), String> {
+fn read_record(record: &super::record::Record<'_>, scan: &mut Scan) -> Result<Option<Item>, SegmentError> {
     let number = |at: usize| {
-        let bytes = record.payload.get(at..at + 8).ok_or("a record is too short")?;
-        Ok::<_, String>(u64::from_le_bytes(bytes.try_into().expect("eight bytes")))
+        let bytes = record.payload.get(at..at + 8).ok_or(SegmentError::ShortRecord)?;
+        Ok::<_, SegmentError>(u64::from_le_bytes(bytes.try_into().expect("eight bytes")))
     };
     match record.kind {
         kind::HARD_STATE => {
             scan.hard = HardState { term: number(0)?, vote: number(8)?, commit: number(16)? };
             match scan.hard.term.max(scan.hard.commit) > POSITION_MAX {
-                true => Err("log position out of range".to_owned()),
-                false => Ok(()),
+                true => Err(SegmentError::PositionOutOfRange),
+                false => Ok(None),
             }
         }
         kind::INSTALL => {
             scan.installed = Some(number(0)?);
             scan.last_term = 0;
-            visit(Item::Install(number(0)?))
+            Ok(Some(Item::Install(number(0)?)))
         }
         kind::ENTRY | kind::PROPOSAL | kind::CONFIG => {
             let (index, term) = (number(0)?, number(8)?);
             let data = &record.payload[16..];
             if term > POSITION_MAX {
-                return Err(format!("term {term} out of range"));
+                return Err(SegmentError::TermOutOfRange(term));
             }
             if index == 0 || index > scan.last_index + 1 {
-                return Err(format!("entries are missing: {} is followed by {index}", scan.last_index));
+                return Err(SegmentError::Gap { previous: scan.last_index, index });
             }
             // What replaces a tail may be of an earlier term than that was.
             if index == scan.last_index + 1 && term < scan.last_term {
-                return Err(format!("term {} is followed by {term}", scan.last_term));
+                return Err(SegmentError::TermDecreases { previous: scan.last_term, term });
             }
             scan.last_index = index;
             scan.last_term = term;
@@ -209,9 +237,9 @@ fn read_record(
                 // Of version 1, or of a batch whose end is missing: nobody has voted in a term that nobody knows.
                 scan.hard = HardState { term, vote: 0, ..scan.hard };
             }
-            visit(Item::Entry(entry(record.kind, index, term, data)))
+            Ok(Some(Item::Entry(entry(record.kind, index, term, data))))
         }
-        kind => Err(format!("unexpected record of kind {kind}")),
+        kind => Err(SegmentError::UnexpectedKind(kind)),
     }
 }
 

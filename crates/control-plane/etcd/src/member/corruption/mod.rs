@@ -29,6 +29,7 @@ use self::job::Job;
 use self::verdict::{Finding, WHOLE_GROUP, differing};
 use super::wire::{Body, ChecksumAnswer, ChecksumQuestion, PeerMessage};
 use super::{Member, Output};
+use crate::error::Divergence;
 
 /// Ticks after which a question is asked again.
 const ASK_AGAIN_TICKS: u64 = 3;
@@ -273,13 +274,12 @@ impl Member {
         let differing = differing(round.members.len(), &round.findings());
         let found = round.describe(|id| self.name_of(id));
         if differing.contains(&self.id) || differing.contains(&WHOLE_GROUP) {
-            let whose = match differing.contains(&WHOLE_GROUP) {
-                true => "the members' data differ, and no majority agrees",
-                false => "this member's data differ from the others'",
+            let divergence = match differing.contains(&WHOLE_GROUP) {
+                true => Divergence::NoMajority(found),
+                false => Divergence::Local(found),
             };
-            let reason = format!("{whose}, {found}");
-            self.shared.set_checked(Err(reason.clone()));
-            return self.fail(reason);
+            self.shared.set_checked(Err(divergence.clone()));
+            return self.fail(divergence.to_string());
         }
         if differing.is_empty() {
             tracing::info!(found, "initial corruption check passed");
