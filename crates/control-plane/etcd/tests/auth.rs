@@ -13,10 +13,10 @@ use isopod_kv::grpc::{self, method, unary};
 use isopod_kv::{
     AuthenticateRequest, AuthenticateResponse, Code, Error, PutRequest, PutResponse, RangeRequest,
 };
-use served::{Certificates, Served};
+use served::{Certificates, TestServer};
 
 /// Runs lines of etcdctl; each is followed by what it prints.
-async fn transcript(served: &Served, lines: &str) -> String {
+async fn transcript(served: &TestServer, lines: &str) -> String {
     let mut out = String::new();
     for line in lines.lines() {
         let args: Vec<&str> = line.split_whitespace().collect();
@@ -28,7 +28,7 @@ async fn transcript(served: &Served, lines: &str) -> String {
 }
 
 /// Users and roles as a first administrator would make them.
-async fn set_up(served: &Served) {
+async fn set_up(served: &TestServer) {
     let made = transcript(
         served,
         "user add root:secret\n\
@@ -45,7 +45,7 @@ async fn set_up(served: &Served) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_command_of_etcdctl_works() {
-    let served = Served::start(None).await;
+    let served = TestServer::start(None).await;
     let first = transcript(
         &served,
         "auth enable\n\
@@ -125,7 +125,7 @@ async fn every_command_of_etcdctl_works() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn locks_elections_and_watches_ask_for_rights() {
-    let served = Served::start(None).await;
+    let served = TestServer::start(None).await;
     set_up(&served).await;
     let ask = async |line: &str| served.etcdctl(&line.split(' ').collect::<Vec<_>>(), "").await;
     assert!(ask("--user app:word lock a/lock echo held").await.contains("held"));
@@ -142,7 +142,7 @@ async fn locks_elections_and_watches_ask_for_rights() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn users_survive_a_restart_and_tokens_do_not_survive_a_new_password() {
-    let served = Served::start(None).await;
+    let served = TestServer::start(None).await;
     set_up(&served).await;
     let token = login(&served, "word").await.unwrap().token;
     put_with(&served, &token).await.unwrap();
@@ -170,7 +170,7 @@ async fn users_survive_a_restart_and_tokens_do_not_survive_a_new_password() {
     served.stop().await;
 }
 
-async fn login(served: &Served, password: &str) -> Result<AuthenticateResponse, Error> {
+async fn login(served: &TestServer, password: &str) -> Result<AuthenticateResponse, Error> {
     let channel = grpc::channels(&[served.client.to_string()], None).unwrap().remove(0);
     let request = AuthenticateRequest { name: "app".to_owned(), password: password.to_owned() };
     unary(&channel, method::AUTHENTICATE, request).await
@@ -194,7 +194,7 @@ async fn signed_tokens_are_good_while_users_stay_as_they_are() {
     assert!(made.status.success(), "openssl is installed");
     let clock = Arc::new(AtomicI64::new(1_000_000));
     let issues = signed(keys.path(), "jwt,pub-key=public,priv-key=key,sign-method=ES256,ttl=100s", &clock);
-    let served = Served::start_set(|config| config.auth_token = issues.clone()).await;
+    let served = TestServer::start_set(|config| config.auth_token = issues.clone()).await;
     set_up(&served).await;
     // etcdctl asks for a token and shows it.
     let ask = async |line: &str| served.etcdctl(&line.split(' ').collect::<Vec<_>>(), "").await;
@@ -234,7 +234,7 @@ async fn signed_tokens_are_good_while_users_stay_as_they_are() {
     served.stop().await;
 }
 
-async fn put_with(served: &Served, token: &str) -> Result<(), tonic::Status> {
+async fn put_with(served: &TestServer, token: &str) -> Result<(), tonic::Status> {
     let channel = grpc::channels(&[served.client.to_string()], None).unwrap().remove(0);
     let mut client = tonic::client::Grpc::new(channel);
     client.ready().await.unwrap();
@@ -248,7 +248,7 @@ async fn put_with(served: &Served, token: &str) -> Result<(), tonic::Status> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_certificate_names_its_user() {
     let certificates = Certificates::new();
-    let served = Served::start(Some(certificates.server_config())).await;
+    let served = TestServer::start(Some(certificates.server_config())).await;
     let store = |name: &str| {
         let (certificate, key) = certificates.client(name);
         let tls = grpc::TlsConfig {

@@ -5,12 +5,12 @@ mod served;
 
 use futures::StreamExt;
 use isopod_kv::{Code, PutRequest, RangeRequest, WatchCreateRequest, grpc};
-use served::{Certificates, Served, http_get};
+use served::{Certificates, TestServer, http_get};
 use tokio::io::AsyncReadExt;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn etcdctl_works() {
-    let served = Served::start(None).await;
+    let served = TestServer::start(None).await;
     let ask = async |line: &'static str| served.etcdctl(&line.split(' ').collect::<Vec<_>>(), "").await;
     assert_eq!(ask("put a 1").await, "OK\n");
     assert_eq!(ask("put a 2 --prev-kv").await, "OK\na\n1\n");
@@ -43,7 +43,7 @@ async fn etcdctl_works() {
 /// etcdctl 3.4 calls the server by the whole URL in some of its requests.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_endpoint_may_be_a_url() {
-    let served = Served::start(None).await;
+    let served = TestServer::start(None).await;
     let url = format!("http://{}", served.client);
     let ask = async |line: &str| served.etcdctl_at(&url, &line.split(' ').collect::<Vec<_>>(), "").await;
     assert_eq!(ask("put a 1").await, "OK\n");
@@ -57,7 +57,7 @@ async fn an_endpoint_may_be_a_url() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn etcdctl_watches() {
-    let served = Served::start(None).await;
+    let served = TestServer::start(None).await;
     // An interactive watch ends with its input. The revision makes it independent of who is first.
     served.engine.put(PutRequest::new("w/1", "x")).await.unwrap();
     served.engine.put(PutRequest::new("w/2", "y")).await.unwrap();
@@ -106,7 +106,7 @@ const DASHBOARD: &[&str] = &[
 
 #[tokio::test]
 async fn health_version_and_metrics_are_served_over_http() {
-    let served = Served::start(None).await;
+    let served = TestServer::start(None).await;
     served.engine.put(PutRequest::new("a", "1")).await.unwrap();
     for address in [served.metrics, served.client] {
         assert!(http_get(address, "/health").await.ends_with(r#"{"health":"true","reason":""}"#));
@@ -144,7 +144,7 @@ async fn health_version_and_metrics_are_served_over_http() {
 #[tokio::test]
 async fn tls_asks_for_a_client_certificate() {
     let certificates = Certificates::new();
-    let served = Served::start(Some(certificates.server_config())).await;
+    let served = TestServer::start(Some(certificates.server_config())).await;
     let endpoint = [format!("https://{}", served.client)];
     let mut tls = grpc::TlsConfig { ca_pem: certificates.ca_pem.clone().into_bytes(), ..Default::default() };
     let stranger = grpc::connect(&endpoint, Some(tls.clone())).unwrap();
@@ -162,7 +162,7 @@ async fn tls_asks_for_a_client_certificate() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_thousand_writers_share_one_connection() {
-    let served = Served::start(None).await;
+    let served = TestServer::start(None).await;
     let store = grpc::connect(&[format!("http://{}", served.client)], None).unwrap();
     let writers: Vec<_> = (0..1000)
         .map(|writer| {

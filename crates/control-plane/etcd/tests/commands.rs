@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use isopod_kv::grpc;
 use isopod_kv::{AlarmRequest, PutRequest, RangeRequest};
-use served::Served;
+use served::TestServer;
 
 /// Far beyond what any command takes.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn keys() {
-    let served = Served::start(None).await;
+    let served = TestServer::start(None).await;
     let ask = async |line: &str| served.etcdctl(&line.split(' ').collect::<Vec<_>>(), "").await;
     for line in ["put a 1", "put b 3", "put c 2", "put d/1 4", "put d/2 5", "put b 0"] {
         assert_eq!(ask(line).await, "OK\n");
@@ -40,7 +40,7 @@ async fn keys() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leases_and_alarms() {
-    let served = Served::start(None).await;
+    let served = TestServer::start(None).await;
     let ask = async |line: &str| served.etcdctl(&line.split(' ').collect::<Vec<_>>(), "").await;
     let granted = ask("lease grant 600").await;
     let id = granted.split(' ').nth(1).unwrap().to_owned();
@@ -76,7 +76,7 @@ async fn leases_and_alarms() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_mirror_follows() {
-    let (source, target) = (Served::start(None).await, Served::start(None).await);
+    let (source, target) = (TestServer::start(None).await, TestServer::start(None).await);
     source.engine.put(PutRequest::new("m/1", "before")).await.unwrap();
     let mut mirror = tokio::process::Command::new("etcdctl")
         .env("ETCDCTL_API", "3")
@@ -94,7 +94,7 @@ async fn a_mirror_follows() {
     target.stop().await;
 }
 
-async fn wait_for(served: &Served, key: &'static str, value: &str) {
+async fn wait_for(served: &TestServer, key: &'static str, value: &str) {
     let deadline = tokio::time::Instant::now() + PATIENCE;
     loop {
         let found = served.engine.range(&RangeRequest::key(key)).await.unwrap();
@@ -122,7 +122,7 @@ struct HealthResponse {
 
 #[tokio::test]
 async fn health_is_that_of_the_whole_server() {
-    let served = Served::start(None).await;
+    let served = TestServer::start(None).await;
     let channel = grpc::channels(&[served.client.to_string()], None).unwrap().remove(0);
     let check = async |service: &str| -> Result<HealthResponse, isopod_kv::Error> {
         let request = HealthRequest { service: service.to_owned() };

@@ -11,18 +11,18 @@ use isopod_kv::{
     LockResponse, ProclaimRequest, ProclaimResponse, RangeRequest, ResignRequest, ResignResponse,
     UnlockRequest, UnlockResponse,
 };
-use served::Served;
+use served::TestServer;
 use tokio::io::AsyncBufReadExt;
 use tonic::transport::Channel;
 
 /// Far beyond what any answer takes.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-fn channel(served: &Served) -> Channel {
+fn channel(served: &TestServer) -> Channel {
     grpc::channels(&[served.client.to_string()], None).unwrap().remove(0)
 }
 
-async fn lease(served: &Served) -> i64 {
+async fn lease(served: &TestServer) -> i64 {
     served.engine.lease_grant(LeaseGrantRequest { id: 0, ttl: 600 }).await.unwrap().id
 }
 
@@ -31,7 +31,7 @@ async fn lock(channel: Channel, lease: i64) -> Result<LockResponse, Error> {
 }
 
 /// Waits until this many keys have the prefix.
-async fn wait_for_keys(served: &Served, prefix: &'static str, count: i64) {
+async fn wait_for_keys(served: &TestServer, prefix: &'static str, count: i64) {
     let deadline = tokio::time::Instant::now() + PATIENCE;
     loop {
         let found = served.engine.range(&RangeRequest::prefix(prefix)).await.unwrap().count;
@@ -45,7 +45,7 @@ async fn wait_for_keys(served: &Served, prefix: &'static str, count: i64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lock_is_held_by_one_in_order() {
-    let served = Served::start(None).await;
+    let served = TestServer::start(None).await;
     let leases = [lease(&served).await, lease(&served).await, lease(&served).await];
     let first = lock(channel(&served), leases[0]).await.unwrap();
     assert_eq!(first.key, format!("l/{:x}", leases[0]));
@@ -76,7 +76,7 @@ async fn a_lock_is_held_by_one_in_order() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lock_whose_lease_ends_while_waiting_is_refused() {
-    let served = Served::start(None).await;
+    let served = TestServer::start(None).await;
     let (first, second) = (lease(&served).await, lease(&served).await);
     let held = lock(channel(&served), first).await.unwrap();
     let waiting = tokio::spawn(lock(channel(&served), second));
@@ -98,7 +98,7 @@ async fn campaign(channel: Channel, lease: i64, value: &'static str) -> Result<C
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_election_has_one_leader() {
-    let served = Served::start(None).await;
+    let served = TestServer::start(None).await;
     let channel = channel(&served);
     let ask = LeaderRequest { name: "e".into() };
     let none: Result<LeaderResponse, _> = unary(&channel, method::LEADER, ask.clone()).await;
@@ -144,7 +144,7 @@ async fn an_election_has_one_leader() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn etcdctl_elects() {
-    let served = Served::start(None).await;
+    let served = TestServer::start(None).await;
     let start = |args: &[&str]| {
         tokio::process::Command::new("etcdctl")
             .env("ETCDCTL_API", "3")

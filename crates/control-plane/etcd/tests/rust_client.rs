@@ -10,16 +10,16 @@ use etcd_client::{
     LeaseGrantOptions, LeaseTimeToLiveOptions, LockOptions, Permission, ProclaimOptions, PutOptions,
     ResignOptions, SortOrder, SortTarget, Txn, TxnOp, TxnOpResponse, WatchOptions,
 };
-use served::Served;
+use served::TestServer;
 
-async fn connect(served: &Served, options: ConnectOptions) -> Client {
+async fn connect(served: &TestServer, options: ConnectOptions) -> Client {
     let options = options.with_require_leader(true);
     Client::connect([served.client.to_string()], Some(options)).await.unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_transactions_and_watches() {
-    let served = Served::start(None).await;
+    let served = TestServer::start(None).await;
     let mut client = connect(&served, ConnectOptions::new()).await;
     let mut watch =
         client.watch("k/", Some(WatchOptions::new().with_prefix().with_prev_key())).await.unwrap();
@@ -70,7 +70,7 @@ async fn keys_transactions_and_watches() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leases_locks_and_elections() {
-    let served = Served::start(None).await;
+    let served = TestServer::start(None).await;
     let mut client = connect(&served, ConnectOptions::new()).await;
     let lease = client.lease_grant(60, Some(LeaseGrantOptions::new().with_id(7))).await.unwrap();
     assert_eq!((lease.id(), lease.ttl()), (7, 60));
@@ -100,7 +100,7 @@ async fn leases_locks_and_elections() {
 #[tokio::test(flavor = "multi_thread")]
 async fn users_and_tokens_that_expire() {
     let ttl = Duration::from_secs(1);
-    let served = Served::start_set(|config| config.auth_token_ttl = ttl).await;
+    let served = TestServer::start_set(|config| config.auth_token_ttl = ttl).await;
     let mut client = connect(&served, ConnectOptions::new()).await;
     client.user_add("root", "secret", None).await.unwrap();
     client.user_grant_role("root", "root").await.unwrap();
@@ -127,7 +127,7 @@ async fn users_and_tokens_that_expire() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn maintenance() {
-    let served = Served::start(None).await;
+    let served = TestServer::start(None).await;
     let mut client = connect(&served, ConnectOptions::new()).await;
     client.put("a", "1", None).await.unwrap();
     assert_eq!(client.member_list().await.unwrap().members().len(), 1);

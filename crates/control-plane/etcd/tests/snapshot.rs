@@ -13,7 +13,7 @@ use isopod_kv::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseTimeToLiveRequest, PutRequest,
     RangeRequest, RangeResponse, Store, WatchCreateRequest, grpc,
 };
-use served::Served;
+use served::TestServer;
 use tokio_util::sync::CancellationToken;
 
 /// Far beyond what a start takes.
@@ -164,7 +164,7 @@ async fn an_etcd_moves_in() {
     restore(&options(&file, &data_dir)).unwrap();
     let engine = open_restored(&data_dir);
     assert_same(&*store, &*engine).await;
-    let served = Served::start_with(engine, dir).await;
+    let served = TestServer::start_with(engine, dir).await;
     assert_eq!(
         served.etcdctl(&["role", "get", "apps"], "").await,
         "Role apps\nKV Read:\n\t[k, l) (prefix k)\nKV Write:\n\t[k, l) (prefix k)\n"
@@ -178,7 +178,7 @@ async fn an_etcd_moves_in() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ours_moves_to_an_etcd_and_back() {
-    let served = Served::start(None).await;
+    let served = TestServer::start(None).await;
     fill(&*served.engine).await;
     let file = served.dir.path().join("snapshot");
     let path = file.to_str().unwrap();
@@ -201,7 +201,7 @@ async fn ours_moves_to_an_etcd_and_back() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn notes_travel_along_and_disturb_nobody() {
-    let served = Served::start(None).await;
+    let served = TestServer::start(None).await;
     fill(&*served.engine).await;
     let file = served.dir.path().join("snapshot");
     let path = file.to_str().unwrap();
@@ -237,7 +237,7 @@ async fn notes_travel_along_and_disturb_nobody() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_becomes_a_cluster_of_three() {
-    let served = Served::start(None).await;
+    let served = TestServer::start(None).await;
     fill(&*served.engine).await;
     let file = served.dir.path().join("snapshot");
     served.etcdctl(&["snapshot", "save", file.to_str().unwrap()], "").await;
@@ -283,7 +283,7 @@ async fn a_snapshot_becomes_a_cluster_of_three() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_raised_revision_ends_watches_of_before() {
-    let served = Served::start(None).await;
+    let served = TestServer::start(None).await;
     fill(&*served.engine).await;
     let before = served.engine.revision();
     let file = served.dir.path().join("snapshot");
@@ -304,7 +304,7 @@ async fn a_raised_revision_ends_watches_of_before() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_snapshot_is_refused() {
-    let served = Served::start(None).await;
+    let served = TestServer::start(None).await;
     fill(&*served.engine).await;
     let file = served.dir.path().join("snapshot");
     served.etcdctl(&["snapshot", "save", file.to_str().unwrap()], "").await;

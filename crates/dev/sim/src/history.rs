@@ -32,7 +32,7 @@ pub enum Call {
 
 /// What a request was answered with.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum CallResponse {
     /// To [`Call::Range`].
     Range(RangeResponse),
     /// To [`Call::Put`].
@@ -62,16 +62,18 @@ pub enum Answer {
     },
 }
 
-impl Answer {
+impl CallResponse {
     /// The revision of the header; none where it says nothing about order.
     pub fn revision(&self) -> Option<i64> {
         let header = match self {
-            Answer::Range(response) => &response.header,
-            Answer::Put(response) => &response.header,
-            Answer::Delete(response) => &response.header,
-            Answer::Txn(response) => &response.header,
-            Answer::Grant { revision, .. } | Answer::Revoke { revision } => return Some(*revision),
-            Answer::KeepAlive { .. } => return None,
+            CallResponse::Range(response) => &response.header,
+            CallResponse::Put(response) => &response.header,
+            CallResponse::Delete(response) => &response.header,
+            CallResponse::Txn(response) => &response.header,
+            CallResponse::Grant { revision, .. } | CallResponse::Revoke { revision } => {
+                return Some(*revision);
+            }
+            CallResponse::KeepAlive { .. } => return None,
         };
         Some(header.as_ref().map_or(0, |header| header.revision))
     }
@@ -81,7 +83,7 @@ impl Answer {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// With an answer.
-    Answered(Answer),
+    Answered(CallResponse),
     /// With an error that says that it did not happen, and never will.
     Refused(String),
     /// Nobody knows: it may have happened, may happen later, or never.
@@ -107,7 +109,7 @@ pub struct Operation {
 
 impl Operation {
     /// The answer, if there was one.
-    pub fn answer(&self) -> Option<&Answer> {
+    pub fn answer(&self) -> Option<&CallResponse> {
         match &self.outcome {
             Outcome::Answered(answer) => Some(answer),
             _ => None,

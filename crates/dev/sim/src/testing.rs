@@ -6,7 +6,7 @@ use isopod_kv::{
     RangeResponse, ResponseHeader,
 };
 
-use crate::history::{Answer, Call, Operation, Outcome};
+use crate::history::{Call, CallResponse, Operation, Outcome};
 
 /// A version.
 pub(crate) fn kv(key: &str, value: &str, create: i64, revision: i64, version: i64) -> KeyValue {
@@ -47,7 +47,7 @@ pub(crate) fn operation(
     client: u32,
     (invoked, returned): (u64, u64),
     call: Call,
-    answer: Option<Answer>,
+    answer: Option<CallResponse>,
 ) -> Operation {
     Operation {
         client,
@@ -66,7 +66,7 @@ pub(crate) fn put(client: u32, times: (u64, u64), key: &str, value: &str, revisi
         client,
         times,
         Call::Put(PutRequest::new(key.to_owned(), value.to_owned())),
-        Some(Answer::Put(answer)),
+        Some(CallResponse::Put(answer)),
     )
 }
 
@@ -82,7 +82,7 @@ pub(crate) fn delete(client: u32, times: (u64, u64), key: &str, deleted: i64, re
         client,
         times,
         Call::Delete(DeleteRangeRequest::key(key.to_owned())),
-        Some(Answer::Delete(answer)),
+        Some(CallResponse::Delete(answer)),
     )
 }
 
@@ -96,7 +96,12 @@ pub(crate) fn get(
 ) -> Operation {
     let kvs: Vec<KeyValue> = found.into_iter().collect();
     let answer = RangeResponse { header: header(revision), count: kvs.len() as i64, kvs, more: false };
-    operation(client, times, Call::Range(RangeRequest::key(key.to_owned())), Some(Answer::Range(answer)))
+    operation(
+        client,
+        times,
+        Call::Range(RangeRequest::key(key.to_owned())),
+        Some(CallResponse::Range(answer)),
+    )
 }
 
 /// The same read, serializable.

@@ -11,7 +11,7 @@ mod write;
 
 use isopod_etcd_core::Header;
 
-pub(crate) use read::{Loaded, load, load_file};
+pub(crate) use read::{LoadedCheckpoint, load, load_file};
 pub(crate) use write::{Pace, Producer, Unthrottled, remove_older, write};
 
 use crate::member::StoredMembership;
@@ -43,7 +43,7 @@ pub(crate) struct FileEnd {
 
 /// What was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Written {
+pub(crate) struct CheckpointInfo {
     /// The last entry that the checkpoint contains.
     pub(crate) index: u64,
     /// Size of the file.

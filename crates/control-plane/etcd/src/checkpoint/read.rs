@@ -23,7 +23,7 @@ const REVISION_MAX: i64 = i64::MAX / 2;
 const PIECES_AHEAD: usize = 4;
 
 /// A state read from the newest checkpoint.
-pub(crate) struct Loaded {
+pub(crate) struct LoadedCheckpoint {
     pub(crate) state: State,
     pub(crate) cluster_id: u64,
     pub(crate) membership: Option<Membership>,
@@ -31,7 +31,7 @@ pub(crate) struct Loaded {
 }
 
 /// Reads the newest checkpoint; none if there is none. Changes nothing.
-pub(crate) fn load(storage: &Arc<dyn Storage>) -> Result<Option<Loaded>, OpenError> {
+pub(crate) fn load(storage: &Arc<dyn Storage>) -> Result<Option<LoadedCheckpoint>, OpenError> {
     let names = storage.list().map_err(OpenError::io("list", storage.path("")))?;
     let Some((name, index)) = names.iter().rev().find_map(|name| Some((name, parse_name(name)?))) else {
         return Ok(None);
@@ -45,7 +45,7 @@ pub(crate) fn load(storage: &Arc<dyn Storage>) -> Result<Option<Loaded>, OpenErr
 }
 
 /// Reads a checkpoint, whatever its name. Changes nothing.
-pub(crate) fn load_file(storage: &Arc<dyn Storage>, name: &str) -> Result<Loaded, OpenError> {
+pub(crate) fn load_file(storage: &Arc<dyn Storage>, name: &str) -> Result<LoadedCheckpoint, OpenError> {
     let path = storage.path(name);
     let file = storage.open(name).map_err(OpenError::io("open", &path))?;
     let size = file.size().map_err(OpenError::io("read", &path))?;
@@ -59,7 +59,8 @@ pub(crate) fn load_file(storage: &Arc<dyn Storage>, name: &str) -> Result<Loaded
         scope.spawn(move || {
             loop {
                 let piece = reader.next_piece();
-                let last = !matches!(piece, Ok((_, Piece::Header(_) | Piece::Records(_))));
+                let last =
+                    !matches!(piece, Ok((_, CheckpointRecord::Header(_) | CheckpointRecord::Records(_))));
                 // Whoever does not want it has found something wrong.
                 if pieces.send(piece).is_err() || last {
                     return;
@@ -73,7 +74,7 @@ pub(crate) fn load_file(storage: &Arc<dyn Storage>, name: &str) -> Result<Loaded
 }
 
 /// What a record of the file holds.
-enum Piece {
+enum CheckpointRecord {
     Header(Box<FileHeader>),
     Records(Vec<StoredRecord>),
     End(FileEnd),
@@ -82,10 +83,10 @@ enum Piece {
 /// Puts a state together from pieces, which come with their offset.
 fn load_from(
     path: &str,
-    next: &mut dyn FnMut() -> Result<(u64, Piece), OpenError>,
-) -> Result<Loaded, OpenError> {
+    next: &mut dyn FnMut() -> Result<(u64, CheckpointRecord), OpenError>,
+) -> Result<LoadedCheckpoint, OpenError> {
     let corrupt = |offset, reason: &str| OpenError::corrupt(path, offset, reason);
-    let (_, Piece::Header(header)) = next()? else {
+    let (_, CheckpointRecord::Header(header)) = next()? else {
         return Err(corrupt(PRELUDE_BYTES as u64, "missing header"));
     };
     let FileHeader { cluster_id, state, membership, .. } = *header;
@@ -99,20 +100,20 @@ fn load_from(
     let mut records = 0;
     loop {
         match next()? {
-            (offset, Piece::Records(block)) => {
+            (offset, CheckpointRecord::Records(block)) => {
                 records += block.len() as u64;
                 if !block.into_iter().all(|record| restore.push(record)) {
                     return Err(corrupt(offset, "the records are out of order"));
                 }
             }
-            (bytes, Piece::End(end)) if end.records == records => {
+            (bytes, CheckpointRecord::End(end)) if end.records == records => {
                 let membership = membership.map(Membership::load);
-                return Ok(Loaded { state: restore.finish(), cluster_id, membership, bytes });
+                return Ok(LoadedCheckpoint { state: restore.finish(), cluster_id, membership, bytes });
             }
-            (offset, Piece::End(end)) => {
+            (offset, CheckpointRecord::End(end)) => {
                 return Err(corrupt(offset, &format!("{records} records instead of {}", end.records)));
             }
-            (offset, Piece::Header(_)) => return Err(corrupt(offset, "unexpected header record")),
+            (offset, CheckpointRecord::Header(_)) => return Err(corrupt(offset, "unexpected header record")),
         }
     }
 }
@@ -130,7 +131,7 @@ struct Reader {
 
 impl Reader {
     /// The next piece, and where it begins; the last one comes with where it ends.
-    fn next_piece(&mut self) -> Result<(u64, Piece), OpenError> {
+    fn next_piece(&mut self) -> Result<(u64, CheckpointRecord), OpenError> {
         if self.offset == 0 {
             self.prelude()?;
         }
@@ -138,16 +139,16 @@ impl Reader {
         let payload = &self.bytes[self.start + RECORD_OVERHEAD_BYTES - 1..end - 1];
         let piece = match kind {
             kind::CHECKPOINT => FileHeader::decode(payload)
-                .map(|header| Piece::Header(Box::new(header)))
+                .map(|header| CheckpointRecord::Header(Box::new(header)))
                 .map_err(PayloadError::Decode),
-            kind::RECORDS => decode_block(payload).map(Piece::Records),
-            kind::END => FileEnd::decode(payload).map(Piece::End).map_err(PayloadError::Decode),
+            kind::RECORDS => decode_block(payload).map(CheckpointRecord::Records),
+            kind::END => FileEnd::decode(payload).map(CheckpointRecord::End).map_err(PayloadError::Decode),
             kind => Err(PayloadError::UnexpectedKind(kind)),
         };
         let piece = piece.map_err(|reason| OpenError::corrupt(&self.path, self.offset, reason))?;
         let begin = self.offset;
         self.consume(end - self.start);
-        Ok((if matches!(piece, Piece::End(_)) { self.offset } else { begin }, piece))
+        Ok((if matches!(piece, CheckpointRecord::End(_)) { self.offset } else { begin }, piece))
     }
 
     fn prelude(&mut self) -> Result<(), OpenError> {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use isopod_etcd_core::{Record, SnapshotCursor, StoredRecord};
 use prost::Message;
 
-use super::{CHECKPOINT_VERSION, FileEnd, FileHeader, MAGIC, Written, file_name, parse_name};
+use super::{CHECKPOINT_VERSION, CheckpointInfo, FileEnd, FileHeader, MAGIC, file_name, parse_name};
 use crate::member::{Shared, StoredMembership};
 use crate::storage::Storage;
 use crate::wal::{self, RECORD_OVERHEAD_BYTES, append_prelude, append_record, kind};
@@ -139,7 +139,7 @@ pub(crate) fn write(
     storage: &Arc<dyn Storage>,
     shared: &Arc<Shared>,
     pace: &mut dyn Pace,
-) -> io::Result<Option<Written>> {
+) -> io::Result<Option<CheckpointInfo>> {
     let _timer = crate::metrics::BACKEND_COMMIT.start_timer();
     let mut producer = Producer::new(shared.clone());
     let result = write_file(storage, &mut producer, pace);
@@ -160,7 +160,7 @@ fn write_file(
     storage: &Arc<dyn Storage>,
     producer: &mut Producer,
     pace: &mut dyn Pace,
-) -> io::Result<Option<Written>> {
+) -> io::Result<Option<CheckpointInfo>> {
     let mut file = storage.create(TEMPORARY)?;
     let mut buffer = Vec::new();
     let (mut offset, mut synced) = (0, 0);
@@ -180,7 +180,7 @@ fn write_file(
     file.sync()?;
     storage.rename(TEMPORARY, &file_name(producer.index()))?;
     storage.sync_dir()?;
-    Ok(Some(Written { index: producer.index(), bytes: offset }))
+    Ok(Some(CheckpointInfo { index: producer.index(), bytes: offset }))
 }
 
 /// Removes the checkpoints and the log before a position of which there is a checkpoint.

@@ -56,7 +56,7 @@ impl Engine {
         begin_backup(move || collect(&state), notes).await
     }
 
-    fn collect_now(&self) -> impl FnOnce() -> Collected + Send + 'static {
+    fn collect_now(&self) -> impl FnOnce() -> StateContents + Send + 'static {
         let (shared, live) = (self.shared.clone(), self.live.clone());
         move || {
             let collected = collect(&shared.state);
@@ -68,10 +68,10 @@ impl Engine {
 }
 
 /// All versions of all keys, and the rest of the state.
-type Collected = (Header, Vec<Arc<Record>>);
+type StateContents = (Header, Vec<Arc<Record>>);
 
 async fn begin_backup(
-    collect: impl FnOnce() -> Collected + Send + 'static,
+    collect: impl FnOnce() -> StateContents + Send + 'static,
     notes: Vec<Note>,
 ) -> Result<Backup, Error> {
     let (sender, revision) = oneshot::channel();
@@ -84,7 +84,7 @@ async fn begin_backup(
 }
 
 fn write_backup(
-    collect: impl FnOnce() -> Collected + Send + 'static,
+    collect: impl FnOnce() -> StateContents + Send + 'static,
     notes: Vec<Note>,
     begun: impl FnOnce(i64) + Send + 'static,
 ) -> mpsc::Receiver<Bytes> {
@@ -100,7 +100,7 @@ fn write_backup(
 }
 
 /// Collects while others write. The records are shared with the state: what is collected is where they are.
-fn collect(state: &RwLock<State>) -> Collected {
+fn collect(state: &RwLock<State>) -> StateContents {
     loop {
         let mut cursor = state.write().begin_snapshot();
         let mut records = Vec::new();

@@ -21,8 +21,8 @@ use tokio::sync::oneshot;
 
 use super::pace::Pace;
 use super::queue::{BatchWindow, Request, Waiter, Work};
-use super::{Live, lone};
-use crate::checkpoint::{self, Written};
+use super::{RuntimeState, lone};
+use crate::checkpoint::{self, CheckpointInfo};
 use crate::member::{Input, Member, Output, Shared, Ticket};
 
 /// Compacted changes freed between two batches: how long writers wait for it.
@@ -37,8 +37,8 @@ const GATHER_PART: u32 = 4;
 pub(crate) struct Driver {
     member: Member,
     shared: Arc<Shared>,
-    pub(super) live: Arc<Live>,
-    waiters: HashMap<Ticket, Waiting>,
+    pub(super) live: Arc<RuntimeState>,
+    waiters: HashMap<Ticket, PendingReply>,
     next_ticket: Ticket,
     /// What a step that writes takes, on average.
     pub(super) write_time: Duration,
@@ -49,7 +49,7 @@ pub(crate) struct Driver {
     in_step: bool,
     /// When the next tick is due, while ticks are wanted.
     next_tick: Option<Duration>,
-    checkpoint: Option<Running>,
+    checkpoint: Option<RunningCheckpoint>,
     /// Requests for a checkpoint that the running one came too early for.
     waiting: Vec<oneshot::Sender<Result<(), Error>>>,
     no_checkpoint_before: Duration,
@@ -57,21 +57,21 @@ pub(crate) struct Driver {
 }
 
 /// Who waits for an outcome, and whether it is a writer's.
-struct Waiting {
+struct PendingReply {
     reply: Waiter,
     writes: bool,
 }
 
 /// A checkpoint being written.
-struct Running {
+struct RunningCheckpoint {
     thread: JoinHandle<()>,
     /// Filled before the driver is nudged: the thread itself ends a moment later.
-    outcome: Arc<Mutex<Option<std::io::Result<Option<Written>>>>>,
+    outcome: Arc<Mutex<Option<std::io::Result<Option<CheckpointInfo>>>>>,
     requests: Vec<oneshot::Sender<Result<(), Error>>>,
 }
 
 impl Driver {
-    pub(crate) fn new(member: Member, live: Arc<Live>) -> Driver {
+    pub(crate) fn new(member: Member, live: Arc<RuntimeState>) -> Driver {
         let shared = member.shared.clone();
         Driver {
             member,
@@ -95,7 +95,7 @@ impl Driver {
     /// Runs until the queue is stopped and empty.
     pub(crate) fn run(driver: &Mutex<Driver>) {
         let live = driver.lock().live.clone();
-        let _end = End { driver, live: &live };
+        let _end = ExitGuard { driver, live: &live };
         let mut this = driver.lock();
         this.tell_metrics();
         this.publish();
@@ -165,7 +165,7 @@ impl Driver {
             self.next_ticket += 1;
             let writes = matches!(pending.request, Request::Propose(_));
             written += usize::from(writes);
-            self.waiters.insert(self.next_ticket, Waiting { reply: pending.reply, writes });
+            self.waiters.insert(self.next_ticket, PendingReply { reply: pending.reply, writes });
             inputs.push(pending.request.into_input(self.next_ticket));
         }
         let (shared, live, waiters) = (&self.shared, &self.live, &mut self.waiters);
@@ -220,7 +220,7 @@ impl Driver {
             live.queue.nudge();
         };
         match std::thread::Builder::new().name("etcd-checkpoint".to_owned()).spawn(write) {
-            Ok(thread) => self.checkpoint = Some(Running { thread, outcome, requests }),
+            Ok(thread) => self.checkpoint = Some(RunningCheckpoint { thread, outcome, requests }),
             Err(error) => self.checkpoint_failed(&error, requests),
         }
     }
@@ -282,12 +282,12 @@ impl Driver {
 }
 
 /// The end of the member's thread, also by a panic: nothing is done any more, and everybody who waits hears of it.
-struct End<'a> {
+struct ExitGuard<'a> {
     driver: &'a Mutex<Driver>,
-    live: &'a Live,
+    live: &'a RuntimeState,
 }
 
-impl Drop for End<'_> {
+impl Drop for ExitGuard<'_> {
     fn drop(&mut self) {
         self.live.stopped.cancel();
         self.live.queue.close();
@@ -300,8 +300,8 @@ impl Drop for End<'_> {
 /// Passes on what the member says; true if it was the answer to a writer.
 fn handle(
     shared: &Shared,
-    live: &Live,
-    waiters: &mut HashMap<Ticket, Waiting>,
+    live: &RuntimeState,
+    waiters: &mut HashMap<Ticket, PendingReply>,
     lost: &mut Vec<u64>,
     output: Output,
 ) -> bool {

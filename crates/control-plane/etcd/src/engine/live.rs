@@ -13,7 +13,7 @@ use super::transport::Transport;
 use crate::member::Watcher;
 
 /// The live surroundings of an open member.
-pub(crate) struct Live {
+pub(crate) struct RuntimeState {
     started: Instant,
     /// The way to other members, once there is one.
     pub(crate) transport: OnceLock<Box<dyn Transport>>,
@@ -27,10 +27,10 @@ pub(crate) struct Live {
     pub(crate) removed: CancellationToken,
 }
 
-impl Live {
+impl RuntimeState {
     /// Begins the member's time.
-    pub(super) fn new() -> Live {
-        Live {
+    pub(super) fn new() -> RuntimeState {
+        RuntimeState {
             started: Instant::now(),
             transport: OnceLock::new(),
             lender: OnceLock::new(),
@@ -46,7 +46,7 @@ impl Live {
         self.started.elapsed()
     }
 
-    /// The moment that a time of [`Live::now`] stands for.
+    /// The moment that a time of [`RuntimeState::now`] stands for.
     pub(super) fn instant(&self, time: Duration) -> Instant {
         self.started + time
     }

@@ -17,8 +17,8 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 use super::driver::Driver;
-use super::queue::{Pending, Request, Work};
-use super::{Engine, Live};
+use super::queue::{QueuedRequest, Request, Work};
+use super::{Engine, RuntimeState};
 
 /// No thread is lent to a disk that takes longer for a write: it would be missed, and gain little.
 const WRITE_TIME_MAX: Duration = Duration::from_millis(1);
@@ -48,7 +48,7 @@ pub(super) fn runtime() -> Option<Handle> {
 
 impl Engine {
     /// Does what is wanted of the member now, on this thread, or gives it back for the queue.
-    pub(super) fn do_alone(&self, pending: Pending) -> Option<Pending> {
+    pub(super) fn do_alone(&self, pending: QueuedRequest) -> Option<QueuedRequest> {
         let writes = matches!(pending.request, Request::Propose(_));
         if !writes || !self.shared.is_alone() || self.live.lender.get().is_none() || !LENT.replace(false) {
             return Some(pending);
@@ -71,7 +71,7 @@ impl Driver {
         idle && self.write_time < WRITE_TIME_MAX
     }
 
-    fn lend(&mut self, pending: Pending) {
+    fn lend(&mut self, pending: QueuedRequest) {
         if !std::mem::replace(&mut self.lent, true) && !self.looks {
             self.live.queue.nudge();
         }
@@ -80,7 +80,7 @@ impl Driver {
 }
 
 /// Takes the member back for its thread.
-pub(super) fn take_back<'a>(driver: &'a Mutex<Driver>, live: &Live) -> MutexGuard<'a, Driver> {
+pub(super) fn take_back<'a>(driver: &'a Mutex<Driver>, live: &RuntimeState) -> MutexGuard<'a, Driver> {
     driver.try_lock_for(PATIENCE).unwrap_or_else(|| {
         if let Some(runtime) = live.lender.get() {
             // Any task will do: who takes it looks after the sockets next.

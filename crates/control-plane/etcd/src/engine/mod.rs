@@ -31,7 +31,7 @@ use parking_lot::Mutex;
 pub use backup::Backup;
 
 pub(crate) use caller::{as_caller, current as current_caller};
-pub(crate) use live::Live;
+pub(crate) use live::RuntimeState;
 pub(crate) use lone::lend_thread;
 pub(crate) use maintain::VERSION;
 pub(crate) use transport::Transport;
@@ -49,7 +49,7 @@ use crate::storage::{DiskStorage, Storage};
 /// Dropping it stops it; [`Engine::stop`] does so without blocking.
 pub struct Engine {
     shared: Arc<Shared>,
-    live: Arc<Live>,
+    live: Arc<RuntimeState>,
     storage: Arc<dyn Storage>,
     driver: Arc<Mutex<Driver>>,
     thread: Mutex<Option<JoinHandle<()>>>,
@@ -122,7 +122,8 @@ fn alone() -> Bootstrap {
 fn start(storage: Arc<dyn Storage>, config: Config, bootstrap: Bootstrap) -> Result<Arc<Engine>, OpenError> {
     let path = storage.path("");
     let mut member = Member::open(storage, config, bootstrap, rand::random(), Duration::ZERO)?;
-    let (shared, storage, live) = (member.shared.clone(), member.storage.clone(), Arc::new(Live::new()));
+    let (shared, storage, live) =
+        (member.shared.clone(), member.storage.clone(), Arc::new(RuntimeState::new()));
     // The only member of a group leads from the start; nobody is there yet to be told of anything.
     member.step(live.now(), Vec::new(), &mut |_| {});
     let driver = Arc::new(Mutex::new(Driver::new(member, live.clone())));
@@ -149,7 +150,7 @@ impl Engine {
         &self.shared
     }
 
-    pub(crate) fn live(&self) -> &Arc<Live> {
+    pub(crate) fn live(&self) -> &Arc<RuntimeState> {
         &self.live
     }
 

@@ -65,7 +65,7 @@ impl Request {
 pub(crate) type Waiter = oneshot::Sender<Result<Outcome, Error>>;
 
 /// A request and who waits for its outcome.
-pub(crate) struct Pending {
+pub(crate) struct QueuedRequest {
     pub(crate) request: Request,
     pub(crate) bytes: usize,
     pub(crate) reply: Waiter,
@@ -80,7 +80,7 @@ pub(crate) struct Queue {
 
 #[derive(Default)]
 struct Inner {
-    pending: VecDeque<Pending>,
+    pending: VecDeque<QueuedRequest>,
     bytes: usize,
     /// How many must wait before the thread is woken; fewer wake it where one of them is no command.
     enough: usize,
@@ -97,7 +97,7 @@ struct Inner {
 /// What the thread has to do.
 #[derive(Default)]
 pub(crate) struct Work {
-    pub(crate) pending: Vec<Pending>,
+    pub(crate) pending: Vec<QueuedRequest>,
     /// From peers.
     pub(crate) inputs: Vec<Input>,
     /// Requests for a checkpoint.
@@ -107,7 +107,7 @@ pub(crate) struct Work {
 }
 
 impl Queue {
-    pub(crate) fn push(&self, pending: Pending) -> Result<(), Error> {
+    pub(crate) fn push(&self, pending: QueuedRequest) -> Result<(), Error> {
         let mut inner = self.inner.lock();
         if inner.stopping {
             return Err(Error::Stopped);
@@ -222,7 +222,7 @@ mod tests {
 
     fn push(queue: &Queue, request: Request) {
         let (reply, _) = oneshot::channel();
-        queue.push(Pending { request, bytes: 1, reply }).expect("taken");
+        queue.push(QueuedRequest { request, bytes: 1, reply }).expect("taken");
     }
 
     fn propose(queue: &Queue) {

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use isopod_kv::{Error, WatchControl, WatchCreateRequest, WatchResponse, WatchStream};
 use tokio::time::Instant;
 
-use super::{Engine, Live};
+use super::{Engine, RuntimeState};
 use crate::member::{Shared, Signal, Step, Watcher};
 
 impl Engine {
@@ -17,7 +17,7 @@ impl Engine {
         let control = Control { wanted: wanted.clone(), signal: watcher.signal().clone() };
         let interval = request.progress_notify.then_some(self.shared.config.progress_interval);
         let (shared, live) = (self.shared.clone(), self.live.clone());
-        let follow = Follow { shared, live, watcher, wanted, quiet_since: Instant::now(), interval };
+        let follow = WatchState { shared, live, watcher, wanted, quiet_since: Instant::now(), interval };
         let responses = futures::stream::unfold(Some(follow), |follow| async {
             let mut follow = follow?;
             let response = follow.next().await;
@@ -41,9 +41,9 @@ impl WatchControl for Control {
 }
 
 /// The stream's state.
-struct Follow {
+struct WatchState {
     shared: Arc<Shared>,
-    live: Arc<Live>,
+    live: Arc<RuntimeState>,
     watcher: Watcher,
     /// Whether progress was asked for.
     wanted: Arc<AtomicBool>,
@@ -51,7 +51,7 @@ struct Follow {
     interval: Option<std::time::Duration>,
 }
 
-impl Follow {
+impl WatchState {
     async fn next(&mut self) -> Result<WatchResponse, Error> {
         loop {
             if self.live.stopped.is_cancelled() {

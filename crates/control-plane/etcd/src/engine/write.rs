@@ -8,7 +8,7 @@ use isopod_kv::{
 use prost::Message;
 use tokio::sync::oneshot;
 
-use super::queue::{Pending, Request};
+use super::queue::{QueuedRequest, Request};
 use super::{Engine, expect_reply};
 use crate::member::Outcome;
 
@@ -123,7 +123,7 @@ impl Engine {
     /// Puts a request to the member.
     pub(crate) async fn request(&self, request: Request, bytes: usize) -> Result<Outcome, Error> {
         let (reply, outcome) = oneshot::channel();
-        if let Some(pending) = self.do_alone(Pending { request, bytes, reply }) {
+        if let Some(pending) = self.do_alone(QueuedRequest { request, bytes, reply }) {
             self.live.queue.push(pending)?;
         }
         // The thread drops the sender only when it has ended.

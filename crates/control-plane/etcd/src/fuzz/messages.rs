@@ -8,8 +8,8 @@ use super::input::Input;
 use super::log::proposal;
 use crate::member::PeerMessage;
 use crate::member::wire::{
-    Body, ChecksumAnswer, ChecksumQuestion, LeaseAnswer, LeaseQuestion, Propose, RaftMessage, Refused,
-    WireEntry, WireSnapshot,
+    Body, ChecksumRequest, ChecksumResponse, PeerLeaseRequest, PeerLeaseResponse, Propose, RaftMessage,
+    RejectedProposals, WireEntry, WireSnapshot,
 };
 use crate::peer::frame::{Frames, encode};
 
@@ -76,7 +76,7 @@ pub(super) fn message(input: &mut Input<'_>, from: u64, to: u64, view: &View) ->
             term: if input.chance(4) { input.near(view.term) } else { view.term },
             session: input.below(3) as u64,
         }),
-        1 => Body::Refused(Refused {
+        1 => Body::Rejected(RejectedProposals {
             sequences: (0..input.below(4)).map(|_| input.number()).collect(),
             error: String::from_utf8_lossy(input.piece()).into_owned(),
             number: input.number(),
@@ -86,7 +86,7 @@ pub(super) fn message(input: &mut Input<'_>, from: u64, to: u64, view: &View) ->
         4 => Body::KeptAlive(answer(input)),
         5 => Body::Remaining(answer(input)),
         16 => Body::Checksum(checksum_question(input, view)),
-        17 => Body::Checked(Box::new(ChecksumAnswer {
+        17 => Body::Checked(Box::new(ChecksumResponse {
             question: checksum_question(input, view),
             checksum: input.chance(2).then(|| input.number() as u32),
             working: input.chance(2),
@@ -99,8 +99,8 @@ pub(super) fn message(input: &mut Input<'_>, from: u64, to: u64, view: &View) ->
     PeerMessage::new(from, to, body)
 }
 
-fn checksum_question(input: &mut Input<'_>, view: &View) -> ChecksumQuestion {
-    ChecksumQuestion {
+fn checksum_question(input: &mut Input<'_>, view: &View) -> ChecksumRequest {
+    ChecksumRequest {
         index: if input.chance(2) { input.near(view.commit) } else { view.commit },
         revision: input.near(2) as i64,
         compacted: if input.chance(4) { input.number() as i64 } else { -1 },
@@ -108,12 +108,12 @@ fn checksum_question(input: &mut Input<'_>, view: &View) -> ChecksumQuestion {
     }
 }
 
-fn question(input: &mut Input<'_>) -> LeaseQuestion {
-    LeaseQuestion { sequence: input.number(), lease: input.number() as i64 }
+fn question(input: &mut Input<'_>) -> PeerLeaseRequest {
+    PeerLeaseRequest { sequence: input.number(), lease: input.number() as i64 }
 }
 
-fn answer(input: &mut Input<'_>) -> LeaseAnswer {
-    LeaseAnswer {
+fn answer(input: &mut Input<'_>) -> PeerLeaseResponse {
+    PeerLeaseResponse {
         sequence: input.number(),
         error: String::from_utf8_lossy(input.piece()).into_owned(),
         granted_s: input.number() as i64,
@@ -170,7 +170,7 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
     let plain =
         PeerMessage::raft(eraftpb::Message { msg_type: eraftpb::MessageType::MsgRequestVote, ..vote });
     let stream = encode(&plain.expect("it travels"));
-    let question = PeerMessage::new(1, 2, Body::KeepAlive(LeaseQuestion { sequence: 1, lease: 2 }));
+    let question = PeerMessage::new(1, 2, Body::KeepAlive(PeerLeaseRequest { sequence: 1, lease: 2 }));
     assert!(question.encoded_len() > 0);
     let several = [&[3, 1, 0, 9, 0, 30, 0, 0][..], &stream, &encode(&question), &stream].concat();
     let built: Vec<u8> = (0..20).flat_map(|n| [1, 6 + n % 10, n % 13, n, 0, n, 1, 1, 0, 2, 0, 3]).collect();

@@ -13,15 +13,15 @@ use super::client::ProposalRoute;
 
 impl Member {
     /// Takes back what can no longer be applied, as far as the log has been.
-    pub(super) fn take_back(&mut self) {
+    pub(super) fn requeue_lost_proposals(&mut self) {
         let term = self.shared.state.read().applied_term();
         if term <= self.settled_term {
             return;
         }
         self.settled_term = term;
         for (sequence, pending) in &mut self.pending {
-            if matches!(pending.given, ProposalRoute::ToLeaderOf(earlier) if earlier < term) {
-                pending.given = ProposalRoute::ToNobody;
+            if matches!(pending.given, ProposalRoute::SentInTerm(earlier) if earlier < term) {
+                pending.given = ProposalRoute::Unsent;
                 pending.sent_in = 0;
                 self.unsent.push_back(*sequence);
             }
@@ -29,10 +29,10 @@ impl Member {
     }
 
     /// Takes note that a snapshot was taken in: of what was under way nobody can tell whether it is part of it.
-    pub(super) fn lose_sight(&mut self) {
+    pub(super) fn mark_outcomes_unknown(&mut self) {
         self.settled_term = self.shared.state.read().applied_term();
-        for pending in self.pending.values_mut().filter(|pending| pending.given != ProposalRoute::ToNobody) {
-            pending.given = ProposalRoute::Unseen;
+        for pending in self.pending.values_mut().filter(|pending| pending.given != ProposalRoute::Unsent) {
+            pending.given = ProposalRoute::Unknown;
         }
     }
 }

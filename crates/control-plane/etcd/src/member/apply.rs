@@ -38,7 +38,7 @@ impl Member {
             self.raft.raft.become_follower(term, raft::INVALID_ID);
         }
         self.leave_removed_leader();
-        self.take_back();
+        self.requeue_lost_proposals();
     }
 
     fn apply_entry(

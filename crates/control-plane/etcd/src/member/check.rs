@@ -39,7 +39,7 @@ impl Member {
                 }
             }
             Some(Body::Propose(propose)) => self.receive_proposals(from, propose, out),
-            Some(Body::Refused(refused)) => self.receive_refusal(refused, out),
+            Some(Body::Rejected(refused)) => self.receive_refusal(refused, out),
             Some(Body::KeepAlive(question)) => self.receive_question(from, question, true, out),
             Some(Body::TimeToLive(question)) => self.receive_question(from, question, false, out),
             Some(Body::KeptAlive(answer) | Body::Remaining(answer)) => self.receive_answer(answer, out),

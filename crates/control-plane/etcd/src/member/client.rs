@@ -12,7 +12,7 @@ use raft::eraftpb::{Entry, Message, MessageType};
 
 use super::membership::{Change, StoredChange, enough_started};
 use super::proposal::{Payload, Proposal, reconfiguration};
-use super::{Member, Outcome, Output, Ticket, out_of_order};
+use super::{Member, Outcome, Output, Ticket, unavailable_error};
 
 /// Own proposals on their way. The engine's queue bounds what waits before; this bounds what waits for a majority.
 const PENDING_MAX: usize = 20_000;
@@ -20,7 +20,7 @@ const PENDING_MAX: usize = 20_000;
 const LEARNER_READY_PERCENT: u64 = 90;
 
 /// A proposal of this member's.
-pub(super) struct Pending {
+pub(super) struct PendingProposal {
     /// Who waits for it; nobody for what the member proposes itself.
     pub(super) ticket: Option<Ticket>,
     /// The command as it came, so that it need not be decoded again.
@@ -45,15 +45,15 @@ pub(super) struct Pending {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ProposalRoute {
     /// It waits here.
-    ToNobody,
+    Unsent,
     /// The leader of this term has it, or it got lost on the way.
-    ToLeaderOf(u64),
+    SentInTerm(u64),
     /// It may have been applied unseen: a snapshot has taken the place of the entries.
-    Unseen,
+    Unknown,
 }
 
 /// A question that only the leader can answer, and that may be asked again.
-pub(super) struct Question {
+pub(super) struct LeaseRequest {
     pub(super) ticket: Ticket,
     pub(super) lease: i64,
     pub(super) renews: bool,
@@ -62,13 +62,13 @@ pub(super) struct Question {
     pub(super) deadline: Duration,
 }
 
-impl Question {
-    pub(super) fn keep_alive(ticket: Ticket, lease: i64) -> Question {
-        Question { ticket, lease, renews: true, asked: None, deadline: Duration::ZERO }
+impl LeaseRequest {
+    pub(super) fn keep_alive(ticket: Ticket, lease: i64) -> LeaseRequest {
+        LeaseRequest { ticket, lease, renews: true, asked: None, deadline: Duration::ZERO }
     }
 
-    pub(super) fn time_to_live(ticket: Ticket, lease: i64) -> Question {
-        Question { renews: false, ..Question::keep_alive(ticket, lease) }
+    pub(super) fn time_to_live(ticket: Ticket, lease: i64) -> LeaseRequest {
+        LeaseRequest { renews: false, ..LeaseRequest::keep_alive(ticket, lease) }
     }
 }
 
@@ -94,7 +94,7 @@ impl Member {
     /// Why nothing can be proposed.
     fn refusal(&self) -> Option<Error> {
         match &self.failed {
-            Some(reason) => Some(out_of_order(reason)),
+            Some(reason) => Some(unavailable_error(reason)),
             None if self.is_out() => Some(Error::Stopped),
             None if self.unwritten.is_some() => Some(Error::NoSpace),
             None if self.pending.len() >= PENDING_MAX => Some(Error::TooManyRequests),
@@ -125,13 +125,13 @@ impl Member {
         };
         let deadline = self.request_deadline();
         let of_term = (ticket.is_none() && command.is_some()).then(|| self.term());
-        let pending = Pending {
+        let pending = PendingProposal {
             ticket,
             command,
             change,
             data,
             sent_in: 0,
-            given: ProposalRoute::ToNobody,
+            given: ProposalRoute::Unsent,
             of_term,
             began: self.now,
             deadline,
@@ -166,7 +166,7 @@ impl Member {
                 return None;
             }
         }
-        let under_way = |pending: &Pending| matches!(pending.change, Some(Change::Publish(_)));
+        let under_way = |pending: &PendingProposal| matches!(pending.change, Some(Change::Publish(_)));
         let knows_group = self.shared.state.read().applied_index() > 0;
         (knows_group && self.leader() != 0 && !self.pending.values().any(under_way)).then(|| Info {
             id: self.id,
@@ -195,7 +195,7 @@ impl Member {
         let (leads, term) = (self.is_leader(), self.term());
         let pending = &mut self.pending;
         self.unsent.retain(|sequence| {
-            let outdated = |pending: &Pending| pending.of_term.is_some_and(|of| !leads || of != term);
+            let outdated = |pending: &PendingProposal| pending.of_term.is_some_and(|of| !leads || of != term);
             let drop = pending.get(sequence).is_some_and(outdated);
             if drop {
                 pending.remove(sequence);
@@ -239,7 +239,7 @@ impl Member {
         {
             let error = match error {
                 crate::wal::AppendError::Full => Error::NoSpace,
-                error => out_of_order(&error.to_string()),
+                error => unavailable_error(&error.to_string()),
             };
             crate::metrics::FAILED.inc_by(sequences.len() as u64);
             return sequences.into_iter().for_each(|sequence| {
@@ -267,7 +267,7 @@ impl Member {
         let term = self.term();
         for sequence in sequences {
             if let Some(pending) = self.pending.get_mut(&sequence) {
-                pending.given = ProposalRoute::ToLeaderOf(term);
+                pending.given = ProposalRoute::SentInTerm(term);
             }
         }
     }

@@ -15,7 +15,7 @@ use raft::eraftpb::Entry;
 use super::client::ProposalRoute;
 use super::membership::Change;
 use super::proposal::{Payload, Proposal};
-use super::wire::{Body, PeerMessage, Propose, Refused};
+use super::wire::{Body, PeerMessage, Propose, RejectedProposals};
 use super::{Member, Output, mix};
 
 /// Bytes of proposals in one message to the leader.
@@ -33,12 +33,12 @@ pub(super) struct ForwardedProposals {
     /// Terms led in this run, oldest first.
     led: VecDeque<u64>,
     /// By term, and by sender and its run.
-    numbers: BTreeMap<(u64, (u64, u64)), Numbers>,
+    numbers: BTreeMap<(u64, (u64, u64)), SeenSequences>,
     uses: u64,
 }
 
 #[derive(Debug, Default)]
-struct Numbers {
+struct SeenSequences {
     seen: BTreeSet<u64>,
     /// All below this one count as seen.
     floor: u64,
@@ -101,7 +101,7 @@ impl Member {
         let mut bytes = 0;
         for sequence in std::mem::take(&mut self.unsent) {
             let Some(pending) = self.pending.get_mut(&sequence) else { continue };
-            (pending.sent_in, pending.given) = (number, ProposalRoute::ToLeaderOf(self.raft.raft.term));
+            (pending.sent_in, pending.given) = (number, ProposalRoute::SentInTerm(self.raft.raft.term));
             bytes += pending.data.len();
             proposals.push(pending.data.clone());
             if bytes >= FORWARD_BYTES {
@@ -175,19 +175,19 @@ impl Member {
         error: String,
         out: &mut dyn FnMut(Output),
     ) {
-        let body = Body::Refused(Refused { sequences, error, number });
+        let body = Body::Rejected(RejectedProposals { sequences, error, number });
         out(Output::Send { to, message: PeerMessage::new(self.id, to, body) });
     }
 
     /// What did not enter the log can be proposed again, or has failed for good.
-    pub(super) fn receive_refusal(&mut self, refused: Refused, out: &mut dyn FnMut(Output)) {
+    pub(super) fn receive_refusal(&mut self, refused: RejectedProposals, out: &mut dyn FnMut(Output)) {
         for sequence in refused.sequences {
             let Some(pending) = self.pending.get_mut(&sequence).filter(|p| p.sent_in == refused.number)
             else {
                 continue;
             };
             if refused.error.is_empty() {
-                (pending.sent_in, pending.given) = (0, ProposalRoute::ToNobody);
+                (pending.sent_in, pending.given) = (0, ProposalRoute::Unsent);
                 self.refused.push(sequence);
                 continue;
             }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 /// What is known of a peer.
 #[derive(Clone, Copy, Debug)]
-struct Contact {
+struct PeerContact {
     /// Since when there is a connection, or it is heard without a pause.
     since: u64,
     /// When it was heard last.
@@ -17,7 +17,7 @@ struct Contact {
 #[derive(Debug)]
 pub(super) struct PeerActivity {
     pause_max: u64,
-    peers: BTreeMap<u64, Contact>,
+    peers: BTreeMap<u64, PeerContact>,
 }
 
 impl PeerActivity {
@@ -42,9 +42,10 @@ impl PeerActivity {
         }
     }
 
-    fn contact(&mut self, peer: u64, now: u64) -> &mut Contact {
+    fn contact(&mut self, peer: u64, now: u64) -> &mut PeerContact {
         let pause_max = self.pause_max;
-        let contact = self.peers.entry(peer).or_insert(Contact { since: now, last: None, connected: false });
+        let contact =
+            self.peers.entry(peer).or_insert(PeerContact { since: now, last: None, connected: false });
         if !contact.connected && contact.last.is_none_or(|last| last + pause_max < now) {
             contact.since = now;
         }

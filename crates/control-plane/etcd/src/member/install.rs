@@ -7,7 +7,7 @@ use std::io;
 use std::sync::Arc;
 
 use super::{Member, Output};
-use crate::checkpoint::{self, Written};
+use crate::checkpoint::{self, CheckpointInfo};
 use crate::wal::{AppendError, HardState};
 
 impl Member {
@@ -53,11 +53,11 @@ impl Member {
         }
         self.shared.set_standing(alone, learner);
         wake.into_iter().for_each(|signal| signal.wake());
-        self.last_checkpoint = Written { index: position.0, bytes: loaded.bytes };
+        self.last_checkpoint = CheckpointInfo { index: position.0, bytes: loaded.bytes };
         if let Err(error) = checkpoint::remove_older(&self.storage, position.0) {
             tracing::warn!(%error, "failed to remove old checkpoint");
         }
-        self.lose_sight();
+        self.mark_outcomes_unknown();
         out(Output::Membership);
     }
 }

@@ -8,9 +8,9 @@ use std::time::Duration;
 use isopod_etcd_core::{Command, Op};
 use isopod_kv::{CompactionRequest, Error, LeaseCheckpoint, LeaseCheckpointRequest, LeaseRevokeRequest};
 
-use super::client::Question;
-use super::wire::{Body, LeaseAnswer, LeaseQuestion, PeerMessage};
-use super::{Member, Outcome, Output, out_of_order};
+use super::client::LeaseRequest;
+use super::wire::{Body, PeerLeaseRequest, PeerLeaseResponse, PeerMessage};
+use super::{Member, Outcome, Output, unavailable_error};
 
 /// Leases revoked in one batch; each may delete many keys.
 const EXPIRED_PER_BATCH: usize = 256;
@@ -50,9 +50,9 @@ impl Member {
         commands
     }
 
-    pub(super) fn ask(&mut self, question: Question, out: &mut dyn FnMut(Output)) {
+    pub(super) fn ask(&mut self, question: LeaseRequest, out: &mut dyn FnMut(Output)) {
         let refused = match &self.failed {
-            Some(reason) => Some(out_of_order(reason)),
+            Some(reason) => Some(unavailable_error(reason)),
             None if self.is_out() => Some(Error::Stopped),
             None if self.questions.len() >= QUESTIONS_MAX => Some(Error::TooManyRequests),
             None => None,
@@ -61,7 +61,7 @@ impl Member {
             return out(Output::Done { ticket: question.ticket, result: Err(error) });
         }
         let (sequence, deadline) = (self.next_sequence(), self.request_deadline());
-        self.questions.insert(sequence, Question { deadline, ..question });
+        self.questions.insert(sequence, LeaseRequest { deadline, ..question });
         if self.is_leader() {
             self.answer_own_questions(out);
         } else if self.leader() != 0 {
@@ -99,12 +99,12 @@ impl Member {
     }
 
     /// The questions to be asked, or asked again, and whether they renew; they count as asked.
-    fn due_questions(&mut self, now: u64) -> Vec<(LeaseQuestion, bool)> {
-        let due = |question: &Question| question.asked.is_none_or(|asked| asked + ASK_AGAIN_TICKS <= now);
+    fn due_questions(&mut self, now: u64) -> Vec<(PeerLeaseRequest, bool)> {
+        let due = |question: &LeaseRequest| question.asked.is_none_or(|asked| asked + ASK_AGAIN_TICKS <= now);
         let due = self.questions.iter_mut().filter(|(_, question)| due(question));
         due.map(|(sequence, question)| {
             question.asked = Some(now);
-            (LeaseQuestion { sequence: *sequence, lease: question.lease }, question.renews)
+            (PeerLeaseRequest { sequence: *sequence, lease: question.lease }, question.renews)
         })
         .collect()
     }
@@ -138,7 +138,7 @@ impl Member {
     pub(super) fn receive_question(
         &mut self,
         from: u64,
-        question: LeaseQuestion,
+        question: PeerLeaseRequest,
         renews: bool,
         out: &mut dyn FnMut(Output),
     ) {
@@ -154,13 +154,13 @@ impl Member {
         };
         let (granted_s, remaining_s) = result.as_ref().copied().unwrap_or_default();
         let error = result.err().map(|error| error.to_string()).unwrap_or_default();
-        let answer = LeaseAnswer { sequence: question.sequence, error, granted_s, remaining_s };
+        let answer = PeerLeaseResponse { sequence: question.sequence, error, granted_s, remaining_s };
         self.answer_as_leader(from, answer, renews, out);
     }
 
-    pub(super) fn receive_answer(&mut self, answer: LeaseAnswer, out: &mut dyn FnMut(Output)) {
+    pub(super) fn receive_answer(&mut self, answer: PeerLeaseResponse, out: &mut dyn FnMut(Output)) {
         let Some(question) = self.questions.remove(&answer.sequence) else { return };
-        let LeaseAnswer { error, granted_s, remaining_s, .. } = answer;
+        let PeerLeaseResponse { error, granted_s, remaining_s, .. } = answer;
         let result = match error.as_str() {
             "" if question.renews => Ok(Outcome::KeptAlive { ttl_s: granted_s }),
             "" => Ok(Outcome::Remaining { granted_s, remaining_s }),

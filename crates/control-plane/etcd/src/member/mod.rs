@@ -76,18 +76,18 @@ pub use self::snapshot::{OutgoingSnapshot, ReceivedSnapshot, SnapshotReceiver};
 pub use self::step::{Input, MemberInfo, Outcome, Output, Ticket};
 pub use self::wire::{MessageError, PeerMessage};
 
-use self::client::{Pending, Question};
+use self::client::{LeaseRequest, PendingProposal};
 use self::compactor::Compactor;
 use self::corruption::Corruption;
 use self::forward::ForwardedProposals;
 use self::heard::PeerActivity;
 use self::log::Log;
 use self::read::Reads;
-use self::ready::Unwritten;
+use self::ready::UnpersistedReady;
 use self::retention::Retention;
 use self::shortage::Shortages;
 use self::space::Space;
-use crate::checkpoint::{self, Unthrottled, Written};
+use crate::checkpoint::{self, CheckpointInfo, Unthrottled};
 use crate::storage::Storage;
 use crate::wal::Wal;
 
@@ -101,7 +101,7 @@ pub struct Member {
     /// Entries up to here are in the log on disk though Raft has not said so yet.
     written: u64,
     /// What Raft wants written and the disk has no space for.
-    unwritten: Option<Unwritten>,
+    unwritten: Option<UnpersistedReady>,
     /// A snapshot that Raft is being told of.
     incoming: Option<ReceivedSnapshot>,
     /// Why the member does nothing more, if so.
@@ -113,14 +113,14 @@ pub struct Member {
     campaigns: u64,
     next_sequence: u64,
     /// Own proposals on their way, by sequence, and those of them that no leader has been given yet.
-    pending: BTreeMap<u64, Pending>,
+    pending: BTreeMap<u64, PendingProposal>,
     unsent: VecDeque<u64>,
     /// The latest term of which an entry has been applied.
     settled_term: u64,
     /// Refused by whoever was taken for the leader; tried again at the next tick.
     refused: Vec<u64>,
     /// Questions to the leader, by sequence.
-    questions: BTreeMap<u64, Question>,
+    questions: BTreeMap<u64, LeaseRequest>,
     reads: Reads,
     /// A move of the leadership under way: whose, to whom, until when.
     moving: Option<(Ticket, u64, Duration)>,
@@ -138,7 +138,7 @@ pub struct Member {
     leader_since: Duration,
     /// Since which tick this member is removed.
     removed: Option<u64>,
-    last_checkpoint: Written,
+    last_checkpoint: CheckpointInfo,
 }
 
 impl Member {
@@ -180,7 +180,7 @@ impl Member {
         }
         self.plan_compaction();
         self.update_shortage();
-        self.tell_leader(out);
+        self.report_leader(out);
         self.set_election_timeout();
         self.publish();
     }
@@ -210,8 +210,8 @@ impl Member {
             Input::Propose { ticket, command } => self.accept_command(ticket, command, out),
             Input::Change { ticket, change } => self.accept_change(ticket, change, out),
             Input::Read { ticket } => self.accept_read(ticket, out),
-            Input::KeepAlive { ticket, lease } => self.ask(Question::keep_alive(ticket, lease), out),
-            Input::TimeToLive { ticket, lease } => self.ask(Question::time_to_live(ticket, lease), out),
+            Input::KeepAlive { ticket, lease } => self.ask(LeaseRequest::keep_alive(ticket, lease), out),
+            Input::TimeToLive { ticket, lease } => self.ask(LeaseRequest::time_to_live(ticket, lease), out),
             Input::MoveLeader { ticket, target } => self.move_leader(ticket, target, out),
             Input::HandOver { ticket } => self.hand_over(ticket, out),
         }
@@ -332,7 +332,7 @@ impl Member {
     }
 
     /// Takes note of a checkpoint that has been written.
-    pub(crate) fn checkpointed(&mut self, written: Written) {
+    pub(crate) fn checkpointed(&mut self, written: CheckpointInfo) {
         if written.index > self.last_checkpoint.index {
             self.last_checkpoint = written;
             self.wal.forget_up_to(written.index);
@@ -428,7 +428,7 @@ impl Member {
         }
     }
 
-    fn tell_leader(&mut self, out: &mut dyn FnMut(Output)) {
+    fn report_leader(&mut self, out: &mut dyn FnMut(Output)) {
         let now = (self.leader(), self.term());
         if now == self.told {
             return;
@@ -458,7 +458,7 @@ impl Member {
 }
 
 /// The error of a member that takes no part any more.
-fn out_of_order(reason: &str) -> Error {
+fn unavailable_error(reason: &str) -> Error {
     Error::other(Code::Unavailable, format!("etcdserver: {reason}"))
 }
 

@@ -20,7 +20,7 @@ use super::read::Reads;
 use super::shared::Shared;
 use super::space::Space;
 use super::{Member, mix, ready, snapshot};
-use crate::checkpoint::{self, Loaded, Written};
+use crate::checkpoint::{self, CheckpointInfo, LoadedCheckpoint};
 use crate::config::Config;
 use crate::error::OpenError;
 use crate::storage::Storage;
@@ -223,7 +223,7 @@ struct Replay {
     state: State,
     membership: Option<Membership>,
     log: Log,
-    checkpoint: Written,
+    checkpoint: CheckpointInfo,
     cluster_id: Option<u64>,
     began: bool,
     /// Set while entries are read that cannot follow the checkpoint, so that they must have been replaced by what the
@@ -232,13 +232,13 @@ struct Replay {
 }
 
 impl Replay {
-    fn new(loaded: Option<Loaded>, config: Config) -> Replay {
+    fn new(loaded: Option<LoadedCheckpoint>, config: Config) -> Replay {
         let cluster_id = loaded.as_ref().map(|loaded| loaded.cluster_id);
         let bytes = loaded.as_ref().map_or(0, |loaded| loaded.bytes);
         let (state, membership) =
             loaded.map_or((State::default(), None), |loaded| (loaded.state, loaded.membership));
         let base = (state.applied_index(), state.applied_term());
-        let checkpoint = Written { index: base.0, bytes };
+        let checkpoint = CheckpointInfo { index: base.0, bytes };
         let began = base.0 > 0;
         let log = Log::new(base, Default::default());
         Replay { config, state, membership, log, checkpoint, cluster_id, began, replaced: None }

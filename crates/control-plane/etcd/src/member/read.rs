@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use isopod_kv::Error;
 
-use super::wire::{Body, LeaseAnswer, PeerMessage};
-use super::{Member, Outcome, Output, Ticket, out_of_order};
+use super::wire::{Body, PeerLeaseResponse, PeerMessage};
+use super::{Member, Outcome, Output, Ticket, unavailable_error};
 
 /// Ticks after which a round is given up and another one begun: messages get lost.
 const RETRY_TICKS: u64 = 5;
@@ -22,13 +22,13 @@ const READS_MAX: usize = 100_000;
 /// Reads on their way.
 #[derive(Default)]
 pub(super) struct Reads {
-    waiting: Vec<Waiting>,
+    waiting: Vec<PendingRead>,
     round: Option<Round>,
     /// Confirmed, and waiting for the state to reach an index.
-    confirmed: Vec<(u64, Vec<Waiting>)>,
+    confirmed: Vec<(u64, Vec<PendingRead>)>,
 }
 
-struct Waiting {
+struct PendingRead {
     what: ReadKind,
     deadline: Duration,
 }
@@ -38,7 +38,7 @@ enum ReadKind {
     /// An answer that holds if this member still leads in the term in which it gave it.
     Lease {
         to: u64,
-        answer: LeaseAnswer,
+        answer: PeerLeaseResponse,
         renews: bool,
         term: u64,
     },
@@ -47,7 +47,7 @@ enum ReadKind {
 struct Round {
     context: Vec<u8>,
     began_tick: u64,
-    reads: Vec<Waiting>,
+    reads: Vec<PendingRead>,
 }
 
 impl Reads {
@@ -71,7 +71,7 @@ impl Reads {
     }
 
     /// Takes out those for which `ends` holds; the tickets of the reads among them. Who asks about a lease asks again.
-    fn take(&mut self, ends: impl Fn(&Waiting) -> bool) -> Vec<Ticket> {
+    fn take(&mut self, ends: impl Fn(&PendingRead) -> bool) -> Vec<Ticket> {
         let mut tickets = Vec::new();
         let lists = self.round.iter_mut().map(|round| &mut round.reads);
         let lists = lists.chain(self.confirmed.iter_mut().map(|(_, reads)| reads));
@@ -99,7 +99,7 @@ impl Member {
             return out(Output::Done { ticket, result: Ok(Outcome::Read) });
         }
         let refused = match &self.failed {
-            Some(reason) => Some(out_of_order(reason)),
+            Some(reason) => Some(unavailable_error(reason)),
             None if self.is_out() => Some(Error::Stopped),
             None if self.reads.len() >= READS_MAX => Some(Error::TooManyRequests),
             None => None,
@@ -108,7 +108,7 @@ impl Member {
             Some(error) => out(Output::Done { ticket, result: Err(error) }),
             None => {
                 let deadline = self.request_deadline();
-                self.reads.waiting.push(Waiting { what: ReadKind::Read(ticket), deadline });
+                self.reads.waiting.push(PendingRead { what: ReadKind::Read(ticket), deadline });
             }
         }
     }
@@ -117,7 +117,7 @@ impl Member {
     pub(super) fn answer_as_leader(
         &mut self,
         to: u64,
-        answer: LeaseAnswer,
+        answer: PeerLeaseResponse,
         renews: bool,
         out: &mut dyn FnMut(Output),
     ) {
@@ -126,11 +126,13 @@ impl Member {
         }
         if self.reads.len() < READS_MAX {
             let (term, deadline) = (self.term(), self.request_deadline());
-            self.reads.waiting.push(Waiting { what: ReadKind::Lease { to, answer, renews, term }, deadline });
+            self.reads
+                .waiting
+                .push(PendingRead { what: ReadKind::Lease { to, answer, renews, term }, deadline });
         }
     }
 
-    fn give_answer(&mut self, to: u64, answer: LeaseAnswer, renews: bool, out: &mut dyn FnMut(Output)) {
+    fn give_answer(&mut self, to: u64, answer: PeerLeaseResponse, renews: bool, out: &mut dyn FnMut(Output)) {
         if to == self.id {
             return self.receive_answer(answer, out);
         }

@@ -5,14 +5,14 @@ use raft::{LightReady, Ready};
 use slog::{Drain, o};
 
 use super::wire::PeerMessage;
-use super::{Member, OutgoingSnapshot, Output, out_of_order};
+use super::{Member, OutgoingSnapshot, Output, unavailable_error};
 use crate::wal::{AppendError, HardState};
 
 /// Entries kept for followers, in bytes; as many as make a snapshot not much dearer than they are.
 const CATCH_UP_BYTES: usize = 64 << 20;
 
 /// What is to be written before anything else happens.
-pub(super) struct Unwritten {
+pub(super) struct UnpersistedReady {
     ready: Ready,
     /// Messages that wait for it though Raft does not ask for that.
     messages: Vec<Message>,
@@ -36,7 +36,7 @@ impl Member {
             if known {
                 self.send(std::mem::take(&mut messages), out);
             }
-            self.unwritten = Some(Unwritten { ready, messages });
+            self.unwritten = Some(UnpersistedReady { ready, messages });
             self.write_and_go_on(out);
         }
     }
@@ -49,12 +49,12 @@ impl Member {
     }
 
     fn write_and_go_on(&mut self, out: &mut dyn FnMut(Output)) {
-        let Some(Unwritten { ready, messages }) = self.unwritten.take() else { return };
+        let Some(UnpersistedReady { ready, messages }) = self.unwritten.take() else { return };
         match self.write(&ready) {
             Ok(()) => self.shared.set_disk_full(false),
             Err(AppendError::Full) => {
                 self.shared.set_disk_full(true);
-                self.unwritten = Some(Unwritten { ready, messages });
+                self.unwritten = Some(UnpersistedReady { ready, messages });
                 return;
             }
             Err(error) => return self.fail(error.to_string()),
@@ -172,7 +172,7 @@ impl Member {
     /// Ends everything that waits, of a member that takes no part any more.
     pub(super) fn refuse_all(&mut self, out: &mut dyn FnMut(Output)) {
         let error = match (&self.failed, self.removed) {
-            (Some(reason), _) => out_of_order(reason),
+            (Some(reason), _) => unavailable_error(reason),
             (None, _) => isopod_kv::Error::Stopped,
         };
         let pending = std::mem::take(&mut self.pending).into_values().filter_map(|pending| pending.ticket);

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use super::membership::Membership;
 use super::shared::Shared;
 use super::wire::{PeerMessage, WireSnapshot};
-use crate::checkpoint::{self, Loaded, Producer};
+use crate::checkpoint::{self, LoadedCheckpoint, Producer};
 use crate::error::OpenError;
 use crate::storage::{File, Storage};
 
@@ -73,18 +73,18 @@ impl std::fmt::Debug for OutgoingSnapshot {
 pub struct SnapshotReceiver {
     storage: Arc<dyn Storage>,
     shared: Arc<Shared>,
-    file: Option<(Temporary, Box<dyn File>)>,
+    file: Option<(TemporaryFile, Box<dyn File>)>,
     offset: u64,
 }
 
 /// A file that goes with this value unless it got another name.
-struct Temporary {
+struct TemporaryFile {
     storage: Arc<dyn Storage>,
     name: String,
     kept: bool,
 }
 
-impl Drop for Temporary {
+impl Drop for TemporaryFile {
     fn drop(&mut self) {
         if !self.kept {
             // Left behind, it is removed at the next start.
@@ -107,7 +107,7 @@ impl SnapshotReceiver {
         if self.file.is_none() {
             let name = format!("{TEMPORARY}{}.tmp", NEXT.fetch_add(1, Ordering::Relaxed));
             let file = self.storage.create(&name)?;
-            self.file = Some((Temporary { storage: self.storage.clone(), name, kept: false }, file));
+            self.file = Some((TemporaryFile { storage: self.storage.clone(), name, kept: false }, file));
         }
         let Some((_, file)) = &mut self.file else { return Ok(()) };
         let end = self.offset + piece.len() as u64;
@@ -161,8 +161,8 @@ fn is_conf(membership: &Membership, snapshot: &WireSnapshot) -> bool {
 pub struct ReceivedSnapshot {
     pub(super) message: PeerMessage,
     /// Taken when it is installed.
-    pub(super) loaded: Option<Box<Loaded>>,
-    temporary: Temporary,
+    pub(super) loaded: Option<Box<LoadedCheckpoint>>,
+    temporary: TemporaryFile,
     index: u64,
 }
 
@@ -179,7 +179,7 @@ impl ReceivedSnapshot {
 
     /// Durably renames the file to the name of the checkpoint at its index.
     pub(super) fn persist(&mut self) -> io::Result<()> {
-        let Temporary { storage, name, kept } = &mut self.temporary;
+        let TemporaryFile { storage, name, kept } = &mut self.temporary;
         storage.rename(name, &checkpoint::file_name(self.index))?;
         storage.sync_dir()?;
         *kept = true;

@@ -41,27 +41,27 @@ pub(crate) enum Body {
     Propose(Propose),
     /// Proposals of the receiver that did not enter the log, since the sender does not lead (any more).
     #[prost(message, tag = "5")]
-    Refused(Refused),
+    Rejected(RejectedProposals),
     /// Renew a lease: only the leader knows when it expires.
     #[prost(message, tag = "6")]
-    KeepAlive(LeaseQuestion),
+    KeepAlive(PeerLeaseRequest),
     #[prost(message, tag = "7")]
-    KeptAlive(LeaseAnswer),
+    KeptAlive(PeerLeaseResponse),
     /// How long does a lease live?
     #[prost(message, tag = "8")]
-    TimeToLive(LeaseQuestion),
+    TimeToLive(PeerLeaseRequest),
     #[prost(message, tag = "9")]
-    Remaining(LeaseAnswer),
+    Remaining(PeerLeaseResponse),
     /// What is the checksum of the receiver's state?
     #[prost(message, tag = "10")]
-    Checksum(ChecksumQuestion),
+    Checksum(ChecksumRequest),
     #[prost(message, tag = "11")]
-    Checked(Box<ChecksumAnswer>),
+    Checked(Box<ChecksumResponse>),
 }
 
 /// Asks for a checksum of the state as it was after an entry. May be asked any number of times.
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
-pub(crate) struct ChecksumQuestion {
+pub(crate) struct ChecksumRequest {
     /// The entry: whoever has applied it has the revision, and has compacted as far.
     #[prost(uint64, tag = "1")]
     pub(crate) index: u64,
@@ -77,10 +77,10 @@ pub(crate) struct ChecksumQuestion {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
-pub(crate) struct ChecksumAnswer {
+pub(crate) struct ChecksumResponse {
     /// What was asked.
     #[prost(message, required, tag = "1")]
-    pub(crate) question: ChecksumQuestion,
+    pub(crate) question: ChecksumRequest,
     /// The checksum; none while it is being made, and if the state has no such revision (any more).
     #[prost(uint32, optional, tag = "2")]
     pub(crate) checksum: Option<u32>,
@@ -113,7 +113,7 @@ pub(crate) struct Propose {
 }
 
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
-pub(crate) struct Refused {
+pub(crate) struct RejectedProposals {
     #[prost(uint64, repeated, tag = "1")]
     pub(crate) sequences: Vec<u64>,
     /// The text of the error with which they have failed for good; empty if they may be proposed again.
@@ -125,7 +125,7 @@ pub(crate) struct Refused {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
-pub(crate) struct LeaseQuestion {
+pub(crate) struct PeerLeaseRequest {
     #[prost(uint64, tag = "1")]
     pub(crate) sequence: u64,
     #[prost(int64, tag = "2")]
@@ -133,7 +133,7 @@ pub(crate) struct LeaseQuestion {
 }
 
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
-pub(crate) struct LeaseAnswer {
+pub(crate) struct PeerLeaseResponse {
     #[prost(uint64, tag = "1")]
     pub(crate) sequence: u64,
     /// The text of an error of etcd's; empty for none.

@@ -63,9 +63,9 @@ pub(crate) struct Peer {
 
 /// A connection to a peer, counted while this lives.
 #[derive(Debug)]
-pub(crate) struct Active(Peer);
+pub(crate) struct ActiveConnection(Peer);
 
-impl Drop for Active {
+impl Drop for ActiveConnection {
     fn drop(&mut self) {
         self.0.active.dec();
         self.0.disconnected.inc();
@@ -91,9 +91,9 @@ impl Peer {
         }
     }
 
-    pub(crate) fn connected(&self) -> Active {
+    pub(crate) fn connected(&self) -> ActiveConnection {
         self.active.inc();
-        Active(self.clone())
+        ActiveConnection(self.clone())
     }
 
     pub(crate) fn sent(&self, bytes: usize) {

@@ -126,7 +126,7 @@ mod tests {
         let message = PeerMessage::new(
             1,
             2,
-            crate::member::wire::Body::KeepAlive(crate::member::wire::LeaseQuestion {
+            crate::member::wire::Body::KeepAlive(crate::member::wire::PeerLeaseRequest {
                 sequence: 3,
                 lease: 4,
             }),

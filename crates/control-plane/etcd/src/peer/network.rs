@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use super::client::{self, Failure, Tls};
 use super::outbox::Outbox;
 use super::snapshot;
-use crate::engine::{Engine, Live, Transport};
+use crate::engine::{Engine, RuntimeState, Transport};
 use crate::member::{Input, OutgoingSnapshot, PeerMessage, Shared};
 use crate::metrics;
 use crate::stream::Stream;
@@ -39,7 +39,7 @@ const SNAPSHOT_RETRY: Duration = Duration::from_secs(1);
 /// The other members, as reached from here.
 pub(super) struct Network {
     shared: Arc<Shared>,
-    live: Arc<Live>,
+    live: Arc<RuntimeState>,
     tls: Tls,
     shutdown: CancellationToken,
     runtime: tokio::runtime::Handle,
@@ -168,7 +168,7 @@ struct Link {
     id: u64,
     metrics: metrics::Peer,
     shared: Arc<Shared>,
-    live: Arc<Live>,
+    live: Arc<RuntimeState>,
     tls: Tls,
     urls: watch::Receiver<Vec<String>>,
     outbox: Arc<Outbox>,

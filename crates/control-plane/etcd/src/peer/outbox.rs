@@ -127,11 +127,11 @@ mod tests {
     use tokio::io::{AsyncReadExt, duplex};
 
     use super::*;
-    use crate::member::wire::{Body, LeaseQuestion};
+    use crate::member::wire::{Body, PeerLeaseRequest};
     use crate::peer::frame::Frames;
 
     fn message(sequence: u64) -> PeerMessage {
-        PeerMessage::new(1, 2, Body::KeepAlive(LeaseQuestion { sequence, lease: 7 }))
+        PeerMessage::new(1, 2, Body::KeepAlive(PeerLeaseRequest { sequence, lease: 7 }))
     }
 
     #[tokio::test]

@@ -60,7 +60,7 @@ impl Credentials {
 
 /// What is asked of the caller of a method before it is called.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Rights {
+pub(super) enum RequiredAccess {
     /// Nothing, not even a valid token.
     Nobody,
     /// Nothing here: the method looks at the caller, or its command does.
@@ -71,12 +71,12 @@ pub(super) enum Rights {
     Root,
 }
 
-impl Rights {
+impl RequiredAccess {
     pub(super) fn check(self, engine: &Engine, caller: &Caller) -> Result<(), Error> {
         match self {
-            Rights::Nobody | Rights::Method => Ok(()),
-            Rights::Authenticated => engine.with_auth(|auth| auth.check_authenticated(caller)),
-            Rights::Root => engine.with_auth(|auth| auth.check_root(caller)),
+            RequiredAccess::Nobody | RequiredAccess::Method => Ok(()),
+            RequiredAccess::Authenticated => engine.with_auth(|auth| auth.check_authenticated(caller)),
+            RequiredAccess::Root => engine.with_auth(|auth| auth.check_root(caller)),
         }
     }
 }
@@ -205,7 +205,7 @@ pub(super) async fn role_list(
 /// Alarms may be listed by everybody who has authenticated, and changed by root.
 pub(super) async fn alarm(engine: Arc<Engine>, request: AlarmRequest) -> Result<AlarmResponse, Error> {
     let list = request.action == alarm_request::AlarmAction::Get as i32;
-    let rights = if list { Rights::Authenticated } else { Rights::Root };
+    let rights = if list { RequiredAccess::Authenticated } else { RequiredAccess::Root };
     if let Some(caller) = current_caller() {
         rights.check(&engine, &caller)?;
     }

@@ -15,9 +15,9 @@ use tonic::Status;
 use crate::metrics::{Calls, RECEIVED_BYTES, SENT_BYTES};
 
 /// A connection whose bytes are counted, framing included.
-pub(super) struct Counted<S>(pub(super) S);
+pub(super) struct CountedStream<S>(pub(super) S);
 
-impl<S: AsyncRead + Unpin> AsyncRead for Counted<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for CountedStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -30,7 +30,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Counted<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Counted<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for CountedStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
         count_sent(Pin::new(&mut self.0).poll_write(cx, data))
     }

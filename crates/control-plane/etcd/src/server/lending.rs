@@ -12,7 +12,7 @@ use crate::engine::lend_thread;
 pub(super) struct Arrivals(Arc<AtomicUsize>);
 
 /// What one connection knows of that.
-pub(super) struct Lending {
+pub(super) struct ThreadLending {
     arrivals: Arrivals,
     /// How many there had been after this connection's last.
     seen: usize,
@@ -22,13 +22,13 @@ pub(super) struct Lending {
     lent: bool,
 }
 
-impl Lending {
-    pub(super) fn new(arrivals: Arrivals) -> Lending {
-        Lending { arrivals, seen: 0, alone: false, lent: false }
+impl ThreadLending {
+    pub(super) fn new(arrivals: Arrivals) -> ThreadLending {
+        ThreadLending { arrivals, seen: 0, alone: false, lent: false }
     }
 }
 
-impl PollHooks for Lending {
+impl PollHooks for ThreadLending {
     fn begin(&mut self) {
         self.lent = false;
     }

@@ -43,8 +43,8 @@ pub(crate) mod fuzzing {
 }
 
 use self::authority::AnyAuthority;
-use self::counted::Counted;
-use self::lending::{Arrivals, Lending};
+use self::counted::CountedStream;
+use self::lending::{Arrivals, ThreadLending};
 use crate::engine::Engine;
 use crate::stream::{Stream, acceptor, handshake};
 
@@ -180,7 +180,8 @@ async fn connection(
     watcher: hyper_util::server::graceful::Watcher,
     arrivals: Arrivals,
 ) {
-    let (requests, stream) = (Requests::default(), BufferedStream::new(Counted(AnyAuthority::new(stream))));
+    let (requests, stream) =
+        (Requests::default(), BufferedStream::new(CountedStream(AnyAuthority::new(stream))));
     let service =
         hyper::service::service_fn(move |request| answer(&context, request).map(Ok::<_, Infallible>));
     let mut builder = auto::Builder::new(requests.clone());
@@ -197,13 +198,13 @@ async fn connection(
         .keep_alive_timeout(PING_TIMEOUT);
     let served = builder.serve_connection(TokioIo::new(stream.clone()), service);
     let connection = watcher.watch(served.into_owned());
-    if let Err(error) = Connection::new(connection, requests, stream, Lending::new(arrivals)).await {
+    if let Err(error) = Connection::new(connection, requests, stream, ThreadLending::new(arrivals)).await {
         tracing::debug!(%error, "client connection closed with an error");
     }
 }
 
 /// The answer to come is boxed: what hyper keeps for each request holds it, and is moved about.
-fn answer(context: &Context, request: hyper::Request<Incoming>) -> rpc::Answer {
+fn answer(context: &Context, request: hyper::Request<Incoming>) -> rpc::ResponseFuture {
     let grpc = request
         .headers()
         .get(hyper::header::CONTENT_TYPE)

@@ -15,7 +15,7 @@ use tonic::server::Grpc;
 use tonic::{Status, Streaming};
 use tonic_prost::ProstCodec;
 
-use super::auth::{Credentials, Rights};
+use super::auth::{Credentials, RequiredAccess};
 use super::counted::{CallMetrics, measured};
 use super::{auth, cluster, concurrency, health, kv, lease, maintenance, watch};
 use crate::engine::Engine;
@@ -29,22 +29,22 @@ pub(super) struct Call {
     pub(super) request: Request<Body>,
     pub(super) shutdown: CancellationToken,
     pub(super) credentials: Arc<Credentials>,
-    pub(super) rights: Rights,
+    pub(super) rights: RequiredAccess,
 }
 
 /// What a method asks of its caller before it is called.
-fn rights(path: &str) -> Rights {
+fn rights(path: &str) -> RequiredAccess {
     match path {
-        method::AUTHENTICATE | method::AUTH_STATUS => Rights::Nobody,
-        method::STATUS | method::MEMBER_LIST => Rights::Authenticated,
+        method::AUTHENTICATE | method::AUTH_STATUS => RequiredAccess::Nobody,
+        method::STATUS | method::MEMBER_LIST => RequiredAccess::Authenticated,
         method::DEFRAGMENT | method::HASH | method::HASH_KV | method::MOVE_LEADER | method::SNAPSHOT => {
-            Rights::Root
+            RequiredAccess::Root
         }
         method::MEMBER_ADD | method::MEMBER_REMOVE | method::MEMBER_UPDATE | method::MEMBER_PROMOTE => {
-            Rights::Root
+            RequiredAccess::Root
         }
-        path if path.starts_with(HEALTH) => Rights::Nobody,
-        _ => Rights::Method,
+        path if path.starts_with(HEALTH) => RequiredAccess::Nobody,
+        _ => RequiredAccess::Method,
     }
 }
 
@@ -63,7 +63,7 @@ const HEALTH: &str = "/grpc.health.v1.Health/";
 
 /// An answer that is still to come. It is boxed, so that a call is as large as its own method and not as the largest
 /// of all.
-pub(crate) type Answer = BoxFuture<'static, Response<Body>>;
+pub(crate) type ResponseFuture = BoxFuture<'static, Response<Body>>;
 
 /// Answers a gRPC request.
 pub(crate) fn dispatch(
@@ -71,7 +71,7 @@ pub(crate) fn dispatch(
     request: Request<Body>,
     credentials: Credentials,
     shutdown: CancellationToken,
-) -> Answer {
+) -> ResponseFuture {
     let uri = request.uri().clone();
     if engine.shared().is_learner() && !is_for_learners(uri.path()) {
         return refuse(Error::NotSupportedForLearner);
@@ -138,7 +138,7 @@ pub(crate) fn dispatch(
     }
 }
 
-fn refuse(error: Error) -> Answer {
+fn refuse(error: Error) -> ResponseFuture {
     Box::pin(std::future::ready(Status::from(error).into_http()))
 }
 
@@ -167,9 +167,9 @@ impl Call {
     pub(super) async fn caller(
         credentials: &Credentials,
         engine: &Engine,
-        rights: Rights,
+        rights: RequiredAccess,
     ) -> Result<Caller, Error> {
-        if rights == Rights::Nobody {
+        if rights == RequiredAccess::Nobody {
             return Ok(Caller::default());
         }
         let caller = credentials.caller(engine).await?;

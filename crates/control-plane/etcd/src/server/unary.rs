@@ -20,7 +20,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::counted::CallMetrics;
-use super::rpc::{Answer, Call};
+use super::rpc::{Call, ResponseFuture};
 use crate::engine::{Engine, as_caller};
 
 /// Bytes before a message: whether it is compressed, and its length.
@@ -31,7 +31,10 @@ type Work = Box<dyn FnOnce(Arc<Engine>, Bytes) -> BoxFuture<'static, Result<Byte
 
 impl Call {
     /// Answers by a method.
-    pub(super) fn unary<Q, R, F>(self, method: impl FnOnce(Arc<Engine>, Q) -> F + Send + 'static) -> Answer
+    pub(super) fn unary<Q, R, F>(
+        self,
+        method: impl FnOnce(Arc<Engine>, Q) -> F + Send + 'static,
+    ) -> ResponseFuture
     where
         Q: Message + Default + 'static,
         R: Message + 'static,

@@ -48,7 +48,7 @@ pub(super) async fn serve(call: Call) -> Response<Body> {
             watches: HashMap::new(),
             next_id: 0,
             requires_leader,
-            common: Arc::new(Common { engine, responses, state: Mutex::default() }),
+            common: Arc::new(StreamContext { engine, responses, state: Mutex::default() }),
         };
         tokio::spawn(session.run(requests, shutdown.clone()));
         ReceiverStream::new(receiver)
@@ -64,11 +64,11 @@ struct Session {
     next_id: i64,
     /// Whether the client would rather go elsewhere than watch a member that is cut off.
     requires_leader: bool,
-    common: Arc<Common>,
+    common: Arc<StreamContext>,
 }
 
 /// What the tasks of a stream share.
-struct Common {
+struct StreamContext {
     engine: Arc<Engine>,
     responses: Responses,
     state: Mutex<CommonState>,
@@ -220,7 +220,7 @@ impl Session {
     }
 }
 
-impl Common {
+impl StreamContext {
     fn shared(&self) -> &Arc<Shared> {
         self.engine.shared()
     }
@@ -254,7 +254,7 @@ impl Common {
 struct Watch {
     id: i64,
     watcher: Watcher,
-    common: Arc<Common>,
+    common: Arc<StreamContext>,
     fragment: bool,
 }
 

@@ -14,7 +14,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-pub(crate) struct Served {
+pub(crate) struct TestServer {
     pub(crate) engine: Arc<Engine>,
     pub(crate) client: SocketAddr,
     pub(crate) metrics: SocketAddr,
@@ -23,42 +23,42 @@ pub(crate) struct Served {
     pub(crate) dir: tempfile::TempDir,
 }
 
-impl Served {
-    pub(crate) async fn start(tls: Option<Arc<rustls::ServerConfig>>) -> Served {
-        Served::start_in(tempfile::tempdir().unwrap(), tls).await
+impl TestServer {
+    pub(crate) async fn start(tls: Option<Arc<rustls::ServerConfig>>) -> TestServer {
+        TestServer::start_in(tempfile::tempdir().unwrap(), tls).await
     }
 
     /// With settings.
-    pub(crate) async fn start_set(set: impl FnOnce(&mut Config)) -> Served {
-        Served::start_in_set(tempfile::tempdir().unwrap(), None, set).await
+    pub(crate) async fn start_set(set: impl FnOnce(&mut Config)) -> TestServer {
+        TestServer::start_in_set(tempfile::tempdir().unwrap(), None, set).await
     }
 
-    async fn start_in(dir: tempfile::TempDir, tls: Option<Arc<rustls::ServerConfig>>) -> Served {
-        Served::start_in_set(dir, tls, |_| {}).await
+    async fn start_in(dir: tempfile::TempDir, tls: Option<Arc<rustls::ServerConfig>>) -> TestServer {
+        TestServer::start_in_set(dir, tls, |_| {}).await
     }
 
     async fn start_in_set(
         dir: tempfile::TempDir,
         tls: Option<Arc<rustls::ServerConfig>>,
         set: impl FnOnce(&mut Config),
-    ) -> Served {
+    ) -> TestServer {
         let mut config = Config::new(dir.path().join("data"));
         // The cheapest there is: these tests are not about guessing passwords.
         config.bcrypt_cost = 4;
         set(&mut config);
-        Served::serve(open(config).unwrap(), dir, tls).await
+        TestServer::serve(open(config).unwrap(), dir, tls).await
     }
 
     /// Serves a store that is open.
-    pub(crate) async fn start_with(engine: Arc<Engine>, dir: tempfile::TempDir) -> Served {
-        Served::serve(engine, dir, None).await
+    pub(crate) async fn start_with(engine: Arc<Engine>, dir: tempfile::TempDir) -> TestServer {
+        TestServer::serve(engine, dir, None).await
     }
 
     async fn serve(
         engine: Arc<Engine>,
         dir: tempfile::TempDir,
         tls: Option<Arc<rustls::ServerConfig>>,
-    ) -> Served {
+    ) -> TestServer {
         let [client, metrics] = [
             TcpListener::bind("127.0.0.1:0").await.unwrap(),
             TcpListener::bind("127.0.0.1:0").await.unwrap(),
@@ -67,7 +67,7 @@ impl Served {
         let shutdown = CancellationToken::new();
         let listeners = Listeners { client: vec![client], metrics: vec![metrics] };
         let server = tokio::spawn(serve(engine.clone(), listeners, tls, shutdown.clone()));
-        Served { engine, client: client_address, metrics: metrics_address, shutdown, server, dir }
+        TestServer { engine, client: client_address, metrics: metrics_address, shutdown, server, dir }
     }
 
     pub(crate) async fn stop(self) {
@@ -77,18 +77,18 @@ impl Served {
     }
 
     /// Stops the member and restarts it at another address.
-    pub(crate) async fn restart(self) -> Served {
+    pub(crate) async fn restart(self) -> TestServer {
         self.restart_set(|_| {}).await
     }
 
-    /// As [`Served::restart`], with settings.
-    pub(crate) async fn restart_set(self, set: impl FnOnce(&mut Config)) -> Served {
+    /// As [`TestServer::restart`], with settings.
+    pub(crate) async fn restart_set(self, set: impl FnOnce(&mut Config)) -> TestServer {
         self.shutdown.cancel();
         self.server.await.unwrap().unwrap();
         self.engine.stop().await;
         // The directory is locked until the last reference to the engine is gone.
         drop(self.engine);
-        Served::start_in_set(self.dir, None, set).await
+        TestServer::start_in_set(self.dir, None, set).await
     }
 
     /// Runs etcdctl; what it printed, both streams.

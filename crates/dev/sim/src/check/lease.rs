@@ -4,7 +4,7 @@
 
 use super::Violation;
 use super::order::Expiry;
-use crate::history::{Answer, Call, History};
+use crate::history::{Call, CallResponse, History};
 
 const SECOND_NS: u64 = 1_000_000_000;
 
@@ -32,8 +32,8 @@ fn alive_until(history: &History, lease: i64) -> Option<u64> {
         .iter()
         .filter_map(|operation| {
             let ttl_s = match (&operation.call, operation.answer()?) {
-                (Call::Grant(_), Answer::Grant { id, ttl_s, .. }) if *id == lease => *ttl_s,
-                (Call::KeepAlive(id), Answer::KeepAlive { ttl_s }) if *id == lease => *ttl_s,
+                (Call::Grant(_), CallResponse::Grant { id, ttl_s, .. }) if *id == lease => *ttl_s,
+                (Call::KeepAlive(id), CallResponse::KeepAlive { ttl_s }) if *id == lease => *ttl_s,
                 _ => return None,
             };
             Some(operation.invoked_ns + ttl_s.max(0) as u64 * (SECOND_NS / 1000) * share)
@@ -63,8 +63,8 @@ mod tests {
         let at = |seconds: u64| (seconds * SECOND_NS, seconds * SECOND_NS + 1);
         let grant = Call::Grant(isopod_kv::LeaseGrantRequest { id: 7, ttl: 10 });
         let operations: Vec<Operation> = vec![
-            operation(1, at(0), grant, Some(Answer::Grant { revision: 1, id: 7, ttl_s: 10 })),
-            operation(1, at(keep_alive_s), Call::KeepAlive(7), Some(Answer::KeepAlive { ttl_s: 10 })),
+            operation(1, at(0), grant, Some(CallResponse::Grant { revision: 1, id: 7, ttl_s: 10 })),
+            operation(1, at(keep_alive_s), Call::KeepAlive(7), Some(CallResponse::KeepAlive { ttl_s: 10 })),
             get(2, at(known_s), "a", None, 3),
         ];
         let history = History { operations, skew_permille: 100, ..History::default() };

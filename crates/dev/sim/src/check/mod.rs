@@ -55,7 +55,7 @@ pub enum Violation {
     },
     /// An answer that is not the one of its revision.
     #[error("wrong answer: {operation}: expected {expected}, got {got}")]
-    Answer {
+    WrongResponse {
         /// The operation.
         operation: String,
         /// What the model says.
@@ -99,7 +99,7 @@ pub enum Violation {
         /// Where it began.
         start: i64,
         /// What is wrong.
-        problem: watch::Problem,
+        problem: watch::WatchViolation,
     },
     /// A lease ended although it had been renewed.
     #[error(
@@ -137,7 +137,7 @@ pub enum Violation {
     Disagreement(#[from] agreement::Disagreement),
 }
 
-pub use watch::Problem as WatchProblem;
+pub use watch::WatchViolation as WatchProblem;
 
 /// Judges a history; the violations found, which are none if all is well.
 pub fn check(history: &History) -> Vec<Violation> {

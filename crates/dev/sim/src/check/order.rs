@@ -12,7 +12,7 @@ use isopod_kv::response_op::Response;
 use isopod_kv::{Event, ResponseHeader, TxnResponse};
 
 use super::Violation;
-use crate::history::{Answer, Call, History, Key, Operation, Outcome};
+use crate::history::{Call, CallResponse, History, Key, Operation, Outcome};
 use crate::model::{FIRST_REVISION, Versions, evaluate};
 
 /// A lease that ended by itself.
@@ -119,7 +119,7 @@ fn place(
         expected.get_or_insert(answer);
     }
     violations.push(match expected {
-        Some(expected) => Violation::Answer {
+        Some(expected) => Violation::WrongResponse {
             operation: operation.to_string(),
             expected: format!("{:?}", plain(&expected)),
             got: format!("{got:?}"),
@@ -130,23 +130,23 @@ fn place(
 }
 
 /// An answer without what the model does not know: who answered, in which term.
-fn plain(answer: &Answer) -> Answer {
+fn plain(answer: &CallResponse) -> CallResponse {
     let mut answer = answer.clone();
     let keep = |header: &mut Option<ResponseHeader>| {
         let revision = header.as_ref().map_or(0, |header| header.revision);
         *header = Some(ResponseHeader { revision, ..Default::default() });
     };
     match &mut answer {
-        Answer::Range(response) => keep(&mut response.header),
-        Answer::Put(response) => keep(&mut response.header),
-        Answer::Delete(response) => keep(&mut response.header),
-        Answer::Txn(response) => {
+        CallResponse::Range(response) => keep(&mut response.header),
+        CallResponse::Put(response) => keep(&mut response.header),
+        CallResponse::Delete(response) => keep(&mut response.header),
+        CallResponse::Txn(response) => {
             keep(&mut response.header);
             strip(response);
         }
         // The store chooses, and rounds up.
-        Answer::Grant { id, ttl_s, .. } => (*id, *ttl_s) = (0, 0),
-        Answer::KeepAlive { .. } | Answer::Revoke { .. } => {}
+        CallResponse::Grant { id, ttl_s, .. } => (*id, *ttl_s) = (0, 0),
+        CallResponse::KeepAlive { .. } | CallResponse::Revoke { .. } => {}
     }
     answer
 }
@@ -357,7 +357,7 @@ mod tests {
         let found = with(&[&new, &old]);
         assert!(matches!(&found[..], [Violation::Backwards { seen: 3, .. }]), "{found:?}");
         let wrong = serializable(get(3, (50, 55), "a", Some(kv("a", "1", 2, 2, 1)), 3));
-        assert!(matches!(&with(&[&wrong])[..], [Violation::Answer { .. }]));
+        assert!(matches!(&with(&[&wrong])[..], [Violation::WrongResponse { .. }]));
         let future = serializable(get(3, (20, 25), "a", Some(kv("a", "2", 2, 3, 2)), 3));
         assert!(matches!(&with(&[&future])[..], [Violation::Stale { .. }]), "the write then began too late");
     }

@@ -16,7 +16,7 @@ use isopod_kv::response_op::Response;
 use isopod_kv::{KeyValue, RangeRequest, RequestOp, keys};
 
 use super::Violation;
-use crate::history::{Answer, Call, History, Key, Operation, Outcome};
+use crate::history::{Call, CallResponse, History, Key, Operation, Outcome};
 
 /// Places visited for one key before the search gives up without a verdict: far more than a run of a few hundred
 /// operations needs, and a bound on what a pathological one may cost.
@@ -246,13 +246,13 @@ fn project(operation: &Operation, key: &Bytes) -> Option<Step> {
         (Call::Delete(delete), _) if keys::contains(&delete.key, &delete.range_end, key) => {
             Some(Step::Write(None))
         }
-        (Call::Range(request), Outcome::Answered(Answer::Range(response)))
+        (Call::Range(request), Outcome::Answered(CallResponse::Range(response)))
             if reads_now(request) && keys::contains(&request.key, &request.range_end, key) =>
         {
             Some(Step::Read(value_of(&response.kvs, key)))
         }
         (Call::Txn(txn), Outcome::Unknown) => txn.success.iter().find_map(|op| written(op, key)),
-        (Call::Txn(txn), Outcome::Answered(Answer::Txn(response))) => {
+        (Call::Txn(txn), Outcome::Answered(CallResponse::Txn(response))) => {
             let expected = txn.compare.iter().find_map(|compare| match &compare.target_union {
                 Some(TargetUnion::Value(value))
                     if compare.key == key

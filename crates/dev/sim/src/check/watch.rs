@@ -9,7 +9,7 @@ use crate::model::Versions;
 
 /// How a watch broke its promise.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Problem {
+pub enum WatchViolation {
     /// An event is not the next one of the history.
     #[error("expected the events of revision {expected}, got those of revision {got}")]
     Order {
@@ -54,7 +54,7 @@ pub(crate) fn check(history: &History, versions: &Versions, violations: &mut Vec
 }
 
 /// Follows the deliveries and the history side by side.
-fn check_watch(watch: &Watch, versions: &Versions, compacted: i64) -> Result<(), Problem> {
+fn check_watch(watch: &Watch, versions: &Versions, compacted: i64) -> Result<(), WatchViolation> {
     // Every event of the range before this revision has been given.
     let mut next = watch.start_revision;
     for delivery in &watch.deliveries {
@@ -63,7 +63,7 @@ fn check_watch(watch: &Watch, versions: &Versions, compacted: i64) -> Result<(),
             if let Some(missing) =
                 next_of_range(watch, versions, next).filter(|next| *next <= delivery.revision)
             {
-                return Err(Problem::Progress { reported: delivery.revision, missing });
+                return Err(WatchViolation::Progress { reported: delivery.revision, missing });
             }
             next = next.max(delivery.revision + 1);
         }
@@ -71,7 +71,7 @@ fn check_watch(watch: &Watch, versions: &Versions, compacted: i64) -> Result<(),
             let got = revision_of(first);
             let expected = next_of_range(watch, versions, next);
             if expected != Some(got) {
-                return Err(Problem::Order { expected: expected.unwrap_or_default(), got });
+                return Err(WatchViolation::Order { expected: expected.unwrap_or_default(), got });
             }
             let count = events.iter().take_while(|event| revision_of(event) == got).count();
             let (of_revision, rest) = events.split_at(count);
@@ -83,7 +83,12 @@ fn check_watch(watch: &Watch, versions: &Versions, compacted: i64) -> Result<(),
     Ok(())
 }
 
-fn check_revision(watch: &Watch, versions: &Versions, compacted: i64, got: &[Event]) -> Result<(), Problem> {
+fn check_revision(
+    watch: &Watch,
+    versions: &Versions,
+    compacted: i64,
+    got: &[Event],
+) -> Result<(), WatchViolation> {
     let revision = revision_of(&got[0]);
     let expected: Vec<&Event> = of_range(watch, versions, revision).collect();
     let same = expected.len() == got.len()
@@ -92,7 +97,7 @@ fn check_revision(watch: &Watch, versions: &Versions, compacted: i64, got: &[Eve
             .zip(got)
             .all(|(expected, got)| (expected.r#type, &expected.kv) == (got.r#type, &got.kv));
     if !same {
-        return Err(Problem::Events { revision });
+        return Err(WatchViolation::Events { revision });
     }
     for event in got {
         let key = event.kv.as_ref().map_or(&[][..], |kv| &kv.key);
@@ -100,7 +105,7 @@ fn check_revision(watch: &Watch, versions: &Versions, compacted: i64, got: &[Eve
         // A version before the compacted revision is gone, which is no lie.
         let gone = revision <= compacted && event.prev_kv.is_none();
         if before != event.prev_kv.as_ref() && !gone {
-            return Err(Problem::Previous { revision });
+            return Err(WatchViolation::Previous { revision });
         }
     }
     Ok(())
@@ -137,7 +142,7 @@ mod tests {
         ]
     }
 
-    fn run(start: i64, deliveries: &[(i64, &[Event])]) -> Result<(), Problem> {
+    fn run(start: i64, deliveries: &[(i64, &[Event])]) -> Result<(), WatchViolation> {
         let deliveries = deliveries
             .iter()
             .map(|(revision, events)| Delivery { at_ns: 0, revision: *revision, events: events.to_vec() })
@@ -166,24 +171,33 @@ mod tests {
     fn gaps_repetitions_and_disorder_are_found() {
         let all = events();
         let (first, both, last) = (&all[..1], &all[2..4], &all[4..]);
-        assert_eq!(run(2, &[(2, first), (5, last)]), Err(Problem::Order { expected: 4, got: 5 }));
-        assert_eq!(run(2, &[(2, first), (2, first)]), Err(Problem::Order { expected: 4, got: 2 }));
-        assert_eq!(run(2, &[(4, both)]), Err(Problem::Order { expected: 2, got: 4 }));
-        assert_eq!(run(2, &[(3, &all[1..2])]), Err(Problem::Order { expected: 2, got: 3 }));
+        assert_eq!(run(2, &[(2, first), (5, last)]), Err(WatchViolation::Order { expected: 4, got: 5 }));
+        assert_eq!(run(2, &[(2, first), (2, first)]), Err(WatchViolation::Order { expected: 4, got: 2 }));
+        assert_eq!(run(2, &[(4, both)]), Err(WatchViolation::Order { expected: 2, got: 4 }));
+        assert_eq!(run(2, &[(3, &all[1..2])]), Err(WatchViolation::Order { expected: 2, got: 3 }));
     }
 
     #[test]
     fn a_split_revision_is_found() {
         let all = events();
-        assert_eq!(run(3, &[(4, &all[2..3]), (4, &all[3..4])]), Err(Problem::Events { revision: 4 }));
-        assert_eq!(run(3, &[(4, &[all[3].clone(), all[2].clone()])]), Err(Problem::Events { revision: 4 }));
+        assert_eq!(run(3, &[(4, &all[2..3]), (4, &all[3..4])]), Err(WatchViolation::Events { revision: 4 }));
+        assert_eq!(
+            run(3, &[(4, &[all[3].clone(), all[2].clone()])]),
+            Err(WatchViolation::Events { revision: 4 })
+        );
     }
 
     #[test]
     fn untrue_progress_is_found() {
         let all = events();
-        assert_eq!(run(2, &[(2, &all[..1]), (4, &[])]), Err(Problem::Progress { reported: 4, missing: 4 }));
-        assert_eq!(run(2, &[(2, &[]), (2, &all[..1])]), Err(Problem::Progress { reported: 2, missing: 2 }));
+        assert_eq!(
+            run(2, &[(2, &all[..1]), (4, &[])]),
+            Err(WatchViolation::Progress { reported: 4, missing: 4 })
+        );
+        assert_eq!(
+            run(2, &[(2, &[]), (2, &all[..1])]),
+            Err(WatchViolation::Progress { reported: 2, missing: 2 })
+        );
     }
 
     #[test]
@@ -194,9 +208,9 @@ mod tests {
         let mut watch =
             Watch { key: "a".into(), start_revision: 5, prev_kv: true, deliveries, ..Watch::default() };
         let versions = Versions::new(&events()).unwrap();
-        assert_eq!(check_watch(&watch, &versions, 0), Err(Problem::Previous { revision: 5 }));
+        assert_eq!(check_watch(&watch, &versions, 0), Err(WatchViolation::Previous { revision: 5 }));
         watch.deliveries[0].events[0].prev_kv = None;
-        assert_eq!(check_watch(&watch, &versions, 4), Err(Problem::Previous { revision: 5 }));
+        assert_eq!(check_watch(&watch, &versions, 4), Err(WatchViolation::Previous { revision: 5 }));
         assert_eq!(check_watch(&watch, &versions, 5), Ok(()));
         watch.deliveries[0].events[0].prev_kv = Some(kv("a", "2", 2, 4, 2));
         assert_eq!(check_watch(&watch, &versions, 0), Ok(()));

@@ -13,35 +13,35 @@ use isopod_kv::{
 };
 
 use super::{Versions, successor, tombstone};
-use crate::history::{Answer, Call};
+use crate::history::{Call, CallResponse};
 
 /// The events that a request makes on the state of a revision, and its answer. Only the outermost header is given,
 /// and in it only the revision. Ranges are in order of keys, which is what the load asks for; leases are not known
 /// here, so that granting and renewing always succeeds.
-pub fn evaluate(versions: &Versions, revision: i64, call: &Call) -> (Vec<Event>, Answer) {
+pub fn evaluate(versions: &Versions, revision: i64, call: &Call) -> (Vec<Event>, CallResponse) {
     let mut view = View { versions, base: revision, changed: BTreeMap::new(), events: Vec::new() };
     let mut answer = match call {
-        Call::Range(request) => Answer::Range(view.range(request)),
-        Call::Put(request) => Answer::Put(view.put(request)),
-        Call::Delete(request) => Answer::Delete(view.delete(request)),
-        Call::Txn(request) => Answer::Txn(view.txn(request)),
-        Call::Grant(request) => Answer::Grant { revision, id: request.id, ttl_s: request.ttl },
-        Call::KeepAlive(_) => Answer::KeepAlive { ttl_s: 0 },
+        Call::Range(request) => CallResponse::Range(view.range(request)),
+        Call::Put(request) => CallResponse::Put(view.put(request)),
+        Call::Delete(request) => CallResponse::Delete(view.delete(request)),
+        Call::Txn(request) => CallResponse::Txn(view.txn(request)),
+        Call::Grant(request) => CallResponse::Grant { revision, id: request.id, ttl_s: request.ttl },
+        Call::KeepAlive(_) => CallResponse::KeepAlive { ttl_s: 0 },
         Call::Revoke(lease) => {
             for key in versions.attached(*lease, revision) {
                 view.remove(&key);
             }
-            Answer::Revoke { revision: revision + i64::from(!view.events.is_empty()) }
+            CallResponse::Revoke { revision: revision + i64::from(!view.events.is_empty()) }
         }
     };
     let header =
         ResponseHeader { revision: revision + i64::from(!view.events.is_empty()), ..Default::default() };
     match &mut answer {
-        Answer::Range(response) => response.header = Some(header),
-        Answer::Put(response) => response.header = Some(header),
-        Answer::Delete(response) => response.header = Some(header),
-        Answer::Txn(response) => response.header = Some(header),
-        Answer::Grant { .. } | Answer::KeepAlive { .. } | Answer::Revoke { .. } => {}
+        CallResponse::Range(response) => response.header = Some(header),
+        CallResponse::Put(response) => response.header = Some(header),
+        CallResponse::Delete(response) => response.header = Some(header),
+        CallResponse::Txn(response) => response.header = Some(header),
+        CallResponse::Grant { .. } | CallResponse::KeepAlive { .. } | CallResponse::Revoke { .. } => {}
     }
     (view.events, answer)
 }
@@ -245,7 +245,7 @@ mod tests {
         );
         let (events, answer) = evaluate(&versions(), 4, &Call::Txn(txn.clone()));
         assert_eq!(events, vec![put_event("b", "3", 5, 5, 1)]);
-        let Answer::Txn(response) = answer else { panic!("{answer:?}") };
+        let CallResponse::Txn(response) = answer else { panic!("{answer:?}") };
         assert!(response.succeeded);
         let Some(Response::ResponseRange(range)) = &response.responses[1].response else { panic!() };
         assert_eq!(range.kvs[0].value, "3");
@@ -258,7 +258,7 @@ mod tests {
     fn a_past_revision_is_read_as_it_was() {
         let past = RangeRequest { revision: 3, ..RangeRequest::prefix("") };
         let (_, answer) = evaluate(&versions(), 4, &Call::Range(past));
-        let Answer::Range(response) = answer else { panic!() };
+        let CallResponse::Range(response) = answer else { panic!() };
         assert_eq!((response.count, response.header.unwrap().revision), (2, 4));
     }
 

@@ -3,7 +3,7 @@
 //! A step with an unknown outcome is retried; the leader's member list is authoritative.
 
 use super::World;
-use super::machine::{Machine, Waiting};
+use super::machine::{Machine, Requester};
 use super::member::{Change, Input, MemberInfo};
 use super::queue::ScheduledEvent;
 
@@ -87,7 +87,7 @@ impl World {
         // Mostly through the leader; a follower has to pass it on.
         let through = if self.random.permille(700) { Some(leader) } else { self.any_running() };
         let Some(through) = through else { return };
-        self.give(through, Waiting::Nobody, |ticket| Input::Change { ticket, change: next });
+        self.give(through, Requester::Nobody, |ticket| Input::Change { ticket, change: next });
     }
 
     /// Takes away the machine of a removed member, once no member counts on it any more: those that still have it in

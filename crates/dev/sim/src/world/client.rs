@@ -8,7 +8,7 @@ use isopod_kv::{
     Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 
-use crate::history::{Answer, Call};
+use crate::history::{Call, CallResponse};
 use crate::random::Random;
 
 /// Plain keys. Few, so that clients meet.
@@ -131,18 +131,18 @@ impl Client {
     }
 
     /// Remembers what an answer says.
-    pub(crate) fn learn(&mut self, call: &Call, answer: &Answer) {
+    pub(crate) fn learn(&mut self, call: &Call, answer: &CallResponse) {
         match (call, answer) {
-            (Call::Put(put), Answer::Put(_)) => {
+            (Call::Put(put), CallResponse::Put(_)) => {
                 let revision = answer.revision().unwrap_or_default();
                 self.known.insert(put.key.clone(), (revision, put.value.clone()));
             }
-            (Call::Range(request), Answer::Range(response)) if request.revision == 0 => {
+            (Call::Range(request), CallResponse::Range(response)) if request.revision == 0 => {
                 for kv in &response.kvs {
                     self.known.insert(kv.key.clone(), (kv.mod_revision, kv.value.clone()));
                 }
             }
-            (Call::Delete(delete), Answer::Delete(_)) => {
+            (Call::Delete(delete), CallResponse::Delete(_)) => {
                 self.known.remove(&delete.key);
             }
             _ => {}

@@ -7,7 +7,7 @@ use isopod_etcd::storage::{Fault, SimStorage, Storage};
 use isopod_etcd_core::{Command, Op};
 use isopod_kv::CompactionRequest;
 
-use super::machine::Waiting;
+use super::machine::Requester;
 use super::member::{Bootstrap, Input};
 use super::queue::ScheduledEvent;
 use super::{Sabotage, World};
@@ -143,14 +143,14 @@ impl World {
         let revision = crate::model::FIRST_REVISION + self.events.len() as i64 - keep;
         self.history.compacted = self.history.compacted.max(revision);
         let command: Command = Op::Compact(CompactionRequest { revision, physical: false }).into();
-        self.give(member, Waiting::Nobody, |ticket| Input::Propose { ticket, command });
+        self.give(member, Requester::Nobody, |ticket| Input::Propose { ticket, command });
     }
 
     fn move_leader(&mut self) {
         let Some(leader) = self.leader() else { return };
         let others: Vec<u64> = self.running().into_iter().filter(|member| *member != leader).collect();
         let Some(target) = self.random.pick(&others) else { return };
-        self.give(leader, Waiting::Nobody, |ticket| Input::MoveLeader { ticket, target });
+        self.give(leader, Requester::Nobody, |ticket| Input::MoveLeader { ticket, target });
     }
 
     /// Damages a disk: a bit is inverted while the machine is off, or all of it is lost. The member has to be replaced,
@@ -216,7 +216,7 @@ impl World {
             self.queue.push(self.now + down, ScheduledEvent::Start { member, run });
         }
         for waiting in waiting.into_values() {
-            if let Waiting::Client { client, number } = waiting {
+            if let Requester::Client { client, number } = waiting {
                 self.respond(client, number, crate::history::Outcome::Unknown);
             }
         }

@@ -5,12 +5,12 @@ use isopod_etcd_core::{Command, KeyRange, Op, Reply};
 use isopod_kv::{Error, keys};
 
 use super::client::Client;
-use super::machine::Waiting;
+use super::machine::Requester;
 use super::member::{self, Input};
 use super::queue::ScheduledEvent;
-use super::watcher::{Connection, Sent, Watcher};
+use super::watcher::{Connection, WatchMessage, Watcher};
 use super::{Sabotage, World};
-use crate::history::{Answer, Call, Delivery, Operation, Outcome, Watch};
+use crate::history::{Call, CallResponse, Delivery, Operation, Outcome, Watch};
 
 const MS: u64 = 1_000_000;
 /// Time between an answer and the next request, in nanoseconds, least and most.
@@ -112,13 +112,13 @@ impl World {
             return self.respond(client, number, Outcome::Refused("connection refused".to_owned()));
         };
         self.history.operations[record].session = machine.run;
-        let waiting = Waiting::Client { client, number };
+        let waiting = Requester::Client { client, number };
         match call {
             Call::Range(request)
                 if request.serializable || self.options.sabotage == Some(Sabotage::StaleReads) =>
             {
                 let result = member.state().range(&request);
-                self.respond(client, number, answered(result.map(Answer::Range)));
+                self.respond(client, number, answered(result.map(CallResponse::Range)));
             }
             Call::Range(_) => self.give(id, waiting, |ticket| Input::Read { ticket }),
             Call::KeepAlive(lease) => self.give(id, waiting, |ticket| Input::KeepAlive { ticket, lease }),
@@ -133,7 +133,7 @@ impl World {
         }
     }
 
-    fn propose(&mut self, id: u64, waiting: Waiting, op: Op) {
+    fn propose(&mut self, id: u64, waiting: Requester, op: Op) {
         self.give(id, waiting, |ticket| Input::Propose { ticket, command: Command::from(op) });
     }
 
@@ -148,10 +148,10 @@ impl World {
         let Some((_, call)) = self.call_of(client, number) else { return };
         let result = match (result, &call) {
             (Ok(member::Outcome::Read), Call::Range(request)) => match &self.machines[&id].member {
-                Some(member) => member.state().range(request).map(Answer::Range),
+                Some(member) => member.state().range(request).map(CallResponse::Range),
                 None => Err(Error::Stopped),
             },
-            (Ok(member::Outcome::KeptAlive { ttl_s }), _) => Ok(Answer::KeepAlive { ttl_s }),
+            (Ok(member::Outcome::KeptAlive { ttl_s }), _) => Ok(CallResponse::KeepAlive { ttl_s }),
             (Ok(member::Outcome::Applied(reply)), _) => answer(reply),
             (Ok(_), _) => panic!("an outcome of another kind than the request"),
             (Err(error), _) => Err(error),
@@ -250,7 +250,7 @@ impl World {
         loop {
             let sent = open.next(&member.state(), &state.range, state.prev_kv, &mut self.random, skips);
             match sent {
-                Some(Sent::Delivery(delivery)) => {
+                Some(WatchMessage::Delivery(delivery)) => {
                     let at = self.now + self.random.between(DELAY_NS.0, DELAY_NS.1);
                     open.last_ns = open.last_ns.max(at);
                     let progress = delivery.events.is_empty();
@@ -260,7 +260,7 @@ impl World {
                         return;
                     }
                 }
-                Some(Sent::Compacted(revision)) => return self.begin_anew(watcher, revision),
+                Some(WatchMessage::Compacted(revision)) => return self.begin_anew(watcher, revision),
                 None => return,
             }
         }
@@ -290,7 +290,7 @@ impl World {
 }
 
 /// Converts a result to the outcome that the client sees.
-fn answered(result: Result<Answer, Error>) -> Outcome {
+fn answered(result: Result<CallResponse, Error>) -> Outcome {
     match result {
         Ok(answer) => Outcome::Answered(answer),
         Err(error) if happened_not(&error) => Outcome::Refused(error.to_string()),
@@ -312,16 +312,16 @@ fn happened_not(error: &Error) -> bool {
     )
 }
 
-fn answer(reply: Reply) -> Result<Answer, Error> {
+fn answer(reply: Reply) -> Result<CallResponse, Error> {
     let revision = |header: Option<isopod_kv::ResponseHeader>| header.map_or(0, |header| header.revision);
     Ok(match reply {
-        Reply::Put(response) => Answer::Put(response),
-        Reply::DeleteRange(response) => Answer::Delete(response),
-        Reply::Txn(response) => Answer::Txn(response),
+        Reply::Put(response) => CallResponse::Put(response),
+        Reply::DeleteRange(response) => CallResponse::Delete(response),
+        Reply::Txn(response) => CallResponse::Txn(response),
         Reply::LeaseGrant(response) => {
-            Answer::Grant { revision: revision(response.header), id: response.id, ttl_s: response.ttl }
+            CallResponse::Grant { revision: revision(response.header), id: response.id, ttl_s: response.ttl }
         }
-        Reply::LeaseRevoke(response) => Answer::Revoke { revision: revision(response.header) },
+        Reply::LeaseRevoke(response) => CallResponse::Revoke { revision: revision(response.header) },
         other => panic!("no client asks for {other:?}"),
     })
 }

@@ -28,7 +28,7 @@ const SEGMENT_BYTES: u64 = 8 << 10;
 
 /// Who waits for the outcome of an input.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Waiting {
+pub(crate) enum Requester {
     /// A client with its request of this number.
     Client { client: usize, number: u64 },
     /// Nobody.
@@ -46,7 +46,7 @@ pub(crate) struct Machine {
     pub(crate) inbox: Vec<Input>,
     /// Whether a step is under way, or about to begin.
     pub(crate) busy: bool,
-    pub(crate) waiting: BTreeMap<Ticket, Waiting>,
+    pub(crate) waiting: BTreeMap<Ticket, Requester>,
     next_ticket: Ticket,
     /// Speed of its clock, in thousandths of the true one.
     rate_permille: u64,
@@ -130,7 +130,7 @@ impl Machine {
         Ok(())
     }
 
-    pub(crate) fn ticket(&mut self, waiting: Waiting) -> Ticket {
+    pub(crate) fn ticket(&mut self, waiting: Requester) -> Ticket {
         let ticket = self.next_ticket;
         self.next_ticket += 1;
         self.waiting.insert(ticket, waiting);

@@ -27,7 +27,7 @@ use crate::model::FIRST_REVISION;
 use crate::random::Random;
 use client::Client;
 use isopod_etcd::member;
-use machine::{Machine, Waiting};
+use machine::{Machine, Requester};
 use member::{Bootstrap, Input, MemberInfo, Output, Ticket};
 use network::Network;
 use queue::{Queue, ScheduledEvent};
@@ -232,7 +232,7 @@ impl World {
     }
 
     /// Asks a member for something, which names its outcome by a ticket.
-    fn give(&mut self, id: u64, waiting: Waiting, input: impl FnOnce(Ticket) -> Input) {
+    fn give(&mut self, id: u64, waiting: Requester, input: impl FnOnce(Ticket) -> Input) {
         let machine = self.machine(id);
         if machine.member.is_none() {
             return;
@@ -344,7 +344,8 @@ impl World {
                 }
             }
             Output::Done { ticket, result } if !crashed => {
-                if let Some(Waiting::Client { client, number }) = self.machine(from).waiting.remove(&ticket) {
+                if let Some(Requester::Client { client, number }) = self.machine(from).waiting.remove(&ticket)
+                {
                     self.done(from, client, number, result);
                 }
             }

@@ -36,7 +36,7 @@ pub(crate) struct Connection {
 }
 
 /// What a member sends.
-pub(crate) enum Sent {
+pub(crate) enum WatchMessage {
     /// A response.
     Delivery(Delivery),
     /// The end: history up to this revision is gone.
@@ -52,18 +52,22 @@ impl Connection {
         prev_kv: bool,
         random: &mut Random,
         skips: bool,
-    ) -> Option<Sent> {
+    ) -> Option<WatchMessage> {
         let filters = Filters { prev_kv, ..Filters::default() };
         loop {
             if self.cursor > state.revision() {
                 let progress = random.permille(PROGRESS_PERMILLE);
                 return progress.then(|| {
-                    Sent::Delivery(Delivery { at_ns: 0, revision: state.revision(), events: Vec::new() })
+                    WatchMessage::Delivery(Delivery {
+                        at_ns: 0,
+                        revision: state.revision(),
+                        events: Vec::new(),
+                    })
                 });
             }
             let batch = match state.events(range, filters, self.cursor, EVENTS_PER_STEP, CHANGES_PER_STEP) {
                 Ok(batch) => batch,
-                Err(compacted) => return Some(Sent::Compacted(compacted)),
+                Err(compacted) => return Some(WatchMessage::Compacted(compacted)),
             };
             self.cursor = batch.next_revision;
             let mut events = batch.events;
@@ -72,7 +76,7 @@ impl Connection {
             }
             if let Some(last) = events.last() {
                 let revision = last_revision(last);
-                return Some(Sent::Delivery(Delivery { at_ns: 0, revision, events }));
+                return Some(WatchMessage::Delivery(Delivery { at_ns: 0, revision, events }));
             }
         }
     }

@@ -6,7 +6,7 @@ use isopod_kv::{
     Compare, DeleteRangeRequest, Error, Event, PutRequest, RangeRequest, Store, TxnRequest,
     WatchCreateRequest,
 };
-use isopod_sim::history::{Answer, Call, Delivery, Operation, Outcome, Watch};
+use isopod_sim::history::{Call, CallResponse, Delivery, Operation, Outcome, Watch};
 use isopod_sim::random::Random;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -65,7 +65,7 @@ impl Load {
             let call = self.choose(client, number, &known, &mut random);
             let outcome = self.ask(client, member, call.clone()).await;
             match (&call, &outcome) {
-                (Call::Range(_), Outcome::Answered(Answer::Range(response))) => {
+                (Call::Range(_), Outcome::Answered(CallResponse::Range(response))) => {
                     known.extend(response.kvs.iter().map(|kv| (kv.key.clone(), kv.mod_revision)));
                 }
                 (_, Outcome::Answered(_)) => {}
@@ -223,12 +223,12 @@ impl Load {
     }
 }
 
-async fn send(store: &dyn Store, call: Call) -> Result<Answer, Error> {
+async fn send(store: &dyn Store, call: Call) -> Result<CallResponse, Error> {
     Ok(match call {
-        Call::Range(request) => Answer::Range(store.range(request).await?),
-        Call::Put(request) => Answer::Put(store.put(request).await?),
-        Call::Delete(request) => Answer::Delete(store.delete_range(request).await?),
-        Call::Txn(request) => Answer::Txn(store.txn(request).await?),
+        Call::Range(request) => CallResponse::Range(store.range(request).await?),
+        Call::Put(request) => CallResponse::Put(store.put(request).await?),
+        Call::Delete(request) => CallResponse::Delete(store.delete_range(request).await?),
+        Call::Txn(request) => CallResponse::Txn(store.txn(request).await?),
         Call::Grant(_) | Call::KeepAlive(_) | Call::Revoke(_) => unreachable!("no client uses leases"),
     })
 }

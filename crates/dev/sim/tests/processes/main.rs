@@ -15,7 +15,7 @@ use isopod_etcd::{Config, InitialCluster, Listeners, open_member, serve, serve_p
 use isopod_sim::check::check;
 use isopod_sim::history::History;
 use load::Load;
-use members::{Cut, Members};
+use members::{Members, PartitionDirection};
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -135,7 +135,7 @@ async fn torment(members: &mut Members, load: &Load) -> Result<()> {
         tokio::time::sleep(PEACE).await;
 
         let apart = members.leader().await?;
-        let cut = [Cut::Both, Cut::Inward, Cut::Outward][round];
+        let cut = [PartitionDirection::Both, PartitionDirection::Inward, PartitionDirection::Outward][round];
         members.cut(apart, cut)?;
         tokio::time::sleep(FAULT).await;
         members.join(apart)?;

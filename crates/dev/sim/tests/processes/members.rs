@@ -23,7 +23,7 @@ const ELECTION_MAX: Duration = Duration::from_secs(60);
 
 /// Which way nothing passes.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Cut {
+pub(super) enum PartitionDirection {
     Both,
     Inward,
     Outward,
@@ -161,11 +161,12 @@ impl Members {
     }
 
     /// Lets a member and the others hear nothing of each other.
-    pub(super) fn cut(&self, number: usize, cut: Cut) -> Result<()> {
+    pub(super) fn cut(&self, number: usize, cut: PartitionDirection) -> Result<()> {
         self.nft(number, "add table inet isopodcut")?;
-        for (chain, wanted) in
-            [("input", !matches!(cut, Cut::Outward)), ("output", !matches!(cut, Cut::Inward))]
-        {
+        for (chain, wanted) in [
+            ("input", !matches!(cut, PartitionDirection::Outward)),
+            ("output", !matches!(cut, PartitionDirection::Inward)),
+        ] {
             if wanted {
                 self.nft(
                     number,

@@ -6,7 +6,7 @@
 
 use isopod_etcd_core::HashCursor;
 
-use super::super::wire::{Body, ChecksumAnswer, ChecksumQuestion, PeerMessage};
+use super::super::wire::{Body, ChecksumRequest, ChecksumResponse, PeerMessage};
 use super::super::{Member, Output};
 
 /// Bytes of keys and values that go into a checksum under one hold of the state.
@@ -27,7 +27,7 @@ pub(super) struct Job {
     cursor: HashCursor,
     checksum: Option<u32>,
     /// Who is to be told, and what they have asked.
-    askers: Vec<(u64, ChecksumQuestion)>,
+    askers: Vec<(u64, ChecksumRequest)>,
     /// When it was last asked for, and when it was made.
     asked_tick: u64,
     made_tick: u64,
@@ -45,13 +45,13 @@ impl Job {
 
     /// Whether it answers a question. One that was made for an earlier comparison does not: what it has read may have
     /// changed since, though it should not.
-    fn answers(&self, question: &ChecksumQuestion, tick: u64) -> bool {
+    fn answers(&self, question: &ChecksumRequest, tick: u64) -> bool {
         let old = self.checksum.is_some() && self.made_tick + REUSED_TICKS <= tick;
         self.of == (question.revision, question.compacted) && !old
     }
 
     /// Whether it may be given up for another question.
-    fn gives_way(&self, question: &ChecksumQuestion, tick: u64) -> bool {
+    fn gives_way(&self, question: &ChecksumRequest, tick: u64) -> bool {
         self.checksum.is_some() || (question.urgent && !self.urgent) || self.is_forgotten(tick)
     }
 }
@@ -61,7 +61,7 @@ impl Member {
     pub(in super::super) fn receive_checksum_question(
         &mut self,
         from: u64,
-        question: ChecksumQuestion,
+        question: ChecksumRequest,
         out: &mut dyn FnMut(Output),
     ) {
         let tick = self.ticks;
@@ -93,7 +93,7 @@ impl Member {
     }
 
     /// Begins a checksum, if the state is at or after what is asked for and not compacted any further.
-    fn begin_checksum(&self, question: &ChecksumQuestion) -> Option<Job> {
+    fn begin_checksum(&self, question: &ChecksumRequest) -> Option<Job> {
         let state = self.shared.state.read();
         let there = state.applied_index() >= question.index
             && state.revision() >= question.revision
@@ -134,7 +134,7 @@ impl Member {
     fn answer_checksum(
         &mut self,
         to: u64,
-        question: ChecksumQuestion,
+        question: ChecksumRequest,
         checksum: Option<u32>,
         out: &mut dyn FnMut(Output),
     ) {
@@ -144,7 +144,7 @@ impl Member {
             let state = self.shared.state.read();
             let (index, revision, compacted) =
                 (state.applied_index(), state.revision(), state.compacted_revision());
-            ChecksumAnswer { question, checksum, working, index, revision, compacted }
+            ChecksumResponse { question, checksum, working, index, revision, compacted }
         };
         if to == self.id {
             return self.receive_checksum(to, answer);

@@ -26,8 +26,8 @@ use isopod_etcd_core::{Op, State};
 use isopod_kv::{AlarmRequest, AlarmType, alarm_request::AlarmAction};
 
 use self::job::Job;
-use self::verdict::{Finding, WHOLE_GROUP, differing};
-use super::wire::{Body, ChecksumAnswer, ChecksumQuestion, PeerMessage};
+use self::verdict::{MemberChecksum, WHOLE_GROUP, differing};
+use super::wire::{Body, ChecksumRequest, ChecksumResponse, PeerMessage};
 use super::{Member, Output};
 use crate::error::Divergence;
 
@@ -50,7 +50,7 @@ pub(super) struct Corruption {
 /// A comparison under way.
 #[derive(Debug)]
 struct Round {
-    question: ChecksumQuestion,
+    question: ChecksumRequest,
     /// Everybody, this member included, and what is known of it.
     members: BTreeMap<u64, Progress>,
     began_tick: u64,
@@ -65,13 +65,13 @@ enum Progress {
     Working,
     /// Cannot be compared.
     Passed,
-    Found(Finding),
+    Found(MemberChecksum),
 }
 
 impl Round {
     /// What state has to be found with others. `urgent` where this member waits with its start.
     fn new(state: &State, members: impl Iterator<Item = u64>, urgent: bool, tick: u64) -> Round {
-        let question = ChecksumQuestion {
+        let question = ChecksumRequest {
             index: state.applied_index(),
             revision: state.revision(),
             compacted: state.compacted_revision(),
@@ -85,7 +85,7 @@ impl Round {
         matches!(progress, Progress::Silent | Progress::Working)
     }
 
-    fn findings(&self) -> BTreeMap<u64, Finding> {
+    fn findings(&self) -> BTreeMap<u64, MemberChecksum> {
         let found = self.members.iter().filter_map(|(id, progress)| match progress {
             Progress::Found(finding) => Some((*id, *finding)),
             _ => None,
@@ -95,7 +95,7 @@ impl Round {
 
     /// What was found, in words.
     fn describe(&self, names: impl Fn(u64) -> String) -> String {
-        let ChecksumQuestion { revision, compacted, .. } = self.question;
+        let ChecksumRequest { revision, compacted, .. } = self.question;
         let found = self.findings().into_iter().map(|(id, finding)| match finding {
             Ok(checksum) => format!("{} has checksum {checksum:08x}", names(id)),
             Err((revision, compacted)) => {
@@ -189,7 +189,7 @@ impl Member {
     }
 
     /// A member's answer.
-    pub(super) fn receive_checksum(&mut self, from: u64, answer: ChecksumAnswer) {
+    pub(super) fn receive_checksum(&mut self, from: u64, answer: ChecksumResponse) {
         let Some(round) = self.corruption.round.as_mut().filter(|round| round.question == answer.question)
         else {
             return;
@@ -198,7 +198,7 @@ impl Member {
         else {
             return;
         };
-        let ChecksumQuestion { index, revision, compacted, urgent } = answer.question;
+        let ChecksumRequest { index, revision, compacted, urgent } = answer.question;
         let elsewhere = (answer.revision, answer.compacted);
         *progress = match answer.checksum {
             // Whoever has applied one write more, or fewer, may agree on all that came before.

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 /// The checksum of a member's state after an entry; or, where it is not even at the revision that the entry leads to,
 /// the revision and the compacted revision that it has.
-pub(super) type Finding = Result<u32, (i64, i64)>;
+pub(super) type MemberChecksum = Result<u32, (i64, i64)>;
 
 /// Stands for the whole group where nobody can tell who is right, as in etcd.
 pub(super) const WHOLE_GROUP: u64 = 0;
 
 /// The members that differ from what a majority of all has; [`WHOLE_GROUP`] if members differ and no majority agrees.
-pub(super) fn differing(members: usize, findings: &BTreeMap<u64, Finding>) -> Vec<u64> {
-    let mut groups: BTreeMap<Finding, Vec<u64>> = BTreeMap::new();
+pub(super) fn differing(members: usize, findings: &BTreeMap<u64, MemberChecksum>) -> Vec<u64> {
+    let mut groups: BTreeMap<MemberChecksum, Vec<u64>> = BTreeMap::new();
     for (member, finding) in findings {
         groups.entry(*finding).or_default().push(*member);
     }
@@ -30,7 +30,7 @@ pub(super) fn differing(members: usize, findings: &BTreeMap<u64, Finding>) -> Ve
 mod tests {
     use super::*;
 
-    fn check(members: usize, findings: &[(u64, Finding)], expected: &[u64]) {
+    fn check(members: usize, findings: &[(u64, MemberChecksum)], expected: &[u64]) {
         let mut found = differing(members, &findings.iter().copied().collect());
         found.sort_unstable();
         assert_eq!(found, expected, "{findings:?} of {members}");
