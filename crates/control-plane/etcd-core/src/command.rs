@@ -20,7 +20,7 @@ pub struct Command {
     /// The operation. Absent in the empty entry with which a leader begins its term.
     #[prost(oneof = "Op", tags = "1, 2, 3, 4, 5, 6, 7, 8, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31")]
     pub op: Option<Op>,
-    /// On whose behalf; none for the store itself and for callers in its process, who may do everything.
+    /// The client that made the request; `None` for internal and in-process commands, which are not restricted.
     #[prost(message, optional, tag = "15")]
     pub caller: Option<Caller>,
 }
@@ -37,7 +37,7 @@ pub enum Op {
     /// Compare and write.
     #[prost(message, tag = "3")]
     Txn(TxnRequest),
-    /// Drop history.
+    /// Compact history.
     #[prost(message, tag = "4")]
     Compact(CompactionRequest),
     /// Grant a lease; the ID has been chosen before the command entered the log.
@@ -46,16 +46,16 @@ pub enum Op {
     /// Revoke a lease, by request or because it expired.
     #[prost(message, tag = "6")]
     LeaseRevoke(LeaseRevokeRequest),
-    /// Remember how much of long leases remains, so that a restart does not renew them.
+    /// Checkpoint the remaining TTL of long leases, so that a restart does not renew them.
     #[prost(message, tag = "7")]
     LeaseCheckpoint(LeaseCheckpointRequest),
     /// Raise or clear an alarm.
     #[prost(message, tag = "8")]
     Alarm(AlarmRequest),
-    /// Begin to check who may do what.
+    /// Enable authentication.
     #[prost(message, tag = "20")]
     AuthEnable(AuthEnableRequest),
-    /// End it.
+    /// Disable authentication.
     #[prost(message, tag = "21")]
     AuthDisable(AuthDisableRequest),
     /// Issue a token.
@@ -70,10 +70,10 @@ pub enum Op {
     /// Change a password; it has been replaced by its hash.
     #[prost(message, tag = "25")]
     UserChangePassword(AuthUserChangePasswordRequest),
-    /// Give a user a role.
+    /// Grant a role to a user.
     #[prost(message, tag = "26")]
     UserGrantRole(AuthUserGrantRoleRequest),
-    /// Take a role from a user.
+    /// Revoke a role from a user.
     #[prost(message, tag = "27")]
     UserRevokeRole(AuthUserRevokeRoleRequest),
     /// Add a role.
@@ -82,10 +82,10 @@ pub enum Op {
     /// Delete a role.
     #[prost(message, tag = "29")]
     RoleDelete(AuthRoleDeleteRequest),
-    /// Give a role a range.
+    /// Grant a permission to a role.
     #[prost(message, tag = "30")]
     RoleGrantPermission(AuthRoleGrantPermissionRequest),
-    /// Take a range from a role.
+    /// Revoke a permission from a role.
     #[prost(message, tag = "31")]
     RoleRevokePermission(AuthRoleRevokePermissionRequest),
 }

@@ -47,15 +47,15 @@ impl State {
         if self.scrub_holds == 0 && !self.needs_scrub() {
             self.forget_before_the_boundary();
         }
-        // After a burst the queue would keep the memory of its longest moment.
+        // Otherwise the queue would keep its peak capacity after a burst.
         if self.log.capacity() > 1024 && self.log.capacity() > 4 * self.log.len() {
             self.log.shrink_to(2 * self.log.len());
         }
         self.needs_scrub()
     }
 
-    /// Drops what the changes of the compacted revision itself superseded. Those changes stay in the queue, and the
-    /// changes they superseded may have left it at an earlier compaction, when they were still visible.
+    /// Drops the versions superseded at exactly the compact revision. Those changes stay in the queue, and the versions
+    /// that they superseded may have left it at an earlier compaction, when they were still visible.
     fn forget_before_the_boundary(&mut self) {
         let boundary: Vec<Arc<Record>> =
             self.log.iter().take_while(|r| r.kv.mod_revision == self.compacted).cloned().collect();

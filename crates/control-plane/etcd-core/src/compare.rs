@@ -72,7 +72,7 @@ fn satisfies(compare: &Compare, kv: &KeyValue) -> bool {
     }
 }
 
-/// The number to compare with; 0 where the union is absent or holds that of another target.
+/// The number to compare with; 0 if the union is absent or is for another target.
 fn number(union: Option<&TargetUnion>, of_target: impl Fn(&TargetUnion) -> bool) -> i64 {
     match union.filter(|union| of_target(union)) {
         Some(

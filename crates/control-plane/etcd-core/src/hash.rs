@@ -39,7 +39,7 @@ impl HashCursor {
         self.advance_by(state, budget, usize::MAX)
     }
 
-    /// Takes keys until their versions come to `bytes` as [`State::size_bytes`] counts them. True when done.
+    /// Hashes about `bytes` of versions, as [`State::size_bytes`] counts them. Returns true when done.
     ///
     /// # Errors
     /// As [`HashCursor::advance`].

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use isopod_kv::KeyValue;
 
-/// One version of a key, or its deletion. Shared by the key's history, the revision log and whoever reads.
+/// One version of a key, or a tombstone. Shared by the key's history, the revision log and readers.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Record {
-    /// The version. Of a deletion only the key and `mod_revision` are set.
+    /// The version. A tombstone has only the key and `mod_revision`.
     pub kv: KeyValue,
     /// Position within the transaction that made it.
     pub sub: u32,
@@ -15,7 +15,7 @@ pub struct Record {
     pub tombstone: bool,
 }
 
-/// Bytes that a version is counted with beyond its key and value: the record, its pointers and allocations.
+/// The accounted size of a version without its key and value: the record, its pointers and allocations.
 pub(crate) const RECORD_OVERHEAD_BYTES: usize = 192;
 
 impl Record {

@@ -19,14 +19,14 @@ pub const MAX_TTL_S: i64 = 9_000_000_000;
 pub struct Lease {
     /// Time to live as granted, in seconds.
     pub ttl_s: i64,
-    /// What of it was left at the last checkpoint; 0 if it was renewed since.
+    /// The remaining TTL at the last checkpoint; 0 if it was renewed since.
     pub remaining_s: i64,
     /// Keys that are deleted with it.
     pub keys: BTreeSet<Bytes>,
 }
 
 impl Lease {
-    /// How long the lease lives from a restart on, in seconds.
+    /// The TTL that the lease gets after a restart, in seconds.
     pub fn restart_ttl_s(&self) -> i64 {
         if self.remaining_s > 0 { self.remaining_s } else { self.ttl_s }
     }
@@ -78,7 +78,7 @@ impl State {
         Ok(LeaseGrantResponse { header: self.header(), id, ttl: ttl_s, error: String::new() })
     }
 
-    /// Ends a lease; its keys are deleted in one revision.
+    /// Revokes a lease; its keys are deleted in one revision.
     pub(crate) fn lease_revoke(&mut self, id: i64) -> Result<LeaseRevokeResponse, Error> {
         let lease = self.leases.by_id.remove(&id).ok_or(Error::LeaseNotFound)?;
         let mut writer = self.writer();

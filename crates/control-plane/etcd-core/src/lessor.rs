@@ -16,7 +16,7 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
 /// Deadlines of leases.
 #[derive(Debug, Default)]
 pub struct Lessor {
-    /// By lease: when it expires, and its place in the queue, which is later once its expiry has been proposed.
+    /// By lease ID: its expiry, and its time in the queue, which moves later once its revocation has been proposed.
     deadlines: BTreeMap<i64, (Duration, Duration)>,
     queue: BTreeSet<(Duration, i64)>,
     next_checkpoint: Option<Duration>,
@@ -42,8 +42,8 @@ impl Lessor {
         }
     }
 
-    /// Time left of a lease; none if it is unknown, zero if its expiry is due. Once due, a lease is not renewed any
-    /// more: the revocation may be on its way.
+    /// A lease's remaining TTL; `None` if it is unknown, zero if it has expired. An expired lease is never renewed,
+    /// since its revocation may be in flight.
     pub fn remaining(&self, id: i64, now: Duration) -> Option<Duration> {
         self.deadlines.get(&id).map(|(deadline, _)| deadline.saturating_sub(now))
     }
@@ -57,8 +57,8 @@ impl Lessor {
         }
     }
 
-    /// Leases whose revocation is to be proposed, at most `limit`. Each is given again after `retry` unless it has
-    /// been removed by then: a proposal may fail.
+    /// Returns up to `limit` expired leases. Since a proposal may fail, each is returned again after `retry` unless it
+    /// has been removed.
     pub fn expired(&mut self, now: Duration, limit: usize, retry: Duration) -> Vec<i64> {
         let due: Vec<_> = self.queue.range(..=(now, i64::MAX)).take(limit).copied().collect();
         for (queued, id) in &due {

@@ -63,7 +63,7 @@ impl State {
 pub struct RangeCursor<'a> {
     request: &'a RangeRequest,
     revision: i64,
-    /// Where to go on: after this key.
+    /// The read resumes after this key.
     after: Option<Bytes>,
     found: Vec<Arc<Record>>,
     count: i64,
@@ -106,7 +106,7 @@ impl<'a> RangeCursor<'a> {
         Ok(self.done)
     }
 
-    /// The answer, after the last step.
+    /// Returns the response after the last step.
     pub fn finish(self) -> RangeResponse {
         debug_assert!(self.done, "the range is exhausted");
         let revision = self.header_revision;
@@ -152,7 +152,7 @@ impl<'a> RangeCursor<'a> {
         if request.count_only || !selects(request, &record.kv) {
             return;
         }
-        // In key order one more than the limit shows that there is more; the rest is only counted.
+        // In key order, one key beyond the limit is enough to set `more`; the rest are only counted.
         if request.limit > 0 && self.found.len() as i64 > request.limit && in_key_order(request) {
             return;
         }

@@ -51,7 +51,7 @@ pub struct StoredLease {
     /// Time to live as granted, in seconds.
     #[prost(int64, tag = "2")]
     pub ttl_s: i64,
-    /// What was left at the last checkpoint, in seconds; 0 if it was renewed since.
+    /// The remaining TTL at the last checkpoint, in seconds; 0 if it was renewed since.
     #[prost(int64, tag = "3")]
     pub remaining_s: i64,
 }
@@ -111,14 +111,13 @@ impl SnapshotCursor {
         &self.header
     }
 
-    /// Whether the state is still the one of which this is a snapshot; once it is not, the rest cannot be read.
+    /// False once the state has been replaced, after which the rest cannot be read.
     pub fn is_valid(&self, state: &State) -> bool {
         self.epoch == state.epoch
     }
 
-    /// The next records, by key and then by revision; none at the end. Visits at most `keys` keys, and stops at the
-    /// record with which keys and values have reached `bytes`, so that neither many large values nor the long history
-    /// of one key come at once.
+    /// Returns the next records, ordered by key and revision; empty at the end. A batch ends after `keys` keys or
+    /// `bytes` of keys and values, so that large values and long histories are split too.
     pub fn next(&mut self, state: &State, keys: usize, bytes: usize) -> Option<Vec<Arc<Record>>> {
         let (start, mut done) = match &self.after {
             None => (Bound::Unbounded, None),
@@ -180,11 +179,11 @@ impl State {
     }
 }
 
-/// How far the reading of a snapshot has come.
+/// The position of a snapshot cursor.
 #[derive(Debug)]
 struct KeyPosition {
     key: Bytes,
-    /// The last version that was read, where there are more of this key.
+    /// The last version read, if the key has more.
     within: Option<(i64, u32)>,
 }
 
@@ -205,7 +204,8 @@ impl Restore {
         Restore { header, keys: Vec::new(), log: Vec::new(), size: 0, obsoleted: Vec::new() }
     }
 
-    /// Adds the next record. False if it cannot follow the one before: the snapshot is not one of ours.
+    /// Adds the next record. Returns false if it cannot follow the previous one, which means that the snapshot is
+    /// corrupt.
     #[must_use]
     pub fn push(&mut self, stored: StoredRecord) -> bool {
         let StoredRecord { key, value, mod_revision, create_revision, version, lease, sub } = stored;
@@ -266,7 +266,7 @@ impl Restore {
             ..State::default()
         };
         for lease in header.leases {
-            // As long as one can be granted for: a deadline is reckoned from it.
+            // Clamped to the maximum TTL, because a deadline is computed from it.
             let bounded = |seconds: i64| seconds.clamp(0, MAX_TTL_S);
             let (ttl_s, remaining_s) = (bounded(lease.ttl_s), bounded(lease.remaining_s));
             let value = Lease { ttl_s, remaining_s, ..Lease::default() };

@@ -35,9 +35,9 @@ pub struct State {
     pub(crate) live_keys: usize,
     pub(crate) size: usize,
     pub(crate) usage: Usage,
-    /// Snapshots under way.
+    /// Open snapshot cursors, which keep compacted history from being freed.
     pub(crate) scrub_holds: usize,
-    /// Counts replacements by a snapshot: cursors from before one must not go on.
+    /// Incremented when a snapshot replaces the state, which invalidates cursors.
     pub(crate) epoch: u64,
     pub(crate) index: u64,
     pub(crate) term: u64,
@@ -77,7 +77,7 @@ pub enum Reply {
     LeaseRevoke(LeaseRevokeResponse),
     LeaseCheckpoint(LeaseCheckpointResponse),
     Alarm(AlarmResponse),
-    /// A change of users and roles; all of these answer with a header only.
+    /// The response to a change of users or roles, which is only a header.
     Auth(Option<ResponseHeader>),
     Authenticate(Session),
 }
@@ -85,7 +85,7 @@ pub enum Reply {
 /// The outcome of one command. An error is an outcome too: the same on every member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Applied {
-    /// The answer for whoever proposed the command.
+    /// The response to the proposer.
     pub reply: Result<Reply, Error>,
     /// The first revision that the command made, if it changed a key.
     pub changed: Option<i64>,
@@ -166,7 +166,7 @@ impl State {
         Ok(Reply::Auth(self.header()))
     }
 
-    /// What an active alarm forbids: a full store takes nothing that adds data, a corrupt one takes nothing.
+    /// Enforces alarms: NOSPACE rejects commands that add data, and CORRUPT rejects all but alarm and auth commands.
     fn check_alarms(&self, op: &Op) -> Result<(), Error> {
         if self.alarms.is_empty() || matches!(op, Op::Alarm(_)) || op.is_auth() {
             return Ok(());
@@ -236,7 +236,7 @@ impl State {
         self.size
     }
 
-    /// The header of an answer as far as the state knows it: the revision.
+    /// A response header with only the revision set.
     pub(crate) fn header(&self) -> Option<ResponseHeader> {
         Some(ResponseHeader { revision: self.revision, ..Default::default() })
     }

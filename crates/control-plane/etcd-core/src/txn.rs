@@ -17,14 +17,14 @@ use crate::history::{History, Record};
 use crate::range::bounds;
 use crate::state::State;
 
-/// The revision being made.
+/// The revision being written.
 pub(crate) struct Writer {
     main: i64,
     sub: u32,
 }
 
 impl Writer {
-    /// The revision that answers report: the new one once something has changed.
+    /// The revision for response headers: the new one once something has changed.
     fn revision(&self) -> i64 {
         if self.sub == 0 { self.main - 1 } else { self.main }
     }
@@ -214,7 +214,7 @@ impl State {
     }
 
     fn append(&mut self, writer: &mut Writer, mut kv: KeyValue, tombstone: bool) {
-        // All versions of a key share the bytes of its first name.
+        // All versions of a key share one allocation for the key.
         let history = self.keys.get_mut(&kv.key);
         if let Some(history) = &history {
             kv.key = history.latest().kv.key.clone();

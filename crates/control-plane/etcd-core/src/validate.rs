@@ -5,7 +5,7 @@ use isopod_kv::range_request::{SortOrder, SortTarget};
 use isopod_kv::request_op::Request;
 use isopod_kv::{DeleteRangeRequest, Error, PutRequest, RangeRequest, RequestOp, TxnRequest, keys};
 
-/// Operations that a transaction may have in a branch, and comparisons; etcd's default.
+/// The maximum number of comparisons, and of operations per branch; etcd's default.
 pub const MAX_TXN_OPS: usize = 128;
 /// How deep transactions nest. etcd has no limit but its message size; the stack has one.
 const MAX_TXN_DEPTH: usize = 32;
@@ -114,8 +114,8 @@ impl Writes {
     }
 }
 
-/// Refuses two operations of one branch that write the same key. The branches of a nested transaction exclude each
-/// other, so that they may share keys.
+/// Rejects two operations in one branch that write the same key. The branches of a nested transaction are mutually
+/// exclusive, so they may share keys.
 fn check_overlap(ops: &[RequestOp]) -> Result<Writes, Error> {
     let mut all = Writes::default();
     for op in ops {

@@ -60,12 +60,12 @@ pub struct EventBatch {
 }
 
 impl State {
-    /// Events of a range from a revision on, stopping after about `max_events`, or after having looked at about
-    /// `max_scanned` changes. A batch without events whose `next_revision` is beyond the current revision says
-    /// that the watcher has everything.
+    /// Returns the events in a range from a revision on, stopping after about `max_events` events or `max_scanned`
+    /// scanned changes. An empty batch whose `next_revision` is beyond the current revision means that the watcher has
+    /// caught up.
     ///
     /// # Errors
-    /// The compacted revision, if `from` is older.
+    /// The compact revision, if `from` is older.
     pub fn events(
         &self,
         range: &KeyRange,
@@ -85,7 +85,7 @@ impl State {
         let mut last = from;
         for (scanned, record) in self.log.range(start..).enumerate() {
             let revision = record.kv.mod_revision;
-            // A revision is never split: it is only left before its first event.
+            // A batch ends only between revisions.
             if revision != last && (batch.events.len() >= max_events || scanned >= max_scanned) {
                 batch.next_revision = revision;
                 return Ok(batch);
@@ -98,7 +98,7 @@ impl State {
         Ok(batch)
     }
 
-    /// The changes from a revision on, each key once a change. For waking watchers.
+    /// The key of every change from a revision on, for waking watchers.
     pub fn changed_keys(&self, from: i64) -> impl Iterator<Item = (&Bytes, i64)> {
         let start = self.log.partition_point(|record| record.kv.mod_revision < from);
         self.log.range(start..).map(|record| (&record.kv.key, record.kv.mod_revision))
@@ -172,7 +172,7 @@ impl<W: Clone + Eq + Hash> WatchIndex<W> {
         }
     }
 
-    /// Whether nobody watches.
+    /// Whether there are no watchers.
     pub fn is_empty(&self) -> bool {
         self.keys.is_empty() && self.prefixes.is_empty() && self.ranges.is_empty()
     }
@@ -206,7 +206,7 @@ fn is_prefix(range: &KeyRange) -> bool {
     range.range_end[..] != *keys::FROM_KEY && keys::prefix_end(&range.key) == range.range_end
 }
 
-/// True if nobody is left under this name.
+/// Returns true if no watcher is left under this name.
 fn remove_from<N: Eq + Hash, W: Eq + Hash>(map: &mut HashMap<N, HashSet<W>>, name: &N, watcher: &W) -> bool {
     let Some(watchers) = map.get_mut(name) else { return false };
     watchers.remove(watcher);

@@ -52,7 +52,7 @@ pub enum BootstrapError {
     /// The existing cluster has no member with these peer URLs.
     #[error("--initial-cluster-state: the cluster has no member with the peer URLs {}: add it first", .0.join(","))]
     NotAdded(Vec<String>),
-    /// No member of an existing group says who belongs to it.
+    /// No member of the existing cluster returned the member list.
     #[error("failed to fetch the member list from the other members")]
     Discover(#[source] std::io::Error),
 }

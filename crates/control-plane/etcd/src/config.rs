@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::error::OpenError;
 use crate::token::AuthToken;
 
-/// etcd's figure.
+/// As in etcd.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Member configuration. [`Config::new`] gives etcd's defaults.
@@ -194,8 +194,8 @@ impl Config {
     }
 }
 
-/// Terms and positions in the log beyond this are no sound member's: what counts on from them would overflow.
+/// The largest valid term or log index. Larger ones could overflow when incremented.
 pub(crate) const POSITION_MAX: u64 = 1 << 62;
 
-/// Largest payload of a record on disk: what a reader believes of a length before the checksum is checked.
+/// The largest payload of a record on disk. It bounds a length that is read before its checksum can be verified.
 pub(crate) const MAX_RECORD_BYTES: usize = 64 << 20;

@@ -21,7 +21,7 @@ pub enum OpenError {
         /// The directory.
         dir: String,
     },
-    /// A setting makes no sense.
+    /// A setting is invalid.
     #[error("invalid configuration: {0}")]
     Config(String),
     /// An operation on a file failed.
@@ -35,7 +35,7 @@ pub enum OpenError {
         #[source]
         source: io::Error,
     },
-    /// A file's content is not what was written.
+    /// A file is corrupt.
     #[error("{file} is corrupt at offset {offset}: {reason}; nothing was changed, restore from a backup")]
     Corrupt {
         /// The file.
@@ -45,7 +45,7 @@ pub enum OpenError {
         /// What is wrong.
         reason: String,
     },
-    /// The data are whole, and yet others than the other members have.
+    /// The data is intact, but differs from the other members'.
     #[error(
         "{0}; nothing was changed, remove the affected member and add it again with an empty data directory"
     )]

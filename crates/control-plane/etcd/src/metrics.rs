@@ -105,14 +105,14 @@ pub(crate) fn health(good: bool) {
     if good { HEALTH_SUCCESS.inc() } else { HEALTH_FAILURES.inc() }
 }
 
-/// Counts one check of those that a path names.
+/// Counts one `/livez` or `/readyz` check.
 pub(crate) fn health_check(kind: &str, name: &str, good: bool) {
     HEALTH_CHECK.with_label_values(&[kind, name]).set(i64::from(good));
     let status = if good { "success" } else { "error" };
     HEALTH_CHECKS.with_label_values(&[kind, name, status]).inc();
 }
 
-/// Shows every metric from the start, and not only once something has happened.
+/// Registers all metrics, so that they are exported before their first event.
 pub(crate) fn announce() {
     for counter in [&FAILED, &LEADER_CHANGES, &APPLIED, &RECEIVED_BYTES, &SENT_BYTES, &HEALTH_FAILURES] {
         LazyLock::force(counter);

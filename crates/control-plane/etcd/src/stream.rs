@@ -11,10 +11,10 @@ use tokio_rustls::TlsAcceptor;
 /// How long a TLS handshake may take.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a client may say nothing at first. hyper's own limits begin once it knows which protocol is spoken.
+/// The timeout for a client's first byte. hyper's timeouts start only once it has detected the protocol.
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A connection's bytes, whatever carries them.
+/// A TCP, Unix or TLS connection.
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
 
@@ -25,8 +25,8 @@ pub(crate) fn acceptor(config: &rustls::ServerConfig) -> TlsAcceptor {
     TlsAcceptor::from(Arc::new(config))
 }
 
-/// Takes a connection on which the client has begun to speak; with TLS also the name in the client's certificate, if it
-/// was asked for one.
+/// Waits for the client's first byte or the TLS handshake. Also returns the common name of the client certificate, if
+/// there is one.
 pub(crate) async fn handshake(
     stream: TcpStream,
     tls: Option<TlsAcceptor>,
@@ -51,7 +51,7 @@ pub(crate) async fn handshake(
     }
 }
 
-/// Whose name a certificate carries.
+/// The common name (CN) of a certificate's subject.
 fn common_name(certificate: &[u8]) -> Option<String> {
     let (_, certificate) = x509_parser::parse_x509_certificate(certificate).ok()?;
     let name = certificate.subject().iter_common_name().next()?.as_str().ok()?.to_owned();

@@ -15,22 +15,22 @@ use super::keys::{KeyError, SigningKey, VerifyingKey};
 use super::{extended, jwt, legacy_token};
 use crate::layers::{AuthenticationError, Objects};
 
-/// Seconds that clocks may differ when a token says from when on it is valid.
+/// The clock skew allowed for the `nbf` and `iat` claims.
 const NOT_BEFORE_LEEWAY_SECONDS: i64 = 60;
-/// Seconds a token lives on after the deletion of what it is bound to was asked for, for a clean end.
+/// How long a token stays valid after its bound object's `deletionTimestamp`, to allow a graceful shutdown.
 const DELETION_GRACE_SECONDS: i64 = 60;
-/// Signatures remembered as good; when there are more, all are forgotten.
+/// The size of the cache of verified signatures, which is cleared when full.
 const REMEMBERED_MAX: usize = 4096;
 
 /// The keys and names of the cluster's token issuer.
 pub struct ServiceAccountTokens {
     issuer: String,
-    /// Names that the issuer had before.
+    /// Former issuer names, whose tokens are still accepted.
     former: Vec<String>,
     audiences: Vec<String>,
     signing: SigningKey,
     verifying: Vec<VerifyingKey>,
-    /// Longest life of a token in seconds; what is asked for beyond is cut.
+    /// The maximum token lifetime in seconds. Longer requests are shortened to it.
     pub max_seconds: i64,
     /// Digests of tokens with a valid signature, until they expire. Bound objects are still checked on every use.
     good: Mutex<HashSet<[u8; 32]>>,
@@ -49,14 +49,14 @@ pub(super) struct Bound {
     pub(super) uid: String,
 }
 
-/// What a token is made for.
+/// The subject, audiences, lifetime and bound objects of a new token.
 #[derive(Debug, Clone)]
 pub(super) struct TokenSpec {
     pub(super) namespace: String,
     pub(super) account: Bound,
     pub(super) audiences: Vec<String>,
     pub(super) seconds: i64,
-    /// Whether it lives on after `seconds`, when it should have been replaced.
+    /// Whether it stays valid after `seconds`, when it should have been refreshed.
     pub(super) extended: bool,
     pub(super) pod: Option<Bound>,
     pub(super) secret: Option<Bound>,
@@ -66,9 +66,9 @@ pub(super) struct TokenSpec {
 /// A token that was accepted.
 #[derive(Debug)]
 pub(super) struct Accepted {
-    /// Whom it stands for.
+    /// The authenticated user.
     pub(super) user: UserInfo,
-    /// Which of the audiences asked for it is for.
+    /// The requested audiences that the token is valid for.
     pub(super) audiences: Vec<String>,
     /// Seconds since it should have been replaced.
     pub(super) overdue_seconds: Option<i64>,
@@ -101,13 +101,13 @@ impl ServiceAccountTokens {
         })
     }
 
-    /// Accepts tokens too that were made under other names of the issuer.
+    /// Also accepts tokens with these former issuer names.
     #[must_use]
     pub fn also_of(self, former: &[String]) -> Self {
         Self { former: former.to_vec(), ..self }
     }
 
-    /// Who signs them.
+    /// The `iss` claim of new tokens.
     pub fn issuer(&self) -> &str {
         &self.issuer
     }
@@ -141,7 +141,7 @@ impl ServiceAccountTokens {
         std::iter::once(own).chain(self.verifying.iter().filter(move |key| key.id != own.id))
     }
 
-    /// Makes a token.
+    /// Issues a token.
     pub(super) fn issue(&self, spec: &TokenSpec, id: &str, now: Timestamp) -> Result<String, KeyError> {
         let now = now.as_second();
         let reference = |bound: &Bound| json!({"name": bound.name, "uid": bound.uid});
@@ -173,7 +173,7 @@ impl ServiceAccountTokens {
         jwt::sign(&self.signing, &claims)
     }
 
-    /// Looks at a token for these audiences. `None`: it is not one of this issuer's.
+    /// Authenticates a token for these audiences. Returns `None` if it is from another issuer.
     pub(super) async fn authenticate(
         &self,
         token: &str,
@@ -203,7 +203,7 @@ impl ServiceAccountTokens {
         &self.signing
     }
 
-    /// Checks a signature and remembers it if it is good; gives the token's digest.
+    /// Verifies a signature, caching success. Returns the token's digest.
     pub(super) fn check_signature(&self, token: &str) -> Result<[u8; 32], AuthenticationError> {
         let digest: [u8; 32] = Sha256::digest(token).into();
         if !self.good.lock().contains(&digest) {
@@ -250,7 +250,7 @@ fn intersection(claims: &Value, audiences: &[String]) -> Vec<String> {
     audiences.iter().filter(|audience| of_token.contains(&audience.as_str())).cloned().collect()
 }
 
-/// Looks up everything the token is bound to, and makes the identity.
+/// Checks the token's bound objects, and builds the user.
 async fn bound_user(
     claims: &Value,
     objects: &dyn Objects,
@@ -282,7 +282,7 @@ async fn bound_user(
         add_extra(&mut user, "pod-uid", uid.clone());
     }
     if let Some((_, name, uid)) = bound("node") {
-        // With a pod the node is only told, not a condition: the pod may outlive the node object for a while.
+        // For a pod-bound token the node is only informational, since the pod may outlive the Node object.
         if pod.is_none() {
             alive(objects, "nodes", "", &name, &uid, now).await?;
         }
@@ -298,7 +298,7 @@ fn add_extra(user: &mut UserInfo, key: &str, value: String) {
     user.extra.insert(format!("authentication.kubernetes.io/{key}"), vec![value]);
 }
 
-/// The object exists, is the same one, and its deletion was not asked for long ago.
+/// Checks that the object exists with the same UID, and is not past its deletion grace period.
 pub(super) async fn alive(
     objects: &dyn Objects,
     resource: &str,
@@ -318,7 +318,7 @@ pub(super) async fn alive(
     if cached.as_ref().is_some_and(matches) {
         return Ok(());
     }
-    // A token is used right after its account was made; the cache may not know the account yet.
+    // The cache may not yet have an object that was just created.
     let latest = objects.get_latest("", resource, namespace, name).await.map_err(failed)?;
     if latest.as_ref().is_some_and(matches) {
         Ok(())

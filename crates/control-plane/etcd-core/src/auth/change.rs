@@ -11,7 +11,7 @@ use super::permissions::{Permissions, is_valid_range};
 use super::{Account, Auth, Authenticate, ROOT, Session};
 
 impl Auth {
-    /// Begins to check requests. Needs a root user with the root role, or nobody could end it.
+    /// Enables authentication. Requires a root user with the root role, or nobody could disable it.
     pub(crate) fn enable(&mut self) -> Result<(), Error> {
         let root = self.users.get(ROOT).ok_or(Error::RootUserNotExist)?;
         if !root.is_root() {
@@ -126,7 +126,7 @@ impl Auth {
         Ok(())
     }
 
-    /// Grants a range; a range that is granted already gets the new kind.
+    /// Grants a permission on a range, replacing an existing one on the same range.
     pub(crate) fn role_grant_permission(
         &mut self,
         request: AuthRoleGrantPermissionRequest,

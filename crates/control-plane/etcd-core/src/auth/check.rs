@@ -89,7 +89,7 @@ impl State {
         &self.auth
     }
 
-    /// Whether the caller may have this command applied.
+    /// Checks that the caller is authorized for a command.
     pub(crate) fn check_caller(&self, caller: &Caller, op: &Op) -> Result<(), Error> {
         if !self.auth.is_enabled() {
             return Ok(());
@@ -103,8 +103,8 @@ impl State {
                 self.auth.check_authenticated(caller)?;
                 self.check_lease_write(caller, request.id)
             }
-            // The store itself proposes these, also on behalf of a client; the client's own were checked before. A
-            // token is issued to whoever has shown a password.
+            // The store proposes these itself, and client requests for them were checked earlier. Authenticate follows
+            // a successful password check.
             Op::LeaseCheckpoint(_) | Op::Alarm(_) | Op::Authenticate(_) => Ok(()),
             _ => self.auth.check_root(caller),
         }
@@ -142,7 +142,7 @@ impl State {
 
     fn check_put_rights(&self, caller: &Caller, put: &PutRequest) -> Result<(), Error> {
         self.auth.check_write(caller, &put.key, &[])?;
-        // Who hangs a key on a lease may end it, and with it the other keys.
+        // Attaching a key to a lease requires write access to all keys that expire with it.
         self.check_lease_write(caller, put.lease)?;
         if put.prev_kv { self.auth.check_read(caller, &put.key, &[]) } else { Ok(()) }
     }

@@ -22,8 +22,7 @@ pub const ROOT: &str = "root";
 /// The auth revision of an empty store, as etcd counts.
 const FIRST_REVISION: u64 = 1;
 
-/// Who makes a request. A command without a caller comes from the store itself, or from its own process, and may do
-/// everything.
+/// The identity behind a request. A command without a caller is internal or in-process, and is not restricted.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct Caller {
     /// The user; empty for a client that did not authenticate.
@@ -60,14 +59,14 @@ pub struct Auth {
 /// A user.
 #[derive(Clone, Debug, Default)]
 struct Account {
-    /// The bcrypt hash; empty if no password fits.
+    /// The bcrypt hash; empty if password login is disabled.
     password: Vec<u8>,
     no_password: bool,
     /// Sorted.
     roles: Vec<String>,
-    /// The auth revision at which the user was made or given a password: older sessions are void.
+    /// The auth revision at which the user was created or the password changed. Older sessions are invalid.
     since: u64,
-    /// The sum of the roles.
+    /// The union of the roles' permissions.
     permissions: Permissions,
 }
 
@@ -222,7 +221,7 @@ pub struct StoredUser {
     /// The user as etcd stores it; the password is its bcrypt hash.
     #[prost(message, optional, tag = "1")]
     pub user: Option<User>,
-    /// The auth revision at which the user was made or given a password.
+    /// The auth revision at which the user was created or the password changed.
     #[prost(uint64, tag = "2")]
     pub since: u64,
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use isopod_kv::permission::Type;
 use isopod_kv::{Permission, keys};
 
-/// Ranges of keys, merged: sorted, none touching the next. An end of none stands for no end.
+/// Sorted, merged key ranges. An end of `None` is unbounded.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Ranges(Vec<(Bytes, Option<Bytes>)>);
 
@@ -44,7 +44,7 @@ pub(super) struct Permissions {
 }
 
 impl Permissions {
-    /// The sum of permissions.
+    /// Builds the union of permissions.
     pub(super) fn new<'a>(permissions: impl Iterator<Item = &'a Permission>) -> Permissions {
         let (mut read, mut write) = (Vec::new(), Vec::new());
         for permission in permissions {
@@ -80,7 +80,7 @@ fn end(permission: &Permission) -> Option<Bytes> {
     }
 }
 
-/// Whether a grant names a range: one key, a range that is not empty, or one without an end.
+/// Whether a permission's range is valid: a single key, a non-empty range, or an unbounded one.
 pub(super) fn is_valid_range(key: &[u8], range_end: &[u8]) -> bool {
     !key.is_empty() && (range_end.is_empty() || key < range_end || range_end == keys::FROM_KEY)
 }

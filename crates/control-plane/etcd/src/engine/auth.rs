@@ -13,15 +13,15 @@ use super::write::reply_of;
 use super::{caller, expect_reply};
 use crate::token::{AuthToken, Claims, Jwt};
 
-/// Passwords hashed at once. Each takes tens of milliseconds of a core, on purpose: whoever guesses passwords must not
-/// keep everybody else from the processor.
+/// Limits concurrent password hashing. A hash takes tens of milliseconds of CPU by design, so password guessing could
+/// otherwise starve other requests.
 static HASHING: LazyLock<Semaphore> = LazyLock::new(|| {
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     Semaphore::new(cores.div_ceil(2))
 });
-/// Longest password, in bytes: bcrypt looks at no more.
+/// The maximum password length in bytes; bcrypt ignores the rest.
 const PASSWORD_BYTES_MAX: usize = 72;
-/// Letters in the part of a token that nobody can guess.
+/// The length of a simple token's random part.
 const SECRET_LETTERS: usize = 32;
 /// How often a password check is repeated because users or roles changed concurrently.
 const AUTHENTICATE_ATTEMPTS: usize = 20;
@@ -88,14 +88,14 @@ impl Engine {
             self.catch_up().await?;
             let revision = self.check_password(name, password).await?;
             if let AuthToken::Jwt(jwt) = &self.config().auth_token {
-                // If anything has changed since, it is void already.
+                // If users or roles have changed since, the token is already stale.
                 let token = jwt.issue(&Claims { user: name.to_owned(), revision });
                 let token = token.map_err(|error| Error::other(Code::Unknown, error.to_string()))?;
                 return Ok((self.shared().header(), token));
             }
             let (name, secret) = (name.to_owned(), secret());
             match self.propose(Op::Authenticate(Authenticate { name, secret, revision })).await {
-                // Whatever has changed may be this user's password.
+                // The change may have been to this user's password, so check it again.
                 Err(Error::AuthOldRevision) => {}
                 reply => return Ok((self.shared().header(), reply_of!(reply?, Authenticate).token)),
             }
@@ -103,7 +103,7 @@ impl Engine {
         Err(Error::AuthOldRevision)
     }
 
-    /// The auth revision at which the password was right.
+    /// Checks a password, and returns the auth revision at which it was correct.
     async fn check_password(&self, name: &str, password: &str) -> Result<u64, Error> {
         let (hash, revision) = {
             let state = self.shared().state.read();
@@ -119,18 +119,18 @@ impl Engine {
             Some(hash) => {
                 String::from_utf8(hash).is_ok_and(|hash| bcrypt::verify(password, &hash).unwrap_or(false))
             }
-            // It takes as long to be told that there is no such user as that the password is wrong.
+            // An unknown user takes as long as a wrong password, so that timing does not reveal user names.
             None => bcrypt::hash(password, cost).is_err(),
         });
         if right.await? { Ok(revision) } else { Err(Error::AuthFailed) }
     }
 
-    /// Looks at users and roles.
+    /// Read access to users and roles.
     pub(crate) fn with_auth<T>(&self, look: impl FnOnce(&Auth) -> T) -> T {
         look(self.shared().state.read().auth())
     }
 
-    /// Who presents a token, if it is one.
+    /// Authenticates a token.
     ///
     /// # Errors
     /// [`Error::InvalidAuthToken`].
@@ -141,7 +141,7 @@ impl Engine {
         if let Some(caller) = self.known_token(token) {
             return Ok(caller);
         }
-        // It may have been issued by another member, and its command be on its way.
+        // Another member may have issued it with a command that is not applied here yet.
         let index = token.split_once('.').and_then(|(_, index)| index.parse::<u64>().ok());
         if index.is_none_or(|index| index <= self.shared().state.read().applied_index()) {
             return Err(Error::InvalidAuthToken);
@@ -150,7 +150,7 @@ impl Engine {
         self.known_token(token).ok_or(Error::InvalidAuthToken)
     }
 
-    /// Who presents a signed token. The revision is the token's: requests on keys are refused once it is old.
+    /// Authenticates a JWT. The caller has the token's auth revision, so key requests are rejected once that is stale.
     async fn signed_caller(&self, jwt: &Jwt, token: &str) -> Result<Caller, Error> {
         let Claims { user, revision } = jwt.verify(token).ok_or(Error::InvalidAuthToken)?;
         if revision > self.with_auth(Auth::revision) {
@@ -171,8 +171,8 @@ impl Engine {
         })
     }
 
-    /// Does something on behalf of the caller, if the caller may, and refuses the answer if users and roles have
-    /// changed meanwhile. For reads, which no command checks.
+    /// Runs an action if the caller is authorized, and discards the result if users or roles changed meanwhile. For
+    /// reads, which do not go through the log.
     ///
     /// # Errors
     /// Those of the check and of the action.
@@ -197,7 +197,7 @@ impl Engine {
     }
 }
 
-/// What takes long on purpose: beside the tasks, and not too much of it at once.
+/// Runs password hashing on a blocking thread, with limited concurrency.
 async fn slowly<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
     let _turn = HASHING.acquire().await.map_err(|_| Error::Stopped)?;
     tokio::task::spawn_blocking(work).await.map_err(|_| Error::Stopped)

@@ -12,9 +12,9 @@ use crate::error::OpenError;
 use crate::member::read_whole;
 use crate::snapshot::Note;
 
-/// Pieces of a backup that may wait for a slow client; each is a megabyte or so.
+/// Backup chunks buffered for a slow client; each is about 1 MB.
 const BACKUP_QUEUE: usize = 2;
-/// Keys looked at under one hold of the state's lock.
+/// Keys visited per acquisition of the state lock.
 const KEYS_PER_STEP: usize = 1000;
 
 /// A backup in progress.
@@ -60,7 +60,7 @@ impl Engine {
         let (shared, live) = (self.shared.clone(), self.live.clone());
         move || {
             let collected = collect(&shared.state);
-            // Nothing was freed meanwhile.
+            // Compacted history was pinned meanwhile, and can be freed now.
             live.queue.nudge();
             collected
         }
@@ -76,7 +76,7 @@ async fn begin_backup(
 ) -> Result<Backup, Error> {
     let (sender, revision) = oneshot::channel();
     let pieces = write_backup(collect, notes, |revision| {
-        // Nobody waits for it any more: nor for the pieces.
+        // If the receiver is gone, so is the receiver of the chunks.
         let _ = sender.send(revision);
     });
     let revision = revision.await.map_err(|_| Error::Stopped)?;
@@ -99,7 +99,7 @@ fn write_backup(
     receiver
 }
 
-/// Collects while others write. The records are shared with the state: what is collected is where they are.
+/// Collects the state without blocking writers. Records are shared with the state, not copied.
 fn collect(state: &RwLock<State>) -> StateContents {
     loop {
         let mut cursor = state.write().begin_snapshot();

@@ -17,7 +17,7 @@ pub(crate) async fn as_caller<F: Future>(caller: Caller, request: F) -> F::Outpu
     CALLER.scope(caller, request).await
 }
 
-/// On whose behalf the running request is done; none if on the store's own.
+/// The client of the current request; `None` for internal requests.
 pub(crate) fn current() -> Option<Caller> {
     CALLER.try_with(Caller::clone).ok()
 }

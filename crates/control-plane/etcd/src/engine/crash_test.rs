@@ -27,10 +27,10 @@ struct World {
     storage: SimStorage,
     /// All commands that are in the log, as far as known.
     log: Vec<Command>,
-    /// How many of them were answered.
+    /// How many of them were acknowledged.
     acknowledged: usize,
     leases: i64,
-    /// Openings so far: each has a seed of its own.
+    /// How often the member was opened; each time has its own seed.
     openings: u64,
     config: Config,
 }
@@ -67,7 +67,7 @@ impl Core {
                 match error {
                     isopod_kv::Error::NoSpace => full += 1,
                     error if error.is_unavailable() => failed += 1,
-                    // Applied and refused: an outcome like any other.
+                    // A command that was applied with an error is in the log like any other.
                     _ => {}
                 }
             }
@@ -116,7 +116,7 @@ impl World {
         Core { member, applied }
     }
 
-    /// Finds how much of the log the member has, and that it has exactly that.
+    /// Finds the prefix of the log that the member has applied, and checks its state against it.
     fn check(&mut self, member: &Member, seed: u64) -> usize {
         let state = member.state();
         let same = |log: &[Command]| {
@@ -173,7 +173,7 @@ impl World {
         op.into()
     }
 
-    /// Commits a batch; false if the log takes nothing more.
+    /// Commits a batch. Returns false if the WAL rejects writes.
     fn commit(&mut self, core: &mut Core, seed: u64) -> bool {
         let mut batch = Vec::new();
         for _ in 0..1 + self.random(4) {
@@ -257,7 +257,7 @@ fn a_store_that_does_not_sync_is_caught() {
     }
 }
 
-/// Death while the store is opened, which writes too.
+/// A crash while the store is being opened, which also writes.
 #[test]
 fn a_crash_during_recovery_loses_nothing() {
     for seed in 0..SEEDS {

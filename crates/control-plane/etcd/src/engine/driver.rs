@@ -25,38 +25,39 @@ use super::{RuntimeState, lone};
 use crate::checkpoint::{self, CheckpointInfo};
 use crate::member::{Input, Member, Output, Shared, Ticket};
 
-/// Compacted changes freed between two batches: how long writers wait for it.
+/// Compacted changes freed between two batches, which bounds the delay for writers.
 const SCRUB_STEP: usize = 2000;
-/// After what time something that failed for lack of space is tried again.
+/// The retry delay after a failure for lack of space.
 const RETRY: Duration = Duration::from_secs(5);
 
-/// Writers are waited for during this part of what a sync takes.
+/// The batch window is the duration of an fsync divided by this.
 const GATHER_PART: u32 = 4;
 
-/// The member, with what its thread knows. Whoever has it locked may do a step.
+/// The member and its scheduling state. The thread that holds the lock may step it.
 pub(crate) struct Driver {
     member: Member,
     shared: Arc<Shared>,
     pub(super) live: Arc<RuntimeState>,
     waiters: HashMap<Ticket, PendingReply>,
     next_ticket: Ticket,
-    /// What a step that writes takes, on average.
+    /// The average duration of a step that writes.
     pub(super) write_time: Duration,
     pub(super) gathering: Option<BatchWindow>,
-    /// Whether other threads have done a step since the member's last looked, and whether it looks again soon.
+    /// Whether another thread has stepped the member since its own thread last checked, and whether that thread checks
+    /// again soon.
     pub(super) lent: bool,
     pub(super) looks: bool,
     in_step: bool,
     /// When the next tick is due, while ticks are wanted.
     next_tick: Option<Duration>,
     checkpoint: Option<RunningCheckpoint>,
-    /// Requests for a checkpoint that the running one came too early for.
+    /// Checkpoint requests that arrived after the running checkpoint started.
     waiting: Vec<oneshot::Sender<Result<(), Error>>>,
     no_checkpoint_before: Duration,
     stop_checkpoint: Arc<AtomicBool>,
 }
 
-/// Who waits for an outcome, and whether it is a writer's.
+/// The reply channel of a request, and whether the request is a write.
 struct PendingReply {
     reply: Waiter,
     writes: bool,
@@ -65,7 +66,7 @@ struct PendingReply {
 /// A checkpoint being written.
 struct RunningCheckpoint {
     thread: JoinHandle<()>,
-    /// Filled before the driver is nudged: the thread itself ends a moment later.
+    /// Set before the driver is woken, since the thread exits slightly later.
     outcome: Arc<Mutex<Option<std::io::Result<Option<CheckpointInfo>>>>>,
     requests: Vec<oneshot::Sender<Result<(), Error>>>,
 }
@@ -131,7 +132,7 @@ impl Driver {
         self.finish_checkpoint(false);
     }
 
-    /// When something falls due.
+    /// The next deadline.
     fn deadline(&mut self) -> Option<Duration> {
         let now = self.live.now();
         self.next_tick = match (self.member.needs_ticks(), self.next_tick) {
@@ -139,7 +140,7 @@ impl Driver {
             (true, Some(tick)) => Some(tick),
             (true, None) => Some(now + self.shared.config.heartbeat_interval),
         };
-        // What was due and could not be written is not tried again at once.
+        // Back off if something was due but could not be written.
         let due = self
             .member
             .deadline()
@@ -150,13 +151,13 @@ impl Driver {
     }
 
     pub(super) fn step(&mut self, work: Work) {
-        // What a panic has left of the member must not write anything.
+        // After a panic the member may be inconsistent, and must not write.
         assert!(!std::mem::replace(&mut self.in_step, true), "the Raft step panicked");
         let now = self.live.now();
         let mut inputs = work.inputs;
         if let Some(tick) = self.next_tick.filter(|tick| *tick <= now) {
             inputs.push(Input::Tick);
-            // A process that was stopped for a while has missed what it has missed.
+            // Ticks missed while the process was paused are not made up.
             let interval = self.shared.config.heartbeat_interval;
             self.next_tick = Some(if tick + interval > now { tick + interval } else { now + interval });
         }
@@ -181,7 +182,7 @@ impl Driver {
         self.in_step = false;
     }
 
-    /// Decides whether the writers just answered are waited for. A lone one is not: with itself there are enough.
+    /// Decides whether the next batch waits for the writers that just got a response. A single writer is never delayed.
     fn gather(&mut self, begun: Instant, wrote: bool, answered: usize) {
         let now = Instant::now();
         if wrote {
@@ -281,7 +282,7 @@ impl Driver {
     }
 }
 
-/// The end of the member's thread, also by a panic: nothing is done any more, and everybody who waits hears of it.
+/// Fails all pending requests when the member's thread exits, including by a panic.
 struct ExitGuard<'a> {
     driver: &'a Mutex<Driver>,
     live: &'a RuntimeState,
@@ -297,7 +298,7 @@ impl Drop for ExitGuard<'_> {
     }
 }
 
-/// Passes on what the member says; true if it was the answer to a writer.
+/// Dispatches one of the member's outputs. Returns true if it was the response to a write.
 fn handle(
     shared: &Shared,
     live: &RuntimeState,
@@ -308,7 +309,7 @@ fn handle(
     match output {
         Output::Done { ticket, result } => {
             if let Some(waiting) = waiters.remove(&ticket) {
-                // Whoever gave up waiting does not hear of it.
+                // The requester may have given up.
                 let _ = waiting.reply.send(result);
                 return waiting.writes;
             }

@@ -43,14 +43,13 @@ impl Engine {
     /// Renews a lease.
     ///
     /// # Errors
-    /// [`Error::LeaseNotFound`] if it does not exist or its time is over.
+    /// [`Error::LeaseNotFound`] if it does not exist or has expired.
     pub async fn lease_keep_alive(&self, id: i64) -> Result<LeaseKeepAliveResponse, Error> {
-        // A leader among others has to make sure first that it still leads.
+        // A leader with peers must confirm its leadership first.
         let ttl = if self.shared.is_alone() {
             let (ttl, checkpointed) = self.shared.renew_lease(id, self.live.now())?;
             if checkpointed {
-                // What was left at the last checkpoint no longer holds: after a restart the lease is to live its full
-                // time again.
+                // Clear the checkpointed remaining TTL, so that the lease gets its full TTL after a restart.
                 let checkpoints = vec![LeaseCheckpoint { id, remaining_ttl: 0 }];
                 self.propose(Op::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints })).await?;
             }
@@ -64,10 +63,10 @@ impl Engine {
         Ok(LeaseKeepAliveResponse { header: self.shared.header(), id, ttl })
     }
 
-    /// Time left of a lease, and its keys if asked for; -1 if it does not exist.
+    /// Returns a lease's remaining TTL (-1 if it does not exist), and its keys if requested.
     ///
     /// # Errors
-    /// There is no leader to ask.
+    /// There is no leader.
     pub async fn lease_time_to_live(
         &self,
         request: LeaseTimeToLiveRequest,

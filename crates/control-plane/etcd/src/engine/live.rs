@@ -12,23 +12,23 @@ use super::queue::Queue;
 use super::transport::Transport;
 use crate::member::Watcher;
 
-/// The live surroundings of an open member.
+/// The clock, queue and peer transport of an open member.
 pub(crate) struct RuntimeState {
     started: Instant,
-    /// The way to other members, once there is one.
+    /// The peer transport, once it is set.
     pub(crate) transport: OnceLock<Box<dyn Transport>>,
     /// The runtime whose threads may be lent for writes.
     pub(super) lender: OnceLock<tokio::runtime::Handle>,
     pub(crate) queue: Queue,
-    /// Tells those who wait for it that compacted history has been freed.
+    /// Notified when compacted history has been freed.
     pub(super) scrubbed: Notify,
     pub(crate) stopped: CancellationToken,
-    /// Set when this member has been removed from the group.
+    /// Cancelled when this member is removed from the cluster.
     pub(crate) removed: CancellationToken,
 }
 
 impl RuntimeState {
-    /// Begins the member's time.
+    /// Starts the member's clock.
     pub(super) fn new() -> RuntimeState {
         RuntimeState {
             started: Instant::now(),
@@ -46,12 +46,12 @@ impl RuntimeState {
         self.started.elapsed()
     }
 
-    /// The moment that a time of [`RuntimeState::now`] stands for.
+    /// Converts a time from [`RuntimeState::now`] to an instant.
     pub(super) fn instant(&self, time: Duration) -> Instant {
         self.started + time
     }
 
-    /// Waits until a watcher's next step is worth a try, or the store stops.
+    /// Waits until a watcher may have new events, or the store stops.
     pub(crate) async fn news(&self, watcher: &Watcher) {
         tokio::select! {
             () = watcher.wait() => {}

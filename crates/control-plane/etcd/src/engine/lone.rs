@@ -20,18 +20,18 @@ use super::driver::Driver;
 use super::queue::{QueuedRequest, Request, Work};
 use super::{Engine, RuntimeState};
 
-/// No thread is lent to a disk that takes longer for a write: it would be missed, and gain little.
+/// No thread is lent if writes take longer than this: the runtime would miss it, and the gain would be small.
 const WRITE_TIME_MAX: Duration = Duration::from_millis(1);
 
-/// How long a disk may keep a lent thread before others are woken to do its work.
+/// How long a lent thread may block on the disk before another runtime thread is woken to take over its tasks.
 pub(super) const PATIENCE: Duration = Duration::from_millis(50);
 
 thread_local! {
-    /// Whether this thread may wait for the disk, once.
+    /// Whether this thread may block for one write.
     static LENT: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Calls `poll`, within which a write may keep the thread if `may`; whether one did.
+/// Calls `poll`, during which one write may block this thread if `may` is set. Returns whether one did.
 pub(crate) fn lend_thread(may: bool, poll: impl FnOnce()) -> bool {
     LENT.set(may);
     poll();
@@ -47,7 +47,7 @@ pub(super) fn runtime() -> Option<Handle> {
 }
 
 impl Engine {
-    /// Does what is wanted of the member now, on this thread, or gives it back for the queue.
+    /// Runs a request on this thread, or returns it to be queued.
     pub(super) fn do_alone(&self, pending: QueuedRequest) -> Option<QueuedRequest> {
         let writes = matches!(pending.request, Request::Propose(_));
         if !writes || !self.shared.is_alone() || self.live.lender.get().is_none() || !LENT.replace(false) {
@@ -64,7 +64,7 @@ impl Engine {
 }
 
 impl Driver {
-    /// Whether nobody waits, and nobody is waited for, nor for long.
+    /// Whether no requests are queued or expected, and writes are fast.
     fn is_free(&self) -> bool {
         let gathering = self.gathering.is_some_and(|gathering| gathering.until > Instant::now());
         let idle = !gathering && self.live.queue.len() == 0 && !self.live.stopped.is_cancelled();
@@ -79,11 +79,11 @@ impl Driver {
     }
 }
 
-/// Takes the member back for its thread.
+/// Locks the driver for the member's own thread.
 pub(super) fn take_back<'a>(driver: &'a Mutex<Driver>, live: &RuntimeState) -> MutexGuard<'a, Driver> {
     driver.try_lock_for(PATIENCE).unwrap_or_else(|| {
         if let Some(runtime) = live.lender.get() {
-            // Any task will do: who takes it looks after the sockets next.
+            // An empty task wakes another worker, which then polls the sockets.
             runtime.spawn(async {});
         }
         driver.lock()
@@ -157,7 +157,7 @@ mod tests {
             let connect = || grpc::connect(std::slice::from_ref(&url), None).unwrap();
             let writer = connect();
             for _ in 0..3 {
-                // Whichever thread waits for sockets is the one that is kept, once the last stall is forgotten.
+                // The thread that polls the sockets is the one that blocks, once the last stall is forgotten.
                 for _ in 0..50 {
                     writer.put(put()).await.unwrap();
                 }

@@ -36,7 +36,8 @@ impl Engine {
         StatusResponse {
             header: self.shared.header_at(state.revision()),
             version: VERSION.to_owned(),
-            // Short keys weigh more in memory than on the disk: nobody expects more in use than there is.
+            // Short keys take more space in memory than on disk, but clients expect the total size to be at least the
+            // size in use.
             db_size: in_use.max(self.shared.disk_bytes() as i64),
             leader: self.shared.leader(),
             raft_index: self.shared.raft_index().max(state.applied_index()),
@@ -60,7 +61,7 @@ impl Engine {
         let kind = AlarmType::try_from(request.alarm)
             .map_err(|_| Error::other(Code::InvalidArgument, "etcdserver: there is no such alarm"))?;
         if lists || kind == AlarmType::None {
-            // No kind stands for all when they are listed; to raise or to clear it changes nothing.
+            // The type NONE lists all alarms; raising or clearing it has no effect.
             let mut alarms = if lists { self.shared.alarms() } else { Vec::new() };
             alarms.retain(|alarm| kind == AlarmType::None || alarm.alarm == request.alarm);
             return Ok(AlarmResponse { header: self.shared.header(), alarms });
@@ -110,7 +111,7 @@ impl Engine {
         self.request(Request::MoveLeader(target), 0).await.map(drop)
     }
 
-    /// Makes any other member lead, if this one does and another one can. Others need not notice its end then.
+    /// Transfers leadership to any suitable member if this one is the leader, so that its shutdown causes no election.
     pub(crate) async fn hand_over(&self) {
         if !self.shared.is_leader() || self.shared.is_alone() {
             return;

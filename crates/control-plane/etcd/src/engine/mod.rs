@@ -79,7 +79,7 @@ pub fn open_member(config: Config, bootstrap: Bootstrap) -> Result<Arc<Engine>, 
     start(Arc::new(storage), config, bootstrap)
 }
 
-/// As [`open`], in any storage; the data directory of the configuration is not looked at.
+/// Like [`open`], but on any storage; `config.data_dir` is ignored.
 ///
 /// # Errors
 /// As [`open`].
@@ -87,7 +87,7 @@ pub fn open_in(storage: Arc<dyn Storage>, config: Config) -> Result<Arc<Engine>,
     start(storage, config, alone())
 }
 
-/// Nobody who has moved from another etcd, and forgot its data, is to find an empty store.
+/// Rejects upstream etcd's data directory, so that a missed migration does not silently start an empty store.
 fn refuse_foreign(data_dir: &Path) -> Result<(), OpenError> {
     match data_dir.join("member/snap").exists() {
         true => Err(OpenError::Foreign { dir: data_dir.display().to_string() }),
@@ -124,7 +124,7 @@ fn start(storage: Arc<dyn Storage>, config: Config, bootstrap: Bootstrap) -> Res
     let mut member = Member::open(storage, config, bootstrap, rand::random(), Duration::ZERO)?;
     let (shared, storage, live) =
         (member.shared.clone(), member.storage.clone(), Arc::new(RuntimeState::new()));
-    // The only member of a group leads from the start; nobody is there yet to be told of anything.
+    // A single member becomes the leader immediately. Nothing listens to its outputs yet.
     member.step(live.now(), Vec::new(), &mut |_| {});
     let driver = Arc::new(Mutex::new(Driver::new(member, live.clone())));
     let lent = driver.clone();
@@ -154,7 +154,7 @@ impl Engine {
         &self.live
     }
 
-    /// Takes in a snapshot that a peer sends.
+    /// Creates a receiver for a snapshot from a peer.
     pub(crate) fn snapshot_receiver(&self) -> SnapshotReceiver {
         SnapshotReceiver::new(self.storage.clone(), self.shared.clone())
     }
@@ -168,12 +168,12 @@ impl Engine {
         }
     }
 
-    /// Gives the member a way to its peers; later ones than the first are not used.
+    /// Sets the peer transport. Only the first call has an effect.
     pub(crate) fn set_transport(&self, transport: impl Transport + 'static) {
         let _ = self.live.transport.set(Box::new(transport));
     }
 
-    /// Settings in force.
+    /// The configuration.
     pub fn config(&self) -> &Config {
         &self.shared.config
     }
@@ -213,7 +213,7 @@ impl Engine {
     /// Waits until there has been no leader for three election timeouts, as etcd does before it tells watchers.
     pub(crate) async fn leader_lost(&self) {
         loop {
-            // Made before the look, so that nothing said in between is missed.
+            // Created before the check, so that no notification is missed.
             let changed = self.shared.leader_changed.notified();
             if self.shared.leader() != 0 {
                 changed.await;

@@ -10,20 +10,20 @@ use std::time::{Duration, Instant};
 use crate::checkpoint;
 use crate::member::Shared;
 
-/// The longest rest after a piece.
+/// The longest pause after a block.
 const REST_MAX: Duration = Duration::from_millis(100);
 
-/// Has a checkpoint rest as long as it has worked, while others write.
+/// Throttles a checkpoint to half of the time while clients are writing.
 pub(super) struct Pace {
     shared: Arc<Shared>,
     stop: Arc<AtomicBool>,
-    /// Since when it works, and what was committed then.
+    /// When the current stretch of work began, and the commit index at that time.
     since: Instant,
     index: u64,
 }
 
 impl Pace {
-    /// Of a checkpoint that begins now, and is given up once `stop` is set.
+    /// Creates the throttle for a new checkpoint, which is aborted once `stop` is set.
     pub(super) fn new(shared: Arc<Shared>, stop: Arc<AtomicBool>) -> Pace {
         let index = shared.raft_index();
         Pace { shared, stop, since: Instant::now(), index }

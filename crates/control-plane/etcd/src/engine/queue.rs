@@ -10,32 +10,31 @@ use tokio::sync::oneshot;
 
 use crate::member::{Change, Input, Outcome, Ticket};
 
-/// Commands that may wait. A sync takes a millisecond or so and carries all that wait, so that a full queue means a
-/// disk that has stalled: more waiting would only hide it from clients.
+/// Limit on queued commands. An fsync takes about a millisecond and covers everything queued, so a full queue means a
+/// stalled disk, which a longer queue would only hide from clients.
 const PENDING_MAX: usize = 8192;
-/// Bytes of commands that may wait; what a stalled disk may cost in memory.
+/// Limit on the bytes of queued commands, which bounds memory use while the disk is stalled.
 const PENDING_BYTES_MAX: usize = 64 << 20;
-/// Commands that are synced together at most: bounds what one sync and the application after it take.
+/// Limit on commands per batch, which bounds the time to sync and apply it.
 const BATCH_MAX: usize = 1024;
-/// Bytes of commands that are synced together at most.
+/// Limit on bytes per batch.
 const BATCH_BYTES_MAX: usize = 8 << 20;
 
-/// Messages of peers that may wait: a member that cannot keep up is better off without more of them, and Raft repeats
-/// what it needs.
+/// Limit on queued peer messages. More would not help a member that cannot keep up, and Raft retransmits.
 const PEER_INPUTS_MAX: usize = 4096;
-/// Bytes of such messages.
+/// Limit on the bytes of queued peer messages.
 const PEER_BYTES_MAX: usize = 64 << 20;
 
-/// What writers are waited for: those who were answered just now are likely to come again.
+/// Delays a batch for writers that just got a response and are likely to write again.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BatchWindow {
-    /// How many commands are enough.
+    /// The number of commands that ends the wait.
     pub(crate) enough: usize,
-    /// How long commands that have come may be held up.
+    /// When the wait ends at the latest.
     pub(crate) until: Instant,
 }
 
-/// What a client wants of the member.
+/// A client request to the member.
 #[derive(Debug)]
 pub(crate) enum Request {
     Propose(Command),
@@ -61,17 +60,17 @@ impl Request {
     }
 }
 
-/// Who waits for an outcome.
+/// The reply channel of a request.
 pub(crate) type Waiter = oneshot::Sender<Result<Outcome, Error>>;
 
-/// A request and who waits for its outcome.
+/// A request and its reply channel.
 pub(crate) struct QueuedRequest {
     pub(crate) request: Request,
     pub(crate) bytes: usize,
     pub(crate) reply: Waiter,
 }
 
-/// The queue; many put in, one takes out.
+/// The member's multi-producer, single-consumer queue.
 #[derive(Default)]
 pub(crate) struct Queue {
     inner: Mutex<Inner>,
@@ -82,7 +81,7 @@ pub(crate) struct Queue {
 struct Inner {
     pending: VecDeque<QueuedRequest>,
     bytes: usize,
-    /// How many must wait before the thread is woken; fewer wake it where one of them is no command.
+    /// The number of queued commands that wakes the thread. Other requests wake it immediately.
     enough: usize,
     urgent: bool,
     /// From peers, with their size.
@@ -126,11 +125,11 @@ impl Queue {
         Ok(())
     }
 
-    /// Takes something from a peer; false if it is dropped.
+    /// Queues an input from a peer. Returns false if it is dropped.
     pub(crate) fn push_input(&self, input: Input, bytes: usize) -> bool {
         let mut inner = self.inner.lock();
         let full = inner.inputs.len() >= PEER_INPUTS_MAX || inner.input_bytes + bytes > PEER_BYTES_MAX;
-        // A single large one must get through sometime.
+        // An empty queue accepts a message of any size.
         if inner.stopping || (full && !inner.inputs.is_empty()) {
             return false;
         }
@@ -151,23 +150,22 @@ impl Queue {
         self.changed.notify_one();
     }
 
-    /// No more commands are taken; those that wait are still done.
+    /// Rejects new commands; queued ones are still processed.
     pub(crate) fn stop(&self) {
         self.inner.lock().stopping = true;
         self.changed.notify_one();
     }
 
-    /// Refuses everything from now on, and what waits: nobody does it any more.
+    /// Rejects new and queued requests, because the member's thread has exited.
     pub(crate) fn close(&self) {
         let mut inner = self.inner.lock();
         inner.stopping = true;
-        // Who waits for them hears of it once the lock is free again.
+        // Dropped after the lock is released, which notifies the requesters.
         let _refused = (std::mem::take(&mut inner.pending), std::mem::take(&mut inner.checkpoints));
         drop(inner);
     }
 
-    /// Waits for something to do, until a deadline at most. Commands that are gathered are left until there are
-    /// enough of them.
+    /// Waits for work or until `deadline`. During a batch window, commands stay queued until there are enough.
     pub(crate) fn take(&self, deadline: Option<Instant>, gathering: Option<BatchWindow>) -> Work {
         let mut inner = self.inner.lock();
         inner.enough = gathering.map_or(1, |gathering| gathering.enough.min(BATCH_MAX));

@@ -6,7 +6,7 @@ use isopod_kv::{Error, HashKVResponse, RangeRequest, RangeResponse};
 
 use super::Engine;
 
-/// Keys visited under one hold of the lock.
+/// Keys visited per acquisition of the state lock.
 const KEYS_PER_STEP: usize = 1000;
 
 impl Engine {

@@ -4,18 +4,18 @@ use isopod_kv::Member;
 
 use crate::member::{OutgoingSnapshot, PeerMessage};
 
-/// Carries messages to peers. Nothing here waits: what cannot be sent is dropped, and said to be.
+/// Sends messages to peers. It never blocks: what cannot be sent is dropped and reported.
 pub(crate) trait Transport: Send + Sync {
     /// Sends a message; false if it was dropped at once.
     fn send(&self, to: u64, message: PeerMessage) -> bool;
 
-    /// Sends a snapshot, and reports what became of it.
+    /// Sends a snapshot, and reports the result to the member.
     fn send_snapshot(&self, snapshot: OutgoingSnapshot);
 
-    /// Tells who the members are, and where.
+    /// Updates the peers and their URLs.
     fn set_members(&self, members: Vec<Member>);
 
-    /// Tells of somebody who says to be of the group and where it is reached, and of whom this member knows nothing. It
-    /// may have come while this one was away, and lead by now: unless it is answered, this one never hears the rest.
+    /// Adds a peer that claims to be a member but is not in the local member list. It may have joined and become the
+    /// leader while this member was down, in which case this member cannot catch up without responding to it.
     fn meet(&self, id: u64, urls: Vec<String>);
 }

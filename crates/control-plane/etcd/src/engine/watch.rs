@@ -45,7 +45,7 @@ struct WatchState {
     shared: Arc<Shared>,
     live: Arc<RuntimeState>,
     watcher: Watcher,
-    /// Whether progress was asked for.
+    /// Whether a progress notification was requested.
     wanted: Arc<AtomicBool>,
     quiet_since: Instant,
     interval: Option<std::time::Duration>,
@@ -57,7 +57,7 @@ impl WatchState {
             if self.live.stopped.is_cancelled() {
                 return Err(Error::Stopped);
             }
-            // Taken before the look at the state, so that the answer is at least as new as the question.
+            // Taken before reading the state, so that the notification is at least as recent as the request.
             let wanted = self.wanted.swap(false, Ordering::SeqCst);
             match self.watcher.step() {
                 Step::Events { events, revision } => {
@@ -82,7 +82,7 @@ impl WatchState {
         }
     }
 
-    /// Waits for news; true if there was none for so long that the watcher is to be told so.
+    /// Waits for changes. Returns true if a periodic progress notification is due.
     async fn wait(&self) -> bool {
         let Some(interval) = self.interval else {
             self.live.news(&self.watcher).await;
@@ -101,7 +101,7 @@ impl WatchState {
     }
 }
 
-/// The last response of a watch that history has left behind.
+/// The final response of a watch whose revision was compacted.
 pub(crate) fn compacted(shared: &Shared, compact_revision: i64) -> WatchResponse {
     WatchResponse {
         header: shared.header(),

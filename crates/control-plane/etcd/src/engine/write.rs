@@ -12,7 +12,7 @@ use super::queue::{QueuedRequest, Request};
 use super::{Engine, expect_reply};
 use crate::member::Outcome;
 
-/// Takes the reply of one kind.
+/// Extracts one variant of a reply.
 macro_rules! reply_of {
     ($reply:expr, $kind:ident) => {
         expect_reply($reply, |reply| match reply {
@@ -84,7 +84,7 @@ impl Engine {
 
     async fn wait_for_scrub(&self) {
         loop {
-            // Made before the look, so that nothing said in between is missed.
+            // Created before the check, so that no notification is missed.
             let scrubbed = self.live.scrubbed.notified();
             if !self.shared.state.read().needs_scrub() || self.live.stopped.is_cancelled() {
                 return;
@@ -96,7 +96,7 @@ impl Engine {
         }
     }
 
-    /// Puts a command through the log.
+    /// Proposes a command and waits for its reply.
     pub(super) async fn propose(&self, op: Op) -> Result<Reply, Error> {
         if self.shared.is_learner() {
             return Err(Error::NotSupportedForLearner);
@@ -120,7 +120,7 @@ impl Engine {
         }
     }
 
-    /// Puts a request to the member.
+    /// Sends a request to the member and waits for the outcome.
     pub(crate) async fn request(&self, request: Request, bytes: usize) -> Result<Outcome, Error> {
         let (reply, outcome) = oneshot::channel();
         if let Some(pending) = self.do_alone(QueuedRequest { request, bytes, reply }) {
@@ -130,7 +130,7 @@ impl Engine {
         outcome.await.map_err(|_| Error::Stopped)?
     }
 
-    /// Waits until the state contains everything that was acknowledged before, unless the reader does not mind.
+    /// Waits until the state contains all acknowledged writes, unless the read is serializable.
     pub(crate) async fn settle(&self, serializable: bool) -> Result<(), Error> {
         if serializable || self.shared.is_alone() {
             return Ok(());
@@ -141,10 +141,10 @@ impl Engine {
         self.catch_up().await
     }
 
-    /// Waits until the state contains everything that was acknowledged before, also on a member that only learns.
+    /// Waits until the state contains all acknowledged writes. It also works on a learner.
     ///
     /// # Errors
-    /// There is no leader, or no answer from it in time.
+    /// There is no leader, or it does not respond in time.
     pub(crate) async fn catch_up(&self) -> Result<(), Error> {
         if self.shared.is_alone() {
             return Ok(());
@@ -156,7 +156,7 @@ impl Engine {
 /// How deep to look into nested transactions. Deeper ones are refused before they get here.
 const TXN_DEPTH: usize = 64;
 
-/// Whether all that a transaction reads may be old, as in etcd.
+/// Whether all of a transaction's reads are serializable, as in etcd.
 fn is_serializable(request: &TxnRequest, depth: usize) -> bool {
     request.success.iter().chain(&request.failure).all(|op| match &op.request {
         Some(request_op::Request::RequestRange(range)) => range.serializable,

@@ -12,7 +12,7 @@ use super::Member;
 use super::client::ProposalRoute;
 
 impl Member {
-    /// Takes back what can no longer be applied, as far as the log has been.
+    /// Requeues proposals of terms before the applied term, which can no longer commit.
     pub(super) fn requeue_lost_proposals(&mut self) {
         let term = self.shared.state.read().applied_term();
         if term <= self.settled_term {
@@ -28,7 +28,7 @@ impl Member {
         }
     }
 
-    /// Takes note that a snapshot was taken in: of what was under way nobody can tell whether it is part of it.
+    /// Called after a snapshot is installed, which may or may not contain the proposals in flight.
     pub(super) fn mark_outcomes_unknown(&mut self) {
         self.settled_term = self.shared.state.read().applied_term();
         for pending in self.pending.values_mut().filter(|pending| pending.given != ProposalRoute::Unsent) {

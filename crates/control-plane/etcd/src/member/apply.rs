@@ -11,7 +11,7 @@ use super::membership::{Change, StoredChange};
 use super::proposal::{EntryError, Payload, Proposal, content, reconfiguration};
 use super::{Member, Outcome, Output};
 
-/// Entries applied under one hold of the state's lock: how long a batch keeps readers out.
+/// Entries applied per acquisition of the state lock, which bounds how long readers are blocked.
 const APPLY_STEP: usize = 64;
 
 impl Member {
@@ -32,8 +32,7 @@ impl Member {
             outputs.into_iter().for_each(&mut *out);
         }
         if self.removed.is_some() && self.is_leader() {
-            // Raft looks for a leader among the members and does not find this one any more. What the others have to
-            // know of the removal was sent when it was committed.
+            // Raft expects the leader to be a member. The others were sent the removal when it was committed.
             let term = self.term();
             self.raft.raft.become_follower(term, raft::INVALID_ID);
         }
@@ -59,7 +58,7 @@ impl Member {
         crate::metrics::COMMITTED.inc();
         crate::metrics::APPLIED.inc();
         if let Some(revision) = applied.changed {
-            // Marked while readers are kept out: who sees the revision also sees the mark.
+            // Marked under the write lock, so that a reader that sees the revision also sees the mark.
             self.shared.hub.mark(state, revision, wake);
         }
         self.shared.follow_token(&applied.reply, self.now);
@@ -79,7 +78,7 @@ impl Member {
         Ok(())
     }
 
-    /// Command or change, and the sequence of a proposal of this member's.
+    /// Returns an entry's command or membership change, and its sequence number if this member proposed it.
     fn open_entry(&mut self, entry: &Entry) -> Result<(Command, Option<Change>, Option<u64>), EntryError> {
         let simple = entry.get_entry_type() == EntryType::EntryNormal;
         if let Some((origin, sequence)) = simple.then(|| Proposal::head(&entry.data)).flatten()
@@ -100,7 +99,7 @@ impl Member {
         })
     }
 
-    /// Changes the membership; the caller holds the state, so that a checkpoint sees both or neither.
+    /// Changes the membership. The caller holds the state lock, so that a checkpoint sees both changes or neither.
     fn apply_change(
         &mut self,
         change: Change,

@@ -31,9 +31,9 @@ impl Member {
             Some(Body::Raft(raft)) => {
                 let Some(message) = raft.into_raft(from, to) else { return };
                 match message.get_msg_type() {
-                    // It comes with its content, or not at all.
+                    // A snapshot message is accepted only together with its data.
                     MessageType::MsgSnapshot => {}
-                    // Whoever asked asks again when it knows who leads.
+                    // The sender retries once it knows the leader.
                     MessageType::MsgReadIndex if !self.is_leader() => {}
                     _ => self.step_raft(message, out),
                 }
@@ -56,7 +56,7 @@ impl Member {
         self.hear(from);
         let Some(Body::Raft(raft)) = body else { return };
         let Some(message) = raft.into_raft(from, to) else { return };
-        // Raft takes what it wants before: nothing may come between the message and its snapshot.
+        // Drain Raft first, so that nothing comes between the message and its snapshot.
         self.ready(out);
         if self.unwritten.is_some() || snapshot.index() <= self.shared.state.read().applied_index() {
             return;
@@ -65,7 +65,7 @@ impl Member {
         self.step_raft(message, out);
         self.ready(out);
         if self.unwritten.is_none() {
-            // Raft did not want it.
+            // Raft ignored the snapshot.
             self.incoming = None;
         }
     }
@@ -86,7 +86,7 @@ impl Member {
             );
             return;
         }
-        // A snapshot that Raft has taken in must be in place before anything else can be judged.
+        // A snapshot that Raft has accepted must be installed before other messages can be validated.
         if self.raft.snap().is_some() {
             self.ready(out);
             if self.unwritten.is_some() {
@@ -98,7 +98,7 @@ impl Member {
         }
     }
 
-    /// Whether Raft can take a message without contradicting itself.
+    /// Whether Raft can process a message without violating its invariants.
     fn is_sound(&self, message: &Message) -> bool {
         let log = &self.raft.raft.raft_log;
         let last = log.last_index();
@@ -111,21 +111,21 @@ impl Member {
         if matches!(kind, MessageType::MsgReadIndex) {
             return message.entries.len() == 1 && message.term == 0;
         }
-        // One of zero would pass for a message of this member's own.
+        // Raft treats a message with term 0 as local.
         if message.term == 0 {
             return false;
         }
         if message.term < self.term() {
-            // Answered or ignored whatever else it says.
+            // Raft rejects or ignores it regardless of its content.
             return true;
         }
         match kind {
-            // Raft takes the term zero for the one of every index that it does not have.
+            // Raft reports term 0 for every index that it does not have.
             MessageType::MsgAppend if message.log_term == 0 && message.index > 0 => false,
             MessageType::MsgAppend => {
                 let mut previous = (message.index, message.log_term);
                 message.entries.iter().all(|entry| {
-                    // One of term zero would pass for every entry that is missing.
+                    // An entry of term 0 would match every missing entry.
                     let follows = entry.index == previous.0 + 1
                         && entry.term >= previous.1.max(1)
                         && entry.term <= message.term
@@ -139,12 +139,12 @@ impl Member {
             }
             MessageType::MsgHeartbeat => message.commit <= last,
             MessageType::MsgAppendResponse => {
-                // A rejection names what was sent and what there is.
+                // A rejection carries the rejected index and a hint about the follower's log.
                 message.index <= last && (!message.reject || message.request_snapshot == 0)
             }
             MessageType::MsgReadIndexResp => message.entries.len() == 1,
             MessageType::MsgSnapshot => {
-                // No leader has entries of a later term than its own, and what follows them would go back.
+                // No leader has entries of a later term than its own, and terms would decrease after them.
                 let terms = 1..=message.term;
                 metadata.index > 0
                     && terms.contains(&metadata.term)

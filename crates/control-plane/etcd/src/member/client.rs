@@ -14,50 +14,50 @@ use super::membership::{Change, StoredChange, enough_started};
 use super::proposal::{Payload, Proposal, reconfiguration};
 use super::{Member, Outcome, Output, Ticket, unavailable_error};
 
-/// Own proposals on their way. The engine's queue bounds what waits before; this bounds what waits for a majority.
+/// Limit on this member's proposals that await a quorum. The engine's queue bounds those not yet proposed.
 const PENDING_MAX: usize = 20_000;
-/// How far a learner must have come to be promoted, in per cent of the leader's log; etcd's figure.
+/// The percentage of the leader's log that a learner needs to be promoted, as in etcd.
 const LEARNER_READY_PERCENT: u64 = 90;
 
-/// A proposal of this member's.
+/// A proposal that this member has made and not yet applied.
 pub(super) struct PendingProposal {
-    /// Who waits for it; nobody for what the member proposes itself.
+    /// The request to respond to; `None` for internal proposals.
     pub(super) ticket: Option<Ticket>,
-    /// The command as it came, so that it need not be decoded again.
+    /// The original command, so that it need not be decoded again.
     pub(super) command: Option<Command>,
-    /// A change of membership, which the leader looks at.
+    /// The membership change, which the leader must validate.
     pub(super) change: Option<Change>,
-    /// As it goes into the log.
+    /// The encoded entry.
     pub(super) data: Bytes,
-    /// The message to another member that it was last in; 0 if it is in none, or was refused since. What comes late or
-    /// twice must not have it proposed twice.
+    /// The number of the message that last forwarded it; 0 if there is none or it was rejected. This keeps a late or
+    /// duplicate rejection from causing a second proposal.
     pub(super) sent_in: u64,
-    /// Anything but [`ProposalRoute::ToNobody`] once it waits here no more.
+    /// Whether a leader has received it.
     pub(super) given: ProposalRoute,
-    /// The term whose leader decided on it by what it alone knows, such as that a lease has expired. In another term
-    /// the decision does not hold, whoever leads.
+    /// The term in which the leader decided on it from local knowledge, such as a lease expiry. The decision is void in
+    /// any other term.
     of_term: Option<u64>,
     began: Duration,
     deadline: Duration,
 }
 
-/// Where a proposal is.
+/// The delivery state of a proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ProposalRoute {
-    /// It waits here.
+    /// Not sent to any leader.
     Unsent,
-    /// The leader of this term has it, or it got lost on the way.
+    /// Sent to the leader of this term; it may have been lost.
     SentInTerm(u64),
-    /// It may have been applied unseen: a snapshot has taken the place of the entries.
+    /// It may have been applied as part of a snapshot.
     Unknown,
 }
 
-/// A question that only the leader can answer, and that may be asked again.
+/// A keep-alive or TTL request. Only the leader can answer it, and it is safe to retry.
 pub(super) struct LeaseRequest {
     pub(super) ticket: Ticket,
     pub(super) lease: i64,
     pub(super) renews: bool,
-    /// When the leader was last asked, in ticks; none if this leader was not.
+    /// The tick at which it was last sent; `None` if the current leader has not been sent it.
     pub(super) asked: Option<u64>,
     pub(super) deadline: Duration,
 }
@@ -91,7 +91,7 @@ impl Member {
         self.enqueue(Some(ticket), Payload::Change(StoredChange { change: Some(change) }));
     }
 
-    /// Why nothing can be proposed.
+    /// The error for new proposals, if none can be accepted.
     fn refusal(&self) -> Option<Error> {
         match &self.failed {
             Some(reason) => Some(unavailable_error(reason)),
@@ -106,7 +106,7 @@ impl Member {
         self.enqueue(None, Payload::Command(command));
     }
 
-    /// Proposes what this member wants whoever leads; its sequence, under which it is pending until it is done.
+    /// Proposes a command that stays valid across leader changes. Returns its key in `pending`.
     pub(super) fn propose_anywhere(&mut self, command: Command) -> u64 {
         let sequence = self.enqueue(None, Payload::Command(command));
         if let Some(pending) = self.pending.get_mut(&sequence) {
@@ -141,7 +141,7 @@ impl Member {
         sequence
     }
 
-    /// Proposes what nobody asked for: expired leases and the like where this member leads, and its own name.
+    /// Makes internal proposals: lease expiries and the like on the leader, and this member's name and client URLs.
     pub(super) fn propose_due(&mut self) {
         if self.is_out() || self.unwritten.is_some() {
             return;
@@ -156,7 +156,7 @@ impl Member {
         }
     }
 
-    /// What the member list says wrongly of this member, if nothing is under way about it.
+    /// This member's name and client URLs, if the member list is out of date and no update is pending.
     fn unpublished(&self) -> Option<Info> {
         let config = &self.shared.config;
         {
@@ -176,7 +176,7 @@ impl Member {
         })
     }
 
-    /// Gives what waits to the leader, if there is one.
+    /// Sends queued proposals and reads to the leader, if there is one.
     pub(super) fn flush(&mut self, out: &mut dyn FnMut(Output)) {
         if self.is_out() || self.unwritten.is_some() {
             return;
@@ -190,7 +190,7 @@ impl Member {
         }
     }
 
-    /// Drops what waits to be proposed and was decided by a leader that leads no more.
+    /// Drops queued proposals that this member made as the leader of an earlier term.
     fn drop_outdated(&mut self) {
         let (leads, term) = (self.is_leader(), self.term());
         let pending = &mut self.pending;
@@ -213,7 +213,7 @@ impl Member {
             match pending.change.clone().filter(Change::is_reconfiguration) {
                 None => batch.push((sequence, Entry { data, ..Entry::default() })),
                 Some(change) => {
-                    // In the order in which they came.
+                    // Preserve the order of proposals.
                     self.put(std::mem::take(&mut batch), out);
                     match self.reconfigure(&change, data) {
                         Ok(true) => self.mark_given([sequence]),
@@ -226,7 +226,7 @@ impl Member {
         self.put(batch, out);
     }
 
-    /// Puts proposals of this member's into the log.
+    /// Appends this member's proposals to the log.
     fn put(&mut self, batch: Vec<(u64, Entry)>, out: &mut dyn FnMut(Output)) {
         if batch.is_empty() {
             return;
@@ -250,7 +250,7 @@ impl Member {
             return self.mark_given(sequences);
         }
         if self.written > 0 {
-            // A group of one has neither a majority to wait for nor anybody to hand over to.
+            // A single-member cluster has no quorum to wait for and no leadership transfer.
             self.fail("the log contains entries that Raft rejected".to_owned());
         } else if self.raft.raft.lead_transferee.is_some() {
             // The next leader gets them.
@@ -262,7 +262,7 @@ impl Member {
         }
     }
 
-    /// Proposals of this member's are in its own log, which others have to take over.
+    /// Records that proposals are in this leader's log.
     fn mark_given(&mut self, sequences: impl IntoIterator<Item = u64>) {
         let term = self.term();
         for sequence in sequences {
@@ -272,7 +272,7 @@ impl Member {
         }
     }
 
-    /// Gives entries to Raft; false if it does not take them.
+    /// Passes entries to Raft. Returns false if it drops them.
     pub(super) fn step_entries(&mut self, entries: Vec<Entry>) -> bool {
         let mut message = Message { from: self.id, ..Message::default() };
         message.set_msg_type(MessageType::MsgPropose);
@@ -280,7 +280,7 @@ impl Member {
         self.raft.step(message).is_ok()
     }
 
-    /// Gives a reconfiguration to Raft; false if another one is under way.
+    /// Proposes a reconfiguration. Returns false if another one, or a leadership transfer, is in progress.
     pub(super) fn reconfigure(&mut self, change: &Change, proposal: Bytes) -> Result<bool, Error> {
         if self.raft.raft.has_pending_conf() || self.raft.raft.lead_transferee.is_some() {
             return Ok(false);
@@ -293,7 +293,7 @@ impl Member {
         }
     }
 
-    /// The leader's view of whether a reconfiguration is wise; etcd's rules.
+    /// The leader's safety checks for a reconfiguration, as in etcd.
     fn check_reconfiguration(&self, change: &Change) -> Result<(), Error> {
         let membership = self.shared.membership.read();
         membership.check(change)?;
@@ -315,12 +315,12 @@ impl Member {
         let connected = |id: u64, ticks| id == self.id || self.heard.is_stable(id, self.ticks, ticks);
         let stable = |voter: &&Info| connected(voter.id, ticks as u64);
         let healthy = match change {
-            // The new one may never start: those that are there have to be a majority without it.
+            // The new member may never start, so the existing ones must form a quorum without it.
             Change::Add(_) => {
                 let voters = membership.voters().count();
                 voters == 1 || membership.voters().filter(stable).count() > voters.div_ceil(2)
             }
-            // What is down already does not count for the majority.
+            // Removing a member that is already down does not endanger the quorum.
             Change::Remove(id) if membership.voters().any(|voter| voter.id == *id) && connected(*id, 0) => {
                 let voters = membership.voters().count();
                 membership.voters().filter(stable).count() > 1 + (voters - 1) / 2
@@ -369,7 +369,7 @@ impl Member {
         }
     }
 
-    /// Ends what has waited too long.
+    /// Fails requests that have timed out.
     pub(super) fn expire(&mut self, out: &mut dyn FnMut(Output)) {
         let now = self.now;
         let late: Vec<u64> =
@@ -392,7 +392,7 @@ impl Member {
         }
     }
 
-    /// The error of what began then and is not done now.
+    /// The timeout error for a request that started at `began`.
     pub(super) fn timeout(&self, began: Duration) -> Error {
         if self.leader() != 0 && self.leader_since >= began {
             Error::TimeoutDueToLeaderFail

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use crate::config::AutoCompaction;
 
-/// Samples of the revision within a period: how exact the period is kept.
+/// Revision samples per period, which determines the precision of periodic compaction.
 const SAMPLES: u32 = 10;
-/// How often compaction by number of revisions looks, as etcd.
+/// The check interval of revision-based compaction, as in etcd.
 const REVISION_INTERVAL: Duration = Duration::from_secs(300);
 
-/// Decides on compactions.
+/// Schedules auto-compaction.
 #[derive(Debug)]
 pub(super) struct Compactor {
     mode: AutoCompaction,

@@ -20,19 +20,19 @@ use super::{Member, Output, mix};
 
 /// Bytes of proposals in one message to the leader.
 const FORWARD_BYTES: usize = 1 << 20;
-/// Terms that a member remembers to have led, of those in this run: what is meant for one of them comes soon or never.
+/// Terms as leader to remember. Messages for older terms are unlikely to arrive.
 const TERMS_MAX: usize = 8;
-/// Runs of members that are remembered.
+/// Sessions (process runs of peers) to remember.
 const SESSIONS_MAX: usize = 64;
-/// Messages of a run that are remembered. What is older than these counts as seen.
+/// Sequence numbers to remember per session. Older ones count as duplicates.
 const NUMBERS_MAX: usize = 1024;
 
-/// Messages with proposals that this member has had as a leader.
+/// The forwarded messages that this member has received as the leader.
 #[derive(Debug, Default)]
 pub(super) struct ForwardedProposals {
     /// Terms led in this run, oldest first.
     led: VecDeque<u64>,
-    /// By term, and by sender and its run.
+    /// Keyed by term, sender and session.
     numbers: BTreeMap<(u64, (u64, u64)), SeenSequences>,
     uses: u64,
 }
@@ -46,7 +46,7 @@ struct SeenSequences {
 }
 
 impl ForwardedProposals {
-    /// This member leads a term.
+    /// Records that this member is the leader of `term`.
     fn lead(&mut self, term: u64) {
         if self.led.back() == Some(&term) {
             return;
@@ -59,7 +59,7 @@ impl ForwardedProposals {
         }
     }
 
-    /// Whether a message for the leader of a term is known to be the first of its number; it counts as seen then.
+    /// Records a message. Returns true only if it is certainly not a duplicate.
     fn is_first(&mut self, term: u64, session: (u64, u64), number: u64) -> bool {
         if !self.led.contains(&term) {
             return false;
@@ -86,7 +86,7 @@ impl ForwardedProposals {
 }
 
 impl Member {
-    /// Remembers that this member leads, if it does.
+    /// Records the current term if this member is the leader.
     pub(super) fn note_leadership(&mut self) {
         if self.is_leader() {
             let term = self.term();
@@ -121,7 +121,7 @@ impl Member {
         out(Output::Send { to: leader, message: PeerMessage::new(self.id, leader, body) });
     }
 
-    /// Proposals that a peer took me for the leader for.
+    /// Handles proposals from a peer that considers this member the leader.
     pub(super) fn receive_proposals(&mut self, from: u64, propose: Propose, out: &mut dyn FnMut(Output)) {
         let number = propose.number;
         self.note_leadership();
@@ -132,7 +132,7 @@ impl Member {
         let mut entries = Vec::new();
         let (mut sequences, mut refused) = (Vec::new(), Vec::new());
         for data in propose.proposals {
-            // One that does not decode here would end every member that is to apply it.
+            // An undecodable entry would stop every member that applies it.
             let Ok(Proposal { origin, sequence, payload }) = Proposal::decode(&data) else { continue };
             if origin != from {
                 continue;
@@ -179,7 +179,7 @@ impl Member {
         out(Output::Send { to, message: PeerMessage::new(self.id, to, body) });
     }
 
-    /// What did not enter the log can be proposed again, or has failed for good.
+    /// Retries or fails proposals that the leader did not append.
     pub(super) fn receive_refusal(&mut self, refused: RejectedProposals, out: &mut dyn FnMut(Output)) {
         for sequence in refused.sequences {
             let Some(pending) = self.pending.get_mut(&sequence).filter(|p| p.sent_in == refused.number)
@@ -209,7 +209,7 @@ mod tests {
         taken.lead(5);
         assert!(taken.is_first(5, (1, 7), 10));
         assert!(!taken.is_first(5, (1, 7), 10));
-        // Another sender, another run of it, and one that was overtaken.
+        // Another sender, another session, and a reordered message.
         assert!(
             taken.is_first(5, (2, 7), 10) && taken.is_first(5, (1, 8), 10) && taken.is_first(5, (1, 7), 9)
         );

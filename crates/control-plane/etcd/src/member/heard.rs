@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 /// What is known of a peer.
 #[derive(Clone, Copy, Debug)]
 struct PeerContact {
-    /// Since when there is a connection, or it is heard without a pause.
+    /// The tick since which it has been connected or continuously active.
     since: u64,
-    /// When it was heard last.
+    /// The tick of its last message.
     last: Option<u64>,
-    /// Whether there is a connection. Followers hear nothing of each other but that.
+    /// Whether it is connected. Followers exchange no messages, so this is all they know of each other.
     connected: bool,
 }
 
-/// The peers that were heard. One that is silent for longer than a pause may be counts as gone.
+/// Tracks which peers are active. A peer that is silent for too long counts as down.
 #[derive(Debug)]
 pub(super) struct PeerActivity {
     pause_max: u64,
@@ -25,17 +25,17 @@ impl PeerActivity {
         PeerActivity { pause_max, peers: BTreeMap::new() }
     }
 
-    /// A peer has said something.
+    /// Records a message from a peer.
     pub(super) fn hear(&mut self, peer: u64, now: u64) {
         self.contact(peer, now).last = Some(now);
     }
 
-    /// There is a connection to a peer.
+    /// A connection to a peer was established.
     pub(super) fn connect(&mut self, peer: u64, now: u64) {
         self.contact(peer, now).connected = true;
     }
 
-    /// There is none any more.
+    /// The connection to a peer was lost.
     pub(super) fn disconnect(&mut self, peer: u64) {
         if let Some(contact) = self.peers.get_mut(&peer) {
             contact.connected = false;
@@ -52,14 +52,14 @@ impl PeerActivity {
         contact
     }
 
-    /// Whether a peer is heard, and has been within reach for so many ticks.
+    /// Whether a peer is active and has been for at least `ticks`.
     pub(super) fn is_stable(&self, peer: u64, now: u64, ticks: u64) -> bool {
         self.peers.get(&peer).is_some_and(|contact| {
             contact.last.is_some_and(|last| last + self.pause_max >= now) && contact.since + ticks <= now
         })
     }
 
-    /// A peer is gone.
+    /// Forgets a peer whose process has exited.
     pub(super) fn forget(&mut self, peer: u64) {
         self.peers.remove(&peer);
     }

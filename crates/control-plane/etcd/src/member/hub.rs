@@ -16,26 +16,26 @@ use tokio::sync::Notify;
 
 use super::shared::Shared;
 
-/// Events given at a time; a revision with more is given whole.
+/// Events per response. A revision is never split, even if it has more.
 const EVENTS_PER_STEP: usize = 1000;
-/// Changes looked at under one hold of the state's lock.
+/// Changes scanned per acquisition of the state lock.
 const CHANGES_PER_STEP: usize = 20_000;
 
-/// The watchers' register.
+/// The registry of watchers.
 #[derive(Default)]
 pub(super) struct Hub {
     index: Mutex<WatchIndex<Arc<Signal>>>,
     next_id: AtomicU64,
 }
 
-/// How the writer reaches a watcher.
+/// Notifies one watcher of changes.
 #[derive(Debug, Default)]
 pub(crate) struct Signal {
     id: u64,
-    /// Revision of the first change that the watcher has not looked at; 0 if there is none. Set while the state is
-    /// locked for writing, taken while it is locked for reading.
+    /// The revision of the first unprocessed change; 0 if there is none. Set under the state's write lock, and taken
+    /// under its read lock.
     from: AtomicI64,
-    /// Whether everything up to the last look has been given to the client.
+    /// Whether all processed changes have been delivered to the client.
     idle: AtomicBool,
     notify: Notify,
 }
@@ -59,16 +59,16 @@ impl Signal {
         self.notify.notify_one();
     }
 
-    /// Whether the watcher has given out everything that the state contains. To be asked with the state locked.
+    /// Whether the watcher has delivered all events in the state. Call it with the state locked.
     pub(crate) fn is_current(&self) -> bool {
-        // In this order: a watcher that takes the mark has said before that it is not idle.
+        // The order matters: a watcher clears `idle` before it takes the mark.
         self.from.load(Ordering::SeqCst) == 0 && self.idle.load(Ordering::SeqCst)
     }
 }
 
 impl Hub {
-    /// Marks everybody: the state has been replaced by a later one. The caller holds it for writing, and wakes those in
-    /// `wake` afterwards. Each watcher goes on where it was, or hears that history has left it behind.
+    /// Marks all watchers after a snapshot replaced the state. The caller holds the write lock, and wakes `wake`
+    /// afterwards. Each watcher resumes at its revision, or finds that it was compacted.
     pub(super) fn mark_all(&self, wake: &mut Vec<Arc<Signal>>) {
         self.index.lock().all(|signal| {
             let _ = signal.from.compare_exchange(0, 1, Ordering::SeqCst, Ordering::SeqCst);
@@ -76,8 +76,8 @@ impl Hub {
         });
     }
 
-    /// Marks everybody whom the changes from `revision` on concern. The caller holds the state for writing, and
-    /// wakes those in `wake` afterwards.
+    /// Marks the watchers affected by changes from `revision` on. The caller holds the write lock, and wakes `wake`
+    /// afterwards.
     pub(super) fn mark(&self, state: &State, revision: i64, wake: &mut Vec<Arc<Signal>>) {
         let index = self.index.lock();
         if index.is_empty() {
@@ -98,28 +98,28 @@ pub(crate) struct Watcher {
     shared: Arc<Shared>,
     range: KeyRange,
     filters: Filters,
-    /// Everything before this revision has been given.
+    /// All events before this revision have been delivered.
     cursor: i64,
-    /// Whether the watcher has once caught up, so that all it has not seen is marked on its signal.
+    /// Whether the watcher has caught up once, after which its signal marks every change that concerns it.
     synced: bool,
     signal: Arc<Signal>,
 }
 
-/// What a watcher gives.
+/// The result of [`Watcher::step`].
 #[derive(Debug)]
 pub(crate) enum Step {
     /// Events, and the revision up to which there are no others.
     Events { events: Vec<Event>, revision: i64 },
-    /// Nothing for now; everything up to the revision has been given.
+    /// No new events up to the revision.
     Idle { revision: i64 },
-    /// History up to this revision is gone, and with it events that the watcher has not seen.
+    /// Events that the watcher has not seen were compacted; the compact revision.
     Compacted(i64),
 }
 
 impl Watcher {
-    /// Begins a watch; the revision at which it begins.
+    /// Starts a watch, and also returns the revision at which it was created.
     pub(crate) fn new(shared: &Arc<Shared>, request: &WatchCreateRequest) -> (Watcher, i64) {
-        // As etcd: no key and no end stand for the whole key space.
+        // As in etcd, an empty key and range end mean the whole key space.
         let key = if request.key.is_empty() { bytes::Bytes::from_static(&[0]) } else { request.key.clone() };
         let range = KeyRange { key, range_end: request.range_end.clone() };
         let id = shared.hub.next_id.fetch_add(1, Ordering::Relaxed);
@@ -149,7 +149,7 @@ impl Watcher {
     pub(crate) fn step(&mut self) -> Step {
         loop {
             let state = self.shared.state.read();
-            // Before all history, so before what is left of it.
+            // A negative revision counts as compacted.
             if self.cursor < 0 {
                 return Step::Compacted(state.compacted_revision());
             }
@@ -176,7 +176,7 @@ impl Watcher {
         }
     }
 
-    /// Waits until [`Watcher::step`] is worth another try.
+    /// Waits until [`Watcher::step`] may have something new.
     pub(crate) async fn wait(&self) {
         self.signal.notify.notified().await;
     }

@@ -11,7 +11,7 @@ use crate::checkpoint::{self, CheckpointInfo};
 use crate::wal::{AppendError, HardState};
 
 impl Member {
-    /// Puts the incoming snapshot in the place of log and checkpoint.
+    /// Replaces the WAL and the checkpoint with the incoming snapshot.
     pub(super) fn write_snapshot(&mut self, index: u64, hard: HardState) -> Result<(), AppendError> {
         let Some(incoming) = self.incoming.as_mut().filter(|incoming| incoming.index() == index) else {
             return Err(AppendError::Failed(Arc::new(io::Error::other(
@@ -27,7 +27,7 @@ impl Member {
         self.wal.begin_at(index + 1)
     }
 
-    /// Takes over the state of the snapshot that has been put in place.
+    /// Replaces the in-memory state with the snapshot that was just persisted.
     pub(super) fn install_snapshot(&mut self, out: &mut dyn FnMut(Output)) {
         let Some(mut incoming) = self.incoming.take() else { return };
         let Some(loaded) = incoming.loaded.take() else { return };

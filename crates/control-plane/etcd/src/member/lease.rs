@@ -14,11 +14,11 @@ use super::{Member, Outcome, Output, unavailable_error};
 
 /// Leases revoked in one batch; each may delete many keys.
 const EXPIRED_PER_BATCH: usize = 256;
-/// After what time something that has not happened is proposed again.
+/// The delay before an internal proposal that had no effect is retried.
 const RETRY: Duration = Duration::from_secs(5);
-/// Ticks after which a question is asked again: a new leader does not answer at once, and messages get lost.
+/// Ticks after which a lease request is retried: messages get lost, and a new leader does not respond immediately.
 const ASK_AGAIN_TICKS: u64 = 3;
-/// Questions on their way.
+/// Limit on pending lease requests.
 const QUESTIONS_MAX: usize = 100_000;
 
 impl Member {
@@ -29,7 +29,7 @@ impl Member {
         self.note_leadership();
     }
 
-    /// Commands that the leader gives itself.
+    /// The internal commands that the leader should propose now.
     pub(super) fn due(&mut self) -> Vec<Command> {
         let now = self.now;
         let (expired, checkpoints) = self
@@ -69,7 +69,7 @@ impl Member {
         }
     }
 
-    /// Lets all questions be asked again: another member leads.
+    /// Marks all lease requests for resending after a leader change.
     pub(super) fn ask_again(&mut self) {
         self.questions.values_mut().for_each(|question| question.asked = None);
     }
@@ -81,13 +81,13 @@ impl Member {
         }
     }
 
-    /// Whether this member leads and knows all that was decided before it did: a revocation may be among the entries
-    /// that it has not applied yet, and a lease must not be renewed before that.
+    /// Whether this member is the leader and has applied all entries of earlier terms. Those may include a revocation,
+    /// so no lease may be renewed before then.
     fn knows_leases(&self) -> bool {
         self.is_leader() && self.shared.state.read().applied_term() == self.term()
     }
 
-    /// Answers what this member's own clients ask, as it would answer a peer.
+    /// Answers the lease requests of this leader's own clients in the same way as a peer's.
     pub(super) fn answer_own_questions(&mut self, out: &mut dyn FnMut(Output)) {
         if !self.knows_leases() {
             return;
@@ -98,7 +98,7 @@ impl Member {
         }
     }
 
-    /// The questions to be asked, or asked again, and whether they renew; they count as asked.
+    /// Returns the lease requests to send or resend, and whether each is a renewal. Marks them as sent.
     fn due_questions(&mut self, now: u64) -> Vec<(PeerLeaseRequest, bool)> {
         let due = |question: &LeaseRequest| question.asked.is_none_or(|asked| asked + ASK_AGAIN_TICKS <= now);
         let due = self.questions.iter_mut().filter(|(_, question)| due(question));
@@ -109,12 +109,11 @@ impl Member {
         .collect()
     }
 
-    /// Renews a lease; its time to live.
+    /// Renews a lease and returns its TTL.
     fn renew(&mut self, id: i64) -> Result<i64, Error> {
         let (ttl, checkpointed) = self.shared.renew_lease(id, self.now)?;
         if checkpointed {
-            // What was left at the last checkpoint no longer holds: with another leader the lease is to live its full
-            // time again.
+            // Clear the checkpointed remaining TTL, so that the next leader grants the full TTL.
             let checkpoints = vec![LeaseCheckpoint { id, remaining_ttl: 0 }];
             self.propose_own(Op::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints }).into());
         }
@@ -133,8 +132,7 @@ impl Member {
         }
     }
 
-    /// A question from a peer that takes this member for the leader; from another one it is not answered, and asked
-    /// again elsewhere.
+    /// Handles a peer's lease request. A member that is not the leader ignores it, and the peer retries.
     pub(super) fn receive_question(
         &mut self,
         from: u64,

@@ -14,9 +14,9 @@ pub(crate) struct Log {
     bytes: usize,
     /// Position of the entry before the first one here.
     base: (u64, u64),
-    /// As at the start; Raft keeps its own afterwards.
+    /// The hard state at startup; Raft keeps its own copy afterwards.
     hard: HardState,
-    /// Position of the state, and who belongs to the group there: what a snapshot has.
+    /// The applied position and its membership, which describe a snapshot.
     applied: (u64, u64),
     conf: ConfState,
 }
@@ -54,7 +54,7 @@ impl Log {
         self.entries.get(usize::try_from(index.checked_sub(self.first())?).ok()?)
     }
 
-    /// Adds entries; the first replaces the one of its index, if there is one, and all that follow.
+    /// Appends entries, first truncating the log at the first one's index.
     pub(crate) fn append(&mut self, entries: impl IntoIterator<Item = Entry>) {
         for entry in entries {
             assert!(entry.index >= self.first() && entry.index <= self.last() + 1, "entries are contiguous");
@@ -72,11 +72,11 @@ impl Log {
         self.applied = base;
     }
 
-    /// Drops applied entries beyond a number and a size, but none that a follower who keeps up still needs.
+    /// Drops applied entries beyond `count` and `bytes`, except those that a follower that keeps up still needs.
     pub(crate) fn trim(&mut self, count: usize, bytes: usize, needed: u64) {
         while let Some(entry) = self.entries.front() {
             let spare = self.entries.len() > count || self.bytes > bytes;
-            // A follower that makes the log twice as long as it should be gets a snapshot.
+            // A follower that would double the retained log gets a snapshot instead.
             let wanted = entry.index >= needed
                 && self.entries.len() <= 2 * count
                 && self.bytes <= bytes.saturating_mul(2);
@@ -150,7 +150,7 @@ impl raft::Storage for Log {
     }
 }
 
-/// What an entry is counted with beyond its data.
+/// The accounted size of an entry without its data.
 const ENTRY_OVERHEAD_BYTES: u64 = 32;
 
 #[cfg(test)]

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use isopod_kv::{Error, Member};
 use raft::eraftpb::ConfState;
 
-/// Learners at once, as etcd's default: each is fed by the leader beside the voters.
+/// Limit on learners, as etcd's default: each adds replication load on the leader.
 const LEARNERS_MAX: usize = 1;
 
-/// The members, and those that were removed, whose IDs never come back.
+/// The current members, and the IDs of removed ones, which are never reused.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Membership {
     members: BTreeMap<u64, Member>,
@@ -35,19 +35,19 @@ pub(crate) struct StoredChange {
 /// A change of membership.
 #[derive(Clone, PartialEq, Eq, ::prost::Oneof)]
 pub enum Change {
-    /// A new member, as voter or learner. Its ID is chosen by whoever asks.
+    /// Adds a voter or learner. The requester chooses its ID.
     #[prost(message, tag = "1")]
     Add(Member),
-    /// The member of this ID goes, for ever.
+    /// Permanently removes the member with this ID.
     #[prost(uint64, tag = "2")]
     Remove(u64),
     /// A learner becomes a voter.
     #[prost(uint64, tag = "3")]
     Promote(u64),
-    /// A member is reached under other peer URLs; of the member given, only those count.
+    /// Updates a member's peer URLs; other fields are ignored.
     #[prost(message, tag = "4")]
     Update(Member),
-    /// A member says its name and its client URLs; of the member given, only those count.
+    /// Publishes a member's name and client URLs; other fields are ignored.
     #[prost(message, tag = "5")]
     Publish(Member),
 }
@@ -61,8 +61,8 @@ impl Change {
         }
     }
 
-    /// Whether it changes who votes or follows, and so must pass through Raft one at a time. Members come and go singly
-    /// in etcd's API, so that joint consensus is not needed.
+    /// Whether it changes the voters or learners. Raft accepts one such change at a time. etcd's API changes single
+    /// members, so joint consensus is not needed.
     pub(crate) fn is_reconfiguration(&self) -> bool {
         matches!(self, Change::Add(_) | Change::Remove(_) | Change::Promote(_))
     }
@@ -98,12 +98,12 @@ impl Membership {
         self.members.values().filter(|member| !member.is_learner)
     }
 
-    /// Whether this member is all there is.
+    /// Whether `id` is the only member.
     pub(crate) fn is_alone(&self, id: u64) -> bool {
         self.members.len() == 1 && self.members.get(&id).is_some_and(|member| !member.is_learner)
     }
 
-    /// The same for Raft.
+    /// The membership in Raft's format.
     pub(crate) fn conf_state(&self) -> ConfState {
         let learners = self.members.values().filter(|member| member.is_learner);
         ConfState {
@@ -113,13 +113,13 @@ impl Membership {
         }
     }
 
-    /// Whether a change can be made as things are; the same on every member when it is applied.
+    /// Validates a change. Every member gets the same result when it applies the change.
     ///
     /// # Errors
-    /// etcd's.
+    /// As etcd.
     pub(crate) fn check(&self, change: &Change) -> Result<(), Error> {
         let id = change.member_id();
-        // Zero stands for nobody.
+        // ID 0 means "no member".
         if id == 0 || self.is_removed(id) {
             return Err(Error::MemberNotFound);
         }
@@ -141,7 +141,7 @@ impl Membership {
             },
             _ if known.is_none() => Err(Error::MemberNotFound),
             Change::Update(member) => self.check_urls(member),
-            // Nobody would be left to agree on anything.
+            // The last voter cannot be removed.
             Change::Remove(_) if self.voters().all(|voter| voter.id == id) => {
                 Err(Error::MemberNotEnoughStarted)
             }
@@ -155,7 +155,7 @@ impl Membership {
         if taken { Err(Error::PeerUrlExists) } else { Ok(()) }
     }
 
-    /// Makes a change that [`Membership::check`] has found good.
+    /// Applies a change that passed [`Membership::check`].
     pub(crate) fn apply(&mut self, change: Change) {
         match change {
             Change::Add(member) => {
@@ -180,8 +180,8 @@ impl Membership {
     }
 }
 
-/// The rules of etcd's strict reconfiguration check that need no more than the list: whether enough members have
-/// started (have said their name) for a change not to lose the quorum.
+/// The part of etcd's strict reconfiguration check that needs only the member list: whether enough members have started
+/// (published their name) to keep quorum after the change.
 pub(crate) fn enough_started(membership: &Membership, change: &Change) -> bool {
     let started = |member: &&Member| !member.name.is_empty();
     match change {
@@ -280,7 +280,7 @@ mod tests {
         assert!(enough_started(&Membership::new([member(1)]), &Change::Add(member(2))));
     }
 
-    /// The figures are those that etcd prints for these flags.
+    /// The expected IDs are those that etcd prints for these flags.
     #[test]
     fn ids_are_etcds() {
         let id = member_id(&["http://localhost:2380".to_owned()], "etcd-cluster");

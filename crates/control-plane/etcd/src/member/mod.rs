@@ -98,13 +98,13 @@ pub struct Member {
     raft: RawNode<Log>,
     wal: Wal,
     id: u64,
-    /// Entries up to here are in the log on disk though Raft has not said so yet.
+    /// Entries up to this index were written to the WAL before Raft asked for it.
     written: u64,
-    /// What Raft wants written and the disk has no space for.
+    /// The `Ready` that could not be persisted because the disk is full.
     unwritten: Option<UnpersistedReady>,
-    /// A snapshot that Raft is being told of.
+    /// The snapshot being passed to Raft.
     incoming: Option<ReceivedSnapshot>,
-    /// Why the member does nothing more, if so.
+    /// Why the member has failed, if it has.
     failed: Option<String>,
     seed: u64,
     now: Duration,
@@ -112,17 +112,17 @@ pub struct Member {
     /// Elections begun; varies the timeout.
     campaigns: u64,
     next_sequence: u64,
-    /// Own proposals on their way, by sequence, and those of them that no leader has been given yet.
+    /// This member's pending proposals by sequence number, and those not yet sent to a leader.
     pending: BTreeMap<u64, PendingProposal>,
     unsent: VecDeque<u64>,
-    /// The latest term of which an entry has been applied.
+    /// The term of the last applied entry.
     settled_term: u64,
-    /// Refused by whoever was taken for the leader; tried again at the next tick.
+    /// Proposals that the presumed leader rejected; retried at the next tick.
     refused: Vec<u64>,
-    /// Questions to the leader, by sequence.
+    /// Pending lease requests by sequence number.
     questions: BTreeMap<u64, LeaseRequest>,
     reads: Reads,
-    /// A move of the leadership under way: whose, to whom, until when.
+    /// The leadership transfer in progress: ticket, target and deadline.
     moving: Option<(Ticket, u64, Duration)>,
     heard: PeerActivity,
     compactor: Compactor,
@@ -130,13 +130,13 @@ pub struct Member {
     space: Space,
     shortages: Shortages,
     retention: Retention,
-    /// What others have passed on to this member as the leader.
+    /// Deduplicates the proposals that followers forward to this member.
     taken: ForwardedProposals,
-    /// The leader and the term that were last told.
+    /// The leader and term that were last reported.
     told: (u64, u64),
-    /// Since when the leader is what it is.
+    /// When the leader last changed.
     leader_since: Duration,
-    /// Since which tick this member is removed.
+    /// The tick at which this member was removed.
     removed: Option<u64>,
     last_checkpoint: CheckpointInfo,
 }
@@ -170,10 +170,10 @@ impl Member {
         self.propose_due();
         self.flush(out);
         self.ready(out);
-        // Of a group of two, one has gone.
+        // The other member of a two-member cluster may just have been removed.
         self.campaign_if_alone();
         self.ready(out);
-        // What waited for a reconfiguration, or for this member's own election, can go on now.
+        // Requests that waited for a reconfiguration or for this member's election can proceed.
         if !self.unsent.is_empty() || self.reads.is_waiting() {
             self.flush(out);
             self.ready(out);
@@ -331,7 +331,7 @@ impl Member {
         self.shared.state.read().applied_index() > self.last_checkpoint.index
     }
 
-    /// Takes note of a checkpoint that has been written.
+    /// Records a completed checkpoint.
     pub(crate) fn checkpointed(&mut self, written: CheckpointInfo) {
         if written.index > self.last_checkpoint.index {
             self.last_checkpoint = written;
@@ -345,7 +345,7 @@ impl Member {
         SnapshotReceiver::new(self.storage.clone(), self.shared.clone())
     }
 
-    /// Frees a little of what compactions have left. True if there is more.
+    /// Frees some compacted history. Returns true if more remains.
     pub(crate) fn scrub(&self, budget: usize) -> bool {
         self.shared.state.write().scrub(budget)
     }
@@ -363,7 +363,7 @@ impl Member {
         self.removed.is_some_and(|since| self.ticks >= since + self.election_ticks())
     }
 
-    /// Whether the member takes no part any more.
+    /// Whether the member has failed or been removed.
     fn is_out(&self) -> bool {
         self.failed.is_some() || self.is_gone()
     }
@@ -413,8 +413,7 @@ impl Member {
         self.compare(out);
     }
 
-    /// Raft draws its election timeout from the thread's randomness whenever it begins to wait; what counts is this
-    /// one, which depends on the seed.
+    /// Overrides the election timeout that Raft draws from the thread's RNG with one derived from the seed.
     fn set_election_timeout(&mut self) {
         let ticks = self.raft.raft.election_timeout();
         let random = mix(self.seed ^ mix(self.raft.raft.term ^ (self.campaigns << 32)));
@@ -423,7 +422,7 @@ impl Member {
 
     fn campaign_if_alone(&mut self) {
         if !self.is_leader() && self.is_alone() && self.unwritten.is_none() {
-            // Refused only while there is something to apply.
+            // Fails only while there are entries to apply.
             let _ = self.raft.campaign();
         }
     }
@@ -450,14 +449,14 @@ impl Member {
         self.finish_move(out);
     }
 
-    /// What others see of the log.
+    /// Publishes the disk usage and the commit index.
     fn publish(&self) {
         self.shared.set_disk_bytes(self.wal.bytes() + self.last_checkpoint.bytes);
         self.shared.set_raft_index(self.commit_index());
     }
 }
 
-/// The error of a member that takes no part any more.
+/// The error for requests to a failed member.
 fn unavailable_error(reason: &str) -> Error {
     Error::other(Code::Unavailable, format!("etcdserver: {reason}"))
 }

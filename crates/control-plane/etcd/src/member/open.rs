@@ -26,42 +26,42 @@ use crate::error::OpenError;
 use crate::storage::Storage;
 use crate::wal::{HardState, Item, Meta, Origin, Scan, Wal, WalOptions, read_all};
 
-/// Position of the empty entry with which every group begins. Nobody ever sends it, so that whoever joins later is
-/// brought the membership with a snapshot.
+/// The index and term of the empty entry that starts every cluster. It is never replicated, so a member that joins
+/// always gets the membership from a snapshot.
 const FIRST: (u64, u64) = (1, 1);
-/// Bytes of entries in an append; etcd's figure.
+/// Bytes of entries per append message, as in etcd.
 const APPEND_BYTES: u64 = 512 << 10;
-/// Appends to a follower that may be unanswered; etcd's figure is 512, for messages of the same size.
+/// Unacknowledged appends per follower. etcd allows 512 of the same size.
 const APPENDS_IN_FLIGHT: usize = 256;
-/// Bytes of proposals that may wait for a majority, after which new ones are refused.
+/// Bytes of uncommitted proposals beyond which new ones are rejected.
 const UNCOMMITTED_BYTES: u64 = 128 << 20;
 
 /// How a member starts when its storage is empty.
 #[derive(Clone, Debug)]
 pub enum Bootstrap {
-    /// As the only member of a new group.
+    /// As a new single-member cluster.
     Alone {
-        /// The group's ID.
+        /// The cluster ID.
         cluster_id: u64,
-        /// The member's.
+        /// This member's ID.
         member_id: u64,
     },
-    /// As one of the members of a new group, all of which are given the same list.
+    /// As a member of a new cluster, whose members all start with the same list.
     New {
-        /// The group's ID.
+        /// The cluster ID.
         cluster_id: u64,
-        /// The member's.
+        /// This member's ID.
         member_id: u64,
         /// All members.
         members: Vec<Info>,
     },
-    /// As a member that has been added to a group, and is to be told of everything by its leader.
+    /// As a member that was added to an existing cluster, and gets all data from the leader.
     Join {
-        /// The group's ID.
+        /// The cluster ID.
         cluster_id: u64,
-        /// The member's.
+        /// This member's ID.
         member_id: u64,
-        /// Members to speak to.
+        /// The members to connect to.
         members: Vec<Info>,
     },
 }
@@ -123,18 +123,18 @@ impl Member {
         replay.finish(id, hard).map_err(|reason| OpenError::corrupt(&path, 0, reason))?;
         let raft = raft_node(&config, id, &mut replay)
             .map_err(|error| OpenError::corrupt(&path, 0, format!("failed to initialize Raft: {error}")))?;
-        // Nothing has been changed so far, and nothing can be wrong any more but the disk.
+        // Nothing has been modified so far, and only I/O errors are possible from here on.
         let wal = open_log(&storage, &config, scan, meta, (replay.checkpoint.index, applied_log))?;
         snapshot::remove_leftovers(&storage);
         Ok(assemble(storage, config, wal, raft, replay, seed, now))
     }
 }
 
-/// The state with every entry of the log applied, also those that are not known to be committed. Changes nothing, and
-/// can be asked while the member is open.
+/// Returns the state with every WAL entry applied, even those not known to be committed. It is read-only, and works
+/// while the member is open.
 ///
 /// # Errors
-/// The storage is unreadable or damaged.
+/// The storage is unreadable or corrupt.
 pub(crate) fn read_whole(storage: &Arc<dyn Storage>, config: &Config) -> Result<State, OpenError> {
     let mut replay = Replay::new(checkpoint::load(storage)?, config.clone());
     if let Some(scan) = read_all(storage, &mut |item| replay.take(item))? {
@@ -146,12 +146,12 @@ pub(crate) fn read_whole(storage: &Arc<dyn Storage>, config: &Config) -> Result<
     Ok(replay.state)
 }
 
-/// Whether a log continues the checkpoint.
+/// Checks that the WAL continues the checkpoint.
 fn check(scan: &Scan, replay: &Replay) -> Result<(), ReplayError> {
     if replay.cluster_id.is_some_and(|id| id != scan.meta.cluster_id) {
         return Err(ReplayError::ClusterMismatch);
     }
-    // The checkpoint's position; without one, that with which the group began.
+    // The checkpoint's position, or the cluster's initial position if there is none.
     let (base, last) = (replay.log.first() - 1, replay.log.last());
     if is_replaced(scan, replay.checkpoint.index, last) {
         return Ok(());
@@ -159,19 +159,19 @@ fn check(scan: &Scan, replay: &Replay) -> Result<(), ReplayError> {
     if scan.last_index < base {
         return Err(ReplayError::EndsBeforeCheckpoint);
     }
-    // Where entries are left that follow nothing, there is more to say of them than this.
+    // If `replaced` is set, `Replay::finish` reports that more specific error.
     if scan.last_index != last && replay.replaced.is_none() {
         return Err(ReplayError::MissingCheckpoint);
     }
     Ok(())
 }
 
-/// A snapshot that a crash has kept from replacing the log: it said so in the log before it got its name.
+/// Whether a crash interrupted a snapshot installation after the rename, but before the WAL was replaced.
 fn is_replaced(scan: &Scan, checkpoint: u64, replayed: u64) -> bool {
     checkpoint > 0 && scan.installed == Some(checkpoint) && scan.last_index != replayed
 }
 
-/// Opens the log for appending; `position` is the checkpoint's, and that of the last entry after it.
+/// Opens the WAL for appending. `position` is the checkpoint's index and the last replayed index.
 fn open_log(
     storage: &Arc<dyn Storage>,
     config: &Config,
@@ -192,7 +192,7 @@ fn open_log(
     Ok(wal)
 }
 
-/// The first description of a log that begins.
+/// The header of a new WAL's first segment.
 fn first_meta(bootstrap: Bootstrap, config: &Config) -> Meta {
     let (cluster_id, member_id, members, joins) = match bootstrap {
         Bootstrap::Alone { cluster_id, member_id } => {
@@ -206,7 +206,7 @@ fn first_meta(bootstrap: Bootstrap, config: &Config) -> Meta {
     Meta { cluster_id, member_id, first_index, term, vote: 0, commit, origin }
 }
 
-/// What the configuration says of this member.
+/// This member's entry in the member list, from the configuration.
 pub(super) fn own_info(config: &Config, id: u64) -> Info {
     Info {
         id,
@@ -217,7 +217,7 @@ pub(super) fn own_info(config: &Config, id: u64) -> Info {
     }
 }
 
-/// State and log as they are read.
+/// The state and log being rebuilt from the checkpoint and the WAL.
 struct Replay {
     config: Config,
     state: State,
@@ -226,8 +226,8 @@ struct Replay {
     checkpoint: CheckpointInfo,
     cluster_id: Option<u64>,
     began: bool,
-    /// Set while entries are read that cannot follow the checkpoint, so that they must have been replaced by what the
-    /// log says later: why they cannot.
+    /// Set while reading entries that cannot follow the checkpoint. It is the error to report unless later WAL records
+    /// overwrite them.
     replaced: Option<ReplayError>,
 }
 
@@ -244,7 +244,7 @@ impl Replay {
         Replay { config, state, membership, log, checkpoint, cluster_id, began, replaced: None }
     }
 
-    /// Begins with how the group began, where there is no checkpoint.
+    /// Initializes the state from the cluster's origin if there is no checkpoint.
     fn begin(&mut self, meta: &Meta) {
         if self.began {
             return;
@@ -263,9 +263,9 @@ impl Replay {
             Item::Begin(meta) => self.begin(&meta),
             Item::Install(index) if index == self.checkpoint.index => self.reset(),
             Item::Install(_) => {}
-            // It has replaced whatever came after it.
+            // It overwrote all later entries.
             Item::Entry(entry) if entry.index < self.log.first() => self.reset(),
-            // Of the tail that `replaced` begins.
+            // Part of the stale tail that `replaced` marks.
             Item::Entry(entry) if entry.index > self.log.last() + 1 && self.replaced.is_some() => {}
             Item::Entry(entry) if entry.index > self.log.last() + 1 => {
                 return Err(ReplayError::Gap { index: entry.index });
@@ -281,7 +281,7 @@ impl Replay {
                 if entry.index != self.log.first() {
                     return Err(reason);
                 }
-                // The checkpoint is of what came later in the place of the entry before this one.
+                // The checkpoint contains a later entry that overwrote this one's predecessor.
                 self.reset();
                 self.replaced = Some(reason);
             }
@@ -300,7 +300,7 @@ impl Replay {
             return Err(reason);
         }
         let config = &self.config;
-        // A log of the first version belongs to the only member of its group.
+        // A version 1 WAL belongs to a single-member cluster.
         let membership = self.membership.get_or_insert_with(|| Membership::new([own_info(config, id)]));
         if membership.get(0).is_some() {
             return Err(ReplayError::ZeroMemberId);
@@ -320,7 +320,7 @@ impl Replay {
                 self.state.scrub(usize::MAX);
             }
             if membership.is_alone(id) {
-                // Nobody will ask for it, and its memory is the next one's.
+                // No follower will need the entry, so free it.
                 let (index, term) = (entry.index, entry.term);
                 self.log.set_applied(index, term);
                 self.log.trim(0, 0, u64::MAX);
@@ -329,7 +329,7 @@ impl Replay {
         while self.state.scrub(usize::MAX) {}
         self.log.set_applied(self.state.applied_index(), self.state.applied_term());
         self.log.set_conf(match self.state.applied_index() {
-            // A member that joins knows whom to speak to, but not yet who decides.
+            // A joining member knows its peers, but not yet the voters.
             0 if self.log.last() == 0 && !membership.is_alone(id) => Default::default(),
             _ => membership.conf_state(),
         });
@@ -341,7 +341,7 @@ impl Replay {
     }
 }
 
-/// Applies an entry while nobody looks on.
+/// Applies an entry during replay, when there are no watchers or clients.
 fn apply(state: &mut State, membership: &mut Membership, entry: &Entry) -> Result<(), ReplayError> {
     let command = match content(entry)? {
         None => Command::default(),
@@ -359,8 +359,7 @@ fn apply(state: &mut State, membership: &mut Membership, entry: &Entry) -> Resul
     Ok(())
 }
 
-/// What has to be compared with other members before this one takes part, if the settings ask for that: none where
-/// nobody else is, or nothing is held yet.
+/// The initial corruption check, if it is enabled and there are both data and other members.
 fn comparison(state: &State, membership: &Membership, id: u64, config: &Config) -> Option<Corruption> {
     let others = membership.list().iter().any(|member| member.id != id);
     let holds = state.revision() > State::default().revision();
@@ -370,7 +369,7 @@ fn comparison(state: &State, membership: &Membership, id: u64, config: &Config) 
     Some(Corruption::opened(state, id, membership.list().into_iter().map(|member| member.id)))
 }
 
-/// Raft, with what was read. Takes the log.
+/// Creates the Raft node, taking the log out of `replay`.
 fn raft_node(config: &Config, id: u64, replay: &mut Replay) -> Result<RawNode<Log>, raft::Error> {
     let settings = raft::Config {
         id,

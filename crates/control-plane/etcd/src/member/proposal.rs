@@ -67,7 +67,7 @@ impl Proposal {
         bytes.freeze()
     }
 
-    /// Origin and sequence, without a look at the rest.
+    /// Reads the origin and sequence number without decoding the payload.
     pub(crate) fn head(data: &[u8]) -> Option<(u64, u64)> {
         let mut head = data.get(1..HEAD_BYTES)?;
         Some((head.get_u64_le(), head.get_u64_le()))
@@ -75,7 +75,7 @@ impl Proposal {
 
     pub(crate) fn decode(data: &[u8]) -> Result<Proposal, EntryError> {
         let (origin, sequence) = Proposal::head(data).ok_or(EntryError::TooShort)?;
-        // From a slice: keys and values are copied, and the entry can go.
+        // Decoding from a slice copies keys and values, so they do not keep the entry alive.
         let payload = &data[HEAD_BYTES..];
         let payload = match data[0] {
             COMMAND => Payload::Command(command(payload)?),
@@ -85,7 +85,7 @@ impl Proposal {
         Ok(Proposal { origin, sequence, payload })
     }
 
-    /// The content of an entry of the log's first version, which was a command alone.
+    /// Converts an entry of a version 1 WAL, which was a bare command.
     pub(crate) fn of_version_1(command: &[u8]) -> Vec<u8> {
         let mut data = vec![0; HEAD_BYTES];
         data[0] = COMMAND;
@@ -94,8 +94,8 @@ impl Proposal {
     }
 }
 
-/// Raft's record of a change of membership, tag for tag, with the proposal as its context. Read here rather than by
-/// Raft's own means, which are not meant for data from elsewhere.
+/// Raft's `ConfChange` with the same tags, and the proposal as its context. It is decoded here because Raft's decoder
+/// is not safe for untrusted input.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 struct Reconfiguration {
     #[prost(int32, tag = "2")]
@@ -106,7 +106,7 @@ struct Reconfiguration {
     proposal: bytes::Bytes,
 }
 
-/// What an entry carries; nothing in the entry with which a leader begins its term.
+/// Decodes an entry; `None` for the empty entry that starts a leader's term.
 pub(super) fn content(entry: &Entry) -> Result<Option<Proposal>, EntryError> {
     if entry.get_entry_type() != EntryType::EntryNormal {
         let change = Reconfiguration::decode(&entry.data[..]).map_err(EntryError::Change)?;
@@ -115,7 +115,7 @@ pub(super) fn content(entry: &Entry) -> Result<Option<Proposal>, EntryError> {
     if entry.data.is_empty() { Ok(None) } else { Proposal::decode(&entry.data).map(Some) }
 }
 
-/// Raft's part of a change.
+/// The `ConfChange` for a membership change, if Raft needs one.
 pub(super) fn reconfiguration(change: &Change, proposal: bytes::Bytes) -> Option<ConfChange> {
     let kind = match change {
         Change::Add(member) if member.is_learner => ConfChangeType::AddLearnerNode,

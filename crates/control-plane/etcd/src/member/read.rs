@@ -14,12 +14,12 @@ use isopod_kv::Error;
 use super::wire::{Body, PeerLeaseResponse, PeerMessage};
 use super::{Member, Outcome, Output, Ticket, unavailable_error};
 
-/// Ticks after which a round is given up and another one begun: messages get lost.
+/// Ticks after which a round is retried, since messages get lost.
 const RETRY_TICKS: u64 = 5;
-/// Reads that wait, after which new ones are refused.
+/// Pending reads beyond which new ones are rejected.
 const READS_MAX: usize = 100_000;
 
-/// Reads on their way.
+/// Pending linearizable reads.
 #[derive(Default)]
 pub(super) struct Reads {
     waiting: Vec<PendingRead>,
@@ -35,7 +35,7 @@ struct PendingRead {
 
 enum ReadKind {
     Read(Ticket),
-    /// An answer that holds if this member still leads in the term in which it gave it.
+    /// A lease response that is valid only if this member is still the leader of `term`.
     Lease {
         to: u64,
         answer: PeerLeaseResponse,
@@ -51,14 +51,14 @@ struct Round {
 }
 
 impl Reads {
-    /// The leader's answer to a round.
+    /// Records the read index that the leader returned for a round.
     pub(super) fn confirm(&mut self, context: &[u8], index: u64) {
         if let Some(round) = self.round.take_if(|round| round.context == context) {
             self.confirmed.push((index, round.reads));
         }
     }
 
-    /// Gives a round up; its reads wait for the next one.
+    /// Abandons the current round; its reads join the next one.
     pub(super) fn start_over(&mut self) {
         if let Some(mut round) = self.round.take() {
             round.reads.append(&mut self.waiting);
@@ -70,7 +70,8 @@ impl Reads {
         self.round.is_none() && !self.waiting.is_empty()
     }
 
-    /// Takes out those for which `ends` holds; the tickets of the reads among them. Who asks about a lease asks again.
+    /// Removes the entries that match `ends`, and returns the tickets of the reads. Lease requests are retried by their
+    /// senders.
     fn take(&mut self, ends: impl Fn(&PendingRead) -> bool) -> Vec<Ticket> {
         let mut tickets = Vec::new();
         let lists = self.round.iter_mut().map(|round| &mut round.reads);
@@ -94,7 +95,7 @@ impl Reads {
 
 impl Member {
     pub(super) fn accept_read(&mut self, ticket: Ticket, out: &mut dyn FnMut(Output)) {
-        // What the only voter has acknowledged, it has applied; also when its disk fails.
+        // The only voter has applied everything that it acknowledged, even if its disk fails.
         if self.is_alone() {
             return out(Output::Done { ticket, result: Ok(Outcome::Read) });
         }
@@ -113,7 +114,7 @@ impl Member {
         }
     }
 
-    /// Gives an answer about a lease once it is sure that this member leads.
+    /// Sends a lease response once this member's leadership is confirmed.
     pub(super) fn answer_as_leader(
         &mut self,
         to: u64,
@@ -140,7 +141,7 @@ impl Member {
         out(Output::Send { to, message: PeerMessage::new(self.id, to, body) });
     }
 
-    /// Whether this member is the leader that it was in a term.
+    /// Whether this member is the leader and the term is `term`.
     fn leads_in(&self, term: u64) -> bool {
         self.is_leader() && self.term() == term
     }
@@ -175,7 +176,7 @@ impl Member {
         if self.reads.waiting.is_empty() {
             return;
         }
-        // A leader that has committed nothing yet does not know how far others had committed.
+        // A leader does not know the commit index until it has committed an entry in its own term.
         let ready = match self.leader() {
             0 => false,
             leader if leader == self.id => self.raft.raft.commit_to_current_term(),

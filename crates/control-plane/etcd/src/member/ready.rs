@@ -8,13 +8,13 @@ use super::wire::PeerMessage;
 use super::{Member, OutgoingSnapshot, Output, unavailable_error};
 use crate::wal::{AppendError, HardState};
 
-/// Entries kept for followers, in bytes; as many as make a snapshot not much dearer than they are.
+/// Bytes of entries kept for followers. Beyond this, a snapshot is not much more expensive.
 const CATCH_UP_BYTES: usize = 64 << 20;
 
-/// What is to be written before anything else happens.
+/// A `Ready` that must be persisted before the member can continue.
 pub(super) struct UnpersistedReady {
     ready: Ready,
-    /// Messages that wait for it though Raft does not ask for that.
+    /// Messages held back until it is persisted, although Raft would allow sending them.
     messages: Vec<Message>,
 }
 
@@ -24,13 +24,13 @@ pub(super) fn logger() -> slog::Logger {
 }
 
 impl Member {
-    /// Does all that Raft wants done, until it wants nothing more or the disk takes nothing more.
+    /// Processes `Ready`s until there are none left or the disk is full.
     pub(super) fn ready(&mut self, out: &mut dyn FnMut(Output)) {
         while self.failed.is_none() && self.unwritten.is_none() && self.raft.has_ready() {
             let mut ready = self.raft.ready();
             let mut messages = ready.take_messages();
-            // A leader's appends need not wait for its own disk. But the only voter of a group becomes leader without
-            // asking anyone: what it says in a term that a crash could make it forget has to wait.
+            // A leader's appends need not wait for its own fsync. But a sole voter elects itself without a round trip,
+            // so its messages must wait until the new term is durable.
             let hard = self.wal.hard_state();
             let known = ready.hs().is_none_or(|hs| (hs.term, hs.vote) == (hard.term, hard.vote));
             if known {
@@ -41,7 +41,7 @@ impl Member {
         }
     }
 
-    /// Tries again what a full disk did not take.
+    /// Retries a write that failed on a full disk.
     pub(super) fn retry_unwritten(&mut self, out: &mut dyn FnMut(Output)) {
         if self.unwritten.is_some() && self.failed.is_none() {
             self.write_and_go_on(out);
@@ -62,7 +62,7 @@ impl Member {
         self.go_on(ready, messages, out);
     }
 
-    /// Makes entries, vote and term durable, and puts a snapshot into its place.
+    /// Persists the snapshot, entries, term and vote.
     fn write(&mut self, ready: &Ready) -> Result<(), AppendError> {
         let raft = self.raft.raft.hard_state();
         let hard = HardState { term: raft.term, vote: raft.vote, commit: raft.commit };
@@ -78,8 +78,8 @@ impl Member {
         if entries.is_empty() && !voted {
             return Ok(());
         }
-        // How much is committed is only a hint, which costs nothing where something is written anyway; of a group of
-        // one, everything is.
+        // The commit index is only a hint, and is written along with other records. A single-member cluster does not
+        // need it, since all its entries are committed.
         let noted = voted || (hard.commit != old.commit && !self.is_alone());
         self.wal.append(entries, noted.then_some(hard))
     }
@@ -96,9 +96,10 @@ impl Member {
             self.reads.confirm(&read.request_ctx, read.index);
         }
         let committed = ready.take_committed_entries();
-        // First, since Raft looks for itself among the members, which a leader that applies its own removal is not.
+        // Before applying: Raft looks itself up in the membership, which fails once a leader has applied its own
+        // removal.
         let mut light = self.raft.advance_append(ready);
-        // Before anything is applied: a snapshot among them is of the state as it is now.
+        // Before applying, because a snapshot message among them describes the current state.
         self.send(light.take_messages(), out);
         self.apply(committed, out);
         if self.failed.is_some() {
@@ -143,10 +144,11 @@ impl Member {
         }
     }
 
-    /// Puts entries into the log of a group of one before Raft sees them, so that a full disk can refuse them.
+    /// Writes a single-member cluster's entries before Raft sees them, so that they can be rejected if the disk is
+    /// full.
     ///
     /// # Errors
-    /// None of them is in the log then.
+    /// None of the entries was written.
     pub(super) fn write_ahead(&mut self, entries: &mut [Entry]) -> Result<(), AppendError> {
         let (last, term) = (self.raft.raft.raft_log.last_index(), self.term());
         for (index, entry) in (last + 1..).zip(entries.iter_mut()) {
@@ -169,7 +171,7 @@ impl Member {
         }
     }
 
-    /// Ends everything that waits, of a member that takes no part any more.
+    /// Fails all pending requests of a failed or removed member.
     pub(super) fn refuse_all(&mut self, out: &mut dyn FnMut(Output)) {
         let error = match (&self.failed, self.removed) {
             (Some(reason), _) => unavailable_error(reason),

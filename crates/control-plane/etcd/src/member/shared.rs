@@ -21,37 +21,37 @@ use crate::error::Divergence;
 /// The part of a member that others read. See the module's documentation.
 pub(crate) struct Shared {
     pub(crate) state: RwLock<State>,
-    /// Locked only after `state`, where both are; changed only while `state` is held for writing.
+    /// Lock order: `state` first. Modified only under `state`'s write lock.
     pub(crate) membership: RwLock<Membership>,
     pub(super) hub: Hub,
     pub(crate) config: Config,
     pub(crate) cluster_id: u64,
     pub(crate) member_id: u64,
-    /// Tells those who wait for it that the leader has changed.
+    /// Notified when the leader changes.
     pub(crate) leader_changed: Notify,
     term: AtomicU64,
     /// The leader's ID; 0 for none.
     leader: AtomicU64,
     /// Index of the last entry known to be committed.
     raft_index: AtomicU64,
-    /// Whether this member is all of its group.
+    /// Whether this is a single-member cluster.
     alone: AtomicBool,
-    /// Whether this member has no vote.
+    /// Whether this member is a learner.
     learner: AtomicBool,
     lessor: Mutex<Lessor>,
     tokens: Mutex<Tokens>,
     disk_bytes: AtomicU64,
-    /// Set while the disk takes no writes.
+    /// Set while WAL writes fail for lack of space.
     disk_full: AtomicBool,
     /// The quota in force, in bytes.
     quota: AtomicU64,
     /// The most severe shortage of space in the group.
     shortage: Mutex<Option<Shortage>>,
-    /// The last snapshot that had no place on the disk: the index applied then, and bytes that it has at least.
+    /// The last snapshot that did not fit on the disk: the applied index at the time, and a lower bound on its size.
     unplaced_snapshot: Mutex<(u64, u64)>,
     /// Set once the log is in an unknown state.
     log_failed: AtomicBool,
-    /// The outcome of the comparison by which a member begins.
+    /// The result of the initial corruption check.
     checked: watch::Sender<Option<Result<(), Divergence>>>,
 }
 
@@ -83,7 +83,7 @@ impl Shared {
         }
     }
 
-    /// Completes a header.
+    /// Fills in the cluster ID, member ID and term.
     pub(crate) fn stamp(&self, header: &mut Option<ResponseHeader>) {
         let header = header.get_or_insert_default();
         header.cluster_id = self.cluster_id;
@@ -108,7 +108,7 @@ impl Shared {
         self.term.load(Ordering::Relaxed)
     }
 
-    /// Who leads; 0 for nobody.
+    /// The leader's ID, or 0 if none is known.
     pub(crate) fn leader(&self) -> u64 {
         self.leader.load(Ordering::Relaxed)
     }
@@ -131,7 +131,7 @@ impl Shared {
         self.raft_index.store(index, Ordering::Relaxed);
     }
 
-    /// Whether this member is all of its group: what it has applied is all that there is.
+    /// Whether this is a single-member cluster, whose applied state is always current.
     pub(crate) fn is_alone(&self) -> bool {
         self.alone.load(Ordering::Acquire)
     }
@@ -155,16 +155,16 @@ impl Shared {
         }
     }
 
-    /// Forgets when leases expire: another member knows.
+    /// Clears the lease timers, which only the leader keeps.
     pub(super) fn clear_leases(&self) {
         *self.lessor.lock() = Lessor::default();
     }
 
-    /// Follows a grant or a revocation that has been applied.
+    /// Updates the lease timers after a grant or revocation was applied.
     pub(super) fn follow_lease(&self, reply: &Result<Reply, Error>, revoked: Option<i64>, now: Duration) {
         match (reply, revoked) {
             (Ok(Reply::LeaseGrant(granted)), _) => self.lessor.lock().start(granted.id, granted.ttl, now),
-            // Also when it was not there any more: the lessor must not go on proposing it.
+            // Also if the lease was already gone, or the lessor would keep proposing its revocation.
             (Ok(Reply::LeaseRevoke(_)) | Err(Error::LeaseNotFound), Some(id)) => {
                 self.lessor.lock().remove(id)
             }
@@ -172,22 +172,22 @@ impl Shared {
         }
     }
 
-    /// Follows the issue of a token that has been applied. To be called on every member: each takes it from clients.
+    /// Registers a newly issued token. Every member does this, since clients may present it to any of them.
     pub(super) fn follow_token(&self, reply: &Result<Reply, Error>, now: Duration) {
         if let Ok(Reply::Authenticate(session)) = reply {
             self.tokens.lock().insert(session.clone(), now);
         }
     }
 
-    /// What a token stands for; it lives on.
+    /// Returns a token's session and resets its expiry.
     pub(crate) fn renew_token(&self, token: &str, now: Duration) -> Option<Session> {
         self.tokens.lock().renew(token, now).cloned()
     }
 
-    /// Renews a lease, on the leader; its time to live, and whether a checkpoint of it is to be taken back.
+    /// Renews a lease on the leader. Returns its TTL, and whether its checkpointed remaining TTL must be cleared.
     ///
     /// # Errors
-    /// [`Error::LeaseNotFound`] if it does not exist or its time is over.
+    /// [`Error::LeaseNotFound`] if it does not exist or has expired.
     pub(crate) fn renew_lease(&self, id: i64, now: Duration) -> Result<(i64, bool), Error> {
         let (ttl, checkpointed) = {
             let state = self.state.read();
@@ -208,12 +208,12 @@ impl Shared {
         action(&mut self.lessor.lock())
     }
 
-    /// Says how the comparison with other members has ended by which this one begins.
+    /// Publishes the result of the initial corruption check.
     pub(super) fn set_checked(&self, outcome: Result<(), Divergence>) {
         self.checked.send_replace(Some(outcome));
     }
 
-    /// Waits for that.
+    /// Waits for the result of the initial corruption check.
     pub(crate) async fn checked(&self) -> Result<(), Divergence> {
         match self.checked.subscribe().wait_for(Option::is_some).await {
             Ok(outcome) => outcome.clone().unwrap_or(Ok(())),
@@ -274,7 +274,7 @@ impl Shared {
         *self.unplaced_snapshot.lock() = (applied, bytes);
     }
 
-    /// Bytes of a snapshot that had no place, for as long as the member has not got on without it; else 0.
+    /// The size of the last snapshot that did not fit, or 0 if the member has applied entries since.
     pub(super) fn unplaced_snapshot_bytes(&self) -> u64 {
         let (applied, bytes) = *self.unplaced_snapshot.lock();
         if applied == self.state.read().applied_index() { bytes } else { 0 }

@@ -77,7 +77,7 @@ pub struct SnapshotReceiver {
     offset: u64,
 }
 
-/// A file that goes with this value unless it got another name.
+/// A file that is removed on drop unless it was renamed.
 struct TemporaryFile {
     storage: Arc<dyn Storage>,
     name: String,
@@ -87,7 +87,7 @@ struct TemporaryFile {
 impl Drop for TemporaryFile {
     fn drop(&mut self) {
         if !self.kept {
-            // Left behind, it is removed at the next start.
+            // If this fails, the file is removed at the next start.
             let _ = self.storage.remove(&self.name);
         }
     }
@@ -193,7 +193,7 @@ impl std::fmt::Debug for ReceivedSnapshot {
     }
 }
 
-/// Removes what crashes have left of snapshots on their way.
+/// Removes partial snapshots left by a crash.
 pub(super) fn remove_leftovers(storage: &Arc<dyn Storage>) {
     let names = storage.list().unwrap_or_default();
     for name in names.iter().filter(|name| name.starts_with(TEMPORARY)) {

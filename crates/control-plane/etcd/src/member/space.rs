@@ -18,23 +18,23 @@ use super::Member;
 use super::shortage::Cause;
 use crate::config::WhenFull;
 
-/// Time between two looks where nothing tells that the disk has less.
+/// The interval between free space checks when nothing else triggers one.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// Pieces of log, as space is reserved for them, that are to be left once a checkpoint is due: it takes its time.
+/// WAL allocations that must still fit once a checkpoint is due, since writing it takes time.
 const PIECES_LEFT: u64 = 4;
-/// The last pieces of log, which only deletes and compactions may use.
+/// The last WAL allocations, which are reserved for deletes and compactions.
 const PIECES_FOR_DELETES: u64 = 2;
 
-/// What is known of the disk.
+/// The free disk space as last sampled.
 #[derive(Debug, Default)]
 pub(super) struct Space {
-    /// When it was looked at last, and what the log and the checkpoint were then.
+    /// The time of the last sample, with the WAL and checkpoint positions at that time.
     looked: Option<SpaceSample>,
-    /// Whether it will not hold what comes next.
+    /// Whether the next checkpoint and the WAL until then will not fit.
     low: bool,
     /// Bytes that were free.
     free: u64,
-    /// The proposal of this member's by which the alarm changes.
+    /// The sequence number of the pending alarm proposal.
     proposed: Option<u64>,
 }
 
@@ -47,12 +47,12 @@ struct SpaceSample {
 }
 
 impl Space {
-    /// Free bytes at the last look; none while the disk is low.
+    /// Free bytes at the last sample; 0 while space is low.
     pub(super) fn usable_bytes(&self) -> u64 {
         if self.low { 0 } else { self.free }
     }
 
-    /// Takes in a look. What was too little has to grow by a quarter, so that the alarm does not come and go.
+    /// Records a sample. Leaving the low state takes 25% more than `needed`, so that the alarm does not flap.
     fn judge(&mut self, free: u64, needed: u64) {
         self.free = free;
         self.low = free < if self.low { needed.saturating_add(needed / 4) } else { needed };
@@ -60,11 +60,11 @@ impl Space {
 }
 
 impl Member {
-    /// What the disk must be able to hold beside what it holds: the next checkpoint, and the log until it is written.
+    /// The free space needed for the next checkpoint and the WAL until it is written.
     fn needed_bytes(&self) -> u64 {
-        // The state counts each version with what it takes in memory, which is more than in a file.
+        // The in-memory size is an upper bound on the size of a checkpoint.
         let own = self.shared.state.read().size_bytes() as u64;
-        // That of a member which is far behind says nothing about the state that it is to get.
+        // A member that is far behind needs room for the leader's snapshot instead.
         let checkpoint = own.max(self.shared.unplaced_snapshot_bytes());
         let log = self.checkpoint_due_bytes().saturating_sub(self.wal.bytes());
         checkpoint + log + PIECES_LEFT * self.wal.allocation_bytes()
@@ -84,7 +84,7 @@ impl Member {
             && self.space.free > self.shared.state.read().size_bytes() as u64
     }
 
-    /// Looks at the disk if it is time, and raises or clears this member's alarm.
+    /// Samples the free space if that is due, and raises or clears this member's alarm.
     pub(super) fn watch_space(&mut self) {
         if self.is_out() || self.unwritten.is_some() || self.is_checking() || !self.is_look_due() {
             return;
@@ -117,18 +117,18 @@ impl Member {
         let Some(look) = self.space.looked else { return true };
         let grown =
             look.allocations != self.wal.allocations() || look.checkpoint != self.last_checkpoint.index;
-        // A member with others is awake all the time. Its disk may be filled by somebody else, and then be too small
-        // for the snapshot that it waits for, while it writes nothing.
+        // A member with peers ticks anyway. While it writes nothing, another process may fill its disk and leave no
+        // room for the snapshot that it needs.
         let awake = !self.is_alone() || self.waits_for_space() || look.log_bytes != self.wal.bytes();
         grown || (awake && self.now >= look.at + INTERVAL)
     }
 
-    /// Whether the disk is to be looked at although nothing is written.
+    /// Whether to keep sampling even without writes.
     fn waits_for_space(&self) -> bool {
         self.space.low || self.clearable().is_some()
     }
 
-    /// When to look next although nothing happens.
+    /// When the next sample is due on an idle member.
     pub(super) fn space_deadline(&self) -> Option<Duration> {
         let look = self.space.looked.filter(|_| self.waits_for_space())?;
         Some(look.at + INTERVAL)
@@ -139,8 +139,8 @@ impl Member {
         self.shared.state.read().alarms().contains(&own)
     }
 
-    /// Whose alarm this member may clear, where the settings say that nobody else does: its own, and as the leader that
-    /// of a member which was removed with it.
+    /// The member whose stored NOSPACE alarm this one should clear under [`WhenFull::Restrict`]: itself or, on the
+    /// leader, a removed member.
     fn clearable(&self) -> Option<u64> {
         if self.shared.config.when_full == WhenFull::Alarm {
             return None;

@@ -16,77 +16,77 @@ pub type Ticket = u64;
 /// An input to a step.
 #[derive(Debug)]
 pub enum Input {
-    /// The heartbeat interval has passed once more.
+    /// A heartbeat interval has elapsed.
     Tick,
-    /// A command is to pass through the log.
+    /// Proposes a command.
     Propose {
-        /// Comes back with the outcome.
+        /// Returned in [`Output::Done`].
         ticket: Ticket,
-        /// What to do.
+        /// The command.
         command: Command,
     },
-    /// The state is to be read as it is now or later: done once it contains everything acknowledged before.
+    /// A linearizable read: done once the state contains every write acknowledged before it.
     Read {
-        /// Comes back with the outcome.
+        /// Returned in [`Output::Done`].
         ticket: Ticket,
     },
-    /// A lease is to be renewed.
+    /// Renews a lease.
     KeepAlive {
-        /// Comes back with the outcome.
+        /// Returned in [`Output::Done`].
         ticket: Ticket,
         /// The lease's ID.
         lease: i64,
     },
-    /// The time left of a lease is wanted.
+    /// Requests a lease's remaining TTL.
     TimeToLive {
-        /// Comes back with the outcome.
+        /// Returned in [`Output::Done`].
         ticket: Ticket,
         /// The lease's ID.
         lease: i64,
     },
-    /// The membership is to change.
+    /// Changes the membership.
     Change {
-        /// Comes back with the outcome.
+        /// Returned in [`Output::Done`].
         ticket: Ticket,
-        /// How.
+        /// The change.
         change: Change,
     },
-    /// Another member is to lead.
+    /// Transfers leadership.
     MoveLeader {
-        /// Comes back with the outcome.
+        /// Returned in [`Output::Done`].
         ticket: Ticket,
-        /// The member that is to lead.
+        /// The new leader.
         target: u64,
     },
-    /// Any other member is to lead: this one is about to end.
+    /// Transfers leadership to any other voter before a shutdown.
     HandOver {
-        /// Comes back with the outcome.
+        /// Returned in [`Output::Done`].
         ticket: Ticket,
     },
-    /// A peer said something.
+    /// A message from a peer.
     Message(PeerMessage),
-    /// There is a connection to a peer.
+    /// A connection to a peer was established.
     Connected {
         /// The peer.
         peer: u64,
     },
-    /// Something sent to a peer was probably lost, or there is no connection to it any more.
+    /// A message to a peer was probably lost, or the connection was.
     Unreachable {
         /// The peer.
         peer: u64,
     },
-    /// The process of a peer has ended, as far as its machine tells. Nothing depends on that being true.
+    /// A peer's process appears to have exited. This is a hint; safety does not depend on it.
     Ended {
         /// The peer.
         peer: u64,
     },
-    /// A peer's snapshot has arrived whole.
+    /// A snapshot was received completely.
     Snapshot(Box<ReceivedSnapshot>),
-    /// What became of a snapshot that was given out.
+    /// The result of sending an [`Output::Snapshot`].
     SnapshotSent {
         /// The receiver.
         to: u64,
-        /// Whether it has all of it.
+        /// Whether the peer received all of it.
         delivered: bool,
     },
 }
@@ -101,16 +101,16 @@ pub enum Output {
         /// What to send.
         message: PeerMessage,
     },
-    /// Send this to a peer, and say with [`Input::SnapshotSent`] what became of it.
+    /// Send this to a peer, and report the result with [`Input::SnapshotSent`].
     Snapshot(OutgoingSnapshot),
-    /// An input with a ticket is done. After [`Error::Timeout`] and its kin it is not known whether it took effect.
+    /// A request has completed. After a timeout error it is unknown whether it took effect.
     Done {
-        /// The input's.
+        /// The request's ticket.
         ticket: Ticket,
         /// The outcome.
         result: Result<Outcome, Error>,
     },
-    /// Another member leads, or none.
+    /// The leader or the term has changed.
     Leader {
         /// Its ID; 0 for none.
         leader: u64,
@@ -119,31 +119,31 @@ pub enum Output {
     },
     /// The membership has changed.
     Membership,
-    /// This member has been removed from the group, and is to end.
+    /// This member has been removed from the cluster, and should shut down.
     Removed,
 }
 
 /// The result of a successful request.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outcome {
-    /// Of a command.
+    /// The response to a command.
     Applied(Reply),
-    /// Of a read: the state may be read now.
+    /// The state is current enough for the linearizable read.
     Read,
-    /// Of a renewal: the time to live, in seconds.
+    /// The lease was renewed.
     KeptAlive {
-        /// As granted, in seconds.
+        /// The granted TTL, in seconds.
         ttl_s: i64,
     },
-    /// Of the question for a lease.
+    /// The TTL of a lease.
     Remaining {
-        /// As granted, in seconds.
+        /// The granted TTL, in seconds.
         granted_s: i64,
-        /// What is left, in seconds.
+        /// The remaining TTL, in seconds.
         remaining_s: i64,
     },
-    /// Of a change of membership: the members now.
+    /// The member list after a membership change.
     Members(Vec<MemberInfo>),
-    /// Of a move of the leadership.
+    /// Leadership was transferred.
     Moved,
 }

@@ -17,7 +17,7 @@ use super::client::transfer_timeout;
 use super::{Member, Output, Ticket, mix};
 
 impl Member {
-    /// Takes note that the process of a peer has ended.
+    /// Handles the exit of a peer's process.
     pub(super) fn peer_ended(&mut self, peer: u64, out: &mut dyn FnMut(Output)) {
         self.heard.forget(peer);
         if let Some((ticket, ..)) = self.moving.take_if(|(_, target, _)| *target == peer) {
@@ -29,14 +29,14 @@ impl Member {
         }
     }
 
-    /// Takes note that the leader has been removed from the group: it leads no more.
+    /// Starts a failover if the leader has been removed from the cluster.
     pub(super) fn leave_removed_leader(&mut self) {
         if self.shared.membership.read().is_removed(self.leader()) {
             self.succeed();
         }
     }
 
-    /// Forgets a leader that leads no more, and asks for votes soon.
+    /// Forgets the lost leader, and schedules an early campaign.
     fn succeed(&mut self) {
         let (leader, term) = (self.leader(), self.term());
         let follows = self.raft.raft.state == StateRole::Follower && leader != INVALID_ID;
@@ -45,14 +45,14 @@ impl Member {
         }
         self.raft.raft.become_follower(term, INVALID_ID);
         self.set_election_timeout();
-        // The first asks at the next tick, the second a tick later if nobody has won by then.
+        // The first voter campaigns at the next tick, the second one tick later if there is still no leader.
         let wait = 1 + self.place_among_successors(leader);
         let timeout = self.raft.raft.randomized_election_timeout();
         self.raft.raft.election_elapsed = timeout.saturating_sub(wait);
     }
 
-    /// How many voters ask for votes before this one when a leader is gone. Another one is the first in every term, so
-    /// that one which cannot win does not stay in the way.
+    /// How many voters campaign before this one. The order changes with every term, so that a member that cannot win
+    /// does not always go first.
     fn place_among_successors(&self, gone: u64) -> usize {
         let term = self.term();
         let order = |id: u64| mix(id ^ mix(term));
@@ -60,7 +60,7 @@ impl Member {
         membership.voters().filter(|voter| voter.id != gone && order(voter.id) < order(self.id)).count()
     }
 
-    /// Has the member lead that would go on best, if this one leads.
+    /// Transfers leadership to the best successor, if this member is the leader.
     pub(super) fn hand_over(&mut self, ticket: Ticket, out: &mut dyn FnMut(Output)) {
         match self.successor() {
             Some(target) => self.move_leader(ticket, target, out),
@@ -68,7 +68,7 @@ impl Member {
         }
     }
 
-    /// Of the voters heard lately, one that has most of the log.
+    /// The active voter with the most complete log.
     fn successor(&self) -> Option<u64> {
         let term = self.term();
         let membership = self.shared.membership.read();

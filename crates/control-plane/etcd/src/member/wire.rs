@@ -30,16 +30,16 @@ pub(crate) struct WireShortage {
     pub(crate) cause: u32,
 }
 
-/// What is said.
+/// The content of a peer message.
 #[derive(Clone, PartialEq, ::prost::Oneof)]
 pub(crate) enum Body {
-    /// Raft's.
+    /// A Raft message.
     #[prost(message, tag = "3")]
     Raft(Box<RaftMessage>),
     /// Proposals for the leader to put into the log.
     #[prost(message, tag = "4")]
     Propose(Propose),
-    /// Proposals of the receiver that did not enter the log, since the sender does not lead (any more).
+    /// The receiver's proposals that were not appended, usually because the sender is not the leader.
     #[prost(message, tag = "5")]
     Rejected(RejectedProposals),
     /// Renew a lease: only the leader knows when it expires.
@@ -47,22 +47,22 @@ pub(crate) enum Body {
     KeepAlive(PeerLeaseRequest),
     #[prost(message, tag = "7")]
     KeptAlive(PeerLeaseResponse),
-    /// How long does a lease live?
+    /// Requests a lease's remaining TTL.
     #[prost(message, tag = "8")]
     TimeToLive(PeerLeaseRequest),
     #[prost(message, tag = "9")]
     Remaining(PeerLeaseResponse),
-    /// What is the checksum of the receiver's state?
+    /// Requests a checksum of the receiver's state.
     #[prost(message, tag = "10")]
     Checksum(ChecksumRequest),
     #[prost(message, tag = "11")]
     Checked(Box<ChecksumResponse>),
 }
 
-/// Asks for a checksum of the state as it was after an entry. May be asked any number of times.
+/// Requests a checksum of the state after an entry. Safe to retry.
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
 pub(crate) struct ChecksumRequest {
-    /// The entry: whoever has applied it has the revision, and has compacted as far.
+    /// The entry's index. A member that has applied it must have reached both revisions below.
     #[prost(uint64, tag = "1")]
     pub(crate) index: u64,
     /// The revision after it.
@@ -71,23 +71,23 @@ pub(crate) struct ChecksumRequest {
     /// The compacted revision after it.
     #[prost(sint64, tag = "3")]
     pub(crate) compacted: i64,
-    /// Whether somebody waits for it, so that it should not take long.
+    /// Set for an initial check, which delays a member's startup.
     #[prost(bool, tag = "4")]
     pub(crate) urgent: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
 pub(crate) struct ChecksumResponse {
-    /// What was asked.
+    /// The request that this answers.
     #[prost(message, required, tag = "1")]
     pub(crate) question: ChecksumRequest,
-    /// The checksum; none while it is being made, and if the state has no such revision (any more).
+    /// The checksum; `None` while it is being computed, or if the state lacks the revision.
     #[prost(uint32, optional, tag = "2")]
     pub(crate) checksum: Option<u32>,
-    /// Whether it is being made.
+    /// Whether it is being computed.
     #[prost(bool, tag = "3")]
     pub(crate) working: bool,
-    /// What the state has otherwise: its last entry, its revision, and how far it is compacted.
+    /// The responder's applied index, revision and compact revision.
     #[prost(uint64, tag = "4")]
     pub(crate) index: u64,
     #[prost(int64, tag = "5")]
@@ -101,13 +101,13 @@ pub(crate) struct Propose {
     /// Encoded proposals, in order.
     #[prost(bytes = "bytes", repeated, tag = "1")]
     pub(crate) proposals: Vec<Bytes>,
-    /// Names this message, in its refusal and among those that the sender's run has sent.
+    /// Identifies this message within the sender's session, and in a rejection.
     #[prost(uint64, tag = "2")]
     pub(crate) number: u64,
-    /// The term whose leader the receiver is.
+    /// The term in which the receiver is expected to be the leader.
     #[prost(uint64, tag = "3")]
     pub(crate) term: u64,
-    /// Names the sender's run.
+    /// Identifies the sender's process run.
     #[prost(uint64, tag = "4")]
     pub(crate) session: u64,
 }
@@ -116,10 +116,10 @@ pub(crate) struct Propose {
 pub(crate) struct RejectedProposals {
     #[prost(uint64, repeated, tag = "1")]
     pub(crate) sequences: Vec<u64>,
-    /// The text of the error with which they have failed for good; empty if they may be proposed again.
+    /// The error text of a permanent failure; empty if the proposals may be retried.
     #[prost(string, tag = "2")]
     pub(crate) error: String,
-    /// The message that is refused.
+    /// The number of the rejected message.
     #[prost(uint64, tag = "3")]
     pub(crate) number: u64,
 }
@@ -136,13 +136,13 @@ pub(crate) struct PeerLeaseRequest {
 pub(crate) struct PeerLeaseResponse {
     #[prost(uint64, tag = "1")]
     pub(crate) sequence: u64,
-    /// The text of an error of etcd's; empty for none.
+    /// An etcd error text; empty on success.
     #[prost(string, tag = "2")]
     pub(crate) error: String,
-    /// As granted, in seconds.
+    /// The granted TTL, in seconds.
     #[prost(int64, tag = "3")]
     pub(crate) granted_s: i64,
-    /// What is left of it, in seconds.
+    /// The remaining TTL, in seconds.
     #[prost(int64, tag = "4")]
     pub(crate) remaining_s: i64,
 }
@@ -187,7 +187,7 @@ pub(crate) struct WireEntry {
     pub(crate) data: Bytes,
 }
 
-/// The position of a snapshot, whose content travels apart.
+/// A snapshot's metadata. Its content is sent separately.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub(crate) struct WireSnapshot {
     #[prost(uint64, tag = "1")]
@@ -200,7 +200,7 @@ pub(crate) struct WireSnapshot {
     pub(crate) learners: Vec<u64>,
 }
 
-/// Message types that travel, under numbers of our own that never change.
+/// The Raft message types that are sent to peers, with wire numbers that must never change.
 const KINDS: [(u32, MessageType); 12] = [
     (1, MessageType::MsgAppend),
     (2, MessageType::MsgAppendResponse),
@@ -232,7 +232,7 @@ impl PeerMessage {
         PeerMessage { from, to, body: Some(body), shortage: None }
     }
 
-    /// A message of Raft's, if it is of a kind that travels.
+    /// Wraps a Raft message; `None` if its type is local.
     pub(crate) fn raft(message: eraftpb::Message) -> Option<PeerMessage> {
         let (from, to) = (message.from, message.to);
         let message = RaftMessage::new(message)?;
@@ -310,7 +310,7 @@ impl RaftMessage {
         })
     }
 
-    /// The message for Raft; none if it is of no kind that travels, or says what its kind does not say.
+    /// Converts to a Raft message; `None` if the type is unknown or does not match the presence of a snapshot.
     pub(crate) fn into_raft(self, from: u64, to: u64) -> Option<eraftpb::Message> {
         let (_, kind) = KINDS.into_iter().find(|(number, _)| *number == self.kind)?;
         if self.snapshot.is_some() != (kind == MessageType::MsgSnapshot) {

@@ -24,17 +24,17 @@ static HANDLED: LazyLock<IntCounterVec> = LazyLock::new(|| {
         .expect("a metric is registered once")
 });
 
-/// Time of calls; etcd shows it with `--metrics extensive`, and its alerts ask for it.
+/// The latency of gRPC calls. etcd exports it only with `--metrics extensive`, but its alerts use it.
 static HANDLING: LazyLock<HistogramVec> = LazyLock::new(|| {
     let options =
         HistogramOpts::new("grpc_server_handling_seconds", "Seconds from a call's begin to its end.");
     register_histogram_vec!(options, &LABELS).expect("a metric is registered once")
 });
 
-/// By path. Only methods that there are get in, so it does not grow with what clients make up.
+/// Keyed by path. Only existing methods are added, so clients cannot make it grow.
 static CALLS: LazyLock<RwLock<HashMap<String, Arc<Calls>>>> = LazyLock::new(RwLock::default);
 
-/// The calls of one method. Its metrics are looked up once, since that costs more than to count.
+/// The metrics of one gRPC method. They are looked up once, since a lookup costs more than an increment.
 #[derive(Debug)]
 pub(crate) struct Calls {
     labels: [String; 3],
@@ -44,7 +44,7 @@ pub(crate) struct Calls {
 }
 
 impl Calls {
-    /// Those of the method with this path, which is one of `kind`: `unary`, `server_stream` or `bidi_stream`.
+    /// Returns the metrics of the method at `path`. `kind` is `unary`, `server_stream` or `bidi_stream`.
     pub(crate) fn of(kind: &str, path: &str) -> Arc<Calls> {
         if let Some(calls) = CALLS.read().get(path) {
             return calls.clone();
@@ -60,12 +60,12 @@ impl Calls {
         CALLS.write().entry(path.to_owned()).or_insert(calls).clone()
     }
 
-    /// Counts one that begins.
+    /// Counts a started call.
     pub(crate) fn begin(&self) {
         self.started.inc();
     }
 
-    /// Counts one that has ended.
+    /// Counts a completed call.
     pub(crate) fn end(&self, code: Code, took: Duration) {
         let [kind, service, method] = self.labels.each_ref().map(String::as_str);
         let code = match code {

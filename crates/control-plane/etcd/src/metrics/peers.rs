@@ -45,7 +45,7 @@ static ROUND_TRIP: LazyLock<HistogramVec> = LazyLock::new(|| {
     register_histogram_vec!(options.buckets(buckets), &["To"]).expect("a metric is registered once")
 });
 
-/// The figures of one peer; all are shown from when this is made.
+/// The metrics of one peer, which are exported from its creation on.
 #[derive(Clone, Debug)]
 pub(crate) struct Peer {
     active: IntGauge,

@@ -21,7 +21,7 @@ gauges! {
     START = "process_start_time_seconds", "When the process began, in seconds since 1970.";
 }
 
-/// Reads the figures. What cannot be read stays as it was.
+/// Samples the process metrics. Those that cannot be read keep their values.
 pub(super) fn look() {
     if let Ok(stat) = std::fs::read_to_string("/proc/self/stat") {
         let ticks_per_second = nix::unistd::sysconf(nix::unistd::SysconfVar::CLK_TCK).ok().flatten();
@@ -48,7 +48,7 @@ fn boot_time() -> Option<f64> {
     stat.lines().find_map(|line| line.strip_prefix("btime "))?.trim().parse().ok()
 }
 
-/// What `/proc/PID/stat` says.
+/// Fields of `/proc/PID/stat`.
 #[derive(Debug, PartialEq)]
 struct ProcStat {
     cpu_ticks: f64,

@@ -86,7 +86,7 @@ pub enum SnapshotError {
     Read {
         /// The file.
         file: PathBuf,
-        /// Why.
+        /// The cause.
         #[source]
         source: io::Error,
     },

@@ -27,7 +27,7 @@ impl std::fmt::Debug for Jwt {
     }
 }
 
-/// Whom a token stands for.
+/// The identity in a token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Claims {
     pub(crate) user: String,
@@ -64,12 +64,12 @@ impl Jwt {
         Ok(isopod_jwt::sign(key, &header.to_string(), &claims.to_string())?)
     }
 
-    /// Whom a token stands for, if it was signed with the key and is not too old.
+    /// Returns the token's claims if its signature is valid and it has not expired.
     pub(crate) fn verify(&self, token: &str) -> Option<Claims> {
         let jws = Jws::parse(token).ok().filter(|jws| jws.verify(&self.keys.verifying, self.method))?;
         let claims: Value = serde_json::from_slice(&jws.payload().ok()?).ok()?;
         let now = (self.clock)() as f64;
-        // Who signs tokens elsewhere may leave these out, as etcd has it; what is there has to be a time.
+        // As in etcd, `exp` and `nbf` are optional, but must be numbers if present.
         let in_time = |name: &str, holds: fn(f64, f64) -> bool| match claims.get(name) {
             None => true,
             Some(time) => time.as_f64().is_some_and(|time| holds(now, time)),

@@ -23,10 +23,10 @@ pub const JWT_TTL: Duration = Duration::from_secs(300);
 /// The type of auth token to issue and accept.
 #[derive(Clone, Debug, Default)]
 pub enum AuthToken {
-    /// Random letters that every member remembers.
+    /// Random tokens that every member stores.
     #[default]
     Simple,
-    /// Signed ones.
+    /// Signed JWTs.
     Jwt(Arc<Jwt>),
 }
 
@@ -37,7 +37,7 @@ pub enum TokenError {
     /// The option is not `simple`, or `jwt` with pairs of name and value.
     #[error("auth: invalid auth options")]
     Options,
-    /// There is no such method of signing.
+    /// `sign-method` is missing or unknown.
     #[error("auth: invalid auth signature method")]
     Method,
     /// Neither a public nor a private key is given.
@@ -49,7 +49,7 @@ pub enum TokenError {
     /// A member that only verifies was asked for a token.
     #[error("auth: token signing attempted with verify-only key")]
     VerifyOnly,
-    /// A method that etcd knows and this program does not.
+    /// An algorithm that etcd supports and isopod does not.
     #[error("signing with {0} is not supported")]
     Unsupported(&'static str),
     /// A duration does not parse.
@@ -60,7 +60,7 @@ pub enum TokenError {
     Read {
         /// The file.
         file: String,
-        /// Why.
+        /// The cause.
         #[source]
         source: io::Error,
     },
@@ -94,7 +94,7 @@ pub enum TokenOptions {
 }
 
 impl TokenOptions {
-    /// Reads the option: a kind, then pairs, with commas between.
+    /// Parses the flag: a token type, then comma-separated `name=value` options.
     ///
     /// # Errors
     /// [`TokenError::Options`], [`TokenError::Method`], [`TokenError::Unsupported`].

@@ -6,9 +6,9 @@ use isopod_api::identity::{GROUP_AUTHENTICATED, UserInfo};
 use isopod_api::{Value, json};
 use isopod_cel::{Budget, Program, Variables, limits};
 
-/// Where a part of a user comes from.
+/// The source of a user attribute.
 pub(super) enum Source {
-    /// A claim, with a text before it.
+    /// A claim, with a prefix for its value.
     Claim {
         name: String,
         prefix: String,
@@ -16,20 +16,20 @@ pub(super) enum Source {
     Expression(Program),
 }
 
-/// A condition, and what is said when it does not hold.
+/// A CEL validation rule, with its failure message.
 pub(super) struct Condition {
     pub(super) program: Program,
     pub(super) expression: String,
     pub(super) message: String,
 }
 
-/// How an issuer's claims are read.
+/// An issuer's claim mappings and validation rules.
 pub(super) struct Mapping {
     pub(super) username: Source,
     pub(super) groups: Option<Source>,
     pub(super) uid: Option<Source>,
     pub(super) extra: Vec<(String, Program)>,
-    /// Claims that must be there, with their values.
+    /// Required claims and their values.
     pub(super) required: Vec<(String, String)>,
     pub(super) claim_rules: Vec<Condition>,
     pub(super) user_rules: Vec<Condition>,
@@ -83,7 +83,7 @@ pub(super) enum ExpressionError {
     ValidationFailed { expression: String, message: String },
 }
 
-/// The one thing that expressions see here.
+/// The only variable of an expression: its name and value.
 struct Binding<'v>(&'static str, &'v Value);
 
 impl Variables for Binding<'_> {
@@ -97,7 +97,7 @@ fn evaluate(program: &Program, binding: &Binding<'_>, budget: &mut Budget) -> Re
     value.to_json().ok_or(ExpressionError::NotJson)
 }
 
-/// A text or a list of texts, without empty ones.
+/// Converts a string or a list of strings, dropping empty ones.
 fn strings(value: &Value) -> Result<Vec<String>, ExpressionError> {
     let items = match value {
         Value::Null => return Ok(Vec::new()),
@@ -130,7 +130,7 @@ fn check_rules(
 }
 
 impl Mapping {
-    /// Whom the claims stand for. They have been verified.
+    /// Maps verified claims to a user.
     pub(super) fn user(&self, claims: &Value) -> Result<UserInfo, ClaimError> {
         let binding = Binding("claims", claims);
         let mut budget = Budget::new(limits::PER_OBJECT);

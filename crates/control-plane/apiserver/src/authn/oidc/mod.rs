@@ -28,23 +28,23 @@ use provider::{Provider, SignatureError};
 pub const ALGORITHMS: [&str; 9] =
     ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "EdDSA"];
 
-/// How far clocks may differ when a token says from when on it is valid.
+/// The clock skew allowed for the `nbf` claim.
 const NOT_BEFORE_LEEWAY_SECONDS: i64 = 5 * 60;
 
 static RELOADS: LazyLock<Reloads> = LazyLock::new(|| Reloads::new("authentication"));
 
-/// Why a configuration cannot be followed.
+/// An invalid `AuthenticationConfiguration`.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// It cannot be read.
+    /// It cannot be parsed.
     #[error(transparent)]
     Form(#[from] yaml::Error),
-    /// It is another document.
+    /// It has another kind or API version.
     #[error(
         "it is of kind {0:?} and version {1:?}, not an AuthenticationConfiguration of apiserver.config.k8s.io/v1"
     )]
     Kind(String, String),
-    /// Fields have faults; the text is upstream's.
+    /// Validation failed; the text is upstream's.
     #[error("{0}")]
     Fields(String),
 }
@@ -64,7 +64,7 @@ enum TokenError {
     Claims(ClaimError),
 }
 
-/// Who signs tokens for whom.
+/// A configured JWT authenticator.
 struct Issuer {
     url: String,
     audiences: Vec<String>,
@@ -72,10 +72,10 @@ struct Issuer {
     provider: Arc<Provider>,
 }
 
-/// The issuers whose tokens are good here.
+/// The trusted OIDC issuers.
 pub struct Issuers {
     current: ArcSwap<Vec<Issuer>>,
-    /// Issuer of service account tokens, which no other may take the place of.
+    /// The service account issuer, which no OIDC issuer may overlap with.
     own: String,
     file: Option<Followed>,
 }
@@ -86,22 +86,21 @@ impl std::fmt::Debug for Issuers {
     }
 }
 
-/// The paths that an `AuthenticationConfiguration` leaves to those without credentials: `None` if it limits nothing.
+/// The paths that an `AuthenticationConfiguration` allows anonymous requests to; `None` if it sets no restriction.
 pub fn anonymous_paths(content: &[u8]) -> Option<Vec<String>> {
     settings::anonymous_paths(content)
 }
 
-/// All algorithms that are known here.
+/// All supported algorithms.
 fn algorithms() -> [String; ALGORITHMS.len()] {
     ALGORITHMS.map(str::to_owned)
 }
 
 impl Issuers {
-    /// The issuers of a configuration that does not change, whose tokens are signed by one of `algorithms`. `own` is the
-    /// issuer of service account tokens.
+    /// Loads a static configuration that accepts tokens signed with `algorithms`. `own` is the service account issuer.
     ///
     /// # Errors
-    /// When it has a fault.
+    /// The configuration is invalid.
     pub fn new(configuration: &Value, own: &str, algorithms: &[String]) -> Result<Issuers, Error> {
         let text = configuration.to_string();
         Ok(Issuers {
@@ -111,10 +110,10 @@ impl Issuers {
         })
     }
 
-    /// The issuers of a file, which may change.
+    /// Loads a configuration file, which is reloaded when it changes.
     ///
     /// # Errors
-    /// When it has a fault.
+    /// The configuration is invalid.
     pub fn from_file(file: &Path, content: &[u8], own: &str) -> Result<Issuers, Error> {
         Ok(Issuers {
             current: ArcSwap::from_pointee(settings::issuers(content, own, &algorithms())?),
@@ -123,7 +122,7 @@ impl Issuers {
         })
     }
 
-    /// Takes up the file as it is now, if it was not looked at of late.
+    /// Reloads the file if it has changed, unless it was checked recently.
     fn refresh(&self, now: Instant) {
         let Some(file) = &self.file else { return };
         let Some(content) = file.changed(now) else { return };
@@ -134,7 +133,7 @@ impl Issuers {
         }
     }
 
-    /// Whom a token stands for, if one of the issuers has made it.
+    /// Authenticates a token. Returns `None` if it is not from a configured issuer.
     pub(super) async fn authenticate(
         &self,
         token: &str,
@@ -144,7 +143,7 @@ impl Issuers {
         self.refresh(Instant::now());
         let issuers = self.current.load_full();
         let named = match claims["iss"].as_str().unwrap_or_default() {
-            // As Google wrote it once.
+            // Google has issued tokens without the scheme.
             "accounts.google.com" => "https://accounts.google.com",
             named => named,
         };

@@ -14,13 +14,13 @@ use serde_json::Value;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-/// How long an issuer may take to answer.
+/// The timeout for requests to an issuer.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Most bytes of an answer.
+/// The maximum size of a response.
 const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
-/// How soon it is asked again.
+/// The minimum interval between key fetches.
 const FETCH_INTERVAL_MIN: Duration = Duration::from_secs(5);
-/// How long keys are good without a look at them, so that those which an issuer takes back do not last.
+/// How long keys are cached before a refresh, so that keys that an issuer revokes stop working.
 const KEYS_AGE_MAX: Duration = Duration::from_secs(60 * 60);
 
 /// Keys, and when they were fetched.
@@ -66,26 +66,26 @@ fn with_causes(error: &dyn std::error::Error) -> String {
     chain.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
 
-/// An issuer's server.
+/// Fetches and caches an issuer's signing keys.
 pub(super) struct Provider {
     issuer: String,
     discovery: String,
     algorithms: Vec<String>,
     client: reqwest::Client,
     cached: ArcSwap<CachedKeys>,
-    /// When it was asked last; held by the one who asks.
+    /// When keys were last fetched. Locked during a fetch.
     last_fetch: Mutex<Option<Instant>>,
 }
 
 impl Provider {
-    /// `discovery` is where its document is, if not below its name. Of the algorithms those in `algorithms` are good.
+    /// `discovery` overrides the URL of the discovery document. Only `algorithms` are accepted.
     pub(super) fn new(
         issuer: &str,
         discovery: Option<&str>,
         trust: &Arc<ClientConfig>,
         algorithms: Vec<String>,
     ) -> Result<Provider, reqwest::Error> {
-        // The client brings no cryptography of its own. Where the process has chosen already, that stays.
+        // reqwest is built without a crypto provider. One that is already installed is kept.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let builder = reqwest::Client::builder().tls_backend_preconfigured(ClientConfig::clone(trust));
         let client = builder.https_only(true).timeout(TIMEOUT).user_agent("kube-apiserver").build();
@@ -100,7 +100,7 @@ impl Provider {
         })
     }
 
-    /// Whether the issuer signed the token.
+    /// Verifies the token's signature.
     pub(super) async fn verify(self: &Arc<Self>, token: &str) -> Result<(), SignatureError> {
         let jws = Jws::parse(token)?;
         let name = jws.algorithm_name();
@@ -117,7 +117,7 @@ impl Provider {
         let cached = self.cached.load_full();
         if verifies(&cached) {
             let is_old = cached.1.is_none_or(|at| at.elapsed() >= KEYS_AGE_MAX);
-            // Nobody waits for this: an issuer that is away, or hangs, does not lock out its users.
+            // Refresh in the background, so that an unavailable issuer does not lock out its users.
             if is_old && self.last_fetch.try_lock().is_ok() {
                 let provider = Arc::clone(self);
                 tokio::spawn(async move { provider.refresh(&cached).await });
@@ -131,7 +131,7 @@ impl Provider {
         Err(SignatureError::Invalid)
     }
 
-    /// Fetches the keys, unless another has done so since `seen`, or somebody asked just now.
+    /// Fetches the keys, unless they have changed since `seen` or were fetched very recently.
     async fn refresh(&self, seen: &Arc<CachedKeys>) -> Result<(), SignatureError> {
         let mut last_fetch = self.last_fetch.lock().await;
         if !Arc::ptr_eq(seen, &self.cached.load()) {

@@ -13,7 +13,7 @@ use super::provider::Provider;
 use super::{Error, Issuer};
 use crate::webhook::trust;
 
-/// Most issuers of a configuration.
+/// The maximum number of issuers.
 const ISSUERS_MAX: usize = 64;
 const VERSIONS: [&str; 3] = ["v1", "v1beta1", "v1alpha1"];
 
@@ -21,7 +21,7 @@ static CLAIMS: LazyLock<Environment> =
     LazyLock::new(|| Environment::new().variable("claims", Type::map(Type::String, Type::Dyn)));
 static USER: LazyLock<Environment> = LazyLock::new(|| Environment::new().variable("user", admission::user()));
 
-/// The paths that a configuration leaves to those without credentials, if it says so.
+/// The paths that anonymous requests are restricted to, if any.
 pub(super) fn anonymous_paths(content: &[u8]) -> Option<Vec<String>> {
     let document: Document = yaml::from_slice(content).ok()?;
     let anonymous = document.anonymous?;
@@ -29,7 +29,7 @@ pub(super) fn anonymous_paths(content: &[u8]) -> Option<Vec<String>> {
     (!all).then(|| anonymous.conditions.into_iter().map(|condition| condition.path).collect())
 }
 
-/// The issuers of a configuration; `own` is the issuer of service account tokens. Tokens may be signed by `algorithms`.
+/// Builds the issuers of a configuration, which accept `algorithms`. `own` is the service account issuer.
 pub(super) fn issuers(content: &[u8], own: &str, algorithms: &[String]) -> Result<Vec<Issuer>, Error> {
     let document: Document = yaml::from_slice(content)?;
     let version = document.api_version.strip_prefix("apiserver.config.k8s.io/");
@@ -66,7 +66,7 @@ pub(super) fn issuers(content: &[u8], own: &str, algorithms: &[String]) -> Resul
     if faults.is_empty() { Ok(issuers) } else { Err(Error::Fields(aggregate(&faults))) }
 }
 
-/// One issuer; none without a fault being told.
+/// Builds one issuer. Returns `None` only after adding an error to `faults`.
 fn issuer(
     jwt: &Jwt,
     path: &Path,
@@ -157,7 +157,7 @@ fn url(text: &str, path: &Path, faults: &mut ErrorList) {
     }
 }
 
-/// Compiles an expression, whose result is one of `wanted` if that names any.
+/// Compiles an expression. Its result type must be one of `wanted`, unless that is empty.
 fn compile(
     environment: &Environment,
     text: &str,
@@ -169,8 +169,7 @@ fn compile(
     compiled.map_err(|why| faults.push(Fault::invalid(path, text, why.to_string()))).ok()
 }
 
-/// Where a part of a user comes from; `None` if nothing says so. Only `has_prefix` can have a text before a claim, and must
-/// say which.
+/// Builds the source of a user attribute; `None` if it is not mapped. With `has_prefix`, a claim requires a prefix.
 fn source(
     mapped: &ClaimOrExpression,
     has_prefix: bool,

@@ -28,7 +28,7 @@ struct Server {
     authority: String,
     keys: Arc<Mutex<Value>>,
     asked: Arc<AtomicU32>,
-    /// Whether it leaves everybody without an answer.
+    /// Whether it stops responding.
     hangs: Arc<AtomicBool>,
 }
 

@@ -9,26 +9,26 @@ use isopod_etcd_core::HashCursor;
 use super::super::wire::{Body, ChecksumRequest, ChecksumResponse, PeerMessage};
 use super::super::{Member, Output};
 
-/// Bytes of keys and values that go into a checksum under one hold of the state.
+/// Bytes of keys and values hashed per acquisition of the state lock.
 const SLICE_BYTES: usize = 2 << 20;
-/// The same where a member waits with its start.
+/// The slice size for an initial check, which delays a member's startup.
 const URGENT_SLICE_BYTES: usize = 32 << 20;
-/// Ticks after which a checksum that nobody asks for any more gives way to another one.
+/// Ticks without a request after which a job may be replaced by another.
 const FORGOTTEN_TICKS: u64 = 50;
-/// Ticks for which one that is made answers others: a few times that in which a lost answer is asked for again.
+/// Ticks for which a finished checksum is reused: a few retry intervals.
 const REUSED_TICKS: u64 = 10;
 
-/// A checksum being made, or made.
+/// A running or finished checksum computation.
 #[derive(Debug)]
 pub(super) struct Job {
-    /// The revision of the state, and how far it is compacted.
+    /// The revision and the compact revision that it covers.
     of: (i64, i64),
     urgent: bool,
     cursor: HashCursor,
     checksum: Option<u32>,
-    /// Who is to be told, and what they have asked.
+    /// The members to respond to, with their requests.
     askers: Vec<(u64, ChecksumRequest)>,
-    /// When it was last asked for, and when it was made.
+    /// When it was last requested, and when it finished.
     asked_tick: u64,
     made_tick: u64,
 }
@@ -43,21 +43,21 @@ impl Job {
         self.asked_tick + FORGOTTEN_TICKS <= tick
     }
 
-    /// Whether it answers a question. One that was made for an earlier comparison does not: what it has read may have
-    /// changed since, though it should not.
+    /// Whether the job answers a request. A checksum from an earlier check does not: the data may have been corrupted
+    /// since.
     fn answers(&self, question: &ChecksumRequest, tick: u64) -> bool {
         let old = self.checksum.is_some() && self.made_tick + REUSED_TICKS <= tick;
         self.of == (question.revision, question.compacted) && !old
     }
 
-    /// Whether it may be given up for another question.
+    /// Whether the job may be abandoned for another request.
     fn gives_way(&self, question: &ChecksumRequest, tick: u64) -> bool {
         self.checksum.is_some() || (question.urgent && !self.urgent) || self.is_forgotten(tick)
     }
 }
 
 impl Member {
-    /// A member, perhaps this one, wants to know the checksum after an entry.
+    /// Handles a checksum request from a peer or from this member.
     pub(in super::super) fn receive_checksum_question(
         &mut self,
         from: u64,
@@ -69,7 +69,7 @@ impl Member {
         if !known {
             let busy = self.corruption.job.as_ref().is_some_and(|job| !job.gives_way(&question, tick));
             match self.begin_checksum(&question) {
-                // It will be asked again.
+                // The requester retries.
                 Some(_) if busy => return,
                 Some(job) => self.corruption.job = Some(job),
                 None => return self.answer_checksum(from, question, None, out),
@@ -84,7 +84,7 @@ impl Member {
         job.askers.retain(|(asker, _)| *asker != from);
         job.askers.push((from, question));
         if !known {
-            // A small one is done at once.
+            // A small state is hashed immediately.
             self.make_checksum(out);
         }
         if self.corruption.job.as_ref().is_some_and(|job| job.checksum.is_none()) {
@@ -92,7 +92,7 @@ impl Member {
         }
     }
 
-    /// Begins a checksum, if the state is at or after what is asked for and not compacted any further.
+    /// Starts a job if the state has reached the requested revision and has the same compact revision.
     fn begin_checksum(&self, question: &ChecksumRequest) -> Option<Job> {
         let state = self.shared.state.read();
         let there = state.applied_index() >= question.index
@@ -111,7 +111,7 @@ impl Member {
         })
     }
 
-    /// Goes on with a checksum.
+    /// Hashes the next slice.
     pub(super) fn make_checksum(&mut self, out: &mut dyn FnMut(Output)) {
         let Some(job) = self.corruption.job.as_mut().filter(|job| job.checksum.is_none()) else { return };
         let bytes = if job.urgent { URGENT_SLICE_BYTES } else { SLICE_BYTES };

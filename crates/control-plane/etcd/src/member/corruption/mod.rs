@@ -31,27 +31,27 @@ use super::wire::{Body, ChecksumRequest, ChecksumResponse, PeerMessage};
 use super::{Member, Output};
 use crate::error::Divergence;
 
-/// Ticks after which a question is asked again.
+/// Ticks after which a checksum request is retried.
 const ASK_AGAIN_TICKS: u64 = 3;
 
 /// The check's state.
 #[derive(Debug, Default)]
 pub(super) struct Corruption {
-    /// The checksum that this member makes for whoever asked last.
+    /// The checksum job for the latest request.
     job: Option<Job>,
     round: Option<Round>,
-    /// When this member, if it leads then, compares members next; and when next after a compaction.
+    /// When the next periodic check and the next post-compaction check are due, if this member is the leader.
     next: Duration,
     next_compacted: Duration,
-    /// The compaction after which all were compared last.
+    /// The compact revision of the last check that covered all members.
     compared: i64,
 }
 
-/// A comparison under way.
+/// A corruption check in progress.
 #[derive(Debug)]
 struct Round {
     question: ChecksumRequest,
-    /// Everybody, this member included, and what is known of it.
+    /// The progress of every member, including this one.
     members: BTreeMap<u64, Progress>,
     began_tick: u64,
     asked_tick: Option<u64>,
@@ -59,9 +59,9 @@ struct Round {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Progress {
-    /// Has not said anything that helps.
+    /// No usable response yet.
     Silent,
-    /// Is at it.
+    /// Still computing its checksum.
     Working,
     /// Cannot be compared.
     Passed,
@@ -69,7 +69,7 @@ enum Progress {
 }
 
 impl Round {
-    /// What state has to be found with others. `urgent` where this member waits with its start.
+    /// Starts a check of the current state. `urgent` marks the initial check.
     fn new(state: &State, members: impl Iterator<Item = u64>, urgent: bool, tick: u64) -> Round {
         let question = ChecksumRequest {
             index: state.applied_index(),
@@ -93,7 +93,7 @@ impl Round {
         found.collect()
     }
 
-    /// What was found, in words.
+    /// Formats the members' checksums for the log.
     fn describe(&self, names: impl Fn(u64) -> String) -> String {
         let ChecksumRequest { revision, compacted, .. } = self.question;
         let found = self.findings().into_iter().map(|(id, finding)| match finding {
@@ -108,39 +108,39 @@ impl Round {
 }
 
 impl Corruption {
-    /// Of a member that has just been opened, with what has to be compared before it takes part.
+    /// Starts the initial check of a member that has just been opened.
     pub(super) fn opened(state: &State, id: u64, members: impl Iterator<Item = u64>) -> Corruption {
         let mut round = Round::new(state, members, true, 0);
         match state.hash(0) {
             Ok(checksum) => {
                 round.members.insert(id, Progress::Found(Ok(checksum)));
             }
-            // The current revision is there, always.
+            // Unreachable: the current revision always exists.
             Err(_) => return Corruption::default(),
         }
         Corruption { round: Some(round), ..Corruption::default() }
     }
 
-    /// Whether the member waits with its start.
+    /// Whether the initial check is in progress.
     fn is_initial(&self) -> bool {
         self.round.as_ref().is_some_and(|round| round.question.urgent)
     }
 }
 
 impl Member {
-    /// Whether this member takes no part yet, since it has not compared its data with the others'.
+    /// Whether this member is waiting for its initial check, and so does not participate yet.
     pub(super) fn is_checking(&self) -> bool {
         self.corruption.is_initial()
     }
 
-    /// A new leader compares members once the time between two comparisons has passed.
+    /// Schedules the next checks one interval from now.
     pub(super) fn plan_comparison(&mut self) {
         let config = &self.shared.config;
         self.corruption.next = self.now + config.corrupt_check;
         self.corruption.next_compacted = self.now + config.compact_hash_check;
     }
 
-    /// Goes on with everything that is to be compared.
+    /// Advances the checksum job and the current check.
     pub(super) fn compare(&mut self, out: &mut dyn FnMut(Output)) {
         self.make_checksum(out);
         if !self.is_leader() && !self.is_checking() {
@@ -165,7 +165,7 @@ impl Member {
         }
         let state = self.shared.state.read();
         let compacted = compacted && state.compacted_revision().max(0) != self.corruption.compared;
-        // With the alarm raised nothing new would come of it.
+        // Checks are pointless while the alarm is raised.
         (periodic || compacted) && !state.has_alarm(AlarmType::Corrupt)
     }
 
@@ -188,7 +188,7 @@ impl Member {
         }
     }
 
-    /// A member's answer.
+    /// Records a member's checksum response.
     pub(super) fn receive_checksum(&mut self, from: u64, answer: ChecksumResponse) {
         let Some(round) = self.corruption.round.as_mut().filter(|round| round.question == answer.question)
         else {
@@ -201,13 +201,13 @@ impl Member {
         let ChecksumRequest { index, revision, compacted, urgent } = answer.question;
         let elsewhere = (answer.revision, answer.compacted);
         *progress = match answer.checksum {
-            // Whoever has applied one write more, or fewer, may agree on all that came before.
+            // A member that applied one write more or fewer may still match on earlier revisions.
             _ if answer.index == index && elsewhere != (revision, compacted) => {
                 Progress::Found(Err(elsewhere))
             }
             Some(checksum) => Progress::Found(Ok(checksum)),
             None if answer.working => Progress::Working,
-            // Those that begin at the same time may all be waiting for each other.
+            // Members that start together could otherwise wait for each other.
             None if answer.index < index && urgent => Progress::Passed,
             None if answer.index < index => *progress,
             None if answer.compacted > compacted => Progress::Passed,
@@ -215,7 +215,7 @@ impl Member {
         };
     }
 
-    /// Ends a comparison once everybody has answered, or has had its time.
+    /// Ends the check once every member has responded or timed out.
     fn end_round(&mut self) {
         let Some(round) = &self.corruption.round else { return };
         if round.members.get(&self.id) == Some(&Progress::Passed) {
@@ -241,14 +241,14 @@ impl Member {
         if urgent { self.begin_after(&round) } else { self.judge(&round) }
     }
 
-    /// What to call a member in messages.
+    /// A member's name for log messages.
     fn name_of(&self, id: u64) -> String {
         let membership = self.shared.membership.read();
         let name = membership.get(id).map(|member| member.name.clone()).filter(|name| !name.is_empty());
         name.map_or_else(|| format!("member {id:x}"), |name| format!("member {name} ({id:x})"))
     }
 
-    /// The leader's conclusion.
+    /// Concludes the leader's check, and raises the CORRUPT alarm for members that differ.
     fn judge(&mut self, round: &Round) {
         self.plan_comparison();
         let findings = round.findings();
@@ -269,7 +269,7 @@ impl Member {
         }
     }
 
-    /// The conclusion of a member that was waiting with its start.
+    /// Concludes the initial check, and fails this member if it differs.
     fn begin_after(&mut self, round: &Round) {
         let differing = differing(round.members.len(), &round.findings());
         let found = round.describe(|id| self.name_of(id));

@@ -2,14 +2,13 @@
 
 use std::collections::BTreeMap;
 
-/// The checksum of a member's state after an entry; or, where it is not even at the revision that the entry leads to,
-/// the revision and the compacted revision that it has.
+/// A member's checksum after an entry, or its revision and compact revision if those already differ.
 pub(super) type MemberChecksum = Result<u32, (i64, i64)>;
 
-/// Stands for the whole group where nobody can tell who is right, as in etcd.
+/// The member ID that stands for the whole cluster when there is no majority, as in etcd.
 pub(super) const WHOLE_GROUP: u64 = 0;
 
-/// The members that differ from what a majority of all has; [`WHOLE_GROUP`] if members differ and no majority agrees.
+/// The members that differ from the majority; [`WHOLE_GROUP`] if members differ and no majority agrees.
 pub(super) fn differing(members: usize, findings: &BTreeMap<u64, MemberChecksum>) -> Vec<u64> {
     let mut groups: BTreeMap<MemberChecksum, Vec<u64>> = BTreeMap::new();
     for (member, finding) in findings {
@@ -40,7 +39,7 @@ mod tests {
     fn the_majority_is_right() {
         check(3, &[(1, Ok(7)), (2, Ok(7)), (3, Ok(7))], &[]);
         check(3, &[(1, Ok(7)), (2, Ok(7)), (3, Ok(8))], &[3]);
-        // Also when it is the leader, whoever that is.
+        // The leader gets no special treatment.
         check(3, &[(1, Ok(8)), (2, Ok(7)), (3, Ok(7))], &[1]);
         check(3, &[(1, Ok(7)), (2, Ok(7)), (3, Err((4, -1)))], &[3]);
         check(3, &[(1, Ok(7)), (2, Err((4, -1))), (3, Err((4, -1)))], &[1]);
