@@ -17,13 +17,13 @@ pub(crate) use write::{Entries, Layout};
 const MAGIC: u32 = 0xED0C_DAED;
 const VERSION: u32 = 2;
 
-/// Bytes before the content of a page: number, kind, count, overflow.
+/// The size of a page header: number, kind, count, overflow.
 const PAGE_HEADER: usize = 16;
-/// Bytes of an element's description, in branches and in leaves.
+/// The size of an element header, in branch and leaf pages.
 const ELEMENT: usize = 16;
-/// Bytes of a bucket in its parent: root and sequence. A small bucket's page follows at once.
+/// The size of a bucket header: root and sequence. An inline bucket's page follows it.
 const BUCKET_HEADER: usize = 16;
-/// Bytes of the two first pages' content that the checksum covers.
+/// Bytes of a meta page that its checksum covers.
 const META_CHECKED: usize = 56;
 
 /// Kinds of pages.
@@ -34,21 +34,21 @@ mod kind {
     pub(super) const FREELIST: u16 = 0x10;
 }
 
-/// Mark of a leaf's element that is a bucket.
+/// The flag of a leaf element that is a bucket.
 const IS_BUCKET: u32 = 0x01;
 
 /// Why a file cannot be read.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum BboltError {
-    /// Neither of the two first pages is intact.
+    /// Neither meta page is intact.
     #[error("not a bbolt file, or both meta pages are corrupt")]
     NoMeta,
-    /// A page does not say what it should.
+    /// A page is corrupt.
     #[error("page {page} is damaged: {reason}")]
     Damaged { page: u64, reason: &'static str },
 }
 
-/// The checksum of the first pages: FNV-1a.
+/// The checksum of a meta page: FNV-1a.
 fn checksum(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3)
@@ -159,7 +159,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(300))]
 
-        /// Whatever bytes change, reading ends, and ends without a panic.
+        /// Reading a corrupt file terminates without a panic.
         #[test]
         fn damage_is_survived(
             changes in prop::collection::vec((0usize..30_000, any::<u8>()), 1..20),

@@ -4,9 +4,9 @@ use super::{
     BUCKET_HEADER, BboltError, ELEMENT, IS_BUCKET, MAGIC, META_CHECKED, PAGE_HEADER, VERSION, checksum, kind,
 };
 
-/// Sizes of pages that a file may have; bbolt takes that of the machine's memory.
+/// Valid page sizes. bbolt uses the host's memory page size.
 const PAGE_SIZES: std::ops::RangeInclusive<u32> = 10..=16;
-/// How deep a tree of pages may be: with two children a branch, more than any file has pages.
+/// The maximum tree depth. Even a binary tree this deep has more pages than any file.
 const DEPTH_MAX: usize = 64;
 
 /// A file in memory.
@@ -15,7 +15,7 @@ pub(crate) struct Database<'a> {
     bytes: &'a [u8],
     page_size: usize,
     root: u64,
-    /// The first page that the file does not have.
+    /// The high-water mark: the first page number not in use.
     end: u64,
 }
 
@@ -29,7 +29,7 @@ pub(crate) struct Bucket<'a> {
 #[derive(Clone, Copy, Debug)]
 enum Root<'a> {
     Page(u64),
-    /// A bucket so small that its only page is in its parent.
+    /// An inline bucket, whose only page is stored in its parent.
     Inline(&'a [u8]),
 }
 
@@ -42,7 +42,7 @@ struct Page<'a> {
     bytes: &'a [u8],
 }
 
-/// The content of one of the first two pages.
+/// The content of a meta page.
 struct Meta {
     page_size: usize,
     root: u64,
@@ -62,7 +62,7 @@ fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
     Some(u64::from_le_bytes(bytes.get(at..at.checked_add(8)?)?.try_into().ok()?))
 }
 
-/// The first pages' content, if it is intact.
+/// Parses a meta page, if it is intact.
 fn meta(bytes: &[u8], offset: usize) -> Option<Meta> {
     let content = bytes.get(offset + PAGE_HEADER..offset + PAGE_HEADER + META_CHECKED + 8)?;
     let intact = u32_at(content, 0)? == MAGIC
@@ -86,7 +86,7 @@ impl<'a> Database<'a> {
     /// # Errors
     /// [`BboltError::NoMeta`].
     pub(crate) fn open(bytes: &'a [u8]) -> Result<Database<'a>, BboltError> {
-        // The second of the first pages lies where the page size says, which only an intact first one tells.
+        // The second meta page's offset is the page size, which is known only if the first is intact.
         let first = meta(bytes, 0);
         let sizes = PAGE_SIZES.map(|bits| 1usize << bits);
         let second = sizes.filter_map(|size| meta(bytes, size).filter(|meta| meta.page_size == size));
@@ -168,7 +168,7 @@ impl<'a> Page<'a> {
         BboltError::Damaged { page: self.id, reason }
     }
 
-    /// A leaf's element: key, value and marks.
+    /// A leaf element: key, value and flags.
     fn leaf(&self, index: usize) -> Option<(&'a [u8], &'a [u8], u32)> {
         let at = PAGE_HEADER + index * ELEMENT;
         let start = at.checked_add(u32_at(self.bytes, at + 4)? as usize)?;
@@ -184,7 +184,7 @@ impl<'a> Page<'a> {
 }
 
 impl<'a> Bucket<'a> {
-    /// Visits all keys in order, but not those of buckets within.
+    /// Visits all keys in order, without descending into nested buckets.
     ///
     /// # Errors
     /// [`BboltError::Damaged`].
@@ -205,7 +205,7 @@ impl<'a> Bucket<'a> {
             Root::Page(id) => self.database.page(id)?,
             Root::Inline(bytes) => Page::new(0, bytes)?,
         };
-        // Each page has one parent: whoever comes by more pages than there are goes in a circle.
+        // Each page has one parent, so visiting more pages than exist means a cycle.
         let pages = (self.database.bytes.len() / self.database.page_size) as u64;
         let mut left = self.database.end.min(pages);
         let mut last: Option<&[u8]> = None;

@@ -3,13 +3,13 @@
 
 use super::{BUCKET_HEADER, ELEMENT, IS_BUCKET, MAGIC, META_CHECKED, PAGE_HEADER, VERSION, checksum, kind};
 
-/// Size of a page, in bytes. Readers take whatever the file says.
+/// The page size in bytes. Readers use the one in the file.
 const PAGE: usize = 4096;
-/// Elements of a page at most; bbolt keeps the largest number for itself.
+/// The maximum number of elements per page; bbolt reserves the largest count.
 const COUNT_MAX: usize = 0xFFF0;
-/// Pages before the first bucket: the two that say where everything is, and the list of free ones.
+/// Pages before the first bucket: two meta pages and the freelist.
 const FIRST_PAGE: u64 = 3;
-/// Size at which a piece is handed out, in bytes.
+/// The size of an output chunk, in bytes.
 const PIECE_BYTES: usize = 1 << 20;
 
 /// What a bucket holds, by position in order of keys.
@@ -23,7 +23,7 @@ pub(crate) trait Entries {
     fn value(&self, index: usize, out: &mut Vec<u8>);
 }
 
-/// Where everything of a file lies.
+/// The page layout of a file.
 pub(crate) struct Layout<E> {
     buckets: Vec<(&'static str, E, Tree)>,
     root: u64,
@@ -55,7 +55,7 @@ impl Tree {
         while levels[levels.len() - 1].len() > 1 {
             let below = &levels[levels.len() - 1];
             let size = |child: usize| ELEMENT + entries.sizes(below[child].first).0;
-            // Of two at least, however large the keys: there would be no end of levels.
+            // At least two children per branch, however large the keys, or the levels would never converge.
             let level = pack(below.len(), 2, size, |child| below[child].first, next);
             levels.push(level);
         }
@@ -67,7 +67,7 @@ impl Tree {
     }
 }
 
-/// Fills pages with `count` elements in order, each with `least` of them if there are as many; there is always a page.
+/// Packs `count` elements into pages in order, at least `least` per page where possible. Returns at least one page.
 fn pack(
     count: usize,
     least: usize,
@@ -87,7 +87,7 @@ fn pack(
             bytes += more;
             end += 1;
         }
-        // What is larger than a page runs on into the next.
+        // Content larger than a page continues in overflow pages.
         let overflow = (bytes.div_ceil(PAGE) - 1) as u32;
         let first = if end > start { first(start) } else { 0 };
         nodes.push(Node { page: *next, overflow, start, end, first });
@@ -118,7 +118,7 @@ impl<E: Entries> Layout<E> {
         (self.root + 1) * PAGE as u64
     }
 
-    /// Gives the file out piece by piece, until `take` says that it is enough.
+    /// Passes the file to `take` in chunks, until that returns false.
     pub(crate) fn write(&self, take: &mut dyn FnMut(Vec<u8>) -> bool) {
         let mut piece = Vec::with_capacity(PIECE_BYTES + PAGE);
         for number in [0, 1] {
@@ -151,7 +151,7 @@ impl<E: Entries> Layout<E> {
         for word in [MAGIC, VERSION, PAGE as u32, 0] {
             out.extend_from_slice(&word.to_le_bytes());
         }
-        // Root bucket, its sequence, list of free pages, end, transaction.
+        // Root bucket, its sequence, freelist, high-water mark, transaction ID.
         for word in [self.root, 0, FIRST_PAGE - 1, self.root + 1, number] {
             out.extend_from_slice(&word.to_le_bytes());
         }
@@ -161,7 +161,7 @@ impl<E: Entries> Layout<E> {
         page.end(out);
     }
 
-    /// The bucket of buckets.
+    /// The root bucket.
     fn root(&self, out: &mut Vec<u8>) {
         let page = Page::begin(out, self.root, kind::LEAF, self.buckets.len(), 0);
         let mut data = page.start + PAGE_HEADER + self.buckets.len() * ELEMENT;
@@ -202,7 +202,7 @@ impl Page {
     }
 }
 
-/// Makes the checksums of the first pages right again, whatever else they say.
+/// Recomputes the checksums of the meta pages.
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) fn seal(file: &mut [u8]) {
     for page in 0..2 {
@@ -213,7 +213,7 @@ pub(crate) fn seal(file: &mut [u8]) {
     }
 }
 
-/// A leaf's element; positions count from it.
+/// Appends a leaf element. Offsets are relative to it.
 fn element(out: &mut Vec<u8>, flags: u32, data: usize, key: usize, value: usize) {
     let position = data - out.len();
     for word in [flags, position as u32, key as u32, value as u32] {

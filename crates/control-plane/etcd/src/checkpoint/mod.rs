@@ -29,7 +29,7 @@ pub(crate) struct FileHeader {
     pub(crate) member_id: u64,
     #[prost(message, required, tag = "3")]
     pub(crate) state: Header,
-    /// Absent in what was written before there was replication.
+    /// Absent in checkpoints of versions without replication.
     #[prost(message, optional, tag = "4")]
     pub(crate) membership: Option<StoredMembership>,
 }
@@ -41,7 +41,7 @@ pub(crate) struct FileEnd {
     pub(crate) records: u64,
 }
 
-/// What was written.
+/// The position and size of a checkpoint on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CheckpointInfo {
     /// The last entry that the checkpoint contains.
@@ -74,7 +74,7 @@ mod tests {
     use crate::member::{Membership, Shared};
     use crate::storage::{SimStorage, Storage};
 
-    /// One so large that it is read on two threads: all of it is there, and damage anywhere is found.
+    /// A checkpoint large enough to be read on two threads loads completely, and corruption anywhere is detected.
     #[test]
     fn a_large_one_is_read_and_its_damage_found() {
         let mut state = State::default();

@@ -15,11 +15,11 @@ use crate::wal::{PRELUDE_BYTES, RECORD_OVERHEAD_BYTES, check_prelude, kind, pars
 
 /// How much is read at a time at start, in bytes.
 const READ_BYTES: usize = 4 << 20;
-/// Size of a file from which on a second thread is worth it, in bytes.
+/// The file size from which a read-ahead thread is used, in bytes.
 pub(super) const READ_AHEAD_BYTES: u64 = 16 << 20;
-/// No store comes to a later revision.
+/// The largest valid revision.
 const REVISION_MAX: i64 = i64::MAX / 2;
-/// Blocks that the second thread is ahead, at most.
+/// The number of blocks that the read-ahead thread may buffer.
 const PIECES_AHEAD: usize = 4;
 
 /// A state read from the newest checkpoint.
@@ -53,7 +53,7 @@ pub(crate) fn load_file(storage: &Arc<dyn Storage>, name: &str) -> Result<Loaded
     if size < READ_AHEAD_BYTES {
         return load_from(&path, &mut || reader.next_piece());
     }
-    // Reading, checking and decoding in one thread, putting the state together in this one: a start waits for it.
+    // Read, verify and decode on another thread while this one builds the state, since startup waits for both.
     let (pieces, ahead) = mpsc::sync_channel(PIECES_AHEAD);
     std::thread::scope(|scope| {
         scope.spawn(move || {
@@ -61,7 +61,7 @@ pub(crate) fn load_file(storage: &Arc<dyn Storage>, name: &str) -> Result<Loaded
                 let piece = reader.next_piece();
                 let last =
                     !matches!(piece, Ok((_, CheckpointRecord::Header(_) | CheckpointRecord::Records(_))));
-                // Whoever does not want it has found something wrong.
+                // The receiver hangs up when it finds an error.
                 if pieces.send(piece).is_err() || last {
                     return;
                 }
@@ -80,7 +80,7 @@ enum CheckpointRecord {
     End(FileEnd),
 }
 
-/// Puts a state together from pieces, which come with their offset.
+/// Builds the state from records and their offsets.
 fn load_from(
     path: &str,
     next: &mut dyn FnMut() -> Result<(u64, CheckpointRecord), OpenError>,
@@ -130,7 +130,7 @@ struct Reader {
 }
 
 impl Reader {
-    /// The next piece, and where it begins; the last one comes with where it ends.
+    /// Returns the next record with its start offset, or with its end offset if it is the last.
     fn next_piece(&mut self) -> Result<(u64, CheckpointRecord), OpenError> {
         if self.offset == 0 {
             self.prelude()?;
@@ -163,7 +163,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Makes the next record available; its kind, and where it ends in the buffer.
+    /// Buffers the next record. Returns its kind and its end in the buffer.
     fn next_record(&mut self) -> Result<(u8, usize), OpenError> {
         self.want(RECORD_OVERHEAD_BYTES)?;
         let length = self.bytes.get(self.start + 4..self.start + 8);

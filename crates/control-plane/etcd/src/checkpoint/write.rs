@@ -12,14 +12,14 @@ use crate::storage::Storage;
 use crate::wal::{self, RECORD_OVERHEAD_BYTES, append_prelude, append_record, kind};
 
 const TEMPORARY: &str = "checkpoint.tmp";
-/// Keys read from the state at a time: how long a checkpoint holds writers up.
+/// Keys read per acquisition of the state lock, which bounds how long writers are blocked.
 const KEYS_PER_STEP: usize = 256;
 /// Size at which a block is closed, in bytes. One block is one write.
 const BLOCK_BYTES: usize = 1 << 20;
 /// How much goes to the disk at once, in bytes.
 const PIECE_BYTES: u64 = 4 << 20;
 
-/// Gives out a checkpoint's bytes piece by piece while the store goes on.
+/// Produces a checkpoint in chunks while the store keeps running.
 pub(crate) struct Producer {
     shared: Arc<Shared>,
     membership: StoredMembership,
@@ -39,7 +39,7 @@ enum Stage {
 impl Producer {
     pub(crate) fn new(shared: Arc<Shared>) -> Producer {
         let (cursor, membership) = {
-            // Membership changes with the state locked, so that the two belong together.
+            // The membership changes only under the state lock, so the two are consistent.
             let mut state = shared.state.write();
             (state.begin_snapshot(), shared.membership.read().store())
         };
@@ -102,7 +102,7 @@ impl Producer {
         Ok(true)
     }
 
-    /// False if the state is not the one of which this is a checkpoint.
+    /// Returns false if the state was replaced by a snapshot.
     fn fill(&mut self, payload: &mut Vec<u8>) -> bool {
         while payload.len() < BLOCK_BYTES {
             let cursor = self.cursor.as_mut().expect("there until dropped");
@@ -134,7 +134,7 @@ fn encode_record(record: &Arc<Record>, payload: &mut Vec<u8>) {
     StoredRecord::from(&**record).encode_length_delimited(payload).expect("a vector grows");
 }
 
-/// Writes a checkpoint of the state as it is now, and removes what it replaces; none if it was stopped meanwhile.
+/// Writes a checkpoint of the current state, and removes the files that it replaces. Returns `None` if it was aborted.
 pub(crate) fn write(
     storage: &Arc<dyn Storage>,
     shared: &Arc<Shared>,
@@ -145,12 +145,13 @@ pub(crate) fn write(
     let result = write_file(storage, &mut producer, pace);
     match result {
         Ok(Some(written)) => {
-            // Here, since it can take long to remove a large file. What stays is removed after the next one.
+            // Done on this thread, since removing a large file can be slow. Leftovers are removed after the next
+            // checkpoint.
             if let Err(error) = remove_replaced(storage, written.index) {
                 tracing::warn!(%error, "failed to remove files obsoleted by a checkpoint");
             }
         }
-        // Half a file helps nobody, least of all on a full disk.
+        // A partial file is useless, and the disk may be full.
         _ => drop(storage.remove(TEMPORARY)),
     }
     result
@@ -183,23 +184,23 @@ fn write_file(
     Ok(Some(CheckpointInfo { index: producer.index(), bytes: offset }))
 }
 
-/// Removes the checkpoints and the log before a position of which there is a checkpoint.
+/// Removes the checkpoints and WAL segments that the checkpoint at `index` replaces.
 fn remove_replaced(storage: &Arc<dyn Storage>, index: u64) -> io::Result<()> {
     remove_older(storage, index)?;
     wal::remove_up_to(storage, index)?;
     storage.sync_dir()
 }
 
-/// How the writing of a checkpoint gives way to others.
+/// Throttles the writing of a checkpoint.
 pub(crate) trait Pace {
-    /// Whether it is to be given up.
+    /// Whether to abort.
     fn is_stopped(&self) -> bool;
 
-    /// Called whenever a piece has gone to the disk; may wait.
+    /// Called after each chunk is written; may sleep.
     fn rest(&mut self);
 }
 
-/// The pace where nobody else wants the disk.
+/// Writes at full speed.
 pub(crate) struct Unthrottled;
 
 impl Pace for Unthrottled {

@@ -3,9 +3,9 @@
 /// Where a peer listens.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Address {
-    /// Whether it is spoken to over TLS.
+    /// Whether to use TLS.
     pub(crate) tls: bool,
-    /// Name or IP address, without brackets: what its certificate is to say.
+    /// The host name or IP address, without brackets, which its certificate must match.
     pub(crate) host: String,
     pub(crate) port: u16,
 }

@@ -28,20 +28,20 @@ use crate::stream::Stream;
 
 /// How long connecting and the handshake may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the list of members may take.
+/// The timeout for fetching the member list.
 const DISCOVER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Silence after which a connection is probed, and how long the probe may stay unanswered.
+/// The keep-alive interval and timeout.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
-/// What the other side may send ahead: little more than that it has ended.
+/// The HTTP/2 receive window. Responses are small.
 const WINDOW_BYTES: u32 = 1 << 20;
 /// Largest list of members, in bytes.
 const MEMBERS_MAX_BYTES: usize = 1 << 20;
 
-/// A body that is sent as it comes. An error ends the request without completing it.
+/// A streaming body. An error aborts the request.
 pub(super) type Body = BoxBody<Bytes, io::Error>;
 
-/// A body made of what goes into a channel.
+/// Creates a body that is fed through a channel.
 pub(super) fn channel_body(capacity: usize) -> (mpsc::Sender<io::Result<Bytes>>, Body) {
     let (sender, receiver) = mpsc::channel(capacity);
     let frames = tokio_stream::StreamExt::map(ReceiverStream::new(receiver), |piece: io::Result<Bytes>| {
@@ -54,10 +54,10 @@ fn empty() -> Body {
     Empty::new().map_err(|never: Infallible| match never {}).boxed()
 }
 
-/// With what to connect where a URL asks for TLS.
+/// The client TLS configuration for `https` peer URLs.
 pub(super) type Tls = Option<Arc<rustls::ClientConfig>>;
 
-/// Connects, with TLS if the URL says so, to speak a version of HTTP.
+/// Connects, with TLS if the URL requires it. `http` is the ALPN protocol.
 async fn dial(
     url: &str,
     tls: Option<&Arc<rustls::ClientConfig>>,
@@ -79,7 +79,7 @@ async fn dial(
     }
 }
 
-/// Connects for requests.
+/// Opens an HTTP/2 connection.
 pub(super) async fn connect(
     url: &str,
     tls: Option<&Arc<rustls::ClientConfig>>,
@@ -101,22 +101,21 @@ pub(super) async fn connect(
     tokio::time::timeout(CONNECT_TIMEOUT, connect).await.map_err(|_| io::ErrorKind::TimedOut)?
 }
 
-/// Why there is no connection for messages.
+/// Why a message stream could not be opened.
 pub(super) enum Failure {
     Unreachable(io::Error),
-    /// The peer does not listen to this member.
+    /// The peer rejected this member.
     Refused(StatusCode),
 }
 
 impl Failure {
-    /// Whether the peer's machine says that nobody listens at the address.
+    /// Whether the peer's host reports that nothing listens at the address.
     pub(super) fn is_nobody_there(&self) -> bool {
         matches!(self, Failure::Unreachable(error) if error.kind() == io::ErrorKind::ConnectionRefused)
     }
 }
 
-/// Connects to a peer for messages. It begins as a request, by which the peer can tell who asks, and where that one is
-/// reached; then both leave HTTP.
+/// Opens a message stream: an HTTP request that identifies this member and its peer URLs, followed by an upgrade.
 pub(super) async fn open(
     url: &str,
     tls: Option<&Arc<rustls::ClientConfig>>,
@@ -150,7 +149,7 @@ pub(super) async fn open(
     }
 }
 
-/// A request of one member to another.
+/// Builds a request to a peer.
 pub(super) fn request(path: &str, cluster: u64, from: u64, to: u64, body: Body) -> Request<Body> {
     Request::builder()
         .method(Method::POST)

@@ -8,17 +8,17 @@ use crate::member::{MessageError, PeerMessage};
 /// Largest message that is read, in bytes: an append carries half a megabyte, or one entry, which is bounded by the
 /// largest record of the log.
 const MESSAGE_MAX_BYTES: usize = crate::config::MAX_RECORD_BYTES + (1 << 20);
-/// Bytes before a message.
+/// The size of the length prefix.
 const HEAD_BYTES: usize = 4;
-/// Room for what is read at a time, in bytes.
+/// The size of the read buffer, in bytes.
 const READ_BYTES: usize = 64 << 10;
-/// With less room than this there is new room made, in bytes.
+/// The buffer grows when it has less free space than this, in bytes.
 const READ_BYTES_MIN: usize = 4 << 10;
 
 /// A probe, and its answer.
 pub(super) const PROBE: [u8; HEAD_BYTES] = [0; HEAD_BYTES];
 
-/// Appends a message as it travels; its size.
+/// Appends a framed message, and returns its size.
 pub(super) fn append(message: &PeerMessage, buffer: &mut BytesMut) -> usize {
     let length = message.encoded_len();
     buffer.reserve(HEAD_BYTES + length);
@@ -27,7 +27,7 @@ pub(super) fn append(message: &PeerMessage, buffer: &mut BytesMut) -> usize {
     HEAD_BYTES + length
 }
 
-/// A message as it travels.
+/// Encodes a framed message.
 pub(crate) fn encode(message: &PeerMessage) -> Bytes {
     let mut frame = BytesMut::new();
     append(message, &mut frame);
@@ -43,7 +43,7 @@ pub(crate) enum FrameError {
     Message(#[from] MessageError),
 }
 
-/// Finds messages in what arrives.
+/// Splits a byte stream into messages.
 #[derive(Default)]
 pub(crate) struct Frames {
     buffer: BytesMut,
@@ -55,7 +55,7 @@ impl Frames {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// Where to read more into.
+    /// The buffer to read into.
     pub(super) fn room(&mut self) -> &mut BytesMut {
         let begun = self.length().map_or(0, |length| HEAD_BYTES + length);
         let missing = begun.saturating_sub(self.buffer.len());
@@ -65,15 +65,15 @@ impl Frames {
         &mut self.buffer
     }
 
-    /// The length of the message that comes next, if its head is there.
+    /// The length of the next message, if its prefix has arrived.
     fn length(&self) -> Option<usize> {
         Some(self.buffer.get(..HEAD_BYTES)?.get_u32() as usize)
     }
 
-    /// The next message and its size, if it is there whole.
+    /// Returns the next complete message and its size.
     ///
     /// # Errors
-    /// It is too large, or none. Nothing more is to be read then.
+    /// The frame is too large or malformed. The stream must then be closed.
     pub(crate) fn next(&mut self) -> Result<Option<(PeerMessage, usize)>, FrameError> {
         while let Some(length) = self.length() {
             if length > MESSAGE_MAX_BYTES {
@@ -92,7 +92,7 @@ impl Frames {
         Ok(None)
     }
 
-    /// How many probes have come since this was last asked.
+    /// Returns the number of probes since the last call.
     pub(super) fn take_probes(&mut self) -> usize {
         std::mem::take(&mut self.probes)
     }
@@ -140,7 +140,7 @@ mod tests {
         assert_eq!((frames.take_probes(), frames.take_probes()), (2, 0));
     }
 
-    /// Room is made for the whole of a message that has begun, so that it is not moved again and again.
+    /// The buffer grows to the full size of a partial message, so that it is not copied repeatedly.
     #[test]
     fn there_is_room_for_what_comes() {
         let mut frames = Frames::default();

@@ -29,23 +29,23 @@ pub use client::discover;
 use crate::engine::Engine;
 use network::Network;
 
-/// Version of what members say to each other. Members of different versions do not speak, so that an upgrade from one
-/// to the other stops writes for a while: `docs/upgrade.md` tells operators what to do about it.
+/// The peer protocol version. Members with different versions cannot communicate, so an upgrade across versions
+/// interrupts writes: see `docs/upgrade.md`.
 const PROTOCOL_VERSION: &str = "2";
-/// What is spoken instead of HTTP on a connection for messages.
+/// The protocol that a message stream upgrades to.
 const PROTOCOL: &str = "isopod-peer";
-/// The request that asks for a connection for messages.
+/// Opens a message stream.
 const MESSAGES_PATH: &str = "/isopod/peer/messages";
-/// The request whose body is a snapshot.
+/// Receives a snapshot as the request body.
 const SNAPSHOT_PATH: &str = "/isopod/peer/snapshot";
-/// Who belongs to the group, for a member that is to join.
+/// Returns the member list, for a joining member.
 const MEMBERS_PATH: &str = "/isopod/peer/members";
-/// Headers of a request: who says it, to whom, of which group, in which version.
+/// Request headers: sender, recipient, cluster ID and protocol version.
 const FROM: &str = "x-isopod-from";
 const TO: &str = "x-isopod-to";
 const CLUSTER: &str = "x-isopod-cluster";
 const VERSION: &str = "x-isopod-peer-version";
-/// Where who says it is reached, as far as that fits: peer URLs, separated by commas.
+/// The sender's peer URLs, comma-separated, as many as fit.
 const URLS: &str = "x-isopod-peer-urls";
 
 /// TLS between members.

@@ -21,22 +21,22 @@ use crate::member::{Input, OutgoingSnapshot, PeerMessage, Shared};
 use crate::metrics;
 use crate::stream::Stream;
 
-/// Pause after a failed connection, at first and at most.
+/// The initial and maximum reconnect backoff.
 const BACK_OFF_MIN: Duration = Duration::from_millis(50);
 const BACK_OFF_MAX: Duration = Duration::from_secs(1);
-/// How often a peer is asked whether it is there, and how long it takes to answer; etcd's figure.
+/// The interval between liveness and latency probes, as in etcd.
 const PROBE_INTERVAL: Duration = Duration::from_secs(4);
-/// How long it may take to answer before the connection is given up.
+/// The connection is closed if a probe is not answered within this time.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How many refused connections after one that has ended are taken for the end of the peer's process. The first may
-/// come before all has been read that the peer had sent, which would tell of a leader again.
+/// How many refused reconnects are reported as the exit of the peer's process. The first report may overtake the peer's
+/// last messages, which would restore it as the leader.
 const ENDED_TOLD: u32 = 3;
-/// Peers that are answered before this member knows them as such.
+/// Limit on peers that are not in the local member list yet.
 const UNHEARD_OF_MAX: usize = 8;
-/// Pause before the next snapshot after one that failed.
+/// The delay before a failed snapshot is retried.
 const SNAPSHOT_RETRY: Duration = Duration::from_secs(1);
 
-/// The other members, as reached from here.
+/// The outgoing connections to all peers.
 pub(super) struct Network {
     shared: Arc<Shared>,
     live: Arc<RuntimeState>,
@@ -50,7 +50,7 @@ struct Peer {
     outbox: Arc<Outbox>,
     urls: watch::Sender<Vec<String>>,
     task: AbortHandle,
-    /// Whether this member has yet to hear that the peer is one.
+    /// Whether the peer is missing from the local member list.
     unheard_of: bool,
 }
 
@@ -118,11 +118,11 @@ impl Transport for Network {
             if let Err(error) = &delivered {
                 metrics.not_sent();
                 tracing::warn!(peer = format!("{to:x}"), %error, "failed to send snapshot to peer");
-                // Raft sends the next one as soon as it hears of this, however large, and though nothing has changed.
+                // Raft retries as soon as the failure is reported, however large the snapshot is.
                 tokio::time::sleep(SNAPSHOT_RETRY).await;
             }
             live.queue.push_input(Input::SnapshotSent { to, delivered: delivered.is_ok() }, 0);
-            // Nothing was freed while it was read.
+            // Compacted history was pinned during the transfer, and can be freed now.
             live.queue.nudge();
         });
     }
@@ -163,7 +163,7 @@ impl Transport for Network {
     }
 }
 
-/// Looks after the connection to one peer.
+/// Maintains the connection to one peer.
 struct Link {
     id: u64,
     metrics: metrics::Peer,
@@ -179,7 +179,7 @@ impl Link {
         let mut back_off = BACK_OFF_MIN;
         let mut attempt = 0;
         let mut silent = false;
-        // How often it may still be said that the peer's process has ended.
+        // How many more times to report that the peer's process has exited.
         let mut ended_left = 0;
         loop {
             let urls = self.urls.borrow_and_update().clone();
@@ -198,8 +198,8 @@ impl Link {
                     self.talk(stream).await;
                     self.outbox.disconnect();
                     silent = false;
-                    // At once, and at the same address: if nobody listens there any more, the peer's process has ended.
-                    // But not again and again with a peer that always ends the connection.
+                    // Reconnect immediately to the same address: a refusal means that the peer's process has exited.
+                    // Back off if the peer keeps closing connections.
                     back_off = if since.elapsed() > BACK_OFF_MAX { Duration::ZERO } else { BACK_OFF_MIN };
                     ended_left = ENDED_TOLD;
                 }
@@ -215,7 +215,7 @@ impl Link {
             self.live.queue.push_input(Input::Unreachable { peer: self.id }, 0);
             tokio::select! {
                 () = tokio::time::sleep(back_off) => {}
-                // It has moved.
+                // The peer's URLs have changed.
                 changed = self.urls.changed() => if changed.is_err() { return },
             }
             back_off = (back_off * 2).clamp(BACK_OFF_MIN, BACK_OFF_MAX);
@@ -227,7 +227,7 @@ impl Link {
         membership.get(self.shared.member_id).map(|member| member.peer_urls.clone()).unwrap_or_default()
     }
 
-    /// Tells of a connection that did not come about, unless that has been told.
+    /// Logs a failed connection, unless it is a repeated failure.
     fn failed(&self, failure: &Failure, silent: bool) {
         let peer = format!("{:x}", self.id);
         match failure {
@@ -241,12 +241,12 @@ impl Link {
         }
     }
 
-    /// Has messages sent until the connection ends, or the peer is elsewhere.
+    /// Sends messages until the connection closes or the peer's URLs change.
     async fn talk(&mut self, stream: Box<dyn Stream>) {
         let (mut reader, writer) = tokio::io::split(stream);
         self.outbox.connect(Box::pin(writer));
         let _active = self.metrics.connected();
-        // When the probe under way was sent, if there is one, and when something is to be done about it.
+        // When the pending probe was sent, and when the next probe or its timeout is due.
         let mut asked = None;
         let mut due = Instant::now();
         // Nothing comes back but answers to probes.

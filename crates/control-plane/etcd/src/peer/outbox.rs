@@ -15,25 +15,25 @@ use super::frame;
 use crate::member::PeerMessage;
 use crate::metrics;
 
-/// Bytes of messages that may wait for a peer. Beyond this it is too slow, and Raft sends again what it needs.
+/// Limit on the bytes queued for a peer. Beyond it messages are dropped, and Raft retransmits.
 const WAITING_BYTES_MAX: usize = 64 << 20;
-/// Room for them that stays when they have gone, in bytes.
+/// The buffer capacity kept once the queue is empty, in bytes.
 const WAITING_BYTES_KEPT: usize = 1 << 20;
 
-/// The way out on a connection.
+/// The write half of a connection.
 pub(super) type Writer = Pin<Box<dyn AsyncWrite + Send>>;
 
-/// What is said to one peer.
+/// The outgoing messages for one peer.
 pub(super) struct Outbox {
     metrics: metrics::Peer,
     inner: Mutex<Inner>,
 }
 
 struct Inner {
-    /// None while the peer is not reached.
+    /// `None` while disconnected.
     connection: Option<Writer>,
     waiting: BytesMut,
-    /// The task that looks after the connection.
+    /// The task that maintains the connection.
     task: Waker,
 }
 
@@ -43,7 +43,7 @@ impl Outbox {
         Outbox { metrics, inner: Mutex::new(inner) }
     }
 
-    /// Says something; false if nobody will hear it.
+    /// Sends a message. Returns false if it was dropped.
     pub(super) fn send(&self, message: &PeerMessage) -> bool {
         let mut inner = self.inner.lock();
         if inner.connection.is_none() || inner.waiting.len() > WAITING_BYTES_MAX {
@@ -55,26 +55,26 @@ impl Outbox {
         inner.go_on(length)
     }
 
-    /// Asks the peer whether it is there.
+    /// Sends a liveness probe.
     pub(super) fn probe(&self) {
         let mut inner = self.inner.lock();
         inner.waiting.extend_from_slice(&frame::PROBE);
         inner.go_on(frame::PROBE.len());
     }
 
-    /// Takes a connection. What was said before it is not said on it.
+    /// Switches to a new connection. Earlier messages are not sent on it.
     pub(super) fn connect(&self, connection: Writer) {
         let mut inner = self.inner.lock();
         inner.waiting.clear();
         inner.connection = Some(connection);
     }
 
-    /// Lets go of the connection.
+    /// Drops the connection.
     pub(super) fn disconnect(&self) {
         self.inner.lock().disconnect();
     }
 
-    /// For the task that looks after the connection: writes what waits, and is ready once the connection has failed.
+    /// Writes queued bytes, and is ready once the connection has failed. Polled by the connection's task.
     pub(super) fn poll_failed(&self, cx: &Context<'_>) -> Poll<()> {
         let mut inner = self.inner.lock();
         inner.task.clone_from(cx.waker());
@@ -84,7 +84,7 @@ impl Outbox {
 }
 
 impl Inner {
-    /// Writes what was added, these many bytes, unless something waits already; false if the connection has failed.
+    /// Writes the `added` bytes unless earlier ones are still queued. Returns false if the connection has failed.
     fn go_on(&mut self, added: usize) -> bool {
         if self.waiting.len() == added {
             self.write();
@@ -99,7 +99,7 @@ impl Inner {
         }
     }
 
-    /// As much as goes now. When more goes, the task is woken.
+    /// Writes as much as possible without blocking, and wakes the task when more can be written.
     fn poll_write(&mut self) -> Poll<io::Result<()>> {
         let Some(connection) = &mut self.connection else { return Poll::Ready(Ok(())) };
         let mut cx = Context::from_waker(&self.task);

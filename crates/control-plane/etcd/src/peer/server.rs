@@ -29,24 +29,24 @@ use crate::member::{Input, PeerMessage, SnapshotReceiver};
 use crate::metrics;
 use crate::stream::{acceptor, handshake};
 
-/// Connections of peers at once: a few for each member of a large group.
+/// Limit on peer connections: a few for each member of a large cluster.
 const CONNECTIONS_MAX: usize = 64;
-/// What a peer may send ahead, in bytes.
+/// The HTTP/2 receive window, in bytes.
 const WINDOW_BYTES: u32 = 4 << 20;
-/// Silence after which a connection is probed, and how long the probe may stay unanswered.
+/// The keep-alive interval and timeout.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
-/// Silence after which a connection for messages is given up: a peer that lives says something every few seconds.
+/// The idle timeout of a message stream. A live peer sends a probe every few seconds.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
-/// How long a peer may take over the head of a request.
+/// The timeout for reading request headers.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause after a failed accept: without file descriptors the next one fails too.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// Pieces of a snapshot that wait for the disk; each is as large as a frame of the connection.
+/// Snapshot chunks buffered for the disk; each is one HTTP/2 frame.
 const SNAPSHOT_QUEUE: usize = 16;
-/// Snapshots taken in at once: of an old leader and of a new one.
+/// Limit on concurrent incoming snapshots: one from an old leader and one from a new one.
 const SNAPSHOTS_MAX: usize = 2;
-/// Size of the list of headers, in bytes.
+/// The maximum size of request headers, in bytes.
 const HEADERS_MAX: u32 = 16 << 10;
 
 /// Why a peer's message stream or snapshot is rejected.
@@ -66,7 +66,7 @@ enum ReceiveError {
     InvalidSnapshot(#[from] OpenError),
 }
 
-/// Takes what peers send.
+/// Serves incoming peer connections.
 #[derive(Clone)]
 pub(super) struct Server {
     engine: Arc<Engine>,
@@ -144,7 +144,7 @@ impl Server {
         }
     }
 
-    /// Answers a request. `slot` is the connection's, and goes on with it where it leaves HTTP.
+    /// Handles a request. `slot` is the connection's permit, which an upgraded stream keeps.
     async fn answer(self, request: Request<Incoming>, slot: Arc<OwnedSemaphorePermit>) -> Response<Body> {
         if header(&request, VERSION) != Some(PROTOCOL_VERSION) {
             return respond(StatusCode::BAD_REQUEST, "peer protocol version mismatch");
@@ -167,7 +167,7 @@ impl Server {
         }
     }
 
-    /// Who asks, if it is of this group and means this member.
+    /// Checks the cluster and recipient IDs, and returns the sender's ID.
     fn check(&self, request: &Request<Incoming>) -> Result<u64, (StatusCode, &'static str)> {
         let number = |name| header(request, name).and_then(|text| u64::from_str_radix(text, 16).ok());
         if number(CLUSTER) != Some(self.engine.cluster_id()) {
@@ -184,13 +184,13 @@ impl Server {
         Ok(from)
     }
 
-    /// The figures of a peer. Those that are no members (yet) share theirs: who may connect must not make up labels.
+    /// A peer's metrics. Non-members share one label, so that callers cannot create arbitrary series.
     fn metrics(&self, from: u64) -> metrics::Peer {
         let known = self.engine.shared().membership.read().get(from).is_some();
         metrics::Peer::new(self.engine.member_id(), if known { from } else { 0 })
     }
 
-    /// Agrees to leave HTTP, and takes messages from then on.
+    /// Upgrades the connection, and then receives messages on it.
     fn messages(
         self,
         from: u64,
@@ -257,7 +257,7 @@ impl Server {
             if message.from() != from || message.to() != self.engine.member_id() {
                 return Err(ReceiveError::IdMismatch);
             }
-            // One that does not fit is lost, which Raft is used to.
+            // The message is dropped if the queue is full, which Raft tolerates.
             self.engine.live().queue.push_input(Input::Message(message), bytes);
         }
         Ok(())
@@ -317,7 +317,7 @@ impl Server {
     }
 }
 
-/// The message before a snapshot's content, and what of the content has come with it.
+/// Reads the message that precedes a snapshot. Also returns the content that was read with it.
 async fn announcement(body: &mut Incoming) -> Result<(PeerMessage, Bytes), ReceiveError> {
     let mut frames = Frames::default();
     loop {
@@ -331,7 +331,7 @@ async fn announcement(body: &mut Incoming) -> Result<(PeerMessage, Bytes), Recei
     }
 }
 
-/// Writes a snapshot, on a thread that may wait for the disk.
+/// Writes a snapshot to disk. Runs on a blocking thread.
 fn receive(
     mut sink: SnapshotReceiver,
     mut pieces: mpsc::Receiver<Bytes>,

@@ -8,9 +8,9 @@ use super::{SNAPSHOT_PATH, frame};
 use crate::member::{OutgoingSnapshot, Shared};
 use crate::metrics;
 
-/// Pieces of a snapshot that wait for the connection; each is a megabyte or so.
+/// Snapshot chunks buffered for the connection; each is about 1 MB.
 const SNAPSHOT_QUEUE: usize = 2;
-/// How long a peer may take to put a snapshot in its place once it has all of it.
+/// The timeout for the peer's response to a snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Why a snapshot was not delivered.
@@ -51,7 +51,7 @@ pub(super) async fn send(
     let mut sender = sender.ok_or(failure)?;
     let (body, request_body) = client::channel_body(SNAPSHOT_QUEUE);
     let counted = metrics.clone();
-    // The state is read on a thread of its own: it takes its lock.
+    // Read on a blocking thread, since this takes the state lock.
     let reader = tokio::task::spawn_blocking(move || {
         let mut next = Some(frame::encode(snapshot.message()));
         while let Some(piece) = next {

@@ -23,7 +23,7 @@ use isopod_kv::{
 use super::kv::own;
 use crate::engine::{Engine, current_caller};
 
-/// What a client shows of itself.
+/// A client's credentials.
 #[derive(Debug, Default)]
 pub(crate) struct Credentials {
     /// From the request's metadata.
@@ -34,14 +34,14 @@ pub(crate) struct Credentials {
 
 impl Credentials {
     pub(crate) fn new(headers: &HeaderMap, common_name: Option<String>) -> Credentials {
-        // Clients put it under the first name, gateways under the second.
+        // gRPC clients use the first header, gateways the second.
         let token = headers.get("token").or_else(|| headers.get("authorization"));
         let token = token.and_then(|value| value.to_str().ok());
         let token = token.map(|token| token.strip_prefix("Bearer ").unwrap_or(token).to_owned());
         Credentials { token, common_name }
     }
 
-    /// Who the client is, as of now.
+    /// Authenticates the client against the current state.
     ///
     /// # Errors
     /// [`Error::InvalidAuthToken`].
@@ -58,16 +58,16 @@ impl Credentials {
     }
 }
 
-/// What is asked of the caller of a method before it is called.
+/// What a method requires of its caller before it is dispatched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RequiredAccess {
     /// Nothing, not even a valid token.
     Nobody,
-    /// Nothing here: the method looks at the caller, or its command does.
+    /// The method, or its command, checks the caller itself.
     Method,
-    /// To have authenticated, if authentication is on.
+    /// An authenticated user, if authentication is enabled.
     Authenticated,
-    /// To be root, if authentication is on.
+    /// The root role, if authentication is enabled.
     Root,
 }
 
@@ -81,7 +81,7 @@ impl RequiredAccess {
     }
 }
 
-/// Methods whose command, or the change it makes, is all there is to them.
+/// Defines methods that only propose their request as a command.
 macro_rules! changes {
     ($($name:ident($request:ident) -> $response:ident = $op:ident;)*) => {$(
         pub(super) async fn $name(engine: Arc<Engine>, request: $request) -> Result<$response, Error> {
@@ -130,7 +130,7 @@ pub(super) async fn user_change_password(
     Ok(AuthUserChangePasswordResponse { header: engine.user_change_password(request).await? })
 }
 
-/// Refuses whoever is not root before a password is hashed for them; the command is checked again.
+/// Rejects non-root callers before a password is hashed for them. The command is checked again when applied.
 async fn root(engine: &Engine) -> Result<(), Error> {
     engine.checked(|state, caller| state.auth().check_root(caller), async { Ok(()) }).await
 }
@@ -202,7 +202,7 @@ pub(super) async fn role_list(
     Ok(AuthRoleListResponse { header: engine.shared().header(), roles })
 }
 
-/// Alarms may be listed by everybody who has authenticated, and changed by root.
+/// Any authenticated user may list alarms; only root may change them.
 pub(super) async fn alarm(engine: Arc<Engine>, request: AlarmRequest) -> Result<AlarmResponse, Error> {
     let list = request.action == alarm_request::AlarmAction::Get as i32;
     let rights = if list { RequiredAccess::Authenticated } else { RequiredAccess::Root };

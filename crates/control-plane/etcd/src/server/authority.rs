@@ -24,7 +24,7 @@ const PRIORITY: u8 = 0x20;
 const FRAME_HEAD_BYTES: usize = 9;
 const PRIORITY_BYTES: usize = 5;
 
-/// The number of the name `:authority` among the headers that are known to both ends, RFC 7541, appendix A.
+/// The index of `:authority` in HPACK's static table (RFC 7541, appendix A).
 const AUTHORITY: u8 = 1;
 /// The byte of a host that `left` bytes are left of.
 ///
@@ -51,28 +51,28 @@ impl<S> AnyAuthority<S> {
     }
 }
 
-/// Where among the frames of a connection we are.
+/// The parser's position in a connection's frames.
 #[derive(Default)]
 struct Frames {
-    /// How much of the preface has come.
+    /// Bytes of the preface read so far.
     preface: usize,
     is_http1: bool,
-    /// How much of a frame's head has come, and that.
+    /// Bytes of the frame header read so far, and the header.
     read: usize,
     head: [u8; FRAME_HEAD_BYTES],
-    /// How much of the frame is to come.
+    /// Bytes left in the frame.
     left: usize,
     has_fields: bool,
     /// What comes before the fields, and after them.
     is_padded: bool,
     priority: usize,
     padding: usize,
-    /// A list of headers may go on in the next frame.
+    /// A header block may continue in the next frame.
     field: Field,
 }
 
 impl Frames {
-    /// Looks at the bytes that follow.
+    /// Parses the next bytes, rewriting them in place.
     fn pass(&mut self, mut bytes: &mut [u8]) {
         while !self.is_http1 && !bytes.is_empty() {
             let taken = match self.left {
@@ -128,18 +128,18 @@ impl Frames {
     }
 }
 
-/// Where in a list of headers, RFC 7541, section 6.
+/// The position in a header block (RFC 7541, section 6).
 #[derive(Clone, Copy, Debug, Default)]
 enum Field {
     #[default]
     Begin,
-    /// In a number that says nothing more about the rest: of a known header, or a size.
+    /// In an integer that ends the field: a header index or a table size.
     Number,
-    /// In the number of a known name, not the one we look for.
+    /// In the index of a name other than `:authority`.
     Name,
-    /// Before the length of a text.
+    /// Before the length of a string literal.
     Length(Text),
-    /// In it, after so many bits.
+    /// In a multi-byte length, after this many bits.
     LongLength {
         text: Text,
         length: usize,
@@ -165,7 +165,7 @@ impl Field {
     fn step(self, byte: &mut u8) -> Field {
         let ends = *byte & 0x80 == 0;
         match self {
-            // One of the four forms, each with its number in the low bits; all of them set: it goes on.
+            // One of four representations, each with an integer prefix in the low bits that continues if all are set.
             Field::Begin => match *byte {
                 0x80.. => number(*byte, 0x7f, Field::Number, Field::Begin),
                 0x40.. => literal(*byte, 0x3f),
@@ -176,7 +176,7 @@ impl Field {
             Field::Name if ends => Field::Length(Text::Value),
             Field::Number | Field::Name => self,
             Field::Length(text) => {
-                // The high bit says how the text is written here.
+                // The high bit indicates Huffman coding.
                 let is_coded = !ends;
                 match usize::from(*byte & 0x7f) {
                     0x7f => Field::LongLength { text, length: 0x7f, bits: 0, is_coded },
@@ -184,7 +184,7 @@ impl Field {
                 }
             }
             Field::LongLength { text, length, bits, is_coded } => {
-                // Whoever sends a longer one is refused by the transport.
+                // The transport rejects longer strings.
                 let more = usize::from(*byte & 0x7f).checked_shl(bits).unwrap_or(0);
                 let length = length.saturating_add(more);
                 match ends {
@@ -271,7 +271,7 @@ mod tests {
         [&length[1..], &[kind, flags, 0, 0, 0, 1], payload].concat()
     }
 
-    /// What comes out of a connection that brings its bytes in pieces of whatever size.
+    /// Checks the output for input that arrives in chunks of any size.
     fn check(frames: &[Vec<u8>], expected: &[Vec<u8>]) {
         let sent = [&PREFACE[..], &frames.concat()].concat();
         let expected = [&PREFACE[..], &expected.concat()].concat();
@@ -295,7 +295,7 @@ mod tests {
         let coded = fields(&[0x8c, 0xf1, 0xe3, 0xc2, 0xe5, 0xf2, 0x3a, 0x6b, 0xa0, 0xab, 0x90, 0xf4, 0xff]);
         // Ten times X, and `!`.
         let coded_hidden = fields(&[&[0x8c][..], &[0xfc; 10], &[0xfe, 0x3f]].concat());
-        // A new size of the table, a name and a value that are new, a known name with a long value, a high number.
+        // A table size update, a literal name and value, an indexed name with a long value, and a high index.
         let value = [b'v'; 300];
         let others =
             [b"\x3f\xe1\x1f\x40\x03abc\x01d\x04\x7f\xad\x01", &value[..], b"\xff\x03\x0f\x10\x01e"].concat();

@@ -32,7 +32,7 @@ use super::kv::own;
 use super::rpc::Call;
 use crate::engine::{Engine, as_caller, current_caller};
 
-/// TTL of the lease granted to a client that brings none, in seconds; as etcd.
+/// The TTL of the lease granted to a client that has none, in seconds, as in etcd.
 const SESSION_TTL_S: i64 = 60;
 
 /// Errors of these services; etcd gives them no code of their own.
@@ -40,12 +40,12 @@ fn unknown(message: &str) -> Error {
     Error::other(Code::Unknown, message)
 }
 
-/// Takes a lock; answers once it is held.
+/// Acquires a lock, and responds once it is held.
 pub(super) async fn lock(engine: Arc<Engine>, request: LockRequest) -> Result<LockResponse, Error> {
     let lease = session(&engine, request.lease).await?;
     let place = QueueEntry::take(&engine, &request.name, lease, Bytes::new()).await?;
     place.wait().await?;
-    // The lease may have ended meanwhile, and the place with it.
+    // The lease may have expired meanwhile, which deletes the key.
     let mine = read(&engine, RangeRequest::key(place.key.clone())).await?;
     if mine.kvs.is_empty() {
         return Err(unknown("mutex: session is expired"));
@@ -53,13 +53,13 @@ pub(super) async fn lock(engine: Arc<Engine>, request: LockRequest) -> Result<Lo
     Ok(LockResponse { header: mine.header, key: place.keep() })
 }
 
-/// Gives a lock back.
+/// Releases a lock.
 pub(super) async fn unlock(engine: Arc<Engine>, request: UnlockRequest) -> Result<UnlockResponse, Error> {
     let deleted = engine.delete_range(DeleteRangeRequest::key(request.key)).await?;
     Ok(UnlockResponse { header: deleted.header })
 }
 
-/// Runs for leader; answers once elected.
+/// Campaigns for leadership, and responds once elected.
 pub(super) async fn campaign(
     engine: Arc<Engine>,
     mut request: CampaignRequest,
@@ -88,21 +88,21 @@ pub(super) async fn proclaim(
     Ok(ProclaimResponse { header })
 }
 
-/// Gives leadership up. One that is lost already is no error.
+/// Resigns leadership. It is not an error if it was already lost.
 pub(super) async fn resign(engine: Arc<Engine>, request: ResignRequest) -> Result<ResignResponse, Error> {
     let leader = named(request.leader)?;
     let header = delete_if_mine(&engine, leader.key, leader.rev).await?.header;
     Ok(ResignResponse { header })
 }
 
-/// The leader now.
+/// Returns the current leader.
 pub(super) async fn leader(engine: Arc<Engine>, request: LeaderRequest) -> Result<LeaderResponse, Error> {
     let RangeResponse { header, mut kvs, .. } = first(&engine, &prefix(&request.name)).await?;
     let kv = kvs.pop().ok_or_else(|| unknown("election: no leader"))?;
     Ok(LeaderResponse { header, kv: Some(kv) })
 }
 
-/// Every leader from now on, and every value of each.
+/// Streams every change of the leader or its value.
 pub(super) async fn observe(call: Call) -> Response<Body> {
     let (credentials, shutdown) = (call.credentials.clone(), call.shutdown.clone());
     call.server_streaming(move |engine: Arc<Engine>, request: LeaderRequest| {
@@ -121,7 +121,7 @@ pub(super) async fn observe(call: Call) -> Response<Body> {
     .await
 }
 
-/// Responses that wait for the connection.
+/// Responses buffered for the connection.
 const RESPONSE_QUEUE: usize = 16;
 
 /// Sends leaders until something fails.
@@ -140,7 +140,7 @@ async fn leaders(
     as_caller(caller, async {
         loop {
             match observer.next().await {
-                // Nobody listens any more: whoever spawned this ends it.
+                // If the client is gone, the spawner cancels this task.
                 Ok(response) => drop(responses.send(Ok(response)).await),
                 Err(error) => return error,
             }
@@ -149,13 +149,13 @@ async fn leaders(
     .await
 }
 
-/// Who follows an election.
+/// Observes an election.
 struct Observer<'a> {
     engine: &'a Arc<Engine>,
     prefix: Bytes,
     /// The watch of the leader's key, while there is a leader.
     watch: Option<isopod_kv::WatchStream>,
-    /// What it has given and the client has not yet been told.
+    /// Responses from the watch that have not been sent yet.
     waiting: VecDeque<LeaderResponse>,
 }
 
@@ -197,7 +197,7 @@ impl Observer<'_> {
     }
 }
 
-/// Waits for somebody to run.
+/// Waits for a candidate.
 async fn first_candidate(engine: &Engine, prefix: &Bytes, from: i64) -> Result<KeyValue, Error> {
     let mut watch = engine.watch(&WatchCreateRequest {
         filters: vec![watch_create_request::FilterType::NoDelete as i32],
@@ -211,23 +211,23 @@ async fn first_candidate(engine: &Engine, prefix: &Bytes, from: i64) -> Result<K
     }
 }
 
-/// A place in the order of those who want the same.
+/// A key in the queue for a lock or an election.
 struct QueueEntry {
     engine: Arc<Engine>,
     caller: Option<Caller>,
     prefix: Bytes,
     key: Bytes,
-    /// When the key was created: the order.
+    /// The key's create revision, which orders the queue.
     revision: i64,
     /// What the key holds.
     value: Bytes,
     header: Option<ResponseHeader>,
-    /// Whether the key stays when this value goes.
+    /// Whether to keep the key on drop.
     kept: bool,
 }
 
 impl QueueEntry {
-    /// Takes a place, or takes up the one that this lease has.
+    /// Creates the lease's key, or reuses it if it exists.
     async fn take(engine: &Arc<Engine>, name: &[u8], lease: i64, value: Bytes) -> Result<QueueEntry, Error> {
         let prefix = prefix(name);
         let mut key = prefix.to_vec();
@@ -254,7 +254,7 @@ impl QueueEntry {
         Ok(place)
     }
 
-    /// Waits until nobody is before this place.
+    /// Waits until this key is first in the queue.
     async fn wait(&self) -> Result<(), Error> {
         loop {
             let before = read(
@@ -287,7 +287,7 @@ impl QueueEntry {
         }
     }
 
-    /// The place is reached: from here on the client decides when it ends.
+    /// Hands the key over to the client, which decides when to delete it.
     fn keep(mut self) -> Bytes {
         self.kept = true;
         self.key.clone()
@@ -341,7 +341,7 @@ async fn first(engine: &Engine, prefix: &Bytes) -> Result<RangeResponse, Error> 
     read(engine, oldest).await
 }
 
-/// Reads what the caller may read.
+/// Reads a range after checking the caller's permission.
 async fn read(engine: &Engine, request: RangeRequest) -> Result<RangeResponse, Error> {
     let check = |state: &isopod_etcd_core::State, caller: &Caller| {
         state.auth().check_read(caller, &request.key, &request.range_end)

@@ -63,7 +63,7 @@ fn count_sent(written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
     written
 }
 
-/// A call under way; counted as ended when this goes.
+/// A call in progress, which is counted as completed on drop.
 #[derive(Debug)]
 pub(super) struct CallMetrics {
     calls: Arc<Calls>,
@@ -72,11 +72,11 @@ pub(super) struct CallMetrics {
 }
 
 impl CallMetrics {
-    /// Begins to count a call of a method that exists: the path becomes labels.
+    /// Starts counting a call. The method must exist, since its path becomes labels.
     pub(super) fn begin(kind: &'static str, path: &str) -> CallMetrics {
         let calls = Calls::of(kind, path);
         calls.begin();
-        // What ends without an answer was given up by its client.
+        // A call that ends without a response was cancelled by its client.
         CallMetrics { calls, code: AtomicI32::new(Code::Cancelled as i32), began: Instant::now() }
     }
 
@@ -84,7 +84,7 @@ impl CallMetrics {
         self.code.store(code as i32, Ordering::Relaxed);
     }
 
-    /// The answers have ended; well, unless an error was the last.
+    /// Records the end of the stream: OK, unless the last response was an error.
     fn ended(&self) {
         let given_up = Code::Cancelled as i32;
         let _ = self.code.compare_exchange(given_up, Code::Ok as i32, Ordering::Relaxed, Ordering::Relaxed);
@@ -98,7 +98,7 @@ impl Drop for CallMetrics {
     }
 }
 
-/// Notes on a call how its answers end.
+/// Records the final status of a response stream in the call's metrics.
 pub(super) fn measured<R>(
     call: Arc<CallMetrics>,
     answers: impl Stream<Item = Result<R, Status>> + Send + 'static,
@@ -106,7 +106,7 @@ pub(super) fn measured<R>(
 where
     R: Send + 'static,
 {
-    // Every answer but an error may be the last; only the end says so.
+    // Only the end of the stream shows that a successful response was the last.
     let last = call.clone();
     let end = futures::stream::once(async move { last.ended() }).filter_map(async |()| None);
     let noted = answers.inspect(move |answer| {

@@ -26,14 +26,14 @@ pub(super) struct HealthCheckResponse {
 
 const SERVING: i32 = 1;
 const NOT_SERVING: i32 = 2;
-/// Answer of a watch for a service that does not exist; it may come.
+/// The status that a watch reports for an unknown service.
 const SERVICE_UNKNOWN: i32 = 3;
 
 fn status(engine: &Engine) -> i32 {
     if engine.is_healthy() { SERVING } else { NOT_SERVING }
 }
 
-/// The server as a whole has the empty name; there is no other, as in etcd.
+/// As in etcd, the only service is the whole server, which has the empty name.
 pub(super) async fn check(
     engine: Arc<Engine>,
     request: HealthCheckRequest,
@@ -44,7 +44,7 @@ pub(super) async fn check(
     Ok(HealthCheckResponse { status: status(&engine) })
 }
 
-/// The health now, and once more when the server ends.
+/// Streams the current health, and an update when the server shuts down.
 pub(super) async fn watch(call: Call) -> Response<Body> {
     let shutdown = call.shutdown.clone();
     call.server_streaming(move |engine: Arc<Engine>, request: HealthCheckRequest| {

@@ -13,7 +13,7 @@ use tonic::body::Body;
 
 use crate::engine::{Engine, VERSION};
 
-/// How long a check may take: etcd's with its default election timeout.
+/// The timeout of a check, as in etcd with its default election timeout.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// A health check.
@@ -164,7 +164,7 @@ async fn health(engine: &Engine, query: Query<'_>) -> Response<Body> {
     respond(status, "application/json", format!(r#"{{"health":"{healthy}","reason":"{reason}"}}"#))
 }
 
-/// What is wrong, if anything is.
+/// The reason why the member is unhealthy, if it is.
 async fn unhealthy(engine: &Engine, query: Query<'_>) -> Option<String> {
     let serializable = query.value("serializable") == Some("true");
     for alarm in engine.shared().alarms() {
@@ -189,7 +189,7 @@ async fn unhealthy(engine: &Engine, query: Query<'_>) -> Option<String> {
     read(engine, serializable).await.err().map(|error| format!("RANGE ERROR:{error}"))
 }
 
-/// The part of a URL behind the question mark. The names and values that mean something here need no escapes.
+/// A URL's query string. The names and values used here need no percent-decoding.
 #[derive(Clone, Copy)]
 struct Query<'a>(&'a str);
 

@@ -35,7 +35,7 @@ pub(super) async fn txn(engine: Arc<Engine>, mut request: TxnRequest) -> Result<
         own_txn(&mut request, TXN_DEPTH);
         return engine.txn(request).await;
     }
-    // Without a write there is no command that would be checked.
+    // A read-only transaction does not go through the log, so it is authorized here.
     let checked = request.clone();
     let check = |state: &State, caller: &Caller| state.check_txn_rights(caller, &checked);
     engine.checked(check, engine.txn(request)).await
@@ -51,8 +51,7 @@ pub(super) async fn compact(
 /// How deep to look into nested transactions. Deeper ones are refused by the engine.
 const TXN_DEPTH: usize = 64;
 
-/// Key and value as decoded are slices of the network's buffer, often of a much larger one: what the store keeps is
-/// copied out of it.
+/// Copies a key or value out of the network buffer, so that the store does not keep a much larger buffer alive.
 pub(super) fn own(bytes: &mut Bytes) {
     *bytes = Bytes::copy_from_slice(bytes);
 }

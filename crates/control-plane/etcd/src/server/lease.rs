@@ -81,7 +81,7 @@ pub(super) async fn keep_alive(call: Call) -> Response<Body> {
     .await
 }
 
-/// Answers until the leader is lost, and in the end that.
+/// Forwards responses until the leader is lost, and then ends with that error.
 fn while_led<T>(
     engine: Arc<Engine>,
     answers: impl Stream<Item = Result<T, Status>> + Send,

@@ -7,18 +7,18 @@ use isopod_http_connection::PollHooks;
 
 use crate::engine::lend_thread;
 
-/// Counts the requests of all connections of a server: one that finds nobody else's since its last is alone.
+/// Counts requests over all connections, to detect a connection that is the only active one.
 #[derive(Clone, Default)]
 pub(super) struct Arrivals(Arc<AtomicUsize>);
 
-/// What one connection knows of that.
+/// One connection's state for that decision.
 pub(super) struct ThreadLending {
     arrivals: Arrivals,
-    /// How many there had been after this connection's last.
+    /// The count after this connection's last request.
     seen: usize,
-    /// Whether the last request came alone: no other connection has had one since the one before.
+    /// Whether no other connection had a request between this one's last two.
     alone: bool,
-    /// Once a turn: the answer leaves at its end.
+    /// At most once per poll, since the response is sent at its end.
     lent: bool,
 }
 

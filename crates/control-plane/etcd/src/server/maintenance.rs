@@ -16,7 +16,7 @@ use tonic::body::Body;
 use super::rpc::Call;
 use crate::engine::{Engine, VERSION};
 
-/// Largest piece of a backup in a message, in bytes: below the 4 MiB that gRPC clients take by default.
+/// The largest backup chunk per message, in bytes: below gRPC clients' default limit of 4 MiB.
 const PIECE_BYTES: usize = 1 << 20;
 
 pub(super) async fn status(engine: Arc<Engine>, _request: StatusRequest) -> Result<StatusResponse, Error> {
@@ -48,7 +48,7 @@ pub(super) async fn move_leader(
     Ok(MoveLeaderResponse { header: engine.shared().header() })
 }
 
-/// Streams a backup. What remains is not known beforehand, since writers go on; clients read to the end.
+/// Streams a backup. The remaining size is not known in advance, since writes continue; clients read to the end.
 pub(super) async fn snapshot(call: Call) -> Response<Body> {
     call.server_streaming(|engine: Arc<Engine>, _: SnapshotRequest| {
         let header = engine.shared().header();

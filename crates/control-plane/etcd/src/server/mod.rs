@@ -35,7 +35,7 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 
-/// For fuzzing: where requests go once they have been told from others.
+/// Exposes gRPC dispatch for fuzzing.
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzzing {
     pub(crate) use super::auth::Credentials;
@@ -48,24 +48,24 @@ use self::lending::{Arrivals, ThreadLending};
 use crate::engine::Engine;
 use crate::stream::{Stream, acceptor, handshake};
 
-/// Connections at once over all listeners. Clients multiplex over few; beyond this somebody leaks them.
+/// Limit on connections over all listeners. Clients multiplex over few, so more indicates a leak.
 const CONNECTIONS_MAX: usize = 10_000;
-/// Requests at once on a connection. An API server keeps one for every watch.
+/// Limit on concurrent streams per connection. An API server keeps one for every watch.
 const STREAMS_MAX: u32 = 10_000;
-/// What a client may send ahead on one stream, in bytes.
+/// The HTTP/2 receive window per stream, in bytes.
 const STREAM_WINDOW_BYTES: u32 = 2 << 20;
-/// What a client may send ahead on a connection, in bytes. The transport also bounds small frames by half of this,
-/// and takes more of them for an attack: a thousand small requests at once must not end the connection.
+/// The HTTP/2 receive window per connection, in bytes. The transport treats small frames beyond half of it as an
+/// attack, and 1,000 concurrent small requests must not trigger that.
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
-/// How long an HTTP/1.1 client may take over its head.
+/// The timeout for reading HTTP/1.1 request headers.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
-/// Size of the list of headers, in bytes.
+/// The maximum size of request headers, in bytes.
 const HEADERS_MAX: u32 = 64 << 10;
 /// Idle time after which a connection is probed; etcd's default is two hours, which outlives many firewalls.
 const PING_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a probe may stay unanswered.
 const PING_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long open requests may take after the end has been asked for.
+/// How long open requests may take during shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after a failed accept: without file descriptors the next one fails too.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -113,7 +113,7 @@ pub fn serve(
             tasks.spawn(server.clone().accept(listener, None, false));
         }
         while tasks.join_next().await.is_some() {}
-        // Nobody accepts any more; the last reference to the watchers of connections is ours.
+        // The accept loops have ended, so this is the last reference.
         if let Some(graceful) = Arc::into_inner(server.graceful) {
             let _ = tokio::time::timeout(DRAIN_TIMEOUT, graceful.shutdown()).await;
         }
@@ -167,10 +167,10 @@ impl Server {
 /// What the requests of a connection share.
 struct Context {
     engine: Arc<Engine>,
-    /// Whether gRPC is answered.
+    /// Whether gRPC is served.
     api: bool,
     shutdown: CancellationToken,
-    /// The client's, from its certificate.
+    /// The common name of the client certificate.
     common_name: Option<String>,
 }
 
@@ -203,7 +203,7 @@ async fn connection(
     }
 }
 
-/// The answer to come is boxed: what hyper keeps for each request holds it, and is moved about.
+/// The future is boxed, because hyper stores and moves it for each request.
 fn answer(context: &Context, request: hyper::Request<Incoming>) -> rpc::ResponseFuture {
     let grpc = request
         .headers()

@@ -20,7 +20,7 @@ use super::counted::{CallMetrics, measured};
 use super::{auth, cluster, concurrency, health, kv, lease, maintenance, watch};
 use crate::engine::Engine;
 
-/// What a message may be larger than the request that it carries: nothing bigger is even read.
+/// How much a message may exceed the request size limit. Larger ones are not read.
 const MESSAGE_OVERHEAD_BYTES: usize = 512 << 10;
 
 /// One request to one method.
@@ -32,7 +32,7 @@ pub(super) struct Call {
     pub(super) rights: RequiredAccess,
 }
 
-/// What a method asks of its caller before it is called.
+/// The access that a method requires.
 fn rights(path: &str) -> RequiredAccess {
     match path {
         method::AUTHENTICATE | method::AUTH_STATUS => RequiredAccess::Nobody,
@@ -48,21 +48,20 @@ fn rights(path: &str) -> RequiredAccess {
     }
 }
 
-/// Whether the client wants no answer from a member that knows of no leader.
+/// Whether the client asked to fail if this member has no leader.
 fn requires_leader(request: &Request<Body>) -> bool {
     request.headers().get("hasleader").is_some_and(|value| value.as_bytes() == b"true")
 }
 
-/// Whether a method is answered by a member that only learns; of ranges only serializable ones are. etcd's list.
+/// Whether a learner serves a method, as in etcd. Only serializable ranges are served.
 fn is_for_learners(path: &str) -> bool {
     matches!(path, method::STATUS | method::RANGE | method::SNAPSHOT)
 }
 
-/// The service that balancers ask.
+/// The gRPC health service, which load balancers call.
 const HEALTH: &str = "/grpc.health.v1.Health/";
 
-/// An answer that is still to come. It is boxed, so that a call is as large as its own method and not as the largest
-/// of all.
+/// A pending response. It is boxed, so that a call takes the memory of its own method and not of the largest.
 pub(crate) type ResponseFuture = BoxFuture<'static, Response<Body>>;
 
 /// Answers a gRPC request.
@@ -143,12 +142,12 @@ fn refuse(error: Error) -> ResponseFuture {
 }
 
 impl Call {
-    /// Whether the client wants no answer from a member that knows of no leader.
+    /// Whether the client asked to fail if this member has no leader.
     pub(super) fn requires_leader(&self) -> bool {
         requires_leader(&self.request)
     }
 
-    /// The largest message that is taken.
+    /// The largest accepted message.
     pub(super) fn message_bytes_max(&self) -> usize {
         self.engine.config().max_request_bytes + MESSAGE_OVERHEAD_BYTES
     }
@@ -163,7 +162,7 @@ impl Call {
             .max_encoding_message_size(usize::MAX)
     }
 
-    /// Who calls, if that is enough for this method.
+    /// Authenticates the caller, and checks the method's required access.
     pub(super) async fn caller(
         credentials: &Credentials,
         engine: &Engine,
@@ -177,7 +176,7 @@ impl Call {
         Ok(caller)
     }
 
-    /// A method that answers with a stream.
+    /// Serves a server-streaming method.
     pub(super) async fn server_streaming<Q, R, S>(
         self,
         method: impl Fn(Arc<Engine>, Q) -> S + Clone + Send + 'static,
@@ -205,7 +204,7 @@ impl Call {
         grpc.server_streaming(service, self.request).await
     }
 
-    /// A method with streams both ways. It looks at its caller for each message by itself.
+    /// Serves a bidirectional streaming method, which checks its caller for each message.
     pub(super) async fn streaming<Q, R, S>(
         self,
         method: impl Fn(Arc<Engine>, Streaming<Q>) -> S + Send,

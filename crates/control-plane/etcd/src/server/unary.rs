@@ -26,11 +26,11 @@ use crate::engine::{Engine, as_caller};
 /// Bytes before a message: whether it is compressed, and its length.
 const PREFIX_BYTES: usize = 5;
 
-/// A method between encoded messages; the answer has its prefix already.
+/// A method on encoded messages. The response includes its prefix.
 type Work = Box<dyn FnOnce(Arc<Engine>, Bytes) -> BoxFuture<'static, Result<Bytes, Error>> + Send>;
 
 impl Call {
-    /// Answers by a method.
+    /// Serves a unary method.
     pub(super) fn unary<Q, R, F>(
         self,
         method: impl FnOnce(Arc<Engine>, Q) -> F + Send + 'static,
@@ -129,13 +129,13 @@ where
     }
 }
 
-/// What a prefix says of the length of its message, if it is whole.
+/// The message length in a prefix, if the prefix is complete.
 fn length(bytes: &[u8]) -> Option<usize> {
     let bytes = bytes.get(1..PREFIX_BYTES)?;
     Some(u32::from_be_bytes(bytes.try_into().ok()?) as usize)
 }
 
-/// An answer that is one message, and the trailer that says that all went well.
+/// A response body with one message and an OK trailer.
 enum OneMessage {
     Unsent(Bytes),
     Sent,
@@ -172,7 +172,7 @@ impl hyper::body::Body for OneMessage {
 mod tests {
     use super::*;
 
-    /// What is read of a body that comes in these pieces, by a server that takes eight bytes.
+    /// Reads a body that arrives in these chunks, with a limit of eight bytes.
     fn check(pieces: &[&'static [u8]]) -> Result<Bytes, Code> {
         let frames: Vec<_> =
             pieces.iter().map(|piece| Ok::<_, Infallible>(Frame::data(Bytes::from_static(piece)))).collect();

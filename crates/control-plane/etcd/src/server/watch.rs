@@ -27,7 +27,7 @@ use super::rpc::Call;
 use crate::engine::{Engine, compacted};
 use crate::member::{Shared, Signal, Step, Watcher};
 
-/// Responses that wait for the connection. They are large; history waits better.
+/// Responses buffered for the connection. They are large, so a backlog is better left in the store's history.
 const RESPONSE_QUEUE: usize = 16;
 /// Watches on one stream; each is a task.
 const WATCHES_MAX: usize = 100_000;
@@ -62,7 +62,7 @@ struct Session {
     credentials: Arc<Credentials>,
     watches: HashMap<i64, JoinHandle<()>>,
     next_id: i64,
-    /// Whether the client would rather go elsewhere than watch a member that is cut off.
+    /// Whether the client wants an error if this member has no leader.
     requires_leader: bool,
     common: Arc<StreamContext>,
 }
@@ -77,7 +77,7 @@ struct StreamContext {
 #[derive(Default)]
 struct CommonState {
     signals: HashMap<i64, Arc<Signal>>,
-    /// Whether the client waits to hear how far the stream is.
+    /// Whether the client is waiting for a progress notification.
     progress_wanted: bool,
 }
 
@@ -137,7 +137,7 @@ impl Session {
             Err(reason) => return self.refuse(reason).await,
         };
         if let Err(error) = self.check(&create).await {
-            // The text of a status, as clients of etcd's find it here.
+            // etcd clients expect the text of a gRPC status here.
             return self.refuse(&format!("rpc error: code = {:?} desc = {error}", error.code())).await;
         }
         own(&mut create.key);
@@ -206,7 +206,7 @@ impl Session {
         let Some(watch) = self.watches.remove(&id) else { return true };
         watch.abort();
         let _ = watch.await;
-        // One that history had left behind has said so itself.
+        // A compacted watch has already sent its own cancellation.
         if self.common.state.lock().signals.remove(&id).is_none() {
             return true;
         }
@@ -225,8 +225,8 @@ impl StreamContext {
         self.engine.shared()
     }
 
-    /// Answers a request for progress once every watch of the stream has given everything up to one revision. All
-    /// of that is in the queue then, before the answer. False once the client has gone.
+    /// Answers a progress request once every watch of the stream has queued its events up to the same revision, so that
+    /// they precede the response. Returns false once the client has gone.
     async fn report_progress(&self) -> bool {
         let revision = {
             let mut common = self.state.lock();
@@ -235,7 +235,7 @@ impl StreamContext {
             }
             let state = self.shared().state.read();
             if !common.signals.values().all(|signal| signal.is_current()) {
-                // Whoever is behind asks again when it has caught up.
+                // A watch that is behind triggers this again when it has caught up.
                 return true;
             }
             common.progress_wanted = false;
@@ -292,7 +292,7 @@ impl Watch {
         let _ = self.common.responses.send(Err(Error::Stopped.into())).await;
     }
 
-    /// Waits for news; true if there was none until the deadline.
+    /// Waits for changes. Returns true if the deadline passed without any.
     async fn wait(&self, deadline: Option<Instant>) -> bool {
         let Some(deadline) = deadline else {
             self.common.engine.live().news(&self.watcher).await;

@@ -11,10 +11,10 @@ pub(crate) const MEMBERS_REMOVED: &str = "members_removed";
 pub(crate) const AUTH: &str = "auth";
 pub(crate) const AUTH_USERS: &str = "authUsers";
 pub(crate) const AUTH_ROLES: &str = "authRoles";
-/// Not one of etcd's: what whoever took the snapshot has put in beside the store.
+/// Not an etcd bucket: notes that the snapshot's creator stored with it.
 pub(crate) const NOTES: &str = "isopod";
 
-/// In `meta`: up to where history has been dropped, and up to where it is to be.
+/// In `meta`: the finished and the scheduled compaction.
 pub(crate) const FINISHED_COMPACTION: &[u8] = b"finishedCompactRev";
 pub(crate) const SCHEDULED_COMPACTION: &[u8] = b"scheduledCompactRev";
 /// In `meta`: position in the log.
@@ -28,7 +28,7 @@ pub(crate) const AUTH_REVISION: &[u8] = b"authRevision";
 
 /// Bytes of a revision as a key; a deletion has one more.
 pub(crate) const REVISION_BYTES: usize = 17;
-/// What follows a revision that is a deletion.
+/// The suffix of a tombstone's revision.
 const TOMBSTONE: u8 = b't';
 
 /// A revision as a key.

@@ -21,7 +21,7 @@ enum Content {
     List(Vec<(Vec<u8>, Vec<u8>)>),
 }
 
-/// The value of a version: of a deletion only the key is known.
+/// The stored value of a version. A tombstone has only the key.
 fn stored(record: &Record) -> std::borrow::Cow<'_, KeyValue> {
     match record.tombstone {
         true => std::borrow::Cow::Owned(KeyValue { key: record.kv.key.clone(), ..KeyValue::default() }),
@@ -65,9 +65,8 @@ impl Entries for Content {
     }
 }
 
-/// Gives out the file of a state, with its checksum, piece by piece, until `take` says that it is enough. `records`
-/// are all versions of all keys, in any order; `notes` go into a bucket of their own, which is there only if there are
-/// any.
+/// Passes a state's snapshot file, with its checksum, to `take` in chunks, until that returns false. `records` are all
+/// versions of all keys, in any order. `notes`, if any, go into their own bucket.
 pub(crate) fn write(
     header: &Header,
     mut records: Vec<Arc<Record>>,

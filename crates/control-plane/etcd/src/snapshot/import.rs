@@ -13,7 +13,7 @@ use crate::bbolt::Database;
 pub(crate) const FIRST_INDEX: u64 = 1;
 pub(crate) const FIRST_TERM: u64 = 1;
 
-/// No store comes to a later revision.
+/// The largest valid revision.
 const REVISION_MAX: i64 = i64::MAX / 2;
 
 /// What a file holds.
@@ -34,7 +34,7 @@ impl Import {
             match parse_record(key, value) {
                 Ok(record) => {
                     revision = revision.max(record.mod_revision);
-                    // A revision that was raised when a snapshot was restored is marked by one without a key.
+                    // A revision bump from an earlier restore is marked by a record without a key.
                     if !record.key.is_empty() {
                         records.push(record);
                     }
@@ -64,8 +64,8 @@ impl Import {
         Ok(Import { header, records })
     }
 
-    /// Raises the revision, and calls all of history before it compacted: whoever has seen a revision of the cluster
-    /// that this is a snapshot of, later than the snapshot, then notices.
+    /// Bumps the revision and marks all earlier history as compacted, so that clients that saw a revision later than
+    /// the snapshot notice the restore.
     pub(crate) fn bump(&mut self, by: i64) -> Result<(), SnapshotError> {
         let raised = self.header.revision.checked_add(by).filter(|revision| *revision < i64::MAX / 2);
         self.header.revision = raised.ok_or_else(|| damaged("the revision would be too large"))?;
@@ -79,7 +79,7 @@ impl Import {
         let mut restore = Restore::new(self.header);
         let mut records = self.records.into_iter().peekable();
         while let Some(record) = records.next() {
-            // What nobody can see any more: an etcd drops it in its own time, and may not have come to it.
+            // Skip compacted versions, which etcd removes asynchronously and may have left in the file.
             let superseded =
                 records.peek().is_some_and(|next| next.key == record.key && next.mod_revision <= compacted);
             let deleted = record.version == 0 && record.mod_revision < compacted;
@@ -101,7 +101,7 @@ fn each<'a>(
 ) -> Result<(), SnapshotError> {
     match database.bucket(bucket.as_bytes())? {
         Some(bucket) => Ok(bucket.each(visit)?),
-        // Older versions of etcd know fewer.
+        // Older versions of etcd have fewer buckets.
         None => Ok(()),
     }
 }
@@ -109,7 +109,7 @@ fn each<'a>(
 fn parse_record(key: &[u8], value: &[u8]) -> Result<StoredRecord, SnapshotError> {
     let (main, sub, tombstone) =
         buckets::parse_revision(key).ok_or_else(|| damaged("invalid revision key in the key bucket"))?;
-    // From a slice: what is kept does not keep the file.
+    // Decoding from a slice copies the data, so records do not keep the file in memory.
     let kv = KeyValue::decode(value)
         .map_err(|error| damaged(format!("invalid value at revision {main}: {error}")))?;
     let empty = kv.key.is_empty();
@@ -143,7 +143,7 @@ fn get<'a>(
     Ok(found)
 }
 
-/// The compacted revision; -1 if there is none. What is scheduled counts: etcd catches up when it starts.
+/// The compact revision; -1 if there is none. A scheduled compaction counts, since etcd finishes it at startup.
 pub(crate) fn compacted(database: &Database<'_>) -> Result<i64, SnapshotError> {
     let mut compacted = -1;
     for name in [buckets::FINISHED_COMPACTION, buckets::SCHEDULED_COMPACTION] {

@@ -73,7 +73,7 @@ pub fn notes(path: &Path) -> Result<Vec<Note>, SnapshotError> {
 
 /// Bytes read at once when a file is compared with its checksum.
 const READ_BYTES: usize = 1 << 20;
-/// A checksum follows the pages if the file is longer than they by this much, as etcd decides it.
+/// As in etcd, a file has a trailing checksum if its length exceeds a multiple of this by the checksum's size.
 const SECTOR_BYTES: usize = 512;
 const HASH_BYTES: usize = 32;
 
@@ -93,12 +93,12 @@ pub enum SnapshotError {
     /// The file has no checksum: a copy of a data directory's file has none.
     #[error("snapshot missing hash but --skip-hash-check=false")]
     NoHash,
-    /// The file is not what was saved.
+    /// The checksum does not match.
     #[error("expected sha256 {expected}, got {found}: the snapshot is damaged")]
     WrongHash {
-        /// From the file's end.
+        /// The trailing checksum.
         expected: String,
-        /// Of the file.
+        /// The checksum of the content.
         found: String,
     },
     /// The file's pages are damaged.
@@ -107,7 +107,7 @@ pub enum SnapshotError {
     /// A revision that the snapshot does not have.
     #[error("{0}")]
     Revision(isopod_kv::Error),
-    /// Options that do not go together.
+    /// Conflicting options.
     #[error("{0}")]
     Options(String),
     /// The new data directory cannot be written.
@@ -125,7 +125,7 @@ fn damaged(reason: impl Into<String>) -> SnapshotError {
     SnapshotError::Damaged(reason.into())
 }
 
-/// Reads a file; without its checksum, which is checked if it is asked for.
+/// Reads a file without its trailing checksum, which is verified if `check_hash` is set.
 fn read(path: &Path, check_hash: bool) -> Result<Vec<u8>, SnapshotError> {
     let mut bytes =
         std::fs::read(path).map_err(|source| SnapshotError::Read { file: path.to_owned(), source })?;

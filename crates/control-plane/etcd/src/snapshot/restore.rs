@@ -79,7 +79,8 @@ fn write(
     let storage: Arc<dyn Storage> = Arc::new(DiskStorage::open(dir).map_err(failed("create"))?);
     let ids: Vec<u64> = members.iter().map(|member| member.id).collect();
     let cluster_id = cluster_id(&ids);
-    // The checkpoint first: without a log it is refused, and cannot be taken for a store.
+    // Write the checkpoint first: without a WAL it is rejected at startup, so an interrupted restore is not mistaken
+    // for a store.
     let shared = Shared::new(state, Membership::new(members), (cluster_id, own), options.config.clone());
     checkpoint::write(&storage, &Arc::new(shared), &mut Unthrottled)
         .map_err(failed("write a checkpoint in"))?;
@@ -90,7 +91,7 @@ fn write(
     Ok(())
 }
 
-/// The members, with IDs that every one of them finds for itself.
+/// The members, with IDs that each of them derives independently.
 fn members(options: &RestoreOptions) -> Vec<Member> {
     let alone = [(options.config.name.clone(), options.config.peer_urls.clone())];
     let all = if options.members.is_empty() { &alone[..] } else { &options.members };

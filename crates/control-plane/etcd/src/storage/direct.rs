@@ -9,17 +9,17 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 
-/// What place, length and memory of a direct write must be a multiple of, in bytes. No disk asks for more.
+/// The required alignment of a direct write's offset, length and buffer, in bytes. No disk needs more.
 const BLOCK_BYTES: usize = 4096;
 /// Writes up to this size are direct, in bytes.
 const DIRECT_BYTES_MAX: usize = 16 << 10;
 
-/// The direct way to a file, if there is one.
+/// A file's `O_DIRECT` handle, if it has one.
 #[derive(Default)]
 pub(super) enum Direct {
     #[default]
     Untried,
-    /// The filesystem has none, or it failed.
+    /// The filesystem does not support direct I/O, or it failed.
     Impossible,
     Open {
         file: fs::File,
@@ -28,10 +28,10 @@ pub(super) enum Direct {
 }
 
 impl Direct {
-    /// Writes a few whole blocks; false if they have to go by the cache, as everything else.
+    /// Writes a few whole blocks directly. Returns false if they must go through the page cache.
     ///
     /// # Errors
-    /// The disk's: it may have taken a part.
+    /// An I/O error, after which the write may be partial.
     pub(super) fn write_at(&mut self, cached: &fs::File, offset: u64, data: &[u8]) -> io::Result<bool> {
         let whole = data.len().is_multiple_of(BLOCK_BYTES) && offset.is_multiple_of(BLOCK_BYTES as u64);
         if !whole || data.is_empty() || data.len() > DIRECT_BYTES_MAX {
@@ -43,7 +43,7 @@ impl Direct {
         let Direct::Open { file, memory } = self else { return Ok(false) };
         match file.write_all_at(memory.fill(data), offset) {
             Ok(()) => Ok(true),
-            // Some filesystems say so only now.
+            // Some filesystems reject direct I/O only at the first write.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
                 *self = Direct::Impossible;
                 Ok(false)
@@ -52,7 +52,7 @@ impl Direct {
         }
     }
 
-    /// Opens the file once more: it may have got another name since it was opened.
+    /// Reopens the file, which may have been renamed since it was opened.
     fn open(cached: &fs::File) -> Direct {
         let path = format!("/proc/self/fd/{}", cached.as_raw_fd());
         match fs::OpenOptions::new().write(true).custom_flags(nix::libc::O_DIRECT).open(path) {
@@ -65,7 +65,7 @@ impl Direct {
     }
 }
 
-/// Memory that a disk can read from.
+/// A buffer aligned for direct I/O.
 pub(super) struct Memory {
     bytes: Vec<u8>,
     start: usize,
@@ -90,7 +90,7 @@ impl Memory {
 mod tests {
     use super::*;
 
-    /// Whichever way they go, writes are where they belong, and reads by the cache see them.
+    /// Buffered reads see both direct and buffered writes.
     #[test]
     fn direct_and_other_writes_make_one_file() {
         let dir = tempfile::tempdir().unwrap();

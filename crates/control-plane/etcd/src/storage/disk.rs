@@ -49,7 +49,7 @@ impl Storage for DiskStorage {
         for entry in fs::read_dir(&self.dir)? {
             match entry?.file_name().into_string() {
                 Ok(name) if name != LOCK_FILE => names.push(name),
-                // Not a name of ours.
+                // Not one of the store's files.
                 _ => {}
             }
         }
@@ -79,7 +79,7 @@ impl Storage for DiskStorage {
 
     fn space(&self) -> io::Result<Option<u64>> {
         let space = nix::sys::statvfs::fstatvfs(&self.handle)?;
-        // What is there for users without privileges: filesystems work badly in what they keep beyond that.
+        // The space available to unprivileged users, since filesystems perform badly in their reserved blocks.
         Ok(Some(space.blocks_available() * space.fragment_size()))
     }
 

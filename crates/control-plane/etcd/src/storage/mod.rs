@@ -33,7 +33,7 @@ pub trait Storage: Send + Sync + 'static {
     /// Makes creations, renames and removals durable.
     fn sync_dir(&self) -> io::Result<()>;
 
-    /// Bytes that can still be written; none where nobody knows. Cheap: it is asked whenever the log grows.
+    /// The free space in bytes, if known. It must be cheap, since it is called whenever the WAL grows.
     fn space(&self) -> io::Result<Option<u64>>;
 
     /// The path that names a file in messages.
@@ -58,8 +58,8 @@ pub trait File: Send {
     /// Cuts the file to a length.
     fn truncate(&mut self, length: u64) -> io::Result<()>;
 
-    /// Makes the content durable. After an error nothing is known of what was written since the last success, and
-    /// asking again proves nothing: the kernel may have dropped the pages.
+    /// Makes the content durable. After an error, the state of all unsynced writes is unknown, and a retry proves
+    /// nothing: the kernel may have dropped the dirty pages.
     fn sync(&mut self) -> io::Result<()>;
 }
 

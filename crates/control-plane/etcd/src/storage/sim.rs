@@ -24,8 +24,7 @@ pub enum Fault {
     },
     /// The next sync fails.
     SyncFails,
-    /// Syncs of files succeed and do nothing, until a crash takes back all that was written since: a disk whose cache
-    /// forgets, or a program that does not sync.
+    /// File syncs succeed but do nothing, so a crash loses all writes since: a volatile disk cache, or a missing fsync.
     SyncLies,
     /// Syncs wait until the fault is cleared.
     SyncStalls,
@@ -54,7 +53,7 @@ struct Disk {
     /// Bytes that all files may take together.
     capacity: Option<usize>,
     random: Random,
-    /// Counts crashes: handles from before one are dead.
+    /// Counts crashes, which invalidate open handles.
     epoch: u64,
 }
 
@@ -65,7 +64,7 @@ enum NameChange {
     Remove(String),
 }
 
-/// A file: as it is seen, and all it might be after a crash.
+/// A file's current content, and the states it might have after a crash.
 #[derive(Clone, Default)]
 struct Content {
     now: Vec<u8>,
@@ -184,7 +183,7 @@ impl Disk {
         self.unsynced_names.push(change);
     }
 
-    /// Counts an operation that changes something; fails once the machine is dead.
+    /// Counts a modifying operation, and fails once the machine has died.
     fn operate(&mut self) -> io::Result<()> {
         match &mut self.fault {
             Some(Fault::Dies { after: 0 }) => Err(io::Error::other("the machine is dead")),
@@ -232,7 +231,7 @@ impl Content {
     fn resize(&mut self, length: usize) {
         self.now.resize(length, 0);
         self.lengths.push(length);
-        // What lies beyond a cut does not come back with a later growth.
+        // Truncated data does not reappear when the file grows again.
         for (sector, states) in &mut self.unsynced {
             for state in states {
                 state.truncate(length.saturating_sub(sector * SECTOR));
@@ -366,7 +365,7 @@ impl File for SimFile {
                     *left -= taken;
                     taken
                 }
-                // Death comes in the middle of a write.
+                // The machine dies in the middle of a write.
                 Some(Fault::Dies { after: 0 }) if alive.is_err() => disk.random.next(data.len() + 1),
                 _ => data.len(),
             };

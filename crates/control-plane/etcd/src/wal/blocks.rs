@@ -9,23 +9,23 @@
 //!
 //! Zeroing a whole segment up front would write everything twice.
 
-/// The unit of which files are written, in bytes: no smaller than a disk's, and a page of the cache.
+/// The unit of writes, in bytes: a memory page, and no smaller than a disk block.
 const BLOCK_BYTES: u64 = 4096;
-/// Up to which multiple zeros are written ahead.
+/// Zeros are written ahead up to a multiple of this.
 const AHEAD_BYTES: u64 = 64 << 10;
-/// Batches up to this size have that done for them, in bytes. To larger ones it would cost more than it gives.
+/// The largest batch for which zeros are written ahead, in bytes. For larger ones it costs more than it saves.
 const SMALL_BYTES: usize = 16 << 10;
-/// Beyond this the buffer of an unusually large batch is given back, in bytes.
+/// A buffer larger than this is freed after its batch, in bytes.
 const KEPT_BYTES: usize = 1 << 20;
 
-/// A batch on its way into the file, behind the part of a block that is there already.
+/// The write buffer: the file's last partial block, followed by the batch.
 pub(super) struct Blocks {
     bytes: Vec<u8>,
-    /// How much of it, at the beginning, is in the file.
+    /// The length of the prefix that is already in the file.
     kept: usize,
     /// Up to where the file has been written, with records or zeros.
     filled: u64,
-    /// Whether whole blocks are written: only a file that is synced gains by it.
+    /// Whether to write whole blocks, which helps only with fsync.
     whole: bool,
 }
 
@@ -36,7 +36,7 @@ impl Blocks {
         Blocks { bytes: content[content.len() - kept..].to_vec(), kept, filled: 0, whole }
     }
 
-    /// Where the block begins that a file of this length ends in.
+    /// The offset of the last block of a file of this length.
     pub(super) fn last_begins_at(length: u64) -> u64 {
         length - length % BLOCK_BYTES
     }
@@ -52,7 +52,7 @@ impl Blocks {
         self.bytes.len() - self.kept
     }
 
-    /// What to write, and where, for the batch to lie at `offset`. Beyond its end nothing is written behind `reserved`.
+    /// Prepares the write that puts the batch at `offset`. Padding never extends beyond `reserved`.
     pub(super) fn prepare(&mut self, offset: u64, reserved: u64) -> Write<'_> {
         let length = self.len();
         let end = offset + length as u64;
@@ -73,7 +73,7 @@ impl Blocks {
 /// A write to be done.
 pub(super) struct Write<'a> {
     pub(super) at: u64,
-    /// Length of what is not zeros.
+    /// The length without the zero padding.
     records: usize,
     until: u64,
     blocks: &'a mut Blocks,
@@ -84,7 +84,7 @@ impl Write<'_> {
         &self.blocks.bytes
     }
 
-    /// It is in the file: the last block is kept for the next batch.
+    /// Completes the write, keeping the last block for the next batch.
     pub(super) fn done(self) {
         let Blocks { bytes, kept, filled, whole } = self.blocks;
         *filled = self.until.max(*filled);
@@ -99,7 +99,7 @@ impl Write<'_> {
 mod tests {
     use super::*;
 
-    /// A file that is written by batches of these lengths: what every write is.
+    /// Returns the writes for batches of these lengths.
     fn writes(whole: bool, reserved: u64, batches: &[usize]) -> Vec<(u64, usize)> {
         let mut file = vec![7; 100];
         let (mut blocks, mut expected) = (Blocks::behind(&file, whole), file.clone());

@@ -29,7 +29,7 @@ pub(crate) const WAL_VERSION: u32 = 2;
 /// First bytes of a log file.
 pub(crate) const WAL_MAGIC: &[u8; 8] = b"isopwal\n";
 
-/// Whose log it is, in the first record of every file.
+/// The header record of every segment.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub(crate) struct Meta {
     #[prost(uint64, tag = "1")]
@@ -42,29 +42,29 @@ pub(crate) struct Meta {
     /// Term when the file was begun.
     #[prost(uint64, tag = "4")]
     pub(crate) term: u64,
-    /// Vote in that term; 0 for none. Since version 2, as what follows.
+    /// The vote in that term; 0 for none. This and the following fields exist since version 2.
     #[prost(uint64, tag = "5")]
     pub(crate) vote: u64,
     /// Commit index when the file was begun.
     #[prost(uint64, tag = "6")]
     pub(crate) commit: u64,
-    /// How the group began; needed until there is a checkpoint.
+    /// The cluster's origin, which is needed until there is a checkpoint.
     #[prost(message, optional, tag = "7")]
     pub(crate) origin: Option<Origin>,
 }
 
-/// How a member's group began.
+/// How a member was bootstrapped.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub(crate) struct Origin {
-    /// The members; of a group that this member joins, whom to ask.
+    /// The initial members, or the peers to contact when joining.
     #[prost(message, repeated, tag = "1")]
     pub(crate) members: Vec<isopod_kv::Member>,
-    /// Whether the member joins a group that exists: its log begins with a snapshot from there.
+    /// Whether the member joins an existing cluster, so that its log starts with a snapshot.
     #[prost(bool, tag = "2")]
     pub(crate) joins: bool,
 }
 
-/// What Raft needs of a member beside its log.
+/// Raft's persistent state besides the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct HardState {
     pub(crate) term: u64,

@@ -15,28 +15,28 @@ use crate::config::POSITION_MAX;
 use crate::error::OpenError;
 use crate::storage::Storage;
 
-/// What the log says, in order.
+/// A WAL record, as passed to the replay.
 #[derive(Debug)]
 pub(crate) enum Item {
-    /// The description of the oldest file; first of all.
+    /// The header of the oldest segment; always first.
     Begin(Meta),
-    /// The next entry; or one that replaces an earlier one of its index, and all that followed it.
+    /// The next entry, or one that overwrites the log from its index on.
     Entry(eraftpb::Entry),
     /// A checkpoint of this index was about to replace the log up to here.
     Install(u64),
 }
 
-/// What the log is, beside its entries.
+/// The WAL's metadata, as found by reading it.
 #[derive(Debug)]
 pub(crate) struct Scan {
-    /// The description in the newest file.
+    /// The header of the newest segment.
     pub(crate) meta: Meta,
     /// Files, oldest first: name, sequence, first index.
     pub(crate) segments: Vec<(String, u64, u64)>,
     /// Where the newest file's records end, and how long it is.
     pub(crate) end: u64,
     pub(crate) length: u64,
-    /// Whether something unsynced follows the end and is to be cut off.
+    /// Whether a torn write follows the end and must be truncated.
     pub(crate) torn: bool,
     /// Format version of the newest file.
     pub(crate) version: u32,
@@ -45,7 +45,7 @@ pub(crate) struct Scan {
     pub(crate) last_term: u64,
     /// As last written.
     pub(crate) hard: HardState,
-    /// The last checkpoint that was said to replace the log.
+    /// The index of the last snapshot whose installation was announced.
     pub(crate) installed: Option<u64>,
     /// Bytes of records in all files.
     pub(crate) bytes: u64,
@@ -106,7 +106,7 @@ pub(crate) fn read_all<E: Display>(
         installed: None,
         bytes: 0,
     };
-    // One for all: fresh memory for each file costs more than reading it.
+    // One buffer for all segments, since allocating fresh memory costs more than the read.
     let mut buffer = Vec::new();
     for position in 0..scan.segments.len() {
         read_segment(storage, &mut scan, position, &mut buffer, visit)?;
@@ -167,7 +167,8 @@ fn read_segment<E: Display>(
     Ok(())
 }
 
-/// Reads the description and checks that the file continues the one before; where the entries begin.
+/// Reads the header, and checks that the segment continues the previous one. Returns the offset of the first record
+/// after it.
 fn read_meta(
     bytes: &[u8],
     offset: usize,
@@ -227,14 +228,15 @@ fn read_record(record: &super::record::Record<'_>, scan: &mut Scan) -> Result<Op
             if index == 0 || index > scan.last_index + 1 {
                 return Err(SegmentError::Gap { previous: scan.last_index, index });
             }
-            // What replaces a tail may be of an earlier term than that was.
+            // An entry that overwrites a tail may have an earlier term than that tail.
             if index == scan.last_index + 1 && term < scan.last_term {
                 return Err(SegmentError::TermDecreases { previous: scan.last_term, term });
             }
             scan.last_index = index;
             scan.last_term = term;
             if term > scan.hard.term {
-                // Of version 1, or of a batch whose end is missing: nobody has voted in a term that nobody knows.
+                // A version 1 WAL, or a torn batch without its hard state. No vote can have been cast in a term that
+                // was not persisted.
                 scan.hard = HardState { term, vote: 0, ..scan.hard };
             }
             Ok(Some(Item::Entry(entry(record.kind, index, term, data))))

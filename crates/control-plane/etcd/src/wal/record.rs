@@ -18,13 +18,13 @@ const END: u8 = 0xe7;
 /// The unit that a disk writes whole or not at all.
 const SECTOR_BYTES: usize = 512;
 
-/// Kinds of records. A kind is never given a new meaning.
+/// Record kinds. A kind is never given a new meaning.
 ///
-/// A record may begin with the last byte of a sector, and then nothing but its kind shows whether the sector was
-/// written. So those of the log have two high bits more than their number: no single inverted bit makes a zero of one.
-/// Older logs have the number alone.
+/// A record may start at the last byte of a sector, in which case only its kind shows whether that sector was written.
+/// WAL kinds therefore have two high bits set, so that no single bit flip turns one into zero. Older WALs have the bare
+/// number.
 pub(crate) mod kind {
-    /// What a kind of the log has beside its number.
+    /// The high bits of a WAL record kind.
     pub(crate) const MARK: u8 = 0xc0;
     /// [`super::super::Meta`].
     pub(crate) const META: u8 = MARK | 1;
@@ -56,7 +56,7 @@ pub(crate) mod kind {
     }
 }
 
-/// A record that was found whole.
+/// A complete, valid record.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Record<'a> {
     pub(crate) kind: u8,
@@ -129,7 +129,7 @@ pub(crate) fn parse_record(bytes: &[u8], offset: usize) -> Result<Record<'_>, Re
     Ok(Record { kind, batch: u32_at(record, 8), payload: &record[HEADER_BYTES..], end })
 }
 
-/// Where the record at an offset would end, if its head makes sense.
+/// The end of the record at an offset, if its header is valid.
 fn record_end(bytes: &[u8], offset: usize) -> Result<usize, RecordError> {
     let head = bytes.get(offset..offset + HEADER_BYTES).ok_or(RecordError::Short)?;
     let length = u32_at(head, 4) as usize;
@@ -147,25 +147,25 @@ fn u32_at(bytes: &[u8], offset: usize) -> u32 {
     u32::from_le_bytes(bytes[offset..offset + 4].try_into().expect("four bytes"))
 }
 
-/// What the bytes from a bad record on are.
+/// The classification of the bytes from an invalid record on.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Tail {
     /// Nothing was written there.
     Empty,
-    /// A batch that was not synced: the rest may be cut off.
+    /// A batch that was not synced, and may be truncated.
     Torn,
-    /// Damage to what had been synced.
+    /// Corruption of synced data.
     Corrupt,
 }
 
-/// Judges the bytes from `offset` on, at which no record was found.
+/// Classifies the bytes from `offset` on, where no valid record was found.
 ///
-/// A later batch proves that the one with the bad record had been synced. Without one, the last batch was torn if
-/// some sector of the bad record was never written, or the file ends before it does. A last batch that was written
-/// whole and yet does not match its checksum has been damaged afterwards: it may have been acknowledged.
+/// A later batch proves that the batch with the bad record was synced. Without one, the last batch is torn if a sector
+/// of the bad record was never written, or the file ends within it. A last batch that was written completely but fails
+/// its checksum was corrupted afterwards, and may have been acknowledged.
 ///
-/// Damage of several bits to the head of the very last record can pass for a torn write. One log alone cannot tell
-/// these apart.
+/// Multi-bit corruption in the header of the very last record can look like a torn write. A single WAL cannot
+/// distinguish the two.
 pub(crate) fn judge_tail(bytes: &[u8], offset: usize) -> Tail {
     let tail = &bytes[offset..];
     let Some(last) = tail.iter().rposition(|byte| *byte != 0) else { return Tail::Empty };
@@ -190,14 +190,14 @@ pub(crate) fn judge_tail(bytes: &[u8], offset: usize) -> Tail {
         Ok(end) if bytes[end - 1] == 0 => return Tail::Torn,
         Ok(end) => end,
         Err(RecordError::Short) => return Tail::Torn,
-        // The head itself is damaged or was never written: what it said of the length is not known.
+        // The header is corrupt or was never written, so the length is unknown.
         Err(_) => (offset + HEADER_BYTES).min(bytes.len()),
     };
     if has_unwritten_sector(bytes, offset, end) { Tail::Torn } else { Tail::Corrupt }
 }
 
-/// Whether one bit of the record's head is wrong and the record otherwise whole. Without this test, a record whose
-/// length is damaged would seem to run beyond the end of the file, and pass for torn.
+/// Whether the record is intact except for one flipped bit in its header. Without this test, a record with a corrupt
+/// length would seem to extend beyond the file, and be taken for torn.
 fn has_flipped_head(bytes: &[u8], offset: usize) -> bool {
     let Some(head) = bytes.get(offset..offset + HEADER_BYTES) else { return false };
     let mut head: [u8; HEADER_BYTES] = head.try_into().expect("cut to length");

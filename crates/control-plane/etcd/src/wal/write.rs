@@ -14,15 +14,15 @@ use super::{
 };
 use crate::storage::{File, Storage, is_full};
 
-/// Under which name a file is prepared.
+/// The name of a segment while it is being created.
 const TEMPORARY: &str = "wal.tmp";
-/// By how much space is reserved ahead of the writer, in bytes.
+/// The preallocation step, in bytes.
 const ALLOCATION_BYTES: u64 = 4 << 20;
-/// What part of such a piece is left when the next one is reserved. If there is none, this is room for what tells of
-/// it.
+/// The next step is preallocated when one over this of the current step is left. If that fails, the rest has room for
+/// the NOSPACE alarm.
 const ALLOCATION_PART_LEFT: u64 = 4;
 
-/// Why a batch is not in the log.
+/// Why a batch was not appended.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AppendError {
     /// No space. The log is as before; the same batch may succeed later.
@@ -58,7 +58,7 @@ pub(crate) struct Wal {
     last_index: u64,
     /// As last written.
     hard: HardState,
-    /// Whether the file is of an older format, so that the next record needs another one.
+    /// Whether the segment has an older format, so that the next record needs a new segment.
     outdated: bool,
     /// Set when the file's state is unknown.
     failed: Option<Arc<io::Error>>,
@@ -90,7 +90,7 @@ impl Wal {
         })
     }
 
-    /// Goes on with a log that was read, cutting off what was never synced.
+    /// Reopens a WAL that was read, truncating a torn tail.
     pub(crate) fn resume(storage: Arc<dyn Storage>, options: WalOptions, scan: Scan) -> io::Result<Wal> {
         let (name, _, _) = scan.segments.last().expect("a log has a file");
         let mut file = storage.open(name)?;
@@ -149,7 +149,7 @@ impl Wal {
         Ok(())
     }
 
-    /// Says, durably, that a checkpoint of this position is about to get its name.
+    /// Durably records that a received snapshot at this position is about to be renamed into place.
     ///
     /// # Errors
     /// As [`Wal::append`].
@@ -185,9 +185,9 @@ impl Wal {
         let full = self.end() > self.options.segment_bytes;
         if (full && !empty) || self.outdated {
             match self.begin_segment() {
-                // Records name their batch by its offset, which is another one now.
+                // Records identify their batch by its offset, which has changed.
                 Ok(()) => self.encode(&encode),
-                // There is no place for another file, but still some in this one.
+                // There is no space for a new segment, but some is left in this one.
                 Err(AppendError::Full) if !self.outdated && self.end() <= self.allocated => {}
                 Err(error) => return Err(error),
             }
@@ -221,11 +221,11 @@ impl Wal {
         let meta = Meta { first_index: self.last_index + 1, ..self.meta.clone() }.with_hard_state(self.hard);
         let (name, file, content) = match new_segment(&self.storage, sequence, &meta) {
             Ok(segment) => segment,
-            // The old file is untouched, and the new one does not count until it has its name.
+            // The old segment is untouched, and the new one is ignored until it is renamed.
             Err(error) if is_full(&error) => return Err(AppendError::Full),
             Err(error) => return Err(self.fail(error)),
         };
-        // Gives back the reserved space. It reads as zeros until then, so it does not matter when this is durable.
+        // Release the preallocated space. It reads as zeros, so the truncation need not be durable.
         if let Err(error) = self.file.truncate(self.offset) {
             tracing::warn!(%error, "failed to truncate closed WAL segment");
         }
@@ -243,9 +243,8 @@ impl Wal {
         self.offset + self.blocks.len() as u64
     }
 
-    /// Sees to it that there is space for the batch, and a part of a piece more. Without the latter, it can be
-    /// written nevertheless: whoever compares [`Wal::allocations`] learns that the disk is full while there is room to
-    /// say so.
+    /// Preallocates space for the batch plus a margin. The batch is written even if the margin does not fit, so that
+    /// callers who track [`Wal::allocations`] notice a full disk while there is still room for the alarm.
     fn reserve(&mut self) -> Result<(), AppendError> {
         let piece = self.allocation_bytes();
         let end = self.end();
@@ -281,7 +280,7 @@ impl Wal {
         AppendError::Failed(error)
     }
 
-    /// Counts files no more that hold only entries up to `index`: [`remove_up_to`] has removed them.
+    /// Forgets the segments with only entries up to `index`, which [`remove_up_to`] has removed.
     pub(crate) fn forget_up_to(&mut self, index: u64) {
         while self.segments.len() > 1 && self.segments[1].2 <= index + 1 {
             self.segments.pop_front();
@@ -294,7 +293,7 @@ impl Wal {
         (self.meta.cluster_id, self.meta.member_id)
     }
 
-    /// Sets what the next file begins with.
+    /// Sets the hard state for the next segment's header.
     pub(crate) fn set_hard_state(&mut self, hard: HardState) {
         self.hard = hard;
     }
@@ -304,17 +303,17 @@ impl Wal {
         self.hard
     }
 
-    /// In what pieces space is reserved, in bytes.
+    /// The preallocation step, in bytes.
     pub(crate) fn allocation_bytes(&self) -> u64 {
         ALLOCATION_BYTES.min(self.options.segment_bytes)
     }
 
-    /// How often space was reserved: whoever wants to know of more space being taken compares.
+    /// The number of preallocations so far. A change means that the WAL took more disk space.
     pub(crate) fn allocations(&self) -> u64 {
         self.allocations
     }
 
-    /// Bytes of files that are closed, and go with the next checkpoint.
+    /// Bytes in closed segments, which the next checkpoint frees.
     pub(crate) fn closed_bytes(&self) -> u64 {
         self.closed_bytes.iter().sum()
     }
@@ -324,14 +323,14 @@ impl Wal {
         self.closed_bytes() + self.offset
     }
 
-    /// Why the log takes nothing more, if so.
+    /// The error that has made the WAL unwritable, if any.
     pub(crate) fn failure(&self) -> Option<&Arc<io::Error>> {
         self.failed.as_ref()
     }
 }
 
-/// Removes files that hold only entries up to `index`, oldest first. The log may be written meanwhile: what it writes
-/// to is not among them.
+/// Removes the segments with only entries up to `index`, oldest first. The active segment is never among them, so
+/// appends may continue.
 pub(crate) fn remove_up_to(storage: &Arc<dyn Storage>, index: u64) -> io::Result<()> {
     let names = storage.list()?;
     let files: Vec<_> = names.iter().filter_map(|name| Some((name, parse_segment_name(name)?.1))).collect();
@@ -363,8 +362,8 @@ fn append_numbers(buffer: &mut Vec<u8>, kind: u8, batch: u32, numbers: &[u64]) {
     });
 }
 
-/// Makes a file that begins with its description, and gives that too. It gets its name only when it is durable, so
-/// that a file with the name of a log file always has one.
+/// Creates a segment with its header, and also returns the header. It is renamed only once it is durable, so that every
+/// segment has a header.
 fn new_segment(
     storage: &Arc<dyn Storage>,
     sequence: u64,
