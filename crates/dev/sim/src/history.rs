@@ -30,7 +30,7 @@ pub enum Call {
     Revoke(i64),
 }
 
-/// What a request was answered with.
+/// The response to a [`Call`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CallResponse {
     /// To [`Call::Range`].
@@ -82,18 +82,18 @@ impl CallResponse {
 /// How a request ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// With an answer.
+    /// With a response.
     Answered(CallResponse),
-    /// With an error that says that it did not happen, and never will.
+    /// With an error that guarantees that it never takes effect.
     Refused(String),
-    /// Nobody knows: it may have happened, may happen later, or never.
+    /// Indeterminate: it may have taken effect, may do so later, or never.
     Unknown,
 }
 
 /// A request from beginning to end.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// Who asked. A client has one request at a time.
+    /// The client, which has one request at a time.
     pub client: u32,
     /// Equal for requests of one client to one run of one member: between two of them the member has not restarted.
     pub session: u64,
@@ -116,7 +116,7 @@ impl Operation {
         }
     }
 
-    /// Whether this is a read that any member may answer from what it has.
+    /// Whether this is a serializable read, which may be stale.
     pub fn is_serializable(&self) -> bool {
         matches!(&self.call, Call::Range(request) if request.serializable)
     }
@@ -172,11 +172,11 @@ impl fmt::Display for Key<'_> {
     }
 }
 
-/// What a watcher was given, over all its connections: after a break it resumes after the last revision it knows to
-/// be complete.
+/// Everything that a watcher received. After a reconnect it resumes after the last revision that it knows to be
+/// complete.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Watch {
-    /// Who watched.
+    /// The client.
     pub client: u32,
     /// The key, or the first key.
     pub key: Bytes,
@@ -186,7 +186,7 @@ pub struct Watch {
     pub start_revision: i64,
     /// Whether previous versions were asked for.
     pub prev_kv: bool,
-    /// What came, in order.
+    /// The responses, in order.
     pub deliveries: Vec<Delivery>,
 }
 
@@ -197,20 +197,20 @@ pub struct Delivery {
     pub at_ns: u64,
     /// Revision of the header.
     pub revision: i64,
-    /// Events; none stands for progress: all up to the revision has been given.
+    /// The events. Empty for a progress notification, which confirms all events up to the revision.
     pub events: Vec<Event>,
 }
 
-/// A run as it is judged.
+/// The record of a run, which the checkers examine.
 #[derive(Clone, Debug, Default)]
 pub struct History {
     /// All requests, in any order.
     pub operations: Vec<Operation>,
     /// All watches.
     pub watches: Vec<Watch>,
-    /// Every change from the first revision on, as the healed cluster tells it in the end.
+    /// Every change from the first revision on, as the healed cluster reports it at the end.
     pub events: Vec<Event>,
-    /// The last revision whose history may have been compacted; what was before it need not be told any more.
+    /// The highest revision that may have been compacted. Earlier events may be unavailable.
     pub compacted: i64,
     /// How much slower or quicker than the recorder's a member's clock may run, in thousandths.
     pub skew_permille: u64,

@@ -10,7 +10,7 @@ use clap::Parser;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use isopod_sim::world::{Options, Sabotage, Stats, members_of_seed, run};
 
-/// Simulates clusters of isopod's etcd, one for each seed, and judges them.
+/// Simulates one isopod etcd cluster per seed, and checks its guarantees.
 #[derive(Parser)]
 #[command(name = "isopod-sim")]
 struct Args {
@@ -20,16 +20,16 @@ struct Args {
     /// The first seed.
     #[arg(long, default_value_t = 0)]
     from: u64,
-    /// Members of every cluster; without, the seed decides on 1, 3 or 5.
+    /// Cluster size. By default the seed chooses 1, 3 or 5.
     #[arg(long)]
     members: Option<usize>,
-    /// Threads.
+    /// Number of threads.
     #[arg(long, default_value_t = 2)]
     jobs: usize,
     /// Inject a bug that the checkers must detect.
     #[arg(long, value_parser = sabotage_parser())]
     sabotage: Option<Sabotage>,
-    /// Judge by what clients saw alone.
+    /// Check only what clients observed.
     #[arg(long)]
     only_clients: bool,
     /// Print the trace of every seed.
@@ -79,7 +79,7 @@ fn main() -> ExitCode {
     if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Runs one seed; its numbers, unless it failed.
+/// Runs one seed. Returns its statistics, or `None` if it failed.
 fn one(args: &Args, seed: u64) -> Option<Stats> {
     let members = args.members.unwrap_or_else(|| members_of_seed(seed));
     let options =

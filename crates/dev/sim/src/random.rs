@@ -7,7 +7,7 @@ pub struct Random(u64);
 impl Random {
     /// The sequence of a seed.
     pub fn new(seed: u64) -> Random {
-        // Neighbouring seeds shall have nothing in common.
+        // Decorrelates neighbouring seeds.
         let mut random = Random(seed ^ 0x5851_f42d_4c95_7f2d);
         random.0 = random.number().wrapping_add(seed);
         random
@@ -32,7 +32,7 @@ impl Random {
         from + self.below(to - from + 1)
     }
 
-    /// True in so many of a thousand cases.
+    /// True with a probability of `chance` in 1,000.
     pub fn permille(&mut self, chance: u64) -> bool {
         self.below(1000) < chance
     }

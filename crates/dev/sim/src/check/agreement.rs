@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-/// Members that disagree.
+/// A Raft safety violation between members.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Disagreement {
     /// Two leaders of one term.
@@ -27,7 +27,7 @@ pub enum Disagreement {
         /// Who differs.
         member: u64,
     },
-    /// One run of a member went back.
+    /// A member's applied index decreased without a restart.
     #[error("member {member:x} went from index {last} back to {index}")]
     Back {
         /// The member.
@@ -37,7 +37,7 @@ pub enum Disagreement {
         /// What it had applied before.
         last: u64,
     },
-    /// Two histories.
+    /// Members have different events at one revision.
     #[error("member {member:x} has other events at revision {revision} than were seen before")]
     Events {
         /// The revision.
@@ -50,18 +50,18 @@ pub enum Disagreement {
     Hashes {
         /// The revision.
         revision: i64,
-        /// Who was asked first.
+        /// The member that reported first.
         first: u64,
         /// Who differs.
         member: u64,
     },
 }
 
-/// Collects what members do during a run, and complains at once.
+/// Cross-checks members during a run, and reports violations immediately.
 #[derive(Clone, Debug, Default)]
 pub struct Agreement {
     leaders: BTreeMap<u64, u64>,
-    /// What a member was found with after an index: the index's term, the revision, and who it was.
+    /// By index: the term, the resulting revision, and the first member to report them.
     entries: BTreeMap<u64, (u64, i64, u64)>,
     /// The last index that each member's present run has applied.
     applied: BTreeMap<u64, u64>,
@@ -70,24 +70,24 @@ pub struct Agreement {
 }
 
 impl Agreement {
-    /// A member says that it leads a term.
+    /// Records the leader of a term.
     ///
     /// # Errors
-    /// Another does as well.
+    /// The term has another leader.
     pub fn leads(&mut self, member: u64, term: u64) -> Result<(), Disagreement> {
         let first = *self.leaders.entry(term).or_insert(member);
         if first == member { Ok(()) } else { Err(Disagreement::Leaders { term, first, second: member }) }
     }
 
-    /// A member begins a new run, with whatever its disk has kept.
+    /// Records a member's restart.
     pub fn started(&mut self, member: u64) {
         self.applied.remove(&member);
     }
 
-    /// A member has applied everything up to an index.
+    /// Records a member's applied index.
     ///
     /// # Errors
-    /// It had been further, or another's state after this index is not the same.
+    /// The index decreased, or another member had a different state at it.
     pub fn applied(&mut self, member: u64, index: u64, term: u64, revision: i64) -> Result<(), Disagreement> {
         let last = self.applied.insert(member, index).unwrap_or_default();
         if index < last {

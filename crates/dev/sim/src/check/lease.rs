@@ -23,8 +23,7 @@ pub(crate) fn check(history: &History, expiries: &[Expiry], violations: &mut Vec
     }
 }
 
-/// Until when a lease was promised to live, counted from when the renewal was asked for, on a clock as quick as one
-/// can be.
+/// The earliest time at which a lease may expire, counted from the renewal request on the fastest possible clock.
 fn alive_until(history: &History, lease: i64) -> Option<u64> {
     let share = 1000u64.saturating_sub(history.skew_permille);
     history
@@ -41,7 +40,7 @@ fn alive_until(history: &History, lease: i64) -> Option<u64> {
         .max()
 }
 
-/// When somebody first knew that a revision exists.
+/// When a revision was first observed.
 fn known_at(history: &History, revision: i64) -> Option<u64> {
     let answers = history.operations.iter().filter_map(|operation| {
         let answer = operation.answer()?;

@@ -16,7 +16,7 @@ use crate::model::{BadEvents, Versions};
 /// A guarantee that was broken.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Violation {
-    /// The final history is none.
+    /// The final history is inconsistent.
     #[error("the final history is not consistent in itself: {0}")]
     Events(#[from] BadEvents),
     /// Durability: what was acknowledged is not in the final history at its revision.
@@ -27,7 +27,7 @@ pub enum Violation {
         /// The last revision of the final history.
         last: i64,
     },
-    /// Two answers name the same revision as theirs.
+    /// Two writes claim the same revision.
     #[error("revision {revision} was given twice: {first}; {second}")]
     Twice {
         /// The revision.
@@ -37,7 +37,7 @@ pub enum Violation {
         /// The second.
         second: String,
     },
-    /// A change that nobody asked for.
+    /// A change that no operation explains.
     #[error("the changes at revision {revision} were asked for by nobody: {events}")]
     Invented {
         /// The revision.
@@ -45,7 +45,7 @@ pub enum Violation {
         /// The changes.
         events: String,
     },
-    /// An operation that was refused has happened.
+    /// A rejected operation took effect.
     #[error("refused, and yet at revision {revision}: {operation}")]
     Resurrected {
         /// The operation.
@@ -53,32 +53,32 @@ pub enum Violation {
         /// Where its changes are.
         revision: i64,
     },
-    /// An answer that is not the one of its revision.
+    /// A response that does not match the model at its revision.
     #[error("wrong answer: {operation}: expected {expected}, got {got}")]
     WrongResponse {
         /// The operation.
         operation: String,
         /// What the model says.
         expected: String,
-        /// What came.
+        /// The actual response.
         got: String,
     },
-    /// Linearizability: somebody had seen a later state before the operation began.
+    /// Linearizability: a later state was observed before the operation began.
     #[error("{operation} is of the past: revision {seen} was known before it began, by {witness}")]
     Stale {
         /// The operation.
         operation: String,
         /// The revision known by then.
         seen: i64,
-        /// By whom.
+        /// The observer.
         witness: String,
     },
-    /// A client that stays with one run of a member saw it go back.
+    /// A client saw the revision decrease on a member that did not restart.
     #[error("{operation} goes back: its member had told the same client revision {seen}")]
     Backwards {
         /// The operation.
         operation: String,
-        /// The revision told before.
+        /// The revision reported earlier.
         seen: i64,
     },
     /// No order of the operations on a key explains their answers.
@@ -89,7 +89,7 @@ pub enum Violation {
         /// How many operations there are.
         operations: usize,
     },
-    /// A watcher was given something else than the history of its range.
+    /// A watcher's events differ from the history of its range.
     #[error("watch of {key} by client {client} from revision {start}: {problem}")]
     Watch {
         /// The watcher.
@@ -115,21 +115,21 @@ pub enum Violation {
         /// Until when the lease was to live, in microseconds.
         until_us: u64,
     },
-    /// A member does not start on a disk that nobody has damaged.
+    /// A member fails to start on an undamaged disk.
     #[error("member {member:x} does not start: {error}")]
     Start {
         /// The member.
         member: u64,
-        /// Why.
+        /// The error.
         error: String,
     },
-    /// Members' own comparison has found a difference that is none.
+    /// The corruption check reported a difference where there is none.
     #[error("member {member:x} (0: the group) is said to hold other data than the others, and does not")]
     FalseAlarm {
         /// The member.
         member: u64,
     },
-    /// With all faults gone the cluster does not come to rest.
+    /// Liveness: the cluster does not converge after all faults are healed.
     #[error("the cluster does not recover: {0}")]
     Stuck(String),
     /// Members disagree.
@@ -139,7 +139,7 @@ pub enum Violation {
 
 pub use watch::WatchViolation as WatchProblem;
 
-/// Judges a history; the violations found, which are none if all is well.
+/// Checks a history, and returns all violations.
 pub fn check(history: &History) -> Vec<Violation> {
     let versions = match Versions::new(&history.events) {
         Ok(versions) => versions,

@@ -15,7 +15,7 @@ use super::Violation;
 use crate::history::{Call, CallResponse, History, Key, Operation, Outcome};
 use crate::model::{FIRST_REVISION, Versions, evaluate};
 
-/// A lease that ended by itself.
+/// A lease expiry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Expiry {
     pub(crate) lease: i64,
@@ -24,18 +24,18 @@ pub(crate) struct Expiry {
     pub(crate) certain: bool,
 }
 
-/// Where an operation stands.
+/// An operation's position in the history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum HistoryPosition {
     /// It made this revision.
     At(i64),
     /// It saw the state of this revision.
     After(i64),
-    /// Its answer does not say, or is wrong.
+    /// Its response has no revision, or is wrong.
     Nowhere,
 }
 
-/// The newest revision known at some moment, and from where.
+/// The newest revision observed at some moment, and its observer.
 #[derive(Clone, Copy, Debug)]
 struct ObservedRevision {
     revision: i64,
@@ -129,7 +129,7 @@ fn place(
     HistoryPosition::Nowhere
 }
 
-/// An answer without what the model does not know: who answered, in which term.
+/// A response without what the model does not know: the member and the term.
 fn plain(answer: &CallResponse) -> CallResponse {
     let mut answer = answer.clone();
     let keep = |header: &mut Option<ResponseHeader>| {
@@ -167,7 +167,7 @@ fn strip(response: &mut TxnResponse) {
     }
 }
 
-/// For each operation the newest revision that somebody had been told when it was invoked.
+/// For each operation, the newest revision that any client had observed when it was invoked.
 fn known_when_invoked(history: &History, places: &[HistoryPosition]) -> Vec<ObservedRevision> {
     // Sorted so that what happens at the same instant counts as concurrent: invocations come first.
     let mut moments: Vec<(u64, u8, usize, i64, Witness)> = Vec::new();
@@ -256,7 +256,7 @@ fn list(events: &[Event]) -> String {
 
 /// Whether a call makes exactly the changes of a revision.
 fn makes(call: &Call, versions: &Versions, revision: i64) -> bool {
-    // Most candidates are out by their first key, which is far cheaper than to evaluate them.
+    // Comparing the first key rules out most candidates, and is far cheaper than evaluating them.
     if let (Call::Put(request), [first, ..]) = (call, versions.events(revision))
         && first.kv.as_ref().is_some_and(|kv| kv.key != request.key)
     {
@@ -265,7 +265,7 @@ fn makes(call: &Call, versions: &Versions, revision: i64) -> bool {
     evaluate(versions, revision - 1, call).0 == versions.events(revision)
 }
 
-/// The lease whose end, with all its keys at once, explains a revision.
+/// The lease whose expiry explains a revision, by deleting all its keys.
 fn expired(versions: &Versions, revision: i64) -> Option<i64> {
     let events = versions.events(revision);
     let first = &events.first()?.kv.as_ref()?.key;
@@ -273,7 +273,7 @@ fn expired(versions: &Versions, revision: i64) -> Option<i64> {
     (lease != 0 && makes(&Call::Revoke(lease), versions, revision)).then_some(lease)
 }
 
-/// A client that stays with one run of a member never sees it go back, whatever kind of read it uses.
+/// Checks monotonic reads: the revision never decreases within a session, even for serializable reads.
 fn check_sessions(history: &History, places: &[HistoryPosition], violations: &mut Vec<Violation>) {
     let mut order: Vec<usize> = (0..history.operations.len()).collect();
     order.sort_by_key(|index| history.operations[*index].invoked_ns);

@@ -18,8 +18,8 @@ use isopod_kv::{KeyValue, RangeRequest, RequestOp, keys};
 use super::Violation;
 use crate::history::{Call, CallResponse, History, Key, Operation, Outcome};
 
-/// Places visited for one key before the search gives up without a verdict: far more than a run of a few hundred
-/// operations needs, and a bound on what a pathological one may cost.
+/// States visited per key before the search gives up. A run of a few hundred operations needs far fewer; this bounds
+/// pathological cases.
 const VISITS_MAX: usize = 200_000;
 
 /// What happened to one key.
@@ -35,23 +35,23 @@ pub enum Step {
     Differs(Bytes),
 }
 
-/// A step and when it may have been.
+/// A step and the interval in which it may have taken effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Interval {
-    /// Not before.
+    /// The earliest time.
     pub invoked_ns: u64,
-    /// Not after; `u64::MAX` for a step that may never have been.
+    /// The latest time; `u64::MAX` if the step may never have taken effect.
     pub returned_ns: u64,
-    /// What.
+    /// The step.
     pub step: Step,
 }
 
 /// The verdict on one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// There is an order.
+    /// A linearization exists.
     Linearizable,
-    /// There is none.
+    /// No linearization exists.
     NotLinearizable,
     /// The search took too long.
     Undecided,
@@ -65,7 +65,7 @@ pub(crate) fn check(history: &History, violations: &mut Vec<Violation>) {
     }
 }
 
-/// Searches an order.
+/// Searches for a linearization.
 pub fn search(intervals: &[Interval]) -> Verdict {
     let mut order: Vec<&Interval> = intervals.iter().collect();
     order.sort_by_key(|interval| interval.invoked_ns);
@@ -94,8 +94,8 @@ struct Level {
 }
 
 impl Search<'_> {
-    /// Depth first, with a stack of its own: histories are longer than a thread's stack is deep. None if it took too
-    /// long.
+    /// Depth-first search with an explicit stack, since histories would overflow the thread's. Returns `None` if it
+    /// gives up.
     fn explore(&mut self) -> Option<bool> {
         let mut done = vec![0u64; self.order.len().div_ceil(64)];
         let Some(first) = self.remaining(&done, 0) else { return Some(true) };
@@ -126,7 +126,7 @@ impl Search<'_> {
         Some(false)
     }
 
-    /// The first operation that is not done; none once those left need not have been.
+    /// The first operation that is not done; `None` if all remaining ones are optional.
     fn remaining(&self, done: &[u64], from: usize) -> Option<usize> {
         let open = |index: &usize| !is_set(done, *index);
         let first = (from..self.order.len()).find(open)?;
@@ -138,7 +138,7 @@ impl Search<'_> {
     /// What may come next, the best last.
     fn candidates(&self, done: &[u64], first: usize, value: &Option<Bytes>) -> Vec<usize> {
         let open = |index: &usize| !is_set(done, *index);
-        // Nothing may come after something else has returned before it began.
+        // An operation cannot come next if another one returned before it was invoked.
         let mut deadline = u64::MAX;
         let mut window = Vec::new();
         for index in (first..self.order.len()).filter(open) {
@@ -149,13 +149,12 @@ impl Search<'_> {
             window.push(index);
         }
         let fits = |index: &usize| apply(&self.order[*index].step, value).is_some();
-        // What only looks, and sees what there is, may as well look now: nothing else has to be tried.
+        // A read that matches the current value can always go first, so no alternatives need to be tried.
         let looks = |index: &usize| matches!(self.order[*index].step, Step::Read(_) | Step::Differs(_));
         if let Some(look) = window.iter().copied().find(|index| looks(index) && fits(index)) {
             return vec![look];
         }
-        // A write that may never have been is needed only where somebody sees it at once; anywhere else it can as
-        // well be left for the end.
+        // A write of unknown outcome is needed only right before a step that observes it; otherwise it can go last.
         let needed = |index: &usize| {
             let interval = self.order[*index];
             let after = apply(&interval.step, value);
@@ -168,7 +167,7 @@ impl Search<'_> {
         };
         let mut candidates: Vec<usize> =
             window.iter().copied().filter(|index| fits(index) && needed(index)).collect();
-        // Those that must have been soonest are the best.
+        // Prefer the earliest return time.
         candidates.sort_by_key(|index| std::cmp::Reverse(self.order[*index].returned_ns));
         candidates
     }
@@ -196,7 +195,7 @@ fn set(bits: &mut [u64], index: usize, on: bool) {
     }
 }
 
-/// Takes a history apart.
+/// Splits a history by key.
 pub fn by_key(history: &History) -> BTreeMap<Bytes, Vec<Interval>> {
     let mut all = BTreeSet::new();
     let mut leased = BTreeSet::new();

@@ -7,7 +7,7 @@ use super::Violation;
 use crate::history::{History, Key, Watch};
 use crate::model::Versions;
 
-/// How a watch broke its promise.
+/// A violation of the watch guarantees.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WatchViolation {
     /// An event is not the next one of the history.
@@ -102,7 +102,7 @@ fn check_revision(
     for event in got {
         let key = event.kv.as_ref().map_or(&[][..], |kv| &kv.key);
         let before = versions.at(key, revision - 1).filter(|_| watch.prev_kv);
-        // A version before the compacted revision is gone, which is no lie.
+        // The previous version may legitimately be missing if it was compacted.
         let gone = revision <= compacted && event.prev_kv.is_none();
         if before != event.prev_kv.as_ref() && !gone {
             return Err(WatchViolation::Previous { revision });

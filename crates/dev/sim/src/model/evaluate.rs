@@ -15,9 +15,9 @@ use isopod_kv::{
 use super::{Versions, successor, tombstone};
 use crate::history::{Call, CallResponse};
 
-/// The events that a request makes on the state of a revision, and its answer. Only the outermost header is given,
-/// and in it only the revision. Ranges are in order of keys, which is what the load asks for; leases are not known
-/// here, so that granting and renewing always succeeds.
+/// Returns the events and the response that a request produces at a revision. Only the outermost header is set, and
+/// only its revision. Ranges are in key order, as the workload requests them. Leases are not modelled, so grants and
+/// renewals always succeed.
 pub fn evaluate(versions: &Versions, revision: i64, call: &Call) -> (Vec<Event>, CallResponse) {
     let mut view = View { versions, base: revision, changed: BTreeMap::new(), events: Vec::new() };
     let mut answer = match call {

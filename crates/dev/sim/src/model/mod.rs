@@ -24,7 +24,7 @@ pub struct Versions {
     events: Vec<Vec<Event>>,
 }
 
-/// Why a list of events is no history.
+/// Why a list of events is not a valid history.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadEvents {
     /// An event without a key-value.
@@ -130,7 +130,7 @@ impl Versions {
     }
 }
 
-/// What a write makes of a version.
+/// The version that a write creates.
 fn successor(before: Option<&KeyValue>, key: Bytes, value: Bytes, lease: i64, revision: i64) -> KeyValue {
     KeyValue {
         key,

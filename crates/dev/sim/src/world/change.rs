@@ -11,22 +11,22 @@ const MS: u64 = 1_000_000;
 /// Time between steps, in nanoseconds.
 const STEP_NS: u64 = 300 * MS;
 
-/// How long a removed member may go on that was not told, in nanoseconds.
+/// How long a removed member may keep running without knowing it, in nanoseconds.
 pub(super) const RETIRE_NS_MAX: u64 = 5000 * MS;
 
 /// A replacement under way.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Replacement {
-    /// Who comes.
+    /// The new member.
     new: u64,
-    /// Who goes.
+    /// The member to remove.
     old: u64,
-    /// Whether the old one goes first: it is broken.
+    /// Whether to remove the old member first, because it is broken.
     old_first: bool,
 }
 
 impl World {
-    /// Begins to replace a member that is well.
+    /// Starts replacing a healthy member.
     pub(super) fn begin_change(&mut self) {
         let damaged = self.machines.values().any(|machine| machine.flipped && !machine.gone);
         if self.change.is_some() || damaged || self.options.members < 3 {
@@ -41,7 +41,7 @@ impl World {
         self.begin_replacement(old, false);
     }
 
-    /// Replaces a member that cannot be saved. Should another replacement be under way, this one waits for it.
+    /// Replaces an unrecoverable member, after any replacement in progress.
     pub(super) fn replace(&mut self, old: u64) {
         if self.change.is_some() {
             self.broken.push(old);
@@ -58,7 +58,7 @@ impl World {
         self.queue.push(self.now, ScheduledEvent::Change);
     }
 
-    /// Goes on with the replacement.
+    /// Advances the replacement.
     pub(super) fn step_change(&mut self) {
         let Some(change) = self.change else { return };
         self.queue.push(self.now + STEP_NS, ScheduledEvent::Change);
@@ -84,15 +84,14 @@ impl World {
                 return;
             }
         };
-        // Mostly through the leader; a follower has to pass it on.
+        // Mostly through the leader; otherwise a follower must forward it.
         let through = if self.random.permille(700) { Some(leader) } else { self.any_running() };
         let Some(through) = through else { return };
         self.give(through, Requester::Nobody, |ticket| Input::Change { ticket, change: next });
     }
 
-    /// Takes away the machine of a removed member, once no member counts on it any more: those that still have it in
-    /// their list need it for a majority, and its loss with that of another one would be more than they can bear.
-    /// Others that were removed may never hear of it.
+    /// Shuts down a removed member once no current member lists it. Those that still do need it for quorum, which
+    /// losing it and one more member would break. Other removed members may never learn of the removal.
     pub(super) fn retire(&mut self, member: u64) {
         let knows = |machine: &Machine| match &machine.member {
             Some(other) => other.members().iter().all(|listed| listed.id != member),

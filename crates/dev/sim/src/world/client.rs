@@ -11,16 +11,16 @@ use isopod_kv::{
 use crate::history::{Call, CallResponse};
 use crate::random::Random;
 
-/// Plain keys. Few, so that clients meet.
+/// Keys without leases. Few, so that clients contend.
 const KEYS: u64 = 8;
 /// Keys that are written with leases.
 const LEASED_KEYS: u64 = 4;
-/// Times of leases, in seconds.
+/// Lease TTLs, in seconds.
 const TTL_S: (u64, u64) = (1, 4);
 /// Most values are this long at most, some are long.
 const VALUE_BYTES: (u64, u64) = (40, 1500);
 
-/// A client: one request at a time, with a member that it keeps until something goes wrong.
+/// A client. It has one request at a time, and stays with a member until a request fails.
 pub(crate) struct Client {
     /// The member it speaks to.
     pub(crate) member: u64,

@@ -15,17 +15,17 @@ use super::{Sabotage, World};
 const MS: u64 = 1_000_000;
 /// Time between faults, in nanoseconds, least and most.
 const BETWEEN_NS: (u64, u64) = (50 * MS, 1500 * MS);
-/// How long disks lie that lie, in nanoseconds.
+/// How long lying disks ignore syncs, in nanoseconds.
 const LIES_NS: u64 = 400 * MS;
 /// Bytes that are left on a disk that gets full slowly, at most.
 const SPACE_LEFT_MAX: usize = 200 << 10;
-/// How long it takes at most until others have heard that a process has ended, in nanoseconds.
+/// The maximum delay until peers notice that a process has exited, in nanoseconds.
 const ENDED_NS_MAX: u64 = 10 * MS;
 /// How long a machine stays off or stopped, in nanoseconds, least and most.
 const DOWN_NS: (u64, u64) = (100 * MS, 3000 * MS);
 
 impl World {
-    /// Does something bad, or undoes it, and plans the next.
+    /// Injects or heals a fault, and schedules the next.
     pub(super) fn fault(&mut self) {
         if self.settling {
             return;
@@ -39,7 +39,7 @@ impl World {
             30..40 => self.spoil_network(),
             40..52 => {
                 if let Some(member) = self.any_running() {
-                    // Power loss as often as a process that is killed.
+                    // Power loss is as likely as a killed process.
                     let power = self.random.permille(500);
                     self.stop(member, power, true);
                 }
@@ -55,7 +55,7 @@ impl World {
             70..78 => self.heal_disks(),
             78..84 => self.compact(),
             84..87 => self.move_leader(),
-            // It is not so, as when something between them refuses connections.
+            // A false report, as when a middlebox refuses connections.
             87 => {
                 if let Some(peer) = self.any_running() {
                     self.tell_ended(peer);
@@ -135,9 +135,9 @@ impl World {
         }
     }
 
-    /// Asks for a compaction that leaves what nobody has been compared on yet.
+    /// Requests a compaction that keeps the revisions not yet cross-checked.
     fn compact(&mut self) {
-        // Only what the comparison of members remembers may go.
+        // Only revisions that the cross-check has recorded may be compacted.
         let Some(member) = self.any_running().filter(|_| !self.options.only_clients) else { return };
         let keep = self.random.below(60) as i64;
         let revision = crate::model::FIRST_REVISION + self.events.len() as i64 - keep;
@@ -153,8 +153,8 @@ impl World {
         self.give(leader, Requester::Nobody, |ticket| Input::MoveLeader { ticket, target });
     }
 
-    /// Damages a disk: a bit is inverted while the machine is off, or all of it is lost. The member has to be replaced,
-    /// so this happens only while all others are well, and once at a time.
+    /// Damages a disk by flipping a bit while the machine is off, or by wiping it. The member must be replaced, so this
+    /// happens only while all others are healthy, one at a time.
     fn damage(&mut self) {
         if self.options.sabotage == Some(Sabotage::LostVote) {
             return self.lose_vote();
@@ -174,7 +174,7 @@ impl World {
         self.stats.flips += 1;
     }
 
-    /// What must never be done: an empty disk in the place of a voter's.
+    /// Gives a voter an empty disk, which violates Raft's assumptions.
     fn lose_vote(&mut self) {
         let Some(member) = self.any_running() else { return };
         self.stop(member, true, true);
@@ -182,8 +182,8 @@ impl World {
         self.machine(member).storage = SimStorage::new(seed);
     }
 
-    /// Whether every member runs, is sound, and has the same list of members. To lose one for good while others have
-    /// not heard yet of a change that was decided is more than a group survives.
+    /// Whether every member is running, healthy and has the same member list. Permanently losing one before all have
+    /// applied a committed change can cost the cluster its quorum.
     fn all_know_all(&self) -> bool {
         let Some(leader) = self.leader() else { return false };
         let members = self.members_of(leader);
@@ -195,8 +195,7 @@ impl World {
             })
     }
 
-    /// Switches a machine off: without power what is not synced is lost in part. `again` says that it will be switched
-    /// on.
+    /// Stops a machine. A power loss drops some unsynced writes. `again` schedules a restart.
     pub(super) fn stop(&mut self, member: u64, power: bool, again: bool) {
         let down = self.random.between(DOWN_NS.0, DOWN_NS.1);
         let machine = self.machines.get_mut(&member).expect("a known machine");
@@ -226,7 +225,7 @@ impl World {
         }
     }
 
-    /// A machine without the process says so to whoever reaches it.
+    /// Tells reachable peers that the process has exited, as a refused connection would.
     fn tell_ended(&mut self, peer: u64) {
         for member in self.running() {
             if member != peer && self.network.passes(member, peer) && self.network.passes(peer, member) {
@@ -236,7 +235,7 @@ impl World {
         }
     }
 
-    /// Starts a machine; one whose disk is damaged has to say so.
+    /// Starts a machine. A member with a damaged disk must report an error.
     pub(super) fn start(&mut self, member: u64) {
         use isopod_etcd::OpenError;
         self.runs += 1;
@@ -263,7 +262,7 @@ impl World {
                 self.replace(member);
             }
             Err(OpenError::Io { .. }) if !self.settling => {
-                // It died once more, or the disk is full still.
+                // It crashed again, or the disk is still full.
                 machine.storage.crash();
                 machine.run = run;
                 self.queue.push(now + 200 * MS, ScheduledEvent::Start { member, run });
@@ -279,13 +278,13 @@ impl World {
         machine.true_ns(machine.config().heartbeat_interval).max(MS)
     }
 
-    /// Where a new machine's member comes from.
+    /// The bootstrap settings of a joining member.
     pub(super) fn joining(&self, id: u64) -> Bootstrap {
         let members = self.leader().map(|leader| self.members_of(leader)).unwrap_or_default();
         Bootstrap::Join { cluster_id: super::CLUSTER_ID, member_id: id, members }
     }
 
-    /// Undoes all that can be undone.
+    /// Heals all recoverable faults.
     pub(super) fn heal(&mut self) {
         self.settling = true;
         self.network.heal();

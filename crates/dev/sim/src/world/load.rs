@@ -21,7 +21,7 @@ const PATIENCE_NS: (u64, u64) = (1500 * MS, 5000 * MS);
 const DELAY_NS: (u64, u64) = (50_000, 800_000);
 /// Time between the end of a watch and the next try, in nanoseconds, least and most.
 const RECONNECT_NS: (u64, u64) = (5 * MS, 300 * MS);
-/// Of a thousand requests, how many go to another member than the last although nothing was wrong with it.
+/// Requests per 1,000 that switch members without a failure.
 const WANDER_PERMILLE: u64 = 60;
 
 impl World {
@@ -266,7 +266,7 @@ impl World {
         }
     }
 
-    /// A watch that history has left behind ends for good, and another begins where history does.
+    /// Ends a compacted watch, and starts a new one at the oldest available revision.
     fn begin_anew(&mut self, watcher: usize, revision: i64) {
         let state = &mut self.watchers[watcher];
         let old = &self.history.watches[state.record];

@@ -26,12 +26,12 @@ const CORRUPT_CHECK: Duration = Duration::from_millis(700);
 /// Size of a log file, in bytes; small for the same reason.
 const SEGMENT_BYTES: u64 = 8 << 10;
 
-/// Who waits for the outcome of an input.
+/// The origin of a ticketed input.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Requester {
     /// A client with its request of this number.
     Client { client: usize, number: u64 },
-    /// Nobody.
+    /// An internal request, whose outcome is ignored.
     Nobody,
 }
 
@@ -41,7 +41,7 @@ pub(crate) struct Machine {
     pub(crate) storage: SimStorage,
     /// None while it is off.
     pub(crate) member: Option<Member>,
-    /// Counts starts, over all machines; names what belongs to one run.
+    /// Identifies the current process run, uniquely across machines.
     pub(crate) run: u64,
     pub(crate) inbox: Vec<Input>,
     /// Whether a step is under way, or about to begin.
@@ -52,15 +52,15 @@ pub(crate) struct Machine {
     rate_permille: u64,
     /// Reading of its clock at the beginning.
     offset: Duration,
-    /// Stopped as by a signal until then.
+    /// Paused until this time, as by SIGSTOP.
     pub(crate) paused_until: u64,
     /// How much slower its disk is.
     pub(crate) slowness: u64,
     /// Whether what it acknowledges is on the disk.
     pub(crate) fsync: bool,
-    /// Where its member comes from when the disk is empty.
+    /// How its member starts on an empty disk.
     pub(crate) bootstrap: Bootstrap,
-    /// Everything up to this revision has been compared with what others had.
+    /// Events up to this revision have been cross-checked with other members.
     pub(crate) compared: i64,
     /// Whether a bit of its disk was inverted.
     pub(crate) flipped: bool,
@@ -111,7 +111,7 @@ impl Machine {
         self.offset + Duration::from_nanos(now / 1000 * self.rate_permille)
     }
 
-    /// How long a time of its clock takes, in nanoseconds.
+    /// Converts a duration on its clock to simulated nanoseconds.
     pub(crate) fn true_ns(&self, duration: Duration) -> u64 {
         duration.as_nanos() as u64 / self.rate_permille * 1000
     }

@@ -38,12 +38,12 @@ pub use run::{Options, Report, Sabotage, Stats, members_of_seed};
 const CLUSTER_ID: u64 = 0xc1;
 /// How much quicker or slower than the true one a member's clock may be, in thousandths.
 const SKEW_PERMILLE: u64 = 40;
-/// From when on a value is altered, where that is what is wrong.
+/// When [`Sabotage::AlteredWrite`] takes effect.
 const ALTERED_FROM_NS: u64 = 4_000_000_000;
-/// Happenings remembered for a failure's report.
+/// Events kept for a failure report.
 const REMEMBERED: usize = 40;
 
-/// Runs a cluster until its end, and judges it.
+/// Simulates a cluster to the end, and checks it.
 pub fn run(options: &Options) -> Report {
     let mut world = World::new(options.clone());
     world.live();
@@ -51,7 +51,7 @@ pub fn run(options: &Options) -> Report {
     world.judge()
 }
 
-/// The world.
+/// The simulated cluster, network and clients.
 pub(crate) struct World {
     options: Options,
     random: Random,
@@ -73,7 +73,7 @@ pub(crate) struct World {
     /// When they were over.
     settled_from: u64,
     agreement: Agreement,
-    /// Every event there was, by revision from 2 on, from whoever had it first.
+    /// All events by revision from 2 on, from the first member that applied each.
     events: Vec<Vec<Event>>,
     history: History,
     violations: Vec<Violation>,
@@ -82,9 +82,9 @@ pub(crate) struct World {
     stats: Stats,
     /// The newest leader's term seen, for statistics.
     newest_term: u64,
-    /// Who was sent an altered value.
+    /// The member that was sent an altered value.
     altered: Option<u64>,
-    /// Who was found to differ.
+    /// The members that were found to be corrupt.
     corrupt: BTreeSet<u64>,
 }
 
@@ -130,7 +130,7 @@ impl World {
         }
     }
 
-    /// Load and faults.
+    /// Runs the workload with faults.
     fn live(&mut self) {
         let ids: Vec<u64> = self.machines.keys().copied().collect();
         for id in ids {
@@ -141,7 +141,7 @@ impl World {
         self.run_until(self.options.duration.as_nanos() as u64, |_| false);
     }
 
-    /// Lets things happen up to a moment, or until something holds.
+    /// Processes events until `end`, or until `done` returns true.
     fn run_until(&mut self, end: u64, mut done: impl FnMut(&World) -> bool) -> bool {
         while self.violations.is_empty() {
             if done(self) {
@@ -209,7 +209,7 @@ impl World {
         self.random.pick(&running)
     }
 
-    /// The leader of the newest term, as only an observer of the whole can know.
+    /// The leader of the newest term, from a global view.
     fn leader(&self) -> Option<u64> {
         let leading = self.machines.values().filter_map(|machine| {
             let member = machine.member.as_ref()?;
@@ -231,7 +231,7 @@ impl World {
         self.wake(id);
     }
 
-    /// Asks a member for something, which names its outcome by a ticket.
+    /// Sends a member an input with a new ticket.
     fn give(&mut self, id: u64, waiting: Requester, input: impl FnOnce(Ticket) -> Input) {
         let machine = self.machine(id);
         if machine.member.is_none() {
@@ -241,7 +241,7 @@ impl World {
         self.input(id, input(ticket));
     }
 
-    /// Has a member look into its inbox, unless it is about to.
+    /// Schedules a step of a member, unless one is scheduled.
     fn wake(&mut self, id: u64) {
         let now = self.now;
         let machine = self.machine(id);
@@ -298,7 +298,7 @@ impl World {
             machine.busy = false;
         }
         for output in outputs {
-            // Of what a machine had to say when it died, some had left already.
+            // Some outputs may have been sent before the crash.
             if !crashed || self.random.permille(500) {
                 self.output(id, output, crashed);
             }
@@ -306,12 +306,12 @@ impl World {
         let machine = self.machine(id);
         let Some(member) = machine.member.as_ref().filter(|_| !crashed) else { return };
         if let Some(reason) = member.failure() {
-            // As in the alarm, 0 stands for all where nobody can tell.
+            // As in the alarm, 0 means that there is no majority.
             let who = if reason.contains("no majority") { 0 } else { id };
             if reason.contains("data differ") {
                 self.found_corrupt(who);
             }
-            // As the real one, the process ends; whether the machine dies with it is chance.
+            // The process exits, as the real one does. The machine may lose power too.
             let power = self.random.permille(700);
             return self.stop(id, power, true);
         }
@@ -357,7 +357,7 @@ impl World {
         }
     }
 
-    /// Alters a value once on its way to a follower, if that is what is wrong on purpose.
+    /// Alters one value on its way to a follower, for [`Sabotage::AlteredWrite`].
     fn perhaps_altered(&mut self, to: u64, message: member::PeerMessage) -> member::PeerMessage {
         let wanted = self.options.sabotage == Some(Sabotage::AlteredWrite) && self.altered.is_none();
         if !wanted || self.settling || self.now < ALTERED_FROM_NS || self.leader() != Some(message.from()) {
@@ -369,7 +369,7 @@ impl World {
         altered
     }
 
-    /// A member is said to differ from the others.
+    /// Records that a member was reported as corrupt.
     fn found_corrupt(&mut self, member: u64) {
         if !self.corrupt.insert(member) {
             return;
@@ -400,7 +400,7 @@ impl World {
         KeyRange { key: bytes::Bytes::from_static(&[0]), range_end: keys::FROM_KEY.into() }
     }
 
-    /// Compares what a member has with what others had.
+    /// Cross-checks a member's state with the others'.
     fn observe(&mut self, id: u64) {
         let machine = self.machines.get_mut(&id).expect("a known machine");
         let Some(member) = &machine.member else { return };

@@ -8,8 +8,8 @@ use crate::random::Random;
 /// One-way delay of a message on a good network, in nanoseconds, least and most.
 const DELAY_NS: (u64, u64) = (50_000, 2_000_000);
 
-/// Another member's message with one byte of a client's value changed, as by a fault of memory that no checksum sees;
-/// none if it carries no value. Everything else of it stays, so that the member that gets it notices nothing.
+/// Flips one byte of a client's value in a peer message, as an undetected memory fault would. The message stays valid.
+/// Returns `None` if it has no value.
 pub(crate) fn altered(message: &PeerMessage) -> Option<PeerMessage> {
     // What clients write has a tail of dots.
     const TAIL: &[u8] = b"....";
@@ -24,13 +24,13 @@ pub(crate) fn altered(message: &PeerMessage) -> Option<PeerMessage> {
 pub(crate) struct Network {
     /// Pairs (from, to) between which nothing passes.
     blocked: BTreeSet<(u64, u64)>,
-    /// Messages of a thousand that get lost.
+    /// Messages per 1,000 that are lost.
     pub(crate) loss_permille: u64,
-    /// Messages of a thousand that come twice.
+    /// Messages per 1,000 that are duplicated.
     pub(crate) twice_permille: u64,
-    /// Messages of a thousand that are held up, and so overtaken by later ones.
+    /// Messages per 1,000 that are delayed, and so reordered.
     pub(crate) slow_permille: u64,
-    /// How long those are held up at most, in nanoseconds.
+    /// Their maximum delay, in nanoseconds.
     pub(crate) slow_ns_max: u64,
 }
 
@@ -43,12 +43,12 @@ impl Network {
         !self.blocked.contains(&(from, to))
     }
 
-    /// Lets everything pass again; what gets lost or held up stays as it is.
+    /// Heals partitions, but not loss and delay.
     pub(crate) fn join(&mut self) {
         self.blocked.clear();
     }
 
-    /// A good network.
+    /// Heals all network faults.
     pub(crate) fn heal(&mut self) {
         *self = Network::default();
     }

@@ -8,11 +8,11 @@ use bytes::Bytes;
 use super::member::{Output, PeerMessage};
 use crate::history::{Delivery, Outcome};
 
-/// Something due.
+/// An event in the simulation's queue.
 pub(crate) enum ScheduledEvent {
     /// A member's clock ticks.
     Tick { member: u64, run: u64 },
-    /// A member looks into its inbox.
+    /// A member processes its inbox.
     Work { member: u64, run: u64 },
     /// A member's disk is done with a step, whose outputs may leave now.
     Finished { member: u64, run: u64, outputs: Vec<Output> },
@@ -123,8 +123,7 @@ impl Queue {
         self.heap.push(Reverse(Entry { at, sequence: self.sequence, happening }));
     }
 
-    /// What happens next, unless that is after `end`. What is left keeps its place among what happens at the same
-    /// moment.
+    /// Pops the next event unless it is after `end`. Simultaneous events keep their order.
     pub(crate) fn pop_until(&mut self, end: u64) -> Option<(u64, ScheduledEvent)> {
         self.heap.peek().filter(|Reverse(entry)| entry.at <= end)?;
         self.heap.pop().map(|Reverse(entry)| (entry.at, entry.happening))

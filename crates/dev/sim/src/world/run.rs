@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use crate::check::Violation;
 
-/// A fault put into the cluster on purpose, which the checkers have to find.
+/// A deliberate bug, which the checkers must detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sabotage {
-    /// Members answer before what they promise is on the disk: the log is not synced.
+    /// Members acknowledge writes without syncing the WAL.
     NoSync,
-    /// Disks say that they have synced, and have not, for a while before a power cut.
+    /// Disks ignore syncs for a while before a power cut.
     LyingDisks,
-    /// Members answer linearizable reads from what they have.
+    /// Members serve linearizable reads from their local state.
     StaleReads,
     /// Watches leave out an event now and then.
     SkippedEvents,
@@ -25,7 +25,7 @@ pub enum Sabotage {
 /// What to run.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Decides everything that is left to chance.
+    /// Determines all random choices.
     pub seed: u64,
     /// Members in the beginning.
     pub members: usize,
@@ -35,15 +35,15 @@ pub struct Options {
     pub watchers: usize,
     /// How long faults and load go on.
     pub duration: Duration,
-    /// What is wrong on purpose.
+    /// The deliberate bug, if any.
     pub sabotage: Option<Sabotage>,
-    /// Whether members are judged only by what clients saw and by what the leader says in the end, as real ones are;
-    /// without, they are also compared with each other at every step.
+    /// Check only client observations and the leader's final history, as for a real cluster. Otherwise members are also
+    /// cross-checked at every step.
     pub only_clients: bool,
 }
 
 impl Options {
-    /// The usual run.
+    /// The default options.
     pub fn new(seed: u64, members: usize) -> Options {
         let duration = Duration::from_secs(15);
         Options { seed, members, clients: 5, watchers: 4, duration, sabotage: None, only_clients: false }
@@ -54,7 +54,7 @@ impl Options {
     }
 }
 
-/// What happened in a run, in numbers.
+/// Statistics of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
     /// Faults tried.
@@ -67,7 +67,7 @@ pub struct Stats {
     pub refusals: u64,
     /// Members replaced.
     pub replacements: u64,
-    /// Times that somebody became leader.
+    /// Leader elections won.
     pub leaders: u64,
     /// Requests answered.
     pub answered: u64,
@@ -83,7 +83,7 @@ pub struct Stats {
     pub revisions: u64,
     /// Values altered on the way to a member.
     pub altered: u64,
-    /// Members that raised the CORRUPT alarm, or did not start for what they hold: those that were found to differ.
+    /// Members found to be corrupt: by the CORRUPT alarm, or by their initial check.
     pub found_corrupt: u64,
 }
 
@@ -114,13 +114,13 @@ pub struct Report {
     pub violations: Vec<Violation>,
     /// A checksum of all that happened: equal for equal runs.
     pub trace: u64,
-    /// Numbers.
+    /// Statistics.
     pub stats: Stats,
     /// The last things that happened, for a failure's report.
     pub last: Vec<String>,
     /// The member to which an altered value was sent.
     pub altered: Option<u64>,
-    /// Members for which the CORRUPT alarm was raised, 0 standing for the group, or that found themselves to differ.
+    /// Members that got the CORRUPT alarm (0 for the whole cluster), or failed their initial check.
     pub corrupt: BTreeSet<u64>,
 }
 

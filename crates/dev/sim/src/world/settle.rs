@@ -8,7 +8,7 @@ use crate::check::{self, Violation};
 use crate::model::FIRST_REVISION;
 
 impl World {
-    /// Heals everything and waits until the cluster is at rest.
+    /// Heals all faults, and waits for the cluster to converge.
     pub(super) fn settle(&mut self) {
         self.settled_from = self.now;
         self.heal();
@@ -20,7 +20,7 @@ impl World {
         }
     }
 
-    /// Why the cluster is not at rest.
+    /// Why the cluster has not converged.
     fn unrest(&self) -> Option<String> {
         if self.change.is_some() {
             return Some(format!("the change {:?} is not finished", self.change));
@@ -53,7 +53,7 @@ impl World {
         })
     }
 
-    /// Has the checkers look at everything.
+    /// Runs all checkers.
     pub(super) fn judge(mut self) -> Report {
         if self.violations.is_empty() {
             self.compare_hashes();
@@ -86,7 +86,7 @@ impl World {
         }
     }
 
-    /// Takes the leader's word for what has happened.
+    /// Takes the final history from the leader.
     fn ask_leader(&mut self) {
         let leader = self.leader().and_then(|leader| self.machines.get(&leader)?.member.as_ref());
         let Some(member) = leader else { return };

@@ -6,11 +6,11 @@ use isopod_kv::Event;
 use crate::history::Delivery;
 use crate::random::Random;
 
-/// Events given at a time: few, so that watches are often in the middle of something when a fault comes.
+/// Events per response: few, so that faults often interrupt a watch.
 const EVENTS_PER_STEP: usize = 4;
-/// Changes looked at a time.
+/// Changes scanned per step.
 const CHANGES_PER_STEP: usize = 50;
-/// How many of a thousand looks that find nothing new report progress.
+/// Idle steps per 1,000 that send a progress notification.
 const PROGRESS_PERMILLE: u64 = 30;
 
 /// A watcher.
@@ -26,7 +26,7 @@ pub(crate) struct Watcher {
     pub(crate) connection: Option<Connection>,
 }
 
-/// The member's half.
+/// The server side of a watch.
 pub(crate) struct Connection {
     pub(crate) member: u64,
     /// Everything before has been sent.
@@ -39,12 +39,12 @@ pub(crate) struct Connection {
 pub(crate) enum WatchMessage {
     /// A response.
     Delivery(Delivery),
-    /// The end: history up to this revision is gone.
+    /// The watch was cancelled by a compaction at this revision.
     Compacted(i64),
 }
 
 impl Connection {
-    /// The next response, if there is something to say.
+    /// The next response, if any.
     pub(crate) fn next(
         &mut self,
         state: &State,
