@@ -17,7 +17,7 @@ use crate::model::{BadEvents, Versions};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Violation {
     /// The final history is inconsistent.
-    #[error("the final history is not consistent in itself: {0}")]
+    #[error("the final history is inconsistent: {0}")]
     Events(#[from] BadEvents),
     /// Durability: what was acknowledged is not in the final history at its revision.
     #[error("lost: {operation}; the final history does not contain it (it ends at revision {last})")]
@@ -28,7 +28,7 @@ pub enum Violation {
         last: i64,
     },
     /// Two writes claim the same revision.
-    #[error("revision {revision} was given twice: {first}; {second}")]
+    #[error("revision {revision} was assigned twice: {first}; {second}")]
     Twice {
         /// The revision.
         revision: i64,
@@ -38,7 +38,7 @@ pub enum Violation {
         second: String,
     },
     /// A change that no operation explains.
-    #[error("the changes at revision {revision} were asked for by nobody: {events}")]
+    #[error("the changes at revision {revision} match no operation: {events}")]
     Invented {
         /// The revision.
         revision: i64,
@@ -46,7 +46,7 @@ pub enum Violation {
         events: String,
     },
     /// A rejected operation took effect.
-    #[error("refused, and yet at revision {revision}: {operation}")]
+    #[error("rejected, but applied at revision {revision}: {operation}")]
     Resurrected {
         /// The operation.
         operation: String,
@@ -54,7 +54,7 @@ pub enum Violation {
         revision: i64,
     },
     /// A response that does not match the model at its revision.
-    #[error("wrong answer: {operation}: expected {expected}, got {got}")]
+    #[error("wrong response: {operation}: expected {expected}, got {got}")]
     WrongResponse {
         /// The operation.
         operation: String,
@@ -64,7 +64,7 @@ pub enum Violation {
         got: String,
     },
     /// Linearizability: a later state was observed before the operation began.
-    #[error("{operation} is of the past: revision {seen} was known before it began, by {witness}")]
+    #[error("{operation} is stale: revision {seen} was observed before it began, by {witness}")]
     Stale {
         /// The operation.
         operation: String,
@@ -74,7 +74,7 @@ pub enum Violation {
         witness: String,
     },
     /// A client saw the revision decrease on a member that did not restart.
-    #[error("{operation} goes back: its member had told the same client revision {seen}")]
+    #[error("{operation} is not monotonic: the same client and member had already reached revision {seen}")]
     Backwards {
         /// The operation.
         operation: String,
@@ -82,7 +82,7 @@ pub enum Violation {
         seen: i64,
     },
     /// No order of the operations on a key explains their answers.
-    #[error("the operations on {key} have no order that explains their answers ({operations} operations)")]
+    #[error("the operations on {key} are not linearizable ({operations} operations)")]
     Unordered {
         /// The key.
         key: String,
@@ -124,7 +124,7 @@ pub enum Violation {
         error: String,
     },
     /// The corruption check reported a difference where there is none.
-    #[error("member {member:x} (0: the group) is said to hold other data than the others, and does not")]
+    #[error("member {member:x} (0: the cluster) was falsely reported as corrupt")]
     FalseAlarm {
         /// The member.
         member: u64,
