@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::StatusCode;
+use isopod_backoff::Backoff;
 use isopod_kv::Member;
 use parking_lot::Mutex;
 use tokio::io::AsyncReadExt;
@@ -30,7 +31,7 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(4);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many refused reconnects are reported as the exit of the peer's process. The first report may overtake the peer's
 /// last messages, which would restore it as the leader.
-const ENDED_TOLD: u32 = 3;
+const EXIT_REPORTS_MAX: u32 = 3;
 /// Limit on peers that are not in the local member list yet.
 const UNHEARD_OF_MAX: usize = 8;
 /// The delay before a failed snapshot is retried.
@@ -176,7 +177,7 @@ struct Link {
 
 impl Link {
     async fn run(mut self) {
-        let mut back_off = BACK_OFF_MIN;
+        let mut backoff = Backoff::new(BACK_OFF_MIN, BACK_OFF_MAX);
         let mut attempt = 0;
         let mut silent = false;
         // How many more times to report that the peer's process has exited.
@@ -190,18 +191,19 @@ impl Link {
                 }
                 None => Err(Failure::Unreachable(std::io::Error::other("member has no peer URL"))),
             };
-            match opened {
+            let delay = match opened {
                 Ok(stream) => {
                     tracing::debug!(peer = format!("{:x}", self.id), "connected to peer");
                     self.live.queue.push_input(Input::Connected { peer: self.id }, 0);
                     let since = Instant::now();
                     self.talk(stream).await;
                     self.outbox.disconnect();
-                    silent = false;
+silent = false;
+ended_left = EXIT_REPORTS_MAX;
+backoff.reset();
                     // Reconnect immediately to the same address: a refusal means that the peer's process has exited.
                     // Back off if the peer keeps closing connections.
-                    back_off = if since.elapsed() > BACK_OFF_MAX { Duration::ZERO } else { BACK_OFF_MIN };
-                    ended_left = ENDED_TOLD;
+if since.elapsed() > BACK_OFF_MAX { Duration::ZERO } else { backoff.next_delay() }
                 }
                 Err(failure) => {
                     if ended_left > 0 && failure.is_nobody_there() {
@@ -210,15 +212,15 @@ impl Link {
                     }
                     self.failed(&failure, std::mem::replace(&mut silent, true));
                     attempt += 1;
-                }
-            }
+backoff.next_delay()
+}
+};
             self.live.queue.push_input(Input::Unreachable { peer: self.id }, 0);
             tokio::select! {
-                () = tokio::time::sleep(back_off) => {}
+                () = tokio::time::sleep(delay) => {}
                 // The peer's URLs have changed.
                 changed = self.urls.changed() => if changed.is_err() { return },
             }
-            back_off = (back_off * 2).clamp(BACK_OFF_MIN, BACK_OFF_MAX);
         }
     }
 
