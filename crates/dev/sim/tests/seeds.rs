@@ -76,7 +76,7 @@ fn a_disk_that_forgets_is_caught() {
 
 #[test]
 fn a_stale_read_is_caught() {
-    caught(Sabotage::StaleReads, &["is of the past"]);
+    caught(Sabotage::StaleReads, &["is stale"]);
 }
 
 #[test]
@@ -86,7 +86,7 @@ fn a_skipped_event_is_caught() {
 
 #[test]
 fn a_lost_vote_is_caught() {
-    caught(Sabotage::LostVote, &["lost: ", "is of the past", "wrong answer: "]);
+    caught(Sabotage::LostVote, &["lost: ", "is stale", "wrong response: "]);
 }
 
 /// Members compare themselves. The one that was given another value is named, and nobody else: it may be sound (what it
