@@ -137,7 +137,7 @@ impl Model {
 fn restore(state: &mut State) {
     let mut cursor = state.begin_snapshot();
     let mut restore = Restore::new(cursor.header().clone());
-    // Little at a time, so that the versions of a key come in several parts.
+    // Small batches, so that a key's versions are split across them.
     while let Some(records) = cursor.next(state, 3, 4) {
         let sizes = records.iter().map(|record| record.kv.key.len() + record.kv.value.len());
         assert!(sizes.rev().skip(1).sum::<usize>() < 4, "no more than was asked for but the last");
@@ -189,7 +189,7 @@ fn check_events(state: &State, model: &Model, from: i64) {
         for event in batch.events {
             let kv = event.kv.unwrap();
             let key = String::from_utf8(kv.key.to_vec()).unwrap();
-            // What a compaction has taken is not there to be compared with.
+            // Compacted versions cannot be compared.
             if kv.mod_revision > model.compacted {
                 assert_eq!(event.prev_kv.as_ref(), map.get(&key), "before {key} at {}", kv.mod_revision);
             }

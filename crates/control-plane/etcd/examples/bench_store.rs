@@ -101,7 +101,7 @@ async fn three(dir: &Path) -> Result<(), Failure> {
     while engines.iter().any(|engine| engine.leader() == 0) {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    // At the leader, as etcd's own figures are taken.
+    // Measure at the leader, as etcd's benchmarks do.
     let leader = engines.iter().position(|engine| engine.leader() == engine.member_id()).unwrap_or(0);
     let measured =
         measure("our gRPC, three members", grpc::connect(&endpoints[leader..=leader], None)?).await;
@@ -272,11 +272,11 @@ const RESTART_VALUE_BYTES: usize = 1024;
 const RESTART_WRITERS: usize = 1024;
 
 fn restart_config(dir: &Path) -> Config {
-    // What is lost with the machine does not matter here: the process alone is killed.
+    // No fsync is needed, since only the process is killed.
     Config { fsync: false, quota_bytes: 8 << 30, ..Config::new(dir) }
 }
 
-/// Writes a gigabyte, says so, and waits for its end.
+/// Writes 1 GB, reports that, and waits to be killed.
 async fn fill(dir: &Path) -> Result<(), Failure> {
     let engine = open(restart_config(dir))?;
     let mut puts = futures::stream::iter(0..RESTART_KEYS)

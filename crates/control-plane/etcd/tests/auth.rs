@@ -176,7 +176,7 @@ async fn login(served: &TestServer, password: &str) -> Result<AuthenticateRespon
     unary(&channel, method::AUTHENTICATE, request).await
 }
 
-/// Signed tokens by the options of the flag, with keys that openssl has made in a directory.
+/// Configures JWTs from the flag's options, with OpenSSL keys in `dir`.
 fn signed(dir: &Path, options: &str, clock: &Arc<AtomicI64>) -> AuthToken {
     let clock = clock.clone();
     let duration = |text: &str| text.strip_suffix('s')?.parse().ok().map(Duration::from_secs);
@@ -216,10 +216,10 @@ async fn signed_tokens_are_good_while_users_stay_as_they_are() {
     assert_eq!(refused.to_string(), "auth: token signing attempted with verify-only key");
     assert_eq!(login(&served, "wrong").await, Err(Error::AuthFailed));
     let served = served.restart_set(|config| config.auth_token = issues).await;
-    // Late.
+    // Expired.
     clock.fetch_add(100, Ordering::SeqCst);
     assert_eq!(put_with(&served, &token).await.unwrap_err().code(), Code::Unauthenticated);
-    // Any change of users and roles makes it too old for keys, and a new password for everything.
+    // Any change of users or roles makes the token stale for key requests, and a new password invalidates it entirely.
     let token = login(&served, "word").await.unwrap().token;
     put_with(&served, &token).await.unwrap();
     let ask =

@@ -40,7 +40,7 @@ async fn member(args: &[String]) {
         name: name.clone(),
         client_urls: vec![format!("http://{client}")],
         peer_urls: vec![format!("http://{peer}")],
-        // So that a member that was away is brought a snapshot.
+        // So that a member that was down needs a snapshot.
         catch_up_entries: 50,
         segment_bytes: 64 << 10,
         checkpoint_log_bytes: 256 << 10,
@@ -71,7 +71,7 @@ struct Process(Child);
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // SIGKILL: nothing is flushed, nothing is said.
+        // SIGKILL: no flush and no graceful shutdown.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -121,7 +121,7 @@ impl Cluster {
         self.places.iter().map(|place| format!("http://{}", place.client)).collect()
     }
 
-    /// Runs etcdctl against one place.
+    /// Runs etcdctl against one member.
     fn run(&self, at: usize, args: &[&str]) -> Output {
         Command::new(&self.etcdctl)
             .env("ETCDCTL_API", "3")
@@ -132,7 +132,7 @@ impl Cluster {
             .expect("Debian's etcd-client is installed")
     }
 
-    /// Runs etcdctl until it succeeds: what it says.
+    /// Runs etcdctl until it succeeds, and returns its output.
     fn ctl(&self, at: usize, args: &[&str]) -> String {
         self.until(&format!("etcdctl {args:?}"), || {
             let output = self.run(at, args);
@@ -214,7 +214,7 @@ impl Writer {
         let task = runtime.spawn(async move {
             let mut next = 1;
             while !stopped.load(Ordering::SeqCst) {
-                // What is not answered is written again: the value only ever grows.
+                // An unacknowledged write is retried, so the value only grows.
                 if store.put(PutRequest::new("counter", format!("{next:020}"))).await.is_ok() {
                     count.store(next, Ordering::SeqCst);
                     next += 1;
@@ -255,7 +255,7 @@ fn test(runtime: &tokio::runtime::Runtime) {
     let read = runtime.block_on(store.range(RangeRequest::key("counter"))).unwrap();
     let found: u64 = std::str::from_utf8(&read.kvs[0].value).unwrap().parse().unwrap();
     assert!(answered > 0 && found >= answered, "{answered} was answered, {found} is there");
-    // The members' commands by both etcdctl.
+    // The member commands, with both versions of etcdctl.
     let later = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../target/tools/etcd-3.5/usr/bin/etcdctl");
     for (name, etcdctl) in [("d", PathBuf::from("etcdctl")), ("e", later)] {
         cluster.etcdctl = etcdctl;
@@ -298,7 +298,7 @@ fn a_killed_leader_is_replaced(cluster: &mut Cluster, writer: &Writer) {
         let after = killed.elapsed();
         soonest = soonest.min(after);
         println!("round {round}: writes went on after {after:?}");
-        // More than the others keep in memory: it is brought a snapshot.
+        // More entries than the others keep in memory, so it needs a snapshot.
         let before = writer.answered();
         cluster.until("more writes", || match writer.answered() > before + 150 {
             true => Ok(()),
@@ -311,7 +311,7 @@ fn a_killed_leader_is_replaced(cluster: &mut Cluster, writer: &Writer) {
         let value: u64 = value.trim().parse().unwrap();
         assert!(value >= answered, "{answered} was answered, {value} is read");
     }
-    // By its silence alone nobody could have known.
+    // Faster than an election timeout could have detected it.
     assert!(soonest < Config::new("").election_timeout, "{soonest:?}");
 }
 
@@ -368,7 +368,7 @@ fn health(address: SocketAddr) -> String {
     answer
 }
 
-/// Who renews a lease at a member that is left alone hears of it, and can go elsewhere before the lease expires.
+/// A keep-alive on a member without a leader fails, so that the client can switch members before the lease expires.
 fn a_member_without_a_leader_renews_nothing(runtime: &tokio::runtime::Runtime, cluster: &mut Cluster) {
     let options = etcd_client::ConnectOptions::new().with_require_leader(true);
     let endpoint = cluster.places[0].client.to_string();
@@ -386,7 +386,7 @@ fn a_member_without_a_leader_renews_nothing(runtime: &tokio::runtime::Runtime, c
     });
 }
 
-/// Whoever speaks another language to the peers' port, or none, changes nothing.
+/// Garbage or another protocol on the peer port has no effect.
 fn a_stranger_is_turned_away(cluster: &Cluster) {
     use std::io::Write;
     for at in 0..3 {

@@ -66,7 +66,7 @@ async fn leases_and_alarms() {
     assert!(ask("put a 1").await.contains("etcdserver: mvcc: database space exceeded"));
     assert_eq!(ask("alarm disarm").await, alarm);
     assert_eq!(ask("put a 1").await, "OK\n");
-    // One that stands for all members, as when they differ and nobody can tell who is right.
+    // An alarm for the whole cluster, as when members differ without a majority.
     served.engine.alarm(AlarmRequest { action: 1, member_id: 0, alarm: 2 }).await.unwrap();
     assert!(ask("put a 1").await.contains("etcdserver: corrupt cluster"));
     assert_eq!(ask("alarm disarm").await, "alarm:CORRUPT \n");

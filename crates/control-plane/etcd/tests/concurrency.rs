@@ -49,13 +49,13 @@ async fn a_lock_is_held_by_one_in_order() {
     let leases = [lease(&served).await, lease(&served).await, lease(&served).await];
     let first = lock(channel(&served), leases[0]).await.unwrap();
     assert_eq!(first.key, format!("l/{:x}", leases[0]));
-    // Who holds it gets it again.
+    // The holder acquires it again.
     assert_eq!(lock(channel(&served), leases[0]).await.unwrap().key, first.key);
     let second = tokio::spawn(lock(channel(&served), leases[1]));
     wait_for_keys(&served, "l/", 2).await;
     let third = tokio::spawn(lock(channel(&served), leases[2]));
     wait_for_keys(&served, "l/", 3).await;
-    // The second gives up waiting: its place is free, and the third still waits for the first.
+    // The second waiter cancels: its key is deleted, and the third still waits for the first.
     second.abort();
     wait_for_keys(&served, "l/", 2).await;
     assert!(!third.is_finished());
@@ -63,7 +63,7 @@ async fn a_lock_is_held_by_one_in_order() {
     let _: UnlockResponse = unary(&channel(&served), method::UNLOCK, unlock).await.unwrap();
     let third = tokio::time::timeout(PATIENCE, third).await.unwrap().unwrap().unwrap();
     assert_eq!(third.key, format!("l/{:x}", leases[2]));
-    // Together with a client that does it by itself.
+    // It interoperates with etcdctl's client-side lock.
     let etcdctl = async { served.etcdctl(&["lock", "l", "echo", "held"], "").await };
     let release = async {
         wait_for_keys(&served, "l/", 2).await;
@@ -124,7 +124,7 @@ async fn an_election_has_one_leader() {
     };
     let _: ProclaimResponse = unary(&channel, method::PROCLAIM, proclaim(&first, "uno")).await.unwrap();
     assert_eq!(next().await, "uno");
-    // Running again while leading changes the value.
+    // Campaigning again as the leader changes the value.
     campaign(channel.clone(), leases[0], "une").await.unwrap();
     assert_eq!(next().await, "une");
     let leads: LeaderResponse = unary(&channel, method::LEADER, ask).await.unwrap();

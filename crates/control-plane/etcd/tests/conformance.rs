@@ -89,7 +89,7 @@ fn free_address() -> SocketAddr {
 #[tokio::test]
 async fn upstream_over_grpc() {
     let etcd = Etcd::start().await;
-    // The first endpoint answers nobody: the client goes on to the next.
+    // The first endpoint is dead, so the client fails over to the next.
     let endpoints = [format!("http://{}", free_address()), etcd.endpoint.clone()];
     let store = grpc::connect(&endpoints, None).unwrap();
     assert!(store.range(isopod_kv::RangeRequest::key("x")).await.is_ok());

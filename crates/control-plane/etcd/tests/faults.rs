@@ -33,7 +33,7 @@ async fn a_full_disk_refuses_writes_and_recovers_by_itself() {
     engine.put(PutRequest::new("b", "3")).await.unwrap();
     assert!(engine.is_healthy());
     engine.stop().await;
-    // Power is lost now: what was refused must not come back, what was answered must.
+    // After a power loss, rejected writes must be absent and acknowledged ones present.
     storage.crash();
     let engine = self::engine(&storage);
     assert_eq!(value(&engine, "a").await.unwrap(), b"1");
@@ -93,7 +93,7 @@ async fn a_newer_format_is_refused() {
     );
 }
 
-/// Far beyond the few seconds between two looks at the disk.
+/// Far longer than the interval between free space checks.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 /// A store on a disk with little space, written to until it takes no more.
@@ -132,20 +132,20 @@ async fn the_alarm_comes_before_the_disk_is_full() {
     let storage = SimStorage::new(5);
     let engine = nearly_full(&storage, WhenFull::Alarm).await;
     assert!(engine.status().errors.iter().any(|error| error.contains("NOSPACE")), "{:?}", engine.status());
-    // There is space for the way out: the log, and a checkpoint.
+    // There is enough space to recover: for the WAL and a checkpoint.
     assert!(storage.space().unwrap().unwrap() > 16 << 10);
     engine.delete_range(DeleteRangeRequest::key("k1")).await.unwrap();
     engine.checkpoint().await.unwrap();
     assert!(engine.is_healthy());
     assert!(value(&engine, "k0").await.is_some());
-    // Who clears it too early has it again.
+    // An alarm that is disarmed too early is raised again.
     disarm(&engine).await;
     put_until(&engine, &Err(Error::NoSpace)).await;
     storage.set_capacity(None);
     let end = Instant::now() + PATIENCE;
     loop {
         disarm(&engine).await;
-        // Twice the time between two looks without the alarm is for good.
+        // The alarm must stay cleared for two check intervals.
         let calm = Instant::now() + Duration::from_secs(11);
         let mut good = true;
         while good && Instant::now() < calm {

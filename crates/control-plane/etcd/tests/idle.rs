@@ -30,7 +30,7 @@ async fn an_idle_store_neither_writes_nor_wakes_up() {
     panic!("the store was never quiet for a second");
 }
 
-/// How often the log's thread has given up the processor by itself, and the bytes in the data directory.
+/// The WAL thread's voluntary context switches, and the bytes in the data directory.
 fn activity(dir: &tempfile::TempDir) -> (String, u64) {
     let mut switches = String::new();
     for task in std::fs::read_dir("/proc/self/task").unwrap() {

@@ -35,7 +35,7 @@ fn main() {
 async fn member(dir: &Path) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    // Small files, so that kills also hit changes of file and checkpoints.
+    // Small segments, so that kills also hit segment rotations and checkpoints.
     let config = Config { segment_bytes: 64 << 10, checkpoint_log_bytes: 128 << 10, ..Config::new(dir) };
     let engine = open(config).unwrap();
     println!("{address}");
@@ -66,13 +66,13 @@ impl Member {
 
 impl Drop for Member {
     fn drop(&mut self) {
-        // SIGKILL: nothing is flushed, nothing is said.
+        // SIGKILL: no flush and no graceful shutdown.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
 }
 
-/// What each writer was last told of, and what it tried last.
+/// Each writer's last acknowledged and last attempted value.
 #[derive(Default)]
 struct Progress {
     answered: [AtomicU64; WRITERS],
@@ -116,7 +116,7 @@ async fn write(store: Arc<dyn Store>, progress: Arc<Progress>, writer: usize) {
     }
 }
 
-/// Every writer finds what it was last told of, or what it tried last.
+/// Every writer finds its last acknowledged or last attempted value.
 async fn verify(store: &dyn Store, progress: &Progress, last_revision: i64) -> i64 {
     let mut revision = 0;
     for writer in 0..WRITERS {

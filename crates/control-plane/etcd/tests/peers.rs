@@ -126,7 +126,7 @@ async fn another_cluster_is_not_listened_to() {
         engines.push(engine);
     }
     assert_ne!(engines[0].cluster_id(), engines[1].cluster_id());
-    // Each would have to be heard by the other to be elected; a linearizable read says that it was not.
+    // An election would need both members, so a failing linearizable read shows that they ignored each other.
     let request = RangeRequest::key("a");
     let reads = engines.iter().map(|engine| engine.range(&request));
     for read in futures::future::join_all(reads).await {
@@ -172,7 +172,7 @@ const MIXIN: &[&str] = &[
     "etcd_cluster_version{cluster_version=\"3.6\"} 1",
 ];
 
-/// The number behind a name in what `/metrics` says.
+/// The value of a metric in the `/metrics` output.
 fn figure(metrics: &str, name: &str) -> Option<f64> {
     metrics.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok())
 }
@@ -253,7 +253,7 @@ async fn three_members_show_what_dashboards_ask_for() {
     }
 }
 
-/// A member that was away while another one came has never heard of it, and yet has to follow it when it leads.
+/// A member that was down while another joined must follow it as the leader without knowing it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_came_meanwhile_is_answered() {
     let dir = tempfile::tempdir().unwrap();

@@ -137,7 +137,7 @@ async fn maintenance() {
     client.defragment().await.unwrap();
     assert_ne!(client.hash().await.unwrap().hash(), 0);
     assert_ne!(client.hash_kv(0).await.unwrap().hash(), 0);
-    // To end an alarm of no kind changes nothing, and is no error.
+    // Disarming the alarm type NONE has no effect and is not an error.
     for action in [AlarmAction::Deactivate, AlarmAction::Get] {
         assert!(client.alarm(action, AlarmType::None, None).await.unwrap().alarms().is_empty());
     }

@@ -105,7 +105,7 @@ async fn history(store: &dyn Store, from: i64, to: i64) -> Vec<isopod_kv::Event>
     events
 }
 
-/// Whether two stores hold the same, to whoever asks.
+/// Asserts that two stores return the same data to clients.
 async fn assert_same(a: &dyn Store, b: &dyn Store) {
     let revision = a.status().await.unwrap().header.unwrap().revision;
     assert_eq!(b.status().await.unwrap().header.unwrap().revision, revision);
@@ -225,7 +225,7 @@ async fn notes_travel_along_and_disturb_nobody() {
     etcdctl(&["snapshot", "restore", path, "--data-dir", restored.to_str().unwrap()]);
     let etcd = Etcd::start(&restored).await;
     assert_same(&*etcd.store(), &*served.engine).await;
-    // A piece less, and one that was changed.
+    // A truncated file and a modified one.
     std::fs::write(&file, &bytes[..bytes.len() - 1]).unwrap();
     assert!(matches!(verify(&file), Err(SnapshotError::NoHash)));
     bytes[5000] ^= 1;

@@ -6,7 +6,7 @@ use isopod_sim::world::{Options, Report, Sabotage, members_of_seed, run};
 const SEEDS: u64 = if cfg!(debug_assertions) { 150 } else { 1000 };
 /// Threads that share them.
 const JOBS: u64 = 2;
-/// Within so many seeds a fault put in on purpose has to be found.
+/// A deliberate bug must be detected within this many seeds.
 const SEEDS_TO_CATCH: u64 = 40;
 
 fn options(seed: u64) -> Options {
@@ -48,7 +48,7 @@ fn a_seed_is_one_exact_run() {
     assert_ne!(run(&options(3)).trace, run(&options(5)).trace);
 }
 
-/// Runs seeds until somebody who sees no more than clients do finds the fault, and says so in these words.
+/// Runs seeds until the client-side checkers detect the bug with one of these messages.
 fn caught(sabotage: Sabotage, words: &[&str]) {
     for seed in 0..SEEDS_TO_CATCH {
         let options = Options { sabotage: Some(sabotage), only_clients: true, ..Options::new(seed, 3) };
@@ -89,8 +89,8 @@ fn a_lost_vote_is_caught() {
     caught(Sabotage::LostVote, &["lost: ", "is stale", "wrong response: "]);
 }
 
-/// Members compare themselves. The one that was given another value is named, and nobody else: it may be sound (what it
-/// was sent got lost, or was replaced), or the only one that is left with the value that the others took instead.
+/// The corruption check names the member that got the altered value, and no other. That member may be intact (if the
+/// message was lost or overwritten), or the only one that still has the value that the others replaced.
 #[test]
 fn a_member_that_differs_is_found_by_the_members() {
     let (mut altered, mut named) = (0, 0);

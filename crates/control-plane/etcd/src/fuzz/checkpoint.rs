@@ -13,7 +13,7 @@ use crate::member::{Membership, StoredMembership};
 use crate::storage::{SimStorage, Storage};
 use crate::wal::{append_prelude, append_record, kind};
 
-/// The group of the members that are fuzzed.
+/// The cluster ID of the fuzzed members.
 pub(super) const CLUSTER: u64 = 7;
 
 /// Reads a file.
@@ -33,7 +33,7 @@ pub fn checkpoint(data: &[u8]) {
     }
 }
 
-/// Builds a file; its index and term are also told.
+/// Builds a file, and also returns its index and term.
 pub(super) fn build(input: &mut Input<'_>) -> (Vec<u8>, u64, u64) {
     let mut file = Vec::new();
     append_prelude(&mut file, MAGIC, if input.chance(16) { input.number() as u32 } else { 1 });

@@ -1,6 +1,6 @@
 //! Interprets fuzzer input as instructions.
 
-/// What is left of an input. At its end everything is zero and empty.
+/// The remaining input. Once it is exhausted, all values are zero or empty.
 pub(super) struct Input<'a>(&'a [u8]);
 
 impl<'a> Input<'a> {
@@ -18,7 +18,7 @@ impl<'a> Input<'a> {
         *first
     }
 
-    /// Yes in one of `of` cases; no at the end.
+    /// True in one of `of` cases; false once the input is exhausted.
     pub(super) fn chance(&mut self, of: u8) -> bool {
         !self.is_empty() && self.byte() % of == of - 1
     }

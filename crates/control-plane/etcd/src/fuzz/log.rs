@@ -57,7 +57,7 @@ pub fn log(data: &[u8]) {
     }
 }
 
-/// Gives a member time, and something to do.
+/// Ticks a member and sends it requests.
 fn work(member: &mut Member) {
     let mut now = Duration::ZERO;
     let mut done = None;

@@ -58,7 +58,7 @@ fn read(stream: &[u8], cuts: &[usize]) -> (Vec<PeerMessage>, bool, Bytes) {
     (found, true, frames.rest())
 }
 
-/// What the receiver's log looks like: messages near it get further than others.
+/// The receiver's log position. Messages close to it reach more code.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct View {
     pub(super) term: u64,

@@ -17,7 +17,7 @@ impl Random {
     }
 }
 
-/// Panics by what they say, each with the first input that it came of.
+/// Panics by message, each with the first input that caused it.
 #[derive(Default)]
 struct Panics(BTreeMap<String, Vec<u8>>);
 

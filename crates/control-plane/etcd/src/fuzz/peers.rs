@@ -27,7 +27,7 @@ struct World {
     tickets: u64,
 }
 
-/// Speaks to a member.
+/// Sends peer messages to a member.
 pub fn peers(data: &[u8]) {
     let mut input = Input::new(data);
     let mut world =
@@ -73,7 +73,7 @@ impl World {
         let Some(((_, _, index, ..), term)) = before else { return };
         let member = self.member.as_ref().expect("just opened");
         assert!(member.term() >= term, "a restart forgets the term");
-        // How much is committed is a hint, so that the state may be an earlier one: but none that never was.
+        // The commit index is a hint, so the state may be an earlier one, but it must have existed.
         assert!(member.state().applied_index() <= index.max(member.commit_index()));
     }
 

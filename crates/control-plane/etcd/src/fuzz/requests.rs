@@ -23,14 +23,14 @@ use crate::engine::open_in;
 use crate::server::fuzzing::{Credentials, dispatch};
 use crate::storage::SimStorage;
 
-/// How long is waited for an answer before the next request is made: some only come when others follow.
+/// How long to wait for a response before the next request. Some responses depend on later requests.
 const PATIENCE: Duration = Duration::from_millis(20);
 /// Requests of one input.
 const REQUESTS_MAX: usize = 40;
 /// Bytes of an answer that are looked at.
 const ANSWER_BYTES: usize = 1 << 20;
 
-/// Every method, and one that there is not.
+/// Every method, and one that does not exist.
 const METHODS: &[&str] = &[
     method::RANGE,
     method::PUT,

@@ -53,7 +53,7 @@ impl Entries for List {
     }
 }
 
-/// Builds a file: etcd's buckets with what belongs into them, or nearly, and damage that its checksum covers.
+/// Builds a file with etcd's buckets, nearly valid content, and corruption under a valid checksum.
 fn build(input: &mut Input<'_>) -> Vec<u8> {
     let mut list = |name: &'static str, entry: fn(&mut Input<'_>) -> (Vec<u8>, Vec<u8>)| {
         let count = match input.byte() {

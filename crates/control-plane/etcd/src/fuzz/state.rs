@@ -8,7 +8,7 @@ use prost::Message;
 
 use super::input::Input;
 
-/// Uses a state in every way, and finds it the same after a round through a snapshot.
+/// Calls every operation on a state, and checks that it survives a snapshot round trip.
 pub(super) fn exercise(state: &mut State) {
     let everything = RangeRequest { range_end: vec![0].into(), ..RangeRequest::key(vec![0]) };
     let found = state.range(&everything);
@@ -67,7 +67,7 @@ pub(super) fn summary(state: &State) -> (i64, i64, u64, u64, usize, usize, Optio
     )
 }
 
-/// A command: one that makes sense, one that hardly does, or none at all.
+/// A valid, barely valid or empty command.
 pub(super) fn command(input: &mut Input<'_>) -> Vec<u8> {
     let key = vec![b'a' + input.byte() % 4];
     let op = match input.byte() % 8 {

@@ -38,7 +38,7 @@ struct Group {
     infos: Vec<MemberInfo>,
     config: Config,
     network: VecDeque<(u64, u64, Packet)>,
-    /// Members that hear nobody and are heard by nobody.
+    /// Partitioned members.
     cut: BTreeSet<u64>,
     now: Duration,
     done: BTreeMap<Ticket, Result<Outcome, Error>>,
@@ -151,7 +151,7 @@ impl Group {
         }
     }
 
-    /// Delivers what is under way, and what comes of it.
+    /// Delivers messages until none are in flight.
     fn deliver(&mut self) {
         while self.deliver_one() {}
     }
@@ -174,7 +174,7 @@ impl Group {
         true
     }
 
-    /// Whether the member's disk had a place for it.
+    /// Returns whether the snapshot fit on the member's disk.
     fn receive_snapshot(&mut self, id: u64, message: PeerMessage, chunks: &[Bytes]) -> bool {
         let mut receiver = self.members[&id].snapshot_receiver();
         if let Err(error) = chunks.iter().try_for_each(|chunk| receiver.push(chunk)) {
@@ -205,7 +205,7 @@ impl Group {
         panic!("seed {}: never {what}", self.seed);
     }
 
-    /// A leader that a majority of those that are not cut off agrees on.
+    /// The leader that a majority of the unpartitioned members agrees on.
     fn leader(&mut self) -> u64 {
         fn find(group: &Group) -> Option<u64> {
             let connected = |id: &u64| !group.cut.contains(id);
@@ -257,7 +257,7 @@ impl Group {
         response.kvs.first().map(|kv| String::from_utf8_lossy(&kv.value).into_owned())
     }
 
-    /// Everybody has applied as much.
+    /// Waits until all members have the same applied index.
     fn agree_on_index(&mut self) {
         fn same(group: &Group) -> bool {
             let mut indexes = group.members.values().map(|member| member.state().applied_index());
@@ -267,7 +267,7 @@ impl Group {
         self.until("agreement on the index", same);
     }
 
-    /// Everybody has applied the same.
+    /// Waits until all members have the same state.
     fn agree(&mut self) {
         fn same(group: &Group) -> bool {
             let mut positions = group.members.values().map(|member| {
@@ -322,7 +322,7 @@ fn a_lost_leader_is_replaced_and_its_uncommitted_tail_goes() {
     let old = group.leader();
     group.put(old, "a", "1").unwrap();
     group.cut.insert(old);
-    // It believes to lead, but nobody hears it.
+    // It still considers itself the leader, but is partitioned.
     let lost = Command::from(Op::Put(PutRequest::new("a", "lost")));
     let lost = group.begin(old, |ticket| Input::Propose { ticket, command: lost });
     let read = group.begin(old, |ticket| Input::Read { ticket });
@@ -332,7 +332,7 @@ fn a_lost_leader_is_replaced_and_its_uncommitted_tail_goes() {
     group.until("it steps down", |group| !group.members[&old].is_leader());
     assert!(!group.done.contains_key(&read), "a leader that is none serves no linearizable read");
     assert_eq!(group.value(old, "a").as_deref(), Some("1"));
-    // With a crash, what is replaced is replaced on disk.
+    // The crash checks that the entries are overwritten on disk too.
     group.crash(old);
     group.start(old);
     group.cut.clear();
@@ -395,7 +395,7 @@ fn who_fell_behind_is_brought_a_snapshot() {
     group.cut.clear();
     group.agree();
     assert!(group.snapshots > 0);
-    // A watch goes on over it, event by event.
+    // A watch continues across the snapshot without losing events.
     let Step::Events { events, .. } = watcher.step() else { panic!("events") };
     assert_eq!(events.len(), 100);
     drop(watcher);
@@ -485,14 +485,14 @@ fn nothing_acknowledged_is_lost_whatever_crashes() {
     }
 }
 
-/// Whatever bytes a peer sends, a member stays.
+/// No bytes from a peer crash a member.
 #[test]
 fn rubbish_from_a_peer_ends_nobody() {
     let mut group = Group::new(3, 10);
     let leader = group.leader();
     group.put(leader, "a", "1").unwrap();
     let random = SimStorage::new(1);
-    // Messages as they are said, with bits changed.
+    // Real messages with flipped bits.
     let mut said = Vec::new();
     for n in 0..30 {
         group.now += TICK;
@@ -524,7 +524,7 @@ fn rubbish_from_a_peer_ends_nobody() {
     }
 }
 
-/// Of three, two and their disks are gone. The one that is left does not know that its last entries were acknowledged.
+/// Two of three members are lost with their disks. The survivor does not know that its last entries were committed.
 #[test]
 fn all_that_was_acknowledged_is_on_the_disk_of_a_survivor() {
     let mut group = Group::new(3, 15);

@@ -18,7 +18,7 @@ use crate::storage::{SimStorage, Storage};
 use crate::wal::{Meta, Origin, WAL_MAGIC, append_prelude, append_record, kind, segment_name};
 
 const CLUSTER: u64 = 7;
-/// Numbers of messages as they travel.
+/// Wire numbers of message types.
 const APPEND: u32 = 1;
 const REQUEST_VOTE: u32 = 3;
 const SNAPSHOT: u32 = 5;
@@ -74,7 +74,7 @@ fn a_log_whose_terms_go_back_is_damaged() {
     assert!(error.contains("term 1 is followed by 0"), "{error}");
 }
 
-/// The log goes back to an index, and the checkpoint is of an entry that came in the place of another one.
+/// The WAL overwrites a tail, and the checkpoint is at an entry that replaced another.
 #[test]
 fn what_a_tail_had_before_it_was_replaced_does_not_count() {
     let storage = SimStorage::default();
@@ -102,7 +102,7 @@ fn what_a_tail_had_before_it_was_replaced_does_not_count() {
     assert_eq!(open(&storage).unwrap().last_entry(), (4, 4));
 }
 
-/// The log says that a snapshot takes its place and goes on after it, but there is no such checkpoint.
+/// The WAL announces a snapshot and continues after it, but the checkpoint is missing.
 #[test]
 fn a_log_that_goes_on_from_a_missing_checkpoint_is_damaged() {
     let storage = SimStorage::default();
@@ -138,7 +138,7 @@ fn a_group_with_a_member_without_id_is_damaged() {
     assert!(error.contains("a member has no ID"), "{error}");
 }
 
-/// Of an empty log every entry is missing, and Raft takes the term of a missing one for zero.
+/// Raft reports term 0 for missing entries, so such an entry would match an empty log.
 #[test]
 fn an_entry_of_no_term_is_dropped() {
     let config = Config { name: "m2".to_owned(), ..Config::new("test") };
@@ -157,7 +157,7 @@ fn an_entry_of_no_term_is_dropped() {
 #[test]
 fn what_cannot_be_opened_is_left_as_it_is() {
     let storage = SimStorage::default();
-    // Beside what is wrong there is a batch that was torn, which is otherwise cut off.
+    // The WAL also has a torn batch, which a successful open would truncate.
     log(&storage, vec![MemberInfo { is_learner: true, ..info(2) }], &[1], &[kind::ENTRY, 0, 0]);
     let name = segment_name(1, 2);
     let before = storage.content(&name);
@@ -229,7 +229,7 @@ fn a_vote_in_term_zero_is_not_given() {
     assert_eq!((member.failure(), member.term()), (None, 0));
 }
 
-/// What counts on from them would overflow.
+/// Incrementing them would overflow.
 #[test]
 fn positions_at_the_end_of_all_numbers_are_not_listened_to() {
     let storage = SimStorage::default();
@@ -256,7 +256,8 @@ fn a_snapshot_of_another_group_than_is_announced_is_refused() {
     assert!(error.contains("does not match its metadata"), "{error}");
 }
 
-/// Entries of the sender's term would follow the snapshot, and a log whose terms go back is damaged at the next start.
+/// Entries of the sender's term would follow the snapshot, and a WAL with decreasing terms is rejected at the next
+/// start.
 #[test]
 fn a_snapshot_of_a_later_term_than_its_sender_is_not_taken() {
     let storage = SimStorage::default();

@@ -142,7 +142,7 @@ pub(crate) async fn http_get(address: SocketAddr, path: &str) -> String {
     answer
 }
 
-/// An authority, a server's certificate for 127.0.0.1 and a client's.
+/// A CA, a server certificate for 127.0.0.1, and a client certificate.
 pub(crate) struct Certificates {
     pub(crate) ca_pem: String,
     issuer: rcgen::Issuer<'static, rcgen::KeyPair>,

@@ -17,7 +17,7 @@ use isopod_kv::{
 /// Far beyond what any answer takes; a missing event fails the test instead of hanging it.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Asks everything; what was asked and answered.
+/// Sends all requests, and returns a transcript of them with their responses.
 pub(crate) async fn transcript(store: &dyn Store) -> String {
     let mut run = Run { store, out: String::new() };
     run.puts().await;

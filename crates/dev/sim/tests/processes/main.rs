@@ -22,10 +22,10 @@ use tokio_util::sync::CancellationToken;
 
 /// How long a fault lasts: longer than an election takes, so that the others go on without the member.
 const FAULT: Duration = Duration::from_secs(3);
-/// How long the members are left alone between faults.
+/// The pause between faults.
 const PEACE: Duration = Duration::from_secs(1);
-/// What is left of a disk that is nearly full. Soon a checkpoint with the log until then has no place, and until then
-/// the member has time to look: one whose disk is full takes no part, and says nothing.
+/// The free space of a nearly full disk. A checkpoint and its WAL soon stop fitting, but the member has time to notice:
+/// with a full disk it would stall without reporting anything.
 const NEARLY_FULL_BYTES: u64 = 16 << 20;
 const CLIENTS: u32 = 5;
 const WATCHERS: u32 = 2;
@@ -57,7 +57,7 @@ async fn member(args: &[String]) {
         name: name.clone(),
         client_urls: vec![format!("http://{client}")],
         peer_urls: vec![format!("http://{peer}")],
-        // Small, so that members that were away are brought snapshots, and a full disk is felt at once.
+        // Small, so that members that were down need snapshots, and a full disk has an immediate effect.
         catch_up_entries: 100,
         segment_bytes: 256 << 10,
         checkpoint_log_bytes: 1 << 20,
@@ -119,7 +119,7 @@ async fn live(members: &mut Members) -> Result<History> {
     Ok(History { operations, watches, events, ..History::default() })
 }
 
-/// Does to the members whatever may happen to machines, one after the other.
+/// Injects each kind of machine fault in turn.
 async fn torment(members: &mut Members, load: &Load) -> Result<()> {
     for round in 0..3 {
         let leader = members.leader().await?;
@@ -148,7 +148,7 @@ async fn torment(members: &mut Members, load: &Load) -> Result<()> {
     load.bulk.replace(false);
     members.free_disk()?;
     members.until_no_space(false).await?;
-    // Nearly full, which the member says before it is felt.
+    // Nearly full, which the member reports before writes fail.
     members.fill_disk(NEARLY_FULL_BYTES)?;
     load.bulk.replace(true);
     members.until_no_space(true).await?;

@@ -21,7 +21,7 @@ const ALARM_MAX: Duration = Duration::from_secs(60);
 /// How long members may take to agree on a leader, on a busy machine.
 const ELECTION_MAX: Duration = Duration::from_secs(60);
 
-/// Which way nothing passes.
+/// The direction in which a partition blocks traffic.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum PartitionDirection {
     Both,
@@ -129,7 +129,7 @@ impl Members {
         run_ok(Command::new("kill").args([&format!("-{signal}"), &process.id().to_string()])).map(drop)
     }
 
-    /// Ends a member as if its machine had lost it.
+    /// Kills a member with SIGKILL.
     pub(super) fn kill(&mut self, number: usize) -> Result<()> {
         let Some(mut process) = self.members[number].process.take() else { return Ok(()) };
         process.kill()?;
@@ -160,7 +160,7 @@ impl Members {
         run_ok(command.args(line.split_whitespace())).map(drop)
     }
 
-    /// Lets a member and the others hear nothing of each other.
+    /// Partitions a member from the others.
     pub(super) fn cut(&self, number: usize, cut: PartitionDirection) -> Result<()> {
         self.nft(number, "add table inet isopodcut")?;
         for (chain, wanted) in [
@@ -183,7 +183,7 @@ impl Members {
         Ok(())
     }
 
-    /// Lets them hear each other again.
+    /// Heals the partition.
     pub(super) fn join(&self, number: usize) -> Result<()> {
         self.nft(number, "delete table inet isopodcut")
     }
@@ -192,7 +192,7 @@ impl Members {
         self.members[SMALL].directory.join("filler")
     }
 
-    /// Takes the rest of the small disk, but for so many bytes.
+    /// Fills the small disk, leaving `left` bytes.
     pub(super) fn fill_disk(&self, left: u64) -> Result<()> {
         use std::io::Write;
         let mut file = File::create(self.filler())?;
@@ -210,12 +210,12 @@ impl Members {
         }
     }
 
-    /// Gives it back.
+    /// Frees that space again.
     pub(super) fn free_disk(&self) -> Result<()> {
         std::fs::remove_file(self.filler()).context("free the disk")
     }
 
-    /// What members say is wrong.
+    /// The errors that members report.
     async fn errors(&self) -> Vec<String> {
         let mut errors = Vec::new();
         for store in &self.stores {

@@ -10,10 +10,10 @@ use crate::config::Config;
 
 const EVERY: Duration = Duration::from_secs(3);
 
-/// What becomes of a state.
+/// A kind of state corruption.
 #[derive(Clone, Copy)]
 enum Damage {
-    /// A value is another one.
+    /// A value differs.
     Value,
     /// The last write is not there.
     Lost,
@@ -35,7 +35,7 @@ impl Group {
         group
     }
 
-    /// Makes a member's state another one, as a fault of its memory would.
+    /// Corrupts a member's state, as a memory fault would.
     fn damage(&mut self, id: u64, damage: Damage) {
         let mut state = self.members[&id].shared.state.write();
         let mut cursor = state.begin_snapshot();
@@ -97,7 +97,7 @@ fn who_is_away_is_not_compared_and_two_that_differ_are_the_whole_group() {
     let away = group.ids().into_iter().find(|id| *id != leader && *id != follower).unwrap();
     group.cut.insert(away);
     group.put(leader, "a", "1").unwrap();
-    // Longer than anybody is waited for.
+    // Longer than any timeout.
     group.rest(Duration::from_secs(40));
     assert!(group.alarms(leader).is_empty());
     group.damage(follower, Damage::Value);

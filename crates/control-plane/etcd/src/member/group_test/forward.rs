@@ -8,7 +8,7 @@ use super::super::{Input, PeerMessage};
 use super::{Group, Packet};
 
 impl Group {
-    /// What is under way from one member to another.
+    /// The messages in flight from one member to another.
     fn under_way(&self, from: u64, to: u64) -> Vec<Bytes> {
         let packets = self.network.iter().filter(|(f, t, _)| (*f, *t) == (from, to));
         let messages = packets.filter_map(|(.., packet)| match packet {

@@ -32,7 +32,7 @@ fn leases_are_the_leaders_and_outlive_it() {
     assert_eq!(kept, Err(Error::LeaseNotFound));
 }
 
-/// A leader that is cut off may have been replaced: what it says of a lease would bind nobody.
+/// A partitioned leader may have been deposed, so it must not confirm renewals.
 #[test]
 fn a_leader_that_is_cut_off_renews_nothing() {
     let mut group = Group::new(3, 10);

@@ -20,14 +20,14 @@ fn members_come_learn_vote_and_go() {
     });
     let new = info(4);
     let learner = MemberInfo { name: String::new(), is_learner: true, ..new.clone() };
-    // Asked of a follower: the leader decides.
+    // Sent to a follower, which forwards it to the leader.
     let follower = group.follower();
     let Ok(Outcome::Members(members)) = group.change(follower, Change::Add(learner.clone())) else {
         panic!("a learner is added")
     };
     assert_eq!(members.len(), 4);
     assert_eq!(group.change(follower, Change::Promote(new.id)), Err(Error::LearnerNotReady));
-    // With a member silent, another voter could cost the majority.
+    // With one member down, adding a voter could lose quorum.
     group.cut.insert(follower);
     (0..30).for_each(|_| group.tick());
     let voter = Change::Add(MemberInfo { id: 99, ..info(5) });
@@ -45,7 +45,7 @@ fn members_come_learn_vote_and_go() {
     assert_eq!(group.ask(leader, |ticket| Input::MoveLeader { ticket, target: new.id }), Ok(Outcome::Moved));
     assert_eq!(group.leader(), new.id);
     group.put(new.id, "a", "60").unwrap();
-    // The leader removes itself, hands on what it has, and is gone; also for the next start.
+    // The leader removes itself and replicates its log. It stays removed after a restart.
     assert!(matches!(group.change(new.id, Change::Remove(new.id)), Ok(Outcome::Members(_))));
     group.until("it is gone", |group| group.removed.contains(&new.id));
     let gone = group.members.remove(&new.id).unwrap();

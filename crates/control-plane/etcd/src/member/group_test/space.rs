@@ -6,7 +6,7 @@ use isopod_kv::{Error, PutRequest};
 use super::Group;
 use crate::config::WhenFull;
 
-/// A member to whose disk nothing is written: it may be waiting for a snapshot that has no place there.
+/// A member that writes nothing may be waiting for a snapshot that does not fit.
 #[test]
 fn a_follower_sees_that_its_disk_was_filled_though_it_writes_nothing() {
     let mut group = Group::new(3, 12);
@@ -48,7 +48,7 @@ fn a_snapshot_without_a_place_raises_the_alarm_where_the_own_state_would_fit() {
     group.agree();
 }
 
-/// The log has room for the alarm when the disk has none for the log any more.
+/// The preallocated WAL has room for the alarm even when the disk is full.
 #[test]
 fn a_disk_filled_at_one_stroke_raises_the_alarm_and_stalls_nobody() {
     for (count, leads) in [(1, true), (3, true), (3, false)] {
@@ -59,7 +59,7 @@ fn a_disk_filled_at_one_stroke_raises_the_alarm_and_stalls_nobody() {
         (0..10).for_each(|n| drop(group.propose(leader, put(n)).unwrap()));
         let storage = group.storages[&filled].clone();
         storage.set_capacity(Some(storage.used()));
-        // No time passes: nobody looks at the disk because of a clock.
+        // No time passes, so there is no periodic space check.
         let refused = (0..100).find_map(|n| group.propose(leader, put(n)).err());
         assert_eq!(refused, Some(Error::NoSpace), "{count} members, the leader's disk: {leads}");
         let alarms = group.members[&leader].state().alarms();

@@ -7,7 +7,7 @@ use super::{Group, TICK};
 const SOON: u32 = 5;
 
 impl Group {
-    /// All who are there hear that a member's process has ended.
+    /// Reports the exit of a member's process to all running members.
     fn tell_ended(&mut self, peer: u64) {
         let others: Vec<u64> = self.members.keys().copied().filter(|id| *id != peer).collect();
         for id in others {
@@ -66,7 +66,7 @@ fn a_leader_said_to_have_ended_goes_on() {
         assert_eq!(group.leader(), leader);
     }
     assert_eq!(group.members[&leader].term(), term, "there was no election");
-    // Of others than the leader it means nothing.
+    // The signal has no effect for a member that is not the leader.
     group.step(leader, vec![Input::Ended { peer: follower }]);
     assert_eq!(group.leader(), leader);
 }
@@ -81,7 +81,7 @@ fn a_leader_that_ends_hands_over() {
     let new = group.leader();
     assert_ne!(new, old);
     assert!(group.now - begun <= TICK);
-    // Nobody takes it over from the last one.
+    // The last member has no successor.
     let others: Vec<u64> = group.ids().into_iter().filter(|id| *id != new).collect();
     for id in others {
         group.crash(id);
@@ -105,7 +105,7 @@ fn a_removed_leader_is_replaced_at_once() {
         let new = group.leader();
         assert!(group.now - removed <= SOON * TICK, "{:?}", group.now - removed);
         if count == 2 {
-            // Nobody wakes the last one: it has to be a leader by now.
+            // The last member gets no ticks, so it must already be the leader.
             assert_eq!(group.now, removed);
             assert!(!group.members[&new].needs_ticks());
         }
