@@ -198,12 +198,12 @@ impl Link {
                     let since = Instant::now();
                     self.talk(stream).await;
                     self.outbox.disconnect();
-silent = false;
-ended_left = EXIT_REPORTS_MAX;
-backoff.reset();
+                    silent = false;
+                    ended_left = EXIT_REPORTS_MAX;
+                    backoff.reset();
                     // Reconnect immediately to the same address: a refusal means that the peer's process has exited.
                     // Back off if the peer keeps closing connections.
-if since.elapsed() > BACK_OFF_MAX { Duration::ZERO } else { backoff.next_delay() }
+                    if since.elapsed() > BACK_OFF_MAX { Duration::ZERO } else { backoff.next_delay() }
                 }
                 Err(failure) => {
                     if ended_left > 0 && failure.is_nobody_there() {
@@ -212,9 +212,9 @@ if since.elapsed() > BACK_OFF_MAX { Duration::ZERO } else { backoff.next_delay()
                     }
                     self.failed(&failure, std::mem::replace(&mut silent, true));
                     attempt += 1;
-backoff.next_delay()
-}
-};
+                    backoff.next_delay()
+                }
+            };
             self.live.queue.push_input(Input::Unreachable { peer: self.id }, 0);
             tokio::select! {
                 () = tokio::time::sleep(delay) => {}
