@@ -89,7 +89,7 @@ impl Provider {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let builder = reqwest::Client::builder().tls_backend_preconfigured(ClientConfig::clone(trust));
         let client = builder.https_only(true).timeout(TIMEOUT).user_agent("kube-apiserver").build();
-        let below = || format!("{}/.well-cached/openid-configuration", issuer.trim_end_matches('/'));
+        let below = || format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
         Ok(Provider {
             issuer: issuer.to_owned(),
             discovery: discovery.map_or_else(below, str::to_owned),
