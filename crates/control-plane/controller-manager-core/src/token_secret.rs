@@ -35,12 +35,12 @@ pub fn is_issued_for(secret: &Secret, account: &ServiceAccount) -> bool {
 
 /// Reconciles one Secret. `account` is its ServiceAccount, if that exists. `token` signs a token, and is called only
 /// if the Secret [`needs_token`].
-pub fn reconcile(
+pub fn reconcile<E>(
     secret: &Secret,
     account: Option<&ServiceAccount>,
     root_ca: Option<&str>,
-    token: impl FnOnce(&ServiceAccount) -> Result<String, String>,
-) -> Result<Plan, String> {
+    token: impl FnOnce(&ServiceAccount) -> Result<String, E>,
+) -> Result<Plan, E> {
     let mut plan = Plan::nothing();
     if account_name(secret).is_none() || secret.deleting() {
         return Ok(plan);
@@ -86,7 +86,8 @@ mod tests {
             isopod_api::object::typed(&json!({"metadata": {"name": "bot", "namespace": "d", "uid": "u"}}))
                 .unwrap();
         let run = |secret: &Secret, account: Option<&ServiceAccount>| {
-            reconcile(secret, account, Some("PEM"), |_| Ok("jwt".to_owned())).unwrap()
+            reconcile(secret, account, Some("PEM"), |_| Ok::<_, std::convert::Infallible>("jwt".to_owned()))
+                .unwrap()
         };
         let plan = run(&secret, Some(&account));
         let crate::plan::Write::Update { body, .. } = &plan.actions().next().unwrap().write else { panic!() };

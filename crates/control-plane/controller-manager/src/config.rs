@@ -8,17 +8,25 @@ use isopod_client::LeaderElectionConfig;
 use isopod_controller_manager_core::certificate::{Subject, Usage};
 use jiff::Timestamp;
 
+/// The error of a [`TokenSigner`] or [`CertificateSigner`]; its type depends on the implementation.
+pub type SignerError = Box<dyn std::error::Error + Send + Sync>;
+
 /// Signs the token of a Secret of type `kubernetes.io/service-account-token`.
 pub trait TokenSigner: Send + Sync + 'static {
     /// A token without expiry for a service account, bound to the Secret it is stored in.
-    fn sign(&self, namespace: &str, account: &str, account_uid: &str, secret: &str)
-    -> Result<String, String>;
+    fn sign(
+        &self,
+        namespace: &str,
+        account: &str,
+        account_uid: &str,
+        secret: &str,
+    ) -> Result<String, SignerError>;
 }
 
 /// The CAs that sign CertificateSigningRequests.
 pub trait CertificateSigner: Send + Sync + 'static {
     /// What a request (PEM, PKCS#10) asks to be named.
-    fn subject(&self, request: &[u8]) -> Result<Subject, String>;
+    fn subject(&self, request: &[u8]) -> Result<Subject, SignerError>;
     /// The certificate (PEM) for a request whose content was judged; `None` if the authority of this signer is not
     /// at hand.
     fn sign(
@@ -28,7 +36,7 @@ pub trait CertificateSigner: Send + Sync + 'static {
         usage: Usage,
         life: Duration,
         now: Timestamp,
-    ) -> Result<Option<String>, String>;
+    ) -> Result<Option<String>, SignerError>;
 }
 
 /// Leader election with upstream's Lease and timings. `identity` must be unique among the candidates.

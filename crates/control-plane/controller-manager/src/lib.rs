@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 pub use accounts::{Accounts, without_credentials};
-pub use config::{CertificateSigner, Config, Error, TokenSigner, leader_election};
+pub use config::{CertificateSigner, Config, Error, SignerError, TokenSigner, leader_election};
 pub use context::Clients;
 pub use isopod_controller_manager_core::autoscaling::Settings as Autoscaling;
 pub use isopod_controller_manager_core::certificate;

@@ -46,6 +46,44 @@ pub struct Storage {
 const NO_VOLUME: &str = "node(s) didn't find available persistent volumes to bind";
 const NO_ROOM: &str = "node(s) did not have enough free storage";
 
+/// Why a pod's PersistentVolumeClaims rule out all nodes. The messages match upstream's, and appear in events.
+#[derive(Debug, thiserror::Error)]
+pub enum PvcError {
+    /// The PVC of a generic ephemeral volume does not exist yet.
+    #[error("waiting for ephemeral volume controller to create the persistentvolumeclaim {0:?}")]
+    EphemeralPending(String),
+    /// The PVC with this name does not exist.
+    #[error("persistentvolumeclaim {0:?} not found")]
+    NotFound(String),
+    /// The PVC of a generic ephemeral volume belongs to another pod.
+    #[error("PVC {namespace}/{claim} was not created for pod {namespace}/{pod} (pod is not owner)")]
+    NotOwner {
+        /// The namespace of both.
+        namespace: String,
+        /// The PVC's name.
+        claim: String,
+        /// The pod's name.
+        pod: String,
+    },
+    /// The PVC is in phase `Lost`.
+    #[error("persistentvolumeclaim {claim:?} bound to non-existent persistentvolume {volume:?}")]
+    Lost {
+        /// The PVC's name.
+        claim: String,
+        /// The PV's name.
+        volume: String,
+    },
+    /// The PVC with this name is being deleted.
+    #[error("persistentvolumeclaim {0:?} is being deleted")]
+    Deleting(String),
+    /// The PV of a bound PVC is not in the cache.
+    #[error("node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)")]
+    VolumeNotFound,
+    /// A PVC with binding mode `Immediate` is not bound yet.
+    #[error("pod has unbound immediate PersistentVolumeClaims")]
+    UnboundImmediate,
+}
+
 /// How a claim gets its volume once the node is chosen.
 #[derive(Clone, Debug)]
 pub enum Taking {
@@ -234,40 +272,36 @@ impl Storage {
     ///
     /// # Errors
     /// When no node could do, with the reason.
-    pub fn needs(&self, pod: &PodInfo) -> Result<Needs<'_>, String> {
+    pub fn needs(&self, pod: &PodInfo) -> Result<Needs<'_>, PvcError> {
         let mut needs = Needs { storage: self, bound: Vec::new(), waiting: Vec::new() };
         let mut unbound = false;
         for wanted in &pod.claims {
             let name = &wanted.name;
             let Some(claim) = self.claim(pod, wanted) else {
                 return Err(match wanted.ephemeral {
-                    true => format!(
-                        "waiting for ephemeral volume controller to create the persistentvolumeclaim {name:?}"
-                    ),
-                    false => format!("persistentvolumeclaim {name:?} not found"),
+                    true => PvcError::EphemeralPending(name.clone()),
+                    false => PvcError::NotFound(name.clone()),
                 });
             };
             let owners = claim.metadata.owner_references.iter().flatten();
             let own = |owner: &OwnerReference| owner.controller == Some(true) && owner.uid == pod.uid;
             if wanted.ephemeral && !owners.into_iter().any(own) {
-                let (namespace, of) = (pod.namespace(), pod.name());
-                return Err(format!(
-                    "PVC {namespace}/{name} was not created for pod {namespace}/{of} (pod is not owner)"
-                ));
+                return Err(PvcError::NotOwner {
+                    namespace: pod.namespace().to_owned(),
+                    claim: name.clone(),
+                    pod: pod.name().to_owned(),
+                });
             }
             let volume = claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref()).unwrap_or_default();
             if claim.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Lost") {
-                return Err(format!(
-                    "persistentvolumeclaim {name:?} bound to non-existent persistentvolume {volume:?}"
-                ));
+                return Err(PvcError::Lost { claim: name.clone(), volume: volume.to_owned() });
             }
             if claim.metadata.deletion_timestamp.is_some() {
-                return Err(format!("persistentvolumeclaim {name:?} is being deleted"));
+                return Err(PvcError::Deleting(name.clone()));
             }
             if is_bound(claim) {
                 // A volume that is not known yet is known in a moment, and wakes the pod.
-                let missing = "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)";
-                needs.bound.push(self.volumes.get(volume).ok_or_else(|| missing.to_owned())?);
+                needs.bound.push(self.volumes.get(volume).ok_or(PvcError::VolumeNotFound)?);
             } else if volume.is_empty() && self.class(claim).is_some_and(|class| waits_for_pod(class)) {
                 needs.waiting.push(claim);
             } else {
@@ -275,7 +309,7 @@ impl Storage {
             }
         }
         if unbound {
-            return Err("pod has unbound immediate PersistentVolumeClaims".to_owned());
+            return Err(PvcError::UnboundImmediate);
         }
         let size = |claim: &PersistentVolumeClaim| {
             let requests = claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?;

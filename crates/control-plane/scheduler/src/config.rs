@@ -51,10 +51,16 @@ impl Default for Config {
 pub enum Error {
     /// A field of the configuration has no meaning.
     #[error("invalid configuration: {0}")]
-    Config(String),
+    Config(Box<dyn std::error::Error + Send + Sync>),
     /// Another process took the lease.
     #[error("lost the leader election")]
     LostLease,
+}
+
+impl Error {
+    pub(crate) fn config(cause: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Self {
+        Error::Config(cause.into())
+    }
 }
 
 #[derive(Deserialize)]
@@ -300,7 +306,7 @@ impl Config {
             let why = "podMaxBackoffSeconds must be greater than or equal to PodInitialBackoffSeconds";
             return Err(Error::Config(why.into()));
         }
-        ExtenderConfig::validate(&self.extenders).map_err(Error::Config)?;
+        ExtenderConfig::validate(&self.extenders).map_err(Error::config)?;
         self.profiles().map(drop)
     }
 
@@ -320,7 +326,7 @@ impl Config {
             }
             options
         };
-        self.profiles.iter().map(|options| profile(&with_ignored(options)).map_err(Error::Config)).collect()
+        self.profiles.iter().map(|options| profile(&with_ignored(options)).map_err(Error::config)).collect()
     }
 }
 

@@ -106,7 +106,7 @@ async fn lead(
         wake: Notify::new(),
         storage_changed: Notify::new(),
         bindings: Arc::new(Semaphore::new(BINDINGS_MAX)),
-        extenders: extenders.map_err(Error::Config)?,
+        extenders: extenders.map_err(Error::config)?,
         nodes: nodes.store(),
         pod_groups: pod_groups.as_ref().map(Informer::store),
         start: Instant::now(),

@@ -97,7 +97,7 @@ impl ElectionSettings {
     ///
     /// # Errors
     /// When the timings would allow two leaders at once.
-    pub fn config(self, part: LeaderElectionConfig) -> Result<Option<LeaderElectionConfig>, String> {
+    pub fn config(self, part: LeaderElectionConfig) -> Result<Option<LeaderElectionConfig>, TimingError> {
         let config = LeaderElectionConfig {
             namespace: self.namespace.unwrap_or(part.namespace),
             name: self.name.unwrap_or(part.name),
@@ -110,15 +110,24 @@ impl ElectionSettings {
             return Ok(None);
         }
         if config.lease_duration <= config.renew_deadline {
-            return Err("leaseDuration must be greater than renewDeadline".to_owned());
+            return Err(TimingError::LeaseDuration);
         }
         if config.renew_deadline <= config.retry_period || config.retry_period.is_zero() {
-            return Err(
-                "renewDeadline must be greater than retryPeriod, and retryPeriod than zero".to_owned()
-            );
+            return Err(TimingError::RenewDeadline);
         }
         Ok(Some(config))
     }
+}
+
+/// Why leader election timings are invalid.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TimingError {
+    /// The lease could expire while the leader still tries to renew it.
+    #[error("leaseDuration must be greater than renewDeadline")]
+    LeaseDuration,
+    /// There is no time to retry a renewal.
+    #[error("renewDeadline must be greater than retryPeriod, and retryPeriod than zero")]
+    RenewDeadline,
 }
 
 /// How leading ended.

@@ -10,6 +10,8 @@ use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::{CrossVersionObjectReference, MetricSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector as ApiSelector;
 
+use super::error::MetricsError;
+
 /// Span of a custom metric that names none.
 const WINDOW_DEFAULT: Duration = Duration::from_secs(60);
 
@@ -125,7 +127,7 @@ impl<'a> Question<'a> {
         namespace: &str,
         pods: &LabelSelector,
         resource: impl Fn(&str, &str) -> Option<String>,
-    ) -> Result<MetricsRequest, String> {
+    ) -> Result<MetricsRequest, MetricsError> {
         let narrowed = |selector: Option<&ApiSelector>, key| {
             let selector = selector.map(|selector| LabelSelector::of(Some(selector)).to_string());
             selector.filter(|text| !text.is_empty()).map(|text| (key, text))
@@ -147,7 +149,10 @@ impl<'a> Question<'a> {
                 if group.is_empty() && object.kind == "Namespace" {
                     return Ok((format!("namespaces/{namespace}/metrics/{metric}"), query));
                 }
-                let plural = resource(group, &object.kind).ok_or_else(|| unmapped(group, &object.kind))?;
+                let plural = resource(group, &object.kind).ok_or_else(|| MetricsError::UnmappedKind {
+                    group: group.to_owned(),
+                    kind: object.kind.clone(),
+                })?;
                 (format!("namespaces/{namespace}/{plural}/{}/{metric}", object.name), query)
             }
             Self::External { metric, selector } => {
@@ -157,23 +162,23 @@ impl<'a> Question<'a> {
         })
     }
 
-    /// Parses the API's response.
-    pub fn read(self, answer: &Value) -> Result<Answer, String> {
-        let items = answer["items"].as_array().map(Vec::as_slice).unwrap_or_default();
-        let api = match self {
+    /// The name of the metrics API in error messages.
+    pub fn api_name(self) -> &'static str {
+        match self {
             Self::Resource { .. } => "resource",
             Self::Pods { .. } | Self::Object { .. } => "custom",
             Self::External { .. } => "external",
-        };
+        }
+    }
+
+    /// Parses the API's response.
+    pub fn read(self, response: &Value) -> Result<Answer, MetricsError> {
+        let items = response["items"].as_array().map(Vec::as_slice).unwrap_or_default();
         if matches!(self, Self::Object { .. }) && items.len() != 1 {
-            let count = items.len();
-            return Err(format!(
-                "unable to fetch metrics from custom metrics API: the custom metrics API server returned {count} \
-                 results when we asked for exactly one"
-            ));
+            return Err(MetricsError::NotExactlyOne(items.len()));
         }
         if items.is_empty() {
-            return Err(format!("no metrics returned from {api} metrics API"));
+            return Err(MetricsError::Empty(self.api_name()));
         }
         Ok(match self {
             Self::Resource { name, container } => {
@@ -187,14 +192,6 @@ impl<'a> Question<'a> {
             }
         })
     }
-}
-
-fn unmapped(group: &str, kind: &str) -> String {
-    let whole = if group.is_empty() { kind.to_owned() } else { format!("{kind}.{group}") };
-    format!(
-        "unable to fetch metrics from custom metrics API: unable to map kind {whole} to resource: no matches for kind \
-         \"{kind}\" in group \"{group}\""
-    )
 }
 
 fn milli(quantity: &Value) -> Option<i64> {
@@ -271,7 +268,8 @@ mod tests {
         assert_eq!(object(ingress).unwrap().1, "namespaces/d/ingresses.networking.k8s.io/front/rate");
         let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "name": "other"});
         assert_eq!(object(namespace).unwrap().1, "namespaces/d/metrics/rate");
-        let unknown = object(json!({"apiVersion": "sea/v1", "kind": "Ship", "name": "x"})).unwrap_err();
+        let unknown =
+            object(json!({"apiVersion": "sea/v1", "kind": "Ship", "name": "x"})).unwrap_err().to_string();
         assert!(
             unknown.ends_with("kind Ship.sea to resource: no matches for kind \"Ship\" in group \"sea\"")
         );
@@ -300,15 +298,15 @@ mod tests {
         assert_eq!(read("memory", Some("main")), [("a".to_owned(), 1_048_576_000)]);
         let external = Question::External { metric: "queue", selector: None };
         let values = json!({"items": [{"value": "3"}, {"value": "1500m"}]});
-        assert_eq!(external.read(&values), Ok(Answer::Value(4500)));
+        assert_eq!(external.read(&values).unwrap(), Answer::Value(4500));
         assert_eq!(
-            external.read(&json!({"items": []})).unwrap_err(),
+            external.read(&json!({"items": []})).unwrap_err().to_string(),
             "no metrics returned from external metrics API"
         );
         let about = CrossVersionObjectReference::default();
         let object = Question::Object { object: &about, metric: "rate", selector: None };
-        assert_eq!(object.read(&json!({"items": [{"value": "1500m"}]})), Ok(Answer::Value(1500)));
-        let several = object.read(&values).unwrap_err();
+        assert_eq!(object.read(&json!({"items": [{"value": "1500m"}]})).unwrap(), Answer::Value(1500));
+        let several = object.read(&values).unwrap_err().to_string();
         assert!(several.ends_with("returned 2 results when we asked for exactly one"), "{several}");
         let pods = Question::Pods { metric: "rate", selector: None };
         let values = json!({"items": [{"describedObject": {"name": "a"}, "timestamp": "2026-01-01T00:00:00Z",

@@ -10,7 +10,8 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
 use super::answer::{Answer, Samples};
-use super::replicas::{Of, Recommendation, milli};
+use super::error::MetricsError;
+use super::replicas::{Of, Recommendation, ReplicaError, milli};
 
 /// What a metric came to.
 pub(super) struct Judged {
@@ -37,7 +38,21 @@ impl Fault {
     }
 }
 
-type MetricResult = Result<Answer, String>;
+/// Why a resource or container resource metric yields no replica count.
+#[derive(Debug, thiserror::Error)]
+enum ResourceMetricError<'a> {
+    #[error("failed to get {name} {measure}: unable to get metrics for resource {name}: {source}")]
+    Metrics { name: &'a str, measure: &'static str, source: MetricsError },
+    #[error("failed to get {name} {measure}: {source}")]
+    Replicas { name: &'a str, measure: &'static str, source: ReplicaError },
+    #[error(
+        "invalid resource metric source: neither an average utilization target nor an average value (usage) target \
+         was set"
+    )]
+    NoTarget,
+}
+
+type MetricResult = Result<Answer, MetricsError>;
 
 pub(super) fn judge(
     spec: &MetricSpec,
@@ -66,8 +81,12 @@ type Found = Result<(i32, String, MetricStatus), Fault>;
 
 fn by_resource(source: &ResourceMetricSource, answer: &MetricResult, of: Of<'_>) -> Found {
     let name = &source.name;
-    let (replicas, told, current) = resource(name, None, &source.target, answer, of).map_err(|message| {
-        Fault::new("FailedGetResourceMetric", &format!("failed to get {name} resource metric value"), message)
+    let (replicas, told, current) = resource(name, None, &source.target, answer, of).map_err(|error| {
+        Fault::new(
+            "FailedGetResourceMetric",
+            &format!("failed to get {name} resource metric value"),
+            error.to_string(),
+        )
     })?;
     let status = ResourceMetricStatus { name: name.clone(), current };
     Ok((replicas, told, MetricStatus { resource: Some(status), ..MetricStatus::default() }))
@@ -76,9 +95,9 @@ fn by_resource(source: &ResourceMetricSource, answer: &MetricResult, of: Of<'_>)
 fn by_container(source: &ContainerResourceMetricSource, answer: &MetricResult, of: Of<'_>) -> Found {
     let (name, container) = (&source.name, &source.container);
     let found = resource(name, Some(container), &source.target, answer, of);
-    let (replicas, told, current) = found.map_err(|message| {
+    let (replicas, told, current) = found.map_err(|error| {
         let within = format!("failed to get {container} container metric value");
-        Fault::new("FailedGetContainerResourceMetric", &within, message)
+        Fault::new("FailedGetContainerResourceMetric", &within, error.to_string())
     })?;
     let status = ContainerResourceMetricStatus { name: name.clone(), container: container.clone(), current };
     Ok((replicas, told, MetricStatus { container_resource: Some(status), ..MetricStatus::default() }))
@@ -159,49 +178,46 @@ fn by_external(source: &ExternalMetricSource, answer: &MetricResult, of: Of<'_>,
     Ok((wanted.replicas, external_name(metric), status))
 }
 
-fn samples(answer: &MetricResult) -> Result<&Samples, String> {
+fn samples(answer: &MetricResult) -> Result<&Samples, MetricsError> {
     match answer {
         Ok(Answer::Samples(samples)) => Ok(samples),
-        Ok(Answer::Value(_)) => Err("got one value for all pods".to_owned()),
+        Ok(Answer::Value(_)) => Err(MetricsError::ExpectedSamples),
         Err(error) => Err(error.clone()),
     }
 }
 
-fn value(answer: &MetricResult) -> Result<i64, String> {
+fn value(answer: &MetricResult) -> Result<i64, MetricsError> {
     match answer {
         Ok(Answer::Value(value)) => Ok(*value),
-        Ok(Answer::Samples(_)) => Err("got values of pods".to_owned()),
+        Ok(Answer::Samples(_)) => Err(MetricsError::ExpectedValue),
         Err(error) => Err(error.clone()),
     }
 }
 
 /// Of what pods use: replicas, name and figures.
-fn resource(
-    name: &str,
+fn resource<'a>(
+    name: &'a str,
     container: Option<&str>,
     target: &MetricTarget,
     answer: &MetricResult,
     of: Of<'_>,
-) -> Result<(i32, String, MetricValueStatus), String> {
+) -> Result<(i32, String, MetricValueStatus), ResourceMetricError<'a>> {
     let samples =
-        samples(answer).map_err(|error| format!("unable to get metrics for resource {name}: {error}"));
+        |measure| samples(answer).map_err(|source| ResourceMetricError::Metrics { name, measure, source });
     if let Some(amount) = &target.average_value {
-        let wanted = samples.and_then(|samples| {
-            of.by_average(samples, name, milli(amount)).map_err(|error| error.to_string())
-        });
-        let wanted = wanted.map_err(|error| format!("failed to get {name} usage: {error}"))?;
+        let measure = "usage";
+        let wanted = of
+            .by_average(samples(measure)?, name, milli(amount))
+            .map_err(|source| ResourceMetricError::Replicas { name, measure, source })?;
         let current =
             MetricValueStatus { average_value: Some(amount_of(name, wanted.usage)), ..Default::default() };
         return Ok((wanted.replicas, format!("{name} resource"), current));
     }
-    let Some(percent) = target.average_utilization else {
-        let neither = "neither an average utilization target nor an average value (usage) target was set";
-        return Err(format!("invalid resource metric source: {neither}"));
-    };
-    let wanted = samples.and_then(|samples| {
-        of.by_utilization(samples, name, container, percent).map_err(|error| error.to_string())
-    });
-    let wanted = wanted.map_err(|error| format!("failed to get {name} utilization: {error}"))?;
+    let percent = target.average_utilization.ok_or(ResourceMetricError::NoTarget)?;
+    let measure = "utilization";
+    let wanted = of
+        .by_utilization(samples(measure)?, name, container, percent)
+        .map_err(|source| ResourceMetricError::Replicas { name, measure, source })?;
     let kind = if container.is_some() { "container resource" } else { "resource" };
     let told = format!("{name} {kind} utilization (percentage of request)");
     let current = MetricValueStatus {

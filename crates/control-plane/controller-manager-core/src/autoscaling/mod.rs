@@ -8,6 +8,7 @@
 //! on the others but does not scale down.
 
 mod answer;
+mod error;
 mod memory;
 mod metric;
 mod replicas;
@@ -29,8 +30,10 @@ use crate::meta::{reference, time};
 use crate::plan::{Action, Event, Plan, Tail};
 
 pub use answer::{Answer, MetricsRequest, Question, Sample, Samples};
+pub use error::{MetricsError, ScaleSelectorError};
 pub use memory::Memory;
 
+use error::ComputeError;
 use memory::{Limited, Range, limit};
 use replicas::{Of, Tolerances};
 
@@ -69,7 +72,7 @@ pub struct Seen {
     /// Autoscalers (`namespace/name`) whose targets' selectors select one of these pods too.
     pub rivals: Vec<String>,
     /// The answers for `spec.metrics`, in their order.
-    pub answers: Vec<Result<Answer, String>>,
+    pub answers: Vec<Result<Answer, MetricsError>>,
 }
 
 /// A change of the target's scale.
@@ -109,14 +112,12 @@ pub fn wants_metrics(autoscaler: &HorizontalPodAutoscaler, scale: &Scale) -> boo
 }
 
 /// The selector of the target's pods.
-pub fn selection(scale: &Scale) -> Result<LabelSelector, String> {
+pub fn selection(scale: &Scale) -> Result<LabelSelector, ScaleSelectorError> {
     let selector = scale.status.as_ref().and_then(|status| status.selector.as_deref()).unwrap_or_default();
     if selector.is_empty() {
-        return Err("selector is required".to_owned());
+        return Err(ScaleSelectorError::Missing);
     }
-    LabelSelector::parse(selector).map_err(|error| {
-        format!("couldn't convert selector into a corresponding internal selector object: {error}")
-    })
+    LabelSelector::parse(selector).map_err(|error| ScaleSelectorError::Invalid(error.into()))
 }
 
 impl Decision {
@@ -206,7 +207,7 @@ impl Decision {
                     (decision.hold_back(spec, from, wanted, memory, settings), reason, metrics)
                 }
                 Err(error) => {
-                    decision.warn("FailedComputeMetricsReplicas", error);
+                    decision.warn("FailedComputeMetricsReplicas", error.to_string());
                     let desired = decision.before.desired_replicas;
                     decision.fill(from, desired, metrics);
                     return decision;
@@ -226,7 +227,7 @@ impl Decision {
         seen: &Seen,
         settings: &Settings,
         statuses: &mut Vec<MetricStatus>,
-    ) -> Result<(i32, String), String> {
+    ) -> Result<(i32, String), ComputeError> {
         self.check_selector(scale, seen)?;
         let namespace = self.autoscaler.metadata.namespace.clone().unwrap_or_default();
         let of = Of {
@@ -242,7 +243,7 @@ impl Decision {
         let (mut most, mut name) = (0, String::new());
         let (mut failed, mut first) = (0, None);
         for (index, metric) in metrics.iter().enumerate() {
-            let missing = Err("no metrics returned".to_owned());
+            let missing = Err(MetricsError::NotQueried);
             match metric::judge(metric, seen.answers.get(index).unwrap_or(&missing), of, running) {
                 Ok(judged) => {
                     if most == 0 || judged.replicas > most {
@@ -264,35 +265,35 @@ impl Decision {
         {
             let message = format!("the HPA was unable to compute the replica count: {}", fault.message);
             self.condition("ScalingActive", false, fault.reason, message);
-            let (all, error) = (metrics.len(), fault.error);
-            return Err(format!("invalid metrics ({failed} invalid out of {all}), first error is: {error}"));
+            return Err(ComputeError::InvalidMetrics { failed, total: metrics.len(), first: fault.error });
         }
         let message = format!("the HPA was able to successfully calculate a replica count from {name}");
         self.condition("ScalingActive", true, "ValidMetricFound", message);
         Ok((most, name))
     }
 
-    fn check_selector(&mut self, scale: &Scale, seen: &Seen) -> Result<(), String> {
+    fn check_selector(&mut self, scale: &Scale, seen: &Seen) -> Result<(), ComputeError> {
         if let Err(error) = selection(scale) {
-            let missing = scale.status.as_ref().and_then(|status| status.selector.as_deref());
-            if missing.unwrap_or_default().is_empty() {
-                self.warn("SelectorRequired", error.clone());
+            if matches!(error, ScaleSelectorError::Missing) {
+                self.warn("SelectorRequired", error.to_string());
                 let message = "the HPA target's scale is missing a selector";
                 self.condition("ScalingActive", false, "InvalidSelector", message);
             } else {
-                self.warn("InvalidSelector", error.clone());
-                self.condition("ScalingActive", false, "InvalidSelector", error.clone());
+                self.warn("InvalidSelector", error.to_string());
+                self.condition("ScalingActive", false, "InvalidSelector", error.to_string());
             }
-            return Err(error);
+            return Err(ComputeError::Selector(error));
         }
-        if !seen.rivals.is_empty() {
+        if let Some(other) = seen.rivals.first() {
             let selector =
                 scale.status.as_ref().and_then(|status| status.selector.as_deref()).unwrap_or_default();
-            let names = [crate::meta::key(&self.autoscaler), seen.rivals[0].clone()].join(" ");
-            let error =
-                format!("pods by selector {selector} are controlled by more than one HPA (e.g. [{names}])");
-            self.warn("AmbiguousSelector", error.clone());
-            self.condition("ScalingActive", false, "AmbiguousSelector", error.clone());
+            let error = ComputeError::AmbiguousSelector {
+                selector: selector.to_owned(),
+                this: crate::meta::key(&self.autoscaler),
+                other: other.clone(),
+            };
+            self.warn("AmbiguousSelector", error.to_string());
+            self.condition("ScalingActive", false, "AmbiguousSelector", error.to_string());
             return Err(error);
         }
         Ok(())
@@ -326,11 +327,11 @@ impl Decision {
         replicas
     }
 
-    /// Updates the status and records events. `rescaled` is the result of the scale update, if there was one.
-    pub fn conclude(mut self, rescaled: Result<(), String>, memory: &mut Memory) -> Plan {
+    /// Updates the status and records events. `failure` is the error message if the scale update failed.
+    pub fn conclude(mut self, failure: Option<&str>, memory: &mut Memory) -> Plan {
         if let Some(Rescale { from, to, reason }) = self.rescale.take() {
-            match rescaled {
-                Ok(()) => {
+            match failure {
+                None => {
                     memory.changed(self.autoscaler.spec.behavior.as_ref(), from, to, self.now);
                     let message = format!("the HPA controller was able to update the target scale to {to}");
                     self.condition("AbleToScale", true, "SucceededRescale", message);
@@ -340,7 +341,7 @@ impl Decision {
                     let now = time(self.now);
                     self.status().last_scale_time = Some(now);
                 }
-                Err(error) => {
+                Some(error) => {
                     self.warn("FailedRescale", format!("New size: {to}; reason: {reason}; error: {error}"));
                     let message =
                         format!("the HPA controller was unable to update the target scale: {error}");

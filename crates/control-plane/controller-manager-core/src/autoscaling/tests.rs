@@ -57,7 +57,7 @@ fn check(autoscaler: &HorizontalPodAutoscaler, scale: &Scale, seen: &Seen, want:
     let mut memory = Memory::default();
     let decision = Decision::new(autoscaler, scale, seen, &mut memory, &Settings::default(), now());
     let rescale = decision.rescale.as_ref().map(|change| format!("{} to {}\n", change.from, change.to));
-    let plan = decision.conclude(Ok(()), &mut memory);
+    let plan = decision.conclude(None, &mut memory);
     want.assert_eq(&(rescale.unwrap_or_default() + &told(&plan)));
 }
 
@@ -155,7 +155,7 @@ fn what_cannot_be_measured_does_not_shrink() {
     ]}));
     let failing = |milli| {
         let mut seen = busy(4, milli);
-        seen.answers.push(Err("no metrics returned from external metrics API".to_owned()));
+        seen.answers.push(Err(MetricsError::Empty("external")));
         seen
     };
     check(
@@ -208,7 +208,7 @@ fn faults_are_told() {
     "#]],
     );
     let gone = Decision::without_scale(&one, "deployments.apps \"web\" not found", now());
-    let plan = gone.conclude(Ok(()), &mut Memory::default());
+    let plan = gone.conclude(None, &mut Memory::default());
     expect![[r#"
         event FailedGetScale deployments.apps "web" not found
         update horizontalpodautoscalers/web/status
@@ -219,7 +219,7 @@ fn faults_are_told() {
     let mut memory = Memory::default();
     let refused =
         Decision::new(&one, &scale(3, "app=web"), &busy(3, 900), &mut memory, &Settings::default(), now());
-    let plan = refused.conclude(Err("forbidden".to_owned()), &mut memory);
+    let plan = refused.conclude(Some("forbidden"), &mut memory);
     assert!(told(&plan).contains("FailedRescale New size: 6; reason: cpu"), "{}", told(&plan));
 }
 
@@ -230,7 +230,7 @@ fn a_pass_that_changes_nothing_writes_nothing() {
     let (scale, seen) = (scale(3, "app=web"), busy(3, 500));
     for writes in [1, 0] {
         let decision = Decision::new(&autoscaler, &scale, &seen, &mut memory, &settings, now());
-        let plan = decision.conclude(Ok(()), &mut memory);
+        let plan = decision.conclude(None, &mut memory);
         assert_eq!(plan.actions().count(), writes, "{}", describe(&plan));
         if let Some(Write::Update { body, .. }) = plan.actions().next().map(|action| &action.write) {
             autoscaler = isopod_api::object::typed(&body.value()).unwrap();
@@ -251,17 +251,17 @@ fn metrics_of_adapters_are_named() {
     let external =
         |target: Value| json!({"type": "External", "external": {"metric": narrow, "target": target}});
     let pods = json!({"type": "Pods", "pods": {"metric": {"name": "rate"}, "target": both("AverageValue")}});
-    let told = |metric: &Value, answer: Result<Answer, String>| {
+    let told = |metric: &Value, answer: Result<Answer, MetricsError>| {
         let autoscaler = autoscaler(json!({"metrics": [metric]}));
         let seen = Seen { answers: vec![answer], ..busy(3, 0) };
         let mut memory = Memory::default();
         let decision =
             Decision::new(&autoscaler, &scale(3, "app=web"), &seen, &mut memory, &Settings::default(), now());
-        let told = told(&decision.conclude(Ok(()), &mut memory));
+        let told = told(&decision.conclude(None, &mut memory));
         told.lines().filter(|line| line.starts_with("event")).collect::<Vec<_>>().join("\n")
     };
     let value = |units: i64| Ok(Answer::Value(units * 1000));
-    let away = || Err("away".to_owned());
+    let away = || Err(MetricsError::Discovery(Arc::new(std::io::Error::other("away"))));
     let each = |milli| Ok(busy(3, milli).answers.remove(0).unwrap());
     let answers = [
         told(&object("Value"), value(20)),

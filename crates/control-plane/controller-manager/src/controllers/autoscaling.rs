@@ -10,7 +10,7 @@ use isopod_api::Value;
 use isopod_api::selector::LabelSelector;
 use isopod_client::{Change, Informer, ObjectKey};
 use isopod_controller_manager_core::autoscaling::{
-    Answer, Decision, Memory, Question, Seen, Settings, selection, wants_metrics,
+    Answer, Decision, Memory, MetricsError, Question, Seen, Settings, selection, wants_metrics,
 };
 use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::plan::{Action, ApiError, Plan, Target};
@@ -63,6 +63,17 @@ struct Past {
     selector: Option<LabelSelector>,
 }
 
+/// Why the scale of an HPA's target could not be read.
+#[derive(Debug, thiserror::Error)]
+enum GetScaleError {
+    #[error(transparent)]
+    Discovery(Box<kube::Error>),
+    #[error("no matches for kind \"{kind}\" in group \"{group}\"")]
+    UnknownKind { group: String, kind: String },
+    #[error(transparent)]
+    Api(ApiError),
+}
+
 struct Passes {
     context: Context,
     settings: Settings,
@@ -86,17 +97,19 @@ impl Passes {
                 let decision = Decision::new(&autoscaler, &scale, &seen, &mut memory, &self.settings, now);
                 (decision, Some((target, scale)))
             }
-            Err(error) => (Decision::without_scale(&autoscaler, &error, self.context.now()), None),
+            Err(error) => {
+                (Decision::without_scale(&autoscaler, &error.to_string(), self.context.now()), None)
+            }
         };
-        let rescaled = match (&decision.rescale, target) {
+        let failure = match (&decision.rescale, target) {
             (Some(change), Some((target, scale))) => {
                 let mut plan = Plan::nothing();
                 plan.push(Action::rescale(target, scale, change.to));
-                executor.run(plan, &Unobserved).await.failure.map_or(Ok(()), Err)
+                executor.run(plan, &Unobserved).await.failure
             }
-            _ => Ok(()),
+            _ => None,
         };
-        let plan = decision.conclude(rescaled, &mut memory);
+        let plan = decision.conclude(failure.as_deref(), &mut memory);
         if let Some(past) = self.past.lock().get_mut(key) {
             past.memory = memory;
         }
@@ -110,13 +123,14 @@ impl Passes {
         &self,
         autoscaler: &HorizontalPodAutoscaler,
         executor: &Executor,
-    ) -> Result<(Target, Scale), String> {
+    ) -> Result<(Target, Scale), GetScaleError> {
         let reference = &autoscaler.spec.scale_target_ref;
         let group = reference.api_version.as_deref().and_then(|version| version.split_once('/'));
         let group = group.map_or("", |(group, _)| group);
-        let missing = || format!("no matches for kind \"{}\" in group \"{group}\"", reference.kind);
+        let missing = || GetScaleError::UnknownKind { group: group.to_owned(), kind: reference.kind.clone() };
         let served = self.mapper.find(executor.client(), group, &reference.kind).await;
-        let resource = served.map_err(|error| error.to_string())?.ok_or_else(missing)?.resource;
+        let resource =
+            served.map_err(|error| GetScaleError::Discovery(Box::new(error)))?.ok_or_else(missing)?.resource;
         let target = Target {
             resource,
             namespace: Some(autoscaler.namespace().to_owned()),
@@ -128,7 +142,7 @@ impl Passes {
             Err(error) => {
                 // The kind may be served in another version by now.
                 self.mapper.reset();
-                Err(error.message)
+                Err(GetScaleError::Api(error))
             }
         }
     }
@@ -153,7 +167,7 @@ impl Passes {
         for metric in autoscaler.spec.metrics.iter().flatten() {
             answers.push(match Question::of(metric) {
                 Some(question) => self.ask(question, namespace, &selector, executor).await,
-                None => Err("unknown metric source".to_owned()),
+                None => Err(MetricsError::UnknownSource),
             });
         }
         Seen { pods, rivals, answers }
@@ -179,13 +193,13 @@ impl Passes {
         namespace: &str,
         pods: &LabelSelector,
         executor: &Executor,
-    ) -> Result<Answer, String> {
+    ) -> Result<Answer, MetricsError> {
         let mut served = None;
         if let Question::Object { object, .. } = question {
             let group = object.api_version.as_deref().and_then(|version| version.split_once('/'));
             let found =
                 self.mapper.find(executor.client(), group.map_or("", |(group, _)| group), &object.kind);
-            served = found.await.map_err(|error| error.to_string())?;
+            served = found.await.map_err(|error| MetricsError::Discovery(Arc::new(error)))?;
         }
         let plural = |group: &str, kind: &str| {
             let found = served.as_ref().filter(|s| s.kind == kind && s.resource.group == group)?;
@@ -212,9 +226,9 @@ impl Passes {
                 }
             }
         }
-        let api = group.split('.').next().unwrap_or_default();
-        let api = if api == "metrics" { "resource" } else { api };
-        let error = first.map(|error| error.message).unwrap_or_default();
-        Err(format!("unable to fetch metrics from {api} metrics API: {error}"))
+        Err(first.map_or(MetricsError::NotQueried, |error| MetricsError::Fetch {
+            api: question.api_name(),
+            error,
+        }))
     }
 }

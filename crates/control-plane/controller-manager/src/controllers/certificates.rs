@@ -180,7 +180,7 @@ pub(crate) fn register_signing(context: &Context) -> Option<Running> {
         let refused = |why: &str| update(&failed(&request, why, context.now()), "status");
         let subject = match signer.subject(pem) {
             Ok(subject) => subject,
-            Err(why) => return refused(&why),
+            Err(why) => return refused(&why.to_string()),
         };
         let usage = match judge(&request, &subject) {
             None => return Plan::nothing(),
@@ -198,7 +198,7 @@ pub(crate) fn register_signing(context: &Context) -> Option<Running> {
                 update(&signed, "status")
             }
             Err(error) => {
-                warn!(%key, error, "failed to sign CSR");
+                warn!(%key, %error, "failed to sign CSR");
                 Plan { retry: true, ..Plan::nothing() }
             }
         }

@@ -113,20 +113,20 @@ mod tests {
 
     use super::*;
     use crate::context::{Clients, Deletions};
-    use crate::{CertificateSigner, Config, TokenSigner};
+    use crate::{CertificateSigner, Config, SignerError, TokenSigner};
 
     /// A stub that allows the controllers that need a signer to start.
     struct Refuses;
 
     impl TokenSigner for Refuses {
-        fn sign(&self, _: &str, _: &str, _: &str, _: &str) -> Result<String, String> {
-            Err("no token".to_owned())
+        fn sign(&self, _: &str, _: &str, _: &str, _: &str) -> Result<String, SignerError> {
+            Err("no token".into())
         }
     }
 
     impl CertificateSigner for Refuses {
-        fn subject(&self, _: &[u8]) -> Result<Subject, String> {
-            Err("no subject".to_owned())
+        fn subject(&self, _: &[u8]) -> Result<Subject, SignerError> {
+            Err("no subject".into())
         }
 
         fn sign(
@@ -136,7 +136,7 @@ mod tests {
             _: Usage,
             _: Duration,
             _: Timestamp,
-        ) -> Result<Option<String>, String> {
+        ) -> Result<Option<String>, SignerError> {
             Ok(None)
         }
     }

@@ -90,7 +90,7 @@ pub(crate) fn register_token_secrets(context: &Context) -> Option<Running> {
             };
             let plan = token_secret::reconcile(&secret, account.as_deref(), root.as_deref(), sign);
             Ok(plan.unwrap_or_else(|error| {
-                warn!(%key, error, "failed to sign a service account token");
+                warn!(%key, %error, "failed to sign a service account token");
                 Plan { retry: true, ..Plan::nothing() }
             }))
         }

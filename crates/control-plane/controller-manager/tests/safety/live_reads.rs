@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use isopod_controller_manager::TokenSigner;
+use isopod_controller_manager::{SignerError, TokenSigner};
 use kube::api::DeleteParams;
 use serde_json::{Value, json};
 
@@ -37,7 +37,7 @@ async fn a_pvc_is_protected_by_a_pod_that_the_cache_lacks() {
 struct Signer;
 
 impl TokenSigner for Signer {
-    fn sign(&self, _: &str, _: &str, _: &str, _: &str) -> Result<String, String> {
+    fn sign(&self, _: &str, _: &str, _: &str, _: &str) -> Result<String, SignerError> {
         Ok("token".to_owned())
     }
 }

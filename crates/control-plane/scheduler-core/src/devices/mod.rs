@@ -5,6 +5,7 @@
 
 mod capacity;
 mod constraint;
+mod error;
 mod extended;
 mod pool;
 mod request;
@@ -15,6 +16,8 @@ mod slice;
 mod taken;
 #[cfg(test)]
 mod tests;
+
+pub use error::{AllocatorError, ClaimError, DeviceRequestError, DeviceSelectorError};
 
 use crate::affinity::Term;
 use crate::{NodeInfo, PodInfo};
@@ -39,10 +42,6 @@ const RESULTS_MAX: usize = 32;
 
 /// Driver and name.
 type PoolId = (String, String);
-
-/// What is wrong with a claim, a class or a slice, so that no decision can be made.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Fault(String);
 
 fn amount(quantity: &ApiQuantity) -> Quantity {
     quantity.0.parse().unwrap_or(Quantity::ZERO)
@@ -180,28 +179,25 @@ impl Devices {
     ///
     /// # Errors
     /// When no node could do, with upstream's reason.
-    pub fn needs<'a>(&'a self, pod: &'a PodInfo) -> Result<Needs<'a>, String> {
+    pub fn needs<'a>(&'a self, pod: &'a PodInfo) -> Result<Needs<'a>, ClaimError> {
         let budget = Budget::new(selectors::COST_MAX).into();
         let extended = self.extended(pod);
         if extended.is_some() && self.special.contains_key(&pod.uid) {
             // It is of an attempt that failed, and what it has need not be right any more.
-            return Err("cannot schedule extended resource claim".into());
+            return Err(ClaimError::StaleExtendedClaim);
         }
         let mut needs = Needs { devices: self, bound: Vec::new(), open: Vec::new(), extended, budget };
         for wanted in claims_of(&pod.pod) {
-            let Some(name) = claim_name(&pod.pod, wanted).map_err(|error| error.to_string())? else {
-                continue;
-            };
+            let name = claim_name(&pod.pod, wanted).map_err(|error| ClaimError::Unresolved(error.into()))?;
+            let Some(name) = name else { continue };
             let claim = self.claims.get(&(pod.namespace().to_owned(), name.to_owned()));
-            let claim = claim.ok_or_else(|| format!("resourceclaim {name:?} not found"))?;
+            let claim = claim.ok_or_else(|| ClaimError::NotFound(name.to_owned()))?;
             if claim.metadata.deletion_timestamp.is_some() {
-                return Err(format!("resourceclaim {name:?} is being deleted"));
+                return Err(ClaimError::Deleting(name.to_owned()));
             }
             if wanted.resource_claim_name.is_none() && !is_made_for(claim, &pod.uid) {
-                let (claim, namespace, pod) = (named(claim), pod.namespace(), pod.name());
-                return Err(format!(
-                    "ResourceClaim {claim} was not created for Pod {namespace}/{pod} (Pod is not owner)"
-                ));
+                let pod = format!("{}/{}", pod.namespace(), pod.name());
+                return Err(ClaimError::NotOwner { claim: named(claim), pod });
             }
             if let Some(allocation) = allocated(claim) {
                 let selector = allocation.node_selector.as_ref();
@@ -210,14 +206,14 @@ impl Devices {
                 continue;
             }
             if self.promised.contains_key(claim.metadata.uid.as_deref().unwrap_or_default()) {
-                return Err(format!("resource claim {} is in the process of being allocated", named(claim)));
+                return Err(ClaimError::BeingAllocated(named(claim)));
             }
             self.check_classes(claim)?;
             needs.open.push(claim);
         }
         Ok(needs)
     }
-    fn check_classes(&self, claim: &ResourceClaim) -> Result<(), String> {
+    fn check_classes(&self, claim: &ResourceClaim) -> Result<(), ClaimError> {
         let requests = claim.spec.devices.iter().flat_map(|devices| devices.requests.iter().flatten());
         for request in requests {
             let exactly = request.exactly.iter().map(|of| (request.name.clone(), &of.device_class_name));
@@ -226,7 +222,7 @@ impl Devices {
             if let Some((name, class)) =
                 exactly.chain(first).find(|(_, class)| !self.classes.contains_key(*class))
             {
-                return Err(format!("request {name}: device class {class} does not exist"));
+                return Err(ClaimError::UnknownClass { request: name, class: class.clone() });
             }
         }
         Ok(())
@@ -355,20 +351,19 @@ impl Needs<'_> {
     ///
     /// # Errors
     /// When they cannot have it there, with upstream's reason.
-    pub fn on(&self, node: &NodeInfo) -> Result<Vec<Grant>, String> {
+    pub fn on(&self, node: &NodeInfo) -> Result<Vec<Grant>, ClaimError> {
         let is_near = self.bound.iter().all(|(_, terms)| reaches(terms.as_deref(), node));
         let special = self.extended.as_ref().and_then(|extended| extended.on(node));
         let open = self.open.iter().copied().chain(special.as_ref().map(|special| &special.claim));
         let open: Vec<&Arc<ResourceClaim>> = open.collect();
         if open.is_empty() {
-            return if is_near { Ok(Vec::new()) } else { Err(ELSEWHERE.to_owned()) };
+            return if is_near { Ok(Vec::new()) } else { Err(ClaimError::NotAvailableOnNode) };
         }
         let claims: Vec<&ResourceClaim> = open.iter().map(|claim| claim.as_ref()).collect();
         let solutions = search::search(self.devices, &claims, node, &mut self.budget.borrow_mut());
-        let solutions = solutions.map_err(|Fault(why)| why)?;
-        let solutions = solutions.ok_or("cannot allocate all claims")?;
+        let solutions = solutions?.ok_or(ClaimError::InsufficientDevices)?;
         if !is_near {
-            return Err(ELSEWHERE.to_owned());
+            return Err(ClaimError::NotAvailableOnNode);
         }
         let granted = open.iter().zip(&solutions).map(|(claim, solution)| Grant {
             claim: (*claim).clone(),
@@ -383,5 +378,3 @@ impl Needs<'_> {
         Ok(granted)
     }
 }
-
-const ELSEWHERE: &str = "resourceclaim not available on the node";

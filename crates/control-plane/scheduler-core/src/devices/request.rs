@@ -1,10 +1,11 @@
 //! The requests of a ResourceClaim, prepared for the allocator.
 
 use super::constraint::Asker;
+use super::error::{AllocatorError, DeviceRequestError, DeviceSelectorError};
 use super::pool::{Pool, State};
 use super::selectors::{Compiled, spend};
 use super::slice::Slice;
-use super::{Devices, Fault, capacity, named};
+use super::{Devices, capacity, named};
 use crate::NodeInfo;
 use isopod_api::devices::tolerates;
 use isopod_api::quantity::Quantity;
@@ -61,7 +62,7 @@ impl<'a> Want<'a> {
         pools: &[Pool<'a>],
         node: &NodeInfo,
         budget: &mut Budget,
-    ) -> Result<Vec<Self>, Fault> {
+    ) -> Result<Vec<Self>, AllocatorError> {
         if let Some(exactly) = &request.exactly {
             let fields = Fields {
                 class: &exactly.device_class_name,
@@ -100,26 +101,27 @@ impl<'a> Want<'a> {
         pools: &[Pool<'a>],
         node: &NodeInfo,
         budget: &mut Budget,
-    ) -> Result<Self, Fault> {
-        let about = format!("claim {}, request {}", named(claim), asker.alternative.unwrap_or(asker.request));
+    ) -> Result<Self, AllocatorError> {
+        let request = asker.alternative.unwrap_or(asker.request);
+        let invalid =
+            |source| AllocatorError::Request { claim: named(claim), request: request.to_owned(), source };
         let class = devices.classes.get(of.class);
-        let class = class.ok_or_else(|| {
-            Fault(format!("{about}: could not retrieve device class {}: not found", of.class))
-        })?;
+        let class = class.ok_or_else(|| invalid(DeviceRequestError::UnknownClass(of.class.to_owned())))?;
         let mut selectors = Vec::new();
         let of_class = class.spec.selectors.iter().flatten().enumerate();
         let of_class =
             of_class.map(|(at, selector)| (selector, format!("class {}: selector #{at}", of.class)));
         let own = of.selectors.iter().enumerate();
         let own = own.map(|(at, selector)| (selector, format!("claim {}: selector #{at}", named(claim))));
-        for (selector, whose) in of_class.chain(own) {
+        for (selector, location) in of_class.chain(own) {
             let Some(cel) = &selector.cel else {
-                return Err(Fault(format!("{whose}: CEL expression empty (unsupported selector type?)")));
+                return Err(AllocatorError::Selector { location, source: DeviceSelectorError::Empty });
             };
             let compiled = devices.selectors.get(&cel.expression, budget);
             spend(budget, 0)?;
-            let compiled = compiled.map_err(|error| Fault(format!("{whose}: CEL compile error: {error}")))?;
-            selectors.push((compiled, whose));
+            let compiled =
+                compiled.map_err(|source| AllocatorError::Selector { location: location.clone(), source })?;
+            selectors.push((compiled, location));
         }
         let mut want = Want {
             asker,
@@ -134,10 +136,10 @@ impl<'a> Want<'a> {
         match of.mode.unwrap_or("ExactCount") {
             "ExactCount" => want.count = usize::try_from(of.count.unwrap_or(1)).unwrap_or(usize::MAX),
             "All" => {
-                let all = want.every(pools, node, &about, budget)?;
+                let all = want.every(pools, node, &invalid, budget)?;
                 (want.count, want.all) = (all.len(), Some(all));
             }
-            other => return Err(Fault(format!("{about}: unsupported count mode {other}"))),
+            other => return Err(invalid(DeviceRequestError::UnsupportedMode(other.to_owned()))),
         }
         Ok(want)
     }
@@ -147,21 +149,15 @@ impl<'a> Want<'a> {
         &self,
         pools: &[Pool<'a>],
         node: &NodeInfo,
-        about: &str,
+        invalid: &dyn Fn(DeviceRequestError) -> AllocatorError,
         budget: &mut Budget,
-    ) -> Result<Vec<DeviceRef<'a>>, Fault> {
+    ) -> Result<Vec<DeviceRef<'a>>, AllocatorError> {
         let mut out = Vec::new();
         for (number, pool) in pools.iter().enumerate() {
-            let why = match pool.state {
-                State::Usable => "",
-                State::Incomplete => "being updated",
-                State::Invalid => "invalid",
-            };
-            if !why.is_empty() {
-                let pool = pool.id();
-                return Err(Fault(format!(
-                    "{about}: asks for all devices, but resource pool {pool} is currently {why}"
-                )));
+            match pool.state {
+                State::Usable => {}
+                State::Incomplete => return Err(invalid(DeviceRequestError::IncompletePool(pool.id()))),
+                State::Invalid => return Err(invalid(DeviceRequestError::InvalidPool(pool.id()))),
             }
             for slice in &pool.slices {
                 for device in 0..slice.ids.len() {
@@ -183,13 +179,13 @@ impl<'a> Want<'a> {
         place: DeviceRef<'_>,
         node: &NodeInfo,
         budget: &mut Budget,
-    ) -> Result<bool, Fault> {
+    ) -> Result<bool, AllocatorError> {
         spend(budget, 1)?;
-        for (selector, whose) in &self.selectors {
+        for (selector, location) in &self.selectors {
             let verdict = place.slice.selected(place.device, selector, budget);
             // Without a budget it is not the selector that failed.
             spend(budget, 1)?;
-            if !verdict.map_err(|error| Fault(format!("{whose}: CEL runtime error: {error}")))? {
+            if !verdict.map_err(|source| AllocatorError::Selector { location: location.clone(), source })? {
                 return Ok(false);
             }
         }

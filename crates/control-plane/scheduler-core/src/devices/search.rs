@@ -5,11 +5,12 @@
 
 use super::capacity::{self, Amounts};
 use super::constraint::Constraint;
+use super::error::AllocatorError;
 use super::pool::{Counters, Pool, State, gather};
 use super::request::{DeviceRef, Want};
 use super::selectors::spend;
 use super::slice::DeviceId;
-use super::{Devices, Fault, RESULTS_MAX, amount, named};
+use super::{Devices, RESULTS_MAX, amount, named};
 use crate::NodeInfo;
 use isopod_api::quantity::Quantity;
 use isopod_cel::Budget;
@@ -62,7 +63,7 @@ pub(super) fn search<'a>(
     claims: &[&'a ResourceClaim],
     node: &NodeInfo,
     budget: &mut Budget,
-) -> Result<Option<Vec<Solution<'a>>>, Fault> {
+) -> Result<Option<Vec<Solution<'a>>>, AllocatorError> {
     spend(budget, 1)?;
     let pools = gather(devices, node);
     let (mut solutions, mut constraints) = (Vec::new(), Vec::new());
@@ -74,19 +75,16 @@ pub(super) fn search<'a>(
         let least = wants.iter().filter_map(|ways| ways.iter().map(|want| want.count).min());
         let least = least.fold(0, usize::saturating_add);
         if least > RESULTS_MAX {
-            let claim = named(claim);
-            return Err(Fault(format!(
-                "claim {claim}: number of requested devices {least} exceeds the claim limit of {RESULTS_MAX}"
-            )));
+            return Err(AllocatorError::TooManyDevices {
+                claim: named(claim),
+                count: least,
+                limit: RESULTS_MAX,
+            });
         }
         let all = spec.and_then(|devices| devices.constraints.as_ref()).into_iter().flatten();
-        let known = all.enumerate().map(|(at, constraint)| {
-            Constraint::new(constraint).ok_or_else(|| {
-                let claim = named(claim);
-                Fault(format!(
-                    "claim {claim}, constraint #{at}: empty constraint (unsupported constraint type?)"
-                ))
-            })
+        let known = all.enumerate().map(|(index, constraint)| {
+            Constraint::new(constraint)
+                .ok_or_else(|| AllocatorError::EmptyConstraint { claim: named(claim), index })
         });
         constraints.push(known.collect::<Result<Vec<_>, _>>()?);
         solutions.push(Solution { chosen: vec![0; wants.len()], wants, found: Vec::new() });
@@ -105,7 +103,7 @@ pub(super) fn search<'a>(
     match search.request(0, 0)? {
         End::Found => Ok(Some(search.claims)),
         _ if search.pools.iter().any(|pool| pool.state == State::Invalid) => {
-            Err(Fault("invalid resource pools were encountered".into()))
+            Err(AllocatorError::InvalidPools)
         }
         _ => Ok(None),
     }
@@ -113,7 +111,7 @@ pub(super) fn search<'a>(
 
 impl<'a> Search<'a, '_> {
     /// Everything from this request on.
-    fn request(&mut self, claim: usize, request: usize) -> Result<End, Fault> {
+    fn request(&mut self, claim: usize, request: usize) -> Result<End, AllocatorError> {
         if claim == self.claims.len() {
             return Ok(End::Found);
         }
@@ -146,7 +144,7 @@ impl<'a> Search<'a, '_> {
         request: usize,
         number: usize,
         from: (usize, usize, usize),
-    ) -> Result<End, Fault> {
+    ) -> Result<End, AllocatorError> {
         let way = self.claims[claim].chosen[request];
         let want = &self.claims[claim].wants[request][way];
         let (count, all) = (want.count, want.all.as_ref().map(|all| all.get(number).copied()));
@@ -193,11 +191,11 @@ impl<'a> Search<'a, '_> {
         number: usize,
         place: DeviceRef<'a>,
         next: (usize, usize, usize),
-    ) -> Result<End, Fault> {
+    ) -> Result<End, AllocatorError> {
         self.steps += 1;
         spend(self.budget, 1 + self.constraints[claim].len() as u64)?;
         if self.steps > STEPS_MAX {
-            return Err(Fault("timed out trying to allocate devices".into()));
+            return Err(AllocatorError::TimedOut);
         }
         if !self.take(claim, request, place) {
             return Ok(End::Nothing);

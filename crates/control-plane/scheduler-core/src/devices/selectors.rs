@@ -3,11 +3,11 @@
 //! Anyone who can create a claim chooses its expressions, and other pods wait while they are evaluated. All work for a
 //! pod's claims, across all nodes, is therefore charged to one budget.
 
-use super::Fault;
+use super::error::{AllocatorError, DeviceSelectorError};
 use isopod_cel::device::Selector;
-use isopod_cel::{Budget, limits};
+use isopod_cel::{Budget, CompileError, limits};
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 /// What the search for one pod may cost, in units of CEL: less than a second. What selectors say of devices is
 /// remembered, so that a cluster for which that is too little is looked through in several attempts.
@@ -20,9 +20,9 @@ const COMPARED: u64 = 64;
 const SELECTORS_MAX: usize = 1000;
 
 /// Pays for a step of the search, or ends it.
-pub(super) fn spend(budget: &mut Budget, cost: u64) -> Result<(), Fault> {
+pub(super) fn spend(budget: &mut Budget, cost: u64) -> Result<(), AllocatorError> {
     budget.spend(cost);
-    if budget.left() == 0 { Err(Fault("timed out trying to allocate devices".into())) } else { Ok(()) }
+    if budget.left() == 0 { Err(AllocatorError::TimedOut) } else { Ok(()) }
 }
 
 /// A compiled selector.
@@ -35,7 +35,7 @@ pub(super) struct Compiled {
 
 #[derive(Debug, Default)]
 struct SelectorCache {
-    by_text: HashMap<Box<str>, Result<Compiled, String>>,
+    by_text: HashMap<Box<str>, Result<Compiled, Arc<CompileError>>>,
     next: u64,
 }
 
@@ -45,12 +45,12 @@ pub(super) struct Selectors(Mutex<SelectorCache>);
 
 impl Selectors {
     /// The selector of an expression, or what is wrong with it. May overdraw the budget once.
-    pub(super) fn get(&self, expression: &str, budget: &mut Budget) -> Result<Compiled, String> {
+    pub(super) fn get(&self, expression: &str, budget: &mut Budget) -> Result<Compiled, DeviceSelectorError> {
         let bytes = expression.len() as u64;
         budget.spend(1 + bytes / COMPARED);
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(compiled) = known.by_text.get(expression) {
-            return compiled.clone();
+            return compiled.clone().map_err(DeviceSelectorError::Compile);
         }
         budget.spend(bytes * COMPILE);
         if known.by_text.len() >= SELECTORS_MAX {
@@ -59,8 +59,8 @@ impl Selectors {
         let id = known.next;
         known.next += 1;
         let compiled = Selector::new(expression).map(|selector| Compiled { id, selector });
-        let compiled = compiled.map_err(|error| error.to_string());
+        let compiled = compiled.map_err(Arc::new);
         known.by_text.insert(expression.into(), compiled.clone());
-        compiled
+        compiled.map_err(DeviceSelectorError::Compile)
     }
 }

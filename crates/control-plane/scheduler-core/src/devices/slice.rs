@@ -1,10 +1,11 @@
 //! A ResourceSlice prepared for allocation: which nodes can access its devices, and which selectors match them.
 
+use super::error::DeviceSelectorError;
 use super::selectors::Compiled;
 use crate::NodeInfo;
 use crate::affinity::Term;
 use isopod_cel::Budget;
-use isopod_cel::device::{Attribute, Device as Seen, Selector};
+use isopod_cel::device::{Attribute, Device as CelDevice, Selector};
 use k8s_openapi::api::core::v1::NodeSelector;
 use k8s_openapi::api::resource::v1::{Device, DeviceAttribute, ResourceSlice};
 use std::collections::HashMap;
@@ -127,31 +128,43 @@ impl Slice {
         self.each.as_ref().is_none_or(|each| each[device].has(node))
     }
     /// Whether a selector means a device. What failed is not remembered: it may have been for want of a budget.
-    pub(super) fn selected(&self, device: usize, by: &Compiled, budget: &mut Budget) -> Result<bool, String> {
+    pub(super) fn selected(
+        &self,
+        device: usize,
+        by: &Compiled,
+        budget: &mut Budget,
+    ) -> Result<bool, DeviceSelectorError> {
         let mut verdicts = self.verdicts.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(known) = verdicts.get(&by.id).and_then(|of| of[device]) {
             return Ok(known);
         }
-        let verdict = self.judge(&self.devices()[device], &by.selector, budget)?;
+        let verdict = self.evaluate(&self.devices()[device], &by.selector, budget)?;
         if verdicts.len() >= VERDICTS_MAX && !verdicts.contains_key(&by.id) {
             verdicts.clear();
         }
         verdicts.entry(by.id).or_insert_with(|| vec![None; self.ids.len()])[device] = Some(verdict);
         Ok(verdict)
     }
-    fn judge(&self, device: &Device, selector: &Selector, budget: &mut Budget) -> Result<bool, String> {
+    fn evaluate(
+        &self,
+        device: &Device,
+        selector: &Selector,
+        budget: &mut Budget,
+    ) -> Result<bool, DeviceSelectorError> {
         let mut attributes = Vec::new();
         for (name, value) in device.attributes.iter().flatten() {
-            attributes
-                .push((name.as_str(), attribute(value).map_err(|why| format!("attribute {name}: {why}"))?));
+            let value = attribute(value)
+                .map_err(|problem| DeviceSelectorError::Attribute { name: name.clone(), problem })?;
+            attributes.push((name.as_str(), value));
         }
         let capacity = device.capacity.iter().flatten();
         let capacity: Vec<_> =
             capacity.map(|(name, has)| (name.as_str(), super::amount(&has.value))).collect();
         budget.spend(SHOWN * (1 + attributes.len() + capacity.len()) as u64);
         let is_shared = device.allow_multiple_allocations == Some(true);
-        let device = Seen::new(&self.object.spec.driver, is_shared, attributes, capacity);
-        device.and_then(|device| selector.matches(&device, budget)).map_err(|error| error.to_string())
+        let device = CelDevice::new(&self.object.spec.driver, is_shared, attributes, capacity)
+            .map_err(|error| DeviceSelectorError::Evaluate(error.into()))?;
+        selector.matches(&device, budget).map_err(|error| DeviceSelectorError::Evaluate(error.into()))
     }
 }
 
@@ -169,9 +182,9 @@ mod tests {
         for number in 0..3 * VERDICTS_MAX {
             let selector = selectors.get(&format!("device.driver == 'd' && {number} >= 0"), budget);
             let selector = selector.expect("a selector");
-            assert_eq!(slice.selected(0, &selector, budget), Ok(true));
+            assert_eq!(slice.selected(0, &selector, budget).ok(), Some(true));
             let left = budget.left();
-            assert_eq!((slice.selected(0, &selector, budget), budget.left()), (Ok(true), left));
+            assert_eq!((slice.selected(0, &selector, budget).ok(), budget.left()), (Some(true), left));
             assert!(slice.verdicts.lock().expect("a lock").len() <= VERDICTS_MAX);
         }
         // What could not be found out is no verdict.

@@ -75,7 +75,7 @@ impl World {
             claims.iter().map(|claim| isopod_api::object::typed(&claim.clone()).expect("a claim")).collect();
         let claims: Vec<&ResourceClaim> = claims.iter().collect();
         match search::search(&self.devices, &claims, &self.node, &mut Budget::new(cost)) {
-            Err(Fault(why)) => why,
+            Err(error) => error.to_string(),
             Ok(None) => "nothing".into(),
             Ok(Some(solutions)) => {
                 let told = claims.iter().zip(&solutions).map(|(claim, solution)| {
@@ -235,7 +235,7 @@ fn a_claim_has_a_budget() {
     };
     let open = isopod_api::object::typed(&claim("c", asks(json!({})))).map(Arc::new).expect("a claim");
     let needs = Needs { open: vec![&open], ..needs };
-    assert_eq!(needs.on(&world.node).unwrap_err(), TIMED_OUT);
+    assert_eq!(needs.on(&world.node).unwrap_err().to_string(), TIMED_OUT);
 }
 
 #[test]
@@ -304,9 +304,9 @@ fn a_promise_holds_until_the_claim_says_so_or_the_pod_gives_up() {
         |world: &World, pod: &PodInfo| world.devices.needs(pod).and_then(|needs| needs.on(&world.node));
     let mut random = |below: usize| 7 % below;
     world.devices.promise(&first, &world.node, &mut random);
-    assert_eq!(fits(&world, &second).unwrap_err(), "cannot allocate all claims");
+    assert_eq!(fits(&world, &second).unwrap_err().to_string(), "cannot allocate all claims");
     assert_eq!(
-        fits(&world, &first).unwrap_err(),
+        fits(&world, &first).unwrap_err().to_string(),
         "resource claim default/a is in the process of being allocated"
     );
     world.devices.break_promises("p");
@@ -320,7 +320,7 @@ fn a_promise_holds_until_the_claim_says_so_or_the_pod_gives_up() {
     world.devices.set_claim(Arc::new(seen.clone()));
     // What is promised and what is seen is one device.
     world.devices.break_promises("p");
-    assert_eq!(fits(&world, &second).unwrap_err(), "cannot allocate all claims");
+    assert_eq!(fits(&world, &second).unwrap_err().to_string(), "cannot allocate all claims");
     world.devices.remove_claim(&seen);
     assert!(fits(&world, &second).is_ok());
 }
@@ -328,7 +328,9 @@ fn a_promise_holds_until_the_claim_says_so_or_the_pod_gives_up() {
 #[test]
 fn what_a_pod_lacks_is_told() {
     let world = world(vec![], vec![]);
-    let told = |claims: Value| world.devices.needs(&pod("p", claims)).err().unwrap_or_default();
+    let told = |claims: Value| {
+        world.devices.needs(&pod("p", claims)).err().map(|error| error.to_string()).unwrap_or_default()
+    };
     assert_eq!(
         told(json!([{"name": "gpu", "resourceClaimTemplateName": "t"}])),
         "pod \"default/p\": ResourceClaim not created yet"
@@ -446,7 +448,7 @@ fn a_class_offers_an_extended_resource_where_no_plugin_has_it() {
 
     // What is promised is taken, also when the claim gets a name; and an attempt that failed is cleared away first.
     world.devices.promise(&pod, &world.node, &mut |below| 7 % below);
-    assert_eq!(fits(&world, &by_class).unwrap_err(), "cannot allocate all claims");
+    assert_eq!(fits(&world, &by_class).unwrap_err().to_string(), "cannot allocate all claims");
     let grants = world.devices.take_grants("u");
     let [Grant { claim, allocation, mappings }] = &grants[..] else { panic!("{grants:?}") };
     assert_eq!(mappings.len(), 1);
@@ -457,7 +459,7 @@ fn a_class_offers_an_extended_resource_where_no_plugin_has_it() {
     world.devices.set_claim(Arc::new(made.clone()));
     world.devices.break_promises("u");
     let stale = "cannot schedule extended resource claim";
-    assert_eq!(fits(&world, &pod).unwrap_err(), stale);
+    assert_eq!(fits(&world, &pod).unwrap_err().to_string(), stale);
     assert_eq!(world.devices.special("u").unwrap().metadata.uid.as_deref(), Some("k"));
     world.devices.remove_claim(&made);
     assert!(fits(&world, &pod).is_ok());

@@ -1,6 +1,6 @@
 //! NodeResourcesBalancedAllocation: prefers nodes whose resources would be evenly utilized.
 
-use super::resource_score::{Resource, checked, usual};
+use super::resource_score::{Resource, ScoringArgsError, checked, usual};
 use crate::framework::{ClusterEvent, Plugin, SCORE_MAX, Score};
 use crate::{Cache, NodeInfo, PodInfo};
 use serde::Deserialize;
@@ -20,8 +20,8 @@ struct Written {
 }
 
 impl TryFrom<Written> for BalancedAllocation {
-    type Error = String;
-    fn try_from(written: Written) -> Result<Self, String> {
+    type Error = ScoringArgsError;
+    fn try_from(written: Written) -> Result<Self, Self::Error> {
         Ok(BalancedAllocation { resources: checked(written.resources)? })
     }
 }

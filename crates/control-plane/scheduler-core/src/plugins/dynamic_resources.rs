@@ -2,6 +2,7 @@
 //!
 //! Upstream aborts the scheduling attempt when a selector fails; here the node is rejected with the same message.
 
+use crate::devices::ClaimError;
 use crate::framework::{ClusterEvent, Demand, Plugin, Rejection};
 use crate::{Cache, PodInfo};
 
@@ -16,15 +17,12 @@ impl Plugin for DynamicResources {
         if !cache.devices.concerns(pod) {
             return Ok(Demand::nothing());
         }
-        let refuse = |reason: String| Rejection::unresolvable(self.name(), reason);
-        let needs = cache.devices.needs(pod).map_err(refuse)?;
+        let reject = move |error: ClaimError| Rejection::unresolvable(self.name(), error.to_string());
+        let needs = cache.devices.needs(pod).map_err(reject)?;
         if needs.is_empty() {
             return Ok(Demand::nothing());
         }
-        Ok(Demand::each(move |node| match needs.on(node) {
-            Ok(_) => Ok(()),
-            Err(reason) => Err(Rejection::unresolvable(self.name(), reason)),
-        }))
+        Ok(Demand::each(move |node| needs.on(node).map(drop).map_err(reject)))
     }
     fn hint(&self, event: &ClusterEvent<'_>, _pod: &PodInfo) -> bool {
         matches!(

@@ -91,11 +91,27 @@ impl Default for ProfileOptions {
     }
 }
 
+/// Why a profile cannot be built.
+#[derive(Debug, thiserror::Error)]
+pub enum ProfileError {
+    /// No plugin has this name.
+    #[error("plugin {0:?} does not exist")]
+    UnknownPlugin(String),
+    /// An entry of `pluginConfig` is invalid.
+    #[error("arguments of {plugin}: {error}")]
+    InvalidArgs {
+        /// The plugin's name.
+        plugin: &'static str,
+        /// The decoding or validation error.
+        error: serde_json::Error,
+    },
+}
+
 impl ProfileOptions {
     /// A plugin as its arguments make it.
-    fn with_args<P: Default + DeserializeOwned>(&self, name: &str) -> Result<P, String> {
-        let Some(args) = self.args.get(name) else { return Ok(P::default()) };
-        isopod_api::object::typed(&args.clone()).map_err(|error| format!("arguments of {name}: {error}"))
+    fn with_args<P: Default + DeserializeOwned>(&self, plugin: &'static str) -> Result<P, ProfileError> {
+        let Some(args) = self.args.get(plugin) else { return Ok(P::default()) };
+        isopod_api::object::typed(&args.clone()).map_err(|error| ProfileError::InvalidArgs { plugin, error })
     }
 }
 
@@ -103,7 +119,7 @@ impl ProfileOptions {
 ///
 /// # Errors
 /// A plugin is unknown, or its arguments are invalid.
-pub fn profile(options: &ProfileOptions) -> Result<Profile, String> {
+pub fn profile(options: &ProfileOptions) -> Result<Profile, ProfileError> {
     let plugins: Vec<(Box<dyn Plugin>, i64)> = vec![
         (Box::new(NodeUnschedulable), 0),
         (Box::new(NodeName), 0),
@@ -129,7 +145,7 @@ pub fn profile(options: &ProfileOptions) -> Result<Profile, String> {
     };
     let named = options.switches.iter().map(|switch| &switch.plugin).chain(options.args.keys());
     if let Some(name) = named.filter(|name| *name != "*").find(|name| !known(name)) {
-        return Err(format!("plugin {name:?} does not exist"));
+        return Err(ProfileError::UnknownPlugin(name.clone()));
     }
     let applies = |name: &str| {
         let name = name.to_owned();

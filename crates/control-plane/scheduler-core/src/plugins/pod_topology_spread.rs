@@ -26,26 +26,31 @@ struct Written {
     defaulting_type: Option<String>,
 }
 
+/// Why the plugin's arguments are invalid.
+#[derive(Debug, thiserror::Error)]
+enum SpreadArgsError {
+    #[error("defaultConstraints: when .defaultingType is System, this field must be empty")]
+    ConstraintsWithSystem,
+    #[error("defaultingType: Unsupported value: {0:?}: supported values: \"System\", \"List\"")]
+    DefaultingType(String),
+    #[error("defaultConstraints[{index}].{field}: {problem}")]
+    Constraint { index: usize, field: &'static str, problem: &'static str },
+    #[error("defaultConstraints[{0}]: duplicate of an earlier constraint")]
+    Duplicate(usize),
+}
+
 impl TryFrom<Written> for PodTopologySpread {
-    type Error = String;
-    fn try_from(written: Written) -> Result<Self, String> {
+    type Error = SpreadArgsError;
+    fn try_from(written: Written) -> Result<Self, Self::Error> {
         let stated = written.default_constraints;
         match written.defaulting_type.as_deref().unwrap_or("System") {
             "System" if stated.is_empty() => return Ok(Self::default()),
-            "System" => {
-                return Err(
-                    "defaultConstraints: when .defaultingType is System, this field must be empty".into()
-                );
-            }
+            "System" => return Err(SpreadArgsError::ConstraintsWithSystem),
             "List" => {}
-            other => {
-                return Err(format!(
-                    "defaultingType: Unsupported value: {other:?}: supported values: \"System\", \"List\""
-                ));
-            }
+            other => return Err(SpreadArgsError::DefaultingType(other.to_owned())),
         }
         for (n, constraint) in stated.iter().enumerate() {
-            let wrong = |field: &str, why: &str| Err(format!("defaultConstraints[{n}].{field}: {why}"));
+            let wrong = |field, problem| Err(SpreadArgsError::Constraint { index: n, field, problem });
             let same = |other: &TopologySpreadConstraint| {
                 (&other.topology_key, &other.when_unsatisfiable)
                     == (&constraint.topology_key, &constraint.when_unsatisfiable)
@@ -66,7 +71,7 @@ impl TryFrom<Written> for PodTopologySpread {
                 );
             }
             if stated[..n].iter().any(same) {
-                return Err(format!("defaultConstraints[{n}]: duplicate of an earlier constraint"));
+                return Err(SpreadArgsError::Duplicate(n));
             }
         }
         Ok(PodTopologySpread { usual: stated, system: false })

@@ -62,39 +62,44 @@ struct Written {
     requested_to_capacity_ratio: Option<Shape>,
 }
 
+/// Why the scoring arguments of a plugin are invalid.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ScoringArgsError {
+    #[error("resource weight of {0} should be a positive value, at most 100")]
+    Weight(String),
+    #[error("requestedToCapacityRatio.shape: at least one point must be specified")]
+    EmptyShape,
+    #[error("requestedToCapacityRatio.shape: utilization must rise from 0 to 100, scores be 0 to 10")]
+    InvalidShape,
+}
+
 /// CPU and memory, which count alike unless something else is said.
 pub(super) fn usual() -> Vec<Resource> {
     ["cpu", "memory"].map(|name| Resource { name: name.into(), weight: 1 }).into()
 }
 
 /// Checks the resources of a strategy, and fills in what is not said.
-pub(super) fn checked(mut resources: Vec<Resource>) -> Result<Vec<Resource>, String> {
+pub(super) fn checked(mut resources: Vec<Resource>) -> Result<Vec<Resource>, ScoringArgsError> {
     for resource in &mut resources {
         resource.weight = if resource.weight == 0 { 1 } else { resource.weight };
         if !(1..=100).contains(&resource.weight) {
-            return Err(format!(
-                "resource weight of {} should be a positive value, at most 100",
-                resource.name
-            ));
+            return Err(ScoringArgsError::Weight(resource.name.clone()));
         }
     }
     Ok(if resources.is_empty() { usual() } else { resources })
 }
 
 impl TryFrom<Written> for Strategy {
-    type Error = String;
-    fn try_from(written: Written) -> Result<Self, String> {
+    type Error = ScoringArgsError;
+    fn try_from(written: Written) -> Result<Self, Self::Error> {
         let shape = written.requested_to_capacity_ratio.unwrap_or_default().shape;
         let rising = shape.windows(2).all(|pair| pair[0].utilization < pair[1].utilization);
         let within = shape.iter().all(|p| (0..=100).contains(&p.utilization) && (0..=10).contains(&p.score));
         if written.kind == Kind::RequestedToCapacityRatio && shape.is_empty() {
-            return Err("requestedToCapacityRatio.shape: at least one point must be specified".into());
+            return Err(ScoringArgsError::EmptyShape);
         }
         if !rising || !within {
-            return Err(
-                "requestedToCapacityRatio.shape: utilization must rise from 0 to 100, scores be 0 to 10"
-                    .into(),
-            );
+            return Err(ScoringArgsError::InvalidShape);
         }
         Ok(Strategy { kind: written.kind, resources: checked(written.resources)?, shape })
     }

@@ -16,8 +16,10 @@ impl Plugin for VolumeBinding {
         if pod.claims.is_empty() {
             return Ok(Demand::nothing());
         }
-        let refuse = |reason: String| Rejection::unresolvable(self.name(), reason);
-        let needs = cache.storage.needs(pod).map_err(refuse)?;
+        let needs = cache
+            .storage
+            .needs(pod)
+            .map_err(|error| Rejection::unresolvable(self.name(), error.to_string()))?;
         if needs.is_empty() {
             return Ok(Demand::nothing());
         }

@@ -1,6 +1,6 @@
 //! Extender configuration and the HTTP connection to an extender.
 
-use super::error::CallError;
+use super::error::{CallError, ClientError, ValidationError};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::header::CONTENT_TYPE;
@@ -70,57 +70,46 @@ impl ExtenderConfig {
     ///
     /// # Errors
     /// Names the field.
-    pub(crate) fn validate(all: &[ExtenderConfig]) -> Result<(), String> {
+    pub(crate) fn validate(all: &[ExtenderConfig]) -> Result<(), ValidationError> {
         for (n, extender) in all.iter().enumerate() {
             if !extender.prioritize_verb.is_empty() && extender.weight <= 0 {
-                return Err(format!("extenders[{n}].weight: must have a positive weight applied to it"));
+                return Err(ValidationError::Weight(n));
             }
             if extender.url_prefix.parse::<http::Uri>().map_or(true, |url| url.host().is_none()) {
-                return Err(format!(
-                    "extenders[{n}].urlPrefix: {:?} is not a valid URL",
-                    extender.url_prefix
-                ));
+                return Err(ValidationError::Url(n, extender.url_prefix.clone()));
             }
-            extender.timeout().map_err(|why| format!("extenders[{n}].httpTimeout: {why}"))?;
+            extender.timeout().map_err(|error| ValidationError::Timeout(n, error))?;
             for resource in &extender.managed_resources {
                 let extended = resource.name.contains('/') && !resource.name.contains("kubernetes.io/");
                 if !extended {
-                    let name = &resource.name;
-                    return Err(format!(
-                        "extenders[{n}].managedResources: {name:?} is an invalid extended resource name"
-                    ));
+                    return Err(ValidationError::ResourceName(n, resource.name.clone()));
                 }
                 let managers =
                     all.iter().flat_map(|e| &e.managed_resources).filter(|r| r.name == resource.name);
                 if managers.count() > 1 {
-                    return Err(format!(
-                        "extenders[{n}].managedResources: duplicate extender managed resource name {:?}",
-                        resource.name
-                    ));
+                    return Err(ValidationError::DuplicateResource(n, resource.name.clone()));
                 }
             }
         }
         match all.iter().filter(|extender| !extender.bind_verb.is_empty()).count() {
             0 | 1 => Ok(()),
-            binders => Err(format!(
-                "extenders: found {binders} extenders implementing bind, only one extender can implement bind"
-            )),
+            count => Err(ValidationError::MultipleBinders { count }),
         }
     }
 
-    fn timeout(&self) -> Result<Duration, String> {
-        let stated = self.http_timeout.as_deref().map(isopod_api::duration::parse).transpose();
-        let stated = stated.map_err(|error| error.to_string())?;
+    fn timeout(&self) -> Result<Duration, isopod_api::duration::Error> {
+        let stated = self.http_timeout.as_deref().map(isopod_api::duration::parse).transpose()?;
         Ok(stated.filter(|timeout| !timeout.is_zero()).unwrap_or(TIMEOUT))
     }
 }
 
 /// PEM in base64, as `…Data` has it, or else of a file.
-fn pem(data: &str, file: Option<&PathBuf>) -> Result<Option<Vec<u8>>, String> {
+fn pem(data: &str, file: Option<&PathBuf>) -> Result<Option<Vec<u8>>, ClientError> {
     if !data.is_empty() {
-        return STANDARD.decode(data).map(Some).map_err(|error| error.to_string());
+        return Ok(Some(STANDARD.decode(data)?));
     }
-    file.map(|path| std::fs::read(path).map_err(|error| format!("{}: {error}", path.display()))).transpose()
+    file.map(|path| std::fs::read(path).map_err(|source| ClientError::Read { path: path.clone(), source }))
+        .transpose()
 }
 
 /// Requests to one extender.
@@ -131,12 +120,11 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub(super) fn new(config: &ExtenderConfig) -> Result<Self, String> {
-        let wrong = |error: &dyn std::fmt::Display| format!("extender {:?}: {error}", config.url_prefix);
+    pub(super) fn new(config: &ExtenderConfig) -> Result<Self, ClientError> {
         let url = config.url_prefix.trim_end_matches('/').to_owned();
-        let mut to = kube::Config::new(url.parse().map_err(|error: http::uri::InvalidUri| wrong(&error))?);
+        let mut to = kube::Config::new(url.parse()?);
         let tls = config.tls_config.clone().unwrap_or_default();
-        let ca = pem(&tls.ca_data, tls.ca_file.as_ref()).map_err(|error| wrong(&error))?;
+        let ca = pem(&tls.ca_data, tls.ca_file.as_ref())?;
         // The pod is tried again, after its back-off. All others wait while the extender is asked.
         to.default_retry = false;
         // As upstream: with `enableHTTPS` and no CA, the server certificate is not verified.
@@ -144,16 +132,16 @@ impl Connection {
         to.tls_server_name = Some(tls.server_name).filter(|name| !name.is_empty());
         if let Some(ca) = ca {
             let roots = CertificateDer::pem_slice_iter(&ca).map(|der| der.map(|der| der.as_ref().to_vec()));
-            to.root_cert = Some(roots.collect::<Result<_, _>>().map_err(|error| wrong(&error))?);
+            to.root_cert = Some(roots.collect::<Result<_, _>>()?);
         }
-        let certificate = pem(&tls.cert_data, tls.cert_file.as_ref()).map_err(|error| wrong(&error))?;
-        let key = pem(&tls.key_data, tls.key_file.as_ref()).map_err(|error| wrong(&error))?;
+        let certificate = pem(&tls.cert_data, tls.cert_file.as_ref())?;
+        let key = pem(&tls.key_data, tls.key_file.as_ref())?;
         if let Some((certificate, key)) = certificate.zip(key) {
             let auth = json!({"client-certificate-data": STANDARD.encode(certificate), "client-key-data": STANDARD.encode(key)});
-            to.auth_info = isopod_api::object::typed(&auth).map_err(|error| wrong(&error))?;
+            to.auth_info = isopod_api::object::typed(&auth)?;
         }
-        let timeout = config.timeout().map_err(|error| wrong(&error))?;
-        let client = kube::Client::try_from(to).map_err(|error| wrong(&error))?;
+        let timeout = config.timeout()?;
+        let client = kube::Client::try_from(to).map_err(|error| ClientError::Build(Box::new(error)))?;
         Ok(Connection { client, url, timeout })
     }
 

@@ -1,4 +1,4 @@
-//! Errors of calls to scheduler extenders.
+//! Errors in configuring and calling scheduler extenders.
 
 use std::time::Duration;
 
@@ -28,4 +28,48 @@ pub(crate) enum CallError {
     UnknownVictim { url: String, uid: String, node: String },
     #[error("expected at least one victim pod on node {node:?}")]
     NoVictims { node: String },
+}
+
+/// Why `extenders` in the configuration is invalid. The first field is the index of the extender.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ValidationError {
+    #[error("extenders[{0}].weight: must have a positive weight applied to it")]
+    Weight(usize),
+    #[error("extenders[{0}].urlPrefix: {1:?} is not a valid URL")]
+    Url(usize, String),
+    #[error("extenders[{0}].httpTimeout: {1}")]
+    Timeout(usize, isopod_api::duration::Error),
+    #[error("extenders[{0}].managedResources: {1:?} is an invalid extended resource name")]
+    ResourceName(usize, String),
+    #[error("extenders[{0}].managedResources: duplicate extender managed resource name {1:?}")]
+    DuplicateResource(usize, String),
+    #[error("extenders: found {count} extenders implementing bind, only one extender can implement bind")]
+    MultipleBinders { count: usize },
+}
+
+/// The HTTP client of an extender could not be created.
+#[derive(Debug, thiserror::Error)]
+#[error("extender {url:?}: {source}")]
+pub(crate) struct SetupError {
+    pub(super) url: String,
+    pub(super) source: ClientError,
+}
+
+/// Why an extender's URL, TLS settings or timeout cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ClientError {
+    #[error(transparent)]
+    Url(#[from] http::uri::InvalidUri),
+    #[error(transparent)]
+    Base64(#[from] base64::DecodeError),
+    #[error("{}: {source}", path.display())]
+    Read { path: std::path::PathBuf, source: std::io::Error },
+    #[error(transparent)]
+    Pem(#[from] rustls_pki_types::pem::Error),
+    #[error(transparent)]
+    Credentials(#[from] serde_json::Error),
+    #[error(transparent)]
+    Timeout(#[from] isopod_api::duration::Error),
+    #[error(transparent)]
+    Build(Box<kube::Error>),
 }

@@ -13,7 +13,7 @@ pub use config::ExtenderConfig;
 use crate::Scheduler;
 use crate::state::{Decision, State};
 use config::Connection;
-use error::CallError;
+use error::{CallError, SetupError};
 use isopod_api::{Value, json};
 use isopod_client::Store;
 use isopod_scheduler_core::PodInfo;
@@ -45,8 +45,10 @@ impl Extender {
     ///
     /// # Errors
     /// When they or its address cannot be used.
-    pub(crate) fn new(config: ExtenderConfig) -> Result<Self, String> {
-        Ok(Extender { connection: Connection::new(&config)?, config })
+    pub(crate) fn new(config: ExtenderConfig) -> Result<Self, SetupError> {
+        let connection = Connection::new(&config)
+            .map_err(|source| SetupError { url: config.url_prefix.clone(), source })?;
+        Ok(Extender { config, connection })
     }
     /// Whether it has a say about a pod: always, or when the pod asks for a resource that it manages.
     fn concerns(&self, pod: &PodInfo) -> bool {
