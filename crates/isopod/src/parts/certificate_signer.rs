@@ -1,7 +1,7 @@
 //! The CAs behind the controller manager's CertificateSigningRequest signers.
 
-use isopod_controller_manager::CertificateSigner;
 use isopod_controller_manager::certificate::{CLIENT, KUBELET_CLIENT, KUBELET_SERVING, Subject, Usage};
+use isopod_controller_manager::{CertificateSigner, SignerError};
 use isopod_pki::{Authority, RequestedUsage};
 use jiff::Timestamp;
 use std::sync::Arc;
@@ -19,8 +19,8 @@ pub(crate) struct SigningCas {
 }
 
 impl CertificateSigner for SigningCas {
-    fn subject(&self, request: &[u8]) -> Result<Subject, String> {
-        let names = isopod_pki::requested_names(request).map_err(|error| error.to_string())?;
+    fn subject(&self, request: &[u8]) -> Result<Subject, SignerError> {
+        let names = isopod_pki::requested_names(request)?;
         Ok(Subject {
             common_name: names.common_name,
             organizations: names.organizations,
@@ -37,7 +37,7 @@ impl CertificateSigner for SigningCas {
         usage: Usage,
         life: Duration,
         now: Timestamp,
-    ) -> Result<Option<String>, String> {
+    ) -> Result<Option<String>, SignerError> {
         let authority = match signer {
             CLIENT => &self.client,
             KUBELET_CLIENT => &self.kubelet_client,
@@ -49,7 +49,7 @@ impl CertificateSigner for SigningCas {
             Usage::Client => RequestedUsage::Client,
             Usage::Server => RequestedUsage::Server,
         };
-        let request = std::str::from_utf8(request).map_err(|_| "the request is not PEM".to_owned())?;
-        authority.sign_request(request, &[usage], life, now).map(Some).map_err(|error| error.to_string())
+        let request = std::str::from_utf8(request).map_err(|_| "the request is not PEM")?;
+        authority.sign_request(request, &[usage], life, now).map(Some).map_err(Into::into)
     }
 }
