@@ -56,7 +56,7 @@ pub enum Usage {
 
 /// A kind of CSR that can be auto-approved, and the permission that its requester needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Recognised {
+pub struct ApprovableCsr {
     /// Subresource of `certificatesigningrequests` that the author must be allowed to create.
     pub right: &'static str,
     /// What the approval says.
@@ -86,17 +86,17 @@ pub fn wants_signature(request: &CertificateSigningRequest) -> bool {
 }
 
 /// The ways in which a CSR can be auto-approved, narrowest permission first; empty if there are none.
-pub fn recognise(request: &CertificateSigningRequest, subject: &Subject) -> Vec<Recognised> {
+pub fn recognise(request: &CertificateSigningRequest, subject: &Subject) -> Vec<ApprovableCsr> {
     let spec = &request.spec;
     if spec.signer_name != KUBELET_CLIENT || kubelet_client(subject, usages(request)).is_err() {
         return Vec::new();
     }
     let own = spec.username.as_deref() == Some(&*subject.common_name);
-    let renewed = Recognised {
+    let renewed = ApprovableCsr {
         right: "selfnodeclient",
         message: "Auto approving self kubelet client certificate after SubjectAccessReview.",
     };
-    let first = Recognised {
+    let first = ApprovableCsr {
         right: "nodeclient",
         message: "Auto approving kubelet client certificate after SubjectAccessReview.",
     };

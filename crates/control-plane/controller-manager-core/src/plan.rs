@@ -455,7 +455,7 @@ impl Outcome {
 }
 
 /// The continuation of a plan: pure, like the reconcile function that made it.
-pub type Then = Box<dyn FnOnce(&Outcome) -> Plan + Send>;
+pub type Continuation = Box<dyn FnOnce(&Outcome) -> Plan + Send>;
 
 /// What to do for one key.
 #[derive(Default)]
@@ -467,7 +467,7 @@ pub struct Plan {
     /// Requeue the key with rate limiting, as after a failure.
     pub retry: bool,
     /// A continuation to run after the steps.
-    pub then: Option<Then>,
+    pub then: Option<Continuation>,
 }
 
 impl std::fmt::Debug for Plan {

@@ -19,11 +19,11 @@ const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
 /// When each missing node was first missed, kept between passes.
 #[derive(Debug, Default)]
-pub struct Missing(BTreeMap<String, Timestamp>);
+pub struct MissingNodes(BTreeMap<String, Timestamp>);
 
 /// What one pass found.
 #[derive(Debug, Default)]
-pub struct Found {
+pub struct GcResult {
     /// Deletions that need no further check.
     pub plan: Plan,
     /// Nodes whose pods go if a fresh read confirms that the node does not exist.
@@ -35,10 +35,10 @@ pub fn pass(
     pods: &[Arc<Pod>],
     nodes: &BTreeMap<String, Arc<Node>>,
     threshold: i64,
-    missing: &mut Missing,
+    missing: &mut MissingNodes,
     now: Timestamp,
-) -> Found {
-    let mut found = Found::default();
+) -> GcResult {
+    let mut found = GcResult::default();
     let mut actions = Vec::new();
     if threshold > 0 {
         actions.extend(finished(pods, usize::try_from(threshold).unwrap_or(usize::MAX)));
@@ -154,7 +154,7 @@ mod tests {
             pod("unplaced", "", "Pending", true),
         ];
         let nodes = BTreeMap::from([("n".to_owned(), Arc::new(Node::default()))]);
-        let mut missing = Missing::default();
+        let mut missing = MissingNodes::default();
         let start = Timestamp::UNIX_EPOCH;
         let first = pass(&pods, &nodes, 1, &mut missing, start);
         assert!(first.suspects.is_empty());

@@ -20,7 +20,7 @@ const ENTRY: &str = "resource.kubernetes.io/pod-claim-name";
 const BASE_MAX: usize = 57;
 
 /// Where a pod's claims and templates are found, by name in its namespace.
-pub struct Found<'a> {
+pub struct ClaimLookup<'a> {
     /// A claim.
     pub claim: &'a dyn Fn(&str) -> Option<Arc<ResourceClaim>>,
     /// A template.
@@ -62,7 +62,7 @@ fn tell(pod: &Pod, names: &[(String, String)]) -> Action {
 }
 
 /// Whether an entry of a pod has its claim.
-fn has_claim(pod: &Pod, entry: &PodResourceClaim, found: &Found<'_>) -> bool {
+fn has_claim(pod: &Pod, entry: &PodResourceClaim, found: &ClaimLookup<'_>) -> bool {
     match claim_name(pod, entry) {
         Ok(None) => true,
         Ok(Some(name)) => (found.claim)(name).is_some_and(|claim| is_made_for(&claim, pod.uid())),
@@ -71,7 +71,7 @@ fn has_claim(pod: &Pod, entry: &PodResourceClaim, found: &Found<'_>) -> bool {
 }
 
 /// Creates the pod's missing ResourceClaims, and reserves those that no other component reserves for it.
-pub fn for_pod(pod: &Pod, found: &Found<'_>) -> Plan {
+pub fn for_pod(pod: &Pod, found: &ClaimLookup<'_>) -> Plan {
     let mut plan = Plan::nothing();
     if pod.deleting() || pods::is_terminal(pod) {
         return plan;
@@ -126,7 +126,7 @@ pub fn for_pod(pod: &Pod, found: &Found<'_>) -> Plan {
 }
 
 /// A pod that nobody scheduled has nobody who reserves its claims.
-fn reserve(pod: &Pod, found: &Found<'_>, plan: &mut Plan) {
+fn reserve(pod: &Pod, found: &ClaimLookup<'_>, plan: &mut Plan) {
     for name in claims_of(pod).iter().filter_map(|entry| claim_name(pod, entry).ok().flatten()) {
         let Some(claim) = (found.claim)(name) else { continue };
         if allocation(&claim).is_none() || is_reserved_for(&claim, pod.uid()) {
@@ -298,7 +298,7 @@ mod tests {
             let by_name = own.clone();
             let claim = move |name: &str| by_name.iter().find(|claim| claim.name() == name).cloned();
             let template = |_: &str| Some(template.clone()).filter(|_| templates);
-            for_pod(pod, &Found { claim: &claim, template: &template, own })
+            for_pod(pod, &ClaimLookup { claim: &claim, template: &template, own })
         };
         check(
             plan(&pod(json!({})), true, vec![]),

@@ -16,7 +16,7 @@ use isopod_controller_manager_core::plan::{ApiError, Object, Plan, Resource, Wri
 use tracing::{debug, error};
 
 use crate::context::Context;
-use crate::executor::{Executor, Finished, Observer};
+use crate::executor::{Executor, Observer, SyncResult};
 use crate::metrics;
 use crate::own_writes::OwnWrites;
 
@@ -166,7 +166,7 @@ impl ControlLoop {
     /// The finished loop of a controller that must read from the API server while it decides.
     pub(crate) fn run_async(
         self,
-        work: impl Fn(ObjectKey, Arc<Executor>) -> BoxFuture<'static, Finished> + Send + Sync + 'static,
+        work: impl Fn(ObjectKey, Arc<Executor>) -> BoxFuture<'static, SyncResult> + Send + Sync + 'static,
     ) -> Running {
         self.start(Work::Async(Box::new(work)))
     }
@@ -237,7 +237,7 @@ enum Work {
 
 type Reconcile = dyn Fn(&ObjectKey, bool) -> Plan + Send + Sync;
 type Read = dyn Fn(ObjectKey, bool, kube::Client) -> BoxFuture<'static, Result<Plan, ApiError>> + Send + Sync;
-type Perform = dyn Fn(ObjectKey, Arc<Executor>) -> BoxFuture<'static, Finished> + Send + Sync;
+type Perform = dyn Fn(ObjectKey, Arc<Executor>) -> BoxFuture<'static, SyncResult> + Send + Sync;
 
 struct Worker {
     name: &'static str,
@@ -279,7 +279,7 @@ impl Worker {
         finished.failure
     }
 
-    async fn finish(&self, key: &ObjectKey) -> Finished {
+    async fn finish(&self, key: &ObjectKey) -> SyncResult {
         let settled =
             self.own_writes.as_ref().is_none_or(|own| own.seen(key)) && self.expectations.satisfied(key);
         let plan = match &self.work {
@@ -287,7 +287,7 @@ impl Worker {
             Work::Reading(reconcile) => {
                 match reconcile(key.clone(), settled, self.executor.client().clone()).await {
                     Ok(plan) => plan,
-                    Err(error) => return Finished::failed(error),
+                    Err(error) => return SyncResult::failed(error),
                 }
             }
             Work::Async(work) => return work(key.clone(), self.executor.clone()).await,

@@ -10,7 +10,7 @@ use tracing::debug;
 
 /// A served resource.
 #[derive(Clone, Debug)]
-pub(crate) struct Served {
+pub(crate) struct ServedResource {
     pub(crate) resource: Resource,
     pub(crate) kind: String,
     pub(crate) namespaced: bool,
@@ -19,7 +19,7 @@ pub(crate) struct Served {
     pub(crate) scalable: bool,
 }
 
-impl Served {
+impl ServedResource {
     pub(crate) fn api_version(&self) -> String {
         if self.resource.group.is_empty() {
             self.resource.version.clone()
@@ -34,15 +34,15 @@ impl Served {
 
 /// Every resource in its preferred version, and the groups that could not be asked.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Discovered {
-    pub(crate) resources: Vec<Served>,
+pub(crate) struct DiscoveryResult {
+    pub(crate) resources: Vec<ServedResource>,
     /// One message for each group version whose discovery failed.
     pub(crate) failures: Vec<String>,
     /// The group and version of each failure.
     failed: BTreeSet<(String, String)>,
 }
 
-impl Discovered {
+impl DiscoveryResult {
     /// Whether discovery of the resource's group version failed, so that it may exist without being listed.
     pub(crate) fn is_unknown(&self, resource: &Resource) -> bool {
         self.failed.contains(&(resource.group.clone(), resource.version.clone()))
@@ -51,7 +51,7 @@ impl Discovered {
 
 /// Maps kinds to resources, from a discovery result that is kept until it fails to answer.
 #[derive(Default)]
-pub(crate) struct Mapper(Mutex<Arc<Vec<Served>>>);
+pub(crate) struct Mapper(Mutex<Arc<Vec<ServedResource>>>);
 
 impl Mapper {
     /// The preferred resource of a kind. An unknown kind repeats discovery.
@@ -60,9 +60,10 @@ impl Mapper {
         client: &kube::Client,
         group: &str,
         kind: &str,
-    ) -> Result<Option<Served>, kube::Error> {
-        let find =
-            |all: &[Served]| all.iter().find(|one| one.kind == kind && one.resource.group == group).cloned();
+    ) -> Result<Option<ServedResource>, kube::Error> {
+        let find = |all: &[ServedResource]| {
+            all.iter().find(|one| one.kind == kind && one.resource.group == group).cloned()
+        };
         let known = self.0.lock().clone();
         if let Some(found) = find(&known) {
             return Ok(Some(found));
@@ -80,7 +81,7 @@ impl Mapper {
 }
 
 /// Asks in the aggregated form, and in the older one where that is not served.
-pub(crate) async fn discover(client: &kube::Client) -> Result<Discovered, kube::Error> {
+pub(crate) async fn discover(client: &kube::Client) -> Result<DiscoveryResult, kube::Error> {
     match aggregated(client).await {
         Ok(found) if !found.resources.is_empty() => Ok(found),
         Ok(_) => legacy(client).await,
@@ -92,10 +93,10 @@ pub(crate) async fn discover(client: &kube::Client) -> Result<Discovered, kube::
     }
 }
 
-async fn aggregated(client: &kube::Client) -> Result<Discovered, kube::Error> {
+async fn aggregated(client: &kube::Client) -> Result<DiscoveryResult, kube::Error> {
     let (core, groups) =
         tokio::try_join!(client.list_core_api_versions_aggregated(), client.list_api_groups_aggregated())?;
-    let mut found = Discovered::default();
+    let mut found = DiscoveryResult::default();
     for APIGroupDiscoveryList { items, .. } in [core, groups] {
         for group in items {
             add_group(&mut found, group);
@@ -104,7 +105,7 @@ async fn aggregated(client: &kube::Client) -> Result<Discovered, kube::Error> {
     Ok(found)
 }
 
-fn add_group(found: &mut Discovered, group: APIGroupDiscovery) {
+fn add_group(found: &mut DiscoveryResult, group: APIGroupDiscovery) {
     let name = group.metadata.and_then(|meta| meta.name).unwrap_or_default();
     let mut seen = BTreeSet::new();
     for version in group.versions {
@@ -120,7 +121,7 @@ fn add_group(found: &mut Discovered, group: APIGroupDiscovery) {
             if plural.is_empty() || kind.is_empty() || !seen.insert(plural.clone()) {
                 continue;
             }
-            found.resources.push(Served {
+            found.resources.push(ServedResource {
                 resource: Resource { group: name.clone(), version: number.clone(), plural },
                 kind,
                 namespaced: resource.scope.as_deref() == Some("Namespaced"),
@@ -131,9 +132,9 @@ fn add_group(found: &mut Discovered, group: APIGroupDiscovery) {
     }
 }
 
-async fn legacy(client: &kube::Client) -> Result<Discovered, kube::Error> {
+async fn legacy(client: &kube::Client) -> Result<DiscoveryResult, kube::Error> {
     let discovery = kube::Discovery::new(client.clone()).run().await?;
-    let mut found = Discovered::default();
+    let mut found = DiscoveryResult::default();
     for group in discovery.groups() {
         let mut seen = BTreeSet::new();
         let preferred = group.preferred_version_or_latest();
@@ -141,7 +142,7 @@ async fn legacy(client: &kube::Client) -> Result<Discovered, kube::Error> {
         for version in std::iter::once(preferred).chain(rest) {
             for (resource, capabilities) in group.versioned_resources(version) {
                 if seen.insert(resource.plural.clone()) {
-                    found.resources.push(Served {
+                    found.resources.push(ServedResource {
                         resource: Resource {
                             group: resource.group,
                             version: resource.version,

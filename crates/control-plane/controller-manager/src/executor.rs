@@ -37,13 +37,13 @@ impl Observer for Unobserved {
 
 /// How a plan ended.
 #[derive(Debug, Default)]
-pub(crate) struct Finished {
+pub(crate) struct SyncResult {
     pub(crate) requeue_after: Option<Duration>,
     /// The first failure that was not tolerated, or that the plan asked to be treated as one.
     pub(crate) failure: Option<String>,
 }
 
-impl Finished {
+impl SyncResult {
     /// Ended by a failure outside a plan.
     pub(crate) fn failed(error: impl std::fmt::Display) -> Self {
         Self { requeue_after: None, failure: Some(error.to_string()) }
@@ -67,8 +67,8 @@ impl Executor {
     }
 
     /// Runs a plan and its continuations.
-    pub(crate) async fn run(&self, mut plan: Plan, observer: &dyn Observer) -> Finished {
-        let mut finished = Finished::default();
+    pub(crate) async fn run(&self, mut plan: Plan, observer: &dyn Observer) -> SyncResult {
+        let mut finished = SyncResult::default();
         loop {
             observer.starting(&plan);
             let mut outcome = Outcome::default();

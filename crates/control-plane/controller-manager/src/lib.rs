@@ -18,7 +18,7 @@ mod request;
 use futures::future::BoxFuture;
 use std::sync::Arc;
 
-use isopod_client::leader_election::Ended;
+use isopod_client::leader_election::ElectionOutcome;
 use isopod_client::{Informers, LeaderElector, SystemClock};
 use tokio_util::sync::CancellationToken;
 use tracing::info;
@@ -64,8 +64,8 @@ pub fn run(
             return Ok(());
         };
         match LeaderElector::new(clients(SELF), election).run(shutdown, work).await {
-            Ended::Finished(()) | Ended::NeverLed => Ok(()),
-            Ended::Lost => Err(Error::LostLease),
+            ElectionOutcome::Finished(()) | ElectionOutcome::NeverLed => Ok(()),
+            ElectionOutcome::Lost => Err(Error::LostLease),
         }
     })
 }

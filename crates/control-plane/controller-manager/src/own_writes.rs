@@ -16,11 +16,11 @@ use tokio::time::Instant;
 const TIMEOUT: Duration = Duration::from_secs(5 * 60);
 
 /// Tells the version of an object in the cache.
-type Cached = Box<dyn Fn(&ObjectKey) -> Option<String> + Send + Sync>;
+type CachedVersionFn = Box<dyn Fn(&ObjectKey) -> Option<String> + Send + Sync>;
 
 pub(crate) struct OwnWrites {
     resource: Resource,
-    cached: Cached,
+    cached: CachedVersionFn,
     written: Mutex<HashMap<ObjectKey, (u64, Instant)>>,
 }
 

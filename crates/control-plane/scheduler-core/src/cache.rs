@@ -6,8 +6,8 @@ use crate::memory::Memory;
 use crate::nominations::Nominations;
 use crate::peers::{Namespaces, Query};
 use crate::storage::Storage;
-use crate::tally::{Answer, Holders, Tallies};
-use crate::topology::Places;
+use crate::tally::{DomainCounts, Tallies, TermCounts};
+use crate::topology::NodeDomains;
 use crate::workloads::Workloads;
 use crate::{NodeInfo, PodInfo};
 use k8s_openapi::api::core::v1::{Namespace, Node};
@@ -222,11 +222,11 @@ impl Cache {
         self.tallies.prepare(pod, &self.nodes, &self.namespaces);
     }
     /// The result of a query of a pod that was passed to [`Cache::prepare`].
-    pub fn answer(&self, query: &Query) -> Option<Answer<'_>> {
+    pub fn answer(&self, query: &Query) -> Option<DomainCounts<'_>> {
         self.tallies.answer(query)
     }
     /// The affinity terms of scheduled pods, with each node's topology domain for them.
-    pub fn held(&self) -> impl Iterator<Item = (&Holders, Places<'_>)> {
+    pub fn held(&self) -> impl Iterator<Item = (&TermCounts, NodeDomains<'_>)> {
         self.tallies.held()
     }
     /// Pods as they are counted by topology domain.

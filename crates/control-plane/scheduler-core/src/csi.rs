@@ -9,7 +9,7 @@ use std::collections::HashMap;
 
 /// Room for volumes of a class, on the nodes that reach it.
 #[derive(Debug)]
-struct Room {
+struct StorageCapacity {
     class: String,
     reach: LabelSelector,
     /// The largest volume that can be made.
@@ -25,7 +25,7 @@ pub struct Csi {
     /// For each node, the volumes attached to it, by attachment.
     attached: HashMap<String, HashMap<String, String>>,
     /// By namespace and name.
-    rooms: HashMap<(String, String), Room>,
+    rooms: HashMap<(String, String), StorageCapacity>,
 }
 
 fn text(text: Option<&String>) -> String {
@@ -79,7 +79,7 @@ impl Csi {
             return;
         };
         let class = capacity.storage_class_name.clone();
-        self.rooms.insert(key, Room { class, reach: LabelSelector::of(Some(topology)), most });
+        self.rooms.insert(key, StorageCapacity { class, reach: LabelSelector::of(Some(topology)), most });
     }
     /// Removes a report of free room.
     pub fn remove_capacity(&mut self, capacity: &CSIStorageCapacity) {
@@ -101,8 +101,9 @@ impl Csi {
         let asked = claim.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.requests.as_ref());
         let asked: Option<Quantity> = asked.and_then(|asked| asked.get("storage")?.0.parse().ok());
         let Some(asked) = asked.filter(|_| tells) else { return true };
-        let fits =
-            |room: &Room| room.class == class && room.most >= asked && room.reach.matches(&*node.labels);
+        let fits = |room: &StorageCapacity| {
+            room.class == class && room.most >= asked && room.reach.matches(&*node.labels)
+        };
         self.rooms.values().any(fits)
     }
     /// Most volumes of a driver on a node, if there is a limit.

@@ -161,7 +161,7 @@ pub fn normalize_to_max(scores: &mut [i64], reverse: bool) {
 }
 
 /// A plugin in a profile.
-pub struct Part {
+pub struct ProfilePlugin {
     /// The plugin.
     pub plugin: Box<dyn Plugin>,
     /// Whether its filter is enabled.
@@ -177,7 +177,7 @@ pub struct Profile {
     /// `schedulerName`.
     pub scheduler_name: String,
     /// Plugins in order.
-    pub plugins: Vec<Part>,
+    pub plugins: Vec<ProfilePlugin>,
     /// Preemption settings; `None` disables preemption.
     pub preemption: Option<Candidates>,
     /// `percentageOfNodesToScore`; zero chooses by the number of nodes.

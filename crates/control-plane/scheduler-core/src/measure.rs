@@ -93,17 +93,17 @@ impl<'a> Watch<'a> {
     }
     /// The same for each node that a check looks at.
     pub(crate) fn check(&self, plugin: usize, check: Box<dyn Check + 'a>) -> Box<dyn Check + 'a> {
-        if self.sampled { Box::new(Watched { watch: *self, plugin, check }) } else { check }
+        if self.sampled { Box::new(MeasuredCheck { watch: *self, plugin, check }) } else { check }
     }
 }
 
-struct Watched<'a> {
+struct MeasuredCheck<'a> {
     watch: Watch<'a>,
     plugin: usize,
     check: Box<dyn Check + 'a>,
 }
 
-impl Check for Watched<'_> {
+impl Check for MeasuredCheck<'_> {
     fn node(&self, node: &NodeInfo) -> Result<(), Rejection> {
         self.watch.plugin(self.plugin, Point::Filter, || self.check.node(node))
     }

@@ -5,7 +5,7 @@
 //! changes, so a decision looks up one number per node. Entries are computed lazily.
 
 use crate::framework::{Profile, Rejection, Score};
-use crate::preemption::Rooms;
+use crate::preemption::CandidateCache;
 use crate::schedule::Checks;
 use crate::{Cache, NodeInfo, PodInfo};
 use std::sync::Arc;
@@ -49,7 +49,7 @@ pub(crate) struct Kind {
     width: usize,
     pub(crate) refusals: Vec<Rejection>,
     /// What preemption found out.
-    pub(crate) rooms: Rooms,
+    pub(crate) rooms: CandidateCache,
 }
 
 impl Memory {
@@ -76,7 +76,7 @@ impl Memory {
             scores,
             width: profile.plugins.iter().filter(|part| part.weight > 0 && part.plugin.is_local()).count(),
             refusals: Vec::new(),
-            rooms: Rooms::default(),
+            rooms: CandidateCache::default(),
         }
     }
     pub(crate) fn give_back(&mut self, kind: Kind) {
@@ -89,16 +89,19 @@ impl Memory {
 }
 
 /// The pod that is decided for, as its kind is asked about.
-pub(crate) struct Asking<'a> {
+pub(crate) struct SchedulingAttempt<'a> {
     pub(crate) cache: &'a Cache,
     /// Of the local plugins that score; nothing where one has nothing to say.
     pub(crate) scores: Vec<Option<Score<'a>>>,
 }
 
-impl<'a> Asking<'a> {
+impl<'a> SchedulingAttempt<'a> {
     pub(crate) fn new(profile: &'a Profile, cache: &'a Cache, pod: &'a PodInfo) -> Self {
         let local = profile.plugins.iter().filter(|part| part.weight > 0 && part.plugin.is_local());
-        Asking { cache, scores: local.map(|part| part.plugin.pre_score(pod, cache, &[])).collect() }
+        SchedulingAttempt {
+            cache,
+            scores: local.map(|part| part.plugin.pre_score(pod, cache, &[])).collect(),
+        }
     }
 }
 
@@ -113,7 +116,12 @@ impl Kind {
         self.scores.resize(nodes * self.width, 0);
     }
     /// What local plugins say of the node at a place, from memory where it has not changed.
-    pub(crate) fn judge(&mut self, at: usize, checks: &Checks<'_>, asking: &Asking<'_>) -> Verdict {
+    pub(crate) fn judge(
+        &mut self,
+        at: usize,
+        checks: &Checks<'_>,
+        asking: &SchedulingAttempt<'_>,
+    ) -> Verdict {
         let generation = asking.cache.generation(at);
         if self.entries[at].generation != generation {
             let verdict = self.look(at, &asking.cache.nodes()[at], checks, asking);
@@ -121,7 +129,13 @@ impl Kind {
         }
         self.entries[at].verdict
     }
-    fn look(&mut self, at: usize, node: &NodeInfo, checks: &Checks<'_>, asking: &Asking<'_>) -> Verdict {
+    fn look(
+        &mut self,
+        at: usize,
+        node: &NodeInfo,
+        checks: &Checks<'_>,
+        asking: &SchedulingAttempt<'_>,
+    ) -> Verdict {
         if !node.known {
             return Verdict::Unknown;
         }

@@ -47,14 +47,14 @@ impl Peers {
 
 /// The nodes that count.
 #[derive(Clone, Debug, Default)]
-pub struct Eligible {
+pub struct EligibleNodes {
     /// Labels that a node must have, whatever their values.
     pub keys: Vec<String>,
     affinity: Option<NodeAffinity>,
     tolerations: Option<Vec<Toleration>>,
 }
 
-impl Eligible {
+impl EligibleNodes {
     /// Whether a node counts.
     pub fn admits(&self, node: &NodeInfo) -> bool {
         node.known
@@ -76,11 +76,11 @@ pub struct Query {
     /// Whether pods that are being deleted are left out.
     pub living: bool,
     /// The nodes that count.
-    pub nodes: Eligible,
+    pub nodes: EligibleNodes,
 }
 
 impl Query {
-    fn new(key: &str, peers: Vec<Peers>, living: bool, nodes: Eligible) -> Arc<Self> {
+    fn new(key: &str, peers: Vec<Peers>, living: bool, nodes: EligibleNodes) -> Arc<Self> {
         let id = format!("{key} {living} {peers:?} {nodes:?}");
         Arc::new(Query { id, key: key.to_owned(), peers, living, nodes })
     }
@@ -104,7 +104,7 @@ impl Query {
 
 /// The effect of a scheduled pod's affinity term on other pods.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Bond {
+pub enum TermEffect {
     /// They may not come into its domain.
     Repels,
     /// It needed them, and likes more of them.
@@ -123,7 +123,7 @@ pub struct PlacedTerm {
     /// The pods it selects.
     pub peers: Peers,
     /// Its effect on them.
-    pub bond: Bond,
+    pub bond: TermEffect,
 }
 
 /// A topology spread constraint.
@@ -198,13 +198,13 @@ impl Relations {
         let all: Vec<Peers> = required.unwrap_or_default().iter().map(|term| peers(pod, term)).collect();
         for (term, own) in required.unwrap_or_default().iter().zip(&all) {
             out.together.push(query(&term.topology_key, all.clone()));
-            out.hold(&term.topology_key, own.clone(), Bond::Needs);
+            out.hold(&term.topology_key, own.clone(), TermEffect::Needs);
         }
         let required = foes.and_then(|a| a.required_during_scheduling_ignored_during_execution.as_deref());
         for term in required.unwrap_or_default() {
             let own = peers(pod, term);
             out.apart.push(query(&term.topology_key, vec![own.clone()]));
-            out.hold(&term.topology_key, own, Bond::Repels);
+            out.hold(&term.topology_key, own, TermEffect::Repels);
         }
         let liked = friends.and_then(|a| a.preferred_during_scheduling_ignored_during_execution.as_deref());
         let disliked = foes.and_then(|a| a.preferred_during_scheduling_ignored_during_execution.as_deref());
@@ -213,13 +213,13 @@ impl Relations {
             let (weight, term) = (sign * i64::from(term.weight), &term.pod_affinity_term);
             let own = peers(pod, term);
             out.preferred.push((weight, query(&term.topology_key, vec![own.clone()])));
-            out.hold(&term.topology_key, own, Bond::Likes(weight));
+            out.hold(&term.topology_key, own, TermEffect::Likes(weight));
         }
         out.spread = spread(pod, spec, spec.topology_spread_constraints.as_deref().unwrap_or_default(), None);
         (!out.held.is_empty() || !out.spread.is_empty()).then(|| Arc::new(out))
     }
 
-    fn hold(&mut self, key: &str, peers: Peers, bond: Bond) {
+    fn hold(&mut self, key: &str, peers: Peers, bond: TermEffect) {
         let id = format!("{key} {bond:?} {peers:?}");
         self.held.push(Arc::new(PlacedTerm { id, key: key.to_owned(), peers, bond }));
     }
@@ -232,12 +232,12 @@ impl Relations {
 }
 
 fn query(key: &str, peers: Vec<Peers>) -> Arc<Query> {
-    Query::new(key, peers, false, Eligible { keys: vec![key.to_owned()], ..Eligible::default() })
+    Query::new(key, peers, false, EligibleNodes { keys: vec![key.to_owned()], ..EligibleNodes::default() })
 }
 
 /// The default topology spread constraints, for pods that specify none.
 #[derive(Clone, Copy, Debug)]
-pub struct Usual<'a> {
+pub struct DefaultSpread<'a> {
     /// The pods that belong together.
     pub selector: &'a LabelSelector,
     /// Whether nodes that lack the label of one are scored by the others.
@@ -249,7 +249,7 @@ pub fn spread(
     pod: &Pod,
     spec: &PodSpec,
     constraints: &[TopologySpreadConstraint],
-    usual: Option<Usual<'_>>,
+    usual: Option<DefaultSpread<'_>>,
 ) -> Vec<Spread> {
     let required = |c: &TopologySpreadConstraint| c.when_unsatisfiable == "DoNotSchedule";
     let nothing = Labels::new();
@@ -268,7 +268,7 @@ pub fn spread(
                 required(c) == required(constraint)
             }
         };
-        let nodes = Eligible {
+        let nodes = EligibleNodes {
             keys: constraints.iter().filter(alike).map(|c| c.topology_key.clone()).collect(),
             affinity: honoured(&constraint.node_affinity_policy, true)
                 .then(|| NodeAffinity::new(spec).required_only())

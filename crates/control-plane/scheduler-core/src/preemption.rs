@@ -4,7 +4,7 @@
 //! the most important first. The node whose victims cost least wins.
 
 use crate::framework::Profile;
-use crate::schedule::{Checks, Unfit, summary};
+use crate::schedule::{Checks, FitError, summary};
 use crate::{Cache, NodeInfo, PodInfo};
 use serde::Deserialize;
 use std::cmp::Reverse;
@@ -40,7 +40,7 @@ pub struct Preemption {
 
 /// Why no pods are preempted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NoRoom {
+pub struct PreemptionFailure {
     /// The text appended to the scheduling failure in events.
     pub text: String,
     /// Whether earlier victims of this pod are still terminating, in which case it keeps its nominated node.
@@ -62,11 +62,11 @@ fn by_importance(pods: &mut [Arc<PodInfo>]) {
 
 /// The sort key of preemption candidates, best first: fewest PDB violations, lowest top priority, lowest sum of
 /// priorities, fewest victims, and latest start time.
-pub type Loss = (usize, i64, i64, usize, Reverse<i64>);
+pub type PreemptionCost = (usize, i64, i64, usize, Reverse<i64>);
 
 impl Preemption {
     /// The cost of this preemption.
-    pub fn loss(&self) -> Loss {
+    pub fn loss(&self) -> PreemptionCost {
         let priorities = || self.victims.iter().map(|pod| i64::from(pod.priority));
         let highest = priorities().max().unwrap_or(i64::MIN);
         // Priorities may be negative: each is raised by the same, so that more pods are never less loss.
@@ -79,9 +79,9 @@ impl Preemption {
 
 /// What would make room on a node.
 #[derive(Clone, Debug)]
-enum Room {
+enum NodeCandidate {
     /// That these leave.
-    Made(Loss, Arc<Preemption>),
+    Made(PreemptionCost, Arc<Preemption>),
     /// Nobody's leaving, for these reasons.
     None(Arc<[String]>),
 }
@@ -89,14 +89,14 @@ enum Room {
 /// What was found out about nodes for pods of one kind and priority; it holds as [`Memory`](crate::memory::Memory)
 /// does.
 #[derive(Debug, Default)]
-pub(crate) struct Rooms {
+pub(crate) struct CandidateCache {
     /// The priority, and how often budgets had changed.
     found_for: (i32, u64),
     /// By the node's place, with the state that it was in.
-    nodes: Vec<Option<(u64, Room)>>,
+    nodes: Vec<Option<(u64, NodeCandidate)>>,
 }
 
-impl Rooms {
+impl CandidateCache {
     fn prepare(&mut self, cache: &Cache, pod: &PodInfo) {
         let wanted = (pod.priority, cache.budgets.changes());
         if self.found_for != wanted {
@@ -105,7 +105,7 @@ impl Rooms {
         }
         self.nodes.resize(cache.nodes().len(), None);
     }
-    fn on(&mut self, at: usize, cache: &Cache, checks: &mut Checks<'_>, pod: &PodInfo) -> Room {
+    fn on(&mut self, at: usize, cache: &Cache, checks: &mut Checks<'_>, pod: &PodInfo) -> NodeCandidate {
         let (node, generation) = (&cache.nodes()[at], cache.generation(at));
         // What looks beyond the node, or at who else is to come, has to be asked each time.
         let lasts = checks.is_local() && cache.nominated(&node.name).next().is_none();
@@ -116,8 +116,8 @@ impl Rooms {
             return room.clone();
         }
         let room = match on_node(cache, checks, pod, node) {
-            Ok(preemption) => Room::Made(preemption.loss(), Arc::new(preemption)),
-            Err(reasons) => Room::None(reasons.into()),
+            Ok(preemption) => NodeCandidate::Made(preemption.loss(), Arc::new(preemption)),
+            Err(reasons) => NodeCandidate::None(reasons.into()),
         };
         self.nodes[at] = lasts.then(|| (generation, room.clone()));
         room
@@ -125,9 +125,9 @@ impl Rooms {
 }
 
 /// Why the pod may not make others leave, if it may not.
-fn barred(cache: &Cache, pod: &PodInfo) -> Option<NoRoom> {
+fn barred(cache: &Cache, pod: &PodInfo) -> Option<PreemptionFailure> {
     let no = |why: &str, awaited| {
-        Some(NoRoom { text: format!("preemption: not eligible due to {why}."), awaited })
+        Some(PreemptionFailure { text: format!("preemption: not eligible due to {why}."), awaited })
     };
     let policy = pod.pod.spec.as_ref().and_then(|spec| spec.preemption_policy.as_deref());
     if policy == Some("Never") {
@@ -183,9 +183,9 @@ pub fn preempt(
     profile: &Profile,
     cache: &mut Cache,
     pod: &PodInfo,
-    unfit: &Unfit,
+    unfit: &FitError,
     random: &mut dyn FnMut(usize) -> usize,
-) -> Result<Preemption, NoRoom> {
+) -> Result<Preemption, PreemptionFailure> {
     let found = preemptions(profile, cache, pod, unfit, random)?;
     let least = found.into_iter().min_by_key(|(loss, _)| *loss).expect("there is one");
     Ok(Arc::unwrap_or_clone(least.1))
@@ -199,11 +199,11 @@ pub fn preemptions(
     profile: &Profile,
     cache: &mut Cache,
     pod: &PodInfo,
-    unfit: &Unfit,
+    unfit: &FitError,
     random: &mut dyn FnMut(usize) -> usize,
-) -> Result<Vec<(Loss, Arc<Preemption>)>, NoRoom> {
+) -> Result<Vec<(PreemptionCost, Arc<Preemption>)>, PreemptionFailure> {
     let Some(candidates) = &profile.preemption else {
-        return Err(NoRoom { text: String::new(), awaited: false });
+        return Err(PreemptionFailure { text: String::new(), awaited: false });
     };
     if let Some(reason) = barred(cache, pod) {
         return Err(reason);
@@ -226,18 +226,18 @@ fn find(
     profile: &Profile,
     candidates: &Candidates,
     cache: &Cache,
-    rooms: &mut Rooms,
+    rooms: &mut CandidateCache,
     pod: &PodInfo,
     nodes: &[usize],
     random: &mut dyn FnMut(usize) -> usize,
-) -> Result<Vec<(Loss, Arc<Preemption>)>, NoRoom> {
+) -> Result<Vec<(PreemptionCost, Arc<Preemption>)>, PreemptionFailure> {
     let all = cache.known();
     let hopeless = |mut reasons: BTreeMap<String, usize>| {
         let others = all.saturating_sub(reasons.values().sum());
         if others > 0 {
             *reasons.entry("Preemption is not helpful for scheduling".into()).or_default() += others;
         }
-        NoRoom { text: format!("preemption: {}", summary(all, &reasons)), awaited: false }
+        PreemptionFailure { text: format!("preemption: {}", summary(all, &reasons)), awaited: false }
     };
     let Ok(mut checks) = Checks::new(profile, cache, pod) else { return Err(hopeless(BTreeMap::new())) };
     if nodes.is_empty() {
@@ -251,11 +251,11 @@ fn find(
     let mut reasons: BTreeMap<String, usize> = BTreeMap::new();
     for at in nodes.iter().cycle().skip(first).take(nodes.len()) {
         match rooms.on(*at, cache, &mut checks, pod) {
-            Room::Made(loss, preemption) => {
+            NodeCandidate::Made(loss, preemption) => {
                 spares |= preemption.overdrawn == 0;
                 found.push((loss, preemption));
             }
-            Room::None(texts) => {
+            NodeCandidate::None(texts) => {
                 texts.iter().for_each(|text| *reasons.entry(text.clone()).or_default() += 1);
             }
         }

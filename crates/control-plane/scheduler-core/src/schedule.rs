@@ -2,7 +2,7 @@
 
 use crate::framework::{Check, Demand, Profile, Rejection};
 use crate::measure::{Point, Watch};
-use crate::memory::{Asking, Kind, Memory, Verdict};
+use crate::memory::{Kind, Memory, SchedulingAttempt, Verdict};
 use crate::{Cache, NodeInfo, PodInfo};
 use std::collections::{BTreeMap, HashMap};
 use std::convert::Infallible;
@@ -18,12 +18,12 @@ pub enum Outcome {
         node: String,
     },
     /// No node fits.
-    Unschedulable(Unfit),
+    Unschedulable(FitError),
 }
 
 /// Why no node fits.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Unfit {
+pub struct FitError {
     /// The text of the event and of the pod's condition.
     pub message: String,
     /// Plugins that refused at least one node; their hints wake the pod.
@@ -190,7 +190,7 @@ pub fn offers(
     cache: &mut Cache,
     pod: &PodInfo,
     start: &mut usize,
-) -> Result<Vec<Offer>, Unfit> {
+) -> Result<Vec<Offer>, FitError> {
     let completed = profile.complete(pod, cache);
     let pod = completed.as_ref().unwrap_or(pod);
     cache.prepare(pod);
@@ -206,7 +206,7 @@ fn find(
     memory: &mut Memory,
     pod: &PodInfo,
     start: &mut usize,
-) -> Result<Vec<Offer>, Unfit> {
+) -> Result<Vec<Offer>, FitError> {
     let watch = Watch::new(profile);
     let began = watch.now();
     let checks = Checks::watched(profile, cache, pod, watch);
@@ -232,7 +232,7 @@ fn find(
     }
     let mut kind = memory.take(profile, pod);
     kind.prepare(cache.nodes().len());
-    let asking = Asking::new(profile, cache, pod);
+    let asking = SchedulingAttempt::new(profile, cache, pod);
     let mut search = Search { kind: &mut kind, asking, refused };
     let feasible = search.enough(profile.nodes_to_find(cache.known()), start, &mut checks);
     filtered(&feasible);
@@ -248,7 +248,7 @@ pub fn unfit_with(
     cache: &mut Cache,
     pod: &PodInfo,
     refused: &HashMap<String, Rejection>,
-) -> Unfit {
+) -> FitError {
     let completed = profile.complete(pod, cache);
     let pod = completed.as_ref().unwrap_or(pod);
     cache.prepare(pod);
@@ -265,14 +265,14 @@ pub fn unfit_with(
     all.into_unfit(cache, None)
 }
 
-fn unfit_everywhere(cache: &Cache, rejection: &Rejection) -> Unfit {
+fn unfit_everywhere(cache: &Cache, rejection: &Rejection) -> FitError {
     let all = cache.known();
     if all == 0 {
-        return Unfit { message: NO_NODES.into(), ..Unfit::default() };
+        return FitError { message: NO_NODES.into(), ..FitError::default() };
     }
     let reasons: Vec<&str> = rejection.reasons.iter().collect();
     let message = format!("0/{all} nodes are available: {}.", reasons.join(", "));
-    Unfit { message, plugins: vec![rejection.plugin], resolvable: Vec::new() }
+    FitError { message, plugins: vec![rejection.plugin], resolvable: Vec::new() }
 }
 
 const NO_NODES: &str = "no nodes available to schedule pods";
@@ -294,8 +294,8 @@ struct Refusals {
 }
 
 impl Refusals {
-    fn into_unfit(self, cache: &Cache, kind: Option<&Kind>) -> Unfit {
-        let mut unfit = Unfit::default();
+    fn into_unfit(self, cache: &Cache, kind: Option<&Kind>) -> FitError {
+        let mut unfit = FitError::default();
         let mut reasons: BTreeMap<String, usize> = BTreeMap::new();
         let mut note = |rejection: &Rejection, nodes: usize| {
             for reason in rejection.reasons.iter() {
@@ -349,7 +349,7 @@ fn among(cache: &Cache, names: &[String], checks: &mut Checks<'_>, refused: &mut
 /// The search for nodes that fit, which begins with what is remembered of them.
 struct Search<'a, 'k> {
     kind: &'k mut Kind,
-    asking: Asking<'a>,
+    asking: SchedulingAttempt<'a>,
     refused: Refusals,
 }
 
@@ -395,7 +395,7 @@ fn scored(
     feasible: &[usize],
     refused: Refusals,
     watch: Watch<'_>,
-) -> Result<Vec<Offer>, Unfit> {
+) -> Result<Vec<Offer>, FitError> {
     if feasible.is_empty() {
         return Err(refused.into_unfit(cache, kind));
     }

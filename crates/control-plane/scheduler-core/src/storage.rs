@@ -86,7 +86,7 @@ pub enum PvcError {
 
 /// How a claim gets its volume once the node is chosen.
 #[derive(Clone, Debug)]
-pub enum Taking {
+pub enum VolumeAssignment {
     /// By one that is there.
     Volume(Arc<PersistentVolume>, Arc<PersistentVolumeClaim>),
     /// By one that its provisioner makes for the node.
@@ -94,14 +94,14 @@ pub enum Taking {
 }
 
 /// What a pod's claims ask of its node.
-pub struct Needs<'a> {
+pub struct VolumeRequirements<'a> {
     storage: &'a Storage,
     bound: Vec<&'a Volume>,
     /// Claims that wait for the pod to have a node, the smallest first.
     waiting: Vec<&'a Arc<PersistentVolumeClaim>>,
 }
 
-impl Needs<'_> {
+impl VolumeRequirements<'_> {
     /// Whether any node will do.
     pub fn is_empty(&self) -> bool {
         self.waiting.is_empty() && self.bound.iter().all(|volume| volume.reach.is_none())
@@ -110,11 +110,11 @@ impl Needs<'_> {
     ///
     /// # Errors
     /// When they cannot, with the reason.
-    pub fn on(&self, node: &NodeInfo) -> Result<Vec<Taking>, &'static str> {
+    pub fn on(&self, node: &NodeInfo) -> Result<Vec<VolumeAssignment>, &'static str> {
         if !self.bound.iter().all(|volume| volume.reaches(node)) {
             return Err("node(s) didn't match PersistentVolume's node affinity");
         }
-        let mut out: Vec<Taking> = Vec::new();
+        let mut out: Vec<VolumeAssignment> = Vec::new();
         let mut taken: Vec<&Arc<PersistentVolume>> = Vec::new();
         for claim in &self.waiting {
             let storage = self.storage;
@@ -132,10 +132,10 @@ impl Needs<'_> {
             });
             if let Some(volume) = choose(free.map(|volume| &volume.object), claim, true, |_| true) {
                 taken.push(volume);
-                out.push(Taking::Volume(volume.clone(), (*claim).clone()));
+                out.push(VolumeAssignment::Volume(volume.clone(), (*claim).clone()));
             } else {
                 storage.can_be_made(claim, node)?;
-                out.push(Taking::Made((*claim).clone()));
+                out.push(VolumeAssignment::Made((*claim).clone()));
             }
         }
         Ok(out)
@@ -251,9 +251,14 @@ impl Storage {
     }
     /// A claim whose volume its provisioner does not make for a node any more, though it was asked to: those in `asked`
     /// have been seen to be.
-    pub fn given_up(&self, takings: &[Taking], node: &str, asked: &mut Vec<String>) -> Option<String> {
+    pub fn given_up(
+        &self,
+        takings: &[VolumeAssignment],
+        node: &str,
+        asked: &mut Vec<String>,
+    ) -> Option<String> {
         takings.iter().find_map(|taking| {
-            let Taking::Made(claim) = taking else { return None };
+            let VolumeAssignment::Made(claim) = taking else { return None };
             let (namespace, name) = key(claim.metadata.namespace.as_ref(), claim.metadata.name.as_ref());
             let claim = self.claims.get(&(namespace, name.clone()))?;
             if selected_node(claim) == Some(node) {
@@ -272,8 +277,8 @@ impl Storage {
     ///
     /// # Errors
     /// When no node could do, with the reason.
-    pub fn needs(&self, pod: &PodInfo) -> Result<Needs<'_>, PvcError> {
-        let mut needs = Needs { storage: self, bound: Vec::new(), waiting: Vec::new() };
+    pub fn needs(&self, pod: &PodInfo) -> Result<VolumeRequirements<'_>, PvcError> {
+        let mut needs = VolumeRequirements { storage: self, bound: Vec::new(), waiting: Vec::new() };
         let mut unbound = false;
         for wanted in &pod.claims {
             let name = &wanted.name;
@@ -319,9 +324,9 @@ impl Storage {
         Ok(needs)
     }
     /// Keeps volumes for a pod until they say so themselves.
-    pub fn promise(&mut self, pod: &PodInfo, takings: &[Taking]) {
+    pub fn promise(&mut self, pod: &PodInfo, takings: &[VolumeAssignment]) {
         for taking in takings {
-            if let Taking::Volume(volume, _) = taking {
+            if let VolumeAssignment::Volume(volume, _) = taking {
                 self.promised.insert(volume.metadata.name.clone().unwrap_or_default(), pod.uid.clone());
             }
         }

@@ -4,7 +4,7 @@
 //! per tally. The affinity and anti-affinity terms of scheduled pods are counted in the same way.
 
 use crate::peers::{Namespaces, PlacedTerm, Query};
-use crate::topology::{Domain, Places, Topology};
+use crate::topology::{Domain, NodeDomains, Topology};
 use crate::{NodeInfo, PodInfo};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -39,7 +39,7 @@ fn shift(count: &mut u32, by: i32) {
 }
 
 impl Tally {
-    fn node(&mut self, node: &NodeInfo, by: i32, places: Places<'_>, namespaces: &Namespaces) {
+    fn node(&mut self, node: &NodeInfo, by: i32, places: NodeDomains<'_>, namespaces: &Namespaces) {
         let Some(domain) = places.domain(node).filter(|_| self.query.nodes.admits(node)) else { return };
         let pods = node.pods.iter().filter(|pod| self.query.counts(pod, namespaces)).count();
         if self.domains.len() <= domain as usize {
@@ -52,7 +52,14 @@ impl Tally {
         self.present = self.present + usize::from(count.nodes > 0) - usize::from(was > 0);
         self.pods = if by > 0 { self.pods + pods } else { self.pods.saturating_sub(pods) };
     }
-    fn pod(&mut self, pod: &PodInfo, node: &NodeInfo, by: i32, places: Places<'_>, namespaces: &Namespaces) {
+    fn pod(
+        &mut self,
+        pod: &PodInfo,
+        node: &NodeInfo,
+        by: i32,
+        places: NodeDomains<'_>,
+        namespaces: &Namespaces,
+    ) {
         if !self.query.counts(pod, namespaces) || !self.query.nodes.admits(node) {
             return;
         }
@@ -78,14 +85,14 @@ impl Tally {
 
 /// A term that placed pods hold, with the number of these pods by domain.
 #[derive(Debug)]
-pub struct Holders {
+pub struct TermCounts {
     /// The term.
     pub term: Arc<PlacedTerm>,
     key: usize,
     domains: HashMap<Domain, u32>,
 }
 
-impl Holders {
+impl TermCounts {
     /// Pods in a domain that hold it.
     pub fn pods_in(&self, domain: Domain) -> u32 {
         self.domains.get(&domain).copied().unwrap_or(0)
@@ -94,14 +101,14 @@ impl Holders {
 
 /// Tallies by their questions, and by the namespaces whose pods they may count.
 #[derive(Debug, Default)]
-struct Asked {
+struct TallyIndex {
     places: HashMap<String, usize>,
     tallies: Vec<Option<Tally>>,
     by_namespace: HashMap<String, Vec<usize>>,
     anywhere: Vec<usize>,
 }
 
-impl Asked {
+impl TallyIndex {
     fn get(&self, id: &str) -> Option<&Tally> {
         self.tallies[*self.places.get(id)?].as_ref()
     }
@@ -143,8 +150,8 @@ impl Asked {
 #[derive(Debug, Default)]
 pub struct Tallies {
     topology: Topology,
-    asked: Asked,
-    held: HashMap<String, Holders>,
+    asked: TallyIndex,
+    held: HashMap<String, TermCounts>,
     clock: u64,
 }
 
@@ -184,12 +191,12 @@ impl Tallies {
         }
     }
     /// The answer to a question of a pod that was prepared for.
-    pub fn answer(&self, query: &Query) -> Option<Answer<'_>> {
+    pub fn answer(&self, query: &Query) -> Option<DomainCounts<'_>> {
         let tally = self.asked.get(&query.id)?;
-        Some(Answer { tally, places: self.topology.of(tally.key) })
+        Some(DomainCounts { tally, places: self.topology.of(tally.key) })
     }
     /// Terms that placed pods hold, and which domain of theirs each node is in.
-    pub fn held(&self) -> impl Iterator<Item = (&Holders, Places<'_>)> {
+    pub fn held(&self) -> impl Iterator<Item = (&TermCounts, NodeDomains<'_>)> {
         self.held.values().map(|holders| (holders, self.topology.of(holders.key)))
     }
     /// A node has come, behind all others, that has no pods and nothing known of it.
@@ -242,7 +249,7 @@ impl Tallies {
             }
             if !self.held.contains_key(&term.id) {
                 let key = self.topology.acquire(&term.key, nodes);
-                let holders = Holders { term: term.clone(), key, domains: HashMap::new() };
+                let holders = TermCounts { term: term.clone(), key, domains: HashMap::new() };
                 self.held.insert(term.id.clone(), holders);
             }
             let Some(holders) = self.held.get_mut(&term.id) else { continue };
@@ -286,25 +293,25 @@ impl Tallies {
 
 /// A tally, and which of its domains each node is in.
 #[derive(Clone, Copy, Debug)]
-pub struct Answer<'a> {
+pub struct DomainCounts<'a> {
     /// What is counted.
     pub tally: &'a Tally,
     /// Where.
-    pub places: Places<'a>,
+    pub places: NodeDomains<'a>,
 }
 
 /// An answer that can be moved on, to see how things would be with other pods.
-pub struct Moved<'a> {
+pub struct AdjustedCounts<'a> {
     /// The question.
     pub query: &'a Query,
-    answer: Answer<'a>,
-    by: Shifts,
+    answer: DomainCounts<'a>,
+    by: CountDeltas,
 }
 
-impl<'a> Moved<'a> {
+impl<'a> AdjustedCounts<'a> {
     /// The answer as it is.
-    pub fn new(query: &'a Query, answer: Answer<'a>) -> Self {
-        Moved { query, answer, by: Shifts::default() }
+    pub fn new(query: &'a Query, answer: DomainCounts<'a>) -> Self {
+        AdjustedCounts { query, answer, by: CountDeltas::default() }
     }
     /// Pods in the domain of a node; nothing when it lacks the label.
     pub fn pods_at(&self, node: &NodeInfo) -> Option<i64> {
@@ -338,9 +345,9 @@ impl<'a> Moved<'a> {
 
 /// By how much a few of many counts are moved.
 #[derive(Debug, Default)]
-pub struct Shifts(Vec<(Domain, i64)>);
+pub struct CountDeltas(Vec<(Domain, i64)>);
 
-impl Shifts {
+impl CountDeltas {
     /// By how much a domain's is.
     pub fn of(&self, domain: Domain) -> i64 {
         self.0.iter().find(|(moved, _)| *moved == domain).map_or(0, |(_, by)| *by)

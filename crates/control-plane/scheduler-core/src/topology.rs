@@ -82,8 +82,8 @@ impl Topology {
         }
     }
     /// Domains of all nodes by a key.
-    pub(crate) fn of(&self, key: usize) -> Places<'_> {
-        Places(&self.0[key].domains)
+    pub(crate) fn of(&self, key: usize) -> NodeDomains<'_> {
+        NodeDomains(&self.0[key].domains)
     }
     /// A node has come, behind all others.
     pub(crate) fn add(&mut self, node: &NodeInfo) {
@@ -116,9 +116,9 @@ impl Topology {
 
 /// Which domain each node is in.
 #[derive(Clone, Copy, Debug)]
-pub struct Places<'a>(&'a [Domain]);
+pub struct NodeDomains<'a>(&'a [Domain]);
 
-impl Places<'_> {
+impl NodeDomains<'_> {
     /// The domain of a node; nothing when it lacks the label.
     pub fn domain(&self, node: &NodeInfo) -> Option<Domain> {
         self.0.get(node.place).copied().filter(|domain| *domain != NONE)

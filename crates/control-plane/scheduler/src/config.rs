@@ -141,13 +141,13 @@ struct FileProfile {
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct Point {
-    enabled: Vec<Named>,
-    disabled: Vec<Named>,
+    enabled: Vec<PluginRef>,
+    disabled: Vec<PluginRef>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Named {
+struct PluginRef {
     name: String,
     #[serde(default)]
     weight: i64,

@@ -81,9 +81,9 @@ pub fn run(
         };
         let elector = LeaderElector::new(client.clone(), election);
         match elector.run(shutdown, |stop| lead(config, client, informers, stop)).await {
-            isopod_client::leader_election::Ended::Finished(result) => result,
-            isopod_client::leader_election::Ended::NeverLed => Ok(()),
-            isopod_client::leader_election::Ended::Lost => Err(Error::LostLease),
+            isopod_client::leader_election::ElectionOutcome::Finished(result) => result,
+            isopod_client::leader_election::ElectionOutcome::NeverLed => Ok(()),
+            isopod_client::leader_election::ElectionOutcome::Lost => Err(Error::LostLease),
         }
     })
 }
@@ -111,7 +111,7 @@ async fn lead(
         pod_groups: pod_groups.as_ref().map(Informer::store),
         start: Instant::now(),
     });
-    let workloads = workloads::Informed::new(&informers);
+    let workloads = workloads::WorkloadInformers::new(&informers);
     let claims = informers.get::<PersistentVolumeClaim>();
     let (volumes, classes) = (informers.get::<PersistentVolume>(), informers.get::<StorageClass>());
     let (drivers, node_drivers) = (informers.get::<CSIDriver>(), informers.get::<CSINode>());

@@ -5,10 +5,10 @@ use isopod_client::Change;
 use isopod_scheduler_core::framework::Rejection;
 use isopod_scheduler_core::framework::{ClusterEvent, Profile};
 use isopod_scheduler_core::gangs::Gangs;
-use isopod_scheduler_core::preemption::{NoRoom, Preemption, preempt, preemptions};
+use isopod_scheduler_core::preemption::{Preemption, PreemptionFailure, preempt, preemptions};
 use isopod_scheduler_core::queue::Backoff;
-use isopod_scheduler_core::schedule::{Unfit, offers, unfit_with};
-use isopod_scheduler_core::storage::Taking;
+use isopod_scheduler_core::schedule::{FitError, offers, unfit_with};
+use isopod_scheduler_core::storage::VolumeAssignment;
 use isopod_scheduler_core::{Cache, NodeInfo, Outcome, PodInfo, Queue, schedule};
 use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -26,7 +26,7 @@ pub(crate) enum Decision {
         /// The node.
         node: String,
         /// The volumes that its claims get first.
-        volumes: Vec<Taking>,
+        volumes: Vec<VolumeAssignment>,
     },
     /// It has to wait.
     Wait {
@@ -84,7 +84,7 @@ fn node_facts_changed(old: &Node, new: &Node) -> bool {
 
 /// The plugins whose hints wake the pod. A cluster without nodes is refused by no plugin, but the first node helps:
 /// every plugin that waits for nodes stands for that.
-fn refusers(unfit: &Unfit) -> Vec<&'static str> {
+fn refusers(unfit: &FitError) -> Vec<&'static str> {
     if unfit.plugins.is_empty() { vec!["NodeName", "NodeUnschedulable"] } else { unfit.plugins.clone() }
 }
 
@@ -313,7 +313,7 @@ impl State {
     }
 
     /// The nodes that a pod may have, with their scores, for others to judge.
-    pub(crate) fn offers(&mut self, pod: &PodInfo) -> Result<Vec<(String, i64)>, Unfit> {
+    pub(crate) fn offers(&mut self, pod: &PodInfo) -> Result<Vec<(String, i64)>, FitError> {
         let profile = self.profile(pod).expect("a pod of ours");
         let State { cache, profiles, next_start, .. } = self;
         let offers = offers(&profiles[profile], cache, pod, next_start)?;
@@ -321,13 +321,17 @@ impl State {
     }
 
     /// Why no node is left when others have refused these.
-    pub(crate) fn unfit_with(&mut self, pod: &PodInfo, refused: &HashMap<String, Rejection>) -> Unfit {
+    pub(crate) fn unfit_with(&mut self, pod: &PodInfo, refused: &HashMap<String, Rejection>) -> FitError {
         let profile = self.profile(pod).expect("a pod of ours");
         unfit_with(&self.profiles[profile], &mut self.cache, pod, refused)
     }
 
     /// All ways to make room for a pod.
-    pub(crate) fn preemptions(&mut self, pod: &PodInfo, unfit: &Unfit) -> Result<Vec<Preemption>, NoRoom> {
+    pub(crate) fn preemptions(
+        &mut self,
+        pod: &PodInfo,
+        unfit: &FitError,
+    ) -> Result<Vec<Preemption>, PreemptionFailure> {
         let profile = self.profile(pod).expect("a pod of ours");
         let found = preemptions(&self.profiles[profile], &mut self.cache, pod, unfit, &mut crate::random)?;
         Ok(found.into_iter().map(|(_, preemption)| Arc::unwrap_or_clone(preemption)).collect())
@@ -349,8 +353,8 @@ impl State {
     pub(crate) fn refuse(
         &mut self,
         pod: &Arc<PodInfo>,
-        mut unfit: Unfit,
-        found: Result<Preemption, NoRoom>,
+        mut unfit: FitError,
+        found: Result<Preemption, PreemptionFailure>,
         now: Duration,
     ) -> Decision {
         self.queue.refused(&pod.uid, refusers(&unfit), now);

@@ -5,7 +5,7 @@ use isopod_api::json;
 use isopod_api::volumes::SELECTED_NODE;
 use isopod_client::object_reference;
 use isopod_scheduler_core::PodInfo;
-use isopod_scheduler_core::storage::Taking;
+use isopod_scheduler_core::storage::VolumeAssignment;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::api::{Api, Patch, PatchParams, PostParams};
 use std::time::Duration;
@@ -30,12 +30,12 @@ impl Scheduler {
         &self,
         pod: &PodInfo,
         node: &str,
-        takings: &[Taking],
+        takings: &[VolumeAssignment],
     ) -> Result<(), VolumeError> {
         for taking in takings {
             match taking {
-                Taking::Volume(volume, claim) => self.reserve(volume, claim).await,
-                Taking::Made(claim) => self.choose_node(claim, node).await,
+                VolumeAssignment::Volume(volume, claim) => self.reserve(volume, claim).await,
+                VolumeAssignment::Made(claim) => self.choose_node(claim, node).await,
             }
             .map_err(|error| VolumeError::Write(Box::new(error)))?;
         }

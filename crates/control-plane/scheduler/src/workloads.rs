@@ -11,7 +11,7 @@ use kube::api::ObjectMeta;
 use std::sync::Arc;
 
 /// Their watches.
-pub(crate) struct Informed {
+pub(crate) struct WorkloadInformers {
     services: Informer<Service>,
     replication_controllers: Informer<ReplicationController>,
     replica_sets: Informer<ReplicaSet>,
@@ -46,9 +46,9 @@ impl State {
     }
 }
 
-impl Informed {
+impl WorkloadInformers {
     pub(crate) fn new(informers: &Informers) -> Self {
-        Informed {
+        WorkloadInformers {
             services: informers.get(),
             replication_controllers: informers.get(),
             replica_sets: informers.get(),

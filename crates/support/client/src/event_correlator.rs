@@ -35,9 +35,9 @@ pub enum Verdict {
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Key(String);
 
-struct Bounded<V>(HashMap<Key, (V, Timestamp)>);
+struct BoundedCache<V>(HashMap<Key, (V, Timestamp)>);
 
-impl<V> Bounded<V> {
+impl<V> BoundedCache<V> {
     fn get(&mut self, key: &Key, now: Timestamp, new: impl FnOnce() -> V) -> &mut V {
         if !self.0.contains_key(key) && self.0.len() >= RECORDS_MAX {
             self.drop_older_half();
@@ -55,12 +55,12 @@ impl<V> Bounded<V> {
     }
 }
 
-struct Similar {
+struct SimilarEvents {
     messages: HashSet<String>,
     last: Timestamp,
 }
 
-struct Observed {
+struct EventHistory {
     name: String,
     namespace: String,
     first: Option<Time>,
@@ -74,17 +74,17 @@ struct Bucket {
 
 /// The correlation state of one recorder.
 pub struct Correlator {
-    similar: Bounded<Similar>,
-    observed: Bounded<Option<Observed>>,
-    buckets: Bounded<Bucket>,
+    similar: BoundedCache<SimilarEvents>,
+    observed: BoundedCache<Option<EventHistory>>,
+    buckets: BoundedCache<Bucket>,
 }
 
 impl Default for Correlator {
     fn default() -> Self {
         Self {
-            similar: Bounded(HashMap::new()),
-            observed: Bounded(HashMap::new()),
-            buckets: Bounded(HashMap::new()),
+            similar: BoundedCache(HashMap::new()),
+            observed: BoundedCache(HashMap::new()),
+            buckets: BoundedCache(HashMap::new()),
         }
     }
 }
@@ -104,7 +104,7 @@ impl Correlator {
                 true
             }
             None => {
-                *known = Some(Observed {
+                *known = Some(EventHistory {
                     name: event.metadata.name.clone().unwrap_or_default(),
                     namespace: event.metadata.namespace.clone().unwrap_or_default(),
                     first: event.first_timestamp.clone(),
@@ -122,7 +122,7 @@ impl Correlator {
     /// Records that the Event being updated no longer exists, and that `event` was created to replace it.
     pub fn recreated(&mut self, event: &Event, now: Timestamp) {
         let key = message_key(event);
-        *self.observed.get(&key, now, || None) = Some(Observed {
+        *self.observed.get(&key, now, || None) = Some(EventHistory {
             name: event.metadata.name.clone().unwrap_or_default(),
             namespace: event.metadata.namespace.clone().unwrap_or_default(),
             first: event.first_timestamp.clone(),
@@ -132,7 +132,7 @@ impl Correlator {
 
     fn combine(&mut self, mut event: Event, now: Timestamp) -> (Event, Key) {
         let group = group_key(&event);
-        let similar = self.similar.get(&group, now, || Similar { messages: HashSet::new(), last: now });
+        let similar = self.similar.get(&group, now, || SimilarEvents { messages: HashSet::new(), last: now });
         if now.duration_since(similar.last) > SIMILAR_WITHIN {
             similar.messages.clear();
         }

@@ -184,7 +184,7 @@ fn truncated(mut message: String) -> String {
 }
 
 /// A write that ended.
-struct Landed {
+struct CompletedWrite {
     /// The name that the event had.
     name: String,
     /// The event that was created since the one to be counted up was gone.
@@ -195,7 +195,7 @@ struct Landed {
 struct Writer {
     client: kube::Client,
     correlator: Correlator,
-    flights: FuturesUnordered<BoxFuture<'static, Landed>>,
+    flights: FuturesUnordered<BoxFuture<'static, CompletedWrite>>,
     /// Names of the events that are being written. What has to be written after that is the newest state alone, since it
     /// says what those before it said.
     behind: HashMap<String, Option<Box<Event>>>,
@@ -249,11 +249,11 @@ impl Writer {
                 create(&client, &event).await;
                 None
             };
-            Landed { name, successor }
+            CompletedWrite { name, successor }
         }));
     }
 
-    fn land(&mut self, landed: Landed) {
+    fn land(&mut self, landed: CompletedWrite) {
         let mut next = self.behind.remove(&landed.name).flatten();
         if let Some(successor) = landed.successor {
             if let Some(next) = &mut next {

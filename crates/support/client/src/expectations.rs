@@ -14,20 +14,20 @@ use tokio::time::Instant;
 /// Upstream's time to live of an expectation.
 const TIMEOUT: Duration = Duration::from_secs(5 * 60);
 
-struct Expected {
+struct PendingChanges {
     creations: i64,
     deletions: HashSet<String>,
     since: Instant,
 }
 
-impl Expected {
+impl PendingChanges {
     fn fulfilled(&self) -> bool {
         self.creations <= 0 && self.deletions.is_empty()
     }
 }
 
 /// Expectations by key of the controlling object.
-pub struct Expectations<K>(Mutex<HashMap<K, Expected>>);
+pub struct Expectations<K>(Mutex<HashMap<K, PendingChanges>>);
 
 impl<K> Default for Expectations<K> {
     fn default() -> Self {
@@ -43,7 +43,7 @@ impl<K: Eq + Hash + Clone> Expectations<K> {
 
     /// Sets the expected number of creations and the expected deletions (by UID). Call it before making the requests.
     pub fn expect(&self, key: K, creations: usize, deletions: impl IntoIterator<Item = String>) {
-        let expected = Expected {
+        let expected = PendingChanges {
             creations: i64::try_from(creations).unwrap_or(i64::MAX),
             deletions: deletions.into_iter().collect(),
             since: Instant::now(),

@@ -32,16 +32,16 @@ where
     B: http_body::Body<Data = bytes::Bytes> + Send + 'static,
     B::Error: Into<BoxError>,
 {
-    kube::Client::new(Identified { service, identity: InProcessIdentity(Arc::new(user)) }, "default")
+    kube::Client::new(IdentityService { service, identity: InProcessIdentity(Arc::new(user)) }, "default")
 }
 
 /// Puts the identity on each request.
-struct Identified<S> {
+struct IdentityService<S> {
     service: S,
     identity: InProcessIdentity,
 }
 
-impl<S, B> Service<Request<Body>> for Identified<S>
+impl<S, B> Service<Request<Body>> for IdentityService<S>
 where
     S: Service<Request<Body>, Response = Response<B>>,
 {

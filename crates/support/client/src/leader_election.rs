@@ -132,7 +132,7 @@ pub enum TimingError {
 
 /// How leading ended.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Ended<T> {
+pub enum ElectionOutcome<T> {
     /// The work finished or was shut down, and the lease was released.
     Finished(T),
     /// Shut down before ever leading.
@@ -163,11 +163,11 @@ impl LeaderElector {
         mut self,
         shutdown: CancellationToken,
         work: impl FnOnce(CancellationToken) -> F,
-    ) -> Ended<T> {
+    ) -> ElectionOutcome<T> {
         let status = STATUS.with_label_values(&[&self.config.name]);
         status.set(0);
         tokio::select! {
-            () = shutdown.cancelled() => return Ended::NeverLed,
+            () = shutdown.cancelled() => return ElectionOutcome::NeverLed,
             () = self.acquire() => {}
         }
         info!(lease = self.config.name, identity = self.config.identity, "acquired the leader lease");
@@ -175,13 +175,13 @@ impl LeaderElector {
         let stop = shutdown.child_token();
         let mut work = std::pin::pin!(work(stop.clone()));
         let ended = tokio::select! {
-            result = &mut work => Ended::Finished(result),
-            () = self.renew() => Ended::Lost,
+            result = &mut work => ElectionOutcome::Finished(result),
+            () = self.renew() => ElectionOutcome::Lost,
         };
         status.set(0);
         stop.cancel();
         match &ended {
-            Ended::Lost => warn!(lease = self.config.name, "lost the leader lease"),
+            ElectionOutcome::Lost => warn!(lease = self.config.name, "lost the leader lease"),
             _ => self.release().await,
         }
         ended

@@ -89,16 +89,16 @@ impl Servers {
         kube::Client::new(service, namespace)
     }
 
-    async fn send(self, request: Request<Body>) -> Result<Response<Ending>, tower::BoxError> {
+    async fn send(self, request: Request<Body>) -> Result<Response<AbortableBody>, tower::BoxError> {
         let server = self.0.state.read().current.clone();
         let answer = tokio::select! {
             answer = server.client.send(request) => answer.map_err(tower::BoxError::from),
-            () = server.lost.cancelled() => Err(Lost.into()),
+            () = server.lost.cancelled() => Err(ServerLost.into()),
         };
         match answer {
             Ok(response) => {
                 let lost = Box::pin(server.lost.clone().cancelled_owned());
-                Ok(response.map(|body| Ending { body, lost }))
+                Ok(response.map(|body| AbortableBody { body, lost }))
             }
             Err(error) => {
                 self.0.doubt.notify_one();
@@ -214,15 +214,15 @@ async fn is_well(client: &kube::Client) -> bool {
 /// The server was given up while it was to answer.
 #[derive(Debug, thiserror::Error)]
 #[error("lost the connection to the API server")]
-struct Lost;
+struct ServerLost;
 
 /// A body that fails when its server is lost.
-struct Ending {
+struct AbortableBody {
     body: Body,
     lost: Pin<Box<WaitForCancellationFutureOwned>>,
 }
 
-impl http_body::Body for Ending {
+impl http_body::Body for AbortableBody {
     type Data = Bytes;
     type Error = tower::BoxError;
 
@@ -231,7 +231,7 @@ impl http_body::Body for Ending {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, tower::BoxError>>> {
         if self.lost.as_mut().poll(context).is_ready() {
-            return Poll::Ready(Some(Err(Lost.into())));
+            return Poll::Ready(Some(Err(ServerLost.into())));
         }
         Pin::new(&mut self.body).poll_frame(context).map_err(Into::into)
     }

@@ -68,7 +68,7 @@ pub enum Action {
 
 /// Why authentication failed. Only for the log; it is not sent to the client.
 #[derive(Debug, thiserror::Error)]
-pub enum Refused {
+pub enum AuthenticationError {
     /// There are no credentials.
     #[error("no client certificate or bearer token")]
     Nobody,
@@ -115,13 +115,16 @@ impl Delegated {
         }
     }
 
-    async fn trust(&self, now: Timestamp) -> Result<Arc<ClientTrust>, Refused> {
+    async fn trust(&self, now: Timestamp) -> Result<Arc<ClientTrust>, AuthenticationError> {
         if let Some(trust) = self.trust.clone().or_else(|| self.servers_trust.get(&(), now)) {
             return Ok(trust);
         }
         let maps: Api<ConfigMap> = Api::namespaced(self.client.clone(), "kube-system");
         let map = maps.get("extension-apiserver-authentication").await?;
-        let pem = map.data.and_then(|mut data| data.remove("client-ca-file")).ok_or(Refused::NoAuthority)?;
+        let pem = map
+            .data
+            .and_then(|mut data| data.remove("client-ca-file"))
+            .ok_or(AuthenticationError::NoAuthority)?;
         let trust = Arc::new(ClientTrust::new(&pem)?);
         self.servers_trust.put((), Arc::clone(&trust), now, CA_REMEMBERED);
         Ok(trust)
@@ -136,11 +139,11 @@ impl Delegated {
         chain: &[CertificateDer<'static>],
         headers: &HeaderMap,
         now: Timestamp,
-    ) -> Result<UserInfo, Refused> {
+    ) -> Result<UserInfo, AuthenticationError> {
         if let Some(own) = chain.first() {
             let seconds = u64::try_from(now.as_second()).unwrap_or(0);
             self.trust(now).await?.verify(chain, seconds)?;
-            return subject(own).ok_or(Refused::Nameless);
+            return subject(own).ok_or(AuthenticationError::Nameless);
         }
         let header = headers.get(http::header::AUTHORIZATION).and_then(|header| header.to_str().ok());
         let token = header
@@ -148,13 +151,13 @@ impl Delegated {
             .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"))
             .map(|(_, token)| token.trim())
             .filter(|token| !token.is_empty())
-            .ok_or(Refused::Nobody)?;
+            .ok_or(AuthenticationError::Nobody)?;
         self.owner(token, now).await
     }
 
     /// Whose a token is.
-    async fn owner(&self, token: &str, now: Timestamp) -> Result<UserInfo, Refused> {
-        let unknown = || Refused::Token("token not accepted".to_owned());
+    async fn owner(&self, token: &str, now: Timestamp) -> Result<UserInfo, AuthenticationError> {
+        let unknown = || AuthenticationError::Token("token not accepted".to_owned());
         let key: [u8; 32] = Sha256::digest(token.as_bytes()).into();
         if let Some(known) = self.tokens.get(&key, now) {
             return known.ok_or_else(unknown);
@@ -166,7 +169,7 @@ impl Delegated {
         let TokenReviewStatus { authenticated, error, user, .. } = answer.status.unwrap_or_default();
         let Some(user) = user.filter(|_| authenticated == Some(true)) else {
             self.tokens.put(key, None, now, self.memory.refused);
-            return Err(error.map_or_else(unknown, Refused::Token));
+            return Err(error.map_or_else(unknown, AuthenticationError::Token));
         };
         let user = UserInfo {
             name: user.username.unwrap_or_default(),

@@ -9,5 +9,5 @@ mod health;
 pub mod plain;
 mod recent;
 
-pub use delegated::{Action, Delegated, Memory, Refused};
+pub use delegated::{Action, AuthenticationError, Delegated, Memory};
 pub use health::serve;

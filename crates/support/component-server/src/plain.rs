@@ -20,10 +20,10 @@ const CONNECTIONS_MAX: usize = 64;
 const HEAD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An HTTP response.
-pub type Answer = Response<Full<Bytes>>;
+pub type PlainResponse = Response<Full<Bytes>>;
 
 /// Maps a request path to a response.
-pub type Handler = Arc<dyn Fn(&str) -> Answer + Send + Sync>;
+pub type Handler = Arc<dyn Fn(&str) -> PlainResponse + Send + Sync>;
 
 /// Called with the error when the address cannot be bound.
 pub type OnBindError = Box<dyn FnOnce(io::Error) + Send>;
@@ -91,7 +91,7 @@ async fn run(at: SocketAddr, handler: Handler, taken: OnBindError, shutdown: Can
 }
 
 /// Builds a response from a status, content type and body.
-pub fn answer(status: u16, content_type: &str, body: impl Into<Bytes>) -> Answer {
+pub fn answer(status: u16, content_type: &str, body: impl Into<Bytes>) -> PlainResponse {
     Response::builder()
         .status(status)
         .header("Content-Type", content_type)

@@ -25,7 +25,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use crate::meta::{Meta, reference, until};
 use crate::node_lifecycle::taints;
-use crate::plan::{Action, Event, Outcome, PatchKind, Plan, Step, Tail, Target, Then, Tolerate};
+use crate::plan::{Action, Continuation, Event, Outcome, PatchKind, Plan, Step, Tail, Target, Tolerate};
 
 pub use volume::{Volume, attached, needs_volumes};
 
@@ -42,7 +42,7 @@ const FAILED: &str = "FailedAttachVolume";
 
 /// What is remembered of one attachment, there or wanted.
 #[derive(Clone, Debug, Default)]
-struct Seen {
+struct AttachmentState {
     /// Since when it is being attached.
     attaching: Option<Timestamp>,
     /// Since when no pod needs it.
@@ -57,7 +57,7 @@ struct Seen {
 #[derive(Debug, Default)]
 pub struct Memory {
     /// By node, then by attachment.
-    nodes: BTreeMap<String, BTreeMap<String, Seen>>,
+    nodes: BTreeMap<String, BTreeMap<String, AttachmentState>>,
     /// Attachments that were made and not yet seen: their volume, and when.
     made: BTreeMap<String, (String, Timestamp)>,
 }
@@ -89,7 +89,7 @@ pub struct View<'a> {
 #[derive(Default)]
 struct Changes {
     plan: Plan,
-    seen: BTreeMap<String, Seen>,
+    seen: BTreeMap<String, AttachmentState>,
     create: Vec<Action>,
     delete: Vec<Action>,
     /// Volumes that pods may mount, by their names in the status, with the events for those that are new.
@@ -137,7 +137,7 @@ pub fn reconcile(view: &View<'_>, memory: &mut Memory, now: Timestamp) -> Plan {
     } else {
         // What cannot be attached keeps nothing from being detached.
         plan.steps.push(Step::All(create));
-        plan.then = (!after.is_idle()).then(|| Box::new(|_: &Outcome| after) as Then);
+        plan.then = (!after.is_idle()).then(|| Box::new(|_: &Outcome| after) as Continuation);
     }
     plan
 }
@@ -149,7 +149,7 @@ impl Changes {
         volume: &Volume,
         pods: &[Arc<Pod>],
         there: &VolumeAttachment,
-        mut seen: Seen,
+        mut seen: AttachmentState,
         now: Timestamp,
     ) {
         seen.unneeded = None;
@@ -163,7 +163,7 @@ impl Changes {
             let event =
                 |pod: &Arc<Pod>| Event::normal(reference(pod.as_ref()), "SuccessfulAttachVolume", &text);
             self.usable.insert(volume.in_status(), pods.iter().map(event).collect());
-            seen = Seen::default();
+            seen = AttachmentState::default();
         } else if let Some(error) = status.attach_error {
             let text = failed(error.message.as_deref().unwrap_or_default());
             let told = format!("{text} {:?}", error.time);
@@ -193,7 +193,7 @@ impl Changes {
         view: &View<'_>,
         volume: &Volume,
         pods: &[Arc<Pod>],
-        mut seen: Seen,
+        mut seen: AttachmentState,
         memory: &mut Memory,
         now: Timestamp,
     ) {
@@ -236,7 +236,7 @@ impl Changes {
         }
         self.create.push(create);
         memory.made.insert(name.clone(), (key, now));
-        self.seen.insert(name, Seen { attaching: Some(now), ..Seen::default() });
+        self.seen.insert(name, AttachmentState { attaching: Some(now), ..AttachmentState::default() });
     }
 
     /// An attachment that no pod of the node needs.
@@ -245,7 +245,7 @@ impl Changes {
         view: &View<'_>,
         volume: &Volume,
         there: &VolumeAttachment,
-        mut seen: Seen,
+        mut seen: AttachmentState,
         now: Timestamp,
     ) {
         if there.deleting() {

@@ -31,14 +31,14 @@ pub struct Memory {
 
 /// A number with the reason and message that a condition gets for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Limited {
+pub(super) struct LimitedReplicas {
     pub(super) replicas: i32,
     pub(super) reason: &'static str,
     pub(super) message: &'static str,
 }
 
-const fn limited(replicas: i32, reason: &'static str, message: &'static str) -> Limited {
-    Limited { replicas, reason, message }
+const fn limited(replicas: i32, reason: &'static str, message: &'static str) -> LimitedReplicas {
+    LimitedReplicas { replicas, reason, message }
 }
 
 const WITHIN: (&str, &str) = ("DesiredWithinRange", "the desired count is within the acceptable range");
@@ -75,7 +75,7 @@ impl Memory {
     }
 
     /// The highest recommendation of the last while, this one included.
-    pub(super) fn settle(&mut self, wanted: i32, window: Duration, now: Timestamp) -> Limited {
+    pub(super) fn settle(&mut self, wanted: i32, window: Duration, now: Timestamp) -> LimitedReplicas {
         let since = before(now, window);
         self.recommended.retain(|entry| entry.at >= since);
         let highest = self.recommended.iter().map(|entry| entry.replicas).fold(wanted, i32::max);
@@ -96,7 +96,7 @@ impl Memory {
         wanted: i32,
         down_default: Duration,
         now: Timestamp,
-    ) -> Limited {
+    ) -> LimitedReplicas {
         let window = |rules: &Option<HPAScalingRules>, default| {
             seconds(rules.as_ref().and_then(|rules| rules.stabilization_window_seconds), default)
         };
@@ -131,7 +131,7 @@ impl Memory {
         wanted: i32,
         range: Range,
         now: Timestamp,
-    ) -> Limited {
+    ) -> LimitedReplicas {
         let bound = |rules: &Option<HPAScalingRules>, grow| {
             rules.as_ref().map(|rules| self.bound(rules, current, grow, now))
         };
@@ -197,7 +197,7 @@ impl Memory {
 }
 
 /// Keeps a number within the range, and from more than doubling.
-pub(super) fn limit(current: i32, wanted: i32, range: Range) -> Limited {
+pub(super) fn limit(current: i32, wanted: i32, range: Range) -> LimitedReplicas {
     let fastest = current.saturating_mul(2).max(GROWTH_MIN);
     let (most, why) = if range.max > fastest { (fastest, TOO_FAST_UP) } else { (range.max, TOO_MANY) };
     let (replicas, (reason, message)) = if wanted < range.min {

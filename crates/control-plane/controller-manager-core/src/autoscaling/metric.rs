@@ -9,12 +9,12 @@ use k8s_openapi::api::autoscaling::v2::{
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
-use super::answer::{Answer, Samples};
 use super::error::MetricsError;
-use super::replicas::{Of, Recommendation, ReplicaError, milli};
+use super::query::{MetricsResponse, Samples};
+use super::replicas::{Recommendation, ReplicaCalculator, ReplicaError, milli};
 
 /// What a metric came to.
-pub(super) struct Judged {
+pub(super) struct MetricProposal {
     pub(super) replicas: i32,
     /// As events name the metric.
     pub(super) name: String,
@@ -22,7 +22,7 @@ pub(super) struct Judged {
 }
 
 /// Why a metric has no say.
-pub(super) struct Fault {
+pub(super) struct MetricFailure {
     /// Of event and condition.
     pub(super) reason: &'static str,
     /// Of both, as far as they agree.
@@ -31,7 +31,7 @@ pub(super) struct Fault {
     pub(super) error: String,
 }
 
-impl Fault {
+impl MetricFailure {
     /// `within` is what the pass says before the message.
     fn new(reason: &'static str, within: &str, message: String) -> Self {
         Self { reason, error: format!("{within}: {message}"), message }
@@ -52,14 +52,14 @@ enum ResourceMetricError<'a> {
     NoTarget,
 }
 
-type MetricResult = Result<Answer, MetricsError>;
+type MetricResult = Result<MetricsResponse, MetricsError>;
 
 pub(super) fn judge(
     spec: &MetricSpec,
     answer: &MetricResult,
-    of: Of<'_>,
+    of: ReplicaCalculator<'_>,
     running: i32,
-) -> Result<Judged, Fault> {
+) -> Result<MetricProposal, MetricFailure> {
     let (replicas, name, status) = if let Some(source) = &spec.resource {
         by_resource(source, answer, of)?
     } else if let Some(source) = &spec.container_resource {
@@ -72,17 +72,21 @@ pub(super) fn judge(
         by_external(source, answer, of, running)?
     } else {
         let message = format!("unknown metric source type {:?}", spec.type_);
-        return Err(Fault { reason: "InvalidMetricSourceType", error: message.clone(), message });
+        return Err(MetricFailure { reason: "InvalidMetricSourceType", error: message.clone(), message });
     };
-    Ok(Judged { replicas, name, status: MetricStatus { type_: spec.type_.clone(), ..status } })
+    Ok(MetricProposal { replicas, name, status: MetricStatus { type_: spec.type_.clone(), ..status } })
 }
 
-type Found = Result<(i32, String, MetricStatus), Fault>;
+type ProposalResult = Result<(i32, String, MetricStatus), MetricFailure>;
 
-fn by_resource(source: &ResourceMetricSource, answer: &MetricResult, of: Of<'_>) -> Found {
+fn by_resource(
+    source: &ResourceMetricSource,
+    answer: &MetricResult,
+    of: ReplicaCalculator<'_>,
+) -> ProposalResult {
     let name = &source.name;
     let (replicas, told, current) = resource(name, None, &source.target, answer, of).map_err(|error| {
-        Fault::new(
+        MetricFailure::new(
             "FailedGetResourceMetric",
             &format!("failed to get {name} resource metric value"),
             error.to_string(),
@@ -92,32 +96,43 @@ fn by_resource(source: &ResourceMetricSource, answer: &MetricResult, of: Of<'_>)
     Ok((replicas, told, MetricStatus { resource: Some(status), ..MetricStatus::default() }))
 }
 
-fn by_container(source: &ContainerResourceMetricSource, answer: &MetricResult, of: Of<'_>) -> Found {
+fn by_container(
+    source: &ContainerResourceMetricSource,
+    answer: &MetricResult,
+    of: ReplicaCalculator<'_>,
+) -> ProposalResult {
     let (name, container) = (&source.name, &source.container);
     let found = resource(name, Some(container), &source.target, answer, of);
     let (replicas, told, current) = found.map_err(|error| {
         let within = format!("failed to get {container} container metric value");
-        Fault::new("FailedGetContainerResourceMetric", &within, error.to_string())
+        MetricFailure::new("FailedGetContainerResourceMetric", &within, error.to_string())
     })?;
     let status = ContainerResourceMetricStatus { name: name.clone(), container: container.clone(), current };
     Ok((replicas, told, MetricStatus { container_resource: Some(status), ..MetricStatus::default() }))
 }
 
-fn by_pods(source: &PodsMetricSource, answer: &MetricResult, of: Of<'_>) -> Found {
+fn by_pods(source: &PodsMetricSource, answer: &MetricResult, of: ReplicaCalculator<'_>) -> ProposalResult {
     let metric = &source.metric;
     let amount = source.target.average_value.as_ref().map(milli).unwrap_or_default();
     let found = samples(answer).map_err(|error| format!("unable to get metric {}: {error}", metric.name));
     let wanted = found
         .and_then(|samples| of.by_average(samples, "", amount).map_err(|error| error.to_string()))
-        .map_err(|message| Fault::new("FailedGetPodsMetric", "failed to get pods metric value", message))?;
+        .map_err(|message| {
+            MetricFailure::new("FailedGetPodsMetric", "failed to get pods metric value", message)
+        })?;
     let status = PodsMetricStatus { metric: metric.clone(), current: average(wanted) };
     let status = MetricStatus { pods: Some(status), ..MetricStatus::default() };
     Ok((wanted.replicas, format!("pods metric {}", metric.name), status))
 }
 
-fn by_object(source: &ObjectMetricSource, answer: &MetricResult, of: Of<'_>, running: i32) -> Found {
+fn by_object(
+    source: &ObjectMetricSource,
+    answer: &MetricResult,
+    of: ReplicaCalculator<'_>,
+    running: i32,
+) -> ProposalResult {
     let (metric, about, target) = (&source.metric, &source.described_object, &source.target);
-    let fault = |within: &str, message| Fault::new("FailedGetObjectMetric", within, message);
+    let fault = |within: &str, message| MetricFailure::new("FailedGetObjectMetric", within, message);
     let all = "failed to get object metric value";
     let value = value(answer).map_err(|error| {
         // The reason stands behind the object's name, with a slash: so upstream says it.
@@ -149,10 +164,15 @@ fn by_object(source: &ObjectMetricSource, answer: &MetricResult, of: Of<'_>, run
     Ok((wanted.replicas, name, MetricStatus { object: Some(status), ..MetricStatus::default() }))
 }
 
-fn by_external(source: &ExternalMetricSource, answer: &MetricResult, of: Of<'_>, running: i32) -> Found {
+fn by_external(
+    source: &ExternalMetricSource,
+    answer: &MetricResult,
+    of: ReplicaCalculator<'_>,
+    running: i32,
+) -> ProposalResult {
     let (metric, target) = (&source.metric, &source.target);
     let name = &metric.name;
-    let fault = |within: &str, message| Fault::new("FailedGetExternalMetric", within, message);
+    let fault = |within: &str, message| MetricFailure::new("FailedGetExternalMetric", within, message);
     let all = format!("failed to get {name} external metric value");
     let value = value(answer).map_err(|error| {
         let selector = go_text(metric.selector.as_ref());
@@ -180,16 +200,16 @@ fn by_external(source: &ExternalMetricSource, answer: &MetricResult, of: Of<'_>,
 
 fn samples(answer: &MetricResult) -> Result<&Samples, MetricsError> {
     match answer {
-        Ok(Answer::Samples(samples)) => Ok(samples),
-        Ok(Answer::Value(_)) => Err(MetricsError::ExpectedSamples),
+        Ok(MetricsResponse::Samples(samples)) => Ok(samples),
+        Ok(MetricsResponse::Value(_)) => Err(MetricsError::ExpectedSamples),
         Err(error) => Err(error.clone()),
     }
 }
 
 fn value(answer: &MetricResult) -> Result<i64, MetricsError> {
     match answer {
-        Ok(Answer::Value(value)) => Ok(*value),
-        Ok(Answer::Samples(_)) => Err(MetricsError::ExpectedValue),
+        Ok(MetricsResponse::Value(value)) => Ok(*value),
+        Ok(MetricsResponse::Samples(_)) => Err(MetricsError::ExpectedValue),
         Err(error) => Err(error.clone()),
     }
 }
@@ -200,7 +220,7 @@ fn resource<'a>(
     container: Option<&str>,
     target: &MetricTarget,
     answer: &MetricResult,
-    of: Of<'_>,
+    of: ReplicaCalculator<'_>,
 ) -> Result<(i32, String, MetricValueStatus), ResourceMetricError<'a>> {
     let samples =
         |measure| samples(answer).map_err(|source| ResourceMetricError::Metrics { name, measure, source });

@@ -7,10 +7,10 @@
 //! With several metrics, the highest replica count wins. If one metric is unavailable, the workload can still scale up
 //! on the others but does not scale down.
 
-mod answer;
 mod error;
 mod memory;
 mod metric;
+mod query;
 mod replicas;
 mod requests;
 
@@ -29,13 +29,13 @@ use k8s_openapi::api::core::v1::Pod;
 use crate::meta::{reference, time};
 use crate::plan::{Action, Event, Plan, Tail};
 
-pub use answer::{Answer, MetricsRequest, Question, Sample, Samples};
 pub use error::{MetricsError, ScaleSelectorError};
 pub use memory::Memory;
+pub use query::{MetricsQuery, MetricsRequest, MetricsResponse, Sample, Samples};
 
 use error::ComputeError;
-use memory::{Limited, Range, limit};
-use replicas::{Of, Tolerances};
+use memory::{LimitedReplicas, Range, limit};
+use replicas::{ReplicaCalculator, Tolerances};
 
 /// HPA controller settings. Defaults are upstream's.
 #[derive(Clone, Debug, PartialEq)]
@@ -66,13 +66,13 @@ impl Default for Settings {
 
 /// The pods and metrics gathered for a pass that [`wants_metrics`].
 #[derive(Debug, Default)]
-pub struct Seen {
+pub struct ObservedMetrics {
     /// The pods that the scale's selector selects.
     pub pods: Vec<Arc<Pod>>,
     /// Autoscalers (`namespace/name`) whose targets' selectors select one of these pods too.
     pub rivals: Vec<String>,
     /// The answers for `spec.metrics`, in their order.
-    pub answers: Vec<Result<Answer, MetricsError>>,
+    pub answers: Vec<Result<MetricsResponse, MetricsError>>,
 }
 
 /// A change of the target's scale.
@@ -176,7 +176,7 @@ impl Decision {
     pub fn new(
         autoscaler: &HorizontalPodAutoscaler,
         scale: &Scale,
-        seen: &Seen,
+        seen: &ObservedMetrics,
         memory: &mut Memory,
         settings: &Settings,
         now: Timestamp,
@@ -224,13 +224,13 @@ impl Decision {
         &mut self,
         spec: &HorizontalPodAutoscalerSpec,
         scale: &Scale,
-        seen: &Seen,
+        seen: &ObservedMetrics,
         settings: &Settings,
         statuses: &mut Vec<MetricStatus>,
     ) -> Result<(i32, String), ComputeError> {
         self.check_selector(scale, seen)?;
         let namespace = self.autoscaler.metadata.namespace.clone().unwrap_or_default();
-        let of = Of {
+        let of = ReplicaCalculator {
             namespace: &namespace,
             pods: &seen.pods,
             replicas: wanted(scale),
@@ -272,7 +272,7 @@ impl Decision {
         Ok((most, name))
     }
 
-    fn check_selector(&mut self, scale: &Scale, seen: &Seen) -> Result<(), ComputeError> {
+    fn check_selector(&mut self, scale: &Scale, seen: &ObservedMetrics) -> Result<(), ComputeError> {
         if let Err(error) = selection(scale) {
             if matches!(error, ScaleSelectorError::Missing) {
                 self.warn("SelectorRequired", error.to_string());
@@ -319,7 +319,7 @@ impl Decision {
         } else {
             self.condition("AbleToScale", true, settled.reason, settled.message);
         }
-        let Limited { replicas, reason, message } = match &spec.behavior {
+        let LimitedReplicas { replicas, reason, message } = match &spec.behavior {
             None => limit(current, settled.replicas, range),
             Some(behavior) => memory.limit_by(behavior, current, settled.replicas, range, now),
         };

@@ -15,7 +15,7 @@ use crate::meta::Meta;
 use crate::pods;
 
 use super::Settings;
-use super::answer::{Sample, Samples};
+use super::query::{Sample, Samples};
 use super::requests;
 
 /// Why no replica count can be calculated. The messages are upstream's and appear in conditions and events.
@@ -58,7 +58,7 @@ pub(super) struct Recommendation {
 
 /// What a calculation knows beside samples.
 #[derive(Clone, Copy)]
-pub(super) struct Of<'a> {
+pub(super) struct ReplicaCalculator<'a> {
     /// Where the workload is.
     pub(super) namespace: &'a str,
     pub(super) pods: &'a [Arc<Pod>],
@@ -123,7 +123,7 @@ impl Target<'_> {
     }
 }
 
-impl Of<'_> {
+impl ReplicaCalculator<'_> {
     /// Keeps the average use of a resource at a percentage of its requests.
     pub(super) fn by_utilization(
         self,

@@ -31,7 +31,7 @@ fn scale(replicas: i32, selector: &str) -> Scale {
 }
 
 /// So many pods that request one core each, all using the same.
-fn busy(pods: i32, milli: i64) -> Seen {
+fn busy(pods: i32, milli: i64) -> ObservedMetrics {
     let names: Vec<String> = (0..pods).map(|index| format!("web-{index}")).collect();
     let pod = |name: &String| {
         let at = "2026-01-01T00:00:00Z";
@@ -45,15 +45,15 @@ fn busy(pods: i32, milli: i64) -> Seen {
     };
     let sample = Sample { value: milli, at: now(), window: Duration::from_secs(15) };
     let samples = names.iter().map(|name| (name.clone(), sample)).collect();
-    Seen {
+    ObservedMetrics {
         pods: names.iter().map(pod).collect(),
         rivals: vec![],
-        answers: vec![Ok(Answer::Samples(samples))],
+        answers: vec![Ok(MetricsResponse::Samples(samples))],
     }
 }
 
 /// What a pass writes: events, conditions, figures.
-fn check(autoscaler: &HorizontalPodAutoscaler, scale: &Scale, seen: &Seen, want: Expect) {
+fn check(autoscaler: &HorizontalPodAutoscaler, scale: &Scale, seen: &ObservedMetrics, want: Expect) {
     let mut memory = Memory::default();
     let decision = Decision::new(autoscaler, scale, seen, &mut memory, &Settings::default(), now());
     let rescale = decision.rescale.as_ref().map(|change| format!("{} to {}\n", change.from, change.to));
@@ -125,7 +125,7 @@ fn the_range_needs_no_metrics() {
     check(
         &autoscaler,
         &scale(1, ""),
-        &Seen::default(),
+        &ObservedMetrics::default(),
         expect![[r#"
         1 to 2
         event SuccessfulRescale New size: 2; reason: Current number of replicas below Spec.MinReplicas
@@ -137,7 +137,7 @@ fn the_range_needs_no_metrics() {
     check(
         &autoscaler,
         &scale(0, ""),
-        &Seen::default(),
+        &ObservedMetrics::default(),
         expect![[r#"
         update horizontalpodautoscalers/web/status
         AbleToScale True SucceededGetScale: the HPA controller was able to get the target's current scale
@@ -183,7 +183,7 @@ fn faults_are_told() {
     check(
         &one,
         &scale(3, ""),
-        &Seen::default(),
+        &ObservedMetrics::default(),
         expect![[r#"
         event SelectorRequired selector is required
         event FailedComputeMetricsReplicas selector is required
@@ -193,7 +193,7 @@ fn faults_are_told() {
         3 of 0 null
     "#]],
     );
-    let rival = Seen { rivals: vec!["d/other".to_owned()], ..busy(3, 500) };
+    let rival = ObservedMetrics { rivals: vec!["d/other".to_owned()], ..busy(3, 500) };
     check(
         &one,
         &scale(3, "app=web"),
@@ -251,16 +251,16 @@ fn metrics_of_adapters_are_named() {
     let external =
         |target: Value| json!({"type": "External", "external": {"metric": narrow, "target": target}});
     let pods = json!({"type": "Pods", "pods": {"metric": {"name": "rate"}, "target": both("AverageValue")}});
-    let told = |metric: &Value, answer: Result<Answer, MetricsError>| {
+    let told = |metric: &Value, answer: Result<MetricsResponse, MetricsError>| {
         let autoscaler = autoscaler(json!({"metrics": [metric]}));
-        let seen = Seen { answers: vec![answer], ..busy(3, 0) };
+        let seen = ObservedMetrics { answers: vec![answer], ..busy(3, 0) };
         let mut memory = Memory::default();
         let decision =
             Decision::new(&autoscaler, &scale(3, "app=web"), &seen, &mut memory, &Settings::default(), now());
         let told = told(&decision.conclude(None, &mut memory));
         told.lines().filter(|line| line.starts_with("event")).collect::<Vec<_>>().join("\n")
     };
-    let value = |units: i64| Ok(Answer::Value(units * 1000));
+    let value = |units: i64| Ok(MetricsResponse::Value(units * 1000));
     let away = || Err(MetricsError::Discovery(Arc::new(std::io::Error::other("away"))));
     let each = |milli| Ok(busy(3, milli).answers.remove(0).unwrap());
     let answers = [

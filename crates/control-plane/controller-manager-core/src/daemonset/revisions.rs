@@ -14,7 +14,7 @@ use crate::meta::{Meta, set_label};
 use crate::plan::{Action, PatchKind, Plan, Target, Tolerate};
 
 /// The present revision's hash, and a renumbering if an old template came back.
-pub(super) struct Current {
+pub(super) struct CurrentRevision {
     pub(super) hash: String,
     pub(super) update: Option<Action>,
     /// Hashes of other revisions with the same template.
@@ -40,7 +40,7 @@ pub(super) fn current(
     set: &DaemonSet,
     spec: &DaemonSetSpec,
     revisions: &[Arc<ControllerRevision>],
-) -> Result<Current, Box<Action>> {
+) -> Result<CurrentRevision, Box<Action>> {
     let data = history::data(&spec.template);
     let matching: Vec<_> = revisions.iter().filter(|revision| history::holds(revision, &data)).collect();
     let highest = history::next_number(revisions) - 1;
@@ -63,7 +63,7 @@ pub(super) fn current(
     });
     let twins = matching.iter().filter_map(|revision| revision.labels().get(REVISION_HASH));
     let twins = twins.filter(|other| **other != hash).cloned().collect();
-    Ok(Current { hash, update, twins })
+    Ok(CurrentRevision { hash, update, twins })
 }
 
 /// Puts a pod of a revision's twin under the revision itself: it has the template already, and the twin may go.

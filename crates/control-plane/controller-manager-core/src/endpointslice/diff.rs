@@ -23,7 +23,7 @@ pub struct Template {
 
 /// Endpoints by their ports.
 #[derive(Debug, Default)]
-pub struct Desired(BTreeMap<String, (Vec<EndpointPort>, Vec<Endpoint>)>);
+pub struct DesiredEndpoints(BTreeMap<String, (Vec<EndpointPort>, Vec<Endpoint>)>);
 
 fn ports_key(ports: &[EndpointPort]) -> String {
     let mut keys: Vec<String> = ports
@@ -48,7 +48,7 @@ pub(super) fn endpoint_key(endpoint: &Endpoint) -> String {
     )
 }
 
-impl Desired {
+impl DesiredEndpoints {
     /// All endpoints.
     pub(super) fn endpoints(&mut self) -> Vec<&mut Endpoint> {
         self.0.values_mut().flat_map(|(_, endpoints)| endpoints).collect()
@@ -107,7 +107,7 @@ impl Writes {
 }
 
 /// Computes the writes from the existing to the desired slices of one address type.
-pub fn slices(template: &Template, desired: Desired, existing: &[Arc<EndpointSlice>]) -> Writes {
+pub fn slices(template: &Template, desired: DesiredEndpoints, existing: &[Arc<EndpointSlice>]) -> Writes {
     let mut writes = Writes::default();
     let mut by_ports: BTreeMap<String, Vec<Arc<EndpointSlice>>> = BTreeMap::new();
     let mut kept = 0;

@@ -21,7 +21,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use crate::meta::{Meta, controller_ref, reference};
 use crate::plan::{Event, Plan};
 use crate::pods;
-use diff::{Desired, Template};
+use diff::{DesiredEndpoints, Template};
 
 /// Label that names a slice's Service.
 pub const SERVICE_NAME: &str = "kubernetes.io/service-name";
@@ -76,7 +76,7 @@ pub fn reconcile(service: &Service, view: &View) -> Plan {
     }
     let trigger = trigger_time(service, &view.pods);
     for family in families {
-        let mut desired = Desired::default();
+        let mut desired = DesiredEndpoints::default();
         for pod in &view.pods {
             if pods::is_terminal(pod) || addresses(pod, family).is_empty() {
                 continue;
@@ -111,7 +111,7 @@ pub fn reconcile(service: &Service, view: &View) -> Plan {
 fn share_out(
     service: &Service,
     family: &str,
-    desired: &mut Desired,
+    desired: &mut DesiredEndpoints,
     existing: &[Arc<EndpointSlice>],
     shares: &zones::Shares,
 ) -> Option<Event> {

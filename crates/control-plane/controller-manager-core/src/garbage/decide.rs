@@ -8,7 +8,7 @@ use crate::plan::{Action, PatchKind, Propagation, Target, Tolerate};
 
 /// An object from a live read.
 #[derive(Clone, Debug)]
-pub struct Latest {
+pub struct LiveObject {
     /// Where it is.
     pub target: Target,
     /// Its metadata.
@@ -31,7 +31,7 @@ fn gone() -> Tolerate {
 }
 
 /// A merge patch of metadata that fails on a newer or another object.
-fn patch(latest: &Latest, name: &str, value: Value) -> Action {
+fn patch(latest: &LiveObject, name: &str, value: Value) -> Action {
     let mut metadata = json!({
         "resourceVersion": latest.meta.resource_version, "uid": latest.meta.uid,
     });
@@ -39,19 +39,19 @@ fn patch(latest: &Latest, name: &str, value: Value) -> Action {
     Action::patch(latest.target.clone(), PatchKind::Merge, json!({ "metadata": metadata })).tolerating(gone())
 }
 
-fn without_finalizer(latest: &Latest, name: &str) -> Action {
+fn without_finalizer(latest: &LiveObject, name: &str) -> Action {
     let left: Vec<&String> =
         latest.meta.finalizers.iter().flatten().filter(|finalizer| *finalizer != name).collect();
     patch(latest, "finalizers", json!(left))
 }
 
-fn without_owners(latest: &Latest, drop: impl Fn(&OwnerReference) -> bool) -> Action {
+fn without_owners(latest: &LiveObject, drop: impl Fn(&OwnerReference) -> bool) -> Action {
     let left: Vec<&OwnerReference> =
         latest.meta.owner_references.iter().flatten().filter(|owner| !drop(owner)).collect();
     patch(latest, "ownerReferences", json!(left))
 }
 
-fn delete(latest: &Latest, policy: Propagation) -> Action {
+fn delete(latest: &LiveObject, policy: Propagation) -> Action {
     Action::delete_at(latest.target.clone(), latest.meta.uid.clone())
         .at_version(latest.meta.resource_version.clone())
         .propagation(policy)
@@ -63,7 +63,7 @@ fn has_finalizer(meta: &ObjectMeta, name: &str) -> bool {
 
 /// Decides for an object that may be garbage. `owners` gives the state of each owner reference, in order;
 /// `dependents` how many objects it owns itself.
-pub fn decide(latest: &Latest, owners: &[OwnerState], dependents: usize) -> Option<Action> {
+pub fn decide(latest: &LiveObject, owners: &[OwnerState], dependents: usize) -> Option<Action> {
     let meta = &latest.meta;
     if owners.is_empty() {
         return None;
@@ -96,7 +96,7 @@ pub fn decide(latest: &Latest, owners: &[OwnerState], dependents: usize) -> Opti
 }
 
 /// Breaks a cycle of objects that wait for each other, by making this one stop blocking its owners.
-pub fn break_circle(latest: &Latest) -> Action {
+pub fn break_circle(latest: &LiveObject) -> Action {
     let open: Vec<OwnerReference> = latest
         .meta
         .owner_references
@@ -108,12 +108,12 @@ pub fn break_circle(latest: &Latest) -> Action {
 }
 
 /// Removes the foreground finalizer from an owner whose blocking dependents are gone.
-pub fn unblock(latest: &Latest) -> Option<Action> {
+pub fn unblock(latest: &LiveObject) -> Option<Action> {
     has_finalizer(&latest.meta, FOREGROUND).then(|| without_finalizer(latest, FOREGROUND))
 }
 
 /// The patches that orphan the dependents of `owner`, and the one that then removes its finalizer.
-pub fn orphan(owner: &Latest, dependents: &[Latest]) -> (Vec<Action>, Option<Action>) {
+pub fn orphan(owner: &LiveObject, dependents: &[LiveObject]) -> (Vec<Action>, Option<Action>) {
     let uid = owner.meta.uid.clone().unwrap_or_default();
     let cut = dependents
         .iter()
@@ -126,7 +126,7 @@ pub fn orphan(owner: &Latest, dependents: &[Latest]) -> (Vec<Action>, Option<Act
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Graph, Observed};
+    use super::super::{Graph, ObservedObject};
     use super::*;
     use crate::plan::describe;
     use crate::plan::{Plan, Resource};
@@ -147,13 +147,13 @@ mod tests {
     }
 
     fn observe(graph: &mut Graph, meta: &ObjectMeta) -> (Vec<String>, Vec<String>) {
-        let wants = graph.observe(&Observed { api_version: "v1", kind: "ConfigMap", meta });
+        let wants = graph.observe(&ObservedObject { api_version: "v1", kind: "ConfigMap", meta });
         (wants.delete.into_iter().collect(), wants.orphan.into_iter().collect())
     }
 
-    fn latest(meta: ObjectMeta) -> Latest {
+    fn latest(meta: ObjectMeta) -> LiveObject {
         let resource = Resource { group: String::new(), version: "v1".into(), plural: "configmaps".into() };
-        Latest {
+        LiveObject {
             target: Target { resource, namespace: Some("d".into()), name: meta.name.clone().unwrap() },
             meta,
         }
@@ -230,17 +230,17 @@ mod tests {
 
     #[test]
     fn decisions_by_the_state_of_owners() {
-        use OwnerState::{Absent, Solid, Waiting};
+        use OwnerState::{AbsentOwnerCache, Solid, Waiting};
         let object = latest(meta("child", &[("a", false), ("b", false)], json!({})));
         for (owners, dependents, want) in [
             (vec![Solid, Solid], 0, ""),
             (vec![], 0, ""),
-            (vec![Absent, Absent], 0, "delete configmaps/child Background\n"),
-            (vec![Absent, Waiting], 0, "delete configmaps/child Background\n"),
-            (vec![Absent, Waiting], 2, "delete configmaps/child Foreground\n"),
+            (vec![AbsentOwnerCache, AbsentOwnerCache], 0, "delete configmaps/child Background\n"),
+            (vec![AbsentOwnerCache, Waiting], 0, "delete configmaps/child Background\n"),
+            (vec![AbsentOwnerCache, Waiting], 2, "delete configmaps/child Foreground\n"),
         ] {
             assert_eq!(show(decide(&object, &owners, dependents)), want, "{owners:?}");
         }
-        assert!(show(decide(&object, &[Solid, Absent], 0)).contains(r#""name":"a""#));
+        assert!(show(decide(&object, &[Solid, AbsentOwnerCache], 0)).contains(r#""name":"a""#));
     }
 }

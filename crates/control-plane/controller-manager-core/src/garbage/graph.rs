@@ -23,7 +23,7 @@ pub struct Id {
 
 /// What an informer shows of an object.
 #[derive(Clone, Debug)]
-pub struct Observed<'a> {
+pub struct ObservedObject<'a> {
     /// API version of the informer's resource.
     pub api_version: &'a str,
     /// Kind of the informer's resource.
@@ -32,7 +32,7 @@ pub struct Observed<'a> {
     pub meta: &'a ObjectMeta,
 }
 
-impl Observed<'_> {
+impl ObservedObject<'_> {
     /// The object's identity.
     pub fn id(&self) -> Id {
         Id {
@@ -47,7 +47,7 @@ impl Observed<'_> {
 
 /// The UIDs to enqueue.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Wants {
+pub struct WorkItems {
     /// Perhaps to be deleted.
     pub delete: BTreeSet<String>,
     /// Dependents to be orphaned.
@@ -77,8 +77,8 @@ fn has_finalizer(meta: &ObjectMeta, name: &str) -> bool {
 
 impl Graph {
     /// An object was added or changed.
-    pub fn observe(&mut self, seen: &Observed<'_>) -> Wants {
-        let mut wants = Wants::default();
+    pub fn observe(&mut self, seen: &ObservedObject<'_>) -> WorkItems {
+        let mut wants = WorkItems::default();
         let meta = seen.meta;
         let Some(uid) = meta.uid.clone().filter(|uid| !uid.is_empty()) else { return wants };
         let id = seen.id();
@@ -117,7 +117,7 @@ impl Graph {
         wants
     }
 
-    fn relink(&mut self, uid: &str, old: &[OwnerReference], new: &[OwnerReference], wants: &mut Wants) {
+    fn relink(&mut self, uid: &str, old: &[OwnerReference], new: &[OwnerReference], wants: &mut WorkItems) {
         let find = |list: &[OwnerReference], uid: &str| list.iter().find(|owner| owner.uid == uid).cloned();
         for owner in old {
             let now = find(new, &owner.uid);
@@ -163,8 +163,8 @@ impl Graph {
     }
 
     /// An object is gone, or was never there.
-    pub fn remove(&mut self, uid: &str) -> Wants {
-        let mut wants = Wants::default();
+    pub fn remove(&mut self, uid: &str) -> WorkItems {
+        let mut wants = WorkItems::default();
         let Some(node) = self.nodes.remove(uid) else { return wants };
         for owner in &node.owners {
             if let Some(owner_node) = self.nodes.get_mut(&owner.uid) {
@@ -196,11 +196,11 @@ impl Graph {
     }
 
     /// Records that the API server has no object with this identity, and returns its dependents for checking.
-    pub fn absent(&mut self, id: &Id) -> Wants {
+    pub fn absent(&mut self, id: &Id) -> WorkItems {
         match self.nodes.get(&id.uid) {
             // A node with another identity was observed after a wrong reference to it was looked up.
             Some(node) if node.is_virtual || node.id != *id => {
-                Wants { delete: node.dependents.iter().cloned().collect(), ..Wants::default() }
+                WorkItems { delete: node.dependents.iter().cloned().collect(), ..WorkItems::default() }
             }
             _ => self.remove(&id.uid),
         }

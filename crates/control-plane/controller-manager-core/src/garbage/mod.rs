@@ -7,8 +7,8 @@
 mod decide;
 mod graph;
 
-pub use decide::{Latest, OwnerState, break_circle, decide, orphan, unblock};
-pub use graph::{Graph, Id, Observed, Wants};
+pub use decide::{LiveObject, OwnerState, break_circle, decide, orphan, unblock};
+pub use graph::{Graph, Id, ObservedObject, WorkItems};
 
 /// The finalizer of foreground deletion, in which dependents are deleted first.
 pub const FOREGROUND: &str = "foregroundDeletion";

@@ -32,7 +32,7 @@ pub(super) fn ignored_count(pod: &Pod) -> i32 {
 }
 
 /// Pods to create or to delete.
-pub(super) enum Act {
+pub(super) enum PodChange {
     Create(Vec<Pod>),
     /// The pods keep their finalizer, and count as failed.
     Fail(Vec<Arc<Pod>>),
@@ -40,7 +40,7 @@ pub(super) enum Act {
     Remove(Vec<Arc<Pod>>),
 }
 
-impl Act {
+impl PodChange {
     pub(super) fn wait() -> Self {
         Self::Create(Vec::new())
     }
@@ -92,33 +92,33 @@ fn succeeded(outcome: &Outcome) -> i32 {
 
 impl Pass {
     /// Pods to make or remove so that as many run as should.
-    pub(super) fn manage(&mut self, backoff: &Backoff) -> Act {
+    pub(super) fn manage(&mut self, backoff: &Backoff) -> PodChange {
         let active = self.active.len();
         if self.is_suspended() {
-            return Act::Remove(self.to_remove(active));
+            return PodChange::Remove(self.to_remove(active));
         }
         let wanted = self.wanted_active();
         let mut surplus = self.to_remove(active.saturating_sub(wanted));
         surplus.truncate(BURST);
         if !surplus.is_empty() {
             // Either removal or creation in one pass: repeated indexes are removed before new ones are made.
-            return Act::Remove(surplus);
+            return PodChange::Remove(surplus);
         }
         let terminating =
             if self.replaces_failed_only() { usize::try_from(self.terminating).unwrap_or(0) } else { 0 };
         let missing = wanted.saturating_sub(terminating).saturating_sub(active).min(BURST);
         if missing == 0 {
-            return Act::wait();
+            return PodChange::wait();
         }
         if self.limit_per_index().is_none() {
             let pause = backoff.remaining(self.now);
             if !pause.is_zero() {
                 self.requeue(pause);
-                return Act::wait();
+                return PodChange::wait();
             }
         }
         if !self.is_indexed() {
-            return Act::Create(vec![self.pod(None); missing]);
+            return PodChange::Create(vec![self.pod(None); missing]);
         }
         let (indexes, pause) = self.indexes_to_add(missing);
         if indexes.is_empty()
@@ -126,7 +126,7 @@ impl Pass {
         {
             self.requeue(pause);
         }
-        Act::Create(indexes.into_iter().map(|index| self.pod(Some(index))).collect())
+        PodChange::Create(indexes.into_iter().map(|index| self.pod(Some(index))).collect())
     }
 
     fn wanted_active(&self) -> usize {

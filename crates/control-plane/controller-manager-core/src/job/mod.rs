@@ -172,13 +172,13 @@ pub fn reconcile(job: &Arc<Job>, view: View, backoff: &mut Backoff, now: Timesta
     pass.judge();
     pass.observe(backoff);
     let act = if pass.is_failing() {
-        manage::Act::Fail(pass.active.clone())
+        manage::PodChange::Fail(pass.active.clone())
     } else if pass.verdict.is_some() {
-        manage::Act::Remove(pass.active.clone())
+        manage::PodChange::Remove(pass.active.clone())
     } else if view.settled && !job.deleting() {
         pass.manage(backoff)
     } else {
-        manage::Act::wait()
+        manage::PodChange::wait()
     };
     act.plan(pass)
 }

@@ -17,7 +17,7 @@ use crate::pods;
 
 /// When a pod on a node is to be evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Due {
+pub enum EvictionTime {
     /// Never: all taints are tolerated without limit.
     Never,
     /// At this time.
@@ -26,14 +26,14 @@ pub enum Due {
 
 /// Matches the node's NoExecute taints against the pod's tolerations. A taint without `timeAdded`, such as one set
 /// manually, counts from `seen`.
-pub fn due(pod: &Pod, node: &Node, seen: Timestamp, now: Timestamp) -> Due {
+pub fn due(pod: &Pod, node: &Node, seen: Timestamp, now: Timestamp) -> EvictionTime {
     let tolerations = pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default();
     let mut at: Option<Timestamp> = None;
     for taint in taints::of(node).iter().filter(|taint| taint.effect == "NoExecute") {
         let matching: Vec<&Toleration> =
             tolerations.iter().filter(|toleration| tolerates(toleration, taint)).collect();
         if matching.is_empty() {
-            return Due::At(now);
+            return EvictionTime::At(now);
         }
         let limit = matching.iter().filter_map(|toleration| toleration.toleration_seconds).min();
         if let Some(seconds) = limit {
@@ -48,7 +48,7 @@ pub fn due(pod: &Pod, node: &Node, seen: Timestamp, now: Timestamp) -> Due {
             at = Some(at.map_or(end, |old| old.min(end)));
         }
     }
-    at.map_or(Due::Never, Due::At)
+    at.map_or(EvictionTime::Never, EvictionTime::At)
 }
 
 /// Reconciles one pod; `scheduled` is when its eviction was scheduled, if it was.
@@ -58,14 +58,14 @@ pub fn reconcile(pod: &Pod, node: &Node, scheduled: Option<Timestamp>, now: Time
         return plan;
     }
     let at = match due(pod, node, scheduled.unwrap_or(now), now) {
-        Due::Never => {
+        EvictionTime::Never => {
             if scheduled.is_some() {
                 let text = format!("Cancelling deletion of Pod {}/{}", pod.namespace(), pod.name());
                 plan.note(Event::normal(reference(pod), "TaintManagerEviction", text));
             }
             return plan;
         }
-        Due::At(at) => at,
+        EvictionTime::At(at) => at,
     };
     if at > now {
         plan.requeue(until(at, now).max(Duration::from_millis(10)));

@@ -10,7 +10,8 @@ use isopod_api::Value;
 use isopod_api::selector::LabelSelector;
 use isopod_client::{Change, Informer, ObjectKey};
 use isopod_controller_manager_core::autoscaling::{
-    Answer, Decision, Memory, MetricsError, Question, Seen, Settings, selection, wants_metrics,
+    Decision, Memory, MetricsError, MetricsQuery, MetricsResponse, ObservedMetrics, Settings, selection,
+    wants_metrics,
 };
 use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::plan::{Action, ApiError, Plan, Target};
@@ -22,7 +23,7 @@ use parking_lot::Mutex;
 use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running};
 use crate::discovery::Mapper;
-use crate::executor::{Executor, Finished, Unobserved};
+use crate::executor::{Executor, SyncResult, Unobserved};
 use crate::request;
 
 pub(crate) fn register(context: &Context) -> Option<Running> {
@@ -40,7 +41,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
     });
     control.needs(&pods);
     let settings = context.config.autoscaling.clone();
-    let passes = Passes {
+    let passes = HpaController {
         context: context.clone(),
         settings,
         autoscalers,
@@ -57,7 +58,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
 
 /// What is remembered of an autoscaler.
 #[derive(Default)]
-struct Past {
+struct AutoscalerState {
     memory: Memory,
     /// Whose pods it scaled last.
     selector: Option<LabelSelector>,
@@ -74,20 +75,20 @@ enum GetScaleError {
     Api(ApiError),
 }
 
-struct Passes {
+struct HpaController {
     context: Context,
     settings: Settings,
     autoscalers: Informer<HorizontalPodAutoscaler>,
     pods: Informer<Pod>,
-    past: Mutex<HashMap<ObjectKey, Past>>,
+    past: Mutex<HashMap<ObjectKey, AutoscalerState>>,
     mapper: Mapper,
 }
 
-impl Passes {
-    async fn pass(&self, key: &ObjectKey, executor: &Executor) -> Finished {
+impl HpaController {
+    async fn pass(&self, key: &ObjectKey, executor: &Executor) -> SyncResult {
         let Some(autoscaler) = self.autoscalers.store().get(key) else {
             self.past.lock().remove(key);
-            return Finished::default();
+            return SyncResult::default();
         };
         let mut memory = std::mem::take(&mut self.past.lock().entry(key.clone()).or_default().memory);
         let (decision, target) = match self.scale(&autoscaler, executor).await {
@@ -115,7 +116,7 @@ impl Passes {
         }
         executor.run(plan, &Unobserved).await;
         // Failures are reported as events; the next pass retries.
-        Finished { requeue_after: Some(self.settings.sync_period), failure: None }
+        SyncResult { requeue_after: Some(self.settings.sync_period), failure: None }
     }
 
     /// The scale of what an autoscaler looks after, and where it is.
@@ -154,10 +155,10 @@ impl Passes {
         autoscaler: &HorizontalPodAutoscaler,
         scale: &Scale,
         executor: &Executor,
-    ) -> Seen {
-        let Ok(selector) = selection(scale) else { return Seen::default() };
+    ) -> ObservedMetrics {
+        let Ok(selector) = selection(scale) else { return ObservedMetrics::default() };
         if !wants_metrics(autoscaler, scale) {
-            return Seen::default();
+            return ObservedMetrics::default();
         }
         let namespace = autoscaler.namespace();
         let mut pods = self.pods.store().list_namespace(namespace);
@@ -165,12 +166,12 @@ impl Passes {
         let rivals = self.rivals(key, &selector, &pods);
         let mut answers = Vec::new();
         for metric in autoscaler.spec.metrics.iter().flatten() {
-            answers.push(match Question::of(metric) {
+            answers.push(match MetricsQuery::of(metric) {
                 Some(question) => self.ask(question, namespace, &selector, executor).await,
                 None => Err(MetricsError::UnknownSource),
             });
         }
-        Seen { pods, rivals, answers }
+        ObservedMetrics { pods, rivals, answers }
     }
 
     /// Autoscalers that would change the number of the same pods.
@@ -178,7 +179,7 @@ impl Passes {
         let mut past = self.past.lock();
         past.entry(key.clone()).or_default().selector = Some(selector.clone());
         let others = past.iter().filter(|(other, _)| *other != key && other.namespace() == key.namespace());
-        let selects = |past: &Past| {
+        let selects = |past: &AutoscalerState| {
             past.selector.as_ref().is_some_and(|other| pods.iter().any(|pod| other.matches(pod.labels())))
         };
         let mut rivals: Vec<_> =
@@ -189,13 +190,13 @@ impl Passes {
 
     async fn ask(
         &self,
-        question: Question<'_>,
+        question: MetricsQuery<'_>,
         namespace: &str,
         pods: &LabelSelector,
         executor: &Executor,
-    ) -> Result<Answer, MetricsError> {
+    ) -> Result<MetricsResponse, MetricsError> {
         let mut served = None;
-        if let Question::Object { object, .. } = question {
+        if let MetricsQuery::Object { object, .. } = question {
             let group = object.api_version.as_deref().and_then(|version| version.split_once('/'));
             let found =
                 self.mapper.find(executor.client(), group.map_or("", |(group, _)| group), &object.kind);

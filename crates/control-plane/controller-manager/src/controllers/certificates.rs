@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use isopod_client::{Change, ObjectKey, Store};
 use isopod_controller_manager_core::certificate::{
-    self, Recognised, approved, failed, judge, kept_until, life, recognise, wants_signature,
+    self, ApprovableCsr, approved, failed, judge, kept_until, life, recognise, wants_signature,
 };
 use isopod_controller_manager_core::kubelet_serving;
 use isopod_controller_manager_core::plan::{Action, Plan, Tolerate};
@@ -22,7 +22,7 @@ use tracing::{info, warn};
 
 use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running};
-use crate::executor::{Executor, Finished, Unobserved};
+use crate::executor::{Executor, SyncResult, Unobserved};
 
 const ACCOUNT: &str = "certificate-controller";
 /// How soon a request is looked at again whose author lacked the right: it may be given.
@@ -49,13 +49,13 @@ pub(crate) fn register_approving(context: &Context) -> Option<Running> {
         let found = requests.get(&key).filter(|request| certificate::is_pending(request));
         let (signer, nodes, context) = (Arc::clone(&signer), nodes.clone(), context.clone());
         async move {
-            let Some(request) = found else { return Finished::default() };
+            let Some(request) = found else { return SyncResult::default() };
             // A request that cannot be read is nobody's to approve.
-            let Ok(subject) = signer.subject(&request.spec.request.0) else { return Finished::default() };
+            let Ok(subject) = signer.subject(&request.spec.request.0) else { return SyncResult::default() };
             let known = recognise(&request, &subject);
             if let Some(node) = certificate::taken_over(&request, &subject, |name| nodes.find("", name)) {
                 info!(%key, node, "not approving CSR: the node is alive and the requester is someone else");
-                return Finished { requeue_after: Some(RIGHT_RETRY), ..Finished::default() };
+                return SyncResult { requeue_after: Some(RIGHT_RETRY), ..SyncResult::default() };
             }
             for how in &known {
                 match may(&executor, &request, how).await {
@@ -65,11 +65,11 @@ pub(crate) fn register_approving(context: &Context) -> Option<Running> {
                         return executor.run(plan, &Unobserved).await;
                     }
                     Ok(false) => {}
-                    Err(error) => return Finished::failed(error),
+                    Err(error) => return SyncResult::failed(error),
                 }
             }
             let again = (!known.is_empty()).then_some(RIGHT_RETRY);
-            Finished { requeue_after: again, ..Finished::default() }
+            SyncResult { requeue_after: again, ..SyncResult::default() }
         }
         .boxed()
     }))
@@ -79,7 +79,7 @@ pub(crate) fn register_approving(context: &Context) -> Option<Running> {
 async fn may(
     executor: &Executor,
     request: &CertificateSigningRequest,
-    how: &Recognised,
+    how: &ApprovableCsr,
 ) -> Result<bool, kube::Error> {
     let spec = &request.spec;
     let review = SubjectAccessReview {

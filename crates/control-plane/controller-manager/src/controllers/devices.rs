@@ -8,7 +8,7 @@ use isopod_client::store::{BY_CONTROLLER_UID, controller_uid};
 use isopod_client::{Change, Informer, ObjectKey, WorkQueue};
 use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::plan::Plan;
-use isopod_controller_manager_core::resource_claim::Found;
+use isopod_controller_manager_core::resource_claim::ClaimLookup;
 use isopod_controller_manager_core::{device_taints, resource_claim};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
@@ -65,7 +65,7 @@ fn for_pods(context: &Context) -> Running {
         let claim = |name: &str| claims.find(pod.namespace(), name);
         let template = |name: &str| templates.find(pod.namespace(), name);
         let own = claims.by_index(BY_CONTROLLER_UID, pod.uid());
-        resource_claim::for_pod(&pod, &Found { claim: &claim, template: &template, own })
+        resource_claim::for_pod(&pod, &ClaimLookup { claim: &claim, template: &template, own })
     })
 }
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use isopod_client::{Change, Informer, Scope, WorkQueue};
 use isopod_controller_manager_core::garbage::{
-    Graph, Id, Latest, Observed, OwnerState, Wants, break_circle, decide, orphan, unblock,
+    Graph, Id, LiveObject, ObservedObject, OwnerState, WorkItems, break_circle, decide, orphan, unblock,
 };
 use isopod_controller_manager_core::plan::{Action, ApiError, Plan, Resource, Step, Target};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
@@ -23,10 +23,10 @@ use tracing::{debug, warn};
 
 use crate::context::{Context, Deletions};
 use crate::control_loop::Running;
-use crate::discovery::{Discovered, Served, discover};
+use crate::discovery::{DiscoveryResult, ServedResource, discover};
 use crate::executor::{Executor, Unobserved};
 use crate::request;
-use barrier::{Barrier, Synced};
+use barrier::{Barrier, SyncedFuture};
 
 const NAME: &str = "generic-garbage-collector";
 /// How often discovery is asked even if no definition changed.
@@ -40,12 +40,12 @@ const ABSENT_MAX: usize = 500;
 
 /// Keyed by the whole reference: one with the right UID and a wrong name says nothing about the real owner.
 #[derive(Default)]
-struct Absent {
+struct AbsentOwnerCache {
     order: VecDeque<Id>,
     known: BTreeSet<Id>,
 }
 
-impl Absent {
+impl AbsentOwnerCache {
     fn insert(&mut self, key: Id) {
         if self.known.insert(key.clone()) {
             self.order.push_back(key);
@@ -79,9 +79,9 @@ struct Collector {
     graph: Mutex<Graph>,
     delete: WorkQueue<String>,
     orphan: WorkQueue<String>,
-    absent: Mutex<Absent>,
+    absent: Mutex<AbsentOwnerCache>,
     /// (apiVersion, kind) → resource.
-    kinds: RwLock<HashMap<(String, String), Served>>,
+    kinds: RwLock<HashMap<(String, String), ServedResource>>,
     executor: Executor,
     barrier: Barrier,
     deletions: Deletions,
@@ -115,7 +115,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
 
 /// Starts and stops watches as resources come and go.
 async fn follow_discovery(collector: Arc<Collector>, context: Context) {
-    let mut watched: BTreeMap<Resource, Served> = BTreeMap::new();
+    let mut watched: BTreeMap<Resource, ServedResource> = BTreeMap::new();
     let mut pause = Duration::from_millis(50);
     loop {
         let round = collector.barrier.begin();
@@ -145,10 +145,10 @@ async fn follow_discovery(collector: Arc<Collector>, context: Context) {
 fn update_watches(
     collector: &Arc<Collector>,
     context: &Context,
-    found: &Discovered,
-    watched: &mut BTreeMap<Resource, Served>,
-) -> BTreeMap<Resource, Synced> {
-    let wanted: BTreeMap<Resource, Served> = found
+    found: &DiscoveryResult,
+    watched: &mut BTreeMap<Resource, ServedResource>,
+) -> BTreeMap<Resource, SyncedFuture> {
+    let wanted: BTreeMap<Resource, ServedResource> = found
         .resources
         .iter()
         .filter(|served| served.can("delete") && served.can("list") && served.can("watch"))
@@ -185,7 +185,7 @@ fn is_event(resource: &Resource) -> bool {
     resource.plural == "events" && matches!(resource.group.as_str(), "" | "events.k8s.io")
 }
 
-fn api_resource(served: &Served) -> ApiResource {
+fn api_resource(served: &ServedResource) -> ApiResource {
     ApiResource {
         group: served.resource.group.clone(),
         version: served.resource.version.clone(),
@@ -196,7 +196,7 @@ fn api_resource(served: &Served) -> ApiResource {
 }
 
 /// Kinds that other loops hold whole are taken from there; of all others only the metadata is kept.
-fn watch(collector: &Arc<Collector>, context: &Context, served: &Served) -> Synced {
+fn watch(collector: &Arc<Collector>, context: &Context, served: &ServedResource) -> SyncedFuture {
     use k8s_openapi::api::{apps::v1 as apps, batch::v1 as batch, coordination::v1 as coordination};
     use k8s_openapi::api::{
         core::v1 as core, discovery::v1 as discovery, policy::v1 as policy, rbac::v1 as rbac,
@@ -242,7 +242,7 @@ fn watch(collector: &Arc<Collector>, context: &Context, served: &Served) -> Sync
     feed(collector, &informer, served)
 }
 
-fn feed<K>(collector: &Arc<Collector>, informer: &Informer<K>, served: &Served) -> Synced
+fn feed<K>(collector: &Arc<Collector>, informer: &Informer<K>, served: &ServedResource) -> SyncedFuture
 where
     K: kube::Resource + Clone + Debug + DeserializeOwned + Send + Sync + 'static,
 {
@@ -251,10 +251,10 @@ where
     informer.on_change(move |change| {
         let Some(collector) = weak.upgrade() else { return };
         let meta = change.object().meta();
-        let seen = Observed { api_version: &api_version, kind: &kind, meta };
+        let seen = ObservedObject { api_version: &api_version, kind: &kind, meta };
         let deleted = |meta: &ObjectMeta| {
             collector.deletions.tell(&resource, meta.namespace.as_deref().unwrap_or_default());
-            collector.deleted(Observed { meta, ..seen }.id());
+            collector.deleted(ObservedObject { meta, ..seen }.id());
         };
         match change {
             Change::Deleted(_) => return deleted(meta),
@@ -279,7 +279,7 @@ fn same(old: &ObjectMeta, new: &ObjectMeta) -> bool {
 }
 
 impl Collector {
-    fn enqueue(&self, wants: Wants) {
+    fn enqueue(&self, wants: WorkItems) {
         wants.delete.into_iter().for_each(|uid| self.delete.add(uid));
         wants.orphan.into_iter().for_each(|uid| self.orphan.add(uid));
     }
@@ -345,10 +345,10 @@ impl Collector {
         })
     }
 
-    async fn read(&self, id: &Id) -> Result<Option<Latest>, Retry> {
+    async fn read(&self, id: &Id) -> Result<Option<LiveObject>, Retry> {
         let target = self.target(id)?;
         match request::metadata(self.executor.client(), &target).await {
-            Ok(meta) if meta.uid.as_deref() == Some(id.uid.as_str()) => Ok(Some(Latest { target, meta })),
+            Ok(meta) if meta.uid.as_deref() == Some(id.uid.as_str()) => Ok(Some(LiveObject { target, meta })),
             Ok(_) => Ok(None),
             Err(error) if error.is_not_found() => Ok(None),
             Err(error) => Err(Retry::Read(error)),
@@ -402,7 +402,7 @@ impl Collector {
     }
 
     /// An owner that waits for its dependents: lets it go when none blocks it any more.
-    async fn finish_foreground(&self, uid: &str, latest: &Latest) -> Result<(), Retry> {
+    async fn finish_foreground(&self, uid: &str, latest: &LiveObject) -> Result<(), Retry> {
         if self.graph.lock().blocking(uid).is_empty() {
             self.barrier.current().await;
         }

@@ -17,11 +17,11 @@ use parking_lot::Mutex;
 
 use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running};
-use crate::executor::{Executor, Finished, Unobserved};
+use crate::executor::{Executor, SyncResult, Unobserved};
 use crate::request;
 
 /// The last known state of PVs that [may disappear](reclaim::is_unprotected) before their directories are removed.
-type Unprotected = Arc<Mutex<HashMap<ObjectKey, Arc<PersistentVolume>>>>;
+type UnprotectedVolumes = Arc<Mutex<HashMap<ObjectKey, Arc<PersistentVolume>>>>;
 
 /// Claims and volumes share a queue: keys with a namespace are claims.
 pub(crate) fn register(context: &Context) -> Option<Running> {
@@ -40,7 +40,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
             queue.add(change.key());
         }
     });
-    let unprotected = Unprotected::default();
+    let unprotected = UnprotectedVolumes::default();
     let (last_known, waiting) = (unprotected.clone(), claims.store());
     control.on(&volumes, move |queue, change| {
         let volume = change.object();
@@ -62,7 +62,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
     let running = control.run_async(move |key, executor| {
         if !key.namespace().is_empty() {
             let Some(claim) = claims.get(&key).filter(|claim| is_asked(claim)) else {
-                return async { Finished::default() }.boxed();
+                return async { SyncResult::default() }.boxed();
             };
             let chosen = claim.annotations().get(SELECTED_NODE).cloned();
             let node = chosen.as_ref().and_then(|name| nodes.get(&ObjectKey::new("", name)));
@@ -75,7 +75,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
         }
         let (cached, unprotected) = (volumes.get(&key), unprotected.clone());
         let Some(volume) = cached.clone().or_else(|| unprotected.lock().get(&key).cloned()) else {
-            return async { Finished::default() }.boxed();
+            return async { SyncResult::default() }.boxed();
         };
         let is_its_node = |node: &Arc<Node>| {
             node.labels().get("kubernetes.io/hostname").map(String::as_str) == reclaim::hostname(&volume)
@@ -85,7 +85,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
             let finished = match node {
                 Some(node) => delete(&volume, node.as_deref(), &executor).await,
                 None if cached.is_some() => executor.run(reclaim::protect(&volume), &Unobserved).await,
-                None => Finished::default(),
+                None => SyncResult::default(),
             };
             if cached.is_none() && finished.failure.is_none() {
                 // A newer state may have arrived meanwhile.
@@ -110,19 +110,19 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
 }
 
 /// A claim whose volume was to be on a node that the cache does not have: it may be new, or gone.
-async fn without_node(claim: &PersistentVolumeClaim, node: String, executor: &Executor) -> Finished {
+async fn without_node(claim: &PersistentVolumeClaim, node: String, executor: &Executor) -> SyncResult {
     let target = Target { resource: Resource::of::<Node>(), namespace: None, name: node.clone() };
     if request::metadata(executor.client(), &target).await.is_err_and(|error| error.is_not_found()) {
         let mut plan = Plan::nothing();
         plan.push(decline(claim));
         return executor.run(plan, &Unobserved).await;
     }
-    Finished::failed(format!("node {node} is not known yet"))
+    SyncResult::failed(format!("node {node} is not known yet"))
 }
 
-/// Keeps [`Unprotected`] up to date. A PV whose finalizers are removed by force is deleted in the same step, so it is
+/// Keeps [`UnprotectedVolumes`] up to date. A PV whose finalizers are removed by force is deleted in the same step, so it is
 /// never added and its directory is left alone.
-fn remember(unprotected: &Unprotected, change: &Change<PersistentVolume>) {
+fn remember(unprotected: &UnprotectedVolumes, change: &Change<PersistentVolume>) {
     let (key, volume) = (change.key(), change.object());
     let mut unprotected = unprotected.lock();
     let is_added = !matches!(change, Change::Deleted(_));
@@ -134,13 +134,13 @@ fn remember(unprotected: &Unprotected, change: &Change<PersistentVolume>) {
 }
 
 /// Removes the directory, then the volume. With a node that is gone for good, so is what it kept.
-async fn delete(cached: &PersistentVolume, node: Option<&Node>, executor: &Executor) -> Finished {
+async fn delete(cached: &PersistentVolume, node: Option<&Node>, executor: &Executor) -> SyncResult {
     // The cache may not have seen a change of the policy to `Retain`.
     let live = match request::object::<PersistentVolume>(executor.client(), &Target::of(cached)).await {
         Ok(live) if live.uid() == cached.uid() && reclaim::is_due(&live) => Some(live),
         Err(error) if error.is_not_found() && reclaim::is_unprotected(cached) => None,
-        Err(error) if !error.is_not_found() => return Finished::failed(error),
-        _ => return Finished::default(),
+        Err(error) if !error.is_not_found() => return SyncResult::failed(error),
+        _ => return SyncResult::default(),
     };
     if let Some(node) = node {
         let path = format!("/api/v1/nodes/{}/proxy/localVolumes/{}", node.name(), cached.name());
@@ -153,7 +153,7 @@ async fn delete(cached: &PersistentVolume, node: Option<&Node>, executor: &Execu
             let mut plan = Plan::nothing();
             plan.note(Event::warning(reference(cached), "VolumeFailedDelete", text.clone()));
             executor.run(plan, &Unobserved).await;
-            return Finished::failed(text);
+            return SyncResult::failed(text);
         }
     }
     executor.run(live.as_ref().map(reclaim::finish).unwrap_or_default(), &Unobserved).await

@@ -116,15 +116,15 @@ mod tests {
     use crate::{CertificateSigner, Config, SignerError, TokenSigner};
 
     /// A stub that allows the controllers that need a signer to start.
-    struct Refuses;
+    struct StubSigner;
 
-    impl TokenSigner for Refuses {
+    impl TokenSigner for StubSigner {
         fn sign(&self, _: &str, _: &str, _: &str, _: &str) -> Result<String, SignerError> {
             Err("no token".into())
         }
     }
 
-    impl CertificateSigner for Refuses {
+    impl CertificateSigner for StubSigner {
         fn subject(&self, _: &[u8]) -> Result<Subject, SignerError> {
             Err("no subject".into())
         }
@@ -160,8 +160,8 @@ mod tests {
             local_volumes: true,
             cluster_cidrs: vec!["10.42.0.0/16".parse().unwrap()],
             root_ca: Some("PEM".to_owned()),
-            token_signer: Some(Arc::new(Refuses)),
-            certificate_signer: Some(Arc::new(Refuses)),
+            token_signer: Some(Arc::new(StubSigner)),
+            certificate_signer: Some(Arc::new(StubSigner)),
             ..Config::default()
         };
         let context = Context {

@@ -15,8 +15,8 @@ use k8s_openapi::api::core::v1::{Namespace, Pod};
 
 use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running};
-use crate::discovery::{Served, discover};
-use crate::executor::{Executor, Finished, Unobserved};
+use crate::discovery::{ServedResource, discover};
+use crate::executor::{Executor, SyncResult, Unobserved};
 use crate::request;
 
 /// Resources of one namespace that are emptied at once.
@@ -47,16 +47,16 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
     }))
 }
 
-async fn empty(key: &ObjectKey, executor: &Executor, context: &Context) -> Finished {
+async fn empty(key: &ObjectKey, executor: &Executor, context: &Context) -> SyncResult {
     let target =
         Target { resource: Resource::of::<Namespace>(), namespace: None, name: key.name().to_owned() };
     let mut namespace: Namespace = match request::object(executor.client(), &target).await {
         Ok(namespace) => namespace,
-        Err(error) if error.is_not_found() => return Finished::default(),
-        Err(error) => return Finished::failed(error),
+        Err(error) if error.is_not_found() => return SyncResult::default(),
+        Err(error) => return SyncResult::failed(error),
     };
     if !wants_work(&namespace) {
-        return Finished::default();
+        return SyncResult::default();
     }
     if let Some(action) = mark_terminating(&namespace) {
         let finished = run(executor, action).await;
@@ -65,21 +65,21 @@ async fn empty(key: &ObjectKey, executor: &Executor, context: &Context) -> Finis
         }
         namespace = match request::object(executor.client(), &target).await {
             Ok(namespace) => namespace,
-            Err(error) if error.is_not_found() => return Finished::default(),
-            Err(error) => return Finished::failed(error),
+            Err(error) if error.is_not_found() => return SyncResult::default(),
+            Err(error) => return SyncResult::failed(error),
         };
     }
     if is_finalized(&namespace) {
-        return Finished::default();
+        return SyncResult::default();
     }
     let report = match content(key.name(), executor, context).await {
         Ok(report) => report,
-        Err(error) => return Finished::failed(error),
+        Err(error) => return SyncResult::failed(error),
     };
     executor.run(conclude(&namespace, &report, context.now()), &Unobserved).await
 }
 
-async fn run(executor: &Executor, action: Action) -> Finished {
+async fn run(executor: &Executor, action: Action) -> SyncResult {
     let mut plan = Plan::nothing();
     plan.push(action);
     executor.run(plan, &Unobserved).await
@@ -89,7 +89,7 @@ async fn run(executor: &Executor, action: Action) -> Finished {
 async fn content(name: &str, executor: &Executor, context: &Context) -> Result<Report, kube::Error> {
     let found = discover(executor.client()).await?;
     let mut report = Report { discovery_failures: found.failures, ..Report::default() };
-    let served: Vec<Served> = found
+    let served: Vec<ServedResource> = found
         .resources
         .into_iter()
         .filter(|served| served.namespaced && (served.can("delete") || served.can("deletecollection")))
@@ -107,20 +107,21 @@ async fn content(name: &str, executor: &Executor, context: &Context) -> Result<R
     let now = context.now();
     let work: Vec<_> =
         rest.iter().filter_map(of).map(|served| clear(name, served, executor, now).boxed()).collect();
-    let results: Vec<Cleared> = stream::iter(work).buffer_unordered(RESOURCES_IN_FLIGHT).collect().await;
+    let results: Vec<DeletionResult> =
+        stream::iter(work).buffer_unordered(RESOURCES_IN_FLIGHT).collect().await;
     results.into_iter().for_each(|cleared| cleared.into_report(&mut report));
     Ok(report)
 }
 
 #[derive(Default)]
-struct Cleared {
+struct DeletionResult {
     failure: Option<String>,
     remaining: Option<(Resource, usize)>,
     finalizers: Vec<String>,
     estimate_seconds: i64,
 }
 
-impl Cleared {
+impl DeletionResult {
     fn into_report(self, report: &mut Report) {
         report.content_failures.extend(self.failure);
         report.remaining.extend(self.remaining);
@@ -132,16 +133,21 @@ impl Cleared {
 }
 
 /// Deletes all objects of one resource and looks what is left.
-async fn clear(name: &str, served: &Served, executor: &Executor, now: jiff::Timestamp) -> Cleared {
+async fn clear(
+    name: &str,
+    served: &ServedResource,
+    executor: &Executor,
+    now: jiff::Timestamp,
+) -> DeletionResult {
     let target =
         Target { resource: served.resource.clone(), namespace: Some(name.to_owned()), name: String::new() };
-    let mut cleared = Cleared::default();
+    let mut cleared = DeletionResult::default();
     let client = executor.client();
     let before = match request::metadata_list(client, &target).await {
         Ok(items) => items,
         // The resource may have gone since discovery, with its objects.
         Err(error) if error.is_not_found() || error.code == 405 => return cleared,
-        Err(error) => return Cleared { failure: Some(error.message), ..cleared },
+        Err(error) => return DeletionResult { failure: Some(error.message), ..cleared },
     };
     if before.is_empty() {
         return cleared;
@@ -153,7 +159,7 @@ async fn clear(name: &str, served: &Served, executor: &Executor, now: jiff::Time
     let left = match request::metadata_list(client, &target).await {
         Ok(items) => items,
         Err(error) if error.is_not_found() => return cleared,
-        Err(error) => return Cleared { failure: Some(error.message), ..cleared },
+        Err(error) => return DeletionResult { failure: Some(error.message), ..cleared },
     };
     if left.is_empty() {
         return cleared;
@@ -178,7 +184,7 @@ async fn clear(name: &str, served: &Served, executor: &Executor, now: jiff::Time
 
 fn deletion(
     target: &Target,
-    served: &Served,
+    served: &ServedResource,
     items: &[k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta],
 ) -> Plan {
     let mut plan = Plan::nothing();

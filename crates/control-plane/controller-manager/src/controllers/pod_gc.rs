@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::plan::{Resource, Target};
-use isopod_controller_manager_core::pod_gc::{Missing, orphaned, pass};
+use isopod_controller_manager_core::pod_gc::{MissingNodes, orphaned, pass};
 use k8s_openapi::api::core::v1::{Node, Pod};
 
 use crate::context::Context;
@@ -32,7 +32,7 @@ async fn run(context: Context) {
     let nodes = context.informers.get::<Node>();
     tokio::join!(pods.wait_synced(), nodes.wait_synced());
     let (pods, nodes) = (pods.store(), nodes.store());
-    let mut missing = Missing::default();
+    let mut missing = MissingNodes::default();
     let mut ticks = tokio::time::interval(PERIOD);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {

@@ -22,7 +22,7 @@ use k8s_openapi::api::resource::v1::{DeviceClass, ResourceClaim};
 use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running};
 use crate::discovery::discover;
-use crate::executor::{Executor, Finished, Unobserved};
+use crate::executor::{Executor, SyncResult, Unobserved};
 use crate::request;
 
 const RESYNC: Duration = Duration::from_secs(300);
@@ -166,8 +166,8 @@ struct Sources {
 }
 
 impl Sources {
-    async fn count(&self, key: &ObjectKey, executor: &Executor) -> Finished {
-        let Some(current) = self.quotas.store().get(key) else { return Finished::default() };
+    async fn count(&self, key: &ObjectKey, executor: &Executor) -> SyncResult {
+        let Some(current) = self.quotas.store().get(key) else { return SyncResult::default() };
         let value = value_of(current.as_ref());
         let spec = &value["spec"];
         let hard = quota::amounts(&spec["hard"]);
@@ -197,12 +197,12 @@ impl Sources {
             let mut copy = current.as_ref().clone();
             match typed(&status) {
                 Ok(status) => copy.status = Some(status),
-                Err(error) => return Finished::failed(error),
+                Err(error) => return SyncResult::failed(error),
             }
             plan.push(Action::update_status(&copy));
         }
         let finished = executor.run(plan, &Unobserved).await;
-        failed.pop().map_or(finished, |(_, error)| Finished::failed(error))
+        failed.pop().map_or(finished, |(_, error)| SyncResult::failed(error))
     }
 
     /// What the namespace's objects of one resource use of a quota.

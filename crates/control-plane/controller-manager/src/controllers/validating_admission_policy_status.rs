@@ -16,7 +16,7 @@ use k8s_openapi::api::admissionregistration::v1::ValidatingAdmissionPolicy;
 
 use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running};
-use crate::executor::{Executor, Finished, Unobserved};
+use crate::executor::{Executor, SyncResult, Unobserved};
 use crate::request;
 
 pub(crate) fn register(context: &Context) -> Option<Running> {
@@ -35,17 +35,17 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
         async move {
             match policy {
                 Some(policy) if is_due(&policy) => check(&policy, &executor).await,
-                _ => Finished::default(),
+                _ => SyncResult::default(),
             }
         }
         .boxed()
     }))
 }
 
-async fn check(policy: &ValidatingAdmissionPolicy, executor: &Executor) -> Finished {
+async fn check(policy: &ValidatingAdmissionPolicy, executor: &Executor) -> SyncResult {
     match find(&value_of(policy), executor.client()).await {
         Ok(found) => executor.run(reconcile(policy, found), &Unobserved).await,
-        Err(error) => Finished::failed(error),
+        Err(error) => SyncResult::failed(error),
     }
 }
 

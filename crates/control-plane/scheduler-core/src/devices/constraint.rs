@@ -14,12 +14,12 @@ pub(super) struct Constraint<'a> {
 
 /// The requests that a constraint can name for a device: a request, and the alternative of it that was taken.
 #[derive(Clone, Copy)]
-pub(super) struct Asker<'a> {
+pub(super) struct RequestName<'a> {
     pub(super) request: &'a str,
     pub(super) alternative: Option<&'a str>,
 }
 
-impl Asker<'_> {
+impl RequestName<'_> {
     /// As results and constraints name it.
     pub(super) fn name(&self) -> String {
         match self.alternative {
@@ -50,11 +50,11 @@ impl<'a> Constraint<'a> {
         let requests = of.requests.as_deref().unwrap_or_default();
         Some(Constraint { requests, attribute, distinct, values: Vec::new() })
     }
-    fn concerns(&self, asker: Asker<'_>) -> bool {
+    fn concerns(&self, asker: RequestName<'_>) -> bool {
         self.requests.is_empty() || asker.is_among(self.requests)
     }
     /// Adds a device if it obeys.
-    pub(super) fn add(&mut self, asker: Asker<'_>, device: &'a Device, id: &DeviceId) -> bool {
+    pub(super) fn add(&mut self, asker: RequestName<'_>, device: &'a Device, id: &DeviceId) -> bool {
         if !self.concerns(asker) {
             return true;
         }
@@ -69,7 +69,7 @@ impl<'a> Constraint<'a> {
         fits
     }
     /// Takes away the device that was added last.
-    pub(super) fn remove(&mut self, asker: Asker<'_>) {
+    pub(super) fn remove(&mut self, asker: RequestName<'_>) {
         if self.concerns(asker) {
             self.values.pop();
         }

@@ -45,30 +45,30 @@ impl Devices {
         node.allocatable.get(resource) == 0 && self.class_of(resource).is_some()
     }
     /// What a pod asks for that classes offer.
-    pub(super) fn extended<'a>(&'a self, pod: &'a PodInfo) -> Option<Extended<'a>> {
+    pub(super) fn extended<'a>(&'a self, pod: &'a PodInfo) -> Option<ExtendedRequests<'a>> {
         let asked = pod.requests.scalar.iter().filter(|(_, count)| **count > 0);
         let offered = asked.filter_map(|(name, _)| Some((name.as_str(), self.class_of(name)?.as_ref())));
         let offered: Vec<_> = offered.collect();
-        (!offered.is_empty()).then_some(Extended { pod, offered })
+        (!offered.is_empty()).then_some(ExtendedRequests { pod, offered })
     }
 }
 
 /// Extended resources that a pod asks for and classes offer.
 #[derive(Debug)]
-pub(super) struct Extended<'a> {
+pub(super) struct ExtendedRequests<'a> {
     pod: &'a PodInfo,
     offered: Vec<(&'a str, &'a DeviceClass)>,
 }
 
 /// The claim for extended resources, before the API has it, and which container has which of its requests.
-pub(super) struct Special {
+pub(super) struct ExtendedClaim {
     pub(super) claim: Arc<ResourceClaim>,
     pub(super) mappings: Vec<ContainerExtendedResourceRequest>,
 }
 
-impl Extended<'_> {
+impl ExtendedRequests<'_> {
     /// The claim by which the pod gets what a node's device plugins do not have.
-    pub(super) fn on(&self, node: &NodeInfo) -> Option<Special> {
+    pub(super) fn on(&self, node: &NodeInfo) -> Option<ExtendedClaim> {
         let (mut requests, mut mappings) = (Vec::new(), Vec::new());
         for (resource, class) in &self.offered {
             if node.allocatable.get(resource) == 0 {
@@ -98,7 +98,7 @@ impl Extended<'_> {
         };
         let devices = DeviceClaim { requests: Some(requests), ..DeviceClaim::default() };
         let spec = ResourceClaimSpec { devices: Some(devices) };
-        Some(Special { claim: Arc::new(ResourceClaim { metadata, spec, status: None }), mappings })
+        Some(ExtendedClaim { claim: Arc::new(ResourceClaim { metadata, spec, status: None }), mappings })
     }
 }
 

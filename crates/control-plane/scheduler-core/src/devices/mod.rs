@@ -7,13 +7,13 @@ mod capacity;
 mod constraint;
 mod error;
 mod extended;
+mod in_use;
 mod pool;
 mod request;
 mod result;
 mod search;
 mod selectors;
 mod slice;
-mod taken;
 #[cfg(test)]
 mod tests;
 
@@ -21,7 +21,8 @@ pub use error::{AllocatorError, ClaimError, DeviceRequestError, DeviceSelectorEr
 
 use crate::affinity::Term;
 use crate::{NodeInfo, PodInfo};
-use extended::{Extended, Special};
+use extended::{ExtendedClaim, ExtendedRequests};
+use in_use::DevicesInUse;
 use isopod_api::devices::{
     EXTENDED, allocation as allocated, claim_name, claims_of, is_made_for, is_reserved_for,
 };
@@ -35,7 +36,6 @@ use slice::Slice;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
-use taken::Taken;
 
 /// Most devices that a claim can have.
 const RESULTS_MAX: usize = 32;
@@ -83,7 +83,7 @@ pub struct Devices {
     pools: BTreeMap<PoolId, HashSet<String>>,
     /// Pools by the node that has a slice of them to itself; under the empty name those that others may reach.
     near: HashMap<String, BTreeMap<PoolId, usize>>,
-    taken: Taken,
+    taken: DevicesInUse,
     /// What claims get whose pods are about to be bound, by the claim's uid, with the pod's.
     promised: HashMap<String, (String, AllocationResult)>,
     /// Claims for pods that are about to be bound, by the pod's uid.
@@ -179,14 +179,15 @@ impl Devices {
     ///
     /// # Errors
     /// When no node could do, with upstream's reason.
-    pub fn needs<'a>(&'a self, pod: &'a PodInfo) -> Result<Needs<'a>, ClaimError> {
+    pub fn needs<'a>(&'a self, pod: &'a PodInfo) -> Result<DeviceRequirements<'a>, ClaimError> {
         let budget = Budget::new(selectors::COST_MAX).into();
         let extended = self.extended(pod);
         if extended.is_some() && self.special.contains_key(&pod.uid) {
             // It is of an attempt that failed, and what it has need not be right any more.
             return Err(ClaimError::StaleExtendedClaim);
         }
-        let mut needs = Needs { devices: self, bound: Vec::new(), open: Vec::new(), extended, budget };
+        let mut needs =
+            DeviceRequirements { devices: self, bound: Vec::new(), open: Vec::new(), extended, budget };
         for wanted in claims_of(&pod.pod) {
             let name = claim_name(&pod.pod, wanted).map_err(|error| ClaimError::Unresolved(error.into()))?;
             let Some(name) = name else { continue };
@@ -332,17 +333,17 @@ fn name_shares(allocation: &mut AllocationResult, random: &mut dyn FnMut(usize) 
 
 /// What a pod's claims ask of its node.
 #[derive(Debug)]
-pub struct Needs<'a> {
+pub struct DeviceRequirements<'a> {
     devices: &'a Devices,
     /// Claims that have their devices, with the nodes that these can be used on.
     bound: Vec<(&'a Arc<ResourceClaim>, Option<Vec<Term>>)>,
     open: Vec<&'a Arc<ResourceClaim>>,
-    extended: Option<Extended<'a>>,
+    extended: Option<ExtendedRequests<'a>>,
     /// What finding devices may cost yet, on all nodes together.
     budget: RefCell<Budget>,
 }
 
-impl Needs<'_> {
+impl DeviceRequirements<'_> {
     /// Whether any node will do.
     pub fn is_empty(&self) -> bool {
         self.open.is_empty() && self.extended.is_none() && self.bound.iter().all(|(_, terms)| terms.is_none())
@@ -372,7 +373,7 @@ impl Needs<'_> {
         });
         let mut granted: Vec<Grant> = granted.collect();
         // It was asked for last.
-        if let (Some(Special { mappings, .. }), Some(last)) = (&special, granted.last_mut()) {
+        if let (Some(ExtendedClaim { mappings, .. }), Some(last)) = (&special, granted.last_mut()) {
             last.mappings.clone_from(mappings);
         }
         Ok(granted)

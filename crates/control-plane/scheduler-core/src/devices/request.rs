@@ -1,9 +1,9 @@
 //! The requests of a ResourceClaim, prepared for the allocator.
 
-use super::constraint::Asker;
+use super::constraint::RequestName;
 use super::error::{AllocatorError, DeviceRequestError, DeviceSelectorError};
 use super::pool::{Pool, State};
-use super::selectors::{Compiled, spend};
+use super::selectors::{CompiledSelector, spend};
 use super::slice::Slice;
 use super::{Devices, capacity, named};
 use crate::NodeInfo;
@@ -29,8 +29,8 @@ impl<'a> DeviceRef<'a> {
 }
 
 /// One way to satisfy a request.
-pub(super) struct Want<'a> {
-    pub(super) asker: Asker<'a>,
+pub(super) struct Subrequest<'a> {
+    pub(super) asker: RequestName<'a>,
     pub(super) class: &'a DeviceClass,
     pub(super) count: usize,
     /// The very devices, when all are asked for.
@@ -39,7 +39,7 @@ pub(super) struct Want<'a> {
     pub(super) tolerations: Option<&'a Vec<DeviceToleration>>,
     pub(super) capacity: Option<&'a CapacityRequirements>,
     /// Selectors of the class and of the request, and whose they are for messages.
-    selectors: Vec<(Compiled, String)>,
+    selectors: Vec<(CompiledSelector, String)>,
 }
 
 /// What requests and their alternatives have in common.
@@ -53,7 +53,7 @@ struct Fields<'a> {
     capacity: Option<&'a CapacityRequirements>,
 }
 
-impl<'a> Want<'a> {
+impl<'a> Subrequest<'a> {
     /// The ways to satisfy a request, the dearest first.
     pub(super) fn all_of(
         devices: &'a Devices,
@@ -73,7 +73,7 @@ impl<'a> Want<'a> {
                 tolerations: exactly.tolerations.as_ref(),
                 capacity: exactly.capacity.as_ref(),
             };
-            let asker = Asker { request: &request.name, alternative: None };
+            let asker = RequestName { request: &request.name, alternative: None };
             return Ok(vec![Self::new(devices, claim, asker, &fields, pools, node, budget)?]);
         }
         let alternatives = request.first_available.iter().flatten();
@@ -87,7 +87,7 @@ impl<'a> Want<'a> {
                 tolerations: sub.tolerations.as_ref(),
                 capacity: sub.capacity.as_ref(),
             };
-            let asker = Asker { request: &request.name, alternative: Some(&sub.name) };
+            let asker = RequestName { request: &request.name, alternative: Some(&sub.name) };
             Self::new(devices, claim, asker, &fields, pools, node, budget)
         });
         want.collect()
@@ -96,7 +96,7 @@ impl<'a> Want<'a> {
     fn new(
         devices: &'a Devices,
         claim: &'a ResourceClaim,
-        asker: Asker<'a>,
+        asker: RequestName<'a>,
         of: &Fields<'a>,
         pools: &[Pool<'a>],
         node: &NodeInfo,
@@ -123,7 +123,7 @@ impl<'a> Want<'a> {
                 compiled.map_err(|source| AllocatorError::Selector { location: location.clone(), source })?;
             selectors.push((compiled, location));
         }
-        let mut want = Want {
+        let mut want = Subrequest {
             asker,
             class,
             count: 0,

@@ -7,7 +7,7 @@ use super::capacity::{self, Amounts};
 use super::constraint::Constraint;
 use super::error::AllocatorError;
 use super::pool::{Counters, Pool, State, gather};
-use super::request::{DeviceRef, Want};
+use super::request::{DeviceRef, Subrequest};
 use super::selectors::spend;
 use super::slice::DeviceId;
 use super::{Devices, RESULTS_MAX, amount, named};
@@ -22,7 +22,7 @@ use std::collections::HashMap;
 const STEPS_MAX: u32 = 200_000;
 
 /// A device that was found for a request.
-pub(super) struct Found<'a> {
+pub(super) struct AllocatedDevice<'a> {
     pub(super) request: usize,
     pub(super) alternative: usize,
     pub(super) place: DeviceRef<'a>,
@@ -32,9 +32,9 @@ pub(super) struct Found<'a> {
 
 /// What was found for a claim, and which alternative of each request it was.
 pub(super) struct Solution<'a> {
-    pub(super) wants: Vec<Vec<Want<'a>>>,
+    pub(super) wants: Vec<Vec<Subrequest<'a>>>,
     pub(super) chosen: Vec<usize>,
-    pub(super) found: Vec<Found<'a>>,
+    pub(super) found: Vec<AllocatedDevice<'a>>,
 }
 
 enum End {
@@ -70,7 +70,7 @@ pub(super) fn search<'a>(
     for claim in claims.iter().copied() {
         let spec = claim.spec.devices.as_ref();
         let requests = spec.and_then(|devices| devices.requests.as_ref()).into_iter().flatten();
-        let wants = requests.map(|request| Want::all_of(devices, claim, request, &pools, node, budget));
+        let wants = requests.map(|request| Subrequest::all_of(devices, claim, request, &pools, node, budget));
         let wants = wants.collect::<Result<Vec<_>, _>>()?;
         let least = wants.iter().filter_map(|ways| ways.iter().map(|want| want.count).min());
         let least = least.fold(0, usize::saturating_add);
@@ -247,7 +247,7 @@ impl<'a> Search<'a, '_> {
             self.held.entry(id).or_default().push(claim);
         }
         let share = is_shared.then_some(takes);
-        self.claims[claim].found.push(Found { request, alternative: way, place, share });
+        self.claims[claim].found.push(AllocatedDevice { request, alternative: way, place, share });
         true
     }
 

@@ -27,7 +27,7 @@ pub(super) fn spend(budget: &mut Budget, cost: u64) -> Result<(), AllocatorError
 
 /// A compiled selector.
 #[derive(Clone, Debug)]
-pub(super) struct Compiled {
+pub(super) struct CompiledSelector {
     /// Stands for the expression, which may be long.
     pub(super) id: u64,
     pub(super) selector: Selector,
@@ -35,7 +35,7 @@ pub(super) struct Compiled {
 
 #[derive(Debug, Default)]
 struct SelectorCache {
-    by_text: HashMap<Box<str>, Result<Compiled, Arc<CompileError>>>,
+    by_text: HashMap<Box<str>, Result<CompiledSelector, Arc<CompileError>>>,
     next: u64,
 }
 
@@ -45,7 +45,11 @@ pub(super) struct Selectors(Mutex<SelectorCache>);
 
 impl Selectors {
     /// The selector of an expression, or what is wrong with it. May overdraw the budget once.
-    pub(super) fn get(&self, expression: &str, budget: &mut Budget) -> Result<Compiled, DeviceSelectorError> {
+    pub(super) fn get(
+        &self,
+        expression: &str,
+        budget: &mut Budget,
+    ) -> Result<CompiledSelector, DeviceSelectorError> {
         let bytes = expression.len() as u64;
         budget.spend(1 + bytes / COMPARED);
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -58,7 +62,7 @@ impl Selectors {
         }
         let id = known.next;
         known.next += 1;
-        let compiled = Selector::new(expression).map(|selector| Compiled { id, selector });
+        let compiled = Selector::new(expression).map(|selector| CompiledSelector { id, selector });
         let compiled = compiled.map_err(Arc::new);
         known.by_text.insert(expression.into(), compiled.clone());
         compiled.map_err(DeviceSelectorError::Compile)

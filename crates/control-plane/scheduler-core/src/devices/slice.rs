@@ -1,7 +1,7 @@
 //! A ResourceSlice prepared for allocation: which nodes can access its devices, and which selectors match them.
 
 use super::error::DeviceSelectorError;
-use super::selectors::Compiled;
+use super::selectors::CompiledSelector;
 use crate::NodeInfo;
 use crate::affinity::Term;
 use isopod_cel::Budget;
@@ -27,7 +27,7 @@ pub(super) struct DeviceId {
 
 /// The nodes from which devices can be had.
 #[derive(Debug)]
-pub(super) enum Reach {
+pub(super) enum NodeAccess {
     /// Nothing that is known says which.
     Unknown,
     Node(String),
@@ -35,23 +35,23 @@ pub(super) enum Reach {
     Matching(Vec<Term>),
 }
 
-impl Reach {
+impl NodeAccess {
     fn new(node: Option<&str>, all: Option<bool>, selector: Option<&NodeSelector>) -> Self {
         match (node.filter(|name| !name.is_empty()), all, selector) {
-            (Some(name), ..) => Reach::Node(name.to_owned()),
-            (_, Some(true), _) => Reach::All,
+            (Some(name), ..) => NodeAccess::Node(name.to_owned()),
+            (_, Some(true), _) => NodeAccess::All,
             (.., Some(selector)) => {
-                Reach::Matching(selector.node_selector_terms.iter().map(Term::new).collect())
+                NodeAccess::Matching(selector.node_selector_terms.iter().map(Term::new).collect())
             }
-            _ => Reach::Unknown,
+            _ => NodeAccess::Unknown,
         }
     }
     pub(super) fn has(&self, node: &NodeInfo) -> bool {
         match self {
-            Reach::Unknown => false,
-            Reach::Node(name) => *name == node.name,
-            Reach::All => true,
-            Reach::Matching(terms) => terms.iter().any(|term| term.matches(&node.name, &node.labels)),
+            NodeAccess::Unknown => false,
+            NodeAccess::Node(name) => *name == node.name,
+            NodeAccess::All => true,
+            NodeAccess::Matching(terms) => terms.iter().any(|term| term.matches(&node.name, &node.labels)),
         }
     }
 }
@@ -61,9 +61,9 @@ impl Reach {
 pub(super) struct Slice {
     pub(super) object: Arc<ResourceSlice>,
     pub(super) ids: Vec<DeviceId>,
-    reach: Reach,
+    reach: NodeAccess,
     /// Of each device, where they differ.
-    each: Option<Vec<Reach>>,
+    each: Option<Vec<NodeAccess>>,
     /// By selector, of each device.
     verdicts: Mutex<HashMap<u64, Vec<Option<bool>>>>,
 }
@@ -90,11 +90,11 @@ impl Slice {
             device: device.name.as_str().into(),
         };
         let of = |device: &Device| {
-            Reach::new(device.node_name.as_deref(), device.all_nodes, device.node_selector.as_ref())
+            NodeAccess::new(device.node_name.as_deref(), device.all_nodes, device.node_selector.as_ref())
         };
         Slice {
             ids: devices().map(id).collect(),
-            reach: Reach::new(spec.node_name.as_deref(), spec.all_nodes, spec.node_selector.as_ref()),
+            reach: NodeAccess::new(spec.node_name.as_deref(), spec.all_nodes, spec.node_selector.as_ref()),
             each: (spec.per_device_node_selection == Some(true)).then(|| devices().map(of).collect()),
             verdicts: Mutex::default(),
             object,
@@ -112,7 +112,7 @@ impl Slice {
     /// The node that has all of it to itself, empty if others may reach it; nothing if it has no devices, but the
     /// counters that those of its pool share.
     pub(super) fn place(&self) -> Option<&str> {
-        let node = if let Reach::Node(name) = &self.reach { name } else { "" };
+        let node = if let NodeAccess::Node(name) = &self.reach { name } else { "" };
         (!self.has_counters()).then_some(node)
     }
     /// Whether a node may reach devices of it.
@@ -131,7 +131,7 @@ impl Slice {
     pub(super) fn selected(
         &self,
         device: usize,
-        by: &Compiled,
+        by: &CompiledSelector,
         budget: &mut Budget,
     ) -> Result<bool, DeviceSelectorError> {
         let mut verdicts = self.verdicts.lock().unwrap_or_else(PoisonError::into_inner);

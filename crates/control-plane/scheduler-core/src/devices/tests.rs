@@ -226,7 +226,7 @@ fn a_claim_has_a_budget() {
     assert_eq!(world.allocate_for(50, &[hopeless]), TIMED_OUT);
 
     // All nodes are looked at for one budget.
-    let needs = Needs {
+    let needs = DeviceRequirements {
         devices: &world.devices,
         bound: vec![],
         open: vec![],
@@ -234,7 +234,7 @@ fn a_claim_has_a_budget() {
         budget: Budget::new(0).into(),
     };
     let open = isopod_api::object::typed(&claim("c", asks(json!({})))).map(Arc::new).expect("a claim");
-    let needs = Needs { open: vec![&open], ..needs };
+    let needs = DeviceRequirements { open: vec![&open], ..needs };
     assert_eq!(needs.on(&world.node).unwrap_err().to_string(), TIMED_OUT);
 }
 
@@ -397,7 +397,7 @@ fn extended_resources_are_asked_for_container_by_container() {
     let mut world = world(vec![], vec![]);
     world.devices.set_class(class("gpus", "2026-01-01T00:00:00Z", "x.com/gpu"));
     let told = |pod: &PodInfo| {
-        let Special { claim, mappings } =
+        let ExtendedClaim { claim, mappings } =
             world.devices.extended(pod).and_then(|of| of.on(&world.node)).expect("a claim");
         let requests = claim.spec.devices.iter().flat_map(|devices| devices.requests.iter().flatten());
         let requests = requests.map(|r| format!("{}={}", r.name, r.exactly.as_ref().unwrap().count.unwrap()));

@@ -7,21 +7,21 @@ use serde::Deserialize;
 
 /// The plugin, as its arguments make it.
 #[derive(Clone, Debug, Deserialize)]
-#[serde(try_from = "Written")]
+#[serde(try_from = "BalancedAllocationArgs")]
 pub struct BalancedAllocation {
     resources: Vec<Resource>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Written {
+struct BalancedAllocationArgs {
     #[serde(default)]
     resources: Vec<Resource>,
 }
 
-impl TryFrom<Written> for BalancedAllocation {
+impl TryFrom<BalancedAllocationArgs> for BalancedAllocation {
     type Error = ScoringArgsError;
-    fn try_from(written: Written) -> Result<Self, Self::Error> {
+    fn try_from(written: BalancedAllocationArgs) -> Result<Self, Self::Error> {
         Ok(BalancedAllocation { resources: checked(written.resources)? })
     }
 }

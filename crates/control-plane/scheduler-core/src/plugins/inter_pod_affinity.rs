@@ -3,9 +3,9 @@
 //! Anti-affinity is symmetric: an existing pod's terms also keep matching pods away.
 
 use crate::framework::{Check, ClusterEvent, Demand, Plugin, Rejection, SCORE_MAX, Score};
-use crate::peers::{Bond, PlacedTerm, Query};
-use crate::tally::{Holders, Moved, Shifts};
-use crate::topology::{Domain, Places};
+use crate::peers::{PlacedTerm, Query, TermEffect};
+use crate::tally::{AdjustedCounts, CountDeltas, TermCounts};
+use crate::topology::{Domain, NodeDomains};
 use crate::{Cache, NodeInfo, PodInfo};
 use serde::Deserialize;
 use std::sync::Arc;
@@ -29,17 +29,17 @@ impl Default for InterPodAffinity {
 const NAME: &str = "InterPodAffinity";
 
 /// A term by which placed pods keep this one away.
-struct Repelling<'a> {
-    holders: &'a Holders,
-    places: Places<'a>,
-    moved: Shifts,
+struct AntiAffinityTerm<'a> {
+    holders: &'a TermCounts,
+    places: NodeDomains<'a>,
+    moved: CountDeltas,
 }
 
 struct Demands<'a> {
     cache: &'a Cache,
-    together: Vec<Moved<'a>>,
-    apart: Vec<Moved<'a>>,
-    repelling: Vec<Repelling<'a>>,
+    together: Vec<AdjustedCounts<'a>>,
+    apart: Vec<AdjustedCounts<'a>>,
+    repelling: Vec<AntiAffinityTerm<'a>>,
     /// Whether the pod is what it asks for itself, so that it may be the first.
     first_of_its_kind: bool,
 }
@@ -47,12 +47,16 @@ struct Demands<'a> {
 impl<'a> Demands<'a> {
     fn new(pod: &'a PodInfo, cache: &'a Cache) -> Self {
         let answers = |queries: &'a [Arc<Query>]| {
-            queries.iter().filter_map(|query| Some(Moved::new(query, cache.answer(query)?))).collect()
+            queries
+                .iter()
+                .filter_map(|query| Some(AdjustedCounts::new(query, cache.answer(query)?)))
+                .collect()
         };
         let relations = pod.relations.as_deref();
         let together = relations.map(|r| r.together.as_slice()).unwrap_or_default();
-        let repels =
-            |term: &PlacedTerm| term.bond == Bond::Repels && term.peers.matches(pod, cache.namespaces());
+        let repels = |term: &PlacedTerm| {
+            term.bond == TermEffect::Repels && term.peers.matches(pod, cache.namespaces())
+        };
         Demands {
             cache,
             together: answers(together),
@@ -60,7 +64,7 @@ impl<'a> Demands<'a> {
             repelling: cache
                 .held()
                 .filter(|(holders, _)| repels(&holders.term))
-                .map(|(holders, places)| Repelling { holders, places, moved: Shifts::default() })
+                .map(|(holders, places)| AntiAffinityTerm { holders, places, moved: CountDeltas::default() })
                 .collect(),
             first_of_its_kind: together.first().is_some_and(|query| query.counts(pod, cache.namespaces())),
         }
@@ -87,7 +91,7 @@ impl Check for Demands<'_> {
         if self.apart.iter().any(|term| term.pods_at(node).is_some_and(|pods| pods > 0)) {
             return Err(Rejection::new(NAME, "node(s) didn't match pod anti-affinity rules"));
         }
-        let holds_off = |term: &Repelling<'_>| {
+        let holds_off = |term: &AntiAffinityTerm<'_>| {
             let Some(domain) = term.places.domain(node) else { return false };
             i64::from(term.holders.pods_in(domain)) + term.moved.of(domain) > 0
         };
@@ -121,7 +125,7 @@ impl Plugin for InterPodAffinity {
         Ok(if demands.is_empty() { Demand::nothing() } else { Demand::check(demands) })
     }
     fn pre_score<'a>(&'a self, pod: &'a PodInfo, cache: &'a Cache, _: &[&NodeInfo]) -> Option<Score<'a>> {
-        let mut liked: Vec<(i64, Places<'a>, Domains<'a>)> = Vec::new();
+        let mut liked: Vec<(i64, NodeDomains<'a>, Domains<'a>)> = Vec::new();
         for (weight, query) in pod.relations.iter().flat_map(|r| &r.preferred) {
             let Some(answer) = cache.answer(query).filter(|answer| answer.tally.pods() > 0) else { continue };
             liked.push((*weight, answer.places, Box::new(move |domain| answer.tally.pods_in(domain).into())));
@@ -129,9 +133,9 @@ impl Plugin for InterPodAffinity {
         if pod.relations.is_some() || !self.ignore_preferred_terms_of_existing_pods {
             for (holders, places) in cache.held() {
                 let weight = match holders.term.bond {
-                    Bond::Repels => 0,
-                    Bond::Needs => self.hard_pod_affinity_weight.into(),
-                    Bond::Likes(weight) => weight,
+                    TermEffect::Repels => 0,
+                    TermEffect::Needs => self.hard_pod_affinity_weight.into(),
+                    TermEffect::Likes(weight) => weight,
                 };
                 if weight != 0 && holders.term.peers.matches(pod, cache.namespaces()) {
                     liked.push((weight, places, Box::new(move |domain| holders.pods_in(domain).into())));
@@ -142,7 +146,7 @@ impl Plugin for InterPodAffinity {
             return None;
         }
         Some(Box::new(move |node| {
-            let of = |(weight, places, pods): &(i64, Places<'a>, Domains<'a>)| {
+            let of = |(weight, places, pods): &(i64, NodeDomains<'a>, Domains<'a>)| {
                 places.domain(node).map_or(0, |domain| weight * pods(domain))
             };
             liked.iter().map(of).sum()
@@ -165,7 +169,8 @@ impl Plugin for InterPodAffinity {
             }
             ClusterEvent::PodAssigned(other) => relations.is_some_and(|r| asks(&r.together, other)),
             ClusterEvent::PodRemoved(other) => {
-                let repels = |term: &Arc<PlacedTerm>| term.bond == Bond::Repels && term.peers.may_match(pod);
+                let repels =
+                    |term: &Arc<PlacedTerm>| term.bond == TermEffect::Repels && term.peers.may_match(pod);
                 relations.is_some_and(|r| asks(&r.apart, other))
                     || other.relations.iter().flat_map(|r| &r.held).any(repels)
             }

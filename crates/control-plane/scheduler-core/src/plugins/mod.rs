@@ -35,7 +35,7 @@ pub use volume_binding::VolumeBinding;
 pub use volume_restrictions::VolumeRestrictions;
 pub use volume_zone::VolumeZone;
 
-use crate::framework::{Part, Plugin, Profile};
+use crate::framework::{Plugin, Profile, ProfilePlugin};
 use crate::preemption::Candidates;
 use isopod_api::Value;
 use serde::de::DeserializeOwned;
@@ -152,7 +152,7 @@ pub fn profile(options: &ProfileOptions) -> Result<Profile, ProfileError> {
         options.switches.iter().filter(move |switch| switch.plugin == "*" || switch.plugin == name)
     };
     let part = |(plugin, usual): (Box<dyn Plugin>, i64)| {
-        let mut part = Part { plugin, filters: true, weight: usual };
+        let mut part = ProfilePlugin { plugin, filters: true, weight: usual };
         for switch in applies(part.plugin.name()) {
             part.filters = switch.filters.unwrap_or(part.filters);
             part.weight = match switch.scores {

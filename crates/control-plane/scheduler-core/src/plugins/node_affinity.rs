@@ -8,7 +8,7 @@ use serde::Deserialize;
 
 /// The plugin, as its arguments make it.
 #[derive(Clone, Debug, Default, Deserialize)]
-#[serde(from = "Written")]
+#[serde(from = "NodeAffinityArgs")]
 pub struct NodeAffinity {
     /// What all pods ask for besides what they say.
     added: affinity::NodeAffinity,
@@ -16,13 +16,13 @@ pub struct NodeAffinity {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct Written {
+struct NodeAffinityArgs {
     #[serde(default)]
     added_affinity: Option<ApiAffinity>,
 }
 
-impl From<Written> for NodeAffinity {
-    fn from(written: Written) -> Self {
+impl From<NodeAffinityArgs> for NodeAffinity {
+    fn from(written: NodeAffinityArgs) -> Self {
         let affinity = Affinity { node_affinity: written.added_affinity, ..Affinity::default() };
         let spec = PodSpec { affinity: Some(affinity), ..PodSpec::default() };
         NodeAffinity { added: affinity::NodeAffinity::new(&spec) }

@@ -1,8 +1,8 @@
 //! PodTopologySpread: spreads matching pods across zones, nodes or other topology domains.
 
 use crate::framework::{Check, ClusterEvent, Demand, Plugin, Rejection, SCORE_MAX, Score};
-use crate::peers::{Relations, Spread, Usual, spread};
-use crate::tally::{Answer, Moved};
+use crate::peers::{DefaultSpread, Relations, Spread, spread};
+use crate::tally::{AdjustedCounts, DomainCounts};
 use crate::{Cache, NodeInfo, PodInfo};
 use k8s_openapi::api::core::v1::TopologySpreadConstraint;
 use serde::Deserialize;
@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 /// The plugin, as its arguments make it.
 #[derive(Clone, Debug, Deserialize)]
-#[serde(try_from = "Written")]
+#[serde(try_from = "PodTopologySpreadArgs")]
 pub struct PodTopologySpread {
     /// For pods that state none.
     usual: Vec<TopologySpreadConstraint>,
@@ -21,7 +21,7 @@ pub struct PodTopologySpread {
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-struct Written {
+struct PodTopologySpreadArgs {
     default_constraints: Vec<TopologySpreadConstraint>,
     defaulting_type: Option<String>,
 }
@@ -39,9 +39,9 @@ enum SpreadArgsError {
     Duplicate(usize),
 }
 
-impl TryFrom<Written> for PodTopologySpread {
+impl TryFrom<PodTopologySpreadArgs> for PodTopologySpread {
     type Error = SpreadArgsError;
-    fn try_from(written: Written) -> Result<Self, Self::Error> {
+    fn try_from(written: PodTopologySpreadArgs) -> Result<Self, Self::Error> {
         let stated = written.default_constraints;
         match written.defaulting_type.as_deref().unwrap_or("System") {
             "System" if stated.is_empty() => return Ok(Self::default()),
@@ -103,7 +103,7 @@ fn constraints(pod: &PodInfo, required: bool) -> impl Iterator<Item = &Spread> {
 
 struct Constraint<'a> {
     spread: &'a Spread,
-    counted: Moved<'a>,
+    counted: AdjustedCounts<'a>,
     /// Whether the pod will be counted itself.
     own: i64,
     /// Pods in the emptiest domain.
@@ -145,9 +145,9 @@ impl Check for Constraints<'_> {
 }
 
 /// A constraint that scores, with the weight of one pod: domains of few values would else be drowned by those of many.
-struct Wish<'a> {
+struct SoftConstraint<'a> {
     spread: &'a Spread,
-    answer: Answer<'a>,
+    answer: DomainCounts<'a>,
     weight: f64,
 }
 
@@ -160,7 +160,7 @@ impl Plugin for PodTopologySpread {
             return None;
         }
         let selector = cache.workloads.selector(pod)?;
-        let usual = Usual { selector: &selector, lenient: self.system };
+        let usual = DefaultSpread { selector: &selector, lenient: self.system };
         let mut relations = pod.relations.as_deref().cloned().unwrap_or_default();
         relations.spread = spread(&pod.pod, pod.pod.spec.as_ref()?, &self.usual, Some(usual));
         Some(Arc::new(relations))
@@ -169,7 +169,7 @@ impl Plugin for PodTopologySpread {
         let all: Vec<Constraint<'a>> = constraints(pod, true)
             .filter_map(|spread| {
                 let own = spread.query.counts(pod, cache.namespaces()).into();
-                let counted = Moved::new(&spread.query, cache.answer(&spread.query)?);
+                let counted = AdjustedCounts::new(&spread.query, cache.answer(&spread.query)?);
                 let mut constraint = Constraint { spread, counted, own, fewest: 0 };
                 constraint.find_fewest();
                 Some(constraint)
@@ -191,9 +191,9 @@ impl Plugin for PodTopologySpread {
                 fitting.map(|node| answer.places.domain(node)).collect::<HashSet<_>>().len()
             };
             let weight = ((domains + 2) as f64).ln();
-            Some(Wish { spread, answer, weight })
+            Some(SoftConstraint { spread, answer, weight })
         };
-        let wishes: Vec<Wish<'a>> = constraints(pod, false).filter_map(wish).collect();
+        let wishes: Vec<SoftConstraint<'a>> = constraints(pod, false).filter_map(wish).collect();
         if wishes.is_empty() {
             return None;
         }

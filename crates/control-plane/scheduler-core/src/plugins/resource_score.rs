@@ -46,7 +46,7 @@ struct Shape {
 
 /// `scoringStrategy`.
 #[derive(Clone, Debug, Deserialize)]
-#[serde(try_from = "Written")]
+#[serde(try_from = "ScoringStrategyArgs")]
 pub(super) struct Strategy {
     kind: Kind,
     resources: Vec<Resource>,
@@ -55,7 +55,7 @@ pub(super) struct Strategy {
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-struct Written {
+struct ScoringStrategyArgs {
     #[serde(rename = "type")]
     kind: Kind,
     resources: Vec<Resource>,
@@ -89,9 +89,9 @@ pub(super) fn checked(mut resources: Vec<Resource>) -> Result<Vec<Resource>, Sco
     Ok(if resources.is_empty() { usual() } else { resources })
 }
 
-impl TryFrom<Written> for Strategy {
+impl TryFrom<ScoringStrategyArgs> for Strategy {
     type Error = ScoringArgsError;
-    fn try_from(written: Written) -> Result<Self, Self::Error> {
+    fn try_from(written: ScoringStrategyArgs) -> Result<Self, Self::Error> {
         let shape = written.requested_to_capacity_ratio.unwrap_or_default().shape;
         let rising = shape.windows(2).all(|pair| pair[0].utilization < pair[1].utilization);
         let within = shape.iter().all(|p| (0..=100).contains(&p.utilization) && (0..=10).contains(&p.score));

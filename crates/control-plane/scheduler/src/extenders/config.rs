@@ -33,7 +33,7 @@ pub struct ExtenderConfig {
     /// Whether it knows nodes itself, so that names are enough.
     pub(super) node_cache_capable: bool,
     /// It is asked only for pods that want one of these, if there are any.
-    pub(super) managed_resources: Vec<Managed>,
+    pub(super) managed_resources: Vec<ManagedResource>,
     /// Whether pods are placed without it when it fails.
     pub(super) ignorable: bool,
 }
@@ -41,7 +41,7 @@ pub struct ExtenderConfig {
 /// A resource that an extender manages.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-pub(super) struct Managed {
+pub(super) struct ManagedResource {
     pub(super) name: String,
     /// Whether the scheduler's own plugins leave it alone.
     ignored_by_scheduler: bool,

@@ -38,7 +38,7 @@ pub(crate) struct Extender {
 }
 
 /// A node name and its score.
-type Scored = (String, i64);
+type NodeScore = (String, i64);
 
 impl Extender {
     /// Reads its certificates.
@@ -64,7 +64,7 @@ impl Extender {
         managed.is_empty() || { resources }.any(asks)
     }
     /// The pod and the nodes, by names alone where it knows them itself.
-    fn arguments(&self, pod: &PodInfo, nodes: &[Scored], objects: &Store<Node>) -> Value {
+    fn arguments(&self, pod: &PodInfo, nodes: &[NodeScore], objects: &Store<Node>) -> Value {
         let names: Vec<&str> = nodes.iter().map(|(name, _)| name.as_str()).collect();
         if self.config.node_cache_capable {
             return json!({"Pod": *pod.pod, "Nodes": null, "NodeNames": names});
@@ -79,19 +79,19 @@ impl Extender {
     async fn filter(
         &self,
         pod: &PodInfo,
-        nodes: Vec<Scored>,
+        nodes: Vec<NodeScore>,
         objects: &Store<Node>,
         refused: &mut HashMap<String, Rejection>,
-    ) -> Result<Vec<Scored>, (Vec<Scored>, CallError)> {
+    ) -> Result<Vec<NodeScore>, (Vec<NodeScore>, CallError)> {
         if self.config.filter_verb.is_empty() {
             return Ok(nodes);
         }
         let arguments = self.arguments(pod, &nodes, objects);
-        let answer = match self.ask(&self.config.filter_verb, &arguments).await.and_then(wire::Filtered::new)
-        {
-            Ok(answer) => answer,
-            Err(error) => return Err((nodes, error)),
-        };
+        let answer =
+            match self.ask(&self.config.filter_verb, &arguments).await.and_then(wire::FilterResult::new) {
+                Ok(answer) => answer,
+                Err(error) => return Err((nodes, error)),
+            };
         let url = &self.config.url_prefix;
         if let Some(other) = answer.left.iter().find(|left| !nodes.iter().any(|(name, _)| name == *left)) {
             let why = CallError::UnknownFilteredNode { url: url.clone(), node: other.clone() };
@@ -106,7 +106,7 @@ impl Extender {
         Ok(nodes.into_iter().filter(|(name, _)| answer.left.contains(name)).collect())
     }
     /// Adds to the scores. An extender that fails gives none.
-    async fn prioritize(&self, pod: &PodInfo, nodes: &mut [Scored], objects: &Store<Node>) {
+    async fn prioritize(&self, pod: &PodInfo, nodes: &mut [NodeScore], objects: &Store<Node>) {
         if self.config.prioritize_verb.is_empty() {
             return;
         }
@@ -247,7 +247,8 @@ impl Scheduler {
             }
         }
         let least = found.into_iter().min_by_key(Preemption::loss);
-        let none = || isopod_scheduler_core::preemption::NoRoom { text: String::new(), awaited: false };
+        let none =
+            || isopod_scheduler_core::preemption::PreemptionFailure { text: String::new(), awaited: false };
         self.state.lock().refuse(pod, unfit, least.ok_or_else(none), self.now())
     }
 

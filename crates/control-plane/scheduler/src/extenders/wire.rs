@@ -24,13 +24,13 @@ pub(super) fn error_of(answer: &Value) -> Option<String> {
 
 /// The answer about which nodes are good.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Filtered {
+pub(super) struct FilterResult {
     pub(super) left: Vec<String>,
     pub(super) failed: Vec<(String, String)>,
     pub(super) failed_for_good: Vec<(String, String)>,
 }
 
-impl Filtered {
+impl FilterResult {
     pub(super) fn new(answer: Value) -> Result<Self, CallError> {
         if let Some(error) = error_of(&answer) {
             return Err(CallError::Reported(error));
@@ -48,7 +48,7 @@ impl Filtered {
             let failed = field(&answer, name).and_then(Value::as_object).into_iter().flatten();
             failed.map(|(node, why)| (node.into(), text(why).unwrap_or_default())).collect()
         };
-        Ok(Filtered {
+        Ok(FilterResult {
             left,
             failed: failed("failednodes"),
             failed_for_good: failed("failedandunresolvablenodes"),
@@ -101,14 +101,14 @@ mod tests {
             json!({"nodes": {"items": [{"metadata": {"name": "a"}}]}, "nodeNames": null,
                 "failednodes": {"b": "full"}, "failedandunresolvablenodes": {"c": "old"}}),
         ] {
-            let read = Filtered::new(answer.clone()).expect("an answer");
-            let want = Filtered {
+            let read = FilterResult::new(answer.clone()).expect("an answer");
+            let want = FilterResult {
                 left: vec!["a".into()],
                 failed: pairs(&[("b", "full")]),
                 failed_for_good: pairs(&[("c", "old")]),
             };
             assert_eq!(read, want, "{answer}");
         }
-        assert_eq!(Filtered::new(json!({"error": "no"})).unwrap_err().to_string(), "no");
+        assert_eq!(FilterResult::new(json!({"error": "no"})).unwrap_err().to_string(), "no");
     }
 }

@@ -16,16 +16,16 @@ use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
 /// What an extender does with a request.
-enum Answer {
+enum MockResponse {
     Json(Value),
     Text(u16, &'static str),
     Never,
 }
 
-type Asked = Arc<Mutex<Vec<(String, Value)>>>;
-type Answering = dyn Fn(&str, &Value) -> Answer + Send + Sync;
+type RequestLog = Arc<Mutex<Vec<(String, Value)>>>;
+type Responder = dyn Fn(&str, &Value) -> MockResponse + Send + Sync;
 
-async fn serve(stream: impl AsyncRead + AsyncWrite + Unpin + Send, answer: &Answering, asked: &Asked) {
+async fn serve(stream: impl AsyncRead + AsyncWrite + Unpin + Send, answer: &Responder, asked: &RequestLog) {
     let serve = service_fn(async |request: hyper::Request<hyper::body::Incoming>| {
         let verb = request.uri().path().trim_start_matches("/scheduler/").to_owned();
         let body = request.into_body().collect().await.unwrap().to_bytes();
@@ -33,9 +33,9 @@ async fn serve(stream: impl AsyncRead + AsyncWrite + Unpin + Send, answer: &Answ
         let answer = answer(&verb, &body);
         asked.lock().unwrap().push((verb, body));
         let (status, text) = match answer {
-            Answer::Json(value) => (200, value.to_string()),
-            Answer::Text(status, text) => (status, text.to_owned()),
-            Answer::Never => std::future::pending().await,
+            MockResponse::Json(value) => (200, value.to_string()),
+            MockResponse::Text(status, text) => (status, text.to_owned()),
+            MockResponse::Never => std::future::pending().await,
         };
         let response = hyper::Response::builder().status(status).body(Full::new(Bytes::from(text)));
         Ok::<_, Infallible>(response.unwrap())
@@ -46,12 +46,12 @@ async fn serve(stream: impl AsyncRead + AsyncWrite + Unpin + Send, answer: &Answ
 /// Answers requests to an extender by their verb; gives its address, and what it was asked.
 async fn any_extender(
     tls: Option<TlsAcceptor>,
-    answer: impl Fn(&str, &Value) -> Answer + Send + Sync + 'static,
-) -> (String, Asked) {
+    answer: impl Fn(&str, &Value) -> MockResponse + Send + Sync + 'static,
+) -> (String, RequestLog) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let scheme = if tls.is_some() { "https" } else { "http" };
     let url = format!("{scheme}://{}/scheduler", listener.local_addr().unwrap());
-    let asked: Asked = Arc::default();
+    let asked: RequestLog = Arc::default();
     let (seen, answer) = (asked.clone(), Arc::new(answer));
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
@@ -72,8 +72,8 @@ async fn any_extender(
     (url, asked)
 }
 
-async fn extender(answer: impl Fn(&str, &Value) -> Value + Send + Sync + 'static) -> (String, Asked) {
-    any_extender(None, move |verb, body| Answer::Json(answer(verb, body))).await
+async fn extender(answer: impl Fn(&str, &Value) -> Value + Send + Sync + 'static) -> (String, RequestLog) {
+    any_extender(None, move |verb, body| MockResponse::Json(answer(verb, body))).await
 }
 
 fn names(nodes: &Value) -> Vec<&str> {
@@ -144,9 +144,9 @@ async fn one_that_hangs_answers_nonsense_or_refuses() {
     let closed = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let nobody = format!("http://{}", closed.local_addr().unwrap());
     drop(closed);
-    let (hangs, _) = any_extender(None, |_, _| Answer::Never).await;
-    let (nonsense, _) = any_extender(None, |_, _| Answer::Text(200, "<html>")).await;
-    let (broken, _) = any_extender(None, |_, _| Answer::Text(503, "later")).await;
+    let (hangs, _) = any_extender(None, |_, _| MockResponse::Never).await;
+    let (nonsense, _) = any_extender(None, |_, _| MockResponse::Text(200, "<html>")).await;
+    let (broken, _) = any_extender(None, |_, _| MockResponse::Text(503, "later")).await;
     let (refuses, _) = extender(|_, _| json!({"Error": "out of order"})).await;
     let (invents, _) = extender(|_, _| json!({"NodeNames": ["elsewhere"]})).await;
     let cluster = Cluster::start().await;
@@ -218,7 +218,7 @@ async fn one_behind_tls() {
         .with_single_cert(vec![own.cert.der().clone()], private)
         .unwrap();
     let (url, asked) = any_extender(Some(Arc::new(tls).into()), |_, arguments| {
-        Answer::Json(json!({"NodeNames": arguments["NodeNames"]}))
+        MockResponse::Json(json!({"NodeNames": arguments["NodeNames"]}))
     })
     .await;
     let cluster = Cluster::start().await;

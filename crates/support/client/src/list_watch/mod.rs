@@ -131,12 +131,12 @@ struct Page<'t> {
 }
 
 /// What a page holds.
-struct Listed {
+struct ListBody {
     metadata: ListMeta,
     items: Vec<Document>,
 }
 
-impl Listed {
+impl ListBody {
     fn of(text: &str) -> Result<Self, Error> {
         let Page { metadata, items } = parse(text)?;
         let items = items.into_iter().flatten().map(|item| Document::of(item.get()).0);
@@ -285,9 +285,9 @@ impl ListWatch {
         let request =
             self.resource.list(&params).map_err(|error| Box::new(kube::Error::BuildRequest(error)))?;
         let page =
-            self.client.request_text(request).await.map_err(Box::new).and_then(|text| Listed::of(&text));
+            self.client.request_text(request).await.map_err(Box::new).and_then(|text| ListBody::of(&text));
         // A failed list restarts from the beginning, since its continue token may have expired.
-        let Listed { metadata, items } = page.inspect_err(|_| self.state = State::Unlisted)?;
+        let ListBody { metadata, items } = page.inspect_err(|_| self.state = State::Unlisted)?;
         let given = |text: Option<String>| text.filter(|text| !text.is_empty());
         self.state = match (given(metadata.token), given(metadata.resource_version)) {
             (Some(token), _) => State::Listing(token),

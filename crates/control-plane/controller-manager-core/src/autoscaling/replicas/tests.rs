@@ -33,9 +33,9 @@ fn samples(values: &[i64]) -> Samples {
     values.iter().enumerate().map(|(index, value)| (format!("pod-{index}"), sample(*value))).collect()
 }
 
-fn of<'a>(pods: &'a [Arc<Pod>], replicas: i32, settings: &'a Settings) -> Of<'a> {
+fn of<'a>(pods: &'a [Arc<Pod>], replicas: i32, settings: &'a Settings) -> ReplicaCalculator<'a> {
     let tolerances = Tolerances { down: settings.tolerance, up: settings.tolerance };
-    Of { namespace: "d", pods, replicas, tolerances, settings, now: NOW.parse().unwrap() }
+    ReplicaCalculator { namespace: "d", pods, replicas, tolerances, settings, now: NOW.parse().unwrap() }
 }
 
 /// Pods by their states, replicas, what the pods use, the target; replicas and percent or usage that come of it.
@@ -97,12 +97,14 @@ fn each_direction_has_its_tolerance() {
         ((0.34, 0.1), [660, 640, 650], 2),
     ];
     for ((down, up), uses, want) in cases {
-        let of = Of { tolerances: Tolerances { down, up }, ..of(&pods, 3, &settings) };
+        let of = ReplicaCalculator { tolerances: Tolerances { down, up }, ..of(&pods, 3, &settings) };
         let got = of.by_utilization(&samples(&uses), "cpu", None, 100).map(|wanted| wanted.replicas);
         assert_eq!(got, Ok(want), "{uses:?} with {down} and {up}");
     }
-    let tight =
-        |replicas| Of { tolerances: Tolerances { down: 0.1, up: 0.01 }, ..of(&pods, replicas, &settings) };
+    let tight = |replicas| ReplicaCalculator {
+        tolerances: Tolerances { down: 0.1, up: 0.01 },
+        ..of(&pods, replicas, &settings)
+    };
     let by_pods = tight(3).by_average(&samples(&[20_000, 21_000, 21_000]), "", 20_000);
     assert_eq!(by_pods.map(|wanted| wanted.replicas), Ok(4));
     assert_eq!(tight(3).by_value(8_900, 8_800).map(|wanted| wanted.replicas), Ok(4));

@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout_at};
 use tracing::warn;
 
 /// Resolves when an informer has delivered its first list.
-pub(super) type Synced = BoxFuture<'static, ()>;
+pub(super) type SyncedFuture = BoxFuture<'static, ()>;
 
 /// Counts the requests for discovery, and how many of them the graph reflects.
 pub(super) struct Barrier {
@@ -55,7 +55,7 @@ impl Barrier {
     pub(super) async fn complete(
         &self,
         round: Round,
-        started: BTreeMap<Resource, Synced>,
+        started: BTreeMap<Resource, SyncedFuture>,
         timeout: Duration,
     ) {
         let deadline = Instant::now() + timeout;

@@ -158,7 +158,7 @@ fn a_provisioner_takes_back_the_choice_of_a_node() {
         let annotations = json!({isopod_api::volumes::SELECTED_NODE: node});
         object(claim("c", json!({"metadata": {"annotations": annotations}})))
     };
-    let takings = [crate::storage::Taking::Made(chosen(None))];
+    let takings = [crate::storage::VolumeAssignment::Made(chosen(None))];
     let mut asked = Vec::new();
     let mut after = |node: Option<&str>| {
         cache.storage.set_claim(chosen(node));

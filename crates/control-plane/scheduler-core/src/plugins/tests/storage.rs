@@ -1,7 +1,7 @@
 //! Pods with persistent volume claims.
 
 use super::*;
-use crate::storage::Taking;
+use crate::storage::VolumeAssignment;
 
 pub(super) fn object<T: serde::de::DeserializeOwned>(value: Value) -> Arc<T> {
     Arc::new(isopod_api::object::typed(&value).expect("an object"))
@@ -109,7 +109,7 @@ fn pods_go_where_their_volumes_are_or_can_be() {
     let first = mounting(&["disk", "disk-2"]);
     let takings =
         cache.storage.needs(&first).ok().and_then(|needs| needs.on(cache.node("b")?).ok()).expect("volumes");
-    assert!(matches!(takings.as_slice(), [Taking::Volume(..), Taking::Volume(..)]));
+    assert!(matches!(takings.as_slice(), [VolumeAssignment::Volume(..), VolumeAssignment::Volume(..)]));
     cache.storage.promise(&first, &takings);
     assert_eq!(decide(&mut cache, &mounting(&["disk-3"])), nowhere(0, 3));
     cache.storage.break_promises("new");

@@ -31,7 +31,7 @@ pub type Samples = BTreeMap<String, Sample>;
 
 /// A query to a metrics API.
 #[derive(Clone, Copy, Debug)]
-pub enum Question<'a> {
+pub enum MetricsQuery<'a> {
     /// What the pods use of a resource, or one container of each.
     Resource {
         /// Name of the resource.
@@ -69,14 +69,14 @@ pub type MetricsRequest = (String, Vec<(&'static str, String)>);
 
 /// The result of a metrics query.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum MetricsResponse {
     /// Of resources and pods.
     Samples(Samples),
     /// Of objects, and the sum of external ones.
     Value(i64),
 }
 
-impl<'a> Question<'a> {
+impl<'a> MetricsQuery<'a> {
     /// The query for an entry of `spec.metrics`; `None` for an unknown metric type.
     pub fn of(metric: &'a MetricSpec) -> Option<Self> {
         Some(match metric.type_.as_str() {
@@ -172,7 +172,7 @@ impl<'a> Question<'a> {
     }
 
     /// Parses the API's response.
-    pub fn read(self, response: &Value) -> Result<Answer, MetricsError> {
+    pub fn read(self, response: &Value) -> Result<MetricsResponse, MetricsError> {
         let items = response["items"].as_array().map(Vec::as_slice).unwrap_or_default();
         if matches!(self, Self::Object { .. }) && items.len() != 1 {
             return Err(MetricsError::NotExactlyOne(items.len()));
@@ -181,14 +181,14 @@ impl<'a> Question<'a> {
             return Err(MetricsError::Empty(self.api_name()));
         }
         Ok(match self {
-            Self::Resource { name, container } => {
-                Answer::Samples(items.iter().filter_map(|item| resource(item, name, container)).collect())
-            }
-            Self::Pods { .. } => Answer::Samples(items.iter().filter_map(custom).collect()),
-            Self::Object { .. } => Answer::Value(milli(&items[0]["value"]).unwrap_or(0)),
+            Self::Resource { name, container } => MetricsResponse::Samples(
+                items.iter().filter_map(|item| resource(item, name, container)).collect(),
+            ),
+            Self::Pods { .. } => MetricsResponse::Samples(items.iter().filter_map(custom).collect()),
+            Self::Object { .. } => MetricsResponse::Value(milli(&items[0]["value"]).unwrap_or(0)),
             Self::External { .. } => {
                 let values = items.iter().filter_map(|item| milli(&item["value"]));
-                Answer::Value(values.fold(0, i64::saturating_add))
+                MetricsResponse::Value(values.fold(0, i64::saturating_add))
             }
         })
     }
@@ -246,7 +246,7 @@ mod tests {
         let plural = |group: &str, kind: &str| (kind == "Ingress").then(|| format!("ingresses.{group}"));
         let ask = |spec: Value| {
             let spec = metric(spec);
-            let question = Question::of(&spec).unwrap();
+            let question = MetricsQuery::of(&spec).unwrap();
             question.path("d", &pods, plural).map(|(path, query)| (question.group(), path, query))
         };
         let target = json!({"type": "AverageValue", "averageValue": "1"});
@@ -286,8 +286,8 @@ mod tests {
                 {"name": "main", "usage": {"cpu": "250m", "memory": "1Mi"}}, {"name": "side", "usage": {"cpu": "50m"}}]},
             {"metadata": {"name": "b"}, "timestamp": "2026-01-01T00:00:00Z", "window": "15s", "containers": []},
         ]});
-        let read = |name, container| match (Question::Resource { name, container }).read(&list) {
-            Ok(Answer::Samples(samples)) => {
+        let read = |name, container| match (MetricsQuery::Resource { name, container }).read(&list) {
+            Ok(MetricsResponse::Samples(samples)) => {
                 samples.into_iter().map(|(pod, s)| (pod, s.value)).collect::<Vec<_>>()
             }
             other => panic!("{other:?}"),
@@ -296,22 +296,25 @@ mod tests {
         assert_eq!(read("cpu", Some("side")), [("a".to_owned(), 50)]);
         assert_eq!(read("memory", None), []);
         assert_eq!(read("memory", Some("main")), [("a".to_owned(), 1_048_576_000)]);
-        let external = Question::External { metric: "queue", selector: None };
+        let external = MetricsQuery::External { metric: "queue", selector: None };
         let values = json!({"items": [{"value": "3"}, {"value": "1500m"}]});
-        assert_eq!(external.read(&values).unwrap(), Answer::Value(4500));
+        assert_eq!(external.read(&values).unwrap(), MetricsResponse::Value(4500));
         assert_eq!(
             external.read(&json!({"items": []})).unwrap_err().to_string(),
             "no metrics returned from external metrics API"
         );
         let about = CrossVersionObjectReference::default();
-        let object = Question::Object { object: &about, metric: "rate", selector: None };
-        assert_eq!(object.read(&json!({"items": [{"value": "1500m"}]})).unwrap(), Answer::Value(1500));
+        let object = MetricsQuery::Object { object: &about, metric: "rate", selector: None };
+        assert_eq!(
+            object.read(&json!({"items": [{"value": "1500m"}]})).unwrap(),
+            MetricsResponse::Value(1500)
+        );
         let several = object.read(&values).unwrap_err().to_string();
         assert!(several.ends_with("returned 2 results when we asked for exactly one"), "{several}");
-        let pods = Question::Pods { metric: "rate", selector: None };
+        let pods = MetricsQuery::Pods { metric: "rate", selector: None };
         let values = json!({"items": [{"describedObject": {"name": "a"}, "timestamp": "2026-01-01T00:00:00Z",
             "windowSeconds": 30, "value": "7"}]});
-        let Ok(Answer::Samples(samples)) = pods.read(&values) else { panic!("no samples") };
+        let Ok(MetricsResponse::Samples(samples)) = pods.read(&values) else { panic!("no samples") };
         assert_eq!((samples["a"].value, samples["a"].window), (7000, Duration::from_secs(30)));
     }
 }

@@ -7,7 +7,7 @@ use k8s_openapi::api::resource::v1::{AllocationResult, DeviceRequestAllocationRe
 use std::collections::HashMap;
 
 #[derive(Debug, Default)]
-struct Holding {
+struct DeviceUsage {
     /// Claims that have it alone; more than one only while a claim is both promised and seen.
     claims: usize,
     /// Claims that have a part of it.
@@ -18,7 +18,7 @@ struct Holding {
 
 /// Devices in use.
 #[derive(Debug, Default)]
-pub(super) struct Taken(HashMap<DeviceId, Holding>);
+pub(super) struct DevicesInUse(HashMap<DeviceId, DeviceUsage>);
 
 fn id(result: &DeviceRequestAllocationResult) -> DeviceId {
     DeviceId {
@@ -28,7 +28,7 @@ fn id(result: &DeviceRequestAllocationResult) -> DeviceId {
     }
 }
 
-impl Taken {
+impl DevicesInUse {
     /// Counts an allocation in, or out.
     pub(super) fn count(&mut self, allocation: &AllocationResult, is_in: bool) {
         let results = allocation.devices.iter().flat_map(|devices| devices.results.iter().flatten());
