@@ -1,6 +1,6 @@
 //! Metrics with CoreDNS's names in the process's default registry, and the HTTP endpoint that serves them.
 
-use isopod_component_server::plain::{self, Answer, answer};
+use isopod_component_server::plain::{self, PlainResponse, answer};
 use prometheus::{IntCounter, register_int_counter};
 use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};
@@ -46,7 +46,7 @@ fn own() -> Result<String, prometheus::Error> {
     prometheus::TextEncoder::new().encode_to_string(&families)
 }
 
-fn respond(path: &str) -> Answer {
+fn respond(path: &str) -> PlainResponse {
     match (path, own()) {
         ("/metrics", Ok(text)) => answer(200, prometheus::TEXT_FORMAT, text),
         ("/metrics", Err(_)) => answer(500, "text/plain; charset=utf-8", "failed to encode metrics"),

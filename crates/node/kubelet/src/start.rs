@@ -213,7 +213,7 @@ pub fn run(
 }
 
 /// Serves the unauthenticated health endpoints for tools on the node.
-fn health(path: &str) -> plain::Answer {
+fn health(path: &str) -> plain::PlainResponse {
     let known = ["/healthz", "/healthz/ping", "/healthz/syncloop"].contains(&path);
     let (status, text) = if known { (200, "ok") } else { (404, "404 page not found\n") };
     plain::answer(status, "text/plain; charset=utf-8", text)

@@ -6,7 +6,7 @@
 use crate::backend::Mode;
 use crate::config::Config;
 use isopod_client::{Clock, EventRecorder, EventType, SystemClock};
-use isopod_component_server::plain::{self, Answer, Handler, answer};
+use isopod_component_server::plain::{self, Handler, PlainResponse, answer};
 use k8s_openapi::api::core::v1::ObjectReference;
 use parking_lot::Mutex;
 use prometheus::Encoder;
@@ -129,7 +129,7 @@ impl Health {
     }
 
     /// Serves `/healthz` (readiness for traffic) and `/livez` (liveness).
-    fn answer(&self, live_only: bool) -> Answer {
+    fn answer(&self, live_only: bool) -> PlainResponse {
         let state = self.state.lock();
         let healthy = Self::alive(&state) && (live_only || state.node_eligible);
         let now = SystemClock.now();
@@ -141,7 +141,7 @@ impl Health {
         answer(if healthy { 200 } else { 503 }, JSON, body.to_string())
     }
 
-    fn service_answer(&self, port: u16) -> Answer {
+    fn service_answer(&self, port: u16) -> PlainResponse {
         let state = self.state.lock();
         let Some((name, (_, count))) = state.services.iter().find(|(_, (p, _))| *p == port) else {
             return answer(404, JSON, "{}");
@@ -189,7 +189,7 @@ pub(crate) fn serve(
 
 /// Only kube-proxy's metrics. In `isopod server` the registry has those of the whole process, which must not be exposed
 /// without authentication.
-fn metrics() -> Answer {
+fn metrics() -> PlainResponse {
     let mut text = Vec::new();
     let encoder = prometheus::TextEncoder::new();
     let mut families = prometheus::gather();

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use http::{HeaderMap, Method};
 use isopod_api::identity::UserInfo;
-use isopod_component_server::{Action, Delegated, Memory, Refused};
+use isopod_component_server::{Action, AuthenticationError, Delegated, Memory};
 use isopod_pki::tls::ClientTrust;
 use jiff::Timestamp;
 use rustls_pki_types::CertificateDer;
@@ -44,7 +44,7 @@ impl Authenticator {
         chain: &[CertificateDer<'static>],
         headers: &HeaderMap,
         now: Timestamp,
-    ) -> Result<UserInfo, Refused> {
+    ) -> Result<UserInfo, AuthenticationError> {
         self.0.authenticate(chain, headers, now).await
     }
 
