@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::support::{Caller, server};
-use isopod_client::leader_election::Ended;
+use isopod_client::leader_election::ElectionOutcome;
 use isopod_client::{
     EventRecorder, EventType, Informers, LeaderElectionConfig, LeaderElector, ObjectKey, Scope,
     object_reference,
@@ -84,10 +84,10 @@ async fn one_leads_and_hands_over() {
     tokio::time::sleep(Duration::from_millis(100)).await;
     assert_eq!(*leading.lock(), ["one"], "never two at once");
     first_stop.cancel();
-    assert_eq!(first.await.unwrap(), Ended::Finished(()));
+    assert_eq!(first.await.unwrap(), ElectionOutcome::Finished(()));
     soon("two takes over at once", async || *leading.lock() == ["one", "two"]).await;
     second_stop.cancel();
-    assert_eq!(second.await.unwrap(), Ended::Finished(()));
+    assert_eq!(second.await.unwrap(), ElectionOutcome::Finished(()));
     server.stop();
 }
 
