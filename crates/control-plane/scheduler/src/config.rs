@@ -49,18 +49,55 @@ impl Default for Config {
 /// Why the scheduler could not run.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A field of the configuration has no meaning.
+    /// The configuration is invalid.
     #[error("invalid configuration: {0}")]
-    Config(Box<dyn std::error::Error + Send + Sync>),
+    Config(ConfigError),
     /// Another process took the lease.
     #[error("lost the leader election")]
     LostLease,
 }
 
-impl Error {
-    pub(crate) fn config(cause: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Self {
-        Error::Config(cause.into())
-    }
+/// What is wrong with a configuration.
+#[derive(Debug, thiserror::Error)]
+pub enum ConfigError {
+    /// The file does not decode.
+    #[error(transparent)]
+    Decode(isopod_api::yaml::Error),
+    /// The file has another API version or kind.
+    #[error("expected kubescheduler.config.k8s.io/v1 KubeSchedulerConfiguration, got {api_version} {kind}")]
+    Kind {
+        /// The file's `apiVersion`.
+        api_version: String,
+        /// The file's `kind`.
+        kind: String,
+    },
+    /// A duration in `leaderElection` does not parse. The first value is the field's name.
+    #[error("leaderElection.{0}: {1}")]
+    ElectionDuration(&'static str, isopod_api::duration::Error),
+    /// A field violates a rule.
+    #[error("{field} {rule}")]
+    Field {
+        /// The field's path.
+        field: String,
+        /// The rule, such as `must not be empty`.
+        rule: &'static str,
+    },
+    /// `plugins` names an unknown extension point.
+    #[error("plugins: unknown field {0:?}")]
+    UnknownExtensionPoint(String),
+    /// The profile at this index has the same `schedulerName` as an earlier one.
+    #[error("profiles[{0}].schedulerName {1:?} is a duplicate")]
+    DuplicateProfile(usize, String),
+    /// A profile names an unknown plugin, or has invalid plugin arguments.
+    #[error(transparent)]
+    Profile(isopod_scheduler_core::plugins::ProfileError),
+    /// An extender is invalid, or its client cannot be created.
+    #[error(transparent)]
+    Extender(Box<dyn std::error::Error + Send + Sync>),
+}
+
+fn invalid(field: impl Into<String>, rule: &'static str) -> Error {
+    Error::Config(ConfigError::Field { field: field.into(), rule })
 }
 
 #[derive(Deserialize)]
@@ -107,11 +144,11 @@ struct FileElection {
 impl FileElection {
     fn settings(self) -> Result<ElectionSettings, Error> {
         if self.resource_lock.as_deref().is_some_and(|lock| lock != "leases") {
-            return Err(Error::Config("leaderElection.resourceLock must be leases".into()));
+            return Err(invalid("leaderElection.resourceLock", "must be leases"));
         }
-        let time = |field: &str, text: Option<String>| {
+        let time = |field: &'static str, text: Option<String>| {
             let read = text.as_deref().map(isopod_api::duration::parse).transpose();
-            read.map_err(|error| Error::Config(format!("leaderElection.{field}: {error}")))
+            read.map_err(|error| Error::Config(ConfigError::ElectionDuration(field, error)))
         };
         Ok(ElectionSettings {
             leader_elect: self.leader_elect,
@@ -226,13 +263,10 @@ impl Config {
     /// # Errors
     /// When it is malformed or asks for what is not supported.
     pub fn from_yaml(text: &str) -> Result<Self, Error> {
-        let file: File =
-            isopod_api::yaml::from_slice(text.as_bytes()).map_err(|e| Error::Config(e.to_string()))?;
+        let file: File = isopod_api::yaml::from_slice(text.as_bytes())
+            .map_err(|e| Error::Config(ConfigError::Decode(e)))?;
         if file.kind != "KubeSchedulerConfiguration" || file.api_version != "kubescheduler.config.k8s.io/v1" {
-            let found = format!("{} {}", file.api_version, file.kind);
-            return Err(Error::Config(format!(
-                "expected kubescheduler.config.k8s.io/v1 KubeSchedulerConfiguration, got {found}"
-            )));
+            return Err(Error::Config(ConfigError::Kind { api_version: file.api_version, kind: file.kind }));
         }
         // These steer upstream's own machinery and change nothing that can be observed here.
         let _ = (file.client_connection, file.parallelism, file.delay_cache_until_active);
@@ -246,7 +280,7 @@ impl Config {
         let mut profiles = Vec::new();
         for profile in file.profiles {
             if let Some(other) = profile.plugins.keys().find(|point| !POINTS.contains(&point.as_str())) {
-                return Err(Error::Config(format!("plugins: unknown field {other:?}")));
+                return Err(Error::Config(ConfigError::UnknownExtensionPoint(other.clone())));
             }
             profiles.push(ProfileOptions {
                 scheduler_name: profile.scheduler_name.unwrap_or_else(|| "default-scheduler".into()),
@@ -281,32 +315,33 @@ impl Config {
     /// The error names the invalid field.
     pub fn validate(&self) -> Result<(), Error> {
         if self.profiles.is_empty() {
-            return Err(Error::Config("profiles must not be empty".into()));
+            return Err(invalid("profiles", "must not be empty"));
         }
         for (i, profile) in self.profiles.iter().enumerate() {
             if profile.scheduler_name.is_empty() {
-                return Err(Error::Config(format!("profiles[{i}].schedulerName must not be empty")));
+                return Err(invalid(format!("profiles[{i}].schedulerName"), "must not be empty"));
             }
             if profile.percentage_of_nodes_to_score > 100 {
-                return Err(Error::Config(format!(
-                    "profiles[{i}].percentageOfNodesToScore must be at most 100"
-                )));
+                return Err(invalid(
+                    format!("profiles[{i}].percentageOfNodesToScore"),
+                    "must be at most 100",
+                ));
             }
             if self.profiles[..i].iter().any(|p| p.scheduler_name == profile.scheduler_name) {
-                return Err(Error::Config(format!(
-                    "profiles[{i}].schedulerName {:?} is a duplicate",
-                    profile.scheduler_name
-                )));
+                return Err(Error::Config(ConfigError::DuplicateProfile(i, profile.scheduler_name.clone())));
             }
         }
         if self.backoff.initial.is_zero() {
-            return Err(Error::Config("podInitialBackoffSeconds must be greater than 0".into()));
+            return Err(invalid("podInitialBackoffSeconds", "must be greater than 0"));
         }
         if self.backoff.max < self.backoff.initial {
-            let why = "podMaxBackoffSeconds must be greater than or equal to PodInitialBackoffSeconds";
-            return Err(Error::Config(why.into()));
+            return Err(invalid(
+                "podMaxBackoffSeconds",
+                "must be greater than or equal to PodInitialBackoffSeconds",
+            ));
         }
-        ExtenderConfig::validate(&self.extenders).map_err(Error::config)?;
+        ExtenderConfig::validate(&self.extenders)
+            .map_err(|error| Error::Config(ConfigError::Extender(error.into())))?;
         self.profiles().map(drop)
     }
 
@@ -326,7 +361,12 @@ impl Config {
             }
             options
         };
-        self.profiles.iter().map(|options| profile(&with_ignored(options)).map_err(Error::config)).collect()
+        self.profiles
+            .iter()
+            .map(|options| {
+                profile(&with_ignored(options)).map_err(|error| Error::Config(ConfigError::Profile(error)))
+            })
+            .collect()
     }
 }
 

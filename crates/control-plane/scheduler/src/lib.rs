@@ -16,7 +16,7 @@ mod state;
 mod volumes;
 mod workloads;
 
-pub use config::{Config, Error, leader_election};
+pub use config::{Config, ConfigError, Error, leader_election};
 pub use extenders::ExtenderConfig;
 
 use extenders::Extender;
@@ -106,7 +106,7 @@ async fn lead(
         wake: Notify::new(),
         storage_changed: Notify::new(),
         bindings: Arc::new(Semaphore::new(BINDINGS_MAX)),
-        extenders: extenders.map_err(Error::config)?,
+        extenders: extenders.map_err(|error| Error::Config(ConfigError::Extender(error.into())))?,
         nodes: nodes.store(),
         pod_groups: pod_groups.as_ref().map(Informer::store),
         start: Instant::now(),
