@@ -3,6 +3,7 @@
 
 mod cycles;
 mod environment;
+mod fields;
 mod linking;
 mod manual;
 mod modules;
