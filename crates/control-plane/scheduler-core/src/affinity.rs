@@ -95,7 +95,7 @@ impl NodeAffinity {
     pub fn requires_nothing(&self) -> bool {
         self.selector.is_empty() && self.required.is_none()
     }
-    /// What is required alone, if anything is.
+    /// Only the required affinity, if there is any.
     pub fn required_only(self) -> Option<Self> {
         (!self.requires_nothing()).then(|| NodeAffinity { preferred: Vec::new(), ..self })
     }

@@ -19,7 +19,7 @@ use std::sync::Arc;
 #[derive(Debug, Default)]
 pub struct Cache {
     nodes: Vec<NodeInfo>,
-    /// Of each node, which state it is in: each change gives it a number that no other state of any node has.
+    /// The generation of each node. Every change assigns a new one that is unique across all nodes.
     generations: Vec<u64>,
     changes: u64,
     /// Nodes that have a Node object.
@@ -38,9 +38,9 @@ pub struct Cache {
     pub devices: Devices,
     /// PodDisruptionBudgets, which preemption tries to respect.
     pub budgets: Budgets,
-    /// Which pods belong together.
+    /// The selectors of Services and workload controllers.
     pub workloads: Workloads,
-    /// What plugins said of nodes.
+    /// Cached results of node-local plugins.
     pub(crate) memory: Memory,
 }
 
@@ -59,7 +59,7 @@ impl Cache {
             self.nodes.len() - 1
         })
     }
-    /// Notes that a node is not what it was.
+    /// Gives a node a new generation.
     fn touch(&mut self, at: usize) {
         self.changes += 1;
         self.generations[at] = self.changes;
@@ -96,7 +96,7 @@ impl Cache {
             self.drop_if_empty(name);
         }
     }
-    /// Changes the facts of a node, and what is counted by them.
+    /// Changes a node, and updates the counts that depend on it.
     fn change_node(&mut self, at: usize, change: impl FnOnce(&mut NodeInfo)) {
         let was = self.nodes[at].clone();
         self.touch(at);
@@ -104,7 +104,7 @@ impl Cache {
         let is = &self.nodes[at];
         self.known = self.known + usize::from(is.known) - usize::from(was.known);
         if was.known != is.known || was.images != is.images {
-            // How much an image counts hangs on how many of the nodes have it.
+            // An image's score depends on how many nodes have it.
             self.memory.clear();
         }
         if was.known != is.known || was.labels != is.labels || was.taints != is.taints {
@@ -194,13 +194,13 @@ impl Cache {
         self.namespaces.remove(name);
         self.tallies.namespaces_changed();
     }
-    /// Adds or changes a class of devices.
+    /// Adds or updates a DeviceClass.
     pub fn set_device_class(&mut self, class: Arc<DeviceClass>) {
         self.devices.set_class(class);
-        // It may offer what nodes were said to lack.
+        // It may provide an extended resource that nodes were rejected for.
         self.memory.clear();
     }
-    /// Removes a class of devices.
+    /// Removes a DeviceClass.
     pub fn remove_device_class(&mut self, name: &str) {
         self.devices.remove_class(name);
         self.memory.clear();
@@ -229,7 +229,7 @@ impl Cache {
     pub fn held(&self) -> impl Iterator<Item = (&TermCounts, NodeDomains<'_>)> {
         self.tallies.held()
     }
-    /// Pods as they are counted by topology domain.
+    /// Pod counts by topology domain.
     pub fn tallies(&self) -> &Tallies {
         &self.tallies
     }

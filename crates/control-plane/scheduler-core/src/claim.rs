@@ -2,12 +2,12 @@
 
 use k8s_openapi::api::core::v1::PodSpec;
 
-/// A claim that a pod mounts.
+/// A PVC that a pod mounts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PodClaim {
     /// Name of the claim, in the pod's namespace.
     pub name: String,
-    /// Whether it is made for this pod alone, of an `ephemeral` volume.
+    /// Whether it belongs to a generic ephemeral volume.
     pub ephemeral: bool,
 }
 

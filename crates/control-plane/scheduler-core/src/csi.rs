@@ -7,20 +7,20 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, VolumeAttachment};
 use std::collections::HashMap;
 
-/// Room for volumes of a class, on the nodes that reach it.
+/// A CSIStorageCapacity: the capacity of a StorageClass on the nodes that can access it.
 #[derive(Debug)]
 struct StorageCapacity {
     class: String,
     reach: LabelSelector,
-    /// The largest volume that can be made.
+    /// The largest volume that can be provisioned.
     most: Quantity,
 }
 
-/// Facts of all drivers.
+/// The state of all CSI drivers.
 #[derive(Debug, Default)]
 pub struct Csi {
     drivers: HashMap<String, CSIDriver>,
-    /// For each node, the drivers on it and how many volumes each attaches there at most, if it says so.
+    /// Each node's drivers, with their attach limits if they report any.
     limits: HashMap<String, HashMap<String, Option<i64>>>,
     /// For each node, the volumes attached to it, by attachment.
     attached: HashMap<String, HashMap<String, String>>,
@@ -41,7 +41,7 @@ impl Csi {
     pub fn remove_driver(&mut self, name: &str) {
         self.drivers.remove(name);
     }
-    /// Adds or changes what a node says of its drivers.
+    /// Adds or updates a CSINode.
     pub fn set_node(&mut self, node: &CSINode) {
         let drivers = node.spec.drivers.iter().map(|driver| {
             let count = driver.allocatable.as_ref().and_then(|allocatable| allocatable.count);
@@ -49,7 +49,7 @@ impl Csi {
         });
         self.limits.insert(text(node.metadata.name.as_ref()), drivers.collect());
     }
-    /// Removes what a node said of its drivers.
+    /// Removes a CSINode.
     pub fn remove_node(&mut self, name: &str) {
         self.limits.remove(name);
     }
@@ -68,12 +68,12 @@ impl Csi {
             self.attached.remove(node);
         }
     }
-    /// Adds or changes a report of free room.
+    /// Adds or updates a CSIStorageCapacity.
     pub fn set_capacity(&mut self, capacity: &CSIStorageCapacity) {
         let key = Self::capacity_key(capacity);
         let most = capacity.maximum_volume_size.as_ref().or(capacity.capacity.as_ref());
         let most = most.and_then(|quantity| quantity.0.parse().ok());
-        // Without a size nothing can be made, and without a topology no node reaches it.
+        // Without a size nothing can be provisioned, and without a topology no node has access.
         let Some((most, topology)) = most.zip(capacity.node_topology.as_ref()) else {
             self.rooms.remove(&key);
             return;
@@ -81,7 +81,7 @@ impl Csi {
         let class = capacity.storage_class_name.clone();
         self.rooms.insert(key, StorageCapacity { class, reach: LabelSelector::of(Some(topology)), most });
     }
-    /// Removes a report of free room.
+    /// Removes a CSIStorageCapacity.
     pub fn remove_capacity(&mut self, capacity: &CSIStorageCapacity) {
         self.rooms.remove(&Self::capacity_key(capacity));
     }
@@ -89,7 +89,7 @@ impl Csi {
         (text(capacity.metadata.namespace.as_ref()), text(capacity.metadata.name.as_ref()))
     }
 
-    /// Whether a driver can make the volume for a claim within reach of a node, as far as it tells.
+    /// Whether a driver has capacity for a claim's volume on a node, as far as it reports capacity.
     pub fn has_room(
         &self,
         driver: &str,
@@ -106,11 +106,11 @@ impl Csi {
         };
         self.rooms.values().any(fits)
     }
-    /// Most volumes of a driver on a node, if there is a limit.
+    /// A driver's attach limit on a node, if there is one.
     pub fn limit(&self, node: &str, driver: &str) -> Option<i64> {
         *self.limits.get(node)?.get(driver)?
     }
-    /// Whether a driver wants pods kept from a node that it does not run on (KEP-5030).
+    /// Whether a driver is not on the node, and prevents scheduling there for that reason (KEP-5030).
     pub fn is_missing(&self, node: &str, driver: &str) -> bool {
         let strict = |driver: &CSIDriver| driver.spec.prevent_pod_scheduling_if_missing == Some(true);
         self.drivers.get(driver).is_some_and(strict)

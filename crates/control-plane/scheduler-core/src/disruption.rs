@@ -5,12 +5,12 @@ use isopod_api::selector::LabelSelector;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use std::collections::HashMap;
 
-/// How many pods of a kind may still go.
+/// The remaining disruptions of a PDB.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Budget {
     selector: LabelSelector,
     allowed: i64,
-    /// Pods whose eviction the API server has accepted, and counted, already.
+    /// Pods whose eviction the API server has already accepted and counted.
     going: Vec<String>,
 }
 
@@ -31,7 +31,7 @@ impl From<&PodDisruptionBudget> for Budget {
     }
 }
 
-/// All budgets, by namespace and name.
+/// All PodDisruptionBudgets (PDBs), by namespace and name.
 #[derive(Debug, Default)]
 pub struct Budgets {
     by_namespace: HashMap<String, HashMap<String, Budget>>,
@@ -53,11 +53,11 @@ impl Budgets {
             budgets.remove(&name);
         }
     }
-    /// How often they have changed.
+    /// The number of changes so far.
     pub fn changes(&self) -> u64 {
         self.changes
     }
-    /// For each of the pods, whether a budget is overdrawn when it goes after those before it.
+    /// For each pod, whether evicting it after the preceding ones violates a PDB.
     pub fn overdrawn<'a>(&self, pods: impl Iterator<Item = &'a PodInfo>) -> Vec<bool> {
         let mut taken: HashMap<(&str, &str), i64> = HashMap::new();
         pods.map(|pod| {

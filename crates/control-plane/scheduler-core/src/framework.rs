@@ -13,9 +13,9 @@ pub const SCORE_MAX: i64 = 100;
 /// The reasons for a rejection. Usually one static string, so that rejecting thousands of nodes allocates nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reasons {
-    /// One.
+    /// A single reason.
     One(Cow<'static, str>),
-    /// Some.
+    /// Any number of reasons.
     Some(Vec<String>),
 }
 
@@ -30,10 +30,10 @@ impl Reasons {
     }
 }
 
-/// Why a node, or every node, is refused.
+/// Why a node, or every node, is rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rejection {
-    /// The plugin that refused.
+    /// The rejecting plugin.
     pub plugin: &'static str,
     /// Texts as they appear in the event, such as `Insufficient cpu`.
     pub reasons: Reasons,
@@ -55,29 +55,29 @@ impl Rejection {
 /// A cluster change that may make a rejected pod schedulable.
 #[derive(Clone, Copy, Debug)]
 pub enum ClusterEvent<'a> {
-    /// A node came.
+    /// A node was added.
     NodeAdded(&'a NodeInfo),
     /// Allocatable, labels, taints or `unschedulable` of a node changed.
     NodeChanged(&'a NodeInfo),
-    /// A pod went from its node; or asks for less, or has other labels, and is here as it was.
+    /// A pod left its node, lowered its requests or changed its labels. Carries the old state.
     PodRemoved(&'a PodInfo),
-    /// A pod was put on a node; or has other labels, and is here as it is.
+    /// A pod was assigned to a node or changed its labels. Carries the new state.
     PodAssigned(&'a PodInfo),
-    /// A persistent volume, devices, a claim for either or a class of volumes came, changed or went.
+    /// A PV, PVC, StorageClass, ResourceSlice or ResourceClaim was added, updated or deleted.
     StorageChanged,
-    /// A class of devices came, changed or went.
+    /// A DeviceClass was added, updated or deleted.
     ClassChanged,
 }
 
 /// A per-node filter for one pod. Implemented for functions of a node.
 pub trait Check {
-    /// Refuses a node.
+    /// Filters a node.
     ///
     /// # Errors
-    /// With the reason.
+    /// When the node is rejected.
     fn node(&self, node: &NodeInfo) -> Result<(), Rejection>;
-    /// Judges from now on as though another pod had come to a node (`by` is 1) or left it (-1).
-    /// Only what looks beyond the node itself needs to know.
+    /// Simulates adding (`by` is 1) or removing (-1) a pod on a node. Only filters that depend on other nodes implement
+    /// this.
     fn shift(&mut self, _pod: &PodInfo, _node: &NodeInfo, _by: i64) {}
 }
 
@@ -118,23 +118,24 @@ pub type Score<'a> = Box<dyn Fn(&NodeInfo) -> i64 + 'a>;
 pub trait Plugin: Send + Sync {
     /// Upstream's name.
     fn name(&self) -> &'static str;
-    /// Whether all that it says of a node hangs on that node alone, and on what [`PodInfo::asks_same`] compares. Then
-    /// it is asked once for many pods, and its [`Plugin::pre_score`] is shown no nodes.
+    /// Whether its results depend only on the node and on what [`PodInfo::asks_same`] compares. If so, they are cached
+    /// across pods, and [`Plugin::pre_score`] gets no nodes.
     fn is_local(&self) -> bool {
         false
     }
-    /// What a pod asks of the pods around it, where the plugin adds to what it says itself.
+    /// The pod's constraints with this plugin's defaults added, if it has any to add.
     fn complete(&self, _pod: &PodInfo, _cache: &Cache) -> Option<Arc<Relations>> {
         None
     }
-    /// Looks at the pod once, and says what nodes have to pass.
+    /// PreFilter: inspects the pod once and returns the filter for nodes.
     ///
     /// # Errors
-    /// When the pod fits nowhere.
+    /// When the pod fits no node.
     fn pre_filter<'a>(&'a self, _pod: &'a PodInfo, _cache: &'a Cache) -> Result<Demand<'a>, Rejection> {
         Ok(Demand::nothing())
     }
-    /// Looks once at the pod and the nodes that fit it, and says how a node scores; nothing when all score alike.
+    /// PreScore: inspects the pod and the feasible nodes once and returns the scoring function; `None` if all nodes
+    /// score the same.
     fn pre_score<'a>(
         &'a self,
         _pod: &'a PodInfo,
@@ -143,9 +144,9 @@ pub trait Plugin: Send + Sync {
     ) -> Option<Score<'a>> {
         None
     }
-    /// Brings raw scores to 0..=[`SCORE_MAX`].
+    /// Normalizes raw scores to 0..=[`SCORE_MAX`].
     fn normalize(&self, _scores: &mut [i64]) {}
-    /// Whether an event may make a pod that this plugin refused fit.
+    /// The queueing hint: whether an event may make a pod that this plugin rejected schedulable.
     fn hint(&self, event: &ClusterEvent<'_>, pod: &PodInfo) -> bool;
 }
 
@@ -186,7 +187,7 @@ pub struct Profile {
     pub meter: Option<Box<dyn Meter>>,
 }
 
-/// Nodes below which all are looked at.
+/// In clusters with fewer nodes, all nodes are evaluated.
 const FEASIBLE_NODES_MIN: usize = 100;
 
 impl Profile {

@@ -17,17 +17,17 @@ pub fn together(one: &PodInfo, other: &PodInfo) -> bool {
     key(&one.pod).is_some_and(|one| key(&other.pod) == Some(one))
 }
 
-/// The pods of a PodGroup, and what that asks for.
+/// A PodGroup's pods and minimum size.
 #[derive(Debug, Default)]
 pub struct Gang {
-    /// How many have to get nodes together: none where they need not. Nothing while there is no such PodGroup.
+    /// How many pods must be scheduled together; zero without a gang policy. `None` while the PodGroup does not exist.
     least: Option<usize>,
-    /// Those that are not finished, by uid, with a node or without.
+    /// The UIDs of its unfinished pods, scheduled or not.
     pods: BTreeSet<String>,
 }
 
 impl Gang {
-    /// How many have to get nodes together.
+    /// How many pods must be scheduled together.
     pub fn least(&self) -> usize {
         self.least.unwrap_or(0)
     }
@@ -35,7 +35,7 @@ impl Gang {
     pub fn pods(&self) -> &BTreeSet<String> {
         &self.pods
     }
-    /// Whether its pods may be tried.
+    /// Whether its pods can be attempted.
     pub fn is_complete(&self) -> bool {
         self.least.is_some_and(|least| least <= self.pods.len())
     }
@@ -50,7 +50,7 @@ impl Gangs {
     pub fn of(&self, pod: &PodInfo) -> Option<&Gang> {
         self.0.get(&key(&pod.pod)?)
     }
-    /// Adds or changes a PodGroup; gives the pods that name it.
+    /// Adds or updates a PodGroup, and returns its gang.
     pub fn set_group(&mut self, group: &PodGroup) -> &Gang {
         let gang = group.spec.scheduling_policy.gang.as_ref();
         let least = gang.map_or(0, |gang| usize::try_from(gang.min_count).unwrap_or(0));
@@ -58,7 +58,7 @@ impl Gangs {
         entry.least = Some(least);
         entry
     }
-    /// Removes a PodGroup; gives the pods that still name it.
+    /// Removes a PodGroup, and returns the pods that still name it.
     pub fn remove_group(&mut self, group: &PodGroup) -> Option<&Gang> {
         let key = group_key(group);
         if self.0.get(&key)?.pods.is_empty() {
@@ -68,7 +68,7 @@ impl Gangs {
         gang.least = None;
         Some(gang)
     }
-    /// A pod is there. Gives its group.
+    /// Adds a pod, and returns its gang.
     pub fn add(&mut self, pod: &PodInfo) -> Option<&Gang> {
         let gang = self.0.entry(key(&pod.pod)?).or_default();
         if !gang.pods.contains(&pod.uid) {
@@ -76,7 +76,7 @@ impl Gangs {
         }
         Some(gang)
     }
-    /// A pod is finished or gone.
+    /// Removes a finished or deleted pod.
     pub fn remove(&mut self, pod: &Pod) {
         let Some(key) = key(pod) else { return };
         let Some(gang) = self.0.get_mut(&key) else { return };

@@ -5,7 +5,7 @@
 //! the nodes examined, not on the number of pods. Per-node plugin results are [cached](memory) for equivalent pods.
 #![warn(missing_docs)]
 
-// Its readers and writers are used without being named.
+// Linked for its precompiled serializers.
 use isopod_precompiled_serde as _;
 
 pub mod affinity;

@@ -10,13 +10,13 @@ use std::time::Duration;
 /// An extension point of the scheduling cycle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Point {
-    /// Plugins look at the pod.
+    /// Plugins inspect the pod.
     PreFilter,
-    /// They refuse nodes.
+    /// Plugins reject nodes.
     Filter,
-    /// They look at the nodes that are left.
+    /// Plugins inspect the feasible nodes.
     PreScore,
-    /// They score them.
+    /// Plugins score the feasible nodes.
     Score,
 }
 
@@ -37,19 +37,19 @@ impl Point {
 
 /// Receives the latency measurements of one profile. Plugins are identified by their index in it.
 pub trait Meter: Send + Sync {
-    /// Time since some start.
+    /// The time since an arbitrary start.
     fn now(&self) -> Duration;
-    /// Whether plugins are timed in the decision that begins.
+    /// Whether to time individual plugins in this scheduling cycle.
     fn samples(&self) -> bool;
-    /// A plugin had something to say about a pod.
+    /// Records that a plugin applied to a pod.
     fn evaluated(&self, plugin: usize, point: Point);
-    /// A plugin took so long, and refused or not.
+    /// Records a plugin's latency, and whether it rejected.
     fn plugin(&self, plugin: usize, point: Point, refused: bool, took: Duration);
-    /// All plugins took so long, and left no node or some.
+    /// Records an extension point's latency, and whether it rejected all nodes.
     fn point(&self, point: Point, refused: bool, took: Duration);
 }
 
-/// How one decision is measured.
+/// Measures one scheduling cycle.
 #[derive(Clone, Copy)]
 pub(crate) struct Watch<'a> {
     meter: Option<&'a dyn Meter>,
@@ -57,7 +57,7 @@ pub(crate) struct Watch<'a> {
 }
 
 impl<'a> Watch<'a> {
-    /// Not at all.
+    /// Measures nothing.
     pub(crate) const NONE: Watch<'static> = Watch { meter: None, sampled: false };
 
     pub(crate) fn new(profile: &'a Profile) -> Self {
@@ -72,13 +72,13 @@ impl<'a> Watch<'a> {
             meter.evaluated(plugin, point);
         }
     }
-    /// Tells of an extension point that took so long.
+    /// Records an extension point's latency.
     pub(crate) fn point(&self, point: Point, refused: bool, took: Duration) {
         if let Some(meter) = self.meter {
             meter.point(point, refused, took);
         }
     }
-    /// Has a plugin do something, and tells how long it took if that is wanted.
+    /// Calls a plugin, and records its latency if this cycle is sampled.
     pub(crate) fn plugin<T, E>(
         &self,
         plugin: usize,
@@ -91,7 +91,7 @@ impl<'a> Watch<'a> {
         meter.plugin(plugin, point, done.is_err(), meter.now().saturating_sub(began));
         done
     }
-    /// The same for each node that a check looks at.
+    /// Wraps a filter so that its latency is recorded for each node.
     pub(crate) fn check(&self, plugin: usize, check: Box<dyn Check + 'a>) -> Box<dyn Check + 'a> {
         if self.sampled { Box::new(MeasuredCheck { watch: *self, plugin, check }) } else { check }
     }

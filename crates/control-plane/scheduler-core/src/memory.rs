@@ -10,57 +10,57 @@ use crate::schedule::Checks;
 use crate::{Cache, NodeInfo, PodInfo};
 use std::sync::Arc;
 
-/// Most kinds of pods that are remembered; the one unused for the longest goes. Each takes some 60 bytes a node.
+/// The maximum number of cached pod equivalence classes, evicted in LRU order. Each takes about 60 bytes per node.
 const KINDS_MAX: usize = 32;
-/// Most different refusals of one kind. More than a few mean that they name what is particular to a node.
+/// The maximum distinct rejections per class. Many occur only if they contain node-specific details.
 const REFUSALS_MAX: usize = 1024;
 
-/// What is remembered.
+/// Cached results of node-local plugins.
 #[derive(Debug, Default)]
 pub struct Memory(Vec<Kind>);
 
-/// What local plugins say of a node.
+/// The result of the node-local filters for a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// There is no Node object.
     Unknown,
-    /// They let the pod have it.
+    /// The node is feasible.
     Fits,
-    /// They refuse, for this reason of the kind's.
+    /// The node is rejected, with this index into the class's rejections.
     Refused(u32),
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Entry {
-    /// Which state of which node it was said of; zero is none.
+    /// The node generation that the entry is valid for; zero is none.
     generation: u64,
     verdict: Verdict,
 }
 
-/// Pods that ask the same of a node by itself.
+/// An equivalence class: pods with the same node-local requirements.
 #[derive(Debug)]
 pub(crate) struct Kind {
-    /// Tells profiles apart, whose plugins may have other arguments.
+    /// Distinguishes profiles, whose plugins may have different arguments.
     profile: Arc<()>,
     pod: PodInfo,
     entries: Vec<Entry>,
-    /// Raw scores: of each node as many as there are local plugins that score.
+    /// Raw scores: one per node and node-local scoring plugin.
     scores: Vec<i64>,
     width: usize,
     pub(crate) refusals: Vec<Rejection>,
-    /// What preemption found out.
+    /// Cached preemption candidates.
     pub(crate) rooms: CandidateCache,
 }
 
 impl Memory {
-    /// What is known of pods like this one. The kind is to be given back.
+    /// Takes the pod's class out of the cache. The caller must put it back.
     pub(crate) fn take(&mut self, profile: &Profile, pod: &PodInfo) -> Kind {
         let same = |kind: &Kind| Arc::ptr_eq(&kind.profile, &profile.identity) && kind.pod.asks_same(pod);
-        // The last used is the last.
+        // The most recently used class is last.
         if let Some(at) = self.0.iter().rposition(same) {
             return self.0.remove(at);
         }
-        // What a kind that is forgotten had for the nodes is used again, since it is large.
+        // Reuse the large per-node buffers of the evicted class.
         let (mut entries, scores) = match self.0.len() >= KINDS_MAX {
             true => {
                 let forgotten = self.0.remove(0);
@@ -82,16 +82,16 @@ impl Memory {
     pub(crate) fn give_back(&mut self, kind: Kind) {
         self.0.push(kind);
     }
-    /// Forgets everything: something changed that all nodes are judged by.
+    /// Clears the cache after a change that affects all nodes.
     pub fn clear(&mut self) {
         self.0.clear();
     }
 }
 
-/// The pod that is decided for, as its kind is asked about.
+/// The current pod's state, from which missing cache entries are computed.
 pub(crate) struct SchedulingAttempt<'a> {
     pub(crate) cache: &'a Cache,
-    /// Of the local plugins that score; nothing where one has nothing to say.
+    /// The scoring functions of node-local plugins; `None` where one does not apply.
     pub(crate) scores: Vec<Option<Score<'a>>>,
 }
 
@@ -106,7 +106,7 @@ impl<'a> SchedulingAttempt<'a> {
 }
 
 impl Kind {
-    /// Makes room for all nodes.
+    /// Resizes the cache for all nodes.
     pub(crate) fn prepare(&mut self, nodes: usize) {
         if self.refusals.len() > REFUSALS_MAX {
             self.refusals.clear();
@@ -115,7 +115,7 @@ impl Kind {
         self.entries.resize(nodes, Entry { generation: 0, verdict: Verdict::Unknown });
         self.scores.resize(nodes * self.width, 0);
     }
-    /// What local plugins say of the node at a place, from memory where it has not changed.
+    /// The node-local result for the node at an index, from the cache if the node is unchanged.
     pub(crate) fn judge(
         &mut self,
         at: usize,
@@ -152,7 +152,7 @@ impl Kind {
         }
         Verdict::Fits
     }
-    /// What a local plugin gives a node that fits; `column` is its number among those that score.
+    /// A node-local plugin's score of a feasible node; `column` is its index among the scoring plugins.
     pub(crate) fn score(&self, at: usize, column: usize) -> i64 {
         self.scores[at * self.width + column]
     }

@@ -12,13 +12,13 @@ pub struct Nominations {
 }
 
 impl Nominations {
-    /// A pod is to have a node.
+    /// Nominates a pod to a node.
     pub fn set(&mut self, node: &str, pod: Arc<PodInfo>) {
         self.remove(&pod.uid);
         self.node_of.insert(pod.uid.clone(), node.to_owned());
         self.by_node.entry(node.to_owned()).or_default().push(pod);
     }
-    /// The pod has a node, is gone, or has to look elsewhere.
+    /// Removes the nomination of a pod.
     pub fn remove(&mut self, uid: &str) {
         let Some(node) = self.node_of.remove(uid) else { return };
         if let Some(pods) = self.by_node.get_mut(&node) {
@@ -28,15 +28,15 @@ impl Nominations {
             }
         }
     }
-    /// Whether no pod waits for room.
+    /// Whether no pod is nominated.
     pub fn is_empty(&self) -> bool {
         self.node_of.is_empty()
     }
-    /// The pods that are to have a node.
+    /// The pods nominated to a node.
     pub fn on(&self, node: &str) -> impl Iterator<Item = &Arc<PodInfo>> {
         self.by_node.get(node).into_iter().flatten()
     }
-    /// The node that a pod is to have.
+    /// The node that a pod is nominated to.
     pub fn node_of(&self, uid: &str) -> Option<&str> {
         self.node_of.get(uid).map(String::as_str)
     }

@@ -45,7 +45,7 @@ impl Peers {
     }
 }
 
-/// The nodes that count.
+/// The nodes whose pods are counted.
 #[derive(Clone, Debug, Default)]
 pub struct EligibleNodes {
     /// Labels that a node must have, whatever their values.
@@ -55,7 +55,7 @@ pub struct EligibleNodes {
 }
 
 impl EligibleNodes {
-    /// Whether a node counts.
+    /// Whether a node is eligible.
     pub fn admits(&self, node: &NodeInfo) -> bool {
         node.known
             && self.keys.iter().all(|key| node.labels.contains_key(key))
@@ -75,7 +75,7 @@ pub struct Query {
     pub peers: Vec<Peers>,
     /// Whether pods that are being deleted are left out.
     pub living: bool,
-    /// The nodes that count.
+    /// The nodes whose pods are counted.
     pub nodes: EligibleNodes,
 }
 
@@ -105,11 +105,11 @@ impl Query {
 /// The effect of a scheduled pod's affinity term on other pods.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TermEffect {
-    /// They may not come into its domain.
+    /// Required anti-affinity: matching pods may not enter its domain.
     Repels,
-    /// It needed them, and likes more of them.
+    /// Required affinity: matching pods score higher in its domain.
     Needs,
-    /// It likes them by this much; less than zero: it dislikes them.
+    /// Preferred affinity with this weight; negative for anti-affinity.
     Likes(i64),
 }
 
@@ -150,13 +150,13 @@ pub struct Relations {
     pub apart: Vec<Arc<Query>>,
     /// Preferred affinity by weight; anti-affinity has weights below zero.
     pub preferred: Vec<(i64, Arc<Query>)>,
-    /// The same terms as others see them.
+    /// The same terms as they affect other pods.
     pub held: Vec<Arc<PlacedTerm>>,
-    /// Constraints on spreading.
+    /// Topology spread constraints.
     pub spread: Vec<Spread>,
 }
 
-/// Adds what `matchLabelKeys` and `mismatchLabelKeys` say: the pod's own values, or all others.
+/// Adds the requirements of `matchLabelKeys` and `mismatchLabelKeys`, using the pod's label values.
 fn add_own(
     selector: &mut LabelSelector,
     labels: &Labels,
@@ -238,9 +238,9 @@ fn query(key: &str, peers: Vec<Peers>) -> Arc<Query> {
 /// The default topology spread constraints, for pods that specify none.
 #[derive(Clone, Copy, Debug)]
 pub struct DefaultSpread<'a> {
-    /// The pods that belong together.
+    /// The pods of the same workload.
     pub selector: &'a LabelSelector,
-    /// Whether nodes that lack the label of one are scored by the others.
+    /// Whether nodes that lack one topology key are still scored by the other constraints.
     pub lenient: bool,
 }
 
@@ -260,7 +260,7 @@ pub fn spread(
         add_own(&mut selector, labels, constraint.match_label_keys.as_ref(), Operator::In);
         let honoured = |policy: &Option<String>, default| policy.as_deref().map_or(default, |p| p == "Honor");
         let lenient = usual.is_some_and(|usual| usual.lenient);
-        // A node counts for none of the constraints when it lacks the label of one.
+        // A node that lacks any of the topology keys is ignored by all constraints.
         let alike = |c: &&TopologySpreadConstraint| {
             if lenient {
                 c.topology_key == constraint.topology_key

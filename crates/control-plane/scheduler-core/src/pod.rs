@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{Pod, PodSpec, Toleration};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A port that a pod takes on its node.
+/// A host port of a pod.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct HostPort {
     /// `TCP`, `UDP` or `SCTP`.
@@ -36,7 +36,7 @@ fn gates(pod: &Pod, spec: &PodSpec) -> Vec<String> {
     gates.chain(awaited.map(|claim| &claim.name)).cloned().collect()
 }
 
-/// What a pod asks for; while it is being resized in place, also what its node still holds for it (KEP-1287).
+/// A pod's requests. During an in-place resize they include what the node still has allocated to it (KEP-1287).
 fn requests(pod: &Pod, spec: &PodSpec) -> Resources {
     let mut wanted = pod_requests(spec, false);
     let Some(status) = &pod.status else { return wanted };

@@ -15,9 +15,9 @@ use std::sync::Arc;
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Candidates {
-    /// In percent of the nodes that may be had.
+    /// As a percentage of the potential nodes.
     min_candidate_nodes_percentage: usize,
-    /// And at least so many.
+    /// The absolute minimum.
     min_candidate_nodes_absolute: usize,
 }
 
@@ -47,14 +47,13 @@ pub struct PreemptionFailure {
     pub awaited: bool,
 }
 
-/// When a pod began to run, for which a pod that has not begun is the latest.
+/// A pod's start time; a pod that has not started sorts last.
 fn began(pod: &PodInfo) -> i64 {
     let status = pod.pod.status.as_ref();
     status.and_then(|s| s.start_time.as_ref()).map_or(i64::MAX, |time| time.0.as_second())
 }
 
-/// Sorts the most important first: by priority, then those that have run for longest. Of others that are alike it is
-/// always the same that comes first.
+/// Sorts the most important first: by priority, then by longest running. Ties are broken deterministically.
 fn by_importance(pods: &mut [Arc<PodInfo>]) {
     let importance = |pod: &PodInfo| (Reverse(pod.priority), began(pod));
     pods.sort_by(|a, b| importance(a).cmp(&importance(b)).then_with(|| a.uid.cmp(&b.uid)));
@@ -69,7 +68,7 @@ impl Preemption {
     pub fn loss(&self) -> PreemptionCost {
         let priorities = || self.victims.iter().map(|pod| i64::from(pod.priority));
         let highest = priorities().max().unwrap_or(i64::MIN);
-        // Priorities may be negative: each is raised by the same, so that more pods are never less loss.
+        // Priorities may be negative, so each is offset to keep more victims from costing less.
         let sum: i64 = priorities().map(|priority| priority + i64::from(i32::MAX) + 1).sum();
         let top = self.victims.iter().filter(|pod| i64::from(pod.priority) == highest);
         let earliest = top.map(|pod| began(pod)).min().unwrap_or(i64::MAX);
@@ -77,22 +76,22 @@ impl Preemption {
     }
 }
 
-/// What would make room on a node.
+/// The result of simulating preemption on a node.
 #[derive(Clone, Debug)]
 enum NodeCandidate {
-    /// That these leave.
+    /// Evicting these victims makes the pod fit.
     Made(PreemptionCost, Arc<Preemption>),
-    /// Nobody's leaving, for these reasons.
+    /// Preemption does not help, for these reasons.
     None(Arc<[String]>),
 }
 
-/// What was found out about nodes for pods of one kind and priority; it holds as [`Memory`](crate::memory::Memory)
-/// does.
+/// Cached preemption results for pods of one equivalence class and priority, invalidated like
+/// [`Memory`](crate::memory::Memory).
 #[derive(Debug, Default)]
 pub(crate) struct CandidateCache {
-    /// The priority, and how often budgets had changed.
+    /// The priority, and the PDB change count.
     found_for: (i32, u64),
-    /// By the node's place, with the state that it was in.
+    /// By node index, with the node's generation.
     nodes: Vec<Option<(u64, NodeCandidate)>>,
 }
 
@@ -107,7 +106,7 @@ impl CandidateCache {
     }
     fn on(&mut self, at: usize, cache: &Cache, checks: &mut Checks<'_>, pod: &PodInfo) -> NodeCandidate {
         let (node, generation) = (&cache.nodes()[at], cache.generation(at));
-        // What looks beyond the node, or at who else is to come, has to be asked each time.
+        // Results that depend on other nodes or on nominated pods cannot be cached.
         let lasts = checks.is_local() && cache.nominated(&node.name).next().is_none();
         if let Some((found, room)) = &self.nodes[at]
             && lasts
@@ -124,7 +123,7 @@ impl CandidateCache {
     }
 }
 
-/// Why the pod may not make others leave, if it may not.
+/// Why the pod may not preempt, if it may not.
 fn barred(cache: &Cache, pod: &PodInfo) -> Option<PreemptionFailure> {
     let no = |why: &str, awaited| {
         Some(PreemptionFailure { text: format!("preemption: not eligible due to {why}."), awaited })
@@ -213,7 +212,7 @@ pub fn preemptions(
     let mut memory = std::mem::take(&mut cache.memory);
     let mut kind = memory.take(profile, pod);
     kind.rooms.prepare(cache, pod);
-    // Nodes may have gone since the refusal, while extenders were asked.
+    // Nodes may have been removed while extenders were called.
     let there = unfit.resolvable.iter().copied().filter(|at| *at < cache.nodes().len());
     let there: Vec<usize> = there.collect();
     let found = find(profile, candidates, cache, &mut kind.rooms, pod, &there, random);

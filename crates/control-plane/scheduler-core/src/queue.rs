@@ -39,7 +39,7 @@ struct Entry {
     order: u64,
     attempts: u32,
     refused_by: Vec<&'static str>,
-    /// How many events there had been when it was last taken out to be tried.
+    /// The event count when it was last popped.
     events: u64,
     since: Instant,
 }
@@ -70,7 +70,7 @@ impl Backoff {
 #[derive(Debug, Default)]
 pub struct Queue {
     backoff: Backoff,
-    /// How many events there were.
+    /// The number of cluster events so far.
     events: u64,
     entries: HashMap<String, Entry>,
     /// Priority (negated), order, uid.
@@ -81,7 +81,7 @@ pub struct Queue {
     counter: u64,
     /// Pods held by gates.
     gated: usize,
-    /// Refused pods by plugin and `schedulerName`. What once was counted stays, at zero.
+    /// Unschedulable pods by plugin and `schedulerName`. Entries remain when they reach zero.
     refusers: BTreeMap<(&'static str, String), usize>,
 }
 
@@ -102,7 +102,7 @@ impl Queue {
     pub fn active_len(&self) -> usize {
         self.active.len()
     }
-    /// Pods that were refused, and wait for an event.
+    /// Unschedulable pods, which wait for an event.
     pub fn waiting_len(&self) -> usize {
         self.waiting.len()
     }
@@ -122,7 +122,7 @@ impl Queue {
     pub fn refusers(&self) -> impl Iterator<Item = (&(&'static str, String), &usize)> {
         self.refusers.iter()
     }
-    /// Counts a pod among those that were refused, or no more.
+    /// Adds a pod to the unschedulable counts, or removes it.
     fn count_refused(&mut self, entry: &Entry, waits: bool) {
         for plugin in &entry.refused_by {
             let key = (*plugin, entry.info.scheduler_name().to_owned());
@@ -207,7 +207,7 @@ impl Queue {
             self.turn(uid, |place| *place == SubQueue::Gated, SubQueue::Active);
         }
     }
-    /// Puts a pod elsewhere if it is where that makes sense.
+    /// Moves a pod to another sub-queue if its current one matches `from`.
     fn turn(&mut self, uid: &str, from: impl Fn(&SubQueue) -> bool, to: SubQueue) {
         if self.entries.get(uid).is_some_and(|entry| from(&entry.place))
             && let Some(mut entry) = self.take_out(uid)

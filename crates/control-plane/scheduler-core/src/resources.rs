@@ -109,9 +109,9 @@ fn container_request(container: &Container, assume_defaults: bool) -> Resources 
     out
 }
 
-/// What a pod asks for: the larger of its running containers' sum (sidecars included) and of any init
-/// container together with the sidecars started before it, plus overhead (KEP-753); pod-level requests,
-/// where stated, replace the sum (KEP-2837).
+/// A pod's requests: the larger of its running containers' sum (sidecars included) and of any init container together
+/// with the sidecars started before it, plus overhead (KEP-753). Pod-level requests, if set, replace the sum
+/// (KEP-2837).
 pub fn pod_requests(spec: &PodSpec, assume_defaults: bool) -> Resources {
     let mut running = Resources::default();
     for container in &spec.containers {

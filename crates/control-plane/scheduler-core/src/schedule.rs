@@ -26,7 +26,7 @@ pub enum Outcome {
 pub struct FitError {
     /// The text of the event and of the pod's condition.
     pub message: String,
-    /// Plugins that refused at least one node; their hints wake the pod.
+    /// Plugins that rejected at least one node; their queueing hints wake the pod.
     pub plugins: Vec<&'static str>,
     /// Indexes in [`Cache::nodes`] of the nodes where preemption might help.
     pub resolvable: Vec<usize>,
@@ -37,9 +37,9 @@ pub struct Checks<'a> {
     cache: &'a Cache,
     pod: &'a PodInfo,
     pub(crate) only: Option<Vec<String>>,
-    /// Of plugins that look at the node alone.
+    /// The filters that depend only on the node.
     local: Vec<Box<dyn Check + 'a>>,
-    /// Of those that look beyond it.
+    /// The filters that also depend on other nodes.
     wide: Vec<Box<dyn Check + 'a>>,
 }
 
@@ -81,28 +81,28 @@ impl<'a> Checks<'a> {
     /// Whether a node fits as it is.
     ///
     /// # Errors
-    /// With the first refusal.
+    /// The first rejection.
     pub fn node(&self, node: &NodeInfo) -> Result<(), Rejection> {
         self.local(node)?;
         self.wide(node)
     }
-    /// Whether a node fits by itself.
+    /// Runs the node-local filters.
     pub(crate) fn local(&self, node: &NodeInfo) -> Result<(), Rejection> {
         self.local.iter().try_for_each(|check| check.node(node))
     }
-    /// Whether nothing is asked that looks beyond a node.
+    /// Whether all filters are node-local.
     pub(crate) fn is_local(&self) -> bool {
         self.wide.is_empty()
     }
     fn wide(&self, node: &NodeInfo) -> Result<(), Rejection> {
         self.wide.iter().try_for_each(|check| check.node(node))
     }
-    /// Puts a pod on the copy of a node.
+    /// Adds a pod to a copy of a node.
     pub fn add(&mut self, node: &mut NodeInfo, pod: &Arc<PodInfo>) {
         node.add_pod(pod.clone());
         self.shift(pod, node, 1);
     }
-    /// Takes a pod off the copy of a node.
+    /// Removes a pod from a copy of a node.
     pub fn remove(&mut self, node: &mut NodeInfo, pod: &PodInfo) {
         node.remove_pod(&pod.uid);
         self.shift(pod, node, -1);
@@ -110,7 +110,7 @@ impl<'a> Checks<'a> {
     fn shift(&mut self, pod: &PodInfo, node: &NodeInfo, by: i64) {
         self.local.iter_mut().chain(&mut self.wide).for_each(|check| check.shift(pod, node, by));
     }
-    /// Pods that are to have the node, and come before this one.
+    /// The pods nominated to the node that take precedence over this one.
     fn nominated(&self, node: &NodeInfo) -> Vec<Arc<PodInfo>> {
         let first = |other: &&Arc<PodInfo>| other.priority >= self.pod.priority && other.uid != self.pod.uid;
         self.cache.nominated(&node.name).filter(first).cloned().collect()
@@ -124,7 +124,7 @@ impl<'a> Checks<'a> {
         self.after_nominated(node)?;
         self.node(node)
     }
-    /// The same of a node that is known to fit by itself.
+    /// Like `node_with_nominated`, for a node that passed the node-local filters.
     fn wide_with_nominated(&mut self, node: &NodeInfo) -> Result<(), Rejection> {
         self.after_nominated(node)?;
         self.wide(node)
@@ -224,7 +224,7 @@ fn find(
         return Ok(vec![Offer { place: node.place, score: 0 }]);
     }
     let mut refused = Refusals::default();
-    // A pod that names its nodes is one of a kind, and worth no memory.
+    // A pod that names its nodes is unique, so caching its results would not help.
     if let Some(names) = checks.only.take() {
         let feasible = among(cache, &names, &mut checks, &mut refused);
         filtered(&feasible);
@@ -285,10 +285,10 @@ pub(crate) fn summary(all: usize, reasons: &BTreeMap<String, usize>) -> String {
     if texts.is_empty() { message } else { format!("{message}: {}.", texts.join(", ")) }
 }
 
-/// The nodes that were refused. Texts are made of them only when no node fits.
+/// The rejected nodes. Messages are built only if no node fits.
 #[derive(Default)]
 struct Refusals {
-    /// The place of the node, and the kind's reason.
+    /// The node's index, and the index of the cached rejection.
     remembered: Vec<(usize, u32)>,
     others: Vec<(usize, Rejection)>,
 }
@@ -333,7 +333,7 @@ impl Refusals {
     }
 }
 
-/// Of these nodes, all that fit.
+/// The feasible nodes among those named.
 fn among(cache: &Cache, names: &[String], checks: &mut Checks<'_>, refused: &mut Refusals) -> Vec<usize> {
     let places = names.iter().filter_map(|name| cache.place(name)).filter(|at| cache.nodes()[*at].known);
     let fits = |at: &usize| match checks.node_with_nominated(&cache.nodes()[*at]) {
@@ -346,7 +346,7 @@ fn among(cache: &Cache, names: &[String], checks: &mut Checks<'_>, refused: &mut
     places.filter(fits).collect()
 }
 
-/// The search for nodes that fit, which begins with what is remembered of them.
+/// The search for feasible nodes, which uses cached results.
 struct Search<'a, 'k> {
     kind: &'k mut Kind,
     asking: SchedulingAttempt<'a>,
@@ -370,7 +370,7 @@ impl Search<'_, '_> {
             },
         }
     }
-    /// So many nodes that fit, if there are.
+    /// Finds up to `wanted` feasible nodes.
     fn enough(&mut self, wanted: usize, start: &mut usize, checks: &mut Checks<'_>) -> Vec<usize> {
         let nodes = self.asking.cache.nodes().len();
         let mut feasible = Vec::new();

@@ -11,13 +11,13 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-/// The provisioner of classes whose volumes people make.
+/// The provisioner of StorageClasses with static PVs only.
 const NOBODY: &str = "kubernetes.io/no-provisioner";
 
 #[derive(Debug)]
 struct Volume {
     object: Arc<PersistentVolume>,
-    /// Alternatives that a node must match one of; none: every node will do.
+    /// The PV's node affinity terms; `None` matches every node.
     reach: Option<Vec<Term>>,
 }
 
@@ -29,16 +29,16 @@ impl Volume {
     }
 }
 
-/// All that is known of storage.
+/// The scheduler's view of storage objects.
 #[derive(Debug, Default)]
 pub struct Storage {
     /// By namespace and name.
     claims: HashMap<(String, String), Arc<PersistentVolumeClaim>>,
     volumes: HashMap<String, Volume>,
     classes: HashMap<String, Arc<StorageClass>>,
-    /// Volumes that a pod whose binding is under way will take, with its uid.
+    /// PVs reserved for pods that are being bound, with the pod's UID.
     promised: HashMap<String, String>,
-    /// What CSI drivers tell.
+    /// The state of CSI drivers.
     pub csi: Csi,
 }
 
@@ -87,29 +87,29 @@ pub enum PvcError {
 /// How a claim gets its volume once the node is chosen.
 #[derive(Clone, Debug)]
 pub enum VolumeAssignment {
-    /// By one that is there.
+    /// Bind this existing PV.
     Volume(Arc<PersistentVolume>, Arc<PersistentVolumeClaim>),
-    /// By one that its provisioner makes for the node.
+    /// Provision a volume for the node.
     Made(Arc<PersistentVolumeClaim>),
 }
 
-/// What a pod's claims ask of its node.
+/// The requirements that a pod's claims place on its node.
 pub struct VolumeRequirements<'a> {
     storage: &'a Storage,
     bound: Vec<&'a Volume>,
-    /// Claims that wait for the pod to have a node, the smallest first.
+    /// Unbound `WaitForFirstConsumer` claims, smallest first.
     waiting: Vec<&'a Arc<PersistentVolumeClaim>>,
 }
 
 impl VolumeRequirements<'_> {
-    /// Whether any node will do.
+    /// Whether every node satisfies them.
     pub fn is_empty(&self) -> bool {
         self.waiting.is_empty() && self.bound.iter().all(|volume| volume.reach.is_none())
     }
     /// How the claims get their volumes on a node.
     ///
     /// # Errors
-    /// When they cannot, with the reason.
+    /// When the node cannot satisfy the claims.
     pub fn on(&self, node: &NodeInfo) -> Result<Vec<VolumeAssignment>, &'static str> {
         if !self.bound.iter().all(|volume| volume.reaches(node)) {
             return Err("node(s) didn't match PersistentVolume's node affinity");
@@ -120,7 +120,8 @@ impl VolumeRequirements<'_> {
             let storage = self.storage;
             let chosen = selected_node(claim);
             if chosen.is_some_and(|chosen| chosen != node.name) {
-                // Its volume is being made there. A provisioner that cannot takes the choice back.
+                // Its volume is being provisioned on another node. If that fails, the provisioner removes the selected
+                // node.
                 return Err(NO_VOLUME);
             }
             let free = storage.volumes.values().filter(|volume| {
@@ -231,8 +232,7 @@ impl Storage {
         let name = claim.spec.as_ref()?.volume_name.as_deref()?;
         self.volumes.get(name).map(|volume| &volume.object)
     }
-    /// Volumes of CSI drivers that a pod has or will have, each with its driver. One that is not made yet goes by the
-    /// name of its claim.
+    /// The pod's CSI volumes, each with its driver. An unprovisioned volume is identified by its claim.
     pub fn driver_volumes(&self, pod: &PodInfo) -> BTreeMap<String, String> {
         let volume = |claim: &Arc<PersistentVolumeClaim>| match self.volume_of(claim) {
             Some(volume) => driver_volume(volume),
@@ -249,8 +249,7 @@ impl Storage {
         let volumes = self.csi.attached(node).filter_map(|name| self.volumes.get(name));
         volumes.filter_map(|volume| driver_volume(&volume.object)).collect()
     }
-    /// A claim whose volume its provisioner does not make for a node any more, though it was asked to: those in `asked`
-    /// have been seen to be.
+    /// A claim whose provisioner removed the selected node. `asked` lists the claims that were seen with one.
     pub fn given_up(
         &self,
         takings: &[VolumeAssignment],
@@ -273,10 +272,10 @@ impl Storage {
     pub fn has_all(&self, pod: &PodInfo) -> bool {
         pod.claims.iter().all(|wanted| self.claim(pod, wanted).is_some_and(|claim| is_bound(claim)))
     }
-    /// What the claims of a pod ask of its node.
+    /// The requirements that a pod's claims place on its node.
     ///
     /// # Errors
-    /// When no node could do, with the reason.
+    /// When no node can satisfy them.
     pub fn needs(&self, pod: &PodInfo) -> Result<VolumeRequirements<'_>, PvcError> {
         let mut needs = VolumeRequirements { storage: self, bound: Vec::new(), waiting: Vec::new() };
         let mut unbound = false;
@@ -305,7 +304,7 @@ impl Storage {
                 return Err(PvcError::Deleting(name.clone()));
             }
             if is_bound(claim) {
-                // A volume that is not known yet is known in a moment, and wakes the pod.
+                // If the PV is not cached yet, its arrival wakes the pod.
                 needs.bound.push(self.volumes.get(volume).ok_or(PvcError::VolumeNotFound)?);
             } else if volume.is_empty() && self.class(claim).is_some_and(|class| waits_for_pod(class)) {
                 needs.waiting.push(claim);
@@ -323,7 +322,7 @@ impl Storage {
         needs.waiting.sort_by_key(|claim| size(claim));
         Ok(needs)
     }
-    /// Keeps volumes for a pod until they say so themselves.
+    /// Reserves PVs for a pod, until their bindings are observed.
     pub fn promise(&mut self, pod: &PodInfo, takings: &[VolumeAssignment]) {
         for taking in takings {
             if let VolumeAssignment::Volume(volume, _) = taking {
@@ -331,7 +330,7 @@ impl Storage {
             }
         }
     }
-    /// The pod gets none of what was promised to it.
+    /// Releases everything that was reserved for the pod.
     pub fn break_promises(&mut self, uid: &str) {
         self.promised.retain(|_, to| to != uid);
     }

@@ -9,19 +9,19 @@ use crate::{NodeInfo, PodInfo};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-/// Most tallies kept; the one unused for the longest goes. Each workload with affinity or spreading needs one a term.
+/// The maximum number of tallies, evicted in LRU order. Each workload needs one per affinity term or spread constraint.
 const TALLIES_MAX: usize = 512;
 
 /// Pods and nodes of one domain.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Count {
-    /// Nodes that count.
+    /// Eligible nodes.
     pub nodes: u32,
-    /// Pods that count.
+    /// Matching pods.
     pub pods: u32,
 }
 
-/// The answer to one [`Query`].
+/// The result of one [`Query`].
 #[derive(Debug)]
 pub struct Tally {
     query: Arc<Query>,
@@ -73,7 +73,7 @@ impl Tally {
     pub fn pods_in(&self, domain: Domain) -> u32 {
         self.domains.get(domain as usize).map_or(0, |count| count.pods)
     }
-    /// All domains that have a node that counts.
+    /// All domains that have an eligible node.
     pub fn domains(&self) -> impl Iterator<Item = (Domain, Count)> {
         self.domains.iter().enumerate().filter(|(_, count)| count.nodes > 0).map(|(n, c)| (n as Domain, *c))
     }
@@ -83,7 +83,7 @@ impl Tally {
     }
 }
 
-/// A term that placed pods hold, with the number of these pods by domain.
+/// An affinity term of scheduled pods, with the number of these pods by domain.
 #[derive(Debug)]
 pub struct TermCounts {
     /// The term.
@@ -93,13 +93,13 @@ pub struct TermCounts {
 }
 
 impl TermCounts {
-    /// Pods in a domain that hold it.
+    /// The pods in a domain that have the term.
     pub fn pods_in(&self, domain: Domain) -> u32 {
         self.domains.get(&domain).copied().unwrap_or(0)
     }
 }
 
-/// Tallies by their questions, and by the namespaces whose pods they may count.
+/// Tallies by query, and by the namespaces whose pods they may count.
 #[derive(Debug, Default)]
 struct TallyIndex {
     places: HashMap<String, usize>,
@@ -146,7 +146,7 @@ impl TallyIndex {
     }
 }
 
-/// All that is counted.
+/// All pod counts by topology domain.
 #[derive(Debug, Default)]
 pub struct Tallies {
     topology: Topology,
@@ -156,7 +156,7 @@ pub struct Tallies {
 }
 
 impl Tallies {
-    /// Begins what is not counted yet of what a pod asks.
+    /// Starts tallies for those of the pod's queries that have none yet.
     pub fn prepare(&mut self, pod: &PodInfo, nodes: &[NodeInfo], namespaces: &Namespaces) {
         let Some(relations) = &pod.relations else { return };
         self.clock += 1;
@@ -179,7 +179,7 @@ impl Tallies {
         self.asked.insert(tally);
     }
     fn make_room(&mut self) {
-        // What this pod has asked already stays: a pod may ask more than there is room for.
+        // Never evict this pod's own tallies: it may have more queries than the limit.
         if self.asked.places.len() < TALLIES_MAX {
             return;
         }
@@ -190,24 +190,24 @@ impl Tallies {
             self.topology.release(tally.key);
         }
     }
-    /// The answer to a question of a pod that was prepared for.
+    /// The result of a query of a pod that was passed to `prepare`.
     pub fn answer(&self, query: &Query) -> Option<DomainCounts<'_>> {
         let tally = self.asked.get(&query.id)?;
         Some(DomainCounts { tally, places: self.topology.of(tally.key) })
     }
-    /// Terms that placed pods hold, and which domain of theirs each node is in.
+    /// The affinity terms of scheduled pods, with each node's domain for them.
     pub fn held(&self) -> impl Iterator<Item = (&TermCounts, NodeDomains<'_>)> {
         self.held.values().map(|holders| (holders, self.topology.of(holders.key)))
     }
-    /// A node has come, behind all others, that has no pods and nothing known of it.
+    /// Appends a node that has no pods and no Node object yet.
     pub fn node_added(&mut self, node: &NodeInfo) {
         self.topology.add(node);
     }
-    /// A node that had no pods and nothing known of it is gone, and the last one has its place.
+    /// Removes a node that has no pods and no Node object. The last node takes its index.
     pub fn node_removed(&mut self, place: usize) {
         self.topology.remove(place);
     }
-    /// A node is not what it was: its labels, its taints, or whether it is known.
+    /// Updates the counts after a node's labels, taints or `known` flag changed.
     pub fn node_changed(
         &mut self,
         was: &NodeInfo,
@@ -225,7 +225,7 @@ impl Tallies {
         }
         node.pods.iter().for_each(|pod| self.hold(pod, node, by, nodes));
     }
-    /// A pod comes to a node (`by` is 1) or leaves it (-1).
+    /// Adds a pod to a node (`by` is 1) or removes it (-1).
     pub fn pod(
         &mut self,
         pod: &PodInfo,
@@ -274,7 +274,7 @@ impl Tallies {
             self.topology.release(tally.key);
         }
     }
-    /// All that is counted, by names: what it hangs on is the nodes and pods alone, and not what became of them before.
+    /// All counts by name, which depend only on the current nodes and pods and not on their history.
     pub fn written(&self) -> BTreeMap<String, BTreeMap<&str, Count>> {
         let asked = self.asked.all().map(|tally| {
             let id = &tally.query.id;
@@ -294,26 +294,26 @@ impl Tallies {
 /// A tally, and which of its domains each node is in.
 #[derive(Clone, Copy, Debug)]
 pub struct DomainCounts<'a> {
-    /// What is counted.
+    /// The counts by domain.
     pub tally: &'a Tally,
-    /// Where.
+    /// The domain of each node.
     pub places: NodeDomains<'a>,
 }
 
-/// An answer that can be moved on, to see how things would be with other pods.
+/// Counts with simulated additions and removals of pods.
 pub struct AdjustedCounts<'a> {
-    /// The question.
+    /// The query.
     pub query: &'a Query,
     answer: DomainCounts<'a>,
     by: CountDeltas,
 }
 
 impl<'a> AdjustedCounts<'a> {
-    /// The answer as it is.
+    /// Starts from the actual counts.
     pub fn new(query: &'a Query, answer: DomainCounts<'a>) -> Self {
         AdjustedCounts { query, answer, by: CountDeltas::default() }
     }
-    /// Pods in the domain of a node; nothing when it lacks the label.
+    /// Pods in the domain of a node; `None` if it lacks the label.
     pub fn pods_at(&self, node: &NodeInfo) -> Option<i64> {
         self.answer.places.domain(node).map(|domain| self.pods_in(domain))
     }
@@ -324,7 +324,7 @@ impl<'a> AdjustedCounts<'a> {
     pub fn pods(&self) -> i64 {
         i64::try_from(self.answer.tally.pods()).unwrap_or(i64::MAX) + self.by.sum()
     }
-    /// Pods in the domain that has fewest; nothing without domains.
+    /// Pods in the emptiest domain; `None` without domains.
     pub fn fewest(&self) -> Option<i64> {
         self.answer.tally.domains().map(|(domain, count)| i64::from(count.pods) + self.by.of(domain)).min()
     }
@@ -332,7 +332,7 @@ impl<'a> AdjustedCounts<'a> {
     pub fn domains(&self) -> usize {
         self.answer.tally.present
     }
-    /// A pod comes to a node, or leaves it.
+    /// Simulates adding a pod to a node, or removing it.
     pub fn shift(&mut self, pod: &PodInfo, node: &NodeInfo, by: i64, namespaces: &Namespaces) {
         if !self.query.counts(pod, namespaces) || !self.query.nodes.admits(node) {
             return;
@@ -343,19 +343,19 @@ impl<'a> AdjustedCounts<'a> {
     }
 }
 
-/// By how much a few of many counts are moved.
+/// Sparse adjustments to per-domain counts.
 #[derive(Debug, Default)]
 pub struct CountDeltas(Vec<(Domain, i64)>);
 
 impl CountDeltas {
-    /// By how much a domain's is.
+    /// The adjustment of a domain.
     pub fn of(&self, domain: Domain) -> i64 {
         self.0.iter().find(|(moved, _)| *moved == domain).map_or(0, |(_, by)| *by)
     }
     fn sum(&self) -> i64 {
         self.0.iter().map(|(_, by)| by).sum()
     }
-    /// Moves one of them.
+    /// Adjusts a domain.
     pub fn add(&mut self, domain: Domain, by: i64) {
         match self.0.iter().position(|(moved, _)| *moved == domain) {
             None => self.0.push((domain, by)),

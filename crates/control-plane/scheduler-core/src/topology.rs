@@ -16,9 +16,9 @@ const NONE: Domain = Domain::MAX;
 #[derive(Debug, Default)]
 struct Key {
     label: String,
-    /// How many count by it; nobody: the place is free.
+    /// The reference count; zero marks a free slot.
     users: usize,
-    /// The domain of each node, by its place.
+    /// The domain of each node, by node index.
     domains: Vec<Domain>,
     numbers: HashMap<Arc<str>, Domain>,
     names: Vec<Arc<str>>,
@@ -59,7 +59,7 @@ impl Key {
 pub struct Topology(Vec<Key>);
 
 impl Topology {
-    /// Begins to use a key; gives its number.
+    /// Takes a reference to a key, and returns its number.
     pub(crate) fn acquire(&mut self, label: &str, nodes: &[NodeInfo]) -> usize {
         if let Some(at) = self.0.iter().position(|key| key.users > 0 && key.label == label) {
             self.0[at].users += 1;
@@ -85,7 +85,7 @@ impl Topology {
     pub(crate) fn of(&self, key: usize) -> NodeDomains<'_> {
         NodeDomains(&self.0[key].domains)
     }
-    /// A node has come, behind all others.
+    /// Appends a node.
     pub(crate) fn add(&mut self, node: &NodeInfo) {
         for key in self.0.iter_mut().filter(|key| key.users > 0) {
             let domain = key.enter(&node.labels);
@@ -95,13 +95,13 @@ impl Topology {
     /// Labels of a node changed.
     pub(crate) fn change(&mut self, node: &NodeInfo) {
         for key in self.0.iter_mut().filter(|key| key.users > 0) {
-            // First into the new one: a domain that stays keeps its number.
+            // Enter the new domain first, so that an unchanged domain keeps its number.
             let domain = key.enter(&node.labels);
             let was = std::mem::replace(&mut key.domains[node.place], domain);
             key.leave(was);
         }
     }
-    /// A node is gone, and the last one has its place.
+    /// Removes a node. The last node takes its index.
     pub(crate) fn remove(&mut self, place: usize) {
         for key in self.0.iter_mut().filter(|key| key.users > 0) {
             let was = key.domains.swap_remove(place);
@@ -119,7 +119,7 @@ impl Topology {
 pub struct NodeDomains<'a>(&'a [Domain]);
 
 impl NodeDomains<'_> {
-    /// The domain of a node; nothing when it lacks the label.
+    /// The domain of a node; `None` if it lacks the label.
     pub fn domain(&self, node: &NodeInfo) -> Option<Domain> {
         self.0.get(node.place).copied().filter(|domain| *domain != NONE)
     }

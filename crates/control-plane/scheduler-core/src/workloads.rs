@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, HashMap};
 
 type Labels = BTreeMap<String, String>;
 
-/// What selects pods, by namespace and name.
+/// The selectors of Services and workload controllers, by namespace and name.
 #[derive(Debug, Default)]
 pub struct Workloads {
     services: HashMap<String, HashMap<String, Labels>>,
@@ -31,7 +31,7 @@ pub fn having(labels: &Labels) -> LabelSelector {
 }
 
 impl Workloads {
-    /// Adds or changes a Service; one without a selector says nothing.
+    /// Adds or updates a Service. One without a selector has no effect.
     pub fn set_service(&mut self, namespace: &str, name: &str, selector: Option<&Labels>) {
         match selector {
             None => self.remove_service(namespace, name),
@@ -64,7 +64,7 @@ impl Workloads {
     pub fn remove_controller(&mut self, kind: &'static str, namespace: &str, name: &str) {
         self.controllers.remove(&(kind, namespace.to_owned(), name.to_owned()));
     }
-    /// The pods that a pod belongs with: those of its Services and its controller together. Nothing without any.
+    /// The combined selector of a pod's Services and controller; `None` if it has neither.
     pub fn selector(&self, pod: &PodInfo) -> Option<LabelSelector> {
         let mut selector = LabelSelector::default();
         for labels in self.services.get(pod.namespace()).into_iter().flat_map(HashMap::values) {
@@ -85,7 +85,7 @@ impl Workloads {
             let own = self.controllers.get(&key).map(|selector| &selector.requirements);
             selector.requirements.extend(own.into_iter().flatten().cloned());
         }
-        // The order that a map has is none: equal questions are to be equal.
+        // Sort the requirements, so that equal queries compare equal.
         selector.requirements.sort_by_cached_key(|requirement| format!("{requirement:?}"));
         selector.requirements.dedup();
         (!selector.requirements.is_empty()).then_some(selector)

@@ -216,7 +216,7 @@ const POINTS: [&str; 15] = [
     "placementScore",
 ];
 
-/// What a point switches: whether plugins refuse nodes there, and whether they score. Others say nothing here.
+/// Converts the extension points that enable or disable filters and scores. Other points have no effect.
 fn switches(plugins: &BTreeMap<String, Point>) -> Vec<Switch> {
     let mut out = Vec::new();
     let mut add = |name: &str, filters: bool, scores: bool| {
@@ -236,7 +236,7 @@ fn switches(plugins: &BTreeMap<String, Point>) -> Vec<Switch> {
             }),
         }));
     };
-    // What is said of one point outweighs what is said of all.
+    // A specific extension point overrides `multiPoint`.
     add("multiPoint", true, true);
     for point in ["preFilter", "filter", "postFilter"] {
         add(point, true, false);
@@ -247,7 +247,7 @@ fn switches(plugins: &BTreeMap<String, Point>) -> Vec<Switch> {
     out
 }
 
-/// Arguments by plugin, without the type that upstream writes into them.
+/// Arguments by plugin, without upstream's type metadata.
 fn args(config: Vec<PluginConfig>) -> BTreeMap<String, isopod_api::Value> {
     let plain = |mut args: isopod_api::Map| {
         args.remove("apiVersion");
@@ -268,7 +268,7 @@ impl Config {
         if file.kind != "KubeSchedulerConfiguration" || file.api_version != "kubescheduler.config.k8s.io/v1" {
             return Err(Error::Config(ConfigError::Kind { api_version: file.api_version, kind: file.kind }));
         }
-        // These steer upstream's own machinery and change nothing that can be observed here.
+        // These tune upstream's implementation, and have no observable effect here.
         let _ = (file.client_connection, file.parallelism, file.delay_cache_until_active);
         let _ = (file.enable_profiling, file.enable_contention_profiling);
         let usual = Backoff::default();

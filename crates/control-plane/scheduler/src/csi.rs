@@ -39,7 +39,7 @@ impl State {
         self.wake(&ClusterEvent::StorageChanged, now);
     }
 
-    /// Only the end of an attachment helps a pod that waits.
+    /// Only a deleted attachment can make a pending pod schedulable.
     pub(crate) fn attachment_changed(&mut self, change: &Change<VolumeAttachment>, now: Duration) {
         match change {
             Change::Deleted(attachment) => {

@@ -59,10 +59,10 @@ fn is_conflict(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if status.code == 409)
 }
 
-/// Whether the devices of a claim are ready for its pod: those that have to be prepared say so by conditions.
+/// Whether a claim's devices are ready, according to their binding conditions.
 ///
 /// # Errors
-/// When one of them will never be.
+/// When a device reports a binding failure condition.
 fn is_ready(claim: &ResourceClaim) -> Result<bool, BindingFailed> {
     let devices = allocation(claim).and_then(|allocation| allocation.devices.as_ref());
     for result in devices.into_iter().flat_map(|devices| devices.results.iter().flatten()) {
@@ -93,7 +93,7 @@ fn is_ready(claim: &ResourceClaim) -> Result<bool, BindingFailed> {
     Ok(true)
 }
 
-/// Whether its devices will not be ready any more.
+/// Whether the claim's devices will never become ready.
 fn has_failed(claim: &ResourceClaim) -> bool {
     let since = allocation(claim).and_then(|allocation| allocation.allocation_timestamp.as_ref());
     let is_late = || {
@@ -109,7 +109,7 @@ fn has_failed(claim: &ResourceClaim) -> bool {
 }
 
 impl Scheduler {
-    /// Whether a pod has claims for devices: such as it names, or one for its extended resources.
+    /// Whether a pod has ResourceClaims, either in its spec or for its extended resources.
     pub(crate) fn has_claims(&self, pod: &PodInfo) -> bool {
         let has_special = || {
             let devices = &self.state.lock().cache.devices;
@@ -122,7 +122,7 @@ impl Scheduler {
         Api::namespaced(self.client.clone(), pod.namespace())
     }
 
-    /// Writes what the pod's claims get, and waits until their devices are ready.
+    /// Writes the allocations of the pod's claims, and waits until their devices are ready.
     pub(crate) async fn obtain_devices(&self, pod: &PodInfo, node: &str) -> Result<(), DeviceError> {
         if !self.has_claims(pod) {
             return Ok(());
@@ -144,7 +144,7 @@ impl Scheduler {
             }
             let claims = devices.claims(pod);
             claims.iter().try_fold(true, |all, claim| {
-                // What was written may not have been seen yet.
+                // The informer may not have seen the write yet.
                 Ok::<_, BindingFailed>(all && is_reserved_for(claim, &pod.uid) && is_ready(claim)?)
             })
         };
@@ -172,7 +172,7 @@ impl Scheduler {
         tokio::time::timeout(PATIENCE, all_ready).await.map_err(|_| DeviceError::Timeout)?
     }
 
-    /// Makes the claim for a pod's extended resources, and tells the pod, by which its node finds it.
+    /// Creates the claim for a pod's extended resources, and records it in the pod's status for the kubelet.
     async fn make_claim(
         &self,
         api: &Api<ResourceClaim>,
@@ -225,7 +225,7 @@ impl Scheduler {
         self.patch_status(pod, json!({"extendedResourceClaimStatus": null})).await;
     }
 
-    /// The pod was not bound: others may have its claims.
+    /// Releases the claims of a pod that was not bound.
     pub(crate) async fn return_devices(&self, pod: &PodInfo) {
         if !self.has_claims(pod) {
             return;
@@ -283,7 +283,7 @@ impl Scheduler {
     }
 }
 
-/// Gives a claim its devices and reserves it for the pod.
+/// Allocates a claim and reserves it for the pod.
 async fn grant_claim(api: &Api<ResourceClaim>, pod: &PodInfo, grant: Grant) -> Result<(), DeviceError> {
     let mut claim = grant.claim.as_ref().clone();
     let name = claim.metadata.name.clone().unwrap_or_default();
@@ -340,7 +340,7 @@ async fn write(
         if allocation(&claim).is_some() {
             return Err(Failure::Taken);
         }
-        // The finalizer comes first: a claim with devices is never without it.
+        // Add the finalizer first: an allocated claim must always have it.
         let finalizers = claim.metadata.finalizers.get_or_insert_default();
         if !finalizers.iter().any(|finalizer| finalizer == PROTECTION) {
             finalizers.push(PROTECTION.to_owned());

@@ -24,10 +24,10 @@ use tracing::debug;
 const UNSCHEDULABLE: &str = "pod group is unschedulable";
 const AWAITS_ROOM: &str = "pod group is waiting for preemption to complete";
 
-/// What is decided for pods that were tried together.
+/// The decisions for pods that were scheduled together.
 pub(crate) type Decisions = Vec<(Arc<PodInfo>, Decision)>;
 
-/// Lets the pods of a gang into the queue once there are enough of them, and keeps them from it before.
+/// Holds a gang's pods in the queue until there are enough of them, and then releases them.
 fn sort(queue: &mut Queue, gang: &Gang) {
     for uid in gang.pods() {
         if gang.is_complete() {
@@ -50,7 +50,7 @@ impl State {
         }
     }
 
-    /// A pod is there, and may be what its gang was waiting for.
+    /// Records a pod, which may complete its gang.
     pub(crate) fn joined(&mut self, pod: &PodInfo) {
         let Some(gang) = self.gangs.as_mut().and_then(|gangs| gangs.add(pod)) else { return };
         if gang.is_complete() && gang.pods().len() > gang.least() {
@@ -66,8 +66,7 @@ impl State {
         }
     }
 
-    /// All pods that have to be tried with one that was taken from the queue, it among them; nothing if it may go
-    /// alone.
+    /// The pods to schedule together with a popped pod, including itself; `None` if it is scheduled alone.
     pub(crate) fn gang_of(&mut self, pod: &Arc<PodInfo>) -> Option<Vec<Arc<PodInfo>>> {
         let gang = self.gangs.as_ref()?.of(pod).filter(|gang| gang.least() > 0)?;
         let profile = self.profiles.iter().find(|profile| profile.scheduler_name == pod.scheduler_name())?;
@@ -75,12 +74,12 @@ impl State {
         plugins.find(|part| part.filters && part.plugin.name() == GangScheduling::NAME)?;
         let mut pods = vec![pod.clone()];
         pods.extend(self.queue.pop_with(pod, gang.pods().iter()));
-        // So that none can ask another to leave the place that it was just given.
+        // Highest priority first, so that no member preempts another that was just placed.
         pods.sort_by_key(|pod| std::cmp::Reverse(pod.priority));
         Some(pods)
     }
 
-    /// Takes back what was decided for a gang if too few of it have nodes. Gives whether it has them; if not, why.
+    /// Rolls back a gang's decisions if too few of its pods have nodes. Returns whether enough have, or why not.
     pub(crate) fn settle_gang(&mut self, decided: &mut Decisions, now: Duration) -> Result<(), &'static str> {
         let Some((first, _)) = decided.first() else { return Ok(()) };
         let Some(gang) = self.gangs.as_ref().and_then(|gangs| gangs.of(first)) else { return Ok(()) };
@@ -114,7 +113,7 @@ impl State {
                     };
                 }
                 Decision::Wait { nominated, victims, .. } if !room_is_made => {
-                    // Nobody has to leave for a gang that would not fit all the same.
+                    // Preempt nothing for a gang that would still not fit.
                     victims.clear();
                     if self.cache.nominated_node(&pod.uid).is_some() {
                         self.cache.nominations.remove(&pod.uid);
@@ -129,7 +128,7 @@ impl State {
 }
 
 impl Scheduler {
-    /// Decides for all pods of a gang.
+    /// Schedules all pods of a gang.
     pub(crate) async fn decide_gang(&self, pods: Vec<Arc<PodInfo>>) -> Decisions {
         let mut decided = Vec::with_capacity(pods.len());
         for pod in pods {
@@ -146,7 +145,7 @@ impl Scheduler {
         decided
     }
 
-    /// Writes into the status of a PodGroup whether its pods have nodes. Once they had, that stays.
+    /// Records in a PodGroup's status whether its pods are scheduled. Once true, the condition stays true.
     fn report_gang(&self, group: &PodGroup, settled: Result<(), &'static str>) {
         let conditions = group.status.as_ref().and_then(|status| status.conditions.as_ref());
         let had = conditions.into_iter().flatten().find(|condition| condition.type_ == "PodGroupScheduled");

@@ -37,8 +37,8 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Bindings under way at once; each is one small request. With fewer than there are clients who create pods, pods pile
-/// up; with many more than this, they would not fit the queues that an API server has for the scheduler.
+/// Maximum concurrent bindings; each is one small request. With fewer than there are clients creating pods, pods pile
+/// up; many more would overflow the API server's flow control queues for the scheduler.
 const BINDINGS_MAX: usize = 256;
 
 /// The number of consecutive decisions after which the queue size metrics are updated.
@@ -49,13 +49,13 @@ struct Scheduler {
     recorder: EventRecorder,
     state: Mutex<State>,
     wake: Notify,
-    /// Told of every change of a claim, for volumes or devices.
+    /// Notified of every change to a PVC or ResourceClaim.
     storage_changed: Notify,
     bindings: Arc<Semaphore>,
     extenders: Vec<Extender>,
     /// The Node objects sent to extenders.
     nodes: Store<Node>,
-    /// Where gangs are switched on.
+    /// Set if gang scheduling is enabled.
     pod_groups: Option<Store<PodGroup>>,
     start: Instant,
 }
@@ -120,7 +120,7 @@ async fn lead(
     let device_claims = informers.get::<ResourceClaim>();
     let (device_classes, slices) = (informers.get::<DeviceClass>(), informers.get::<ResourceSlice>());
     let (namespaces, budgets) = (informers.get::<Namespace>(), informers.get::<PodDisruptionBudget>());
-    // Decisions before the caches are complete would put pods onto nodes that are full.
+    // Scheduling before the caches have synced would overcommit nodes.
     tokio::select! {
         () = shutdown.cancelled() => return Ok(()),
         () = async {
@@ -141,7 +141,7 @@ async fn lead(
             workloads.wait_synced().await;
         } => {}
     }
-    // Pods come last: they are judged by all the rest.
+    // Pods come last, since scheduling them depends on all other objects.
     scheduler.follow(&namespaces, |state, change, _| state.namespace_changed(change));
     scheduler.follow(&budgets, |state, change, _| state.budget_changed(change));
     workloads.follow(&scheduler);
@@ -158,7 +158,7 @@ async fn lead(
     scheduler.follow(&device_claims, State::device_claim_changed);
     scheduler.tell_waiting(&device_claims);
     scheduler.follow(&nodes, State::node_changed);
-    // Nobody waited for these, which the API server may not serve: then only pods wait that name one.
+    // PodGroups are not waited for, since the API server may not serve them. Only pods that name one are then blocked.
     if let Some(groups) = &pod_groups {
         scheduler.follow(groups, State::pod_group_changed);
     }
@@ -188,7 +188,7 @@ impl Scheduler {
         });
     }
 
-    /// Tells pods whose binding waits for a claim that one changed.
+    /// Wakes the bindings that wait for a claim whenever one changes.
     fn tell_waiting<K: kube::Resource + Send + Sync + 'static>(self: &Arc<Self>, claims: &Informer<K>) {
         let weak = Arc::downgrade(self);
         claims.on_change(move |_| {
@@ -203,11 +203,10 @@ impl Scheduler {
         self.wake.notify_one();
     }
 
-    /// Decides for the next pod, and for those that get their nodes together with it; when none is ready, tells when
-    /// one will be.
+    /// Schedules the next pod and the rest of its gang. If no pod is ready, returns when one will be.
     async fn decide_next(&self) -> Result<Decisions, Option<Duration>> {
         let (pod, gang) = {
-            // Looking for the next pod and deciding for it is one step, but where others outside are asked.
+            // Popping and scheduling a pod happen under one lock, unless extenders are called.
             let mut state = self.state.lock();
             let pod = state.next(self.now())?;
             let gang = state.gang_of(&pod);
@@ -275,7 +274,7 @@ impl Scheduler {
         }
     }
 
-    /// Most pods need a binding and nothing else, and their tasks no room for all that others need.
+    /// Most pods need only a binding, so their tasks avoid the larger futures of the other cases.
     async fn carry_out(
         self: Arc<Self>,
         pod: Arc<PodInfo>,
@@ -300,7 +299,7 @@ impl Scheduler {
     ) {
         let (message, nominated, victims, outranked) = match decision {
             Decision::Bind { node, volumes } => {
-                // Volumes may take minutes, and other pods do not wait for them.
+                // Provisioning may take minutes, and must not block other bindings.
                 drop(permit);
                 let asked = Instant::now();
                 let obtained = match self.obtain(&pod, &node, &volumes).await {
@@ -327,7 +326,7 @@ impl Scheduler {
                 (message, nominated, victims, outranked)
             }
         };
-        // The node is reserved in the API before anybody leaves it, so that no restart of the scheduler loses it.
+        // Write the nomination before evicting victims, so that it survives a scheduler restart.
         self.report_waiting(&pod, "Unschedulable", &message, nominated.as_deref()).await;
         self.free_devices(&pod).await;
         for other in &outranked {

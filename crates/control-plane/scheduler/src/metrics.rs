@@ -94,7 +94,7 @@ fn attempted(result: &str, profile: &str, took: Duration) {
     ATTEMPT.with_label_values(&[result, profile]).observe(took.as_secs_f64());
 }
 
-/// A decision was made. One for a node is an attempt only when the pod was bound.
+/// Records a decision. Choosing a node counts as an attempt only once the pod is bound.
 pub(crate) fn decided(decision: &Decision, profile: &str, took: Duration) {
     ALGORITHM.observe(took.as_secs_f64());
     match decision {
@@ -110,7 +110,7 @@ pub(crate) fn decided(decision: &Decision, profile: &str, took: Duration) {
     }
 }
 
-/// A pod was bound, after so many attempts and so long a time.
+/// Records a bound pod, with its number of attempts and its latency.
 pub(crate) fn bound(profile: &str, took: Duration, attempts: u32, waited: Duration) {
     attempted("scheduled", profile, took);
     POD_ATTEMPTS.observe(f64::from(attempts));
@@ -123,7 +123,7 @@ pub(crate) fn failed(profile: &str, took: Duration) {
     attempted("error", profile, took);
 }
 
-/// What is there.
+/// Updates the gauges of queue and cache sizes.
 pub(crate) fn sizes(state: &State) {
     let count = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
     let queue = &state.queue;

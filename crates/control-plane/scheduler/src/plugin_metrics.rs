@@ -10,7 +10,7 @@ use std::sync::{LazyLock, OnceLock};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// In how many decisions of a hundred single plugins are timed (upstream's `pluginMetricsSamplePercent`).
+/// The percentage of scheduling cycles in which individual plugins are timed (upstream's `pluginMetricsSamplePercent`).
 const SAMPLED_PERCENT: usize = 10;
 
 static POINTS: LazyLock<HistogramVec> = LazyLock::new(|| {
@@ -44,13 +44,13 @@ fn status(refused: bool) -> &'static str {
     if refused { "Unschedulable" } else { "Success" }
 }
 
-/// One figure for each extension point of a decision, made when there is something to count.
+/// One metric per extension point, created on first use.
 type ByPoint<T> = [OnceLock<T>; Point::ALL.len()];
 
 struct PluginMeter {
     name: &'static str,
     evaluated: ByPoint<IntCounter>,
-    /// Of those that let pods pass, and of those that refused.
+    /// For successful calls, and for rejections.
     took: [ByPoint<Histogram>; 2],
 }
 
@@ -61,7 +61,7 @@ struct ProfileMeter {
     plugins: Vec<PluginMeter>,
 }
 
-/// Has a profile measured.
+/// Attaches a meter to a profile.
 pub(crate) fn measure(profile: &mut Profile) {
     let plugins = profile.plugins.iter().map(|part| PluginMeter {
         name: part.plugin.name(),
@@ -100,7 +100,7 @@ impl Meter for ProfileMeter {
     }
 }
 
-/// One plugin did all the work of an extension point that follows the search for a node.
+/// Records an extension point after node selection that consists of a single plugin.
 pub(crate) fn ran(plugin: &str, point: &str, profile: &str, failed: bool, took: Duration) {
     let status = match (failed, point) {
         (false, _) => "Success",

@@ -9,7 +9,8 @@ use kube::api::{Api, DeleteParams, Preconditions};
 use tracing::warn;
 
 impl Scheduler {
-    /// Deletes a pod so that `preemptor` gets its place; its status says why, for Jobs that forgive disruptions.
+    /// Deletes a victim of `preemptor`. Its status gives the reason, for Jobs whose pod failure policy ignores
+    /// disruptions.
     pub(crate) async fn evict(&self, victim: &PodInfo, preemptor: &PodInfo, node: &str) {
         let now = SystemClock.now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
         let message =
@@ -30,12 +31,12 @@ impl Scheduler {
                 self.recorder.action(object, EventType::Normal, "Preempted", "Preempting", text);
             }
             Err(kube::Error::Api(status)) if status.code == 404 => {}
-            // The pod stays, and so does its place: the preemptor will ask again.
+            // The victim keeps running; the preemptor will retry.
             Err(error) => warn!(namespace, name, node, %error, "failed to delete preemption victim"),
         }
     }
 
-    /// Tells a pod that the node reserved for it goes to another.
+    /// Clears the nomination of a pod whose node goes to another pod.
     pub(crate) async fn clear_nomination(&self, pod: &PodInfo) {
         self.patch_status(pod, json!({"nominatedNodeName": null})).await;
     }

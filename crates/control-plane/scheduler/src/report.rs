@@ -71,14 +71,14 @@ impl Scheduler {
         }
     }
 
-    /// Takes the pod off the node that it was to have; it is tried again.
+    /// Unassumes the pod and requeues it.
     pub(crate) async fn give_up(&self, pod: &PodInfo, message: &str) {
         self.return_devices(pod).await;
         self.observe(|state, now| state.unassume(&pod.uid, now));
         self.report_waiting(pod, "SchedulerError", message, None).await;
     }
 
-    /// Tells why a pod has no node. `nominated` is the node that is reserved for it from now on, empty for none.
+    /// Reports why a pod is unscheduled. `nominated` is its new nominated node; empty clears it.
     pub(crate) async fn report_waiting(
         &self,
         pod: &PodInfo,
@@ -97,19 +97,19 @@ impl Scheduler {
             }
             self.patch_status(pod, status).await;
         }
-        // Who waits for the event looks at the condition next.
+        // Emit the event last: clients that wait for it read the condition next.
         let object = object_reference(pod.pod.as_ref());
         self.recorder.action(object, EventType::Warning, "FailedScheduling", "Scheduling", message);
     }
 
-    /// Changes the status of this very pod, not of one that has its name by now.
+    /// Patches the pod's status, guarded by its UID against a new pod with the same name.
     pub(crate) async fn write_status(&self, pod: &PodInfo, status: isopod_api::Value) -> kube::Result<()> {
         let patch = json!({"metadata": {"uid": pod.uid}, "status": status});
         let api: Api<Pod> = Api::namespaced(self.client.clone(), pod.namespace());
         api.patch_status(pod.name(), &PatchParams::default(), &Patch::Strategic(patch)).await.map(|_| ())
     }
 
-    /// The same where a failure changes nothing.
+    /// Like `write_status`, for updates whose failure is harmless.
     pub(crate) async fn patch_status(&self, pod: &PodInfo, status: isopod_api::Value) {
         if let Err(error) = self.write_status(pod, status).await {
             debug!(namespace = pod.namespace(), name = pod.name(), %error, "failed to update pod status");
@@ -127,7 +127,7 @@ fn has_condition(pod: &Pod, reason: &str, message: &str) -> bool {
     })
 }
 
-/// When the condition became false: kept while it stays so.
+/// The condition's `lastTransitionTime`, which is kept while it stays false.
 fn transition(pod: &Pod) -> String {
     let kept =
         scheduled_condition(pod).filter(|c| c.status == "False").and_then(|c| c.last_transition_time.clone());

@@ -19,29 +19,29 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// What is to be done about a pod.
+/// The result of a scheduling cycle.
 pub(crate) enum Decision {
-    /// It goes to a node, and counts there already.
+    /// Bind the pod, which is already assumed on the node.
     Bind {
         /// The node.
         node: String,
-        /// The volumes that its claims get first.
+        /// The volumes to bind or provision first.
         volumes: Vec<VolumeAssignment>,
     },
-    /// It has to wait.
+    /// The pod is unschedulable.
     Wait {
-        /// Why, as events tell it.
+        /// The message of the event.
         message: String,
-        /// The node that is reserved for it from now on, empty for none; nothing when that did not change.
+        /// The new nominated node; empty clears it, and `None` leaves it unchanged.
         nominated: Option<String>,
-        /// Who has to leave that node.
+        /// The pods to preempt on that node.
         victims: Vec<Arc<PodInfo>>,
-        /// Pods of lower priority for which the node was reserved.
+        /// Lower-priority pods that lose their nomination to that node.
         outranked: Vec<Arc<PodInfo>>,
     },
-    /// It is tried again, since something failed.
+    /// An error occurred; the pod is retried.
     Failed {
-        /// What, as events tell it.
+        /// The message of the event.
         message: String,
     },
 }
@@ -50,11 +50,11 @@ pub(crate) struct State {
     pub(crate) cache: Cache,
     pub(crate) queue: Queue,
     pub(crate) profiles: Vec<Profile>,
-    /// The node to begin the next decision with.
+    /// The index of the node at which the next search starts.
     pub(crate) next_start: usize,
-    /// Pods on a node by our decision alone, their binding not yet seen.
+    /// Assumed pods: scheduled to a node, but their binding has not been observed yet.
     assumed: HashSet<String>,
-    /// Which pods get their nodes together, where that is switched on.
+    /// PodGroups, if gang scheduling is enabled.
     pub(crate) gangs: Option<Gangs>,
 }
 
@@ -63,13 +63,13 @@ fn finished(pod: &Pod) -> bool {
     matches!(phase, Some("Succeeded" | "Failed"))
 }
 
-/// Whether more than the status differs, so that a refused pod is worth another try.
+/// Whether more than the status differs, so that an unschedulable pod should be retried.
 fn spec_changed(old: &Pod, new: &Pod) -> bool {
     let claims = |pod: &Pod| pod.status.as_ref().and_then(|status| status.resource_claim_statuses.clone());
     old.spec != new.spec || old.metadata.labels != new.metadata.labels || claims(old) != claims(new)
 }
 
-/// Whether a pod on its node is something else to those that wait: by its labels, or by what it asks for.
+/// Whether a scheduled pod's labels or requests changed, which may affect pending pods.
 fn differs(old: &PodInfo, new: &PodInfo) -> bool {
     old.labels() != new.labels() || old.requests != new.requests
 }
@@ -82,8 +82,8 @@ fn node_facts_changed(old: &Node, new: &Node) -> bool {
         || allocatable(old) != allocatable(new)
 }
 
-/// The plugins whose hints wake the pod. A cluster without nodes is refused by no plugin, but the first node helps:
-/// every plugin that waits for nodes stands for that.
+/// The plugins whose queueing hints wake the pod. In a cluster without nodes no plugin rejects it, so every plugin that
+/// waits for nodes is listed.
 fn refusers(unfit: &FitError) -> Vec<&'static str> {
     if unfit.plugins.is_empty() { vec!["NodeName", "NodeUnschedulable"] } else { unfit.plugins.clone() }
 }
@@ -273,7 +273,7 @@ impl State {
         self.joined(&info);
     }
 
-    /// The next pod to decide for; when none is ready, when one will be.
+    /// The next pod to schedule or, if none is ready, when one will be.
     pub(crate) fn next(&mut self, now: Duration) -> Result<Arc<PodInfo>, Option<Duration>> {
         let next = self.queue.tick(now);
         loop {
@@ -289,7 +289,7 @@ impl State {
         self.profiles.iter().position(|profile| profile.scheduler_name == pod.scheduler_name())
     }
 
-    /// Decides for a pod that was taken from the queue.
+    /// Schedules a pod that was popped from the queue.
     pub(crate) fn decide(
         &mut self,
         pod: &Arc<PodInfo>,
@@ -312,7 +312,7 @@ impl State {
         }
     }
 
-    /// The nodes that a pod may have, with their scores, for others to judge.
+    /// The feasible nodes and their scores, for extenders.
     pub(crate) fn offers(&mut self, pod: &PodInfo) -> Result<Vec<(String, i64)>, FitError> {
         let profile = self.profile(pod).expect("a pod of ours");
         let State { cache, profiles, next_start, .. } = self;
@@ -320,13 +320,13 @@ impl State {
         Ok(offers.iter().map(|offer| (cache.nodes()[offer.place].name.clone(), offer.score)).collect())
     }
 
-    /// Why no node is left when others have refused these.
+    /// Why no node fits, including the extenders' rejections.
     pub(crate) fn unfit_with(&mut self, pod: &PodInfo, refused: &HashMap<String, Rejection>) -> FitError {
         let profile = self.profile(pod).expect("a pod of ours");
         unfit_with(&self.profiles[profile], &mut self.cache, pod, refused)
     }
 
-    /// All ways to make room for a pod.
+    /// The preemption candidates for a pod.
     pub(crate) fn preemptions(
         &mut self,
         pod: &PodInfo,
@@ -337,7 +337,7 @@ impl State {
         Ok(found.into_iter().map(|(_, preemption)| Arc::unwrap_or_clone(preemption)).collect())
     }
 
-    /// A pod goes to a node.
+    /// Assumes a pod on a node.
     pub(crate) fn settle(&mut self, pod: &Arc<PodInfo>, node: String) -> Decision {
         let cache = &mut self.cache;
         let needs = cache.storage.needs(pod).ok();
@@ -349,7 +349,7 @@ impl State {
         Decision::Bind { node, volumes }
     }
 
-    /// No node fits a pod; what was found may make room for it.
+    /// Requeues an unschedulable pod, and applies the preemption that was found for it, if any.
     pub(crate) fn refuse(
         &mut self,
         pod: &Arc<PodInfo>,
@@ -383,7 +383,7 @@ impl State {
         Decision::Wait { message: unfit.message, nominated, victims, outranked }
     }
 
-    /// Nothing could be decided for a pod.
+    /// Requeues a pod after an error.
     pub(crate) fn failed(&mut self, pod: &PodInfo, message: String, now: Duration) -> Decision {
         self.queue.refused(&pod.uid, Vec::new(), now);
         Decision::Failed { message }
@@ -395,15 +395,15 @@ impl State {
         self.cache.set_pod(node, pod);
     }
 
-    /// The binding was accepted. Gives how often the pod was tried, and since when, unless it was seen on its node
-    /// already.
+    /// Records a successful binding. Returns the pod's attempts and enqueue time, unless the informer already reported
+    /// it as bound.
     pub(crate) fn bound(&mut self, uid: &str) -> Option<(u32, Duration)> {
         let history = self.queue.history(uid);
         self.queue.remove(uid);
         history
     }
 
-    /// How many pods are on a node by our decision alone.
+    /// The number of assumed pods.
     pub(crate) fn assumed(&self) -> usize {
         self.assumed.len()
     }
@@ -416,7 +416,7 @@ impl State {
         }
     }
 
-    /// Takes a pod off the node that it has by our decision alone, with all that it was promised there.
+    /// Removes an assumed pod from its node, and releases its volumes and devices.
     pub(crate) fn take_back(&mut self, uid: &str) -> Option<Arc<PodInfo>> {
         if !self.assumed.remove(uid) {
             return None;

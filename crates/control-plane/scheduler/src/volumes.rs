@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::api::{Api, Patch, PatchParams, PostParams};
 use std::time::Duration;
 
-/// How long a volume may take to be made (upstream's `bindTimeoutSeconds`).
+/// How long provisioning may take (upstream's `bindTimeoutSeconds`).
 const PATIENCE: Duration = Duration::from_secs(600);
 
 /// Why the PreBind step of VolumeBinding failed. The message goes into the pod's event and condition.
@@ -25,7 +25,7 @@ pub(crate) enum VolumeError {
 }
 
 impl Scheduler {
-    /// Tells binder and provisioners where the pod goes, and waits until its claims are bound.
+    /// Records the selected node for the PV controller and provisioners, and waits until the pod's PVCs are bound.
     pub(crate) async fn obtain(
         &self,
         pod: &PodInfo,
@@ -60,7 +60,7 @@ impl Scheduler {
         tokio::time::timeout(PATIENCE, bound).await.map_err(|_| VolumeError::Timeout)?
     }
 
-    /// Keeps a volume for a claim; the binder does the rest. Fails when somebody else was faster.
+    /// Pre-binds a PV to a PVC; the PV controller completes the binding. Fails on a conflicting update.
     async fn reserve(
         &self,
         volume: &PersistentVolume,

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{ReplicationController, Service};
 use kube::api::ObjectMeta;
 use std::sync::Arc;
 
-/// Their watches.
+/// The informers of Services and workload controllers.
 pub(crate) struct WorkloadInformers {
     services: Informer<Service>,
     replication_controllers: Informer<ReplicationController>,

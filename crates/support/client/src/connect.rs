@@ -19,38 +19,38 @@ pub enum ConnectError {
     Read {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         #[source]
         source: std::io::Error,
     },
-    /// The file is no kubeconfig.
+    /// The file is not a valid kubeconfig.
     #[error("kubeconfig {path} is not valid")]
     Parse {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it, and where.
+        /// The parse error and its location.
         #[source]
         source: isopod_api::yaml::Error,
     },
-    /// The kubeconfig names what is not there.
+    /// The kubeconfig refers to something that does not exist.
     #[error("failed to load kubeconfig {path}")]
     Kubeconfig {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The cause.
         #[source]
         source: kube::config::KubeconfigError,
     },
-    /// The address is no URL.
+    /// The address is not a URL.
     #[error("API server address {url:?} is not a URL")]
     Url {
-        /// What was given.
+        /// The invalid address.
         url: String,
     },
     /// The CA bundle holds no readable certificate.
     #[error("CA bundle contains no valid certificate")]
     CaBundle,
-    /// The client could not be put together, for instance since key and certificate do not match.
+    /// The client could not be built, for instance because the key and certificate do not match.
     #[error("failed to create a client for {url}")]
     Client {
         /// The API server.
@@ -71,7 +71,7 @@ pub fn from_kubeconfig(path: &Path) -> BoxFuture<'_, Result<kube::Client, Connec
         let options = KubeConfigOptions::default();
         let mut config =
             kube::Config::from_custom_kubeconfig(read_kubeconfig(path)?, &options).await.map_err(fail)?;
-        // The API server is reached directly, whatever proxy the environment names for other traffic.
+        // Connect to the API server directly, ignoring proxy environment variables.
         config.proxy_url = None;
         let url = config.cluster_url.to_string();
         kube::Client::try_from(config)

@@ -10,15 +10,15 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Event;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-/// Records kept for each purpose; a quarter of upstream's, one process serving one component at a time.
+/// Entries per cache. A quarter of upstream's, since each recorder serves one component.
 const RECORDS_MAX: usize = 1024;
 /// From this many different messages on, similar events are combined.
 const SIMILAR_MAX: usize = 10;
 /// Similar events further apart are not combined.
 const SIMILAR_WITHIN: SignedDuration = SignedDuration::from_secs(600);
-/// Events one source may send about one object at once …
+/// The burst of events that one source may send about one object.
 const BURST: f64 = 25.0;
-/// … and how many more a second: one in five minutes.
+/// The refill rate per second: one event in five minutes.
 const PER_SECOND: f64 = 1.0 / 300.0;
 
 /// What to do with an event.
@@ -26,7 +26,7 @@ const PER_SECOND: f64 = 1.0 / 300.0;
 pub enum Verdict {
     /// Create it.
     Create(Box<Event>),
-    /// It was seen before: the Event already there gets this count, message and last time.
+    /// A repeat: update the count, message and last timestamp of the existing Event.
     Update(Box<Event>),
     /// Too many; drop it.
     Drop,

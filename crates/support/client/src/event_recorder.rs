@@ -25,13 +25,13 @@ use tracing::debug;
 use crate::clock::{Clock, SystemClock};
 use crate::event_correlator::{Correlator, Verdict};
 
-/// What a burst of pods makes; one that is longer says nothing new.
+/// Enough for a burst of pods; further events would add no information.
 const QUEUE_MAX: usize = 10_000;
-/// Events that are written without delay …
+/// The number of events written without rate limiting.
 const BURST: u32 = 200;
-/// … and the time between two after that: four times what upstream's clients are allowed.
+/// The interval between events after the burst: four times the rate of upstream's clients.
 const PAUSE: Duration = Duration::from_millis(5);
-/// Writes under way at once: enough for the rate at which the API server takes events, and few beside what else asks it.
+/// Concurrent writes: enough for the API server's event throughput, and few compared with its other load.
 const WRITES_MAX: usize = 8;
 /// Upstream's number of tries when the API server cannot be reached.
 const TRIES_MAX: u32 = 12;
@@ -183,21 +183,21 @@ fn truncated(mut message: String) -> String {
     message
 }
 
-/// A write that ended.
+/// A completed write.
 struct CompletedWrite {
-    /// The name that the event had.
+    /// The name of the Event.
     name: String,
-    /// The event that was created since the one to be counted up was gone.
+    /// The replacement, if the Event to update no longer existed.
     successor: Option<Event>,
 }
 
-/// Writes events, several at once. Invariant: of one Event there is one write at a time, and none overtakes another.
+/// Writes events concurrently. Invariant: writes to one Event are sequential and in order.
 struct Writer {
     client: kube::Client,
     correlator: Correlator,
     flights: FuturesUnordered<BoxFuture<'static, CompletedWrite>>,
-    /// Names of the events that are being written. What has to be written after that is the newest state alone, since it
-    /// says what those before it said.
+    /// The Events being written, by name, each with its next pending state. Only the newest is kept, since it
+    /// supersedes earlier ones.
     behind: HashMap<String, Option<Box<Event>>>,
 }
 
@@ -205,7 +205,7 @@ async fn write_events(client: kube::Client, mut events: mpsc::Receiver<Event>) {
     let flights = FuturesUnordered::new();
     let mut writer = Writer { client, correlator: Correlator::default(), flights, behind: HashMap::new() };
     let mut open = true;
-    // When the last event taken would be due if all came at even distances.
+    // When the last event would be due at the steady rate.
     let mut due = Instant::now();
     while open || !writer.flights.is_empty() {
         let early = due.saturating_duration_since(Instant::now()).saturating_sub(BURST * PAUSE);
@@ -267,7 +267,7 @@ impl Writer {
     }
 }
 
-/// Sends a write until it lands. Nobody reads what the API server makes of an event.
+/// Sends a write, with retries. The response body is ignored.
 async fn send(
     client: &kube::Client,
     event: &Event,
@@ -292,7 +292,7 @@ async fn create(client: &kube::Client, event: &Event) {
     }
 }
 
-/// Counts an event up. Gives the one that was created in its stead, if it was gone.
+/// Increments an Event's count. Returns the replacement if the Event no longer existed.
 async fn update(client: &kube::Client, mut event: Event) -> Option<Event> {
     let name = event.metadata.name.clone().unwrap_or_default();
     let patch = Patch::Merge(isopod_api::json!({
@@ -303,7 +303,7 @@ async fn update(client: &kube::Client, mut event: Event) -> Option<Event> {
     match send(client, &event, |events| events.patch(&name, &PatchParams::default(), &patch)).await {
         Ok(()) => None,
         Err(kube::Error::Api(status)) if status.code == 404 => {
-            // The event there before has expired. Its successor cannot have its name's time, so make a new one.
+            // The Event has expired. Its name contains a timestamp, so the replacement needs a new name.
             let object = event.involved_object.name.as_deref().unwrap_or("");
             event.metadata.name = Some(format!("{object}.{:x}", SystemClock.now().as_nanosecond()));
             create(client, &event).await;
@@ -316,7 +316,7 @@ async fn update(client: &kube::Client, mut event: Event) -> Option<Event> {
     }
 }
 
-/// Tries again while the API server cannot be reached or is overloaded; an answer that refuses is final.
+/// Retries while the API server is unreachable or overloaded; other errors are final.
 async fn persistently<T, F>(mut call: impl FnMut() -> F) -> Result<T, kube::Error>
 where
     F: Future<Output = Result<T, kube::Error>>,
@@ -343,10 +343,10 @@ mod tests {
     use parking_lot::Mutex;
     use std::sync::Arc;
 
-    /// Requests under way, the most that were at once, and what each was.
+    /// The requests in flight, their peak, and the log of requests.
     type Requests = (usize, usize, Vec<(http::Method, i64)>);
 
-    /// An API server that takes its time.
+    /// A slow API server.
     fn slow_server(seen: &Arc<Mutex<Requests>>) -> kube::Client {
         let seen = seen.clone();
         let service = tower::service_fn(move |request: http::Request<kube::client::Body>| {
@@ -373,7 +373,7 @@ mod tests {
         ObjectReference { name: Some(name.into()), ..ObjectReference::default() }
     }
 
-    /// What was asked once all is written; the clock is the test's own, and goes on when nothing else does.
+    /// The requests after all writes have finished. The paused clock advances when all tasks are idle.
     async fn written(seen: &Arc<Mutex<Requests>>) -> Requests {
         tokio::time::sleep(Duration::from_secs(60)).await;
         seen.lock().clone()

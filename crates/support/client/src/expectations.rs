@@ -36,7 +36,7 @@ impl<K> Default for Expectations<K> {
 }
 
 impl<K: Eq + Hash + Clone> Expectations<K> {
-    /// Nothing is expected.
+    /// Creates an empty set of expectations.
     pub fn new() -> Self {
         Self::default()
     }

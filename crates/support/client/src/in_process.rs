@@ -35,7 +35,7 @@ where
     kube::Client::new(IdentityService { service, identity: InProcessIdentity(Arc::new(user)) }, "default")
 }
 
-/// Puts the identity on each request.
+/// Attaches the identity to each request.
 struct IdentityService<S> {
     service: S,
     identity: InProcessIdentity,

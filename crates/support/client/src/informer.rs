@@ -53,7 +53,7 @@ type Handler<K> = Box<dyn Fn(&Change<K>) + Send + Sync>;
 
 struct Shared<K> {
     store: Store<K>,
-    /// Held while changes are handed out, so that a new handler sees every object exactly once.
+    /// Held while changes are dispatched, so that a new handler sees every object exactly once.
     handlers: Mutex<Vec<Handler<K>>>,
     synced: watch::Sender<bool>,
 }
@@ -131,7 +131,7 @@ impl<K: Resource + Send + Sync + 'static> Informer<K> {
         }
     }
 
-    /// Whether the cache has this very state of an object.
+    /// Whether the cache has this version of an object.
     fn knows(&self, key: &ObjectKey, object: &K) -> bool {
         let known = self.0.store.get(key);
         known.is_some_and(|known| known.meta().resource_version == object.meta().resource_version)
@@ -155,7 +155,7 @@ impl<K: Resource + Send + Sync + 'static> Informer<K> {
     }
 }
 
-/// Takes in what a watch brings. The loop around it is the same for all kinds, and compiled once.
+/// Receives watch events. The loop that calls it is shared by all kinds, so it is compiled once.
 trait Sink: Send {
     fn take(&mut self, event: &Event<Document>) -> serde_json::Result<()>;
     /// The API server does not serve the kind.
@@ -174,7 +174,7 @@ async fn run(mut watch: ListWatch, mut sink: Box<dyn Sink>, shutdown: Cancellati
                     watch.restart(&kube::Error::SerdeError(error));
                 }
             }
-            // The watch has told of its failure, and tries again.
+            // The watch has logged its failure, and retries.
             Err(error) => {
                 if matches!(&*error, kube::Error::Api(status) if status.code == 404) {
                     sink.absent();
@@ -188,7 +188,7 @@ async fn run(mut watch: ListWatch, mut sink: Box<dyn Sink>, shutdown: Cancellati
 struct Reflect<K> {
     informer: Informer<K>,
     slim: fn(&mut K),
-    /// Keys seen by the list under way; whatever is not among them at its end was deleted meanwhile.
+    /// Keys seen by the current list. Objects that are missing from it at the end were deleted.
     listed: HashSet<ObjectKey>,
 }
 
@@ -198,8 +198,8 @@ impl<K: Resource + DeserializeOwned + Send + Sync + 'static> Sink for Reflect<K>
         Ok(())
     }
 
-    /// There are no objects of a kind that is switched off, and nobody has to wait for them. If it was served before, they
-    /// may be back.
+    /// A disabled kind has no objects, so the informer counts as synced. If the kind was served earlier, its objects
+    /// may return.
     fn absent(&mut self) {
         self.informer.0.synced.send_if_modified(|synced| !std::mem::replace(synced, true));
     }
@@ -221,7 +221,7 @@ impl<K: Resource + Send + Sync + 'static> Reflect<K> {
             Event::Listed(mut object) => {
                 (self.slim)(&mut object);
                 let key = ObjectKey::of(&object);
-                // Unlike a watch, a list brings also what has not changed.
+                // Unlike a watch, a list also returns unchanged objects.
                 if !self.informer.knows(&key, &object) {
                     self.informer.apply(&key, object);
                 }

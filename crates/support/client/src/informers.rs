@@ -41,7 +41,7 @@ impl Scope {
     }
 }
 
-/// What tells one informer from another: the type, the resource (for types that stand for many) and the scope.
+/// Identifies an informer: the type, the resource (for dynamic types) and the scope.
 type Slot = (TypeId, String, Scope);
 
 struct Running {
@@ -156,7 +156,7 @@ fn slot_name(resource: &ApiResource) -> String {
     format!("{}/{}", resource.api_version, resource.plural)
 }
 
-/// Field ownership is the largest part of many objects and no component reads it.
+/// `managedFields` is the largest part of many objects, and no component reads it.
 fn slim<K: Resource>(object: &mut K) {
     object.meta_mut().managed_fields = None;
 }

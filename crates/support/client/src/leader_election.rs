@@ -40,11 +40,11 @@ pub struct LeaderElectionConfig {
     pub name: String,
     /// This candidate's identity, unique among all candidates.
     pub identity: String,
-    /// How long others wait after the last renewal they saw.
+    /// How long other candidates wait after the last renewal that they observed.
     pub lease_duration: Duration,
-    /// How long a leader goes on trying to renew before it stops leading.
+    /// How long the leader retries a renewal before it gives up leadership.
     pub renew_deadline: Duration,
-    /// Pause between tries.
+    /// The interval between attempts.
     pub retry_period: Duration,
 }
 
@@ -71,11 +71,11 @@ pub struct ElectionSettings {
     pub namespace: Option<String>,
     /// The lease's name.
     pub name: Option<String>,
-    /// How long others wait after the last renewal they saw.
+    /// How long other candidates wait after the last renewal that they observed.
     pub lease_duration: Option<Duration>,
-    /// How long a leader goes on trying to renew.
+    /// How long the leader retries a renewal.
     pub renew_deadline: Option<Duration>,
-    /// Pause between tries.
+    /// The interval between attempts.
     pub retry_period: Option<Duration>,
 }
 
@@ -130,7 +130,7 @@ pub enum TimingError {
     RenewDeadline,
 }
 
-/// How leading ended.
+/// How a leader election ended.
 #[derive(Debug, PartialEq, Eq)]
 pub enum ElectionOutcome<T> {
     /// The work finished or was shut down, and the lease was released.
@@ -141,7 +141,7 @@ pub enum ElectionOutcome<T> {
     Lost,
 }
 
-/// A candidate.
+/// A candidate in a leader election.
 pub struct LeaderElector {
     api: Api<Lease>,
     config: LeaderElectionConfig,
@@ -260,7 +260,7 @@ impl LeaderElector {
         }
     }
 
-    /// Whether another's lease is still to be honoured: it changed within its own duration.
+    /// Whether another candidate's lease is still valid: it changed within its duration.
     fn is_valid(&self, spec: &LeaseSpec) -> bool {
         let seconds = spec.lease_duration_seconds.and_then(|seconds| u64::try_from(seconds).ok());
         let duration = seconds.map_or(self.config.lease_duration, Duration::from_secs);
@@ -283,7 +283,7 @@ impl LeaderElector {
         }
     }
 
-    /// Gives the lease up so that another can lead at once.
+    /// Releases the lease, so that another candidate can acquire it immediately.
     async fn release(&mut self) {
         let now = SystemClock.now();
         let Some((mut lease, _)) = self.observed.take() else { return };

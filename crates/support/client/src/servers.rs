@@ -26,15 +26,15 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 use crate::connect::ConnectError;
 
-/// How often the server in use is asked whether it is well.
+/// The interval between health checks of the current server.
 const ASK: Duration = Duration::from_secs(5);
-/// How long it may take to answer that.
+/// The timeout of a health check.
 const ANSWER: Duration = Duration::from_secs(5);
-/// Failures in a row after which a server is left. One may be a busy moment.
+/// Consecutive failed health checks that trigger a failover. One failure may be a load spike.
 const FAILURES_MAX: u32 = 2;
-/// Pause between two questions while something is wrong.
+/// The interval between health checks after a failure.
 const DOUBT: Duration = Duration::from_millis(500);
-/// Open to everybody, and `ok` only where requests are served.
+/// Needs no credentials, and returns `ok` only if the server is serving requests.
 const HEALTH: &str = "/readyz";
 
 struct Server {
@@ -58,7 +58,7 @@ struct Inner {
 #[derive(Clone)]
 pub struct Servers(Arc<Inner>);
 
-/// `lost` is the server's own: it outlives a change of credentials.
+/// `lost` belongs to the server, and outlives a change of credentials.
 fn connect(config: &kube::Config, url: &Uri, lost: CancellationToken) -> Result<Arc<Server>, ConnectError> {
     let mut config = config.clone();
     config.cluster_url = url.clone();
@@ -73,7 +73,7 @@ impl Servers {
     /// # Errors
     /// When the credentials or CA certificates are invalid.
     pub fn new(mut config: kube::Config) -> Result<Self, ConnectError> {
-        // The API server is reached directly, whatever proxy the environment names for other traffic.
+        // Connect to the API server directly, ignoring proxy environment variables.
         config.proxy_url = None;
         let url = config.cluster_url.clone();
         let current = connect(&config, &url, CancellationToken::new())?;
@@ -111,7 +111,7 @@ impl Servers {
         let mut state = self.0.state.write();
         let mut config = state.config.clone();
         change(&mut config);
-        // Requests under way end as they began: with the old credentials, which are still good.
+        // Requests in flight finish with the old credentials, which are still valid.
         state.current = connect(&config, &state.current.url, state.current.lost.clone())?;
         state.config = config;
         Ok(())
@@ -178,7 +178,7 @@ impl Servers {
         }
     }
 
-    /// Goes over to another server that is well, if there is one.
+    /// Fails over to another healthy server, if there is one.
     async fn leave(&self, old: &Arc<Server>) -> bool {
         let (config, mut urls) = {
             let state = self.0.state.read();
@@ -211,7 +211,7 @@ async fn is_well(client: &kube::Client) -> bool {
     matches!(answer, Ok(Ok(response)) if response.status().is_success())
 }
 
-/// The server was given up while it was to answer.
+/// The client failed over while a response was pending.
 #[derive(Debug, thiserror::Error)]
 #[error("lost the connection to the API server")]
 struct ServerLost;
@@ -254,7 +254,7 @@ mod tests {
 
     use super::*;
 
-    /// Answers `/readyz` as told, begins an endless answer to `/watch`, and tells its name otherwise.
+    /// Serves `/readyz` as configured, an endless body at `/watch`, and its own name at other paths.
     async fn serve(mut stream: TcpStream, name: &'static str, well: Arc<AtomicBool>) -> std::io::Result<()> {
         let mut head = Vec::new();
         while !head.ends_with(b"\r\n\r\n") {
@@ -311,7 +311,7 @@ mod tests {
             async move { servers.watch(shutdown).await }
         });
         well.store(false, Ordering::SeqCst);
-        // What a failed request does.
+        // Simulate a failed request.
         servers.0.doubt.notify_one();
         assert!(watch.frame().await.expect("an end").is_err(), "the stream of the lost server fails");
         assert_eq!(name().await, "second");

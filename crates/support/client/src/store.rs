@@ -14,10 +14,10 @@ use parking_lot::RwLock;
 
 use crate::key::ObjectKey;
 
-/// An object of whichever type the store is of.
+/// A type-erased object.
 type Object = Arc<dyn Any + Send + Sync>;
 
-/// Gives the index values of an object.
+/// Returns the index values of an object.
 type IndexFn = Box<dyn Fn(&(dyn Any + Send + Sync)) -> Vec<String> + Send + Sync>;
 
 struct Index {
@@ -58,7 +58,7 @@ impl Content {
     }
 
     fn list_namespace(&self, namespace: &str) -> Vec<Object> {
-        // Each change of a pod asks this of several kinds, most of which most clusters do not use.
+        // Fast path: every pod change queries several kinds, most of which are usually empty.
         if self.objects.is_empty() {
             return Vec::new();
         }
@@ -121,7 +121,7 @@ impl<K> Default for Store<K> {
     }
 }
 
-/// What a store of `K` holds is a `K`: nothing else is put in.
+/// A store of `K` only ever holds values of type `K`.
 fn typed<K: Send + Sync + 'static>(object: Object) -> Arc<K> {
     object.downcast().expect("an object of the store's kind")
 }
@@ -186,12 +186,12 @@ impl<K: Send + Sync + 'static> Store<K> {
         self.content.write().add_index(name, values);
     }
 
-    /// Puts an object in; returns what it replaces.
+    /// Inserts an object and returns the one it replaces.
     pub(crate) fn insert(&self, key: &ObjectKey, object: Arc<K>) -> Option<Arc<K>> {
         self.content.write().insert(key, object).map(typed)
     }
 
-    /// Takes an object out.
+    /// Removes an object.
     pub(crate) fn remove(&self, key: &ObjectKey) -> Option<Arc<K>> {
         self.content.write().remove(key).map(typed)
     }

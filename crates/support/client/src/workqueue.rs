@@ -26,7 +26,7 @@ impl<K: Clone + Eq + Hash + Ord + Send + Sync + 'static> Key for K {}
 
 struct State<K> {
     ready: VecDeque<K>,
-    /// Keys that want work, with the time they became so: in `ready`, or worked on and to be done again.
+    /// Keys that need processing, with the time they were added: either in `ready`, or in progress and to be requeued.
     dirty: HashMap<K, Instant>,
     processing: HashMap<K, Instant>,
     /// Delayed keys by due time; `due` holds the earliest time of each.
@@ -213,7 +213,7 @@ impl<K: Key> WorkQueue<K> {
         self.0.wake.notify_one();
     }
 
-    /// Sets the two gauges that grow while work goes on; called when metrics are gathered.
+    /// Updates the two gauges of work in progress; called when metrics are scraped.
     pub fn update_metrics(&self) {
         let state = self.0.state.lock();
         let running: Vec<f64> =

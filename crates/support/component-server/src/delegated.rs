@@ -21,7 +21,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::recent::Recent;
 
-/// How long the API server's CA of clients is remembered.
+/// How long the API server's client CA is cached.
 const CA_REMEMBERED: Duration = Duration::from_secs(60);
 
 /// How long decisions are cached; zero disables caching.
@@ -48,20 +48,20 @@ impl Default for Memory {
 /// The action to authorize.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Action {
-    /// A path that is no object's.
+    /// A non-resource URL.
     Path {
-        /// The request's method, in small letters.
+        /// The HTTP method, in lower case.
         verb: String,
         /// The path.
         path: String,
     },
-    /// Something of a node.
+    /// A subresource of a node.
     Node {
-        /// As of any object, such as `get`.
+        /// The API verb, such as `get`.
         verb: String,
         /// The node.
         name: String,
-        /// What of it, such as `metrics`.
+        /// The subresource, such as `metrics`.
         subresource: String,
     },
 }
@@ -72,19 +72,19 @@ pub enum AuthenticationError {
     /// There are no credentials.
     #[error("no client certificate or bearer token")]
     Nobody,
-    /// The certificate is not to be trusted.
+    /// The client certificate is not trusted.
     #[error(transparent)]
     Certificate(#[from] rustls::Error),
-    /// The certificate does not say whose it is.
+    /// The client certificate has no user name.
     #[error("client certificate has no common name")]
     Nameless,
-    /// The token is nobody's, in the API server's words.
+    /// The token was rejected, with the API server's message.
     #[error("{0}")]
     Token(String),
-    /// The API server cannot be asked.
+    /// The request to the API server failed.
     #[error(transparent)]
     Unasked(#[from] kube::Error),
-    /// The API server takes no client certificates, or does not say whose.
+    /// The API server does not accept client certificates, or does not publish its client CA.
     #[error("the API server publishes no client CA")]
     NoAuthority,
     /// The client CA bundle published by the API server is invalid.
@@ -155,7 +155,7 @@ impl Delegated {
         self.owner(token, now).await
     }
 
-    /// Whose a token is.
+    /// The user that a token authenticates.
     async fn owner(&self, token: &str, now: Timestamp) -> Result<UserInfo, AuthenticationError> {
         let unknown = || AuthenticationError::Token("token not accepted".to_owned());
         let key: [u8; 32] = Sha256::digest(token.as_bytes()).into();
@@ -223,7 +223,7 @@ impl Delegated {
     }
 }
 
-/// User and groups of a client certificate; `None` if it names nobody.
+/// The user and groups of a client certificate; `None` if it has no user name.
 fn subject(certificate: &CertificateDer<'_>) -> Option<UserInfo> {
     let (_, parsed) = X509Certificate::from_der(certificate.as_ref()).ok()?;
     let subject = parsed.subject();

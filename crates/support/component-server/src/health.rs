@@ -25,9 +25,9 @@ use tracing::{debug, warn};
 
 use crate::delegated::{Action, Delegated};
 
-/// Paths that need no credentials, and what is below them.
+/// Paths that need no credentials, including their subpaths.
 const OPEN: [&str; 3] = ["/healthz", "/livez", "/readyz"];
-/// Connections at once: whoever scrapes or probes needs one.
+/// Maximum concurrent connections. Each scraper or prober needs one.
 const CONNECTIONS_MAX: usize = 64;
 /// A client must finish its handshake, and its headers, within this time.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -59,7 +59,7 @@ async fn accept(listener: TcpListener, server: Arc<Server>, shutdown: Cancellati
             accepted = listener.accept() => accepted,
         };
         let Ok((stream, _)) = accepted else {
-            // Out of descriptors, most likely.
+            // Most likely out of file descriptors.
             tokio::time::sleep(Duration::from_millis(100)).await;
             continue;
         };
@@ -132,7 +132,7 @@ impl Server {
         }
     }
 
-    /// The answer to a request that is not let in.
+    /// The response to a request that fails authentication or authorization.
     async fn refusal(
         &self,
         method: &Method,
@@ -174,7 +174,7 @@ mod tests {
     use super::*;
     use crate::Memory;
 
-    /// An API server to which every token but `bad` is its owner's name, and that lets `reader` get metrics.
+    /// An API server that authenticates every token but `bad` as the user of that name, and lets `reader` get metrics.
     fn api_server(asked: Arc<AtomicUsize>) -> kube::Client {
         let service = tower::service_fn(move |request: Request<Body>| {
             asked.fetch_add(1, Ordering::SeqCst);
@@ -240,7 +240,7 @@ mod tests {
             assert_eq!(ask(method, path, token).await, (code, body.to_owned()), "{path} {token}");
         }
         assert_eq!(ask(Method::GET, "/metrics", "reader").await.0, 200);
-        // Whose the token is and what its owner may do are remembered, for a while.
+        // Authentication and authorization results are cached for a while.
         let before = asked.load(Ordering::SeqCst);
         assert_eq!(ask(Method::GET, "/metrics", "reader").await.0, 200);
         assert_eq!(ask(Method::GET, "/metrics", "bad").await.0, 401);

@@ -13,10 +13,10 @@ use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-/// Most connections at a time. Probes and scrapers are few; anyone else waits.
+/// Maximum concurrent connections. Probes and scrapers need few; further clients wait.
 const CONNECTIONS_MAX: usize = 64;
 
-/// Longest a client may take for its request head, and pause between two bind attempts.
+/// The timeout for a client's request headers, and the interval between bind attempts.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An HTTP response.
@@ -66,7 +66,7 @@ async fn run(at: SocketAddr, handler: Handler, taken: OnBindError, shutdown: Can
             } => accepted,
         };
         let (Ok((stream, _)), Ok(slot)) = accepted else {
-            // Out of descriptors, most likely: give others time to close some.
+            // Most likely out of file descriptors: wait for some to be closed.
             tokio::time::sleep(Duration::from_millis(100)).await;
             continue;
         };
@@ -82,7 +82,7 @@ async fn run(at: SocketAddr, handler: Handler, taken: OnBindError, shutdown: Can
                 .serve_connection(TokioIo::new(stream), service);
             tokio::select! {
                 () = shutdown.cancelled() => {}
-                // A client that went away is nobody's error.
+                // A client that disconnects is not an error.
                 _ = connection => {}
             }
             drop(slot);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 
-/// Answers remembered at once; a client that makes up tokens must not fill the memory.
+/// Maximum cache entries, so that a client that invents tokens cannot exhaust memory.
 const ENTRIES_MAX: usize = 4096;
 
 struct Entry<V> {
@@ -17,13 +17,13 @@ struct Entry<V> {
 }
 
 impl<V> Entry<V> {
-    /// A clock that is set back lets nothing live longer.
+    /// Setting the clock back does not extend an entry's lifetime.
     fn is_good(&self, now: Timestamp) -> bool {
         Duration::try_from(now.duration_since(self.since)).is_ok_and(|age| age < self.life)
     }
 }
 
-/// A map whose entries go after a time.
+/// A map whose entries expire.
 pub(crate) struct Recent<K, V>(Mutex<HashMap<K, Entry<V>>>);
 
 impl<K: Eq + Hash, V: Clone> Recent<K, V> {

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 /// Amounts by the name of the capacity.
 pub(super) type Amounts = BTreeMap<String, Quantity>;
 
-/// What a request takes of one capacity: the next amount that the device's policy lets be had.
+/// How much of a capacity a request consumes, rounded up by the device's request policy.
 fn taken(asked: Option<Quantity>, of: &DeviceCapacity) -> Quantity {
     let policy = of.request_policy.as_ref();
     let Some(asked) = asked else {
@@ -43,7 +43,7 @@ fn violates(value: Quantity, policy: Option<&CapacityRequestPolicy>) -> bool {
     !valid.is_empty() && !valid.iter().any(|valid| amount(valid) == value)
 }
 
-/// What a request takes of a device, if that has as much left beside what is `used`.
+/// The capacity that a request consumes, or `None` if the device has too little left after `used`.
 pub(super) fn request(
     device: &Device,
     asked: Option<&CapacityRequirements>,

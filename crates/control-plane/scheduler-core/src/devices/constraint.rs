@@ -3,16 +3,16 @@
 use super::slice::DeviceId;
 use k8s_openapi::api::resource::v1::{Device, DeviceAttribute, DeviceConstraint};
 
-/// A constraint, and the devices that obey it so far.
+/// A constraint, and the devices allocated under it so far.
 pub(super) struct Constraint<'a> {
     requests: &'a [String],
     attribute: &'a str,
-    /// All values are to differ; else all are to be the same.
+    /// Whether the values must all differ; otherwise they must all match.
     distinct: bool,
     values: Vec<&'a DeviceAttribute>,
 }
 
-/// The requests that a constraint can name for a device: a request, and the alternative of it that was taken.
+/// The name of a request, and of the selected subrequest if it has any.
 #[derive(Clone, Copy)]
 pub(super) struct RequestName<'a> {
     pub(super) request: &'a str,
@@ -20,14 +20,14 @@ pub(super) struct RequestName<'a> {
 }
 
 impl RequestName<'_> {
-    /// As results and constraints name it.
+    /// The name as it appears in results and constraints.
     pub(super) fn name(&self) -> String {
         match self.alternative {
             Some(alternative) => format!("{}/{alternative}", self.request),
             None => self.request.to_owned(),
         }
     }
-    /// Whether one of the names means it; a request's name stands for all its alternatives.
+    /// Whether one of the names refers to it. A request's name covers all its subrequests.
     pub(super) fn is_among(&self, names: &[String]) -> bool {
         names.iter().any(|name| *name == self.request || *name == self.name())
     }
@@ -40,7 +40,7 @@ fn attribute<'a>(device: &'a Device, id: &DeviceId, name: &str) -> Option<&'a De
 }
 
 impl<'a> Constraint<'a> {
-    /// A constraint of a claim, unless it is of a kind that nobody knows.
+    /// Compiles a constraint; `None` if its type is unknown.
     pub(super) fn new(of: &'a DeviceConstraint) -> Option<Self> {
         let (attribute, distinct) = match (&of.match_attribute, &of.distinct_attribute) {
             (Some(attribute), _) => (attribute, false),
@@ -53,7 +53,7 @@ impl<'a> Constraint<'a> {
     fn concerns(&self, asker: RequestName<'_>) -> bool {
         self.requests.is_empty() || asker.is_among(self.requests)
     }
-    /// Adds a device if it obeys.
+    /// Adds a device if it satisfies the constraint.
     pub(super) fn add(&mut self, asker: RequestName<'_>, device: &'a Device, id: &DeviceId) -> bool {
         if !self.concerns(asker) {
             return true;
@@ -68,7 +68,7 @@ impl<'a> Constraint<'a> {
         }
         fits
     }
-    /// Takes away the device that was added last.
+    /// Removes the device that was added last.
     pub(super) fn remove(&mut self, asker: RequestName<'_>) {
         if self.concerns(asker) {
             self.values.pop();

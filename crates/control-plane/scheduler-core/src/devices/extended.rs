@@ -14,7 +14,7 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// Classes by the extended resource that they offer. Of several the youngest counts, and of those the first by name.
+/// Classes by the extended resource that they provide. The newest class wins, and then the first by name.
 pub(super) fn offered<'a>(classes: impl Iterator<Item = &'a Arc<DeviceClass>>) -> HashMap<String, String> {
     let mut best: HashMap<&str, &DeviceClass> = HashMap::new();
     let rank = |class: &DeviceClass| {
@@ -35,16 +35,16 @@ pub(super) fn offered<'a>(classes: impl Iterator<Item = &'a Arc<DeviceClass>>) -
 }
 
 impl Devices {
-    /// The class whose devices a pod gets that asks for an extended resource.
+    /// The DeviceClass that provides an extended resource.
     fn class_of(&self, resource: &str) -> Option<&Arc<DeviceClass>> {
         let by_itself = resource.strip_prefix(BY_CLASS);
         self.classes.get(by_itself.or_else(|| self.offered.get(resource).map(String::as_str))?)
     }
-    /// Whether a node gives devices of a class to those who ask for an extended resource.
+    /// Whether an extended resource is provided through DRA on this node.
     pub fn gives(&self, node: &NodeInfo, resource: &str) -> bool {
         node.allocatable.get(resource) == 0 && self.class_of(resource).is_some()
     }
-    /// What a pod asks for that classes offer.
+    /// The pod's extended resource requests that DeviceClasses provide.
     pub(super) fn extended<'a>(&'a self, pod: &'a PodInfo) -> Option<ExtendedRequests<'a>> {
         let asked = pod.requests.scalar.iter().filter(|(_, count)| **count > 0);
         let offered = asked.filter_map(|(name, _)| Some((name.as_str(), self.class_of(name)?.as_ref())));
@@ -53,21 +53,21 @@ impl Devices {
     }
 }
 
-/// Extended resources that a pod asks for and classes offer.
+/// A pod's extended resource requests that DeviceClasses provide.
 #[derive(Debug)]
 pub(super) struct ExtendedRequests<'a> {
     pod: &'a PodInfo,
     offered: Vec<(&'a str, &'a DeviceClass)>,
 }
 
-/// The claim for extended resources, before the API has it, and which container has which of its requests.
+/// The claim for extended resources before it is created, and the mapping of containers to its requests.
 pub(super) struct ExtendedClaim {
     pub(super) claim: Arc<ResourceClaim>,
     pub(super) mappings: Vec<ContainerExtendedResourceRequest>,
 }
 
 impl ExtendedRequests<'_> {
-    /// The claim by which the pod gets what a node's device plugins do not have.
+    /// The claim for the extended resources that the node's device plugins do not provide.
     pub(super) fn on(&self, node: &NodeInfo) -> Option<ExtendedClaim> {
         let (mut requests, mut mappings) = (Vec::new(), Vec::new());
         for (resource, class) in &self.offered {
@@ -83,7 +83,7 @@ impl ExtendedRequests<'_> {
         let metadata = ObjectMeta {
             generate_name: Some(format!("{name}-extended-resources-")),
             namespace: Some(self.pod.namespace().to_owned()),
-            // Until it has one of its own.
+            // A placeholder until the claim is created.
             uid: Some(format!("extended-resources-of-{uid}")),
             annotations: Some([(EXTENDED.to_owned(), "true".to_owned())].into()),
             owner_references: Some(vec![OwnerReference {
@@ -107,8 +107,8 @@ fn count(container: &Container, resource: &str) -> i64 {
     requests.and_then(|requests| requests.get(resource)).map_or(0, crate::resources::value)
 }
 
-/// Asks for one resource, container by container. Init containers have the devices of those that run after them, and
-/// share what they need beyond that, since only one of them runs at a time.
+/// Adds the requests for one resource, per container. Init containers reuse the devices of later containers, and share
+/// any extra devices, since only one of them runs at a time.
 fn ask(
     pod: &PodInfo,
     resource: &str,
@@ -119,7 +119,7 @@ fn ask(
     let Some(spec) = &pod.pod.spec else { return };
     let init = spec.init_containers.as_deref().unwrap_or_default();
     let request = |at: usize, container: &Container, count: i64| {
-        // Named by where the container and, in order of names, the resource are.
+        // Requests are named after the container's index and the resource's index in name order.
         let all = container.resources.iter().flat_map(|resources| resources.requests.iter().flatten());
         let number = all.take_while(|(name, _)| *name != resource).count();
         let exactly = ExactDeviceRequest {
@@ -144,7 +144,7 @@ fn ask(
     let kept: Vec<_> = staying.iter().map(|(at, c, count)| (*at, *count, request(*at, c, *count))).collect();
     mappings.extend(staying.iter().zip(&kept).map(|((_, c, _), (.., of))| mapping(c, &of.name)));
 
-    // What each of them has of later ones, and how many devices it lacks beyond that.
+    // The devices that each can reuse from later containers, and how many more it needs.
     let borrowing = passing.into_iter().map(|(at, container, mut lacks)| {
         let mut later = Vec::new();
         for (_, count, request) in kept.iter().filter(|(later, ..)| *later > at) {
@@ -156,7 +156,7 @@ fn ask(
         (at, container, later, lacks.max(0))
     });
     let borrowing: Vec<_> = borrowing.collect();
-    // The first of those that lack most.
+    // The first of those that need the most extra devices.
     let most = borrowing.iter().rev().max_by_key(|(.., lacks)| *lacks).filter(|(.., lacks)| *lacks > 0);
     let most = most.map(|(at, container, _, lacks)| request(*at, container, *lacks));
     for (_, container, later, lacks) in &borrowing {

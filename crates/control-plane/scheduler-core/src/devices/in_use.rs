@@ -8,11 +8,11 @@ use std::collections::HashMap;
 
 #[derive(Debug, Default)]
 struct DeviceUsage {
-    /// Claims that have it alone; more than one only while a claim is both promised and seen.
+    /// Claims that use it exclusively. More than one only while an allocation is both in flight and observed.
     claims: usize,
-    /// Claims that have a part of it.
+    /// Claims that have a share of it.
     shares: usize,
-    /// What the parts take, by capacity.
+    /// The capacity that the shares consume.
     capacity: HashMap<String, Quantity>,
 }
 
@@ -29,10 +29,10 @@ fn id(result: &DeviceRequestAllocationResult) -> DeviceId {
 }
 
 impl DevicesInUse {
-    /// Counts an allocation in, or out.
+    /// Adds or removes an allocation.
     pub(super) fn count(&mut self, allocation: &AllocationResult, is_in: bool) {
         let results = allocation.devices.iter().flat_map(|devices| devices.results.iter().flatten());
-        // Who looks after devices takes them from nobody.
+        // Admin access does not make a device unavailable to others.
         for result in results.filter(|result| result.admin_access != Some(true)) {
             let id = id(result);
             let holding = self.0.entry(id.clone()).or_default();
@@ -49,19 +49,19 @@ impl DevicesInUse {
             }
         }
     }
-    /// Whether somebody has the whole device.
+    /// Whether the device is allocated exclusively.
     pub(super) fn has(&self, id: &DeviceId) -> bool {
         self.0.get(id).is_some_and(|holding| holding.claims > 0)
     }
-    /// Whether somebody has a part of it.
+    /// Whether a share of the device is allocated.
     pub(super) fn is_shared(&self, id: &DeviceId) -> bool {
         self.0.get(id).is_some_and(|holding| holding.shares > 0)
     }
-    /// Whether anybody has any of it.
+    /// Whether the device is allocated at all.
     pub(super) fn is_in_use(&self, id: &DeviceId) -> bool {
         self.0.contains_key(id)
     }
-    /// What is taken of a capacity.
+    /// The consumed amount of a capacity.
     pub(super) fn capacity(&self, id: &DeviceId, name: &str) -> Quantity {
         let taken = self.0.get(id).and_then(|holding| holding.capacity.get(name));
         taken.copied().unwrap_or(Quantity::ZERO)

@@ -37,7 +37,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
-/// Most devices that a claim can have.
+/// The maximum number of devices per claim.
 const RESULTS_MAX: usize = 32;
 
 /// Driver and name.
@@ -47,7 +47,7 @@ fn amount(quantity: &ApiQuantity) -> Quantity {
     quantity.0.parse().unwrap_or(Quantity::ZERO)
 }
 
-/// Namespace and name, as messages have them.
+/// `namespace/name`, for messages.
 fn named(claim: &ResourceClaim) -> String {
     let (namespace, name) = key(claim);
     format!("{namespace}/{name}")
@@ -58,18 +58,18 @@ fn key(claim: &ResourceClaim) -> (String, String) {
     (meta.namespace.clone().unwrap_or_default(), meta.name.clone().unwrap_or_default())
 }
 
-/// What is to be written for a claim before its pod is bound.
+/// The update to a claim that must be written before its pod is bound.
 #[derive(Clone, Debug)]
 pub struct Grant {
-    /// The claim as it was.
+    /// The claim before the update.
     pub claim: Arc<ResourceClaim>,
-    /// What it gets; nothing if it has its devices already.
+    /// Its new allocation; `None` if it is already allocated.
     pub allocation: Option<AllocationResult>,
-    /// Which container has which of its requests, if it is for extended resources. Then it is yet to be made.
+    /// The mapping of containers to requests, if the claim is for extended resources and has yet to be created.
     pub mappings: Vec<ContainerExtendedResourceRequest>,
 }
 
-/// All that is known of devices.
+/// The scheduler's view of DRA objects.
 #[derive(Debug, Default)]
 pub struct Devices {
     claims: HashMap<(String, String), Arc<ResourceClaim>>,
@@ -81,10 +81,10 @@ pub struct Devices {
     slices: HashMap<String, Slice>,
     /// Names of slices by their pool.
     pools: BTreeMap<PoolId, HashSet<String>>,
-    /// Pools by the node that has a slice of them to itself; under the empty name those that others may reach.
+    /// Pools by the node that has a local slice of them. The empty name holds the pools that are not node-local.
     near: HashMap<String, BTreeMap<PoolId, usize>>,
     taken: DevicesInUse,
-    /// What claims get whose pods are about to be bound, by the claim's uid, with the pod's.
+    /// In-flight allocations by claim UID, with the UID of the pod that is being bound.
     promised: HashMap<String, (String, AllocationResult)>,
     /// Claims for pods that are about to be bound, by the pod's uid.
     grants: HashMap<String, Vec<Grant>>,
@@ -166,7 +166,7 @@ impl Devices {
         }
     }
 
-    /// Pools of which a node may reach something.
+    /// The pools with devices that a node may be able to access.
     fn pools_of(&self, node: &str) -> impl Iterator<Item = &PoolId> {
         [node, ""].into_iter().filter_map(|name| self.near.get(name)).flat_map(BTreeMap::keys)
     }
@@ -175,15 +175,15 @@ impl Devices {
         names.filter_map(|name| self.slices.get(name)).collect()
     }
 
-    /// What the claims of a pod ask of its node.
+    /// The requirements that a pod's claims place on its node.
     ///
     /// # Errors
-    /// When no node could do, with upstream's reason.
+    /// When no node can satisfy them.
     pub fn needs<'a>(&'a self, pod: &'a PodInfo) -> Result<DeviceRequirements<'a>, ClaimError> {
         let budget = Budget::new(selectors::COST_MAX).into();
         let extended = self.extended(pod);
         if extended.is_some() && self.special.contains_key(&pod.uid) {
-            // It is of an attempt that failed, and what it has need not be right any more.
+            // It is left over from a failed attempt, and its allocation may be stale.
             return Err(ClaimError::StaleExtendedClaim);
         }
         let mut needs =
@@ -229,12 +229,12 @@ impl Devices {
         Ok(())
     }
 
-    /// Whether a pod asks for devices that claims give.
+    /// Whether a pod needs any ResourceClaims.
     pub fn concerns(&self, pod: &PodInfo) -> bool {
         !claims_of(&pod.pod).is_empty() || self.extended(pod).is_some()
     }
 
-    /// Keeps devices for a pod that goes to a node, until its claims say so themselves.
+    /// Reserves devices for an assumed pod, until the allocations appear in its claims.
     pub fn promise(&mut self, pod: &PodInfo, node: &NodeInfo, random: &mut dyn FnMut(usize) -> usize) {
         if !self.concerns(pod) {
             return;
@@ -258,21 +258,21 @@ impl Devices {
         }
         self.grants.insert(pod.uid.clone(), grants);
     }
-    /// Whether something is to be written for a pod's claims.
+    /// Whether the pod's claims have pending updates.
     pub fn has_grants(&self, pod: &str) -> bool {
         self.grants.contains_key(pod)
     }
-    /// A claim that was promised its devices has been made, and has another uid.
+    /// Moves an in-flight allocation to the UID that its claim got on creation.
     pub fn made(&mut self, claim: &str, uid: &str) {
         if let Some(promise) = self.promised.remove(claim) {
             self.promised.insert(uid.to_owned(), promise);
         }
     }
-    /// Takes what is to be written for a pod's claims.
+    /// Takes the pending updates of a pod's claims.
     pub fn take_grants(&mut self, pod: &str) -> Vec<Grant> {
         self.grants.remove(pod).unwrap_or_default()
     }
-    /// The pod gets none of what was promised to it.
+    /// Releases everything that was reserved for the pod.
     pub fn break_promises(&mut self, pod: &str) {
         self.grants.remove(pod);
         let broken = self.promised.iter().filter(|(_, (to, _))| to == pod);
@@ -280,13 +280,13 @@ impl Devices {
         broken.iter().for_each(|claim| self.break_promise(claim));
     }
 
-    /// The claims of a pod as they are.
+    /// The cached claims of a pod.
     pub fn claims(&self, pod: &PodInfo) -> Vec<Arc<ResourceClaim>> {
         let names = claims_of(&pod.pod).iter().filter_map(|claim| claim_name(&pod.pod, claim).ok().flatten());
         let of = |name: &str| self.claims.get(&(pod.namespace().to_owned(), name.to_owned())).cloned();
         names.filter_map(of).chain(self.special(&pod.uid)).collect()
     }
-    /// The claim that was made for extended resources of a pod.
+    /// The claim that was created for a pod's extended resources.
     pub fn special(&self, pod: &str) -> Option<Arc<ResourceClaim>> {
         self.claims.get(self.special.get(pod)?).cloned()
     }
@@ -309,7 +309,7 @@ impl Devices {
     }
 }
 
-/// The uid of the pod for whose extended resources a claim was made.
+/// The UID of the owning pod, if the claim is for extended resources.
 fn pod_of_special(claim: &ResourceClaim) -> Option<&str> {
     claim.metadata.annotations.as_ref()?.get(EXTENDED).filter(|value| *value == "true")?;
     let mut owners = claim.metadata.owner_references.iter().flatten();
@@ -320,7 +320,7 @@ fn reaches(terms: Option<&[Term]>, node: &NodeInfo) -> bool {
     terms.is_none_or(|terms| terms.iter().any(|term| term.matches(&node.name, &node.labels)))
 }
 
-/// Gives every part of a shared device an id of its own, which is a version 4 UUID.
+/// Gives every share of a device a unique ID, a version 4 UUID.
 fn name_shares(allocation: &mut AllocationResult, random: &mut dyn FnMut(usize) -> usize) {
     let results = allocation.devices.iter_mut().flat_map(|devices| devices.results.iter_mut().flatten());
     for id in results.filter_map(|result| result.share_id.as_mut()) {
@@ -331,27 +331,27 @@ fn name_shares(allocation: &mut AllocationResult, random: &mut dyn FnMut(usize) 
     }
 }
 
-/// What a pod's claims ask of its node.
+/// The requirements that a pod's claims place on its node.
 #[derive(Debug)]
 pub struct DeviceRequirements<'a> {
     devices: &'a Devices,
-    /// Claims that have their devices, with the nodes that these can be used on.
+    /// Allocated claims, with the node selectors of their allocations.
     bound: Vec<(&'a Arc<ResourceClaim>, Option<Vec<Term>>)>,
     open: Vec<&'a Arc<ResourceClaim>>,
     extended: Option<ExtendedRequests<'a>>,
-    /// What finding devices may cost yet, on all nodes together.
+    /// The remaining cost budget of the allocator, shared by all nodes.
     budget: RefCell<Budget>,
 }
 
 impl DeviceRequirements<'_> {
-    /// Whether any node will do.
+    /// Whether every node satisfies them.
     pub fn is_empty(&self) -> bool {
         self.open.is_empty() && self.extended.is_none() && self.bound.iter().all(|(_, terms)| terms.is_none())
     }
-    /// What the claims without devices get on a node.
+    /// Allocates the unallocated claims on a node.
     ///
     /// # Errors
-    /// When they cannot have it there, with upstream's reason.
+    /// When the node cannot satisfy the claims.
     pub fn on(&self, node: &NodeInfo) -> Result<Vec<Grant>, ClaimError> {
         let is_near = self.bound.iter().all(|(_, terms)| reaches(terms.as_deref(), node));
         let special = self.extended.as_ref().and_then(|extended| extended.on(node));
@@ -372,7 +372,7 @@ impl DeviceRequirements<'_> {
             mappings: Vec::new(),
         });
         let mut granted: Vec<Grant> = granted.collect();
-        // It was asked for last.
+        // The extended resource claim is the last one.
         if let (Some(ExtendedClaim { mappings, .. }), Some(last)) = (&special, granted.last_mut()) {
             last.mappings.clone_from(mappings);
         }

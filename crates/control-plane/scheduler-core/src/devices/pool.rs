@@ -16,7 +16,7 @@ pub(super) type Counters<'a> = BTreeMap<(&'a str, &'a str), Quantity>;
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum State {
     Usable,
-    /// The driver is about to publish it.
+    /// The driver has not published all of its slices yet.
     Incomplete,
     Invalid,
 }
@@ -32,7 +32,7 @@ pub(super) struct Pool<'a> {
 }
 
 impl Pool<'_> {
-    /// As messages name it.
+    /// The name used in messages.
     pub(super) fn id(&self) -> String {
         format!("{}/{}", self.driver, self.name)
     }
@@ -42,7 +42,7 @@ impl Pool<'_> {
     }
 }
 
-/// Whether the slices say nothing twice and consume nothing that there is not.
+/// Whether the slices have duplicate names, or consume counters that do not exist.
 fn contradicts(slices: &[&Slice], all: &[&Slice], counters: &Counters<'_>) -> bool {
     let mut names = HashSet::new();
     let twice = slices.iter().flat_map(|slice| &slice.ids).any(|id| !names.insert(&id.device));
@@ -61,7 +61,7 @@ fn contradicts(slices: &[&Slice], all: &[&Slice], counters: &Counters<'_>) -> bo
     twice || set_twice || unknown
 }
 
-/// What a pool's shared counters have, less what allocated devices of it consume.
+/// A pool's shared counters, minus what its allocated devices consume.
 fn counters<'a>(devices: &Devices, all: &[&'a Slice]) -> Counters<'a> {
     let mut out = Counters::new();
     for set in all.iter().flat_map(|slice| slice.object.spec.shared_counters.iter().flatten()) {
@@ -85,8 +85,7 @@ fn counters<'a>(devices: &Devices, all: &[&'a Slice]) -> Counters<'a> {
     out
 }
 
-/// The pools that concern a node, in the order in which devices are tried: by driver and name, and those whose devices
-/// have to be prepared after binding last.
+/// The pools for a node in allocation order: by driver and name, with pools that have binding conditions last.
 pub(super) fn gather<'a>(devices: &'a Devices, node: &NodeInfo) -> Vec<Pool<'a>> {
     let mut ids: Vec<&super::PoolId> = devices.pools_of(&node.name).collect();
     ids.sort();
@@ -96,7 +95,7 @@ pub(super) fn gather<'a>(devices: &'a Devices, node: &NodeInfo) -> Vec<Pool<'a>>
         let all = devices.slices_of(id);
         let concerned: Vec<&Slice> = all.iter().copied().filter(|slice| slice.concerns(node)).collect();
         let generation = |slice: &&Slice| slice.object.spec.pool.generation;
-        // A newer generation may have nothing for this node: then the node has nothing of the pool.
+        // Only the newest generation counts, even if it has no slices for this node.
         let newest = all.iter().map(generation).max();
         let mut slices: Vec<&Slice> = concerned;
         slices.retain(|slice| Some(generation(slice)) == newest);

@@ -14,7 +14,7 @@ use k8s_openapi::api::resource::v1::{
     CapacityRequirements, Device, DeviceClass, DeviceRequest, DeviceSelector, DeviceToleration, ResourceClaim,
 };
 
-/// A device at its place.
+/// A device, with its pool and slice.
 #[derive(Clone, Copy)]
 pub(super) struct DeviceRef<'a> {
     pub(super) pool: usize,
@@ -28,17 +28,17 @@ impl<'a> DeviceRef<'a> {
     }
 }
 
-/// One way to satisfy a request.
+/// An exact request, or one alternative of a prioritized list.
 pub(super) struct Subrequest<'a> {
     pub(super) asker: RequestName<'a>,
     pub(super) class: &'a DeviceClass,
     pub(super) count: usize,
-    /// The very devices, when all are asked for.
+    /// The matching devices, in allocation mode `All`.
     pub(super) all: Option<Vec<DeviceRef<'a>>>,
     pub(super) admin_access: bool,
     pub(super) tolerations: Option<&'a Vec<DeviceToleration>>,
     pub(super) capacity: Option<&'a CapacityRequirements>,
-    /// Selectors of the class and of the request, and whose they are for messages.
+    /// The selectors of the class and of the request, each with its location for messages.
     selectors: Vec<(CompiledSelector, String)>,
 }
 
@@ -54,7 +54,7 @@ struct Fields<'a> {
 }
 
 impl<'a> Subrequest<'a> {
-    /// The ways to satisfy a request, the dearest first.
+    /// The alternatives of a request, most preferred first.
     pub(super) fn all_of(
         devices: &'a Devices,
         claim: &'a ResourceClaim,
@@ -144,7 +144,7 @@ impl<'a> Subrequest<'a> {
         Ok(want)
     }
 
-    /// All devices that the request means. As long as some of them may be unknown, nobody can say.
+    /// All devices that match the request. Fails if a pool is incomplete or invalid.
     fn every(
         &self,
         pools: &[Pool<'a>],
@@ -173,7 +173,7 @@ impl<'a> Subrequest<'a> {
         Ok(out)
     }
 
-    /// Whether a device is one that the request asks for.
+    /// Whether a device matches the request.
     pub(super) fn means(
         &self,
         place: DeviceRef<'_>,
@@ -183,7 +183,7 @@ impl<'a> Subrequest<'a> {
         spend(budget, 1)?;
         for (selector, location) in &self.selectors {
             let verdict = place.slice.selected(place.device, selector, budget);
-            // Without a budget it is not the selector that failed.
+            // Report an exhausted budget as a timeout, not as an error of the selector.
             spend(budget, 1)?;
             if !verdict.map_err(|source| AllocatorError::Selector { location: location.clone(), source })? {
                 return Ok(false);
@@ -192,7 +192,7 @@ impl<'a> Subrequest<'a> {
         Ok(place.slice.reaches(place.device, node))
     }
 
-    /// Whether a taint keeps the device from those who do not tolerate it.
+    /// Whether the device has a taint that the request does not tolerate.
     pub(super) fn is_kept_off(&self, device: &Device) -> bool {
         let tolerations = || self.tolerations.into_iter().flatten();
         device.taints.iter().flatten().any(|taint| {

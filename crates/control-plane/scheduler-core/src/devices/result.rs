@@ -9,7 +9,7 @@ use k8s_openapi::api::resource::v1::{
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 
-/// The allocation. Parts of shared devices get their ids later, see [`super::name_shares`].
+/// Builds the allocation result. Shares get their IDs later, in [`super::name_shares`].
 pub(super) fn allocation(claim: &ResourceClaim, solution: &Solution<'_>, node: &str) -> AllocationResult {
     let api = |amount: &Quantity| ApiQuantity(amount.to_string());
     let results = solution.found.iter().map(|found| {
@@ -77,7 +77,7 @@ fn configuration(claim: &ResourceClaim, solution: &Solution<'_>) -> Vec<DeviceAl
     out
 }
 
-/// The nodes from which all of the devices can be used; nothing if any will do.
+/// The nodes that can access all of the devices; `None` for any node.
 fn reach(solution: &Solution<'_>, node: &str) -> Option<NodeSelector> {
     let mut term = NodeSelectorTerm::default();
     for found in &solution.found {

@@ -17,20 +17,20 @@ use isopod_cel::Budget;
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use std::collections::HashMap;
 
-/// Devices looked at for one pod on one node before the node is given up. Claims that need more have many equal devices
-/// of which no combination fits, and everybody else waits for the decision.
+/// The maximum devices tried for one pod on one node. Claims that need more have many equivalent devices of which no
+/// combination fits, and the search blocks all other pods.
 const STEPS_MAX: u32 = 200_000;
 
-/// A device that was found for a request.
+/// A device that was allocated to a request.
 pub(super) struct AllocatedDevice<'a> {
     pub(super) request: usize,
     pub(super) alternative: usize,
     pub(super) place: DeviceRef<'a>,
-    /// What it gives of its capacity, if it is shared.
+    /// The consumed capacity, if the device is shared.
     pub(super) share: Option<Amounts>,
 }
 
-/// What was found for a claim, and which alternative of each request it was.
+/// The devices allocated to a claim, and the selected alternative of each request.
 pub(super) struct Solution<'a> {
     pub(super) wants: Vec<Vec<Subrequest<'a>>>,
     pub(super) chosen: Vec<usize>,
@@ -40,7 +40,7 @@ pub(super) struct Solution<'a> {
 enum End {
     Found,
     Nothing,
-    /// A claim would get more devices than it can hold: no other device helps, another alternative may.
+    /// The claim would exceed its device limit. Another alternative may help; another device will not.
     TooMany,
 }
 
@@ -50,14 +50,14 @@ struct Search<'a, 'n> {
     pools: Vec<Pool<'a>>,
     claims: Vec<Solution<'a>>,
     constraints: Vec<Vec<Constraint<'a>>>,
-    /// Claims of this pod that have a device, which others cannot have then.
+    /// The devices tentatively allocated to this pod, with the claims that use them.
     held: HashMap<&'a DeviceId, Vec<usize>>,
     shared: HashMap<&'a DeviceId, Vec<Amounts>>,
     steps: u32,
     budget: &'n mut Budget,
 }
 
-/// Finds devices for claims; nothing if the node lacks them. All that it does is paid from the budget.
+/// Allocates devices to claims; `None` if the node has too few. All work is charged to the budget.
 pub(super) fn search<'a>(
     devices: &'a Devices,
     claims: &[&'a ResourceClaim],
@@ -110,7 +110,7 @@ pub(super) fn search<'a>(
 }
 
 impl<'a> Search<'a, '_> {
-    /// Everything from this request on.
+    /// Allocates this request and all later ones.
     fn request(&mut self, claim: usize, request: usize) -> Result<End, AllocatorError> {
         if claim == self.claims.len() {
             return Ok(End::Found);
@@ -136,8 +136,8 @@ impl<'a> Search<'a, '_> {
         Ok(end)
     }
 
-    /// Everything from one device of a request on. Devices of a request are tried in one order only, since it does not
-    /// matter which of them comes first.
+    /// Allocates this device of a request and all later ones. Permutations are not tried, since the order within a
+    /// request does not matter.
     fn device(
         &mut self,
         claim: usize,
@@ -183,7 +183,7 @@ impl<'a> Search<'a, '_> {
         Ok(End::Nothing)
     }
 
-    /// Takes a device, if it can be had, and goes on; gives it back if that leads to nothing.
+    /// Allocates a device if it is available and continues; backtracks if that fails.
     fn try_device(
         &mut self,
         claim: usize,
@@ -226,7 +226,7 @@ impl<'a> Search<'a, '_> {
         };
         let asker = want.asker;
         let Some(takes) = capacity::request(device, want.capacity, used) else { return false };
-        // A shared device consumes counters once, whoever has a part of it.
+        // A shared device consumes counters once, however many shares it has.
         let counts = !(is_shared && (self.devices.taken.is_shared(id) || self.shared.contains_key(id)));
         if counts && !self.count(place) {
             return false;
@@ -251,7 +251,7 @@ impl<'a> Search<'a, '_> {
         true
     }
 
-    /// Gives back what the claim got last.
+    /// Releases the claim's last device.
     fn give_back(&mut self, claim: usize) {
         let Some(found) = self.claims[claim].found.pop() else { return };
         let id = &found.place.slice.ids[found.place.device];
@@ -283,7 +283,7 @@ impl<'a> Search<'a, '_> {
         })
     }
 
-    /// Takes what a device consumes of its pool's counters, if they have as much.
+    /// Subtracts what a device consumes from its pool's counters, if they suffice.
     fn count(&mut self, place: DeviceRef<'a>) -> bool {
         let left: &mut Counters<'a> = &mut self.pools[place.pool].left;
         let mut lacks = false;

@@ -9,17 +9,17 @@ use isopod_cel::{Budget, CompileError, limits};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// What the search for one pod may cost, in units of CEL: less than a second. What selectors say of devices is
-/// remembered, so that a cluster for which that is too little is looked through in several attempts.
+/// The cost budget for one pod, in CEL cost units: less than a second. Selector results are cached, so a cluster that
+/// needs more is searched over several attempts.
 pub(super) const COST_MAX: u64 = 10 * limits::PER_CALL;
-/// What compiling costs for each byte of an expression.
+/// The compilation cost per byte of an expression.
 const COMPILE: u64 = 10;
-/// Bytes of an expression that are compared for one unit.
+/// The bytes of an expression that a cache lookup compares per cost unit.
 const COMPARED: u64 = 64;
-/// Compiled selectors that are kept; there are as many as classes and templates that differ.
+/// The size of the selector cache. One entry is needed per distinct expression in classes and templates.
 const SELECTORS_MAX: usize = 1000;
 
-/// Pays for a step of the search, or ends it.
+/// Charges a step of the search, and fails if the budget is exhausted.
 pub(super) fn spend(budget: &mut Budget, cost: u64) -> Result<(), AllocatorError> {
     budget.spend(cost);
     if budget.left() == 0 { Err(AllocatorError::TimedOut) } else { Ok(()) }
@@ -28,7 +28,7 @@ pub(super) fn spend(budget: &mut Budget, cost: u64) -> Result<(), AllocatorError
 /// A compiled selector.
 #[derive(Clone, Debug)]
 pub(super) struct CompiledSelector {
-    /// Stands for the expression, which may be long.
+    /// A short key for the expression, which may be long.
     pub(super) id: u64,
     pub(super) selector: Selector,
 }
@@ -39,12 +39,12 @@ struct SelectorCache {
     next: u64,
 }
 
-/// The selectors that were asked for last.
+/// A cache of recently used selectors.
 #[derive(Debug, Default)]
 pub(super) struct Selectors(Mutex<SelectorCache>);
 
 impl Selectors {
-    /// The selector of an expression, or what is wrong with it. May overdraw the budget once.
+    /// Compiles an expression, or returns the cached result. May exceed the budget once.
     pub(super) fn get(
         &self,
         expression: &str,

@@ -11,10 +11,10 @@ use k8s_openapi::api::resource::v1::{Device, DeviceAttribute, ResourceSlice};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Selectors whose verdicts are remembered in a slice: some more than classes and templates ask for its devices, since
-/// there may be a slice for every node.
+/// The number of selectors whose results a slice caches. It is small, since there may be one slice per node, but
+/// exceeds the usual number of classes and templates for its devices.
 const VERDICTS_MAX: usize = 64;
-/// What it costs to show a selector one thing that a device says of itself.
+/// The cost of passing one attribute or capacity to a selector.
 const SHOWN: u64 = 10;
 
 /// A device by driver, pool and name.
@@ -25,10 +25,10 @@ pub(super) struct DeviceId {
     pub(super) device: Arc<str>,
 }
 
-/// The nodes from which devices can be had.
+/// The nodes that can access a device.
 #[derive(Debug)]
 pub(super) enum NodeAccess {
-    /// Nothing that is known says which.
+    /// No supported field selects nodes.
     Unknown,
     Node(String),
     All,
@@ -56,15 +56,15 @@ impl NodeAccess {
     }
 }
 
-/// A slice. What a selector says of a device is remembered, since it is the same for every pod and node.
+/// A slice with cached selector results, which are the same for every pod and node.
 #[derive(Debug)]
 pub(super) struct Slice {
     pub(super) object: Arc<ResourceSlice>,
     pub(super) ids: Vec<DeviceId>,
     reach: NodeAccess,
-    /// Of each device, where they differ.
+    /// The access of each device, with `perDeviceNodeSelection`.
     each: Option<Vec<NodeAccess>>,
-    /// By selector, of each device.
+    /// Cached results by selector and device.
     verdicts: Mutex<HashMap<u64, Vec<Option<bool>>>>,
 }
 
@@ -109,13 +109,13 @@ impl Slice {
     pub(super) fn has_counters(&self) -> bool {
         self.object.spec.shared_counters.as_ref().is_some_and(|sets| !sets.is_empty())
     }
-    /// The node that has all of it to itself, empty if others may reach it; nothing if it has no devices, but the
-    /// counters that those of its pool share.
+    /// The slice's node, or an empty name if it is not node-local. `None` if it has only shared counters and no
+    /// devices.
     pub(super) fn place(&self) -> Option<&str> {
         let node = if let NodeAccess::Node(name) = &self.reach { name } else { "" };
         (!self.has_counters()).then_some(node)
     }
-    /// Whether a node may reach devices of it.
+    /// Whether a node may be able to access any of its devices.
     pub(super) fn concerns(&self, node: &NodeInfo) -> bool {
         !self.has_counters()
             && match &self.each {
@@ -123,11 +123,11 @@ impl Slice {
                 None => self.reach.has(node),
             }
     }
-    /// Whether a node reaches one of its devices.
+    /// Whether a node can access this device.
     pub(super) fn reaches(&self, device: usize, node: &NodeInfo) -> bool {
         self.each.as_ref().is_none_or(|each| each[device].has(node))
     }
-    /// Whether a selector means a device. What failed is not remembered: it may have been for want of a budget.
+    /// Whether a selector matches a device. Errors are not cached, since the budget may have caused them.
     pub(super) fn selected(
         &self,
         device: usize,
@@ -187,7 +187,7 @@ mod tests {
             assert_eq!((slice.selected(0, &selector, budget).ok(), budget.left()), (Some(true), left));
             assert!(slice.verdicts.lock().expect("a lock").len() <= VERDICTS_MAX);
         }
-        // What could not be found out is no verdict.
+        // An error is not cached.
         let selector = selectors.get("device.driver == 'd'", budget).expect("a selector");
         assert!(slice.selected(0, &selector, &mut Budget::new(1)).is_err());
         assert_eq!(slice.selected(0, &selector, budget), Ok(true));

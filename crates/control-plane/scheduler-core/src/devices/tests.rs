@@ -65,7 +65,7 @@ fn world(slices: Vec<Value>, allocated: Vec<Value>) -> World {
 }
 
 impl World {
-    /// What claims get: `request=device` each, claims apart by `;`.
+    /// The allocations as `request=device`, with claims separated by `;`.
     fn allocate(&self, claims: &[Value]) -> String {
         self.allocate_for(selectors::COST_MAX, claims)
     }
@@ -209,23 +209,23 @@ fn a_claim_has_a_budget() {
     const TIMED_OUT: &str = "timed out trying to allocate devices";
     let devices: Vec<Value> = (0..100).map(|n| device(&format!("d{n}"))).collect();
     let world = world(vec![slice("s", json!({"devices": devices}))], vec![]);
-    // Selectors that cost much, for devices that are none of them.
+    // Expensive selectors that match no device.
     let dear =
         |n: u32| format!("[1, 2, 3, 4, 5, 6, 7].all(a, [1, 2, 3, 4, 5, 6, 7].all(b, a + b > 0)) && {n} < 0");
     let dear: Vec<Value> = (0..32).map(|n| json!({"cel": {"expression": dear(n)}})).collect();
     let dear = [claim("c", asks(json!({"selectors": dear})))];
     assert_eq!(world.allocate_for(10_000, &dear), TIMED_OUT);
-    // What was found out counts for the next attempt.
+    // Cached results carry over to the next attempt.
     let mut attempts = (0..100).map(|_| world.allocate_for(10_000, &dear));
     assert_eq!(attempts.find(|told| told != TIMED_OUT).as_deref(), Some("nothing"));
 
-    // So do combinations that are tried without any expression.
+    // Trying combinations costs budget too, even without expressions.
     let many = asks(json!({"count": 5}));
     let mut hopeless = claim("c", many);
     hopeless["spec"]["devices"]["constraints"] = json!([{"matchAttribute": "driver-a/none"}]);
     assert_eq!(world.allocate_for(50, &[hopeless]), TIMED_OUT);
 
-    // All nodes are looked at for one budget.
+    // All nodes share one budget.
     let needs = DeviceRequirements {
         devices: &world.devices,
         bound: vec![],
@@ -318,7 +318,7 @@ fn a_promise_holds_until_the_claim_says_so_or_the_pod_gives_up() {
     let mut seen = claim.as_ref().clone();
     seen.status.get_or_insert_default().allocation = Some(allocation.clone());
     world.devices.set_claim(Arc::new(seen.clone()));
-    // What is promised and what is seen is one device.
+    // The in-flight and the observed allocation refer to the same device.
     world.devices.break_promises("p");
     assert_eq!(fits(&world, &second).unwrap_err().to_string(), "cannot allocate all claims");
     world.devices.remove_claim(&seen);
@@ -409,10 +409,10 @@ fn extended_resources_are_asked_for_container_by_container() {
     for (init, main, wanted) in [
         (&[][..], &[1][..], "0=1 c0:0"),
         (&[], &[2, 0, 1], "0=2 2=1 c0:0 c2:2"),
-        // Init containers have what comes after them.
+        // Init containers reuse the devices of later containers.
         (&["1"], &[1, 1], "1=1 2=1 c0:1 c1:2 i0:1"),
         (&["2"], &[1, 1], "1=1 2=1 c0:1 c1:2 i0:1 i0:2"),
-        // And share what they lack.
+        // They share any extra devices.
         (&["2", "4", "3"], &[1], "1=3 3=1 c0:3 i0:3 i0:1 i1:3 i1:1 i2:3 i2:1"),
         // A sidecar keeps what it has.
         (&["+1", "1"], &[1], "0=1 2=1 i0:0 c0:2 i1:2"),
@@ -446,7 +446,7 @@ fn a_class_offers_an_extended_resource_where_no_plugin_has_it() {
     let by_class = asks_extended("deviceclass.resource.kubernetes.io/class-a", &[], &[1]);
     assert_eq!(fits(&world, &by_class).unwrap(), ["class-a"]);
 
-    // What is promised is taken, also when the claim gets a name; and an attempt that failed is cleared away first.
+    // Reserved devices stay in use when the claim is created, and a failed attempt is cleaned up first.
     world.devices.promise(&pod, &world.node, &mut |below| 7 % below);
     assert_eq!(fits(&world, &by_class).unwrap_err().to_string(), "cannot allocate all claims");
     let grants = world.devices.take_grants("u");

@@ -5,7 +5,7 @@ use crate::framework::{ClusterEvent, Plugin, SCORE_MAX, Score};
 use crate::{Cache, NodeInfo, PodInfo};
 use serde::Deserialize;
 
-/// The plugin, as its arguments make it.
+/// The plugin and its arguments.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(try_from = "BalancedAllocationArgs")]
 pub struct BalancedAllocation {
@@ -56,7 +56,7 @@ impl Plugin for BalancedAllocation {
         true
     }
     fn pre_score<'a>(&'a self, pod: &'a PodInfo, _: &'a Cache, _: &[&NodeInfo]) -> Option<Score<'a>> {
-        // A pod that asks for nothing moves no balance (upstream skips best-effort pods since 1.29).
+        // A pod without requests does not affect the balance (upstream skips best-effort pods since 1.29).
         let moves = self.resources.iter().any(|resource| pod.requests.get(&resource.name) != 0);
         moves.then(|| -> Score<'a> { Box::new(|node| self.score(pod, node)) })
     }

@@ -9,7 +9,7 @@ pub struct ImageLocality;
 const MIB: i64 = 1024 * 1024;
 /// Sum below which images do not matter, in bytes.
 const MIN: i64 = 23 * MIB;
-/// Size a container above which more does not matter, in bytes.
+/// The size per container above which the score does not increase, in bytes.
 const MAX_PER_CONTAINER: i64 = 1000 * MIB;
 
 /// The name under which nodes list an image that is given without a tag.

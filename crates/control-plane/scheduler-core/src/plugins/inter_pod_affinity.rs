@@ -10,11 +10,11 @@ use crate::{Cache, NodeInfo, PodInfo};
 use serde::Deserialize;
 use std::sync::Arc;
 
-/// The plugin, as its arguments make it.
+/// The plugin and its arguments.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct InterPodAffinity {
-    /// What a required term of a placed pod adds to the score.
+    /// The score weight of a scheduled pod's required affinity term.
     hard_pod_affinity_weight: u8,
     /// Whether preferences of placed pods count only for pods that have terms of their own.
     ignore_preferred_terms_of_existing_pods: bool,
@@ -28,7 +28,7 @@ impl Default for InterPodAffinity {
 
 const NAME: &str = "InterPodAffinity";
 
-/// A term by which placed pods keep this one away.
+/// An anti-affinity term of scheduled pods that matches this pod.
 struct AntiAffinityTerm<'a> {
     holders: &'a TermCounts,
     places: NodeDomains<'a>,
@@ -40,7 +40,7 @@ struct Demands<'a> {
     together: Vec<AdjustedCounts<'a>>,
     apart: Vec<AdjustedCounts<'a>>,
     repelling: Vec<AntiAffinityTerm<'a>>,
-    /// Whether the pod is what it asks for itself, so that it may be the first.
+    /// Whether the pod matches its own affinity terms, so that it may be the first of its group.
     first_of_its_kind: bool,
 }
 
@@ -72,7 +72,7 @@ impl<'a> Demands<'a> {
     fn is_empty(&self) -> bool {
         self.together.is_empty() && self.apart.is_empty() && self.repelling.is_empty()
     }
-    /// Whether the pods that must be near are.
+    /// Whether the node satisfies the required affinity terms.
     fn has_company(&self, node: &NodeInfo) -> bool {
         let mut all = true;
         for term in &self.together {

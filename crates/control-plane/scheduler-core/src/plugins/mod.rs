@@ -42,9 +42,9 @@ use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Plugins of upstream whose work is done elsewhere here, or not done yet: profiles may name them, to no effect.
+/// Upstream plugins that are built in or not implemented. Profiles may name them, to no effect.
 const ELSEWHERE: &[&str] = &["DefaultBinder", "NodeDeclaredFeatures", "PrioritySort", "SchedulingGates"];
-/// Its work is no plugin's, but it has arguments, and can be switched off.
+/// Preemption is not a plugin here, but it has arguments and can be disabled.
 const PREEMPTION: &str = "DefaultPreemption";
 
 /// Enables or disables a plugin at one extension point or at all of them.
@@ -61,9 +61,9 @@ pub struct Switch {
 /// The weight of a score.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Weight {
-    /// That of the default profile.
+    /// The weight in the default profile.
     Usual,
-    /// Another; zero: it does not score.
+    /// An explicit weight; zero disables scoring.
     Is(i64),
 }
 
@@ -108,7 +108,7 @@ pub enum ProfileError {
 }
 
 impl ProfileOptions {
-    /// A plugin as its arguments make it.
+    /// Builds a plugin from its arguments.
     fn with_args<P: Default + DeserializeOwned>(&self, plugin: &'static str) -> Result<P, ProfileError> {
         let Some(args) = self.args.get(plugin) else { return Ok(P::default()) };
         isopod_api::object::typed(&args.clone()).map_err(|error| ProfileError::InvalidArgs { plugin, error })

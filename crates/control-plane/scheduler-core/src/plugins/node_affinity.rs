@@ -6,11 +6,11 @@ use crate::{Cache, NodeInfo, PodInfo};
 use k8s_openapi::api::core::v1::{Affinity, NodeAffinity as ApiAffinity, PodSpec};
 use serde::Deserialize;
 
-/// The plugin, as its arguments make it.
+/// The plugin and its arguments.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(from = "NodeAffinityArgs")]
 pub struct NodeAffinity {
-    /// What all pods ask for besides what they say.
+    /// `addedAffinity`, which applies to all pods.
     added: affinity::NodeAffinity,
 }
 
@@ -30,7 +30,7 @@ impl From<NodeAffinityArgs> for NodeAffinity {
 }
 
 impl NodeAffinity {
-    /// Why a node is refused, if it is.
+    /// Why a node is rejected, if it is.
     fn refusal(&self, pod: &PodInfo, node: &NodeInfo) -> Option<&'static str> {
         if !self.added.matches(&node.name, &node.labels) {
             return Some("node(s) didn't match scheduler-enforced node affinity");

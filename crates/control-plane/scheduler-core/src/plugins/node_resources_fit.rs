@@ -5,15 +5,15 @@ use crate::framework::{ClusterEvent, Demand, Plugin, Reasons, Rejection, Score};
 use crate::{Cache, NodeInfo, PodInfo};
 use serde::Deserialize;
 
-/// The plugin, as its arguments make it.
+/// The plugin and its arguments.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct NodeResourcesFit {
-    /// How fullness scores.
+    /// How utilization is scored.
     scoring_strategy: Strategy,
     /// Extended resources that nodes need not have.
     ignored_resources: Vec<String>,
-    /// The same by what stands before the slash.
+    /// Domain prefixes of such resources.
     ignored_resource_groups: Vec<String>,
 }
 
@@ -23,7 +23,7 @@ impl NodeResourcesFit {
         self.ignored_resources.iter().any(|ignored| ignored == name)
             || self.ignored_resource_groups.iter().any(|ignored| ignored == group)
     }
-    /// What the node lacks, as words of the event. `given` are extended resources that it gives otherwise.
+    /// The insufficient resources, as event messages. `given` are extended resources that DRA provides.
     fn lacking(&self, pod: &PodInfo, node: &NodeInfo, given: impl Fn(&str) -> bool) -> Vec<String> {
         let mut reasons = lacking(pod, node, given);
         reasons.retain(|reason| !reason.strip_prefix("Insufficient ").is_some_and(|name| self.ignores(name)));
@@ -51,7 +51,7 @@ fn lacking(pod: &PodInfo, node: &NodeInfo, given: impl Fn(&str) -> bool) -> Vec<
     out
 }
 
-/// Whether the pod asks for more than the whole node has, so that no eviction could help.
+/// Whether the pod requests more than the node's allocatable, so that preemption cannot help.
 fn hopeless(pod: &PodInfo, node: &NodeInfo, given: impl Fn(&str) -> bool) -> bool {
     let (asked, have) = (&pod.requests, &node.allocatable);
     asked.milli_cpu > have.milli_cpu
@@ -83,7 +83,7 @@ impl Plugin for NodeResourcesFit {
     }
     fn hint(&self, event: &ClusterEvent<'_>, pod: &PodInfo) -> bool {
         match event {
-            // A class of devices may offer what the node has none of.
+            // A DeviceClass may provide a resource that the node lacks.
             ClusterEvent::NodeAdded(node) | ClusterEvent::NodeChanged(node) => self
                 .lacking(pod, node, |name| name.contains('/') && node.allocatable.get(name) == 0)
                 .is_empty(),

@@ -9,13 +9,13 @@ use serde::Deserialize;
 use std::collections::HashSet;
 use std::sync::Arc;
 
-/// The plugin, as its arguments make it.
+/// The plugin and its arguments.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(try_from = "PodTopologySpreadArgs")]
 pub struct PodTopologySpread {
-    /// For pods that state none.
+    /// The default constraints, for pods that have none.
     usual: Vec<TopologySpreadConstraint>,
-    /// Whether these are the system's own.
+    /// Whether these are the system defaults.
     system: bool,
 }
 
@@ -144,7 +144,8 @@ impl Check for Constraints<'_> {
     }
 }
 
-/// A constraint that scores, with the weight of one pod: domains of few values would else be drowned by those of many.
+/// A `ScheduleAnyway` constraint with its weight per pod, which keeps keys with many domains from dominating those with
+/// few.
 struct SoftConstraint<'a> {
     spread: &'a Spread,
     answer: DomainCounts<'a>,
@@ -225,7 +226,7 @@ impl Plugin for PodTopologySpread {
     }
     fn hint(&self, event: &ClusterEvent<'_>, pod: &PodInfo) -> bool {
         if pod.relations.as_ref().is_none_or(|relations| relations.spread.is_empty()) {
-            // Refused by a constraint that is not its own.
+            // The pod was rejected by a default constraint.
             return !matches!(event, ClusterEvent::StorageChanged | ClusterEvent::ClassChanged);
         }
         let mut required = constraints(pod, true);
@@ -233,7 +234,7 @@ impl Plugin for PodTopologySpread {
             ClusterEvent::NodeAdded(node) | ClusterEvent::NodeChanged(node) => {
                 required.all(|spread| node.labels.contains_key(&spread.query.key))
             }
-            // A pod less in a full domain helps, and one more in the emptiest.
+            // Removing a pod from a full domain helps, as does adding one to the emptiest.
             ClusterEvent::PodAssigned(other) | ClusterEvent::PodRemoved(other) => {
                 required.any(|spread| spread.query.may_count(other))
             }

@@ -12,11 +12,11 @@ pub(super) enum Kind {
     LeastAllocated,
     /// Fuller nodes first: packs.
     MostAllocated,
-    /// By a shape over the part in use.
+    /// Scores utilization by a configured shape.
     RequestedToCapacityRatio,
 }
 
-/// A resource that is looked at, and its weight.
+/// A scored resource and its weight.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Resource {
@@ -73,12 +73,12 @@ pub(super) enum ScoringArgsError {
     InvalidShape,
 }
 
-/// CPU and memory, which count alike unless something else is said.
+/// The default resources: CPU and memory with equal weights.
 pub(super) fn usual() -> Vec<Resource> {
     ["cpu", "memory"].map(|name| Resource { name: name.into(), weight: 1 }).into()
 }
 
-/// Checks the resources of a strategy, and fills in what is not said.
+/// Validates the resources of a strategy, and applies defaults.
 pub(super) fn checked(mut resources: Vec<Resource>) -> Result<Vec<Resource>, ScoringArgsError> {
     for resource in &mut resources {
         resource.weight = if resource.weight == 0 { 1 } else { resource.weight };
@@ -111,7 +111,7 @@ impl Default for Strategy {
     }
 }
 
-/// The score of a part in use: on the line between the points around it.
+/// The score of a utilization, by linear interpolation between the shape's points.
 fn on_shape(shape: &[Point], utilization: i64) -> i64 {
     let scaled = |point: &Point| point.score * SCORE_MAX / 10;
     let after = shape.iter().position(|point| utilization <= point.utilization);
@@ -136,14 +136,14 @@ impl Strategy {
             Kind::RequestedToCapacityRatio => on_shape(&self.shape, used * 100 / have),
         }
     }
-    /// The score of a node that the pod would be on.
+    /// The score of a node with the pod added.
     pub(super) fn score(&self, pod: &PodInfo, node: &NodeInfo) -> i64 {
         let (mut sum, mut weights) = (0, 0);
         for Resource { name, weight } in &self.resources {
             let asked = pod.nonzero_requests.get(name);
             let have = node.allocatable.get(name);
             let common = matches!(name.as_str(), "cpu" | "memory" | "ephemeral-storage");
-            // Only pods that ask for it are placed by a resource that few nodes have.
+            // An extended resource affects only the scores of pods that request it.
             if have == 0 || !common && asked == 0 {
                 continue;
             }

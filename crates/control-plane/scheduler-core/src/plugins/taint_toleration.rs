@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::Taint;
 /// The plugin.
 pub struct TaintToleration;
 
-/// Taints that the pod would rather avoid.
+/// The number of `PreferNoSchedule` taints that the pod does not tolerate.
 fn disliked(pod: &PodInfo, node: &NodeInfo) -> usize {
     let covered = |taint: &Taint| pod.tolerations.iter().any(|toleration| tolerates(toleration, taint));
     node.taints.iter().filter(|t| t.effect == "PreferNoSchedule" && !covered(t)).count()

@@ -21,7 +21,7 @@ fn is_disk(volume: &Volume) -> bool {
         || volume.iscsi.is_some()
 }
 
-/// Whether two pods cannot have these on one node.
+/// Whether two volumes conflict on one node.
 fn clash(a: &Volume, b: &Volume) -> bool {
     let both_read = |a: Option<bool>, b: Option<bool>| a == Some(true) && b == Some(true);
     if let (Some(a), Some(b)) = (&a.gce_persistent_disk, &b.gce_persistent_disk) {
@@ -41,13 +41,13 @@ fn clash(a: &Volume, b: &Volume) -> bool {
     false
 }
 
-/// What a pod's volumes allow.
+/// The restrictions from a pod's volumes.
 struct Restrictions<'a> {
     disks: Vec<&'a Volume>,
     namespace: &'a str,
-    /// Claims that serve one pod.
+    /// Its `ReadWriteOncePod` PVCs.
     exclusive: Vec<&'a str>,
-    /// How often others use those.
+    /// The number of uses of those by other pods.
     uses: i64,
 }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 const ZONE: &str = "topology.kubernetes.io/zone";
 const REGION: &str = "topology.kubernetes.io/region";
-/// Labels of volumes, with those that nodes may have instead.
+/// Topology labels of PVs, with the equivalent labels that nodes may have instead.
 const LABELS: [(&str, &str); 4] = [
     ("failure-domain.beta.kubernetes.io/zone", ZONE),
     ("failure-domain.beta.kubernetes.io/region", REGION),
@@ -21,7 +21,7 @@ pub struct VolumeZone;
 
 type TopologyLabel<'a> = (&'static str, &'static str, Vec<&'a str>);
 
-/// Where a volume may be mounted. Several zones stand in one label, and a label without sense says nothing.
+/// The zones and regions of a volume. One label may list several zones; an invalid label is ignored.
 fn places(labels: &BTreeMap<String, String>) -> Vec<TopologyLabel<'_>> {
     let place = |(label, instead): (&'static str, &'static str)| {
         let zones: Vec<&str> = labels.get(label)?.split("__").map(str::trim).collect();
@@ -42,7 +42,7 @@ impl Plugin for VolumeZone {
             return Ok(Demand::nothing());
         }
         Ok(Demand::each(move |node| {
-            // A node without any such label is of a cluster without zones.
+            // A node without topology labels is in a cluster without zones.
             let somewhere = LABELS.iter().any(|(label, _)| node.labels.contains_key(*label));
             let within = |(label, instead, zones): &TopologyLabel<'_>| {
                 let zone = node.labels.get(*label).or_else(|| node.labels.get(*instead));

@@ -11,7 +11,7 @@ use serde::Deserialize;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// How long an answer may take where nothing is said.
+/// The default of `httpTimeout`.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An entry of `extenders`. A step whose verb is empty is skipped.
@@ -23,18 +23,18 @@ pub struct ExtenderConfig {
     pub(super) preempt_verb: String,
     pub(super) prioritize_verb: String,
     pub(super) bind_verb: String,
-    /// What its scores are multiplied by.
+    /// The multiplier of its scores.
     pub(super) weight: i64,
     #[serde(rename = "enableHTTPS")]
     enable_https: bool,
     tls_config: Option<TlsConfig>,
     #[serde(rename = "httpTimeout")]
     http_timeout: Option<String>,
-    /// Whether it knows nodes itself, so that names are enough.
+    /// Whether it caches nodes, so that only their names are sent.
     pub(super) node_cache_capable: bool,
-    /// It is asked only for pods that want one of these, if there are any.
+    /// If not empty, it is called only for pods that request one of these.
     pub(super) managed_resources: Vec<ManagedResource>,
-    /// Whether pods are placed without it when it fails.
+    /// Whether scheduling continues when it fails.
     pub(super) ignorable: bool,
 }
 
@@ -43,7 +43,7 @@ pub struct ExtenderConfig {
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub(super) struct ManagedResource {
     pub(super) name: String,
-    /// Whether the scheduler's own plugins leave it alone.
+    /// Whether the built-in plugins ignore the resource.
     ignored_by_scheduler: bool,
 }
 
@@ -61,7 +61,7 @@ struct TlsConfig {
 }
 
 impl ExtenderConfig {
-    /// Resources that the scheduler's own plugins leave to it.
+    /// Resources that the built-in plugins ignore.
     pub(crate) fn ignored_resources(&self) -> impl Iterator<Item = &str> {
         self.managed_resources.iter().filter(|r| r.ignored_by_scheduler).map(|r| r.name.as_str())
     }
@@ -103,7 +103,7 @@ impl ExtenderConfig {
     }
 }
 
-/// PEM in base64, as `…Data` has it, or else of a file.
+/// Reads PEM from a base64 `…Data` field, or else from a file.
 fn pem(data: &str, file: Option<&PathBuf>) -> Result<Option<Vec<u8>>, ClientError> {
     if !data.is_empty() {
         return Ok(Some(STANDARD.decode(data)?));
@@ -125,7 +125,7 @@ impl Connection {
         let mut to = kube::Config::new(url.parse()?);
         let tls = config.tls_config.clone().unwrap_or_default();
         let ca = pem(&tls.ca_data, tls.ca_file.as_ref())?;
-        // The pod is tried again, after its back-off. All others wait while the extender is asked.
+        // The pod is retried after its backoff. Retrying here would block all other pods.
         to.default_retry = false;
         // As upstream: with `enableHTTPS` and no CA, the server certificate is not verified.
         to.accept_invalid_certs = tls.insecure || config.enable_https && ca.is_none();

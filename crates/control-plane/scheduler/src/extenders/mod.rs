@@ -28,7 +28,7 @@ use std::sync::Arc;
 use tracing::warn;
 use wire::{MetaVictims, field, parse};
 
-/// Most that an extender can score.
+/// The highest score that an extender can return.
 const EXTENDER_SCORE_MAX: i64 = 10;
 
 /// One extender.
@@ -41,16 +41,16 @@ pub(crate) struct Extender {
 type NodeScore = (String, i64);
 
 impl Extender {
-    /// Reads its certificates.
+    /// Creates the extender's client.
     ///
     /// # Errors
-    /// When they or its address cannot be used.
+    /// When its certificates or URL cannot be used.
     pub(crate) fn new(config: ExtenderConfig) -> Result<Self, SetupError> {
         let connection = Connection::new(&config)
             .map_err(|source| SetupError { url: config.url_prefix.clone(), source })?;
         Ok(Extender { config, connection })
     }
-    /// Whether it has a say about a pod: always, or when the pod asks for a resource that it manages.
+    /// Whether it applies to a pod: it manages no resources, or the pod requests one of them.
     fn concerns(&self, pod: &PodInfo) -> bool {
         let managed = &self.config.managed_resources;
         let spec = pod.pod.spec.as_ref();
@@ -63,7 +63,7 @@ impl Extender {
         };
         managed.is_empty() || { resources }.any(asks)
     }
-    /// The pod and the nodes, by names alone where it knows them itself.
+    /// The request body: the pod and the nodes, or only their names if the extender caches nodes.
     fn arguments(&self, pod: &PodInfo, nodes: &[NodeScore], objects: &Store<Node>) -> Value {
         let names: Vec<&str> = nodes.iter().map(|(name, _)| name.as_str()).collect();
         if self.config.node_cache_capable {
@@ -105,7 +105,7 @@ impl Extender {
         }
         Ok(nodes.into_iter().filter(|(name, _)| answer.left.contains(name)).collect())
     }
-    /// Adds to the scores. An extender that fails gives none.
+    /// Adds the extender's scores. A failed call adds none.
     async fn prioritize(&self, pod: &PodInfo, nodes: &mut [NodeScore], objects: &Store<Node>) {
         if self.config.prioritize_verb.is_empty() {
             return;
@@ -130,7 +130,7 @@ impl Extender {
             *total += score * self.config.weight * (SCORE_MAX / EXTENDER_SCORE_MAX);
         }
     }
-    /// Which of these ways to make room are good, and who has to leave by it.
+    /// The preemption candidates that the extender accepts, with their victims.
     async fn spare(
         &self,
         pod: &PodInfo,
@@ -175,7 +175,7 @@ impl Extender {
 }
 
 impl Scheduler {
-    /// Whether an extender has a say about a pod.
+    /// Whether any extender applies to a pod.
     pub(crate) fn ask_extenders(&self, pod: &PodInfo) -> bool {
         self.extenders.iter().any(|extender| extender.concerns(pod))
     }
@@ -183,7 +183,7 @@ impl Scheduler {
         self.extenders.iter().filter(|extender| extender.concerns(pod)).collect()
     }
 
-    /// Decides with the extenders.
+    /// Schedules a pod, calling the extenders.
     pub(crate) async fn decide_with_extenders(&self, pod: &Arc<PodInfo>) -> Decision {
         let concerned = self.concerned(pod);
         let offers = self.state.lock().offers(pod);
@@ -252,7 +252,7 @@ impl Scheduler {
         self.state.lock().refuse(pod, unfit, least.ok_or_else(none), self.now())
     }
 
-    /// Has an extender bind a pod, if one does that; nothing when it is the scheduler's own to do.
+    /// Binds a pod through an extender; `None` if no extender binds it.
     pub(crate) async fn bind_by_extender(&self, pod: &PodInfo, node: &str) -> Option<Result<(), CallError>> {
         let binds = |extender: &&Extender| !extender.config.bind_verb.is_empty() && extender.concerns(pod);
         let extender = self.extenders.iter().find(binds)?;

@@ -17,12 +17,12 @@ pub(super) fn parse<T: DeserializeOwned>(value: Value) -> Result<T, CallError> {
     isopod_api::object::typed(&value).map_err(CallError::Decode)
 }
 
-/// The error that an answer tells of.
+/// The `Error` field of a response.
 pub(super) fn error_of(answer: &Value) -> Option<String> {
     field(answer, "error").and_then(Value::as_str).filter(|error| !error.is_empty()).map(str::to_owned)
 }
 
-/// The answer about which nodes are good.
+/// The response to a filter call.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct FilterResult {
     pub(super) left: Vec<String>,
@@ -56,7 +56,7 @@ impl FilterResult {
     }
 }
 
-/// Who would have to leave a node.
+/// The preemption victims on a node.
 pub(super) struct MetaVictims {
     /// By their uids.
     pub(super) pods: Vec<String>,
@@ -74,7 +74,7 @@ impl MetaVictims {
     }
 }
 
-/// All ways to make room, with whole pods or, to extenders that know them, their uids.
+/// The request body of a preempt call: victims as whole pods, or as UIDs if the extender caches them.
 pub(super) fn preemption_arguments(pod: &PodInfo, found: &[Preemption], by_uid: bool) -> Value {
     let victims = |preemption: &Preemption| {
         let pods = preemption.victims.iter();

@@ -25,17 +25,17 @@ use crate::failure_log::FailureLog;
 
 pub use read::Document;
 
-/// Objects that a list request brings at a time.
+/// Objects per page of a list.
 const PAGE_SIZE: u32 = 500;
 /// How long the API server is asked to keep a watch open, in seconds; client-go asks for five to ten minutes.
 const WATCH_S: u32 = 290;
-/// How much later the connection is given up, since the server should have ended the watch.
+/// How long after the watch timeout the client closes a connection that the server left open.
 const GRACE: Duration = Duration::from_secs(5);
-/// First and greatest pause after a failure. The first is short, since at start the API server of the same process is
+/// The initial and maximum backoff. The initial one is short because, at startup, an API server in the same process is
 /// ready within tens of milliseconds.
 const RETRY_MIN: Duration = Duration::from_millis(20);
 const RETRY_MAX: Duration = Duration::from_secs(30);
-/// A watch that ends sooner than this counts as a failure: it must not be opened again and again.
+/// A watch that ends sooner counts as a failure, so that it is not reopened in a tight loop.
 const SHORT: Duration = Duration::from_secs(1);
 
 /// A failed list or watch. The next call retries.
@@ -44,7 +44,7 @@ pub type Error = Box<kube::Error>;
 /// A list or watch event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event<T> {
-    /// A list begins. What it does not name by its end is gone.
+    /// A list begins. Objects that it does not contain were deleted.
     Listing,
     /// An object of the list.
     Listed(T),
@@ -57,12 +57,13 @@ pub enum Event<T> {
 }
 
 impl Event<Document> {
-    /// The same with a typed object.
+    /// Decodes the event's object.
     ///
     /// # Errors
-    /// When the JSON is no such object.
+    /// When the JSON does not decode as `K`.
     pub(crate) fn parse<K: DeserializeOwned>(&self) -> serde_json::Result<Event<K>> {
-        // From text, as the client reads answers: one more kind of source would compile everything once more.
+        // Decode from text, as the client does for responses: another deserializer would instantiate all the code
+        // again.
         let parse = |document: &Document| read::read(document.text());
         Ok(match self {
             Event::Listing => Event::Listing,
@@ -74,7 +75,7 @@ impl Event<Document> {
     }
 }
 
-/// Which objects are watched; empty selectors choose all.
+/// Which objects are watched; empty selectors match all.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Selectors {
     pub(crate) labels: Option<String>,
@@ -82,21 +83,21 @@ pub(crate) struct Selectors {
 }
 
 enum State {
-    /// Nothing is known.
+    /// No list has started.
     Unlisted,
-    /// The list goes on after this token.
+    /// The list continues at this token.
     Listing(String),
-    /// Everything up to this revision is known.
+    /// Everything up to this resource version was delivered.
     Listed(String),
     Watching(Open),
 }
 
-/// A watch.
+/// An open watch.
 struct Open {
-    /// The revision that it has come to.
+    /// The last resource version received.
     version: String,
     lines: Pin<Box<dyn AsyncBufRead + Send>>,
-    /// What has come of the next line.
+    /// The incomplete next line.
     line: Vec<u8>,
     opened: Instant,
 }
@@ -107,10 +108,10 @@ pub struct ListWatch {
     resource: Request,
     selectors: Selectors,
     state: State,
-    /// What has come and was not asked for yet.
+    /// Events that were received but not yet returned.
     events: VecDeque<Event<Document>>,
     pause: Duration,
-    /// When to go on after a failure.
+    /// When to retry after a failure.
     resume: Option<Instant>,
     failures: FailureLog,
 }
@@ -130,7 +131,7 @@ struct Page<'t> {
     items: Option<Vec<&'t RawValue>>,
 }
 
-/// What a page holds.
+/// One page of a list.
 struct ListBody {
     metadata: ListMeta,
     items: Vec<Document>,
@@ -171,13 +172,13 @@ fn unversioned() -> Error {
     malformed("the API server returned no resourceVersion")
 }
 
-/// Whether the API server says that it no longer knows the revision.
+/// Whether the API server reports that the resource version has expired.
 fn is_gone(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if status.code == 410)
 }
 
 impl ListWatch {
-    /// Of what lies under a path like `/api/v1/pods`.
+    /// Lists and watches the collection at a path such as `/api/v1/pods`.
     pub(crate) fn new(client: kube::Client, path: String, selectors: Selectors) -> Self {
         Self {
             client,
@@ -242,7 +243,7 @@ impl ListWatch {
             }
             State::Watching(open) => {
                 let read = tokio::time::timeout_at(open.deadline(), open.read()).await;
-                // That the server should have ended the watch is all that tells of a dead connection.
+                // The watch timeout is the only way to detect a dead connection.
                 match read.unwrap_or(Ok(false)) {
                     Ok(true) => self.take_line(),
                     Ok(false) => {
@@ -260,8 +261,8 @@ impl ListWatch {
         }
     }
 
-    /// Leaves a watch, to resume it where it was. Whether it has lasted: then earlier failures are over, whereas a list
-    /// that succeeds may bring again what cannot be used.
+    /// Closes the watch, to resume at its last resource version. Returns whether it lasted long enough to reset the
+    /// backoff. A successful list does not reset it, since it may return the same unusable object again.
     fn end_watch(&mut self) -> bool {
         let State::Watching(open) = &mut self.state else { return true };
         let lasted = open.opened.elapsed() >= SHORT;
@@ -332,7 +333,7 @@ impl ListWatch {
         }
     }
 
-    /// Takes in the line that is complete.
+    /// Processes a complete line.
     fn take_line(&mut self) -> Result<(), Error> {
         let State::Watching(open) = &mut self.state else { return Ok(()) };
         let line = std::mem::take(&mut open.line);
@@ -361,7 +362,7 @@ impl Open {
     async fn read(&mut self) -> Result<bool, Error> {
         let read = self.lines.read_until(b'\n', &mut self.line).await;
         read.map_err(|error| Box::new(kube::Error::ReadEvents(error)))?;
-        // What a broken connection leaves of a line comes again.
+        // A line cut off by a broken connection is sent again.
         Ok(self.line.ends_with(b"\n"))
     }
 
@@ -375,7 +376,7 @@ impl Open {
         Ok(match line.kind.as_str() {
             "ADDED" | "MODIFIED" => Some(Event::Changed(object)),
             "DELETED" => Some(Event::Deleted(object)),
-            // A bookmark tells the revision alone.
+            // A bookmark carries only the resource version.
             _ => None,
         })
     }
@@ -384,7 +385,7 @@ impl Open {
 /// List and watch of typed objects.
 pub struct Watch<K> {
     documents: ListWatch,
-    /// What a list under way has brought of a single object.
+    /// The single watched object, if the current list has returned it.
     listed: Option<K>,
 }
 
@@ -394,7 +395,7 @@ impl<K: Resource<DynamicType = ()> + DeserializeOwned> Watch<K> {
         Self::new(client, None, Selectors::default())
     }
 
-    /// The object of that name, in that namespace if the kind has any.
+    /// The object with this name, in this namespace if the kind is namespaced.
     pub fn object(client: kube::Client, namespace: Option<&str>, name: &str) -> Self {
         let fields = Some(format!("metadata.name={name}"));
         Self::new(client, namespace, Selectors { fields, ..Selectors::default() })
@@ -446,7 +447,7 @@ impl<K: Resource<DynamicType = ()> + DeserializeOwned> Watch<K> {
     }
 }
 
-/// Spreads the retries of many over ±20 %.
+/// Adds ±20 % jitter, so that clients do not retry in step.
 pub(crate) fn jittered(pause: Duration) -> Duration {
     pause.mul_f64(rand::random_range(0.8..1.2))
 }

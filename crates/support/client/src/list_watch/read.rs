@@ -8,7 +8,7 @@ use isopod_api::Value;
 use isopod_api::codec::outline;
 use serde::de::DeserializeOwned;
 
-/// What Go's zero time is.
+/// Go's zero time.
 const ZERO_TIME: &str = "0001-01-01T00:00:00Z";
 
 /// An object's raw JSON without `managedFields`, which is often the largest and slowest part to parse, and which no
@@ -17,7 +17,8 @@ const ZERO_TIME: &str = "0001-01-01T00:00:00Z";
 pub struct Document(String);
 
 impl Document {
-    /// Takes an object out of an answer, and tells its revision. Whether it is well formed shows when it is read.
+    /// Extracts an object from a response, and returns it with its resource version. The JSON is validated only when it
+    /// is decoded.
     pub(super) fn of(text: &str) -> (Self, Option<String>) {
         let (mut version, mut record) = (None, None);
         for (name, value) in outline::field(text, "metadata").into_iter().flat_map(outline::fields) {
@@ -46,7 +47,7 @@ pub(super) fn read<K: DeserializeOwned>(text: &str) -> serde_json::Result<K> {
     })
 }
 
-/// The same object with all times that may be required; nothing when none was missing.
+/// The object with its missing required timestamps filled in; `None` if none was missing.
 fn with_times(text: &str) -> Option<String> {
     let mut value: Value = serde_json::from_str(text).ok()?;
     fill(&mut value).then(|| value.to_string())

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 use super::*;
 
-/// Answers each request with the next of the script, and notes its query.
+/// Returns scripted responses in order, and records each query.
 #[derive(Clone, Default)]
 struct Script {
     answers: Arc<Mutex<VecDeque<(u16, String)>>>,
@@ -43,7 +43,7 @@ impl Script {
             script.asked.lock().push(query);
             let answer = script.answers.lock().pop_front();
             async move {
-                // What is not scripted takes forever.
+                // A request without a scripted response hangs.
                 let Some((code, body)) = answer else { return std::future::pending().await };
                 let body = http_body_util::Full::new(bytes::Bytes::from(body));
                 Ok::<_, Infallible>(Response::builder().status(code).body(body).expect("a response"))
@@ -52,7 +52,7 @@ impl Script {
         crate::in_process(service, UserInfo::default())
     }
 
-    /// What was asked since last time: the revision or the token that a request named.
+    /// The resource version or continue token of each request since the last call.
     fn asked(&self) -> Vec<String> {
         let names = ["resourceVersion=", "continue="];
         let told = |query: String| {
@@ -67,7 +67,7 @@ fn object(name: &str, version: &str) -> Value {
     json!({"metadata": {"name": name, "resourceVersion": version}, "data": {"a": "b"}})
 }
 
-/// The next events in short.
+/// A summary of the next events.
 async fn told(watch: &mut Watch<ConfigMap>, count: usize) -> Vec<String> {
     let mut out = Vec::new();
     for _ in 0..count {
@@ -146,7 +146,7 @@ async fn a_silent_connection_is_given_up() {
     script.list("", "7", &[]);
     let mut watch = Watch::<ConfigMap>::all(script.client());
     assert_eq!(told(&mut watch, 2).await, ["listing", "complete"]);
-    // A watch that says nothing: its body never ends.
+    // A silent watch whose body never ends.
     let (silent, lines) = tokio::io::duplex(1);
     let lines = tokio_util::compat::TokioAsyncReadCompatExt::compat(lines);
     let lines = Box::pin(futures::io::BufReader::new(lines));

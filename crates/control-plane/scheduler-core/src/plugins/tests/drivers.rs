@@ -40,7 +40,7 @@ fn a_node_takes_as_many_volumes_as_its_driver_says() {
     assert_eq!(decide(&mut cache, &mounting(&["v1", "v2"])), Ok("a".into()), "v1 is there already");
     let full = Err("0/2 nodes are available: 2 node(s) exceed max volume count.".to_owned());
     assert_eq!(decide(&mut cache, &mounting(&["v2", "v3"])), full);
-    // One that is still attached from a pod before counts as well, but not twice.
+    // A volume still attached from an earlier pod counts too, but only once.
     let attachment = |name: &str, volume: &str| {
         let attachment = json!({"metadata": {"name": name}, "spec": {"attacher": "d", "nodeName": "a",
             "source": {"persistentVolumeName": volume}}});
@@ -144,7 +144,7 @@ fn volumes_are_made_where_there_is_room() {
     cache.storage.csi.remove_capacity(&room("1Gi", None));
     assert!(decide(&mut cache, &mounting(&["c"])).is_ok(), "the driver does not tell");
 
-    // Its volume is being made for a node.
+    // Its volume is being provisioned for a node.
     let chosen = json!({"metadata": {"annotations": {isopod_api::volumes::SELECTED_NODE: "b"}},
         "spec": {"storageClassName": "fast"}});
     cache.storage.set_claim(object(claim("c", chosen)));

@@ -5,7 +5,7 @@ use crate::preemption::preemptions;
 use crate::schedule::offers;
 use std::collections::BTreeMap;
 
-/// Pods that ask for different things, some of them for things that others hold.
+/// Pods with different requirements, some of which conflict.
 fn kinds() -> Vec<PodInfo> {
     let with = |uid: &str, priority: i32, more: Value| {
         let mut spec = asks("1", "1Gi");
@@ -25,7 +25,7 @@ fn kinds() -> Vec<PodInfo> {
     ]
 }
 
-/// Everything that the scheduler may say of a pod, by names of nodes.
+/// All scheduling results for a pod, by node name.
 fn judged(profile: &crate::Profile, cache: &mut Cache, pod: &PodInfo) -> (BTreeMap<String, i64>, String) {
     let unfit = match offers(profile, cache, pod, &mut 0) {
         Ok(offers) => {
@@ -42,7 +42,7 @@ fn judged(profile: &crate::Profile, cache: &mut Cache, pod: &PodInfo) -> (BTreeM
                 .map(|(loss, preemption)| {
                     let mut uids: Vec<&str> = preemption.victims.iter().map(|pod| pod.uid.as_str()).collect();
                     uids.sort_unstable();
-                    // Victims that are alike may stand for each other.
+                    // Equivalent victims are interchangeable.
                     format!("{} {} {loss:?}", preemption.node, uids.len())
                 })
                 .collect();

@@ -196,7 +196,7 @@ fn wishes_decide_between_nodes_that_fit() {
     }
 }
 
-/// Whatever happens, what is counted by changes is what a new count gives.
+/// After any change, the incremental counts equal a full recount.
 #[test]
 fn counts_follow_every_change() {
     let asks = json!({

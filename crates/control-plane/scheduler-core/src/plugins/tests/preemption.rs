@@ -11,7 +11,7 @@ fn asking(uid: &str, cpu: &str, priority: i32, more: Value) -> PodInfo {
     pod(spec)
 }
 
-/// Who has to leave which node for a pod, or the text that says why nobody.
+/// The node and victims for a pod, or the message that explains why there are none.
 fn victims(cache: &mut Cache, pod: &PodInfo) -> String {
     let profile = usual();
     let Outcome::Unschedulable(unfit) = schedule(&profile, cache, pod, &mut 0, &mut |_| 0) else {
@@ -111,7 +111,7 @@ fn anti_affinity_gives_way() {
     assert_eq!(victims(&mut cache, &asking("new", "100m", 9, alone)), "a: there");
 }
 
-/// A pod that asks for some of what only an operator counts, with a label that constraints look for.
+/// A pod that requests an extended resource, with a label that constraints select.
 fn wanting(uid: &str, amount: u32, priority: i32, spread: Value) -> PodInfo {
     let resources = json!({"requests": {"example.com/tokens": amount.to_string()}});
     let pod = json!({"metadata": {"name": uid, "namespace": "d", "uid": uid, "labels": {"spread": ""}},

@@ -105,7 +105,7 @@ fn pods_go_where_their_volumes_are_or_can_be() {
     ] {
         assert_eq!(decide(&mut cache, &mounting(&names)), want, "{names:?}");
     }
-    // What is promised to one pod is not there for the next, until the promise is broken.
+    // A PV reserved for one pod is unavailable to the next, until it is released.
     let first = mounting(&["disk", "disk-2"]);
     let takings =
         cache.storage.needs(&first).ok().and_then(|needs| needs.on(cache.node("b")?).ok()).expect("volumes");
