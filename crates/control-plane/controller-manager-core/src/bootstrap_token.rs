@@ -11,11 +11,11 @@ pub const NAMESPACE: &str = "kube-system";
 /// What is to be done about a token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// It has no end.
+    /// It never expires.
     Keep,
-    /// It is to be looked at again then.
+    /// Check it again at this time.
     Until(Timestamp),
-    /// Its time is over, or nobody can tell when it is.
+    /// It has expired, or its expiration is invalid.
     Delete,
 }
 

@@ -18,9 +18,9 @@ pub const KUBELET_CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";
 /// The signer of kubelet serving certificates.
 pub const KUBELET_SERVING: &str = "kubernetes.io/kubelet-serving";
 
-/// Shortest life that may be asked for.
+/// The shortest lifetime that can be requested.
 const LIFE_MIN: Duration = Duration::from_secs(600);
-/// How long requests are kept: issued, denied and failed ones, and those that nobody decided about.
+/// How long CSRs are kept: issued, denied and failed ones, and pending ones.
 const DECIDED_KEPT: Duration = Duration::from_secs(60 * 60);
 const PENDING_KEPT: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -29,13 +29,13 @@ const PENDING_KEPT: Duration = Duration::from_secs(24 * 60 * 60);
 pub struct Subject {
     /// Common name.
     pub common_name: String,
-    /// Organisations, which are groups.
+    /// Organizations, which map to groups.
     pub organizations: Vec<String>,
     /// DNS names.
     pub dns_names: Vec<String>,
-    /// Addresses.
+    /// IP addresses.
     pub addresses: Vec<IpAddr>,
-    /// Alternative names of other sorts: mail addresses, URIs.
+    /// The number of other SANs: email addresses and URIs.
     pub other_names: usize,
 }
 
@@ -48,18 +48,18 @@ impl Subject {
 /// What a certificate may be used for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Usage {
-    /// By a client.
+    /// Client authentication.
     Client,
-    /// By a server.
+    /// Server authentication.
     Server,
 }
 
 /// A kind of CSR that can be auto-approved, and the permission that its requester needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ApprovableCsr {
-    /// Subresource of `certificatesigningrequests` that the author must be allowed to create.
+    /// The subresource of `certificatesigningrequests` that the requester must be allowed to create.
     pub right: &'static str,
-    /// What the approval says.
+    /// The message of the `Approved` condition.
     pub message: &'static str,
 }
 
@@ -159,7 +159,7 @@ fn usages(request: &CertificateSigningRequest) -> &[String] {
     request.spec.usages.as_deref().unwrap_or_default()
 }
 
-/// Usages that a certificate for one purpose may have: the purpose, and what keys are used for.
+/// Whether the usages consist of the purpose and permitted key usages.
 fn usages_are(usages: &[String], purpose: &str, signature_needed: bool) -> bool {
     let has = |usage: &str| usages.iter().any(|u| u == usage);
     let known = |usage: &String| [purpose, "digital signature", "key encipherment"].contains(&usage.as_str());
@@ -252,7 +252,7 @@ pub fn kept_until(request: &CertificateSigningRequest) -> Option<Timestamp> {
     let decided =
         conditions.into_iter().flatten().filter_map(|c| c.last_update_time.as_ref().map(|t| t.0)).max();
     match decided {
-        // What is approved and not signed may still be.
+        // An approved CSR that is not signed yet may still be.
         Some(at) if !wants_signature(request) => at.checked_add(DECIDED_KEPT).ok(),
         Some(at) => at.checked_add(PENDING_KEPT).ok(),
         None => request.metadata.creation_timestamp.as_ref()?.0.checked_add(PENDING_KEPT).ok(),

@@ -74,7 +74,7 @@ pub fn release<O: Object, D: Object>(owner: &O, object: &D, finalizer: Option<&s
     if let Some(finalizer) = finalizer {
         metadata["$deleteFromPrimitiveList/finalizers"] = json!([finalizer]);
     }
-    // A changed uid makes the patch invalid: then the object is another one, and there is nothing to release.
+    // A changed UID makes the patch invalid: the object was replaced, and there is nothing to release.
     Action::patch(Target::of(object), PatchKind::Strategic, json!({ "metadata": metadata }))
         .tolerating(Tolerate { not_found: true, invalid: true, ..Tolerate::default() })
 }

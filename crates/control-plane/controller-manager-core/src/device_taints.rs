@@ -18,7 +18,7 @@ use crate::node_lifecycle::eviction::disruption;
 use crate::plan::{Action, Event, Plan};
 use crate::pods;
 
-/// The taints by which a device evicts. `slices` are those of its pool; only the newest generation counts.
+/// A device's `NoExecute` taints. `slices` are those of its pool; only the newest generation counts.
 fn evicting(result: &DeviceRequestAllocationResult, slices: &[Arc<ResourceSlice>]) -> Vec<DeviceTaint> {
     let newest = slices.iter().map(|slice| slice.spec.pool.generation).max();
     let current = slices.iter().filter(|slice| Some(slice.spec.pool.generation) == newest);
@@ -27,7 +27,7 @@ fn evicting(result: &DeviceRequestAllocationResult, slices: &[Arc<ResourceSlice>
     taints.unwrap_or_default().into_iter().filter(|taint| taint.effect == "NoExecute").collect()
 }
 
-/// When a device's taints evict, if they do. A taint that does not say when it was added counts from `seen`.
+/// When a device's taints evict, if they do. A taint without `timeAdded` counts from `seen`.
 fn due(
     result: &DeviceRequestAllocationResult,
     slices: &[Arc<ResourceSlice>],

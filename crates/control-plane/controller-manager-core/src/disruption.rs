@@ -18,7 +18,7 @@ use crate::meta::{Meta, plus_seconds, reference, time, until};
 use crate::plan::{Action, ApiError, Event, Plan, Tolerate};
 use crate::pods;
 
-/// Seconds within which an evicted pod is expected to go.
+/// Seconds within which an evicted pod is expected to be deleted.
 const DELETION_TIMEOUT_SECONDS: i64 = 120;
 
 /// The workload that a pod's controller stands for: itself, or the Deployment above a ReplicaSet.
@@ -26,7 +26,7 @@ const DELETION_TIMEOUT_SECONDS: i64 = 120;
 pub struct Workload {
     /// Its UID.
     pub uid: String,
-    /// How many pods it wants.
+    /// Its desired replicas.
     pub replicas: i32,
 }
 

@@ -149,7 +149,7 @@ struct PortKey {
     app_protocol: Option<String>,
 }
 
-/// What tells one set of addresses from another: address, pod and readiness of each.
+/// Identifies a set of addresses: the IP, pod and readiness of each.
 type AddressSet = Vec<(String, String, Ready)>;
 
 /// Joins the ports that have the same addresses into one subset.
@@ -184,7 +184,7 @@ fn pack(by_port: BTreeMap<Option<PortKey>, Addresses>) -> Vec<EndpointSubset> {
         .collect()
 }
 
-/// Cuts to the limit, ready addresses first, evenly over the subsets. True if something was cut.
+/// Truncates to the limit, preferring ready addresses, evenly across subsets. Returns whether any were dropped.
 fn truncate(subsets: &mut [EndpointSubset]) -> bool {
     let count = |list: &Option<Vec<EndpointAddress>>| list.as_ref().map_or(0, Vec::len);
     let ready: usize = subsets.iter().map(|s| count(&s.addresses)).sum();

@@ -15,9 +15,9 @@ use crate::plan::{Event, Plan};
 
 /// This controller's value of the managed-by label.
 pub const CONTROLLER: &str = "endpointslicemirroring-controller.k8s.io";
-/// Label on Endpoints that asks for no mirror.
+/// The label that disables mirroring of an Endpoints object.
 pub const SKIP_MIRROR: &str = "endpointslice.kubernetes.io/skip-mirror";
-/// Addresses mirrored of one subset at most.
+/// The most addresses mirrored per subset.
 const MAX_ENDPOINTS_PER_SUBSET: usize = 1000;
 const NOT_MIRRORED: [&str; 2] =
     ["kubectl.kubernetes.io/last-applied-configuration", "control-plane.alpha.kubernetes.io/leader"];

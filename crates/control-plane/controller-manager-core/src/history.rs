@@ -16,7 +16,7 @@ use crate::template::{fnv32a, safe_encode, semantically_equal};
 
 /// Label of pods with the hash or name of their revision.
 pub const REVISION_HASH: &str = "controller-revision-hash";
-/// Length that leaves room for the hash behind an owner's name.
+/// The longest owner name that leaves room for the hash suffix.
 const PREFIX_MAX: usize = 223;
 
 /// A template as a revision stores it: a patch that replaces the template.
@@ -47,7 +47,7 @@ pub fn holds(revision: &ControllerRevision, data: &Value) -> bool {
     revision.data.as_ref().map(value_of).is_some_and(|have| have == *data || semantically_equal(&have, data))
 }
 
-/// The number after the highest.
+/// The next revision number.
 pub fn next_number(revisions: &[Arc<ControllerRevision>]) -> i64 {
     revisions.iter().map(|revision| revision.revision).max().unwrap_or(0) + 1
 }

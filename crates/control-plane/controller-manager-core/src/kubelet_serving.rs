@@ -32,7 +32,7 @@ pub fn addresses(node: &Node) -> BTreeSet<IpAddr> {
     listed.iter().filter_map(|address| address.address.parse().ok()).collect()
 }
 
-/// Whether the node is marked as one of the control plane.
+/// Whether the node has the control plane role.
 pub fn is_control_plane(node: &Node) -> bool {
     node.labels().contains_key("node-role.kubernetes.io/control-plane")
 }

@@ -10,7 +10,7 @@
 //! observed it change.
 #![warn(missing_docs)]
 
-// Its readers and writers are used without being named.
+// Linked for its precompiled serializers.
 use isopod_precompiled_serde as _;
 
 pub mod attach_detach;

@@ -20,9 +20,9 @@ use crate::meta::{Meta, reference, set_annotation};
 use crate::plan::{Action, Event, PatchKind, Plan, Tail, Target, Tolerate};
 use crate::volume_binding::{PROVISIONED_BY, PROVISIONER};
 
-/// The provisioner, as classes name it.
+/// The provisioner's name in StorageClasses.
 pub const NAME: &str = "isopod.io/local";
-/// On a node: the directory below which its kubelet keeps these volumes.
+/// The node annotation with the directory in which its kubelet stores these volumes.
 pub const DIRECTORY: &str = "isopod.io/local-volumes";
 const HOSTNAME: &str = "kubernetes.io/hostname";
 

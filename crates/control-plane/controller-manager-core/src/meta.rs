@@ -43,7 +43,7 @@ pub trait Meta {
     fn owners(&self) -> &[OwnerReference] {
         self.meta().owner_references.as_deref().unwrap_or_default()
     }
-    /// Whether deletion was asked for.
+    /// Whether the object has a deletion timestamp.
     fn deleting(&self) -> bool {
         self.meta().deletion_timestamp.is_some()
     }

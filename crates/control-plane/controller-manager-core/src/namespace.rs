@@ -14,7 +14,7 @@ use k8s_openapi::api::core::v1::{Namespace, NamespaceCondition};
 use crate::meta::{Meta, time};
 use crate::plan::{Action, Plan, Resource};
 
-/// The finalizer that stands for this controller in `spec.finalizers`.
+/// This controller's finalizer in `spec.finalizers`.
 pub const FINALIZER: &str = "kubernetes";
 
 /// What the passes over the namespace's resources found.
@@ -49,7 +49,7 @@ pub fn is_finalized(namespace: &Namespace) -> bool {
     namespace.spec.as_ref().is_none_or(|spec| spec.finalizers.as_ref().is_none_or(Vec::is_empty))
 }
 
-/// The update that shows the namespace as terminating, if it is not shown yet.
+/// The status update that sets the phase to `Terminating`, if needed.
 pub fn mark_terminating(namespace: &Namespace) -> Option<Action> {
     let status = namespace.status.as_ref();
     if status.and_then(|status| status.phase.as_deref()) == Some("Terminating") {
@@ -67,7 +67,7 @@ pub fn order(resources: Vec<Resource>) -> (Option<Resource>, Vec<Resource>) {
     (pods.into_iter().next(), rest)
 }
 
-/// What to write after a pass over the content.
+/// The writes that follow a pass over the namespace's content.
 pub fn conclude(namespace: &Namespace, report: &Report, now: Timestamp) -> Plan {
     let mut plan = Plan::nothing();
     let mut copy = namespace.clone();
@@ -105,7 +105,7 @@ pub fn conclude(namespace: &Namespace, report: &Report, now: Timestamp) -> Plan 
     plan
 }
 
-/// The update that takes our finalizer away.
+/// The update that removes this controller's finalizer.
 pub fn finalize(namespace: &Namespace) -> Action {
     let mut copy = namespace.clone();
     if let Some(finalizers) = copy.spec.as_mut().and_then(|spec| spec.finalizers.as_mut()) {

@@ -30,7 +30,7 @@ pub const POD_LABELS: &str = "isopod.dev/pod-labels";
 
 /// Value of [`MANAGED_BY`] of the slices by which the cluster's DNS publishes itself.
 const CLUSTER_DNS: &str = "isopod-dns";
-/// Labels of the pods that serve DNS in other clusters.
+/// The labels of cluster DNS pods in other distributions.
 const DNS_LABELS: &str = r#"{"k8s-app":"kube-dns"}"#;
 
 fn is_managed_by(slice: &EndpointSlice, manager: &str) -> bool {
@@ -42,7 +42,7 @@ pub fn is_dns(slice: &EndpointSlice) -> bool {
     is_managed_by(slice, CLUSTER_DNS)
 }
 
-/// What a namespace has.
+/// The cluster state that one namespace is reconciled against.
 #[derive(Debug, Default)]
 pub struct View {
     /// Whether any NetworkPolicy exists; if none does, nothing is published.
@@ -97,7 +97,7 @@ pub fn reconcile(namespace: &Namespace, view: &View) -> Plan {
     plan
 }
 
-/// Whether the pod has addresses of its own: not the node's, and none that may be another pod's by now.
+/// Whether the pod has its own IPs: not the node's, and not ones that may have been reassigned.
 fn has_address(pod: &Pod) -> bool {
     pod.spec.as_ref().is_some_and(|spec| spec.host_network != Some(true)) && !pods::is_terminal(pod)
 }
@@ -108,7 +108,7 @@ pub fn matters(old: &Pod, new: &Pod) -> bool {
     old.labels() != new.labels() || has_address(old) != has_address(new) || ips(old) != ips(new)
 }
 
-/// Where containers share a name, the first has it, as for Services.
+/// If several containers use a port name, the first wins, as for Services.
 fn named_ports(pod: &Pod) -> Vec<EndpointPort> {
     let spec = pod.spec.as_ref();
     let containers = spec.into_iter().flat_map(|spec| {
@@ -162,7 +162,7 @@ mod tests {
         Arc::new(isopod_api::object::typed(&pod).unwrap())
     }
 
-    /// Writes as a word, the annotation and the addresses; what was written becomes what there is.
+    /// Applies the writes to the slices, and describes each by its verb, annotation and addresses.
     fn write(pods: &[Arc<Pod>], slices: &mut Vec<Arc<EndpointSlice>>) -> Vec<String> {
         let namespace: Namespace =
             isopod_api::object::typed(&json!({"metadata": {"name": "ns", "uid": "u"}})).unwrap();

@@ -21,7 +21,7 @@ pub struct Range {
 }
 
 impl Range {
-    /// The range of a prefix; host bits are cut off.
+    /// The CIDR of a prefix, with the host bits cleared.
     pub fn new(address: IpAddr, prefix: u8) -> Self {
         let (number, v6) = match address {
             IpAddr::V4(ip) => (u128::from(u32::from(ip)), false),
@@ -62,13 +62,13 @@ impl std::fmt::Display for Range {
     }
 }
 
-/// Ranges of one size out of one cluster range.
+/// Node CIDRs of one size within one cluster CIDR.
 #[derive(Debug)]
 struct Pool {
     cluster: Range,
     mask: u8,
     used: BTreeSet<u128>,
-    /// Where the search goes on, so that a freed range is not handed out again at once.
+    /// Where the next search starts, so that a freed CIDR is not reused immediately.
     next: u128,
 }
 
@@ -98,7 +98,7 @@ impl Pool {
     }
     fn occupy(&mut self, range: Range, taken: bool) {
         if let Some((low, high)) = self.overlapped(range) {
-            // Only ranges that exist in the API get here, so the loop is as long as a cluster range at most.
+            // Only CIDRs that exist in the API get here, so the loop is bounded by the cluster CIDR.
             for index in low..=high {
                 if taken {
                     self.used.insert(index);
@@ -121,9 +121,9 @@ impl Pool {
 #[derive(Debug, Default)]
 pub struct Allocator {
     pools: Vec<Pool>,
-    /// Ranges that never go to a node.
+    /// CIDRs that are never allocated to a node.
     reserved: Vec<Range>,
-    /// Nodes whose ranges are being written, by uid: the cache does not show them yet.
+    /// CIDRs that are being written, by node UID; the cache does not show them yet.
     under_way: BTreeMap<String, Vec<Range>>,
 }
 
@@ -147,8 +147,7 @@ impl Allocator {
         }
     }
 
-    /// The ranges of a node that count: one that is larger than the cluster's own is nobody's, and must not leave
-    /// others without any.
+    /// The node's valid CIDRs. One that is larger than the cluster CIDR is ignored, so that it cannot exhaust the pool.
     fn counted(&self, node: &Node) -> Vec<Range> {
         let mut ranges = ranges(node);
         ranges.retain(|range| {

@@ -76,7 +76,7 @@ pub enum PatchKind {
 pub enum Propagation {
     /// The garbage collector deletes dependents afterwards.
     Background,
-    /// Dependents go first.
+    /// Dependents are deleted first.
     Foreground,
     /// Dependents stay and lose the reference.
     Orphan,
@@ -112,14 +112,14 @@ impl std::fmt::Display for Body {
 pub enum Write {
     /// POST of a new object.
     Create {
-        /// Where; the name may be empty.
+        /// The target; its name may be empty.
         target: Target,
         /// The object.
         body: Body,
     },
     /// PUT of an object or one of its subresources; the body's resourceVersion is the precondition.
     Update {
-        /// Where.
+        /// The target.
         target: Target,
         /// `status`, `finalize`, … or `None` for the object itself.
         subresource: Option<&'static str>,
@@ -128,7 +128,7 @@ pub enum Write {
     },
     /// PATCH of an object or one of its subresources.
     Patch {
-        /// Where.
+        /// The target.
         target: Target,
         /// Subresource, if any.
         subresource: Option<&'static str>,
@@ -139,7 +139,7 @@ pub enum Write {
     },
     /// DELETE of an object.
     Delete {
-        /// Where.
+        /// The target.
         target: Target,
         /// Only if the object still has this uid.
         uid: Option<String>,
@@ -152,7 +152,7 @@ pub enum Write {
     },
     /// DELETE of all objects of a namespace's resource.
     DeleteCollection {
-        /// Where; the name is empty.
+        /// The target; its name is empty.
         target: Target,
     },
 }
@@ -218,7 +218,7 @@ impl Event {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct ApiError {
-    /// HTTP status; 0 when there was no answer.
+    /// The HTTP status; 0 if there was no response.
     pub code: u16,
     /// `Status.reason`.
     pub reason: Reason,
@@ -415,10 +415,10 @@ impl Action {
 pub enum Step {
     /// One action.
     One(Action),
-    /// Actions side by side; all are tried.
+    /// Concurrent actions; all are attempted.
     All(Vec<Action>),
-    /// Batches of 1, 2, 4, … actions; the first batch with a failure is the last, so that a quota or a broken
-    /// admission webhook does not meet thousands of futile requests.
+    /// Batches of 1, 2, 4, … actions, stopping after the first batch with a failure, so that an exceeded quota or a
+    /// broken admission webhook does not cause thousands of futile requests.
     SlowStart(Vec<Action>),
     /// The status update of the object that is reconciled; it runs even if an earlier step failed. A status that
     /// depends on what the steps achieved belongs in the continuation.

@@ -26,7 +26,7 @@ pub struct MissingNodes(BTreeMap<String, Timestamp>);
 pub struct GcResult {
     /// Deletions that need no further check.
     pub plan: Plan,
-    /// Nodes whose pods go if a fresh read confirms that the node does not exist.
+    /// Nodes whose pods are deleted if a live read confirms that the node does not exist.
     pub suspects: BTreeSet<String>,
 }
 
@@ -103,7 +103,7 @@ fn remove(pod: &Pod) -> Action {
     Action::delete(pod).grace(0).tolerating(Tolerate { not_found: true, ..Tolerate::default() })
 }
 
-/// A pod that ran may still be counted by its owner: it must be seen to fail before it is gone.
+/// The owner may still count a pod that ran, so it is marked Failed before it is deleted.
 fn fail_and_delete(pod: &Pod, why: Option<String>, now: Timestamp) -> Vec<Action> {
     let mut actions = Vec::new();
     if !pods::is_terminal(pod) {

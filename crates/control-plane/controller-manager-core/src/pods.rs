@@ -115,7 +115,7 @@ fn age_order(a: Option<Timestamp>, b: Option<Timestamp>, now: Timestamp) -> Opti
     }
 }
 
-/// Sorts pods so that those to delete first come first. `rank` tells how many related pods share the pod's node.
+/// Sorts pods in deletion order. `rank` is the number of related pods on the pod's node.
 pub fn sort_for_deletion(pods: &mut [Arc<Pod>], rank: &BTreeMap<&str, usize>, now: Timestamp) {
     let rank_of = |pod: &Pod| rank.get(node(pod)).copied().unwrap_or(0);
     pods.sort_by(|a, b| {

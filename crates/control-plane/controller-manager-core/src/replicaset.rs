@@ -24,7 +24,7 @@ pub const BURST_REPLICAS: usize = 500;
 
 /// An owner of identical pods: a ReplicaSet or a ReplicationController.
 pub trait Replicated: Object + Clone + Send + Sync + 'static {
-    /// Wanted pods.
+    /// The desired replicas.
     fn replicas(&self) -> i32;
     /// Seconds a pod must be ready to count as available.
     fn min_ready_seconds(&self) -> i32;
@@ -126,7 +126,7 @@ impl Replicated for ReplicationController {
     }
 }
 
-/// What is known about one owner's pods.
+/// The cluster state that one owner is reconciled against.
 #[derive(Debug, Default)]
 pub struct View {
     /// Pods that the owner controls, and pods of its namespace without a controller.

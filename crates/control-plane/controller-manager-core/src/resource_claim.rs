@@ -14,12 +14,12 @@ use crate::meta::{Meta, alive, controller_ref, reference, set_annotation};
 use crate::plan::{Action, Event, Guard, Outcome, PatchKind, Plan, Resource, Tail, Target};
 use crate::pods;
 
-/// On a claim: the entry of its pod that it was made for.
+/// The claim annotation with the entry of the pod's `spec.resourceClaims` that it was created for.
 const ENTRY: &str = "resource.kubernetes.io/pod-claim-name";
-/// Most characters of a generated name before the random ones.
+/// The maximum length of a generated name before its random suffix.
 const BASE_MAX: usize = 57;
 
-/// Where a pod's claims and templates are found, by name in its namespace.
+/// Looks up claims and templates by name in the pod's namespace.
 pub struct ClaimLookup<'a> {
     /// A claim.
     pub claim: &'a dyn Fn(&str) -> Option<Arc<ResourceClaim>>,
@@ -29,7 +29,7 @@ pub struct ClaimLookup<'a> {
     pub own: Vec<Arc<ResourceClaim>>,
 }
 
-/// Begin of the name of a claim; of long names both keep their share.
+/// The `generateName` of a claim. Long pod and entry names are truncated proportionally.
 fn base(pod: &str, entry: &str) -> String {
     let whole = format!("{pod}-{entry}-");
     if whole.len() <= BASE_MAX {
@@ -53,7 +53,7 @@ fn made_from(template: &ResourceClaimTemplate, pod: &Pod, entry: &str) -> Resour
     ResourceClaim { metadata, spec: template.spec.spec.clone(), status: None }
 }
 
-/// Tells a pod which claims were made for it.
+/// Records the generated claims in the pod's status.
 fn tell(pod: &Pod, names: &[(String, String)]) -> Action {
     let made = names.iter().map(|(entry, claim)| json!({"name": entry, "resourceClaimName": claim}));
     let status = json!({"resourceClaimStatuses": made.collect::<Vec<_>>()});
@@ -82,7 +82,7 @@ pub fn for_pod(pod: &Pod, found: &ClaimLookup<'_>) -> Plan {
         if has_claim(pod, entry, found) {
             continue;
         }
-        // One that was made before its pod could be told.
+        // Reuse a claim that was created but not yet recorded in the pod's status.
         let is_for = |claim: &&Arc<ResourceClaim>| claim.annotations().get(ENTRY) == Some(&entry.name);
         if let Some(claim) = found.own.iter().find(is_for) {
             known.push((entry.name.clone(), claim.name().to_owned()));
@@ -125,7 +125,7 @@ pub fn for_pod(pod: &Pod, found: &ClaimLookup<'_>) -> Plan {
     plan
 }
 
-/// A pod that nobody scheduled has nobody who reserves its claims.
+/// Reserves the claims of a pod that bypassed the scheduler.
 fn reserve(pod: &Pod, found: &ClaimLookup<'_>, plan: &mut Plan) {
     for name in claims_of(pod).iter().filter_map(|entry| claim_name(pod, entry).ok().flatten()) {
         let Some(claim) = (found.claim)(name) else { continue };
@@ -158,7 +158,7 @@ pub fn for_claim(claim: &ResourceClaim, pod: impl Fn(&str) -> Option<Arc<Pod>>) 
         let is_pod = user.resource == "pods" && user.api_group.as_deref().unwrap_or_default().is_empty();
         match pod(&user.name).filter(|_| is_pod) {
             Some(pod) if pod.uid() != user.uid || is_done(&pod) => continue,
-            // It may be younger than what is known: the API server says whether it is gone. One after the other.
+            // The pod may be too new for the cache, so confirm its deletion with the API server, one pod per pass.
             None if is_pod && unseen.is_none() => unseen = Some(user),
             _ => {}
         }
@@ -226,7 +226,7 @@ fn release(claim: &ResourceClaim, users: Vec<ResourceClaimConsumerReference>, gu
     plan
 }
 
-/// Lets a claim without devices go.
+/// Removes the finalizer of an unallocated claim.
 fn unprotect(claim: &ResourceClaim) -> Plan {
     let mut plan = Plan::nothing();
     if claim.finalizers().iter().any(|finalizer| finalizer == PROTECTION) {
@@ -324,7 +324,7 @@ mod tests {
         );
         let told = json!({"status": {"resourceClaimStatuses": [{"name": "gpu", "resourceClaimName": "c"}]}});
         check(plan(&pod(told.clone()), true, vec![claim(owned())]), expect![""]);
-        // Bound by hand: nobody else reserves the claim.
+        // Bound manually, so the scheduler does not reserve the claim.
         let mut bound = told;
         bound["spec"] = json!({"nodeName": "n"});
         let mut has_devices = owned();

@@ -18,7 +18,7 @@ fn is_active(namespace: &Namespace) -> bool {
     phase != Some("Terminating") && !namespace.deleting()
 }
 
-/// A namespace may go while something is made in it; the deletion takes care of that.
+/// A namespace may be deleted while an object is created in it; namespace deletion cleans that up.
 fn may_vanish() -> Tolerate {
     Tolerate { not_found: true, already_exists: true, terminating: true, ..Tolerate::default() }
 }

@@ -21,7 +21,7 @@ use crate::plan::{Action, Event, PatchKind, Plan, Tail, Target, Tolerate};
 
 /// Keeps a deleted Service until its load balancer is gone.
 pub const FINALIZER: &str = "service.kubernetes.io/load-balancer-cleanup";
-/// Label of nodes that take no traffic from outside.
+/// The label that excludes a node from external load balancers.
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 /// Taint of a node that is about to be removed.
 const TO_BE_DELETED: &str = "ToBeDeletedByClusterAutoscaler";
@@ -33,7 +33,7 @@ const RETRY: Duration = Duration::from_secs(300);
 pub struct View {
     /// All nodes.
     pub nodes: Vec<Arc<Node>>,
-    /// Slices of the Service; looked at under `externalTrafficPolicy: Local`.
+    /// The Service's EndpointSlices, used with `externalTrafficPolicy: Local`.
     pub slices: Vec<Arc<EndpointSlice>>,
     /// Services that want one of the same [`ports`]; the Service itself may be among them.
     pub others: Vec<Arc<Service>>,
@@ -47,7 +47,7 @@ fn is_held(service: &Service) -> bool {
     service.finalizers().iter().any(|finalizer| finalizer == FINALIZER)
 }
 
-/// Whether the Service is to have addresses from here: one with a class has a load balancer of its own.
+/// Whether this controller provides the Service's load balancer. One with a `loadBalancerClass` has another.
 fn is_wanted(service: &Service) -> bool {
     let class = service.spec.as_ref().and_then(|spec| spec.load_balancer_class.as_ref());
     is_balanced(service) && class.is_none() && !service.deleting()
@@ -108,7 +108,7 @@ pub fn reconcile(service: &Service, view: &View) -> Plan {
     plan
 }
 
-/// Takes the addresses and the finalizer off a Service that is to have no load balancer any more.
+/// Removes the addresses and the finalizer of a Service that no longer needs a load balancer.
 fn release(service: &Service) -> Plan {
     let mut plan = Plan::nothing();
     let event = |reason, text: &str| Event::normal(reference(service), reason, text);
@@ -121,7 +121,7 @@ fn release(service: &Service) -> Plan {
     plan
 }
 
-/// Sets addresses and finalizer in one write, which fails if the Service is not the one that was looked at.
+/// Sets the addresses and the finalizer in one write, which fails if the Service has changed.
 fn write(service: &Service, addresses: &[IpAddr], hold: bool) -> Action {
     let mut finalizers: Vec<&str> =
         service.finalizers().iter().map(String::as_str).filter(|finalizer| *finalizer != FINALIZER).collect();
@@ -153,8 +153,8 @@ fn has_family(service: &Service, ip: IpAddr) -> bool {
     families.is_none_or(|families| families.iter().any(|family| family == word))
 }
 
-/// The port that the Service does not get because the other one has it: who has addresses keeps them, then the older
-/// one is first. One that waits itself still comes before those who came later.
+/// The port that the Service loses to the other one. A Service that has addresses keeps them; otherwise the older one
+/// wins, even if it is itself waiting.
 fn taken_by(service: &Service, other: &Service) -> Option<String> {
     let rank = |service: &Service| (current(service).is_empty(), service.created(), key(service));
     if service.uid() == other.uid() || rank(other) > rank(service) {
@@ -188,8 +188,8 @@ fn addresses(service: &Service, view: &View) -> Vec<IpAddr> {
     found
 }
 
-/// A node's addresses, those for the outside first. Behind a router that translates, packets for those arrive with the
-/// internal ones, so kube-proxy has to know both.
+/// A node's addresses, external ones first. Behind NAT, packets for those arrive at the internal ones, so kube-proxy
+/// needs both.
 fn node_addresses(node: &Node) -> impl Iterator<Item = IpAddr> {
     let all = || node.status.iter().flat_map(|status| status.addresses.iter().flatten());
     let of = move |kind: &'static str| all().filter(move |address| address.type_ == kind);
@@ -204,7 +204,7 @@ fn nodes_with_endpoint(slices: &[Arc<EndpointSlice>]) -> BTreeSet<&str> {
     ready.filter_map(|endpoint| endpoint.node_name.as_deref()).collect()
 }
 
-/// Whether a node takes traffic from outside: it is ready, stays, and is not excluded by its label.
+/// Whether a node accepts external traffic: it is ready, not about to be removed, and not excluded by its label.
 fn is_eligible(node: &Node) -> bool {
     let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
     let ready =
@@ -234,7 +234,7 @@ mod tests {
         Arc::new(isopod_api::object::typed(&node).unwrap())
     }
 
-    /// Three that take traffic, of which one has both families and one an address outside; two that take none.
+    /// Three eligible nodes, of which one is dual-stack and one has an external address, and two ineligible ones.
     fn nodes() -> Vec<Arc<Node>> {
         vec![
             node("c", "True", json!({}), &[("InternalIP", "10.0.0.3"), ("ExternalIP", "192.0.2.3")]),

@@ -17,7 +17,7 @@ pub const VOLUME: &str = "kubernetes.io/pv-protection";
 /// The protection finalizer of VolumeAttributesClasses.
 pub const ATTRIBUTES_CLASS: &str = "kubernetes.io/vac-protection";
 
-/// Takes the finalizer off a deleted object that is not in use, and puts it on one that lost it while alive.
+/// Removes the finalizer from a deleted object that is not in use, and adds it to a live object that lacks it.
 pub fn reconcile<K: Object + Clone>(object: &K, finalizer: &str, in_use: bool) -> Plan {
     let mut plan = Plan::nothing();
     let has = object.metadata().finalizers.iter().flatten().any(|f| f == finalizer);
@@ -47,7 +47,7 @@ pub fn claims_of(pod: &Pod) -> Vec<String> {
             if let Some(claim) = &volume.persistent_volume_claim {
                 return Some(claim.claim_name.clone());
             }
-            // The claim of an ephemeral volume goes with the pod's last container.
+            // The PVC of an ephemeral volume is released when the pod's last container terminates.
             let ephemeral = volume.ephemeral.is_some() && !pods::is_terminal(pod);
             ephemeral.then(|| format!("{}-{}", pod.name(), volume.name))
         })

@@ -32,8 +32,8 @@ pub fn hash<T: Serialize>(value: &T, collisions: Option<i32>) -> String {
     safe_encode(&fnv32a(&bytes).to_string())
 }
 
-/// Whether two templates say the same, apart from the hash label. Absent and empty are equal, as for upstream's
-/// semantic equality.
+/// Whether two templates are equal apart from the hash label. Absent and empty are equal, as in upstream's semantic
+/// equality.
 pub fn equal_ignoring_hash(a: &PodTemplateSpec, b: &PodTemplateSpec) -> bool {
     let strip = |template: &PodTemplateSpec| {
         let mut copy = template.clone();

@@ -23,7 +23,7 @@ pub fn account_name(secret: &Secret) -> Option<&str> {
         .filter(|name| !name.is_empty())
 }
 
-/// Whether the Secret lacks something that only a token can fill.
+/// Whether the Secret has no token.
 pub fn needs_token(secret: &Secret) -> bool {
     secret.data.as_ref().and_then(|data| data.get("token")).is_none_or(|token| token.0.is_empty())
 }

@@ -21,7 +21,7 @@ pub fn reconcile(job: &Job, now: Timestamp) -> Plan {
         plan.requeue(until(due, now));
         return plan;
     }
-    // The version makes sure that the lifetime was not extended meanwhile.
+    // The resource version ensures that the TTL was not extended in the meantime.
     plan.push(
         Action::delete(job)
             .at_version(job.metadata.resource_version.clone())

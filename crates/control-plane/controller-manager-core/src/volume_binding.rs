@@ -15,18 +15,18 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use crate::meta::{Meta, reference, set_annotation};
 use crate::plan::{Action, Event, Guard, Object, Plan, Target};
 
-/// On a claim: it was bound once, so that a volume that is missing is lost.
+/// The PVC annotation for a completed binding. If its PV is missing afterwards, the PVC is Lost.
 const COMPLETED: &str = "pv.kubernetes.io/bind-completed";
-/// On a claim or volume: this controller chose the other side, and may let go of it.
+/// The PVC or PV annotation that says that this controller made the binding, and may undo it.
 const BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
 /// PV annotation that names the provisioner that created it and will delete it.
 pub const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 /// PVC annotation that names the provisioner that should create its volume.
 pub const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 const PROVISIONER_BETA: &str = "volume.beta.kubernetes.io/storage-provisioner";
-/// On a claim or volume: the driver that has taken the place of the provisioner that the object names.
+/// The PVC or PV annotation with the CSI driver that replaces its in-tree provisioner.
 const MIGRATED_TO: &str = "pv.kubernetes.io/migrated-to";
-/// The provisioner of classes whose volumes people make.
+/// The provisioner of StorageClasses with static PVs only.
 const NOBODY: &str = "kubernetes.io/no-provisioner";
 
 fn has(object: &impl Meta, annotation: &str) -> bool {
@@ -44,7 +44,7 @@ fn told<K: Object>(object: &K, warning: bool, reason: &'static str, message: imp
     plan
 }
 
-/// Tells who makes or deletes a volume now, where an object names a provisioner that Kubernetes once had itself.
+/// Annotates an object that names an in-tree provisioner with the CSI driver that replaces it.
 fn hand_over<K: Object + Clone>(object: &K, named_by: &str) -> Option<Plan> {
     let provisioner = object.annotations().get(named_by)?;
     let driver = isopod_csi_translation::driver_of(provisioner);
@@ -84,7 +84,7 @@ pub fn claim(
         return if claim.deleting() { Plan::nothing() } else { look_for_volume(claim, volumes, classes) };
     };
     let Some(volume) = volumes.iter().find(|volume| volume.name() == name) else {
-        // One that the claim's author named may still come.
+        // A PV that the user pre-bound the claim to may still be created.
         return match completed {
             true => lose(
                 claim,
@@ -140,7 +140,7 @@ fn look_for_volume(
     let name = wanted.unwrap_or_default();
     let class = classes.iter().find(|class| class.name() == name);
     let waits = class.is_some_and(|class| waits_for_pod(class));
-    // Where the pod decides, the scheduler takes a volume within its reach, and reserves it.
+    // With `WaitForFirstConsumer`, the scheduler selects and reserves a PV that the pod's node can access.
     if let Some(volume) = choose(volumes.iter(), claim, !waits, |_| true) {
         return bind(claim, volume);
     }
@@ -180,7 +180,7 @@ fn ask_for_volume(claim: &PersistentVolumeClaim, provisioner: &str) -> Plan {
     write(Action::update(&changed).ok_event(event))
 }
 
-/// The next write towards a binding of the two, none when it is complete.
+/// The next write that binds the two; none if the binding is complete.
 fn bind(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Plan {
     let held = volume.spec.as_ref().and_then(|spec| spec.claim_ref.clone());
     if held.as_ref().is_none_or(|held| held.uid.as_deref().unwrap_or_default().is_empty()) {
@@ -253,7 +253,7 @@ pub fn volume(volume: &PersistentVolume, claim: Option<&PersistentVolumeClaim>) 
         return phase(volume, "Released", Some(gone));
     };
     match claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref()).unwrap_or_default() {
-        // The claim is about to name it.
+        // The claim is about to be bound to it.
         "" => Plan::nothing(),
         name if name == volume.name() => phase(volume, "Bound", None),
         _ if has(volume, PROVISIONED_BY) && delete => phase(volume, "Released", None),
@@ -271,8 +271,8 @@ fn phase_of(volume: &PersistentVolume) -> &str {
     volume.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or_default()
 }
 
-/// Writes the phase, if it is another. What was released has to be let go by its provisioner or by people: a claim that
-/// only a cache misses would lose its data, so that its end is read afresh.
+/// Updates the phase if it changed. A released PV is reclaimed by its provisioner or an administrator, so the claim's
+/// deletion is confirmed with a live read: a stale cache would otherwise cause data loss.
 fn phase(volume: &PersistentVolume, phase: &str, gone: Option<Guard>) -> Plan {
     if phase_of(volume) == phase || phase_of(volume) == "Failed" && phase == "Released" {
         return Plan::nothing();

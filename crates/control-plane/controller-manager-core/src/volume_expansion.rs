@@ -16,7 +16,7 @@ use crate::plan::{Action, Event, PatchKind, Plan, Target};
 use crate::volume_binding::PROVISIONED_BY;
 
 const STORAGE: &str = "storage";
-/// On a claim: whose resizer is to expand its volume, where the volume does not tell.
+/// The PVC annotation with the resizer that expands its volume, if the PV does not identify one.
 const RESIZER: &str = "volume.kubernetes.io/storage-resizer";
 const EXTERNAL: &str = "ExternalExpanding";
 
@@ -66,13 +66,13 @@ pub fn reconcile(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Pl
     plan.note(if spec.csi.is_some() {
         Event::normal(about, EXTERNAL, text)
     } else {
-        // Nothing is known that could do it.
+        // No known plugin can expand it.
         Event::warning(about, EXTERNAL, text)
     });
     plan
 }
 
-/// The volume says first that it is larger: a claim never has more than its volume.
+/// Update the PV first, so that a PVC's capacity never exceeds its PV's.
 fn grow(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Plan {
     let mut plan = Plan::nothing();
     let wanted =

@@ -20,9 +20,9 @@ use tracing::warn;
 const NAMESPACE: &str = "kube-system";
 /// Pause after a failed request for a token.
 const RETRY: Duration = Duration::from_secs(1);
-/// Life of a token, if the API server gives it that.
+/// The requested token lifetime.
 const LIFE_SECONDS: i64 = 3600;
-/// Part of a token's life after which it is replaced.
+/// The fraction of a token's lifetime after which it is refreshed.
 const REPLACE_AT: f64 = 0.8;
 
 /// Why there is no token.
@@ -55,7 +55,7 @@ pub async fn without_credentials(kubeconfig: &Path) -> Result<kube::Client, Conn
     let mut config =
         config.map_err(|source| ConnectError::Kubeconfig { path: kubeconfig.to_owned(), source })?;
     config.auth_info = kube::config::AuthInfo::default();
-    // The API server is reached directly, whatever proxy the environment names for other traffic.
+    // Connect to the API server directly, ignoring proxy environment variables.
     config.proxy_url = None;
     let url = config.cluster_url.to_string();
     kube::Client::try_from(config).map_err(|source| ConnectError::Client { url, source: Box::new(source) })
@@ -131,7 +131,7 @@ async fn keep_token(
     }
 }
 
-/// A token for an account, which is made if it is not there, and the token's end.
+/// Requests a token for a ServiceAccount, creating the account if needed. Returns the token and its expiry.
 async fn request_token(manager: &kube::Client, name: &str) -> Result<(Arc<str>, Timestamp), Error> {
     let accounts: Api<ServiceAccount> = Api::namespaced(manager.clone(), NAMESPACE);
     let account = ServiceAccount {
@@ -165,7 +165,7 @@ mod tests {
 
     type Log = Arc<Mutex<Vec<String>>>;
 
-    /// Notes who asks for what, and hands out tokens that live for an hour: the first request for one fails.
+    /// Logs requests with their credentials, and issues one-hour tokens. The first token request fails.
     fn api_server(log: &Log) -> kube::Client {
         let (log, tokens) = (log.clone(), AtomicU64::new(0));
         let service = tower::service_fn(move |request: Request<Body>| {

@@ -25,10 +25,10 @@ pub trait TokenSigner: Send + Sync + 'static {
 
 /// The CAs that sign CertificateSigningRequests.
 pub trait CertificateSigner: Send + Sync + 'static {
-    /// What a request (PEM, PKCS#10) asks to be named.
+    /// The subject and SANs of a request (PEM, PKCS#10).
     fn subject(&self, request: &[u8]) -> Result<Subject, SignerError>;
-    /// The certificate (PEM) for a request whose content was judged; `None` if the authority of this signer is not
-    /// at hand.
+    /// Signs a validated request and returns the certificate (PEM); `None` if this process does not have the signer's
+    /// CA.
     fn sign(
         &self,
         signer: &str,
@@ -142,7 +142,7 @@ impl Default for Config {
 /// Why the control loops could not run.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A field of the configuration has no meaning.
+    /// The configuration is invalid.
     #[error("invalid configuration: {0}")]
     Config(String),
     /// Another process took the lease.

@@ -27,8 +27,8 @@ pub(crate) struct Context {
 
 type Listener = Box<dyn Fn(&Resource, &str) + Send + Sync>;
 
-/// Deletions of objects of any resource. The garbage collector watches them all and tells whoever listens, so that
-/// nobody else has to.
+/// Deletions of objects of any resource. The garbage collector watches all resources and notifies listeners, so that
+/// they need no watches of their own.
 #[derive(Clone, Default)]
 pub(crate) struct Deletions(Arc<RwLock<Vec<Listener>>>);
 

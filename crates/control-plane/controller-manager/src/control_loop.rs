@@ -39,12 +39,12 @@ pub(crate) struct ControlLoop {
     own_writes: Option<OwnWrites>,
 }
 
-/// Told of each write before it is sent (`true`), and when it failed (`false`).
+/// Called before each write is sent (`true`), and when it failed (`false`).
 type OnWrite = Box<dyn Fn(&Write, bool) + Send + Sync>;
 
 impl ControlLoop {
-    /// `queue` is upstream's name of the queue, which metrics show; `account` the service account in kube-system,
-    /// which is the source of events too unless told otherwise.
+    /// `queue` is upstream's name of the work queue, which appears in metrics. `account` is the service account in
+    /// kube-system, and the default source of events.
     pub(crate) fn new(context: &Context, queue: &'static str, account: &'static str) -> Self {
         Self {
             name: queue,
@@ -70,18 +70,18 @@ impl ControlLoop {
         self.workers = workers;
     }
 
-    /// Lets the controller keep account of its own writes.
+    /// Sets a hook with which the controller tracks its own writes.
     pub(crate) fn on_write(&mut self, hook: impl Fn(&Write, bool) + Send + Sync + 'static) {
         self.on_write = Some(Box::new(hook));
     }
 
-    /// The loop starts only once this informer has its first list.
+    /// Delays the loop until this informer has synced.
     pub(crate) fn needs<K: Send + Sync + 'static>(&mut self, informer: &Informer<K>) {
         let informer = informer.clone();
         self.synced.push(Box::pin(async move { informer.wait_synced().await }));
     }
 
-    /// The queue, for reasons to work that no informer gives.
+    /// The work queue, for triggers other than informers.
     pub(crate) fn queue(&self) -> WorkQueue<ObjectKey> {
         self.queue.clone()
     }
@@ -99,7 +99,7 @@ impl ControlLoop {
         informer.on_change(move |change| react(&queue, change));
     }
 
-    /// Works on the objects of this kind themselves.
+    /// Reconciles the objects of this kind.
     pub(crate) fn of<K>(&mut self, informer: &Informer<K>)
     where
         K: kube::Resource + Object + Send + Sync + 'static,
@@ -114,8 +114,8 @@ impl ControlLoop {
         });
     }
 
-    /// Works on the objects of this kind themselves, which count as settled only once the cache has what plans of this
-    /// loop wrote to them: for a controller that remembers in an object's status what it did.
+    /// Reconciles the objects of this kind, which count as settled only once the cache reflects this loop's writes to
+    /// them. For controllers that record their progress in an object's status.
     pub(crate) fn of_remembering<K>(&mut self, informer: &Informer<K>)
     where
         K: kube::Resource + Object + Send + Sync + 'static,
@@ -126,8 +126,8 @@ impl ControlLoop {
         self.own_writes = Some(OwnWrites::new(Resource::of::<K>(), version));
     }
 
-    /// Works on the owner (of kind `O`) of objects of this kind. Creations and deletions of owned objects by plans
-    /// of this loop must be seen in the cache before the owner counts as settled.
+    /// Reconciles the owner (of kind `O`) of objects of this kind. The owner counts as settled once the cache reflects
+    /// this loop's creations and deletions of owned objects.
     pub(crate) fn owns<O, K>(
         &mut self,
         informer: &Informer<K>,
@@ -163,7 +163,7 @@ impl ControlLoop {
         });
     }
 
-    /// The finished loop of a controller that must read from the API server while it decides.
+    /// Builds the loop of a controller that must read from the API server while it reconciles.
     pub(crate) fn run_async(
         self,
         work: impl Fn(ObjectKey, Arc<Executor>) -> BoxFuture<'static, SyncResult> + Send + Sync + 'static,
@@ -171,8 +171,8 @@ impl ControlLoop {
         self.start(Work::Async(Box::new(work)))
     }
 
-    /// The finished loop: `reconcile` turns a key into a plan; its second argument says whether the cache has caught
-    /// up with the loop's own writes for the key.
+    /// Builds the loop. `reconcile` turns a key into a plan; its second argument says whether the cache reflects the
+    /// loop's own writes for the key.
     pub(crate) fn run(self, reconcile: impl Fn(&ObjectKey, bool) -> Plan + Send + Sync + 'static) -> Running {
         self.start(Work::Pure(Box::new(reconcile)))
     }
@@ -268,7 +268,7 @@ impl Worker {
     }
 
     async fn process(&self, key: &ObjectKey) -> Option<String> {
-        // A fault in one object's pass must not end the loop for all others.
+        // A panic in one object's pass must not stop the loop for all others.
         let Ok(finished) = AssertUnwindSafe(self.finish(key)).catch_unwind().await else {
             error!(controller = self.name, %key, "reconcile panicked");
             return Some("panic".to_owned());

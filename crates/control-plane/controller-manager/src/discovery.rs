@@ -32,7 +32,7 @@ impl ServedResource {
     }
 }
 
-/// Every resource in its preferred version, and the groups that could not be asked.
+/// Every resource in its preferred version, and the groups whose discovery failed.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DiscoveryResult {
     pub(crate) resources: Vec<ServedResource>,
@@ -49,7 +49,7 @@ impl DiscoveryResult {
     }
 }
 
-/// Maps kinds to resources, from a discovery result that is kept until it fails to answer.
+/// Maps kinds to resources, caching the discovery result until a lookup misses.
 #[derive(Default)]
 pub(crate) struct Mapper(Mutex<Arc<Vec<ServedResource>>>);
 
@@ -80,7 +80,7 @@ impl Mapper {
     }
 }
 
-/// Asks in the aggregated form, and in the older one where that is not served.
+/// Uses aggregated discovery, or legacy discovery where that is not served.
 pub(crate) async fn discover(client: &kube::Client) -> Result<DiscoveryResult, kube::Error> {
     match aggregated(client).await {
         Ok(found) if !found.resources.is_empty() => Ok(found),

@@ -13,20 +13,20 @@ use tracing::debug;
 
 use crate::request;
 
-/// Requests of one step that are under way at once: enough to hide latency, few enough to leave room for others.
+/// Maximum concurrent requests of one step: enough to hide latency, and few enough to leave capacity for others.
 const IN_FLIGHT_MAX: usize = 64;
 
-/// Told of what actions did, so that expectations can be kept.
+/// Receives the results of actions, to maintain expectations.
 pub(crate) trait Observer: Sync {
     /// The plan is about to run.
     fn starting(&self, plan: &Plan);
-    /// The action was carried out; `made` is the answer.
+    /// The action succeeded; `made` is the response.
     fn went_through(&self, write: &Write, made: &Value);
-    /// The action failed, or was not tried: nothing of it will be seen in the cache.
+    /// The action failed or was not attempted, so the cache will not show it.
     fn fell_through(&self, write: &Write);
 }
 
-/// Keeps no account.
+/// An observer that does nothing.
 pub(crate) struct Unobserved;
 
 impl Observer for Unobserved {
@@ -44,7 +44,7 @@ pub(crate) struct SyncResult {
 }
 
 impl SyncResult {
-    /// Ended by a failure outside a plan.
+    /// The result of a failure outside a plan.
     pub(crate) fn failed(error: impl std::fmt::Display) -> Self {
         Self { requeue_after: None, failure: Some(error.to_string()) }
     }
@@ -168,7 +168,7 @@ impl Executor {
         self.client.request::<Value>(request::of(&action.write)).await.map_err(request::error)
     }
 
-    /// Reads the guarded object afresh: a cache may be behind.
+    /// Checks a guard with a live read, since the cache may be stale.
     async fn check(&self, guard: &Guard) -> Result<(), ApiError> {
         let meta = match request::metadata(&self.client, &guard.target).await {
             Err(error) if guard.gone && error.is_not_found() => return Ok(()),

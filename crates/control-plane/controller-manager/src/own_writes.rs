@@ -12,10 +12,10 @@ use isopod_controller_manager_core::plan::{Resource, Write};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// As long as for other expectations: a store that was set back to an older state never reaches the version.
+/// The same timeout as for other expectations: a store that was restored from a snapshot may never reach the version.
 const TIMEOUT: Duration = Duration::from_secs(5 * 60);
 
-/// Tells the version of an object in the cache.
+/// Returns the resource version of an object in the cache.
 type CachedVersionFn = Box<dyn Fn(&ObjectKey) -> Option<String> + Send + Sync>;
 
 pub(crate) struct OwnWrites {
@@ -32,7 +32,7 @@ impl OwnWrites {
         Self { resource, cached: Box::new(cached), written: Mutex::default() }
     }
 
-    /// Notes what the API server made of a write, if that was to the object itself.
+    /// Records the resource version that a write returned, if it was to the object itself.
     pub(crate) fn wrote(&self, key: &ObjectKey, write: &Write, made: &Value) {
         let target = write.target();
         let place = target.namespace.as_deref().unwrap_or_default();
@@ -43,7 +43,7 @@ impl OwnWrites {
         }
     }
 
-    /// Whether the cache has all of them, or is never going to.
+    /// Whether the cache reflects all recorded writes, or never will.
     pub(crate) fn seen(&self, key: &ObjectKey) -> bool {
         let mut written = self.written.lock();
         let Some((version, since)) = written.get(key) else { return true };

@@ -52,9 +52,9 @@ fn request(method: Method, path: String, content_type: &str, body: &[u8]) -> Req
         .expect("the path is escaped and the headers are constants")
 }
 
-/// Asks for an object's metadata alone.
+/// The `Accept` header for an object's metadata only.
 const PARTIAL: &str = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json";
-/// Asks for the metadata of a list of objects.
+/// The `Accept` header for the metadata of a list.
 const PARTIAL_LIST: &str =
     "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
 
@@ -66,7 +66,7 @@ struct WithMeta {
 
 #[derive(serde::Deserialize)]
 struct ListOf<K> {
-    /// Extension API servers written in Go say `null` if there are none.
+    /// Extension API servers written in Go return `null` for an empty list.
     items: Option<Vec<K>>,
 }
 
@@ -81,18 +81,18 @@ fn read(path: String, accept: &str) -> Request<Vec<u8>> {
         .expect("the path is escaped and the headers are constants")
 }
 
-/// Deletes what stands at a path that is no object, such as one of a node's kubelet.
+/// Sends DELETE to a path that is not an object, such as a kubelet endpoint.
 pub(crate) async fn delete_path(client: &kube::Client, path: String) -> Result<(), ApiError> {
     client.request_text(request(Method::DELETE, path, "application/json", &[])).await.map(drop).map_err(error)
 }
 
-/// Reads an object's metadata afresh.
+/// Reads an object's metadata from the API server.
 pub(crate) async fn metadata(client: &kube::Client, target: &Target) -> Result<ObjectMeta, ApiError> {
     let found: WithMeta = client.request(read(path(target, None), PARTIAL)).await.map_err(error)?;
     Ok(found.metadata)
 }
 
-/// Reads the metadata of a collection afresh.
+/// Lists the metadata of a collection from the API server.
 pub(crate) async fn metadata_list(
     client: &kube::Client,
     target: &Target,
@@ -101,7 +101,7 @@ pub(crate) async fn metadata_list(
     Ok(found.items.into_iter().flatten().map(|item| item.metadata).collect())
 }
 
-/// Reads what stands at a path, with a query.
+/// Sends GET to a path with a query.
 pub(crate) async fn get<K: serde::de::DeserializeOwned>(
     client: &kube::Client,
     mut path: String,
@@ -116,7 +116,7 @@ pub(crate) async fn get<K: serde::de::DeserializeOwned>(
     client.request(read(path, "application/json")).await.map_err(error)
 }
 
-/// Reads an object afresh.
+/// Reads an object from the API server.
 pub(crate) async fn object<K: serde::de::DeserializeOwned>(
     client: &kube::Client,
     target: &Target,
@@ -220,7 +220,7 @@ pub(crate) fn of(write: &Write) -> Request<Vec<u8>> {
     }
 }
 
-/// A client error in the form that decisions are made on.
+/// Converts a client error to the form that controllers act on.
 pub(crate) fn error(error: kube::Error) -> ApiError {
     match error {
         kube::Error::Api(status) => {

@@ -33,19 +33,19 @@ pub use volume::{Volume, attached, needs_volumes};
 pub const PATIENCE: Duration = Duration::from_secs(6 * 60);
 /// How long a driver may take to attach before the pods get a warning event.
 const ATTACHING_MAX: Duration = Duration::from_secs(2 * 60);
-/// How long a new attachment may be missing from the cache before it is made again.
+/// How long a new attachment may be missing from the cache before it is created again.
 const UNSEEN_MAX: Duration = Duration::from_secs(60);
-/// On a node: its kubelet leaves attaching to this controller.
+/// The node annotation by which the kubelet leaves attaching to this controller.
 const MANAGED: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 const FAILED: &str = "FailedAttachVolume";
 
-/// What is remembered of one attachment, there or wanted.
+/// The state of one existing or desired attachment.
 #[derive(Clone, Debug, Default)]
 struct AttachmentState {
-    /// Since when it is being attached.
+    /// When attaching started.
     attaching: Option<Timestamp>,
-    /// Since when no pod needs it.
+    /// When the last pod stopped needing it.
     unneeded: Option<Timestamp>,
     /// Whether the pods got an event saying that the volume is attached to another node.
     blocked: bool,
@@ -58,7 +58,7 @@ struct AttachmentState {
 pub struct Memory {
     /// By node, then by attachment.
     nodes: BTreeMap<String, BTreeMap<String, AttachmentState>>,
-    /// Attachments that were made and not yet seen: their volume, and when.
+    /// Attachments that were created but not yet observed, with their volume and creation time.
     made: BTreeMap<String, (String, Timestamp)>,
 }
 
@@ -77,11 +77,11 @@ pub struct View<'a> {
     pub node: Option<&'a Node>,
     /// Volumes that its pods need, with those pods.
     pub wanted: Vec<(Volume, Vec<Arc<Pod>>)>,
-    /// Attachments to it, with what they attach.
+    /// Its VolumeAttachments, with their volumes.
     pub attachments: Vec<(Volume, Arc<VolumeAttachment>)>,
     /// Whether a volume is attached to another node, and which pods need it there.
     pub elsewhere: &'a dyn Fn(&Volume) -> Option<Vec<Arc<Pod>>>,
-    /// Whether [`PATIENCE`] ends at all (`--disable-force-detach-on-timeout`).
+    /// Whether to force-detach after [`PATIENCE`] (`--disable-force-detach-on-timeout`).
     pub force_detach: bool,
 }
 
@@ -94,7 +94,7 @@ struct Changes {
     delete: Vec<Action>,
     /// Volumes that pods may mount, by their names in the status, with the events for those that are new.
     usable: BTreeMap<String, Vec<Event>>,
-    /// A volume is taken that the kubelet had, as it told last.
+    /// A volume is being detached on the strength of the kubelet's last report.
     checked: bool,
 }
 
@@ -135,7 +135,7 @@ pub fn reconcile(view: &View<'_>, memory: &mut Memory, now: Timestamp) -> Plan {
     if create.is_empty() {
         plan.steps.extend(after.steps);
     } else {
-        // What cannot be attached keeps nothing from being detached.
+        // A failed attach must not block detaching.
         plan.steps.push(Step::All(create));
         plan.then = (!after.is_idle()).then(|| Box::new(|_: &Outcome| after) as Continuation);
     }
@@ -209,7 +209,7 @@ impl Changes {
             let under_way = memory.made.values().any(|(of, _)| *of == key);
             let others = (view.elsewhere)(volume);
             if under_way || others.is_some() {
-                // Said once: who holds it may change its pods while it lets go.
+                // Warn only once, even if the pods on the other node change.
                 if !std::mem::replace(&mut seen.blocked, true) {
                     tell(&mut self.plan, pods, &taken(volume, &others.unwrap_or_default()));
                 }
@@ -255,7 +255,7 @@ impl Changes {
         let key = volume.in_status();
         let status = view.node.and_then(|node| node.status.as_ref());
         let in_use = status.and_then(|status| status.volumes_in_use.as_deref()).unwrap_or_default();
-        // What a node had when it vanished is not known: it counts as used.
+        // The mounts of a deleted node are unknown, so the volume counts as in use.
         let mounted = view.node.is_none() || in_use.contains(&key);
         let ready = view.node.is_some_and(|node| taints::condition_status(node, "Ready") == Some("True"));
         let left = PATIENCE.saturating_sub(until(now, since));
@@ -276,23 +276,23 @@ impl Changes {
     }
 }
 
-/// Why a volume that may be on one node only cannot come to another.
+/// The Multi-Attach error of an exclusive volume that is attached to another node.
 fn taken(volume: &Volume, pods: &[Arc<Pod>]) -> String {
     let why = if pods.is_empty() {
         "Volume is already exclusively attached to one node and can't be attached to another".to_owned()
     } else {
-        // A claim is of one namespace, and so are the pods that share its volume.
+        // All pods that share a PVC are in its namespace.
         let names: Vec<&str> = pods.iter().map(|pod| pod.name()).collect();
         format!("Volume is already used by pod(s) {}", names.join(", "))
     };
     format!("Multi-Attach error for volume {:?} {why}", volume.name)
 }
 
-/// Writes what the node's kubelet may mount, if that has changed.
+/// Updates the node's `status.volumesAttached`, if it changed.
 ///
-/// A volume goes from the list before it goes from the node. The kubelet says first that it will use a volume, and then
-/// looks whether it may. So with `checked` the write holds only for the version of the node that was judged, also where
-/// it changes nothing: that version may be an old one.
+/// A volume is removed from the list before it is detached. The kubelet first reports a volume as in use, and then
+/// checks the list. With `checked`, the write is therefore conditional on the node's resource version, even if it
+/// changes nothing, since the cached node may be stale.
 fn report(node: &Node, mut usable: BTreeMap<String, Vec<Event>>, checked: bool) -> Option<Action> {
     let had = node.status.as_ref().and_then(|status| status.volumes_attached.clone()).unwrap_or_default();
     let mut list: Vec<AttachedVolume> =

@@ -32,7 +32,7 @@ fn attachment(status: Value) -> Arc<VolumeAttachment> {
     Arc::new(isopod_api::object::typed(&attachment).unwrap())
 }
 
-/// One node through its life.
+/// One node through a sequence of passes.
 struct Case {
     memory: Memory,
     node: Option<Node>,
@@ -91,7 +91,7 @@ fn a_volume_comes_and_goes_with_its_pods() {
     case.check(expect![[r#"
         all: create volumeattachments/csi-X
     "#]]);
-    // The cache is behind.
+    // The cache is stale.
     case.check(expect![[r#"
         requeue 60s
     "#]]);
@@ -109,7 +109,7 @@ fn a_volume_comes_and_goes_with_its_pods() {
     let attached = json!([{"name": IN_USE, "devicePath": ""}]);
     case.node = Some(node(json!({"status": {"volumesAttached": attached, "volumesInUse": [IN_USE]}})));
     case.check(expect![""]);
-    // The kubelet still has it.
+    // The kubelet still reports it as in use.
     case.wanted = false;
     case.check(expect![""]);
     case.node = Some(node(json!({"status": {"volumesAttached": attached}})));
@@ -184,7 +184,7 @@ fn lost_nodes_lose_their_volumes() {
         all: delete volumeattachments/csi-X
     "#]]);
 
-    // A node that is gone may still write.
+    // A deleted node may still be writing to the volume.
     case.node = None;
     case.check(expect![[r#"
         requeue 360s

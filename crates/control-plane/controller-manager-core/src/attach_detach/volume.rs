@@ -11,15 +11,15 @@ use crate::pods;
 /// A CSI volume, including migrated in-tree volumes. Its names identify it.
 #[derive(Clone, Debug)]
 pub struct Volume {
-    /// The PersistentVolume; for one that pods have by themselves, what its driver calls it.
+    /// The name of the PersistentVolume, or the volume handle for an inline volume.
     pub name: String,
     /// The driver.
     pub driver: String,
-    /// What the driver calls it.
+    /// The CSI volume handle.
     pub handle: String,
     /// Whether it may be on one node only.
     pub exclusive: bool,
-    /// What there is instead of a PersistentVolume, if pods have it by themselves.
+    /// The equivalent PV spec of an inline volume.
     pub inline: Option<Box<PersistentVolumeSpec>>,
 }
 
@@ -44,7 +44,7 @@ impl PartialEq for Volume {
 impl Eq for Volume {}
 
 impl Volume {
-    /// The volume of a PersistentVolume, if a CSI driver has it.
+    /// The volume of a PersistentVolume, if a CSI driver manages it.
     pub fn of(volume: &PersistentVolume) -> Option<Self> {
         let volume = isopod_csi_translation::translated(volume).ok()?;
         let found = Self::of_spec(volume.spec.as_ref()?)?;
@@ -69,7 +69,7 @@ impl Volume {
             name: source.volume_handle.clone(),
             driver: source.driver.clone(),
             handle: source.volume_handle.clone(),
-            // Without modes it is not known, and the driver decides.
+            // Without access modes, the driver decides.
             exclusive: !modes.is_empty() && !modes.iter().any(shared),
             inline: Some(Box::new(spec.clone())),
         })
@@ -92,7 +92,7 @@ impl Volume {
         isopod_csi_translation::attachment(&self.driver, &self.handle, node)
     }
 
-    /// What an attachment says of it.
+    /// Its `spec.source` in a VolumeAttachment.
     pub(super) fn source(&self) -> VolumeAttachmentSource {
         VolumeAttachmentSource {
             persistent_volume_name: self.inline.is_none().then(|| self.name.clone()),
@@ -101,10 +101,10 @@ impl Volume {
     }
 }
 
-/// The volume of an attachment, if it is one of this controller's. Others may make attachments too, under names of
-/// their own, and look after them themselves.
+/// The volume of a VolumeAttachment that this controller manages. Others may create and manage attachments under other
+/// names.
 ///
-/// `volume` is the PersistentVolume that it names. While that is missing, the status of the node still tells.
+/// `volume` is the PersistentVolume that it names. If that is missing, the node's status identifies the volume.
 pub fn attached(
     attachment: &VolumeAttachment,
     volume: Option<&PersistentVolume>,

@@ -8,10 +8,10 @@ use std::time::Duration;
 use jiff::Timestamp;
 use k8s_openapi::api::autoscaling::v2::{HPAScalingRules, HorizontalPodAutoscalerBehavior};
 
-/// A workload may double, or grow to this many, in one pass of an autoscaler without policies.
+/// Without scaling policies, one pass may double a workload or scale it up to this many replicas.
 const GROWTH_MIN: i32 = 4;
 
-/// A number of replicas at a time.
+/// A replica count with its timestamp.
 #[derive(Clone, Copy, Debug)]
 struct Entry {
     replicas: i32,
@@ -21,15 +21,15 @@ struct Entry {
 /// The history of one HPA. As upstream, it is lost on restart.
 #[derive(Clone, Debug, Default)]
 pub struct Memory {
-    /// What metrics asked for, before any limit.
+    /// Recommendations, before limits were applied.
     recommended: Vec<Entry>,
-    /// By how much the workload grew.
+    /// Scale-up events.
     added: Vec<Entry>,
-    /// By how much it shrank.
+    /// Scale-down events.
     removed: Vec<Entry>,
 }
 
-/// A number with the reason and message that a condition gets for it.
+/// A replica count, with the reason and message for its condition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct LimitedReplicas {
     pub(super) replicas: i32,
@@ -51,7 +51,7 @@ const TOO_MANY: (&str, &str) =
 const TOO_FEW: (&str, &str) =
     ("TooFewReplicas", "the desired replica count is less than the minimum replica count");
 
-/// What a workload may have.
+/// `minReplicas` and `maxReplicas`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Range {
     pub(super) min: i32,
@@ -67,14 +67,14 @@ fn seconds(seconds: Option<i32>, default: Duration) -> Duration {
 }
 
 impl Memory {
-    /// Begins with what the workload has, so that a new autoscaler does not shrink it at once.
+    /// Seeds the history with the current replicas, so that a new HPA does not scale down immediately.
     pub(super) fn begin(&mut self, replicas: i32, now: Timestamp) {
         if self.recommended.is_empty() {
             self.recommended.push(Entry { replicas, at: now });
         }
     }
 
-    /// The highest recommendation of the last while, this one included.
+    /// The highest recommendation within the stabilization window, including this one.
     pub(super) fn settle(&mut self, wanted: i32, window: Duration, now: Timestamp) -> LimitedReplicas {
         let since = before(now, window);
         self.recommended.retain(|entry| entry.at >= since);
@@ -87,8 +87,8 @@ impl Memory {
         )
     }
 
-    /// The same with a window of its own for each direction: the lowest of one to grow to, the highest of the other to
-    /// shrink to, and what there is if that lies between.
+    /// Stabilizes with one window per direction: scales up to the lowest recommendation in one, down to the highest in
+    /// the other, and keeps the current count if it is between them.
     pub(super) fn settle_by(
         &mut self,
         behavior: &HorizontalPodAutoscalerBehavior,
@@ -123,7 +123,7 @@ impl Memory {
         }
     }
 
-    /// Keeps a change within what policies allow for a time, and within the range.
+    /// Limits a change to the scaling policies and the replica range.
     pub(super) fn limit_by(
         &self,
         behavior: &HorizontalPodAutoscalerBehavior,
@@ -151,7 +151,7 @@ impl Memory {
         limited(replicas, reason, message)
     }
 
-    /// How far the policies of one direction let a workload go now.
+    /// The replica count that the policies of one direction currently allow.
     fn bound(&self, rules: &HPAScalingRules, current: i32, grow: bool, now: Timestamp) -> i32 {
         let select = rules.select_policy.as_deref().unwrap_or("Max");
         if select == "Disabled" {
@@ -172,12 +172,12 @@ impl Memory {
                 (_, false) => start.saturating_sub(policy.value),
             }
         });
-        // The largest change is the highest bound to grow to, and the lowest to shrink to.
+        // The largest change is the highest bound when scaling up, and the lowest when scaling down.
         let bound = if (select == "Min") == grow { bounds.min() } else { bounds.max() };
         bound.unwrap_or(current)
     }
 
-    /// Keeps account of a change for as long as a policy asks for it.
+    /// Records a scale event for the longest policy period.
     pub(super) fn changed(
         &mut self,
         behavior: Option<&HorizontalPodAutoscalerBehavior>,
@@ -196,7 +196,7 @@ impl Memory {
     }
 }
 
-/// Keeps a number within the range, and from more than doubling.
+/// Limits a replica count to the range, and to twice the current count.
 pub(super) fn limit(current: i32, wanted: i32, range: Range) -> LimitedReplicas {
     let fastest = current.saturating_mul(2).max(GROWTH_MIN);
     let (most, why) = if range.max > fastest { (fastest, TOO_FAST_UP) } else { (range.max, TOO_MANY) };

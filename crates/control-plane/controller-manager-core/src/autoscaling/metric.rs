@@ -13,26 +13,26 @@ use super::error::MetricsError;
 use super::query::{MetricsResponse, Samples};
 use super::replicas::{Recommendation, ReplicaCalculator, ReplicaError, milli};
 
-/// What a metric came to.
+/// The replica count that one metric proposes, and its status.
 pub(super) struct MetricProposal {
     pub(super) replicas: i32,
-    /// As events name the metric.
+    /// The metric's name in events.
     pub(super) name: String,
     pub(super) status: MetricStatus,
 }
 
-/// Why a metric has no say.
+/// Why a metric proposes no replica count.
 pub(super) struct MetricFailure {
-    /// Of event and condition.
+    /// The reason of the event and the condition.
     pub(super) reason: &'static str,
-    /// Of both, as far as they agree.
+    /// The message of the event, which the condition includes.
     pub(super) message: String,
-    /// The same as the whole pass tells it.
+    /// The message with its context, for the `FailedComputeMetricsReplicas` event.
     pub(super) error: String,
 }
 
 impl MetricFailure {
-    /// `within` is what the pass says before the message.
+    /// `within` is the context that precedes the message in `error`.
     fn new(reason: &'static str, within: &str, message: String) -> Self {
         Self { reason, error: format!("{within}: {message}"), message }
     }
@@ -135,7 +135,7 @@ fn by_object(
     let fault = |within: &str, message| MetricFailure::new("FailedGetObjectMetric", within, message);
     let all = "failed to get object metric value";
     let value = value(answer).map_err(|error| {
-        // The reason stands behind the object's name, with a slash: so upstream says it.
+        // As upstream, the cause follows the object's name after a slash.
         format!(
             "unable to get metric {}: {} on {} {}/{error}",
             metric.name, about.kind, of.namespace, about.name
@@ -214,7 +214,7 @@ fn value(answer: &MetricResult) -> Result<i64, MetricsError> {
     }
 }
 
-/// Of what pods use: replicas, name and figures.
+/// Evaluates a resource metric, and returns the replicas, the metric's name and its current value.
 fn resource<'a>(
     name: &'a str,
     container: Option<&str>,
@@ -260,7 +260,7 @@ fn decimal(milli: i64) -> ApiQuantity {
     ApiQuantity(Quantity::from_milli(milli).to_string())
 }
 
-/// Memory in the units that people know it by, unless that would lose something.
+/// Formats memory in binary units, unless that loses precision.
 fn amount_of(resource: &str, milli: i64) -> ApiQuantity {
     if resource == "memory" && milli % 1000 == 0 {
         return ApiQuantity(Quantity::from_value(milli / 1000, Format::BinarySi).to_string());
@@ -272,7 +272,7 @@ fn external_name(metric: &MetricIdentifier) -> String {
     format!("external metric {}({})", metric.name, go_text(metric.selector.as_ref()))
 }
 
-/// A selector as events of upstream's show it.
+/// Formats a selector as upstream's events do.
 fn go_text(selector: Option<&LabelSelector>) -> String {
     let Some(selector) = selector else { return "nil".to_owned() };
     let labels = selector.match_labels.iter().flatten().map(|(key, value)| format!("{key}: {value},"));

@@ -42,11 +42,11 @@ use replicas::{ReplicaCalculator, Tolerances};
 pub struct Settings {
     /// Time between passes (15 s).
     pub sync_period: Duration,
-    /// How far from its target a metric may be without consequence, as a share of the target (0.1).
+    /// The relative deviation from the target within which no scaling happens (0.1).
     pub tolerance: f64,
-    /// For how long the highest recommendation counts before a workload shrinks (5 min).
+    /// The stabilization window for scaling down (5 min).
     pub downscale_stabilization: Duration,
-    /// Time after a pod's start in which its use of the CPU counts only once it is ready (5 min).
+    /// The period after a pod's start in which its CPU usage counts only once it is ready (5 min).
     pub cpu_initialization: Duration,
     /// A pod that became unready within this time of its start was never ready (30 s).
     pub initial_readiness_delay: Duration,
@@ -71,16 +71,16 @@ pub struct ObservedMetrics {
     pub pods: Vec<Arc<Pod>>,
     /// Autoscalers (`namespace/name`) whose targets' selectors select one of these pods too.
     pub rivals: Vec<String>,
-    /// The answers for `spec.metrics`, in their order.
+    /// The results for `spec.metrics`, in order.
     pub answers: Vec<Result<MetricsResponse, MetricsError>>,
 }
 
 /// A change of the target's scale.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rescale {
-    /// Replicas now.
+    /// The current replicas.
     pub from: i32,
-    /// Replicas to come.
+    /// The desired replicas.
     pub to: i32,
     reason: String,
 }
@@ -100,7 +100,7 @@ fn range(spec: &HorizontalPodAutoscalerSpec) -> Range {
     Range { min: spec.min_replicas.unwrap_or(1), max: spec.max_replicas }
 }
 
-/// Replicas that a scale asks for.
+/// `spec.replicas` of a scale.
 fn wanted(scale: &Scale) -> i32 {
     scale.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(0)
 }
@@ -219,7 +219,7 @@ impl Decision {
         decision
     }
 
-    /// The most that any metric asks for, and that metric's name.
+    /// The highest replica count that any metric proposes, and that metric's name.
     fn measure(
         &mut self,
         spec: &HorizontalPodAutoscalerSpec,
@@ -255,7 +255,7 @@ impl Decision {
                     self.warn(fault.reason, fault.message.clone());
                     failed += 1;
                     first.get_or_insert(fault);
-                    // Each metric has its place, also without figures.
+                    // Keep an empty status, so that the indexes match `spec.metrics`.
                     statuses.push(MetricStatus::default());
                 }
             }
@@ -299,7 +299,7 @@ impl Decision {
         Ok(())
     }
 
-    /// Keeps what metrics ask for within the range, the policies, and what was asked for lately.
+    /// Applies the stabilization windows, scaling policies and replica range to a recommendation.
     fn hold_back(
         &mut self,
         spec: &HorizontalPodAutoscalerSpec,

@@ -12,7 +12,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector as ApiSelector
 
 use super::error::MetricsError;
 
-/// Span of a custom metric that names none.
+/// The window of a metric that reports none.
 const WINDOW_DEFAULT: Duration = Duration::from_secs(60);
 
 /// One pod's metric value, in milli-units.
@@ -22,7 +22,7 @@ pub struct Sample {
     pub value: i64,
     /// When it was taken.
     pub at: Timestamp,
-    /// Over how long.
+    /// The measurement window.
     pub window: Duration,
 }
 
@@ -32,7 +32,7 @@ pub type Samples = BTreeMap<String, Sample>;
 /// A query to a metrics API.
 #[derive(Clone, Copy, Debug)]
 pub enum MetricsQuery<'a> {
-    /// What the pods use of a resource, or one container of each.
+    /// The resource usage of the pods, or of one container of each.
     Resource {
         /// Name of the resource.
         name: &'a str,
@@ -43,23 +43,23 @@ pub enum MetricsQuery<'a> {
     Pods {
         /// Name of the metric.
         metric: &'a str,
-        /// Narrows it down.
+        /// The metric's label selector.
         selector: Option<&'a ApiSelector>,
     },
     /// A metric of another object.
     Object {
-        /// Which.
+        /// The described object.
         object: &'a CrossVersionObjectReference,
         /// Name of the metric.
         metric: &'a str,
-        /// Narrows it down.
+        /// The metric's label selector.
         selector: Option<&'a ApiSelector>,
     },
-    /// A metric of nothing in the cluster.
+    /// A metric from outside the cluster.
     External {
         /// Name of the metric.
         metric: &'a str,
-        /// Narrows it down.
+        /// The metric's label selector.
         selector: Option<&'a ApiSelector>,
     },
 }
@@ -70,9 +70,9 @@ pub type MetricsRequest = (String, Vec<(&'static str, String)>);
 /// The result of a metrics query.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MetricsResponse {
-    /// Of resources and pods.
+    /// Per-pod values, for resource and pod metrics.
     Samples(Samples),
-    /// Of objects, and the sum of external ones.
+    /// The value of an object metric, or the sum of an external one.
     Value(i64),
 }
 
@@ -145,7 +145,7 @@ impl<'a> MetricsQuery<'a> {
                 let query = narrowed(selector, "metricLabelSelector").into_iter().collect();
                 let group = object.api_version.as_deref().and_then(|version| version.split_once('/'));
                 let group = group.map_or("", |(group, _)| group);
-                // The namespace itself, whatever name is given: a reference does not lead out of it.
+                // Always the HPA's own namespace, whatever name is given, so that a reference cannot escape it.
                 if group.is_empty() && object.kind == "Namespace" {
                     return Ok((format!("namespaces/{namespace}/metrics/{metric}"), query));
                 }
@@ -202,7 +202,7 @@ fn time(value: &Value) -> Timestamp {
     value.as_str().and_then(|text| text.parse().ok()).unwrap_or(Timestamp::UNIX_EPOCH)
 }
 
-/// One of PodMetrics. A pod of which a part is missing has no sample.
+/// Parses a PodMetrics item. A pod with incomplete data has no sample.
 fn resource(item: &Value, name: &str, container: Option<&str>) -> Option<(String, Sample)> {
     let containers = item["containers"].as_array().filter(|containers| !containers.is_empty())?;
     let mut value = 0_i64;
@@ -224,7 +224,7 @@ fn resource(item: &Value, name: &str, container: Option<&str>) -> Option<(String
     ))
 }
 
-/// One of a MetricValueList.
+/// Parses an item of a MetricValueList.
 fn custom(item: &Value) -> Option<(String, Sample)> {
     let window = item["windowSeconds"].as_u64().map_or(WINDOW_DEFAULT, Duration::from_secs);
     let sample = Sample { value: milli(&item["value"])?, at: time(&item["timestamp"]), window };

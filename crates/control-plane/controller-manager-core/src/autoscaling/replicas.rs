@@ -33,7 +33,7 @@ pub(super) enum ReplicaError {
     Request(#[from] requests::RequestError),
 }
 
-/// How far from its target a value may be without consequence, as a share of the target.
+/// The relative deviations from the target within which no scaling happens.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Tolerances {
     pub(super) down: f64,
@@ -46,30 +46,30 @@ impl Tolerances {
     }
 }
 
-/// What one metric asks for.
+/// The recommendation of one metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Recommendation {
     pub(super) replicas: i32,
-    /// Average of the pods that count, or the whole value.
+    /// The average over the counted pods, or the total value.
     pub(super) usage: i64,
-    /// The same as a share of what the pods request, in percent.
+    /// The usage as a percentage of the pods' requests.
     pub(super) percent: Option<i32>,
 }
 
-/// What a calculation knows beside samples.
+/// Calculates replica counts from metric samples.
 #[derive(Clone, Copy)]
 pub(super) struct ReplicaCalculator<'a> {
-    /// Where the workload is.
+    /// The workload's namespace.
     pub(super) namespace: &'a str,
     pub(super) pods: &'a [Arc<Pod>],
-    /// Replicas that the workload is set to.
+    /// The workload's `spec.replicas`.
     pub(super) replicas: i32,
     pub(super) tolerances: Tolerances,
     pub(super) settings: &'a Settings,
     pub(super) now: Timestamp,
 }
 
-/// Pods by what their samples are worth.
+/// Pods grouped by how their samples are treated.
 #[derive(Default)]
 struct Groups<'a> {
     ready: usize,
@@ -77,7 +77,7 @@ struct Groups<'a> {
     missing: BTreeSet<&'a str>,
 }
 
-/// What a sample is measured by.
+/// The target that samples are compared with.
 enum Target<'a> {
     /// A percentage of what each pod requests.
     Percent(i32, &'a BTreeMap<String, i64>),
@@ -86,7 +86,7 @@ enum Target<'a> {
 }
 
 impl Target<'_> {
-    /// Usage by target, with the figures for the status.
+    /// The ratio of usage to target, with the values for the status.
     fn ratio(&self, samples: &BTreeMap<&str, i64>) -> Result<(f64, i64, Option<i32>), ReplicaError> {
         let total: i64 = samples.values().fold(0, |sum, value| sum.saturating_add(*value));
         let count = i64::try_from(samples.len()).unwrap_or(i64::MAX).max(1);
@@ -112,7 +112,7 @@ impl Target<'_> {
         }
     }
 
-    /// What a pod without a sample is taken to use when the others speak for fewer.
+    /// The usage assumed for a pod without a sample when scaling down.
     fn full(&self, pod: &str) -> i64 {
         match self {
             Self::Amount(target) => *target,
@@ -168,7 +168,7 @@ impl ReplicaCalculator<'_> {
         wanted((ratio * ready.count() as f64).ceil() as i32)
     }
 
-    /// Keeps each pod's share of one value at an amount. `running` is how many replicas there are.
+    /// Keeps each pod's share of one value at an amount. `running` is the current number of replicas.
     pub(super) fn by_share(self, value: i64, amount: i64, running: i32) -> Recommendation {
         let ratio = value as f64 / (amount as f64 * f64::from(running));
         let replicas = match self.tolerances.accept(ratio) {
@@ -186,7 +186,7 @@ impl ReplicaCalculator<'_> {
         Ok(())
     }
 
-    /// The samples that count at first, and how the pods stand.
+    /// The samples of ready pods, and the pod groups.
     fn count<'s>(
         &'s self,
         samples: &'s Samples,
@@ -219,7 +219,7 @@ impl ReplicaCalculator<'_> {
         Ok((counted, groups))
     }
 
-    /// Whether a pod's use of the CPU says more of its start than of its work.
+    /// Whether a pod's CPU sample reflects its startup and not its load.
     fn starts_up(&self, pod: &Pod, sample: &Sample) -> bool {
         let started = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
         let (Some(ready), Some(started)) = (pods::condition(pod, "Ready"), started) else { return true };
@@ -263,13 +263,13 @@ impl ReplicaCalculator<'_> {
             return wanted(self.replicas);
         }
         let replicas = (again * counted.len() as f64).ceil() as i32;
-        // More pods took part than the workload has, or fewer: that must not turn the direction either.
+        // The sample count may differ from the replica count; that must not reverse the scaling direction either.
         let turned = (again < 1.0 && replicas > self.replicas) || (again > 1.0 && replicas < self.replicas);
         wanted(if turned { self.replicas } else { replicas })
     }
 }
 
-/// Thousandths of a quantity; what does not parse was never accepted by the API.
+/// A quantity in milli-units. The API server rejects quantities that do not parse.
 pub(super) fn milli(quantity: &k8s_openapi::apimachinery::pkg::api::resource::Quantity) -> i64 {
     quantity.0.parse().unwrap_or(Quantity::ZERO).milli_value()
 }

@@ -16,8 +16,8 @@ pub(super) enum RequestError {
     NoSuchContainer { container: String, pod: String },
 }
 
-/// Thousandths that a pod, or one container of it, requests. A pod's own request counts before those of its containers;
-/// without one each container must have its own.
+/// The request of a pod or of one container, in milli-units. A pod-level request takes precedence; without one, every
+/// container must have a request.
 pub(super) fn of_pod(pod: &Pod, resource: &str, container: Option<&str>) -> Result<i64, RequestError> {
     let Some(spec) = &pod.spec else { return Ok(0) };
     let own = spec.resources.as_ref().and_then(|resources| resources.requests.as_ref());
@@ -64,8 +64,8 @@ fn add(one: Option<i64>, other: Option<i64>) -> Option<i64> {
     one.into_iter().chain(other).reduce(i64::saturating_add)
 }
 
-/// What the scheduler counts for a pod that has requests of its own: what it lacks there is the sum of its containers,
-/// or what it needs to start, and its overhead is added.
+/// The request of a pod with pod-level resources, as the scheduler computes it: a missing value falls back to the
+/// containers' sum or the init containers' peak, and overhead is added.
 fn whole(spec: &PodSpec, resource: &str) -> Option<i64> {
     let own = spec.resources.as_ref().and_then(|resources| resources.requests.as_ref()?.get(resource));
     let overhead = spec.overhead.as_ref().and_then(|overhead| overhead.get(resource));
@@ -107,7 +107,7 @@ mod tests {
         isopod_api::object::typed(&json!({"metadata": {"name": "web"}, "spec": spec})).unwrap()
     }
 
-    /// Arguments of [`pod`], the container that is asked for, and the answer.
+    /// Arguments of [`pod`], the container to query, and the result.
     type Case = (i64, [i64; 2], &'static [i64], Option<&'static str>, Result<i64, &'static str>);
 
     #[test]

@@ -30,7 +30,7 @@ fn scale(replicas: i32, selector: &str) -> Scale {
     .unwrap()
 }
 
-/// So many pods that request one core each, all using the same.
+/// Pods that request one core each and have the same usage.
 fn busy(pods: i32, milli: i64) -> ObservedMetrics {
     let names: Vec<String> = (0..pods).map(|index| format!("web-{index}")).collect();
     let pod = |name: &String| {
@@ -238,7 +238,7 @@ fn a_pass_that_changes_nothing_writes_nothing() {
     }
 }
 
-/// By metrics of adapters: what events and conditions call them, and whose word counts when two targets are set.
+/// Custom and external metrics: their names in events and conditions, and which target applies when two are set.
 #[test]
 fn metrics_of_adapters_are_named() {
     let service = json!({"apiVersion": "v1", "kind": "Service", "name": "front"});

@@ -22,7 +22,7 @@ use crate::plan::{Action, Event, Plan, Propagation, Step, Tail, Tolerate, Write}
 
 /// Annotation of a Job with the time it was scheduled for.
 pub const SCHEDULED_AT: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
-/// Missed times after which a warning says so.
+/// The number of missed start times that triggers a warning.
 const MISSED_MAX: usize = 100;
 
 /// Reconciles one CronJob. `jobs` are those it controls; `zone` is its time zone, or `None` if the name is unknown.
@@ -47,7 +47,7 @@ fn with_status(cron: &CronJob, status: CronJobStatus) -> Action {
     Action::update_status(&copy).tolerating(Tolerate { not_found: true, ..Tolerate::default() })
 }
 
-/// Keeps the list of active Jobs and the time of the last success.
+/// Updates the list of active Jobs and the last successful time.
 fn follow(cron: &CronJob, jobs: &[Arc<Job>], status: &mut CronJobStatus, plan: &mut Plan) {
     let about = || reference(cron);
     let mut active = status.active.take().unwrap_or_default();
@@ -132,7 +132,7 @@ fn schedule_next(
         }
     };
     if let Some(next) = schedule.next(now, zone) {
-        // A little later, so that the clock is surely past it.
+        // Requeue slightly later, so that the scheduled time has certainly passed.
         plan.requeue(until(next, now) + std::time::Duration::from_millis(100));
     }
     let last = status.last_schedule_time.as_ref().map(|time| time.0);
@@ -153,7 +153,7 @@ fn schedule_next(
         return;
     }
     if let Some(made) = jobs.iter().find(|job| job.name() == name) {
-        // By a pass whose status was lost: a running Job that is not listed would not count for the policy.
+        // Created by a pass whose status update was lost. An unlisted running Job would escape the concurrency policy.
         status.last_schedule_time = Some(time(at));
         if finished(made).is_none() {
             status.active.get_or_insert_default().push(reference(made.as_ref()));
@@ -196,7 +196,7 @@ fn warn_of_missed(
     }
 }
 
-/// Creates the Job and notes it in the status.
+/// Creates the Job and records it in the status.
 fn start(
     cron: &Arc<CronJob>,
     spec: &CronJobSpec,
@@ -254,7 +254,7 @@ fn start(
                 });
                 status.last_schedule_time = Some(time(at));
             }
-            // Made by somebody else.
+            // Another actor created it.
             Some(Err(error)) if error.is_already_exists() => status.last_schedule_time = Some(time(at)),
             _ => {}
         }

@@ -28,7 +28,7 @@ use crate::node_match::{affinity, untolerated};
 use crate::plan::{Action, Event, Plan, Step};
 use crate::pods;
 
-/// Pods made or removed in one pass at most.
+/// The most pods created or deleted in one pass.
 const BURST: usize = 250;
 const FAILURE_PAUSE_MIN: Duration = Duration::from_secs(1);
 const FAILURE_PAUSE_MAX: Duration = Duration::from_secs(15 * 60);
@@ -52,7 +52,7 @@ pub struct View {
 pub struct Failures(HashMap<String, (u32, Timestamp)>);
 
 impl Failures {
-    /// The pause left before a failed pod may be replaced; starts the next one when there is none.
+    /// The remaining backoff before a failed pod may be replaced. Starts the next backoff if none remains.
     fn pause(&mut self, key: String, now: Timestamp) -> Duration {
         let entry = self.0.get(&key).copied();
         if let Some((count, at)) = entry {
@@ -74,7 +74,7 @@ struct Pass<'a> {
     set: &'a DaemonSet,
     spec: &'a DaemonSetSpec,
     nodes: Vec<Arc<Node>>,
-    /// Pods by the node they are on or meant for.
+    /// Pods by their assigned or target node.
     by_node: BTreeMap<String, Vec<Arc<Pod>>>,
     hash: String,
     /// Hashes of other revisions with the same template.
@@ -96,7 +96,7 @@ pub fn reconcile(set: &Arc<DaemonSet>, view: View, failures: &mut Failures, now:
     }
     let mut history = revisions::claim(set, spec, &view.revisions);
     if let Some(step) = history.step() {
-        // What was adopted comes back through the cache.
+        // Adopted objects requeue the owner through the informer.
         plan.steps.push(step);
         return plan;
     }
@@ -106,7 +106,7 @@ pub fn reconcile(set: &Arc<DaemonSet>, view: View, failures: &mut Failures, now:
     plan.steps.extend(claimed.step());
     let current = match revisions::current(set, spec, &history) {
         Ok(current) => current,
-        // The new revision comes back through the cache; pods need its hash.
+        // Pods need the new revision's hash; the informer requeues the set when it arrives.
         Err(create) if view.settled => {
             revisions::create(&mut plan, set, *create);
             return plan;
@@ -212,7 +212,7 @@ impl Pass<'_> {
         pod.labels().get(REVISION_HASH).is_some_and(|hash| *hash == self.hash || self.twins.contains(hash))
     }
 
-    /// Pods of the revision's twins become its own.
+    /// Relabels the pods of duplicate revisions with the current revision.
     fn relabelled(&self) -> Option<Step> {
         let of_twin = |pod: &&Arc<Pod>| {
             !pod.deleting() && pod.labels().get(REVISION_HASH).is_some_and(|hash| self.twins.contains(hash))
@@ -242,7 +242,7 @@ impl Pass<'_> {
         }
         let known = |name: &String| self.nodes.iter().any(|node| node.name() == name);
         for (node, pods) in &self.by_node {
-            // Pods meant for nodes that are gone would wait for ever.
+            // Pods that target deleted nodes would stay pending forever.
             if !known(node) {
                 let waiting = pods.iter().filter(|pod| pods::node(pod).is_empty() && !pod.deleting());
                 delete.extend(waiting.cloned());

@@ -13,7 +13,7 @@ use crate::labels;
 use crate::meta::{Meta, set_label};
 use crate::plan::{Action, PatchKind, Plan, Target, Tolerate};
 
-/// The present revision's hash, and a renumbering if an old template came back.
+/// The current revision's hash, and its renumbering after a rollback.
 pub(super) struct CurrentRevision {
     pub(super) hash: String,
     pub(super) update: Option<Action>,
@@ -21,7 +21,7 @@ pub(super) struct CurrentRevision {
     pub(super) twins: BTreeSet<String>,
 }
 
-/// Adopts and releases revisions by the selector. The one with the present template is never released: its name would
+/// Adopts and releases revisions by the selector. The one with the current template is never released: its name would
 /// count as a hash collision, and the new hash would restart every pod.
 pub(super) fn claim(
     set: &DaemonSet,
@@ -35,7 +35,7 @@ pub(super) fn claim(
     crate::claim::claim(set, candidates, is_own, None)
 }
 
-/// Finds the present revision; the error is the creation of one.
+/// Finds the current revision, or returns the action that creates it.
 pub(super) fn current(
     set: &DaemonSet,
     spec: &DaemonSetSpec,
@@ -66,9 +66,10 @@ pub(super) fn current(
     Ok(CurrentRevision { hash, update, twins })
 }
 
-/// Puts a pod of a revision's twin under the revision itself: it has the template already, and the twin may go.
+/// Moves a pod from a duplicate revision, which has the same template, to the current one, so that the duplicate can be
+/// deleted.
 ///
-/// Unlike upstream's, twins stay until the history is full: whoever made one may still be at work with it.
+/// Unlike upstream, duplicates stay until the history limit is reached, since their creator may still be using them.
 pub(super) fn relabel(pod: &Pod, hash: &str) -> Action {
     let body = json!({ "metadata": { "uid": pod.uid(), "labels": { REVISION_HASH: hash } } });
     let tolerate = Tolerate { not_found: true, conflict: true, ..Tolerate::default() };

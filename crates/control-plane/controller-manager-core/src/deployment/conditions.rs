@@ -33,7 +33,8 @@ pub(super) fn get<'a>(status: &'a DeploymentStatus, kind: &str) -> Option<&'a De
     status.conditions.as_ref()?.iter().find(|condition| condition.type_ == kind)
 }
 
-/// Sets a condition. Nothing changes when status and reason stay; the transition time stays with the status.
+/// Sets a condition. Nothing changes if status and reason are the same; the transition time changes only with the
+/// status.
 pub(super) fn set(status: &mut DeploymentStatus, mut condition: DeploymentCondition) {
     if let Some(old) = get(status, &condition.type_) {
         if old.status == condition.status && old.reason == condition.reason {

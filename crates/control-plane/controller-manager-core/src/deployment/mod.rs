@@ -34,7 +34,7 @@ pub struct View {
     pub pods: BTreeMap<String, Vec<Arc<Pod>>>,
 }
 
-/// A ReplicaSet in the course of a pass.
+/// A ReplicaSet during a pass.
 struct Replica {
     original: Arc<ReplicaSet>,
     now: ReplicaSet,
@@ -86,7 +86,7 @@ pub fn reconcile(deployment: &Arc<Deployment>, view: View, now: Timestamp) -> Pl
         None,
     );
     if let Some(step) = claimed.step() {
-        // The adopted sets come back through the cache with their new owner; go on from there.
+        // Continue when the informer reports the adopted sets with their new owner.
         plan.steps.push(step);
         return plan;
     }

@@ -14,7 +14,7 @@ use crate::template::{POD_TEMPLATE_HASH, equal_ignoring_hash, hash};
 
 /// Annotation with the revision of a Deployment and of each of its ReplicaSets.
 pub const REVISION: &str = "deployment.kubernetes.io/revision";
-/// Annotation with the revisions that a ReplicaSet had before a rollback came back to it.
+/// Annotation with the revisions that a ReplicaSet had before a rollback reused it.
 pub const REVISION_HISTORY: &str = "deployment.kubernetes.io/revision-history";
 /// Characters of history kept.
 const HISTORY_CHARS_MAX: usize = 2000;
@@ -46,7 +46,7 @@ fn annotate(deployment: &Deployment, set: &mut ReplicaSet, new_revision: i64) ->
         Some(text) if text.is_empty() => 0,
         Some(text) => match text.parse::<i64>() {
             Ok(number) => number,
-            // Somebody wrote nonsense there: leave it alone.
+            // The annotation is not a number: leave it alone.
             Err(_) => return before != set.metadata.annotations,
         },
     };
@@ -184,7 +184,7 @@ impl Pass {
     }
 }
 
-/// Plans the creation of the new set and, by what the API server says, the status that follows.
+/// Plans the creation of the new ReplicaSet, and the status update that depends on the response.
 pub(super) fn create(
     plan: &mut Plan,
     original: &Arc<Deployment>,
@@ -215,15 +215,15 @@ pub(super) fn create(
         match outcome.results.last() {
             Some(Ok(_)) if deployment != *original => next.push(Action::update_status(&deployment)),
             Some(Err(error)) if error.is_already_exists() => {
-                // Our own set, made before, shows up in the cache soon; a foreign one is a hash collision, which the
-                // next hash avoids. The collision is counted only where the cache had time to show ours.
+                // A set that we created earlier appears in the cache soon; a foreign one is a hash collision, which the
+                // next hash avoids. A collision is counted only once the cache had time to show ours.
                 let mut copy = original.as_ref().clone();
                 let status = copy.status.get_or_insert_default();
                 status.collision_count = Some(status.collision_count.unwrap_or(0) + 1);
                 next.push(Action::update_status(&copy));
                 next.retry = true;
             }
-            // A conflict is that of an earlier update, made from a stale cache; the pass is repeated.
+            // A conflict comes from an earlier update that used a stale cache; the pass is retried.
             Some(Err(error)) if !error.namespace_terminating && !error.is_conflict() => {
                 next.steps.extend(report_failure(&original, &set, error, now).map(crate::plan::Step::One));
             }

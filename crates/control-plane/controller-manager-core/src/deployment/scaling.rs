@@ -22,7 +22,7 @@ fn fenceposts(deployment: &Deployment) -> (i32, i32) {
     let surge = scaled(rolling.and_then(|r| r.max_surge.as_ref()), "25%", wanted, true);
     let mut unavailable = scaled(rolling.and_then(|r| r.max_unavailable.as_ref()), "25%", wanted, false);
     if surge == 0 && unavailable == 0 {
-        // Percentages may both round to nothing; then a rollout could not move at all.
+        // Both percentages may round to zero, which would block the rollout.
         unavailable = 1;
     }
     (surge, unavailable)
@@ -48,7 +48,7 @@ impl Pass {
         self.sets.iter().map(super::Replica::replicas).sum()
     }
 
-    /// Whether somebody changed the number of replicas since the ReplicaSets were last scaled.
+    /// Whether `spec.replicas` changed since the ReplicaSets were last scaled.
     pub(super) fn is_scaling(&self) -> bool {
         let wanted = self.wanted();
         self.sets.iter().filter(|set| set.replicas() > 0).any(|set| {
@@ -120,7 +120,7 @@ impl Pass {
         let wanted = self.wanted();
         let allowed = if wanted > 0 { wanted + max_surge(&self.deployment) } else { 0 };
         let to_add = allowed - self.total_replicas();
-        // Sets are kept oldest first; the larger goes first, and of equals the newer when growing.
+        // Sets are ordered oldest first. Scale larger sets first and, when scaling up, the newer of two equal ones.
         if to_add > 0 {
             active.reverse();
         }
@@ -142,7 +142,7 @@ impl Pass {
         }
     }
 
-    /// How much of the change falls to one ReplicaSet, by its share of the total before the change.
+    /// A ReplicaSet's part of the change, in proportion to its size before the change.
     fn share(&self, index: usize, to_add: i32, added: i32) -> i32 {
         let set = &self.sets[index];
         if set.replicas() == 0 || to_add == added {

@@ -46,21 +46,21 @@ impl Pass {
         status
     }
 
-    /// Counts only: for paused, scaled and deleted Deployments.
+    /// Updates only the counts, for paused, scaling and deleted Deployments.
     pub(super) fn sync_status(&mut self) {
         let status = self.count();
         self.store(status);
     }
 
     fn store(&mut self, status: DeploymentStatus) {
-        // Absent and zero are the same on the wire; keep the original so that nothing is written for nothing.
+        // Absent and zero are the same on the wire; keep the original to avoid a no-op update.
         let old = self.deployment.status.clone().unwrap_or_default();
         if !crate::template::semantically_equal(&normal(old), &normal(status.clone())) {
             self.deployment.status = Some(status);
         }
     }
 
-    /// Counts and judges progress: for Deployments in the course of a rollout.
+    /// Updates the counts and the `Progressing` condition during a rollout.
     pub(super) fn sync_rollout_status(&mut self) {
         let mut status = self.count();
         let Some(deadline) = self.progress_deadline() else {
@@ -143,10 +143,10 @@ impl Pass {
         }
     }
 
-    /// Looks again when the deadline passes.
+    /// Requeues the Deployment for its progress deadline.
     fn check_again(&mut self, status: &DeploymentStatus, deadline: i32) {
         let Some(current) = conditions::get(status, PROGRESSING) else { return };
-        // With the reason of a finished rollout the deadline no longer counts.
+        // The deadline does not apply to a finished rollout.
         if self.complete(status) || matches!(current.reason.as_deref(), Some(TIMED_OUT | NEW_SET_AVAILABLE)) {
             return;
         }

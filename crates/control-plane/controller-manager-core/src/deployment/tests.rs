@@ -327,8 +327,8 @@ mod invariants {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
-        /// Whatever images follow each other in the middle of rollouts: never more pods than the surge allows, never
-        /// fewer available than the unavailability allows, and it ends with all pods of the last image.
+        /// For any sequence of image changes during rollouts, `maxSurge` and `maxUnavailable` hold, and all pods end up
+        /// with the last image.
         #[test]
         fn a_rollout_stays_within_its_limits(
             replicas in 1..12i32, surge in 0..4i32, unavailable in 0..4i32,

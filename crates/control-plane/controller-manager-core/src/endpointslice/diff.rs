@@ -17,7 +17,7 @@ pub const MAX_ENDPOINTS_PER_SLICE: usize = 100;
 pub struct Template {
     /// Metadata and address type.
     pub slice: EndpointSlice,
-    /// The annotations are part of what is wanted, and not only a note of the last change.
+    /// Whether the annotations are part of the desired state, and not only a record of the last change.
     pub own_annotations: bool,
 }
 
@@ -34,7 +34,7 @@ fn ports_key(ports: &[EndpointPort]) -> String {
     keys.join(",")
 }
 
-/// What tells one endpoint from another; the rest of it may change in place.
+/// Identifies an endpoint; its other fields may be updated in place.
 pub(super) fn endpoint_key(endpoint: &Endpoint) -> String {
     let target = endpoint.target_ref.as_ref();
     let part = |value: Option<&String>| value.map_or("", String::as_str).to_owned();
@@ -72,7 +72,7 @@ pub struct Writes {
 }
 
 impl Writes {
-    /// Adds others.
+    /// Appends other writes.
     pub fn extend(&mut self, other: Self) {
         self.creates.extend(other.creates);
         self.updates.extend(other.updates);
@@ -132,7 +132,7 @@ pub fn slices(template: &Template, desired: DesiredEndpoints, existing: &[Arc<En
     writes
 }
 
-/// A Service without endpoints still has a slice, so that it can be told from one not looked at yet.
+/// A Service without endpoints keeps a placeholder slice, which shows that it has been reconciled.
 fn keep_placeholder(template: &Template, writes: &mut Writes) {
     let placeholder = template.slice.clone();
     let same = writes.deletes.iter().position(|slice| {
@@ -153,7 +153,7 @@ fn same_metadata(template: &Template, slice: &EndpointSlice) -> bool {
         && (!template.own_annotations || semantically_equal(&want.annotations, &have.annotations))
 }
 
-/// Slices of one set of ports; returns how many stay as they are.
+/// Reconciles the slices of one set of ports; returns how many are unchanged.
 fn one_port_set(
     template: &Template,
     ports: &[EndpointPort],
@@ -194,7 +194,7 @@ fn one_port_set(
         writes.creates.push(filled(template, ports, rest.drain(..MAX_ENDPOINTS_PER_SLICE).collect()));
     }
     if !rest.is_empty() {
-        // The fullest slice with room for all of the rest; a slice of their own otherwise.
+        // Use the fullest slice with room for all remaining endpoints, or else a new slice.
         let fits = |slice: &EndpointSlice| count(slice) + rest.len() <= MAX_ENDPOINTS_PER_SLICE;
         let best = (0..unchanged.len())
             .filter(|index| fits(&unchanged[*index]))

@@ -43,7 +43,7 @@ pub struct View {
     pub zones: BTreeMap<String, Option<String>>,
     /// Slices of the Service that this controller manages.
     pub slices: Vec<Arc<EndpointSlice>>,
-    /// What part of the processors each zone has, for Services whose endpoints are [shared out](zones::wanted) by it.
+    /// Each zone's share of CPU, for Services with [Topology Aware Routing](zones::wanted).
     pub shares: zones::Shares,
 }
 
@@ -83,7 +83,7 @@ pub fn reconcile(service: &Service, view: &View) -> Plan {
             }
             let zone = view.zones.get(pods::node(pod));
             let Some(zone) = zone.cloned().or_else(|| publishes_unready(service).then_some(None)) else {
-                // The node is gone or not known yet: leave the pod out, and look again.
+                // The node is deleted or not cached yet: skip the pod and retry.
                 plan.retry = true;
                 continue;
             };
@@ -107,7 +107,7 @@ pub fn reconcile(service: &Service, view: &View) -> Plan {
     plan
 }
 
-/// Says of each endpoint which zone is to use it, and answers what to tell of it.
+/// Sets the zone hints of the endpoints, and returns the event to record.
 fn share_out(
     service: &Service,
     family: &str,
@@ -133,7 +133,7 @@ fn publishes_unready(service: &Service) -> bool {
     service.spec.as_ref().and_then(|spec| spec.publish_not_ready_addresses) == Some(true)
 }
 
-/// `IPv4` and `IPv6` as the Service has them.
+/// The Service's address types: `IPv4`, `IPv6` or both.
 fn address_types(service: &Service) -> BTreeSet<&'static str> {
     let spec = service.spec.as_ref();
     let mut found: BTreeSet<&'static str> = spec
@@ -243,7 +243,7 @@ fn endpoint(service: &Service, pod: &Pod, family: &str, zone: Option<String>) ->
     }
 }
 
-/// Where traffic to the endpoint should come from, for Services with a traffic distribution.
+/// The endpoint's topology hints, for Services with `trafficDistribution`.
 fn hints(service: &Service, zone: Option<&str>, node: Option<&str>) -> Option<EndpointHints> {
     let distribution = service.spec.as_ref()?.traffic_distribution.as_deref()?;
     let for_zones = || zone.map(|zone| vec![ForZone { name: zone.to_owned() }]);

@@ -16,12 +16,12 @@ use crate::meta::Meta;
 
 /// Label with a node's zone.
 pub const ZONE: &str = "topology.kubernetes.io/zone";
-/// The annotation, and the name that it had before, which counts first.
+/// The annotation and its deprecated name, which takes precedence.
 const ANNOTATIONS: [&str; 2] =
     ["service.kubernetes.io/topology-aware-hints", "service.kubernetes.io/topology-mode"];
-/// Nodes that no traffic is meant for.
+/// Labels of nodes that are excluded from the zone shares.
 const EXCLUDED: [&str; 2] = ["node-role.kubernetes.io/control-plane", "node-role.kubernetes.io/master"];
-/// How much more than its part an endpoint may have to bear.
+/// The maximum overload of an endpoint, relative to its fair share.
 const OVERLOAD: f64 = 0.2;
 
 /// Each zone's share of allocatable CPU. Empty if a node's zone or CPU is unknown, or if there is only one zone.
@@ -81,7 +81,7 @@ pub(super) enum HintsDisabled {
     EndpointWithoutZone,
 }
 
-/// How many endpoints each zone should have, not rounded; or why they cannot be shared out.
+/// Each zone's unrounded share of endpoints, or why hints are disabled.
 fn fair(shares: &Shares, count: usize) -> Result<BTreeMap<&str, f64>, HintsDisabled> {
     if shares.is_empty() {
         return Err(HintsDisabled::NodeInformation);
@@ -103,13 +103,13 @@ fn fair(shares: &Shares, count: usize) -> Result<BTreeMap<&str, f64>, HintsDisab
     Ok(parts)
 }
 
-/// The zone that an endpoint in a slice is there for.
+/// The zone in an endpoint's hints.
 pub(super) fn hinted(endpoint: &Endpoint) -> Option<&str> {
     let zones = endpoint.hints.as_ref()?.for_zones.as_ref()?;
     zones.first().map(|zone| zone.name.as_str())
 }
 
-/// Says of each endpoint which zone is to use it; or why none can.
+/// Assigns a zone hint to each endpoint, or returns why hints are disabled.
 pub(super) fn spread(
     endpoints: &mut [&mut Endpoint],
     existing: &[Arc<EndpointSlice>],
@@ -127,7 +127,7 @@ pub(super) fn spread(
         .flat_map(|slice| slice.endpoints.iter().flatten())
         .filter_map(|endpoint| Some((endpoint_key(endpoint), hinted(endpoint)?)))
         .collect();
-    // Its own zone, and the one that is to use it.
+    // Each endpoint's own zone and hinted zone.
     let mut places: Vec<(String, String)> = Vec::with_capacity(ready.len());
     let mut surplus: BTreeMap<&str, f64> = wanted.iter().map(|(zone, part)| (*zone, -part)).collect();
     for endpoint in &ready {
@@ -147,7 +147,7 @@ pub(super) fn spread(
         if -lacks < 0.5 || more < 0.5 || (-lacks < 1.0 && more < 1.0) {
             break;
         }
-        // Rather one that comes home, or that is away from home anyhow.
+        // Prefer an endpoint that returns to its own zone, or that already serves another zone.
         let given = places.iter_mut().filter(|(_, zone)| zone == from);
         let Some((_, zone)) = given.min_by_key(|(own, _)| (own != to, own == from)) else { break };
         to.clone_into(zone);
@@ -178,7 +178,7 @@ mod tests {
         all.map(|value| isopod_api::object::typed(&value).expect("an endpoint")).collect()
     }
 
-    /// The zones that use the endpoints, in their order, or why there are none.
+    /// The hinted zones of the endpoints in order, or why there are none.
     fn spread_over(endpoints: &mut [Endpoint], before: &[Endpoint], shares: &[(&str, f64)]) -> String {
         let shares = shares.iter().map(|(zone, share)| ((*zone).to_owned(), *share)).collect();
         let slice = EndpointSlice { endpoints: Some(before.to_vec()), ..EndpointSlice::default() };
@@ -237,11 +237,11 @@ mod tests {
         let halves = [("a", 0.5), ("b", 0.5)];
         let mut before = endpoints("aaaa");
         assert_eq!(spread_over(&mut before, &[], &halves), "bbaa");
-        // One more in the zone that had none: one of the two that were lent is not needed there.
+        // With an endpoint in the empty zone, one of the two that were lent to it is not needed there.
         let mut after = endpoints("aaaabb");
         assert_eq!(spread_over(&mut after, &before, &halves), "abaabb");
         assert_eq!(spread_over(&mut endpoints("aaaabb"), &after, &halves), "abaabb");
-        // A part that has hardly changed moves nothing.
+        // A small change of the shares moves nothing.
         assert_eq!(spread_over(&mut endpoints("aaaabb"), &after, &[("a", 0.45), ("b", 0.55)]), "abaabb");
     }
 }

@@ -9,7 +9,7 @@ use crate::plan::{Action, PatchKind, Propagation, Target, Tolerate};
 /// An object from a live read.
 #[derive(Clone, Debug)]
 pub struct LiveObject {
-    /// Where it is.
+    /// Its resource, namespace and name.
     pub target: Target,
     /// Its metadata.
     pub meta: ObjectMeta,
@@ -18,11 +18,11 @@ pub struct LiveObject {
 /// The state of an owner, from a live read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OwnerState {
-    /// It lives.
+    /// It exists.
     Solid,
-    /// There is none, or another object has its name.
+    /// It does not exist, or another object has its name.
     Absent,
-    /// It waits for its dependents to go.
+    /// It is waiting for its dependents to be deleted.
     Waiting,
 }
 
@@ -73,7 +73,7 @@ pub fn decide(latest: &LiveObject, owners: &[OwnerState], dependents: usize) -> 
         if owners.iter().all(|state| *state == OwnerState::Solid) {
             return None;
         }
-        // Somebody still wants it: only the other references go.
+        // It still has a live owner: remove only the other references.
         let drop: Vec<&str> = references
             .iter()
             .zip(owners)
@@ -172,7 +172,7 @@ mod tests {
         assert!(graph.is_virtual("parent"));
         let parent = graph.id("parent").unwrap().clone();
         assert_eq!(graph.absent(&parent).delete, BTreeSet::from(["child".to_owned()]));
-        // Seen after all: nothing to do, and its deletion wakes the child.
+        // The owner is observed late: nothing to do, and its deletion enqueues the child.
         assert!(observe(&mut graph, &meta("parent", &[], json!({}))).0.is_empty());
         assert_eq!(graph.remove("parent").delete, BTreeSet::from(["child".to_owned()]));
         assert_eq!(graph.remove("child").delete, BTreeSet::new());

@@ -21,7 +21,7 @@ pub struct Id {
     pub uid: String,
 }
 
-/// What an informer shows of an object.
+/// An object as an informer reports it.
 #[derive(Clone, Debug)]
 pub struct ObservedObject<'a> {
     /// API version of the informer's resource.
@@ -48,9 +48,9 @@ impl ObservedObject<'_> {
 /// The UIDs to enqueue.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct WorkItems {
-    /// Perhaps to be deleted.
+    /// Objects to check for deletion.
     pub delete: BTreeSet<String>,
-    /// Dependents to be orphaned.
+    /// Owners whose dependents must be orphaned.
     pub orphan: BTreeSet<String>,
 }
 
@@ -65,7 +65,7 @@ struct Node {
     is_virtual: bool,
 }
 
-/// All objects that own or are owned, or may be.
+/// The graph of owners and dependents.
 #[derive(Debug, Default)]
 pub struct Graph {
     nodes: HashMap<String, Node>,
@@ -96,7 +96,7 @@ impl Graph {
             is_virtual: true,
         });
         if node.is_virtual && node.id != id {
-            // The reference told another place: those dependents do not really have this owner.
+            // The references named another kind, namespace or name, so those dependents do not really have this owner.
             let misled = node.dependents.iter().cloned().collect::<Vec<_>>();
             wants.delete.extend(misled);
         }
@@ -151,7 +151,7 @@ impl Graph {
             });
             node.dependents.insert(uid.to_owned());
             if node.is_virtual {
-                // No informer shows this owner: ask the API server about it.
+                // No informer has reported this owner: check it with the API server.
                 wants.delete.insert(owner.uid.clone());
             }
             let elsewhere = !node.id.namespace.is_empty() && node.id.namespace != namespace;
@@ -162,7 +162,7 @@ impl Graph {
         }
     }
 
-    /// An object is gone, or was never there.
+    /// Removes an object that was deleted or never existed.
     pub fn remove(&mut self, uid: &str) -> WorkItems {
         let mut wants = WorkItems::default();
         let Some(node) = self.nodes.remove(uid) else { return wants };
@@ -227,7 +227,7 @@ impl Graph {
         let Some(node) = self.nodes.get(uid) else { return Vec::new() };
         node.dependents.iter().filter_map(|uid| self.nodes.get(uid)).map(|node| node.id.clone()).collect()
     }
-    /// Dependents that must be gone before this object may go.
+    /// Dependents that block this object's deletion.
     pub fn blocking(&self, uid: &str) -> Vec<String> {
         let Some(node) = self.nodes.get(uid) else { return Vec::new() };
         let blocks = |dependent: &&String| {

@@ -28,13 +28,13 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// Notes a succeeded pod, which cancels the failures before it.
+    /// Records a succeeded pod, which resets the failures before it.
     pub(super) fn succeeded(&mut self, pod: &Pod) {
         self.last_success = self.last_success.max(ended_at(pod));
         self.failures.retain(|(at, _)| Some(*at) > self.last_success);
     }
 
-    /// Notes a failed pod; noting it again changes nothing.
+    /// Records a failed pod. Idempotent.
     pub(super) fn failed(&mut self, pod: &Pod) {
         let Some(at) = ended_at(pod).filter(|at| Some(*at) > self.last_success) else { return };
         if self.failures.iter().all(|(_, uid)| uid != pod.uid()) {

@@ -14,19 +14,19 @@ use crate::meta::{Meta, set_annotation, set_label};
 use crate::plan::{Outcome, Plan, Step};
 use crate::pods;
 
-/// Pods made or removed in one pass at most.
+/// The most pods created or deleted in one pass.
 const BURST: usize = 500;
 
 fn count_of(pod: &Pod, annotation: &str) -> i32 {
     pod.annotations().get(annotation).and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
-/// Failures of the pod's index before it.
+/// The number of earlier failures of the pod's index.
 pub(super) fn failure_count(pod: &Pod) -> i32 {
     count_of(pod, FAILURE_COUNT)
 }
 
-/// Ignored failures of the pod's index before it.
+/// The number of earlier ignored failures of the pod's index.
 pub(super) fn ignored_count(pod: &Pod) -> i32 {
     count_of(pod, IGNORED_COUNT)
 }
@@ -45,7 +45,7 @@ impl PodChange {
         Self::Create(Vec::new())
     }
 
-    /// The plan that carries it out and then concludes the pass.
+    /// The plan that applies the change and then concludes the pass.
     pub(super) fn plan(self, pass: Pass) -> Plan {
         let mut plan = Plan::nothing();
         match self {
@@ -91,7 +91,7 @@ fn succeeded(outcome: &Outcome) -> i32 {
 }
 
 impl Pass {
-    /// Pods to make or remove so that as many run as should.
+    /// The pods to create or delete to reach the desired number of active pods.
     pub(super) fn manage(&mut self, backoff: &Backoff) -> PodChange {
         let active = self.active.len();
         if self.is_suspended() {
@@ -101,7 +101,7 @@ impl Pass {
         let mut surplus = self.to_remove(active.saturating_sub(wanted));
         surplus.truncate(BURST);
         if !surplus.is_empty() {
-            // Either removal or creation in one pass: repeated indexes are removed before new ones are made.
+            // A pass either deletes or creates: duplicate indexes are removed before new pods are created.
             return PodChange::Remove(surplus);
         }
         let terminating =
@@ -142,13 +142,13 @@ impl Pass {
         usize::try_from(wanted).unwrap_or(0)
     }
 
-    /// Active pods to remove: those with a wrong or repeated index, then as many as it takes.
+    /// Active pods to delete: those with an invalid or duplicate index, then more up to `at_least`.
     fn to_remove(&self, at_least: usize) -> Vec<Arc<Pod>> {
         let mut left = self.active.clone();
         let mut out = Vec::new();
         if self.is_indexed() {
             pods::sort_for_deletion(&mut left, &BTreeMap::new(), self.now);
-            // Of several pods with one index the one that would be deleted last stays.
+            // Of several pods with one index, keep the one that would be deleted last.
             let mut kept = BTreeSet::new();
             let mut stay = Vec::new();
             for pod in left.into_iter().rev() {
@@ -169,13 +169,13 @@ impl Pass {
         out
     }
 
-    /// Notes the pods that ended. Failures that the policy ignores delay their replacement too.
+    /// Records the finished pods. Failures that the policy ignores delay their replacement too.
     pub(super) fn observe(&self, backoff: &mut Backoff) {
         for pod in &self.pods {
             if pods::phase(pod) == "Succeeded" {
                 backoff.succeeded(pod);
             } else if self.is_failed(pod) {
-                // A deleted pod without the finalizer was either removed on purpose or noted before.
+                // A deleted pod without the finalizer was either removed on purpose or already recorded.
                 let tracked = is_tracked(pod) && !self.released.contains(pod.uid());
                 if tracked || !pod.deleting() {
                     backoff.failed(pod);

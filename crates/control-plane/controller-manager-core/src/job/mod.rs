@@ -99,11 +99,11 @@ struct Pass {
     ready: i32,
     succeeded: i32,
     failed: i32,
-    /// Indexes that the status says have succeeded, and those that have by now.
+    /// The succeeded indexes in the status, and those including this pass.
     previous_indexes: Indexes,
     succeeded_indexes: Indexes,
     failed_indexes: Option<Indexes>,
-    /// Last failed pod of each index, kept until its replacement is made, since it holds the failure count.
+    /// The last failed pod of each index, kept until its replacement is created, since it holds the failure count.
     delayed: BTreeMap<i32, Arc<Pod>>,
     /// FailureTarget or SuccessCriteriaMet.
     verdict: Option<JobCondition>,
@@ -136,7 +136,7 @@ impl Pass {
     fn valid_index(&self, pod: &Pod) -> Option<i32> {
         completion_index(pod).filter(|index| *index < self.completions())
     }
-    /// Failed, or on its way out where that counts as failed.
+    /// Whether a pod has failed, or is terminating where that counts as failed.
     fn is_failed(&self, pod: &Pod) -> bool {
         let phase = pods::phase(pod);
         phase == "Failed" || (!self.replaces_failed_only() && phase != "Succeeded" && pod.deleting())
@@ -164,7 +164,7 @@ pub fn reconcile(job: &Arc<Job>, view: View, backoff: &mut Backoff, now: Timesta
         Some(TRACKING),
     );
     if let Some(step) = claimed.step() {
-        // Adopted pods come back through the cache with their finalizer; count them then.
+        // Adopted pods are counted when the informer reports them with their finalizer.
         plan.steps.push(step);
         return plan;
     }
@@ -223,7 +223,7 @@ impl Pass {
         pass
     }
 
-    /// Pods that ended and are in no counter and no list yet.
+    /// Whether a finished pod is in neither the counters nor the uncounted lists yet.
     fn is_new_end(&self, pod: &Pod, known: &BTreeSet<String>) -> bool {
         let counts = !self.is_indexed() || self.valid_index(pod).is_some();
         counts && is_tracked(pod) && !known.contains(pod.uid()) && !self.released.contains(pod.uid())
@@ -390,7 +390,7 @@ impl Pass {
         }
     }
 
-    /// After pods were made or removed: is it complete, suspended or resumed? Then track and report.
+    /// After pods were created or deleted, checks for completion, suspension and resumption, and updates the status.
     fn conclude(mut self, made: i32, removed: i32) -> Plan {
         let size = i32::try_from(self.active.len()).unwrap_or(i32::MAX);
         let active = size + made - removed;
@@ -453,7 +453,7 @@ pub fn release_orphan(pod: &Pod, job: Option<&Job>) -> Plan {
         (None, _) => plan.push(release()),
         (Some(_), Some(job)) if finished(job).is_some() && !is_managed_elsewhere(job) => plan.push(release()),
         (Some(owner), None) if owner.kind == "Job" && owner.api_version == "batch/v1" => {
-            // The cache may show a pod before its Job.
+            // The cache may have a pod before its Job.
             let target =
                 Target { resource: Resource::of::<Job>(), name: owner.name.clone(), ..Target::of(pod) };
             plan.push(release().guarded(Guard { target, uid: owner.uid.clone(), gone: true }));

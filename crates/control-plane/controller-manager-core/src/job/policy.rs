@@ -7,7 +7,7 @@ use super::indexes::Indexes;
 use crate::meta::Meta;
 use crate::pods;
 
-/// What the first matching rule says of a failed pod.
+/// The action of the first pod failure policy rule that matches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     /// Counts as any failure; also without a matching rule.
@@ -20,7 +20,7 @@ pub(super) enum Verdict {
     FailJob(String),
 }
 
-/// Judges a failed pod.
+/// Applies the pod failure policy to a failed pod.
 pub(super) fn failure(job: &Job, pod: &Pod) -> Verdict {
     let policy = job.spec.as_ref().and_then(|spec| spec.pod_failure_policy.as_ref());
     let Some(policy) = policy else { return Verdict::Count };

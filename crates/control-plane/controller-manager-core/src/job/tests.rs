@@ -107,7 +107,7 @@ impl World {
                 let now = crate::meta::time(self.now);
                 for pod in self.pods.iter_mut().filter(|pod| pod.name() == target.name) {
                     pod.metadata.deletion_timestamp = Some(now.clone());
-                    // The kubelet ends it at once.
+                    // The kubelet terminates it immediately.
                     pod.status.as_mut().unwrap().phase = Some("Failed".to_owned());
                 }
             }

@@ -13,10 +13,10 @@ use crate::meta::{Meta, reference};
 use crate::plan::{Action, Event, Outcome, PatchKind, Plan, Step, Target, Tolerate};
 use crate::pods;
 
-/// Ends taken into the status in one pass at most, so that it stays small.
+/// The most finished pods added to the status in one pass, so that it stays small.
 const UNCOUNTED_MAX: usize = 500;
 
-/// The patch that lets a pod go.
+/// The patch that removes the tracking finalizer.
 pub(super) fn remove_finalizer(pod: &Pod) -> Action {
     let body = json!({
         "metadata": { "uid": pod.uid(), "$deleteFromPrimitiveList/finalizers": [TRACKING] },
@@ -32,7 +32,7 @@ fn uncounted(status: &mut JobStatus) -> &mut UncountedTerminatedPods {
     status.uncounted_terminated_pods.get_or_insert_default()
 }
 
-/// Moves uids that need no remembering any more into the counters.
+/// Moves the UIDs of pods without the finalizer from the uncounted lists into the counters.
 fn settle(status: &mut JobStatus, remembered: &BTreeSet<String>) {
     let split = |list: &mut Option<Vec<String>>| -> i32 {
         let Some(uids) = list else { return 0 };
@@ -55,7 +55,7 @@ fn settle(status: &mut JobStatus, remembered: &BTreeSet<String>) {
 }
 
 impl Pass {
-    /// Writes down what was counted and lets the counted pods go.
+    /// Records finished pods in the status, and then removes their finalizers.
     pub(super) fn track(mut self, active: i32, removed: i32) -> Plan {
         let mut plan = Plan::nothing();
         plan.requeue_after = self.requeue;
@@ -117,7 +117,7 @@ impl Pass {
         plan
     }
 
-    /// Takes ends into the status; the pods that may go, and whether that was all.
+    /// Adds finished pods to the status. Returns the pods to release, and whether all were added.
     fn collect(&self, pods: &[Arc<Pod>], active: i32, status: &mut JobStatus) -> (Vec<Arc<Pod>>, bool) {
         let failing = self.is_failing();
         let over = self.verdict.is_some();
@@ -149,7 +149,7 @@ impl Pass {
                 if !held {
                     release.push(pod.clone());
                 } else if !in_failed && counts && !ignored {
-                    // Held back: counted only once it is let go, or it would be counted at every pass.
+                    // A delayed pod is counted only when it is released, or every pass would count it.
                     if let Some(list) = &mut lists.failed {
                         list.retain(|uid| uid != pod.uid());
                         if list.is_empty() {
@@ -184,7 +184,7 @@ impl Pass {
         }
     }
 
-    /// Notes the verdict in the status; returns the condition that will end the Job.
+    /// Records the interim condition in the status; returns the terminal condition that follows it.
     fn write_verdict(&self, status: &mut JobStatus) -> Option<JobCondition> {
         let verdict = self.verdict.clone()?;
         let list = status.conditions.get_or_insert_default();
@@ -207,7 +207,8 @@ impl<T> OkOrGone for Result<&T, &crate::plan::ApiError> {
     }
 }
 
-/// Counters take the place of the uids of released pods; the Job ends once nothing is left to count or to wait for.
+/// The final status update: counters replace the UIDs of released pods, and the Job finishes once no pod is left to
+/// count or wait for.
 fn last_write(
     mut job: Job,
     left: &BTreeSet<String>,
@@ -248,7 +249,7 @@ fn last_write(
     plan
 }
 
-/// Reasons of failures are few and known.
+/// Maps a failure reason to one of the few known constants.
 fn fixed_reason(reason: &str) -> &'static str {
     const ALL: [&str; 5] = [
         "PodFailurePolicy",

@@ -14,7 +14,7 @@ use crate::volume_binding::PROVISIONED_BY;
 /// Keeps a PV until its storage is deleted.
 pub const FINALIZER: &str = "external-provisioner.volume.kubernetes.io/finalizer";
 
-/// Whether this provisioner made the volume.
+/// Whether this provisioner created the volume.
 pub fn is_local(volume: &PersistentVolume) -> bool {
     volume.annotations().get(PROVISIONED_BY).is_some_and(|name| name == NAME)
 }

@@ -38,7 +38,7 @@ pub fn due(pod: &Pod, node: &Node, seen: Timestamp, now: Timestamp) -> EvictionT
         let limit = matching.iter().filter_map(|toleration| toleration.toleration_seconds).min();
         if let Some(seconds) = limit {
             let since = taint.time_added.as_ref().map_or(seen, |time| time.0);
-            // A pod that came after the taint has its own full time.
+            // A pod that started after the taint was added gets its full toleration period.
             let start = pod
                 .status
                 .as_ref()
@@ -84,7 +84,7 @@ pub fn reconcile(pod: &Pod, node: &Node, scheduled: Option<Timestamp>, now: Time
     plan
 }
 
-/// The patch that says why a pod is about to be deleted.
+/// The patch that adds the `DisruptionTarget` condition to a pod.
 pub(crate) fn disruption(pod: &Pod, reason: &str, message: &str, now: Timestamp) -> Action {
     let mut condition = json!({
         "type": "DisruptionTarget", "status": "True", "reason": reason, "message": message,

@@ -22,13 +22,13 @@ const REGION: &str = "topology.kubernetes.io/region";
 /// The monitor's grace periods and eviction rates.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
-    /// Silence after which a node is unknown.
+    /// How long a node may miss heartbeats before it is marked Unknown.
     pub grace: SignedDuration,
-    /// The same for a node that never reported.
+    /// The grace period of a node that has never reported.
     pub startup_grace: SignedDuration,
-    /// Taints a second in a healthy zone.
+    /// Nodes tainted per second in a healthy zone.
     pub eviction_rate: f64,
-    /// Taints a second in a large, unhealthy zone.
+    /// Nodes tainted per second in a large, unhealthy zone.
     pub secondary_eviction_rate: f64,
     /// Nodes above which a zone is large.
     pub large_zone: usize,
@@ -36,7 +36,7 @@ pub struct Settings {
     pub unhealthy_threshold: f64,
 }
 
-/// What is remembered of one node.
+/// The health state of one node.
 #[derive(Debug)]
 struct Health {
     uid: String,
@@ -48,13 +48,13 @@ struct Health {
     seen: Timestamp,
     /// Ready as of the last pass.
     ready: Option<String>,
-    /// The taint still to be set, waiting for its turn.
+    /// The taint to set once the rate limiter allows it.
     pending: Option<&'static str>,
-    /// Its turn has come; a write that fails is tried again without waiting for another.
+    /// The rate limiter has allowed it; a failed write is retried without another token.
     granted: bool,
 }
 
-/// What the monitor reads beside the nodes.
+/// The monitor's inputs besides the nodes.
 pub struct Sources<'a> {
     /// The Lease of a node.
     pub lease: &'a dyn Fn(&str) -> Option<Arc<Lease>>,
@@ -143,7 +143,7 @@ impl Monitor {
             if known {
                 continue;
             }
-            // A node that never reported is as old as its object; one that did counts from now.
+            // For a node that never reported, the grace period starts at its creation; otherwise it starts now.
             let seen = if heartbeat(node).is_some() { now } else { node.created().unwrap_or(now) };
             self.nodes.insert(
                 node.name().to_owned(),
@@ -165,7 +165,7 @@ impl Monitor {
         plans
     }
 
-    /// One node: is it heard of, and did its readiness change? The plan and what Ready now counts as.
+    /// Checks one node's heartbeats and readiness. Returns the plan and the effective Ready status.
     fn look(&mut self, node: &Arc<Node>, sources: &Sources<'_>, now: Timestamp) -> (Plan, String) {
         let settings = self.settings;
         let health = self.nodes.get_mut(node.name()).expect("added before");
@@ -194,7 +194,7 @@ impl Monitor {
             let text = format!("Node {} status is now: NodeNotReady", node.name());
             plan.note(Event::normal(reference(node.as_ref()), "NodeNotReady", text));
         }
-        // Also at the first look: this process may have been started after the node went down.
+        // Also on the first pass, since this process may have started after the node went down.
         if ready != "True" && before.as_deref() != Some(ready.as_str()) && !never {
             for pod in (sources.pods)(node.name()) {
                 plan.steps.extend(mark_unready(&pod, now).map(Step::One));
@@ -216,7 +216,8 @@ impl Monitor {
         (plan, ready)
     }
 
-    /// Rates by the state of the zones. When no zone has a ready node, the fault is likely ours: nothing is evicted.
+    /// Sets the eviction rates from the zone states. If no zone has a ready node, the control plane is probably
+    /// partitioned, and nothing is evicted.
     fn set_rates(
         &mut self,
         counts: &BTreeMap<String, (usize, usize)>,
@@ -241,7 +242,7 @@ impl Monitor {
         self.zones.retain(|zone, _| counts.contains_key(zone));
         let entered = all_down && !self.all_down;
         if self.all_down && !all_down {
-            // Back from a total outage: silence counts from now, as nothing could be heard before.
+            // After a full outage the grace periods restart, since no heartbeats could arrive during it.
             for health in self.nodes.values_mut() {
                 health.seen = now;
             }
@@ -263,7 +264,7 @@ impl Monitor {
             let Some(health) = self.nodes.get_mut(node.name()) else { continue };
             let Some(key) = health.pending else { continue };
             let other = if key == NOT_READY { UNREACHABLE } else { NOT_READY };
-            // Changing one taint into the other evicts nobody new, so it need not wait.
+            // Swapping one taint for the other evicts no additional pods, so it is not rate limited.
             let swap = taints::has(node, other, "NoExecute");
             let allowed = swap
                 || health.granted
@@ -277,7 +278,7 @@ impl Monitor {
                 name == node.name() && plan.actions().any(|a| a.write.target().resource.plural == "nodes")
             };
             if let Some((_, plan)) = plans.iter_mut().find(writes_node) {
-                // The taint builds on the node as that write leaves it.
+                // The taint patch is based on the node that the status update returns.
                 plan.then = Some(Box::new(move |outcome| then_taint(outcome, key, now)));
             } else if let Some(action) = taints::set_no_execute(node, key, now) {
                 let mut plan = Plan::nothing();
@@ -296,7 +297,7 @@ fn then_taint(outcome: &Outcome, key: &'static str, now: Timestamp) -> Plan {
     plan
 }
 
-/// Conditions of a silent node.
+/// Marks the conditions of an unresponsive node as Unknown.
 fn unknown(node: &Node, now: Timestamp) -> Option<Action> {
     let mut copy = node.clone();
     let conditions = copy.status.get_or_insert_default().conditions.get_or_insert_default();
@@ -325,7 +326,7 @@ fn unknown(node: &Node, now: Timestamp) -> Option<Action> {
     })
 }
 
-/// A pod on a node that is not ready is not ready either, so that no traffic goes there.
+/// Marks a pod on an unready node as not ready, so that it gets no traffic.
 fn mark_unready(pod: &Pod, now: Timestamp) -> Option<Action> {
     let condition = pods::condition(pod, "Ready")?;
     if condition.status != "True" {

@@ -104,7 +104,7 @@ fn write(node: &Node, next: &[Taint]) -> Option<Action> {
     if next == of(node) {
         return None;
     }
-    // The version makes a write on top of a newer node fail, so that nobody's taint is lost.
+    // The resource version makes the patch fail on a newer node, so that concurrent taint changes are not lost.
     let body = json!({
         "metadata": { "resourceVersion": node.metadata.resource_version },
         "spec": { "taints": next },

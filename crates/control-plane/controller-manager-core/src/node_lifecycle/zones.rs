@@ -9,7 +9,7 @@ use crate::meta::until;
 pub enum ZoneState {
     /// Most nodes are ready.
     Normal,
-    /// Too many are not.
+    /// Too many nodes are not ready.
     Partial,
     /// None is ready.
     Full,
@@ -42,7 +42,7 @@ impl Limiter {
     pub fn new(per_second: f64, now: Timestamp) -> Self {
         Self { per_second, tokens: 1.0, at: now }
     }
-    /// Changes the rate; tokens saved up stay.
+    /// Changes the rate, keeping the accumulated tokens.
     pub fn set_rate(&mut self, per_second: f64, now: Timestamp) {
         self.fill(now);
         self.per_second = per_second;
@@ -55,7 +55,7 @@ impl Limiter {
     /// Takes a token if there is one.
     pub fn take(&mut self, now: Timestamp) -> bool {
         self.fill(now);
-        // A hair below one still counts: the sum of many small fills is not exact.
+        // Allow for rounding errors in the sum of many small refills.
         if self.per_second <= 0.0 || self.tokens < 0.999_999 {
             return false;
         }

@@ -22,8 +22,8 @@ use crate::meta::{Meta, alive, plus_seconds, reference, until};
 use crate::plan::{Action, Event, Plan, Step, Tail, Tolerate};
 use crate::pods;
 
-/// How old a pod that ended is at least when it is replaced: one that its node refuses again and again would
-/// otherwise be made as fast as the machine can.
+/// The minimum age of a finished pod before it is replaced. Otherwise a pod that its node keeps rejecting would be
+/// recreated in a tight loop.
 const REPLACED_AFTER_SECONDS: i64 = 2;
 /// Label of revisions with their hash.
 const HASH_LABEL: &str = "controller.kubernetes.io/hash";
@@ -39,7 +39,7 @@ pub struct View {
     pub revisions: Vec<Arc<ControllerRevision>>,
     /// The cache has caught up with this set's earlier creations and deletions.
     pub settled: bool,
-    /// An update may take as many pods at once as `maxUnavailable` says, and not one (upstream's feature gate
+    /// Whether an update may replace up to `maxUnavailable` pods at once (upstream's feature gate
     /// `MaxUnavailableStatefulSet`).
     pub max_unavailable: bool,
 }
@@ -55,9 +55,9 @@ struct Pass<'a> {
     claims: &'a BTreeMap<String, Arc<PersistentVolumeClaim>>,
     current: Revision,
     update: Revision,
-    /// One place for each ordinal that should exist.
+    /// One slot for each ordinal that should exist.
     replicas: Vec<Option<Arc<Pod>>>,
-    /// Pods beyond, highest ordinal first.
+    /// Pods outside that range, highest ordinal first.
     condemned: Vec<Arc<Pod>>,
     status: StatefulSetStatus,
     now: Timestamp,
@@ -95,7 +95,7 @@ pub fn reconcile(set: &Arc<StatefulSet>, view: View, now: Timestamp) -> Plan {
     };
     let mut history = claim(set.as_ref(), &view.revisions, is_own, None);
     plan.steps.extend(history.step().into_iter().chain(claimed.step()));
-    // What was adopted comes back through the cache.
+    // Adopted objects requeue the owner through the informer.
     if !plan.steps.is_empty() || !view.settled {
         return plan;
     }
@@ -120,7 +120,8 @@ pub fn reconcile(set: &Arc<StatefulSet>, view: View, now: Timestamp) -> Plan {
     plan.steps.extend(pass.report().map(Step::One));
     plan.steps.extend(idle.into_iter().map(Step::One));
     if writes > 0 {
-        // The planned status counts on every write before it; if one fails, the observed status takes its place.
+        // The planned status assumes that all earlier writes succeed; if one fails, the observed status is written
+        // instead.
         plan.then = Some(Box::new(move |outcome| {
             let skipped = !outcome.failures.is_empty() && outcome.results.len() <= writes;
             let steps = observed.filter(|_| skipped).map(Step::Status).into_iter().collect();
@@ -134,7 +135,7 @@ pub fn reconcile(set: &Arc<StatefulSet>, view: View, now: Timestamp) -> Plan {
     plan
 }
 
-/// The current and the update revision; nothing while the update revision must first be made.
+/// The current and the update revision; `None` while the update revision has yet to be created.
 fn revisions(
     set: &Arc<StatefulSet>,
     spec: &StatefulSetSpec,
@@ -174,7 +175,7 @@ fn revisions(
         return None;
     };
     if update.revision < highest {
-        // An old template came back: it is the newest now.
+        // A rollback to an old template makes its revision the newest.
         let mut copy = update.as_ref().clone();
         copy.revision = highest + 1;
         plan.push(Action::update(&copy));
@@ -290,7 +291,7 @@ impl<'a> Pass<'a> {
         self.spec.update_strategy.as_ref()?.rolling_update.as_ref().map(|r| r.partition.unwrap_or(0))
     }
 
-    /// Which template the pod of a place gets when it is made.
+    /// The revision from which the pod of a slot is created.
     fn revision_for(&self, place: usize) -> &Revision {
         let place = i32::try_from(place).unwrap_or(i32::MAX);
         let kept = match self.partition() {
@@ -300,7 +301,7 @@ impl<'a> Pass<'a> {
         if self.is_rolling() && kept { &self.current } else { &self.update }
     }
 
-    /// Makes the set as large as it should be. True if it may go on to update its pods.
+    /// Scales the set. Returns whether the pass may go on to update pods.
     fn act(&mut self, plan: &mut Plan) -> bool {
         for place in 0..self.replicas.len() {
             if self.bring_up(place, plan) && self.is_ordered() {
@@ -311,7 +312,7 @@ impl<'a> Pass<'a> {
         !self.shrink(plan) && self.is_rolling()
     }
 
-    /// One replica. True if the ordered policy must wait for it.
+    /// Reconciles one replica. Returns whether the `OrderedReady` policy must wait for it.
     fn bring_up(&mut self, place: usize, plan: &mut Plan) -> bool {
         let ordinal = self.start() + i32::try_from(place).unwrap_or(i32::MAX);
         let Some(pod) = self.replicas[place].clone() else {
@@ -400,7 +401,7 @@ impl<'a> Pass<'a> {
             .err_event(failed.tail(Tail::Error))
     }
 
-    /// Owners of claims follow the retention policy.
+    /// Updates the owners of PVCs to match the retention policy.
     fn repair_claims(&self, plan: &mut Plan) {
         let living = self.replicas.iter().flatten().map(|pod| (pod, false));
         let all = living.chain(self.condemned.iter().map(|pod| (pod, true)));
@@ -409,7 +410,8 @@ impl<'a> Pass<'a> {
             for wanted in pod::claims(self.set, ordinal) {
                 let Some(claim) = self.claims.get(wanted.name()) else { continue };
                 if let Some(owned) = pod::owned_claim(self.set, Some(pod), condemned, claim) {
-                    // A set that is being orphaned behind the cache must not take its PVCs back, and along with it.
+                    // If the cache is stale and the set is being deleted with orphaning, it must not adopt its PVCs
+                    // again and have them deleted with it.
                     plan.push(Action::update(&owned).guarded(alive(self.set)));
                 }
             }

@@ -61,7 +61,7 @@ fn identify(set: &StatefulSet, pod: &mut Pod, name: &str, ordinal: i32) {
     spec.volumes = (!volumes.is_empty()).then_some(volumes);
 }
 
-/// Labels that an existing pod lacks, as it should be; `None` if it is as it should.
+/// The pod with its missing labels added; `None` if it has them all.
 pub(super) fn repaired(pod: &Pod, ordinal: i32) -> Option<Pod> {
     let right = pod.labels().get(POD_NAME).is_some_and(|name| name == pod.name())
         && pod.labels().get(POD_INDEX).is_some_and(|index| *index == ordinal.to_string());
@@ -97,7 +97,7 @@ pub(super) fn claims(set: &StatefulSet, ordinal: i32) -> Vec<PersistentVolumeCla
         .collect()
 }
 
-/// Whether claims go with the set, and with their pod when the set shrinks.
+/// Whether PVCs are deleted with the set, and with their pod on scale-down.
 pub(super) fn retention(set: &StatefulSet) -> (bool, bool) {
     let policy = set.spec.as_ref().and_then(|spec| spec.persistent_volume_claim_retention_policy.as_ref());
     let deletes = |value: Option<&String>| value.is_some_and(|value| value == "Delete");
@@ -119,7 +119,7 @@ pub(super) fn owned_claim(
     let is_pod = |owner: &OwnerReference| owner.kind == "Pod" && owner.api_version == "v1";
     owners.retain(|owner| owner.uid != set.uid() && !is_pod(owner));
     if owners.iter().any(|owner| owner.controller == Some(true)) {
-        // Another controller, or an earlier set of this name, decides when the PVC goes.
+        // Another controller, or an earlier set of this name, decides when the PVC is deleted.
     } else if condemned && when_scaled {
         if let Some(pod) = pod {
             owners.push(controller_ref(pod));

@@ -12,7 +12,7 @@ use crate::plan::Plan;
 impl Pass<'_> {
     /// Deletes pods of older revisions: one, or with `several` as many as `maxUnavailable` allows.
     pub(super) fn update_pods(&mut self, several: bool, plan: &mut Plan) {
-        // The partition counts places, whichever ordinal the first of them has.
+        // The partition counts slots, whatever the start ordinal is.
         let lowest = usize::try_from(self.partition().unwrap_or(0)).unwrap_or(0);
         let next =
             if several { self.outdated(lowest) } else { self.next_outdated(lowest).into_iter().collect() };
@@ -30,7 +30,7 @@ impl Pass<'_> {
         is_running_and_ready(pod) && !pod.deleting() && self.is_available(pod)
     }
 
-    /// The highest outdated pod, once all above it serve.
+    /// The highest outdated pod, once all pods above it are available.
     fn next_outdated(&self, lowest: usize) -> Option<Arc<Pod>> {
         for pod in self.replicas.iter().skip(lowest).rev() {
             let pod = pod.as_ref()?;
@@ -44,7 +44,7 @@ impl Pass<'_> {
         None
     }
 
-    /// Outdated pods that can go without more than `maxUnavailable` being away.
+    /// Outdated pods that can be deleted without exceeding `maxUnavailable`.
     fn outdated(&self, lowest: usize) -> Vec<Arc<Pod>> {
         let rolling = self.spec.update_strategy.as_ref().and_then(|s| s.rolling_update.as_ref());
         let most = rolling.and_then(|rolling| rolling.max_unavailable.as_ref());
@@ -57,7 +57,7 @@ impl Pass<'_> {
         if self.is_ordered() {
             return outdated.take(room).cloned().collect();
         }
-        // Those that do not serve are counted already: they cost nothing, and waiting for them could take for ever.
+        // Unavailable pods are already counted: deleting them costs nothing, and waiting for them could take forever.
         let (serving, broken): (Vec<_>, Vec<_>) = outdated.cloned().partition(|pod| self.serves(pod));
         broken.into_iter().chain(serving.into_iter().take(room)).collect()
     }

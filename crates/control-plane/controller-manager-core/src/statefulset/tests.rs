@@ -187,7 +187,7 @@ fn a_partition_keeps_the_lower_ones_and_parallel_does_not_wait() {
     "#]]);
 }
 
-/// Every count of the strategy is one of places: the first ordinal changes names alone.
+/// The strategy's counts refer to slots; the start ordinal changes only names.
 #[test]
 fn a_partition_counts_from_the_first_ordinal() {
     let strategy = json!({"type": "RollingUpdate", "rollingUpdate": {"partition": 1}});

@@ -37,7 +37,7 @@ fn class_named(name: &str, mode: &str, default: bool) -> Arc<StorageClass> {
 }
 
 impl World {
-    /// Does all that there is to do; says whether there was anything.
+    /// Runs one round of reconciliation; returns whether anything changed.
     fn round(&mut self) -> bool {
         let mut plans: Vec<Plan> = Vec::new();
         plans.extend(self.claims.iter().map(|it| claim(it, &self.volumes, &self.classes)));
@@ -128,7 +128,7 @@ fn two_claims_never_share_a_volume() {
         volumes: vec![volume_of("v", json!({})), volume_of("w", json!({}))],
         ..World::default()
     };
-    // All are decided for by what was there before any was written: the last write of each round wins.
+    // All objects are reconciled against the state before the round, so the last write wins.
     world.settle();
     let held: Vec<String> =
         world.claims.iter().filter_map(|c| c.spec.as_ref()?.volume_name.clone()).collect();
@@ -202,7 +202,7 @@ fn provisioners_that_became_drivers() {
     let mut made = PersistentVolume::clone(&volume_of("v", json!({"gcePersistentDisk": {"pdName": "d"}})));
     set_annotation(&mut made.metadata, PROVISIONED_BY, "kubernetes.io/gce-pd");
     let handed = volume(&made, None);
-    // Who binds volumes may update them, and not patch them.
+    // The binder's role may update PVs, but not patch them.
     let Write::Update { body, .. } = &handed.actions().next().unwrap().write else {
         panic!("{}", describe(&handed))
     };

@@ -30,7 +30,7 @@ fn volume_name(attachment: &VolumeAttachment) -> &str {
     attachment.spec.source.persistent_volume_name.as_deref().unwrap_or_default()
 }
 
-/// What is known of volumes and who needs them.
+/// The caches of volumes and of the pods that use them.
 #[derive(Clone)]
 struct VolumeCaches {
     pods: Store<Pod>,
@@ -54,7 +54,7 @@ impl VolumeCaches {
         users
     }
 
-    /// Looks again at the nodes whose pods need a volume.
+    /// Enqueues the nodes whose pods need a volume.
     fn wake(&self, queue: &WorkQueue<ObjectKey>, users: &[Arc<Pod>]) {
         users.iter().for_each(|pod| queue.add(node_key(pods::node(pod))));
     }
@@ -76,7 +76,7 @@ impl VolumeCaches {
         Volume::of(&volume).filter(|volume| self.is_attached(volume))
     }
 
-    /// Whether its driver attaches a volume. One that says nothing of itself is asked to.
+    /// Whether the volume's driver requires attaching. A driver without a CSIDriver object does.
     fn is_attached(&self, volume: &Volume) -> bool {
         let driver = self.drivers.get(&node_key(&volume.driver));
         driver.is_none_or(|driver| driver.spec.attach_required != Some(false))
@@ -103,7 +103,7 @@ impl VolumeCaches {
             .collect()
     }
 
-    /// Who needs a volume on other nodes, if it is attached to one.
+    /// The pods that need a volume on other nodes, if it is attached to one.
     fn elsewhere(&self, volume: &Volume, node: &str) -> Option<Vec<Arc<Pod>>> {
         let name = if volume.inline.is_some() { "" } else { &volume.name };
         let mut there = self.attachments.by_index(BY_VOLUME, name);
@@ -121,7 +121,7 @@ impl VolumeCaches {
     }
 }
 
-/// What of a node decides over its volumes.
+/// The node fields that affect its volumes.
 fn facts(node: &Node) -> impl PartialEq + '_ {
     let status = node.status.as_ref();
     let ready = status
@@ -205,7 +205,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
     });
     let all = nodes.store();
     control.on(&drivers, move |queue, change| {
-        // It says whether it attaches when it comes, and never changes its mind.
+        // `attachRequired` is immutable, so updates do not matter.
         if !matches!(change, Change::Updated { .. }) {
             all.list().iter().for_each(|node| queue.add(node_key(node.name())));
         }

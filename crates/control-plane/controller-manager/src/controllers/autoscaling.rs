@@ -31,7 +31,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
     let pods = context.informers.get::<Pod>();
     let mut control = ControlLoop::new(context, "horizontalpodautoscaler", "horizontal-pod-autoscaler");
     control.on(&autoscalers, |queue, change| {
-        // Its own writes to the status are no reason for another pass.
+        // The controller's own status updates must not trigger another pass.
         if let Change::Updated { old, new } = change
             && old.spec == new.spec
         {
@@ -56,11 +56,11 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
     }))
 }
 
-/// What is remembered of an autoscaler.
+/// The state of one HPA between passes.
 #[derive(Default)]
 struct AutoscalerState {
     memory: Memory,
-    /// Whose pods it scaled last.
+    /// The target's selector in the last pass.
     selector: Option<LabelSelector>,
 }
 
@@ -119,7 +119,7 @@ impl HpaController {
         SyncResult { requeue_after: Some(self.settings.sync_period), failure: None }
     }
 
-    /// The scale of what an autoscaler looks after, and where it is.
+    /// Reads the scale of the HPA's target, and returns it with the target.
     async fn scale(
         &self,
         autoscaler: &HorizontalPodAutoscaler,
@@ -148,7 +148,7 @@ impl HpaController {
         }
     }
 
-    /// Pods, other autoscalers of the same, and metrics, if the pass wants them.
+    /// Gathers the pods, conflicting HPAs and metrics, if the pass needs them.
     async fn look(
         &self,
         key: &ObjectKey,
@@ -174,7 +174,7 @@ impl HpaController {
         ObservedMetrics { pods, rivals, answers }
     }
 
-    /// Autoscalers that would change the number of the same pods.
+    /// Other HPAs that select any of the same pods.
     fn rivals(&self, key: &ObjectKey, selector: &LabelSelector, pods: &[Arc<Pod>]) -> Vec<String> {
         let mut past = self.past.lock();
         past.entry(key.clone()).or_default().selector = Some(selector.clone());
@@ -217,7 +217,7 @@ impl HpaController {
             let path = format!("/apis/{group}/{version}/{path}");
             match request::get::<Value>(executor.client(), path, &query).await {
                 Ok(answer) => return question.read(&answer),
-                // An adapter may have another version.
+                // The metrics adapter may serve another version.
                 Err(error) if error.is_not_found() => {
                     first.get_or_insert(error);
                 }

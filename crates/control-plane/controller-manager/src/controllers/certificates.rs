@@ -25,7 +25,7 @@ use crate::control_loop::{ControlLoop, Running};
 use crate::executor::{Executor, SyncResult, Unobserved};
 
 const ACCOUNT: &str = "certificate-controller";
-/// How soon a request is looked at again whose author lacked the right: it may be given.
+/// When to retry a CSR whose requester lacked the permission, which may be granted later.
 const RIGHT_RETRY: Duration = Duration::from_secs(60);
 
 /// A write of one of the subresources.
@@ -50,7 +50,7 @@ pub(crate) fn register_approving(context: &Context) -> Option<Running> {
         let (signer, nodes, context) = (Arc::clone(&signer), nodes.clone(), context.clone());
         async move {
             let Some(request) = found else { return SyncResult::default() };
-            // A request that cannot be read is nobody's to approve.
+            // A CSR that does not parse is never approved.
             let Ok(subject) = signer.subject(&request.spec.request.0) else { return SyncResult::default() };
             let known = recognise(&request, &subject);
             if let Some(node) = certificate::taken_over(&request, &subject, |name| nodes.find("", name)) {
@@ -75,7 +75,7 @@ pub(crate) fn register_approving(context: &Context) -> Option<Running> {
     }))
 }
 
-/// Whether the author of a request has the right to have it approved.
+/// Whether the requester is authorized to have the CSR approved automatically.
 async fn may(
     executor: &Executor,
     request: &CertificateSigningRequest,
@@ -108,7 +108,7 @@ async fn may(
 /// The account that may approve serving certificates and nothing else.
 const SERVING_ACCOUNT: &str = "kubelet-serving-approver";
 
-/// Serving certificates of kubelets. This controller is ours: upstream leaves them to a person.
+/// Approves kubelet serving certificates. Upstream has no such controller, and leaves them to manual approval.
 pub(crate) fn register_serving_approving(context: &Context) -> Option<Running> {
     let signer = context.config.certificate_signer.clone()?;
     let requests = context.informers.get::<CertificateSigningRequest>();
@@ -119,7 +119,7 @@ pub(crate) fn register_serving_approving(context: &Context) -> Option<Running> {
     control.of(&requests);
     control.needs(&services);
     control.needs(&slices);
-    // A request may come before its node has registered, told its addresses, or been marked.
+    // A CSR may arrive before its node has registered, reported its addresses, or been labelled.
     let waiting = requests.store();
     control.on(&nodes, move |queue, change| {
         let told = |node: &Node| (kubelet_serving::addresses(node), kubelet_serving::is_control_plane(node));
@@ -155,7 +155,7 @@ pub(crate) fn register_serving_approving(context: &Context) -> Option<Running> {
     }))
 }
 
-/// Where the cluster finds its API servers: the addresses of the Service `kubernetes` and of its endpoints.
+/// The API servers' addresses: those of the Service `kubernetes` and of its endpoints.
 fn api_servers(services: &Store<Service>, slices: &Store<EndpointSlice>) -> BTreeSet<String> {
     let service = services.find("default", "kubernetes");
     let own = service.and_then(|service| service.spec.as_ref()?.cluster_ips.clone()).unwrap_or_default();
@@ -189,7 +189,7 @@ pub(crate) fn register_signing(context: &Context) -> Option<Running> {
         };
         let life = life(&request, context.config.certificate_life);
         match signer.sign(&request.spec.signer_name, pem, usage, life, context.now()) {
-            // Another process has the authority of this signer.
+            // Another process has this signer's CA.
             Ok(None) => Plan::nothing(),
             Ok(Some(certificate)) => {
                 let mut signed = (*request).clone();

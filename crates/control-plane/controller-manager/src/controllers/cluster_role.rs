@@ -18,7 +18,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
     control.workers(1);
     let all = roles.store();
     control.on(&roles, move |queue, _| {
-        // Any role may be a part of any sum; there are few sums.
+        // Any role may contribute to any aggregated role, and there are few of those.
         all.for_each(|role| {
             if role.aggregation_rule.is_some() {
                 queue.add(ObjectKey::new("", role.name()));

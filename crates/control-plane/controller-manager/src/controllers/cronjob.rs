@@ -36,7 +36,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
     }))
 }
 
-/// Adds the active Jobs that the cache lacks. Taking them for deleted would defeat the concurrency policy.
+/// Adds the active Jobs that the cache lacks. Treating them as deleted would defeat the concurrency policy.
 async fn add_uncached(
     cron: &CronJob,
     jobs: &mut Vec<Arc<Job>>,

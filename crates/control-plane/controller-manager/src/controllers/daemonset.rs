@@ -16,7 +16,7 @@ use super::revisions::confirm;
 use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running};
 
-/// Whether a node changed in a way that decides about daemon pods.
+/// Whether a node changed in a way that affects daemon pods.
 fn matters(old: &Node, new: &Node) -> bool {
     let spec = |node: &Node| node.spec.as_ref().map(|s| (s.taints.clone(), s.unschedulable));
     old.labels() != new.labels() || spec(old) != spec(new)

@@ -40,7 +40,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
     });
     let (owners, owned) = (deployments.store(), sets.store());
     control.on(&pods, move |queue, change| {
-        // Only the end of a pod matters, and only to a Deployment that waits for it.
+        // Only pod deletions matter, and only to a Deployment that waits for them.
         let Change::Deleted(pod) = change else { return };
         let Some(set) = owner_key::<ReplicaSet, Pod>(pod).and_then(|key| owned.get(&key)) else { return };
         let Some(key) = owner_key::<Deployment, ReplicaSet>(&set) else { return };
@@ -53,7 +53,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
     Some(control.run(move |key, settled| {
         let Some(deployment) = deployments.get(key) else { return Plan::nothing() };
         if !settled {
-            // The ReplicaSet that was just made comes through the cache and brings the key back.
+            // The informer requeues the key when it reports the new ReplicaSet.
             return Plan::nothing();
         }
         let replica_sets = candidates(&sets, deployment.as_ref());

@@ -134,7 +134,7 @@ pub(crate) fn register_taints(context: &Context) -> Option<Running> {
         }
     });
     let (pods, all, slices, context) = (pods.store(), all.store(), slices.store(), context.clone());
-    // Since when evictions are awaited.
+    // When each pending eviction was scheduled.
     let scheduled: Arc<Mutex<HashMap<ObjectKey, Timestamp>>> = Arc::default();
     Some(control.run(move |key, _| {
         let Some(pod) = pods.get(key) else {

@@ -167,7 +167,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
             }
         }
     });
-    // A workload that changes its size changes what its pods' budgets expect.
+    // Scaling a workload changes the expected pod count of its PDBs.
     let all = budgets.store();
     control.on(&deployments, move |queue, change| {
         let Change::Updated { old, new } = change else { return };

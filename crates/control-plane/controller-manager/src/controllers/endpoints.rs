@@ -23,9 +23,9 @@ const BY_LABEL: &str = "label";
 const BY_SELECTOR: &str = "selector";
 /// Index of slices by `namespace/service`.
 pub(super) const BY_SERVICE: &str = "service";
-/// Index of the Services whose endpoints are shared out among zones.
+/// Index of the Services with Topology Aware Routing.
 const BY_MODE: &str = "mode";
-/// Labels with a value of its own for each revision or pod: no Service selects by them alone.
+/// Labels whose value differs per revision or pod, so that no Service selects by them alone.
 const UNSELECTIVE: [&str; 5] = [
     "pod-template-hash",
     "controller-revision-hash",
@@ -45,7 +45,7 @@ fn index_pods(pods: &Informer<Pod>) {
     });
 }
 
-/// The pair of a selector that its pods are looked up by.
+/// The label pair of a selector by which its pods are looked up.
 fn lead(service: &Service) -> Option<(&String, &String)> {
     selector(service)?.iter().find(|(key, _)| !UNSELECTIVE.contains(&key.as_str()))
 }
@@ -53,7 +53,7 @@ fn lead(service: &Service) -> Option<(&String, &String)> {
 fn index_services(services: &Informer<Service>) {
     services.add_index(BY_SELECTOR, |service: &Service| {
         let by = lead(service).map(|(key, value)| pair(service.namespace(), key, value));
-        // One without a usable pair is filed under its namespace and tried for every pod there.
+        // A Service without a usable pair is indexed by namespace, and checked for every pod there.
         match (by, selector(service)) {
             (Some(by), _) => vec![by],
             (None, Some(_)) => vec![service.namespace().to_owned()],

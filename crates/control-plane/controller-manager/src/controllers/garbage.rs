@@ -29,16 +29,16 @@ use crate::request;
 use barrier::{Barrier, SyncedFuture};
 
 const NAME: &str = "generic-garbage-collector";
-/// How often discovery is asked even if no definition changed.
+/// How often discovery is repeated even if no CRD changed.
 const REDISCOVER: Duration = Duration::from_secs(300);
 /// How often discovery is repeated while a group version is unavailable; upstream's period.
 const REDISCOVER_PARTIAL: Duration = Duration::from_secs(30);
-/// Definitions often come in numbers; wait for the last of them.
+/// CRDs are often created in batches; wait for the last one.
 const SETTLE: Duration = Duration::from_secs(1);
-/// Owners remembered as absent.
+/// The size of the cache of absent owners.
 const ABSENT_MAX: usize = 500;
 
-/// Keyed by the whole reference: one with the right UID and a wrong name says nothing about the real owner.
+/// Keyed by the whole reference, since one with the right UID and a wrong name proves nothing about the real owner.
 #[derive(Default)]
 struct AbsentOwnerCache {
     order: VecDeque<Id>,
@@ -195,7 +195,7 @@ fn api_resource(served: &ServedResource) -> ApiResource {
     }
 }
 
-/// Kinds that other loops hold whole are taken from there; of all others only the metadata is kept.
+/// Reuses the informers of kinds that other loops cache in full; for all others, only metadata is cached.
 fn watch(collector: &Arc<Collector>, context: &Context, served: &ServedResource) -> SyncedFuture {
     use k8s_openapi::api::{apps::v1 as apps, batch::v1 as batch, coordination::v1 as coordination};
     use k8s_openapi::api::{
@@ -270,7 +270,7 @@ where
     Box::pin(async move { informer.wait_synced().await })
 }
 
-/// Whether a change means nothing to the graph.
+/// Whether a change does not affect the graph.
 fn same(old: &ObjectMeta, new: &ObjectMeta) -> bool {
     old.owner_references == new.owner_references
         && old.finalizers == new.finalizers
@@ -316,14 +316,14 @@ impl Collector {
         queue.done(uid);
     }
 
-    /// Where objects of a kind live; an error if nobody serves it (now).
+    /// The API location of an object; an error if its kind is not currently served.
     fn target(&self, id: &Id) -> Result<Target, Retry> {
         let kinds = self.kinds.read();
         let served = kinds.get(&(id.api_version.clone(), id.kind.clone())).cloned();
         drop(kinds);
         let served = match served {
             Some(served) => served,
-            // Another version of the same kind does as well.
+            // Any other version of the same kind works too.
             None => {
                 let group = id.api_version.split_once('/').map_or("", |(group, _)| group);
                 let kinds = self.kinds.read();
@@ -395,13 +395,13 @@ impl Collector {
             return self.run(action).await;
         }
         if is_virtual {
-            // It lives, but no informer has shown it: look again, lest the node stays for ever.
+            // It exists, but no informer has reported it. Retry, or the virtual node would stay forever.
             return Err(Retry::NotObserved);
         }
         Ok(())
     }
 
-    /// An owner that waits for its dependents: lets it go when none blocks it any more.
+    /// Removes an owner's foreground finalizer once no dependent blocks it.
     async fn finish_foreground(&self, uid: &str, latest: &LiveObject) -> Result<(), Retry> {
         if self.graph.lock().blocking(uid).is_empty() {
             self.barrier.current().await;

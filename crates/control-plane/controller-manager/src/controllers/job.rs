@@ -35,7 +35,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
     let pods = context.informers.get::<Pod>();
     index_owners(&pods);
     let mut control = ControlLoop::new(context, "job", "job-controller");
-    // With a stale status and pods that have lost their finalizer, completions would be run again.
+    // With a stale status and pods that have lost their finalizer, completions would run again.
     control.of_remembering(&jobs);
     let all = jobs.store();
     control.owns::<Job, Pod>(&pods, move |queue, orphan| {
@@ -73,7 +73,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
         let remembered = backoffs.lock().remove(key);
         let Some(job) = jobs.get(key).filter(|job| finished(job).is_none()) else { return Plan::nothing() };
         let (pods, released) = {
-            // One lock around both: an entry goes when the cache shows the pod without its finalizer.
+            // Hold the lock across both reads: an entry is removed when the cache shows the pod without its finalizer.
             let all = released.lock();
             let pods = candidates(&pods, job.as_ref());
             let released =
@@ -90,7 +90,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
     }))
 }
 
-/// Pods with the finalizer whose Job is gone or has finished: nobody else would let them go.
+/// Removes the finalizer from pods whose Job is deleted or finished, which nothing else would do.
 fn register_orphans(context: &Context) -> Running {
     let jobs = context.informers.get::<Job>();
     let pods = context.informers.get::<Pod>();

@@ -97,7 +97,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
     });
     let shutdown = context.shutdown.clone();
     Some(Box::pin(async move {
-        // Who wants none, or another, switches this controller off: a class that is missing is made at each start.
+        // A missing class is created at every start. To have none, or another, disable this controller.
         tokio::select! {
             () = shutdown.cancelled() => return,
             () = known.wait_synced() => {}
@@ -109,7 +109,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
     }))
 }
 
-/// A claim whose volume was to be on a node that the cache does not have: it may be new, or gone.
+/// Handles a claim whose selected node is not in the cache: the node may be new, or deleted.
 async fn without_node(claim: &PersistentVolumeClaim, node: String, executor: &Executor) -> SyncResult {
     let target = Target { resource: Resource::of::<Node>(), namespace: None, name: node.clone() };
     if request::metadata(executor.client(), &target).await.is_err_and(|error| error.is_not_found()) {
@@ -133,7 +133,7 @@ fn remember(unprotected: &UnprotectedVolumes, change: &Change<PersistentVolume>)
     }
 }
 
-/// Removes the directory, then the volume. With a node that is gone for good, so is what it kept.
+/// Removes the directory, then the PV. If the node was deleted, its directories count as removed.
 async fn delete(cached: &PersistentVolume, node: Option<&Node>, executor: &Executor) -> SyncResult {
     // The cache may not have seen a change of the policy to `Retain`.
     let live = match request::object::<PersistentVolume>(executor.client(), &Target::of(cached)).await {

@@ -37,10 +37,10 @@ use k8s_openapi::api::core::v1::Pod;
 use crate::context::Context;
 use crate::control_loop::Running;
 
-/// Makes a loop, or nothing when the configuration gives it nothing to do.
+/// Builds a loop; `None` if the configuration gives it nothing to do.
 type Register = fn(&Context) -> Option<Running>;
 
-/// Every controller by upstream's name. What each may do is the role of the account that it acts as, in
+/// Every controller by upstream's name. Its permissions are the role of its service account in
 /// [`isopod_apiserver_core::rbac::bootstrap`].
 pub(crate) const ALL: &[(&str, Register)] = &[
     ("deployment-controller", deployment::register),
@@ -180,7 +180,7 @@ mod tests {
             asked.lock().clear();
             let running = register(&context);
             assert!(running.is_some(), "{name} does not run");
-            // Some take their account only as they begin.
+            // Some controllers create their client only when they start.
             assert!(running.and_then(FutureExt::now_or_never).is_none(), "{name} ends at once");
             let accounts = std::mem::take(&mut *asked.lock());
             assert!(!accounts.is_empty(), "{name} acts as nobody");

@@ -34,7 +34,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
     });
     let all = namespaces.store();
     control.on(&pods, move |queue, change| {
-        // The last pod gone lets the rest go: no need to wait for the estimated time.
+        // Deleting the last pod unblocks the other resources, without waiting for the estimated time.
         let Change::Deleted(pod) = change else { return };
         if all.find("", pod.namespace()).is_some_and(|namespace| namespace.deleting()) {
             queue.add(ObjectKey::new("", pod.namespace()));
@@ -132,7 +132,7 @@ impl DeletionResult {
     }
 }
 
-/// Deletes all objects of one resource and looks what is left.
+/// Deletes all objects of one resource, and checks what remains.
 async fn clear(
     name: &str,
     served: &ServedResource,
@@ -175,7 +175,7 @@ async fn clear(
         }
     }
     if cleared.finalizers.iter().any(|_| true) && cleared.estimate_seconds == 0 {
-        // What finalizers guard takes as long as their owners need; upstream assumes fifteen seconds.
+        // Objects with finalizers take as long as their controllers need; upstream assumes 15 seconds.
         cleared.estimate_seconds = 15;
     }
     cleared.remaining = Some((served.resource.clone(), left.len()));

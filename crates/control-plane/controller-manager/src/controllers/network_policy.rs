@@ -29,7 +29,7 @@ pub(crate) fn register_peers(context: &Context) -> Option<Running> {
     });
     let (all, present) = (namespaces.store(), policies.store());
     control.on(&policies, move |queue, _| {
-        // The first has everything told, the last has it taken back.
+        // The first policy causes all peers to be published, and removing the last one withdraws them.
         if present.len() <= 1 {
             all.for_each(|namespace| queue.add(key(namespace.name())));
         }

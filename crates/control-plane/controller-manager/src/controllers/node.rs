@@ -27,7 +27,7 @@ use crate::executor::{Executor, Unobserved};
 const ACCOUNT: &str = "node-controller";
 /// Namespace of the nodes' Leases.
 const LEASES: &str = "kube-node-lease";
-/// Nodes written to at once by the monitor.
+/// The most nodes that the monitor updates concurrently.
 const NODES_IN_FLIGHT: usize = 16;
 
 fn allocator(config: &Config) -> Allocator {
@@ -59,7 +59,7 @@ pub(crate) fn register_ipam(context: &Context) -> Option<Running> {
     control.workers(1);
     let known = ranges.clone();
     control.on(&nodes, move |queue, change| {
-        // All existing ranges are taken before the first worker starts, since workers wait for the first list.
+        // Existing CIDRs are marked as allocated before any worker starts, since workers wait for the informer to sync.
         match change {
             Change::Added(node) => known.lock().occupy(node),
             Change::Deleted(node) => known.lock().release(node),
@@ -165,7 +165,7 @@ pub(crate) fn register_eviction(context: &Context) -> Option<Running> {
     let mut control = ControlLoop::new(context, "noexec_taint_pod", ACCOUNT);
     control.component("taint-eviction-controller");
     let store = nodes.store();
-    // Since when evictions are awaited.
+    // When each pending eviction was scheduled.
     let scheduled: Arc<Mutex<HashMap<ObjectKey, Timestamp>>> = Arc::default();
     let announced = scheduled.clone();
     control.on(&pods, move |queue, change| {

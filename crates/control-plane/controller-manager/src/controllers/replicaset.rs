@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::{Pod, ReplicationController};
 use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running};
 
-/// Index of objects that nobody controls, by namespace.
+/// Index of objects without a controller, by namespace.
 const ORPHANS: &str = "orphans";
 
 /// Objects by owner, and orphans by namespace: what an owner may claim.

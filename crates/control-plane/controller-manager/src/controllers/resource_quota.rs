@@ -26,7 +26,7 @@ use crate::executor::{Executor, SyncResult, Unobserved};
 use crate::request;
 
 const RESYNC: Duration = Duration::from_secs(300);
-/// Creations within this time share one count.
+/// Creations within this period share one recount.
 const GATHER: Duration = Duration::from_secs(1);
 
 pub(crate) fn register(context: &Context) -> Option<Running> {
@@ -247,7 +247,7 @@ impl Sources {
         Ok(resources.find(|resource| resource.group == group && resource.plural == plural))
     }
 
-    /// The namespace's objects of one resource; where only their number counts, as many empty ones.
+    /// The namespace's objects of one resource, or empty placeholders if only their number matters.
     async fn objects(&self, namespace: &str, group: &str, resource: &str) -> Result<Vec<Value>, CountError> {
         Ok(match (group, resource) {
             ("", "pods") => values(&self.pods.store().list_namespace(namespace)),

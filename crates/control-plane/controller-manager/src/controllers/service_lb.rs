@@ -37,7 +37,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
         if concerns(change.object()) {
             queue.add(change.key());
         }
-        // Others may wait for a port that this one lets go.
+        // Other Services may be waiting for a port that this one releases.
         let (before, after) = match change {
             Change::Added(_) => return,
             Change::Updated { old, new } => (ports(old), ports(new)),

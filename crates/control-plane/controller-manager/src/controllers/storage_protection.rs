@@ -18,9 +18,9 @@ use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running};
 use crate::request;
 
-/// Index of pods by the claims they hold, `namespace/name`.
+/// Index of pods by the PVCs they use, `namespace/name`.
 pub(super) const BY_CLAIM: &str = "claim";
-/// Index of claims and volumes by the classes of attributes they name.
+/// Index of PVCs and PVs by their VolumeAttributesClasses.
 const BY_CLASS: &str = "volumeAttributesClass";
 /// When to check a PVC again whose pod the cache lacks: after a new list the cache may never show that pod.
 const RECHECK: Duration = Duration::from_secs(10);
@@ -40,7 +40,7 @@ pub(crate) fn register_claims(context: &Context) -> Option<Running> {
     let mut control = ControlLoop::new(context, "pvcprotection", "pvc-protection-controller");
     control.of(&claims);
     control.on(&pods, move |queue, change| {
-        // A pod lets go by ending or by being deleted; one that only runs on changes nothing.
+        // A pod releases its PVCs when it finishes or is deleted; other updates do not matter.
         let released = match change {
             Change::Added(_) => Vec::new(),
             Change::Deleted(pod) => held(pod),
@@ -146,7 +146,7 @@ pub(crate) fn register_attributes_classes(context: &Context) -> Option<Running> 
     }))
 }
 
-/// Looks at the classes that an object named before a change.
+/// Enqueues the classes that an object named before a change.
 fn wake_on_release<K>(
     control: &mut ControlLoop,
     informer: &Informer<K>,

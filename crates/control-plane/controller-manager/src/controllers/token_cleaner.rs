@@ -24,10 +24,10 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
             Verdict::Keep => {}
             Verdict::Until(end) => {
                 let left = Duration::try_from(end.duration_since(now)).unwrap_or_default();
-                // Clocks read a moment too early would otherwise come back at once.
+                // Add a margin, so that a slightly early timer does not requeue immediately.
                 plan.requeue_after = Some(left + Duration::from_millis(100));
             }
-            // The precondition keeps a token whose expiration was extended behind the cache.
+            // The precondition protects a token whose expiration was extended since it was cached.
             Verdict::Delete => {
                 plan.push(
                     Action::delete(secret.as_ref()).at_version(secret.metadata.resource_version.clone()),

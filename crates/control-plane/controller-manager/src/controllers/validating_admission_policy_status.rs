@@ -80,14 +80,14 @@ async fn find(policy: &Value, client: &kube::Client) -> Result<Vec<(String, Stri
     Ok(warnings(policy, &kinds, params.as_ref()))
 }
 
-/// What the API server tells of custom kinds.
+/// The OpenAPI documents of custom resources.
 struct Documents<'c> {
     client: &'c kube::Client,
     known: Vec<(String, String, Option<Arc<Value>>)>,
 }
 
 impl Documents<'_> {
-    /// The document of a group version; `None` if there is none, or many have been read for the policy.
+    /// The document of a group version; `None` if there is none, or if the policy has reached its limit of documents.
     async fn get(&mut self, group: &str, version: &str) -> Result<Option<Arc<Value>>, ApiError> {
         if let Some(known) = self.known.iter().find(|known| (&*known.0, &*known.1) == (group, version)) {
             return Ok(known.2.clone());

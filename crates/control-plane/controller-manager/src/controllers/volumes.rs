@@ -10,7 +10,7 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running};
 
-/// Index of volumes by the claim that they are kept for, `namespace/name`.
+/// Index of PVs by their `claimRef`, `namespace/name`.
 const BY_HOLDER: &str = "claimRef";
 
 fn holder(volume: &PersistentVolume) -> Option<ObjectKey> {

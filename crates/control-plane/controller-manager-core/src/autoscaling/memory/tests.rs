@@ -63,7 +63,7 @@ fn policies_limit_the_rate() {
     assert_eq!(go("Max", 98, 500), (100, "TooManyReplicas"));
     assert_eq!(go("Max", 3, 0), (1, "TooFewReplicas"));
 
-    // What was added in the period counts, and is forgotten with it.
+    // Replicas added within the period count against the policy until the period ends.
     let (rules, mut memory) = (rules("Max"), Memory::default());
     memory.changed(Some(&rules), 20, 24, at(0));
     assert_eq!(memory.limit_by(&rules, 24, 90, range, at(30)).replicas, 24);
@@ -84,14 +84,14 @@ fn without_policies() {
     assert_eq!(go(20, 25), (25, "DesiredWithinRange"));
 }
 
-/// Pods and percent that may come or go in a period of seconds; none of a kind where it is zero.
+/// Pods and Percent policies with a period in seconds; zero omits a policy.
 fn policies(pods: i32, percent: i32, period: i32) -> isopod_api::Value {
     let kinds = [("Pods", pods), ("Percent", percent)].into_iter().filter(|(_, value)| *value != 0);
     let policy = |(kind, value)| json!({"type": kind, "value": value, "periodSeconds": period});
     json!({"selectPolicy": "Max", "policies": kinds.map(policy).collect::<Vec<_>>()})
 }
 
-/// Policies; pods added and removed earlier; bounds; present and wanted replicas; what comes of it.
+/// Policies; earlier additions and removals; bounds; current and desired replicas; the result.
 type Limits =
     (isopod_api::Value, &'static [i32], &'static [i32], (i32, i32), (i32, i32), (i32, &'static str));
 
@@ -132,8 +132,8 @@ fn earlier_changes_count_against_policies() {
     }
 }
 
-/// Recommendations by the minutes since; present and wanted replicas; the windows to grow and to shrink in seconds;
-/// what comes of it.
+/// Recommendations with their age in minutes; current and desired replicas; the scale-up and scale-down windows in
+/// seconds; the result.
 type Windows = (&'static [(i32, i64)], (i32, i32), (i32, i32), i32);
 
 #[test]
@@ -146,7 +146,7 @@ fn each_direction_has_its_window() {
         (&[(4, 2), (5, 1)], (1, 3), (0, 300), 3),
         (&[(10, 10), (4, 1), (5, 2), (9, 9)], (100, 3), (0, 180), 5),
         (&[(10, 100), (6, 1), (5, 2), (9, 3)], (1, 100), (300, 0), 5),
-        // What lies between is left as it is.
+        // A count between the two bounds is unchanged.
         (&[(2, 100), (3, 3)], (2, 1), (300, 300), 2),
         (&[(2, 100), (1, 3)], (2, 3), (300, 300), 2),
     ];

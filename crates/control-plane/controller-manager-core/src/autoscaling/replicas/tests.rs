@@ -27,7 +27,7 @@ fn pods(states: &str) -> Vec<Arc<Pod>> {
     states.chars().enumerate().map(pod).collect()
 }
 
-/// Of the first pods, in their order.
+/// Samples for the first pods, in order.
 fn samples(values: &[i64]) -> Samples {
     let sample = |value| Sample { value, at: NOW.parse().unwrap(), window: Duration::from_secs(15) };
     values.iter().enumerate().map(|(index, value)| (format!("pod-{index}"), sample(*value))).collect()
@@ -38,7 +38,7 @@ fn of<'a>(pods: &'a [Arc<Pod>], replicas: i32, settings: &'a Settings) -> Replic
     ReplicaCalculator { namespace: "d", pods, replicas, tolerances, settings, now: NOW.parse().unwrap() }
 }
 
-/// Pods by their states, replicas, what the pods use, the target; replicas and percent or usage that come of it.
+/// Pod states, replicas, usage per pod and target; the resulting replicas and utilization or usage.
 type Case<T> = (&'static str, i32, &'static [i64], T, (i32, T));
 
 #[test]
@@ -47,7 +47,7 @@ fn percent_of_what_is_requested() {
     let cases: &[Case<i32>] = &[
         ("rrr", 3, &[300, 500, 700], 30, (5, 50)),
         ("rrrrr", 5, &[100, 300, 500, 250, 250], 50, (3, 28)),
-        // Those that start count as idle when others want more, and not at all when they want fewer.
+        // Starting pods count as idle when scaling up, and are ignored when scaling down.
         ("urr", 3, &[300, 500, 700], 30, (4, 60)),
         ("hrr", 3, &[300, 500, 700], 30, (4, 60)),
         ("ruu", 3, &[400, 500, 700], 30, (3, 40)),
@@ -56,12 +56,12 @@ fn percent_of_what_is_requested() {
         ("rrrhh", 5, &[100, 300, 500, 250, 250], 50, (2, 30)),
         ("rpppp", 5, &[100], 50, (1, 10)),
         ("rppp", 4, &[900], 50, (4, 90)),
-        // Failed ones and those that go never count.
+        // Failed and terminating pods never count.
         ("rrff", 2, &[500, 700], 30, (4, 60)),
         ("rrdd", 2, &[500, 700], 30, (4, 60)),
         ("rrrrrff", 5, &[100, 300, 500, 250, 250], 50, (3, 28)),
         ("rrrrrdd", 5, &[100, 300, 500, 250, 250, 900, 900], 50, (3, 28)),
-        // A pod without a sample is idle, or busy, whatever speaks against the change.
+        // A pod without a sample is assumed idle or busy, whichever dampens the change.
         ("rrrr", 4, &[400, 95], 100, (3, 24)),
         ("rr", 2, &[1000], 100, (2, 100)),
         ("rr", 2, &[1900], 100, (2, 190)),
@@ -70,7 +70,7 @@ fn percent_of_what_is_requested() {
         ("hrr", 3, &[100, 450], 50, (3, 45)),
         ("urr", 3, &[100, 2000], 50, (4, 200)),
         ("urrr", 4, &[100, 100, 100], 50, (3, 10)),
-        // With a target above what is requested it uses its target.
+        // With a target above 100 %, it is assumed to use its target.
         ("rrr", 3, &[300, 300], 300, (2, 30)),
         // More pods than replicas, during an update.
         ("rrr", 2, &[100, 100], 50, (2, 10)),
@@ -114,7 +114,7 @@ fn each_direction_has_its_tolerance() {
 #[test]
 fn average_of_the_pods() {
     let settings = Settings::default();
-    // Whether pods are ready counts for their use of the CPU alone.
+    // Readiness matters only for CPU metrics.
     let cases: &[Case<i64>] = &[
         ("rrr", 3, &[20_000, 10_000, 30_000], 15_000, (4, 20_000)),
         ("rru", 3, &[50_000, 10_000, 30_000], 15_000, (6, 30_000)),
@@ -172,7 +172,7 @@ fn one_value_for_all() {
     }
 }
 
-/// When a pod's use of the CPU counts: by its start, its last change, and the end and length of its sample.
+/// Whether a CPU sample counts depends on the pod's start, its last readiness change, and the sample's time and window.
 #[test]
 fn a_start_is_not_work() {
     let settings = Settings {
