@@ -9,7 +9,40 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 /// Names and chains that are not in the schema, grouped by where they come from.
-const ALLOWED: &[(&str, &str)] = &[];
+const ALLOWED: &[(&str, &str)] = &[
+    ("keys of resource lists and Secrets", "cpu memory expiration"),
+    ("custom metrics API, kubelet stats", "windowSeconds interfaces"),
+    (
+        "Gateway API",
+        "allowedRoutes backendRefs certificateRefs controllerName filters frontend frontendValidation gatewayClassName \
+         headers infrastructure kinds listeners matches method parametersRef parentRefs parents queryParams remove \
+         replaceFullPath replacePrefixMatch requestHeaderModifier requestRedirect responseHeaderModifier sectionName \
+         statusCode timeouts urlRewrite",
+    ),
+    (
+        "OpenAPI, JSON Patch",
+        "components consumes get in op operationId produces requestBody responses schemas schemes serverRelativeURL tags",
+    ),
+    (
+        "JWT, JWK, OIDC discovery",
+        "alg aud crit crv e email_verified exp iat isopod iss issuer jti jwks_uri keys kid kty n nbf node pod \
+         serviceaccount sub use x y",
+    ),
+    (
+        "kubeconfig and component configuration",
+        "certificateAuthority cluster clusters contexts ignoredResources numaNode password providers \
+         shutdownGracePeriodSeconds tokenFile users",
+    ),
+    ("CNI", "cniVersion cniVersions disableCheck disableGC interface msg plugins sandbox supportedVersions"),
+    (
+        "OCI, CDI",
+        "additionalGids apparmorProfile cwd hooks hugetlb mountLabel mounts noNewPrivileges oomScoreAdj process \
+         rootfsPropagation seccomp selinuxLabel User",
+    ),
+    ("continue tokens, snapshot keys", "form rv v"),
+    ("query parameters, HTTP, environment", "cmd etag hash HTTP_PROXY HTTPS_PROXY ok pretty realm timeout"),
+    ("upstream's path in an error; a field that is meant to be absent", "persistentvolumesource none"),
+];
 
 /// Methods whose first argument is a field name or a path.
 const METHODS: &[(&str, Argument)] = &[
@@ -260,6 +293,8 @@ fn literal_list<'a>(tokens: &[&'a str]) -> Option<Vec<&'a str>> {
 fn step<'a, 't>(tokens: &'t [&'a str]) -> Option<(Vec<&'a str>, &'t [&'a str])> {
     match tokens {
         ["[", name, "]", rest @ ..] => Some((vec![literal(name)?], rest)),
+        // The method of `Formatter::debug_struct`.
+        [".", "field", "(", _, ",", ..] => None,
         [".", method, "(", arguments @ ..] => {
             let (_, argument) = METHODS.iter().find(|(name, _)| name == method)?;
             let names =
@@ -289,6 +324,10 @@ fn extend<'a, 't>(chain: &mut Vec<&'a str>, mut tokens: &'t [&'a str]) -> &'t [&
 /// The chains of literal names in a file. `functions` are the lookup functions of its crate.
 fn chains<'a>(tokens: &[&'a str], functions: &[&str]) -> Vec<Vec<&'a str>> {
     let closures = lookup_closures(tokens);
+    // A function of this file hides one of the same name in another file.
+    let own = lookup_functions(tokens);
+    let is_hidden = |name: &str| !own.contains(&name) && tokens.windows(2).any(|pair| pair == ["fn", name]);
+    let functions: Vec<&str> = functions.iter().copied().filter(|name| !is_hidden(name)).collect();
     let mut chains = Vec::new();
     // The end of the last chain, whose later steps do not start chains of their own.
     let mut chain_end = 0;
@@ -300,6 +339,7 @@ fn chains<'a>(tokens: &[&'a str], functions: &[&str]) -> Vec<Vec<&'a str>> {
             chains.push(chain);
         } else if let [name, "(", arguments @ ..] = rest
             && before != "."
+            && !matches!(tokens[..at], [.., owner, ":", ":"] if owner.starts_with(char::is_uppercase))
         {
             let argument = if closures.iter().any(|(closure, scope)| closure == name && scope.contains(&at)) {
                 arguments
