@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{EndpointAddress, Endpoints, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-use crate::endpointslice::diff::{self, Desired, Template, Writes};
+use crate::endpointslice::diff::{self, DesiredEndpoints, Template, Writes};
 use crate::endpointslice::{MANAGED_BY, SERVICE_NAME};
 use crate::meta::{Meta, controller_ref, reference};
 use crate::plan::{Event, Plan};
@@ -46,7 +46,7 @@ pub fn reconcile(
         plan.steps.extend(writes.into_step(&Event::warning(about, "FailedToUpdateEndpointSlices", "")));
         return plan;
     };
-    let mut desired: BTreeMap<&str, Desired> = BTreeMap::new();
+    let mut desired: BTreeMap<&str, DesiredEndpoints> = BTreeMap::new();
     for subset in endpoints.subsets.iter().flatten() {
         let ports: Vec<EndpointPort> = subset
             .ports

@@ -15,7 +15,6 @@ use isopod_precompiled_serde as _;
 
 pub mod attach_detach;
 pub mod autoscaling;
-pub mod backoff;
 pub mod bootstrap_token;
 pub mod certificate;
 pub mod claim;

@@ -17,7 +17,7 @@ use k8s_openapi::api::core::v1::{Namespace, Pod};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointPort, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-use crate::endpointslice::diff::{self, Desired, Template, Writes};
+use crate::endpointslice::diff::{self, DesiredEndpoints, Template, Writes};
 use crate::endpointslice::{MANAGED_BY, addresses};
 use crate::meta::{Meta, controller_ref, reference};
 use crate::plan::{Event, Plan};
@@ -59,7 +59,7 @@ pub fn reconcile(namespace: &Namespace, view: &View) -> Plan {
     if namespace.deleting() {
         return plan;
     }
-    let mut groups: BTreeMap<(String, String), Desired> = BTreeMap::new();
+    let mut groups: BTreeMap<(String, String), DesiredEndpoints> = BTreeMap::new();
     for pod in view.pods.iter().filter(|pod| view.wanted && has_address(pod)) {
         for family in ["IPv4", "IPv6"] {
             let addresses = addresses(pod, family);

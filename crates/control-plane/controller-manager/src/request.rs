@@ -5,16 +5,13 @@ use isopod_api::json;
 use isopod_api::status::Reason;
 use isopod_controller_manager_core::plan::{ApiError, PatchKind, Propagation, Resource, Target, Write};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-/// Bytes that need no escape in a path segment.
+/// The bytes that are escaped in a path segment or query value.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b':');
+
 fn push_segment(path: &mut String, segment: &str) {
-    for byte in segment.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~:".contains(&byte) {
-            path.push(char::from(byte));
-        } else {
-            path.push_str(&format!("%{byte:02X}"));
-        }
-    }
+    path.extend(utf8_percent_encode(segment, ESCAPED));
 }
 
 /// The URL path of an object or, without a name, of its collection.

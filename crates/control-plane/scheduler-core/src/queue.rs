@@ -5,6 +5,7 @@
 
 use crate::PodInfo;
 use crate::framework::{ClusterEvent, Profile};
+use isopod_backoff::Exponential;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,8 +62,7 @@ impl Default for Backoff {
 
 impl Backoff {
     fn after(self, attempts: u32) -> Duration {
-        let factor = 1u32.checked_shl(attempts.saturating_sub(1)).unwrap_or(u32::MAX);
-        self.initial.saturating_mul(factor).min(self.max)
+        Exponential::new(self.initial, self.max).delay(attempts.saturating_sub(1))
     }
 }
 

@@ -73,7 +73,7 @@ pub enum ConfigError {
     },
     /// A duration in `leaderElection` does not parse. The first value is the field's name.
     #[error("leaderElection.{0}: {1}")]
-    ElectionDuration(&'static str, isopod_api::duration::Error),
+    ElectionDuration(&'static str, isopod_api::duration::ParseError),
     /// A field violates a rule.
     #[error("{field} {rule}")]
     Field {

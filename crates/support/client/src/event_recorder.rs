@@ -11,6 +11,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
+use isopod_backoff::Backoff;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Event, EventSource, ObjectReference};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
@@ -321,7 +322,7 @@ async fn persistently<T, F>(mut call: impl FnMut() -> F) -> Result<T, kube::Erro
 where
     F: Future<Output = Result<T, kube::Error>>,
 {
-    let mut pause = RETRY_MIN;
+    let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
     let mut tries = 0;
     loop {
         tries += 1;
@@ -329,10 +330,9 @@ where
             Err(kube::Error::Api(status)) if status.code < 500 && status.code != 429 => {
                 return Err(kube::Error::Api(status));
             }
-            Err(_) if tries < TRIES_MAX => tokio::time::sleep(pause).await,
+            Err(_) if tries < TRIES_MAX => tokio::time::sleep(backoff.next_delay()).await,
             result => return result,
         }
-        pause = (pause * 2).min(RETRY_MAX);
     }
 }
 

@@ -10,6 +10,7 @@ use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
 
+use isopod_backoff::Exponential;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -114,9 +115,9 @@ impl<K: Key> WorkQueue<K> {
         let delay = {
             let mut state = self.0.state.lock();
             let failures = state.failures.entry(key.clone()).or_insert(0);
-            let factor = 2u32.checked_pow((*failures).min(31)).unwrap_or(u32::MAX);
+            let delay = Exponential::new(BASE_DELAY, MAX_DELAY).delay(*failures);
             *failures = failures.saturating_add(1);
-            BASE_DELAY.saturating_mul(factor).min(MAX_DELAY)
+            delay
         };
         self.add_after(key, delay);
     }

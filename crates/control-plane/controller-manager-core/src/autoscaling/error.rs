@@ -61,7 +61,7 @@ pub enum ScaleSelectorError {
     Missing,
     /// The selector does not parse.
     #[error("couldn't convert selector into a corresponding internal selector object: {0}")]
-    Invalid(Box<dyn std::error::Error + Send + Sync>),
+    Invalid(isopod_api::selector::Error),
 }
 
 /// Why the metrics yield no replica count.

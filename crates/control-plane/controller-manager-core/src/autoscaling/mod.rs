@@ -117,7 +117,7 @@ pub fn selection(scale: &Scale) -> Result<LabelSelector, ScaleSelectorError> {
     if selector.is_empty() {
         return Err(ScaleSelectorError::Missing);
     }
-    LabelSelector::parse(selector).map_err(|error| ScaleSelectorError::Invalid(error.into()))
+    LabelSelector::parse(selector).map_err(ScaleSelectorError::Invalid)
 }
 
 impl Decision {

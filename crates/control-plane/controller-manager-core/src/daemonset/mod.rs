@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use isopod_backoff::Exponential;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, DaemonSetSpec};
 use k8s_openapi::api::core::v1::{
@@ -19,7 +20,6 @@ use k8s_openapi::api::core::v1::{
     Toleration,
 };
 
-use crate::backoff::exponential;
 use crate::claim::claim;
 use crate::history::REVISION_HASH;
 use crate::labels;
@@ -56,7 +56,7 @@ impl Failures {
     fn pause(&mut self, key: String, now: Timestamp) -> Duration {
         let entry = self.0.get(&key).copied();
         if let Some((count, at)) = entry {
-            let end = at.saturating_add(exponential(FAILURE_PAUSE_MIN, FAILURE_PAUSE_MAX, count));
+            let end = at.saturating_add(Exponential::new(FAILURE_PAUSE_MIN, FAILURE_PAUSE_MAX).delay(count));
             let left = until(end.unwrap_or(now), now);
             if !left.is_zero() {
                 return left;

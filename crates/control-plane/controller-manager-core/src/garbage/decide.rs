@@ -230,17 +230,17 @@ mod tests {
 
     #[test]
     fn decisions_by_the_state_of_owners() {
-        use OwnerState::{AbsentOwnerCache, Solid, Waiting};
+        use OwnerState::{Absent, Solid, Waiting};
         let object = latest(meta("child", &[("a", false), ("b", false)], json!({})));
         for (owners, dependents, want) in [
             (vec![Solid, Solid], 0, ""),
             (vec![], 0, ""),
-            (vec![AbsentOwnerCache, AbsentOwnerCache], 0, "delete configmaps/child Background\n"),
-            (vec![AbsentOwnerCache, Waiting], 0, "delete configmaps/child Background\n"),
-            (vec![AbsentOwnerCache, Waiting], 2, "delete configmaps/child Foreground\n"),
+            (vec![Absent, Absent], 0, "delete configmaps/child Background\n"),
+            (vec![Absent, Waiting], 0, "delete configmaps/child Background\n"),
+            (vec![Absent, Waiting], 2, "delete configmaps/child Foreground\n"),
         ] {
             assert_eq!(show(decide(&object, &owners, dependents)), want, "{owners:?}");
         }
-        assert!(show(decide(&object, &[Solid, AbsentOwnerCache], 0)).contains(r#""name":"a""#));
+        assert!(show(decide(&object, &[Solid, Absent], 0)).contains(r#""name":"a""#));
     }
 }

@@ -6,10 +6,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use isopod_backoff::Exponential;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 
-use crate::backoff::exponential;
 use crate::meta::{Meta, plus_seconds, until};
 use crate::pods;
 
@@ -54,7 +54,8 @@ impl Backoff {
 
 /// What is left of the delay after a failure at `last` that followed `earlier` others.
 pub(super) fn remaining(last: Timestamp, earlier: u32, now: Timestamp) -> Duration {
-    let end = last.saturating_add(exponential(DELAY_MIN, DELAY_MAX, earlier)).unwrap_or(Timestamp::MAX);
+    let end =
+        last.saturating_add(Exponential::new(DELAY_MIN, DELAY_MAX).delay(earlier)).unwrap_or(Timestamp::MAX);
     until(end, now)
 }
 

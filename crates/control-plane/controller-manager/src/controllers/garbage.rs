@@ -10,6 +10,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
+use isopod_backoff::Backoff;
 use isopod_client::{Change, Informer, Scope, WorkQueue};
 use isopod_controller_manager_core::garbage::{
     Graph, Id, LiveObject, ObservedObject, OwnerState, WorkItems, break_circle, decide, orphan, unblock,
@@ -35,6 +36,10 @@ const REDISCOVER: Duration = Duration::from_secs(300);
 const REDISCOVER_PARTIAL: Duration = Duration::from_secs(30);
 /// CRDs are often created in batches; wait for the last one.
 const SETTLE: Duration = Duration::from_secs(1);
+/// The first backoff after failed discovery at startup, when the API server is about to be ready.
+const RETRY_AT_STARTUP: Duration = Duration::from_millis(100);
+/// The longest backoff after failed discovery.
+const RETRY_MAX: Duration = Duration::from_secs(10);
 /// The size of the cache of absent owners.
 const ABSENT_MAX: usize = 500;
 
@@ -116,24 +121,21 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
 /// Starts and stops watches as resources come and go.
 async fn follow_discovery(collector: Arc<Collector>, context: Context) {
     let mut watched: BTreeMap<Resource, ServedResource> = BTreeMap::new();
-    let mut pause = Duration::from_millis(50);
+    let mut backoff = Backoff::new(RETRY_AT_STARTUP, RETRY_MAX);
     loop {
         let round = collector.barrier.begin();
-        match discover(collector.executor.client()).await {
+        let pause = match discover(collector.executor.client()).await {
             Ok(found) => {
-                pause = if found.failures.is_empty() { REDISCOVER } else { REDISCOVER_PARTIAL };
+                backoff = Backoff::new(SETTLE, RETRY_MAX);
                 let started = update_watches(&collector, &context, &found, &mut watched);
                 collector.barrier.complete(round, started, context.config.gc_sync_timeout).await;
+                if found.failures.is_empty() { REDISCOVER } else { REDISCOVER_PARTIAL }
             }
             Err(error) => {
                 debug!(%error, "failed to discover resources for garbage collection");
-                pause = if pause >= REDISCOVER_PARTIAL {
-                    SETTLE
-                } else {
-                    (pause * 2).min(Duration::from_secs(10))
-                };
+                backoff.next_delay()
             }
-        }
+        };
         tokio::select! {
             () = tokio::time::sleep(pause) => {}
             () = collector.barrier.requested() => tokio::time::sleep(SETTLE).await,

@@ -3,18 +3,15 @@
 use isopod_cel::CompileError;
 use std::sync::Arc;
 
-/// The error of another crate, of which only the message is used.
-type Cause = Box<dyn std::error::Error + Send + Sync>;
-
 /// Why a pod's claims rule out all nodes, or one node.
 #[derive(Debug, thiserror::Error)]
 pub enum ClaimError {
     /// The claim for extended resources is left over from a failed attempt.
     #[error("cannot schedule extended resource claim")]
     StaleExtendedClaim,
-    /// An entry of `spec.resourceClaims` does not resolve to a claim name.
+    /// The claim of a template has not been created yet.
     #[error(transparent)]
-    Unresolved(Cause),
+    NotCreated(#[from] isopod_api::devices::ClaimNotCreated),
     /// The claim with this name does not exist.
     #[error("resourceclaim {0:?} not found")]
     NotFound(String),
@@ -134,5 +131,5 @@ pub enum DeviceSelectorError {
     },
     /// The expression failed for a device.
     #[error("CEL runtime error: {0}")]
-    Evaluate(Cause),
+    Evaluate(Box<dyn std::error::Error + Send + Sync>),
 }

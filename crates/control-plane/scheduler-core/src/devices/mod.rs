@@ -189,8 +189,7 @@ impl Devices {
         let mut needs =
             DeviceRequirements { devices: self, bound: Vec::new(), open: Vec::new(), extended, budget };
         for wanted in claims_of(&pod.pod) {
-            let name = claim_name(&pod.pod, wanted).map_err(|error| ClaimError::Unresolved(error.into()))?;
-            let Some(name) = name else { continue };
+            let Some(name) = claim_name(&pod.pod, wanted)? else { continue };
             let claim = self.claims.get(&(pod.namespace().to_owned(), name.to_owned()));
             let claim = claim.ok_or_else(|| ClaimError::NotFound(name.to_owned()))?;
             if claim.metadata.deletion_timestamp.is_some() {

@@ -190,6 +190,6 @@ mod tests {
         // An error is not cached.
         let selector = selectors.get("device.driver == 'd'", budget).expect("a selector");
         assert!(slice.selected(0, &selector, &mut Budget::new(1)).is_err());
-        assert_eq!(slice.selected(0, &selector, budget), Ok(true));
+        assert_eq!(slice.selected(0, &selector, budget).ok(), Some(true));
     }
 }

@@ -97,7 +97,7 @@ impl ExtenderConfig {
         }
     }
 
-    fn timeout(&self) -> Result<Duration, isopod_api::duration::Error> {
+    fn timeout(&self) -> Result<Duration, isopod_api::duration::ParseError> {
         let stated = self.http_timeout.as_deref().map(isopod_api::duration::parse).transpose()?;
         Ok(stated.filter(|timeout| !timeout.is_zero()).unwrap_or(TIMEOUT))
     }

@@ -38,7 +38,7 @@ pub(crate) enum ValidationError {
     #[error("extenders[{0}].urlPrefix: {1:?} is not a valid URL")]
     Url(usize, String),
     #[error("extenders[{0}].httpTimeout: {1}")]
-    Timeout(usize, isopod_api::duration::Error),
+    Timeout(usize, isopod_api::duration::ParseError),
     #[error("extenders[{0}].managedResources: {1:?} is an invalid extended resource name")]
     ResourceName(usize, String),
     #[error("extenders[{0}].managedResources: duplicate extender managed resource name {1:?}")]
@@ -69,7 +69,7 @@ pub(super) enum ClientError {
     #[error(transparent)]
     Credentials(#[from] serde_json::Error),
     #[error(transparent)]
-    Timeout(#[from] isopod_api::duration::Error),
+    Timeout(#[from] isopod_api::duration::ParseError),
     #[error(transparent)]
     Build(Box<kube::Error>),
 }

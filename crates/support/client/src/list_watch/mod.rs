@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use futures::{AsyncBufRead, AsyncBufReadExt};
 use isopod_api::codec::outline;
+use isopod_backoff::Backoff;
 use kube::Resource;
 use kube::api::{ListParams, WatchParams};
 use kube::core::{Request, Status};
@@ -110,7 +111,7 @@ pub struct ListWatch {
     state: State,
     /// Events that were received but not yet returned.
     events: VecDeque<Event<Document>>,
-    pause: Duration,
+    backoff: Backoff,
     /// When to retry after a failure.
     resume: Option<Instant>,
     failures: FailureLog,
@@ -186,7 +187,7 @@ impl ListWatch {
             selectors,
             state: State::Unlisted,
             events: VecDeque::new(),
-            pause: RETRY_MIN,
+            backoff: Backoff::new(RETRY_MIN, RETRY_MAX),
             resume: None,
             failures: FailureLog::default(),
         }
@@ -226,8 +227,7 @@ impl ListWatch {
     }
 
     fn slow_down(&mut self) {
-        self.resume = Some(Instant::now() + jittered(self.pause));
-        self.pause = (self.pause * 2).min(RETRY_MAX);
+        self.resume = Some(Instant::now() + jittered(self.backoff.next_delay()));
     }
 
     async fn step(&mut self) -> Result<(), Error> {
@@ -268,7 +268,7 @@ impl ListWatch {
         let lasted = open.opened.elapsed() >= SHORT;
         self.state = State::Listed(std::mem::take(&mut open.version));
         if lasted {
-            self.pause = RETRY_MIN;
+            self.backoff.reset();
             self.failures.reset();
         }
         lasted
