@@ -7,7 +7,7 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 
-use crate::cli::Directories;
+use crate::flags::Directories;
 
 /// Flags that choose them.
 #[derive(Args, Debug, Clone)]
@@ -20,7 +20,7 @@ pub(crate) struct AccessFlags {
     #[arg(long, global = true, value_name = "NAME")]
     context: Option<String>,
     #[command(flatten)]
-    place: Directories,
+    directories: Directories,
 }
 
 /// A way to the API server.
@@ -47,7 +47,7 @@ impl AccessFlags {
             return Ok(named);
         }
         let own = env::home_dir().map(|home| home.join(".kube/config"));
-        let admin = crate::status::kubeconfig(&self.place.data_dir);
+        let admin = crate::admin::kubeconfig(&self.directories.data_dir);
         match own.into_iter().chain([admin]).find(|path| path.is_file()) {
             Some(path) => Ok(vec![path]),
             None => bail!(

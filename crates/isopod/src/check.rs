@@ -1,7 +1,7 @@
 //! `isopod check`: checks this machine for the requirements and suggests fixes.
 
-use crate::cli::CheckArgs;
 use crate::config::Config;
+use crate::flags::{ParsedFlags, ServerArgs};
 use crate::process::Process;
 use anyhow::{Result, bail};
 use std::net::{SocketAddr, TcpListener};
@@ -65,9 +65,9 @@ fn essentials(config: &Config) -> Vec<Finding> {
             "use sudo, or --disable-agent to run only the control plane",
         ));
     }
-    findings.push(port(config, config.https_port, "https-port"));
+    findings.push(port(config, config.flags.https_port, "https-port"));
     if config.agent {
-        findings.push(port(config, config.kubelet_port, "kubelet-port"));
+        findings.push(port(config, config.flags.network.kubelet_port, "kubelet-port"));
     }
     findings.push(free_space(config));
     findings
@@ -100,7 +100,7 @@ async fn proxy_mode(config: &Config) -> Finding {
 
 async fn node_findings(config: &Config) -> Vec<Finding> {
     use isopod_runtime::Level;
-    let root = config.data_dir.join(crate::image::RUNTIME);
+    let root = config.data_dir.join(crate::data_dir::RUNTIME);
     let mut findings: Vec<Finding> = isopod_runtime::checks(&root)
         .into_iter()
         .map(|check| Finding {
@@ -121,8 +121,8 @@ async fn node_findings(config: &Config) -> Vec<Finding> {
 }
 
 /// Prints every finding; fails when something that is needed is missing.
-pub(crate) async fn run(args: CheckArgs) -> Result<()> {
-    let config = Config::load(args.server)?;
+pub(crate) async fn run(flags: ParsedFlags<ServerArgs>) -> Result<()> {
+    let config = Config::load(flags)?;
     let mut findings = essentials(&config);
     if config.agent && nix::unistd::geteuid().is_root() {
         findings.extend(node_findings(&config).await);

@@ -1,14 +1,10 @@
 //! The server's configuration, validated once. Flags override the file, which overrides the defaults.
 
 mod addresses;
-mod file;
 mod quota;
 
-use crate::agent::ImageFlags;
-use crate::cli::ServerArgs;
 use crate::flag_file;
-use crate::parts::api_flags::ApiFlags;
-use crate::snapshot::SnapshotFlags;
+use crate::flags::{Overlay, ParsedFlags, ServerArgs, config_file, proxy_mode};
 use addresses::{by_family, nth, ranges};
 use anyhow::{Context, Result, anyhow, bail};
 use ipnet::IpNet;
@@ -21,52 +17,39 @@ pub(crate) use addresses::{everywhere, list, node_addresses};
 pub(crate) use isopod_api::duration::parse as duration;
 pub(crate) use quota::Quota;
 
-pub(crate) const DATA_DIR: &str = "/var/lib/isopod";
-pub(crate) const RUN_DIR: &str = "/run/isopod";
-
-/// The configuration of `isopod server`.
+/// The configuration of `isopod server`: its flags, and the values that are computed from them.
+///
+/// A flag that is used as it was parsed needs no field here.
 #[derive(Debug, Clone)]
 pub(crate) struct Config {
+    /// The flags, merged with the configuration file and the defaults.
+    pub(crate) flags: ServerArgs,
     pub(crate) data_dir: PathBuf,
-    pub(crate) run_dir: PathBuf,
     pub(crate) bind_address: IpAddr,
-    pub(crate) https_port: u16,
     pub(crate) node_name: String,
-    /// At most one of each family.
+    /// At most one per IP family.
     pub(crate) node_ips: Vec<IpAddr>,
-    /// One, or one of each family; so are the Services', whose first is for those that ask for no family.
+    /// At most one per IP family.
     pub(crate) cluster_cidrs: Vec<IpNet>,
+    /// At most one per IP family. The first is used for Services that request no family.
     pub(crate) service_cidrs: Vec<IpNet>,
-    pub(crate) cluster_domain: String,
+    /// Path of the admin kubeconfig.
     pub(crate) kubeconfig: PathBuf,
-    pub(crate) tls_san: Vec<String>,
+    /// Whether the server also runs a node.
     pub(crate) agent: bool,
-    pub(crate) etcd: Option<OutsideEtcd>,
-    /// Of the built-in store; `None` for the default (see [`Quota`]).
+    pub(crate) etcd: Option<ExternalEtcd>,
+    /// Quota of the embedded etcd; `None` selects the default (see [`Quota`]).
     pub(crate) quota_bytes: Option<u64>,
-    pub(crate) cluster_init: bool,
     pub(crate) join: Option<Join>,
-    pub(crate) kubelet_port: u16,
-    pub(crate) user_namespace_ids_per_pod: u32,
-    /// `None`: what can be used.
+    /// `None` lets kube-proxy choose.
     pub(crate) proxy_mode: Option<isopod_proxy::Mode>,
-    pub(crate) ingress: bool,
-    /// Plugins instead of the built-in pod network.
-    pub(crate) plugins: Option<isopod_network::cni::Config>,
-    pub(crate) overlay: crate::agent::OverlayFlags,
-    pub(crate) single_process_oom_kill: Option<bool>,
-    pub(crate) manifests: PathBuf,
-    pub(crate) log_level: String,
+    pub(crate) overlay: Overlay,
     pub(crate) node_monitor_grace_period: Duration,
-    pub(crate) controllers: Vec<String>,
-    pub(crate) api: ApiFlags,
-    pub(crate) snapshots: SnapshotFlags,
-    pub(crate) images: ImageFlags,
 }
 
 /// An etcd that is not ours.
 #[derive(Debug, Clone)]
-pub(crate) struct OutsideEtcd {
+pub(crate) struct ExternalEtcd {
     pub(crate) servers: Vec<String>,
     pub(crate) ca: Option<PathBuf>,
     pub(crate) cert: Option<PathBuf>,
@@ -95,77 +78,48 @@ pub(crate) fn hostname() -> Result<String> {
 
 impl Config {
     /// Reads the flags and the configuration file. An error names the flag or field that caused it.
-    pub(crate) fn load(args: ServerArgs) -> Result<Self> {
-        let (args, places) = file::merge(args)?;
-        Self::read(args).map_err(|error| anyhow!(places.tell(crate::output::told(&error))))
+    pub(crate) fn load(flags: ParsedFlags<ServerArgs>) -> Result<Self> {
+        let ParsedFlags { args, locations, .. } = config_file::merge(flags)?;
+        Self::new(args).map_err(|error| anyhow!(locations.annotate(crate::output::format_error(&error))))
     }
 
-    fn read(args: ServerArgs) -> Result<Self> {
-        let data_dir = args.data_dir.unwrap_or_else(|| DATA_DIR.into());
-        let data_dir = std::path::absolute(&data_dir).context("--data-dir")?;
-        let run_dir = args.run_dir.unwrap_or_else(|| RUN_DIR.into());
-        let run_dir = std::path::absolute(&run_dir).context("--run-dir")?;
-        let node_name = match args.node_name {
-            Some(name) => name,
-            None => hostname()?,
-        };
-        let etcd = (!args.etcd_servers.is_empty()).then_some(OutsideEtcd {
-            servers: args.etcd_servers,
-            ca: args.etcd_cafile,
-            cert: args.etcd_certfile,
-            key: args.etcd_keyfile,
+    fn new(flags: ServerArgs) -> Result<Self> {
+        let data_dir = flags.directories.data_dir.clone();
+        let node_name = flags.node_name.clone().map_or_else(hostname, Ok)?;
+        let etcd = (!flags.etcd_servers.is_empty()).then(|| ExternalEtcd {
+            servers: flags.etcd_servers.clone(),
+            ca: flags.etcd_cafile.clone(),
+            cert: flags.etcd_certfile.clone(),
+            key: flags.etcd_keyfile.clone(),
         });
-        let cluster_cidrs = ranges("cluster-cidr", &args.cluster_cidr, "10.42.0.0/16")?;
-        let service_cidrs =
-            ranges("service-cluster-ip-range", &args.service_cluster_ip_range, "10.43.0.0/16")?;
-        let mut node_ips = by_family("node-ip", &args.node_ip, "an address", IpAddr::is_ipv6)?;
+        let cluster_cidrs = ranges("cluster-cidr", &flags.cluster_cidr)?;
+        let service_cidrs = ranges("service-cluster-ip-range", &flags.service_cluster_ip_range)?;
+        let mut node_ips = by_family("node-ip", &flags.node_ip, "an address", IpAddr::is_ipv6)?;
         if node_ips.is_empty() {
             node_ips = node_addresses(&cluster_cidrs);
         }
         // The Service `kubernetes` leads to the first, and has the family of the Services' first range.
         node_ips.sort_by_key(|ip| ip.is_ipv6() != service_cidrs[0].addr().is_ipv6());
         let config = Config {
-            run_dir,
-            bind_address: args.bind_address.unwrap_or_else(|| everywhere(&node_ips)),
-            https_port: args.https_port.unwrap_or(6443),
+            bind_address: flags.bind_address.unwrap_or_else(|| everywhere(&node_ips)),
             node_ips,
             cluster_cidrs,
             service_cidrs,
-            cluster_domain: args.cluster_domain.unwrap_or_else(|| "cluster.local".into()),
-            kubeconfig: args.write_kubeconfig.unwrap_or_else(|| data_dir.join("admin.kubeconfig")),
-            tls_san: args.tls_san,
-            agent: !args.disable_agent.unwrap_or(false),
+            kubeconfig: flags.write_kubeconfig.clone().unwrap_or_else(|| data_dir.join("admin.kubeconfig")),
+            agent: !flags.disable_agent,
             etcd,
-            quota_bytes: match &args.quota_backend_bytes {
+            quota_bytes: match &flags.quota_backend_bytes {
                 Some(text) => quota::parse(text).context("--quota-backend-bytes")?,
                 None => None,
             },
-            cluster_init: args.cluster_init.unwrap_or(false),
-            join: join(args.server, args.token.as_deref())?,
-            kubelet_port: args.kubelet_port.unwrap_or(10250),
-            user_namespace_ids_per_pod: args.user_namespace_ids_per_pod.unwrap_or(1 << 16),
-            proxy_mode: crate::parts::proxy::mode(args.proxy_mode.as_deref())?,
-            ingress: args.ingress.unwrap_or(true),
-            plugins: crate::agent::plugins(args.cni_conf_dir.as_ref(), &args.cni_bin_dir, &data_dir),
-            overlay: crate::agent::OverlayFlags::parse(
-                args.overlay.as_deref(),
-                args.overlay_endpoint.as_deref(),
-            )?,
-            single_process_oom_kill: args.single_process_oom_kill,
-            manifests: args.pod_manifest_path.unwrap_or_else(|| data_dir.join("manifests")),
-            log_level: args.log_level.unwrap_or_else(|| "info".into()),
-            node_monitor_grace_period: match &args.node_monitor_grace_period {
-                Some(text) => {
-                    duration(text).map_err(anyhow::Error::msg).context("--node-monitor-grace-period")?
-                }
-                None => Duration::from_secs(50),
-            },
-            controllers: if args.controllers.is_empty() { vec!["*".to_owned()] } else { args.controllers },
-            api: args.api,
-            snapshots: args.snapshots,
-            images: args.images,
+            join: join(flags.server.clone(), flags.token.as_deref())?,
+            proxy_mode: proxy_mode(flags.network.proxy_mode.as_deref())?,
+            overlay: flags.network.overlay()?,
+            node_monitor_grace_period: duration(&flags.node_monitor_grace_period)
+                .context("--node-monitor-grace-period")?,
             node_name,
             data_dir,
+            flags,
         };
         config.validate()?;
         Ok(config)
@@ -176,9 +130,9 @@ impl Config {
         if !faults.is_empty() {
             bail!("--node-name {:?}: {}", self.node_name, faults.join("; "));
         }
-        let faults = isopod_api::names::is_dns1123_subdomain(&self.cluster_domain);
+        let faults = isopod_api::names::is_dns1123_subdomain(&self.flags.cluster_domain);
         if !faults.is_empty() {
-            bail!("--cluster-domain {:?}: {}", self.cluster_domain, faults.join("; "));
+            bail!("--cluster-domain {:?}: {}", self.flags.cluster_domain, faults.join("; "));
         }
         for services in &self.service_cidrs {
             if let Some(pods) =
@@ -199,17 +153,16 @@ impl Config {
                 bail!("--service-cluster-ip-range {services} is too large: at most 2^{bits_max} addresses");
             }
         }
-        if self.https_port == self.kubelet_port {
-            bail!("--https-port and --kubelet-port are both {}", self.https_port);
+        if self.flags.https_port == self.flags.network.kubelet_port {
+            bail!("--https-port and --kubelet-port are both {}", self.flags.https_port);
         }
         if self.quota_bytes.is_some() && self.etcd.is_some() {
             bail!(
                 "--quota-backend-bytes applies to the embedded etcd: with --etcd-servers, set it on the external etcd"
             );
         }
-        self.images.verification()?;
-        self.images.credential_providers()?;
-        if self.snapshots.schedule(&self.data_dir)?.is_some() && self.etcd.is_some() {
+        self.flags.node.check()?;
+        if self.flags.snapshots.schedule(&self.data_dir)?.is_some() && self.etcd.is_some() {
             bail!("--snapshot-schedule requires the embedded etcd and cannot be used with --etcd-servers");
         }
         Ok(())
@@ -217,8 +170,9 @@ impl Config {
 
     /// Validates the files that the API server will read, so that errors are reported before anything starts.
     pub(crate) fn check_files(&self) -> Result<()> {
-        let mut api = isopod_apiserver::Config::new(self.node_ip(), self.https_port, self.service_cidrs[0]);
-        self.api.apply(&mut api, Some(&self.audit_log()))
+        let mut api =
+            isopod_apiserver::Config::new(self.node_ip(), self.flags.https_port, self.service_cidrs[0]);
+        self.flags.api.apply(&mut api, Some(&self.audit_log()))
     }
 
     /// Where the audit log is unless it is said.
@@ -248,17 +202,17 @@ impl Config {
         } else {
             self.bind_address
         };
-        format!("https://{}", std::net::SocketAddr::new(host, self.https_port))
+        format!("https://{}", std::net::SocketAddr::new(host, self.flags.https_port))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::Parser;
+    use crate::flags::tests::{parse, with_file};
 
-    fn args(text: &str) -> ServerArgs {
-        file::parse(text.as_bytes()).expect("valid")
+    fn args(text: &str) -> ParsedFlags<ServerArgs> {
+        with_file(text, &[]).expect("valid")
     }
 
     #[test]
@@ -310,10 +264,8 @@ mod tests {
             (&["--cluster-cidr=10.1.0.0/16", "--cluster-cidr=10.2.0.0/16"], "10.2.0.0/16"),
             (&[], "10.42.0.0/16"),
         ] {
-            let words = ["isopod", "server", "--node-name=n"].iter().chain(line);
-            let cli = crate::cli::Cli::try_parse_from(words).expect("flags");
-            let crate::cli::Command::Server(args) = cli.command else { panic!("a server") };
-            let ranges = Config::load(args).expect("valid").cluster_cidrs;
+            let flags = parse(&[line, &["--node-name=n"]].concat());
+            let ranges = Config::load(flags).expect("valid").cluster_cidrs;
             assert_eq!(ranges.iter().map(IpNet::to_string).collect::<Vec<_>>().join(" "), want, "{line:?}");
         }
         for text in ["10.0.0.1,fd00::1", "[10.0.0.1, \"fd00::1\"]", "\n- 10.0.0.1\n- fd00::1"] {
@@ -340,11 +292,10 @@ mod tests {
             ("quota-backend-bytes: -1Gi", "less than the minimum"),
             ("quota-backend-bytes: 1Gi\netcd-servers: [http://127.0.0.1:1]", "applies to the embedded etcd"),
         ] {
-            let error = Config::load(ServerArgs {
-                node_name: args(text).node_name.or(Some("n".into())),
-                ..args(text)
-            })
-            .expect_err(text);
+            // Without locations the message names the flag rather than the file.
+            let mut flags = ParsedFlags { locations: Default::default(), ..args(text) };
+            flags.args.node_name.get_or_insert_with(|| "n".into());
+            let error = Config::load(flags).expect_err(text);
             assert!(format!("{error:#}").contains(want), "{text}: {error:#}");
         }
     }

@@ -5,7 +5,7 @@
 
 use crate::certificates::{self, Served};
 use crate::cluster;
-use crate::config::{Config, OutsideEtcd, Quota};
+use crate::config::{Config, ExternalEtcd, Quota};
 use crate::parts::certificate_signer::SigningCas;
 use crate::parts::feature_gates;
 use crate::parts::token_signer::Signer;
@@ -53,7 +53,7 @@ pub(crate) fn pki_config(config: &Config) -> isopod_pki::Config {
     if !config.bind_address.is_unspecified() {
         addresses.push(config.bind_address);
     }
-    for san in &config.tls_san {
+    for san in &config.flags.tls_san {
         match san.parse::<IpAddr>() {
             Ok(address) => addresses.push(address),
             Err(_) => names.push(san.clone()),
@@ -65,7 +65,7 @@ pub(crate) fn pki_config(config: &Config) -> isopod_pki::Config {
         server_names: names,
         node_addresses: addresses,
         service_address: config.kubernetes_service_ip(),
-        cluster_domain: config.cluster_domain.clone(),
+        cluster_domain: config.flags.cluster_domain.clone(),
     }
 }
 
@@ -78,7 +78,7 @@ async fn store(
     shutdown: &CancellationToken,
 ) -> Result<(Arc<dyn Store>, Option<Member>)> {
     if let Some(etcd) = &config.etcd {
-        return Ok((outside_store(etcd).await?, None));
+        return Ok((external_store(etcd).await?, None));
     }
     let quota = Quota::new(config.quota_bytes, &config.data_dir);
     if cluster::is_clustered(config) {
@@ -103,13 +103,13 @@ async fn store(
     Ok((engine, None))
 }
 
-async fn outside_store(etcd: &OutsideEtcd) -> Result<Arc<dyn Store>> {
+async fn external_store(etcd: &ExternalEtcd) -> Result<Arc<dyn Store>> {
     crate::parts::etcd_client(&etcd.servers, etcd.ca.as_deref(), etcd.cert.as_deref(), etcd.key.as_deref())
         .await
 }
 
 fn tokens(config: &Config, pki: &Pki) -> Result<ServiceAccountTokens> {
-    let issuer = format!("https://kubernetes.default.svc.{}", config.cluster_domain);
+    let issuer = format!("https://kubernetes.default.svc.{}", config.flags.cluster_domain);
     ServiceAccountTokens::new(
         &issuer,
         &[],
@@ -121,7 +121,8 @@ fn tokens(config: &Config, pki: &Pki) -> Result<ServiceAccountTokens> {
 
 fn api_config(config: &Config, pki: &Pki, served: &Served) -> Result<isopod_apiserver::Config> {
     let tokens = tokens(config, pki)?;
-    let mut api = isopod_apiserver::Config::new(config.node_ip(), config.https_port, config.service_cidrs[0]);
+    let mut api =
+        isopod_apiserver::Config::new(config.node_ip(), config.flags.https_port, config.service_cidrs[0]);
     api.service_cidrs.clone_from(&config.service_cidrs);
     api.kubelet_tls = Some(served.to_kubelets.clone());
     api.proxy_client = Some(served.proxy_client.clone());
@@ -131,12 +132,12 @@ fn api_config(config: &Config, pki: &Pki, served: &Served) -> Result<isopod_apis
     api.authentication.service_accounts = Some(Arc::new(tokens));
     api.authentication.bootstrap_tokens = true;
     // Another file that the flags name takes its place.
-    if config.api.encryption_provider_config.is_none() {
+    if config.flags.api.encryption_provider_config.is_none() {
         let own = encryption::parse(&pki.encryption_config).context("pki/encryption-config.yaml")?;
         let file = config.data_dir.join("pki/encryption-config.yaml");
-        api.encryption = Some(Arc::new(config.api.follow(own, &file)));
+        api.encryption = Some(Arc::new(config.flags.api.follow(own, &file)));
     }
-    config.api.apply(&mut api, Some(&config.audit_log()))?;
+    config.flags.api.apply(&mut api, Some(&config.audit_log()))?;
     Ok(api)
 }
 
@@ -147,7 +148,7 @@ fn node_settings(config: &Config, pki: &Pki) -> NodeSettings {
         serving_ca: pki.serving_ca.certificate_pem().to_owned(),
         cluster_cidr: config.cluster_cidrs.clone(),
         service_cluster_ip_range: config.service_cidrs.clone(),
-        cluster_domain: config.cluster_domain.clone(),
+        cluster_domain: config.flags.cluster_domain.clone(),
         cluster_dns: config.dns_service_ip(),
     }
 }
@@ -185,7 +186,7 @@ fn component(name: &str) -> UserInfo {
 impl ControlPlane {
     /// Starts everything. Listens before anything is written, so that an occupied port leaves the data untouched.
     pub(crate) async fn start(config: &Config, shutdown: &CancellationToken) -> Result<Self> {
-        let address = SocketAddr::new(config.bind_address, config.https_port);
+        let address = SocketAddr::new(config.bind_address, config.flags.https_port);
         let listener = TcpListener::bind(address)
             .await
             .with_context(|| format!("cannot listen on {address} (--bind-address, --https-port)"))?;
@@ -249,7 +250,7 @@ impl ControlPlane {
         let (client, informers) = (self.client("system:kube-scheduler"), self.informers.clone());
         let scheduler = isopod_scheduler::Config {
             leader_elect: identity.as_deref().map(isopod_scheduler::leader_election),
-            gang_scheduling: feature_gates::parse(&config.api.feature_gates)?.has(Gate::GangScheduling),
+            gang_scheduling: feature_gates::parse(&config.flags.api.feature_gates)?.has(Gate::GangScheduling),
             ..isopod_scheduler::Config::default()
         };
         let stop = shutdown.clone();
@@ -310,8 +311,8 @@ fn controller_config(config: &Config, pki: &Pki) -> Result<isopod_controller_man
         token_signer: Some(Arc::new(signer)),
         certificate_signer: Some(Arc::new(signing_cas)),
         api_server_hosts: names.dns_names.into_iter().chain(addresses).collect(),
-        controllers: config.controllers.clone(),
-        max_unavailable_stateful_set: feature_gates::parse(&config.api.feature_gates)?
+        controllers: config.flags.controllers.clone(),
+        max_unavailable_stateful_set: feature_gates::parse(&config.flags.api.feature_gates)?
             .has(Gate::MaxUnavailableStatefulSet),
         ..isopod_controller_manager::Config::default()
     })

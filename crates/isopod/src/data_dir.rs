@@ -1,11 +1,19 @@
 //! Keeps the data directory private to its owner, since it contains keys and the cluster's state.
 
+use crate::process;
 use anyhow::{Context, Result, bail};
+use nix::fcntl::{Flock, FlockArg};
 use nix::unistd::geteuid;
+use std::fs::File;
 use std::io::ErrorKind;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
+use std::time::{Duration, Instant};
 
+/// The directory of the container runtime and its images, in the data directory.
+pub(crate) const RUNTIME: &str = "runtime";
+/// Time to wait for another server's lock.
+const LOCK_PATIENCE: Duration = Duration::from_secs(2);
 /// Names that a data directory of ours has.
 const OURS: &[&str] = &["etcd", "kubelet", "lock", "manifests", "pki", "runtime", "server.log"];
 /// Files that show a directory to be a data directory, unlike names that /var/lib or /run have too.
@@ -41,6 +49,30 @@ pub(crate) fn prepare(path: &Path) -> Result<()> {
     }
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o700))
         .with_context(|| format!("failed to restrict {}", path.display()))
+}
+
+/// Keeps a second server off the same data.
+pub(crate) fn lock(data_dir: &Path) -> Result<Flock<File>> {
+    let path = data_dir.join("lock");
+    let file = File::create(&path).with_context(|| format!("failed to create {}", path.display()))?;
+    // A server that was just killed holds its lock until the kernel has taken it apart.
+    let until = Instant::now() + LOCK_PATIENCE;
+    let mut file = file;
+    loop {
+        match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
+            Ok(lock) => return Ok(lock),
+            Err((back, nix::errno::Errno::EWOULDBLOCK)) if Instant::now() < until => {
+                file = back;
+                process::pause(Duration::from_millis(20));
+            }
+            Err((_, nix::errno::Errno::EWOULDBLOCK)) => {
+                bail!("data directory {} is in use by another server", data_dir.display())
+            }
+            Err((_, error)) => {
+                return Err(error).with_context(|| format!("failed to lock {}", path.display()));
+            }
+        }
+    }
 }
 
 /// Refuses who may not enter the directory. To them it looks as if nothing were in it.

@@ -1,6 +1,6 @@
 //! `isopod demo`: a Deployment of three pods behind a Service, using an image built from this binary.
 
-use crate::cli::DemoArgs;
+use crate::flags::Directories;
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use isopod_api::json;
@@ -13,6 +13,16 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
+
+/// Flags of `isopod demo`.
+#[derive(Args, Debug, Clone)]
+pub(crate) struct DemoArgs {
+    #[command(flatten)]
+    pub(crate) directories: Directories,
+    /// Delete the demo
+    #[arg(long)]
+    pub(crate) delete: bool,
+}
 
 /// Name of the image that the binary is packed as.
 pub(crate) const IMAGE: &str = "isopod.local/demo:v1";
@@ -130,7 +140,7 @@ async fn rolled_out(client: kube::Client) -> Result<()> {
 
 /// Runs the demo against a running cluster.
 pub(crate) async fn run(args: DemoArgs) -> Result<()> {
-    let client = crate::status::admin_client(&args.place.data_dir).await?;
+    let client = crate::admin::admin_client(&args.directories.data_dir).await?;
     let deployments: Api<Deployment> = Api::namespaced(client.clone(), NAMESPACE);
     let services: Api<Service> = Api::namespaced(client.clone(), NAMESPACE);
     if args.delete {
@@ -146,7 +156,7 @@ pub(crate) async fn run(args: DemoArgs) -> Result<()> {
         println!("demo deleted");
         return Ok(());
     }
-    crate::image::ensure_demo_image(&args.place)?;
+    crate::image::ensure_demo_image(&args.directories)?;
     let params = PatchParams::apply("isopod-demo").force();
     deployments
         .patch(NAME, &params, &Patch::Apply(deployment()))

@@ -11,9 +11,11 @@ const BYTES_MAX: u64 = 4 << 20;
 
 /// What the file holds.
 pub(crate) fn bytes(flag: &str, path: &Path) -> Result<Vec<u8>> {
-    let place = || format!("--{flag}: failed to read {}", path.display());
+    let location = || format!("--{flag}: failed to read {}", path.display());
     let mut bytes = Vec::new();
-    File::open(path).and_then(|file| file.take(BYTES_MAX + 1).read_to_end(&mut bytes)).with_context(place)?;
+    File::open(path)
+        .and_then(|file| file.take(BYTES_MAX + 1).read_to_end(&mut bytes))
+        .with_context(location)?;
     let fits = bytes.len() as u64 <= BYTES_MAX;
     ensure!(fits, "--{flag}: {} is larger than {} MiB", path.display(), BYTES_MAX >> 20);
     Ok(bytes)
@@ -42,45 +44,48 @@ pub(crate) fn with_line(text: &str, fault: &str) -> String {
 }
 
 /// Where settings stand in configuration files that are flags by other names.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(crate) struct SettingLocations(Vec<SettingLocation>);
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 struct SettingLocation {
     /// The flag, with its dashes, and the field if no other word is written so.
     names: Vec<String>,
     /// File, line and field.
-    place: String,
+    location: String,
 }
 
 /// A place in a file.
-pub(crate) fn place(file: &Path, line: Option<usize>, field: &str) -> String {
+pub(crate) fn location(file: &Path, line: Option<usize>, field: &str) -> String {
     let line = line.map(|line| format!("line {line}: ")).unwrap_or_default();
     format!("{}: {line}{field}", file.display())
 }
 
 impl SettingLocations {
     /// Notes that a flag is set by a field.
-    pub(crate) fn add(&mut self, flag: &str, field: &str, place: String) {
+    pub(crate) fn add(&mut self, flag: &str, field: &str, location: String) {
         let mut names = vec![format!("--{flag}")];
         if field.contains(|c: char| c.is_ascii_uppercase() || c == '.') {
             names.push(field.to_owned());
         }
-        self.0.push(SettingLocation { names, place });
+        self.0.push(SettingLocation { names, location });
     }
 
     /// A fault of what the flags say, told of the file if that says it.
-    pub(crate) fn tell(&self, fault: String) -> String {
-        let named = self.0.iter().flat_map(|place| place.names.iter().map(move |name| (name, &place.place)));
-        let found = named.filter_map(|(name, place)| Some((word(&fault, name)?, name, place)));
-        let Some((at, name, place)) = found.min_by_key(|(at, name, _)| (*at, name.len())) else {
+    pub(crate) fn annotate(&self, fault: String) -> String {
+        let named = self
+            .0
+            .iter()
+            .flat_map(|location| location.names.iter().map(move |name| (name, &location.location)));
+        let found = named.filter_map(|(name, location)| Some((word(&fault, name)?, name, location)));
+        let Some((at, name, location)) = found.min_by_key(|(at, name, _)| (*at, name.len())) else {
             return fault;
         };
         match &fault[..at] {
             before if before.is_empty() || before.ends_with(": ") => {
-                format!("{place}{}", &fault[at + name.len()..])
+                format!("{location}{}", &fault[at + name.len()..])
             }
-            _ => format!("{place}: {fault}"),
+            _ => format!("{location}: {fault}"),
         }
     }
 }
@@ -100,10 +105,10 @@ pub(crate) fn files(flag: &str, path: &Path, extensions: &[&str]) -> Result<Vec<
     if !path.is_dir() {
         return Ok(vec![path.to_owned()]);
     }
-    let place = || format!("--{flag}: {}", path.display());
+    let location = || format!("--{flag}: {}", path.display());
     let mut files = Vec::new();
-    for entry in std::fs::read_dir(path).with_context(place)? {
-        files.push(entry.with_context(place)?.path());
+    for entry in std::fs::read_dir(path).with_context(location)? {
+        files.push(entry.with_context(location)?.path());
     }
     files.retain(|file| {
         let extension = file.extension().unwrap_or_default();
@@ -128,9 +133,9 @@ mod tests {
         for bytes in [&b"a"[..], b"\xef\xbb\xbfa", b"\xff\xfea\0", b"\0a"] {
             assert_eq!(read(bytes).as_deref(), Ok("a"));
         }
-        let place = format!("--config: {}", path.display());
+        let location = format!("--config: {}", path.display());
         let error = read(b"a\n\xfc").expect_err("no Unicode");
-        assert!(error.starts_with(&format!("{place}: line 2: byte 0xfc is not UTF-8")), "{error}");
+        assert!(error.starts_with(&format!("{location}: line 2: byte 0xfc is not UTF-8")), "{error}");
         let endless = text("config", Path::new("/dev/zero")).expect_err("endless").to_string();
         assert_eq!(endless, "--config: /dev/zero is larger than 4 MiB");
     }
@@ -154,11 +159,11 @@ mod tests {
     }
 
     #[test]
-    fn what_a_file_says_is_told_of_the_file() {
-        let mut places = SettingLocations::default();
+    fn errors_name_the_location_in_the_file() {
+        let mut locations = SettingLocations::default();
         let file = Path::new("/k.yaml");
-        places.add("max-pods", "maxPods", place(file, Some(3), "maxPods"));
-        places.add("port", "port", place(file, Some(4), "port"));
+        locations.add("max-pods", "maxPods", location(file, Some(3), "maxPods"));
+        locations.add("port", "port", location(file, Some(4), "port"));
         for (fault, want) in [
             ("--max-pods: 0 is none", "/k.yaml: line 3: maxPods: 0 is none"),
             ("kubelet: maxPods must be positive", "/k.yaml: line 3: maxPods must be positive"),
@@ -166,7 +171,7 @@ mod tests {
             ("can't use --port", "/k.yaml: line 4: port: can't use --port"),
             ("--max-pods-x, the port", "--max-pods-x, the port"),
         ] {
-            assert_eq!(places.tell(fault.to_owned()), want);
+            assert_eq!(locations.annotate(fault.to_owned()), want);
         }
     }
 

@@ -1,21 +1,51 @@
 //! `isopod image`: manages the node's images directly in the image store.
 
-use crate::cli::{Directories, ImageArgs, ImageCommand};
+use crate::data_dir::RUNTIME;
+use crate::flags::Directories;
 use anyhow::{Context, Result, bail};
+use clap::{Args, Subcommand};
 use isopod_runtime::images::{ImageStore, ImportOptions, PackOptions, pack_binary};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-/// Where the runtime keeps images and containers, below the data directory.
-pub(crate) const RUNTIME: &str = "runtime";
+/// Flags of `isopod image`.
+#[derive(Args, Debug, Clone)]
+pub(crate) struct ImageArgs {
+    #[command(flatten)]
+    pub(crate) directories: Directories,
+    #[command(subcommand)]
+    pub(crate) command: ImageCommand,
+}
 
-fn open(place: &Directories) -> Result<ImageStore> {
-    let root = place.data_dir.join(RUNTIME);
+/// What to do with images.
+#[derive(Subcommand, Debug, Clone)]
+pub(crate) enum ImageCommand {
+    /// Import images from a Docker or OCI archive
+    Import {
+        /// Archive from `docker save` or of an OCI image layout, uncompressed or gzipped
+        file: PathBuf,
+        /// Name for the image of a single-image archive, e.g. if the archive has none
+        #[arg(long, value_name = "NAME")]
+        name: Option<String>,
+    },
+    /// List images with their names, IDs and sizes
+    #[command(alias = "ls")]
+    List,
+    /// Remove images
+    Rm {
+        /// Image names or IDs
+        #[arg(required = true)]
+        names: Vec<String>,
+    },
+}
+
+fn open(directories: &Directories) -> Result<ImageStore> {
+    let root = directories.data_dir.join(RUNTIME);
     ImageStore::open(&root).with_context(|| format!("failed to open the image store in {}", root.display()))
 }
 
 /// Runs the subcommand.
 pub(crate) fn run(args: ImageArgs) -> Result<()> {
-    let data_dir = &args.place.data_dir;
+    let data_dir = &args.directories.data_dir;
     crate::data_dir::require_entry(data_dir)?;
     if let ImageCommand::Import { .. } = args.command {
         // Images can be there before the first server.
@@ -27,7 +57,7 @@ pub(crate) fn run(args: ImageArgs) -> Result<()> {
     {
         bail!("{} has no images and was never used by a node (--data-dir)", data_dir.display());
     }
-    let store = open(&args.place)?;
+    let store = open(&args.directories)?;
     match args.command {
         ImageCommand::Import { file, name } => {
             // There may be no registry to get it from again.
@@ -68,8 +98,8 @@ fn list(store: &ImageStore) -> Result<()> {
 }
 
 /// Packs this binary as the demo's image, unless the same is there already.
-pub(crate) fn ensure_demo_image(place: &Directories) -> Result<()> {
-    let store = open(place)?;
+pub(crate) fn ensure_demo_image(directories: &Directories) -> Result<()> {
+    let store = open(directories)?;
     let exe = std::env::current_exe().context("failed to find the isopod binary")?;
     pack(&store, &exe)
 }

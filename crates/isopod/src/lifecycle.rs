@@ -3,14 +3,15 @@
 mod down;
 mod up_agent;
 
-pub(crate) use down::down;
+pub(crate) use down::{DownArgs, down};
 
-use crate::cli::UpArgs;
-use crate::config::{Config, list};
+use crate::config::Config;
+use crate::flags::{ParsedFlags, ServerArgs, config_file};
 use crate::process::Process;
 use crate::role::{self, Role};
-use crate::{data_dir, server_log, status};
+use crate::{admin, data_dir, server_log};
 use anyhow::{Context, Result, bail};
+use clap::Args;
 use isopod_membership::user_kubeconfig::{self, Files, Ours};
 use k8s_openapi::api::core::v1::Node;
 use kube::Api;
@@ -25,111 +26,33 @@ use std::time::{Duration, Instant};
 /// Lines of the log shown when the server ends at start.
 const LOG_LINES: usize = 15;
 
+/// Flags of `isopod up`.
+#[derive(Args, Debug, Clone)]
+pub(crate) struct UpArgs {
+    #[command(flatten)]
+    pub(crate) server: ParsedFlags<ServerArgs>,
+    /// Do not add a context to the user's kubeconfig
+    #[arg(long, help_heading = "Startup")]
+    pub(crate) no_context: bool,
+    /// Seconds to wait for the node to become Ready
+    #[arg(long, default_value_t = 60, value_name = "N", help_heading = "Startup")]
+    pub(crate) timeout_seconds: u64,
+}
+
 /// Where the server that is started finds the token to join with: on its command line everybody could read it.
 fn token_file(data_dir: &Path) -> PathBuf {
     data_dir.join("join.token")
 }
 
-/// The flags of `isopod server` that make the same configuration.
-fn server_flags(config: &Config) -> Vec<OsString> {
-    // All fields by name, so that none can be forgotten.
-    let Config {
-        data_dir,
-        run_dir,
-        bind_address,
-        https_port,
-        node_name,
-        node_ips,
-        cluster_cidrs,
-        service_cidrs,
-        cluster_domain,
-        kubeconfig,
-        tls_san,
-        agent,
-        etcd,
-        quota_bytes,
-        cluster_init,
-        join,
-        kubelet_port,
-        user_namespace_ids_per_pod,
-        proxy_mode,
-        ingress,
-        plugins,
-        overlay,
-        single_process_oom_kill,
-        manifests,
-        log_level,
-        node_monitor_grace_period,
-        controllers,
-        api,
-        snapshots,
-        images,
-    } = config;
-    let mut flags: Vec<OsString> = vec!["server".into()];
-    let mut flag = |name: &str, value: &std::ffi::OsStr| {
-        flags.push(name.into());
-        flags.push(value.to_owned());
-    };
-    flag("--data-dir", data_dir.as_os_str());
-    flag("--run-dir", run_dir.as_os_str());
-    flag("--bind-address", bind_address.to_string().as_ref());
-    flag("--https-port", https_port.to_string().as_ref());
-    flag("--node-name", node_name.as_ref());
-    flag("--node-ip", list(node_ips).as_ref());
-    flag("--cluster-cidr", list(cluster_cidrs).as_ref());
-    flag("--service-cluster-ip-range", list(service_cidrs).as_ref());
-    flag("--cluster-domain", cluster_domain.as_ref());
-    flag("--write-kubeconfig", kubeconfig.as_os_str());
-    flag("--kubelet-port", kubelet_port.to_string().as_ref());
-    flag("--user-namespace-ids-per-pod", user_namespace_ids_per_pod.to_string().as_ref());
-    if let Some(mode) = proxy_mode {
-        flag("--proxy-mode", mode.to_string().as_ref());
+/// The arguments that start `isopod server` with the same flags, which must already include the configuration file's.
+pub(crate) fn server_arguments(flags: &ParsedFlags<ServerArgs>, token_file: &Path) -> Result<Vec<OsString>> {
+    let mut values = flags.absolute_values()?;
+    if let Some(token) = values.0.get_mut("token") {
+        let mut reference = OsString::from("@");
+        reference.push(token_file);
+        *token = vec![reference];
     }
-    if let Some(plugins) = plugins {
-        flag("--cni-conf-dir", plugins.configuration.as_os_str());
-        plugins.plugins.iter().for_each(|directory| flag("--cni-bin-dir", directory.as_os_str()));
-    }
-    flag("--pod-manifest-path", manifests.as_os_str());
-    flag("--log-level", log_level.as_ref());
-    let grace = format!("{}ms", node_monitor_grace_period.as_millis());
-    flag("--node-monitor-grace-period", grace.as_ref());
-    flag("--controllers", controllers.join(",").as_ref());
-    for san in tls_san {
-        flag("--tls-san", san.as_ref());
-    }
-    if let Some(bytes) = quota_bytes {
-        flag("--quota-backend-bytes", bytes.to_string().as_ref());
-    }
-    if let Some(etcd) = etcd {
-        flag("--etcd-servers", etcd.servers.join(",").as_ref());
-        for (name, path) in
-            [("--etcd-cafile", &etcd.ca), ("--etcd-certfile", &etcd.cert), ("--etcd-keyfile", &etcd.key)]
-        {
-            if let Some(path) = path {
-                flag(name, path.as_os_str());
-            }
-        }
-    }
-    if let Some(single) = single_process_oom_kill {
-        flags.push(format!("--single-process-oom-kill={single}").into());
-    }
-    flags.extend(overlay.arguments().into_iter().map(OsString::from));
-    flags.push(format!("--ingress={ingress}").into());
-    if !*agent {
-        flags.push("--disable-agent".into());
-    }
-    if *cluster_init {
-        flags.push("--cluster-init".into());
-    }
-    if let Some(join) = join {
-        let mut token: OsString = "@".into();
-        token.push(token_file(data_dir));
-        flags.extend(["--server".into(), join.server.clone().into(), "--token".into(), token]);
-    }
-    flags.extend(api.arguments());
-    flags.extend(snapshots.arguments());
-    flags.extend(images.arguments());
-    flags
+    Ok(std::iter::once("server".into()).chain(values.arguments()).collect())
 }
 
 /// A server or agent that `isopod up` has started.
@@ -182,10 +105,12 @@ fn step(begin: Instant, text: &str) {
 /// Starts the server, or the agent in an agent's data directory, unless it runs, and waits for the node to be Ready.
 pub(crate) async fn up(args: UpArgs) -> Result<()> {
     let begin = Instant::now();
-    let config = Config::load(args.server.clone())?;
+    let flags = config_file::merge(args.server.clone())?;
+    let config = Config::load(flags.clone())?;
     data_dir::require_entry(&config.data_dir)?;
     if let Role::Agent(joined) = Role::of(&config.data_dir)? {
-        return up_agent::up(&config.data_dir, &joined, Duration::from_secs(args.timeout_seconds)).await;
+        let timeout = Duration::from_secs(args.timeout_seconds);
+        return up_agent::up(&config.data_dir, &args.server, &joined, timeout).await;
     }
     if let Some(server) = Process::of(&config.data_dir) {
         step(begin, &format!("server is already running, pid {}", server.pid));
@@ -204,7 +129,8 @@ pub(crate) async fn up(args: UpArgs) -> Result<()> {
             isopod_pki::write_private(&token, join.token.to_string().as_bytes())
                 .context("failed to pass the token to the server")?;
         }
-        let mut server = Background::start("server", server_flags(&config), &config.data_dir, begin)?;
+        let arguments = server_arguments(&flags, &token)?;
+        let mut server = Background::start("server", arguments, &config.data_dir, begin)?;
         let outcome = wait_ready(&config, begin, args.timeout_seconds, || server.check_running()).await;
         // Read or not, it has served its purpose.
         let _ = std::fs::remove_file(&token);
@@ -276,7 +202,7 @@ async fn look(config: &Config) -> (bool, String) {
         Ok(client) => client,
         Err(error) => return (false, format!("kubeconfig: {error}")),
     };
-    match status::text_of(&client, "/readyz").await {
+    match admin::text_of(&client, "/readyz").await {
         Ok(text) if text.trim() == "ok" => {}
         Ok(text) => return (false, format!("the API server is not ready: {text}")),
         Err(error) => return (false, format!("the API server is not responding: {error:#}")),
@@ -285,52 +211,8 @@ async fn look(config: &Config) -> (bool, String) {
         return (true, String::new());
     }
     match Api::<Node>::all(client).get_opt(&config.node_name).await {
-        Ok(Some(node)) if status::is_ready(&node) => (true, String::new()),
+        Ok(Some(node)) if admin::is_ready(&node) => (true, String::new()),
         Ok(_) => (false, "the node is not Ready".into()),
         Err(error) => (false, format!("the API server is not responding: {error}")),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::cli::{Cli, Command as Subcommand};
-    use clap::Parser;
-
-    fn server(arguments: &[OsString]) -> Config {
-        let cli =
-            Cli::try_parse_from([OsString::from("isopod")].iter().chain(arguments)).expect("valid flags");
-        let Subcommand::Server(args) = cli.command else { panic!("a server") };
-        Config::load(args).expect("a configuration")
-    }
-
-    /// `isopod up` passes its flags on to the server.
-    #[test]
-    fn the_server_is_told_everything() {
-        let directory = tempfile::tempdir().expect("a directory");
-        let token = format!("{}.abcdef.0123456789abcdef", "0".repeat(64));
-        std::fs::write(token_file(directory.path()), &token).expect("written");
-        let data = directory.path().to_string_lossy().into_owned();
-        for flags in [
-            vec!["--disable-agent", "--cluster-init", "--controllers=*,-job-controller", "--tls-san", "a,b"],
-            vec!["--server", "https://192.0.2.1:6443", "--token", &token, "--node-name", "n"],
-            vec!["--etcd-servers", "http://192.0.2.1:2379", "--node-monitor-grace-period=10s"],
-            vec!["--overlay=vxlan", "--overlay-endpoint=203.0.113.1"],
-            vec!["--private-registry=/r.yaml", "--registry-config-path=/certs.d"],
-            vec![
-                "--ingress=false",
-                "--cni-conf-dir=/etc/cni/net.d",
-                "--cni-bin-dir=/a,/b",
-                "--proxy-mode=userspace",
-            ],
-            vec![
-                "--cluster-cidr=10.42.0.0/16,fd42::/48",
-                "--service-cluster-ip-range=fd43::/108,10.43.0.0/16",
-            ],
-        ] {
-            let first = ["server", "--data-dir", &data, "--node-ip", "192.0.2.7"];
-            let asked = server(&first.into_iter().chain(flags).map(OsString::from).collect::<Vec<_>>());
-            assert_eq!(format!("{:?}", server(&server_flags(&asked))), format!("{asked:?}"));
-        }
     }
 }

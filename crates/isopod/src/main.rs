@@ -8,8 +8,8 @@
 mod output;
 
 mod access;
+mod admin;
 mod agent;
-mod agent_flags;
 mod certificates;
 mod check;
 mod cli;
@@ -20,6 +20,7 @@ mod control_plane;
 mod data_dir;
 mod demo;
 mod flag_file;
+mod flags;
 mod image;
 mod lifecycle;
 mod manual;
@@ -31,6 +32,7 @@ mod role;
 mod run_dir;
 mod server;
 mod server_log;
+mod shutdown;
 mod snapshot;
 mod status;
 mod store_status;
@@ -138,17 +140,25 @@ async fn run(command: Command) -> Result<()> {
         Command::KubeProxy(flags) => parts::proxy::run(flags).await,
         Command::DemoServer(flags) => demo::serve(flags).await,
         Command::Completion(args) => {
-            manual::completion(&args);
+            manual::completion(&args, Cli::command());
             Ok(())
         }
-        Command::ManPages(args) => manual::man_pages(&args),
+        Command::ManPages(args) => manual::man_pages(&args, Cli::command()),
+    }
+}
+
+/// Reads the server's configuration file before logging starts, since it may set the log level.
+fn with_config_file(command: Command) -> Result<Command> {
+    match command {
+        Command::Server(flags) => flags::config_file::merge(flags).map(Command::Server),
+        other => Ok(other),
     }
 }
 
 fn log_filter(command: &Command) -> String {
     match command {
-        Command::Server(args) => args.log_level.clone().unwrap_or_else(|| "info".into()),
-        Command::Agent(args) => args.log_level.clone(),
+        Command::Server(flags) => flags.args.log.log_level.clone(),
+        Command::Agent(flags) => flags.args.log.log_level.clone(),
         Command::Etcd(_)
         | Command::KubeApiserver(_)
         | Command::KubeScheduler(_)
@@ -179,10 +189,11 @@ fn main() -> ExitCode {
     let (cli, adopted) = parse(arguments, std::env::vars_os()).unwrap_or_else(|error| error.exit());
     // Clients are built with the process's default cryptography.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let started = log_to_stderr(&log_filter(&cli.command)).and_then(|()| {
+    let started = with_config_file(cli.command).and_then(|command| {
+        log_to_stderr(&log_filter(&command))?;
         adopted.notes.iter().for_each(|note| tracing::warn!("{note}"));
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-        let ran = runtime.block_on(run(cli.command)).and_then(|()| output::finish());
+        let ran = runtime.block_on(run(command)).and_then(|()| output::finish());
         // What still waits then waits for a disk or a file server, maybe for ever.
         runtime.shutdown_timeout(LEFT_OVER_TIME_MAX);
         ran
@@ -190,7 +201,7 @@ fn main() -> ExitCode {
     match started {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("isopod: {}", adopted.places.tell(output::told(&error)));
+            eprintln!("isopod: {}", adopted.locations.annotate(output::format_error(&error)));
             ExitCode::FAILURE
         }
     }

@@ -1,8 +1,7 @@
 //! Man pages and shell completions, generated from the command-line declarations.
 
-use crate::cli::Cli;
 use anyhow::{Context, Result};
-use clap::{Args, CommandFactory};
+use clap::{Args, Command};
 use clap_complete::Shell;
 use std::path::PathBuf;
 
@@ -21,16 +20,15 @@ pub(crate) struct ManPagesArgs {
 }
 
 /// Prints what makes a shell complete commands and flags.
-pub(crate) fn completion(args: &CompletionArgs) {
+pub(crate) fn completion(args: &CompletionArgs, mut cli: Command) {
     let mut script = Vec::new();
-    clap_complete::generate(args.shell, &mut Cli::command(), "isopod", &mut script);
+    clap_complete::generate(args.shell, &mut cli, "isopod", &mut script);
     print!("{}", String::from_utf8_lossy(&script));
 }
 
 /// Writes a manual page for each command that users see.
-pub(crate) fn man_pages(args: &ManPagesArgs) -> Result<()> {
+pub(crate) fn man_pages(args: &ManPagesArgs, cli: Command) -> Result<()> {
     let directory = &args.directory;
-    let written =
-        std::fs::create_dir_all(directory).and_then(|()| clap_mangen::generate_to(Cli::command(), directory));
+    let written = std::fs::create_dir_all(directory).and_then(|()| clap_mangen::generate_to(cli, directory));
     written.with_context(|| format!("failed to write manual pages to {}", directory.display()))
 }

@@ -46,7 +46,7 @@ pub(crate) fn remark(text: std::fmt::Arguments<'_>) {
 
 /// An error with its causes, each said once: many repeat what they come from. Of what is wrong with a configuration file
 /// (`--flag: file: …`) the line is said too.
-pub(crate) fn told(error: &anyhow::Error) -> String {
+pub(crate) fn format_error(error: &anyhow::Error) -> String {
     let mut text = String::new();
     let mut file: Option<String> = None;
     for cause in error.chain() {
@@ -91,13 +91,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_cause_is_told_once() {
+    fn each_cause_is_printed_once() {
         let missing = || Error::from(ErrorKind::NotFound);
         let repeated = anyhow::Error::new(missing()).context(format!("open f: {}", missing()));
-        assert_eq!(told(&repeated.context("import")), "import: open f: entity not found");
+        assert_eq!(format_error(&repeated.context("import")), "import: open f: entity not found");
         let status = kube::core::Status::failure("secrets \"x\" not found", "NotFound").with_code(404);
         let answer = anyhow::Error::new(kube::Error::Api(status.boxed())).context("delete token x");
-        assert_eq!(told(&answer), "delete token x: secrets \"x\" not found");
+        assert_eq!(format_error(&answer), "delete token x: secrets \"x\" not found");
     }
 
     #[test]
@@ -108,6 +108,6 @@ mod tests {
         let context = format!("--authentication-config: {}", file.display());
         let fault = anyhow::Error::msg("jwt[0].issuer.url: Invalid value: \"x\"").context(context.clone());
         let want = format!("start: {context}: line 4: jwt[0].issuer.url: Invalid value: \"x\"");
-        assert_eq!(told(&fault.context("start")), want);
+        assert_eq!(format_error(&fault.context("start")), want);
     }
 }

@@ -157,7 +157,7 @@ mod tests {
     #[test]
     fn a_copied_pid_file_names_no_server() {
         let [original, copy] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
-        let _lock = crate::server::lock(original.path()).expect("locked");
+        let _lock = crate::data_dir::lock(original.path()).expect("locked");
         write_pid_file(original.path()).expect("written");
         for name in ["lock", PID_FILE] {
             std::fs::copy(original.path().join(name), copy.path().join(name)).expect("copied");

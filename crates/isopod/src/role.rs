@@ -78,19 +78,15 @@ pub(crate) fn record_store(config: &Config) -> Result<()> {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "a test may panic")]
     use super::*;
-    use crate::cli::ServerArgs;
+    use crate::flags::tests::parse;
 
     #[test]
     fn a_forgotten_external_store_is_no_new_cluster() {
         let dir = tempfile::tempdir().unwrap();
         let config = |servers: &[&str]| {
-            Config::load(ServerArgs {
-                data_dir: Some(dir.path().into()),
-                node_name: Some("n".into()),
-                etcd_servers: servers.iter().map(ToString::to_string).collect(),
-                ..ServerArgs::default()
-            })
-            .unwrap()
+            let mut line = vec![format!("--data-dir={}", dir.path().display()), "--node-name=n".to_owned()];
+            line.extend(servers.iter().map(|server| format!("--etcd-servers={server}")));
+            Config::load(parse(&line)).unwrap()
         };
         let (built_in, external) = (config(&[]), config(&["http://192.0.2.1:2379"]));
         check_server(&built_in).unwrap();

@@ -3,8 +3,8 @@
 //! The two are separate flags with separate defaults. Each directory records the other when a node starts, so that
 //! `isopod down --data-dir OTHER` stops the containers of that node and not those in the default run directory.
 
-use crate::cli::Directories;
-use crate::config::RUN_DIR;
+use crate::flags::Directories;
+use crate::flags::RUN_DIR;
 use anyhow::{Context, Result};
 use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -33,9 +33,11 @@ pub(crate) fn claim(data_dir: &Path, run_dir: &Path) -> Result<()> {
 }
 
 /// The run directory to act on: `--run-dir` if it is not the default, else the one that the node last used.
-pub(crate) fn of(place: &Directories) -> PathBuf {
-    let recorded = read_path(&place.data_dir.join(RUN_DIR_FILE));
-    recorded.filter(|_| place.run_dir == Path::new(RUN_DIR)).unwrap_or_else(|| place.run_dir.clone())
+pub(crate) fn of(directories: &Directories) -> PathBuf {
+    let recorded = read_path(&directories.data_dir.join(RUN_DIR_FILE));
+    recorded
+        .filter(|_| directories.run_dir == Path::new(RUN_DIR))
+        .unwrap_or_else(|| directories.run_dir.clone())
 }
 
 /// The data directory that the run directory belongs to, if it is not `data_dir` and still exists.
@@ -55,13 +57,13 @@ mod tests {
         let [data, run, other, link] =
             ["data", "run", "other", "link"].map(|name| tmp.path().canonicalize().unwrap().join(name));
         std::fs::create_dir(&data).unwrap();
-        let place = |run_dir: &Path| Directories { data_dir: data.clone(), run_dir: run_dir.into() };
-        assert_eq!(of(&place(Path::new(RUN_DIR))), Path::new(RUN_DIR));
+        let directories = |run_dir: &Path| Directories { data_dir: data.clone(), run_dir: run_dir.into() };
+        assert_eq!(of(&directories(Path::new(RUN_DIR))), Path::new(RUN_DIR));
         assert_eq!(other_owner(&other, &run), None);
 
         claim(&data, &run).unwrap();
-        assert_eq!(of(&place(Path::new(RUN_DIR))), run);
-        assert_eq!(of(&place(&other)), other);
+        assert_eq!(of(&directories(Path::new(RUN_DIR))), run);
+        assert_eq!(of(&directories(&other)), other);
         assert_eq!(other_owner(&other, &run), Some(data.clone()));
         std::os::unix::fs::symlink(&data, &link).unwrap();
         assert_eq!(other_owner(&link, &run), None);

@@ -1,58 +1,17 @@
 //! `isopod server`: control plane and node in one process.
 
-use crate::cli::ServerArgs;
 use crate::config::Config;
 use crate::control_plane::ControlPlane;
+use crate::flags::{ParsedFlags, ServerArgs};
+use crate::shutdown::stop_signal;
 use crate::{agent, data_dir, process, server_log};
 use anyhow::{Context, Result, bail};
-use nix::fcntl::{Flock, FlockArg};
-use std::fs::File;
-use std::path::Path;
-use std::time::{Duration, Instant};
-use tokio::signal::unix::{SignalKind, signal};
+use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 /// Time that the parts have to stop after they were asked to.
 const STOP_TIME_MAX: Duration = Duration::from_secs(15);
-
-/// Time to wait for another server's lock.
-const LOCK_PATIENCE: Duration = Duration::from_secs(2);
-
-/// Keeps a second server off the same data.
-pub(crate) fn lock(data_dir: &Path) -> Result<Flock<File>> {
-    let path = data_dir.join("lock");
-    let file = File::create(&path).with_context(|| format!("failed to create {}", path.display()))?;
-    // A server that was just killed holds its lock until the kernel has taken it apart.
-    let until = Instant::now() + LOCK_PATIENCE;
-    let mut file = file;
-    loop {
-        match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
-            Ok(lock) => return Ok(lock),
-            Err((back, nix::errno::Errno::EWOULDBLOCK)) if Instant::now() < until => {
-                file = back;
-                process::pause(Duration::from_millis(20));
-            }
-            Err((_, nix::errno::Errno::EWOULDBLOCK)) => {
-                bail!("data directory {} is in use by another server", data_dir.display())
-            }
-            Err((_, error)) => {
-                return Err(error).with_context(|| format!("failed to lock {}", path.display()));
-            }
-        }
-    }
-}
-
-/// Waits for the signal to stop.
-pub(crate) async fn stop_signal() -> Result<()> {
-    let mut terminate = signal(SignalKind::terminate())?;
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    tokio::select! {
-        _ = terminate.recv() => {}
-        _ = interrupt.recv() => {}
-    }
-    Ok(())
-}
 
 async fn start(config: &Config, shutdown: &CancellationToken) -> Result<ControlPlane> {
     crate::cluster::prepare(config).await?;
@@ -64,15 +23,15 @@ async fn start(config: &Config, shutdown: &CancellationToken) -> Result<ControlP
 }
 
 /// Runs until a signal or until a part fails.
-pub(crate) async fn run(args: ServerArgs) -> Result<()> {
-    let config = Config::load(args)?;
+pub(crate) async fn run(flags: ParsedFlags<ServerArgs>) -> Result<()> {
+    let config = Config::load(flags)?;
     if config.agent && !nix::unistd::geteuid().is_root() {
         bail!("running containers requires root (--disable-agent runs only the control plane)");
     }
     config.check_files()?;
     crate::role::check_server(&config)?;
     data_dir::prepare(&config.data_dir)?;
-    let _lock = lock(&config.data_dir)?;
+    let _lock = data_dir::lock(&config.data_dir)?;
     isopod_snapshot::refuse_unfinished(&config.data_dir)?;
     process::write_pid_file(&config.data_dir)?;
     let shutdown = CancellationToken::new();

@@ -1,61 +1,26 @@
 //! `isopod status`: the components, their health, the version and memory usage.
 
-use crate::cli::StatusArgs;
+use crate::admin::{admin_client, is_ready, kubeconfig, text_of};
+use crate::flags::Directories;
 use crate::process::{self, Process};
 use crate::role::Role;
 use anyhow::{Context, Result, bail};
+use clap::Args;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::Api;
 use kube::api::ListParams;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
-
-/// Name of the file in the data directory that holds the kubeconfig's place, if it is not the default one.
-const KUBECONFIG_AT: &str = "kubeconfig.path";
 
 /// Where kube-proxy tells its mode, and how long that may take.
 const PROXY_MODE: &str = "http://127.0.0.1:10249/proxyMode";
 const PROXY_ANSWER_MAX: Duration = Duration::from_secs(2);
 
-/// Remembers where the administrator's kubeconfig of this data directory was written to.
-pub(crate) fn remember_kubeconfig(data_dir: &Path, path: &Path) -> Result<()> {
-    let text = path.to_string_lossy();
-    isopod_pki::write_private(&data_dir.join(KUBECONFIG_AT), text.as_bytes())
-        .context("failed to record the kubeconfig's path")
-}
-
-/// Where the administrator's kubeconfig is.
-pub(crate) fn kubeconfig(data_dir: &Path) -> PathBuf {
-    match std::fs::read_to_string(data_dir.join(KUBECONFIG_AT)) {
-        Ok(path) => PathBuf::from(path),
-        Err(_) => data_dir.join("admin.kubeconfig"),
-    }
-}
-
-/// A client with the administrator's rights on the cluster of a data directory.
-pub(crate) async fn admin_client(data_dir: &Path) -> Result<kube::Client> {
-    Process::running_server(data_dir)?;
-    let path = kubeconfig(data_dir);
-    if !path.exists() {
-        bail!("the server on {} has not written {} yet", data_dir.display(), path.display());
-    }
-    isopod_client::from_kubeconfig(&path).await.with_context(|| format!("failed to load {}", path.display()))
-}
-
-/// The text of a path such as `/readyz?verbose`, whatever its status code.
-pub(crate) async fn text_of(client: &kube::Client, path: &str) -> Result<String> {
-    let request = http::Request::get(path).body(Vec::new())?;
-    match client.request_text(request).await {
-        Ok(text) => Ok(text),
-        Err(kube::Error::Api(status)) => Ok(status.message.clone()),
-        Err(error) => Err(error.into()),
-    }
-}
-
-/// Whether a node's Ready condition is true.
-pub(crate) fn is_ready(node: &Node) -> bool {
-    let conditions = node.status.as_ref().and_then(|s| s.conditions.as_deref()).unwrap_or_default();
-    conditions.iter().any(|c| c.type_ == "Ready" && c.status == "True")
+/// Flags of `isopod status`.
+#[derive(Args, Debug, Clone)]
+pub(crate) struct StatusArgs {
+    #[command(flatten)]
+    pub(crate) directories: Directories,
 }
 
 fn mebibytes(bytes: u64) -> String {
@@ -89,27 +54,27 @@ async fn print_network(data_dir: &Path) {
 
 /// Prints the state of the cluster; fails when it does not run or is not ready.
 pub(crate) async fn run(args: StatusArgs) -> Result<()> {
-    let server = Process::running(&args.place.data_dir)?;
-    if let Role::Agent(joined) = Role::of(&args.place.data_dir)? {
+    let server = Process::running(&args.directories.data_dir)?;
+    if let Role::Agent(joined) = Role::of(&args.directories.data_dir)? {
         println!("agent       pid {}, {}", server.pid, server.memory().map_or("-".into(), mebibytes));
         println!("node        {}", joined.node);
         println!("servers     {}", joined.servers.join(", "));
         println!("kube-proxy  {}", proxy_mode().await.as_deref().unwrap_or("no answer"));
-        print_network(&args.place.data_dir).await;
+        print_network(&args.directories.data_dir).await;
         return Ok(());
     }
-    let client = admin_client(&args.place.data_dir).await?;
+    let client = admin_client(&args.directories.data_dir).await?;
     let version = client.apiserver_version().await.context("failed to query the API server")?;
     println!("server      pid {}, {}", server.pid, server.memory().map_or("-".into(), mebibytes));
     println!("version     {}", version.git_version);
-    let shims = crate::agent::shim_pids(&args.place.data_dir, &crate::run_dir::of(&args.place));
+    let shims = crate::agent::shim_pids(&args.directories.data_dir, &crate::run_dir::of(&args.directories));
     let shims: Vec<u64> = shims.into_iter().filter_map(process::memory).collect();
     println!("shims       {}, {}", shims.len(), mebibytes(shims.iter().sum()));
-    println!("kubeconfig  {}", kubeconfig(&args.place.data_dir).display());
+    println!("kubeconfig  {}", kubeconfig(&args.directories.data_dir).display());
     if let Some(mode) = proxy_mode().await {
         println!("kube-proxy  {mode}");
     }
-    print_network(&args.place.data_dir).await;
+    print_network(&args.directories.data_dir).await;
     let has_space = crate::store_status::print(&client).await?;
     let verbose = text_of(&client, "/readyz?verbose").await?;
     for line in verbose.lines().filter(|l| l.starts_with("[+]") || l.starts_with("[-]")) {

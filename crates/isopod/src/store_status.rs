@@ -1,6 +1,6 @@
 //! The store's line of `isopod status`: its size, its quota and the NOSPACE alarm.
 
-use crate::status::text_of;
+use crate::admin::text_of;
 use anyhow::Result;
 
 /// Prints the line; returns false while the store rejects writes for lack of space.

@@ -1,7 +1,8 @@
 //! `isopod agent`: runs this machine as a worker node of an existing cluster.
 
 use super::dns::{ClusterDns, Role};
-use super::flags::NodeFlags;
+use super::saved_flags::SavedFlags;
+use crate::flags::{Directories, LogFlags, NodeNetworkFlags, ParsedFlags, WorkerFlags};
 use crate::{data_dir, process};
 use anyhow::{Context, Result, bail};
 use clap::Args;
@@ -18,7 +19,7 @@ use tracing::info;
 #[derive(Args, Debug, Clone)]
 pub(crate) struct AgentArgs {
     #[command(flatten)]
-    place: crate::cli::Directories,
+    directories: Directories,
     /// URL of any server of the cluster to join, e.g. https://HOST:6443; --server and --token are only needed on the
     /// first start
     #[arg(long, requires = "token", value_name = "URL", help_heading = "Cluster")]
@@ -32,30 +33,17 @@ pub(crate) struct AgentArgs {
     /// IP addresses of this node [default: the address of the default route, else the first non-loopback address]
     #[arg(long, value_delimiter = ',', value_name = "IP", help_heading = "Node")]
     node_ip: Vec<IpAddr>,
-    /// Port on which the kubelet listens
-    #[arg(long, default_value_t = 10250, value_name = "PORT", help_heading = "Node")]
-    kubelet_port: u16,
-    /// kube-proxy mode: nftables, or userspace to proxy connections in this process; iptables and ipvs select the
-    /// default [default: nftables if available, else userspace]
-    #[arg(long, value_name = "MODE", help_heading = "Networking")]
-    proxy_mode: Option<String>,
-    /// Overlay network between nodes that are not on the same link: vxlan, or auto to use WireGuard if available
-    /// [default: auto]
-    #[arg(long, value_name = "MODE", help_heading = "Networking")]
-    overlay: Option<String>,
-    /// WireGuard endpoint at which nodes behind NAT reach this node [default: the node IP, port 8473]
-    #[arg(long, value_name = "IP[:PORT]", help_heading = "Networking")]
-    overlay_endpoint: Option<String>,
     #[command(flatten)]
-    node: NodeFlags,
-    /// Log level (error, warn, info or debug), or a filter such as isopod_kubelet=debug
-    #[arg(long, default_value = "info", value_name = "FILTER")]
-    pub(crate) log_level: String,
+    network: NodeNetworkFlags,
+    #[command(flatten)]
+    worker: WorkerFlags,
+    #[command(flatten)]
+    pub(crate) log: LogFlags,
 }
 
 /// The cluster that this machine is a node of: that of an earlier start, else the one that the flags name.
 async fn cluster(args: &AgentArgs, kubelet_dir: &std::path::Path) -> Result<Joined> {
-    let data_dir = &args.place.data_dir;
+    let data_dir = &args.directories.data_dir;
     if data_dir.join("pki").exists() {
         bail!(
             "{} is the data directory of a server; `isopod server` already runs a node",
@@ -99,42 +87,40 @@ fn node(
         name: joined.node.clone(),
         bind_address: crate::config::everywhere(&addresses),
         addresses,
-        data_dir: args.place.data_dir.clone(),
-        run_dir: args.place.run_dir.clone(),
+        data_dir: args.directories.data_dir.clone(),
+        run_dir: args.directories.run_dir.clone(),
         cluster_cidrs: settings.cluster_cidr.clone(),
         service_cidrs: settings.service_cluster_ip_range.clone(),
         tls,
-        port: args.kubelet_port,
-        manifests: args.node.pod_manifest_path.clone(),
+        port: args.network.kubelet_port,
+        manifests: args.worker.pod_manifest_path.clone(),
         cluster_dns: vec![settings.cluster_dns],
         cluster_domain: settings.cluster_domain.clone(),
-        labels: args.node.labels()?,
-        taints: args.node.taints()?,
-        max_pods: args.node.max_pods,
-        user_namespace_ids_per_pod: args.node.user_namespace_ids_per_pod,
-        images: args.node.images.clone(),
-        single_process_oom_kill: args.node.single_process_oom_kill,
+        labels: args.worker.labels()?,
+        taints: args.worker.taints()?,
+        max_pods: args.worker.max_pods,
+        flags: args.worker.node.clone(),
         tuning: crate::parts::kubelet_tuning::Tuning::default(),
-        plugins: args.node.plugins(&args.place.data_dir),
     })
 }
 
 /// Runs the node until a signal.
-pub(crate) async fn run(args: AgentArgs) -> Result<()> {
+pub(crate) async fn run(flags: ParsedFlags<AgentArgs>) -> Result<()> {
+    let args = &flags.args;
     if !nix::unistd::geteuid().is_root() {
         bail!("running containers requires root");
     }
-    args.node.check()?;
-    let overlay = super::OverlayFlags::parse(args.overlay.as_deref(), args.overlay_endpoint.as_deref())?;
-    let data_dir = &args.place.data_dir;
+    args.worker.check()?;
+    let overlay = args.network.overlay()?;
+    let data_dir = &args.directories.data_dir;
     data_dir::prepare(data_dir)?;
-    let _lock = crate::server::lock(data_dir)?;
+    let _lock = data_dir::lock(data_dir)?;
     let kubelet_dir = data_dir.join("kubelet");
     isopod_pki::make_directory(&kubelet_dir)?;
     process::write_pid_file(data_dir)?;
-    let joined = cluster(&args, &kubelet_dir).await?;
-    crate::agent_flags::AgentFlags::given(std::env::args_os())?.save(data_dir)?;
-    let ended = crate::parts::until_signal(async |shutdown| {
+    let joined = cluster(args, &kubelet_dir).await?;
+    SavedFlags::new(&flags)?.save(data_dir)?;
+    let ended = crate::shutdown::until_signal(async |shutdown| {
         tokio::spawn(crate::server_log::keep_bounded(data_dir.clone(), shutdown.clone()));
         let mut parts = JoinSet::new();
         let settings = &joined.settings;
@@ -154,12 +140,12 @@ pub(crate) async fn run(args: AgentArgs) -> Result<()> {
         let kept = certificates::Serving { node: &joined.node, addresses: &addresses, given: None, signers };
         let serving = certificates::keep_serving(client.clone(), kept, &kubelet_dir, shutdown.clone())?;
         let tls = isopod_kubelet::Tls { serving, clients: clients.clone() };
-        let node = node(&args, &joined, addresses, tls)?;
+        let node = node(args, &joined, addresses, tls)?;
         let bind_address = node.bind_address;
         let dns = ClusterDns::new(&node, settings.cluster_dns);
         let proxy = isopod_proxy::Config {
             local_dns: Some(dns.local()),
-            mode: crate::parts::proxy::mode(args.proxy_mode.as_deref())?,
+            mode: crate::flags::proxy_mode(args.network.proxy_mode.as_deref())?,
             cluster_cidrs: node.cluster_cidrs.clone(),
             service_cidrs: node.service_cidrs.clone(),
             ..isopod_proxy::Config::new(&joined.node)
@@ -185,8 +171,8 @@ pub(crate) async fn run(args: AgentArgs) -> Result<()> {
             following.await;
             Ok(())
         });
-        let own = super::tunnels::near(bind_address, args.kubelet_port);
-        let place = (args.place.data_dir.clone(), kubelet_dir.clone());
+        let own = super::tunnels::near(bind_address, args.network.kubelet_port);
+        let place = (args.directories.data_dir.clone(), kubelet_dir.clone());
         let tunnels = super::tunnels::run(place.0, place.1, own, told, shutdown.clone());
         parts.spawn(async move {
             tunnels.await;
@@ -197,7 +183,7 @@ pub(crate) async fn run(args: AgentArgs) -> Result<()> {
             isopod_proxy::run_shared(proxy, client, &informers, stop).await.context("kube-proxy")
         });
         process::say_ready();
-        crate::parts::until_one_ends(parts, &shutdown).await
+        crate::shutdown::until_one_ends(parts, &shutdown).await
     })
     .await;
     process::remove_pid_file(data_dir);

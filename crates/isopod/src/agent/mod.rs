@@ -2,21 +2,18 @@
 
 pub(crate) mod command;
 mod dns;
-pub(crate) mod flags;
-mod image_flags;
 mod other_runtime;
-mod overlay;
 mod pod_network;
+pub(crate) mod saved_flags;
 mod tunnels;
 
-pub(crate) use image_flags::ImageFlags;
 pub(crate) use other_runtime::{CRI_SOCKET, start_on};
-pub(crate) use overlay::OverlayFlags;
-pub(crate) use pod_network::{NodeNetwork, plugins};
+pub(crate) use pod_network::NodeNetwork;
 
 use crate::config::{Config, everywhere};
 use crate::control_plane::ControlPlane;
-use crate::image::RUNTIME;
+use crate::data_dir::RUNTIME;
+use crate::flags::{NodeFlags, Overlay};
 use crate::parts::kubelet_tuning::Tuning;
 use anyhow::{Context, Result};
 use dns::{ClusterDns, Role};
@@ -64,12 +61,8 @@ pub(crate) struct Node {
     pub(crate) labels: BTreeMap<String, String>,
     pub(crate) taints: Vec<k8s_openapi::api::core::v1::Taint>,
     pub(crate) max_pods: u32,
-    pub(crate) user_namespace_ids_per_pod: u32,
-    pub(crate) images: ImageFlags,
-    pub(crate) single_process_oom_kill: Option<bool>,
+    pub(crate) flags: NodeFlags,
     pub(crate) tuning: Tuning,
-    /// Plugins instead of the built-in pod network.
-    pub(crate) plugins: Option<isopod_network::cni::Config>,
 }
 
 /// The resolver configuration with the real servers: where systemd-resolved listens on loopback, pods cannot use its
@@ -92,10 +85,10 @@ pub(crate) fn kubelet_config(node: &Node) -> Result<isopod_kubelet::Config> {
         cluster_domain: node.cluster_domain.clone(),
         resolv_conf: resolv_conf(),
         max_pods: node.max_pods,
-        user_namespace_ids_per_pod: node.user_namespace_ids_per_pod,
-        image_credentials: node.images.verification()?,
-        credential_providers: node.images.credential_providers()?,
-        single_process_oom_kill: node.single_process_oom_kill,
+        user_namespace_ids_per_pod: node.flags.user_namespace_ids_per_pod,
+        image_credentials: node.flags.images.verification()?,
+        credential_providers: node.flags.images.credential_providers()?,
+        single_process_oom_kill: node.flags.single_process_oom_kill,
         node_labels: node.labels.clone(),
         register_with_taints: node.taints.clone(),
         ..isopod_kubelet::Config::new(&node.name, primary, node.data_dir.clone(), node.tls.clone())
@@ -133,7 +126,7 @@ pub(crate) async fn start_node(
         shim_exe: std::env::current_exe().context("failed to find the isopod binary")?,
         shim_args: vec!["shim".into()],
         handlers: isopod_runtime::Handlers::default(),
-        registries: node.images.registries(),
+        registries: node.flags.images.registries(),
         streaming_url: streams
             .local_addr()
             .map(|at| format!("http://{at}"))
@@ -204,12 +197,12 @@ pub(crate) fn run_routes(
 
 /// This node's end of WireGuard. `client` is the node's, which may change its object.
 pub(crate) fn wireguard(
-    flags: OverlayFlags,
+    flags: Overlay,
     client: kube::Client,
     data_dir: &Path,
     hidden: watch::Receiver<Option<wireguard::UnreachableNode>>,
 ) -> wireguard::Config {
-    let OverlayFlags { vxlan, endpoint } = flags;
+    let Overlay { vxlan, endpoint } = flags;
     wireguard::Config { client, on: !vxlan, state_dir: data_dir.join(NETWORK), endpoint, hidden }
 }
 
@@ -224,7 +217,7 @@ pub(crate) async fn start(
         name: config.node_name.clone(),
         addresses: config.node_ips.clone(),
         data_dir: config.data_dir.clone(),
-        run_dir: config.run_dir.clone(),
+        run_dir: config.flags.directories.run_dir.clone(),
         cluster_cidrs: config.cluster_cidrs.clone(),
         service_cidrs: config.service_cidrs.clone(),
         tls: isopod_kubelet::Tls {
@@ -232,18 +225,17 @@ pub(crate) async fn start(
             clients: Arc::new(ClientTrust::new(plane.pki.client_ca.certificate_pem())?),
         },
         bind_address: everywhere(&config.node_ips),
-        port: config.kubelet_port,
-        manifests: Some(config.manifests.clone()),
+        port: config.flags.network.kubelet_port,
+        manifests: Some(
+            config.flags.pod_manifest_path.clone().unwrap_or_else(|| config.data_dir.join("manifests")),
+        ),
         cluster_dns: vec![config.dns_service_ip()],
-        cluster_domain: config.cluster_domain.clone(),
+        cluster_domain: config.flags.cluster_domain.clone(),
         labels: BTreeMap::new(),
         taints: Vec::new(),
         max_pods: 110,
-        user_namespace_ids_per_pod: config.user_namespace_ids_per_pod,
-        images: config.images.clone(),
-        single_process_oom_kill: config.single_process_oom_kill,
+        flags: config.flags.node.clone(),
         tuning: Tuning::default(),
-        plugins: config.plugins.clone(),
     };
     let dns = ClusterDns::new(&node, config.dns_service_ip());
     let client = plane.kubelet_client(&config.node_name);
@@ -324,7 +316,7 @@ fn run_ingress(
     start: Timestamp,
     shutdown: &CancellationToken,
 ) {
-    let (node_name, on, stop) = (config.node_name.clone(), config.ingress, shutdown.clone());
+    let (node_name, on, stop) = (config.node_name.clone(), config.flags.ingress, shutdown.clone());
     let node_ips = config.node_ips.clone();
     let client = plane.client("isopod:ingress");
     let neighbours = network.built_in().is_none().then(|| {

@@ -11,7 +11,7 @@ use isopod_network::cni::{self, Cni};
 use isopod_runtime::Runtime;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use tracing::warn;
 
@@ -19,23 +19,6 @@ use tracing::warn;
 pub(super) const NETWORK: &str = "network";
 /// What plugins did, below the data directory.
 const PLUGINS: &str = "cni";
-
-/// Where plugins are looked for: upstream's place, and those of distributions.
-const PLUGIN_DIRECTORIES: [&str; 3] = ["/opt/cni/bin", "/usr/lib/cni", "/usr/libexec/cni"];
-
-/// Plugins by the directory of their configuration, if one is asked for.
-pub(crate) fn plugins(
-    configuration: Option<&PathBuf>,
-    directories: &[PathBuf],
-    data_dir: &Path,
-) -> Option<cni::Config> {
-    let defaults = || PLUGIN_DIRECTORIES.map(PathBuf::from).to_vec();
-    Some(cni::Config {
-        configuration: configuration?.clone(),
-        plugins: if directories.is_empty() { defaults() } else { directories.to_vec() },
-        state_dir: data_dir.join(PLUGINS),
-    })
-}
 
 /// The network that a node has.
 #[derive(Clone)]
@@ -46,8 +29,13 @@ pub(crate) enum NodeNetwork {
 
 impl NodeNetwork {
     pub(super) async fn start(node: &Node, client: kube::Client) -> Result<Self> {
-        if let Some(config) = &node.plugins {
-            return Ok(Self::Plugins(Cni::open(config.clone()).context("failed to set up CNI plugins")?));
+        if let Some(directory) = &node.flags.cni_conf_dir {
+            let config = cni::Config {
+                configuration: directory.clone(),
+                plugins: node.flags.cni_bin_dir.clone(),
+                state_dir: node.data_dir.join(PLUGINS),
+            };
+            return Ok(Self::Plugins(Cni::open(config).context("failed to set up CNI plugins")?));
         }
         let network = Network::start(isopod_network::Config {
             state_dir: node.data_dir.join(NETWORK),

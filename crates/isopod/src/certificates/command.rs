@@ -1,6 +1,6 @@
 //! `isopod certificate list|renew|rotate-ca`.
 
-use crate::cli::Directories;
+use crate::flags::Directories;
 use crate::process::{Process, pause};
 use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
@@ -20,7 +20,7 @@ const TAKEN_UP: Duration = Duration::from_secs(30);
 #[derive(Args, Debug, Clone)]
 pub(crate) struct CertificateArgs {
     #[command(flatten)]
-    place: Directories,
+    directories: Directories,
     #[command(subcommand)]
     command: CertificateCommand,
 }
@@ -52,7 +52,7 @@ enum Step {
 
 /// Runs the command.
 pub(crate) async fn run(args: CertificateArgs) -> Result<()> {
-    let data_dir = &args.place.data_dir;
+    let data_dir = &args.directories.data_dir;
     crate::data_dir::require_entry(data_dir)?;
     let pki = data_dir.join("pki");
     if !pki.join("serving-ca.crt").exists() {
@@ -84,7 +84,7 @@ fn list(pki: &Path) -> Result<()> {
 }
 
 fn renew(data_dir: &Path, pki: &Path) -> Result<()> {
-    let kubeconfig = crate::status::kubeconfig(data_dir);
+    let kubeconfig = crate::admin::kubeconfig(data_dir);
     let before = std::fs::read(&kubeconfig).ok();
     for name in isopod_pki::leaf_stems(pki)? {
         let path = pki.join(format!("{name}.crt"));
@@ -109,7 +109,7 @@ fn renew(data_dir: &Path, pki: &Path) -> Result<()> {
 
 /// Whether the cluster has published all of this server's CAs to its pods and nodes.
 async fn is_published(data_dir: &Path, pki: &Path) -> Result<bool> {
-    let client = crate::status::admin_client(data_dir).await?;
+    let client = crate::admin::admin_client(data_dir).await?;
     let maps: Api<ConfigMap> = Api::namespaced(client, "kube-system");
     let map = maps
         .get("kube-root-ca.crt")

@@ -55,7 +55,7 @@ pub(crate) fn write_kubeconfig(config: &Config, pki: &Pki) -> Result<()> {
     );
     isopod_pki::write_private(&config.kubeconfig, text.as_bytes())
         .with_context(|| format!("failed to write {}", config.kubeconfig.display()))?;
-    crate::status::remember_kubeconfig(&config.data_dir, &config.kubeconfig)
+    crate::admin::remember_kubeconfig(&config.data_dir, &config.kubeconfig)
 }
 
 impl Served {

@@ -10,7 +10,7 @@ use isopod_pki::shared::Settings;
 
 /// Whether this server is, or is to be, one of several.
 pub(crate) fn is_clustered(config: &Config) -> bool {
-    config.cluster_init || config.join.is_some() || settings_path(&config.data_dir).exists()
+    config.flags.cluster_init || config.join.is_some() || settings_path(&config.data_dir).exists()
 }
 
 /// What the configuration says of what must be the same on all servers.
@@ -18,7 +18,7 @@ pub(crate) fn settings(config: &Config) -> Settings {
     Settings {
         cluster_cidr: list(&config.cluster_cidrs),
         service_cidr: list(&config.service_cidrs),
-        cluster_domain: config.cluster_domain.clone(),
+        cluster_domain: config.flags.cluster_domain.clone(),
     }
 }
 

@@ -1,7 +1,7 @@
 //! `isopod token create|list|delete`.
 
-use crate::cli::Directories;
 use crate::config::duration;
+use crate::flags::Directories;
 use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
 use isopod_client::{Clock, SystemClock};
@@ -15,7 +15,7 @@ const TTL_MAX: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 #[derive(Args, Debug, Clone)]
 pub(crate) struct TokenArgs {
     #[command(flatten)]
-    place: Directories,
+    directories: Directories,
     #[command(subcommand)]
     command: TokenCommand,
 }
@@ -43,8 +43,8 @@ enum TokenCommand {
 
 /// Runs the command.
 pub(crate) async fn run(args: TokenArgs) -> Result<()> {
-    let data_dir = &args.place.data_dir;
-    let client = crate::status::admin_client(data_dir).await?;
+    let data_dir = &args.directories.data_dir;
+    let client = crate::admin::admin_client(data_dir).await?;
     match &args.command {
         TokenCommand::Create { node, ttl } => {
             let ttl = duration(ttl).map_err(anyhow::Error::msg).context("--ttl")?;

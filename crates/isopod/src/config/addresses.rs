@@ -1,5 +1,6 @@
 //! Parses IP addresses and CIDRs from flags, and detects this machine's addresses.
 
+use crate::flags::CommaSeparated;
 use anyhow::{Context, Result, bail};
 use ipnet::IpNet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
@@ -8,14 +9,14 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 /// the last one counts, as with flags that are no lists.
 pub(super) fn by_family<T: std::str::FromStr>(
     flag: &str,
-    texts: &[String],
+    texts: &[CommaSeparated],
     what: &str,
     is_ipv6: fn(&T) -> bool,
 ) -> Result<Vec<T>> {
     let parse =
         |text: &str| text.trim().parse().ok().with_context(|| format!("--{flag}: {text:?} is not {what}"));
     let mut all: Vec<T> = Vec::new();
-    for text in texts {
+    for CommaSeparated(text) in texts {
         let given: Vec<T> = text.split(',').map(parse).collect::<Result<_>>()?;
         match &given[..] {
             [_] => {}
@@ -32,10 +33,8 @@ pub(super) fn by_family<T: std::str::FromStr>(
     Ok(all)
 }
 
-pub(super) fn ranges(flag: &str, texts: &[String], default: &str) -> Result<Vec<IpNet>> {
+pub(super) fn ranges(flag: &str, texts: &[CommaSeparated]) -> Result<Vec<IpNet>> {
     let is_ipv6 = |range: &IpNet| range.addr().is_ipv6();
-    let default = [default.to_owned()];
-    let texts = if texts.is_empty() { &default } else { texts };
     let ranges = by_family(flag, texts, "a CIDR such as 10.42.0.0/16", is_ipv6)?;
     Ok(ranges.iter().map(IpNet::trunc).collect())
 }

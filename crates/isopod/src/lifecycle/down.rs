@@ -1,11 +1,12 @@
 //! `isopod down`: stops what belongs to one data directory, and nothing else on the machine.
 
 use super::user_files;
-use crate::cli::DownArgs;
+use crate::flags::Directories;
 use crate::process::{Process, pause};
 use crate::role::Role;
-use crate::{agent, data_dir, run_dir, status};
+use crate::{admin, agent, data_dir, run_dir};
 use anyhow::{Context, Result, bail};
+use clap::Args;
 use isopod_membership::user_kubeconfig::Ours;
 use std::io::ErrorKind;
 use std::path::Path;
@@ -14,9 +15,19 @@ use std::time::Duration;
 /// Time a server may take to stop its components.
 const STOP_TIME_MAX: Duration = Duration::from_secs(20);
 
+/// Flags of `isopod down`.
+#[derive(Args, Debug, Clone)]
+pub(crate) struct DownArgs {
+    #[command(flatten)]
+    pub(crate) directories: Directories,
+    /// Also remove all data, images, network interfaces, nftables rules, cgroups, mounts and the kubeconfig context
+    #[arg(long)]
+    pub(crate) purge: bool,
+}
+
 /// Stops the server or agent and its containers; with `--purge`, removes everything it made.
 pub(crate) async fn down(args: DownArgs) -> Result<()> {
-    let (data_dir, run_dir) = (&args.place.data_dir, &run_dir::of(&args.place));
+    let (data_dir, run_dir) = (&args.directories.data_dir, &run_dir::of(&args.directories));
     data_dir::require_entry(data_dir)?;
     if args.purge {
         data_dir::require_ours(data_dir)?;
@@ -43,7 +54,7 @@ pub(crate) async fn down(args: DownArgs) -> Result<()> {
     if !args.purge {
         return Ok(());
     }
-    let kubeconfig = status::kubeconfig(data_dir);
+    let kubeconfig = admin::kubeconfig(data_dir);
     user_files(&kubeconfig).remove(&Ours { admin: kubeconfig.clone(), pki: data_dir.join("pki") })?;
     if kubeconfig.exists() {
         std::fs::remove_file(&kubeconfig)

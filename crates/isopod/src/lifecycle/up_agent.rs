@@ -1,9 +1,11 @@
 //! `isopod up` on the data directory of an agent: starts the agent again, with the flags of its last start.
 
 use super::{Background, step};
-use crate::agent_flags::AgentFlags;
+use crate::admin;
+use crate::agent::command::AgentArgs;
+use crate::agent::saved_flags::SavedFlags;
+use crate::flags::{ParsedFlags, ServerArgs};
 use crate::process::Process;
-use crate::status;
 use anyhow::{Context, Result, bail};
 use isopod_client::Servers;
 use isopod_membership::Joined;
@@ -19,10 +21,15 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Starts the agent unless it runs, and waits for its node to be Ready.
-pub(super) async fn up(data_dir: &Path, joined: &Joined, timeout: Duration) -> Result<()> {
+pub(super) async fn up(
+    data_dir: &Path,
+    overrides: &ParsedFlags<ServerArgs>,
+    joined: &Joined,
+    timeout: Duration,
+) -> Result<()> {
     let (begin, mut since) = (Instant::now(), Timestamp::now());
-    let mut flags = AgentFlags::load(data_dir)?;
-    flags.override_with(AgentFlags::given(std::env::args_os())?).with_context(|| {
+    let mut flags = SavedFlags::load(data_dir)?;
+    flags.override_with::<AgentArgs>(SavedFlags::new(overrides)?).with_context(|| {
         format!("{} is the data directory of an agent (`isopod down --purge` removes it)", data_dir.display())
     })?;
     let mut started = None;
@@ -63,7 +70,7 @@ async fn check_ready(data_dir: &Path, joined: &Joined, since: Timestamp) -> Resu
     if lease.spec.and_then(|spec| spec.renew_time).is_none_or(|renewed| renewed.0 < since) {
         bail!("the kubelet has not renewed its lease");
     }
-    if !status::is_ready(&Api::<Node>::all(servers.client()).get(&joined.node).await?) {
+    if !admin::is_ready(&Api::<Node>::all(servers.client()).get(&joined.node).await?) {
         bail!("its Ready condition is not true");
     }
     Ok(())

@@ -137,7 +137,7 @@ pub(crate) struct Flags {
     #[command(flatten)]
     oidc: super::oidc_flags::OidcFlags,
     #[command(flatten)]
-    api: super::api_flags::ApiFlags,
+    api: crate::flags::ApiFlags,
 }
 
 fn port_range(text: &str) -> Result<std::ops::RangeInclusive<u16>, String> {
@@ -258,7 +258,7 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
     )
     .await?;
     let api = ApiServer::new(config, store).await.context("failed to start the API server")?;
-    super::until_signal(async |shutdown| {
+    crate::shutdown::until_signal(async |shutdown| {
         let serving = tokio::spawn(api.clone().serve(listener, tls, shutdown.clone()));
         tokio::select! {
             started = api.start() => started.context("failed to start the API server")?,

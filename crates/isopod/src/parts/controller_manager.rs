@@ -231,12 +231,12 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
         ..Config::default()
     };
     config.validate()?;
-    feature_gates::tell(&flags.feature_gates);
+    feature_gates::warn_about_ignored(&flags.feature_gates);
     let client = super::client(&flags.kubeconfig).await?;
     let own = flags.use_service_account_credentials;
     let path = flags.kubeconfig.clone();
     let serving_flags = flags.serving.clone();
-    super::until_signal(async |shutdown| {
+    crate::shutdown::until_signal(async |shutdown| {
         serving::start(&serving_flags, PORT, client.clone(), shutdown.clone()).await?;
         let clients: isopod_controller_manager::Clients = if own {
             let bare = without_credentials(&path).await.context("--kubeconfig")?;

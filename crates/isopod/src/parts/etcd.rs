@@ -314,7 +314,7 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
     };
     flags.features.apply(&mut config)?;
     let engine = isopod_etcd::open_member(config, bootstrap).context("failed to open the etcd store")?;
-    super::until_signal(async |shutdown| {
+    crate::shutdown::until_signal(async |shutdown| {
         // Last: what clients still wait for may need the others.
         let end = CancellationToken::new();
         let peers = tokio::spawn(isopod_etcd::serve_peers(engine.clone(), peers, peer_tls, end.clone()));

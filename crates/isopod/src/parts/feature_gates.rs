@@ -67,7 +67,7 @@ pub(super) fn notes<'a>(place: &str, pairs: impl IntoIterator<Item = &'a str>) -
 }
 
 /// Says so.
-pub(super) fn tell(pairs: &[String]) {
+pub(crate) fn warn_about_ignored(pairs: &[String]) {
     notes("--feature-gates", pairs.iter().map(String::as_str))
         .iter()
         .for_each(|note| tracing::warn!("{note}"));

@@ -1,8 +1,8 @@
 //! `isopod kubelet`: the kubelet with the built-in runtime and pod network, or on another runtime.
 
 use super::kubelet_tuning::Tuning;
-use crate::agent::flags::NodeFlags;
 use crate::agent::{CRI_SOCKET, start_on};
+use crate::flags::WorkerFlags;
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use isopod_client::{Clock, SystemClock};
@@ -40,10 +40,10 @@ pub(crate) struct Flags {
     #[arg(long, value_delimiter = ',', value_name = "IP", help_heading = "Node")]
     node_ip: Vec<IpAddr>,
     /// Directory for persistent state
-    #[arg(long, default_value = crate::config::DATA_DIR, value_name = "DIR")]
+    #[arg(long, default_value = crate::flags::DATA_DIR, value_name = "DIR")]
     root_dir: PathBuf,
     /// Directory for runtime state that need not survive a reboot
-    #[arg(long, default_value = crate::config::RUN_DIR, value_name = "DIR")]
+    #[arg(long, default_value = crate::flags::RUN_DIR, value_name = "DIR")]
     run_dir: PathBuf,
     /// IP address to listen on [default: all interfaces]
     #[arg(long, value_name = "IP", help_heading = "Serving and certificates")]
@@ -68,7 +68,7 @@ pub(crate) struct Flags {
     #[arg(long, default_value = "cluster.local", value_name = "DOMAIN", help_heading = "Networking")]
     cluster_domain: String,
     #[command(flatten)]
-    node: NodeFlags,
+    worker: WorkerFlags,
     /// Pod CIDRs of the whole cluster
     #[arg(long, value_delimiter = ',', default_value = "10.42.0.0/16")]
     #[arg(value_name = "CIDR", help_heading = "Networking")]
@@ -138,29 +138,26 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
         name,
         bind_address: flags.address.unwrap_or_else(|| crate::config::everywhere(&addresses)),
         addresses,
-        plugins: flags.node.plugins(&flags.root_dir),
         data_dir: flags.root_dir,
         run_dir: flags.run_dir,
         cluster_cidrs: flags.cluster_cidr,
         service_cidrs: flags.service_cluster_ip_range,
         tls: isopod_kubelet::Tls { serving, clients: Arc::new(clients) },
         port: flags.port,
-        labels: flags.node.labels()?,
-        taints: flags.node.taints()?,
-        manifests: flags.node.pod_manifest_path,
+        labels: flags.worker.labels()?,
+        taints: flags.worker.taints()?,
+        manifests: flags.worker.pod_manifest_path,
         cluster_dns: flags.cluster_dns,
         cluster_domain: flags.cluster_domain,
-        max_pods: flags.node.max_pods,
-        user_namespace_ids_per_pod: flags.node.user_namespace_ids_per_pod,
-        images: flags.node.images,
-        single_process_oom_kill: flags.node.single_process_oom_kill,
+        max_pods: flags.worker.max_pods,
+        flags: flags.worker.node,
         tuning: flags.tuning,
     };
     crate::agent::kubelet_config(&node)?;
     crate::data_dir::prepare(&node.data_dir)?;
     let kubelet_files = node.data_dir.join("kubelet");
     isopod_pki::make_directory(&kubelet_files)?;
-    super::until_signal(async |shutdown| {
+    crate::shutdown::until_signal(async |shutdown| {
         if let Some(first) = &flags.bootstrap_kubeconfig {
             let place = || format!("--bootstrap-kubeconfig: {}", first.display());
             let joined = certificates::bootstrap(&flags.kubeconfig, first, &node.name, &kubelet_files);
@@ -192,7 +189,7 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
                 network.set_pod_cidrs(&flags.pod_cidr).await.context("--pod-cidr")?;
             }
         }
-        super::until_one_ends(parts, &shutdown).await
+        crate::shutdown::until_one_ends(parts, &shutdown).await
     })
     .await
 }

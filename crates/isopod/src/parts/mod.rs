@@ -1,6 +1,5 @@
 //! Standalone components, each in its own process and with upstream's flag names.
 
-pub(crate) mod api_flags;
 pub(crate) mod apiserver;
 pub(crate) mod certificate_signer;
 pub(crate) mod controller_manager;
@@ -9,7 +8,6 @@ pub(crate) mod etcd;
 mod etcd_features;
 pub(crate) mod etcdutl;
 pub(crate) mod feature_gates;
-mod identity_flags;
 pub(crate) mod kubelet;
 mod kubelet_placing;
 mod kubelet_resources;
@@ -27,8 +25,6 @@ use crate::flag_file::text as read;
 use anyhow::{Context, Result};
 use std::path::Path;
 use std::sync::Arc;
-use tokio::task::JoinSet;
-use tokio_util::sync::CancellationToken;
 
 /// A client from the kubeconfig named by a flag.
 pub(crate) async fn client(path: &Path) -> Result<kube::Client> {
@@ -61,36 +57,4 @@ pub(crate) async fn etcd_client(
         }),
     };
     isopod_kv::grpc::connect(servers, tls).context("failed to connect to etcd")
-}
-
-/// Runs a part until a signal asks it to stop.
-pub(crate) async fn until_signal<F>(part: impl FnOnce(CancellationToken) -> F) -> Result<()>
-where
-    F: Future<Output = Result<()>>,
-{
-    let shutdown = CancellationToken::new();
-    let mut work = std::pin::pin!(part(shutdown.clone()));
-    tokio::select! {
-        ended = &mut work => return ended,
-        signal = crate::server::stop_signal() => signal?,
-    }
-    shutdown.cancel();
-    work.await
-}
-
-/// Waits until `shutdown`, or until one of several parts ends; the others are then asked to end too.
-pub(crate) async fn until_one_ends(
-    mut parts: JoinSet<Result<()>>,
-    shutdown: &CancellationToken,
-) -> Result<()> {
-    let ended = tokio::select! {
-        () = shutdown.cancelled() => None,
-        ended = parts.join_next() => ended,
-    };
-    shutdown.cancel();
-    while parts.join_next().await.is_some() {}
-    match ended {
-        None => Ok(()),
-        Some(result) => result.context("a component panicked")?,
-    }
 }

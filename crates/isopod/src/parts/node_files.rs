@@ -3,7 +3,7 @@
 //! The certificates are issued by the CAs in the data directory, so the command runs on a control plane machine, and
 //! its output directory is then copied to the node.
 
-use crate::cli::Directories;
+use crate::flags::Directories;
 use anyhow::{Context, Result};
 use clap::Args;
 use isopod_client::{Clock, SystemClock};
@@ -19,7 +19,7 @@ const LIFE: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 #[derive(Args, Debug, Clone)]
 pub(crate) struct NodeFilesArgs {
     #[command(flatten)]
-    place: Directories,
+    directories: Directories,
     /// Name of the node
     #[arg(long, value_name = "NAME")]
     node_name: String,
@@ -36,8 +36,8 @@ pub(crate) struct NodeFilesArgs {
 
 /// Writes the files.
 pub(crate) fn run(args: NodeFilesArgs) -> Result<()> {
-    crate::data_dir::require_entry(&args.place.data_dir)?;
-    let pki = args.place.data_dir.join("pki");
+    crate::data_dir::require_entry(&args.directories.data_dir)?;
+    let pki = args.directories.data_dir.join("pki");
     let authority = |name: &str| {
         Authority::from_files(&pki.join(format!("{name}.crt")), &pki.join(format!("{name}.key")))
             .with_context(|| format!("failed to read the {name} CA in {}", pki.display()))

@@ -1,8 +1,8 @@
 //! `isopod kube-proxy`.
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 use clap::Args;
-use isopod_proxy::{Config, Mode};
+use isopod_proxy::Config;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
@@ -44,25 +44,10 @@ pub(crate) struct Flags {
     metrics_bind_address: SocketAddr,
 }
 
-/// Reads `--proxy-mode`; `None` leaves the choice to kube-proxy. Modes of upstream's that nftables has taken the place of
-/// are taken as leaving it, so that unit files need no change.
-pub(crate) fn mode(word: Option<&str>) -> Result<Option<Mode>> {
-    match word {
-        None | Some("") => Ok(None),
-        Some("nftables") => Ok(Some(Mode::Nftables)),
-        Some("userspace") => Ok(Some(Mode::Userspace)),
-        Some(old @ ("iptables" | "ipvs")) => {
-            tracing::warn!("--proxy-mode {old} is not implemented, using nftables if available");
-            Ok(None)
-        }
-        Some(other) => bail!("--proxy-mode: {other:?} must be nftables or userspace"),
-    }
-}
-
 /// Runs the part.
 pub(crate) async fn run(flags: Flags) -> Result<()> {
     super::upstream::tell_file(flags.config.as_deref());
-    let mode = mode(flags.proxy_mode.as_deref())?;
+    let mode = crate::flags::proxy_mode(flags.proxy_mode.as_deref())?;
     let node_name = match flags.hostname_override {
         Some(name) => name,
         None => crate::config::hostname()?,
@@ -76,7 +61,7 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
         ..Config::new(node_name)
     };
     let client = super::client(&flags.kubeconfig).await?;
-    super::until_signal(async |shutdown| {
+    crate::shutdown::until_signal(async |shutdown| {
         let mut parts = tokio::task::JoinSet::new();
         // Routes to other nodes' pods need the rights that kube-proxy has: to read nodes. WireGuard takes more.
         let (node, ranges) = (&config.node_name, &config.cluster_cidrs);
@@ -84,21 +69,4 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
         Ok(isopod_proxy::run(config, client, shutdown).await?)
     })
     .await
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn modes() {
-        let read = |word| mode(word).map_err(|error| error.to_string());
-        assert_eq!(read(Some("nftables")), Ok(Some(Mode::Nftables)));
-        assert_eq!(read(Some("userspace")), Ok(Some(Mode::Userspace)));
-        for word in [None, Some(""), Some("iptables"), Some("ipvs")] {
-            assert_eq!(read(word), Ok(None), "{word:?}");
-        }
-        let message = "--proxy-mode: \"kernelspace\" must be nftables or userspace";
-        assert_eq!(read(Some("kernelspace")), Err(message.into()));
-    }
 }

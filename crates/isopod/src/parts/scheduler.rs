@@ -44,10 +44,10 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
         None => Config::default(),
     };
     config.gang_scheduling = gangs(&flags.feature_gates)?;
-    feature_gates::tell(&flags.feature_gates);
+    feature_gates::warn_about_ignored(&flags.feature_gates);
     config.leader_elect = flags.election.config(config.election.clone(), leader_election)?;
     let client = super::client(&flags.kubeconfig).await?;
-    super::until_signal(async |shutdown| {
+    crate::shutdown::until_signal(async |shutdown| {
         serving::start(&flags.serving, PORT, client.clone(), shutdown.clone()).await?;
         let informers = Informers::new(client.clone(), shutdown.clone());
         Ok(isopod_scheduler::run(config, client, informers, shutdown).await?)

@@ -1,9 +1,9 @@
 //! `isopod snapshot save|list|delete|prune|restore|schedule`.
 
-use super::place_flags::{PlaceFlags, ProtectionFlags};
+use super::location_flags::{LocationFlags, ProtectionFlags};
 use super::server_flags;
 use crate::process::Process;
-use crate::{config, data_dir, server};
+use crate::{config, data_dir};
 use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand, ValueEnum};
 use isopod_snapshot::{
@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 #[derive(Args, Debug, Clone)]
 pub(crate) struct SnapshotArgs {
     /// Data directory of the server
-    #[arg(long, global = true, default_value = crate::config::DATA_DIR, value_name = "DIR")]
+    #[arg(long, global = true, default_value = crate::flags::DATA_DIR, value_name = "DIR")]
     data_dir: PathBuf,
     /// Accepted for consistency with other commands; snapshots contain no runtime state
     #[arg(long, global = true, hide = true, value_name = "DIR")]
@@ -50,7 +50,7 @@ struct Save {
     #[arg(long, default_value = "manual", value_name = "LABEL")]
     name: String,
     #[command(flatten)]
-    place: PlaceFlags,
+    place: LocationFlags,
     #[command(flatten)]
     protection: ProtectionFlags,
 }
@@ -61,7 +61,7 @@ struct List {
     #[arg(short, long, default_value = "table", value_name = "FORMAT")]
     output: Output,
     #[command(flatten)]
-    place: PlaceFlags,
+    place: LocationFlags,
 }
 
 #[derive(ValueEnum, Debug, Clone, Copy, PartialEq, Eq)]
@@ -76,7 +76,7 @@ struct Delete {
     #[arg(required = true)]
     names: Vec<String>,
     #[command(flatten)]
-    place: PlaceFlags,
+    place: LocationFlags,
 }
 
 #[derive(Args, Debug, Clone)]
@@ -88,7 +88,7 @@ struct Prune {
     #[arg(long, value_name = "LABEL")]
     name: Option<String>,
     #[command(flatten)]
-    place: PlaceFlags,
+    place: LocationFlags,
 }
 
 #[derive(Args, Debug, Clone)]
@@ -102,7 +102,7 @@ struct Restore {
     #[arg(long, conflicts_with = "passphrase_file", help_heading = "Cluster keys")]
     without_keys: bool,
     #[command(flatten)]
-    place: PlaceFlags,
+    place: LocationFlags,
 }
 
 #[derive(Args, Debug, Clone)]
@@ -117,7 +117,7 @@ struct SetSchedule {
     #[arg(long, conflicts_with = "every")]
     off: bool,
     #[command(flatten)]
-    place: PlaceFlags,
+    place: LocationFlags,
     #[command(flatten)]
     protection: ProtectionFlags,
 }
@@ -321,7 +321,7 @@ async fn put_back(flags: &Restore, data_dir: &Path) -> Result<()> {
         }
         let snapshot = Saved::read(path)?;
         data_dir::prepare(&data)?;
-        let _lock = server::lock(&data)?;
+        let _lock = data_dir::lock(&data)?;
         Ok(restore(&Request {
             data_dir: &data,
             snapshot: &snapshot,

@@ -1,7 +1,7 @@
 //! `isopod snapshot`, and the scheduled snapshots of `isopod server`.
 
 pub(crate) mod command;
-mod place_flags;
+mod location_flags;
 mod server_flags;
 
 use crate::cluster::{is_clustered, settings};
@@ -27,9 +27,9 @@ pub(crate) fn serve(
         pki: config.data_dir.join("pki"),
         clustered: is_clustered(config),
         settings: settings(config),
-        encryption_provider_config: config.api.encryption_provider_config.clone(),
+        encryption_provider_config: config.flags.api.encryption_provider_config.clone(),
     };
-    let schedule = config.snapshots.schedule(&config.data_dir)?;
+    let schedule = config.flags.snapshots.schedule(&config.data_dir)?;
     let scheduler = Arc::new(Scheduler::new(&config.data_dir, Source { engine, owner }, schedule)?);
     let listener = socket::listen(&config.data_dir)?;
     let (serving, stop) = (scheduler.clone(), shutdown.clone());

@@ -147,7 +147,7 @@ fn node_line(node: &Node, uses: &Uses, pods_on: &dyn Fn(&str) -> usize) -> NodeL
         text.parse::<Quantity>().map_or(0.0, |quantity| quantity.as_f64())
     };
     NodeLine {
-        ready: crate::status::is_ready(node),
+        ready: crate::admin::is_ready(node),
         used: uses.get(&name).copied(),
         room: Use { cores: amount("cpu"), bytes: amount("memory") },
         pods: pods_on(&name),

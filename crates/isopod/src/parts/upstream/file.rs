@@ -79,7 +79,7 @@ impl Source {
             let mut said =
                 documents.iter().rev().filter_map(|(path, file)| Some((path, file.line_of(&field.path)?)));
             let (path, line) = said.next().map_or((&self.path, None), |(path, line)| (path, Some(line)));
-            field.place = flag_file::place(path, line, &field.path);
+            field.place = flag_file::location(path, line, &field.path);
         }
         fields.sort_by(|a, b| a.path.cmp(&b.path));
         Ok(fields)

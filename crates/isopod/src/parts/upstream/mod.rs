@@ -22,7 +22,7 @@ pub(crate) struct Adopted {
     /// What has no effect, one sentence each.
     pub(crate) notes: Vec<String>,
     /// Flags that a configuration file gives.
-    pub(crate) places: SettingLocations,
+    pub(crate) locations: SettingLocations,
 }
 
 /// Parts whose flags are upstream's; those of etcd are all isopod's own.
@@ -59,7 +59,7 @@ pub(crate) fn adopt(command: &Command, arguments: Vec<OsString>, head: usize) ->
         judge(&flag, &format!("--{}", flag.name), &value, &mut notes)?;
     }
     let mut adopted =
-        Adopted { arguments: arguments[..head].to_vec(), notes, places: SettingLocations::default() };
+        Adopted { arguments: arguments[..head].to_vec(), notes, locations: SettingLocations::default() };
     if let Some(source) = file::Source::of(&part, &given) {
         from_file(command, &table, &source, &given, &mut adopted)?;
     }
@@ -124,7 +124,7 @@ fn from_file(
                 let word = format!("--{}={}", field.flag, field.value);
                 check(command, &place, &word)?;
                 adopted.arguments.push(word.into());
-                adopted.places.add(&field.flag, &field.path, place);
+                adopted.locations.add(&field.flag, &field.path, place);
             }
         } else if let Some(flag) = table.flag(&field.flag).or_else(|| table.field(&field.path)) {
             judge(&flag, &place, &field.value, &mut adopted.notes)?;
@@ -300,12 +300,12 @@ mod tests {
             format!("--config={}", path("k.yaml").display()).into(),
             format!("--config-dir={}", directory.path().display()).into(),
         ];
-        let places = adopt(&part("kubelet"), words.into(), 1).expect("read").places;
+        let locations = adopt(&part("kubelet"), words.into(), 1).expect("read").locations;
         for (fault, want) in [
             ("kubelet configuration: maxPods must be positive", "1.conf: line 4: maxPods must be positive"),
             ("--eviction-hard: \"x\" is no limit", "k.yaml: line 4: evictionHard: \"x\" is no limit"),
         ] {
-            assert_eq!(places.tell(fault.to_owned()), path(want).display().to_string());
+            assert_eq!(locations.annotate(fault.to_owned()), path(want).display().to_string());
         }
     }
 }

@@ -8,12 +8,11 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 use isopod_snapshot::s3::{Credentials, Location, Lookup};
 use isopod_snapshot::{Protection, SnapshotLocation, default_directory};
-use serde::Deserialize;
 use std::path::{Path, PathBuf};
 
 /// Where snapshots lie.
 #[derive(Args, Debug, Clone, Default)]
-pub(crate) struct PlaceFlags {
+pub(crate) struct LocationFlags {
     /// Snapshot directory [default: <data-dir>/snapshots]
     #[arg(long, conflicts_with = "s3", value_name = "DIR", help_heading = "Snapshot location")]
     dir: Option<PathBuf>,
@@ -68,8 +67,7 @@ pub(crate) struct ProtectionFlags {
 }
 
 /// Whether the keys are in a snapshot that no passphrase seals.
-#[derive(clap::ValueEnum, Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "lowercase")]
+#[derive(clap::ValueEnum, Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum KeysFlag {
     /// Store the keys unencrypted
     Plain,
@@ -78,8 +76,7 @@ pub(crate) enum KeysFlag {
 }
 
 /// How a bucket is named in URLs.
-#[derive(clap::ValueEnum, Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "lowercase")]
+#[derive(clap::ValueEnum, Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LookupFlag {
     /// Path style, `https://ENDPOINT/BUCKET/…`, which all but a few providers support
     Path,
@@ -157,7 +154,7 @@ fn credentials(text: &str) -> Result<Credentials> {
     })
 }
 
-impl PlaceFlags {
+impl LocationFlags {
     /// Whether a place was named.
     pub(super) fn are_given(&self) -> bool {
         self.dir.is_some() || self.s3
@@ -243,12 +240,13 @@ mod tests {
             credentials("aws_access_key_id=A\naws_secret_access_key=S").expect("fine").access_key,
             "A"
         );
-        let flags = PlaceFlags { s3: true, s3_bucket: Some("bucket".into()), ..PlaceFlags::default() };
+        let flags = LocationFlags { s3: true, s3_bucket: Some("bucket".into()), ..LocationFlags::default() };
         flags.credentials(|_| None).expect_err("nothing is set");
         let found = flags.credentials(|name| Some(name.to_owned())).expect("all are set");
         assert_eq!(found.access_key, "AWS_ACCESS_KEY_ID");
         assert_eq!(found.session_token.expect("too").reveal(), "AWS_SESSION_TOKEN");
-        let given = PlaceFlags { s3_access_key: Some("A".into()), s3_secret_key: Some("S".into()), ..flags };
+        let given =
+            LocationFlags { s3_access_key: Some("A".into()), s3_secret_key: Some("S".into()), ..flags };
         assert_eq!(given.credentials(|_| None).expect("given").access_key, "A");
     }
 

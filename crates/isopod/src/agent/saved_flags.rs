@@ -1,10 +1,8 @@
 //! The flags that an agent last ran with, so that `isopod up` starts it the same way.
 
-use crate::agent::command::AgentArgs;
-use crate::cli::Cli;
+use crate::flags::ParsedFlags;
 use anyhow::{Context, Result, bail};
-use clap::parser::ValueSource;
-use clap::{Args, CommandFactory, ValueHint};
+use clap::Args;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::Path;
@@ -13,38 +11,22 @@ use std::path::Path;
 const FILE: &str = "agent-flags.json";
 /// Flags that only the first start needs; the token is a secret.
 const JOIN: [&str; 2] = ["server", "token"];
-/// Flags of `isopod up` that are not for the process it starts.
-const UP_ONLY: [&str; 2] = ["no-context", "timeout-seconds"];
 
 /// Values by flag name.
 #[derive(Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub(crate) struct AgentFlags(BTreeMap<String, Vec<String>>);
+pub(crate) struct SavedFlags(BTreeMap<String, Vec<String>>);
 
-impl AgentFlags {
-    /// The flags on a command line of `isopod agent` or `isopod up`, with absolute paths.
-    pub(crate) fn given(line: impl IntoIterator<Item = OsString>) -> Result<Self> {
-        let mut cli = Cli::command();
-        let matches = cli.try_get_matches_from_mut(line)?;
-        let (name, matches) = matches.subcommand().context("no subcommand")?;
-        let mut flags = BTreeMap::new();
-        for flag in cli.find_subcommand(name).context("unknown subcommand")?.get_arguments() {
-            let (id, Some(name)) = (flag.get_id().as_str(), flag.get_long()) else { continue };
-            if !matches.ids().any(|known| known == id)
-                || matches.value_source(id) != Some(ValueSource::CommandLine)
-            {
-                continue;
-            }
-            let mut values = Vec::new();
-            for value in matches.get_raw(id).into_iter().flatten() {
-                let value = match flag.get_value_hint() {
-                    ValueHint::AnyPath => std::path::absolute(value)?.into_os_string(),
-                    _ => value.to_owned(),
-                };
-                values.push(value.to_str().with_context(|| format!("--{name} is not UTF-8"))?.to_owned());
-            }
-            flags.insert(name.to_owned(), values);
+impl SavedFlags {
+    /// The explicitly set flags, with absolute paths.
+    pub(crate) fn new<A: Args>(flags: &ParsedFlags<A>) -> Result<Self> {
+        let mut saved = BTreeMap::new();
+        for (name, values) in flags.absolute_values()?.0 {
+            let values: Option<Vec<String>> =
+                values.into_iter().map(|value| value.into_string().ok()).collect();
+            let values = values.with_context(|| format!("--{name} is not UTF-8"))?;
+            saved.insert(name, values);
         }
-        Ok(Self(flags))
+        Ok(Self(saved))
     }
 
     /// Records the flags of a running agent.
@@ -68,10 +50,10 @@ impl AgentFlags {
         }
     }
 
-    /// Replaces recorded flags by those given to `isopod up`. A flag that only servers have is an error.
-    pub(crate) fn override_with(&mut self, given: Self) -> Result<()> {
-        let agent = AgentArgs::augment_args(clap::Command::new("agent"));
-        for (name, values) in given.0.into_iter().filter(|(name, _)| !UP_ONLY.contains(&name.as_str())) {
+    /// Replaces recorded flags by those given to `isopod up`. A flag that the agent's `A` lacks is an error.
+    pub(crate) fn override_with<A: Args>(&mut self, given: Self) -> Result<()> {
+        let agent = A::augment_args(clap::Command::new("agent"));
+        for (name, values) in given.0 {
             if JOIN.contains(&name.as_str())
                 || !agent.get_arguments().any(|flag| flag.get_long() == Some(&name))
             {
@@ -96,9 +78,16 @@ impl AgentFlags {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "a test may panic")]
     use super::*;
+    use crate::agent::command::AgentArgs;
+    use crate::cli::{Cli, Command};
+    use clap::Parser;
 
-    fn given(line: &str) -> AgentFlags {
-        AgentFlags::given(line.split(' ').map(OsString::from)).unwrap()
+    fn given(line: &str) -> SavedFlags {
+        match Cli::try_parse_from(line.split(' ')).unwrap().command {
+            Command::Agent(flags) => SavedFlags::new(&flags).unwrap(),
+            Command::Up(args) => SavedFlags::new(&args.server).unwrap(),
+            other => panic!("{other:?}"),
+        }
     }
 
     #[test]
@@ -107,8 +96,10 @@ mod tests {
         let first = "isopod agent --server https://a:6443 --token secret --data-dir /old --run-dir r --max-pods 7 \
                      --node-labels a=b,c=d --single-process-oom-kill --cni-conf-dir cni --log-level debug";
         given(first).save(dir.path()).unwrap();
-        let mut flags = AgentFlags::load(dir.path()).unwrap();
-        flags.override_with(given("isopod up --data-dir /new --no-context --log-level warn")).unwrap();
+        let mut flags = SavedFlags::load(dir.path()).unwrap();
+        flags
+            .override_with::<AgentArgs>(given("isopod up --data-dir /new --no-context --log-level warn"))
+            .unwrap();
         let arguments = flags.arguments();
         let here = std::env::current_dir().unwrap();
         assert_eq!(
@@ -116,10 +107,7 @@ mod tests {
             "agent --cni-conf-dir=$PWD/cni --data-dir=/new --log-level=warn --max-pods=7 --node-labels=a=b \
              --node-labels=c=d --run-dir=$PWD/r --single-process-oom-kill=true"
         );
-        assert_eq!(
-            AgentFlags::given([OsString::from("isopod")].into_iter().chain(arguments)).unwrap(),
-            flags
-        );
+        assert_eq!(given(&format!("isopod {}", arguments.join(" ".as_ref()).display())), flags);
     }
 
     #[test]
@@ -127,7 +115,9 @@ mod tests {
         for (line, flag) in
             [("--cluster-init", "--cluster-init"), ("--server https://a --token t", "--server")]
         {
-            let error = AgentFlags::default().override_with(given(&format!("isopod up {line}"))).unwrap_err();
+            let error = SavedFlags::default()
+                .override_with::<AgentArgs>(given(&format!("isopod up {line}")))
+                .unwrap_err();
             assert_eq!(error.to_string(), format!("{flag} is only valid for servers"));
         }
     }

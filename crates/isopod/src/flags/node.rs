@@ -1,57 +1,73 @@
-//! Node flags shared by `isopod agent` and `isopod kubelet`.
+//! Kubelet, runtime and CNI flags, under the names of upstream's kubelet where it has them.
 
+use super::Switch;
+use super::images::ImageFlags;
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use k8s_openapi::api::core::v1::Taint;
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-/// Node settings, under the flag names of upstream's kubelet.
+/// Settings of every node: `isopod server`, `isopod agent` and `isopod kubelet`.
 #[derive(Args, Debug, Clone)]
 pub(crate) struct NodeFlags {
-    /// Directory of static pod manifests
-    #[arg(long, value_name = "DIR", help_heading = "Node")]
-    pub(crate) pod_manifest_path: Option<PathBuf>,
-    /// Maximum number of pods on this node
-    #[arg(long, default_value_t = 110, value_name = "N", help_heading = "Node")]
-    pub(crate) max_pods: u32,
     /// Number of UIDs and GIDs for each pod with hostUsers: false, a multiple of 65536; upstream's
     /// userNamespaces.idsPerPod
     #[arg(long, default_value_t = 1 << 16, value_name = "N", help_heading = "Node")]
     pub(crate) user_namespace_ids_per_pod: u32,
     /// On out-of-memory, kill a single process instead of all processes of the container; upstream's
     /// singleProcessOOMKill [default: false on cgroup v2]
-    #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
-    #[arg(value_name = "BOOL", help_heading = "Node")]
+    #[arg(long, optional_switch(), help_heading = "Node")]
     pub(crate) single_process_oom_kill: Option<bool>,
+    /// Directory with a CNI network configuration, e.g. /etc/cni/net.d [default: the built-in pod network]
+    #[arg(long, value_name = "DIR", help_heading = "Networking")]
+    pub(crate) cni_conf_dir: Option<PathBuf>,
+    /// Directories to search for CNI plugin binaries
+    #[arg(
+        long,
+        default_value = "/opt/cni/bin,/usr/lib/cni,/usr/libexec/cni",
+        value_delimiter = ',',
+        value_name = "DIR",
+        help_heading = "Networking"
+    )]
+    pub(crate) cni_bin_dir: Vec<PathBuf>,
+    #[command(flatten)]
+    pub(crate) images: ImageFlags,
+}
+
+impl NodeFlags {
+    /// Validates the settings that are only used once the node runs, so that errors are reported before startup.
+    pub(crate) fn check(&self) -> Result<()> {
+        self.images.verification()?;
+        self.images.credential_providers().map(drop)
+    }
+}
+
+/// Settings of a node without a control plane: `isopod agent` and `isopod kubelet`.
+#[derive(Args, Debug, Clone)]
+pub(crate) struct WorkerFlags {
+    /// Directory of static pod manifests
+    #[arg(long, value_name = "DIR", help_heading = "Node")]
+    pub(crate) pod_manifest_path: Option<PathBuf>,
+    /// Maximum number of pods on this node
+    #[arg(long, default_value_t = 110, value_name = "N", help_heading = "Node")]
+    pub(crate) max_pods: u32,
     /// Labels to add when registering the node, as KEY=VALUE
     #[arg(long, value_delimiter = ',', value_name = "LIST", help_heading = "Node")]
     node_labels: Vec<String>,
     /// Taints to add when registering the node, as KEY=VALUE:EFFECT
     #[arg(long, value_delimiter = ',', value_name = "LIST", help_heading = "Node")]
     register_with_taints: Vec<String>,
-    /// Directory with a CNI network configuration, e.g. /etc/cni/net.d [default: the built-in pod network]
-    #[arg(long, value_name = "DIR", help_heading = "Networking")]
-    cni_conf_dir: Option<PathBuf>,
-    /// Directories to search for CNI plugin binaries [default: /opt/cni/bin,/usr/lib/cni,/usr/libexec/cni]
-    #[arg(long, value_delimiter = ',', value_name = "DIR", help_heading = "Networking")]
-    cni_bin_dir: Vec<PathBuf>,
     #[command(flatten)]
-    pub(crate) images: super::ImageFlags,
+    pub(crate) node: NodeFlags,
 }
 
-impl NodeFlags {
-    /// The plugins that make the pods' network, if that is not the built-in one.
-    pub(crate) fn plugins(&self, data_dir: &Path) -> Option<isopod_network::cni::Config> {
-        super::plugins(self.cni_conf_dir.as_ref(), &self.cni_bin_dir, data_dir)
-    }
-
+impl WorkerFlags {
     /// Validates the settings that are only used once the node runs, so that errors are reported before startup.
     pub(crate) fn check(&self) -> Result<()> {
         self.labels()?;
         self.taints()?;
-        self.images.verification()?;
-        self.images.credential_providers().map(drop)
+        self.node.check()
     }
 
     /// The labels by name.

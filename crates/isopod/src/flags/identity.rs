@@ -1,21 +1,18 @@
 //! API server flags for external authentication (OIDC, webhook) and authorization, under upstream's names.
 
+use crate::flag_file;
 use anyhow::{Context, Result, bail};
 use clap::Args;
-use isopod_api::yaml::{self, Document};
 use isopod_api::{Value, duration, json};
 use isopod_apiserver::authn::oidc::{self, Issuers};
 use isopod_apiserver::authn::webhook::{self, TokenWebhook};
 use isopod_apiserver::authz::Configuration;
-use serde::Deserialize;
-use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The flags.
-#[derive(Args, Debug, Default, Clone, Deserialize)]
-#[serde(rename_all = "kebab-case", deny_unknown_fields, default)]
+/// Authentication and authorization settings.
+#[derive(Args, Debug, Clone)]
 pub(crate) struct IdentityFlags {
     /// AuthenticationConfiguration file (apiserver.config.k8s.io/v1) with OIDC (JWT) issuers [default: none]
     #[arg(long, value_name = "FILE", help_heading = "Authentication")]
@@ -51,20 +48,6 @@ pub(crate) struct IdentityFlags {
     pub(crate) authorization_webhook_cache_unauthorized_ttl: Option<String>,
 }
 
-/// The names of the flags, as a configuration file has them.
-pub(super) const NAMES: [&str; 10] = [
-    "authentication-config",
-    "authentication-token-webhook-config-file",
-    "authentication-token-webhook-version",
-    "authentication-token-webhook-cache-ttl",
-    "authorization-mode",
-    "authorization-config",
-    "authorization-webhook-config-file",
-    "authorization-webhook-version",
-    "authorization-webhook-cache-authorized-ttl",
-    "authorization-webhook-cache-unauthorized-ttl",
-];
-
 const MODES: [&str; 3] = ["Node", "RBAC", "Webhook"];
 
 /// A time that a flag gives.
@@ -87,72 +70,12 @@ fn version<'a>(flag: &str, given: Option<&'a str>, known: &[&str]) -> Result<&'a
 }
 
 impl IdentityFlags {
-    /// Takes the entries that are these flags out of a configuration file.
-    pub(super) fn take(file: &mut Document) -> Result<IdentityFlags, yaml::Error> {
-        file.take(&NAMES).to()
-    }
-
-    /// Fills what is not given here from `other`.
-    pub(super) fn or(self, other: IdentityFlags) -> IdentityFlags {
-        IdentityFlags {
-            authentication_config: self.authentication_config.or(other.authentication_config),
-            authentication_token_webhook_config_file: self
-                .authentication_token_webhook_config_file
-                .or(other.authentication_token_webhook_config_file),
-            authentication_token_webhook_version: self
-                .authentication_token_webhook_version
-                .or(other.authentication_token_webhook_version),
-            authentication_token_webhook_cache_ttl: self
-                .authentication_token_webhook_cache_ttl
-                .or(other.authentication_token_webhook_cache_ttl),
-            authorization_mode: match self.authorization_mode.is_empty() {
-                true => other.authorization_mode,
-                false => self.authorization_mode,
-            },
-            authorization_config: self.authorization_config.or(other.authorization_config),
-            authorization_webhook_config_file: self
-                .authorization_webhook_config_file
-                .or(other.authorization_webhook_config_file),
-            authorization_webhook_version: self
-                .authorization_webhook_version
-                .or(other.authorization_webhook_version),
-            authorization_webhook_cache_authorized_ttl: self
-                .authorization_webhook_cache_authorized_ttl
-                .or(other.authorization_webhook_cache_authorized_ttl),
-            authorization_webhook_cache_unauthorized_ttl: self
-                .authorization_webhook_cache_unauthorized_ttl
-                .or(other.authorization_webhook_cache_unauthorized_ttl),
-        }
-    }
-
-    /// The flags with their values, as they are the same wherever the command is run.
-    pub(super) fn values(&self) -> Vec<(&'static str, Option<OsString>)> {
-        let file = |path: &Option<PathBuf>| {
-            let whole = |path: &PathBuf| std::path::absolute(path).unwrap_or_else(|_| path.clone());
-            path.as_ref().map(|path| whole(path).into_os_string())
-        };
-        let text = |text: &Option<String>| text.as_ref().map(OsString::from);
-        let values = [
-            file(&self.authentication_config),
-            file(&self.authentication_token_webhook_config_file),
-            text(&self.authentication_token_webhook_version),
-            text(&self.authentication_token_webhook_cache_ttl),
-            (!self.authorization_mode.is_empty()).then(|| self.authorization_mode.join(",").into()),
-            file(&self.authorization_config),
-            file(&self.authorization_webhook_config_file),
-            text(&self.authorization_webhook_version),
-            text(&self.authorization_webhook_cache_authorized_ttl),
-            text(&self.authorization_webhook_cache_unauthorized_ttl),
-        ];
-        NAMES.into_iter().zip(values).collect()
-    }
-
     /// Sets what the flags say.
     pub(super) fn apply(&self, config: &mut isopod_apiserver::Config) -> Result<()> {
         if let Some(path) = &self.authentication_config {
             let own = config.authentication.service_accounts.as_ref();
             let own = own.map_or("", |tokens| tokens.issuer());
-            let text = super::read("authentication-config", path)?;
+            let text = flag_file::text("authentication-config", path)?;
             let issuers = Issuers::from_file(path, text.as_bytes(), own);
             let issuers = issuers.with_context(|| format!("--authentication-config: {}", path.display()))?;
             config.authentication.issuers = Some(Arc::new(issuers));
@@ -168,12 +91,23 @@ impl IdentityFlags {
     /// The authorisers, if others are to be asked than Node and RBAC.
     fn authorization(&self) -> Result<Option<Configuration>> {
         if let Some(path) = &self.authorization_config {
-            let others = self.values().into_iter().filter(|(_, value)| value.is_some());
-            let mut others = others.map(|(name, _)| name).filter(|name| name.starts_with("authorization-"));
-            if let Some(other) = others.find(|name| *name != "authorization-config") {
+            let others = [
+                ("authorization-mode", !self.authorization_mode.is_empty()),
+                ("authorization-webhook-config-file", self.authorization_webhook_config_file.is_some()),
+                ("authorization-webhook-version", self.authorization_webhook_version.is_some()),
+                (
+                    "authorization-webhook-cache-authorized-ttl",
+                    self.authorization_webhook_cache_authorized_ttl.is_some(),
+                ),
+                (
+                    "authorization-webhook-cache-unauthorized-ttl",
+                    self.authorization_webhook_cache_unauthorized_ttl.is_some(),
+                ),
+            ];
+            if let Some((other, _)) = others.iter().find(|(_, is_set)| *is_set) {
                 bail!("--authorization-config and --{other} are mutually exclusive");
             }
-            let text = super::read("authorization-config", path)?;
+            let text = flag_file::text("authorization-config", path)?;
             let read = Configuration::from_file(path, text.as_bytes());
             return read.map(Some).with_context(|| format!("--authorization-config: {}", path.display()));
         }

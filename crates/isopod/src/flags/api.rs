@@ -1,0 +1,188 @@
+//! Flags of the API server that `isopod server` and `isopod kube-apiserver` share, under upstream's names.
+
+use super::Switch;
+use super::identity::IdentityFlags;
+use crate::flag_file;
+use crate::parts::feature_gates;
+use anyhow::{Context, Result, bail};
+use clap::Args;
+use isopod_apiserver::registry::encryption::{self, Encryption};
+use isopod_apiserver::{RuntimeConfig, admission, audit, limits};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// Audit, encryption, admission and other API server settings.
+#[derive(Args, Debug, Clone)]
+pub(crate) struct ApiFlags {
+    /// Path of the audit log, or - for standard output [default: <data-dir>/log/audit/audit.log for `isopod server`,
+    /// none for kube-apiserver]
+    #[arg(long, value_name = "FILE", help_heading = "Audit logging")]
+    pub(crate) audit_log_path: Option<PathBuf>,
+    /// Days to retain rotated audit log files; 0 means no limit
+    #[arg(long, default_value_t = audit::log::Config::default().max_age_days, value_name = "N", help_heading = "Audit logging")]
+    pub(crate) audit_log_maxage: u32,
+    /// Number of rotated audit log files to retain; 0 means no limit
+    #[arg(long, default_value_t = audit::log::Config::default().max_backups, value_name = "N", help_heading = "Audit logging")]
+    pub(crate) audit_log_maxbackup: u32,
+    /// Size in megabytes at which the audit log is rotated
+    #[arg(long, default_value_t = audit::log::Config::default().max_size_mib, value_name = "N", help_heading = "Audit logging")]
+    pub(crate) audit_log_maxsize: u32,
+    /// Format of the audit log: json or legacy
+    #[arg(long, default_value = "json", value_name = "FORMAT", help_heading = "Audit logging")]
+    pub(crate) audit_log_format: String,
+    /// Audit policy file (audit.k8s.io/v1 Policy) [default: Metadata level for everything except the cluster's own
+    /// reads and leases]
+    #[arg(long, value_name = "FILE", help_heading = "Audit logging")]
+    pub(crate) audit_policy_file: Option<PathBuf>,
+    /// EncryptionConfiguration file (apiserver.config.k8s.io/v1) [default: <data-dir>/pki/encryption-config.yaml for
+    /// `isopod server`, none for kube-apiserver]
+    #[arg(long, value_name = "FILE", help_heading = "Encryption at rest")]
+    pub(crate) encryption_provider_config: Option<PathBuf>,
+    /// Reload --encryption-provider-config when the file changes
+    #[arg(long, switch = false, help_heading = "Encryption at rest")]
+    pub(crate) encryption_provider_config_automatic_reload: bool,
+    #[command(flatten)]
+    pub(crate) identity: IdentityFlags,
+    /// Admission plugins to enable, by their upstream names; all are already enabled by default
+    #[arg(long, value_delimiter = ',', value_name = "LIST", help_heading = "Admission")]
+    pub(crate) enable_admission_plugins: Vec<String>,
+    /// Admission plugins to disable, by their upstream names, e.g. DenyServiceExternalIPs to allow external IPs
+    #[arg(long, value_delimiter = ',', value_name = "LIST", help_heading = "Admission")]
+    pub(crate) disable_admission_plugins: Vec<String>,
+    /// Extend the lifetime of pods' service account tokens to one year, for clients that never reload their token
+    #[arg(long, switch = true, help_heading = "Authentication")]
+    pub(crate) service_account_extend_token_expiration: bool,
+    /// Feature gates to enable or disable, e.g. MaxUnavailableStatefulSet=true
+    #[arg(long, value_delimiter = ',', value_name = "LIST", help_heading = "API server")]
+    pub(crate) feature_gates: Vec<String>,
+    /// Built-in APIs to enable or disable: api/beta=true, api/alpha=true, GROUP/VERSION=true or
+    /// GROUP/VERSION/RESOURCE=false [default: api/ga=true]
+    #[arg(long, value_delimiter = ',', value_name = "LIST", help_heading = "API server")]
+    pub(crate) runtime_config: Vec<String>,
+    /// Added to --max-mutating-requests-inflight to give the total concurrency limit (seats) that API Priority and
+    /// Fairness divides among priority levels
+    #[arg(long, default_value_t = limits::INFLIGHT_READ_MAX, value_name = "N", help_heading = "API server")]
+    pub(crate) max_requests_inflight: u32,
+    /// Added to --max-requests-inflight to give the total concurrency limit
+    #[arg(long, default_value_t = limits::INFLIGHT_WRITE_MAX, value_name = "N", help_heading = "API server")]
+    pub(crate) max_mutating_requests_inflight: u32,
+    /// Serve the web console at /console/
+    #[arg(long, switch = true, help_heading = "API server")]
+    pub(crate) console: bool,
+}
+
+impl ApiFlags {
+    /// Sets what the flags say. `audit_log` is where the audit log goes when they do not say it; without either
+    /// there is none.
+    pub(crate) fn apply(
+        &self,
+        config: &mut isopod_apiserver::Config,
+        audit_log: Option<&Path>,
+    ) -> Result<()> {
+        if let Some(path) = self.audit_log_path.as_deref().or(audit_log) {
+            config.audit = Some(self.audit(path)?);
+        }
+        if let Some(path) = &self.encryption_provider_config {
+            let parsed = encryption::parse(&flag_file::text("encryption-provider-config", path)?);
+            let parsed =
+                parsed.with_context(|| format!("--encryption-provider-config: {}", path.display()))?;
+            config.encryption = Some(Arc::new(self.follow(parsed, path)));
+        }
+        self.identity.apply(config)?;
+        config.seats = self.max_requests_inflight.saturating_add(self.max_mutating_requests_inflight);
+        config.console = self.console;
+        self.check_plugins()?;
+        config.admission.disabled.clone_from(&self.disable_admission_plugins);
+        config.authentication.strict_token_expiration = !self.service_account_extend_token_expiration;
+        config.gates = feature_gates::parse(&self.feature_gates)?;
+        feature_gates::warn_about_ignored(&self.feature_gates);
+        config.runtime_config = RuntimeConfig::parse(&self.runtime_config).context("--runtime-config")?;
+        Ok(())
+    }
+
+    /// A configuration that follows its file, if that is wanted.
+    pub(crate) fn follow(&self, encryption: Encryption, file: &Path) -> Encryption {
+        if self.encryption_provider_config_automatic_reload { encryption.following(file) } else { encryption }
+    }
+
+    fn check_plugins(&self) -> Result<()> {
+        let lists = [
+            ("enable-admission-plugins", &self.enable_admission_plugins),
+            ("disable-admission-plugins", &self.disable_admission_plugins),
+        ];
+        for (flag, list) in lists {
+            if let Some(unknown) = list.iter().find(|name| !admission::names().contains(&name.as_str())) {
+                let known = admission::names();
+                bail!("--{flag}: unknown plugin {unknown:?}; known plugins: {}", known.join(", "));
+            }
+        }
+        if let Some(both) =
+            self.enable_admission_plugins.iter().find(|p| self.disable_admission_plugins.contains(p))
+        {
+            bail!("--enable-admission-plugins and --disable-admission-plugins both contain {both}");
+        }
+        Ok(())
+    }
+
+    fn audit(&self, path: &Path) -> Result<audit::Config> {
+        let policy = match &self.audit_policy_file {
+            Some(path) => audit::parse_policy(&flag_file::text("audit-policy-file", path)?)
+                .with_context(|| format!("--audit-policy-file: {}", path.display()))?,
+            None => Default::default(),
+        };
+        let format = match self.audit_log_format.as_str() {
+            "json" => audit::log::Format::Json,
+            "legacy" => audit::log::Format::Legacy,
+            other => bail!("--audit-log-format: {other:?} must be json or legacy"),
+        };
+        Ok(audit::Config {
+            policy,
+            log: audit::log::Config {
+                path: path.to_owned(),
+                max_age_days: self.audit_log_maxage,
+                max_backups: self.audit_log_maxbackup,
+                max_size_mib: self.audit_log_maxsize,
+                format,
+            },
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::flags::tests::parse;
+
+    fn defaults() -> ApiFlags {
+        parse::<ApiFlags>(&[""; 0]).args
+    }
+
+    #[test]
+    fn faults_name_the_flag() {
+        let mut config = isopod_apiserver::Config::new(
+            [127, 0, 0, 1].into(),
+            6443,
+            "10.0.0.0/24".parse().expect("a range"),
+        );
+        let path = Path::new("-");
+        defaults().apply(&mut config, None).expect("fine");
+        assert!(config.audit.is_none());
+        let flags = ApiFlags { audit_log_format: "xml".into(), ..defaults() };
+        let error = flags.apply(&mut config, Some(path)).expect_err("no such format");
+        assert!(error.to_string().contains("--audit-log-format"), "{error}");
+        let flags = ApiFlags { audit_policy_file: Some("/nonexistent".into()), ..defaults() };
+        let error = flags.apply(&mut config, Some(path)).expect_err("no such file");
+        assert!(error.to_string().contains("--audit-policy-file"), "{error}");
+        let plugins = |names: &[&str]| names.iter().map(|n| (*n).to_owned()).collect::<Vec<_>>();
+        let off = ["DenyServiceExternalIPs"];
+        let flags = ApiFlags { disable_admission_plugins: plugins(&off), ..defaults() };
+        flags.apply(&mut config, None).expect("a known plugin");
+        assert_eq!(config.admission.disabled, off);
+        let flags = ApiFlags { enable_admission_plugins: plugins(&off), ..flags };
+        let error = flags.apply(&mut config, None).expect_err("on and off");
+        assert!(error.to_string().contains("both contain DenyServiceExternalIPs"), "{error}");
+        let flags = ApiFlags { disable_admission_plugins: plugins(&["AlwaysDeny"]), ..defaults() };
+        let error = flags.apply(&mut config, None).expect_err("unknown");
+        assert!(error.to_string().contains("--disable-admission-plugins"), "{error}");
+    }
+}

@@ -1,0 +1,226 @@
+//! The `--config` file of `isopod server`. Its keys are the flag names, and each flag's declared type decides how its
+//! value is read: `"10"` is accepted as a number and `010` as a string.
+
+use super::values::{declarations, has_type};
+use super::{CommaSeparated, FlagValues, ParsedFlags, ServerArgs};
+use crate::flag_file::{self, SettingLocations};
+use anyhow::{Context, Result, anyhow, ensure};
+use clap::{Arg, ArgAction};
+use isopod_api::yaml::{self, Document};
+use serde::Deserialize;
+use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
+use std::ffi::OsString;
+use std::fmt;
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+/// The flag that names the file, and the only one that is not a key in it.
+const CONFIG: &str = "config";
+
+/// Adds the file's values for the flags that are not on the command line. The result has no `--config` flag.
+pub(crate) fn merge(flags: ParsedFlags<ServerArgs>) -> Result<ParsedFlags<ServerArgs>> {
+    let Some(path) = &flags.args.config else { return Ok(flags) };
+    let invalid = || format!("{} is not valid", path.display());
+    let document = Document::parse(&flag_file::bytes(CONFIG, path)?).with_context(invalid)?;
+    let mut values = read(&document).with_context(invalid)?;
+    let mut locations = SettingLocations::default();
+    for (name, line) in document.names().filter(|(name, _)| !flags.values.0.contains_key(*name)) {
+        locations.add(name, name, flag_file::location(path, Some(line), name));
+    }
+    values.0.extend(flags.values.0);
+    values.0.remove(CONFIG);
+    match parse_merged(&values) {
+        Ok(merged) => Ok(ParsedFlags { locations, ..merged }),
+        Err(error) => Err(anyhow!(locations.annotate(error.to_string()))),
+    }
+}
+
+fn parse_merged(values: &FlagValues) -> Result<ParsedFlags<ServerArgs>> {
+    // clap would name only the missing flag, which has no line in the file.
+    let paired = values.0.contains_key("server") == values.0.contains_key("token");
+    ensure!(paired, "--server and --token must be specified together");
+    ParsedFlags::parse(values.arguments())
+}
+
+/// The values in a file. A key with null or an empty list is unset.
+pub(super) fn read(document: &Document) -> Result<FlagValues, yaml::Error> {
+    let command = declarations::<ServerArgs>();
+    let flags: Vec<&Arg> = command.get_arguments().filter(|flag| flag.get_long() != Some(CONFIG)).collect();
+    document.to_seed(FileSeed(&flags))
+}
+
+/// Lists alternatives as serde's errors do.
+fn one_of<'a>(names: impl Iterator<Item = &'a str>) -> String {
+    let names: Vec<String> = names.map(|name| format!("`{name}`")).collect();
+    if names.len() > 2 { format!("one of {}", names.join(", ")) } else { names.join(" or ") }
+}
+
+/// Implements `DeserializeSeed` for a `Visitor` by naming the kind of value that it expects.
+macro_rules! seed {
+    ($visitor:ident, $method:ident) => {
+        impl<'de> DeserializeSeed<'de> for $visitor<'_> {
+            type Value = <Self as Visitor<'de>>::Value;
+
+            fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<Self::Value, D::Error> {
+                from.$method(self)
+            }
+        }
+    };
+}
+
+/// Reads the whole file.
+struct FileSeed<'a>(&'a [&'a Arg]);
+seed!(FileSeed, deserialize_map);
+
+impl<'de> Visitor<'de> for FileSeed<'_> {
+    type Value = FlagValues;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a mapping of flag names to values")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<FlagValues, A::Error> {
+        let mut values = FlagValues::default();
+        while let Some(flag) = entries.next_key_seed(KeySeed(self.0))? {
+            let items = if has_type::<CommaSeparated>(flag) {
+                entries.next_value::<StringOrList>()?.0.into_iter().collect()
+            } else if matches!(flag.get_action(), ArgAction::Append) {
+                entries.next_value_seed(ListSeed(flag))?
+            } else {
+                entries.next_value_seed(OptionSeed(flag))?.into_iter().collect()
+            };
+            if !items.is_empty() {
+                values.0.insert(flag.get_long().unwrap_or_default().to_owned(), items);
+            }
+        }
+        Ok(values)
+    }
+}
+
+/// Reads a key and finds its flag.
+struct KeySeed<'a>(&'a [&'a Arg]);
+seed!(KeySeed, deserialize_identifier);
+
+impl<'a> Visitor<'_> for KeySeed<'a> {
+    type Value = &'a Arg;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("field identifier")
+    }
+
+    fn visit_str<E: de::Error>(self, key: &str) -> Result<&'a Arg, E> {
+        self.0.iter().copied().find(|flag| flag.get_long() == Some(key)).ok_or_else(|| {
+            let names = one_of(self.0.iter().filter_map(|flag| flag.get_long()));
+            E::custom(format!("unknown field `{key}`, expected {names}"))
+        })
+    }
+}
+
+/// Reads the value of a flag that takes one.
+struct OptionSeed<'a>(&'a Arg);
+seed!(OptionSeed, deserialize_option);
+
+impl<'de> Visitor<'de> for OptionSeed<'_> {
+    type Value = Option<OsString>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a value or null")
+    }
+
+    fn visit_none<E: de::Error>(self) -> Result<Self::Value, E> {
+        Ok(None)
+    }
+
+    fn visit_some<D: Deserializer<'de>>(self, from: D) -> Result<Self::Value, D::Error> {
+        ScalarSeed(self.0).deserialize(from).map(Some)
+    }
+}
+
+/// Reads the values of a flag that can be repeated.
+struct ListSeed<'a>(&'a Arg);
+seed!(ListSeed, deserialize_seq);
+
+impl<'de> Visitor<'de> for ListSeed<'_> {
+    type Value = Vec<OsString>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a sequence")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Value, A::Error> {
+        std::iter::from_fn(|| list.next_element_seed(ScalarSeed(self.0)).transpose()).collect()
+    }
+}
+
+/// Reads one value as the flag's type, and returns it in command-line syntax. Other types are read as strings, which
+/// the flag's own parser checks later.
+struct ScalarSeed<'a>(&'a Arg);
+
+impl<'de> DeserializeSeed<'de> for ScalarSeed<'_> {
+    type Value = OsString;
+
+    fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<OsString, D::Error> {
+        macro_rules! read_as {
+            ($($type:ty),*) => {$(
+                if has_type::<$type>(self.0) {
+                    return Ok(<$type>::deserialize(from)?.to_string().into());
+                }
+            )*};
+        }
+        read_as!(bool, u8, u16, u32, u64, usize, i32, i64, f32, f64, IpAddr);
+        if has_type::<PathBuf>(self.0) {
+            return Ok(PathBuf::deserialize(from)?.into());
+        }
+        from.deserialize_str(self)
+    }
+}
+
+impl Visitor<'_> for ScalarSeed<'_> {
+    type Value = OsString;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a string")
+    }
+
+    fn visit_str<E: de::Error>(self, text: &str) -> Result<OsString, E> {
+        let choices = self.0.get_possible_values();
+        if choices.is_empty()
+            || choices.iter().any(|choice| choice.matches(text, self.0.is_ignore_case_set()))
+        {
+            return Ok(text.into());
+        }
+        let names = one_of(choices.iter().map(|choice| choice.get_name()));
+        Err(E::custom(format!("unknown variant `{text}`, expected {names}")))
+    }
+}
+
+/// The value of a [`CommaSeparated`] flag. A list is joined, so that it counts as one occurrence of the flag.
+struct StringOrList(Option<OsString>);
+
+impl<'de> Deserialize<'de> for StringOrList {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        from.deserialize_any(StringOrList(None))
+    }
+}
+
+impl<'de> Visitor<'de> for StringOrList {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a string or a list of strings")
+    }
+
+    fn visit_unit<E: de::Error>(self) -> Result<Self, E> {
+        Ok(Self(None))
+    }
+
+    fn visit_str<E: de::Error>(self, text: &str) -> Result<Self, E> {
+        Ok(Self(Some(text.into())))
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self, A::Error> {
+        let items: Vec<String> =
+            std::iter::from_fn(|| list.next_element().transpose()).collect::<Result<_, _>>()?;
+        Ok(Self((!items.is_empty()).then(|| items.join(",").into())))
+    }
+}

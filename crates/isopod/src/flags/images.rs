@@ -1,0 +1,107 @@
+//! Image and registry flags shared by servers, agents and the standalone kubelet.
+
+use crate::flag_file;
+use anyhow::{Context, Result};
+use clap::Args;
+use isopod_kubelet::{CredentialProviders, CredentialVerification};
+use isopod_runtime::images::{Proxies, Registries, RegistryFiles};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+/// The default of `--private-registry`. Unlike a file that the flag names, it need not exist.
+const FILE: &str = "/etc/isopod/registries.yaml";
+
+/// Registry and image credential settings.
+#[derive(Args, Debug, Clone)]
+pub(crate) struct ImageFlags {
+    /// Registry mirrors, certificates and credentials, in the format of k3s' registries.yaml [default:
+    /// /etc/isopod/registries.yaml, if it exists]
+    #[arg(long, value_name = "FILE", help_heading = "Images and registries")]
+    private_registry: Option<PathBuf>,
+    /// Directory with a hosts.toml for each registry, in containerd's format
+    #[arg(
+        long,
+        default_value = "/etc/isopod/certs.d",
+        value_name = "DIR",
+        help_heading = "Images and registries"
+    )]
+    registry_config_path: PathBuf,
+    /// When a pod's pull credentials are verified for an image that is already on the node: NeverVerify,
+    /// NeverVerifyPreloadedImages, NeverVerifyAllowlistedImages or AlwaysVerify
+    #[arg(
+        long,
+        default_value = "NeverVerifyPreloadedImages",
+        value_name = "POLICY",
+        help_heading = "Images and registries"
+    )]
+    image_pull_credentials_verification_policy: String,
+    /// Images exempt from verification under NeverVerifyAllowlistedImages: full names without a tag, or prefixes ending
+    /// in /*
+    #[arg(long, value_delimiter = ',', value_name = "LIST", help_heading = "Images and registries")]
+    preloaded_images_verification_allowlist: Vec<String>,
+    /// CredentialProviderConfig file, or a directory of them, that maps images to credential provider plugins
+    #[arg(long, value_name = "PATH", help_heading = "Images and registries")]
+    image_credential_provider_config: Option<PathBuf>,
+    /// Directory of credential provider plugin binaries
+    #[arg(long, value_name = "DIR", help_heading = "Images and registries")]
+    image_credential_provider_bin_dir: Option<PathBuf>,
+}
+
+impl ImageFlags {
+    /// How the runtime reaches registries, with the proxies of the environment.
+    pub(crate) fn registries(&self) -> Registries {
+        let files = RegistryFiles {
+            file: self.private_registry.clone().unwrap_or_else(|| FILE.into()),
+            is_file_given: self.private_registry.is_some(),
+            directory: self.registry_config_path.clone(),
+        };
+        let proxies = Proxies::read(|name| std::env::var(name).ok());
+        Registries { endpoints: Arc::new(move |image| files.endpoints(image)), proxies }
+    }
+
+    /// Who may use images that are on the node already.
+    pub(crate) fn verification(&self) -> Result<CredentialVerification> {
+        let policy = self.image_pull_credentials_verification_policy.as_str();
+        let allowed = &self.preloaded_images_verification_allowlist;
+        CredentialVerification::parse(policy, allowed).map_err(anyhow::Error::msg).context(
+            "--image-pull-credentials-verification-policy, --preloaded-images-verification-allowlist",
+        )
+    }
+
+    /// The plugins that know credentials for images.
+    pub(crate) fn credential_providers(&self) -> Result<CredentialProviders> {
+        const FLAG: &str = "image-credential-provider-config";
+        let Some(path) = &self.image_credential_provider_config else {
+            return Ok(CredentialProviders::default());
+        };
+        let directory = self.image_credential_provider_bin_dir.clone();
+        let directory =
+            directory.with_context(|| format!("--{FLAG} needs --image-credential-provider-bin-dir"))?;
+        let mut all = CredentialProviders::new(directory);
+        for file in flag_file::files(FLAG, path, &["json", "yaml", "yml"])? {
+            let added = all.add(&flag_file::text(FLAG, &file)?).map_err(anyhow::Error::msg);
+            added.with_context(|| format!("--{FLAG}: {}", file.display()))?;
+        }
+        Ok(all)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::flags::tests::parse;
+
+    #[test]
+    fn verification_policies() {
+        let read = |policy: &str| {
+            let policy = format!("--image-pull-credentials-verification-policy={policy}");
+            let allowlist = "--preloaded-images-verification-allowlist=docker.io/library/a,r.example/*";
+            parse::<ImageFlags>(&[policy.as_str(), allowlist]).args.verification()
+        };
+        let expected = CredentialVerification::NeverVerifyAllowlistedImages(
+            ["docker.io/library/a", "r.example/*"].map(str::to_owned).into(),
+        );
+        assert_eq!(read("NeverVerifyAllowlistedImages").expect("a policy"), expected);
+        assert!(read("Sometimes").is_err());
+    }
+}

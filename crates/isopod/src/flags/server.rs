@@ -1,0 +1,97 @@
+//! The flags of `isopod server`, `isopod up` and `isopod check`.
+
+use super::{ApiFlags, CommaSeparated, Directories, LogFlags, NodeFlags, NodeNetworkFlags, Switch};
+use crate::snapshot::SnapshotFlags;
+use clap::Args;
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+/// Flags of `isopod server`; each is also a key of the `--config` file.
+#[derive(Args, Debug, Clone)]
+pub(crate) struct ServerArgs {
+    #[command(flatten)]
+    pub(crate) directories: Directories,
+    /// YAML file that sets these flags by name, without the leading dashes; command-line flags take precedence
+    #[arg(long, value_name = "FILE")]
+    pub(crate) config: Option<PathBuf>,
+    /// IP address on which the API server listens [default: all interfaces]
+    #[arg(long, value_name = "IP", help_heading = "API server")]
+    pub(crate) bind_address: Option<IpAddr>,
+    /// Port on which the API server listens
+    #[arg(long, default_value_t = 6443, value_name = "PORT", help_heading = "API server")]
+    pub(crate) https_port: u16,
+    /// Name of this node [default: the hostname]
+    #[arg(long, value_name = "NAME", help_heading = "Node")]
+    pub(crate) node_name: Option<String>,
+    /// IP address of this node, or an IPv4 and an IPv6 address for dual-stack [default: for each IP family of the
+    /// cluster, the address of the default route, else the first non-loopback address]
+    #[arg(long, value_name = "IP", help_heading = "Node")]
+    pub(crate) node_ip: Vec<CommaSeparated>,
+    /// Pod CIDR, or an IPv4 and an IPv6 CIDR for dual-stack
+    #[arg(long, default_value = "10.42.0.0/16", value_name = "CIDR", help_heading = "Networking")]
+    pub(crate) cluster_cidr: Vec<CommaSeparated>,
+    /// Service CIDR, or an IPv4 and an IPv6 CIDR for dual-stack, where the first is used for Services that request no
+    /// IP family; 16 to 2^20 addresses, or up to 2^64 for IPv6
+    #[arg(long, default_value = "10.43.0.0/16", value_name = "CIDR", help_heading = "Networking")]
+    pub(crate) service_cluster_ip_range: Vec<CommaSeparated>,
+    /// DNS domain of the cluster
+    #[arg(long, default_value = "cluster.local", value_name = "DOMAIN", help_heading = "Networking")]
+    pub(crate) cluster_domain: String,
+    /// Path to write the admin kubeconfig to, with mode 0600 [default: <data-dir>/admin.kubeconfig]
+    #[arg(long, value_name = "FILE", help_heading = "API server")]
+    pub(crate) write_kubeconfig: Option<PathBuf>,
+    /// Additional hostnames and IP addresses (Subject Alternative Names) for the API server's certificate
+    #[arg(long, value_delimiter = ',', value_name = "LIST", help_heading = "API server")]
+    pub(crate) tls_san: Vec<String>,
+    /// Run only the control plane, without a node; does not require root
+    #[arg(long, switch = false, help_heading = "Node")]
+    pub(crate) disable_agent: bool,
+    /// Allow other servers to join this one; an existing single server keeps its data
+    #[arg(long, switch = false, help_heading = "High availability")]
+    pub(crate) cluster_init: bool,
+    /// URL of a server whose cluster to join, e.g. https://HOST:6443
+    #[arg(long, requires = "token", value_name = "URL", help_heading = "High availability")]
+    pub(crate) server: Option<String>,
+    /// Join token from `isopod token create`, or @FILE to read it from a file
+    #[arg(long, requires = "server", value_name = "TOKEN", help_heading = "High availability")]
+    pub(crate) token: Option<String>,
+    /// Storage quota of the embedded etcd, in bytes or as a quantity such as 4Gi; at least 32Mi [default: 25% of
+    /// memory, at most 2Gi]
+    #[arg(long, value_name = "SIZE", help_heading = "etcd")]
+    pub(crate) quota_backend_bytes: Option<String>,
+    /// URLs of an external etcd to use instead of the embedded one
+    #[arg(long, value_delimiter = ',', value_name = "URL", help_heading = "etcd")]
+    pub(crate) etcd_servers: Vec<String>,
+    /// CA bundle that verifies etcd's serving certificate
+    #[arg(long, value_name = "FILE", help_heading = "etcd")]
+    pub(crate) etcd_cafile: Option<PathBuf>,
+    /// Client certificate for etcd
+    #[arg(long, value_name = "FILE", help_heading = "etcd")]
+    pub(crate) etcd_certfile: Option<PathBuf>,
+    /// Private key for --etcd-certfile
+    #[arg(long, value_name = "FILE", help_heading = "etcd")]
+    pub(crate) etcd_keyfile: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) network: NodeNetworkFlags,
+    /// Run the ingress controller for Ingresses, and for the Gateway API if it is installed
+    #[arg(long, switch = true, help_heading = "Networking")]
+    pub(crate) ingress: bool,
+    /// Directory of static pod manifests [default: <data-dir>/manifests]
+    #[arg(long, value_name = "DIR", help_heading = "Node")]
+    pub(crate) pod_manifest_path: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) log: LogFlags,
+    /// How long a node may miss heartbeats before it is marked Unknown
+    #[arg(long, default_value = "50s", value_name = "DURATION", help_heading = "Controllers")]
+    pub(crate) node_monitor_grace_period: String,
+    /// Controllers to run: * for all, NAME to enable one, -NAME to disable one
+    #[arg(long, default_value = "*", value_delimiter = ',', allow_hyphen_values = true)]
+    #[arg(value_name = "LIST", help_heading = "Controllers")]
+    pub(crate) controllers: Vec<String>,
+    #[command(flatten)]
+    pub(crate) api: ApiFlags,
+    #[command(flatten)]
+    pub(crate) snapshots: SnapshotFlags,
+    #[command(flatten)]
+    pub(crate) node: NodeFlags,
+}

@@ -1,0 +1,194 @@
+//! Checks every declared flag in the configuration file and through `isopod up`, and the errors for bad files.
+
+use super::config_file::{self, merge};
+use super::values::{declarations, has_type};
+use super::{ParsedFlags, ServerArgs};
+use crate::agent::command::AgentArgs;
+use crate::agent::saved_flags::SavedFlags;
+use crate::config::Config;
+use crate::lifecycle::server_arguments;
+use anyhow::Result;
+use clap::{Arg, ArgAction, Args};
+use isopod_api::yaml::Document;
+use isopod_testkit::saved;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+
+/// Parses valid arguments, without a program name.
+pub(crate) fn parse<A: Args>(arguments: &[impl AsRef<str>]) -> ParsedFlags<A> {
+    ParsedFlags::parse(arguments.iter().map(|argument| argument.as_ref().into())).expect("valid flags")
+}
+
+/// The server's flags from a configuration file and a command line.
+pub(crate) fn with_file(text: &str, arguments: &[&str]) -> Result<ParsedFlags<ServerArgs>> {
+    let file = tempfile::NamedTempFile::new()?;
+    std::fs::write(&file, text)?;
+    let config = format!("--config={}", file.path().display());
+    merge(parse(&[arguments, &[&config]].concat()))
+}
+
+/// Candidate values; each flag is tested with those that its parser accepts. Extend this for a new value syntax.
+const SAMPLES: &[&str] = &["7", "8", "true", "false", "192.0.2.1", "192.0.2.2", "7s", "8s"];
+
+/// Two different values for the flag. The first is not its default.
+fn samples(flag: &Arg) -> [String; 2] {
+    let name = flag.get_long().expect("a long name");
+    assert!(flag.get_action().takes_values(), "--{name}: declare a boolean flag with `switch`");
+    let mut candidates: Vec<String> = SAMPLES.iter().map(ToString::to_string).collect();
+    candidates.extend(flag.get_possible_values().iter().map(|value| value.get_name().to_owned()));
+    let parser = flag.get_value_parser().clone();
+    let mut alone = clap::Command::new("isopod").arg(Arg::new("value").value_parser(parser));
+    candidates.retain(|value| alone.try_get_matches_from_mut(["isopod", value]).is_ok());
+    candidates.sort_by_key(|value| flag.get_default_values().iter().any(|default| default == value.as_str()));
+    let first = candidates.first().unwrap_or_else(|| panic!("--{name} accepts none of SAMPLES"));
+    let second = candidates.iter().find(|value| *value != first);
+    [first.clone(), second.unwrap_or_else(|| panic!("--{name} accepts only one of SAMPLES")).clone()]
+}
+
+/// The flag that must be set together with this one.
+fn partner(name: &str) -> Option<&'static str> {
+    match name {
+        "server" => Some("token"),
+        "token" => Some("server"),
+        _ => None,
+    }
+}
+
+fn command_line(name: &str, value: &str) -> Vec<String> {
+    [Some(name), partner(name)].into_iter().flatten().map(|name| format!("--{name}={value}")).collect()
+}
+
+fn debug<A: std::fmt::Debug>(flags: &ParsedFlags<A>) -> String {
+    format!("{:?}", flags.args)
+}
+
+/// The value as a process with another working directory needs it.
+fn portable(flag: &Arg, value: &str) -> String {
+    match has_type::<PathBuf>(flag) {
+        true => std::path::absolute(value).expect("a working directory").display().to_string(),
+        false => value.to_owned(),
+    }
+}
+
+/// Parses the arguments of a process that `isopod up` starts.
+fn started<A: Args>(subcommand: &str, arguments: Vec<OsString>) -> ParsedFlags<A> {
+    assert_eq!(arguments[0], subcommand);
+    ParsedFlags::parse(arguments.into_iter().skip(1)).expect("valid flags")
+}
+
+#[test]
+fn every_server_flag_works_in_the_file_and_is_passed_on_by_up() {
+    let command = declarations::<ServerArgs>();
+    let defaults = debug(&parse::<ServerArgs>(&[""; 0]));
+    assert!(command.get_arguments().count() > 70);
+    for flag in command.get_arguments().filter(|flag| flag.get_id() != "config") {
+        let name = flag.get_long().expect("a long name");
+        let [value, other] = samples(flag);
+        let expected = debug(&parse::<ServerArgs>(&command_line(name, &value)));
+        assert_ne!(expected, defaults, "--{name}={value} changes nothing");
+
+        let is_list = matches!(flag.get_action(), ArgAction::Append);
+        let file = |value: &str| {
+            let own = if is_list { format!("{name}: [{value}]\n") } else { format!("{name}: {value}\n") };
+            own + &partner(name).map(|partner| format!("{partner}: {value}\n")).unwrap_or_default()
+        };
+        let from_file = with_file(&file(&value), &[]).expect(name);
+        assert_eq!(debug(&from_file), expected, "{name} in the file");
+        let quoted = with_file(&file(&format!("'{value}'")), &[]).expect(name);
+        assert_eq!(debug(&quoted), expected, "{name} in quotes");
+        assert_eq!(debug(&with_file(&format!("{name}:\n"), &[]).expect(name)), defaults, "{name}: null");
+        let line = command_line(name, &value);
+        let line: Vec<&str> = line.iter().map(String::as_str).collect();
+        let overridden = with_file(&file(&other), &line).expect(name);
+        assert_eq!(debug(&overridden), expected, "--{name} overrides the file");
+
+        let mut line = command_line(name, &portable(flag, &value));
+        line.extend(partner(name).map(|_| "--token=@/join.token".to_owned()));
+        for flags in [from_file, overridden] {
+            let arguments = server_arguments(&flags, Path::new("/join.token")).expect(name);
+            let server = started::<ServerArgs>("server", arguments);
+            assert_eq!(debug(&server), debug(&parse::<ServerArgs>(&line)), "--{name} is passed on");
+        }
+    }
+}
+
+#[test]
+fn every_agent_flag_is_saved_for_up() {
+    let directory = tempfile::tempdir().expect("a directory");
+    for flag in declarations::<AgentArgs>().get_arguments() {
+        let name = flag.get_long().expect("a long name");
+        let [value, _] = samples(flag);
+        let flags = parse::<AgentArgs>(&command_line(name, &value));
+        SavedFlags::new(&flags).and_then(|saved| saved.save(directory.path())).expect(name);
+        let agent =
+            started::<AgentArgs>("agent", SavedFlags::load(directory.path()).expect(name).arguments());
+        let line = match name {
+            "server" | "token" | "data-dir" => Vec::new(),
+            _ => command_line(name, &portable(flag, &value)),
+        };
+        assert_eq!(debug(&agent), debug(&parse::<AgentArgs>(&line)), "--{name}");
+    }
+}
+
+#[test]
+fn up_keeps_lists_and_standard_output() {
+    let flags =
+        with_file("controllers: ['*', -job]\naudit-log-path: '-'", &["--cni-bin-dir=/a,/b"]).expect("valid");
+    assert_eq!(
+        server_arguments(&flags, Path::new("/join.token")).expect("valid").join(" ".as_ref()),
+        "server --audit-log-path=- --cni-bin-dir=/a --cni-bin-dir=/b --controllers=* --controllers=-job"
+    );
+}
+
+#[test]
+fn files_in_any_encoding_and_their_syntax_errors() {
+    let read = |bytes: &[u8]| {
+        let values = Document::parse(bytes).and_then(|document| config_file::read(&document));
+        values.map(|values| format!("{values:?}")).map_err(|error| error.to_string())
+    };
+    let text = "node-name: n1\nhttps-port: 16443\ndisable-agent: yes\nnode-ip: 10.0.0.1\ncni-bin-dir:\n- /réel\n\
+                audit-log-maxage: 7\nsnapshot-schedule: 6h\nsnapshot-keep: 3\ncontrollers:\n  - \"*\"\n  - -job\n";
+    let expected = read(text.as_bytes()).expect("valid");
+    for file in saved(text) {
+        file.check(read(&file.bytes), &expected);
+    }
+    let config = with_file(&text.replace("16443", "\"16443\""), &[]).and_then(Config::load).expect("valid");
+    assert_eq!((config.node_name.as_str(), config.flags.https_port, config.agent), ("n1", 16443, false));
+    for (file, want) in [
+        (&b"node-name: n1\n# M\xfcller\n"[..], "line 2: byte 0xfc is not UTF-8"),
+        (b"node-name: n1\nhttps-prot: 1", "line 2: unknown field `https-prot`, expected one of `data-dir`, "),
+        (b"node-name: n1\nconfig: other.yaml", "line 2: unknown field `config`"),
+        (b"node-name: n1\nhttps-port:\xc2\xa0\x31", "line 2, column 12 has U+00A0"),
+        ("data-dir: “/srv”".as_bytes(), "line 1, column 11 has U+201C"),
+        (b"node-name: n1\naudit-log-maxage: x", "line 2: audit-log-maxage: invalid type"),
+        (
+            b"node-name: n1\nhttps-port: 70000",
+            "line 2: https-port: invalid value: integer `70000`, expected u16",
+        ),
+        (b"node-name: n1\nbind-address: x", "line 2: bind-address: invalid IP address syntax"),
+        (b"\nsnapshot-keys: x", "line 2: snapshot-keys: unknown variant `x`, expected `plain` or `none`"),
+        (
+            b"node-name: n1\nnode-ip: {a: b}",
+            "line 2: node-ip: invalid type: map, expected a string or a list of strings",
+        ),
+    ] {
+        let error = read(file).expect_err(want);
+        assert!(error.contains(want), "{error}");
+    }
+}
+
+#[test]
+fn an_invalid_setting_is_reported_with_its_line_and_key() {
+    for (text, want) in [
+        ("node-ip: 10.0.0.1\nnode-name: A_b\n", ": line 2: node-name \"A_b\": "),
+        ("node-name: n\n\nhttps-port: 10250\n", ": line 3: https-port and --kubelet-port are both 10250"),
+        ("node-name: n\ncluster-cidr: x", ": line 2: cluster-cidr: \"x\" is not a CIDR"),
+        ("node-name: n\nserver: https://a", ": line 2: server and --token must be specified together"),
+        ("node-name: n\ndata-dir: ''", ": line 2: data-dir: "),
+    ] {
+        let error = with_file(text, &[]).and_then(Config::load).expect_err(text).to_string();
+        assert!(error.starts_with('/') && error.contains(want), "{error}");
+    }
+    let overridden = with_file("node-name: n", &["--node-name=A_b"]).and_then(Config::load);
+    assert!(overridden.expect_err("invalid").to_string().starts_with("--node-name \"A_b\": "));
+}

@@ -1,0 +1,49 @@
+//! Graceful shutdown on SIGTERM and SIGINT.
+
+use anyhow::{Context, Result};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+
+/// Waits for the signal to stop.
+pub(crate) async fn stop_signal() -> Result<()> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    tokio::select! {
+        _ = terminate.recv() => {}
+        _ = interrupt.recv() => {}
+    }
+    Ok(())
+}
+
+/// Runs a part until a signal asks it to stop.
+pub(crate) async fn until_signal<F>(part: impl FnOnce(CancellationToken) -> F) -> Result<()>
+where
+    F: Future<Output = Result<()>>,
+{
+    let shutdown = CancellationToken::new();
+    let mut work = std::pin::pin!(part(shutdown.clone()));
+    tokio::select! {
+        ended = &mut work => return ended,
+        signal = stop_signal() => signal?,
+    }
+    shutdown.cancel();
+    work.await
+}
+
+/// Waits until `shutdown`, or until one of several parts ends; the others are then asked to end too.
+pub(crate) async fn until_one_ends(
+    mut parts: JoinSet<Result<()>>,
+    shutdown: &CancellationToken,
+) -> Result<()> {
+    let ended = tokio::select! {
+        () = shutdown.cancelled() => None,
+        ended = parts.join_next() => ended,
+    };
+    shutdown.cancel();
+    while parts.join_next().await.is_some() {}
+    match ended {
+        None => Ok(()),
+        Some(result) => result.context("a component panicked")?,
+    }
+}
