@@ -3,7 +3,7 @@
 //! Components keep the boundaries they would have over the network: the API server uses a `Store`, and every other
 //! component uses an API client with its own identity, which is subject to authorization.
 
-use crate::certificates::{self, Served};
+use crate::certificates::{self, ServedCertificates};
 use crate::cluster;
 use crate::config::{Config, ExternalEtcd, Quota};
 use crate::parts::certificate_signer::SigningCas;
@@ -119,7 +119,7 @@ fn tokens(config: &Config, pki: &Pki) -> Result<ServiceAccountTokens> {
     .context("failed to load the service account keys")
 }
 
-fn api_config(config: &Config, pki: &Pki, served: &Served) -> Result<isopod_apiserver::Config> {
+fn api_config(config: &Config, pki: &Pki, served: &ServedCertificates) -> Result<isopod_apiserver::Config> {
     let tokens = tokens(config, pki)?;
     let mut api =
         isopod_apiserver::Config::new(config.node_ip(), config.flags.https_port, config.service_cidrs[0]);
@@ -194,7 +194,7 @@ impl ControlPlane {
             .context("failed to set up certificates")?;
         let (mut parts, mut store_services) = (JoinSet::new(), Services::default());
         let (store, member) = store(config, &pki, &mut parts, &mut store_services, shutdown).await?;
-        let served = Served::new(&pki, member)?;
+        let served = ServedCertificates::new(&pki, member)?;
         let api_config = api_config(config, &pki, &served)?;
         let api = ApiServer::new(api_config, store).await.context("failed to start the API server")?;
         let hint = format!("{}{}", pki.client_ca.certificate_pem(), pki.front_proxy_ca.certificate_pem());

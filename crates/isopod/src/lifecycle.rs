@@ -12,7 +12,7 @@ use crate::role::{self, Role};
 use crate::{admin, data_dir, server_log};
 use anyhow::{Context, Result, bail};
 use clap::Args;
-use isopod_membership::user_kubeconfig::{self, Files, Ours};
+use isopod_membership::user_kubeconfig::{self, Files, LocalCluster};
 use k8s_openapi::api::core::v1::Node;
 use kube::Api;
 use std::ffi::OsString;
@@ -137,7 +137,7 @@ pub(crate) async fn up(args: UpArgs) -> Result<()> {
         outcome.with_context(|| format!("see {}", server.log.display()))?;
     }
     if !args.no_context {
-        let ours = Ours { admin: config.kubeconfig.clone(), pki: config.data_dir.join("pki") };
+        let ours = LocalCluster { admin: config.kubeconfig.clone(), pki: config.data_dir.join("pki") };
         if let Some(file) = user_files(&config.kubeconfig).add(&ours)? {
             step(begin, &format!("context \"{}\" is in {}", user_kubeconfig::NAME, file.display()));
         }

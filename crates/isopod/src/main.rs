@@ -43,7 +43,7 @@ use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches};
 use cli::{Cli, Command};
 use nix::sys::prctl::set_thp_disable;
-use parts::upstream::{self, Adopted};
+use parts::upstream::{self, TranslatedArguments};
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 use std::process::ExitCode;
@@ -82,7 +82,7 @@ fn called(arguments: &[OsString]) -> (Option<OsString>, usize) {
 fn parse(
     arguments: Vec<OsString>,
     variables: impl Iterator<Item = (OsString, OsString)>,
-) -> Result<(Cli, Adopted), clap::Error> {
+) -> Result<(Cli, TranslatedArguments), clap::Error> {
     let (part, head) = called(&arguments);
     let arguments = match &part {
         Some(part) if part == "etcd" => parts::etcd::with_environment(arguments, variables),
@@ -90,15 +90,15 @@ fn parse(
     };
     let mut command = Cli::command().multicall(head == 1);
     let own = part.as_deref().and_then(OsStr::to_str).and_then(|part| command.find_subcommand(part));
-    let adopted = match own {
-        Some(own) => upstream::adopt(own, arguments, head),
-        None => Ok(Adopted { arguments, ..Adopted::default() }),
+    let translated = match own {
+        Some(own) => upstream::translate(own, arguments, head),
+        None => Ok(TranslatedArguments { arguments, ..TranslatedArguments::default() }),
     };
-    let mut adopted =
-        adopted.map_err(|error| command.error(ErrorKind::InvalidValue, format!("{error:#}")))?;
-    let mut matches = command.try_get_matches_from_mut(std::mem::take(&mut adopted.arguments))?;
+    let mut translated =
+        translated.map_err(|error| command.error(ErrorKind::InvalidValue, format!("{error:#}")))?;
+    let mut matches = command.try_get_matches_from_mut(std::mem::take(&mut translated.arguments))?;
     let cli = Cli::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command))?;
-    Ok((cli, adopted))
+    Ok((cli, translated))
 }
 
 fn log_to_stderr(filter: &str) -> Result<()> {
@@ -186,12 +186,12 @@ fn main() -> ExitCode {
     }
     // In huge pages, which many systems give unasked, the allocator's arenas would take twice the memory.
     let _ = set_thp_disable(true);
-    let (cli, adopted) = parse(arguments, std::env::vars_os()).unwrap_or_else(|error| error.exit());
+    let (cli, translated) = parse(arguments, std::env::vars_os()).unwrap_or_else(|error| error.exit());
     // Clients are built with the process's default cryptography.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let started = with_config_file(cli.command).and_then(|command| {
         log_to_stderr(&log_filter(&command))?;
-        adopted.notes.iter().for_each(|note| tracing::warn!("{note}"));
+        translated.notes.iter().for_each(|note| tracing::warn!("{note}"));
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
         let ran = runtime.block_on(run(command)).and_then(|()| output::finish());
         // What still waits then waits for a disk or a file server, maybe for ever.
@@ -201,7 +201,7 @@ fn main() -> ExitCode {
     match started {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("isopod: {}", adopted.locations.annotate(output::format_error(&error)));
+            eprintln!("isopod: {}", translated.locations.annotate(output::format_error(&error)));
             ExitCode::FAILURE
         }
     }

@@ -35,12 +35,12 @@ pub struct Join {
 
 /// Trusts the server that shows the authority which the token names, and a certificate signed by it.
 #[derive(Debug)]
-struct Pinned {
+struct PinnedCaVerifier {
     token: Token,
     provider: Arc<CryptoProvider>,
 }
 
-impl ServerCertVerifier for Pinned {
+impl ServerCertVerifier for PinnedCaVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -108,7 +108,7 @@ async fn ask(join: &Join, path: &str) -> Result<isopod_api::Value, Error> {
     };
     let host = host.trim_matches(['[', ']']);
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let verifier = Arc::new(Pinned { token: join.token.clone(), provider: Arc::clone(&provider) });
+    let verifier = Arc::new(PinnedCaVerifier { token: join.token.clone(), provider: Arc::clone(&provider) });
     let tls = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .dangerous()

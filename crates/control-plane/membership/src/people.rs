@@ -25,7 +25,7 @@ use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams};
 use crate::error::{Context, Error, refused};
 use crate::objects::{api, create};
 pub use kubeconfig::{Cluster, address, kubeconfig};
-pub use rights::Right;
+pub use rights::RoleGrant;
 use rights::{binding, bindings, names, rights, role_kind, unbind};
 
 /// The namespace of the users' ServiceAccounts.
@@ -39,11 +39,11 @@ const LIFE_MIN: Duration = Duration::from_secs(10 * 60);
 
 /// A user who has a kubeconfig.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Person {
+pub struct User {
     /// The user's name.
     pub name: String,
     /// The user's roles.
-    pub rights: Vec<Right>,
+    pub rights: Vec<RoleGrant>,
     /// When the kubeconfig expires, as reported by the API server; `None` if the user no longer has one.
     pub end: Option<String>,
 }
@@ -138,7 +138,7 @@ fn check_life(life: Duration) -> Result<(), Error> {
 ///
 /// # Errors
 /// An API request fails.
-pub async fn list(client: &kube::Client) -> Result<Vec<Person>, Error> {
+pub async fn list(client: &kube::Client) -> Result<Vec<User>, Error> {
     let all = ListParams::default();
     let list = async |kind: &str| {
         let found = api(client, "v1", kind, Some(NAMESPACE)).list(&all).await;
@@ -151,7 +151,7 @@ pub async fn list(client: &kube::Client) -> Result<Vec<Person>, Error> {
     let person = |name: String| {
         let secret = secrets.iter().find(|secret| secret.metadata.name.as_ref() == Some(&name));
         let end = secret.and_then(|secret| secret.metadata.annotations.as_ref()?.get(END).cloned());
-        Person { rights: rights(&bindings, &name), end, name }
+        User { rights: rights(&bindings, &name), end, name }
     };
     Ok(names.map(person).collect())
 }

@@ -53,7 +53,7 @@ impl Files {
     ///
     /// # Errors
     /// The file cannot be read or written, or is not a kubeconfig.
-    pub fn add(&self, ours: &Ours) -> Result<Option<&PathBuf>, Error> {
+    pub fn add(&self, ours: &LocalCluster) -> Result<Option<&PathBuf>, Error> {
         let usual = self.usual();
         for path in self.all() {
             if Some(path) == usual {
@@ -70,20 +70,20 @@ impl Files {
     ///
     /// # Errors
     /// A file cannot be read or written, or is not a kubeconfig.
-    pub fn remove(&self, ours: &Ours) -> Result<(), Error> {
+    pub fn remove(&self, ours: &LocalCluster) -> Result<(), Error> {
         self.all().try_for_each(|path| remove(path, ours))
     }
 }
 
 /// The cluster of a data directory.
-pub struct Ours {
+pub struct LocalCluster {
     /// The administrator's kubeconfig.
     pub admin: PathBuf,
     /// The PKI directory.
     pub pki: PathBuf,
 }
 
-impl Ours {
+impl LocalCluster {
     /// Whether a kubeconfig's cluster entry trusts the CA of another cluster. A CA file that is gone is nobody's.
     fn is_another(&self, cluster: &Value) -> bool {
         const DATA: &str = "certificate-authority-data";
@@ -172,7 +172,7 @@ fn has_context(config: &Map) -> bool {
 }
 
 /// Adds the context; it becomes the current one only when there is none.
-fn add(path: &Path, ours: &Ours) -> Result<(), Error> {
+fn add(path: &Path, ours: &LocalCluster) -> Result<(), Error> {
     let reads_files = owner(path).is_none_or(|(user, _)| user == geteuid().as_raw());
     let before = read(path)?;
     let mut after = before.clone();
@@ -192,7 +192,7 @@ fn add(path: &Path, ours: &Ours) -> Result<(), Error> {
 }
 
 /// Takes the context out again.
-fn remove(path: &Path, ours: &Ours) -> Result<(), Error> {
+fn remove(path: &Path, ours: &LocalCluster) -> Result<(), Error> {
     let before = read(path)?;
     let mut clusters = before.get("clusters").and_then(Value::as_array).into_iter().flatten();
     if clusters.any(|item| is_ours(item) && ours.is_another(&item["cluster"])) {
@@ -217,14 +217,14 @@ mod tests {
     /// A home directory, and a cluster with its administrator's kubeconfig.
     struct World {
         directory: tempfile::TempDir,
-        ours: Ours,
+        ours: LocalCluster,
     }
 
     impl World {
         fn new() -> Self {
             let directory = tempfile::tempdir().expect("a directory");
             let (admin, pki) = (directory.path().join("admin.kubeconfig"), directory.path().join("pki"));
-            let world = World { ours: Ours { admin, pki }, directory };
+            let world = World { ours: LocalCluster { admin, pki }, directory };
             world.put(
                 "admin.kubeconfig",
                 "clusters: [{name: x, cluster: {server: s, certificate-authority-data: Y2E=}}]\n\

@@ -5,7 +5,7 @@ use crate::keys::Protection;
 use crate::schedule::Schedule;
 use crate::scheduler::Report;
 use crate::socket;
-use crate::take::{Begun, Pieces};
+use crate::take::{PendingSnapshot, SnapshotChunks};
 use bytes::Bytes;
 use http::{Method, Request, Response};
 use http_body_util::{BodyExt, Full, Limited};
@@ -51,7 +51,7 @@ async fn read(answer: Response<Incoming>) -> Result<Bytes, Error> {
 ///
 /// # Errors
 /// The server is unreachable or fails to start the snapshot.
-pub async fn begin(data_dir: &Path, protection: &Protection) -> Result<Begun, Error> {
+pub async fn begin(data_dir: &Path, protection: &Protection) -> Result<PendingSnapshot, Error> {
     let answer = ask(data_dir, Method::POST, "/v1/snapshot", protection).await?;
     let header = |name: &str| answer.headers().get(name).and_then(|value| value.to_str().ok());
     let revision = header(socket::REVISION).and_then(|revision| revision.parse().ok());
@@ -60,7 +60,7 @@ pub async fn begin(data_dir: &Path, protection: &Protection) -> Result<Begun, Er
         return Err(Error::Answered("the server's response has no snapshot metadata".to_owned()));
     };
     let (node, stale) = (node.to_owned(), stale == "true");
-    Ok(Begun { node, revision, stale, pieces: Pieces::Asked(answer.into_body()) })
+    Ok(PendingSnapshot { node, revision, stale, pieces: SnapshotChunks::Asked(answer.into_body()) })
 }
 
 async fn scheduled(data_dir: &Path, method: Method, schedule: &impl Serialize) -> Result<Report, Error> {

@@ -73,7 +73,7 @@ pub fn read_passphrase(path: &Path) -> Result<Secret, Error> {
 /// What anyone may know of a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct About {
+pub(crate) struct SnapshotMetadata {
     form: u32,
     /// Version of isopod.
     version: String,
@@ -98,8 +98,8 @@ pub(crate) struct Keys {
 }
 
 /// The notes of a snapshot, read.
-pub(crate) struct Notes {
-    pub(crate) about: About,
+pub(crate) struct SnapshotNotes {
+    pub(crate) about: SnapshotMetadata,
     keys: Vec<Note>,
 }
 
@@ -138,7 +138,7 @@ impl Owner {
         let Some(authority) = authority(&self.pki)? else {
             return refused("this server has no CA");
         };
-        let about = About {
+        let about = SnapshotMetadata {
             form: FORM,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             node: self.node.clone(),
@@ -177,7 +177,7 @@ impl Owner {
     }
 }
 
-impl Notes {
+impl SnapshotNotes {
     /// Reads the notes of a snapshot; `None` if it has none, as one of etcd's.
     pub(crate) fn read(notes: Vec<Note>) -> Result<Option<Self>, Error> {
         let Some((_, about)) = notes.iter().find(|(key, _)| key == ABOUT) else { return Ok(None) };
@@ -190,7 +190,7 @@ impl Notes {
             ));
         }
         let about = serde_json::from_slice(about).map_err(error::text("the snapshot's metadata"))?;
-        Ok(Some(Notes { about, keys: notes.into_iter().filter(|(key, _)| key != ABOUT).collect() }))
+        Ok(Some(SnapshotNotes { about, keys: notes.into_iter().filter(|(key, _)| key != ABOUT).collect() }))
     }
 
     fn find(&self, key: &[u8]) -> Option<&[u8]> {
@@ -282,10 +282,10 @@ mod tests {
 
     #[test]
     fn notes_of_others_and_of_later_versions() {
-        assert!(Notes::read(Vec::new()).expect("none").is_none());
+        assert!(SnapshotNotes::read(Vec::new()).expect("none").is_none());
         let later = vec![(ABOUT.to_vec(), br#"{"form": 2, "version": "9.0"}"#.to_vec())];
-        let error = Notes::read(later).err().expect("newer").to_string();
+        let error = SnapshotNotes::read(later).err().expect("newer").to_string();
         assert!(error.contains("9.0"), "{error}");
-        assert!(Notes::read(vec![(ABOUT.to_vec(), b"nonsense".to_vec())]).is_err());
+        assert!(SnapshotNotes::read(vec![(ABOUT.to_vec(), b"nonsense".to_vec())]).is_err());
     }
 }

@@ -28,7 +28,7 @@ pub enum SnapshotLocation {
 
 /// A file in a listing of a [`SnapshotLocation`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Found {
+pub struct ListedFile {
     /// Its name.
     pub file: String,
     /// Its size.
@@ -39,11 +39,11 @@ pub struct Found {
 
 /// A temporary file with mode 0600 that listings do not show. It is deleted on drop unless it is kept.
 #[derive(Debug)]
-pub struct Partial {
+pub struct PartialFile {
     pub(crate) path: PathBuf,
 }
 
-impl Partial {
+impl PartialFile {
     /// Makes one in a directory, which is made if it is not there.
     pub(crate) fn new(directory: &Path) -> Result<(Self, File), Error> {
         isopod_pki::make_directory(directory)?;
@@ -51,7 +51,7 @@ impl Partial {
         let path = directory.join(format!("{PARTIAL}{:016x}", rand::random::<u64>()));
         let file = File::options().write(true).create_new(true).mode(0o600).open(&path);
         let file = file.map_err(error::file("create", &path))?;
-        Ok((Partial { path }, file))
+        Ok((PartialFile { path }, file))
     }
 
     /// Gives it its name.
@@ -64,7 +64,7 @@ impl Partial {
     }
 }
 
-impl Drop for Partial {
+impl Drop for PartialFile {
     fn drop(&mut self) {
         // What is gone already is what was wanted.
         let _ = std::fs::remove_file(&self.path);
@@ -102,7 +102,7 @@ impl SnapshotLocation {
     ///
     /// # Errors
     /// The directory cannot be read, or the bucket does not answer.
-    pub async fn list(&self) -> Result<Vec<Found>, Error> {
+    pub async fn list(&self) -> Result<Vec<ListedFile>, Error> {
         let mut found = match self {
             SnapshotLocation::Directory(path) => list_directory(path)?,
             SnapshotLocation::S3(location) => Client::new(location)?.list().await?,
@@ -113,7 +113,7 @@ impl SnapshotLocation {
     }
 
     /// Puts a file, which was written in the workshop and is synced, in its place.
-    pub(crate) async fn put(&self, partial: Partial, file: &str) -> Result<(), Error> {
+    pub(crate) async fn put(&self, partial: PartialFile, file: &str) -> Result<(), Error> {
         match self {
             SnapshotLocation::Directory(path) => partial.keep(path, file),
             SnapshotLocation::S3(location) => Client::new(location)?.put(&partial.path, file).await,
@@ -125,7 +125,7 @@ impl SnapshotLocation {
     ///
     /// # Errors
     /// The snapshot does not exist or cannot be downloaded.
-    pub async fn get(&self, file: &str, workshop: &Path) -> Result<(PathBuf, Option<Partial>), Error> {
+    pub async fn get(&self, file: &str, workshop: &Path) -> Result<(PathBuf, Option<PartialFile>), Error> {
         match self {
             SnapshotLocation::Directory(path) => {
                 let path = path.join(file);
@@ -135,7 +135,7 @@ impl SnapshotLocation {
                 Ok((path, None))
             }
             SnapshotLocation::S3(location) => {
-                let (partial, to) = Partial::new(workshop)?;
+                let (partial, to) = PartialFile::new(workshop)?;
                 let mut to = tokio::fs::File::from_std(to);
                 Client::new(location)?.get(file, &mut to).await?;
                 to.sync_all().await.map_err(error::file("sync", &partial.path))?;
@@ -161,7 +161,7 @@ impl SnapshotLocation {
     }
 }
 
-fn list_directory(path: &Path) -> Result<Vec<Found>, Error> {
+fn list_directory(path: &Path) -> Result<Vec<ListedFile>, Error> {
     let entries = match std::fs::read_dir(path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries.map_err(error::file("list", path))?,
@@ -173,7 +173,7 @@ fn list_directory(path: &Path) -> Result<Vec<Found>, Error> {
         let Ok(metadata) = entry.metadata() else { continue };
         let (Ok(file), true) = (entry.file_name().into_string(), metadata.is_file()) else { continue };
         let time = metadata.modified().ok().and_then(|time| Timestamp::try_from(time).ok());
-        found.push(Found { file, bytes: metadata.len(), time: time.unwrap_or_default() });
+        found.push(ListedFile { file, bytes: metadata.len(), time: time.unwrap_or_default() });
     }
     Ok(found)
 }
@@ -200,12 +200,12 @@ mod tests {
         let path = directory.path().join("new");
         let place = SnapshotLocation::Directory(path.clone());
         assert!(place.list().await.unwrap().is_empty());
-        let (partial, mut file) = Partial::new(&path).unwrap();
+        let (partial, mut file) = PartialFile::new(&path).unwrap();
         file.write_all(b"content").unwrap();
         assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
         assert!(place.list().await.unwrap().is_empty());
         place.put(partial, "a.db").await.unwrap();
-        drop(Partial::new(&path).unwrap());
+        drop(PartialFile::new(&path).unwrap());
         let found = place.list().await.unwrap();
         assert_eq!(found.iter().map(|f| (f.file.as_str(), f.bytes)).collect::<Vec<_>>(), [("a.db", 7)]);
         assert_eq!(std::fs::read_dir(&path).unwrap().count(), 1);

@@ -4,7 +4,7 @@
 //! `before-restore-TIME`.
 
 use crate::error::{self, Error, refused};
-use crate::keys::{self, Keys, Notes};
+use crate::keys::{self, Keys, SnapshotNotes};
 use crate::secret::Secret;
 use isopod_client::{Clock, SystemClock};
 use isopod_etcd::snapshot::{RestoreOptions, notes};
@@ -24,7 +24,7 @@ pub struct Request<'a> {
     /// The server's data directory.
     pub data_dir: &'a Path,
     /// The snapshot to restore.
-    pub snapshot: &'a Saved,
+    pub snapshot: &'a SnapshotFile,
     /// The passphrase that decrypts the snapshot's keys.
     pub passphrase: Option<&'a Secret>,
     /// Do not restore keys; leave the PKI directory as it is.
@@ -37,7 +37,7 @@ pub struct Request<'a> {
 }
 
 /// The result of a restore.
-pub struct Done {
+pub struct RestoreOutcome {
     /// Where the previous data was moved, if there was any.
     pub aside: Option<PathBuf>,
     /// Whether keys were restored.
@@ -57,7 +57,7 @@ pub struct Done {
 pub fn refuse_unfinished(data_dir: &Path) -> Result<(), Error> {
     if data_dir.join(UNFINISHED).exists() {
         return refused(format!(
-            "restoring a snapshot to {} did not come to its end: do it again",
+            "restoring a snapshot to {} was interrupted: run the restore again",
             data_dir.display()
         ));
     }
@@ -65,20 +65,20 @@ pub fn refuse_unfinished(data_dir: &Path) -> Result<(), Error> {
 }
 
 /// A snapshot file whose metadata has been read.
-pub struct Saved {
+pub struct SnapshotFile {
     path: PathBuf,
     /// `None` if it is not one of ours: of an etcd, or made by etcd's tools.
-    notes: Option<Notes>,
+    notes: Option<SnapshotNotes>,
 }
 
-impl Saved {
+impl SnapshotFile {
     /// Reads a snapshot's metadata.
     ///
     /// # Errors
     /// The file is not a snapshot, is corrupt, or was written by a newer version.
     pub fn read(path: PathBuf) -> Result<Self, Error> {
         let notes = notes(&path).map_err(error::content(format!("read snapshot {}", path.display())))?;
-        Ok(Saved { path, notes: Notes::read(notes)? })
+        Ok(SnapshotFile { path, notes: SnapshotNotes::read(notes)? })
     }
 }
 
@@ -87,11 +87,11 @@ impl Saved {
 /// # Errors
 /// The keys are unavailable, the snapshot is corrupt, or the disk is full. The existing data is not touched until the
 /// new data is complete.
-pub fn restore(request: &Request<'_>) -> Result<Done, Error> {
+pub fn restore(request: &Request<'_>) -> Result<RestoreOutcome, Error> {
     let (data_dir, snapshot) = (request.data_dir, request.snapshot.notes.as_ref());
     let pki = data_dir.join("pki");
     let keys = keys(request, &pki)?;
-    let aside = Aside::new(data_dir)?;
+    let aside = StagingDirectory::new(data_dir)?;
     let outcome =
         make(request, keys.as_ref(), &aside).and_then(|()| exchange(request, &aside, keys.is_some()));
     if outcome.is_err() {
@@ -106,7 +106,7 @@ pub fn restore(request: &Request<'_>) -> Result<Done, Error> {
         }
         _ => None,
     };
-    Ok(Done {
+    Ok(RestoreOutcome {
         aside: aside.finish()?,
         keys: keys.is_some(),
         encryption_provider_config,
@@ -151,9 +151,9 @@ fn keys(request: &Request<'_>, pki: &Path) -> Result<Option<Keys>, Error> {
 }
 
 /// The directory beside the old data: first of the new, then of the old.
-struct Aside(PathBuf);
+struct StagingDirectory(PathBuf);
 
-impl Aside {
+impl StagingDirectory {
     fn new(data_dir: &Path) -> Result<Self, Error> {
         let time = SystemClock.now().strftime("%Y%m%dT%H%M%SZ").to_string();
         for number in 0.. {
@@ -164,7 +164,7 @@ impl Aside {
             let path = data_dir.join(name);
             if !path.exists() {
                 isopod_pki::make_directory(&path)?;
-                return Ok(Aside(path));
+                return Ok(StagingDirectory(path));
             }
         }
         unreachable!("there are names enough")
@@ -193,8 +193,8 @@ impl Aside {
 }
 
 /// Makes everything new in the directory aside.
-fn make(request: &Request<'_>, keys: Option<&Keys>, aside: &Aside) -> Result<(), Error> {
-    let Saved { path, notes } = request.snapshot;
+fn make(request: &Request<'_>, keys: Option<&Keys>, aside: &StagingDirectory) -> Result<(), Error> {
+    let SnapshotFile { path, notes } = request.snapshot;
     let name = notes.as_ref().map_or(request.node, |notes| &notes.about.node).to_owned();
     isopod_etcd::snapshot::restore(&RestoreOptions {
         snapshot: path.clone(),
@@ -213,7 +213,7 @@ fn make(request: &Request<'_>, keys: Option<&Keys>, aside: &Aside) -> Result<(),
     Ok(())
 }
 
-fn exchange(request: &Request<'_>, aside: &Aside, keys: bool) -> Result<(), Error> {
+fn exchange(request: &Request<'_>, aside: &StagingDirectory, keys: bool) -> Result<(), Error> {
     let data_dir = request.data_dir;
     let unfinished = data_dir.join(UNFINISHED);
     isopod_pki::write_private(&unfinished, b"")?;
@@ -281,6 +281,6 @@ mod tests {
         refuse_unfinished(directory.path()).unwrap();
         std::fs::write(directory.path().join(UNFINISHED), "").unwrap();
         let error = refuse_unfinished(directory.path()).unwrap_err().to_string();
-        assert!(error.contains("do it again"), "{error}");
+        assert!(error.contains("run the restore again"), "{error}");
     }
 }

@@ -34,7 +34,7 @@ pub struct Schedule {
 /// The latest results of a schedule.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Last {
+pub struct ScheduleStatus {
     /// When a snapshot was last tried.
     pub tried: Option<Timestamp>,
     /// When one was last taken.
@@ -45,20 +45,20 @@ pub struct Last {
     pub error: Option<String>,
 }
 
-enum Every {
+enum Recurrence {
     Interval(Duration),
     Cron(Cron),
 }
 
-fn parse(text: &str) -> Result<Every, Error> {
+fn parse(text: &str) -> Result<Recurrence, Error> {
     if let Ok(interval) = duration::parse(text) {
         if interval < INTERVAL_MIN {
             return refused("--every: the interval must be at least 1m");
         }
-        return Ok(Every::Interval(interval));
+        return Ok(Recurrence::Interval(interval));
     }
     match Cron::parse_crontab(text) {
-        Ok(cron) => Ok(Every::Cron(cron)),
+        Ok(cron) => Ok(Recurrence::Cron(cron)),
         Err(error) => refused(format!(
             "--every: {text:?} is neither a duration such as 6h nor a cron schedule such as \"0 */6 * * *\": {error}"
         )),
@@ -83,14 +83,14 @@ impl Schedule {
     ///
     /// An interval counts from the last snapshot, wherever the server has been meanwhile, and begins with one. A time
     /// of the clock that came while the server was down is made up for, once.
-    pub(crate) fn next(&self, last: &Last, since: Timestamp, now: Timestamp) -> Option<Timestamp> {
+    pub(crate) fn next(&self, last: &ScheduleStatus, since: Timestamp, now: Timestamp) -> Option<Timestamp> {
         // The clock may have been set back.
         let past = |time: Option<Timestamp>| time.filter(|time| *time <= now);
         let regular = match parse(&self.every).ok()? {
-            Every::Interval(interval) => {
+            Recurrence::Interval(interval) => {
                 past(last.taken).map_or(Some(since), |taken| taken.checked_add(interval).ok())
             }
-            Every::Cron(cron) => cron.next(past(last.tried).unwrap_or(since), &TimeZone::UTC),
+            Recurrence::Cron(cron) => cron.next(past(last.tried).unwrap_or(since), &TimeZone::UTC),
         };
         let again = match (&last.error, past(last.tried)) {
             (Some(_), Some(tried)) => tried.checked_add(RETRY).ok(),
@@ -122,16 +122,20 @@ mod tests {
         format!("2026-11-25T{text}:00Z").parse().expect("a time")
     }
 
-    fn check(every: &str, last: &Last, since: &str, now: &str, want: &str) {
+    fn check(every: &str, last: &ScheduleStatus, since: &str, now: &str, want: &str) {
         let next = schedule(every).next(last, at(since), at(now)).expect("some time");
         assert_eq!(next, at(want), "{every} {last:?}");
     }
 
     #[test]
     fn intervals_count_from_the_last_snapshot() {
-        let none = Last::default();
+        let none = ScheduleStatus::default();
         check("6h", &none, "10:00", "10:05", "10:00");
-        let last = Last { tried: Some(at("08:00")), taken: Some(at("08:00")), ..Last::default() };
+        let last = ScheduleStatus {
+            tried: Some(at("08:00")),
+            taken: Some(at("08:00")),
+            ..ScheduleStatus::default()
+        };
         check("6h", &last, "10:00", "10:00", "14:00");
         check("1h", &last, "10:00", "10:00", "09:00");
         // The clock was set back.
@@ -140,9 +144,13 @@ mod tests {
 
     #[test]
     fn times_of_the_clock() {
-        let none = Last::default();
+        let none = ScheduleStatus::default();
         check("0 */6 * * *", &none, "10:00", "10:05", "12:00");
-        let last = Last { tried: Some(at("06:00")), taken: Some(at("06:00")), ..Last::default() };
+        let last = ScheduleStatus {
+            tried: Some(at("06:00")),
+            taken: Some(at("06:00")),
+            ..ScheduleStatus::default()
+        };
         check("0 */6 * * *", &last, "10:00", "10:05", "12:00");
         check("0 */6 * * *", &last, "13:00", "13:05", "12:00");
         check("@hourly", &last, "06:30", "06:30", "07:00");
@@ -150,13 +158,17 @@ mod tests {
 
     #[test]
     fn failures_are_tried_again() {
-        let failed = Last { tried: Some(at("08:00")), error: Some("no space".into()), ..Last::default() };
+        let failed = ScheduleStatus {
+            tried: Some(at("08:00")),
+            error: Some("no space".into()),
+            ..ScheduleStatus::default()
+        };
         check("6h", &failed, "07:00", "08:01", "08:10");
         check("0 */6 * * *", &failed, "07:00", "08:01", "08:10");
-        let taken = Last { taken: Some(at("02:00")), ..failed.clone() };
+        let taken = ScheduleStatus { taken: Some(at("02:00")), ..failed.clone() };
         check("6h", &taken, "01:00", "08:01", "08:10");
         // Unless the next regular one comes sooner.
-        let soon = Last { tried: Some(at("08:58")), ..failed };
+        let soon = ScheduleStatus { tried: Some(at("08:58")), ..failed };
         check("@hourly", &soon, "07:00", "08:59", "09:00");
     }
 

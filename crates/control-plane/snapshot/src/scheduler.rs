@@ -3,7 +3,7 @@
 
 use crate::error::{self, Error, refused};
 use crate::name::Name;
-use crate::schedule::{LABEL, Last, Schedule};
+use crate::schedule::{LABEL, Schedule, ScheduleStatus};
 use crate::take::{self, Source};
 use isopod_client::{Clock, SystemClock};
 use jiff::Timestamp;
@@ -51,12 +51,12 @@ pub struct Report {
     /// When the next snapshot is due.
     pub next: Option<Timestamp>,
     /// The latest results.
-    pub last: Last,
+    pub last: ScheduleStatus,
 }
 
 struct State {
     schedule: Option<Schedule>,
-    last: Last,
+    last: ScheduleStatus,
     since: Timestamp,
 }
 
@@ -97,7 +97,7 @@ impl Scheduler {
             None => read(&data_dir.join(SCHEDULE))?,
         };
         // Nothing depends on it but when the next one is due.
-        let last: Last = read(&data_dir.join(LAST)).unwrap_or_default().unwrap_or_default();
+        let last: ScheduleStatus = read(&data_dir.join(LAST)).unwrap_or_default().unwrap_or_default();
         LAST_TAKEN.set(last.taken.map_or(0, Timestamp::as_second));
         for result in ["success", "failure"] {
             SNAPSHOTS.with_label_values(&[result]);
@@ -151,7 +151,7 @@ impl Scheduler {
             },
         }
         let mut state = self.state.lock();
-        *state = State { schedule, last: Last::default(), since: SystemClock.now() };
+        *state = State { schedule, last: ScheduleStatus::default(), since: SystemClock.now() };
         drop(state);
         self.changed.notify_one();
         Ok(())
@@ -206,7 +206,8 @@ impl Scheduler {
         match outcome {
             Ok(name) => {
                 LAST_TAKEN.set(now.as_second());
-                state.last = Last { taken: Some(now), tried: Some(now), name: Some(name), error: None };
+                state.last =
+                    ScheduleStatus { taken: Some(now), tried: Some(now), name: Some(name), error: None };
             }
             Err(failure) => {
                 let failure = failure.report();

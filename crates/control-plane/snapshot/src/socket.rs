@@ -10,7 +10,7 @@ use crate::error::{self, Error, refused};
 use crate::keys::Protection;
 use crate::schedule::Schedule;
 use crate::scheduler::Scheduler;
-use crate::take::Pieces;
+use crate::take::SnapshotChunks;
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::combinators::BoxBody;
@@ -131,7 +131,7 @@ async fn connection(stream: UnixStream, scheduler: Arc<Scheduler>) {
     }
 }
 
-type Answer = Response<BoxBody<Bytes, Infallible>>;
+type SocketResponse = Response<BoxBody<Bytes, Infallible>>;
 
 /// Pieces of a snapshot as a body.
 struct Stream(mpsc::Receiver<Bytes>);
@@ -148,13 +148,13 @@ impl Body for Stream {
     }
 }
 
-fn text(status: StatusCode, text: impl Into<Bytes>) -> Answer {
+fn text(status: StatusCode, text: impl Into<Bytes>) -> SocketResponse {
     let mut answer = Response::new(Full::new(text.into()).boxed());
     *answer.status_mut() = status;
     answer
 }
 
-async fn answer(request: Request<Incoming>, scheduler: &Scheduler) -> Answer {
+async fn answer(request: Request<Incoming>, scheduler: &Scheduler) -> SocketResponse {
     let (head, body) = request.into_parts();
     let body = match Limited::new(body, REQUEST_BYTES_MAX).collect().await {
         Ok(body) => body.to_bytes(),
@@ -169,10 +169,10 @@ async fn answer(request: Request<Incoming>, scheduler: &Scheduler) -> Answer {
     outcome.unwrap_or_else(|error| text(StatusCode::INTERNAL_SERVER_ERROR, error.report()))
 }
 
-async fn snapshot(body: &[u8], scheduler: &Scheduler) -> Result<Answer, Error> {
+async fn snapshot(body: &[u8], scheduler: &Scheduler) -> Result<SocketResponse, Error> {
     let protection: Protection = serde_json::from_slice(body).map_err(error::text("the request"))?;
     let begun = scheduler.source().begin(&protection).await?;
-    let Pieces::Own(pieces) = begun.pieces else {
+    let SnapshotChunks::InProcess(pieces) = begun.pieces else {
         return refused("the store does not run in this process");
     };
     let answer = Response::builder()
@@ -183,12 +183,12 @@ async fn snapshot(body: &[u8], scheduler: &Scheduler) -> Result<Answer, Error> {
     answer.map_err(error::server("build the response"))
 }
 
-fn report(scheduler: &Scheduler) -> Result<Answer, Error> {
+fn report(scheduler: &Scheduler) -> Result<SocketResponse, Error> {
     let report = serde_json::to_vec(&scheduler.report()).map_err(error::text("the schedule"))?;
     Ok(text(StatusCode::OK, report))
 }
 
-fn set(body: &[u8], scheduler: &Scheduler) -> Result<Answer, Error> {
+fn set(body: &[u8], scheduler: &Scheduler) -> Result<SocketResponse, Error> {
     let schedule: Option<Schedule> = serde_json::from_slice(body).map_err(error::text("the request"))?;
     scheduler.set(schedule)?;
     report(scheduler)

@@ -3,7 +3,7 @@
 use crate::error::{self, Error, refused};
 use crate::keys::{Owner, Protection};
 use crate::name::{Name, check_label, surplus};
-use crate::place::{Partial, SnapshotLocation};
+use crate::place::{PartialFile, SnapshotLocation};
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
@@ -31,33 +31,33 @@ pub struct Source {
 
 /// The content of a snapshot, as it comes.
 #[derive(Debug)]
-pub(crate) enum Pieces {
+pub(crate) enum SnapshotChunks {
     /// From the store in this process.
-    Own(mpsc::Receiver<Bytes>),
+    InProcess(mpsc::Receiver<Bytes>),
     /// From that of the server, by its socket.
-    Asked(Incoming),
+    Socket(Incoming),
 }
 
 /// A snapshot that is being taken.
 #[derive(Debug)]
-pub struct Begun {
+pub struct PendingSnapshot {
     /// The name of the server that takes it.
     pub node: String,
     /// The store's revision.
     pub revision: i64,
     /// Quorum was not reached, so writes known to other members may be missing.
     pub stale: bool,
-    pub(crate) pieces: Pieces,
+    pub(crate) pieces: SnapshotChunks,
 }
 
 /// A snapshot that has been taken.
 #[derive(Debug, Clone)]
-pub struct Taken {
+pub struct CompletedSnapshot {
     /// The snapshot's name.
     pub name: Name,
     /// Its size.
     pub bytes: u64,
-    /// See [`Begun::stale`].
+    /// See [`PendingSnapshot::stale`].
     pub stale: bool,
 }
 
@@ -66,7 +66,7 @@ impl Source {
     ///
     /// # Errors
     /// The store or the server's keys cannot be read.
-    pub async fn begin(&self, protection: &Protection) -> Result<Begun, Error> {
+    pub async fn begin(&self, protection: &Protection) -> Result<PendingSnapshot, Error> {
         if self.engine.members().is_empty() {
             return refused("this server has not received the cluster's store yet");
         }
@@ -90,11 +90,11 @@ impl Source {
             Some(backup) => backup,
             None => self.engine.backup_with(notes).await.map_err(Error::Store)?,
         };
-        Ok(Begun {
+        Ok(PendingSnapshot {
             node: self.owner.node.clone(),
             revision: backup.revision,
             stale,
-            pieces: Pieces::Own(backup.pieces),
+            pieces: SnapshotChunks::InProcess(backup.pieces),
         })
     }
 }
@@ -106,11 +106,11 @@ async fn blocking<T: Send + 'static>(
     tokio::task::spawn_blocking(work).await.map_err(error::server("take a snapshot"))?
 }
 
-impl Pieces {
+impl SnapshotChunks {
     async fn next(&mut self) -> Result<Option<Bytes>, Error> {
         match self {
-            Pieces::Own(pieces) => Ok(pieces.recv().await),
-            Pieces::Asked(body) => loop {
+            SnapshotChunks::InProcess(pieces) => Ok(pieces.recv().await),
+            SnapshotChunks::Socket(body) => loop {
                 match body.frame().await {
                     None => return Ok(None),
                     Some(frame) => {
@@ -131,15 +131,15 @@ impl Pieces {
 /// # Errors
 /// The stream from the server or store fails, verification fails, or the location rejects the file.
 pub async fn finish(
-    begun: Begun,
+    begun: PendingSnapshot,
     label: &str,
     place: &SnapshotLocation,
     data_dir: &Path,
-) -> Result<Taken, Error> {
+) -> Result<CompletedSnapshot, Error> {
     check_label(label)?;
-    let Begun { node, revision, stale, mut pieces } = begun;
+    let PendingSnapshot { node, revision, stale, mut pieces } = begun;
     let name = Name { label: label.to_owned(), node, time: SystemClock.now(), revision };
-    let (partial, file) = Partial::new(&place.workshop(data_dir))?;
+    let (partial, file) = PartialFile::new(&place.workshop(data_dir))?;
     let mut file = tokio::fs::File::from_std(file);
     let mut bytes = 0;
     let failed = || error::file("write", &partial.path);
@@ -154,7 +154,7 @@ pub async fn finish(
     let whole = move || isopod_etcd::snapshot::verify(&path);
     blocking(move || whole().map_err(error::content("verify the snapshot"))).await?;
     place.put(partial, &name.file()).await?;
-    Ok(Taken { name, bytes, stale })
+    Ok(CompletedSnapshot { name, bytes, stale })
 }
 
 /// Deletes the snapshots beyond the retention count and returns their names.

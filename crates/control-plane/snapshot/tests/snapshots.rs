@@ -7,8 +7,8 @@ use isopod_kv::{PutRequest, RangeRequest};
 use isopod_pki::shared::Settings;
 use isopod_snapshot::s3::{Credentials, Location, Lookup};
 use isopod_snapshot::{
-    Error, Owner, Protection, Request, Saved, Schedule, Scheduler, Secret, SnapshotLocation, Source, Taken,
-    ask, finish, prune, restore, socket,
+    CompletedSnapshot, Error, Owner, Protection, Request, Schedule, Scheduler, Secret, SnapshotFile,
+    SnapshotLocation, Source, ask, finish, prune, restore, socket,
 };
 use isopod_testkit::bucket::{self, Bucket};
 use std::net::TcpListener;
@@ -65,7 +65,7 @@ impl Server {
         label: &str,
         place: &SnapshotLocation,
         protection: &Protection,
-    ) -> Result<Taken, Error> {
+    ) -> Result<CompletedSnapshot, Error> {
         finish(self.source.begin(protection).await?, label, place, self.data_dir()).await
     }
 }
@@ -98,7 +98,7 @@ async fn files(place: &SnapshotLocation) -> Vec<String> {
 }
 
 fn put_back(data_dir: &Path, snapshot: PathBuf, passphrase: Option<&Secret>) -> Result<(), Error> {
-    let snapshot = Saved::read(snapshot)?;
+    let snapshot = SnapshotFile::read(snapshot)?;
     let settings = data_dir.join("cluster.json");
     let request = Request {
         data_dir,

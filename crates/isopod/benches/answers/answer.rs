@@ -12,12 +12,12 @@ const NODE_PORTS: std::ops::Range<i64> = 30_000..32_768;
 
 /// An answer.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Answer {
+pub(crate) struct ApiResponse {
     pub(crate) code: u16,
     pub(crate) body: Value,
 }
 
-impl Answer {
+impl ApiResponse {
     /// `sent` tells what was asked for from what the server has chosen.
     pub(crate) fn new(code: u16, body: &[u8], sent: &Value) -> Self {
         let mut body: Value =

@@ -16,7 +16,7 @@ mod server;
 #[path = "../wire/mod.rs"]
 mod wire;
 
-use answer::Answer;
+use answer::ApiResponse;
 use anyhow::{Context, Result, bail};
 use futures::{StreamExt, TryStreamExt, stream};
 use isopod_api::facts::{self, ResourceFacts};
@@ -142,7 +142,12 @@ fn subjects(options: &Options) -> Result<Vec<Subject>> {
 }
 
 /// Sends an object with each change; the answers in their order.
-async fn ask(client: &Client, subject: &Subject, operation: Operation, base: &Value) -> Result<Vec<Answer>> {
+async fn ask(
+    client: &Client,
+    subject: &Subject,
+    operation: Operation,
+    base: &Value,
+) -> Result<Vec<ApiResponse>> {
     let (method, path) = match operation {
         Operation::Create => ("POST", format!("{}?dryRun=All&fieldManager=creator", subject.collection())),
         Operation::Update => ("PUT", format!("{}?dryRun=All&fieldManager=updater", subject.path())),
@@ -154,7 +159,7 @@ async fn ask(client: &Client, subject: &Subject, operation: Operation, base: &Va
         let path = path.clone();
         async move {
             let (code, answer) = client.ask(method, &path, body.to_string().into()).await?;
-            anyhow::Ok(Answer::new(code, &answer, &body))
+            anyhow::Ok(ApiResponse::new(code, &answer, &body))
         }
     };
     stream::iter(subject.changes.iter().map(one)).buffered(CONCURRENCY).try_collect().await
@@ -177,7 +182,7 @@ async fn answers(
     program: &Program,
     subjects: &[Subject],
     options: &Options,
-) -> Result<Vec<Vec<Vec<Answer>>>> {
+) -> Result<Vec<Vec<Vec<ApiResponse>>>> {
     let server = Server::start(program).await?;
     let client = &server.client;
     for subject in subjects {

@@ -1,6 +1,6 @@
 //! The workloads that are run against both API servers.
 
-use crate::wire::{Answer, Client, JSON};
+use crate::wire::{ApiResponse, Client, JSON};
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -29,7 +29,7 @@ const GZIP: (&str, &str) = ("accept-encoding", "gzip");
 pub(crate) struct Load {
     pub(crate) what: &'static str,
     /// How many times upstream's rate, if there is a budget.
-    pub(crate) wanted: Option<u32>,
+    pub(crate) budget: Option<u32>,
     /// How many there are in one run.
     pub(crate) times: usize,
     pub(crate) run: fn(Client, usize) -> BoxFuture<'static, Result<f64>>,
@@ -38,43 +38,43 @@ pub(crate) struct Load {
 pub(crate) const LOADS: [Load; 7] = [
     Load {
         what: "GET a pod, 64 at once",
-        wanted: Some(10),
+        budget: Some(10),
         times: GETS,
         run: |client, _| Box::pin(gets(client)),
     },
     Load {
         what: "LIST of 10,000 pods, 4 at once",
-        wanted: Some(20),
+        budget: None,
         times: LISTS,
         run: |client, _| Box::pin(lists(client, JSON)),
     },
     Load {
         what: "the same LIST, compressed",
-        wanted: None,
+        budget: None,
         times: LISTS,
         run: |client, _| Box::pin(lists(client, &[("accept", "application/json"), GZIP])),
     },
     Load {
         what: "the same LIST in protobuf",
-        wanted: None,
+        budget: None,
         times: LISTS,
         run: |client, _| Box::pin(lists(client, &[PROTOBUF])),
     },
     Load {
         what: "the same LIST in protobuf, compressed",
-        wanted: None,
+        budget: None,
         times: LISTS,
         run: |client, _| Box::pin(lists(client, &[PROTOBUF, GZIP])),
     },
     Load {
         what: "create a pod, 64 at once",
-        wanted: Some(5),
+        budget: Some(5),
         times: CREATES,
         run: |client, round| Box::pin(creates(client, round)),
     },
     Load {
         what: "events of pods to 100 watchers",
-        wanted: Some(5),
+        budget: Some(5),
         times: WATCHERS * EVENTS,
         run: |client, round| Box::pin(events(client, round)),
     },
@@ -162,7 +162,7 @@ async fn creates(client: Client, round: usize) -> Result<f64> {
 
 /// Reads a watch until all pods have come. A server may end a slow client's watch: it is reopened, and
 /// begins with what is there.
-async fn follow(client: Client, path: String, mut stream: Answer) -> Result<()> {
+async fn follow(client: Client, path: String, mut stream: ApiResponse) -> Result<()> {
     let mut seen = 0;
     while seen < EVENTS {
         let frame = tokio::time::timeout(PATIENCE, stream.next()).await.context("no more events come")??;

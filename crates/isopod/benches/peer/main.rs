@@ -23,7 +23,7 @@ const FIGURE_MAX: Duration = Duration::from_secs(60);
 
 /// What was taken of one program.
 #[derive(Default)]
-struct Taken {
+struct Measurements {
     /// Operations per second, and the server's CPU time per operation in µs.
     loads: Vec<[f64; 2]>,
     cpu_seconds: f64,
@@ -72,7 +72,7 @@ async fn compare(words: &[String]) -> Result<()> {
         load::prepare(&server.client).await?;
         servers.push((program.name, server, empty));
     }
-    let mut taken: Vec<Taken> = servers.iter().map(|_| Taken::default()).collect();
+    let mut taken: Vec<Measurements> = servers.iter().map(|_| Measurements::default()).collect();
     for load in &loads {
         let mut rounds = vec![Vec::new(); servers.len()];
         // In turns, since what else a virtual machine's host does changes from one minute to the next.
@@ -96,9 +96,9 @@ async fn compare(words: &[String]) -> Result<()> {
         print!("{:<40}", load.what);
         beside(&of_all(0), |ours, theirs| ours / theirs);
         beside(&of_all(1), |ours, theirs| theirs / ours);
-        println!("{}", load.wanted.map(|times| format!("   wanted {times}×")).unwrap_or_default());
+        println!("{}", load.budget.map(|times| format!("   budget {times}×")).unwrap_or_default());
     }
-    let print = |what: &str, figure: fn(&Taken) -> f64| {
+    let print = |what: &str, figure: fn(&Measurements) -> f64| {
         print!("{what:<40}");
         beside(&taken.iter().map(figure).collect::<Vec<_>>(), |ours, theirs| theirs / ours);
         println!();

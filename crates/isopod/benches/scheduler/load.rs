@@ -1,7 +1,7 @@
 //! Creates nodes and pods, and watches the pods being bound.
 
 use crate::shapes::{self, Pods, Shape};
-use crate::wire::{Answer, Client, JSON};
+use crate::wire::{ApiResponse, Client, JSON};
 use anyhow::{Context, Result, ensure};
 use bytes::{Bytes, BytesMut};
 use futures::{StreamExt, TryStreamExt, stream};
@@ -18,7 +18,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const BESIDE: Duration = Duration::from_millis(200);
 
 /// How pods got their nodes.
-pub(crate) struct Bound {
+pub(crate) struct BindingStats {
     pub(crate) pods: usize,
     /// Per second, from the first creation to the last binding.
     pub(crate) rate: f64,
@@ -77,7 +77,7 @@ const BOUND: &str = "/api/v1/pods?watch=1&fieldSelector=spec.nodeName!%3D";
 /// Waits until as many pods whose names begin so have a node; gives when each had.
 async fn watch(
     client: Client,
-    mut events: Answer,
+    mut events: ApiResponse,
     prefix: String,
     count: usize,
 ) -> Result<HashMap<String, Instant>> {
@@ -112,7 +112,7 @@ pub(crate) async fn bind(
     pods: &Pods,
     prefix: &str,
     beside: Option<&Value>,
-) -> Result<Bound> {
+) -> Result<BindingStats> {
     let count = pods.namespaces.len() * pods.count;
     let events = client.stream(BOUND, JSON).await?;
     let watch = tokio::spawn(watch(client.clone(), events, prefix.to_owned(), count));
@@ -141,7 +141,7 @@ pub(crate) async fn bind(
         created.iter().map(|(name, at)| seen[name].saturating_duration_since(*at)).collect();
     waits.sort();
     let rate = count as f64 / (last - began).as_secs_f64();
-    Ok(Bound { pods: count, rate, p50: waits[count / 2], p99: waits[count * 99 / 100] })
+    Ok(BindingStats { pods: count, rate, p50: waits[count / 2], p99: waits[count * 99 / 100] })
 }
 
 /// Creates a pod again and again.

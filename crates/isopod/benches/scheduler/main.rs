@@ -7,6 +7,7 @@
 //! down 50×.
 
 mod load;
+#[allow(dead_code, reason = "the shapes' budgets are for the benchmark without an API server")]
 #[path = "../../../control-plane/scheduler-core/benches/shapes/mod.rs"]
 mod shapes;
 #[path = "../wire/mod.rs"]
@@ -88,11 +89,10 @@ async fn measure(shape: &Shape) -> Result<()> {
     let bound = load::bind(&client, &shape.measured, "measured", shape.beside.as_ref()).await?;
     let now = Usage::of(server.process.id())?;
     println!(
-        "scheduler, {} nodes, {}: {:.0} pods/s bound (budget {}), p50 {:.0} ms, p99 {:.0} ms, {:.0} µs of CPU each",
+        "scheduler, {} nodes, {}: {:.0} pods/s bound, p50 {:.0} ms, p99 {:.0} ms, {:.0} µs of CPU each",
         shape.nodes,
         shape.name,
         bound.rate,
-        shape.budget,
         bound.p50.as_secs_f64() * 1e3,
         bound.p99.as_secs_f64() * 1e3,
         (now.cpu_seconds - used.cpu_seconds) * 1e6 / bound.pods as f64,
@@ -126,7 +126,7 @@ async fn run(words: &[String], part: usize) -> Result<()> {
         }
         chosen && !late
     };
-    for shape in shapes::all().into_iter().chain([shapes::basic(50_000, 2_000)]) {
+    for shape in shapes::all().into_iter().chain([shapes::basic(50_000, 0)]) {
         if chosen(shape.name) {
             let name = shape.name;
             measure(&shape.part(part)).await.context(name)?;

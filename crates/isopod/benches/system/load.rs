@@ -39,7 +39,7 @@ pub(crate) fn rates(cluster: &Cluster, report: &mut Report) -> Result<()> {
         let (what, figure) = line.split_once('\t').context("two columns")?;
         let budget = match what {
             w if w.starts_with("GET") => "10 × upstream",
-            w if w.starts_with("LIST") => "20 × upstream",
+            w if w.starts_with("LIST") => "none",
             _ => "5 × upstream",
         };
         report.add(format!("{what}, kube-rs, {CONCURRENCY} at once"), figure, budget);

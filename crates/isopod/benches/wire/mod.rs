@@ -86,7 +86,13 @@ impl Client {
         Ok(Client { address, connections: opened.into(), next: Arc::default() })
     }
 
-    async fn send(&self, method: &str, path: &str, headers: &[(&str, &str)], body: Bytes) -> Result<Answer> {
+    async fn send(
+        &self,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: Bytes,
+    ) -> Result<ApiResponse> {
         let media = if method == "PATCH" { "application/apply-patch+yaml" } else { "application/json" };
         let mut request =
             http::Request::builder().method(method).uri(format!("https://{}{path}", self.address));
@@ -103,7 +109,7 @@ impl Client {
             rest.send_data(body, true)?;
         }
         let (head, body) = response.await?.into_parts();
-        Ok(Answer { status: head.status.as_u16(), body })
+        Ok(ApiResponse { status: head.status.as_u16(), body })
     }
 
     /// A request and the bytes of its answer, whatever its status.
@@ -124,7 +130,7 @@ impl Client {
     }
 
     /// An answer that goes on.
-    pub(crate) async fn stream(&self, path: &str, headers: &[(&str, &str)]) -> Result<Answer> {
+    pub(crate) async fn stream(&self, path: &str, headers: &[(&str, &str)]) -> Result<ApiResponse> {
         let answer = self.send("GET", path, headers, Bytes::new()).await?;
         ensure!(answer.status < 300, "GET {path}: {}", answer.status);
         Ok(answer)
@@ -132,12 +138,12 @@ impl Client {
 }
 
 /// An answer whose body is still to come.
-pub(crate) struct Answer {
+pub(crate) struct ApiResponse {
     status: u16,
     body: h2::RecvStream,
 }
 
-impl Answer {
+impl ApiResponse {
     /// The next piece of the body; none at its end.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>> {
         let piece = match self.body.data().await.transpose() {

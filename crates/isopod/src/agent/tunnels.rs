@@ -41,7 +41,7 @@ fn client(url: &str, data_dir: &Path, kubelet_dir: &Path) -> Option<kube::Client
 }
 
 /// What the API servers say of this node, by their URLs.
-type Answers = Arc<Mutex<HashMap<String, Reached>>>;
+type ReachabilityByServer = Arc<Mutex<HashMap<String, Reached>>>;
 
 /// Whether one of them cannot connect to this node, and by which router's address it sees it.
 fn hidden(answers: &HashMap<String, Reached>, is_own: impl Fn(IpAddr) -> bool) -> Option<UnreachableNode> {
@@ -73,7 +73,7 @@ pub(super) async fn run(
     stop: CancellationToken,
 ) {
     let mut kept: HashMap<String, CancellationToken> = HashMap::new();
-    let (answers, told) = (Answers::default(), Arc::new(told));
+    let (answers, told) = (ReachabilityByServer::default(), Arc::new(told));
     loop {
         // A file that is unreadable now was read at startup, and will be rewritten.
         let known = Joined::read(&data_dir).ok().flatten().map(|joined| joined.servers);

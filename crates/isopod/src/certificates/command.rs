@@ -66,7 +66,7 @@ pub(crate) async fn run(args: CertificateArgs) -> Result<()> {
 }
 
 fn list(pki: &Path) -> Result<()> {
-    println!("{:<26} {:<36} END", "CERTIFICATE", "NAME");
+    println!("{:<26} {:<36} EXPIRES", "CERTIFICATE", "NAME");
     let cas = ["client-ca", "serving-ca", "etcd/ca", "front-proxy-ca"].map(str::to_owned);
     for name in cas.into_iter().chain(isopod_pki::leaf_stems(pki)?) {
         let path = pki.join(format!("{name}.crt"));

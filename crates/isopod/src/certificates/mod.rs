@@ -3,4 +3,4 @@
 pub(crate) mod command;
 mod served;
 
-pub(crate) use served::{Served, write_kubeconfig};
+pub(crate) use served::{ServedCertificates, write_kubeconfig};

@@ -18,7 +18,7 @@ use tracing::info;
 const CHECK: Duration = Duration::from_secs(12 * 60 * 60);
 
 /// Everything that holds a certificate of this process.
-pub(crate) struct Served {
+pub(crate) struct ServedCertificates {
     /// What the API server shows.
     pub(crate) apiserver: Arc<ServingCertificate>,
     /// What the kubelet shows.
@@ -58,9 +58,9 @@ pub(crate) fn write_kubeconfig(config: &Config, pki: &Pki) -> Result<()> {
     crate::admin::remember_kubeconfig(&config.data_dir, &config.kubeconfig)
 }
 
-impl Served {
+impl ServedCertificates {
     pub(crate) fn new(pki: &Pki, member: Option<Member>) -> Result<Self> {
-        Ok(Served {
+        Ok(ServedCertificates {
             apiserver: ServingCertificate::new(&with_authority(pki))?,
             kubelet: ServingCertificate::new(&pki.kubelet_serving)?,
             to_kubelets: ClientTls::new(to_kubelets(pki)?),

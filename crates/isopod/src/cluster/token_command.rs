@@ -60,7 +60,7 @@ pub(crate) async fn run(args: TokenArgs) -> Result<()> {
         }
         TokenCommand::List => {
             let known = tokens::list(&client).await?;
-            println!("{:<8} {:<8} END", "ID", "FOR");
+            println!("{:<8} {:<8} EXPIRES", "ID", "USAGE");
             for token in known {
                 println!("{:<8} {:<8} {}", token.id, token.purpose, token.end);
             }

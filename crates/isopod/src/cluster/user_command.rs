@@ -4,7 +4,7 @@ use crate::access::{Access, AccessFlags};
 use crate::config::duration;
 use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
-use isopod_membership::people::{self, Cluster, Login, Right};
+use isopod_membership::people::{self, Cluster, Login, RoleGrant};
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -102,8 +102,8 @@ fn print(name: &str, login: &Login, cluster: &Cluster) {
 }
 
 /// Rights as people say them.
-fn told(rights: &[Right]) -> String {
-    let right = |right: &Right| match &right.namespace {
+fn describe_roles(rights: &[RoleGrant]) -> String {
+    let right = |right: &RoleGrant| match &right.namespace {
         Some(namespace) => format!("{} in {namespace}", right.role),
         None => format!("{} everywhere", right.role),
     };
@@ -128,10 +128,10 @@ pub(crate) async fn run(args: UserArgs) -> Result<()> {
             print(&name, &login, &cluster);
         }
         UserCommand::List => {
-            println!("{:<20} {:<20} MAY", "NAME", "UNTIL");
+            println!("{:<20} {:<20} ROLES", "NAME", "EXPIRES");
             for person in people::list(&access.client).await? {
                 let end = person.end.as_deref().unwrap_or("-");
-                println!("{:<20} {end:<20} {}", person.name, told(&person.rights));
+                println!("{:<20} {end:<20} {}", person.name, describe_roles(&person.rights));
             }
         }
         UserCommand::Remove { name } => people::remove(&access.client, &name).await?,

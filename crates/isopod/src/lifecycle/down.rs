@@ -7,7 +7,7 @@ use crate::role::Role;
 use crate::{admin, agent, data_dir, run_dir};
 use anyhow::{Context, Result, bail};
 use clap::Args;
-use isopod_membership::user_kubeconfig::Ours;
+use isopod_membership::user_kubeconfig::LocalCluster;
 use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
@@ -55,7 +55,7 @@ pub(crate) async fn down(args: DownArgs) -> Result<()> {
         return Ok(());
     }
     let kubeconfig = admin::kubeconfig(data_dir);
-    user_files(&kubeconfig).remove(&Ours { admin: kubeconfig.clone(), pki: data_dir.join("pki") })?;
+    user_files(&kubeconfig).remove(&LocalCluster { admin: kubeconfig.clone(), pki: data_dir.join("pki") })?;
     if kubeconfig.exists() {
         std::fs::remove_file(&kubeconfig)
             .with_context(|| format!("failed to remove {}", kubeconfig.display()))?;

@@ -140,8 +140,8 @@ pub(crate) struct Flags {
     api: crate::flags::ApiFlags,
 }
 
-fn port_range(text: &str) -> Result<std::ops::RangeInclusive<u16>, String> {
-    let bad = || format!("{text:?} is not a range such as 30000-32767");
+fn port_range(text: &str) -> Result<std::ops::RangeInclusive<u16>> {
+    let bad = || anyhow::anyhow!("{text:?} is not a range such as 30000-32767");
     let (low, high) = text.split_once('-').ok_or_else(bad)?;
     let (low, high) = (low.parse().map_err(|_| bad())?, high.parse().map_err(|_| bad())?);
     if low > high { Err(bad()) } else { Ok(low..=high) }

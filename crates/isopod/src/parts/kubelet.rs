@@ -115,7 +115,7 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
     if !nix::unistd::geteuid().is_root() {
         bail!("running containers requires root");
     }
-    super::upstream::tell_file(flags.config.as_deref().or(flags.config_dir.as_deref()));
+    super::upstream::log_config_file(flags.config.as_deref().or(flags.config_dir.as_deref()));
     let name = match &flags.hostname_override {
         Some(name) => name.clone(),
         None => crate::config::hostname()?,

@@ -82,8 +82,8 @@ pub(crate) struct Tuning {
     shutdown: Shutdown,
 }
 
-fn bytes(text: &str) -> Result<u64, String> {
-    let bad = || format!("{text:?} is not a size such as 10Mi");
+fn bytes(text: &str) -> Result<u64> {
+    let bad = || anyhow::anyhow!("{text:?} is not a size such as 10Mi");
     let quantity: Quantity = text.parse().map_err(|_| bad())?;
     u64::try_from(quantity.value()).map_err(|_| bad())
 }

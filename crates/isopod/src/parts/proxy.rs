@@ -46,7 +46,7 @@ pub(crate) struct Flags {
 
 /// Runs the part.
 pub(crate) async fn run(flags: Flags) -> Result<()> {
-    super::upstream::tell_file(flags.config.as_deref());
+    super::upstream::log_config_file(flags.config.as_deref());
     let mode = crate::flags::proxy_mode(flags.proxy_mode.as_deref())?;
     let node_name = match flags.hostname_override {
         Some(name) => name,

@@ -7,8 +7,8 @@ use crate::{config, data_dir};
 use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand, ValueEnum};
 use isopod_snapshot::{
-    Found, Name, Protection, Report, Request, SUFFIX, Saved, Schedule, SnapshotLocation, ask, check_label,
-    default_directory, finish, prune, read_passphrase, restore,
+    ListedFile, Name, Protection, Report, Request, SUFFIX, Schedule, SnapshotFile, SnapshotLocation, ask,
+    check_label, default_directory, finish, prune, read_passphrase, restore,
 };
 use std::path::{Path, PathBuf};
 
@@ -206,7 +206,7 @@ struct Row {
 }
 
 impl Row {
-    fn new(found: Found, place: &SnapshotLocation) -> Self {
+    fn new(found: ListedFile, place: &SnapshotLocation) -> Self {
         let name = Name::parse(&found.file);
         // Of a file that somebody else named its own time is the best guess.
         let time = name.as_ref().map_or(found.time, |name| name.time);
@@ -228,7 +228,7 @@ impl Row {
 }
 
 fn table(rows: &[Row]) -> String {
-    let mut lines = vec![["NAME", "TIME", "SIZE", "REVISION", "PLACE"].map(str::to_owned)];
+    let mut lines = vec![["NAME", "TIME", "SIZE", "REVISION", "LOCATION"].map(str::to_owned)];
     lines.extend(rows.iter().map(|row| {
         let revision = row.revision.map_or_else(|| "-".to_owned(), |revision| revision.to_string());
         [row.name.clone(), row.time.clone(), size(row.bytes), revision, row.place.clone()]
@@ -319,7 +319,7 @@ async fn put_back(flags: &Restore, data_dir: &Path) -> Result<()> {
                 server.pid
             );
         }
-        let snapshot = Saved::read(path)?;
+        let snapshot = SnapshotFile::read(path)?;
         data_dir::prepare(&data)?;
         let _lock = data_dir::lock(&data)?;
         Ok(restore(&Request {
@@ -383,12 +383,12 @@ mod tests {
         let place = SnapshotLocation::Directory("/s".into());
         let row = |file: &str, bytes| {
             let time = "2026-01-02T03:04:05Z".parse().expect("a time");
-            Row::new(Found { file: file.into(), bytes, time }, &place)
+            Row::new(ListedFile { file: file.into(), bytes, time }, &place)
         };
         let rows = [row("backup.db", 100), row("manual_n_20261125T035110Z_r1234.db", 5 << 20)];
         assert_eq!(
             table(&rows),
-            "NAME                             TIME                     SIZE  REVISION  PLACE\n\
+            "NAME                             TIME                     SIZE  REVISION  LOCATION\n\
              backup                           2026-01-02T03:04:05Z    1 KiB         -  /s\n\
              manual_n_20261125T035110Z_r1234  2026-11-25T03:51:10Z  5.0 MiB      1234  /s\n"
         );

@@ -12,17 +12,17 @@ use k8s_openapi::api::core::v1::{Event, Node, Pod};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::view::{EventLine, Glance, NodeLine, PodLine, Use};
+use super::view::{EventLine, Forbidden, NodeLine, Overview, PodLine, ResourceUsage};
 use crate::access::Access;
 
 /// Interval between usage samples; the server refreshes them at most every ten seconds.
 const SAMPLE_EVERY: Duration = Duration::from_secs(10);
 
 /// Use by node, or by namespace and name of a pod.
-type Uses = HashMap<String, Use>;
+type UsageByName = HashMap<String, ResourceUsage>;
 
 /// One kind, or why the user does not see it.
-type Source<K> = Result<Informer<K>, String>;
+type Source<K> = Result<Informer<K>, Forbidden>;
 
 /// Where everything comes from.
 pub(super) struct Sources {
@@ -30,7 +30,7 @@ pub(super) struct Sources {
     nodes: Source<Node>,
     pods: Source<Pod>,
     events: Source<Event>,
-    uses: watch::Receiver<Option<Uses>>,
+    uses: watch::Receiver<Option<UsageByName>>,
     _stop: tokio_util::sync::DropGuard,
 }
 
@@ -40,10 +40,12 @@ async fn get(client: &kube::Client, path: &str) -> Result<Value, kube::Error> {
 }
 
 /// Asks for one object, to learn whether the user may see them at all. Other failures end the command.
-async fn refusal(client: &kube::Client, resource: &str) -> Result<Option<String>> {
+async fn refusal(client: &kube::Client, resource: &str) -> Result<Option<Forbidden>> {
     match get(client, &format!("/api/v1/{resource}?limit=1")).await {
         Ok(_) => Ok(None),
-        Err(kube::Error::Api(status)) if status.code == 403 => Ok(Some(status.message.clone())),
+        Err(kube::Error::Api(status)) if status.code == 403 => {
+            Ok(Some(Forbidden { message: status.message.clone() }))
+        }
         Err(error) => Err(error).with_context(|| format!("failed to list {resource}")),
     }
 }
@@ -54,12 +56,12 @@ fn number(usage: &Value, name: &str) -> f64 {
 }
 
 /// What one item of `metrics.k8s.io` says: of a node at once, of a pod by container.
-fn read(item: &Value) -> (String, Use) {
+fn read(item: &Value) -> (String, ResourceUsage) {
     let name = |field: &str| item["metadata"][field].as_str().unwrap_or_default();
     let whole = std::slice::from_ref(item);
     let parts = item["containers"].as_array().map_or(whole, Vec::as_slice);
     let sum = |what: &str| parts.iter().map(|part| number(&part["usage"], what)).sum();
-    (key(name("namespace"), name("name")), Use { cores: sum("cpu"), bytes: sum("memory") })
+    (key(name("namespace"), name("name")), ResourceUsage { cores: sum("cpu"), bytes: sum("memory") })
 }
 
 fn key(namespace: &str, name: &str) -> String {
@@ -67,9 +69,9 @@ fn key(namespace: &str, name: &str) -> String {
 }
 
 /// Samples until nobody listens. Whoever may not see the use of something is shown none.
-async fn sample(client: kube::Client, uses: watch::Sender<Option<Uses>>) {
+async fn sample(client: kube::Client, uses: watch::Sender<Option<UsageByName>>) {
     while !uses.is_closed() {
-        let mut all = Uses::new();
+        let mut all = UsageByName::new();
         for resource in ["nodes", "pods"] {
             let answer = get(&client, &format!("/apis/metrics.k8s.io/v1beta1/{resource}")).await;
             let items = answer.ok().and_then(|answer| answer["items"].as_array().cloned());
@@ -118,7 +120,7 @@ impl Sources {
     }
 
     /// Everything as it is now. Waits for the first sample.
-    pub(super) async fn glance(&self) -> Glance {
+    pub(super) async fn glance(&self) -> Overview {
         let uses = self.uses.clone().wait_for(Option::is_some).await.map(|uses| uses.clone());
         let uses = uses.ok().flatten().unwrap_or_default();
         let now = SystemClock.now().as_second();
@@ -131,25 +133,26 @@ impl Sources {
             .map(|nodes| nodes.iter().map(|node| node_line(node, &uses, &on)).collect::<Vec<_>>());
         let events =
             list(&self.events).map(|events| events.iter().map(|event| event_line(event, now)).collect());
-        Glance { title: self.title.clone(), nodes, pods, events }
+        Overview { title: self.title.clone(), nodes, pods, events }
     }
 }
 
-fn list<K: Send + Sync + 'static>(source: &Source<K>) -> Result<Vec<Arc<K>>, String> {
+fn list<K: Send + Sync + 'static>(source: &Source<K>) -> Result<Vec<Arc<K>>, Forbidden> {
     source.as_ref().map(|informer| informer.store().list()).map_err(Clone::clone)
 }
 
-fn node_line(node: &Node, uses: &Uses, pods_on: &dyn Fn(&str) -> usize) -> NodeLine {
+fn node_line(node: &Node, uses: &UsageByName, pods_on: &dyn Fn(&str) -> usize) -> NodeLine {
     let name = node.metadata.name.clone().unwrap_or_default();
-    let room = node.status.as_ref().and_then(|status| status.allocatable.as_ref());
+    let allocatable = node.status.as_ref().and_then(|status| status.allocatable.as_ref());
     let amount = |what: &str| {
-        let text = room.and_then(|room| room.get(what)).map_or("0", |quantity| &quantity.0);
+        let text =
+            allocatable.and_then(|allocatable| allocatable.get(what)).map_or("0", |quantity| &quantity.0);
         text.parse::<Quantity>().map_or(0.0, |quantity| quantity.as_f64())
     };
     NodeLine {
         ready: crate::admin::is_ready(node),
         used: uses.get(&name).copied(),
-        room: Use { cores: amount("cpu"), bytes: amount("memory") },
+        allocatable: ResourceUsage { cores: amount("cpu"), bytes: amount("memory") },
         pods: pods_on(&name),
         name,
     }
@@ -181,7 +184,7 @@ fn state(pod: &Pod) -> (String, i32) {
     (word, restarts)
 }
 
-fn pod_line(pod: &Pod, uses: &Uses, now: i64) -> PodLine {
+fn pod_line(pod: &Pod, uses: &UsageByName, now: i64) -> PodLine {
     let text = |text: &Option<String>| text.clone().unwrap_or_default();
     let name = key(&text(&pod.metadata.namespace), &text(&pod.metadata.name));
     let (state, restarts) = state(pod);

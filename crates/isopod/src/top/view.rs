@@ -4,7 +4,7 @@
 
 /// What something uses, or may use.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
-pub(super) struct Use {
+pub(super) struct ResourceUsage {
     pub(super) cores: f64,
     pub(super) bytes: f64,
 }
@@ -14,8 +14,8 @@ pub(super) struct Use {
 pub(super) struct NodeLine {
     pub(super) name: String,
     pub(super) ready: bool,
-    pub(super) used: Option<Use>,
-    pub(super) room: Use,
+    pub(super) used: Option<ResourceUsage>,
+    pub(super) allocatable: ResourceUsage,
     pub(super) pods: usize,
 }
 
@@ -27,7 +27,7 @@ pub(super) struct PodLine {
     pub(super) state: String,
     pub(super) restarts: i32,
     pub(super) age_seconds: i64,
-    pub(super) used: Option<Use>,
+    pub(super) used: Option<ResourceUsage>,
 }
 
 /// An event.
@@ -40,13 +40,19 @@ pub(super) struct EventLine {
     pub(super) message: String,
 }
 
+/// The API server's 403 response to listing a resource.
+#[derive(Debug, Clone)]
+pub(super) struct Forbidden {
+    pub(super) message: String,
+}
+
 /// All that is shown. What the user may not see is the server's reason.
 #[derive(Debug, Clone)]
-pub(super) struct Glance {
+pub(super) struct Overview {
     pub(super) title: String,
-    pub(super) nodes: Result<Vec<NodeLine>, String>,
-    pub(super) pods: Result<Vec<PodLine>, String>,
-    pub(super) events: Result<Vec<EventLine>, String>,
+    pub(super) nodes: Result<Vec<NodeLine>, Forbidden>,
+    pub(super) pods: Result<Vec<PodLine>, Forbidden>,
+    pub(super) events: Result<Vec<EventLine>, Forbidden>,
 }
 
 /// States of pods that are as they should be, or on their way there.
@@ -117,15 +123,15 @@ fn nodes(nodes: &[NodeLine]) -> Vec<String> {
             |used| {
                 let cpu = format!(
                     "{} {}/{}",
-                    bar(used.cores, node.room.cores),
+                    bar(used.cores, node.allocatable.cores),
                     cores(used.cores),
-                    cores(node.room.cores)
+                    cores(node.allocatable.cores)
                 );
                 let memory = format!(
                     "{} {}/{}",
-                    bar(used.bytes, node.room.bytes),
+                    bar(used.bytes, node.allocatable.bytes),
                     bytes(used.bytes),
-                    bytes(node.room.bytes)
+                    bytes(node.allocatable.bytes)
                 );
                 format!("{cpu:<21} {memory:<24}")
             },
@@ -136,9 +142,10 @@ fn nodes(nodes: &[NodeLine]) -> Vec<String> {
 }
 
 fn busiest(pods: &[PodLine]) -> Vec<String> {
-    let mut using: Vec<(&PodLine, Use)> = pods.iter().filter_map(|pod| Some((pod, pod.used?))).collect();
+    let mut using: Vec<(&PodLine, ResourceUsage)> =
+        pods.iter().filter_map(|pod| Some((pod, pod.used?))).collect();
     using.sort_by(|a, b| b.1.cores.total_cmp(&a.1.cores).then(b.1.bytes.total_cmp(&a.1.bytes)));
-    let line = |(pod, used): &(&PodLine, Use)| {
+    let line = |(pod, used): &(&PodLine, ResourceUsage)| {
         format!("{} {:>7} {:>8}", fit(&pod.name, 50), cores(used.cores), bytes(used.bytes))
     };
     using.iter().map(line).collect()
@@ -171,7 +178,7 @@ fn latest(events: &[EventLine]) -> Vec<String> {
 }
 
 /// How everything is, in one line.
-fn sum(glance: &Glance) -> String {
+fn sum(glance: &Overview) -> String {
     let mut words = Vec::new();
     if let Ok(nodes) = &glance.nodes {
         let ready = nodes.iter().filter(|node| node.ready).count();
@@ -184,9 +191,9 @@ fn sum(glance: &Glance) -> String {
 }
 
 /// The lines of the picture. In a terminal of a size, columns and rows, they are no more and no longer than fit there.
-pub(super) fn lines(glance: &Glance, size: Option<(usize, usize)>) -> Vec<String> {
-    fn rows<T>(source: &Result<Vec<T>, String>, make: impl Fn(&[T]) -> Vec<String>) -> Vec<String> {
-        source.as_ref().map_or_else(|reason| vec![plain(reason)], |items| make(items))
+pub(super) fn lines(glance: &Overview, size: Option<(usize, usize)>) -> Vec<String> {
+    fn rows<T>(source: &Result<Vec<T>, Forbidden>, make: impl Fn(&[T]) -> Vec<String>) -> Vec<String> {
+        source.as_ref().map_or_else(|forbidden| vec![plain(&forbidden.message)], |items| make(items))
     }
     let pod_title = |title: &str| format!("{title:<50}");
     let parts = [
@@ -225,8 +232,8 @@ pub(super) fn lines(glance: &Glance, size: Option<(usize, usize)>) -> Vec<String
 mod tests {
     use super::*;
 
-    fn glance() -> Glance {
-        let used = |cores, bytes| Some(Use { cores, bytes });
+    fn glance() -> Overview {
+        let used = |cores, bytes| Some(ResourceUsage { cores, bytes });
         let pod = |name: &str, state: &str, restarts, used| PodLine {
             name: name.into(),
             state: state.into(),
@@ -239,7 +246,7 @@ mod tests {
             name: "n1".into(),
             ready: true,
             used: used(0.5, 1e9),
-            room: Use { cores: 2.0, bytes: 4e9 },
+            allocatable: ResourceUsage { cores: 2.0, bytes: 4e9 },
             pods: 3,
         };
         let event = |age_seconds, message: &str| EventLine {
@@ -249,7 +256,7 @@ mod tests {
             reason: "BackOff".into(),
             message: message.into(),
         };
-        Glance {
+        Overview {
             title: "isopod top".into(),
             nodes: Ok(vec![node]),
             pods: Ok(vec![
@@ -276,7 +283,7 @@ mod tests {
     fn it_fits_into_the_terminal_and_says_what_is_refused() {
         let mut glance = glance();
         glance.events = Ok(vec![EventLine::default(); 100]);
-        glance.nodes = Err("nodes is forbidden".into());
+        glance.nodes = Err(Forbidden { message: "nodes is forbidden".into() });
         for (width, height) in [(80, 24), (40, 10), (200, 60)] {
             let lines = lines(&glance, Some((width, height)));
             assert!(lines.len() <= height, "{} in {height}", lines.len());

@@ -179,7 +179,7 @@ fn a_new_machine_needs_the_snapshot_and_the_passphrase() -> Result<()> {
     std::fs::write(&mark, "")?;
     cluster.launch()?;
     let ended = cluster.wait_ready().expect_err("it does not start");
-    ensure!(format!("{ended:#}").contains("do it again"), "{ended:#}");
+    ensure!(format!("{ended:#}").contains("run the restore again"), "{ended:#}");
     std::fs::remove_file(&mark)?;
     cluster.launch()?;
     cluster.wait_ready()?;

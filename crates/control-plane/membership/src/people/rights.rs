@@ -14,7 +14,7 @@ const RBAC: &str = "rbac.authorization.k8s.io/v1";
 
 /// A role granted to a user.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Right {
+pub struct RoleGrant {
     /// The role's name.
     pub role: String,
     /// The namespace in which it applies; `None` is cluster-wide.
@@ -73,9 +73,9 @@ pub(super) fn names(binding: &DynamicObject, name: &str) -> bool {
     subjects(binding).iter().any(|subject| is_subject(subject, name))
 }
 
-pub(super) fn rights(bindings: &[DynamicObject], name: &str) -> Vec<Right> {
+pub(super) fn rights(bindings: &[DynamicObject], name: &str) -> Vec<RoleGrant> {
     let of = bindings.iter().filter(|binding| names(binding, name));
-    let right = |binding: &DynamicObject| Right {
+    let right = |binding: &DynamicObject| RoleGrant {
         role: binding.data["roleRef"]["name"].as_str().unwrap_or_default().to_owned(),
         namespace: binding.metadata.namespace.clone(),
     };

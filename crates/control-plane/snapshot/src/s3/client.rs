@@ -4,7 +4,7 @@ use super::error::explain;
 use super::sign::{self, encode, hash, query};
 use super::{Error, Location, Lookup, xml};
 use crate::error::Error as Failure;
-use crate::place::Found;
+use crate::place::ListedFile;
 use bytes::Bytes;
 use isopod_client::{Clock, SystemClock};
 use reqwest::{Method, Response, StatusCode};
@@ -81,11 +81,11 @@ impl<'a> Client<'a> {
     }
 
     /// The files of the folder itself.
-    pub(crate) async fn list(&self) -> Result<Vec<Found>, Failure> {
+    pub(crate) async fn list(&self) -> Result<Vec<ListedFile>, Failure> {
         self.pages().await.map_err(failed("list the bucket"))
     }
 
-    async fn pages(&self) -> Result<Vec<Found>, Error> {
+    async fn pages(&self) -> Result<Vec<ListedFile>, Error> {
         let prefix = self.location.key("");
         let mut found = Vec::new();
         let mut next: Option<String> = None;
@@ -101,7 +101,7 @@ impl<'a> Client<'a> {
                 if let Some(file) = key.strip_prefix(&prefix).filter(|file| !file.is_empty()) {
                     let time = text("LastModified").parse().unwrap_or_default();
                     let bytes = text("Size").parse().unwrap_or_default();
-                    found.push(Found { file: file.to_owned(), bytes, time });
+                    found.push(ListedFile { file: file.to_owned(), bytes, time });
                 }
             }
             let more = xml::text(&page, "IsTruncated").as_deref() == Some("true");
@@ -110,7 +110,9 @@ impl<'a> Client<'a> {
                 (false, _) => return Ok(found),
                 (true, Some(token)) if next.as_ref() != Some(&token) => next = Some(token),
                 (true, _) => {
-                    return Err(Error::Answer("the truncated listing has no new continuation token"));
+                    return Err(Error::InvalidResponse(
+                        "the truncated listing has no new continuation token",
+                    ));
                 }
             }
         }
@@ -145,7 +147,8 @@ impl<'a> Client<'a> {
         size: u64,
     ) -> Result<(), Error> {
         let begun = self.ask(Method::POST, key, pairs(&[("uploads", "")]), Bytes::new()).await?;
-        let upload = xml::text(&begun, "UploadId").ok_or(Error::Answer("the response has no UploadId"))?;
+        let upload =
+            xml::text(&begun, "UploadId").ok_or(Error::InvalidResponse("the response has no UploadId"))?;
         let stored = self.parts(key, &upload, first, source).await;
         let ended = match stored {
             Ok(list) => {
@@ -181,7 +184,8 @@ impl<'a> Client<'a> {
             let answer =
                 self.send(call).await.map_err(|source| Error::Part { number, source: Box::new(source) })?;
             let tag = answer.headers().get("etag").and_then(|tag| tag.to_str().ok());
-            let tag = xml::escape(tag.ok_or(Error::Answer("the response to a part upload has no ETag"))?);
+            let tag =
+                xml::escape(tag.ok_or(Error::InvalidResponse("the response to a part upload has no ETag"))?);
             list.push_str(&format!("<Part><PartNumber>{number}</PartNumber><ETag>{tag}</ETag></Part>"));
             part = piece(source).await?;
             number += 1;
@@ -305,7 +309,7 @@ async fn read(mut answer: Response) -> Result<String, Error> {
     let mut text = Vec::new();
     while let Some(piece) = answer.chunk().await? {
         if text.len() + piece.len() > ANSWER_BYTES_MAX {
-            return Err(Error::Answer("the response is too large"));
+            return Err(Error::InvalidResponse("the response is too large"));
         }
         text.extend_from_slice(&piece);
     }

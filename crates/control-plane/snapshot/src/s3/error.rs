@@ -15,7 +15,7 @@ pub enum Error {
     Answered(String),
     /// An answer that makes no sense.
     #[error("{0}")]
-    Answer(&'static str),
+    InvalidResponse(&'static str),
     /// An object has another size than what was sent.
     #[error("size mismatch: uploaded {sent} bytes, but the bucket reports {found:?}")]
     Size {

@@ -13,11 +13,11 @@ use clap::error::ErrorKind;
 use clap::{Arg, Command};
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
-use table::{Fate, Flag, Table};
+use table::{Flag, Handling, Table};
 
 /// The command line of a part without what isopod has no flag for.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Adopted {
+pub(crate) struct TranslatedArguments {
     pub(crate) arguments: Vec<OsString>,
     /// What has no effect, one sentence each.
     pub(crate) notes: Vec<String>,
@@ -31,10 +31,14 @@ const PARTS: [&str; 5] =
 
 /// Takes the flags of upstream's out of a command line whose first `head` words name the program and the part.
 /// `command` is the part's own.
-pub(crate) fn adopt(command: &Command, arguments: Vec<OsString>, head: usize) -> Result<Adopted> {
+pub(crate) fn translate(
+    command: &Command,
+    arguments: Vec<OsString>,
+    head: usize,
+) -> Result<TranslatedArguments> {
     let part = command.get_name().to_owned();
     if !PARTS.contains(&part.as_str()) {
-        return Ok(Adopted { arguments, ..Adopted::default() });
+        return Ok(TranslatedArguments { arguments, ..TranslatedArguments::default() });
     }
     let table = Table::of(&part);
     let arguments: Vec<OsString> = arguments.into_iter().map(dashed).collect();
@@ -56,15 +60,18 @@ pub(crate) fn adopt(command: &Command, arguments: Vec<OsString>, head: usize) ->
                 None => bail!("--{} needs a value", flag.name),
             },
         };
-        judge(&flag, &format!("--{}", flag.name), &value, &mut notes)?;
+        check_undeclared(&flag, &format!("--{}", flag.name), &value, &mut notes)?;
     }
-    let mut adopted =
-        Adopted { arguments: arguments[..head].to_vec(), notes, locations: SettingLocations::default() };
+    let mut translated = TranslatedArguments {
+        arguments: arguments[..head].to_vec(),
+        notes,
+        locations: SettingLocations::default(),
+    };
     if let Some(source) = file::Source::of(&part, &given) {
-        from_file(command, &table, &source, &given, &mut adopted)?;
+        from_file(command, &table, &source, &given, &mut translated)?;
     }
-    adopted.arguments.extend(given);
-    Ok(adopted)
+    translated.arguments.extend(given);
+    Ok(translated)
 }
 
 /// A flag as it is written here: upstream takes `_` for `-` in names.
@@ -89,8 +96,8 @@ fn own<'a>(command: &'a Command, name: &str) -> Option<&'a Arg> {
 }
 
 /// What becomes of a flag, or a field, that isopod has none for.
-fn judge(flag: &Flag<'_>, named: &str, value: &str, notes: &mut Vec<String>) -> Result<()> {
-    if flag.fate == Fate::Same || flag.harmless.iter().any(|same| same.eq_ignore_ascii_case(value)) {
+fn check_undeclared(flag: &Flag<'_>, named: &str, value: &str, notes: &mut Vec<String>) -> Result<()> {
+    if flag.handling == Handling::Same || flag.harmless.iter().any(|same| same.eq_ignore_ascii_case(value)) {
         return Ok(());
     }
     if flag.name == "feature-gates" {
@@ -98,7 +105,7 @@ fn judge(flag: &Flag<'_>, named: &str, value: &str, notes: &mut Vec<String>) -> 
         return Ok(());
     }
     let reason = flag.reason;
-    if flag.fate == Fate::Refused {
+    if flag.handling == Handling::Refused {
         bail!("{named}: {value:?} is not supported: {reason}");
     }
     notes.push(format!("{named} has no effect: {reason}"));
@@ -111,7 +118,7 @@ fn from_file(
     table: &Table<'_>,
     source: &file::Source,
     given: &[OsString],
-    adopted: &mut Adopted,
+    translated: &mut TranslatedArguments,
 ) -> Result<()> {
     let overridden = |name: &str| {
         let named = |word: &OsString| word.to_str().and_then(flag).is_some_and(|(given, _)| given == name);
@@ -123,13 +130,13 @@ fn from_file(
             if !overridden(&field.flag) {
                 let word = format!("--{}={}", field.flag, field.value);
                 check(command, &place, &word)?;
-                adopted.arguments.push(word.into());
-                adopted.locations.add(&field.flag, &field.path, place);
+                translated.arguments.push(word.into());
+                translated.locations.add(&field.flag, &field.path, place);
             }
         } else if let Some(flag) = table.flag(&field.flag).or_else(|| table.field(&field.path)) {
-            judge(&flag, &place, &field.value, &mut adopted.notes)?;
+            check_undeclared(&flag, &place, &field.value, &mut translated.notes)?;
         } else {
-            adopted.notes.push(format!("{place} has no effect: unknown field"));
+            translated.notes.push(format!("{place} has no effect: unknown field"));
         }
     }
     Ok(())
@@ -155,7 +162,7 @@ pub(crate) fn asks_version(part: Option<&OsStr>, arguments: &[OsString]) -> bool
 }
 
 /// Says so of a configuration file, which flags on the command line go before.
-pub(crate) fn tell_file(path: Option<&Path>) {
+pub(crate) fn log_config_file(path: Option<&Path>) {
     if let Some(path) = path {
         tracing::info!(file = %path.display(), "loaded flags from the configuration file");
     }
@@ -171,11 +178,11 @@ mod tests {
         Cli::command().find_subcommand(name).expect("a part").clone()
     }
 
-    fn adopted(name: &str, words: &[&str]) -> Result<(Vec<String>, Vec<String>), String> {
+    fn translated(name: &str, words: &[&str]) -> Result<(Vec<String>, Vec<String>), String> {
         let arguments = [name].iter().chain(words).map(OsString::from).collect();
-        let adopted = adopt(&part(name), arguments, 1).map_err(|error| format!("{error:#}"))?;
-        let rest = adopted.arguments[1..].iter().map(|word| word.to_string_lossy().into_owned()).collect();
-        Ok((rest, adopted.notes))
+        let translated = translate(&part(name), arguments, 1).map_err(|error| format!("{error:#}"))?;
+        let rest = translated.arguments[1..].iter().map(|word| word.to_string_lossy().into_owned()).collect();
+        Ok((rest, translated.notes))
     }
 
     /// A flag of one's own hides what the table says of it.
@@ -215,13 +222,13 @@ mod tests {
             "4",
             "--enable-garbage-collector",
         ];
-        let (rest, notes) = adopted("kube-apiserver", &words).expect("taken");
+        let (rest, notes) = translated("kube-apiserver", &words).expect("taken");
         assert_eq!(rest, ["--secure-port=1"]);
         let told = ["--watch-cache-sizes has no effect: every resource has a watch cache"];
         assert_eq!(notes[..1], told);
         assert_eq!(notes.len(), 3, "{notes:?}");
         let (_, notes) =
-            adopted("kubelet", &["--feature-gates=NodeSwap=true,EventedPLEG=true"]).expect("taken");
+            translated("kubelet", &["--feature-gates=NodeSwap=true,EventedPLEG=true"]).expect("taken");
         assert_eq!(notes.len(), 1, "{notes:?}");
         for (words, why) in [
             (
@@ -234,10 +241,10 @@ mod tests {
             ),
             (&["--token-auth-file"], "--token-auth-file needs a value"),
         ] {
-            let error = adopted("kube-apiserver", words).expect_err("refused");
+            let error = translated("kube-apiserver", words).expect_err("refused");
             assert!(error.starts_with(why), "{error}");
         }
-        assert_eq!(adopted("kube-apiserver", &["--nonsense"]).expect("left").0, ["--nonsense"]);
+        assert_eq!(translated("kube-apiserver", &["--nonsense"]).expect("left").0, ["--nonsense"]);
     }
 
     #[test]
@@ -248,7 +255,7 @@ mod tests {
         let read = |text: &str, more: &[&str]| {
             std::fs::write(&file, text).expect("written");
             let words: Vec<&str> = [config.as_str()].into_iter().chain(more.iter().copied()).collect();
-            adopted("kubelet", &words)
+            translated("kubelet", &words)
         };
         let head = "apiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\n";
         let text = format!(
@@ -300,7 +307,7 @@ mod tests {
             format!("--config={}", path("k.yaml").display()).into(),
             format!("--config-dir={}", directory.path().display()).into(),
         ];
-        let locations = adopt(&part("kubelet"), words.into(), 1).expect("read").locations;
+        let locations = translate(&part("kubelet"), words.into(), 1).expect("read").locations;
         for (fault, want) in [
             ("kubelet configuration: maxPods must be positive", "1.conf: line 4: maxPods must be positive"),
             ("--eviction-hard: \"x\" is no limit", "k.yaml: line 4: evictionHard: \"x\" is no limit"),

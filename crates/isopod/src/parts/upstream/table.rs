@@ -6,7 +6,7 @@ const FLAGS: &str = include_str!("flags.txt");
 
 /// What becomes of a flag.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum Handling {
     /// Nobody will miss it.
     Same,
     /// The flag has no effect, and a warning is logged.
@@ -23,7 +23,7 @@ pub(super) struct Flag<'a> {
     pub(super) switch: bool,
     /// Values that say what isopod does anyway.
     pub(super) harmless: Vec<&'a str>,
-    pub(super) fate: Fate,
+    pub(super) handling: Handling,
     pub(super) reason: &'a str,
 }
 
@@ -35,14 +35,14 @@ impl Table<'static> {
     /// What the table says of a part. It is read when that part starts, once.
     pub(super) fn of(part: &str) -> Self {
         let mut flags = BTreeMap::new();
-        let (mut ours, mut group) = (false, (Fate::Same, ""));
+        let (mut ours, mut group) = (false, (Handling::Same, ""));
         for line in FLAGS.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
             let (first, rest) = line.split_once(' ').unwrap_or((line, ""));
             match first {
                 "part" => ours = rest.split(' ').any(|name| name == part),
-                "same" => group = (Fate::Same, rest),
-                "ignored" => group = (Fate::Ignored, rest),
-                "refused" => group = (Fate::Refused, rest),
+                "same" => group = (Handling::Same, rest),
+                "ignored" => group = (Handling::Ignored, rest),
+                "refused" => group = (Handling::Refused, rest),
                 _ if ours => flags.extend(rest.split_whitespace().map(|word| {
                     let flag = Flag::read(word, group);
                     (flag.name, flag)
@@ -87,11 +87,11 @@ impl<'a> Table<'a> {
 }
 
 impl<'a> Flag<'a> {
-    fn read(word: &'a str, (fate, reason): (Fate, &'a str)) -> Self {
+    fn read(word: &'a str, (handling, reason): (Handling, &'a str)) -> Self {
         let (name, values) = word.split_once('=').map_or((word, None), |(name, values)| (name, Some(values)));
         let harmless = values.map(|values| values.split('|').collect()).unwrap_or_default();
         let switch = name.ends_with('?');
-        Self { name: name.trim_end_matches('?'), switch, harmless, fate, reason }
+        Self { name: name.trim_end_matches('?'), switch, harmless, handling, reason }
     }
 }
 
@@ -105,7 +105,7 @@ mod tests {
             let table = Table::of(part);
             for flag in table.0.values() {
                 assert!(!flag.reason.is_empty(), "{part}: {}", flag.name);
-                assert!(flag.fate != Fate::Same || flag.harmless.is_empty(), "{part}: {}", flag.name);
+                assert!(flag.handling != Handling::Same || flag.harmless.is_empty(), "{part}: {}", flag.name);
             }
         }
     }
@@ -114,7 +114,7 @@ mod tests {
     fn a_field_within_another_one_shares_its_fate() {
         let table = Table::of("kubelet");
         let flag = table.field("tracing.endpoint").expect("a field");
-        assert_eq!((flag.name, flag.fate), (".tracing", Fate::Ignored));
+        assert_eq!((flag.name, flag.handling), (".tracing", Handling::Ignored));
         assert!(table.field("nope.endpoint").is_none() && table.flag(".tracing").is_none());
     }
 }
