@@ -9,7 +9,7 @@ use kube::config::{KubeConfigOptions, Kubeconfig};
 
 use crate::flags::Directories;
 
-/// Flags that choose them.
+/// Flags that select a kubeconfig and its context.
 #[derive(Args, Debug, Clone)]
 pub(crate) struct AccessFlags {
     /// Kubeconfig that selects the cluster and the user [default: $KUBECONFIG, else ~/.kube/config, else the admin
@@ -23,16 +23,16 @@ pub(crate) struct AccessFlags {
     directories: Directories,
 }
 
-/// A way to the API server.
+/// A connection to the API server.
 pub(crate) struct Access {
     pub(crate) client: kube::Client,
-    /// Its address, without a slash at the end.
+    /// The server's URL, without a trailing slash.
     pub(crate) server: String,
-    /// Whose certificates it may have, in DER, if the kubeconfig says.
+    /// The kubeconfig's CA certificates, in DER.
     pub(crate) ca_certificates: Vec<Vec<u8>>,
-    /// The name in its certificate, if that is not the address's.
+    /// The name to verify in the server's certificate, if it differs from the URL's host.
     pub(crate) tls_server_name: Option<String>,
-    /// The user's token, if that is what they log in with.
+    /// The user's bearer token, if the kubeconfig has one.
     pub(crate) token: Option<String>,
 }
 
@@ -56,7 +56,7 @@ impl AccessFlags {
         }
     }
 
-    /// Reads the kubeconfig. Nothing is asked yet.
+    /// Reads the kubeconfig. Sends no request.
     pub(crate) async fn open(&self) -> Result<Access> {
         let mut merged = Kubeconfig::default();
         for path in self.files()? {

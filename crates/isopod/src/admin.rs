@@ -5,7 +5,7 @@ use anyhow::{Context, Result, bail};
 use k8s_openapi::api::core::v1::Node;
 use std::path::{Path, PathBuf};
 
-/// Name of the file in the data directory that holds the kubeconfig's place, if it is not the default one.
+/// File in the data directory that holds the admin kubeconfig's path, if it is not the default.
 const KUBECONFIG_AT: &str = "kubeconfig.path";
 
 /// Remembers where the administrator's kubeconfig of this data directory was written to.

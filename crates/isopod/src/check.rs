@@ -14,7 +14,7 @@ struct Finding {
     name: String,
     problem: Option<String>,
     hint: String,
-    /// Whether isopod can do without, with less.
+    /// Whether isopod can run without it, with fewer features.
     optional: bool,
 }
 
@@ -73,7 +73,7 @@ fn essentials(config: &Config) -> Vec<Finding> {
     findings
 }
 
-/// What is wrong before the server is started, in sentences.
+/// The failed checks that prevent a start, one line each.
 pub(crate) fn faults(config: &Config) -> Vec<String> {
     essentials(config)
         .into_iter()
@@ -81,7 +81,7 @@ pub(crate) fn faults(config: &Config) -> Vec<String> {
         .collect()
 }
 
-/// Which mode kube-proxy will have. Without nftables it does its work, but at a price.
+/// The mode that kube-proxy will use. Without nftables it falls back to the slower userspace proxy.
 async fn proxy_mode(config: &Config) -> Finding {
     let (mode, why) = match config.proxy_mode {
         Some(mode) => (mode, None),

@@ -13,7 +13,7 @@ pub(crate) struct Cli {
     pub(crate) command: Command,
 }
 
-/// What to do.
+/// The subcommands.
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
     /// Run the control plane and a node in the foreground
@@ -94,7 +94,7 @@ mod tests {
         }
     }
 
-    /// What `isopod down` ends, it finds by whole paths.
+    /// `isopod down` finds processes and mounts by absolute path.
     #[test]
     fn directories_are_made_absolute() {
         let parsed = Cli::try_parse_from(["isopod", "down", "--data-dir=d", "--run-dir=a/r"]);

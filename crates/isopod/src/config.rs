@@ -47,7 +47,7 @@ pub(crate) struct Config {
     pub(crate) node_monitor_grace_period: Duration,
 }
 
-/// An etcd that is not ours.
+/// The connection settings of an external etcd.
 #[derive(Debug, Clone)]
 pub(crate) struct ExternalEtcd {
     pub(crate) servers: Vec<String>,
@@ -98,7 +98,8 @@ impl Config {
         if node_ips.is_empty() {
             node_ips = node_addresses(&cluster_cidrs);
         }
-        // The Service `kubernetes` leads to the first, and has the family of the Services' first range.
+        // The first node IP is the endpoint of the `kubernetes` Service, so it must have the first Service CIDR's IP
+        // family.
         node_ips.sort_by_key(|ip| ip.is_ipv6() != service_cidrs[0].addr().is_ipv6());
         let config = Config {
             bind_address: flags.bind_address.unwrap_or_else(|| everywhere(&node_ips)),
@@ -175,7 +176,7 @@ impl Config {
         self.flags.api.apply(&mut api, Some(&self.audit_log()))
     }
 
-    /// Where the audit log is unless it is said.
+    /// The default path of the audit log.
     pub(crate) fn audit_log(&self) -> PathBuf {
         self.data_dir.join("log/audit/audit.log")
     }
@@ -250,7 +251,7 @@ mod tests {
         );
     }
 
-    /// Lists by commas, by repeating the flag, and in a file also as YAML has them. Of one family the last one counts.
+    /// Lists can be comma-separated, repeated flags or YAML lists. The last value of each IP family wins.
     #[test]
     fn lists_of_both_families() {
         let dual = "10.42.0.0/16 fd42::/48";

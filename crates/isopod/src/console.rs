@@ -12,7 +12,7 @@ use clap::Args;
 use crate::access::AccessFlags;
 use crate::config::duration;
 
-/// Longest life that the server gives a token.
+/// Maximum token lifetime that the server allows.
 const TTL_MAX: Duration = Duration::from_secs(12 * 60 * 60);
 
 /// Flags of `isopod console`.
@@ -28,14 +28,14 @@ pub(crate) struct ConsoleArgs {
     open: bool,
 }
 
-/// Exchanges the certificate that the client shows for a token.
+/// Exchanges the client certificate for a token.
 async fn exchange(client: &kube::Client, seconds: u64) -> Result<String> {
     let request = http::Request::post(format!("/console/token?seconds={seconds}")).body(Vec::new())?;
     let answer: isopod_api::Value = client.request(request).await.context("failed to log in")?;
     Ok(answer["token"].as_str().context("the server returned no token")?.to_owned())
 }
 
-/// A page that leads to an address.
+/// An HTML page that redirects to `url`.
 fn page(url: &str) -> String {
     let url = url.replace('&', "&amp;").replace('<', "&lt;").replace('"', "&quot;");
     format!(
@@ -44,7 +44,7 @@ fn page(url: &str) -> String {
     )
 }
 
-/// Where the page lies: in a directory that is the user's alone.
+/// The path of the redirect page, in a directory private to the user.
 fn place() -> Result<PathBuf> {
     let directory = match std::env::var_os("XDG_RUNTIME_DIR") {
         Some(directory) => PathBuf::from(directory),

@@ -29,24 +29,24 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
-/// Pause before a part that lost its lease asks for it again.
+/// Delay before a component that lost its lease rejoins leader election.
 const LEAD_AGAIN: Duration = Duration::from_secs(1);
 
 /// A running control plane.
 pub(crate) struct ControlPlane {
     pub(crate) api: Arc<ApiServer>,
     pub(crate) pki: Arc<Pki>,
-    /// What the components of this process read, each kind once.
+    /// Informers shared by the components of this process.
     pub(crate) informers: Informers,
     /// Replaced when it is renewed.
     pub(crate) kubelet_serving: Arc<ServingCertificate>,
     /// Ends when any part fails.
     pub(crate) parts: JoinSet<Result<()>>,
-    /// What ends after them.
+    /// The store's tasks, which stop after the components.
     pub(crate) store_services: Services,
 }
 
-/// What the certificates have to say about this machine.
+/// The names and addresses for this machine's certificates.
 pub(crate) fn pki_config(config: &Config) -> isopod_pki::Config {
     let mut names = vec![config.node_name.clone()];
     let mut addresses = config.node_ips.clone();
@@ -69,7 +69,7 @@ pub(crate) fn pki_config(config: &Config) -> isopod_pki::Config {
     }
 }
 
-/// The store, and this server's member of it where it is one of several. Of a store of ours snapshots can be taken.
+/// Opens the store and, in an HA cluster, this server's etcd member. Starts the snapshot service for the embedded etcd.
 async fn store(
     config: &Config,
     pki: &Pki,
@@ -84,7 +84,7 @@ async fn store(
     if cluster::is_clustered(config) {
         let server = cluster::server(config);
         let member = Member::open(&server, quota.bytes(), pki, services).await?;
-        // Before it takes part: without the others it never does, and what it has is then all that there is.
+        // Serve snapshots before waiting for quorum: if quorum is lost, this member's data is all that is left.
         let snapshots = snapshot::serve(config, member.engine.clone(), parts, shutdown)?;
         member.take_part(&server, pki, shutdown).await?;
         quota.apply(&member.engine);
@@ -131,7 +131,7 @@ fn api_config(config: &Config, pki: &Pki, served: &ServedCertificates) -> Result
     api.authentication.front_proxy_names = vec!["front-proxy-client".into()];
     api.authentication.service_accounts = Some(Arc::new(tokens));
     api.authentication.bootstrap_tokens = true;
-    // Another file that the flags name takes its place.
+    // `--encryption-provider-config` replaces the generated file.
     if config.flags.api.encryption_provider_config.is_none() {
         let own = encryption::parse(&pki.encryption_config).context("pki/encryption-config.yaml")?;
         let file = config.data_dir.join("pki/encryption-config.yaml");
@@ -153,7 +153,7 @@ fn node_settings(config: &Config, pki: &Pki) -> NodeSettings {
     }
 }
 
-/// Runs a part that leads by a lease, again after it has lost it: another server leads meanwhile.
+/// Runs a leader-elected component, and rejoins the election whenever it loses its lease.
 async fn lead_again<F, E>(
     what: &str,
     shutdown: &CancellationToken,
@@ -178,7 +178,7 @@ where
     }
 }
 
-/// The identity of a component that speaks in-process.
+/// The identity of an in-process component.
 fn component(name: &str) -> UserInfo {
     UserInfo::authenticated(name, &[])
 }
@@ -235,7 +235,7 @@ impl ControlPlane {
     pub(crate) fn kubelet_client(&self, node: &str) -> kube::Client {
         self.api.in_process(UserInfo::authenticated(format!("system:node:{node}"), &[GROUP_NODES]))
     }
-    /// A client that may do everything, for what the server itself does at start.
+    /// A client in `system:masters`, for the server's own startup tasks.
     pub(crate) fn admin_client(&self) -> kube::Client {
         self.api.in_process(UserInfo::authenticated("isopod:server", &[GROUP_MASTERS]))
     }
@@ -244,7 +244,7 @@ impl ControlPlane {
         self.api.in_process(component(user))
     }
 
-    /// Starts scheduler and controllers: at once where this server is alone, by leases where others may lead.
+    /// Starts the scheduler and the controllers, with leader election only in an HA cluster.
     fn run_controllers(&mut self, config: &Config, shutdown: &CancellationToken) -> Result<()> {
         let identity = cluster::is_clustered(config).then(|| config.node_name.clone());
         let (client, informers) = (self.client("system:kube-scheduler"), self.informers.clone());
@@ -285,7 +285,7 @@ impl ControlPlane {
     }
 }
 
-/// Nodes get 2^64 addresses of IPv6 where that leaves room for 256 of them, and else a 256th of what there is.
+/// The IPv6 node CIDR mask: /64 if that leaves room for 256 nodes, else 1/256 of the cluster CIDR.
 fn node_mask_ipv6(cluster: &[IpNet]) -> u8 {
     let cluster = cluster.iter().find(|range| range.addr().is_ipv6());
     cluster.map_or(64, |range| (range.prefix_len() + 8).clamp(64, 120).max(range.prefix_len()))

@@ -14,17 +14,17 @@ use std::time::{Duration, Instant};
 pub(crate) const RUNTIME: &str = "runtime";
 /// Time to wait for another server's lock.
 const LOCK_PATIENCE: Duration = Duration::from_secs(2);
-/// Names that a data directory of ours has.
+/// Entries that isopod creates in a data directory.
 const OURS: &[&str] = &["etcd", "kubelet", "lock", "manifests", "pki", "runtime", "server.log"];
-/// Files that show a directory to be a data directory, unlike names that /var/lib or /run have too.
+/// Files that identify a data directory, unlike names that also occur in /var/lib or /run.
 pub(crate) const MARKERS: &[&str] = &["lock", "server.log", crate::run_dir::RUN_DIR_FILE];
 /// What a fresh file system has.
 const NOBODYS: &[&str] = &["lost+found"];
 
-/// Makes the directory with mode 0700, or takes what others may do from one that is there.
+/// Creates the directory with mode 0700, or restricts an existing one to that mode.
 ///
-/// One that belongs to another user, or that others may enter and that holds something else than our data, is
-/// refused and left as it is: it may be `/tmp`.
+/// Fails without changes if it belongs to another user, or if it is accessible to others and holds foreign files: it
+/// may be `/tmp`.
 pub(crate) fn prepare(path: &Path) -> Result<()> {
     isopod_pki::make_directory(path)?;
     let metadata = std::fs::metadata(path).with_context(|| format!("failed to stat {}", path.display()))?;
@@ -51,11 +51,11 @@ pub(crate) fn prepare(path: &Path) -> Result<()> {
         .with_context(|| format!("failed to restrict {}", path.display()))
 }
 
-/// Keeps a second server off the same data.
+/// Locks the data directory against a second server or agent.
 pub(crate) fn lock(data_dir: &Path) -> Result<Flock<File>> {
     let path = data_dir.join("lock");
     let file = File::create(&path).with_context(|| format!("failed to create {}", path.display()))?;
-    // A server that was just killed holds its lock until the kernel has taken it apart.
+    // A server that was just killed holds its lock until the kernel has finished tearing it down.
     let until = Instant::now() + LOCK_PATIENCE;
     let mut file = file;
     loop {
@@ -75,7 +75,7 @@ pub(crate) fn lock(data_dir: &Path) -> Result<Flock<File>> {
     }
 }
 
-/// Refuses who may not enter the directory. To them it looks as if nothing were in it.
+/// Fails if the user may not enter the directory, which would otherwise look empty.
 pub(crate) fn require_entry(path: &Path) -> Result<()> {
     let within = std::fs::metadata(path.join("lock"));
     if within.is_err_and(|error| error.kind() == ErrorKind::PermissionDenied) {
@@ -102,7 +102,7 @@ pub(crate) fn require_ours(path: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Whether the directory is empty, or has something of ours.
+/// Whether the directory is empty or has one of isopod's entries.
 fn is_ours(path: &Path) -> Result<bool> {
     let mut empty = true;
     for entry in std::fs::read_dir(path).with_context(|| format!("failed to list {}", path.display()))? {

@@ -34,7 +34,7 @@ const REQUESTS: usize = 30;
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(5);
 /// Rollout of three small pods that takes longer has failed.
 const ROLLOUT_TIME_MAX: Duration = Duration::from_secs(60);
-/// Connections at once of the demo's web server; more wait in the kernel's queue.
+/// Maximum concurrent connections of the demo's web server; others wait in the listen backlog.
 const CONNECTIONS_MAX: usize = 256;
 
 /// Flags of the pods' web server.
@@ -180,8 +180,8 @@ pub(crate) async fn run(args: DemoArgs) -> Result<()> {
     Ok(())
 }
 
-/// Sends the requests and counts who answers. kube-proxy may learn of the last pod a moment after the rollout is
-/// complete, so a refused connection is tried again for a while.
+/// Sends the requests and counts the responses per pod. kube-proxy may see the last pod shortly after the rollout
+/// completes, so refused connections are retried for a while.
 async fn ask(address: &str) -> Result<BTreeMap<String, usize>> {
     let mut answers = BTreeMap::new();
     let until = tokio::time::Instant::now() + REQUEST_TIME_MAX;

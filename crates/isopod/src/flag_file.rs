@@ -6,10 +6,10 @@ use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-/// More than any of them has. What is larger, or has no end, was named by mistake.
+/// Larger than any real configuration file. Guards against a wrong path such as /dev/zero.
 const BYTES_MAX: u64 = 4 << 20;
 
-/// What the file holds.
+/// Reads the file that `flag` names.
 pub(crate) fn bytes(flag: &str, path: &Path) -> Result<Vec<u8>> {
     let location = || format!("--{flag}: failed to read {}", path.display());
     let mut bytes = Vec::new();
@@ -21,48 +21,48 @@ pub(crate) fn bytes(flag: &str, path: &Path) -> Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// The same as a text, whichever way it was saved.
+/// Reads the file that `flag` names as text, in any Unicode encoding.
 pub(crate) fn text(flag: &str, path: &Path) -> Result<String> {
     let bytes = bytes(flag, path)?;
     let text = yaml::text(&bytes).with_context(|| format!("--{flag}: {}", path.display()))?;
     Ok(text.into_owned())
 }
 
-/// What a fault of a configuration file is, with its line. Most begin with one (`line 3: …`); others say the field
-/// (`jwt[0].issuer.url: …`), perhaps after what they are about.
+/// Adds the line number to an error about a configuration file. Most errors already have one (`line 3: …`); others name
+/// a field (`jwt[0].issuer.url: …`), possibly after some context.
 pub(crate) fn with_line(text: &str, fault: &str) -> String {
     let mut words = fault.split(": ").filter_map(|part| part.split([' ', ':', ',']).next());
     if words.clone().any(|word| word == "line") {
         return fault.to_owned();
     }
     let document = Document::parse(text.as_bytes()).ok();
-    // Several faults stand in brackets.
+    // Multiple errors are enclosed in brackets.
     let line = document.and_then(|document| {
         words.find_map(|word| document.line_near(word.strip_prefix('[').unwrap_or(word)))
     });
     line.map_or_else(|| fault.to_owned(), |line| format!("line {line}: {fault}"))
 }
 
-/// Where settings stand in configuration files that are flags by other names.
+/// The file and line of each flag that a configuration file sets.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(crate) struct SettingLocations(Vec<SettingLocation>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct SettingLocation {
-    /// The flag, with its dashes, and the field if no other word is written so.
+    /// The flag with its dashes, and the field name if it cannot be mistaken for an ordinary word.
     names: Vec<String>,
     /// File, line and field.
     location: String,
 }
 
-/// A place in a file.
+/// Formats a file, line and field.
 pub(crate) fn location(file: &Path, line: Option<usize>, field: &str) -> String {
     let line = line.map(|line| format!("line {line}: ")).unwrap_or_default();
     format!("{}: {line}{field}", file.display())
 }
 
 impl SettingLocations {
-    /// Notes that a flag is set by a field.
+    /// Records that `field` sets `flag`.
     pub(crate) fn add(&mut self, flag: &str, field: &str, location: String) {
         let mut names = vec![format!("--{flag}")];
         if field.contains(|c: char| c.is_ascii_uppercase() || c == '.') {
@@ -71,7 +71,7 @@ impl SettingLocations {
         self.0.push(SettingLocation { names, location });
     }
 
-    /// A fault of what the flags say, told of the file if that says it.
+    /// Rewrites an error that names a flag to name the file and line that set it, if a file did.
     pub(crate) fn annotate(&self, fault: String) -> String {
         let named = self
             .0
@@ -90,7 +90,7 @@ impl SettingLocations {
     }
 }
 
-/// Where a name stands in a text that is no part of another one.
+/// The position of `name` as a whole word in `text`.
 fn word(text: &str, name: &str) -> Option<usize> {
     let is_part = |c: char| c.is_alphanumeric() || ['-', '_', '.', '/'].contains(&c);
     let alone = |(at, _): &(usize, &str)| {

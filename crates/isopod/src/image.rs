@@ -16,7 +16,7 @@ pub(crate) struct ImageArgs {
     pub(crate) command: ImageCommand,
 }
 
-/// What to do with images.
+/// Subcommands of `isopod image`.
 #[derive(Subcommand, Debug, Clone)]
 pub(crate) enum ImageCommand {
     /// Import images from a Docker or OCI archive
@@ -48,7 +48,7 @@ pub(crate) fn run(args: ImageArgs) -> Result<()> {
     let data_dir = &args.directories.data_dir;
     crate::data_dir::require_entry(data_dir)?;
     if let ImageCommand::Import { .. } = args.command {
-        // Images can be there before the first server.
+        // Images can be imported before the server's first start.
         crate::data_dir::prepare(data_dir)?;
     } else if !data_dir
         .join(RUNTIME)
@@ -60,7 +60,7 @@ pub(crate) fn run(args: ImageArgs) -> Result<()> {
     let store = open(&args.directories)?;
     match args.command {
         ImageCommand::Import { file, name } => {
-            // There may be no registry to get it from again.
+            // Pinned, since there may be no registry to pull it from after garbage collection.
             let options = ImportOptions { tag: name, pinned: true };
             let names = store
                 .import(&file, &options)

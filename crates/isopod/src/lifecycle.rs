@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// Lines of the log shown when the server ends at start.
+/// Log lines to show when the server exits during startup.
 const LOG_LINES: usize = 15;
 
 /// Flags of `isopod up`.
@@ -39,7 +39,7 @@ pub(crate) struct UpArgs {
     pub(crate) timeout_seconds: u64,
 }
 
-/// Where the server that is started finds the token to join with: on its command line everybody could read it.
+/// The file that passes the join token to the server; on its command line every local user could read it.
 fn token_file(data_dir: &Path) -> PathBuf {
     data_dir.join("join.token")
 }
@@ -132,7 +132,7 @@ pub(crate) async fn up(args: UpArgs) -> Result<()> {
         let arguments = server_arguments(&flags, &token)?;
         let mut server = Background::start("server", arguments, &config.data_dir, begin)?;
         let outcome = wait_ready(&config, begin, args.timeout_seconds, || server.check_running()).await;
-        // Read or not, it has served its purpose.
+        // The server has read the token or has failed.
         let _ = std::fs::remove_file(&token);
         outcome.with_context(|| format!("see {}", server.log.display()))?;
     }
@@ -156,7 +156,7 @@ fn tail(path: &Path, from: u64) -> String {
     if let Ok(mut file) = File::open(path)
         && file.seek(SeekFrom::Start(from)).is_ok()
     {
-        // A log that is not text says nothing.
+        // A log that is not UTF-8 is not shown.
         let _ = file.read_to_string(&mut text);
     }
     let lines: Vec<&str> = text.lines().collect();

@@ -49,14 +49,14 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// The C library's takes a quarter of the time that the API server works, and this one half of that.
+/// glibc's allocator takes a quarter of the API server's CPU time; mimalloc takes half as much.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// How long the end waits for work that nobody waits for any more.
+/// How long the process waits at exit for abandoned blocking tasks.
 const LEFT_OVER_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// Names under which the binary is a part by itself, by symlink.
+/// Program names, usually symlinks, under which the binary runs a standalone component.
 const PARTS: [&str; 7] = [
     "etcd",
     "etcdutl",
@@ -67,8 +67,8 @@ const PARTS: [&str; 7] = [
     "kube-proxy",
 ];
 
-/// The subcommand of a command line, and how many words name it: the program's own name if a part is called so, else the
-/// first word after it.
+/// The subcommand and the number of leading words that name it: the program name if it is a component's, else the first
+/// argument.
 fn called(arguments: &[OsString]) -> (Option<OsString>, usize) {
     let program = arguments.first().map(Path::new).and_then(Path::file_name);
     match program.filter(|name| PARTS.iter().any(|part| *name == *part)) {
@@ -77,8 +77,8 @@ fn called(arguments: &[OsString]) -> (Option<OsString>, usize) {
     }
 }
 
-/// Parses a command line: that of a part, when the binary was called by its name. Answers also what of it has no effect,
-/// and what a file says of it.
+/// Parses the command line, as a component's if the binary was invoked by its name. Also returns warnings for ignored
+/// flags and the locations of flags from configuration files.
 fn parse(
     arguments: Vec<OsString>,
     variables: impl Iterator<Item = (OsString, OsString)>,
@@ -108,7 +108,7 @@ fn log_to_stderr(filter: &str) -> Result<()> {
         parsed = parsed.add_directive("kube_client::client::builder=off".parse()?);
     }
     let builder = tracing_subscriber::fmt().with_env_filter(parsed).with_writer(std::io::stderr);
-    // It would tell them to the standard error, and panic where nobody reads that.
+    // It would print them to standard error, and panic if that is a closed pipe.
     let builder = builder.log_internal_errors(false);
     builder.with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr())).init();
     Ok(())
@@ -176,7 +176,7 @@ fn main() -> ExitCode {
     if arguments.get(1).is_some_and(|a| a == "shim") {
         let directory: Vec<String> =
             arguments[2..].iter().map(|a| a.to_string_lossy().into_owned()).collect();
-        // Containers have what the machine gives, unlike who started this.
+        // Containers get the machine's transparent huge page setting, not the parent's.
         let _ = set_thp_disable(false);
         return isopod_runtime::shim::main(&directory);
     }
@@ -184,17 +184,18 @@ fn main() -> ExitCode {
         println!("Kubernetes {}", isopod_apiserver::GIT_VERSION);
         return ExitCode::SUCCESS;
     }
-    // In huge pages, which many systems give unasked, the allocator's arenas would take twice the memory.
+    // With transparent huge pages, which many systems enable by default, the allocator's arenas would take twice the
+    // memory.
     let _ = set_thp_disable(true);
     let (cli, translated) = parse(arguments, std::env::vars_os()).unwrap_or_else(|error| error.exit());
-    // Clients are built with the process's default cryptography.
+    // TLS clients use the process's default crypto provider.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let started = with_config_file(cli.command).and_then(|command| {
         log_to_stderr(&log_filter(&command))?;
         translated.notes.iter().for_each(|note| tracing::warn!("{note}"));
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
         let ran = runtime.block_on(run(command)).and_then(|()| output::finish());
-        // What still waits then waits for a disk or a file server, maybe for ever.
+        // Remaining tasks are blocked on a disk or a file server, possibly forever.
         runtime.shutdown_timeout(LEFT_OVER_TIME_MAX);
         ran
     });

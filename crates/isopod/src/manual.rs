@@ -19,7 +19,7 @@ pub(crate) struct ManPagesArgs {
     directory: PathBuf,
 }
 
-/// Prints what makes a shell complete commands and flags.
+/// Prints a shell completion script.
 pub(crate) fn completion(args: &CompletionArgs, mut cli: Command) {
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut cli, "isopod", &mut script);

@@ -18,12 +18,12 @@ macro_rules! println {
     ($format:literal $($argument:tt)*) => { print!("{}\n", format_args!($format $($argument)*)) };
 }
 
-/// For remarks beside what a command was asked for.
+/// For diagnostics beside a command's output.
 macro_rules! eprintln {
     ($format:literal $($argument:tt)*) => { $crate::output::remark(format_args!("{}\n", format_args!($format $($argument)*))) };
 }
 
-/// Why something could not be written, other than that nobody reads.
+/// The first write error other than a broken pipe.
 static FAULT: OnceLock<Error> = OnceLock::new();
 
 fn note(written: std::io::Result<()>) {
@@ -39,18 +39,18 @@ pub(crate) fn write(text: std::fmt::Arguments<'_>) {
     note(std::io::stdout().write_fmt(text));
 }
 
-/// Writes to the standard error. Where that fails, there is nobody to tell either.
+/// Writes to standard error. A failure is ignored, since there is nowhere to report it.
 pub(crate) fn remark(text: std::fmt::Arguments<'_>) {
     let _ = std::io::stderr().write_fmt(text);
 }
 
-/// An error with its causes, each said once: many repeat what they come from. Of what is wrong with a configuration file
-/// (`--flag: file: …`) the line is said too.
+/// Formats an error with its causes, skipping those that the previous message already includes. An error about a
+/// configuration file (`--flag: file: …`) gets the line number.
 pub(crate) fn format_error(error: &anyhow::Error) -> String {
     let mut text = String::new();
     let mut file: Option<String> = None;
     for cause in error.chain() {
-        // Of an answer of the API server its message is for people.
+        // For an API error, show only the message of its Status.
         let answer = match cause.downcast_ref::<kube::Error>() {
             Some(kube::Error::Api(status)) => Some(&status.message),
             _ => None,
@@ -71,14 +71,14 @@ pub(crate) fn format_error(error: &anyhow::Error) -> String {
     text
 }
 
-/// What the file holds that a message of the form `--flag: file` names.
+/// The content of the file named by a message of the form `--flag: file`.
 fn content_of_named(message: &str) -> Option<String> {
     let (flag, path) = message.strip_prefix("--")?.split_once(": ")?;
     let path = Path::new(path);
     path.is_file().then(|| flag_file::text(flag, path).ok()).flatten()
 }
 
-/// Writes what is left, and says whether all of it could be written.
+/// Flushes standard output, and fails if any write did.
 pub(crate) fn finish() -> Result<()> {
     note(std::io::stdout().flush());
     FAULT

@@ -18,7 +18,7 @@ use tracing::warn;
 /// Name of the pid file in the data directory.
 const PID_FILE: &str = "server.pid";
 
-/// A process, by what identifies it for good.
+/// A process, identified by PID and start time so that PID reuse is detected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Process {
     pub(crate) pid: i32,
@@ -90,14 +90,14 @@ impl Process {
         }
     }
 
-    /// Asks the server to look at its certificates.
+    /// Asks the server to check its certificates (SIGHUP).
     pub(crate) fn hang_up(&self) {
-        // Who waits for the effect sees that a process is gone.
+        // The caller waits for the effect, and notices if the process is gone.
         let _ = kill(Pid::from_raw(self.pid), Signal::SIGHUP);
     }
 
     fn signal_and_wait(&self, signal: Signal, patience: Duration) {
-        // A process that ended between the look and the signal is what was wanted.
+        // The process may have exited since the check, which is fine.
         let _ = kill(Pid::from_raw(self.pid), signal);
         let until = Instant::now() + patience;
         while self.alive() && Instant::now() < until {
@@ -128,7 +128,7 @@ pub(crate) fn write_pid_file(data_dir: &Path) -> Result<()> {
         .with_context(|| format!("failed to write {}", file.display()))
 }
 
-/// Tells the service manager that this process does its work, where one waits for that (`Type=notify` of systemd).
+/// Notifies systemd of readiness (`Type=notify`), if it is waiting.
 pub(crate) fn say_ready() {
     let Some(name) = std::env::var_os("NOTIFY_SOCKET") else { return };
     if let Err(error) = notify(name.as_bytes()) {
@@ -136,7 +136,7 @@ pub(crate) fn say_ready() {
     }
 }
 
-/// A name that begins with @ is one outside the file system.
+/// A name that starts with @ is an abstract socket.
 fn notify(name: &[u8]) -> std::io::Result<()> {
     let address = match name.strip_prefix(b"@") {
         Some(name) => SocketAddr::from_abstract_name(name)?,

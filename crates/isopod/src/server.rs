@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-/// Time that the parts have to stop after they were asked to.
+/// How long the components have to stop.
 const STOP_TIME_MAX: Duration = Duration::from_secs(15);
 
 async fn start(config: &Config, shutdown: &CancellationToken) -> Result<ControlPlane> {
@@ -22,7 +22,7 @@ async fn start(config: &Config, shutdown: &CancellationToken) -> Result<ControlP
     Ok(plane)
 }
 
-/// Runs until a signal or until a part fails.
+/// Runs until a signal arrives or a component fails.
 pub(crate) async fn run(flags: ParsedFlags<ServerArgs>) -> Result<()> {
     let config = Config::load(flags)?;
     if config.agent && !nix::unistd::geteuid().is_root() {
@@ -40,7 +40,7 @@ pub(crate) async fn run(flags: ParsedFlags<ServerArgs>) -> Result<()> {
     let mut stop = std::pin::pin!(stop_signal());
     let mut plane = tokio::select! {
         started = start(&config, &shutdown) => started?,
-        // It may be waiting for other servers.
+        // Startup may be waiting for quorum.
         signal = &mut stop => {
             signal?;
             info!("stopping before startup completed");

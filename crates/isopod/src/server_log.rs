@@ -8,11 +8,11 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-/// Size from which a new file is begun.
+/// Size at which the log is rotated.
 const BYTES_MAX: u64 = 32 << 20;
-/// Files beside the one that is written: `server.log.1` is the newest of them.
+/// Rotated files to keep; `server.log.1` is the newest.
 const OLD_FILES_MAX: u32 = 2;
-/// How often the size is looked at.
+/// How often the size is checked.
 const INTERVAL: Duration = Duration::from_secs(10);
 
 /// Where the log is.
@@ -30,8 +30,8 @@ pub(crate) fn open(path: &Path) -> Result<File> {
         .with_context(|| format!("failed to open {}", path.display()))
 }
 
-/// Begins new files as needed while the server runs, if its standard error is the log: a server in the
-/// foreground, or under a supervisor, writes elsewhere.
+/// Rotates the log while the server runs, if standard error is the log file; in the foreground or under a supervisor it
+/// is not.
 pub(crate) async fn keep_bounded(data_dir: PathBuf, shutdown: CancellationToken) {
     let path = path(&data_dir);
     if !is_stderr(&path) {
@@ -56,13 +56,13 @@ fn is_stderr(path: &Path) -> bool {
     log.is_file() && log.dev() == stderr.st_dev && log.ino() == stderr.st_ino
 }
 
-/// What is written from now on goes to the file.
+/// Redirects further output to the file.
 fn redirect(log: &File) -> Result<()> {
     nix::unistd::dup2_stdout(log).context("failed to redirect standard output")?;
     nix::unistd::dup2_stderr(log).context("failed to redirect standard error")
 }
 
-/// Begins a new file if the log has reached its size, and answers whether it did.
+/// Rotates the log if it has reached `bytes_max`, and returns whether it did.
 fn rotate(path: &Path, bytes_max: u64, redirect: impl Fn(&File) -> Result<()>) -> Result<bool> {
     if std::fs::metadata(path).with_context(|| format!("failed to stat {}", path.display()))?.len()
         < bytes_max
@@ -71,7 +71,7 @@ fn rotate(path: &Path, bytes_max: u64, redirect: impl Fn(&File) -> Result<()>) -
     }
     let old = |n: u32| PathBuf::from(format!("{}.{n}", path.display()));
     for n in (1..OLD_FILES_MAX).rev() {
-        // The first times there is none.
+        // The older files do not exist during the first rotations.
         let _ = std::fs::rename(old(n), old(n + 1));
     }
     std::fs::rename(path, old(1)).with_context(|| format!("failed to rename {}", path.display()))?;

@@ -5,7 +5,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-/// Waits for the signal to stop.
+/// Waits for SIGTERM or SIGINT.
 pub(crate) async fn stop_signal() -> Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
@@ -16,7 +16,7 @@ pub(crate) async fn stop_signal() -> Result<()> {
     Ok(())
 }
 
-/// Runs a part until a signal asks it to stop.
+/// Runs a component, and cancels its token on SIGTERM or SIGINT.
 pub(crate) async fn until_signal<F>(part: impl FnOnce(CancellationToken) -> F) -> Result<()>
 where
     F: Future<Output = Result<()>>,
@@ -31,7 +31,7 @@ where
     work.await
 }
 
-/// Waits until `shutdown`, or until one of several parts ends; the others are then asked to end too.
+/// Waits until `shutdown` or until one component exits, and then stops the others.
 pub(crate) async fn until_one_ends(
     mut parts: JoinSet<Result<()>>,
     shutdown: &CancellationToken,

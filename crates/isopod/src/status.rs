@@ -12,7 +12,7 @@ use kube::api::ListParams;
 use std::path::Path;
 use std::time::Duration;
 
-/// Where kube-proxy tells its mode, and how long that may take.
+/// kube-proxy's endpoint that reports its mode, and the timeout for it.
 const PROXY_MODE: &str = "http://127.0.0.1:10249/proxyMode";
 const PROXY_ANSWER_MAX: Duration = Duration::from_secs(2);
 
@@ -27,7 +27,7 @@ fn mebibytes(bytes: u64) -> String {
     format!("{:.1} MiB", bytes as f64 / (1024.0 * 1024.0))
 }
 
-/// The mode of the kube-proxy in this network namespace, by its own word.
+/// The mode reported by the kube-proxy in this network namespace.
 async fn proxy_mode() -> Option<String> {
     // Plain HTTP needs no CAs, and loading the system's fails on a machine that has none.
     let client = reqwest::Client::builder().tls_certs_only([]).no_proxy();
@@ -36,9 +36,9 @@ async fn proxy_mode() -> Option<String> {
     answer.text().await.ok()
 }
 
-/// Says how pods of other nodes are reached, and what the node's own cannot have, if it does without nftables.
+/// Prints how other nodes' pods are reached, and the limitations of running without nftables.
 async fn print_network(data_dir: &Path) {
-    // Where plugins make the network there are no such routes, and without a node there is no need to know them.
+    // There are no such routes with CNI plugins or without a node.
     let ways = isopod_network::reached().await.unwrap_or_default();
     if !ways.is_empty() {
         let ways: Vec<String> = ways.iter().map(|(way, count)| format!("{count} {way}")).collect();

@@ -19,9 +19,9 @@ use std::time::Duration;
 use crate::error::{Context, Error, refused};
 use crate::token::Token;
 
-/// Largest answer that is read; what is shared has some twenty kilobytes.
+/// Maximum response size; the join bundle is about 20 kB.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
-/// Longest the whole may take.
+/// Timeout for the whole request.
 const TIME_MAX: Duration = Duration::from_secs(30);
 
 /// The existing server through which a server or node joins the cluster.
@@ -33,7 +33,7 @@ pub struct Join {
     pub token: Token,
 }
 
-/// Trusts the server that shows the authority which the token names, and a certificate signed by it.
+/// Trusts a server whose chain includes the CA with the token's hash, and whose certificate that CA signed.
 #[derive(Debug)]
 struct PinnedCaVerifier {
     token: Token,
@@ -87,7 +87,7 @@ impl ServerCertVerifier for PinnedCaVerifier {
     }
 }
 
-/// Fetches what the servers of a cluster share.
+/// Fetches the join bundle: the keys and settings that all servers share.
 pub(crate) async fn bundle(join: &Join) -> Result<Bundle, Error> {
     let name = crate::tokens::bundle_name(&join.token.id);
     let secret = get(join, &format!("/api/v1/namespaces/kube-system/secrets/{name}")).await?;
@@ -96,7 +96,7 @@ pub(crate) async fn bundle(join: &Join) -> Result<Bundle, Error> {
     serde_json::from_slice(&join.token.open(&sealed)?).context("the join bundle has an unsupported format")
 }
 
-/// Fetches an object that the token lets its holder see.
+/// Fetches an object, authenticating with the token.
 pub(crate) async fn get(join: &Join, path: &str) -> Result<isopod_api::Value, Error> {
     tokio::time::timeout(TIME_MAX, ask(join, path)).await.context("no response within 30 s")?
 }

@@ -7,36 +7,36 @@ use isopod_kubelet::certificates;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// What is asked for cannot be; the text says why, and often what could.
+    /// The request is invalid; the message explains why, and often the remedy.
     #[error("{0}")]
     Refused(String),
-    /// Keys or certificates cannot be read, made or written.
+    /// Keys or certificates could not be read, created or written.
     #[error(transparent)]
     Keys(#[from] isopod_pki::Error),
-    /// A node has no certificate.
+    /// The node's client certificate could not be obtained.
     #[error(transparent)]
     Certificate(#[from] certificates::Error),
-    /// There is no way to the API servers.
+    /// The client for the API servers could not be set up.
     #[error(transparent)]
     Connect(#[from] ConnectError),
-    /// The store's other members do not do what they are asked.
+    /// A request to the other etcd members failed.
     #[error(transparent)]
     Store(#[from] isopod_kv::Error),
-    /// A server is not reached, or is none of the cluster.
+    /// A server is unreachable or does not belong to the cluster.
     #[error(transparent)]
     Reach(#[from] std::io::Error),
-    /// A server does not speak TLS as it should.
+    /// A TLS error.
     #[error(transparent)]
     Tls(#[from] rustls::Error),
-    /// A server does not speak HTTP as it should.
+    /// An HTTP error.
     #[error(transparent)]
     Http(#[from] hyper::Error),
-    /// Something that it takes has failed.
+    /// Another operation failed.
     #[error("{operation}")]
     Failed {
-        /// What was tried, and with what.
+        /// The operation and its object.
         operation: String,
-        /// Why not.
+        /// The cause.
         #[source]
         source: Box<dyn std::error::Error + Send + Sync>,
     },
@@ -59,7 +59,7 @@ pub(crate) fn refused(text: impl Into<String>) -> Error {
     Error::Refused(text.into())
 }
 
-/// Names in an error what was tried, or says what is missing.
+/// Adds the failed operation to an error, or names a missing value.
 pub(crate) trait Context<T> {
     fn context(self, operation: impl Into<String>) -> Result<T, Error>;
 }

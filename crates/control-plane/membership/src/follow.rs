@@ -60,12 +60,12 @@ async fn keep_up(
             map = settings.state() => match map.map(|map| map.as_ref().map(NodeSettings::read)) {
                 Ok(Some(Ok(settings))) => known.settings = settings,
                 Ok(Some(Err(error))) => warn!(error = error.report(), "failed to parse the node settings ConfigMap"),
-                // A watch tells of its failures itself, and goes on.
+                // The watch logs its own failures and retries.
                 Ok(None) | Err(_) => {}
             },
             slice = slices.state() => {
                 let found = slice.ok().flatten().map_or_else(Vec::new, |slice| urls(&slice));
-                // An empty list would leave nobody to ask for a better one.
+                // With an empty list there would be no server to get updates from.
                 if !found.is_empty() {
                     known.servers = found;
                 }
@@ -83,7 +83,7 @@ async fn keep_up(
     }
 }
 
-/// Uses what has changed.
+/// Applies the changes.
 fn take(
     known: &Joined,
     before: &Joined,

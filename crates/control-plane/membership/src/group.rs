@@ -14,7 +14,7 @@ use tracing::warn;
 use crate::error::{Context, Error};
 use crate::member::CLIENT_PORT;
 
-/// Pause between two tries of something that needs the other members.
+/// Delay between retries of an operation that needs the other members.
 pub(crate) const RETRY: Duration = Duration::from_millis(500);
 /// How long a server waits for others that join at the same time.
 const JOIN_MAX: Duration = Duration::from_secs(300);
@@ -28,14 +28,14 @@ fn client_tls(pki: &Pki) -> TlsConfig {
     }
 }
 
-/// The members, by their client URLs.
+/// The etcd cluster, reached by its members' client URLs.
 pub(crate) struct Group {
     urls: Vec<String>,
     tls: TlsConfig,
 }
 
 impl Group {
-    /// Reached through the member of the server that is joined.
+    /// Connects through the etcd member of the server that is being joined.
     pub(crate) fn of(server: &str, pki: &Pki) -> Result<Self, Error> {
         let url: http::Uri = server.parse().context("--server is not a URL")?;
         let host = url.host().context("--server has no host")?;
@@ -57,7 +57,7 @@ impl Group {
         Err(last)
     }
 
-    /// Adds this server as a learner, unless an earlier try has; how its member begins.
+    /// Adds this server as a learner, unless an earlier attempt did, and returns its bootstrap settings.
     pub(crate) async fn enter(&self, peer_urls: &[String]) -> Result<Bootstrap, Error> {
         let request = MemberListRequest { linearizable: true };
         let list: MemberListResponse = self.call(method::MEMBER_LIST, request).await?;
@@ -78,7 +78,7 @@ impl Group {
         })
     }
 
-    /// Adds a learner; waits its turn while another server joins, since a group has one learner at a time.
+    /// Adds a learner. Waits while another server joins, since etcd allows one learner at a time.
     async fn add_learner(&self, peer_urls: &[String]) -> Result<MemberAddResponse, isopod_kv::Error> {
         let until = tokio::time::Instant::now() + JOIN_MAX;
         let request = MemberAddRequest { peer_urls: peer_urls.to_vec(), is_learner: true };

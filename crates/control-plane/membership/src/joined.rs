@@ -16,7 +16,7 @@ use crate::ask::{self, Join};
 use crate::error::{Context, Error};
 use crate::node_settings::{NAME, NAMESPACE, NodeSettings};
 
-/// File in the data directory that says of which cluster this is a node.
+/// File in the data directory that records the cluster this node has joined.
 const FILE: &str = "agent.json";
 
 /// The node's last known view of the cluster.
@@ -96,7 +96,7 @@ async fn become_node(join: &Join, node: &str, data_dir: &Path, kubelet_dir: &Pat
     let identity = Identity::client(&format!("system:node:{node}"), Some("system:nodes"));
     let leaf = certificates::request(&servers.client(), Purpose::Client, &identity).await?;
     certificates::keep(&kubelet_dir.join(certificates::CLIENT_FILE), &leaf)?;
-    // Last: what is remembered here says that the rest is there.
+    // Written last, since it marks the join as complete.
     joined.write(data_dir)?;
     Ok(joined)
 }

@@ -19,17 +19,16 @@ use crate::error::{Context, Error, refused};
 use crate::group::{Group, RETRY};
 use crate::server::Server;
 
-/// Port on which members of the store speak with each other; etcd's.
+/// etcd's peer port.
 const PEER_PORT: u16 = 2380;
-/// Port on which a member of the store serves clients that show a certificate; etcd's.
+/// etcd's client port, which requires a client certificate.
 pub(crate) const CLIENT_PORT: u16 = 2379;
 /// Interval between log messages while waiting.
 const TELL: Duration = Duration::from_secs(10);
 /// How long a learner may take until it has caught up. It receives the whole store meanwhile.
 const CATCH_UP_MAX: Duration = Duration::from_secs(600);
 
-/// Time between two comparisons of the members. One costs each of them a second of reading its memory for every few
-/// GB, spread over minutes.
+/// Interval of the corruption check. A check costs each member about a second per few GB of data, spread over minutes.
 const CORRUPT_CHECK: Duration = Duration::from_secs(3600);
 
 /// The etcd member's client and peer servers. They stop last, since the rest of the server needs etcd until then.
@@ -59,7 +58,7 @@ impl Services {
 pub struct Member {
     /// The in-process store.
     pub engine: Arc<Engine>,
-    /// What it shows clients and members; replaced when it is renewed.
+    /// The serving certificates for clients and peers; replaced on renewal.
     to_clients: Arc<ServingCertificate>,
     to_members: Arc<ServingCertificate>,
 }
@@ -160,7 +159,7 @@ impl Member {
         Ok(())
     }
 
-    /// Waits until the group answers: a server that starts alone after all were down needs another one.
+    /// Waits for quorum: after a full outage, a server needs others to start too.
     async fn wait_for_quorum(&self, shutdown: &CancellationToken) -> Result<(), Error> {
         let mut told = tokio::time::Instant::now();
         loop {
@@ -185,7 +184,7 @@ impl Member {
         }
     }
 
-    /// Lets the group know where this member is, where that has changed: a store that was alone has no peer URL.
+    /// Updates this member's peer URL if it changed; a former single server has none.
     async fn tell_peer_url(&self, peer_url: &str) -> Result<(), Error> {
         let id = self.engine.member_id();
         let Some(mut own) = self.engine.members().into_iter().find(|member| member.id == id) else {
@@ -203,7 +202,7 @@ impl Member {
         Ok(())
     }
 
-    /// Has the group promote this member once it has caught up.
+    /// Promotes this learner to a voting member once it has caught up.
     async fn become_voter(&self, group: &Group, shutdown: &CancellationToken) -> Result<(), Error> {
         let id = self.engine.member_id();
         let learns = || self.engine.members().iter().any(|member| member.id == id && member.is_learner);

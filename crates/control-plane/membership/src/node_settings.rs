@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use crate::error::{Context, Error};
 
 pub(crate) const NAMESPACE: &str = "kube-system";
-/// Name of the ConfigMap; the roles name it too.
+/// Name of the ConfigMap, which the RBAC roles also refer to.
 pub(crate) const NAME: &str = "isopod-node-settings";
 /// Pause before a failed write is tried again.
 const RETRY: Duration = Duration::from_secs(5);
@@ -41,7 +41,7 @@ pub struct NodeSettings {
     pub cluster_dns: IpAddr,
 }
 
-/// Address ranges as text, as the flags have them.
+/// Serializes CIDRs as a comma-separated list.
 mod ranges {
     use ipnet::IpNet;
     use serde::{Deserialize, Deserializer, Serializer};

@@ -6,7 +6,7 @@ use kube::api::PostParams;
 use kube::core::DynamicObject;
 use kube::discovery::ApiResource;
 
-/// The objects of a kind; `namespace` is for kinds that have one, and without it all are meant.
+/// The API of a kind, in `namespace` or across all namespaces.
 pub(crate) fn api(
     client: &kube::Client,
     api_version: &str,

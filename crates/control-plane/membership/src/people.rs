@@ -30,11 +30,11 @@ use rights::{binding, bindings, names, rights, role_kind, unbind};
 
 /// The namespace of the users' ServiceAccounts.
 pub const NAMESPACE: &str = "isopod-users";
-/// The account that every namespace has, and nobody is.
+/// The default ServiceAccount, which is not a user.
 const NOBODY: &str = "default";
-/// Annotation of the Secret with the end of the token.
+/// Annotation on the Secret with the token's expiry.
 const END: &str = "isopod.dev/kubeconfig-ends";
-/// Shortest life of a token, which the API server sets.
+/// The minimum token lifetime that the API server allows.
 const LIFE_MIN: Duration = Duration::from_secs(10 * 60);
 
 /// A user who has a kubeconfig.
@@ -53,11 +53,11 @@ pub struct Login {
     token: String,
     /// When they expire.
     pub end: String,
-    /// The namespace in which they have rights, or the first of several.
+    /// The first namespace in which the user has a role.
     namespace: Option<String>,
 }
 
-/// Whether the API server said no with this code.
+/// Whether the error is an API error with this status code.
 fn is(error: &kube::Error, code: u16) -> bool {
     matches!(error, kube::Error::Api(status) if status.code == code)
 }
@@ -114,7 +114,7 @@ pub async fn add(
     match rest.await {
         Ok(login) => Ok(login),
         Err(error) => {
-            // What went wrong first is what there is to say.
+            // Report the first error, not that of the rollback.
             let _ = remove(client, name).await;
             Err(error)
         }
@@ -179,7 +179,7 @@ pub async fn remove(client: &kube::Client, name: &str) -> Result<(), Error> {
     if known { Ok(()) } else { Err(refused(format!("user {name} not found"))) }
 }
 
-/// A new token, and a new Secret that it is bound to.
+/// Issues a token bound to a new Secret.
 async fn login(client: &kube::Client, name: &str, life: Duration) -> Result<Login, Error> {
     let nobody = || refused(format!("user {name} not found"));
     let accounts = api(client, "v1", "ServiceAccount", Some(NAMESPACE));
@@ -215,7 +215,7 @@ async fn login(client: &kube::Client, name: &str, life: Duration) -> Result<Logi
     let answer = accounts.create_token_request(name, &PostParams::default(), &request).await;
     let status = answer.context(failed())?.status.unwrap_or_default();
     let token = status.token.context("the API server returned no token")?;
-    // It may have a limit of its own.
+    // The API server may shorten the lifetime.
     let end = status.expiration_timestamp.map(|end| end.0.to_string()).unwrap_or_default();
     let note = json!({"metadata": {"annotations": {END: end}}});
     secrets.patch(name, &PatchParams::default(), &Patch::Merge(note)).await.context(failed())?;

@@ -9,7 +9,7 @@ use isopod_pki::shared::Settings;
 use crate::ask::{self, Join};
 use crate::error::{Context, Error, refused};
 
-/// File in the data directory that says that this server is one of several.
+/// File in the data directory that marks this server as part of an HA cluster.
 const SETTINGS: &str = "cluster.json";
 
 /// The file whose presence marks a server as part of an HA cluster.

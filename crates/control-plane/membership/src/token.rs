@@ -37,14 +37,14 @@ fn hash(bytes: &[u8]) -> [u8; 32] {
     digest.as_ref().try_into().expect("SHA-256 has 32 bytes")
 }
 
-/// Letters and digits, evenly drawn.
+/// Uniformly random letters and digits.
 fn random_text(length: usize) -> Result<String, Error> {
     let random = SystemRandom::new();
     let mut text = String::with_capacity(length);
     while text.len() < length {
         let mut byte = [0];
         random.fill(&mut byte).ok().context("failed to generate random bytes")?;
-        // Beyond the largest multiple of 36 some letters would come more often.
+        // Rejection sampling: bytes beyond the largest multiple of 36 would bias the result.
         if byte[0] < 252 {
             text.push(char::from(LETTERS[usize::from(byte[0]) % LETTERS.len()]));
         }
@@ -53,14 +53,14 @@ fn random_text(length: usize) -> Result<String, Error> {
 }
 
 impl Token {
-    /// A new token for the cluster of an authority.
+    /// A new token for the cluster with this CA.
     pub(crate) fn new(authority_pem: &str) -> Result<Self, Error> {
         let authority = certificates(authority_pem).context("invalid serving CA certificate")?;
         let authority = hash(authority.first().context("the serving CA bundle is empty")?);
         Ok(Token { authority, id: random_text(ID_BYTES)?, secret: random_text(SECRET_BYTES)? })
     }
 
-    /// The part that Kubernetes knows: what goes into the header of a request.
+    /// The Kubernetes bootstrap token, for the Authorization header.
     pub(crate) fn bearer(&self) -> String {
         format!("{}.{}", self.id, self.secret)
     }
@@ -70,7 +70,7 @@ impl Token {
         &self.secret
     }
 
-    /// Whether a certificate, in DER, is the authority that this token means.
+    /// Whether a DER certificate matches the token's CA hash.
     pub(crate) fn is_authority(&self, certificate: &[u8]) -> bool {
         hash(certificate) == self.authority
     }
@@ -95,7 +95,7 @@ impl Token {
         Ok(LessSafeKey::new(UnboundKey::from(expanded)))
     }
 
-    /// Encrypts what only the holder of the token may read.
+    /// Encrypts data with a key derived from the token.
     pub(crate) fn seal(&self, plain: &[u8]) -> Result<Vec<u8>, Error> {
         let mut nonce = [0; NONCE_LEN];
         SystemRandom::new().fill(&mut nonce).ok().context("failed to generate random bytes")?;
@@ -107,7 +107,7 @@ impl Token {
         Ok([&nonce[..], &sealed].concat())
     }
 
-    /// Decrypts it.
+    /// Decrypts data from [`Token::seal`].
     pub(crate) fn open(&self, sealed: &[u8]) -> Result<Vec<u8>, Error> {
         let (nonce, sealed) =
             sealed.split_first_chunk::<NONCE_LEN>().context("the join bundle is truncated")?;

@@ -17,7 +17,7 @@ use crate::token::Token;
 const NAMESPACE: &str = "kube-system";
 /// The group that joining servers are in.
 const GROUP: &str = "system:bootstrappers:isopod:servers";
-/// The group that joining nodes are in: kubeadm's, so that its tokens are good here and ours are for its clients.
+/// The group of joining nodes. It is kubeadm's, so that tokens work across both tools.
 const NODE_GROUP: &str = "system:bootstrappers:kubeadm:default-node-token";
 
 /// A join token stored in the cluster.
@@ -82,7 +82,7 @@ fn new_token(data_dir: &Path) -> Result<Token, Error> {
     Token::new(&pem)
 }
 
-/// The Secret by which the cluster knows a token.
+/// The bootstrap token Secret.
 fn token_secret(token: &Token, group: &str, description: &str, end: Timestamp) -> Result<Value, Error> {
     let second = jiff::TimestampRound::new().smallest(jiff::Unit::Second);
     let end = end.round(second).context("invalid token expiration")?.to_string();
@@ -154,7 +154,7 @@ pub async fn create_for_server(
     Ok(token)
 }
 
-/// Creates an object; its uid.
+/// Creates an object and returns its UID.
 async fn post(client: &kube::Client, object: &Value) -> Result<String, Error> {
     let made = create(client, object).await;
     let made = made

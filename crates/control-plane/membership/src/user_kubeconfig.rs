@@ -22,7 +22,7 @@ const LISTS: [&str; 3] = ["clusters", "users", "contexts"];
 /// The kubeconfig files in which kubectl looks for contexts.
 #[derive(Debug)]
 pub struct Files {
-    /// Those that $KUBECONFIG names, but not the administrator's kubeconfig: that one the server writes.
+    /// The files in $KUBECONFIG, except the admin kubeconfig, which the server writes.
     named: Vec<PathBuf>,
     home: Option<PathBuf>,
 }
@@ -59,7 +59,7 @@ impl Files {
             if Some(path) == usual {
                 add(path, ours)?;
             } else if read(path).is_ok_and(|config| has_context(&config)) {
-                // What is wrong with a file that kubectl does not read stops nobody.
+                // Errors in a file that kubectl does not currently read are ignored.
                 let _ = add(path, ours);
             }
         }
@@ -84,7 +84,7 @@ pub struct LocalCluster {
 }
 
 impl LocalCluster {
-    /// Whether a kubeconfig's cluster entry trusts the CA of another cluster. A CA file that is gone is nobody's.
+    /// Whether a kubeconfig's cluster entry trusts another cluster's CA; false if its CA file is missing.
     fn is_another(&self, cluster: &Value) -> bool {
         const DATA: &str = "certificate-authority-data";
         if let Some(file) = cluster["certificate-authority"].as_str() {
@@ -94,7 +94,7 @@ impl LocalCluster {
         !self.items(false).is_ok_and(|[own, ..]| own["cluster"][DATA] == cluster[DATA])
     }
 
-    /// The items that the context is made of, for a reader of the certificates' files or for others.
+    /// The cluster, user and context entries, with certificates as file paths if `reads_files`, else inline.
     fn items(&self, reads_files: bool) -> Result<[Value; 3], Error> {
         let admin = read(&self.admin)?;
         let first = |list: &str, what: &str| {
@@ -121,7 +121,7 @@ fn read(path: &Path) -> Result<Map, Error> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Map::new()),
         Err(error) => return Err(error).context(format!("failed to read {}", path.display())),
     };
-    // Several documents are refused, since one would be written.
+    // Multi-document files are rejected, since only one document would be written back.
     match yaml::from_slice(&bytes).context(format!("{} is not valid", path.display()))? {
         Value::Null => Ok(Map::new()),
         Value::Object(map) => Ok(map),
@@ -129,15 +129,15 @@ fn read(path: &Path) -> Result<Map, Error> {
     }
 }
 
-/// User and group of a file, or of what it would be made in.
+/// The owner and group of a file, or of the directory it would be created in.
 fn owner(path: &Path) -> Option<(u32, u32)> {
     let metadata = path.ancestors().find_map(|path| std::fs::metadata(path).ok())?;
     Some((metadata.uid(), metadata.gid()))
 }
 
-/// Writes the file and leaves it its owner, also when root does it in somebody's home.
+/// Writes the file and preserves its owner, also when root writes to a user's home directory.
 fn write(path: &Path, config: Map) -> Result<(), Error> {
-    // Behind a link, so that the link stays.
+    // Follow a symlink, so that it is not replaced.
     let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
     let owner = owner(&path).filter(|(user, _)| *user != geteuid().as_raw());
     let give = |path: &Path| match owner {
@@ -191,7 +191,7 @@ fn add(path: &Path, ours: &LocalCluster) -> Result<(), Error> {
     if after == before { Ok(()) } else { write(path, after) }
 }
 
-/// Takes the context out again.
+/// Removes the context.
 fn remove(path: &Path, ours: &LocalCluster) -> Result<(), Error> {
     let before = read(path)?;
     let mut clusters = before.get("clusters").and_then(Value::as_array).into_iter().flatten();

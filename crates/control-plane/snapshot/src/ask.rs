@@ -14,7 +14,7 @@ use hyper_util::rt::TokioIo;
 use serde::Serialize;
 use std::path::Path;
 
-/// Longest answer that is read but for snapshots.
+/// Maximum size of a response other than a snapshot.
 const ANSWER_BYTES_MAX: usize = 4 << 20;
 
 async fn ask(
@@ -60,7 +60,7 @@ pub async fn begin(data_dir: &Path, protection: &Protection) -> Result<PendingSn
         return Err(Error::Answered("the server's response has no snapshot metadata".to_owned()));
     };
     let (node, stale) = (node.to_owned(), stale == "true");
-    Ok(PendingSnapshot { node, revision, stale, pieces: SnapshotChunks::Asked(answer.into_body()) })
+    Ok(PendingSnapshot { node, revision, stale, pieces: SnapshotChunks::Socket(answer.into_body()) })
 }
 
 async fn scheduled(data_dir: &Path, method: Method, schedule: &impl Serialize) -> Result<Report, Error> {

@@ -11,74 +11,74 @@ use crate::s3;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// What is asked for makes no sense, or would do harm. Nothing was changed.
+    /// The request is invalid or unsafe. Nothing was changed.
     #[error("{0}")]
     Refused(String),
-    /// The running server says no, in its own words.
+    /// The running server returned an error message.
     #[error("{0}")]
     Answered(String),
-    /// The operating system refused.
+    /// A file operation failed.
     #[error("failed to {operation} {path}")]
     File {
-        /// What was tried.
+        /// The operation.
         operation: &'static str,
-        /// On which file or directory.
+        /// The file or directory.
         path: PathBuf,
-        /// Why not.
+        /// The cause.
         #[source]
         source: io::Error,
     },
-    /// A text is not what it must be.
+    /// A JSON document is invalid.
     #[error("invalid JSON in {what}")]
     Text {
-        /// Which one.
+        /// The document.
         what: String,
-        /// What is wrong with it.
+        /// The cause.
         #[source]
         source: serde_json::Error,
     },
     /// Keys or certificates cannot be read or written.
     #[error(transparent)]
     Keys(#[from] isopod_pki::Error),
-    /// Keys cannot be sealed or opened.
+    /// Keys could not be encrypted or decrypted.
     #[error("{0}")]
     Sealed(&'static str),
-    /// The store does not give its content.
+    /// The store failed to produce a snapshot.
     #[error("failed to read the store")]
     Store(#[source] isopod_kv::Error),
-    /// A snapshot's file is damaged, or no store can be made of it.
+    /// A snapshot file is corrupt or cannot be restored.
     #[error("failed to {operation}")]
     Content {
-        /// What was tried, and with which file.
+        /// The operation and the file.
         operation: String,
-        /// Why not.
+        /// The cause.
         #[source]
         source: SnapshotError,
     },
-    /// A bucket does not do what it was asked.
+    /// An S3 request failed.
     #[error("failed to {operation}")]
     Bucket {
-        /// What was asked.
+        /// The operation.
         operation: String,
-        /// Why not.
+        /// The cause.
         #[source]
         source: s3::Error,
     },
-    /// A snapshot was taken, and those that it makes too many are still there.
+    /// A snapshot was taken, but pruning older ones failed.
     #[error("saved snapshot {name}, but failed to delete old snapshots")]
     Old {
-        /// What was taken.
+        /// The name of the new snapshot.
         name: String,
-        /// Why not.
+        /// The cause.
         #[source]
         source: Box<Error>,
     },
-    /// The running server was not reached, or broke off; or this process is ending.
+    /// The running server was unreachable or closed the connection, or this process is exiting.
     #[error("failed to {operation}")]
     Server {
-        /// What was tried.
+        /// The operation.
         operation: &'static str,
-        /// Why not.
+        /// The cause.
         #[source]
         source: Box<dyn std::error::Error + Send + Sync>,
     },

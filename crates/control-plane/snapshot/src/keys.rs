@@ -18,30 +18,30 @@ use serde::{Deserialize, Serialize};
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 
-/// Keys of the notes.
+/// Keys of the notes, the metadata entries that isopod adds to a snapshot.
 const ABOUT: &[u8] = b"about";
 const PLAIN: &[u8] = b"keys";
 const SEALED: &[u8] = b"keys.sealed";
 
-/// Form of the notes; a newer one is refused.
+/// The format version of the notes; a newer one is rejected.
 const FORM: u32 = 1;
-/// Rounds of PBKDF2-HMAC-SHA256: what OWASP asks for, a third of a second.
+/// PBKDF2-HMAC-SHA256 iterations, as OWASP recommends; about a third of a second.
 const ROUNDS: NonZeroU32 = NonZeroU32::new(600_000).expect("not zero");
 const SALT_BYTES: usize = 16;
-/// Shortest passphrase: whoever has the file can try as many as they like.
+/// Minimum passphrase length, since the file allows offline guessing.
 const PASSPHRASE_MIN: usize = 12;
-/// Sealed along with the keys, so that nothing else passes for them.
+/// Associated data for the AEAD, so that no other ciphertext passes for the keys.
 const PURPOSE: &[u8] = b"isopod snapshot keys 1";
 
 /// How the cluster's keys are stored in a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Protection {
-    /// As they are: the file is worth as much as the cluster.
+    /// Unencrypted: the file grants full access to the cluster.
     Plain,
-    /// Sealed with a passphrase.
+    /// Encrypted with a passphrase.
     Passphrase(Secret),
-    /// Not at all: whoever restores needs them from elsewhere.
+    /// Omitted: a restore needs the keys from elsewhere.
     None,
 }
 
@@ -70,7 +70,7 @@ pub fn read_passphrase(path: &Path) -> Result<Secret, Error> {
     Ok(text.to_owned().into())
 }
 
-/// What anyone may know of a snapshot.
+/// The unencrypted metadata of a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct SnapshotMetadata {
@@ -81,9 +81,9 @@ pub(crate) struct SnapshotMetadata {
     pub(crate) node: String,
     /// SHA-256 of the serving CA certificate, which identifies the cluster.
     pub(crate) authority: String,
-    /// Whether the server was one of several, or ready to be.
+    /// Whether the server was in HA mode.
     pub(crate) clustered: bool,
-    /// What must be the same when it is restored.
+    /// Settings that must be the same after a restore.
     pub(crate) settings: Settings,
 }
 
@@ -92,18 +92,18 @@ pub(crate) struct SnapshotMetadata {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Keys {
     pub(crate) bundle: Bundle,
-    /// The file of `--encryption-provider-config`, where the server used another than its own.
+    /// The content of `--encryption-provider-config`, if the server did not use its generated file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) encryption_provider_config: Option<String>,
 }
 
-/// The notes of a snapshot, read.
+/// The parsed notes of a snapshot.
 pub(crate) struct SnapshotNotes {
     pub(crate) about: SnapshotMetadata,
     keys: Vec<Note>,
 }
 
-/// SHA-256 of the authority in a directory of keys; `None` if there is none.
+/// SHA-256 of the serving CA in a PKI directory; `None` if there is none.
 pub(crate) fn authority(pki: &Path) -> Result<Option<String>, Error> {
     let path = pki.join("serving-ca.crt");
     let pem = match std::fs::read_to_string(&path) {
@@ -133,7 +133,7 @@ pub struct Owner {
 }
 
 impl Owner {
-    /// What goes into a snapshot beside the store.
+    /// The metadata and keys to store in a snapshot.
     pub(crate) fn notes(&self, protection: &Protection) -> Result<Vec<Note>, Error> {
         let Some(authority) = authority(&self.pki)? else {
             return refused("this server has no CA");
@@ -178,7 +178,7 @@ impl Owner {
 }
 
 impl SnapshotNotes {
-    /// Reads the notes of a snapshot; `None` if it has none, as one of etcd's.
+    /// Parses a snapshot's notes; `None` if it has none, as in a snapshot from upstream etcd.
     pub(crate) fn read(notes: Vec<Note>) -> Result<Option<Self>, Error> {
         let Some((_, about)) = notes.iter().find(|(key, _)| key == ABOUT) else { return Ok(None) };
         let form: serde_json::Value =
@@ -197,12 +197,12 @@ impl SnapshotNotes {
         self.keys.iter().find(|(found, _)| found == key).map(|(_, value)| value.as_slice())
     }
 
-    /// Whether the keys are there, and sealed.
+    /// Whether the snapshot has encrypted keys.
     pub(crate) fn are_sealed(&self) -> bool {
         self.find(SEALED).is_some()
     }
 
-    /// The keys; `None` if the snapshot has none, or they are sealed and there is no passphrase.
+    /// The keys; `None` if the snapshot has none, or they are encrypted and there is no passphrase.
     pub(crate) fn keys(&self, passphrase: Option<&Secret>) -> Result<Option<Keys>, Error> {
         let plain = match (self.find(PLAIN), self.find(SEALED), passphrase) {
             (Some(plain), _, _) => plain.to_vec(),
@@ -223,7 +223,7 @@ fn derive(passphrase: &Secret, salt: &[u8]) -> Result<LessSafeKey, Error> {
     ))
 }
 
-/// Salt, nonce, and what is sealed.
+/// Encrypts `plain`, and returns salt, nonce and ciphertext.
 fn seal(passphrase: &Secret, mut plain: Vec<u8>) -> Result<Vec<u8>, Error> {
     let mut random = [0; SALT_BYTES + NONCE_LEN];
     SystemRandom::new()

@@ -73,8 +73,8 @@ impl fmt::Display for Name {
     }
 }
 
-/// The files that are too many when of every label and node the newest `keep` stay. Files with other names are
-/// nobody's to delete.
+/// The files to delete so that the newest `keep` of each label and node remain. Files with other names are never
+/// deleted.
 pub(crate) fn surplus<'a>(
     files: impl IntoIterator<Item = &'a str>,
     keep: usize,

@@ -11,9 +11,9 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Beginning of the names of files that are not whole yet.
+/// Name prefix of incomplete files.
 const PARTIAL: &str = ".partial-";
-/// Age at which such a file is of nobody who still works on it.
+/// Age at which an incomplete file is considered abandoned.
 const PARTIAL_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Where snapshots are stored.
@@ -44,7 +44,7 @@ pub struct PartialFile {
 }
 
 impl PartialFile {
-    /// Makes one in a directory, which is made if it is not there.
+    /// Creates a file in `directory`, creating the directory if needed.
     pub(crate) fn new(directory: &Path) -> Result<(Self, File), Error> {
         isopod_pki::make_directory(directory)?;
         forget_old(directory);
@@ -54,7 +54,7 @@ impl PartialFile {
         Ok((PartialFile { path }, file))
     }
 
-    /// Gives it its name.
+    /// Renames the file to its final name.
     fn keep(self, directory: &Path, file: &str) -> Result<(), Error> {
         let to = directory.join(file);
         std::fs::rename(&self.path, &to).map_err(error::file("rename the snapshot to", &to))?;
@@ -66,12 +66,12 @@ impl PartialFile {
 
 impl Drop for PartialFile {
     fn drop(&mut self) {
-        // What is gone already is what was wanted.
+        // The file may already be gone.
         let _ = std::fs::remove_file(&self.path);
     }
 }
 
-/// Removes what a process that was killed has left.
+/// Removes incomplete files left by a killed process.
 fn forget_old(directory: &Path) {
     for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
         let partial = entry.file_name().to_string_lossy().starts_with(PARTIAL);
@@ -90,8 +90,9 @@ pub fn default_directory(data_dir: &Path) -> PathBuf {
 }
 
 impl SnapshotLocation {
-    /// Where a file is written before it is whole. For a bucket too: its name and checksum are known at its end only.
-    pub(crate) fn workshop(&self, data_dir: &Path) -> PathBuf {
+    /// The directory for incomplete files. S3 needs one too, since a snapshot's name and checksum are only known at its
+    /// end.
+    pub(crate) fn staging_directory(&self, data_dir: &Path) -> PathBuf {
         match self {
             SnapshotLocation::Directory(path) => path.clone(),
             SnapshotLocation::S3(_) => default_directory(data_dir),
@@ -112,7 +113,7 @@ impl SnapshotLocation {
         Ok(found)
     }
 
-    /// Puts a file, which was written in the workshop and is synced, in its place.
+    /// Moves or uploads a complete, synced file to this location.
     pub(crate) async fn put(&self, partial: PartialFile, file: &str) -> Result<(), Error> {
         match self {
             SnapshotLocation::Directory(path) => partial.keep(path, file),
@@ -120,12 +121,16 @@ impl SnapshotLocation {
         }
     }
 
-    /// Returns a local path for a snapshot, downloading it to `workshop` if necessary. The download is deleted when the
+    /// Returns a local path for a snapshot, downloading it to `staging_directory` if necessary. The download is deleted when the
     /// returned value is dropped.
     ///
     /// # Errors
     /// The snapshot does not exist or cannot be downloaded.
-    pub async fn get(&self, file: &str, workshop: &Path) -> Result<(PathBuf, Option<PartialFile>), Error> {
+    pub async fn get(
+        &self,
+        file: &str,
+        staging_directory: &Path,
+    ) -> Result<(PathBuf, Option<PartialFile>), Error> {
         match self {
             SnapshotLocation::Directory(path) => {
                 let path = path.join(file);
@@ -135,7 +140,7 @@ impl SnapshotLocation {
                 Ok((path, None))
             }
             SnapshotLocation::S3(location) => {
-                let (partial, to) = PartialFile::new(workshop)?;
+                let (partial, to) = PartialFile::new(staging_directory)?;
                 let mut to = tokio::fs::File::from_std(to);
                 Client::new(location)?.get(file, &mut to).await?;
                 to.sync_all().await.map_err(error::file("sync", &partial.path))?;
@@ -169,7 +174,7 @@ fn list_directory(path: &Path) -> Result<Vec<ListedFile>, Error> {
     let mut found = Vec::new();
     for entry in entries {
         let entry = entry.map_err(error::file("list", path))?;
-        // One that was deleted meanwhile is not there.
+        // The file may have been deleted meanwhile.
         let Ok(metadata) = entry.metadata() else { continue };
         let (Ok(file), true) = (entry.file_name().into_string(), metadata.is_file()) else { continue };
         let time = metadata.modified().ok().and_then(|time| Timestamp::try_from(time).ok());

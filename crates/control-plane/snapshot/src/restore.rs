@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 /// The revision bump on restore. It exceeds what a cluster can have written since the snapshot, so that a client
 /// that has seen later revisions must relist instead of missing changes.
 const BUMP: u64 = 1_000_000_000;
-/// Says, while it is there, that a restore has not come to its end.
+/// Marker file that exists while a restore is in progress.
 const UNFINISHED: &str = "restore-unfinished";
 
 /// The parameters of a restore.
@@ -67,7 +67,7 @@ pub fn refuse_unfinished(data_dir: &Path) -> Result<(), Error> {
 /// A snapshot file whose metadata has been read.
 pub struct SnapshotFile {
     path: PathBuf,
-    /// `None` if it is not one of ours: of an etcd, or made by etcd's tools.
+    /// `None` for a snapshot from upstream etcd or etcd's tools.
     notes: Option<SnapshotNotes>,
 }
 
@@ -115,7 +115,7 @@ pub fn restore(request: &Request<'_>) -> Result<RestoreOutcome, Error> {
     })
 }
 
-/// The keys to put in place; `None` if those that are here are to stay.
+/// The keys to install; `None` if the existing ones are kept.
 fn keys(request: &Request<'_>, pki: &Path) -> Result<Option<Keys>, Error> {
     if request.without_keys {
         return Ok(None);
@@ -150,7 +150,7 @@ fn keys(request: &Request<'_>, pki: &Path) -> Result<Option<Keys>, Error> {
     }
 }
 
-/// The directory beside the old data: first of the new, then of the old.
+/// The directory in which the new data is built, and which holds the old data after the swap.
 struct StagingDirectory(PathBuf);
 
 impl StagingDirectory {
@@ -174,15 +174,15 @@ impl StagingDirectory {
         self.0.join(name)
     }
 
-    /// Removes what was made in vain. Once anything was exchanged, what is here may be the old data.
+    /// Cleans up after a failure, unless a swap has happened: then the directory may hold the old data.
     fn remove_if_nothing_was_exchanged(&self, data_dir: &Path) {
         if !data_dir.join(UNFINISHED).exists() {
-            // The failure that led here is the one to tell.
+            // Report the original error, not this one.
             let _ = std::fs::remove_dir_all(&self.0);
         }
     }
 
-    /// Where the old data are; `None` if there were none.
+    /// The path of the old data; `None` if there was none.
     fn finish(self) -> Result<Option<PathBuf>, Error> {
         match std::fs::remove_dir(&self.0) {
             Ok(()) => Ok(None),
@@ -192,7 +192,7 @@ impl StagingDirectory {
     }
 }
 
-/// Makes everything new in the directory aside.
+/// Builds the new store and keys in the staging directory.
 fn make(request: &Request<'_>, keys: Option<&Keys>, aside: &StagingDirectory) -> Result<(), Error> {
     let SnapshotFile { path, notes } = request.snapshot;
     let name = notes.as_ref().map_or(request.node, |notes| &notes.about.node).to_owned();
@@ -201,7 +201,7 @@ fn make(request: &Request<'_>, keys: Option<&Keys>, aside: &StagingDirectory) ->
         skip_hash_check: false,
         bump_revision: BUMP,
         mark_compacted: true,
-        // Another cluster than that of the snapshot: its members must not take this one for theirs.
+        // A new cluster ID, so that the old cluster's members reject this one.
         cluster_token: format!("isopod-{:032x}", rand::random::<u128>()),
         members: Vec::new(),
         config: isopod_etcd::Config { name, ..isopod_etcd::Config::new(aside.path("etcd")) },
@@ -236,14 +236,14 @@ fn sync(directory: &Path) -> Result<(), Error> {
     synced.map_err(error::file("sync", directory))
 }
 
-/// Puts a new directory in an old one's place, and the old one in the new one's; at no moment is there neither.
+/// Atomically exchanges the new directory with the old one.
 fn swap(old: &Path, new: &Path) -> Result<(), Error> {
     let failed = || error::file("replace", old);
     let both = renameat2(AT_FDCWD, new, AT_FDCWD, old, RenameFlags::RENAME_EXCHANGE);
     match both {
         Ok(()) => Ok(()),
         Err(Errno::ENOENT) => std::fs::rename(new, old).map_err(failed()),
-        // A file system that cannot exchange: the mark keeps servers off in between.
+        // The file system lacks RENAME_EXCHANGE; the marker file keeps servers from starting between the renames.
         Err(Errno::EINVAL | Errno::ENOSYS) => {
             let between = new.with_extension("old");
             std::fs::rename(old, &between).map_err(failed())?;

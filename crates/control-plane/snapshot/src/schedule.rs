@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// Shortest interval: each snapshot is the whole store.
 const INTERVAL_MIN: Duration = Duration::from_secs(60);
-/// Pause after a failure, unless the schedule comes sooner.
+/// Delay before retrying a failed snapshot, unless the next regular one is sooner.
 const RETRY: Duration = Duration::from_secs(600);
 /// Snapshots of a schedule have this label.
 pub(crate) const LABEL: &str = "scheduled";
@@ -78,11 +78,11 @@ impl Schedule {
         Ok(())
     }
 
-    /// When the next one is due, perhaps in the past; `None` if never. `since` is when the schedule began to be
-    /// carried out.
+    /// When the next snapshot is due, possibly in the past; `None` if never. `since` is when the schedule started
+    /// running.
     ///
-    /// An interval counts from the last snapshot, wherever the server has been meanwhile, and begins with one. A time
-    /// of the clock that came while the server was down is made up for, once.
+    /// An interval counts from the last snapshot, across restarts, and starts with a snapshot. A cron time that was
+    /// missed while the server was down is caught up once.
     pub(crate) fn next(&self, last: &ScheduleStatus, since: Timestamp, now: Timestamp) -> Option<Timestamp> {
         // The clock may have been set back.
         let past = |time: Option<Timestamp>| time.filter(|time| *time <= now);
@@ -97,7 +97,7 @@ impl Schedule {
             _ => None,
         };
         match (regular, again, &last.error) {
-            // Due since before the failure: not at once.
+            // It was already due before the failure: wait for the retry delay.
             (Some(regular), Some(again), Some(_))
                 if past(last.tried).is_some_and(|tried| regular <= tried) =>
             {

@@ -19,9 +19,9 @@ use tracing::{info, warn};
 
 /// File in the data directory with the schedule that was set by command.
 const SCHEDULE: &str = "snapshot-schedule.json";
-/// File in the data directory that says what came of it.
+/// File in the data directory with the schedule's latest results.
 const LAST: &str = "snapshot-last.json";
-/// Longest wait before the clock is looked at again: it may have been set.
+/// Maximum sleep before the clock is read again, since it may have been changed.
 const LOOK: Duration = Duration::from_secs(60);
 
 static SNAPSHOTS: LazyLock<IntCounterVec> = LazyLock::new(|| {
@@ -96,7 +96,7 @@ impl Scheduler {
             Some(schedule) => Some(schedule),
             None => read(&data_dir.join(SCHEDULE))?,
         };
-        // Nothing depends on it but when the next one is due.
+        // It only affects when the next snapshot is due, so a read error is ignored.
         let last: ScheduleStatus = read(&data_dir.join(LAST)).unwrap_or_default().unwrap_or_default();
         LAST_TAKEN.set(last.taken.map_or(0, Timestamp::as_second));
         for result in ["success", "failure"] {
@@ -199,7 +199,7 @@ impl Scheduler {
         SNAPSHOTS.with_label_values(&[result]).inc();
         let mut state = self.state.lock();
         if state.schedule.as_ref() != Some(&schedule) {
-            // Replaced meanwhile: what came of the old one says nothing about the new one.
+            // The schedule was replaced meanwhile, so this result no longer applies.
             return;
         }
         state.last.tried = Some(now);
@@ -223,7 +223,7 @@ impl Scheduler {
         }
     }
 
-    /// Takes one, and deletes those that are too many then.
+    /// Takes a snapshot and prunes old ones.
     async fn take(&self, schedule: &Schedule) -> Result<String, Error> {
         let begun = self.source.begin(&schedule.protection).await?;
         let taken = take::finish(begun, LABEL, &schedule.place, &self.data_dir).await?;

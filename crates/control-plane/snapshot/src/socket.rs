@@ -34,13 +34,13 @@ use tracing::debug;
 
 /// Name of the socket in the data directory.
 const SOCKET: &str = "control.sock";
-/// Longest path that a socket's address holds, with room for the end.
+/// Maximum length of a Unix socket path, without the terminating NUL.
 const PATH_MAX: usize = 107;
-/// Connections at once: an administrator's, and some that were forgotten.
+/// Maximum concurrent connections; only administrators use the socket.
 const CONNECTIONS_MAX: usize = 16;
 /// Longest request that is read: a schedule with its certificates.
 const REQUEST_BYTES_MAX: usize = 1 << 20;
-/// Time for a request's head to come in.
+/// Timeout for reading request headers.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Headers of a snapshot.
@@ -48,8 +48,8 @@ pub(crate) const NODE: &str = "x-isopod-node";
 pub(crate) const REVISION: &str = "x-isopod-revision";
 pub(crate) const STALE: &str = "x-isopod-stale";
 
-/// A path that leads to the socket and is short enough: by a descriptor of its directory if need be, which has to
-/// stay open meanwhile.
+/// A path to the socket that fits a socket address. A long path goes through a file descriptor of the directory, which
+/// must stay open while the path is used.
 fn address(data_dir: &Path) -> Result<(PathBuf, Option<File>), Error> {
     let path = data_dir.join(SOCKET);
     if path.as_os_str().len() <= PATH_MAX {
@@ -80,7 +80,7 @@ pub fn listen(data_dir: &Path) -> Result<UnixListener, Error> {
         _ => {}
     }
     let listener = UnixListener::bind(&path).map_err(error::file("listen on", &path))?;
-    // Until here the directory's own mode keeps others off.
+    // Until this point the directory's mode keeps other users out.
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600))
         .map_err(error::file("set permissions on", &path))?;
     Ok(listener)
@@ -113,7 +113,7 @@ pub async fn serve(listener: UnixListener, scheduler: Arc<Scheduler>, shutdown: 
 
 async fn connection(stream: UnixStream, scheduler: Arc<Scheduler>) {
     let own = nix::unistd::geteuid().as_raw();
-    // The file's mode says so already, unless somebody changes it.
+    // Defence in depth, in case the socket's mode is changed.
     if !stream.peer_cred().is_ok_and(|peer| peer.uid() == own || peer.uid() == 0) {
         return;
     }
@@ -133,7 +133,7 @@ async fn connection(stream: UnixStream, scheduler: Arc<Scheduler>) {
 
 type SocketResponse = Response<BoxBody<Bytes, Infallible>>;
 
-/// Pieces of a snapshot as a body.
+/// A snapshot's chunks as a response body.
 struct Stream(mpsc::Receiver<Bytes>);
 
 impl Body for Stream {

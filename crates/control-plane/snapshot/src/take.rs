@@ -17,7 +17,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc;
 use tracing::warn;
 
-/// How long the store's other members may take to say that this one is up to date.
+/// Timeout for confirming with a quorum that this member is up to date.
 const QUORUM_MAX: Duration = Duration::from_secs(5);
 
 /// The in-process store, and the server it belongs to.
@@ -29,12 +29,12 @@ pub struct Source {
     pub owner: Owner,
 }
 
-/// The content of a snapshot, as it comes.
+/// The content of a snapshot, streamed.
 #[derive(Debug)]
 pub(crate) enum SnapshotChunks {
     /// From the store in this process.
     InProcess(mpsc::Receiver<Bytes>),
-    /// From that of the server, by its socket.
+    /// From the running server, over its control socket.
     Socket(Incoming),
 }
 
@@ -78,7 +78,8 @@ impl Source {
         let stale = !matches!(current, Ok(Ok(_)));
         let mut backup = None;
         if stale {
-            // What was acknowledged last is on the disk, and those who could say that it was may be gone for good.
+            // Without quorum the last acknowledged writes may be on disk but not yet applied, and the other members may
+            // be gone for good.
             match self.engine.backup_of_disk(notes.clone()).await {
                 Ok(whole) => backup = Some(whole),
                 Err(error) => {
@@ -99,7 +100,7 @@ impl Source {
     }
 }
 
-/// Runs what keeps a thread busy.
+/// Runs blocking work on the blocking thread pool.
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
@@ -139,7 +140,7 @@ pub async fn finish(
     check_label(label)?;
     let PendingSnapshot { node, revision, stale, mut pieces } = begun;
     let name = Name { label: label.to_owned(), node, time: SystemClock.now(), revision };
-    let (partial, file) = PartialFile::new(&place.workshop(data_dir))?;
+    let (partial, file) = PartialFile::new(&place.staging_directory(data_dir))?;
     let mut file = tokio::fs::File::from_std(file);
     let mut bytes = 0;
     let failed = || error::file("write", &partial.path);

@@ -41,7 +41,7 @@ pub(crate) struct AgentArgs {
     pub(crate) log: LogFlags,
 }
 
-/// The cluster that this machine is a node of: that of an earlier start, else the one that the flags name.
+/// Returns the cluster that this node has already joined, or joins the one that the flags name.
 async fn cluster(args: &AgentArgs, kubelet_dir: &std::path::Path) -> Result<Joined> {
     let data_dir = &args.directories.data_dir;
     if data_dir.join("pki").exists() {
@@ -129,7 +129,7 @@ pub(crate) async fn run(flags: ParsedFlags<AgentArgs>) -> Result<()> {
         } else {
             args.node_ip.clone()
         };
-        // The first authority signs; when another does, both certificates are renewed.
+        // The first CA of a bundle is the signer; when it changes, the client and serving certificates are renewed.
         let (signer, signers) = watch::channel(settings.ca_bundles());
         let signers = Some(signers);
         let config = joined.config()?;

@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 /// CIDRs that are not routed on the internet. CNI plugins may take pod addresses from any of them.
 const PRIVATE: [&str; 5] = ["10.0.0.0/8", "100.64.0.0/10", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7"];
 
-/// Whose queries the DNS server answers.
+/// Which nodes' queries the DNS server answers.
 pub(super) enum Role {
     /// Those of every node. The informers are the control plane's, and supply the Nodes.
     Server(Informers),
@@ -47,7 +47,7 @@ impl ClusterDns {
         Self { config, local: LocalDns { service_ip, listening } }
     }
 
-    /// What kube-proxy needs to know of it.
+    /// The local DNS address, for kube-proxy.
     pub(super) fn local(&self) -> LocalDns {
         self.local.clone()
     }

@@ -65,8 +65,7 @@ pub(crate) struct Node {
     pub(crate) tuning: Tuning,
 }
 
-/// The resolver configuration with the real servers: where systemd-resolved listens on loopback, pods cannot use its
-/// stub.
+/// The resolv.conf with the upstream nameservers: pods cannot reach systemd-resolved's stub on loopback.
 fn resolv_conf() -> PathBuf {
     let real = Path::new("/run/systemd/resolve/resolv.conf");
     let text = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
@@ -103,7 +102,7 @@ pub(crate) fn kubelet_config(node: &Node) -> Result<isopod_kubelet::Config> {
     Ok(config)
 }
 
-/// Starts network, runtime and kubelet, and what enforces network policies by what `informers` see.
+/// Starts the pod network, the runtime, the kubelet and NetworkPolicy enforcement, which uses `informers`.
 pub(crate) async fn start_node(
     node: Node,
     client: kube::Client,
@@ -135,7 +134,7 @@ pub(crate) async fn start_node(
     .await
     .context("failed to start the container runtime")?;
     other_runtime::serve(&runtime, streams, node.run_dir.join(CRI_SOCKET), parts, shutdown);
-    network.release_the_dead(&runtime).await?;
+    network.release_stale_addresses(&runtime).await?;
     policies.take_over(network.sandboxes(&node.data_dir)?);
     run_policies(policies, &node, client.clone(), informers, parts, shutdown);
     if let Some(manifests) = &node.manifests {
@@ -160,7 +159,7 @@ pub(crate) async fn start_node(
     Ok(network)
 }
 
-/// Enforces network policies, from the first moment also for the pods that an earlier process left.
+/// Enforces NetworkPolicies, including for pods left running by an earlier process.
 fn run_policies(
     policies: Policies,
     node: &Node,
@@ -195,7 +194,7 @@ pub(crate) fn run_routes(
     );
 }
 
-/// This node's end of WireGuard. `client` is the node's, which may change its object.
+/// This node's WireGuard configuration. `client` must be allowed to update the Node.
 pub(crate) fn wireguard(
     flags: Overlay,
     client: kube::Client,
@@ -239,7 +238,7 @@ pub(crate) async fn start(
     };
     let dns = ClusterDns::new(&node, config.dns_service_ip());
     let client = plane.kubelet_client(&config.node_name);
-    // Servers connect to each other, so none is out of reach.
+    // Servers connect to each other directly, so none is behind NAT.
     let (_, hidden) = watch::channel(None);
     let wireguard = wireguard(config.overlay, client.clone(), &config.data_dir, hidden);
     let network = start_node(node, client, plane.informers.clone(), &mut plane.parts, shutdown).await?;
@@ -251,13 +250,13 @@ pub(crate) async fn start(
     }
     run_proxy(config, dns.local(), client, plane.informers.clone(), &mut plane.parts, shutdown);
     run_ingress(config, network.clone(), plane, begun, shutdown);
-    // DNS writes its own Service, by rights of its own.
+    // DNS writes its Service under its own identity.
     let informers = Informers::new(plane.client("system:kube-dns"), shutdown.clone());
     dns.run(Role::Server(plane.informers.clone()), network, informers, &mut plane.parts, shutdown);
     Ok(())
 }
 
-/// Gives the node its role. A kubelet may not do that by itself (NodeRestriction).
+/// Sets the node's role label, which NodeRestriction forbids the kubelet to set.
 fn label_control_plane(
     client: kube::Client,
     node: &str,
@@ -307,8 +306,9 @@ fn run_proxy(
     });
 }
 
-/// Serves Ingresses and Gateways at the pod network's gateway, or takes away what an earlier start has left of that. Where
-/// plugins make the network it listens on the node's own addresses, and tells the cluster from others.
+/// Serves Ingresses and Gateways on the pod network's gateway address or, with `--ingress=false`, removes the
+/// IngressClass. With CNI plugins it listens on the node's addresses and distinguishes in-cluster clients from external
+/// ones.
 fn run_ingress(
     config: &Config,
     network: NodeNetwork,
@@ -344,7 +344,7 @@ fn run_ingress(
     });
 }
 
-/// Why the pod network of the node with this data directory does without nftables; `None` if it does not.
+/// Why this node's pod network runs without nftables; `None` if it uses nftables.
 pub(crate) fn without_nftables(data_dir: &Path) -> Option<String> {
     isopod_network::without_nftables(&data_dir.join(NETWORK))
 }
@@ -368,8 +368,8 @@ fn remove_pod_groups(data_dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Ends all containers and takes back what the node made of links, rules and mounts; with `purge` images and leases
-/// too. No server may be running.
+/// Stops all containers and removes the node's network interfaces, nftables rules and mounts; `purge` also removes
+/// images and IP leases. The server must not be running.
 pub(crate) async fn stop_everything(data_dir: &Path, run_dir: &Path, purge: bool) -> Result<()> {
     let (root, state) = (data_dir.join(RUNTIME), run_dir.join(RUNTIME_STATE));
     if purge {

@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 /// Socket of the built-in runtime, below the run directory.
 pub(crate) const CRI_SOCKET: &str = "cri.sock";
 
-/// Starts a kubelet on the runtime behind a socket.
+/// Starts a kubelet that uses an external CRI runtime.
 pub(crate) fn start_on(
     node: &Node,
     endpoint: &str,
@@ -46,8 +46,8 @@ pub(crate) fn start_on(
     Ok(())
 }
 
-/// Offers the built-in runtime on its socket, to root alone; `streams` is where it answers exec, attach and port-forward.
-/// A node works without either, so a failure is only logged.
+/// Serves the built-in runtime on its root-only CRI socket, and exec, attach and port-forward on `streams`. A node
+/// works without either, so a failure is only logged.
 pub(super) fn serve(
     runtime: &Runtime,
     streams: TcpListener,

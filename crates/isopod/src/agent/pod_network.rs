@@ -17,7 +17,7 @@ use tracing::warn;
 
 /// Leases of pod addresses, below the data directory.
 pub(super) const NETWORK: &str = "network";
-/// What plugins did, below the data directory.
+/// Records of CNI attachments, below the data directory.
 const PLUGINS: &str = "cni";
 
 /// The network that a node has.
@@ -47,7 +47,7 @@ impl NodeNetwork {
         Ok(Self::BuiltIn(network.await.context("failed to set up the pod network")?))
     }
 
-    /// As the runtime uses it.
+    /// The network as the runtime's `PodNetwork`.
     pub(super) fn shared(&self) -> Arc<dyn PodNetwork> {
         match self {
             Self::BuiltIn(network) => network.clone(),
@@ -55,13 +55,13 @@ impl NodeNetwork {
         }
     }
 
-    /// The built-in one.
+    /// The built-in network, unless CNI plugins are used.
     pub(crate) fn built_in(&self) -> Option<&Arc<Network>> {
         if let Self::BuiltIn(network) = self { Some(network) } else { None }
     }
 
-    /// Addresses of sandboxes that did not outlive the last server are free again.
-    pub(super) async fn release_the_dead(&self, runtime: &Runtime) -> Result<()> {
+    /// Releases the IP addresses of sandboxes that no longer exist.
+    pub(super) async fn release_stale_addresses(&self, runtime: &Runtime) -> Result<()> {
         let request = isopod_cri::v1::ListPodSandboxRequest::default();
         let sandboxes =
             runtime.list_pod_sandbox(request).await.context("failed to list pod sandboxes")?.items;
@@ -100,7 +100,7 @@ impl NodeNetwork {
         Ok(sandboxes.into_values().collect())
     }
 
-    /// Takes in the ranges that the control plane gave the node. Plugins have their own idea of addresses.
+    /// Applies the node's pod CIDRs. CNI plugins do their own IPAM.
     pub(super) async fn take_ranges(&self, ranges: &[String]) {
         let Self::BuiltIn(network) = self else { return };
         let parsed: Result<Vec<ipnet::IpNet>, _> = ranges.iter().map(|r| r.parse()).collect();
@@ -114,8 +114,7 @@ impl NodeNetwork {
         }
     }
 
-    /// Where the node serves its pods: at the gateway's addresses, once they are there. Plugins make no gateway that
-    /// we know of, so with them at the node's own.
+    /// Waits for the addresses at which pods reach this node: the gateway's or, with CNI plugins, the node's own.
     pub(super) async fn serving_addresses(&self, node: &[IpAddr]) -> Vec<IpAddr> {
         match self {
             Self::BuiltIn(network) => network.wait_ready().await,
@@ -124,14 +123,14 @@ impl NodeNetwork {
     }
 }
 
-/// Removes what the networks of a node left, also where another one came after.
+/// Cleans up after both kinds of pod network, since the node may have switched between them.
 pub(super) async fn remove(data_dir: &Path) -> Result<()> {
     let state_dir = data_dir.join(PLUGINS);
     if state_dir.exists() {
         let config =
             cni::Config { configuration: PathBuf::new(), plugins: Vec::new(), state_dir: state_dir.clone() };
         Cni::open(config).context("failed to set up CNI plugins")?.reconcile(&Default::default()).await;
-        // What a plugin refused to undo stays noted.
+        // Records of attachments that a plugin failed to delete are kept.
         let _ = std::fs::remove_dir(&state_dir);
     }
     isopod_network::purge(&data_dir.join(NETWORK)).await.context("failed to remove the pod network")

@@ -13,10 +13,10 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// How often it is looked whether there are other API servers.
+/// How often to check for new API servers.
 const LOOK: Duration = Duration::from_secs(10);
 
-/// Where this machine reaches a server that listens at `bind`.
+/// The local address of a server that is bound to `bind`.
 pub(super) fn near(bind: IpAddr, port: u16) -> SocketAddr {
     let ip = match bind {
         IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
@@ -26,8 +26,8 @@ pub(super) fn near(bind: IpAddr, port: u16) -> SocketAddr {
     SocketAddr::new(ip, port)
 }
 
-/// A client of one API server, as this node: by what is remembered of the cluster, which is kept up to date. None before the
-/// kubelet has a certificate to be known by.
+/// A client of one API server with this node's identity, from the stored cluster settings. Unavailable until the
+/// kubelet has a client certificate.
 fn client(url: &str, data_dir: &Path, kubelet_dir: &Path) -> Option<kube::Client> {
     if !kubelet_dir.join(certificates::SERVING_FILE).exists() {
         return None;
@@ -40,10 +40,10 @@ fn client(url: &str, data_dir: &Path, kubelet_dir: &Path) -> Option<kube::Client
     Some(server.client())
 }
 
-/// What the API servers say of this node, by their URLs.
+/// Whether each API server can reach this node, by server URL.
 type ReachabilityByServer = Arc<Mutex<HashMap<String, Reached>>>;
 
-/// Whether one of them cannot connect to this node, and by which router's address it sees it.
+/// Whether any API server cannot connect to this node, and the NAT address that it sees instead.
 fn hidden(answers: &HashMap<String, Reached>, is_own: impl Fn(IpAddr) -> bool) -> Option<UnreachableNode> {
     let seen: Vec<Option<IpAddr>> = answers
         .values()
@@ -56,7 +56,7 @@ fn hidden(answers: &HashMap<String, Reached>, is_own: impl Fn(IpAddr) -> bool) -
     (!seen.is_empty()).then_some(UnreachableNode { router })
 }
 
-/// Whether a link of this machine has an address.
+/// Whether the address is on an interface of this machine.
 fn is_own(ip: IpAddr) -> bool {
     nix::ifaddrs::getifaddrs().into_iter().flatten().filter_map(|link| link.address).any(|address| {
         address.as_sockaddr_in().is_some_and(|own| IpAddr::V4(own.ip()) == ip)
@@ -64,7 +64,7 @@ fn is_own(ip: IpAddr) -> bool {
     })
 }
 
-/// Keeps a tunnel to each API server that wants one, until `stop`. `told` hears whether there are any.
+/// Maintains a tunnel to each API server that needs one, until `stop`. Publishes on `told` whether there are any.
 pub(super) async fn run(
     data_dir: PathBuf,
     kubelet_dir: PathBuf,

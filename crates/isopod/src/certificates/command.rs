@@ -13,7 +13,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-/// Longest wait for the server to take up new certificates; making them takes milliseconds.
+/// How long to wait for the server to load new certificates; issuing them takes milliseconds.
 const TAKEN_UP: Duration = Duration::from_secs(30);
 
 /// Flags of `isopod certificate`.
@@ -25,7 +25,7 @@ pub(crate) struct CertificateArgs {
     command: CertificateCommand,
 }
 
-/// What to do with certificates.
+/// Subcommands of `isopod certificate`.
 #[derive(Subcommand, Debug, Clone)]
 enum CertificateCommand {
     /// List this server's certificates and their expiry dates
@@ -39,7 +39,7 @@ enum CertificateCommand {
     },
 }
 
-/// A step of the exchange.
+/// A step of CA rotation.
 #[derive(Subcommand, Debug, Clone, Copy)]
 enum Step {
     /// Step 1: create new CAs and trust them alongside the old ones

@@ -14,31 +14,31 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
-/// How often certificates are looked at; they are renewed long before they expire.
+/// How often expiry is checked; certificates are renewed long before they expire.
 const CHECK: Duration = Duration::from_secs(12 * 60 * 60);
 
-/// Everything that holds a certificate of this process.
+/// The renewable certificates that this process uses.
 pub(crate) struct ServedCertificates {
-    /// What the API server shows.
+    /// The API server's serving certificate.
     pub(crate) apiserver: Arc<ServingCertificate>,
-    /// What the kubelet shows.
+    /// The kubelet's serving certificate.
     pub(crate) kubelet: Arc<ServingCertificate>,
-    /// What the API server shows kubelets.
+    /// The API server's client TLS for kubelets.
     pub(crate) to_kubelets: Arc<ClientTls>,
-    /// What the API server shows extension API servers.
+    /// The API server's front-proxy client certificate for extension API servers.
     pub(crate) proxy_client: Arc<ShownCertificate>,
-    /// The member of the store, where there are others.
+    /// The etcd member, in an HA cluster.
     pub(crate) member: Option<Member>,
 }
 
-/// The API server's certificate followed by its authority's: who has only the authority's hash, as a server that
-/// joins, needs to see it.
+/// The API server's certificate followed by its CA, which a joining server needs because its token has only the CA's
+/// hash.
 fn with_authority(pki: &Pki) -> Leaf {
     let certificate_pem = format!("{}{}", pki.apiserver.certificate_pem, pki.serving_ca.certificate_pem());
     Leaf { certificate_pem, key_pem: pki.apiserver.key_pem.clone() }
 }
 
-/// How the API server reaches kubelets.
+/// The API server's TLS configuration for connecting to kubelets.
 pub(crate) fn to_kubelets(pki: &Pki) -> Result<Arc<ClientConfig>> {
     let own = &pki.apiserver_kubelet_client;
     Ok(isopod_pki::tls::client_config(pki.serving_ca.certificate_pem(), Some(own), &["http/1.1"])?)
@@ -69,7 +69,7 @@ impl ServedCertificates {
         })
     }
 
-    /// Uses other certificates from now on.
+    /// Switches to new certificates.
     fn replace(&self, config: &Config, pki: &Pki) -> Result<()> {
         self.apiserver.replace(&with_authority(pki))?;
         self.kubelet.replace(&pki.kubelet_serving)?;
@@ -79,7 +79,7 @@ impl ServedCertificates {
         write_kubeconfig(config, pki)
     }
 
-    /// Renews certificates in time until `stop`.
+    /// Renews certificates before they expire, until `stop`.
     pub(crate) async fn keep(self, config: Config, stop: CancellationToken) -> Result<()> {
         let pki_config = crate::control_plane::pki_config(&config);
         let mut asked = signal(SignalKind::hangup()).context("failed to listen for SIGHUP")?;
@@ -98,7 +98,7 @@ impl ServedCertificates {
                 info!(renewed = ?pki.changed, "certificates renewed");
                 self.replace(&config, &pki)
             });
-            // They are good for weeks yet: a full disk is no reason to stop serving.
+            // The old certificates are valid for weeks, so a full disk must not stop the server.
             if let Err(error) = used {
                 tracing::error!(error = format!("{error:#}"), "failed to renew certificates");
             }

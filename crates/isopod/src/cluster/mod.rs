@@ -8,12 +8,12 @@ use anyhow::{Result, bail};
 use isopod_membership::{Server, settings_path};
 use isopod_pki::shared::Settings;
 
-/// Whether this server is, or is to be, one of several.
+/// Whether this server is, or is about to become, part of an HA cluster.
 pub(crate) fn is_clustered(config: &Config) -> bool {
     config.flags.cluster_init || config.join.is_some() || settings_path(&config.data_dir).exists()
 }
 
-/// What the configuration says of what must be the same on all servers.
+/// The settings that must be equal on all servers.
 pub(crate) fn settings(config: &Config) -> Settings {
     Settings {
         cluster_cidr: list(&config.cluster_cidrs),
@@ -22,7 +22,7 @@ pub(crate) fn settings(config: &Config) -> Settings {
     }
 }
 
-/// This server as one of several.
+/// This server as a member of an HA cluster.
 pub(crate) fn server(config: &Config) -> Server {
     Server {
         data_dir: config.data_dir.clone(),
@@ -33,7 +33,7 @@ pub(crate) fn server(config: &Config) -> Server {
     }
 }
 
-/// Before anything else: fetches what the cluster shares, where this server is to join one.
+/// Validates the HA settings and, when joining, fetches the cluster's shared keys. Runs before anything else.
 pub(crate) async fn prepare(config: &Config) -> Result<()> {
     if !is_clustered(config) {
         return Ok(());

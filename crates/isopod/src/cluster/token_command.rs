@@ -20,7 +20,7 @@ pub(crate) struct TokenArgs {
     command: TokenCommand,
 }
 
-/// What to do with join tokens.
+/// Subcommands of `isopod token`.
 #[derive(Subcommand, Debug, Clone)]
 enum TokenCommand {
     /// Create and print a join token for a server, or with --node for an agent

@@ -19,7 +19,7 @@ pub(crate) struct UserArgs {
     command: UserCommand,
 }
 
-/// What to do with people's kubeconfigs.
+/// Subcommands of `isopod user`.
 #[derive(Subcommand, Debug, Clone)]
 enum UserCommand {
     /// Add a user and print their kubeconfig
@@ -55,7 +55,7 @@ enum UserCommand {
     },
 }
 
-/// What a kubeconfig is like.
+/// Flags for the generated kubeconfig.
 #[derive(Args, Debug, Clone)]
 struct KubeconfigFlags {
     /// Lifetime of the kubeconfig, e.g. 30d or 12h; at least 10m
@@ -67,7 +67,7 @@ struct KubeconfigFlags {
     server: Option<String>,
 }
 
-/// Reads a time, in which days may stand alone.
+/// Parses a duration, or a number of days such as `30d`.
 fn life(text: &str) -> Result<Duration> {
     let days = text.strip_suffix('d').and_then(|days| days.parse::<u64>().ok()?.checked_mul(DAY_SECONDS));
     match days {
@@ -78,14 +78,14 @@ fn life(text: &str) -> Result<Duration> {
     }
 }
 
-/// Whether an address leads each machine to itself.
+/// Whether the URL's host is a loopback address.
 fn is_loopback(server: &str) -> bool {
     let Ok(url) = server.parse::<http::Uri>() else { return false };
     let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
-/// How the kubeconfig leads to the cluster.
+/// The kubeconfig's cluster entry.
 async fn cluster(access: &Access, flags: &KubeconfigFlags) -> Result<Cluster> {
     let server = match &flags.server {
         Some(server) => server.clone(),
@@ -101,7 +101,7 @@ fn print(name: &str, login: &Login, cluster: &Cluster) {
     eprintln!("the kubeconfig of {name} expires at {}", login.end);
 }
 
-/// Rights as people say them.
+/// Formats roles as in `edit in shop`.
 fn describe_roles(rights: &[RoleGrant]) -> String {
     let right = |right: &RoleGrant| match &right.namespace {
         Some(namespace) => format!("{} in {namespace}", right.role),

@@ -5,8 +5,8 @@ use anyhow::{Context, Result, bail};
 use ipnet::IpNet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 
-/// Reads a list that has one member, or one of each family. Each text is one time that the flag was given, and of each family
-/// the last one counts, as with flags that are no lists.
+/// Parses a flag that takes one value, or one per IP family. Each of `texts` is one occurrence of the flag; the last
+/// value of each family wins, as with single-valued flags.
 pub(super) fn by_family<T: std::str::FromStr>(
     flag: &str,
     texts: &[CommaSeparated],
@@ -39,13 +39,13 @@ pub(super) fn ranges(flag: &str, texts: &[CommaSeparated]) -> Result<Vec<IpNet>>
     Ok(ranges.iter().map(IpNet::trunc).collect())
 }
 
-/// Ranges or addresses as a flag has them.
+/// Formats CIDRs or addresses as a comma-separated list.
 pub(crate) fn list<T: ToString>(all: &[T]) -> String {
     all.iter().map(T::to_string).collect::<Vec<_>>().join(",")
 }
 
-/// The node's address of a family: the one from which the default route is used, for which no packet is sent. Without
-/// a route it is the first address of a link that is not loopback.
+/// The node's address of one IP family: the source address of the default route (no packet is sent), else the first
+/// non-loopback address.
 fn address_of(ipv6: bool) -> Option<IpAddr> {
     let (any, somewhere): (IpAddr, IpAddr) = if ipv6 {
         (Ipv6Addr::UNSPECIFIED.into(), Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1).into())
@@ -73,8 +73,8 @@ fn address_of(ipv6: bool) -> Option<IpAddr> {
     routed.ok().map(|at| at.ip()).filter(usable).or_else(listed)
 }
 
-/// The node's addresses, of each family that the cluster's ranges have; without any: loopback. A cluster without ranges has
-/// IPv4.
+/// The node's address for each IP family of the cluster CIDRs (IPv4 if there are none), or loopback if it has no
+/// address.
 pub(crate) fn node_addresses(ranges: &[IpNet]) -> Vec<IpAddr> {
     let mut families: Vec<bool> = ranges.iter().map(|range| range.addr().is_ipv6()).collect();
     families.extend(ranges.is_empty().then_some(false));
@@ -86,12 +86,12 @@ pub(crate) fn node_addresses(ranges: &[IpNet]) -> Vec<IpAddr> {
     }
 }
 
-/// Where to listen to be reached at all addresses of the node: a socket of IPv6 hears IPv4 too.
+/// The wildcard address that covers all of the node's addresses; an IPv6 socket also accepts IPv4.
 pub(crate) fn everywhere(node: &[IpAddr]) -> IpAddr {
     if node.iter().any(IpAddr::is_ipv6) { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() }
 }
 
-/// The address at a place of a range.
+/// The `n`th address of a CIDR.
 pub(super) fn nth(net: &IpNet, n: u32) -> IpAddr {
     match net {
         IpNet::V4(net) => IpAddr::V4(Ipv4Addr::from(u32::from(net.network()) + n)),

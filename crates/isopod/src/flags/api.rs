@@ -72,8 +72,7 @@ pub(crate) struct ApiFlags {
 }
 
 impl ApiFlags {
-    /// Sets what the flags say. `audit_log` is where the audit log goes when they do not say it; without either
-    /// there is none.
+    /// Applies the flags. `audit_log` is the default path of the audit log; without it or the flag, auditing is off.
     pub(crate) fn apply(
         &self,
         config: &mut isopod_apiserver::Config,
@@ -100,7 +99,7 @@ impl ApiFlags {
         Ok(())
     }
 
-    /// A configuration that follows its file, if that is wanted.
+    /// Enables automatic reloading of the encryption configuration, if the flag asks for it.
     pub(crate) fn follow(&self, encryption: Encryption, file: &Path) -> Encryption {
         if self.encryption_provider_config_automatic_reload { encryption.following(file) } else { encryption }
     }

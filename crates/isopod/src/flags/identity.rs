@@ -50,9 +50,9 @@ pub(crate) struct IdentityFlags {
 
 const MODES: [&str; 3] = ["Node", "RBAC", "Webhook"];
 
-/// A time that a flag gives.
+/// Parses a duration flag.
 fn time(flag: &str, given: Option<&str>, default: Duration) -> Result<Duration> {
-    // Go's programs take a zero without a unit.
+    // Go accepts 0 without a unit.
     match given {
         None => Ok(default),
         Some("0") => Ok(Duration::ZERO),
@@ -60,7 +60,7 @@ fn time(flag: &str, given: Option<&str>, default: Duration) -> Result<Duration> 
     }
 }
 
-/// The version of a review that a flag gives.
+/// Parses the API version of a TokenReview or SubjectAccessReview.
 fn version<'a>(flag: &str, given: Option<&'a str>, known: &[&str]) -> Result<&'a str> {
     let version = given.unwrap_or("v1beta1");
     if !known.contains(&version) {
@@ -70,7 +70,7 @@ fn version<'a>(flag: &str, given: Option<&'a str>, known: &[&str]) -> Result<&'a
 }
 
 impl IdentityFlags {
-    /// Sets what the flags say.
+    /// Applies the flags.
     pub(super) fn apply(&self, config: &mut isopod_apiserver::Config) -> Result<()> {
         if let Some(path) = &self.authentication_config {
             let own = config.authentication.service_accounts.as_ref();
@@ -88,7 +88,7 @@ impl IdentityFlags {
         Ok(())
     }
 
-    /// The authorisers, if others are to be asked than Node and RBAC.
+    /// The authorizer chain, if it differs from Node and RBAC.
     fn authorization(&self) -> Result<Option<Configuration>> {
         if let Some(path) = &self.authorization_config {
             let others = [
@@ -189,7 +189,7 @@ mod tests {
         flags: IdentityFlags,
     }
 
-    /// What the flags come to, where `FILE` is a good kubeconfig.
+    /// Describes the resulting configuration; `FILE` stands for a valid kubeconfig.
     fn told(flags: &[&str]) -> String {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("kubeconfig");

@@ -48,7 +48,7 @@ pub(crate) struct ImageFlags {
 }
 
 impl ImageFlags {
-    /// How the runtime reaches registries, with the proxies of the environment.
+    /// The runtime's registry configuration, with the proxies from the environment.
     pub(crate) fn registries(&self) -> Registries {
         let files = RegistryFiles {
             file: self.private_registry.clone().unwrap_or_else(|| FILE.into()),
@@ -59,7 +59,7 @@ impl ImageFlags {
         Registries { endpoints: Arc::new(move |image| files.endpoints(image)), proxies }
     }
 
-    /// Who may use images that are on the node already.
+    /// The policy for verifying pull credentials of images already on the node.
     pub(crate) fn verification(&self) -> Result<CredentialVerification> {
         let policy = self.image_pull_credentials_verification_policy.as_str();
         let allowed = &self.preloaded_images_verification_allowlist;
@@ -68,7 +68,7 @@ impl ImageFlags {
         )
     }
 
-    /// The plugins that know credentials for images.
+    /// The image credential provider plugins.
     pub(crate) fn credential_providers(&self) -> Result<CredentialProviders> {
         const FLAG: &str = "image-credential-provider-config";
         let Some(path) = &self.image_credential_provider_config else {

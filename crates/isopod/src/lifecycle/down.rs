@@ -61,7 +61,7 @@ pub(crate) async fn down(args: DownArgs) -> Result<()> {
             .with_context(|| format!("failed to remove {}", kubeconfig.display()))?;
     }
     if other_owner.is_none() && nix::unistd::geteuid().is_root() {
-        // It may be shared, as /run is.
+        // The run directory may be shared, as /run is, so only isopod's entries are removed.
         for name in [agent::CRI_SOCKET, run_dir::OWNER_FILE] {
             remove_tree(&run_dir.join(name))?;
         }

@@ -224,7 +224,7 @@ fn config(flags: &Flags, address: IpAddr) -> Result<isopod_apiserver::Config> {
     Ok(config)
 }
 
-/// Runs the part.
+/// Runs the component.
 pub(crate) async fn run(flags: Flags) -> Result<()> {
     if !flags.allow_privileged {
         tracing::warn!("--allow-privileged=false has no effect: label namespaces for Pod Security instead");

@@ -10,11 +10,11 @@ use std::time::Duration;
 /// The CA of each signer.
 #[derive(Default)]
 pub(crate) struct SigningCas {
-    /// Of clients of the API server.
+    /// For API client certificates.
     pub(crate) client: Option<Arc<Authority>>,
-    /// Of kubelets as clients.
+    /// For kubelet client certificates.
     pub(crate) kubelet_client: Option<Arc<Authority>>,
-    /// Of kubelets as servers.
+    /// For kubelet serving certificates.
     pub(crate) kubelet_serving: Option<Arc<Authority>>,
 }
 

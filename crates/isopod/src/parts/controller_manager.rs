@@ -17,7 +17,7 @@ use isopod_pki::Authority;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Upstream's port of health and metrics.
+/// Upstream's port for health checks and metrics.
 pub(super) const PORT: u16 = 10257;
 
 /// Upstream's flags that are supported.
@@ -170,8 +170,8 @@ fn signing_cas(flags: &Flags) -> Result<Option<SigningCas>> {
     Ok(any.iter().any(|a| a.is_some()).then_some(signing_cas))
 }
 
-/// Prefix lengths of a node's ranges of IPv4 and IPv6. Upstream ends where one is given for both families; no length suits
-/// both, and IPv4 is meant by whoever gives one.
+/// The IPv4 and IPv6 node CIDR mask sizes. Upstream exits if a single size is given for a dual-stack cluster; here it
+/// applies to IPv4, since no size suits both.
 fn masks(flags: &Flags) -> (u8, u8) {
     let one = flags.node_cidr_mask_size;
     let both = flags.cluster_cidr.len() > 1;
@@ -187,7 +187,7 @@ fn masks(flags: &Flags) -> (u8, u8) {
     )
 }
 
-/// Runs the part.
+/// Runs the component.
 pub(crate) async fn run(flags: Flags) -> Result<()> {
     let root_ca = flags.root_ca_file.as_deref().map(|p| super::read("root-ca-file", p)).transpose()?;
     let token_signer = match &flags.service_account_private_key_file {

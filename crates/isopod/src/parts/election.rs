@@ -31,7 +31,8 @@ pub(crate) struct ElectionFlags {
 }
 
 impl ElectionFlags {
-    /// The election of a part, whose own settings are given for an identity: as the flags say, then the file.
+    /// The component's leader election settings: flags override the file, which overrides the defaults that `part`
+    /// builds for an identity.
     pub(super) fn config(
         self,
         file: ElectionSettings,
@@ -45,7 +46,7 @@ impl ElectionFlags {
             renew_deadline: self.leader_elect_renew_deadline,
             retry_period: self.leader_elect_retry_period,
         };
-        // Host and process: unique among the rivals.
+        // Hostname and PID are unique among the candidates.
         let part = part(&format!("{}_{}", crate::config::hostname()?, std::process::id()));
         flags.or(file).config(part).map_err(anyhow::Error::msg).context("invalid leader election settings")
     }

@@ -186,7 +186,7 @@ fn tls(flags: &Flags) -> Result<Option<Arc<rustls::ServerConfig>>> {
     Ok(Some(isopod_pki::tls::server_config(ServingCertificate::new(&leaf)?, &clients, &["h2", "http/1.1"])?))
 }
 
-/// TLS between members.
+/// Peer TLS.
 fn peer_tls(flags: &Flags) -> Result<Option<isopod_etcd::PeerTls>> {
     let (Some(cert), Some(key)) = (&flags.peer_cert_file, &flags.peer_key_file) else {
         if flags.peer_cert_file.is_some() || flags.peer_key_file.is_some() || flags.peer_client_cert_auth {
@@ -208,7 +208,7 @@ fn peer_tls(flags: &Flags) -> Result<Option<isopod_etcd::PeerTls>> {
     Ok(Some(isopod_etcd::PeerTls { server, client }))
 }
 
-/// How the member begins, if it has no data yet.
+/// How the member bootstraps if it has no data yet.
 async fn bootstrap(
     flags: &Flags,
     tls: Option<&isopod_etcd::PeerTls>,
@@ -219,7 +219,7 @@ async fn bootstrap(
         other => bail!("--initial-cluster-state: {other:?} must be new or existing"),
     };
     if isopod_etcd::is_member(&flags.data_dir).context("--data-dir")? {
-        // Whoever has data knows its cluster, whatever the flags say of how it began.
+        // A member with data already knows its cluster, so the --initial-* flags are ignored.
         return Ok(isopod_etcd::member::Bootstrap::Alone { cluster_id: 0, member_id: 0 });
     }
     let peer_urls = flags.initial_advertise_peer_urls.clone();
@@ -238,7 +238,7 @@ async fn bootstrap(
     Ok(initial.bootstrap(tls.map(|tls| tls.client.clone())).await?)
 }
 
-/// The tokens that clients get.
+/// Parses `--auth-token`.
 fn auth_token(option: &str) -> Result<isopod_etcd::AuthToken> {
     let options =
         isopod_etcd::TokenOptions::parse(option).with_context(|| format!("--auth-token: {option:?}"))?;
@@ -247,9 +247,8 @@ fn auth_token(option: &str) -> Result<isopod_etcd::AuthToken> {
     options.load(|path| std::fs::read(path), duration, clock).context("--auth-token")
 }
 
-/// The command line with what the environment says beside it, as etcd has it: `ETCD_DATA_DIR` stands for `--data-dir`
-/// where that is not given. What is no flag is passed over, as `ETCD_PORT`, which the containers of a cluster have that
-/// has a Service named etcd.
+/// Adds flags from the environment, as etcd does: `ETCD_DATA_DIR` sets `--data-dir` unless that is given. Other
+/// variables are ignored, such as `ETCD_PORT`, which containers get from a Service named etcd.
 pub(crate) fn with_environment(
     mut arguments: Vec<OsString>,
     variables: impl Iterator<Item = (OsString, OsString)>,
@@ -275,7 +274,7 @@ pub(crate) fn with_environment(
     arguments
 }
 
-/// Runs the part.
+/// Runs the component.
 pub(crate) async fn run(flags: Flags) -> Result<()> {
     let auth_token = auth_token(&flags.auth_token)?;
     let tls = tls(&flags)?;
@@ -315,7 +314,7 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
     flags.features.apply(&mut config)?;
     let engine = isopod_etcd::open_member(config, bootstrap).context("failed to open the etcd store")?;
     crate::shutdown::until_signal(async |shutdown| {
-        // Last: what clients still wait for may need the others.
+        // Stopped last, since pending client requests may need the peers.
         let end = CancellationToken::new();
         let peers = tokio::spawn(isopod_etcd::serve_peers(engine.clone(), peers, peer_tls, end.clone()));
         let removed = engine.removed().clone();
@@ -329,7 +328,7 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
         end.cancel();
         peers.await.context("failed to start the peer transport")?;
         if engine.removed().is_cancelled() {
-            // No failure, as with etcd: to start it again would not help.
+            // Not a failure, as in etcd: a restart would not help.
             tracing::warn!("this member has been removed from its cluster");
         }
         Ok(())

@@ -56,10 +56,10 @@ pub(super) struct Features {
     unsafe_no_fsync: bool,
 }
 
-/// A feature of upstream's that can be switched.
+/// An upstream feature gate.
 struct Gate {
     name: &'static str,
-    /// What it always is here; none where it can be switched.
+    /// Its fixed value in isopod; `None` if it can be toggled.
     fixed: Option<bool>,
 }
 
@@ -71,7 +71,7 @@ const GATES: [Gate; 4] = [
 ];
 
 impl Features {
-    /// Whether a feature that can be switched is on.
+    /// Whether a feature gate is enabled.
     fn is_on(&self, name: &str) -> Result<bool> {
         let mut on = false;
         for pair in &self.feature_gates {
@@ -91,7 +91,7 @@ impl Features {
         Ok(on)
     }
 
-    /// Puts the flags into the settings.
+    /// Applies the flags.
     pub(super) fn apply(&self, config: &mut isopod_etcd::Config) -> Result<()> {
         if self.max_learners != 1 {
             bail!("--max-learners: at most one learner is supported");

@@ -15,7 +15,7 @@ pub(crate) struct Flags {
     command: Command,
 }
 
-/// How to print.
+/// The output format.
 #[derive(ValueEnum, Debug, Clone, Copy, PartialEq, Eq)]
 enum Output {
     Simple,
@@ -134,7 +134,7 @@ fn snapshot_restore(flags: Restore) -> Result<()> {
     .context(place)
 }
 
-/// Refuses a list of members that says something else of this one than its own flags.
+/// Fails if this member's URLs in the member list differ from its own flags.
 fn check_urls(flags: &Restore, members: &[(String, Vec<String>)]) -> Result<()> {
     let Some((_, urls)) = members.iter().find(|(name, _)| *name == flags.name) else { return Ok(()) };
     let sorted = |urls: &[String]| {
@@ -196,7 +196,7 @@ fn show_hash(hash: &FileHash, output: Output) -> String {
     }
 }
 
-/// One row under its titles.
+/// Formats a table with one row.
 fn table(titles: &[&str], row: &[&str]) -> String {
     let widths: Vec<usize> =
         titles.iter().zip(row).map(|(title, cell)| title.len().max(cell.len())).collect();

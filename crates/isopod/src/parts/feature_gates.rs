@@ -3,7 +3,8 @@
 use anyhow::{Context, Result, bail};
 use isopod_apiserver::{Gate, Gates};
 
-/// Gates without which upstream does not serve what `--runtime-config` asks for. Here that decides alone.
+/// Gates that upstream requires in addition to `--runtime-config` to serve an API. In isopod `--runtime-config` is
+/// enough.
 const SERVED: [&str; 5] = [
     "ClusterTrustBundle",
     "DRADeviceTaintRules",
@@ -12,10 +13,10 @@ const SERVED: [&str; 5] = [
     "StorageVersionMigrator",
 ];
 
-/// Gates without a choice, by what they are upstream.
+/// Gates that cannot be toggled, grouped by their upstream default.
 const OTHERS: &str = include_str!("upstream/gates.txt");
 
-/// Whether upstream has a gate on that cannot be switched here; `None`: it does not know the gate.
+/// The upstream default of a gate that cannot be toggled here; `None` for an unknown gate.
 fn default_of(name: &str) -> Option<bool> {
     let mut on = true;
     for line in OTHERS.lines() {
@@ -50,7 +51,7 @@ pub(crate) fn parse(pairs: &[String]) -> Result<Gates> {
     Ok(gates)
 }
 
-/// What the flag asks for in vain, one sentence each.
+/// A warning for each gate setting that has no effect.
 pub(super) fn notes<'a>(place: &str, pairs: impl IntoIterator<Item = &'a str>) -> Vec<String> {
     let note = |pair: &str| {
         let (name, on) = switch(pair).ok()?;
@@ -66,7 +67,7 @@ pub(super) fn notes<'a>(place: &str, pairs: impl IntoIterator<Item = &'a str>) -
     pairs.into_iter().filter_map(note).collect()
 }
 
-/// Says so.
+/// Logs a warning for each gate setting that has no effect.
 pub(crate) fn warn_about_ignored(pairs: &[String]) {
     notes("--feature-gates", pairs.iter().map(String::as_str))
         .iter()
@@ -77,7 +78,7 @@ pub(crate) fn warn_about_ignored(pairs: &[String]) {
 pub(super) fn switch(pair: &str) -> Result<(&str, bool)> {
     let (gate, value) =
         pair.split_once('=').with_context(|| format!("--feature-gates: {pair:?} is not NAME=true"))?;
-    // The name of a component, of which there is one.
+    // Upstream allows a component prefix; `kube` is the only component.
     let gate = gate.strip_prefix("kube:").unwrap_or(gate);
     match value {
         "true" => Ok((gate, true)),

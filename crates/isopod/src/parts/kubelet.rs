@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-/// Life of a certificate that the kubelet makes for itself at start.
+/// Lifetime of the kubelet's self-signed certificate.
 const OWN_LIFE: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
 /// Upstream's flags that are supported, and `--run-dir` and `--cluster-cidr` for the built-in runtime and network.
@@ -104,13 +104,13 @@ pub(crate) struct Flags {
     tuning: Tuning,
 }
 
-/// A certificate that nobody signed, as upstream's kubelet makes for itself when it has none and asks for none.
+/// A self-signed certificate, as upstream's kubelet creates when it has none and requests none.
 fn own_certificate(name: &str, addresses: &[IpAddr]) -> Result<isopod_pki::Leaf> {
     let identity = isopod_pki::Identity::server(name, [name.to_owned()], addresses.iter().copied());
     Ok(isopod_pki::Leaf::self_signed(&identity, OWN_LIFE, SystemClock.now())?)
 }
 
-/// Runs the part.
+/// Runs the component.
 pub(crate) async fn run(flags: Flags) -> Result<()> {
     if !nix::unistd::geteuid().is_root() {
         bail!("running containers requires root");
@@ -125,7 +125,7 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
         _ if flags.rotate_server_certificates => None,
         _ => Some(own_certificate(&name, &flags.node_ip)?),
     };
-    // Until it is known whether it is renewed, the certificate that was given is shown.
+    // The given certificate is served until rotation replaces it.
     let serving =
         given.as_ref().map_or_else(|| Ok(ServingCertificate::awaited()), ServingCertificate::new)?;
     let clients = ClientTrust::new(&super::read("client-ca-file", &flags.client_ca_file)?)?;

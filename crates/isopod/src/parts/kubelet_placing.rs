@@ -8,7 +8,7 @@ use isopod_kubelet::reserve;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// What is not given stays as it is.
+/// Flags that are not set keep the kubelet's defaults.
 #[derive(Args, Debug, Clone, Default)]
 pub(crate) struct Placing {
     /// CPU manager policy; static gives exclusive CPUs to Guaranteed containers that request whole CPUs [default: none]
@@ -52,7 +52,7 @@ fn pairs<'a>(flag: &str, list: &'a [String]) -> Result<Vec<(&'a str, &'a str)>> 
         .collect()
 }
 
-/// By node; a new one begins where a number and a colon stand.
+/// Groups reservations by NUMA node; each group starts with `NUMBER:`.
 fn by_node(list: &[String]) -> Result<BTreeMap<u32, BTreeMap<String, i64>>> {
     let mut out: BTreeMap<u32, BTreeMap<String, i64>> = BTreeMap::new();
     let mut node = None;
@@ -74,7 +74,7 @@ fn by_node(list: &[String]) -> Result<BTreeMap<u32, BTreeMap<String, i64>>> {
 }
 
 impl Placing {
-    /// Changes a configuration as the flags say.
+    /// Applies the flags.
     pub(super) fn apply(&self, to: &mut isopod_kubelet::Placing) -> Result<()> {
         let options = pairs("cpu-manager-policy-options", &self.cpu_manager_policy_options)?;
         let options = Options::parse(options.into_iter())
@@ -149,7 +149,7 @@ mod tests {
         let memory = all.memory.expect("static");
         assert_eq!((memory[&0]["hugepages-2Mi"], memory[&1]["memory"]), (64 << 20, 2 << 30));
         assert!(all.topology == Policy::Restricted && all.whole_pods && all.closest);
-        // As a configuration file has it, with commas alone.
+        // In the form that a configuration file produces, with only commas.
         let memory = read(&["--memory-manager-policy=Static", "--reserved-memory=0:memory=1Gi,1:memory=2Gi"]);
         assert_eq!(memory.expect("flags").memory.expect("static")[&1]["memory"], 2 << 30);
         for wrong in [

@@ -6,7 +6,7 @@ use isopod_kubelet::cpuset::CpuSet;
 use isopod_kubelet::thresholds::{self, Threshold};
 use isopod_kubelet::{Config, Eviction, Reserve, ReservedGroup, reserve};
 
-/// What is not given stays as it is.
+/// Flags that are not set keep the kubelet's defaults.
 #[derive(Args, Debug, Clone, Default)]
 pub(crate) struct Resources {
     /// Resources reserved for Kubernetes components, e.g. cpu=200m,memory=500Mi,ephemeral-storage=1Gi,pid=1000
@@ -72,7 +72,7 @@ fn pairs(flag: &str, list: &[String]) -> Result<Vec<(String, String)>> {
 }
 
 impl Resources {
-    /// Changes a configuration as the flags say.
+    /// Applies the flags.
     pub(super) fn apply(&self, config: &mut Config) -> Result<()> {
         config.limited_swap = self.memory_swap_behavior.as_deref() == Some("LimitedSwap");
         config.fail_swap_on = self.fail_swap_on == Some(true);

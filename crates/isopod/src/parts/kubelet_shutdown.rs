@@ -5,7 +5,7 @@ use clap::Args;
 use isopod_kubelet::shutdown_periods::{Period, periods};
 use std::time::Duration;
 
-/// What is not given lets the machine stop at once.
+/// Graceful node shutdown, which is off unless a flag is set.
 #[derive(Args, Debug, Clone, Default)]
 pub(crate) struct Shutdown {
     /// How long the node delays shutdown for pods to terminate [default: 0s]
@@ -33,7 +33,7 @@ fn period(text: &str) -> Result<Period> {
 }
 
 impl Shutdown {
-    /// Changes a configuration as the flags say. `bus` is the address of the system's D-Bus, if the environment has one.
+    /// Applies the flags. `bus` is the system D-Bus address from the environment, if any.
     pub(super) fn apply(&self, to: &mut isopod_kubelet::Shutdown, bus: Option<&str>) -> Result<()> {
         let [all, critical] = [self.shutdown_grace_period, self.shutdown_grace_period_critical_pods]
             .map(Option::unwrap_or_default);

@@ -12,7 +12,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// What is not given stays as it is.
+/// Flags that are not set keep the kubelet's defaults.
 #[derive(Args, Debug, Clone, Default)]
 pub(crate) struct Tuning {
     /// Parent cgroup of the pod cgroups [default: the root cgroup]
@@ -89,7 +89,7 @@ fn bytes(text: &str) -> Result<u64> {
 }
 
 impl Tuning {
-    /// Changes a configuration as the flags say.
+    /// Applies the flags.
     pub(crate) fn apply(&self, config: &mut Config) -> Result<()> {
         fn set<T: Clone>(place: &mut T, value: &Option<T>) {
             if let Some(value) = value {

@@ -12,7 +12,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Life of a node's certificates.
+/// Lifetime of a node's certificates.
 const LIFE: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
 /// Flags of `isopod node-files`.

@@ -39,7 +39,7 @@ pub(crate) struct OidcFlags {
 }
 
 impl OidcFlags {
-    /// The issuer that the flags name, if they do. `own` is that of service account tokens.
+    /// The configured OIDC issuer, if any. `own` is the issuer of service account tokens.
     pub(crate) fn issuers(&self, own: &str) -> Result<Option<Issuers>> {
         let (url, client) = match (&self.oidc_issuer_url, &self.oidc_client_id) {
             (Some(url), Some(client)) => (url, client),

@@ -44,7 +44,7 @@ pub(crate) struct Flags {
     metrics_bind_address: SocketAddr,
 }
 
-/// Runs the part.
+/// Runs the component.
 pub(crate) async fn run(flags: Flags) -> Result<()> {
     super::upstream::log_config_file(flags.config.as_deref());
     let mode = crate::flags::proxy_mode(flags.proxy_mode.as_deref())?;
@@ -63,7 +63,7 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
     let client = super::client(&flags.kubeconfig).await?;
     crate::shutdown::until_signal(async |shutdown| {
         let mut parts = tokio::task::JoinSet::new();
-        // Routes to other nodes' pods need the rights that kube-proxy has: to read nodes. WireGuard takes more.
+        // Routes to other nodes' pods only need to read Nodes, which kube-proxy may. WireGuard needs more permissions.
         let (node, ranges) = (&config.node_name, &config.cluster_cidrs);
         crate::agent::run_routes(client.clone(), node, ranges, None, &mut parts, &shutdown);
         Ok(isopod_proxy::run(config, client, shutdown).await?)

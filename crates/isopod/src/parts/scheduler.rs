@@ -9,7 +9,7 @@ use isopod_client::Informers;
 use isopod_scheduler::{Config, leader_election};
 use std::path::PathBuf;
 
-/// Upstream's port of health and metrics.
+/// Upstream's port for health checks and metrics.
 pub(super) const PORT: u16 = 10259;
 
 /// Upstream's flags that are supported.
@@ -30,13 +30,13 @@ pub(crate) struct Flags {
     serving: ServingFlags,
 }
 
-/// Whether the gate of gangs is on, the only one that the scheduler has to switch.
+/// Whether the GangScheduling gate is enabled; it is the scheduler's only gate.
 fn gangs(pairs: &[String]) -> Result<bool> {
     let named = pairs.iter().rfind(|pair| pair.starts_with("GangScheduling="));
     named.map_or(Ok(false), |pair| Ok(feature_gates::switch(pair)?.1))
 }
 
-/// Runs the part.
+/// Runs the component.
 pub(crate) async fn run(flags: Flags) -> Result<()> {
     let mut config = match &flags.config {
         Some(path) => Config::from_yaml(&super::read("config", path)?)

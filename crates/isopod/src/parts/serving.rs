@@ -13,7 +13,7 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
-/// Life of a certificate that is made for this process alone.
+/// Lifetime of a self-signed serving certificate.
 const OWN_LIFE: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
 /// Upstream's flags that are supported.
@@ -38,7 +38,7 @@ pub(crate) struct ServingFlags {
     client_ca_file: Option<PathBuf>,
 }
 
-/// Starts to serve; what is wrong with the flags is an error at once.
+/// Starts serving; invalid flags fail immediately.
 pub(crate) async fn start(
     flags: &ServingFlags,
     default_port: u16,

@@ -25,7 +25,7 @@ pub(crate) struct SnapshotArgs {
     command: SnapshotCommand,
 }
 
-/// What to do with snapshots.
+/// Subcommands of `isopod snapshot`.
 #[derive(Subcommand, Debug, Clone)]
 enum SnapshotCommand {
     /// Take a snapshot of the running server's etcd and the cluster's keys, and print its name
@@ -165,7 +165,7 @@ async fn save(flags: &Save, data_dir: &Path) -> Result<()> {
 }
 
 async fn list(flags: &List, data_dir: &Path) -> Result<()> {
-    // A server that does not run has nothing to say.
+    // Only a running server can report its schedule.
     let report = match Process::of(data_dir) {
         Some(_) => ask::report(data_dir).await.ok(),
         None => None,
@@ -196,7 +196,7 @@ async fn list(flags: &List, data_dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// A line of the list.
+/// A row of `isopod snapshot list`.
 struct Row {
     name: String,
     time: String,
@@ -208,7 +208,7 @@ struct Row {
 impl Row {
     fn new(found: ListedFile, place: &SnapshotLocation) -> Self {
         let name = Name::parse(&found.file);
-        // Of a file that somebody else named its own time is the best guess.
+        // For a file that isopod did not name, use its modification time.
         let time = name.as_ref().map_or(found.time, |name| name.time);
         Row {
             name: found.file.trim_end_matches(SUFFIX).to_owned(),
@@ -252,7 +252,7 @@ fn size(bytes: u64) -> String {
     }
 }
 
-/// How the schedule goes, in words.
+/// Describes the schedule and its status.
 fn show(report: &Report) -> String {
     let Some(schedule) = &report.schedule else { return "no schedule\n".to_owned() };
     let time = |time: jiff::Timestamp| time.strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
@@ -275,7 +275,7 @@ fn show(report: &Report) -> String {
     text
 }
 
-/// The file of a name that somebody has typed.
+/// The file name for a snapshot name given by the user.
 fn file(name: &str) -> Result<String> {
     if name.contains('/') || name.starts_with('.') {
         bail!("{name:?} is not a snapshot name");

@@ -10,7 +10,7 @@ use isopod_snapshot::s3::{Credentials, Location, Lookup};
 use isopod_snapshot::{Protection, SnapshotLocation, default_directory};
 use std::path::{Path, PathBuf};
 
-/// Where snapshots lie.
+/// Flags for the snapshot location.
 #[derive(Args, Debug, Clone, Default)]
 pub(crate) struct LocationFlags {
     /// Snapshot directory [default: <data-dir>/snapshots]
@@ -66,7 +66,7 @@ pub(crate) struct ProtectionFlags {
     keys: Option<KeysFlag>,
 }
 
-/// Whether the keys are in a snapshot that no passphrase seals.
+/// How the keys are stored in a snapshot without a passphrase.
 #[derive(clap::ValueEnum, Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum KeysFlag {
     /// Store the keys unencrypted
@@ -75,7 +75,7 @@ pub(crate) enum KeysFlag {
     None,
 }
 
-/// How a bucket is named in URLs.
+/// The bucket addressing style.
 #[derive(clap::ValueEnum, Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LookupFlag {
     /// Path style, `https://ENDPOINT/BUCKET/…`, which all but a few providers support
@@ -93,7 +93,7 @@ impl From<LookupFlag> for Lookup {
     }
 }
 
-/// What says where a bucket is, wherever it comes from.
+/// S3 settings, from the flags of either `isopod snapshot` or `isopod server`.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Bucket {
     pub(super) endpoint: Option<String>,
@@ -122,7 +122,7 @@ impl Bucket {
     }
 }
 
-/// Reads a file of credentials as AWS's tools write it: its profile `default`, or what stands before any.
+/// Reads an AWS credentials file: the `default` profile, or the entries before any profile.
 pub(super) fn credentials_file(path: &Path) -> Result<Credentials> {
     credentials(&flag_file::text("s3-credentials-file", path)?)
         .with_context(|| format!("--s3-credentials-file: {}", path.display()))
@@ -155,12 +155,12 @@ fn credentials(text: &str) -> Result<Credentials> {
 }
 
 impl LocationFlags {
-    /// Whether a place was named.
+    /// Whether a location was given.
     pub(super) fn are_given(&self) -> bool {
         self.dir.is_some() || self.s3
     }
 
-    /// The place.
+    /// The location that the flags select.
     pub(super) fn place(&self, data_dir: &Path) -> Result<SnapshotLocation> {
         if !self.s3 {
             let directory = self.dir.clone().unwrap_or_else(|| default_directory(data_dir));

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use server_flags::SnapshotFlags;
 
-/// Answers on the server's socket until `shutdown`. The schedule is in force only with [`keep_schedule`].
+/// Serves the control socket until `shutdown`. The schedule runs only once [`keep_schedule`] is called.
 pub(crate) fn serve(
     config: &Config,
     engine: Arc<Engine>,
@@ -40,7 +40,7 @@ pub(crate) fn serve(
     Ok(scheduler)
 }
 
-/// Carries out the schedule until `shutdown`.
+/// Runs the schedule until `shutdown`.
 pub(crate) fn keep_schedule(
     scheduler: Arc<Scheduler>,
     parts: &mut JoinSet<Result<()>>,

@@ -7,7 +7,7 @@ use clap::Args;
 use isopod_snapshot::{Schedule, SnapshotLocation, default_directory};
 use std::path::{Path, PathBuf};
 
-/// How many scheduled snapshots stay unless it is said.
+/// The default number of scheduled snapshots to keep.
 pub(crate) const KEEP: usize = 5;
 
 /// The snapshot schedule. Every field is optional, so that a flag without `--snapshot-schedule` can be rejected.
@@ -56,7 +56,7 @@ pub(crate) struct SnapshotFlags {
 }
 
 impl SnapshotFlags {
-    /// The schedule that the flags say; `None` if they say none.
+    /// The schedule from the flags, if any.
     pub(crate) fn schedule(&self, data_dir: &Path) -> Result<Option<Schedule>> {
         let Some(every) = self.snapshot_schedule.clone() else {
             if *self != Self::default() {

@@ -18,13 +18,13 @@ use crate::access::Access;
 /// Interval between usage samples; the server refreshes them at most every ten seconds.
 const SAMPLE_EVERY: Duration = Duration::from_secs(10);
 
-/// Use by node, or by namespace and name of a pod.
+/// Usage by node name, or by a pod's namespace and name.
 type UsageByName = HashMap<String, ResourceUsage>;
 
-/// One kind, or why the user does not see it.
+/// The informer of one kind, unless the user may not list it.
 type Source<K> = Result<Informer<K>, Forbidden>;
 
-/// Where everything comes from.
+/// The data sources of the view.
 pub(super) struct Sources {
     title: String,
     nodes: Source<Node>,
@@ -39,7 +39,7 @@ async fn get(client: &kube::Client, path: &str) -> Result<Value, kube::Error> {
     client.request(request).await
 }
 
-/// Asks for one object, to learn whether the user may see them at all. Other failures end the command.
+/// Lists one object to check the user's permission. Any error other than 403 is fatal.
 async fn refusal(client: &kube::Client, resource: &str) -> Result<Option<Forbidden>> {
     match get(client, &format!("/api/v1/{resource}?limit=1")).await {
         Ok(_) => Ok(None),
@@ -55,7 +55,7 @@ fn number(usage: &Value, name: &str) -> f64 {
     text.parse::<Quantity>().map_or(0.0, |quantity| quantity.as_f64())
 }
 
-/// What one item of `metrics.k8s.io` says: of a node at once, of a pod by container.
+/// The usage in one `metrics.k8s.io` item: a node's, or the sum of a pod's containers.
 fn read(item: &Value) -> (String, ResourceUsage) {
     let name = |field: &str| item["metadata"][field].as_str().unwrap_or_default();
     let whole = std::slice::from_ref(item);
@@ -68,7 +68,7 @@ fn key(namespace: &str, name: &str) -> String {
     if namespace.is_empty() { name.to_owned() } else { format!("{namespace}/{name}") }
 }
 
-/// Samples until nobody listens. Whoever may not see the use of something is shown none.
+/// Samples until the receiver is dropped. Usage that the user may not read is omitted.
 async fn sample(client: kube::Client, uses: watch::Sender<Option<UsageByName>>) {
     while !uses.is_closed() {
         let mut all = UsageByName::new();
@@ -83,7 +83,7 @@ async fn sample(client: kube::Client, uses: watch::Sender<Option<UsageByName>>) 
 }
 
 impl Sources {
-    /// Starts everything, and waits until it has begun.
+    /// Starts the informers and the sampler, and waits for the caches to sync.
     pub(super) async fn open(access: &Access) -> Result<Sources> {
         let client = &access.client;
         let version =
@@ -119,7 +119,7 @@ impl Sources {
         }
     }
 
-    /// Everything as it is now. Waits for the first sample.
+    /// The current state. Waits for the first sample.
     pub(super) async fn glance(&self) -> Overview {
         let uses = self.uses.clone().wait_for(Option::is_some).await.map(|uses| uses.clone());
         let uses = uses.ok().flatten().unwrap_or_default();
@@ -178,7 +178,7 @@ fn state(pod: &Pod) -> (String, i32) {
         let failed = state.terminated.as_ref().filter(|ended| ended.exit_code != 0);
         waiting.or_else(|| failed.map(|ended| ended.reason.clone().unwrap_or_else(|| "Error".into())))
     });
-    // Of a pod that ended well nothing else is to be said, whatever its containers did on the way.
+    // A pod that succeeded is shown as such, whatever its containers' states.
     let phase = status.phase.unwrap_or_default();
     let word = if phase == "Succeeded" { phase } else { status.reason.or(reason).unwrap_or(phase) };
     (word, restarts)

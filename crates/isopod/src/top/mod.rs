@@ -15,7 +15,7 @@ use crate::access::AccessFlags;
 use gather::Sources;
 use terminal::Terminal;
 
-/// Time between two pictures.
+/// The refresh interval.
 const EVERY: Duration = Duration::from_secs(2);
 
 /// Flags of `isopod top`.

@@ -9,13 +9,13 @@ use nix::sys::termios::{LocalFlags, SetArg, Termios, tcgetattr, tcsetattr};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
-/// To a screen of its own without a cursor, and back.
+/// Switch to the alternate screen and hide the cursor, and the reverse.
 const ENTER: &str = "\x1b[?1049h\x1b[?25l";
 const LEAVE: &str = "\x1b[?25h\x1b[?1049l";
-/// What is taken when the terminal does not tell its size: columns and rows.
+/// Columns and rows if the terminal does not report its size.
 const USUAL: (usize, usize) = (80, 24);
 
-/// The standard output, while it is drawn on.
+/// Standard output in full-screen mode.
 pub(super) struct Terminal {
     before: Option<Termios>,
     keys: mpsc::Receiver<u8>,
@@ -31,12 +31,12 @@ impl Terminal {
         }
         let before = tcgetattr(std::io::stdin()).ok();
         if let Some(mut keys) = before.clone() {
-            // Keys come at once, and are not shown.
+            // No line buffering and no echo.
             keys.local_flags.remove(LocalFlags::ICANON | LocalFlags::ECHO);
             let _ = tcsetattr(std::io::stdin(), SetArg::TCSANOW, &keys);
         }
         let (sender, keys) = mpsc::channel(1);
-        // A thread of its own, which ends with the process: the runtime would wait for another key.
+        // A detached thread, since the runtime's shutdown would wait for a blocked read.
         std::thread::spawn(move || {
             for key in std::io::stdin().lock().bytes().map_while(Result::ok) {
                 if sender.blocking_send(key).is_err() {
@@ -61,13 +61,13 @@ impl Terminal {
         }
     }
 
-    /// Puts these lines in the place of those that are there.
+    /// Replaces the screen's content.
     pub(super) fn draw(&self, lines: &[String]) {
         print!("\x1b[H{}\x1b[K\x1b[J", lines.join("\x1b[K\r\n"));
         let _ = std::io::stdout().flush();
     }
 
-    /// Waits for `q`, or a signal that ends programs.
+    /// Waits for `q` or a termination signal.
     pub(super) async fn ended(&mut self) {
         let told = async |signal: &mut Option<Signal>| match signal {
             Some(signal) => drop(signal.recv().await),
@@ -79,7 +79,7 @@ impl Terminal {
                     return;
                 }
             }
-            // Nobody can press a key any more; the signals are left.
+            // Standard input is closed; only a signal can end the program.
             std::future::pending().await
         };
         tokio::select! {

@@ -2,7 +2,7 @@
 //!
 //! Names and messages are untrusted, so terminal control characters are removed.
 
-/// What something uses, or may use.
+/// CPU and memory, used or allocatable.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub(super) struct ResourceUsage {
     pub(super) cores: f64,
@@ -19,7 +19,7 @@ pub(super) struct NodeLine {
     pub(super) pods: usize,
 }
 
-/// A pod; its name has the namespace before it.
+/// A pod, named as `namespace/name`.
 #[derive(Debug, Clone, Default)]
 pub(super) struct PodLine {
     pub(super) name: String,
@@ -46,7 +46,7 @@ pub(super) struct Forbidden {
     pub(super) message: String,
 }
 
-/// All that is shown. What the user may not see is the server's reason.
+/// The content of one frame.
 #[derive(Debug, Clone)]
 pub(super) struct Overview {
     pub(super) title: String,
@@ -55,7 +55,7 @@ pub(super) struct Overview {
     pub(super) events: Result<Vec<EventLine>, Forbidden>,
 }
 
-/// States of pods that are as they should be, or on their way there.
+/// Pod states that are healthy or in progress.
 const WELL: [&str; 8] = [
     "Running",
     "Succeeded",
@@ -66,18 +66,18 @@ const WELL: [&str; 8] = [
     "Terminating",
     "",
 ];
-/// Lines of each part when there is no end to them.
+/// Rows per section when the output is not a terminal.
 const LINES_PRINTED: usize = 20;
-/// Lines that are no rows: titles, and what stands between the parts.
+/// Lines taken by titles and separators.
 const LINES_BETWEEN: usize = 13;
 const BAR: usize = 10;
 
-/// Text without what a terminal would obey.
+/// The text without control characters.
 fn plain(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
-/// The start of a text, in that many columns.
+/// Truncates a text to `width` columns.
 fn fit(text: &str, width: usize) -> String {
     let text = plain(text);
     if text.chars().count() <= width {
@@ -177,7 +177,7 @@ fn latest(events: &[EventLine]) -> Vec<String> {
     latest.iter().map(line).collect()
 }
 
-/// How everything is, in one line.
+/// The summary line.
 fn sum(glance: &Overview) -> String {
     let mut words = Vec::new();
     if let Ok(nodes) = &glance.nodes {
@@ -190,7 +190,7 @@ fn sum(glance: &Overview) -> String {
     words.join("; ")
 }
 
-/// The lines of the picture. In a terminal of a size, columns and rows, they are no more and no longer than fit there.
+/// Renders a frame, clipped to the terminal's columns and rows if `size` is given.
 pub(super) fn lines(glance: &Overview, size: Option<(usize, usize)>) -> Vec<String> {
     fn rows<T>(source: &Result<Vec<T>, Forbidden>, make: impl Fn(&[T]) -> Vec<String>) -> Vec<String> {
         source.as_ref().map_or_else(|forbidden| vec![plain(&forbidden.message)], |items| make(items))
@@ -208,7 +208,7 @@ pub(super) fn lines(glance: &Overview, size: Option<(usize, usize)>) -> Vec<Stri
         ),
         ("LATEST EVENTS".to_owned(), rows(&glance.events, latest)),
     ];
-    // What one part leaves free the next ones have.
+    // Rows that one section does not use go to the following ones.
     let mut free = size.map(|(_, height)| height.saturating_sub(LINES_BETWEEN));
     let mut lines = vec![plain(&glance.title), sum(glance)];
     for (at, (title, mut rows)) in parts.into_iter().enumerate() {

@@ -21,7 +21,7 @@ pub struct RoleGrant {
     pub namespace: Option<String>,
 }
 
-/// Takes somebody out of a binding, which goes if it is for nobody else.
+/// Removes a user from a binding, and deletes the binding if no subject is left.
 pub(super) async fn unbind(
     client: &kube::Client,
     binding: &DynamicObject,
@@ -46,7 +46,7 @@ pub(super) async fn unbind(
     }
 }
 
-/// All bindings of roles.
+/// All RoleBindings and ClusterRoleBindings.
 pub(super) async fn bindings(client: &kube::Client) -> Result<Vec<DynamicObject>, Error> {
     let mut all = Vec::new();
     for kind in ["ClusterRoleBinding", "RoleBinding"] {
@@ -60,7 +60,7 @@ fn subjects(binding: &DynamicObject) -> &[Value] {
     binding.data["subjects"].as_array().map_or(&[], Vec::as_slice)
 }
 
-/// Whether a subject is this person, in either of the ways to write it.
+/// Whether a subject is this user, as a ServiceAccount or by its user name.
 fn is_subject(subject: &Value, name: &str) -> bool {
     match subject["kind"].as_str() {
         Some("ServiceAccount") => subject["name"] == name && subject["namespace"] == NAMESPACE,
@@ -82,7 +82,7 @@ pub(super) fn rights(bindings: &[DynamicObject], name: &str) -> Vec<RoleGrant> {
     of.map(right).collect()
 }
 
-/// Which kind of role is meant: one of the cluster, or else one of the namespace.
+/// The role's kind: ClusterRole if one exists, else Role.
 pub(super) async fn role_kind(
     client: &kube::Client,
     role: &str,

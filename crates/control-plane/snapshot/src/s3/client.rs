@@ -12,17 +12,17 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// Files up to this size go in one request, larger ones in parts of it: a failure costs a part. S3 takes 10,000 parts,
-/// of 5 MiB at least.
+/// The part size of multipart uploads; smaller files take one request, and a failure repeats one part. S3 allows 10,000
+/// parts of at least 5 MiB.
 const PART_BYTES: usize = 8 << 20;
-/// Largest answer that is read, but for files: a listing of a thousand has half a megabyte.
+/// Maximum size of a response other than an object; a listing of 1,000 objects is about 0.5 MB.
 const ANSWER_BYTES_MAX: usize = 8 << 20;
-/// Times that a request is made which the network or a busy server has swallowed.
+/// Attempts per request, for network errors and busy servers.
 const TRIES: u32 = 4;
-/// Pause before the second try; it doubles.
+/// Delay before the first retry; it doubles with each further one.
 const PAUSE: Duration = Duration::from_millis(500);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
-/// Longest silence, the time to send a part included.
+/// Read timeout, which includes the time to upload a part.
 const SILENCE_MAX: Duration = Duration::from_secs(300);
 
 type Pairs = Vec<(String, String)>;
@@ -31,11 +31,11 @@ type Pairs = Vec<(String, String)>;
 pub(crate) struct Client<'a> {
     location: &'a Location,
     http: reqwest::Client,
-    /// Host and, where it is not the default one, port: as the header says it.
+    /// The Host header: the host, and the port unless it is the default.
     host: String,
 }
 
-/// A request but for its signature.
+/// A request before signing.
 struct Call<'a> {
     method: Method,
     /// Key of the object; empty for the bucket.
@@ -50,7 +50,7 @@ impl<'a> Client<'a> {
     }
 
     fn of(location: &'a Location) -> Result<Self, Error> {
-        // It may have been chosen already: then that one stays.
+        // A provider that is already installed is kept.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let mut http = reqwest::Client::builder()
             .user_agent(concat!("isopod/", env!("CARGO_PKG_VERSION")))
@@ -80,7 +80,7 @@ impl<'a> Client<'a> {
         Ok(Client { location, http: http.build()?, host })
     }
 
-    /// The files of the folder itself.
+    /// Lists the objects directly in the folder.
     pub(crate) async fn list(&self) -> Result<Vec<ListedFile>, Failure> {
         self.pages().await.map_err(failed("list the bucket"))
     }
@@ -153,7 +153,7 @@ impl<'a> Client<'a> {
         let ended = match stored {
             Ok(list) => {
                 let ended = self.ask(Method::POST, key, pairs(&[("uploadId", &upload)]), list.into()).await;
-                // The answer to an earlier try may have been lost, and a failure may come with status 200.
+                // The response to an earlier attempt may have been lost, and an error may come with status 200.
                 match ended.and_then(|answer| refuse_error(&answer)) {
                     Err(_) if self.size(key).await.is_ok_and(|found| found == Some(size)) => Ok(()),
                     ended => ended,
@@ -162,13 +162,13 @@ impl<'a> Client<'a> {
             Err(error) => Err(error),
         };
         if ended.is_err() {
-            // What was sent costs money until it is thrown away; the first failure is the one to tell.
+            // Abort the upload, since its parts are billed until then; report the original error.
             let _ = self.ask(Method::DELETE, key, pairs(&[("uploadId", &upload)]), Bytes::new()).await;
         }
         ended
     }
 
-    /// Sends the parts; what completes the upload.
+    /// Uploads the parts, and returns the body that completes the upload.
     async fn parts(
         &self,
         key: &str,
@@ -211,7 +211,7 @@ impl<'a> Client<'a> {
         Ok(())
     }
 
-    /// Deletes an object; one that is not there is fine.
+    /// Deletes an object; a missing one is not an error.
     pub(crate) async fn delete(&self, file: &str) -> Result<(), Failure> {
         let key = self.location.key(file);
         let deleted = self.ask(Method::DELETE, &key, Vec::new(), Bytes::new()).await;
@@ -225,12 +225,12 @@ impl<'a> Client<'a> {
         Ok(length.and_then(|length| length.parse().ok()))
     }
 
-    /// A request whose answer is a document.
+    /// Sends a request and returns the response body as text.
     async fn ask(&self, method: Method, key: &str, query: Pairs, body: Bytes) -> Result<String, Error> {
         read(self.send(Call { method, key, query, body }).await?).await
     }
 
-    /// Makes a request, again where that may help. An answer that is an error is one.
+    /// Sends a request, retrying transient failures. An error status is returned as an error.
     async fn send(&self, call: Call<'_>) -> Result<Response, Error> {
         let mut pause = PAUSE;
         for attempt in 1.. {

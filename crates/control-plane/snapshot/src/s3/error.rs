@@ -10,33 +10,33 @@ use super::xml;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The server said no: its words, or its status where it has none.
+    /// The server's error message, or its status if there is none.
     #[error("the server answered {0}")]
     Answered(String),
-    /// An answer that makes no sense.
+    /// A malformed response.
     #[error("{0}")]
     InvalidResponse(&'static str),
-    /// An object has another size than what was sent.
+    /// The stored object's size differs from the upload's.
     #[error("size mismatch: uploaded {sent} bytes, but the bucket reports {found:?}")]
     Size {
-        /// There; `None` if the server does not say.
+        /// The stored size, if the server reports it.
         found: Option<u64>,
-        /// Here.
+        /// The uploaded size.
         sent: u64,
     },
-    /// A part of a file was not taken.
+    /// A part of a multipart upload failed.
     #[error("failed to upload part {number}")]
     Part {
-        /// From 1.
+        /// The part number, starting at 1.
         number: u32,
-        /// Why not.
+        /// The cause.
         #[source]
         source: Box<Error>,
     },
-    /// A flag does not make a client.
+    /// A flag has an invalid value.
     #[error("{0}")]
     Flag(&'static str),
-    /// The server was not reached, or broke off.
+    /// The server was unreachable or closed the connection.
     #[error(transparent)]
     Http(#[from] reqwest::Error),
     /// The local file cannot be read or written.
@@ -44,7 +44,7 @@ pub enum Error {
     File(&'static str, #[source] io::Error),
 }
 
-/// What a server says of a failure.
+/// Converts an error response.
 pub(super) fn explain(status: StatusCode, answer: &str) -> Error {
     let text = |name| xml::text(answer, name).filter(|text| !text.is_empty());
     Error::Answered(match (text("Code"), text("Message")) {

@@ -12,7 +12,7 @@ use ring::{digest, hmac};
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 
-/// What is signed of a request.
+/// The signed parts of a request.
 pub(crate) struct Request<'a> {
     pub(crate) method: &'a str,
     /// Encoded, as it goes over the wire.
@@ -21,7 +21,7 @@ pub(crate) struct Request<'a> {
     pub(crate) query: &'a [(String, String)],
     /// Names in lower case, in any order; without those that signing adds.
     pub(crate) headers: Vec<(String, String)>,
-    /// SHA-256 of the body, as digits.
+    /// SHA-256 of the body, in hex.
     pub(crate) body_hash: &'a str,
 }
 
@@ -29,13 +29,13 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// SHA-256, as digits.
+/// SHA-256, in hex.
 pub(crate) fn hash(bytes: &[u8]) -> String {
     hex(digest::digest(&digest::SHA256, bytes).as_ref())
 }
 
-/// The header `Content-MD5` of RFC 1864. The signature says more about a body, but a bucket with Object Lock takes no
-/// object or part without a checksum, and of those S3 knows this is the one that everything like it knows too.
+/// The `Content-MD5` header (RFC 1864). The signature already covers the body, but a bucket with Object Lock requires a
+/// checksum, and this is the one that all S3-compatible servers support.
 pub(crate) fn content_md5(body: &[u8]) -> String {
     BASE64.encode(Md5::digest(body))
 }
@@ -57,7 +57,7 @@ pub(crate) fn encode(text: &str, also: &[u8]) -> String {
     encoded
 }
 
-/// The query in the form in which it is signed, in which it can be sent too.
+/// The canonical query string, used for both signing and sending.
 pub(crate) fn query(pairs: &[(String, String)]) -> String {
     let mut encoded: Vec<(String, String)> =
         pairs.iter().map(|(name, value)| (encode(name, b""), encode(value, b""))).collect();

@@ -77,7 +77,7 @@ fn character(entity: &str) -> Option<char> {
     }
 }
 
-/// Text as it stands in a document.
+/// Escapes text for XML.
 pub(crate) fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 const FIELDS: &str = include_str!("fields.txt");
 
-/// A file of `--config`, and the directory of `--config-dir`, whose files go before it.
+/// The `--config` file and the `--config-dir` directory, whose files override it.
 #[derive(Debug)]
 pub(super) struct Source {
     pub(super) path: PathBuf,
@@ -21,10 +21,10 @@ pub(super) struct Source {
     version: &'static str,
 }
 
-/// A field that says something.
+/// A field that has a value.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Field {
-    /// Its place in the file, such as `authentication.anonymous.enabled`.
+    /// Its path in the file, such as `authentication.anonymous.enabled`.
     pub(super) path: String,
     /// The name of its flag.
     pub(super) flag: String,
@@ -34,7 +34,7 @@ pub(super) struct Field {
 }
 
 impl Source {
-    /// What the flags of a part name, if they name anything.
+    /// The configuration files that a component's flags name, if any.
     pub(super) fn of(part: &str, given: &[OsString]) -> Option<Self> {
         let (kind, version) = match part {
             "kubelet" => ("KubeletConfiguration", "kubelet.config.k8s.io/v1beta1"),
@@ -75,7 +75,7 @@ impl Source {
         let mut fields = Vec::new();
         collect(self.kind, "", &whole, &mut fields);
         for field in &mut fields {
-            // The last file that says it counts.
+            // The last file that sets the field wins.
             let mut said =
                 documents.iter().rev().filter_map(|(path, file)| Some((path, file.line_of(&field.path)?)));
             let (path, line) = said.next().map_or((&self.path, None), |(path, line)| (path, Some(line)));
@@ -85,7 +85,7 @@ impl Source {
         Ok(fields)
     }
 
-    /// Reads a file, and lays it over those before it.
+    /// Reads a file and merges it over the earlier ones.
     fn document(&self, flag: &str, path: &Path, whole: &mut Map) -> Result<Document> {
         let place = || format!("--{flag}: {}", path.display());
         let document = Document::parse(&flag_file::bytes(flag, path)?).with_context(place)?;
@@ -106,7 +106,7 @@ impl Source {
     }
 }
 
-/// Lays a file over those before it: mappings are merged, anything else is replaced.
+/// Merges a file over the earlier ones: mappings are merged, anything else is replaced.
 fn merge(into: &mut Map, from: Map) {
     for (name, value) in from {
         match (into.get_mut(&name), value) {
@@ -118,7 +118,7 @@ fn merge(into: &mut Map, from: Map) {
     }
 }
 
-/// Finds the fields that say something in a mapping at `path`.
+/// Collects the fields that have a value in the mapping at `path`.
 fn collect(kind: &str, path: &str, mapping: &Map, fields: &mut Vec<Field>) {
     for (name, value) in mapping {
         let path = if path.is_empty() { name.to_string() } else { format!("{path}.{name}") };
@@ -138,7 +138,7 @@ fn collect(kind: &str, path: &str, mapping: &Map, fields: &mut Vec<Field>) {
     }
 }
 
-/// Whether the names in a mapping are free ones, as those of `evictionHard` are: then it is one value.
+/// Whether a mapping has free-form keys, as `evictionHard` does, and so is the value of one flag.
 fn is_pairs(kind: &str, path: &str, mapping: &Map) -> bool {
     let has_fields =
         rows(kind).any(|(field, _)| field.strip_prefix(path).is_some_and(|rest| rest.starts_with('.')));
@@ -169,7 +169,7 @@ fn kebab(path: &str) -> String {
     out
 }
 
-/// A value as a flag has it; `None` if it says nothing.
+/// A value in flag syntax; `None` if it is empty.
 fn text(value: &Value) -> Option<String> {
     let text = match value {
         Value::Null => return None,
@@ -184,7 +184,7 @@ fn text(value: &Value) -> Option<String> {
     (!["", "0s"].contains(&text.as_str())).then_some(text)
 }
 
-/// An item of a list; taints, memory of nodes and times for pods are written as their flags have them.
+/// A list item in flag syntax, including taints, reserved memory and shutdown grace periods.
 fn item(value: &Value) -> Option<String> {
     if let Some(node) = value["numaNode"].as_i64() {
         return Some(format!("{node}:{}", text(&value["limits"])?));

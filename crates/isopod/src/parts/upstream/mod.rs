@@ -15,22 +15,22 @@ use std::ffi::{OsStr, OsString};
 use std::path::Path;
 use table::{Flag, Handling, Table};
 
-/// The command line of a part without what isopod has no flag for.
+/// A component's command line, without the upstream flags that isopod does not declare.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct TranslatedArguments {
     pub(crate) arguments: Vec<OsString>,
-    /// What has no effect, one sentence each.
+    /// Warnings for settings that have no effect.
     pub(crate) notes: Vec<String>,
-    /// Flags that a configuration file gives.
+    /// The locations of flags that come from a configuration file.
     pub(crate) locations: SettingLocations,
 }
 
-/// Parts whose flags are upstream's; those of etcd are all isopod's own.
+/// Components that accept upstream's flags through the table; etcd declares all of its flags itself.
 const PARTS: [&str; 5] =
     ["kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet", "kube-proxy"];
 
-/// Takes the flags of upstream's out of a command line whose first `head` words name the program and the part.
-/// `command` is the part's own.
+/// Removes undeclared upstream flags from a command line whose first `head` words name the program and the component.
+/// `command` is the component's declaration.
 pub(crate) fn translate(
     command: &Command,
     arguments: Vec<OsString>,
@@ -74,7 +74,7 @@ pub(crate) fn translate(
     Ok(translated)
 }
 
-/// A flag as it is written here: upstream takes `_` for `-` in names.
+/// Normalizes a flag name: upstream accepts `_` for `-`.
 fn dashed(word: OsString) -> OsString {
     let Some(flag) = word.to_str().filter(|word| word.starts_with("--")) else { return word };
     let (name, value) = flag.split_at(flag.find('=').unwrap_or(flag.len()));
@@ -88,14 +88,14 @@ fn flag(word: &str) -> Option<(&str, Option<&str>)> {
     Some(flag.split_once('=').map_or((flag, None), |(name, value)| (name, Some(value))))
 }
 
-/// The flag of the part by that name.
+/// The component's declared flag of that name.
 fn own<'a>(command: &'a Command, name: &str) -> Option<&'a Arg> {
     command.get_arguments().find(|argument| {
         argument.get_long() == Some(name) || argument.get_all_aliases().is_some_and(|all| all.contains(&name))
     })
 }
 
-/// What becomes of a flag, or a field, that isopod has none for.
+/// Accepts, warns about or rejects a flag or field that isopod does not declare.
 fn check_undeclared(flag: &Flag<'_>, named: &str, value: &str, notes: &mut Vec<String>) -> Result<()> {
     if flag.handling == Handling::Same || flag.harmless.iter().any(|same| same.eq_ignore_ascii_case(value)) {
         return Ok(());
@@ -112,7 +112,7 @@ fn check_undeclared(flag: &Flag<'_>, named: &str, value: &str, notes: &mut Vec<S
     Ok(())
 }
 
-/// Adds the flags that a configuration file stands for, but for those `given` on the command line, which win.
+/// Adds the flags that a configuration file sets, except those `given` on the command line.
 fn from_file(
     command: &Command,
     table: &Table<'_>,
@@ -161,7 +161,7 @@ pub(crate) fn asks_version(part: Option<&OsStr>, arguments: &[OsString]) -> bool
     part.is_some_and(|name| PARTS.iter().any(|part| name == *part)) && arguments.iter().any(asks)
 }
 
-/// Says so of a configuration file, which flags on the command line go before.
+/// Logs which configuration file was loaded.
 pub(crate) fn log_config_file(path: Option<&Path>) {
     if let Some(path) = path {
         tracing::info!(file = %path.display(), "loaded flags from the configuration file");
@@ -185,7 +185,7 @@ mod tests {
         Ok((rest, translated.notes))
     }
 
-    /// A flag of one's own hides what the table says of it.
+    /// A declared flag would shadow its entry in the table.
     #[test]
     fn the_table_names_what_the_parts_do_not_have() {
         for name in PARTS {

@@ -4,35 +4,35 @@ use std::collections::BTreeMap;
 
 const FLAGS: &str = include_str!("flags.txt");
 
-/// What becomes of a flag.
+/// How an undeclared flag is handled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Handling {
-    /// Nobody will miss it.
+    /// The flag is accepted silently.
     Same,
     /// The flag has no effect, and a warning is logged.
     Ignored,
-    /// The part does not start.
+    /// The component refuses to start.
     Refused,
 }
 
-/// A flag that isopod's part does not have.
+/// An upstream flag that isopod's component does not declare.
 #[derive(Debug, Clone)]
 pub(super) struct Flag<'a> {
     pub(super) name: &'a str,
-    /// Takes no word of its own as value.
+    /// A boolean flag, which does not consume the next argument.
     pub(super) switch: bool,
-    /// Values that say what isopod does anyway.
+    /// Values that match isopod's behaviour.
     pub(super) harmless: Vec<&'a str>,
     pub(super) handling: Handling,
     pub(super) reason: &'a str,
 }
 
-/// The flags of one part.
+/// The undeclared flags of one component.
 #[derive(Debug)]
 pub(super) struct Table<'a>(BTreeMap<&'a str, Flag<'a>>);
 
 impl Table<'static> {
-    /// What the table says of a part. It is read when that part starts, once.
+    /// Parses a component's section of the table, once at its start.
     pub(super) fn of(part: &str) -> Self {
         let mut flags = BTreeMap::new();
         let (mut ours, mut group) = (false, (Handling::Same, ""));
@@ -60,7 +60,7 @@ impl<'a> Table<'a> {
         self.0.get(name).filter(|flag| !flag.name.starts_with('.')).cloned()
     }
 
-    /// A field without a flag, by its path, or by that of what it is part of.
+    /// Looks up a field that has no flag, by its path or that of an ancestor.
     pub(super) fn field(&self, path: &str) -> Option<Flag<'a>> {
         let whole = format!(".{path}");
         let mut part = whole.as_str();
@@ -80,7 +80,7 @@ impl<'a> Table<'a> {
         self.0.keys().copied().filter(|name| !name.starts_with('.'))
     }
 
-    /// Whether several parts share what is said of a flag, some of which may have it.
+    /// Whether the flag's entry is shared by several components, some of which may declare it.
     pub(super) fn is_shared(name: &str) -> bool {
         super::PARTS.iter().filter(|part| Table::of(part).flag(name).is_some()).count() > 1
     }
