@@ -39,10 +39,10 @@ async fn proxy_mode() -> Option<String> {
 /// Prints how other nodes' pods are reached, and the limitations of running without nftables.
 async fn print_network(data_dir: &Path) {
     // There are no such routes with CNI plugins or without a node.
-    let ways = isopod_network::reached().await.unwrap_or_default();
-    if !ways.is_empty() {
-        let ways: Vec<String> = ways.iter().map(|(way, count)| format!("{count} {way}")).collect();
-        println!("pod ranges  of other nodes: {}", ways.join(", "));
+    let routes = isopod_network::reached().await.unwrap_or_default();
+    if !routes.is_empty() {
+        let routes: Vec<String> = routes.iter().map(|(kind, count)| format!("{count} {kind}")).collect();
+        println!("pod CIDRs   of other nodes: {}", routes.join(", "));
     }
     if let Some(why) = crate::agent::without_nftables(data_dir) {
         println!(
@@ -59,7 +59,7 @@ pub(crate) async fn run(args: StatusArgs) -> Result<()> {
         println!("agent       pid {}, {}", server.pid, server.memory().map_or("-".into(), mebibytes));
         println!("node        {}", joined.node);
         println!("servers     {}", joined.servers.join(", "));
-        println!("kube-proxy  {}", proxy_mode().await.as_deref().unwrap_or("no answer"));
+        println!("kube-proxy  {}", proxy_mode().await.as_deref().unwrap_or("not responding"));
         print_network(&args.directories.data_dir).await;
         return Ok(());
     }

@@ -159,7 +159,7 @@ async fn post(client: &kube::Client, object: &Value) -> Result<String, Error> {
     let made = create(client, object).await;
     let made = made
         .context(format!("failed to create the token's {}", object["kind"].as_str().unwrap_or_default()))?;
-    made.metadata.uid.ok_or_else(|| refused("a created object has a uid"))
+    made.metadata.uid.ok_or_else(|| refused("the created object has no UID"))
 }
 
 #[cfg(test)]

@@ -4,13 +4,13 @@ use isopod_api::Value;
 use isopod_api::object::child_mut;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Metadata that each server makes up.
+/// Metadata that each server generates.
 const OWN: [&str; 4] = ["uid", "creationTimestamp", "resourceVersion", "generation"];
-/// Where the servers take addresses of Services from, and ports of nodes.
+/// Prefixes of allocated cluster IPs and NodePorts.
 const SERVICES: &str = "10.43.";
 const NODE_PORTS: std::ops::Range<i64> = 30_000..32_768;
 
-/// An answer.
+/// A response, normalized for comparison.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct ApiResponse {
     pub(crate) code: u16,
@@ -18,7 +18,7 @@ pub(crate) struct ApiResponse {
 }
 
 impl ApiResponse {
-    /// `sent` tells what was asked for from what the server has chosen.
+    /// `sent` distinguishes requested values from those that the server allocated.
     pub(crate) fn new(code: u16, body: &[u8], sent: &Value) -> Self {
         let mut body: Value =
             serde_json::from_slice(body).unwrap_or_else(|_| String::from_utf8_lossy(body).into());
@@ -34,7 +34,7 @@ impl ApiResponse {
         Self { code, body }
     }
 
-    /// The answer in a line.
+    /// The response in one line.
     pub(crate) fn summary(&self) -> String {
         if self.code < 300 {
             return self.code.to_string();
@@ -44,7 +44,7 @@ impl ApiResponse {
         format!("{} {}: {}", self.code, text("reason"), text("message"))
     }
 
-    /// What two answers do not share, in a few words each.
+    /// The differences between two responses, in a few words each.
     pub(crate) fn differences(&self, other: &Self) -> Vec<String> {
         if self == other {
             return Vec::new();
@@ -75,7 +75,7 @@ impl ApiResponse {
     }
 }
 
-/// A text without what only Go can say: the names of its types, and objects as it has them in memory.
+/// A message without Go-specific parts: type names and dumps of structs.
 fn plain(text: &str) -> String {
     let text = text.split_once(" of type ").map_or(text, |(text, _)| text);
     let text = text.split_once("\n@@").map_or(text, |(text, _)| text);
@@ -87,7 +87,7 @@ fn plain(text: &str) -> String {
     }
 }
 
-/// The records of `managedFields` by whom they are of.
+/// The `managedFields` entries by manager.
 fn by_manager(managed: &Value) -> Value {
     let mut out = BTreeMap::new();
     for record in managed.as_array().into_iter().flatten() {
@@ -98,7 +98,7 @@ fn by_manager(managed: &Value) -> Value {
     isopod_api::json!(out)
 }
 
-/// Replaces what a server has chosen.
+/// Masks values that the server allocated.
 fn scrub(value: &mut Value, sent: &str, uid: &str) {
     match value {
         Value::Object(map) => {

@@ -35,16 +35,16 @@ const OBJECTS: [&str; 6] = [
     include_str!("objects/reviews.yaml"),
     include_str!("objects/workloads.yaml"),
 ];
-/// Requests at once.
+/// Concurrent requests.
 const CONCURRENCY: usize = 32;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Operation {
     Create,
     Update,
-    /// By another manager than the one who made the object.
+    /// Applied by a different field manager than the creator.
     Apply,
-    /// By the same.
+    /// Applied by the same field manager.
     Reapply,
 }
 
@@ -83,7 +83,7 @@ impl Options {
     }
 }
 
-/// An object, and the changes of it that are tried.
+/// An object and its mutations.
 struct Subject {
     object: Value,
     facts: &'static ResourceFacts,
@@ -91,7 +91,7 @@ struct Subject {
 }
 
 impl Subject {
-    /// Each kind has a namespace, since quotas and limits are for all of one.
+    /// Each kind has its own namespace, since quotas and limits apply to a whole namespace.
     fn namespace(&self) -> String {
         self.facts.plural.to_string()
     }
@@ -131,7 +131,7 @@ fn subjects(options: &Options) -> Result<Vec<Subject>> {
             continue;
         }
         let mut changes = mutations(&object, &pool);
-        // The seed chooses, and the same change keeps its place whatever else there is.
+        // The selection depends on the seed, and a mutation keeps its rank when others are added.
         let hasher = BuildHasherDefault::<DefaultHasher>::default();
         changes.sort_by_cached_key(|change| hasher.hash_one((options.seed, change.to_string())));
         changes.truncate(options.changes);
@@ -141,7 +141,7 @@ fn subjects(options: &Options) -> Result<Vec<Subject>> {
     Ok(out)
 }
 
-/// Sends an object with each change; the answers in their order.
+/// Sends the object with each mutation, and returns the responses in order.
 async fn ask(
     client: &Client,
     subject: &Subject,
@@ -177,7 +177,7 @@ async fn prepare(client: &Client, subject: &Subject) -> Result<()> {
     Ok(())
 }
 
-/// The answers of one server: by subject, operation and change.
+/// One server's responses, by subject, operation and mutation.
 async fn answers(
     program: &Program,
     subjects: &[Subject],
@@ -196,7 +196,7 @@ async fn answers(
             let mut base = subject.object.clone();
             if *operation != Operation::Create {
                 if !subject.facts.verbs.contains(&"get") {
-                    // Reviews are asked, and not stored.
+                    // Reviews are not stored.
                     break;
                 }
                 if stored.is_none() {
@@ -220,7 +220,7 @@ async fn create(client: &Client, subject: &Subject) -> Result<Value> {
     Ok(serde_json::from_slice(&stored)?)
 }
 
-/// A difference without numbers and quoted values, which tell one change from another.
+/// A difference without numbers and quoted values, so that similar ones group together.
 fn signature(difference: &str) -> String {
     let unquoted = difference.split('"').step_by(2).flat_map(str::chars);
     unquoted.filter(|c| !c.is_ascii_digit()).collect()

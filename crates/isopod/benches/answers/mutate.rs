@@ -5,15 +5,15 @@ use isopod_api::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// Texts that few fields take.
+/// Strings that few fields accept.
 const ODD_TEXTS: [&str; 4] = ["Bogus", "Not_valid!", "", "a/b"];
 const ODD_NUMBERS: [i64; 6] = [-1, 0, 1, 70_000, 1 << 31, 1 << 40];
 /// Longer than any name may be.
 const LONG: usize = 300;
-/// Values of other fields of the same name that are tried: they are how a field of an enumeration gets its other values.
+/// How many values of same-named fields are tried; this covers the other values of an enum.
 const OTHERS_MAX: usize = 6;
 
-/// A value put at a place, or, with none, the place removed.
+/// Sets a field to a value, or removes it.
 #[derive(Clone, Debug)]
 pub(crate) struct Mutation {
     /// Where, as a JSON pointer.
@@ -35,12 +35,12 @@ impl fmt::Display for Mutation {
 }
 
 impl Mutation {
-    /// The change that changes nothing.
+    /// The identity mutation.
     pub(crate) fn none() -> Self {
         Self { at: String::new(), value: None }
     }
 
-    /// The object with the change. An object that lacks the place stays as it is.
+    /// The mutated object; unchanged if it lacks the field.
     pub(crate) fn of(&self, object: &Value) -> Value {
         let mut out = object.clone();
         let Some((parent, name)) = self.at.rsplit_once('/') else { return out };
@@ -89,7 +89,7 @@ impl Pool {
     }
 }
 
-/// All changes of an object. Its type and name stay.
+/// All mutations of an object, except of its type and name.
 pub(crate) fn mutations(object: &Value, pool: &Pool) -> Vec<Mutation> {
     let mut out = Vec::new();
     for (key, value) in object.as_object().into_iter().flatten() {

@@ -8,7 +8,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use serde_json::json;
 use std::time::{Duration, Instant};
 
-/// Requests at once.
+/// Concurrent requests.
 const CONCURRENCY: usize = 64;
 /// Pods that are read.
 const PODS: usize = 10_000;
@@ -18,19 +18,19 @@ const CREATES: usize = 3_000;
 const WATCHERS: usize = 100;
 const EVENTS: usize = 1_000;
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Less than a pod takes in a list, and in one that is compressed.
+/// Lower bounds of a pod's size in a list, uncompressed and compressed.
 const POD_BYTES_MIN: usize = 500;
 const POD_PACKED_BYTES_MIN: usize = 20;
 /// What Kubernetes' own components ask for, and what client-go allows by default.
 const PROTOBUF: (&str, &str) = ("accept", "application/vnd.kubernetes.protobuf");
 const GZIP: (&str, &str) = ("accept-encoding", "gzip");
 
-/// One figure: a rate, taken some times.
+/// A workload whose rate is measured.
 pub(crate) struct Load {
     pub(crate) what: &'static str,
-    /// How many times upstream's rate, if there is a budget.
+    /// The budget as a multiple of upstream's rate, if there is one.
     pub(crate) budget: Option<u32>,
-    /// How many there are in one run.
+    /// Operations per round.
     pub(crate) times: usize,
     pub(crate) run: fn(Client, usize) -> BoxFuture<'static, Result<f64>>,
 }
@@ -101,7 +101,7 @@ async fn namespace(client: &Client, name: &str) -> Result<()> {
     client.must("POST", &accounts, account.to_string().into()).await.map(drop)
 }
 
-/// Runs requests, some at once; gives how many were answered in a second.
+/// Runs requests concurrently, and returns responses per second.
 async fn rate<F: Future<Output = Result<Bytes>>>(
     count: usize,
     at_once: usize,
@@ -140,7 +140,7 @@ async fn lists(client: Client, headers: &[(&str, &str)]) -> Result<f64> {
     let one = |_| {
         let client = client.clone();
         async move {
-            // Neither kept nor unpacked: the client is not what is measured.
+            // Neither stored nor decompressed, since the client is not being measured.
             let mut list = client.stream(&pods("read"), headers).await?;
             let mut bytes = 0;
             while let Some(piece) = list.next().await? {
@@ -160,8 +160,7 @@ async fn creates(client: Client, round: usize) -> Result<f64> {
     create(&client, &place, CREATES).await
 }
 
-/// Reads a watch until all pods have come. A server may end a slow client's watch: it is reopened, and
-/// begins with what is there.
+/// Reads a watch until all pods have arrived. If the server closes a slow watch, it is reopened from the current state.
 async fn follow(client: Client, path: String, mut stream: ApiResponse) -> Result<()> {
     let mut seen = 0;
     while seen < EVENTS {

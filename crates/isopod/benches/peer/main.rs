@@ -16,12 +16,12 @@ use load::{LOADS, Load};
 use server::{Server, ours, programs};
 use std::time::Duration;
 
-/// How often each figure is taken from each.
+/// Rounds per measurement and server.
 const ROUNDS: usize = 5;
-/// How long taking one may last.
+/// Timeout for one round.
 const FIGURE_MAX: Duration = Duration::from_secs(60);
 
-/// What was taken of one program.
+/// The results of one program.
 #[derive(Default)]
 struct Measurements {
     /// Operations per second, and the server's CPU time per operation in µs.
@@ -36,7 +36,7 @@ fn median(mut values: Vec<f64>) -> f64 {
     values[values.len() / 2]
 }
 
-/// Prints what ours has, and beside it upstream's, and how many times the one is the other.
+/// Prints isopod's value, upstream's, and their ratio.
 fn beside(values: &[f64], ratio: fn(f64, f64) -> f64) {
     values.iter().for_each(|value| print!("{value:>12.1}"));
     if let [ours, theirs] = values {
@@ -75,7 +75,7 @@ async fn compare(words: &[String]) -> Result<()> {
     let mut taken: Vec<Measurements> = servers.iter().map(|_| Measurements::default()).collect();
     for load in &loads {
         let mut rounds = vec![Vec::new(); servers.len()];
-        // In turns, since what else a virtual machine's host does changes from one minute to the next.
+        // The servers alternate, since the load on a VM's host varies from minute to minute.
         for round in 0..ROUNDS {
             for ((name, server, _), rounds) in servers.iter().zip(&mut rounds) {
                 rounds

@@ -11,13 +11,13 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// An address of the namespace; upstream's server may not say that it has one of loopback.
+/// An address in the network namespace; upstream refuses to advertise loopback.
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 168, 99, 1);
 /// The first of the three ports that the next server has.
 static PORTS: AtomicU16 = AtomicU16::new(6443);
 /// Connections of the client.
 const CONNECTIONS: usize = 4;
-/// How long both may take to begin.
+/// Startup timeout for the store and the API server.
 const START_MAX: Duration = Duration::from_secs(60);
 
 /// What to start: programs with the arguments that come first.
@@ -51,7 +51,7 @@ pub(crate) fn programs() -> Result<[Program; 2]> {
     Ok([ours(), Program { name: "upstream", etcd: (etcd, &[]), api: (theirs, &[]) }])
 }
 
-/// Both of them. Dropping it ends them and removes their data.
+/// A store and an API server. Dropping it stops them and removes their data.
 pub(crate) struct Server {
     pub(crate) client: Client,
     processes: Processes,
@@ -147,7 +147,7 @@ impl Server {
         Ok(Server { client, processes, _directory: directory })
     }
 
-    /// What both have taken.
+    /// The resource usage of both processes.
     pub(crate) fn usage(&self) -> Result<Usage> {
         let mut sum = Usage::default();
         for process in &self.processes.0 {

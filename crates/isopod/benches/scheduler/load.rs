@@ -10,14 +10,14 @@ use serde_json::{Value, json};
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-/// Requests at once.
+/// Concurrent requests.
 const CONCURRENCY: usize = 128;
 /// Longest wait for the next pod to be bound.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// How often a pod comes besides.
+/// Interval between background pods.
 const BESIDE: Duration = Duration::from_millis(200);
 
-/// How pods got their nodes.
+/// Scheduling throughput and latency.
 pub(crate) struct BindingStats {
     pub(crate) pods: usize,
     /// Per second, from the first creation to the last binding.
@@ -71,10 +71,10 @@ struct Metadata {
     name: String,
 }
 
-/// Pods that have a node. The server tells of one once it has, and not before.
+/// Watches bound pods; a pod first appears when it is bound.
 const BOUND: &str = "/api/v1/pods?watch=1&fieldSelector=spec.nodeName!%3D";
 
-/// Waits until as many pods whose names begin so have a node; gives when each had.
+/// Waits until enough pods with the name prefix are bound, and returns when each was.
 async fn watch(
     client: Client,
     mut events: ApiResponse,
@@ -84,11 +84,11 @@ async fn watch(
     let (mut seen, mut rest) = (HashMap::with_capacity(count), BytesMut::new());
     let mut last = Instant::now();
     while seen.len() < count {
-        // Others are bound besides, and say nothing about these.
+        // Background pods are bound too, and do not reset the timeout.
         let frame = tokio::time::timeout(PATIENCE.saturating_sub(last.elapsed()), events.next()).await;
         let frame = frame.with_context(|| format!("{} of {count} pods are bound", seen.len()))?;
         let Some(frame) = frame? else {
-            // A watch that lags behind is ended. A new one begins with all that there are.
+            // The server closes a watch that lags. A new one starts with all existing pods.
             events = client.stream(BOUND, JSON).await?;
             rest.clear();
             continue;

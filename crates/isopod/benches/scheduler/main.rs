@@ -24,7 +24,7 @@ use wire::{Client, Usage};
 
 /// Connections of the client.
 const CONNECTIONS: usize = 4;
-/// How long the server may take to begin.
+/// Startup timeout.
 const START_MAX: Duration = Duration::from_secs(30);
 /// Number of pods in the cluster whose memory usage is reported.
 const PODS_MANY: usize = 150_000;

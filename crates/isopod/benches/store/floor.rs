@@ -27,7 +27,7 @@ const OK: u8 = 0x88;
 const BLOCK_BYTES: usize = 4096;
 const FILE_BYTES: usize = 64 << 20;
 
-/// Answers in a second, for one client: at once, and after a write that is synced.
+/// Responses per second for one client: immediate, and after a synced write.
 pub(crate) async fn rates(time: Duration) -> Result<[f64; 2]> {
     Ok([rate(false, time).await?, rate(true, time).await?])
 }
@@ -77,12 +77,12 @@ fn frame(kind: u8, flags: u8, stream: [u8; 4], payload: &[u8]) -> Vec<u8> {
     [&length[1..], &[kind, flags], &stream, payload].concat()
 }
 
-/// Reads once, and gives the answers to all requests that have ended; none once the client has gone.
+/// Reads once, and returns the responses to all complete requests; `None` once the client has disconnected.
 fn answers(stream: &mut TcpStream, received: &mut Vec<u8>) -> Result<Option<Vec<u8>>> {
     let mut piece = [0; 16 << 10];
     let count = match stream.read(&mut piece) {
         Ok(count) if count > 0 => count,
-        // It may well go without a word.
+        // The client may disconnect without GOAWAY.
         _ => return Ok(None),
     };
     received.extend_from_slice(&piece[..count]);

@@ -7,9 +7,9 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How long members may take to begin.
+/// Startup timeout.
 const START_MAX: Duration = Duration::from_secs(60);
-/// How often they are asked whether they have.
+/// Polling interval during startup.
 const LOOK: Duration = Duration::from_millis(5);
 const QUOTA_BYTES: u64 = 8 << 30;
 
@@ -88,7 +88,7 @@ impl Group {
         Ok(())
     }
 
-    /// Ends a member at once.
+    /// Kills a member.
     pub(crate) fn kill(&mut self, n: usize) -> Result<()> {
         if let Some(mut process) = self.members[n].1.take() {
             process.kill()?;
@@ -120,8 +120,8 @@ impl Group {
         anyhow::bail!("nobody leads")
     }
 
-    /// Waits until a member that runs knows another leader than the one that is gone, and has written something. Nobody
-    /// is asked to write before, since such a request may wait for its whole time limit.
+    /// Waits until a running member reports a new leader, and then for a write. Writing earlier could block for the
+    /// request's whole timeout.
     pub(crate) async fn leader_after(&self, gone: u64, limit: Duration) -> Result<()> {
         let running = self.members.iter().zip(&self.stores).filter(|((_, process), _)| process.is_some());
         let writes = running.map(|(_, store)| {
@@ -137,7 +137,7 @@ impl Group {
         Ok(())
     }
 
-    /// Where the leader is asked.
+    /// The leader's client URL.
     pub(crate) async fn leader_url(&self) -> Result<String> {
         Ok(self.endpoints[self.leader().await?.0].clone())
     }

@@ -7,8 +7,8 @@ use prost::Message;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-/// Sends a request for a while, always `clients` at once on as many connections as there may be, and says how many
-/// were answered in a second. Whether the answer is a good one it does not see: ask once before.
+/// Repeats a request with `clients` in flight, on as many connections as possible, and returns responses per second.
+/// Responses are not checked, so send the request once beforehand.
 pub(crate) async fn run(
     url: &str,
     method: &str,

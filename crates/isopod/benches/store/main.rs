@@ -17,9 +17,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// How often each figure is taken from each.
+/// Rounds per measurement and server.
 const ROUNDS: usize = 3;
-/// How long the least that a server can do is measured.
+/// Duration of the baseline measurement with a minimal server.
 const FLOOR_TIME: Duration = Duration::from_secs(2);
 /// How often a leader is killed.
 const ELECTIONS: usize = 5;
@@ -92,7 +92,7 @@ async fn memory(programs: &[Program; 2]) -> Result<()> {
     Ok(())
 }
 
-/// What etcd's own client says of each store.
+/// Runs etcdctl's performance check against each store.
 async fn checks(programs: &[Program; 2]) -> Result<()> {
     for program in programs {
         let group = Group::start(program, 1).await?;
@@ -101,7 +101,7 @@ async fn checks(programs: &[Program; 2]) -> Result<()> {
             command.env("ETCDCTL_API", "3").args(["--endpoints", &group.leader_url().await?, "check", check]);
             let output = tokio::task::spawn_blocking(move || command.output()).await??;
             let text = String::from_utf8_lossy(&output.stdout).into_owned();
-            // Before its findings it draws how far it is, on one line.
+            // The findings follow a progress bar on the same line.
             let findings = ["PASS: ", "FAIL: "].map(|found| text.find(found)).into_iter().flatten().min();
             let findings = &text[findings.context("etcdctl found nothing out")?..];
             println!("\netcdctl check {check}, {}:\n{}", program.version()?, findings.trim_end());

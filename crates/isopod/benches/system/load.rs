@@ -14,7 +14,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// Requests at once.
+/// Concurrent requests.
 const CONCURRENCY: usize = 16;
 const CREATES: usize = 10_000;
 const GETS: usize = 20_000;

@@ -33,7 +33,7 @@ fn field(path: &str, name: &str) -> Result<u64> {
     Ok(line.trim_start_matches(':').split_whitespace().next().context("a number")?.parse()?)
 }
 
-/// Memory, processor and disk of a server that has nothing to do.
+/// Memory, CPU and disk writes of an idle server.
 pub(crate) fn idle(cluster: &Cluster, report: &mut Report) -> Result<()> {
     wait(SETTLE_SECONDS);
     let pid = cluster.pid()?;
@@ -60,11 +60,11 @@ pub(crate) fn pod_start(cluster: &Cluster, report: &mut Report) -> Result<()> {
 
 /// Pods of the crowd: as many as a node takes by default, but for what runs there anyway.
 const CROWD: u32 = 100;
-/// Time between questions for metrics, as metrics-server and autoscalers ask.
+/// Interval between metrics requests, as from metrics-server and autoscalers.
 const ASKED_SECONDS: u64 = 15;
 const QUESTIONS: u64 = 10;
 
-/// What it costs the server to tell what many pods use: beyond what the same pods cost when nobody asks.
+/// The extra cost of serving metrics for many pods, compared with the same pods without requests.
 pub(crate) fn metrics(cluster: &Cluster, report: &mut Report) -> Result<()> {
     let image = format!("--image={IMAGE}");
     let replicas = format!("--replicas={CROWD}");

@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::io::BufReader;
 use tokio::net::TcpStream;
 
-/// With the C library's, the client would take a good part of the machine.
+/// With glibc's allocator the client would use a large share of the CPU.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -48,7 +48,7 @@ pub(crate) struct Client {
 async fn connect(address: SocketAddr, tls: &Arc<rustls::ClientConfig>) -> Result<SendRequest<Bytes>> {
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
-    // TLS asks for a few kilobytes at a time.
+    // TLS reads only a few kilobytes at a time.
     let stream = BufReader::with_capacity(READ_BYTES, stream);
     let name = ServerName::IpAddress(address.ip().into());
     let stream = tokio_rustls::TlsConnector::from(tls.clone()).connect(name, stream).await?;
@@ -79,7 +79,7 @@ impl Client {
         let tls = Arc::new(tls);
         let mut opened = Vec::new();
         for _ in 0..connections {
-            // A server that has no store yet may accept, and say nothing.
+            // A server without a store yet may accept the connection and never respond.
             let connected = tokio::time::timeout(CONNECT_MAX, connect(address, &tls)).await;
             opened.push(connected.context("no handshake")?.context("connect")?);
         }
@@ -112,7 +112,7 @@ impl Client {
         Ok(ApiResponse { status: head.status.as_u16(), body })
     }
 
-    /// A request and the bytes of its answer, whatever its status.
+    /// Sends a request, and returns the status and the body.
     pub(crate) async fn ask(&self, method: &str, path: &str, body: Bytes) -> Result<(u16, Bytes)> {
         let mut answer = self.send(method, path, JSON, body).await?;
         let mut pieces = Vec::new();
@@ -129,7 +129,7 @@ impl Client {
         Ok(answer)
     }
 
-    /// An answer that goes on.
+    /// Sends a request whose response is streamed.
     pub(crate) async fn stream(&self, path: &str, headers: &[(&str, &str)]) -> Result<ApiResponse> {
         let answer = self.send("GET", path, headers, Bytes::new()).await?;
         ensure!(answer.status < 300, "GET {path}: {}", answer.status);
@@ -137,7 +137,7 @@ impl Client {
     }
 }
 
-/// An answer whose body is still to come.
+/// A response with a streamed body.
 pub(crate) struct ApiResponse {
     status: u16,
     body: h2::RecvStream,
@@ -148,7 +148,7 @@ impl ApiResponse {
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>> {
         let piece = match self.body.data().await.transpose() {
             Ok(Some(piece)) => piece,
-            // So a server ends that has answered before it has read all of the request.
+            // A server resets the stream with NO_ERROR if it responds before reading the whole request.
             Err(error) if error.reason() != Some(h2::Reason::NO_ERROR) => return Err(error.into()),
             _ => return Ok(None),
         };
@@ -157,7 +157,7 @@ impl ApiResponse {
     }
 }
 
-/// What a process has taken of the machine.
+/// The resource usage of a process.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Usage {
     pub(crate) cpu_seconds: f64,
