@@ -1,7 +1,8 @@
 //! S3 requests: list, put, get and delete.
 
+use isopod_backoff::Backoff;
 use super::error::explain;
-use super::sign::{self, encode, hash, query};
+use super::sign::{self, encode_path, hash, query};
 use super::{Error, Location, Lookup, xml};
 use crate::error::Error as Failure;
 use crate::place::ListedFile;
@@ -20,7 +21,7 @@ const ANSWER_BYTES_MAX: usize = 8 << 20;
 /// Attempts per request, for network errors and busy servers.
 const TRIES: u32 = 4;
 /// Delay before the first retry; it doubles with each further one.
-const PAUSE: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Read timeout, which includes the time to upload a part.
 const SILENCE_MAX: Duration = Duration::from_secs(300);
@@ -232,23 +233,22 @@ impl<'a> Client<'a> {
 
     /// Sends a request, retrying transient failures. An error status is returned as an error.
     async fn send(&self, call: Call<'_>) -> Result<Response, Error> {
-        let mut pause = PAUSE;
+        let mut backoff = Backoff::new(RETRY_DELAY, Duration::MAX);
         for attempt in 1.. {
             let outcome = self.once(&call).await;
-            let (error, passing) = match outcome {
+            let (error, transient) = match outcome {
                 Ok(answer) if answer.status().is_success() => return Ok(answer),
                 Ok(answer) => {
                     let status = answer.status();
-                    let passing = status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
-                    (explain(status, &read(answer).await.unwrap_or_default()), passing)
+                    let transient = status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
+                    (explain(status, &read(answer).await.unwrap_or_default()), transient)
                 }
                 Err(error) => (error.into(), true),
             };
-            if !passing || attempt >= TRIES {
+            if !transient || attempt >= TRIES {
                 return Err(error);
             }
-            tokio::time::sleep(pause).await;
-            pause *= 2;
+            tokio::time::sleep(backoff.next_delay()).await;
         }
         unreachable!("the last try returns")
     }
@@ -259,7 +259,7 @@ impl<'a> Client<'a> {
             path.push_str(&self.location.bucket);
             path.push('/');
         }
-        path.push_str(&encode(call.key, b"/"));
+        path.push_str(&encode_path(call.key));
         let scheme = if self.location.endpoint.starts_with("http://") { "http" } else { "https" };
         let mut url = format!("{scheme}://{}{path}", self.host);
         if !call.query.is_empty() {

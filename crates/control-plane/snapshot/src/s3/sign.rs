@@ -3,6 +3,7 @@
 //!
 //! Source: "Authenticating Requests: Using the Authorization Header" in the Amazon S3 API reference.
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use super::Credentials;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -44,23 +45,23 @@ fn mac(key: &[u8], text: &str) -> Vec<u8> {
     hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), text.as_bytes()).as_ref().to_vec()
 }
 
-/// Encodes everything but letters, digits and `-._~`, and the characters of `also`.
-pub(crate) fn encode(text: &str, also: &[u8]) -> String {
-    let mut encoded = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) || also.contains(&byte) {
-            encoded.push(char::from(byte));
-        } else {
-            encoded.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    encoded
+/// The bytes that Signature Version 4 percent-encodes: all but letters, digits and `-._~`.
+const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+const RESERVED_IN_PATH: &AsciiSet = &RESERVED.remove(b'/');
+
+/// Percent-encodes an object key, keeping its slashes.
+pub(crate) fn encode_path(text: &str) -> String {
+    utf8_percent_encode(text, RESERVED_IN_PATH).to_string()
+}
+
+fn encode(text: &str) -> String {
+    utf8_percent_encode(text, RESERVED).to_string()
 }
 
 /// The canonical query string, used for both signing and sending.
 pub(crate) fn query(pairs: &[(String, String)]) -> String {
     let mut encoded: Vec<(String, String)> =
-        pairs.iter().map(|(name, value)| (encode(name, b""), encode(value, b""))).collect();
+        pairs.iter().map(|(name, value)| (encode(name), encode(value))).collect();
     encoded.sort();
     let pairs: Vec<String> = encoded.into_iter().map(|(name, value)| format!("{name}={value}")).collect();
     pairs.join("&")
@@ -187,13 +188,13 @@ mod tests {
 
     #[test]
     fn what_is_encoded() {
-        assert_eq!(encode("a/b c+ü~", b"/"), "a/b%20c%2B%C3%BC~");
+        assert_eq!(encode_path("a/b c+ü~"), "a/b%20c%2B%C3%BC~");
         assert_eq!(
             query(&pairs(&[("b", "x/y"), ("a", ""), ("a-", "1"), ("B", "&")])),
             "B=%26&a=&a-=1&b=x%2Fy"
         );
         // The documented key is encoded as the example has it.
-        assert_eq!(encode("/test$file.text", b"/"), "/test%24file.text");
+        assert_eq!(encode_path("/test$file.text"), "/test%24file.text");
     }
 
     #[test]
