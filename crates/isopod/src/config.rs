@@ -8,13 +8,13 @@ use crate::flags::{Overlay, ParsedFlags, ServerArgs, config_file, proxy_mode};
 use addresses::{by_family, nth, ranges};
 use anyhow::{Context, Result, anyhow, bail};
 use ipnet::IpNet;
+use isopod_api::duration;
 use isopod_membership::Join;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 pub(crate) use addresses::{everywhere, list, node_addresses};
-pub(crate) use isopod_api::duration::parse as duration;
 pub(crate) use quota::Quota;
 
 /// The configuration of `isopod server`: its flags, and the values that are computed from them.
@@ -116,7 +116,7 @@ impl Config {
             join: join(flags.server.clone(), flags.token.as_deref())?,
             proxy_mode: proxy_mode(flags.network.proxy_mode.as_deref())?,
             overlay: flags.network.overlay()?,
-            node_monitor_grace_period: duration(&flags.node_monitor_grace_period)
+            node_monitor_grace_period: duration::parse(&flags.node_monitor_grace_period)
                 .context("--node-monitor-grace-period")?,
             node_name,
             data_dir,

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 
 use crate::access::AccessFlags;
-use crate::config::duration;
+use isopod_api::duration;
 
 /// Maximum token lifetime that the server allows.
 const TTL_MAX: Duration = Duration::from_secs(12 * 60 * 60);
@@ -64,7 +64,7 @@ async fn open(path: &Path) -> Result<()> {
 
 /// Runs the command.
 pub(crate) async fn run(args: ConsoleArgs) -> Result<()> {
-    let ttl = duration(&args.ttl).map_err(anyhow::Error::msg).context("--ttl")?;
+    let ttl = duration::parse(&args.ttl).context("--ttl")?;
     if ttl.as_secs() == 0 || ttl > TTL_MAX {
         bail!("--ttl: must be at least 1s and at most 12h");
     }

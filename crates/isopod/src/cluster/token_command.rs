@@ -1,9 +1,9 @@
 //! `isopod token create|list|delete`.
 
-use crate::config::duration;
 use crate::flags::Directories;
 use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
+use isopod_api::duration;
 use isopod_client::{Clock, SystemClock};
 use isopod_membership::tokens;
 use std::time::Duration;
@@ -47,7 +47,7 @@ pub(crate) async fn run(args: TokenArgs) -> Result<()> {
     let client = crate::admin::admin_client(data_dir).await?;
     match &args.command {
         TokenCommand::Create { node, ttl } => {
-            let ttl = duration(ttl).map_err(anyhow::Error::msg).context("--ttl")?;
+            let ttl = duration::parse(ttl).context("--ttl")?;
             if ttl.is_zero() || ttl > TTL_MAX {
                 bail!("--ttl: must be greater than 0 and at most one week (168h)");
             }

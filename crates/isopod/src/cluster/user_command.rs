@@ -1,9 +1,9 @@
 //! `isopod user add|renew|list|remove`: expiring user kubeconfigs.
 
 use crate::access::{Access, AccessFlags};
-use crate::config::duration;
 use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
+use isopod_api::duration;
 use isopod_membership::people::{self, Cluster, Login, RoleGrant};
 use std::net::IpAddr;
 use std::time::Duration;
@@ -72,7 +72,7 @@ fn life(text: &str) -> Result<Duration> {
     let days = text.strip_suffix('d').and_then(|days| days.parse::<u64>().ok()?.checked_mul(DAY_SECONDS));
     match days {
         Some(seconds) => Ok(Duration::from_secs(seconds)),
-        None => duration(text)
+        None => duration::parse(text)
             .ok()
             .with_context(|| format!("--for: {text:?} is not a duration such as 30d or 12h")),
     }

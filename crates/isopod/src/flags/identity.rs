@@ -56,7 +56,7 @@ fn time(flag: &str, given: Option<&str>, default: Duration) -> Result<Duration> 
     match given {
         None => Ok(default),
         Some("0") => Ok(Duration::ZERO),
-        Some(text) => duration::parse(text).map_err(anyhow::Error::msg).with_context(|| format!("--{flag}")),
+        Some(text) => duration::parse(text).with_context(|| format!("--{flag}")),
     }
 }
 

@@ -125,7 +125,7 @@ pub(crate) struct Flags {
     #[arg(long, value_name = "FILE", help_heading = "Kubelet connections")]
     kubelet_certificate_authority: Option<PathBuf>,
     /// How long to retain events
-    #[arg(long, default_value = "1h", value_parser = crate::config::duration)]
+    #[arg(long, default_value = "1h", value_parser = isopod_api::duration::parse)]
     #[arg(value_name = "DURATION", help_heading = "API server")]
     event_ttl: std::time::Duration,
     /// Accepted for compatibility; false has no effect and is logged, since Pod Security admission decides whether

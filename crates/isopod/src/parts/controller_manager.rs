@@ -82,21 +82,21 @@ pub(crate) struct Flags {
     #[arg(long, value_name = "FILE", help_heading = "Certificate signing")]
     cluster_signing_kubelet_serving_key_file: Option<PathBuf>,
     /// Maximum lifetime of signed certificates
-    #[arg(long, default_value = "8760h", value_parser = crate::config::duration)]
+    #[arg(long, default_value = "8760h", value_parser = isopod_api::duration::parse)]
     #[arg(value_name = "DURATION", help_heading = "Certificate signing")]
     cluster_signing_duration: std::time::Duration,
     #[command(flatten)]
     election: ElectionFlags,
     /// How long a node may miss heartbeats before it is marked Unknown
-    #[arg(long, default_value = "50s", value_parser = crate::config::duration)]
+    #[arg(long, default_value = "50s", value_parser = isopod_api::duration::parse)]
     #[arg(value_name = "DURATION", help_heading = "Node lifecycle")]
     node_monitor_grace_period: std::time::Duration,
     /// Interval between node health checks
-    #[arg(long, default_value = "5s", value_parser = crate::config::duration)]
+    #[arg(long, default_value = "5s", value_parser = isopod_api::duration::parse)]
     #[arg(value_name = "DURATION", help_heading = "Node lifecycle")]
     node_monitor_period: std::time::Duration,
     /// Interval between evaluations of an HPA's metrics
-    #[arg(long, default_value = "15s", value_parser = crate::config::duration)]
+    #[arg(long, default_value = "15s", value_parser = isopod_api::duration::parse)]
     #[arg(value_name = "DURATION", help_heading = "Horizontal Pod Autoscaler (HPA)")]
     horizontal_pod_autoscaler_sync_period: std::time::Duration,
     /// Relative deviation of a metric from its target that does not trigger scaling
@@ -104,15 +104,15 @@ pub(crate) struct Flags {
     #[arg(value_name = "RATIO", help_heading = "Horizontal Pod Autoscaler (HPA)")]
     horizontal_pod_autoscaler_tolerance: f64,
     /// Stabilization window for scaling down: the highest recommendation within it applies
-    #[arg(long, default_value = "5m", value_parser = crate::config::duration)]
+    #[arg(long, default_value = "5m", value_parser = isopod_api::duration::parse)]
     #[arg(value_name = "DURATION", help_heading = "Horizontal Pod Autoscaler (HPA)")]
     horizontal_pod_autoscaler_downscale_stabilization: std::time::Duration,
     /// Period after a pod starts during which its CPU usage counts only once it is ready
-    #[arg(long, default_value = "5m", value_parser = crate::config::duration)]
+    #[arg(long, default_value = "5m", value_parser = isopod_api::duration::parse)]
     #[arg(value_name = "DURATION", help_heading = "Horizontal Pod Autoscaler (HPA)")]
     horizontal_pod_autoscaler_cpu_initialization_period: std::time::Duration,
     /// Period after a pod starts during which a change to unready is treated as never having been ready
-    #[arg(long, default_value = "30s", value_parser = crate::config::duration)]
+    #[arg(long, default_value = "30s", value_parser = isopod_api::duration::parse)]
     #[arg(value_name = "DURATION", help_heading = "Horizontal Pod Autoscaler (HPA)")]
     horizontal_pod_autoscaler_initial_readiness_delay: std::time::Duration,
     /// Number of terminated pods to keep before the oldest are garbage collected

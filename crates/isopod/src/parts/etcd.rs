@@ -146,9 +146,7 @@ fn auto_compaction(flags: &Flags) -> Result<isopod_etcd::AutoCompaction> {
         // A bare number counts hours, as upstream has it.
         "periodic" => match text.parse::<u64>() {
             Ok(hours) => Ok(AutoCompaction::Periodic(std::time::Duration::from_secs(hours * 3600))),
-            Err(_) => Ok(AutoCompaction::Periodic(
-                crate::config::duration(text).map_err(anyhow::Error::msg).with_context(bad)?,
-            )),
+            Err(_) => Ok(AutoCompaction::Periodic(isopod_api::duration::parse(text).with_context(bad)?)),
         },
         "revision" => Ok(AutoCompaction::Revision(text.parse().with_context(bad)?)),
         other => bail!("--auto-compaction-mode: {other:?} must be periodic or revision"),
@@ -242,7 +240,7 @@ async fn bootstrap(
 fn auth_token(option: &str) -> Result<isopod_etcd::AuthToken> {
     let options =
         isopod_etcd::TokenOptions::parse(option).with_context(|| format!("--auth-token: {option:?}"))?;
-    let duration = |text: &str| crate::config::duration(text).ok();
+    let duration = |text: &str| isopod_api::duration::parse(text).ok();
     let clock = std::sync::Arc::new(|| SystemClock.now().as_second());
     options.load(|path| std::fs::read(path), duration, clock).context("--auth-token")
 }

@@ -17,7 +17,7 @@ pub(super) struct Features {
     experimental_initial_corrupt_check: bool,
     /// Interval between the leader's corruption checks of all members; 0s disables them
     #[arg(long, alias = "experimental-corrupt-check-time")]
-    #[arg(default_value = "0s", value_parser = crate::config::duration)]
+    #[arg(default_value = "0s", value_parser = isopod_api::duration::parse)]
     #[arg(value_name = "DURATION", help_heading = "Corruption checks")]
     corrupt_check_time: Duration,
     /// Compare the members' hashes after compactions; same as the CompactHashCheck feature gate
@@ -27,7 +27,7 @@ pub(super) struct Features {
     experimental_compact_hash_check_enabled: bool,
     /// Interval between compaction hash checks
     #[arg(long, alias = "experimental-compact-hash-check-time")]
-    #[arg(default_value = "1m", value_parser = crate::config::duration)]
+    #[arg(default_value = "1m", value_parser = isopod_api::duration::parse)]
     #[arg(value_name = "DURATION", help_heading = "Corruption checks")]
     compact_hash_check_time: Duration,
     /// Accepted: leases are always checkpointed
@@ -38,7 +38,7 @@ pub(super) struct Features {
     _lease_checkpoint_persist: bool,
     /// Idle time after which a watch that requested progress notifications receives one
     #[arg(long, alias = "experimental-watch-progress-notify-interval")]
-    #[arg(default_value = "10m", value_parser = crate::config::duration)]
+    #[arg(default_value = "10m", value_parser = isopod_api::duration::parse)]
     #[arg(value_name = "DURATION", help_heading = "Member")]
     watch_progress_notify_interval: Duration,
     /// Raft entries kept in memory for slow followers; overrides --snapshot-count [default: --snapshot-count]

@@ -20,7 +20,7 @@ pub(crate) struct Placing {
     #[arg(value_name = "LIST", help_heading = "CPU, memory and topology managers")]
     cpu_manager_policy_options: Vec<String>,
     /// Interval at which the CPU manager reconciles running containers [default: 10s]
-    #[arg(long, value_parser = crate::config::duration)]
+    #[arg(long, value_parser = isopod_api::duration::parse)]
     #[arg(value_name = "DURATION", help_heading = "CPU, memory and topology managers")]
     cpu_manager_reconcile_period: Option<Duration>,
     /// Memory manager policy; Static allocates the memory of Guaranteed containers from as few NUMA nodes as possible

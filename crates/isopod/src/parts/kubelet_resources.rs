@@ -139,7 +139,7 @@ impl Resources {
         let known = |t: &Threshold| hard.iter().any(|(name, _)| name == t.signal.name());
         let kept = eviction.thresholds.iter().filter(|t| keep && !known(t)).copied();
         let time = |text: &str| {
-            let time = crate::config::duration(text).map_err(|error| format!("{text:?}: {error}"))?;
+            let time = isopod_api::duration::parse(text).map_err(|error| format!("{text:?}: {error}"))?;
             i64::try_from(time.as_millis()).map_err(|_| format!("{text:?} is too long"))
         };
         let given = thresholds::parse(&hard, &soft, &grace, &reclaim, time).map_err(|why| {

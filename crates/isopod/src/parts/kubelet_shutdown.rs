@@ -9,11 +9,11 @@ use std::time::Duration;
 #[derive(Args, Debug, Clone, Default)]
 pub(crate) struct Shutdown {
     /// How long the node delays shutdown for pods to terminate [default: 0s]
-    #[arg(long, value_parser = crate::config::duration)]
+    #[arg(long, value_parser = isopod_api::duration::parse)]
     #[arg(value_name = "DURATION", help_heading = "Graceful node shutdown")]
     shutdown_grace_period: Option<Duration>,
     /// Final part of --shutdown-grace-period that is reserved for critical pods [default: 0s]
-    #[arg(long, value_parser = crate::config::duration)]
+    #[arg(long, value_parser = isopod_api::duration::parse)]
     #[arg(value_name = "DURATION", help_heading = "Graceful node shutdown")]
     shutdown_grace_period_critical_pods: Option<Duration>,
     /// Grace periods by minimum pod priority, as PRIORITY:SECONDS, e.g. 0:60,100000:10; an alternative to the other two

@@ -31,7 +31,7 @@ pub(crate) struct Tuning {
     #[arg(long, value_parser = bytes, value_name = "SIZE", help_heading = "Container runtime")]
     container_log_max_size: Option<u64>,
     /// How long a pressure condition is still reported after the pressure ends [default: 5m]
-    #[arg(long, value_parser = crate::config::duration, value_name = "DURATION", help_heading = "Eviction")]
+    #[arg(long, value_parser = isopod_api::duration::parse, value_name = "DURATION", help_heading = "Eviction")]
     eviction_pressure_transition_period: Option<Duration>,
     /// IP address of the plain HTTP /healthz endpoint
     #[arg(long, default_value = "127.0.0.1", value_name = "IP", help_heading = "Serving and certificates")]
@@ -48,7 +48,7 @@ pub(crate) struct Tuning {
     #[arg(value_name = "PERCENT", help_heading = "Images and registries")]
     image_gc_low_threshold: Option<u8>,
     /// Minimum time an image must be unused before it is garbage collected [default: 2m]
-    #[arg(long, value_parser = crate::config::duration)]
+    #[arg(long, value_parser = isopod_api::duration::parse)]
     #[arg(value_name = "DURATION", help_heading = "Images and registries")]
     minimum_image_ttl_duration: Option<Duration>,
     /// Maximum number of parallel image pulls [default: 3]
@@ -59,10 +59,10 @@ pub(crate) struct Tuning {
     #[arg(value_name = "BOOL", help_heading = "Images and registries")]
     serialize_image_pulls: Option<bool>,
     /// Interval at which the node status is computed [default: 10s]
-    #[arg(long, value_parser = crate::config::duration, value_name = "DURATION", help_heading = "Node")]
+    #[arg(long, value_parser = isopod_api::duration::parse, value_name = "DURATION", help_heading = "Node")]
     node_status_update_frequency: Option<Duration>,
     /// Interval at which an unchanged node status is reported [default: 5m]
-    #[arg(long, value_parser = crate::config::duration, value_name = "DURATION", help_heading = "Node")]
+    #[arg(long, value_parser = isopod_api::duration::parse, value_name = "DURATION", help_heading = "Node")]
     node_status_report_frequency: Option<Duration>,
     /// Maximum number of processes per pod; -1 means no limit [default: 4096]
     #[arg(long, allow_negative_numbers = true, value_name = "N", help_heading = "Node")]

@@ -1,12 +1,12 @@
 //! S3 requests: list, put, get and delete.
 
-use isopod_backoff::Backoff;
 use super::error::explain;
 use super::sign::{self, encode_path, hash, query};
 use super::{Error, Location, Lookup, xml};
 use crate::error::Error as Failure;
 use crate::place::ListedFile;
 use bytes::Bytes;
+use isopod_backoff::Backoff;
 use isopod_client::{Clock, SystemClock};
 use reqwest::{Method, Response, StatusCode};
 use std::path::Path;
