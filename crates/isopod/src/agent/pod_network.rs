@@ -11,7 +11,7 @@ use isopod_network::cni::{self, Cni};
 use isopod_runtime::Runtime;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tracing::warn;
 

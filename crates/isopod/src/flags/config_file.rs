@@ -44,9 +44,19 @@ fn parse_merged(values: &FlagValues) -> Result<ParsedFlags<ServerArgs>> {
 
 /// The values in a file. A key with null or an empty list is unset.
 pub(super) fn read(document: &Document) -> Result<FlagValues, yaml::Error> {
-    let command = declarations::<ServerArgs>();
-    let flags: Vec<&Arg> = command.get_arguments().filter(|flag| flag.get_long() != Some(CONFIG)).collect();
-    document.to_seed(FileSeed(&flags))
+    document.to().map(|ServerFile(values)| values)
+}
+
+/// A file whose keys are the flags of [`ServerArgs`].
+struct ServerFile(FlagValues);
+
+impl<'de> Deserialize<'de> for ServerFile {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        let command = declarations::<ServerArgs>();
+        let flags: Vec<&Arg> =
+            command.get_arguments().filter(|flag| flag.get_long() != Some(CONFIG)).collect();
+        FileSeed(&flags).deserialize(from).map(Self)
+    }
 }
 
 /// Lists alternatives as serde's errors do.

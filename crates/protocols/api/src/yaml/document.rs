@@ -101,11 +101,8 @@ impl Document {
         self.to_seed(PhantomData::<T>)
     }
 
-    /// As [`Document::to`], with a seed.
-    ///
-    /// # Errors
-    /// If the seed rejects the document; the error names the line.
-    pub fn to_seed<'de, S: DeserializeSeed<'de>>(&'de self, seed: S) -> Result<S::Value, Error> {
+    /// As [`Document::to`], by a seed.
+    pub(crate) fn to_seed<'de, S: DeserializeSeed<'de>>(&'de self, seed: S) -> Result<S::Value, Error> {
         seed.deserialize(&self.root).map_err(|error| {
             let cause = self.lookalikes.cause(error.line());
             error.because(cause)
