@@ -167,7 +167,7 @@ mod tests {
             ("--feature-gates=StopGRPCServiceOnDefrag=true", "unknown feature gate"),
             ("--feature-gates=InitialCorruptCheck", "not NAME=true"),
             ("--max-learners=2", "one learner"),
-            ("--corrupt-check-time=never", "not a time"),
+            ("--corrupt-check-time=never", "not a duration"),
         ] {
             let error = config(&[args]).expect_err(args);
             assert!(format!("{error:#}").contains(words), "{args}: {error:#}");
