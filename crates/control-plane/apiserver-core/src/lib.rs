@@ -10,3 +10,4 @@ pub mod kinds;
 pub mod managedfields;
 pub mod quota;
 pub mod rbac;
+pub mod verb;

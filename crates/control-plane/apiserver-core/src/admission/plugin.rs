@@ -68,7 +68,7 @@ impl View {
 }
 
 /// One phase of a plugin.
-pub type Phase = fn(&mut Request<'_>, &View) -> Result<(), Status>;
+pub type Handler = fn(&mut Request<'_>, &View) -> Result<(), Status>;
 
 /// An admission plugin.
 #[derive(Debug, Clone, Copy)]
@@ -80,9 +80,9 @@ pub struct Plugin {
     /// The stored objects that the plugin needs.
     pub needs: fn(&Request<'_>) -> Vec<Query>,
     /// The mutating phase.
-    pub admit: Option<Phase>,
+    pub admit: Option<Handler>,
     /// The validating phase.
-    pub validate: Option<Phase>,
+    pub validate: Option<Handler>,
 }
 
 impl Plugin {
