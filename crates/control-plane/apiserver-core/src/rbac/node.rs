@@ -8,6 +8,7 @@ use std::collections::{BTreeSet, HashMap};
 use isopod_api::Value;
 
 use super::rule::{Request, Rule};
+use crate::verb::Verb;
 
 /// The types of object that a node can access through its pods.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -332,7 +333,7 @@ fn read_related(
     target: Target,
     request: &Request<'_>,
 ) -> Result<(), NodeDenial> {
-    if !matches!(request.verb, "get" | "list" | "watch") {
+    if !matches!(Verb::from(request.verb), Verb::Get | Verb::List | Verb::Watch) {
         return Err(NodeDenial::Restricted("can only read resources of this type"));
     }
     if !request.subresource.is_empty() {
@@ -347,7 +348,7 @@ fn get_related(
     target: Target,
     request: &Request<'_>,
 ) -> Result<(), NodeDenial> {
-    if request.verb != "get" {
+    if Verb::from(request.verb) != Verb::Get {
         return Err(NodeDenial::Restricted("can only get individual resources of this type"));
     }
     if !request.subresource.is_empty() {
@@ -357,14 +358,14 @@ fn get_related(
 }
 
 fn status_of_claim(graph: &NodeGraph, node: &str, request: &Request<'_>) -> Result<(), NodeDenial> {
-    if !matches!(request.verb, "get" | "update" | "patch") {
+    if !matches!(Verb::from(request.verb), Verb::Get | Verb::Update | Verb::Patch) {
         return Err(NodeDenial::Restricted("can only get/update/patch this type"));
     }
     related(graph, node, Target::Claim, request)
 }
 
 fn attachment(graph: &NodeGraph, node: &str, request: &Request<'_>) -> Result<(), NodeDenial> {
-    if request.verb != "get" || !request.subresource.is_empty() {
+    if Verb::from(request.verb) != Verb::Get || !request.subresource.is_empty() {
         return Err(NodeDenial::Restricted("can only get individual resources of this type"));
     }
     if graph.attachments.get(request.name).is_some_and(|owner| owner == node) {
@@ -375,16 +376,19 @@ fn attachment(graph: &NodeGraph, node: &str, request: &Request<'_>) -> Result<()
 }
 
 fn service_account(graph: &NodeGraph, node: &str, request: &Request<'_>) -> Result<(), NodeDenial> {
-    match (request.subresource, request.verb) {
-        ("token", "create") => related(graph, node, Target::ServiceAccount, request),
-        ("", "get") => related(graph, node, Target::ServiceAccount, request),
+    match (request.subresource, Verb::from(request.verb)) {
+        ("token", Verb::Create) => related(graph, node, Target::ServiceAccount, request),
+        ("", Verb::Get) => related(graph, node, Target::ServiceAccount, request),
         ("", _) => Err(NodeDenial::Restricted("can only get individual service accounts")),
         _ => Err(NodeDenial::Restricted("can only create tokens for individual service accounts")),
     }
 }
 
 fn lease(node: &str, request: &Request<'_>) -> Result<(), NodeDenial> {
-    if !matches!(request.verb, "get" | "create" | "update" | "patch" | "delete") {
+    if !matches!(
+        Verb::from(request.verb),
+        Verb::Get | Verb::Create | Verb::Update | Verb::Patch | Verb::Delete
+    ) {
         return Err(NodeDenial::Restricted("can only get, create, update, patch, or delete a node lease"));
     }
     if request.namespace != "kube-node-lease" {
@@ -393,7 +397,7 @@ fn lease(node: &str, request: &Request<'_>) -> Result<(), NodeDenial> {
         ));
     }
     // On create, the name is in the object, where NodeRestriction checks it.
-    if request.verb != "create" && request.name != node {
+    if Verb::from(request.verb) != Verb::Create && request.name != node {
         return Err(NodeDenial::Restricted(
             "can only access node lease with the same name as the requesting node",
         ));
@@ -405,10 +409,13 @@ fn csi_node(node: &str, request: &Request<'_>) -> Result<(), NodeDenial> {
     if !request.subresource.is_empty() {
         return Err(NodeDenial::Restricted("cannot authorize CSINode subresources"));
     }
-    if !matches!(request.verb, "get" | "create" | "update" | "patch" | "delete") {
+    if !matches!(
+        Verb::from(request.verb),
+        Verb::Get | Verb::Create | Verb::Update | Verb::Patch | Verb::Delete
+    ) {
         return Err(NodeDenial::Restricted("can only get, create, update, patch, or delete a CSINode"));
     }
-    if request.verb != "create" && request.name != node {
+    if Verb::from(request.verb) != Verb::Create && request.name != node {
         return Err(NodeDenial::Restricted(
             "can only access CSINode with the same name as the requesting node",
         ));
@@ -422,9 +429,9 @@ fn resource_slice(rules: &[Rule], node: &str, request: &Request<'_>) -> Result<(
     if !request.subresource.is_empty() {
         return Err(NodeDenial::Restricted("cannot authorize ResourceSlice subresources"));
     }
-    match request.verb {
-        "list" | "watch" | "deletecollection" if selects_own(node, request) => Ok(()),
-        "list" | "watch" | "deletecollection" => Err(NodeDenial::Restricted(
+    match Verb::from(request.verb) {
+        Verb::List | Verb::Watch | Verb::DeleteCollection if selects_own(node, request) => Ok(()),
+        Verb::List | Verb::Watch | Verb::DeleteCollection => Err(NodeDenial::Restricted(
             "can only list/watch/deletecollection resourceslices with spec.nodeName field selector",
         )),
         _ => by_rules(rules, request),
@@ -442,13 +449,13 @@ fn selects_own(node: &str, request: &Request<'_>) -> bool {
 fn own_node(node: &str, request: &Request<'_>) -> Result<(), NodeDenial> {
     let other_node =
         |action| NodeDenial::OtherNode { node: node.to_owned(), action, name: request.name.to_owned() };
-    match (request.verb, request.subresource) {
+    match (Verb::from(request.verb), request.subresource) {
         // NodeRestriction checks the name in the object.
-        ("create", "") => Ok(()),
-        ("get" | "list" | "watch", "") if request.name == node => Ok(()),
-        ("get" | "list" | "watch", "") => Err(other_node("read")),
-        ("update" | "patch", "" | "status") if request.name == node => Ok(()),
-        ("update" | "patch", "" | "status") => Err(other_node("modify")),
+        (Verb::Create, "") => Ok(()),
+        (Verb::Get | Verb::List | Verb::Watch, "") if request.name == node => Ok(()),
+        (Verb::Get | Verb::List | Verb::Watch, "") => Err(other_node("read")),
+        (Verb::Update | Verb::Patch, "" | "status") if request.name == node => Ok(()),
+        (Verb::Update | Verb::Patch, "" | "status") => Err(other_node("modify")),
         _ => Err(NodeDenial::NoRule),
     }
 }
@@ -456,13 +463,13 @@ fn own_node(node: &str, request: &Request<'_>) -> Result<(), NodeDenial> {
 /// A kubelet may read the pods bound to its node, by name or by field selector. NodeRestriction limits which pods it
 /// may write.
 fn pod(graph: &NodeGraph, rules: &[Rule], node: &str, request: &Request<'_>) -> Result<(), NodeDenial> {
-    match (request.verb, request.subresource) {
-        ("get", _) => {
+    match (Verb::from(request.verb), request.subresource) {
+        (Verb::Get, _) => {
             let key = (request.namespace.to_owned(), request.name.to_owned());
             let own = graph.pods.get(&key).is_some_and(|source| source.node == node);
             if own { Ok(()) } else { Err(NodeDenial::Unrelated(node.to_owned())) }
         }
-        ("list" | "watch", "") => {
+        (Verb::List | Verb::Watch, "") => {
             if selects_own(node, request) {
                 Ok(())
             } else {
