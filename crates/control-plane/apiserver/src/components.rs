@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use http_body_util::{BodyExt as _, Limited};
 use isopod_api::{Value, json};
+use isopod_apiserver_core::verb::Verb;
 
 use crate::cache::Prepared;
 use crate::config::Controllers;
@@ -29,7 +30,7 @@ const NAMES: [&str; 3] = ["scheduler", "controller-manager", "etcd-0"];
 
 /// Answers a get or list.
 pub(crate) async fn serve(server: &ApiServer, ctx: &Ctx, resource: &Arc<Resource>) -> Answer {
-    if ctx.info.verb == "get" {
+    if ctx.info.verb == Verb::Get {
         let Some(name) = NAMES.iter().find(|name| **name == ctx.info.name) else {
             return Err(resource.not_found(&ctx.info.name));
         };

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, header};
 use isopod_api::json;
 use isopod_api::status::Status;
+use isopod_apiserver_core::verb::Verb;
 
 use crate::authn::{console_token, x509};
 use crate::body::Body;
@@ -85,7 +86,7 @@ fn unpacked(gzip: &[u8]) -> Vec<u8> {
 
 /// Whether somebody asks for a token.
 pub(crate) fn asks_token(info: &RequestInfo) -> bool {
-    info.path == TOKEN && info.verb == "post"
+    info.path == TOKEN && info.verb == Verb::Post
 }
 
 /// A token for whoever shows a client certificate. It says the same, for `seconds` but never beyond the certificate's end.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use isopod_api::object::child_mut;
 use isopod_api::status::Status;
 use isopod_api::{Value, codec, json};
+use isopod_apiserver_core::verb::Verb;
 
 use crate::body::RequestBody;
 use crate::cache::Filter;
@@ -64,15 +65,18 @@ impl ApiServer {
         resource: &Arc<Resource>,
         body: RequestBody,
     ) -> Answer {
-        let verb = ctx.info.verb.as_str();
+        let verb = &ctx.info.verb;
         let named = ctx.info.named_by_path;
         let fits = match verb {
-            "update" | "patch" => named,
-            "create" => !named,
+            Verb::Update | Verb::Patch => named,
+            Verb::Create => !named,
             _ => true,
         };
-        if !fits || !resource.has_verb(verb) {
-            return Err(resource.refusal(if fits { verb } else { "" }));
+        if !fits {
+            return Err(Status::method_not_allowed());
+        }
+        if !resource.has_verb(verb) {
+            return Err(resource.refusal(verb));
         }
         if let Some(handler) = self.layers.virtual_resource(&resource.facts.group, &resource.facts.plural, "")
         {
@@ -88,14 +92,14 @@ impl ApiServer {
             return Box::pin(subresources::create_binding(self, ctx, resource, body)).await;
         }
         match verb {
-            "get" => self.get(ctx, resource).await,
-            "list" => Box::pin(self.serve_list(ctx, resource)).await,
-            "watch" => Box::pin(self.serve_watch(ctx, resource)).await,
-            "create" => Box::pin(self.serve_create(ctx, resource, body)).await,
-            "update" => Box::pin(self.serve_update(ctx, resource, Part::Object, None, body)).await,
-            "patch" => Box::pin(self.serve_patch(ctx, resource, Part::Object, None, body)).await,
-            "delete" => Box::pin(self.serve_delete(ctx, resource, body)).await,
-            "deletecollection" => Box::pin(self.serve_delete_collection(ctx, resource, body)).await,
+            Verb::Get => self.get(ctx, resource).await,
+            Verb::List => Box::pin(self.serve_list(ctx, resource)).await,
+            Verb::Watch => Box::pin(self.serve_watch(ctx, resource)).await,
+            Verb::Create => Box::pin(self.serve_create(ctx, resource, body)).await,
+            Verb::Update => Box::pin(self.serve_update(ctx, resource, Part::Object, None, body)).await,
+            Verb::Patch => Box::pin(self.serve_patch(ctx, resource, Part::Object, None, body)).await,
+            Verb::Delete => Box::pin(self.serve_delete(ctx, resource, body)).await,
+            Verb::DeleteCollection => Box::pin(self.serve_delete_collection(ctx, resource, body)).await,
             _ => Err(Status::method_not_allowed()),
         }
     }
@@ -392,11 +396,11 @@ fn check_scope(ctx: &Ctx, resource: &Resource) -> Result<(), Status> {
     if !namespaced && !info.namespace.is_empty() && !own {
         return Err(Status::no_such_resource());
     }
-    let needs_namespace = !matches!(info.verb.as_str(), "list" | "watch" | "deletecollection");
+    let needs_namespace = !matches!(info.verb, Verb::List | Verb::Watch | Verb::DeleteCollection);
     if namespaced && info.namespace.is_empty() && needs_namespace {
         return Err(Status::no_such_resource());
     }
-    if namespaced && info.verb == "deletecollection" && info.namespace.is_empty() {
+    if namespaced && info.verb == Verb::DeleteCollection && info.namespace.is_empty() {
         return Err(Status::method_not_allowed());
     }
     if !info.namespace.is_empty() && !isopod_api::names::is_dns1123_label(&info.namespace).is_empty() {

@@ -12,8 +12,9 @@ use async_trait::async_trait;
 use isopod_api::Value;
 use isopod_api::identity::UserInfo;
 use isopod_api::status::Status;
-pub use isopod_apiserver_core::admission::Operation;
 use isopod_apiserver_core::admission::{Criteria, NamespaceMatch, Reinvocation, Request, Target};
+pub use isopod_apiserver_core::admission::{Operation, Phase};
+pub use isopod_apiserver_core::verb::Verb;
 use rustls::pki_types::CertificateDer;
 
 pub use crate::objects::Objects;
@@ -62,7 +63,7 @@ pub trait Authenticator: Send + Sync {
 #[derive(Debug, Clone, Default)]
 pub struct Attributes {
     /// `get`, `list`, `create`, … or the lower-case method of a non-resource request.
-    pub verb: String,
+    pub verb: Verb,
     /// API group.
     pub group: String,
     /// API version.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use isopod_api::json;
 use isopod_api::status::Status;
+use isopod_apiserver_core::verb::Verb;
 
 use crate::context::Ctx;
 use crate::respond::{self, Answer};
@@ -16,7 +17,7 @@ pub(crate) async fn serve(server: &Arc<ApiServer>, ctx: &Arc<Ctx>) -> Answer {
     if console::asks_token(&ctx.info) && server.config.console {
         return console::token(server, ctx);
     }
-    if ctx.info.path == tunnel::reverse::PATH && ctx.info.verb == "post" {
+    if ctx.info.path == tunnel::reverse::PATH && ctx.info.verb == Verb::Post {
         return tunnel::nodes::open(server, ctx).await;
     }
     if !matches!(ctx.parts.method, http::Method::GET | http::Method::HEAD) {

@@ -10,6 +10,7 @@ use futures::{FutureExt as _, StreamExt as _};
 use http::{HeaderValue, Request, Response};
 use isopod_api::identity::{GROUP_MASTERS, UserInfo};
 use isopod_api::status::Status;
+use isopod_apiserver_core::verb::Verb;
 use isopod_client::InProcessIdentity;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -48,7 +49,7 @@ impl ApiServer {
     /// The same for a caller whose task serves others too. That one does no more than read an object or send what is ready.
     pub(crate) async fn handle_beside(self: Arc<Self>, request: Request<RequestBody>) -> Response<Body> {
         let info = RequestInfo::parse(request.method(), request.uri().path(), request.uri().query());
-        let is_light = info.is_resource && info.verb == "get" && info.subresource.is_empty();
+        let is_light = info.is_resource && info.verb == Verb::Get && info.subresource.is_empty();
         // A connection of HTTP/1 has one request at a time.
         let is_alone = request.version() < http::Version::HTTP_2;
         let answer = self.answer(request, info);
@@ -215,7 +216,7 @@ impl ApiServer {
     /// watch has one until its first events are made. What an extension server answers takes none either: were it to
     /// hang, it would keep others waiting.
     async fn queue(&self, ctx: &mut Ctx, noted: &mut Noted, remote: bool) -> Result<Option<Seat>, Status> {
-        let watch = ctx.info.verb == "watch";
+        let watch = ctx.info.verb == Verb::Watch;
         if ctx.info.is_long_running() && !watch {
             return Ok(None);
         }
@@ -235,7 +236,7 @@ impl ApiServer {
     /// Seats that a request takes: more than one if it reads many objects.
     fn width(&self, ctx: &Ctx, nominal: u32) -> u32 {
         let (info, query) = (&ctx.info, &ctx.query);
-        let lists = info.verb == "list" || info.verb == "watch" && query.flag("sendInitialEvents");
+        let lists = info.verb == Verb::List || info.verb == Verb::Watch && query.flag("sendInitialEvents");
         let Some(resource) = self.registry().resource(&info.group, &info.version, &info.resource) else {
             return 1;
         };
@@ -347,7 +348,7 @@ fn recorded(response: Response<Body>, record: Arc<Record>, long: bool) -> Respon
 /// What must be allowed for a user to act as another.
 fn impersonation_questions(wanted: &UserInfo) -> Vec<Attributes> {
     let ask = |group: &str, resource: &str, namespace: &str, name: &str, sub: &str| Attributes {
-        verb: "impersonate".to_owned(),
+        verb: Verb::from("impersonate"),
         group: group.to_owned(),
         version: "v1".to_owned(),
         resource: resource.to_owned(),

@@ -5,6 +5,7 @@
 //! `/watch/` path prefix is understood.
 
 use isopod_api::selector::FieldSelector;
+use isopod_apiserver_core::verb::Verb;
 
 /// The subject of a request, as authorisation and routing see it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -15,7 +16,7 @@ pub struct RequestInfo {
     pub path: String,
     /// `get`, `list`, `watch`, `create`, `update`, `patch`, `delete`, `deletecollection`, or the lower-case
     /// method of a non-resource request.
-    pub verb: String,
+    pub verb: Verb,
     /// API group; empty for the core group.
     pub group: String,
     /// API version.
@@ -39,7 +40,7 @@ impl RequestInfo {
     pub fn parse(method: &http::Method, path: &str, query: Option<&str>) -> RequestInfo {
         let mut info = RequestInfo {
             path: path.to_owned(),
-            verb: method.as_str().to_ascii_lowercase(),
+            verb: Verb::from(&*method.as_str().to_ascii_lowercase()),
             ..RequestInfo::default()
         };
         let parts: Vec<String> = path.split('/').filter(|p| !p.is_empty()).map(percent_decode).collect();
@@ -62,7 +63,7 @@ impl RequestInfo {
             watch_path = true;
             rest = &rest[1..];
         }
-        info.verb = verb_of(method).to_owned();
+        info.verb = verb_of(method);
         if rest[0] == "namespaces" && rest.len() > 1 {
             info.namespace = rest[1].clone();
             if rest.len() > 2 && rest[2] != "status" && rest[2] != "finalize" {
@@ -84,15 +85,15 @@ impl RequestInfo {
 
     /// Turns a nameless get into list or watch, and a nameless delete into deletecollection.
     fn settle_verb(&mut self, watch_path: bool, query: Option<&str>) {
-        if watch_path && self.verb == "get" {
-            self.verb = "watch".to_owned();
+        if watch_path && self.verb == Verb::Get {
+            self.verb = Verb::Watch;
             return;
         }
         if !self.name.is_empty() {
             return;
         }
-        match self.verb.as_str() {
-            "get" => {
+        match self.verb {
+            Verb::Get => {
                 let mut watch = false;
                 for (key, value) in query_pairs(query.unwrap_or_default()) {
                     match key.as_str() {
@@ -105,9 +106,9 @@ impl RequestInfo {
                         _ => {}
                     }
                 }
-                self.verb = if watch { "watch" } else { "list" }.to_owned();
+                self.verb = if watch { Verb::Watch } else { Verb::List };
             }
-            "delete" => self.verb = "deletecollection".to_owned(),
+            Verb::Delete => self.verb = Verb::DeleteCollection,
             _ => {}
         }
     }
@@ -121,24 +122,24 @@ impl RequestInfo {
 
     /// Whether the request changes nothing, which decides the pool of seats it takes.
     pub fn is_read_only(&self) -> bool {
-        matches!(self.verb.as_str(), "get" | "list" | "watch" | "head")
+        matches!(self.verb, Verb::Get | Verb::List | Verb::Watch | Verb::Head)
     }
 
     /// Whether the request holds its connection open for longer than a request may otherwise take.
     pub fn is_long_running(&self) -> bool {
-        self.verb == "watch"
+        self.verb == Verb::Watch
             || matches!(self.subresource.as_str(), "log" | "exec" | "attach" | "portforward" | "proxy")
     }
 }
 
-fn verb_of(method: &http::Method) -> &'static str {
+fn verb_of(method: &http::Method) -> Verb {
     match *method {
-        http::Method::POST => "create",
-        http::Method::GET | http::Method::HEAD => "get",
-        http::Method::PUT => "update",
-        http::Method::PATCH => "patch",
-        http::Method::DELETE => "delete",
-        _ => "",
+        http::Method::POST => Verb::Create,
+        http::Method::GET | http::Method::HEAD => Verb::Get,
+        http::Method::PUT => Verb::Update,
+        http::Method::PATCH => Verb::Patch,
+        http::Method::DELETE => Verb::Delete,
+        _ => Verb::default(),
     }
 }
 

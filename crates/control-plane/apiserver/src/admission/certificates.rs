@@ -44,36 +44,54 @@ fn subject(object: &Value) -> Option<(String, Vec<String>)> {
     Some((common_name, name.iter_organization().filter_map(text).collect()))
 }
 
+/// A verb on the `signers` resource.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SignerVerb {
+    Approve,
+    Sign,
+    Attest,
+}
+
+impl SignerVerb {
+    fn as_str(self) -> &'static str {
+        match self {
+            SignerVerb::Approve => "approve",
+            SignerVerb::Sign => "sign",
+            SignerVerb::Attest => "attest",
+        }
+    }
+}
+
 /// A right over a signer: to approve requests for it, to sign in its name, or to publish whom it trusts.
 pub(super) struct SignerRight {
     name: &'static str,
     /// Resources and subresources whose writes need the right.
     written: &'static [(&'static str, &'static str)],
-    verb: &'static str,
+    verb: SignerVerb,
     layers: Layers,
 }
 
 impl SignerRight {
     /// CertificateApproval.
     pub(super) fn approval(authorizers: &[Arc<dyn Authorizer>]) -> Self {
-        Self::new("CertificateApproval", &[(RESOURCE, "approval")], "approve", authorizers)
+        Self::new("CertificateApproval", &[(RESOURCE, "approval")], SignerVerb::Approve, authorizers)
     }
 
     /// CertificateSigning; and what upstream checks in the strategy of PodCertificateRequests.
     pub(super) fn signing(authorizers: &[Arc<dyn Authorizer>]) -> Self {
         let written = &[(RESOURCE, "status"), ("podcertificaterequests", "status")];
-        Self::new("CertificateSigning", written, "sign", authorizers)
+        Self::new("CertificateSigning", written, SignerVerb::Sign, authorizers)
     }
 
     /// ClusterTrustBundleAttest.
     pub(super) fn attestation(authorizers: &[Arc<dyn Authorizer>]) -> Self {
-        Self::new("ClusterTrustBundleAttest", &[("clustertrustbundles", "")], "attest", authorizers)
+        Self::new("ClusterTrustBundleAttest", &[("clustertrustbundles", "")], SignerVerb::Attest, authorizers)
     }
 
     fn new(
         name: &'static str,
         written: &'static [(&'static str, &'static str)],
-        verb: &'static str,
+        verb: SignerVerb,
         authorizers: &[Arc<dyn Authorizer>],
     ) -> Self {
         let layers = Layers { authorizers: authorizers.to_vec(), ..Layers::default() };
@@ -83,11 +101,11 @@ impl SignerRight {
     /// The signer over which the request needs the right, if it needs it.
     fn asked<'r>(&self, request: &'r AdmissionRequest<'_>) -> Option<&'r str> {
         match self.verb {
-            "attest" => {
+            SignerVerb::Attest => {
                 let name = signer(request.object);
                 (!name.is_empty() && !is_housekeeping(request)).then_some(name)
             }
-            "sign" if request.object["status"] == request.old["status"] => None,
+            SignerVerb::Sign if request.object["status"] == request.old["status"] => None,
             _ => Some(signer(request.old)),
         }
     }
@@ -114,7 +132,7 @@ impl Admission for SignerRight {
         let domain = name.split_once('/').map_or(String::new(), |(domain, _)| format!("{domain}/*"));
         for asked in [name, &domain] {
             let attributes = Attributes {
-                verb: self.verb.to_owned(),
+                verb: self.verb.as_str().into(),
                 group: GROUP.to_owned(),
                 version: "*".to_owned(),
                 resource: "signers".to_owned(),
@@ -126,8 +144,8 @@ impl Admission for SignerRight {
                 return Ok(());
             }
         }
-        let verb = self.verb;
-        let what = if verb == "attest" { "for" } else { "requests with" };
+        let verb = self.verb.as_str();
+        let what = if self.verb == SignerVerb::Attest { "for" } else { "requests with" };
         Err(refused(request, &format!("user not permitted to {verb} {what} signerName {name:?}")))
     }
 }

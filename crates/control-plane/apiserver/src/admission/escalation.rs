@@ -25,7 +25,7 @@ impl Escalation {
 
     async fn may(&self, request: &AdmissionRequest<'_>, verb: &str, resource: &str, name: &str) -> bool {
         let attributes = Attributes {
-            verb: verb.to_owned(),
+            verb: verb.into(),
             group: GROUP.to_owned(),
             version: "*".to_owned(),
             resource: resource.to_owned(),

@@ -125,7 +125,7 @@ impl Audit {
     ) -> Option<Arc<Record>> {
         let subject = Subject {
             user,
-            verb: &info.verb,
+            verb: info.verb.as_str(),
             is_resource: info.is_resource,
             group: &info.group,
             resource: &info.resource,

@@ -9,6 +9,7 @@ use isopod_api::status::Reason;
 use isopod_api::status::Status;
 use isopod_api::{Value, json};
 use isopod_apiserver_core::audit::{Judgement, Level, Stage, carries_credentials};
+use isopod_apiserver_core::verb::Verb;
 use isopod_client::Clock;
 use parking_lot::Mutex;
 
@@ -28,7 +29,7 @@ pub(crate) struct Record {
     mute: bool,
     id: String,
     uri: String,
-    verb: String,
+    verb: Verb,
     user: User,
     source_ips: Vec<String>,
     user_agent: String,
@@ -185,7 +186,7 @@ impl Record {
             audit_id: &self.id,
             stage: stage.name(),
             request_uri: &self.uri,
-            verb: &self.verb,
+            verb: self.verb.as_str(),
             user: &self.user,
             impersonated_user: state.impersonated.as_ref(),
             source_ips: &self.source_ips,

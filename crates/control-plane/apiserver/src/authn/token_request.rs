@@ -71,7 +71,7 @@ impl TokenRequest {
             .map_err(|denial| refused(denial.to_string()))?;
         let Some(audience) = further else { return Ok(()) };
         let attributes = Attributes {
-            verb: "request-serviceaccounts-token-audience".to_owned(),
+            verb: "request-serviceaccounts-token-audience".into(),
             version: "v1".to_owned(),
             resource: audience.to_owned(),
             namespace: request.namespace.to_owned(),

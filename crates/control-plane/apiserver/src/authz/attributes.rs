@@ -2,6 +2,7 @@
 
 use isopod_api::identity::UserInfo;
 use isopod_api::status::Status;
+use isopod_apiserver_core::verb::Verb;
 
 use crate::context::Ctx;
 use crate::layers::Attributes;
@@ -9,13 +10,13 @@ use crate::layers::Attributes;
 /// Returns the authorization attributes of a request.
 pub(crate) fn attributes(ctx: &Ctx) -> Attributes {
     let info = &ctx.info;
-    let selects = matches!(info.verb.as_str(), "list" | "watch" | "deletecollection");
+    let selects = matches!(info.verb, Verb::List | Verb::Watch | Verb::DeleteCollection);
     let selector = |name: &str| if selects { ctx.query.get(name).to_owned() } else { String::new() };
     // A GET that upgrades runs commands as much as a POST does, also by way of a node's proxy.
     let connects = matches!(info.subresource.as_str(), "exec" | "attach" | "portforward")
         || info.resource == "nodes" && info.subresource == "proxy" && runs_commands(&info.split_rest().1);
     Attributes {
-        verb: if connects && info.verb == "get" { "create".to_owned() } else { info.verb.clone() },
+        verb: if connects && info.verb == Verb::Get { Verb::Create } else { info.verb.clone() },
         group: info.group.clone(),
         version: info.version.clone(),
         resource: info.resource.clone(),

@@ -12,6 +12,7 @@ use isopod_api::identity::UserInfo;
 use isopod_api::status::Status;
 use isopod_apiserver_core::rbac::node::{NodeGraph, authorize};
 use isopod_apiserver_core::rbac::{Request, Rule, bootstrap};
+use isopod_apiserver_core::verb::Verb;
 use parking_lot::RwLock;
 
 use super::rbac::request;
@@ -89,7 +90,7 @@ impl Authorizer for Node {
 
     async fn authorize(&self, user: &UserInfo, attributes: &Attributes) -> Decision {
         let Some(node) = user.node_name() else { return Decision::NoOpinion(String::new()) };
-        if attributes.path == tunnel::reverse::PATH && attributes.verb == "post" {
+        if attributes.path == tunnel::reverse::PATH && attributes.verb == Verb::Post {
             return Decision::Allow("a node has a tunnel to its own kubelet alone".to_owned());
         }
         let request = request(attributes);

@@ -14,10 +14,10 @@ pub(super) fn spec(user: &UserInfo, attributes: &Attributes) -> Value {
     let mut spec = json!({"user": user.name, "uid": user.uid, "groups": user.groups, "extra": user.extra});
     let a = attributes;
     if !a.is_resource {
-        spec["nonResourceAttributes"] = json!({"path": a.path, "verb": a.verb});
+        spec["nonResourceAttributes"] = json!({"path": a.path, "verb": a.verb.as_str()});
         return spec;
     }
-    let mut asked = json!({"namespace": a.namespace, "verb": a.verb, "group": a.group, "version": a.version,
+    let mut asked = json!({"namespace": a.namespace, "verb": a.verb.as_str(), "group": a.group, "version": a.version,
         "resource": a.resource, "subresource": a.subresource, "name": a.name});
     for (field, requirements) in
         [("fieldSelector", of_fields(&a.field_selector)), ("labelSelector", of_labels(&a.label_selector))]

@@ -111,7 +111,7 @@ fn set(index: &mut RbacIndex, which: usize, (namespace, name): &(String, String)
 /// The same question, for the pure rules.
 pub(super) fn request(attributes: &Attributes) -> Request<'_> {
     Request {
-        verb: &attributes.verb,
+        verb: attributes.verb.as_str(),
         group: &attributes.group,
         resource: &attributes.resource,
         subresource: &attributes.subresource,

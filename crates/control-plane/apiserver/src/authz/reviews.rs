@@ -122,7 +122,7 @@ fn attributes_of(spec: &Value) -> Attributes {
                 .to_owned()
         };
         return Attributes {
-            verb: text("verb"),
+            verb: text("verb").as_str().into(),
             group: text("group"),
             version: Some(text("version")).filter(|v| !v.is_empty()).unwrap_or_else(|| "*".to_owned()),
             resource: text("resource"),
@@ -141,7 +141,7 @@ fn attributes_of(spec: &Value) -> Attributes {
             .unwrap_or("")
             .to_owned()
     };
-    Attributes { verb: text("verb"), path: text("path"), ..Attributes::default() }
+    Attributes { verb: text("verb").as_str().into(), path: text("path"), ..Attributes::default() }
 }
 
 /// A field selector given as requirements, in the form it has in a query. One that cannot be expressed is left out,

@@ -5,6 +5,7 @@ use isopod_api::facts::Name;
 use isopod_api::object::api_version;
 use isopod_api::status::Status;
 use isopod_api::{Value, json};
+use isopod_apiserver_core::verb::Verb;
 use sha2::Digest as _;
 
 use crate::registry::Resource;
@@ -100,7 +101,7 @@ pub(super) fn resources(server: &ApiServer, group: &str, version: &str) -> Answe
         if !facts.categories.is_empty() {
             entry["categories"] = json!(facts.categories);
         }
-        if resource.has_verb("get") {
+        if resource.has_verb(&Verb::Get) {
             entry["storageVersionHash"] = storage_hash(resource).into();
         }
         list.push((facts.plural.to_string(), entry));

@@ -191,7 +191,7 @@ fn subject(ctx: &Ctx) -> Subject<'_> {
     let info = &ctx.info;
     Subject {
         user: &ctx.user,
-        verb: &info.verb,
+        verb: info.verb.as_str(),
         is_resource: info.is_resource,
         group: &info.group,
         resource: &info.resource,

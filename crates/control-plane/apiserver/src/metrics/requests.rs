@@ -3,6 +3,7 @@
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use isopod_apiserver_core::verb::Verb;
 use prometheus::{HistogramVec, IntCounterVec, histogram_opts, opts};
 
 use super::register;
@@ -30,6 +31,7 @@ static DURATION: LazyLock<HistogramVec> = LazyLock::new(|| {
 #[derive(Debug)]
 pub(crate) struct Label {
     verb: String,
+    is_watch: bool,
     group: String,
     version: String,
     resource: String,
@@ -42,9 +44,10 @@ impl Label {
         let known = info.is_resource && resource.is_some();
         let text = |t: &str| if known { t.to_owned() } else { String::new() };
         let sub = resource.is_some_and(|r| r.subresource(&info.subresource).is_some());
-        let verb = if known { info.verb.to_uppercase() } else { "other".to_owned() };
+        let verb = if known { info.verb.as_str().to_uppercase() } else { "other".to_owned() };
         Label {
             verb,
+            is_watch: known && info.verb == Verb::Watch,
             group: text(&info.group),
             version: text(&info.version),
             resource: text(&info.resource),
@@ -59,7 +62,7 @@ pub(crate) fn observe(label: &Label, code: u16, took: Duration) {
     let code = code.to_string();
     let labels = [&*l.verb, &*l.group, &*l.version, &*l.resource, &*l.subresource];
     REQUESTS.with_label_values(&[labels[0], labels[1], labels[2], labels[3], labels[4], &code]).inc();
-    if l.verb != "WATCH" {
+    if !l.is_watch {
         DURATION.with_label_values(&labels).observe(took.as_secs_f64());
     }
 }

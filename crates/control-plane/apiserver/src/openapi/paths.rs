@@ -2,6 +2,7 @@
 
 use isopod_api::openapi::{Flavor, model_name};
 use isopod_api::{Map, Value, json};
+use isopod_apiserver_core::verb::Verb;
 
 use super::custom;
 use crate::registry::Resource;
@@ -22,7 +23,7 @@ struct Operation<'a> {
     resource: &'a Resource,
     /// Subresource with its own kind.
     sub: Option<&'a isopod_api::facts::SubresourceFacts>,
-    verb: &'a str,
+    verb: Verb,
     flavor: Flavor,
 }
 
@@ -36,22 +37,22 @@ pub(super) fn of(resource: &Resource, flavor: Flavor) -> Map {
     };
     let place = if facts.namespaced { "/namespaces/{namespace}" } else { "" };
     let collection = format!("{root}{place}/{}", facts.plural);
-    for verb in &facts.verbs {
+    for verb in facts.verbs.iter().copied().map(Verb::from) {
         let operation = Operation { resource, sub: None, verb, flavor };
-        match *verb {
-            "list" | "create" | "deletecollection" => operation.add(&mut paths, &collection),
-            "get" | "update" | "patch" | "delete" => {
+        match operation.verb {
+            Verb::List | Verb::Create | Verb::DeleteCollection => operation.add(&mut paths, &collection),
+            Verb::Get | Verb::Update | Verb::Patch | Verb::Delete => {
                 operation.add(&mut paths, &format!("{collection}/{{name}}"))
             }
             _ => {}
         }
-        if *verb == "list" && facts.namespaced {
+        if operation.verb == Verb::List && facts.namespaced {
             operation.add(&mut paths, &format!("{root}/{}", facts.plural));
         }
     }
     for sub in &facts.subresources {
         let path = format!("{collection}/{{name}}/{}", sub.name);
-        for verb in &sub.verbs {
+        for verb in sub.verbs.iter().copied().map(Verb::from) {
             Operation { resource, sub: Some(sub), verb, flavor }.add(&mut paths, &path);
         }
     }
@@ -61,11 +62,11 @@ pub(super) fn of(resource: &Resource, flavor: Flavor) -> Map {
 impl Operation<'_> {
     fn add(&self, paths: &mut Map, path: &str) {
         let method = match self.verb {
-            "list" | "get" => "get",
-            "create" => "post",
-            "update" => "put",
-            "patch" => "patch",
-            "delete" | "deletecollection" => "delete",
+            Verb::List | Verb::Get => "get",
+            Verb::Create => "post",
+            Verb::Update => "put",
+            Verb::Patch => "patch",
+            Verb::Delete | Verb::DeleteCollection => "delete",
             _ => return,
         };
         let item = paths.get_or_insert_with(path, || json!({"parameters": self.path_parameters(path)}));
@@ -80,9 +81,9 @@ impl Operation<'_> {
     fn describe(&self, path: &str) -> Value {
         let (group, version, kind) = self.gvk();
         let action = match self.verb {
-            "create" => "post",
-            "update" => "put",
-            other => other,
+            Verb::Create => "post",
+            Verb::Update => "put",
+            _ => self.verb.as_str(),
         };
         let mut operation = json!({
             "operationId": self.id(path),
@@ -97,27 +98,29 @@ impl Operation<'_> {
         };
         let model = model_name(kind);
         let mut answer = match self.verb {
-            "list" => model_name(&self.resource.form.list_kind),
-            "delete" | "deletecollection" => Some("io.k8s.apimachinery.pkg.apis.meta.v1.Status".to_owned()),
+            Verb::List => model_name(&self.resource.form.list_kind),
+            Verb::Delete | Verb::DeleteCollection => {
+                Some("io.k8s.apimachinery.pkg.apis.meta.v1.Status".to_owned())
+            }
             _ => model.clone(),
         };
         if self.sub.is_some_and(|s| s.name == "log") {
             answer = None;
         }
         let body = match self.verb {
-            "create" | "update" => model,
-            "patch" => Some("io.k8s.apimachinery.pkg.apis.meta.v1.Patch".to_owned()),
-            "delete" | "deletecollection" => {
+            Verb::Create | Verb::Update => model,
+            Verb::Patch => Some("io.k8s.apimachinery.pkg.apis.meta.v1.Patch".to_owned()),
+            Verb::Delete | Verb::DeleteCollection => {
                 Some("io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions".to_owned())
             }
             _ => None,
         };
-        let consumes: &[&str] = match (self.verb, self.resource.form.definition()) {
-            ("patch", None) => &PATCH_TYPES,
-            ("patch", Some(_)) => &CUSTOM_PATCH_TYPES,
+        let consumes: &[&str] = match (&self.verb, self.resource.form.definition()) {
+            (Verb::Patch, None) => &PATCH_TYPES,
+            (Verb::Patch, Some(_)) => &CUSTOM_PATCH_TYPES,
             _ => &["*/*"],
         };
-        let required = !matches!(self.verb, "delete" | "deletecollection");
+        let required = !matches!(self.verb, Verb::Delete | Verb::DeleteCollection);
         match self.flavor {
             Flavor::V2 => {
                 if let Some(body) = body {
@@ -167,7 +170,7 @@ impl Operation<'_> {
                 json!({"description": "OK", "content": content})
             }
         };
-        let code = if self.verb == "create" { "201" } else { "200" };
+        let code = if self.verb == Verb::Create { "201" } else { "200" };
         json!({code: ok, "401": {"description": "Unauthorized"}})
     }
 
@@ -197,22 +200,22 @@ impl Operation<'_> {
 
     fn query_parameters(&self) -> Vec<Value> {
         let names: &[(&str, &str)] = match self.verb {
-            "create" | "update" => {
+            Verb::Create | Verb::Update => {
                 &[("dryRun", "string"), ("fieldManager", "string"), ("fieldValidation", "string")]
             }
-            "patch" => &[
+            Verb::Patch => &[
                 ("dryRun", "string"),
                 ("fieldManager", "string"),
                 ("fieldValidation", "string"),
                 ("force", "boolean"),
             ],
-            "delete" => &[
+            Verb::Delete => &[
                 ("dryRun", "string"),
                 ("gracePeriodSeconds", "integer"),
                 ("orphanDependents", "boolean"),
                 ("propagationPolicy", "string"),
             ],
-            "list" | "deletecollection" => &[
+            Verb::List | Verb::DeleteCollection => &[
                 ("allowWatchBookmarks", "boolean"),
                 ("continue", "string"),
                 ("fieldSelector", "string"),
@@ -242,12 +245,12 @@ impl Operation<'_> {
     fn id(&self, path: &str) -> String {
         let facts = &self.resource.facts;
         let verb = match self.verb {
-            "get" => "read",
-            "update" => "replace",
-            "deletecollection" => "delete",
-            other => other,
+            Verb::Get => "read",
+            Verb::Update => "replace",
+            Verb::DeleteCollection => "delete",
+            _ => self.verb.as_str(),
         };
-        let collection = if self.verb == "deletecollection" { "Collection" } else { "" };
+        let collection = if self.verb == Verb::DeleteCollection { "Collection" } else { "" };
         let namespaced = if path.contains("{namespace}") { "Namespaced" } else { "" };
         let all = if facts.namespaced && !path.contains("{namespace}") { "ForAllNamespaces" } else { "" };
         let sub = self.sub.map_or(String::new(), |s| capital(s.name));

@@ -7,6 +7,7 @@
 use isopod_api::Value;
 use isopod_api::object::child_mut;
 use isopod_api::status::Status;
+use isopod_apiserver_core::verb::Verb;
 use rand::Rng as _;
 
 use super::storage::{Current, Outcome, Written};
@@ -53,9 +54,9 @@ impl Write<'_> {
 
     /// Creates an object unless its name is taken.
     pub(super) async fn try_create(&self, mut object: Value) -> Result<Created, Status> {
-        if !self.resource.has_verb("create") {
+        if !self.resource.has_verb(&Verb::Create) {
             // An apply creates too.
-            return Err(self.resource.refusal("create"));
+            return Err(self.resource.refusal(&Verb::Create));
         }
         self.clean_metadata(&mut object)?;
         self.dedup_owners(&mut object, "");

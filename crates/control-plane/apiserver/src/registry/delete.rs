@@ -74,7 +74,7 @@ impl Write<'_> {
         if (stored.cache.spec.decode)(&key, &kv.value).is_ok() {
             return Ok(None);
         }
-        self.authorize("unsafe-delete-ignore-read-errors").await?;
+        self.authorize("unsafe-delete-ignore-read-errors".into()).await?;
         let conflict = |why| Err(Status::conflict(stored.group(), &stored.plural, self.name, why));
         if options.uid.is_some() || options.resource_version.is_some() {
             return conflict("preconditions cannot be checked on an object that cannot be decoded");

@@ -7,6 +7,7 @@ use isopod_api::Value;
 use isopod_api::facts::{Name, ResourceFacts, SubresourceFacts};
 use isopod_api::status::Status;
 use isopod_api::stored::{self, IpFamily};
+use isopod_apiserver_core::verb::Verb;
 
 use super::Form;
 use super::encryption::{Encryption, EncryptionError, Sealing, is_encrypted};
@@ -50,14 +51,14 @@ impl Resource {
     }
 
     /// Whether a verb is served.
-    pub fn has_verb(&self, verb: &str) -> bool {
-        self.facts.verbs.contains(&verb)
+    pub fn has_verb(&self, verb: &Verb) -> bool {
+        self.facts.verbs.contains(&verb.as_str())
     }
 
     /// The refusal of a verb that is not served.
-    pub fn refusal(&self, verb: &str) -> Status {
+    pub fn refusal(&self, verb: &Verb) -> Status {
         let mut status = Status::method_not_allowed();
-        if verb == "create" && self.form.definition().is_some() {
+        if *verb == Verb::Create && self.form.definition().is_some() {
             "create not allowed while custom resource definition is terminating"
                 .clone_into(&mut status.message);
         }

@@ -8,6 +8,7 @@ use isopod_api::field::{Error, Path};
 use isopod_api::object::child_mut;
 use isopod_api::status::Status;
 use isopod_apiserver_core::managedfields::keep_times;
+use isopod_apiserver_core::verb::Verb;
 
 use super::Form;
 use super::contention::Retries;
@@ -55,7 +56,7 @@ impl Write<'_> {
                 }
                 (None, Some(absent)) => {
                     let object = absent()?;
-                    self.authorize("create").await?;
+                    self.authorize(Verb::Create).await?;
                     match self.try_create(object).await? {
                         Created::Done(now) => Step::Done(now),
                         Created::Exists { name, .. } if name != self.name => {
@@ -74,9 +75,9 @@ impl Write<'_> {
     }
 
     /// Requires a verb in addition to the request's own, such as `create` for an update that creates its object.
-    pub(super) async fn authorize(&self, verb: &str) -> Result<(), Status> {
+    pub(super) async fn authorize(&self, verb: Verb) -> Result<(), Status> {
         let Some(layers) = self.authorization else { return Ok(()) };
-        let attributes = Attributes { verb: verb.to_owned(), ..attributes(self.ctx) };
+        let attributes = Attributes { verb, ..attributes(self.ctx) };
         match layers.authorize(&self.ctx.user, &attributes).await {
             Decision::Allow(_) => Ok(()),
             Decision::Deny(reason) | Decision::NoOpinion(reason) => {

@@ -10,6 +10,7 @@ mod scale;
 use std::sync::Arc;
 
 use isopod_api::status::Status;
+use isopod_apiserver_core::verb::Verb;
 
 use crate::body::RequestBody;
 use crate::context::Ctx;
@@ -32,9 +33,9 @@ pub(crate) async fn serve(
         return Err(Status::no_such_resource());
     };
     let facts = &resource.facts;
-    let verb = info.verb.as_str();
+    let verb = &info.verb;
     if let Some(handler) = server.layers().virtual_resource(&facts.group, &facts.plural, sub.name) {
-        if verb != "create" {
+        if *verb != Verb::Create {
             return Err(Status::method_not_allowed());
         }
         return server.create_virtual(ctx, resource, &**handler, Some(sub), body).await;
@@ -42,20 +43,20 @@ pub(crate) async fn serve(
     let project = projection(resource, sub.name);
     let part = if project.is_some() { Part::Subresource } else { Part::Status };
     match (sub.name, verb) {
-        ("log", "get") | ("exec" | "attach" | "portforward", "get" | "create") => {
+        ("log", Verb::Get) | ("exec" | "attach" | "portforward", Verb::Get | Verb::Create) => {
             tunnel::kubelet::serve(server, ctx, resource).await
         }
         ("proxy", _) => tunnel::proxy::serve(server, ctx, resource, body).await,
         ("scale", _) => scale::serve(server, ctx, resource, body).await,
-        ("binding", "create") => binding::serve(server, ctx, resource, body).await,
-        ("eviction", "create") => eviction::serve(server, ctx, resource, body).await,
+        ("binding", Verb::Create) => binding::serve(server, ctx, resource, body).await,
+        ("eviction", Verb::Create) => eviction::serve(server, ctx, resource, body).await,
         _ if part == Part::Status && sub.name != "status" => Err(Status::method_not_allowed()),
-        (_, "get") => {
+        (_, Verb::Get) => {
             let entry = server.registry.entry(resource, &info.namespace, &info.name, "").await?;
             respond::object(ctx, resource, 200, Shown::Entry(entry))
         }
-        (_, "update") => server.serve_update(ctx, resource, part, project, body).await,
-        (_, "patch") => server.serve_patch(ctx, resource, part, project, body).await,
+        (_, Verb::Update) => server.serve_update(ctx, resource, part, project, body).await,
+        (_, Verb::Patch) => server.serve_patch(ctx, resource, part, project, body).await,
         _ => Err(Status::method_not_allowed()),
     }
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use isopod_api::status::Status;
 use isopod_api::{Value, codec, json, patch};
+use isopod_apiserver_core::verb::Verb;
 
 use crate::body::RequestBody;
 use crate::context::Ctx;
@@ -43,7 +44,7 @@ pub(super) async fn serve(
 ) -> Answer {
     let info = &ctx.info;
     let accept = respond::accept(ctx)?;
-    if info.verb == "get" {
+    if info.verb == Verb::Get {
         let entry = server.registry.entry(resource, &info.namespace, &info.name, "").await?;
         let scale = scale_of(resource, &entry.object())?;
         ctx.audit_response(&scale);
@@ -54,9 +55,9 @@ pub(super) async fn serve(
     let schema = &facts.ok_or_else(|| Status::internal("no Scale"))?.schema;
     let gvk = ("autoscaling", "v1", "Scale");
     let bytes = read_body(body).await?;
-    let (kind, is_patch) = match info.verb.as_str() {
-        "update" => ("UpdateOptions", false),
-        "patch" => ("PatchOptions", true),
+    let (kind, is_patch) = match info.verb {
+        Verb::Update => ("UpdateOptions", false),
+        Verb::Patch => ("PatchOptions", true),
         _ => return Err(Status::method_not_allowed()),
     };
     let sent = match is_patch {

@@ -15,6 +15,7 @@ use futures::{FutureExt as _, StreamExt as _};
 use isopod_api::quantity::{Format, Quantity};
 use isopod_api::status::Status;
 use isopod_api::{Value, json};
+use isopod_apiserver_core::verb::Verb;
 
 use crate::cache::ordered::Keyed as _;
 use crate::cache::{Entry, Prepared};
@@ -52,7 +53,7 @@ pub(crate) async fn serve(server: &Arc<ApiServer>, ctx: &Ctx, resource: &Arc<Res
         nodes(server, ctx, &page.entries).await
     };
     let accept = respond::accept(ctx)?;
-    if ctx.info.verb == "get" {
+    if ctx.info.verb == Verb::Get {
         let item = items.into_iter().next().ok_or_else(|| resource.not_found(&ctx.info.name))?;
         return match accept.target {
             Target::Object => Ok(plain(ctx, &item, accept, resource)),

@@ -5,6 +5,7 @@ use isopod_api::field::{Error, Path};
 use isopod_api::object::split_api_version;
 use isopod_api::status::Status;
 use isopod_apiserver_core::rbac::escalation;
+use isopod_apiserver_core::verb::Verb;
 
 use super::params::ParamKind;
 use super::{GROUP, text};
@@ -37,12 +38,12 @@ pub(in crate::admission) async fn confirm(
     let (group, version, resource) = place(&kind, objects).await?;
     let reference = &new["paramRef"];
     let (verb, name, namespace) = match (is_policy, text(reference, "/name")) {
-        (true, _) => ("get", "*", "*"),
-        (false, "") => ("list", "", text(reference, "/namespace")),
-        (false, name) => ("get", name, text(reference, "/namespace")),
+        (true, _) => (Verb::Get, "*", "*"),
+        (false, "") => (Verb::List, "", text(reference, "/namespace")),
+        (false, name) => (Verb::Get, name, text(reference, "/namespace")),
     };
     let attributes = Attributes {
-        verb: verb.to_owned(),
+        verb: verb.clone(),
         group,
         version,
         resource,
@@ -61,7 +62,7 @@ pub(in crate::admission) async fn confirm(
             "user {user:?} must have \"get\" permission on all objects of the referenced paramKind (kind={kind}, apiVersion={version})"
         )
     } else {
-        format!("user {user:?} does not have {verb:?} permission on the object referenced by paramRef")
+        format!("user {user:?} does not have \"{verb}\" permission on the object referenced by paramRef")
     };
     let fault = Error::forbidden(&Path::new("spec").child(field), why);
     Err(Status::invalid(GROUP, text(request.object, "/kind"), request.name, &[fault]))

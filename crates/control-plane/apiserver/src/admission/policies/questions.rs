@@ -48,7 +48,9 @@ impl<'a> Questions<'a> {
             .as_ref()
             .map(|(namespace, name)| UserInfo::service_account(namespace, name, ""));
         let attributes = match check.what.clone() {
-            Asked::Path(path) => Attributes { path, verb: check.verb.clone(), ..Attributes::default() },
+            Asked::Path(path) => {
+                Attributes { path, verb: check.verb.as_str().into(), ..Attributes::default() }
+            }
             Asked::Resource {
                 group,
                 resource,
@@ -58,7 +60,7 @@ impl<'a> Questions<'a> {
                 field_selector,
                 label_selector,
             } => Attributes {
-                verb: check.verb.clone(),
+                verb: check.verb.as_str().into(),
                 group,
                 version: "*".to_owned(),
                 resource,
