@@ -13,14 +13,14 @@ use super::create::generate_name;
 use super::scale::{rescaled, scale_of};
 use super::versions::{Versions, kind_of};
 use super::write::Write;
-use crate::layers::{AdmissionRequest, Operation, Rollbacks};
+use crate::layers::{AdmissionRequest, Operation, Phase, Rollbacks};
 
 impl Write<'_> {
     /// Runs one phase of admission over an object.
     pub async fn admit(
         &self,
         operation: Operation,
-        mutate: bool,
+        phase: Phase,
         object: &mut Value,
         old: &Value,
         rollbacks: &mut Rollbacks,
@@ -33,14 +33,14 @@ impl Write<'_> {
             // What is scaled for the first time may have had no number of replicas.
             let before = scale_of(self.resource, old).unwrap_or_default();
             let sent = scale.clone();
-            self.ask(operation, mutate, &mut scale, &before, rollbacks).await?;
+            self.ask(operation, phase, &mut scale, &before, rollbacks).await?;
             if scale != sent {
                 *object = rescaled(self.resource, object, &scale, self.name)?;
             }
             return Ok(());
         }
-        self.ask(operation, mutate, object, old, rollbacks).await?;
-        if mutate && kind_of(self.resource, self.subresource).is_none() {
+        self.ask(operation, phase, object, old, rollbacks).await?;
+        if phase == Phase::Mutating && kind_of(self.resource, self.subresource).is_none() {
             // What a plugin has filled in may bring defaults with it, as limits bring a policy for their change: they
             // must be there from the start, or the next update would add them and be refused for it.
             self.resource.stored.form.default(object);
@@ -59,7 +59,7 @@ impl Write<'_> {
         rollbacks: &mut Rollbacks,
     ) -> Result<(), Status> {
         let mut held = UndoOnDrop(std::mem::take(rollbacks));
-        let result = self.admit(operation, false, object, old, &mut held.0).await;
+        let result = self.admit(operation, Phase::Validating, object, old, &mut held.0).await;
         *rollbacks = std::mem::take(&mut held.0);
         result
     }
@@ -77,10 +77,10 @@ impl Write<'_> {
         check: impl FnOnce(&Value) -> Result<(), Status> + Send,
     ) -> Result<(), Status> {
         let mut rollbacks = Rollbacks::default();
-        let result = self.admit(operation, true, object, &Value::Null, &mut rollbacks).await;
+        let result = self.admit(operation, Phase::Mutating, object, &Value::Null, &mut rollbacks).await;
         let mut result = result.and_then(|()| check(object));
         if result.is_ok() {
-            result = self.admit(operation, false, object, &Value::Null, &mut rollbacks).await;
+            result = self.admit(operation, Phase::Validating, object, &Value::Null, &mut rollbacks).await;
         }
         if result.is_err() {
             rollbacks.undo().await;
@@ -91,7 +91,7 @@ impl Write<'_> {
     async fn ask(
         &self,
         operation: Operation,
-        mutate: bool,
+        phase: Phase,
         object: &mut Value,
         old: &Value,
         rollbacks: &mut Rollbacks,
@@ -140,7 +140,7 @@ impl Write<'_> {
             records_objects: self.ctx.audit.as_ref().is_some_and(|record| record.wants_request()),
         };
         let result = loop {
-            let result = self.round(mutate, &mut request, rollbacks).await;
+            let result = self.round(phase, &mut request, rollbacks).await;
             let reinvocation = &mut *request.reinvocation;
             if result.is_err() || reinvocation.again || !reinvocation.wanted {
                 break result;
@@ -156,7 +156,7 @@ impl Write<'_> {
 
     async fn round(
         &self,
-        mutate: bool,
+        phase: Phase,
         request: &mut AdmissionRequest<'_>,
         rollbacks: &mut Rollbacks,
     ) -> Result<(), Status> {
@@ -164,9 +164,9 @@ impl Write<'_> {
             if !plugin.handles(request.operation, request.group, request.resource, request.subresource) {
                 continue;
             }
-            match mutate {
-                true => plugin.admit(request, rollbacks).await?,
-                false => plugin.validate(request, rollbacks).await?,
+            match phase {
+                Phase::Mutating => plugin.admit(request, rollbacks).await?,
+                Phase::Validating => plugin.validate(request, rollbacks).await?,
             }
         }
         Ok(())

@@ -7,6 +7,7 @@
 use isopod_api::Value;
 use isopod_api::object::child_mut;
 use isopod_api::status::Status;
+use isopod_apiserver_core::admission::Phase;
 use isopod_apiserver_core::verb::Verb;
 use rand::Rng as _;
 
@@ -68,7 +69,7 @@ impl Write<'_> {
 
     /// As upstream, an object is completed once, and then gets its name if that is to be generated.
     async fn create_mutated(&self, mut object: Value, rollbacks: &mut Rollbacks) -> Result<Created, Status> {
-        self.admit(Operation::Create, true, &mut object, &Value::Null, rollbacks).await?;
+        self.admit(Operation::Create, Phase::Mutating, &mut object, &Value::Null, rollbacks).await?;
         self.dedup_owners(&mut object, AFTER_MUTATION);
         self.fill_metadata(&mut object)?;
         let prefix = object

@@ -9,7 +9,7 @@ use isopod_api::patch::json_patch_operations;
 use isopod_api::status::Status;
 use isopod_api::{Value, json};
 use isopod_apiserver_core::admission::webhook::{annotation, answer, denial};
-use isopod_apiserver_core::admission::{Target, review};
+use isopod_apiserver_core::admission::{Phase, Target, review};
 
 use super::hook::Hook;
 use super::metrics::{self, End};
@@ -62,10 +62,10 @@ impl Hook {
         request: &AdmissionRequest<'_>,
         target: &Target<'_>,
         object: &mut Value,
-        may_mutate: bool,
+        phase: Phase,
     ) -> Said {
         let started = Instant::now();
-        let said = match self.exchange(objects, request, target, object, may_mutate).await {
+        let said = match self.exchange(objects, request, target, object, phase).await {
             Ok(said) => said,
             Err(refusal) => Said::nothing(refusal),
         };
@@ -75,7 +75,7 @@ impl Hook {
             Err(Refusal::Failed(..)) if self.may_fail => End::Ignored,
             Err(Refusal::Failed(..)) => End::Failed,
         };
-        metrics::observe(&self.name, may_mutate, request.operation, &end, started.elapsed());
+        metrics::observe(&self.name, phase, request.operation, &end, started.elapsed());
         said
     }
 
@@ -85,7 +85,7 @@ impl Hook {
         request: &AdmissionRequest<'_>,
         target: &Target<'_>,
         object: &mut Value,
-        may_mutate: bool,
+        phase: Phase,
     ) -> Result<Said, Refusal> {
         if request.dry_run && !self.takes_dry_runs {
             let why = format!("admission webhook {:?} does not support dry run", self.name);
@@ -114,12 +114,12 @@ impl Hook {
             let failed = |why: &str| format!("failed to call webhook: {why}");
             Refusal::Failed(failed(&why.to_string()), failed(why.for_logs()))
         })?;
-        self.read(&answered, version, &uid, may_mutate)
+        self.read(&answered, version, &uid, phase)
             .map_err(|why| Refusal::failed(format!("received invalid webhook response: {why}")))
     }
 
-    fn read(&self, answered: &Value, version: &str, uid: &str, may_mutate: bool) -> Result<Said, String> {
-        let answer = answer(answered, version, uid, may_mutate).map_err(|error| error.to_string())?;
+    fn read(&self, answered: &Value, version: &str, uid: &str, phase: Phase) -> Result<Said, String> {
+        let answer = answer(answered, version, uid, phase).map_err(|error| error.to_string())?;
         let annotations = answer.annotations.iter();
         let named =
             |(key, value): &(&str, &str)| Some((annotation(&self.name, key)?.into(), (*value).to_owned()));

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use prometheus::{HistogramVec, IntCounterVec, histogram_opts, opts};
 
-use crate::layers::Operation;
+use crate::layers::{Operation, Phase};
 use crate::metrics::register;
 
 static DURATION: LazyLock<HistogramVec> = LazyLock::new(|| {
@@ -46,8 +46,11 @@ pub(super) enum End {
     Ignored,
 }
 
-pub(super) fn observe(name: &str, may_mutate: bool, operation: Operation, end: &End, took: Duration) {
-    let kind = if may_mutate { "admit" } else { "validating" };
+pub(super) fn observe(name: &str, phase: Phase, operation: Operation, end: &End, took: Duration) {
+    let kind = match phase {
+        Phase::Mutating => "admit",
+        Phase::Validating => "validating",
+    };
     let (operation, rejected) = (operation.name(), matches!(end, End::Denied(_) | End::Failed));
     let labels = [name, kind, operation, if rejected { "true" } else { "false" }];
     DURATION.with_label_values(&labels).observe(took.as_secs_f64());

@@ -12,7 +12,7 @@ use isopod_apiserver_core::admission::webhook::is_exempt;
 use super::configured::Configured;
 use super::hook::Hook;
 use crate::admission::policies::Questions;
-use crate::layers::{Admission, AdmissionRequest, Authorizer, Layers, Objects, Operation, Rollbacks};
+use crate::layers::{Admission, AdmissionRequest, Authorizer, Layers, Objects, Operation, Phase, Rollbacks};
 
 /// Asks the webhooks of MutatingWebhookConfigurations.
 pub(in crate::admission) struct Mutating {
@@ -39,7 +39,7 @@ impl Mutating {
             }
             let Some(target) = hook.wants(request, &*self.objects, &self.layers).await? else { continue };
             let mut object = request.versions.show(request.object, &target).await?;
-            let mut said = hook.ask(&*self.objects, request, &target, &mut object, true).await;
+            let mut said = hook.ask(&*self.objects, request, &target, &mut object, Phase::Mutating).await;
             said.tell(request);
             let place = format!("mutation.webhook.admission.k8s.io/round_{}_index_{at}", u8::from(again));
             let mut changed = false;

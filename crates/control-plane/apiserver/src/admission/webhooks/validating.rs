@@ -9,7 +9,7 @@ use isopod_apiserver_core::admission::webhook::is_exempt;
 
 use super::configured::Configured;
 use crate::admission::policies::Questions;
-use crate::layers::{Admission, AdmissionRequest, Authorizer, Layers, Objects, Operation, Rollbacks};
+use crate::layers::{Admission, AdmissionRequest, Authorizer, Layers, Objects, Operation, Phase, Rollbacks};
 
 /// Asks the webhooks of ValidatingWebhookConfigurations.
 pub(in crate::admission) struct Validating {
@@ -52,8 +52,9 @@ impl Admission for Validating {
             }
         }
         let (objects, shared) = (&*self.objects, &*request);
-        let calls =
-            asked.iter_mut().map(|(hook, target, object)| hook.ask(objects, shared, target, object, false));
+        let calls = asked
+            .iter_mut()
+            .map(|(hook, target, object)| hook.ask(objects, shared, target, object, Phase::Validating));
         let answers = join_all(calls).await;
         // Whoever is asked first has the first word, however long the others took.
         let mut result = Ok(());
