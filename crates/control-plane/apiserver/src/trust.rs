@@ -89,7 +89,7 @@ pub fn client_config(
     let builder = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(|error| unusable("provider")(&error))?;
-    let verifier: Result<Arc<dyn ServerCertVerifier>, String> = match trust {
+    let verifier: Result<Arc<dyn ServerCertVerifier>, _> = match trust {
         Trust::Bundle(pem) => verifier(Some(pem.as_bytes())),
         Trust::Machine => verifier(None),
         Trust::Anyone => Ok(Arc::new(AnyServer(provider()))),

@@ -20,6 +20,7 @@ use isopod_apiserver_core::apiservices::{Available, discovery, obstacle};
 use prometheus::{IntCounterVec, IntGaugeVec, opts};
 use rand::seq::SliceRandom as _;
 
+use super::error::{DiscoveryError, RemoteError};
 use super::identity::identify;
 use super::remote::{Remote, ServiceEndpoints};
 use super::{Aggregator, GROUP, PLURAL};
@@ -55,7 +56,7 @@ pub(super) async fn run(aggregator: Arc<Aggregator>, remote: Arc<Remote>) {
         let place = aggregator.place(&remote.to).await;
         let outcome = match &place {
             Ok(place) => look(&aggregator, &remote, place).await,
-            Err(error) => Err(Available::failed(error.clone())),
+            Err(error) => Err(Available::failed(error.to_string())),
         };
         let (available, well) = match outcome {
             Ok(entry) => {
@@ -139,10 +140,11 @@ async fn look(
     if let Some(obstacle) = obstacle(&remote.to, place.service.as_ref(), &place.slices) {
         return Err(obstacle);
     }
-    let mut addresses = aggregator.addresses(remote, place).await.map_err(Available::failed)?;
+    let mut addresses =
+        aggregator.addresses(remote, place).await.map_err(|error| Available::failed(error.to_string()))?;
     addresses.shuffle(&mut rand::rng());
     let asks = addresses.into_iter().take(ATTEMPTS_MAX).map(|address| resources(remote, address).boxed());
-    let (list, _) = select_ok(asks).await.map_err(Available::failed)?;
+    let (list, _) = select_ok(asks).await.map_err(|error| Available::failed(error.to_string()))?;
     let entry = discovery::entry(&list, &remote.group, &remote.version);
     Ok(entry
         .inspect_err(|error| {
@@ -152,21 +154,17 @@ async fn look(
 }
 
 /// The resources of a server's group version.
-async fn resources(remote: &Remote, address: SocketAddr) -> Result<Value, String> {
+async fn resources(remote: &Remote, address: SocketAddr) -> Result<Value, DiscoveryError> {
     let path = match &*remote.group {
         "" => format!("/api/{}", remote.version),
         group => format!("/apis/{group}/{}", remote.version),
     };
     let url = format!("https://{address}{path}");
     let document = fetch(remote, address, &path, "application/json", "", DISCOVERY_BYTES_MAX, ANSWER_TIMEOUT);
-    let document =
-        document.await.map_err(|error| format!("failing or missing response from {url}: {error}"))?;
+    let document = document.await.map_err(|error| DiscoveryError::Request { url: url.clone(), error })?;
     match document.code {
         code if code.is_success() => Ok(serde_json::from_slice(&document.body).unwrap_or_default()),
-        code => {
-            let code = code.as_u16();
-            Err(format!("failing or missing response from {url}: bad status from {url}: {code}"))
-        }
+        code => Err(DiscoveryError::Status { url, code: code.as_u16() }),
     }
 }
 
@@ -186,7 +184,7 @@ pub(super) async fn fetch(
     known: &str,
     bytes_max: usize,
     timeout: Duration,
-) -> Result<Document, String> {
+) -> Result<Document, RemoteError> {
     let mut headers = HeaderMap::new();
     headers.insert(ACCEPT, HeaderValue::from_static(accept));
     let own = UserInfo {
@@ -194,7 +192,7 @@ pub(super) async fn fetch(
         groups: vec![GROUP_MASTERS.to_owned()],
         ..UserInfo::default()
     };
-    identify(&mut headers, &own, &remote.identity).map_err(|status| status.message)?;
+    identify(&mut headers, &own, &remote.identity).map_err(RemoteError::Identity)?;
     if let Ok(known) = HeaderValue::from_str(known)
         && !known.is_empty()
     {
@@ -203,11 +201,13 @@ pub(super) async fn fetch(
     let answer = async {
         let answer = remote.send(address, Remote::get(path, headers)?).await?;
         let (parts, body) = answer.into_parts();
-        let body = Limited::new(body, bytes_max).collect().await.map_err(|error| error.to_string())?;
+        let body = Limited::new(body, bytes_max).collect().await.map_err(RemoteError::Body)?;
         let etag = parts.headers.get(ETAG).and_then(|etag| etag.to_str().ok()).unwrap_or_default();
         Ok(Document { code: parts.status, etag: etag.to_owned(), body: body.to_bytes() })
     };
-    let late = |_| Err(format!("Get \"https://{address}{path}\": no answer in {} s", timeout.as_secs()));
+    let late = |_| {
+        Err(RemoteError::FetchTimeout { url: format!("https://{address}{path}"), seconds: timeout.as_secs() })
+    };
     tokio::time::timeout(timeout, answer).await.unwrap_or_else(late)
 }
 

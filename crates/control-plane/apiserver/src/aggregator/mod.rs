@@ -10,6 +10,7 @@
 
 mod automatic;
 mod check;
+mod error;
 mod groups;
 mod identity;
 pub(crate) mod openapi;

@@ -14,6 +14,7 @@ use isopod_api::status::Status;
 use isopod_apiserver_core::apiservices::is_available;
 use rand::seq::IndexedRandom as _;
 
+use super::error::RemoteError;
 use super::identity::identify;
 use super::remote::Remote;
 use super::{Aggregator, GROUP, PLURAL};
@@ -29,7 +30,7 @@ use crate::tunnel::{self, proxy::add_client};
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A failure as upstream tells it.
-fn failed(code: u16, message: &str) -> Answer {
+fn failed(code: u16, message: impl std::fmt::Display) -> Answer {
     Ok(respond::text(code, format!("{message}\n")))
 }
 
@@ -83,7 +84,7 @@ pub(crate) async fn serve(
         let client = client.ok_or_else(|| Status::bad_request("this connection cannot be upgraded"))?;
         let backend = match remote.backend(address) {
             Ok(backend) => backend,
-            Err(error) => return failed(500, &error),
+            Err(error) => return failed(500, error),
         };
         headers.insert(header::HOST, address.to_string().parse().map_err(Status::internal)?);
         return tunnel::upgrade(&backend, request, client, server.shutdown().clone(), ctx.audit.clone())
@@ -93,12 +94,12 @@ pub(crate) async fn serve(
     let answer = if ctx.info.is_resource {
         sent.await
     } else {
-        let late = |_| Err("no answer in time".to_owned());
+        let late = |_| Err(RemoteError::ProxyTimeout);
         tokio::time::timeout(DISCOVERY_TIMEOUT, sent).await.unwrap_or_else(late)
     };
     let answer = match answer {
         Ok(answer) => answer,
-        Err(error) => return failed(503, &error),
+        Err(error) => return failed(503, error),
     };
     if answer.status().is_redirection() && answer.headers().contains_key(header::LOCATION) {
         return failed(502, "the backend attempted to redirect this request, which is not permitted");

@@ -24,11 +24,12 @@ use tokio_rustls::client::TlsStream;
 use tokio_util::sync::CancellationToken;
 
 use super::Aggregator;
+use super::error::{RemoteError, TlsConfigError};
 use crate::body::RequestBody;
 use crate::cache::Snapshot;
-use crate::egress::addresses::{check_address, external};
+use crate::egress::addresses::{ResolveError, check_address, external};
 use crate::egress::{Egress, Stream};
-use crate::tunnel::Backend;
+use crate::tunnel::{Backend, BackendError};
 use crate::usage;
 
 /// Longest a connection and its TLS handshake may take.
@@ -73,20 +74,20 @@ pub(crate) struct Remote {
     pub(super) identity: Arc<IdentityHeaders>,
     /// Ends what goes on in the background for it.
     pub(super) stop: CancellationToken,
-    tls: Result<Tls, String>,
+    tls: Result<Tls, Arc<TlsConfigError>>,
     egress: Egress,
     shared: Mutex<HashMap<SocketAddr, Shared>>,
     learned: Mutex<Learned>,
 }
 
-fn tls(to: &Reference, spec: &Value, shown: Option<&Arc<ShownCertificate>>) -> Result<Tls, String> {
+fn tls(to: &Reference, spec: &Value, shown: Option<&Arc<ShownCertificate>>) -> Result<Tls, TlsConfigError> {
     let bundle = match spec["caBundle"].as_str() {
         None | Some("") => String::new(),
         Some(encoded) => {
             use base64::Engine as _;
             let decoded = base64::engine::general_purpose::STANDARD.decode(encoded);
-            let decoded = decoded.map_err(|error| format!("spec.caBundle: {error}"))?;
-            String::from_utf8(decoded).map_err(|error| format!("spec.caBundle: {error}"))?
+            let decoded = decoded.map_err(TlsConfigError::Base64)?;
+            String::from_utf8(decoded).map_err(TlsConfigError::Utf8)?
         }
     };
     let trust = match (&*bundle, spec["insecureSkipTLSVerify"] == true) {
@@ -94,13 +95,12 @@ fn tls(to: &Reference, spec: &Value, shown: Option<&Arc<ShownCertificate>>) -> R
         ("", false) => Trust::Machine,
         (bundle, false) => Trust::Bundle(bundle),
     };
-    let config =
-        |protocols: &[&str]| client_config(trust, shown, protocols).map_err(|error| error.to_string());
+    let config = |protocols: &[&str]| client_config(trust, shown, protocols);
     let name = format!("{}.{}.svc", to.name, to.namespace);
     Ok(Tls {
         config: config(&["h2", "http/1.1"])?,
         upgradable: config(&["http/1.1"])?,
-        name: ServerName::try_from(name).map_err(|error| error.to_string())?,
+        name: ServerName::try_from(name)?,
     })
 }
 
@@ -121,7 +121,7 @@ impl Remote {
             group: text("group"),
             version: text("version"),
             priorities: (number("groupPriorityMinimum"), number("versionPriority")),
-            tls: tls(&to, spec, shown),
+            tls: tls(&to, spec, shown).map_err(Arc::new),
             egress,
             spec: spec.clone(),
             to,
@@ -169,21 +169,21 @@ impl Remote {
     }
 
     /// A backend for a request that asks for another protocol.
-    pub(super) fn backend(&self, address: SocketAddr) -> Result<Backend, String> {
-        let tls = self.tls.as_ref().map_err(Clone::clone)?;
+    pub(super) fn backend(&self, address: SocketAddr) -> Result<Backend, RemoteError> {
+        let tls = self.tls.as_ref().map_err(Arc::clone)?;
         let tls = Some((Arc::clone(&tls.upgradable), tls.name.clone()));
         Ok(Backend { address, tls, tunnel: None, egress: self.egress.clone() })
     }
 
-    async fn dial(&self, address: SocketAddr) -> Result<TlsStream<Box<dyn Stream>>, String> {
-        let tls = self.tls.as_ref().map_err(Clone::clone)?;
+    async fn dial(&self, address: SocketAddr) -> Result<TlsStream<Box<dyn Stream>>, RemoteError> {
+        let tls = self.tls.as_ref().map_err(Arc::clone)?;
         let connect = async {
             let stream = self.egress.connect(address).await?;
             let connector = tokio_rustls::TlsConnector::from(Arc::clone(&tls.config));
-            connector.connect(tls.name.clone(), stream).await.map_err(|e| format!("tls: {e}"))
+            connector.connect(tls.name.clone(), stream).await.map_err(BackendError::Tls)
         };
-        let late = |_| Err(format!("dial tcp {address}: i/o timeout"));
-        tokio::time::timeout(DIAL_TIMEOUT, connect).await.unwrap_or_else(late)
+        let late = |_| Err(BackendError::DialTimeout(address));
+        Ok(tokio::time::timeout(DIAL_TIMEOUT, connect).await.unwrap_or_else(late)?)
     }
 
     /// Sends a request whose URI is the path alone.
@@ -191,7 +191,7 @@ impl Remote {
         &self,
         address: SocketAddr,
         mut request: Request<RequestBody>,
-    ) -> Result<Response<Incoming>, String> {
+    ) -> Result<Response<Incoming>, RemoteError> {
         let path = request.uri().clone();
         let known = self.shared.lock().get(&address).cloned();
         if let Some(mut shared) = known.filter(|shared| !shared.is_closed()) {
@@ -201,7 +201,7 @@ impl Remote {
                 // The connection has ended before the request went out.
                 Err(mut error) => match error.take_message() {
                     Some(unsent) => request = unsent,
-                    None => return Err(error.into_error().to_string()),
+                    None => return Err(error.into_error().into()),
                 },
             }
         }
@@ -211,36 +211,34 @@ impl Remote {
         let stream: Box<dyn Stream> = Box::new(stream);
         if !multiplexes {
             *request.uri_mut() = path;
-            let host = address.to_string().parse().map_err(|_| "bad address".to_owned())?;
+            let host = address.to_string().parse().map_err(|_| RemoteError::BadAddress)?;
             request.headers_mut().insert(header::HOST, host);
-            let (mut sender, connection) =
-                http1::handshake(TokioIo::new(stream)).await.map_err(|error| error.to_string())?;
+            let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
             tokio::spawn(connection);
-            return sender.send_request(request).await.map_err(|error| error.to_string());
+            return Ok(sender.send_request(request).await?);
         }
         let mut builder = http2::Builder::new(TokioExecutor::new());
         builder.timer(TokioTimer::new()).keep_alive_interval(PING).keep_alive_timeout(PING);
-        let (mut shared, connection) =
-            builder.handshake(TokioIo::new(stream)).await.map_err(|error| error.to_string())?;
+        let (mut shared, connection) = builder.handshake(TokioIo::new(stream)).await?;
         tokio::spawn(connection);
         self.shared.lock().insert(address, shared.clone());
         *request.uri_mut() = absolute(address, &path)?;
-        shared.send_request(request).await.map_err(|error| error.to_string())
+        Ok(shared.send_request(request).await?)
     }
 
     /// A GET in the name of somebody.
-    pub(super) fn get(path: &str, headers: HeaderMap) -> Result<Request<RequestBody>, String> {
+    pub(super) fn get(path: &str, headers: HeaderMap) -> Result<Request<RequestBody>, RemoteError> {
         let mut request = Request::new(crate::tunnel::no_body());
         *request.method_mut() = Method::GET;
-        *request.uri_mut() = path.parse().map_err(|_| format!("bad path {path}"))?;
+        *request.uri_mut() = path.parse().map_err(|_| RemoteError::BadPath(path.to_owned()))?;
         *request.headers_mut() = headers;
         Ok(request)
     }
 }
 
-fn absolute(address: SocketAddr, path: &Uri) -> Result<Uri, String> {
+fn absolute(address: SocketAddr, path: &Uri) -> Result<Uri, RemoteError> {
     let path = path.path_and_query().map_or("/", |path| path.as_str());
-    format!("https://{address}{path}").parse().map_err(|_| format!("bad path {path}"))
+    format!("https://{address}{path}").parse().map_err(|_| RemoteError::BadPath(path.to_owned()))
 }
 
 /// The Service of an extension server, and its endpoints.
@@ -257,10 +255,9 @@ impl Aggregator {
     }
 
     /// Looks up where a Service leads.
-    pub(super) async fn place(&self, to: &Reference) -> Result<ServiceEndpoints, String> {
-        let services = self.snapshot("", "services").await.map_err(|status| status.message)?;
-        let slices =
-            self.snapshot("discovery.k8s.io", "endpointslices").await.map_err(|status| status.message)?;
+    pub(super) async fn place(&self, to: &Reference) -> Result<ServiceEndpoints, ResolveError> {
+        let services = self.snapshot("", "services").await?;
+        let slices = self.snapshot("discovery.k8s.io", "endpointslices").await?;
         let service = services.objects.get(&format!("{}/{}", to.namespace, to.name));
         let prefix = format!("{}/", to.namespace);
         let own = slices.objects.with_prefix(&prefix);
@@ -277,19 +274,23 @@ impl Aggregator {
         &self,
         remote: &Remote,
         place: &ServiceEndpoints,
-    ) -> Result<Vec<SocketAddr>, String> {
+    ) -> Result<Vec<SocketAddr>, ResolveError> {
         let service =
-            place.service.as_ref().ok_or_else(|| format!("service {:?} not found", remote.to.name))?;
+            place.service.as_ref().ok_or_else(|| ResolveError::ServiceNotFound(remote.to.name.clone()))?;
         let found: Vec<SocketAddr> = if service["spec"]["type"] == "ExternalName" {
             external(service, remote.to.port).await?
         } else {
-            let ready = endpoints(&remote.to, service, &place.slices).map_err(|error| error.to_string())?;
-            ready.into_iter().map(SocketAddr::from).collect()
+            let found = endpoints(&remote.to, service, &place.slices);
+            found
+                .map_err(|error| ResolveError::Endpoints(error.into()))?
+                .into_iter()
+                .map(SocketAddr::from)
+                .collect()
         };
         let allowed = found.into_iter().filter(|address| check_address(address.ip()).is_ok());
         let addresses: Vec<SocketAddr> = allowed.collect();
         if addresses.is_empty() {
-            return Err("address not allowed".to_owned());
+            return Err(ResolveError::AddressNotAllowed);
         }
         // Connections to what is no endpoint any more are let go of.
         remote.shared.lock().retain(|address, shared| addresses.contains(address) && !shared.is_closed());

@@ -5,7 +5,25 @@ use std::net::{IpAddr, SocketAddr};
 use isopod_api::Value;
 use isopod_api::status::Status;
 
+use crate::body::BoxError;
 use crate::objects::Objects;
+
+/// A failure to resolve a Service to addresses that may be dialed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ResolveError {
+    #[error(transparent)]
+    Api(#[from] Status),
+    #[error("service {0:?} not found")]
+    ServiceNotFound(String),
+    #[error("no service port {port} found for service {service:?}")]
+    PortNotFound { service: String, port: u16 },
+    #[error(transparent)]
+    Endpoints(BoxError),
+    #[error("lookup {name}: {error}")]
+    Lookup { name: String, error: std::io::Error },
+    #[error("address not allowed")]
+    AddressNotAllowed,
+}
 
 /// Whether an address may be proxied to at all.
 pub(crate) fn check_address(ip: IpAddr) -> Result<(), Status> {
@@ -51,10 +69,10 @@ pub(crate) async fn endpoint(
 }
 
 /// The addresses to which a Service of type ExternalName leads, as far as they may be dialled; at least one.
-pub(crate) async fn external(service: &Value, port: u16) -> Result<Vec<SocketAddr>, String> {
+pub(crate) async fn external(service: &Value, port: u16) -> Result<Vec<SocketAddr>, ResolveError> {
     let name = service["spec"]["externalName"].as_str().unwrap_or_default();
     let found = tokio::net::lookup_host((name, port)).await;
-    let found = found.map_err(|error| format!("lookup {name}: {error}"))?;
+    let found = found.map_err(|error| ResolveError::Lookup { name: name.to_owned(), error })?;
     let allowed: Vec<SocketAddr> = found.filter(|address| check_address(address.ip()).is_ok()).collect();
-    if allowed.is_empty() { Err("address not allowed".to_owned()) } else { Ok(allowed) }
+    if allowed.is_empty() { Err(ResolveError::AddressNotAllowed) } else { Ok(allowed) }
 }

@@ -12,6 +12,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::Stream;
+use super::error::{DialError, HandshakeError};
 
 /// Most bytes of a packet, and those that wait for their reader.
 const PACKET_BYTES: usize = 32 * 1024;
@@ -24,28 +25,27 @@ fn packet(payload: Payload) -> Vec<u8> {
     Packet::from(payload).encode_to_vec()
 }
 
-/// Has the proxy behind a socket connect to a place.
-pub(super) async fn connect(socket: &Socket, place: &str) -> Result<Box<dyn Stream>, String> {
+/// Has the proxy behind a socket connect to a address.
+pub(super) async fn connect(socket: &Socket, address: &str) -> Result<Box<dyn Stream>, DialError> {
     let random = rand::random::<i64>();
     let (out, packets) = mpsc::channel(PACKETS_MAX);
-    let dial = DialRequest { protocol: "tcp".to_owned(), address: place.to_owned(), random };
-    let failed = |why: String| format!("asking the proxy for {place} failed: {why}");
-    out.try_send(packet(Payload::DialRequest(dial))).map_err(|error| failed(error.to_string()))?;
+    let dial = DialRequest { protocol: "tcp".to_owned(), address: address.to_owned(), random };
+    let failed = |error| DialError::ProxyHandshake { address: address.to_owned(), error };
+    out.try_send(packet(Payload::DialRequest(dial))).map_err(|error| failed(HandshakeError::Queue(error)))?;
     // Callers say how long they wait.
     let answers = socket.converse(PROXY, ReceiverStream::new(packets), Duration::MAX).await;
-    let mut answers = answers.map_err(|error| format!("dialing the proxy failed: {error}"))?;
-    let answer = answers.next::<Packet>().await.map_err(|error| failed(error.to_string()))?;
-    let answer = answer.ok_or_else(|| failed("it ended the call".to_owned()))?;
+    let mut answers = answers.map_err(DialError::GrpcProxy)?;
+    let answer = answers.next::<Packet>().await.map_err(|error| failed(HandshakeError::Grpc(error)))?;
+    let answer = answer.ok_or_else(|| failed(HandshakeError::StreamEnded))?;
     let id = match answer.payload {
         Some(Payload::DialResponse(done)) if done.random == random && done.error.is_empty() => {
             done.connect_id
         }
         Some(Payload::DialResponse(done)) if done.random == random => {
-            let shown: String = done.error.chars().take(100).collect();
-            return Err(format!("the proxy does not connect to {place}: {shown:?}"));
+            return Err(DialError::refused(address, &done.error));
         }
-        Some(Payload::CloseDial(_)) => return Err(failed("dial closed".to_owned())),
-        _ => return Err(failed("its answer is to another question".to_owned())),
+        Some(Payload::CloseDial(_)) => return Err(failed(HandshakeError::DialClosed)),
+        _ => return Err(failed(HandshakeError::UnexpectedResponse)),
     };
     let (ours, theirs) = tokio::io::duplex(PACKET_BYTES);
     tokio::spawn(carry(theirs, id, out, answers));

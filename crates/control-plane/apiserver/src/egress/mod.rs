@@ -5,6 +5,7 @@
 
 pub(crate) mod addresses;
 mod config;
+mod error;
 mod konnectivity;
 mod stream;
 
@@ -19,6 +20,8 @@ use rustls::pki_types::ServerName;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UnixStream};
 
+pub(crate) use error::DialError;
+use error::HandshakeError;
 pub(crate) use stream::Stream;
 
 /// Most bytes that a proxy may say before the connection stands.
@@ -44,39 +47,42 @@ enum Proxy {
     Tcp(String, Option<(Arc<ClientConfig>, ServerName<'static>)>),
 }
 
-async fn tcp(place: &str) -> Result<TcpStream, String> {
-    let stream = TcpStream::connect(place).await.map_err(|error| format!("dial tcp {place}: {error}"))?;
+async fn tcp(address: &str) -> Result<TcpStream, DialError> {
+    let stream = TcpStream::connect(address)
+        .await
+        .map_err(|error| DialError::Tcp { address: address.to_owned(), error })?;
     let _ = stream.set_nodelay(true);
     Ok(stream)
 }
 
 impl Proxy {
-    async fn dial(&self) -> Result<Box<dyn Stream>, String> {
+    async fn dial(&self) -> Result<Box<dyn Stream>, DialError> {
         match self {
             Proxy::Socket(path) => {
-                let failed = |error| format!("dial unix {}: {error}", path.display());
+                let failed = |error| DialError::Unix { path: path.clone(), error };
                 Ok(Box::new(UnixStream::connect(path).await.map_err(failed)?))
             }
-            Proxy::Tcp(place, None) => Ok(Box::new(tcp(place).await?)),
-            Proxy::Tcp(place, Some((config, name))) => {
+            Proxy::Tcp(address, None) => Ok(Box::new(tcp(address).await?)),
+            Proxy::Tcp(address, Some((config, name))) => {
                 let connector = tokio_rustls::TlsConnector::from(Arc::clone(config));
-                let stream = connector.connect(name.clone(), tcp(place).await?).await;
-                Ok(Box::new(stream.map_err(|error| format!("dial tcp {place}: tls: {error}"))?))
+                let stream = connector.connect(name.clone(), tcp(address).await?).await;
+                Ok(Box::new(stream.map_err(|error| DialError::Tls { address: address.clone(), error })?))
             }
         }
     }
 
-    /// Has the proxy connect to a place. What comes after its answer is the place's own.
-    async fn connect(&self, place: &str) -> Result<Box<dyn Stream>, String> {
-        let mut stream = self.dial().await.map_err(|why| format!("dialing the proxy failed: {why}"))?;
-        let failed = |error: std::io::Error| format!("asking the proxy for {place} failed: {error}");
-        let question = format!("CONNECT {place} HTTP/1.1\r\nHost: {place}\r\n\r\n");
-        stream.write_all(question.as_bytes()).await.map_err(failed)?;
+    /// Has the proxy connect to a address. What comes after its answer is the address's own.
+    async fn connect(&self, address: &str) -> Result<Box<dyn Stream>, DialError> {
+        let mut stream = self.dial().await.map_err(|error| DialError::ConnectProxy(Box::new(error)))?;
+        let handshake = |error| DialError::ProxyHandshake { address: address.to_owned(), error };
+        let failed = |error| handshake(HandshakeError::Io(error));
+        let request = format!("CONNECT {address} HTTP/1.1\r\nHost: {address}\r\n\r\n");
+        stream.write_all(request.as_bytes()).await.map_err(failed)?;
         stream.flush().await.map_err(failed)?;
         let mut answer = Vec::new();
         while !answer.ends_with(b"\r\n\r\n") {
             if answer.len() >= ANSWER_BYTES_MAX {
-                return Err(format!("asking the proxy for {place} failed: its answer has no end"));
+                return Err(handshake(HandshakeError::ResponseTooLarge));
             }
             answer.push(stream.read_u8().await.map_err(failed)?);
         }
@@ -85,23 +91,22 @@ impl Proxy {
         if line.starts_with("HTTP/1.") && line.split(' ').nth(1) == Some("200") {
             return Ok(stream);
         }
-        let shown: String = line.chars().take(100).collect();
-        Err(format!("the proxy does not connect to {place}: {shown:?}"))
+        Err(DialError::refused(address, line))
     }
 }
 
 impl Egress {
     /// A connection to an address.
-    pub(crate) async fn connect(&self, address: SocketAddr) -> Result<Box<dyn Stream>, String> {
+    pub(crate) async fn connect(&self, address: SocketAddr) -> Result<Box<dyn Stream>, DialError> {
         self.connect_to(&address.to_string()).await
     }
 
     /// A connection to a name, or an address, with a port.
-    pub(crate) async fn connect_to(&self, place: &str) -> Result<Box<dyn Stream>, String> {
+    pub(crate) async fn connect_to(&self, address: &str) -> Result<Box<dyn Stream>, DialError> {
         match &self.0 {
-            DialMode::Direct => Ok(Box::new(tcp(place).await?)),
-            DialMode::HttpConnect(proxy) => proxy.connect(place).await,
-            DialMode::Grpc(socket) => konnectivity::connect(socket, place).await,
+            DialMode::Direct => Ok(Box::new(tcp(address).await?)),
+            DialMode::HttpConnect(proxy) => proxy.connect(address).await,
+            DialMode::Grpc(socket) => konnectivity::connect(socket, address).await,
         }
     }
 }

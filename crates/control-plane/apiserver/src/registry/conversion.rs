@@ -17,7 +17,7 @@ use isopod_apiextensions::conversion::{MetaRule, Review, ReviewVersion};
 use isopod_apiserver_core::kinds::meta;
 
 use crate::objects::Objects;
-use crate::webhook::Endpoint;
+use crate::webhook::{ClientConfigError, Endpoint, Failure};
 
 /// Most bytes of objects that one call sends, unless there is but one: many webhooks, and the limit of their answers, are
 /// made for single objects. A list of ordinary length is one call.
@@ -36,7 +36,7 @@ const META_RULES: [MetaRule; 2] = [
 pub struct Conversion {
     name: String,
     version: ReviewVersion,
-    endpoint: Result<Endpoint, String>,
+    endpoint: Result<Endpoint, ClientConfigError>,
     /// Among them are the Services that lead to webhooks. They hold the kinds that are served, and so this.
     objects: Weak<dyn Objects>,
 }
@@ -82,10 +82,7 @@ impl Conversion {
             });
             let (now, later) = left.split_at(fits.count().max(1));
             let sent: Vec<Value> = now.iter().map(|at| objects[*at].take()).collect();
-            let converted = self
-                .review(&desired, &sent)
-                .await
-                .map_err(|why| Status::failure(500, Reason::Unknown, why))?;
+            let converted = self.review(&desired, &sent).await?;
             for (at, mut object) in now.iter().zip(converted) {
                 to.prune(&mut object).map_err(Status::internal)?;
                 objects[*at] = object;
@@ -95,21 +92,20 @@ impl Conversion {
         Ok(objects)
     }
 
-    async fn review(&self, desired: &str, objects: &[Value]) -> Result<Vec<Value>, String> {
+    async fn review(&self, desired: &str, objects: &[Value]) -> Result<Vec<Value>, Status> {
         let uid = uuid::Uuid::new_v4().to_string();
         let review = Review { version: self.version, uid: &uid, desired, objects };
         let answer = self.ask(&review.request()).await;
-        review
-            .converted(answer.map_err(|why| review.failed(&why))?, META_RULES)
-            .map_err(|error| error.to_string())
+        let failed = |why: &dyn std::fmt::Display| Status::failure(500, Reason::Unknown, why.to_string());
+        let answer = answer.map_err(|why| failed(&review.failed(&why.to_string())))?;
+        review.converted(answer, META_RULES).map_err(|why| failed(&why))
     }
 
-    async fn ask(&self, review: &Value) -> Result<Value, String> {
-        let endpoint = self.endpoint.as_ref().map_err(Clone::clone)?;
-        let objects = self.objects.upgrade().ok_or("the server is stopping")?;
+    async fn ask(&self, review: &Value) -> Result<Value, Failure> {
+        let endpoint = self.endpoint.as_ref().map_err(|error| Failure::new(error.to_string()))?;
+        let objects = self.objects.upgrade().ok_or_else(|| Failure::new("the server is stopping"))?;
         let body = review.to_json();
         let deadline = Instant::now() + TIMEOUT;
-        let answer = endpoint.post(&*objects, body.into(), deadline, ANSWER_BYTES_MAX).await;
-        answer.map_err(|failure| failure.to_string())
+        endpoint.post(&*objects, body.into(), deadline, ANSWER_BYTES_MAX).await
     }
 }

@@ -5,6 +5,7 @@
 //! raw connection open (CVE-2018-1002105). Redirects are returned to the client, never followed.
 
 mod connect;
+mod error;
 pub(crate) mod kubelet;
 pub(crate) mod nodes;
 pub(crate) mod proxy;
@@ -34,6 +35,7 @@ use crate::audit::Record;
 use crate::authn::IdentityHeaders;
 use crate::body::{Body, BoxError, RequestBody};
 use crate::egress::{Egress, Stream};
+pub(crate) use error::BackendError;
 
 /// Longest a connection and its TLS handshake may take.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -65,7 +67,7 @@ pub(crate) struct Backend {
 }
 
 impl Backend {
-    async fn dial(&self) -> Result<Box<dyn Stream>, String> {
+    async fn dial(&self) -> Result<Box<dyn Stream>, BackendError> {
         let connect = async {
             let stream: Box<dyn Stream> = match &self.tunnel {
                 Some(tunnel) => Box::new(tunnel.clone().connect().await?),
@@ -73,19 +75,19 @@ impl Backend {
             };
             let Some((config, name)) = &self.tls else { return Ok(stream) };
             let connector = tokio_rustls::TlsConnector::from(Arc::clone(config));
-            let stream = connector.connect(name.clone(), stream).await.map_err(|e| format!("tls: {e}"))?;
+            let stream = connector.connect(name.clone(), stream).await.map_err(BackendError::Tls)?;
             Ok(Box::new(stream) as Box<dyn Stream>)
         };
         match tokio::time::timeout(DIAL_TIMEOUT, connect).await {
             Ok(result) => result,
-            Err(_) => Err(format!("dial tcp {}: i/o timeout", self.address)),
+            Err(_) => Err(BackendError::DialTimeout(self.address)),
         }
     }
 
     /// Opens a connection, which ends when nobody can send on it any more.
-    async fn open(&self) -> Result<SendRequest<RequestBody>, String> {
+    async fn open(&self) -> Result<SendRequest<RequestBody>, BackendError> {
         let stream = self.dial().await?;
-        let (sender, connection) = handshake(TokioIo::new(stream)).await.map_err(|e| e.to_string())?;
+        let (sender, connection) = handshake(TokioIo::new(stream)).await?;
         tokio::spawn(async move {
             if let Err(error) = connection.with_upgrades().await {
                 tracing::debug!(%error, "backend connection failed");
@@ -96,19 +98,20 @@ impl Backend {
 
     /// Sends one request and gives the answer; its connection ends with the answer's body, or lives on in
     /// the upgraded stream.
-    async fn send(&self, request: Request<RequestBody>) -> Result<Response<Incoming>, String> {
+    async fn send(&self, request: Request<RequestBody>) -> Result<Response<Incoming>, BackendError> {
         let mut sender = self.open().await?;
-        sender.send_request(request).await.map_err(|e| e.to_string())
+        Ok(sender.send_request(request).await?)
     }
 }
 
 /// The answer to a GET over TLS, whoever signed the server's certificate. It carries no credentials.
-pub(crate) async fn get_unverified(address: SocketAddr, path: &str) -> Result<Response<Incoming>, String> {
+pub(crate) async fn get_unverified(
+    address: SocketAddr,
+    path: &str,
+) -> Result<Response<Incoming>, BackendError> {
     let tls = Some((proxy_tls::config(), ServerName::from(address.ip())));
     let request = Request::get(path).header(header::HOST, address.to_string()).body(RequestBody::default());
-    Backend { address, tls, tunnel: None, egress: Egress::default() }
-        .send(request.map_err(|e| e.to_string())?)
-        .await
+    Backend { address, tls, tunnel: None, egress: Egress::default() }.send(request?).await
 }
 
 /// Whether the client asks for another protocol on its connection.
@@ -169,7 +172,7 @@ pub(crate) async fn upgrade(
     shutdown: CancellationToken,
     audit: Option<Arc<Record>>,
 ) -> Result<Response<Body>, Status> {
-    let mut answer = backend.send(request).await.map_err(|e| dial_error(&e))?;
+    let mut answer = backend.send(request).await.map_err(dial_error)?;
     if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
         return Ok(relay(answer));
     }
@@ -190,7 +193,7 @@ pub(crate) async fn upgrade(
 }
 
 /// The failure to reach a backend, as upstream words it.
-pub(crate) fn dial_error(error: &str) -> Status {
+pub(crate) fn dial_error(error: impl std::fmt::Display) -> Status {
     Status::failure(500, Reason::Unknown, format!("error dialing backend: {error}"))
 }
 

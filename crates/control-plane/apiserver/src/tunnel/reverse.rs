@@ -11,6 +11,8 @@ use hyper::upgrade::Upgraded;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
 
+use super::error::BackendError;
+
 /// The path at which nodes request a tunnel.
 pub(crate) const PATH: &str = "/node-tunnel";
 
@@ -25,14 +27,14 @@ pub(crate) struct Tunnel(SendRequest<Empty<Bytes>>);
 
 impl Tunnel {
     /// A connection to the kubelet's port.
-    pub(super) async fn connect(mut self) -> Result<TokioIo<Upgraded>, String> {
-        let request = Request::connect("kubelet").body(Empty::new()).map_err(|e| e.to_string())?;
-        self.0.ready().await.map_err(|e| format!("the node's tunnel: {e}"))?;
-        let answer = self.0.send_request(request).await.map_err(|e| format!("the node's tunnel: {e}"))?;
+    pub(super) async fn connect(mut self) -> Result<TokioIo<Upgraded>, BackendError> {
+        let request = Request::connect("kubelet").body(Empty::new())?;
+        self.0.ready().await.map_err(BackendError::Tunnel)?;
+        let answer = self.0.send_request(request).await.map_err(BackendError::Tunnel)?;
         if answer.status() != StatusCode::OK {
-            return Err(format!("the node's tunnel: its kubelet is not reached ({})", answer.status()));
+            return Err(BackendError::TunnelRefused(answer.status()));
         }
-        hyper::upgrade::on(answer).await.map(TokioIo::new).map_err(|e| format!("the node's tunnel: {e}"))
+        hyper::upgrade::on(answer).await.map(TokioIo::new).map_err(BackendError::Tunnel)
     }
 }
 

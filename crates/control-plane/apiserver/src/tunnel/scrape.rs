@@ -14,8 +14,8 @@ use hyper::client::conn::http1::SendRequest;
 use isopod_api::status::Status;
 use parking_lot::Mutex;
 
-use super::{Backend, no_body};
-use crate::body::RequestBody;
+use super::{Backend, BackendError, no_body};
+use crate::body::{BoxError, RequestBody};
 
 /// Time that a kubelet has to answer: a node that hangs is left out, and holds nobody up for long.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -23,6 +23,23 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 /// Connections that wait for the next question; each takes some 50 kB here and as much of its node.
 const KEPT_MAX: usize = 200;
+
+/// A failure to read from a kubelet.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ScrapeError {
+    #[error(transparent)]
+    Lookup(Status),
+    #[error(transparent)]
+    Backend(#[from] BackendError),
+    #[error("the kubelet responded with {0}")]
+    Status(http::StatusCode),
+    #[error(transparent)]
+    Body(BoxError),
+    #[error(transparent)]
+    Utf8(std::string::FromUtf8Error),
+    #[error("timed out waiting for the kubelet")]
+    Timeout,
+}
 
 /// A connection to a kubelet, and what it was made with.
 struct Connection {
@@ -32,7 +49,7 @@ struct Connection {
 }
 
 impl Connection {
-    async fn open(to: &Backend) -> Result<Connection, String> {
+    async fn open(to: &Backend) -> Result<Connection, ScrapeError> {
         let tls = to.tls.as_ref().map(|(config, _)| Arc::clone(config));
         Ok(Connection { address: to.address, tls, sender: to.open().await? })
     }
@@ -46,18 +63,18 @@ impl Connection {
         same && self.address == backend.address
     }
 
-    async fn get(&mut self, path: &str) -> Result<String, String> {
+    async fn get(&mut self, path: &str) -> Result<String, ScrapeError> {
         let request = Request::get(path).header(header::HOST, self.address.to_string()).body(no_body());
-        self.sender.ready().await.map_err(|e| e.to_string())?;
-        let sent = self.sender.send_request(request.map_err(|e| e.to_string())?);
-        let answer = sent.await.map_err(|e| e.to_string())?;
+        self.sender.ready().await.map_err(BackendError::from)?;
+        let sent = self.sender.send_request(request.map_err(BackendError::from)?);
+        let answer = sent.await.map_err(BackendError::from)?;
         let code = answer.status();
         if !code.is_success() {
-            return Err(format!("the kubelet answers {code}"));
+            return Err(ScrapeError::Status(code));
         }
         let body = Limited::new(answer.into_body(), ANSWER_BYTES_MAX).collect().await;
-        let bytes = body.map_err(|e| e.to_string())?.to_bytes();
-        String::from_utf8(bytes.into()).map_err(|e| e.to_string())
+        let bytes = body.map_err(ScrapeError::Body)?.to_bytes();
+        String::from_utf8(bytes.into()).map_err(ScrapeError::Utf8)
     }
 }
 
@@ -72,14 +89,12 @@ impl Scraped {
         kubelet: impl Future<Output = Result<Backend, Status>>,
         node: &str,
         path: &str,
-    ) -> Result<String, String> {
+    ) -> Result<String, ScrapeError> {
         let answer = async {
-            let kubelet = kubelet.await.map_err(|status| status.message)?;
+            let kubelet = kubelet.await.map_err(ScrapeError::Lookup)?;
             self.get(node, &kubelet, path).await
         };
-        tokio::time::timeout(ANSWER_TIMEOUT, answer)
-            .await
-            .unwrap_or_else(|_| Err("no answer in time".to_owned()))
+        tokio::time::timeout(ANSWER_TIMEOUT, answer).await.unwrap_or(Err(ScrapeError::Timeout))
     }
 
     fn take(&self, node: &str, backend: &Backend) -> Option<Connection> {
@@ -94,7 +109,7 @@ impl Scraped {
         }
     }
 
-    async fn get(&self, node: &str, backend: &Backend, path: &str) -> Result<String, String> {
+    async fn get(&self, node: &str, backend: &Backend, path: &str) -> Result<String, ScrapeError> {
         // One that has waited may be about to end, which is not the node's answer.
         if let Some(mut connection) = self.take(node, backend)
             && let Ok(text) = connection.get(path).await

@@ -103,7 +103,7 @@ async fn spans(server: &Arc<ApiServer>, nodes: BTreeSet<&str>) -> BTreeMap<Strin
                 match server.usage.of(&node, &take).await {
                     Ok(pair) => Some((node, pair)),
                     Err(error) => {
-                        tracing::debug!(node, error, "failed to scrape node resource metrics");
+                        tracing::debug!(node, %error, "failed to scrape node resource metrics");
                         None
                     }
                 }

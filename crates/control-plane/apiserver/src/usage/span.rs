@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::sample::Sample;
+use crate::tunnel::scrape::ScrapeError;
 
 /// Age up to which a sample is the newest there need be: a little less than metrics-server's 15 seconds.
 const FRESH: Duration = Duration::from_secs(10);
@@ -52,8 +53,8 @@ impl Spans {
     pub(super) async fn of(
         &self,
         node: &str,
-        take: &(dyn Fn() -> BoxFuture<'static, Result<Sample, String>> + Send + Sync),
-    ) -> Result<Pair, String> {
+        take: &(dyn Fn() -> BoxFuture<'static, Result<Sample, ScrapeError>> + Send + Sync),
+    ) -> Result<Pair, ScrapeError> {
         let span = Arc::clone(self.0.lock().entry(node.to_owned()).or_default());
         let mut span = span.lock().await;
         if let (Some(before), Some((taken, last))) = (&span.before, &span.last)
@@ -96,7 +97,8 @@ mod tests {
         for (seconds, pair) in [(0, (1, 2)), (5, (1, 2)), (10, (2, 3)), (15, (3, 4)), (100, (5, 6))] {
             tokio::time::advance(Duration::from_secs(seconds)).await;
             let (one, two) = tokio::join!(spans.of("n", &take), spans.of("n", &take));
-            assert_eq!(one, Ok((numbered(pair.0), numbered(pair.1))), "after {seconds} s");
+            let (one, two) = (one.unwrap(), two.unwrap());
+            assert_eq!(one, (numbered(pair.0), numbered(pair.1)), "after {seconds} s");
             assert_eq!(one, two);
         }
         spans.sweep();
@@ -104,7 +106,7 @@ mod tests {
         tokio::time::advance(SPAN_MAX * 2).await;
         spans.sweep();
         assert!(spans.0.lock().is_empty());
-        let fails = || async { Err("no".to_owned()) }.boxed();
-        assert_eq!(spans.of("n", &fails).await, Err("no".to_owned()));
+        let fails = || async { Err(ScrapeError::Timeout) }.boxed();
+        assert!(matches!(spans.of("n", &fails).await, Err(ScrapeError::Timeout)));
     }
 }

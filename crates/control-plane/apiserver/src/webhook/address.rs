@@ -4,7 +4,8 @@ use std::net::SocketAddr;
 
 use isopod_api::Value;
 
-use crate::egress::addresses::{check_address, endpoint, external};
+use super::error::{ClientConfigError, SendError};
+use crate::egress::addresses::{ResolveError, check_address, endpoint, external};
 use crate::egress::{Egress, Stream};
 use crate::objects::Objects;
 
@@ -21,7 +22,7 @@ pub(super) enum Address {
 
 impl Address {
     /// The place that a `clientConfig` names, and the path there.
-    pub(super) fn new(config: &Value) -> Result<(Address, String), String> {
+    pub(super) fn new(config: &Value) -> Result<(Address, String), ClientConfigError> {
         let service = &config["service"];
         if service.is_object() {
             let text = |key: &str| service[key].as_str().unwrap_or_default().to_owned();
@@ -30,9 +31,9 @@ impl Address {
             let path = if path.starts_with('/') { path } else { format!("/{path}") };
             return Ok((Address::Service(text("namespace"), text("name"), port), path));
         }
-        let url = config["url"].as_str().ok_or("webhook configuration must have either service or URL")?;
-        let url: http::Uri = url.parse().map_err(|why| format!("Unparsable URL: {why}"))?;
-        let host = url.host().filter(|host| !host.is_empty()).ok_or("Unparsable URL: it names no host")?;
+        let url = config["url"].as_str().ok_or(ClientConfigError::NoAddress)?;
+        let url: http::Uri = url.parse().map_err(ClientConfigError::Url)?;
+        let host = url.host().filter(|host| !host.is_empty()).ok_or(ClientConfigError::NoHost)?;
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
         Ok((Address::Host(host, url.port_u16().unwrap_or(HTTPS)), url.path().to_owned()))
     }
@@ -57,9 +58,14 @@ impl Address {
         &self,
         objects: &dyn Objects,
         egress: &Egress,
-    ) -> Result<Box<dyn Stream>, String> {
+    ) -> Result<Box<dyn Stream>, SendError> {
         let (namespace, name, port) = match self {
-            Address::Host(..) => return egress.connect_to(&self.authority()).await,
+            Address::Host(..) => {
+                return egress
+                    .connect_to(&self.authority())
+                    .await
+                    .map_err(|error| SendError::Dial(vec![error]));
+            }
             Address::Service(namespace, name, port) => (namespace, name, *port),
         };
         let mut failures = Vec::new();
@@ -69,7 +75,7 @@ impl Address {
                 Err(why) => failures.push(why),
             }
         }
-        Err(failures.join(", "))
+        Err(SendError::Dial(failures))
     }
 }
 
@@ -79,18 +85,18 @@ async fn resolve(
     namespace: &str,
     name: &str,
     port: u16,
-) -> Result<Vec<SocketAddr>, String> {
-    let found = objects.get("", "services", namespace, name).await.map_err(|status| status.message)?;
-    let service = found.ok_or_else(|| format!("service {name:?} not found"))?;
+) -> Result<Vec<SocketAddr>, ResolveError> {
+    let found = objects.get("", "services", namespace, name).await?;
+    let service = found.ok_or_else(|| ResolveError::ServiceNotFound(name.to_owned()))?;
     if service["spec"]["type"] == "ExternalName" {
         return external(&service, port).await;
     }
     let mut ports = service["spec"]["ports"].as_array().into_iter().flatten();
     let wanted = ports.find(|known| known["port"] == port);
-    let wanted = wanted.ok_or_else(|| format!("no service port {port} found for service {name:?}"))?;
+    let wanted = wanted.ok_or_else(|| ResolveError::PortNotFound { service: name.to_owned(), port })?;
     let wanted = wanted["name"].as_str().unwrap_or_default();
-    let (ip, port) = endpoint(objects, namespace, name, wanted).await.map_err(|status| status.message)?;
-    check_address(ip).map_err(|status| status.message)?;
+    let (ip, port) = endpoint(objects, namespace, name, wanted).await?;
+    check_address(ip)?;
     Ok(vec![SocketAddr::new(ip, port)])
 }
 

@@ -10,7 +10,7 @@ use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use rustls::pki_types::ServerName;
 
-use super::trust;
+use super::error::SendError;
 use crate::body::RequestBody;
 use crate::egress::Stream;
 
@@ -68,11 +68,11 @@ impl Connections {
     }
 
     /// A new connection on a stream.
-    pub(super) async fn open(&self, stream: Box<dyn Stream>) -> Result<Connection, String> {
+    pub(super) async fn open(&self, stream: Box<dyn Stream>) -> Result<Connection, SendError> {
         let connector = tokio_rustls::TlsConnector::from(Arc::clone(&self.trust));
         let stream = connector.connect(self.name.clone(), stream).await;
-        let stream: Box<dyn Stream> = Box::new(stream.map_err(|why| trust::explain(&why))?);
-        let (sender, connection) = handshake(TokioIo::new(stream)).await.map_err(|why| why.to_string())?;
+        let stream: Box<dyn Stream> = Box::new(stream.map_err(SendError::Tls)?);
+        let (sender, connection) = handshake(TokioIo::new(stream)).await.map_err(SendError::Handshake)?;
         tokio::spawn(async move {
             if let Err(error) = connection.with_upgrades().await {
                 tracing::debug!(%error, "webhook connection failed");

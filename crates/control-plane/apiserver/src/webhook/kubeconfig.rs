@@ -16,6 +16,7 @@ use isopod_pki::Leaf;
 use rustls::pki_types::ServerName;
 
 use super::connection::Connections;
+use super::error::CredentialsError;
 use super::{Address, Endpoint};
 use crate::trust::{ShownCertificate, Trust, client_config};
 
@@ -48,21 +49,23 @@ pub(super) struct Credentials {
     certificate_files: Option<(PathBuf, PathBuf)>,
 }
 
-fn secret(text: &str) -> Result<HeaderValue, String> {
-    let mut header = HeaderValue::from_str(text).map_err(|_| "it cannot stand in a header".to_owned())?;
+fn secret(text: &str) -> Result<HeaderValue, CredentialsError> {
+    let mut header = HeaderValue::from_str(text).map_err(|_| CredentialsError::InvalidHeader)?;
     header.set_sensitive(true);
     Ok(header)
 }
 
-fn text_of(path: &Path) -> Result<String, String> {
-    let told = |why: &dyn std::fmt::Display| format!("{}: {why}", path.display());
-    let bytes = std::fs::read(path).map_err(|error| told(&error))?;
-    Ok(yaml::text(&bytes).map_err(|error| told(&error))?.into_owned())
+fn text_of(path: &Path) -> Result<String, CredentialsError> {
+    let bytes =
+        std::fs::read(path).map_err(|error| CredentialsError::Read { path: path.to_owned(), error })?;
+    let text =
+        yaml::text(&bytes).map_err(|error| CredentialsError::Encoding { path: path.to_owned(), error })?;
+    Ok(text.into_owned())
 }
 
 impl Credentials {
     /// The `Authorization` header, if there is to be one.
-    pub(super) fn authorization(&self) -> Result<Option<HeaderValue>, String> {
+    pub(super) fn authorization(&self) -> Result<Option<HeaderValue>, CredentialsError> {
         match &self.token_file {
             Some(file) => secret(&format!("Bearer {}", text_of(file)?.trim())).map(Some),
             None => Ok(self.header.clone()),
@@ -74,15 +77,14 @@ impl Credentials {
         let (Some(shown), Some((certificate, key))) = (&self.certificate, &self.certificate_files) else {
             return;
         };
-        let replaced =
-            leaf(certificate, key).and_then(|leaf| shown.replace(&leaf).map_err(|error| error.to_string()));
+        let replaced = leaf(certificate, key).and_then(|leaf| Ok(shown.replace(&leaf)?));
         if let Err(error) = replaced {
-            tracing::warn!(error, "failed to reload webhook client certificate, keeping the previous one");
+            tracing::warn!(%error, "failed to reload webhook client certificate, keeping the previous one");
         }
     }
 }
 
-fn leaf(certificate: &Path, key: &Path) -> Result<Leaf, String> {
+fn leaf(certificate: &Path, key: &Path) -> Result<Leaf, CredentialsError> {
     Ok(Leaf { certificate_pem: text_of(certificate)?, key_pem: text_of(key)? })
 }
 
@@ -127,7 +129,7 @@ fn pem(
         let decoded = STANDARD.decode(text.trim()).ok().and_then(|bytes| String::from_utf8(bytes).ok());
         return decoded.map(Some).ok_or_else(|| (data, "it is no PEM in base64".to_owned()));
     }
-    given(file).map(|path| text_of(Path::new(&path)).map_err(|why| (file, why))).transpose()
+    given(file).map(|path| text_of(Path::new(&path)).map_err(|why| (file, why.to_string()))).transpose()
 }
 
 fn credentials(user: &Value) -> Result<Credentials, (&'static str, String)> {
@@ -139,14 +141,16 @@ fn credentials(user: &Value) -> Result<Credentials, (&'static str, String)> {
     let given = |field: &str| user[field].as_str().filter(|text| !text.is_empty());
     let mut made = Credentials::default();
     if let Some(token) = given("token") {
-        made.header = Some(secret(&format!("Bearer {token}")).map_err(|why| ("token", why))?);
+        made.header = Some(secret(&format!("Bearer {token}")).map_err(|why| ("token", why.to_string()))?);
     } else if let Some(file) = given("tokenFile") {
         made.token_file = Some(file.into());
-        made.authorization().map_err(|why| ("tokenFile", why))?;
+        made.authorization().map_err(|why| ("tokenFile", why.to_string()))?;
     } else if let Some(name) = given("username") {
         let pair = format!("{name}:{}", given("password").unwrap_or_default());
-        made.header =
-            Some(secret(&format!("Basic {}", STANDARD.encode(pair))).map_err(|why| ("username", why))?);
+        made.header = Some(
+            secret(&format!("Basic {}", STANDARD.encode(pair)))
+                .map_err(|why| ("username", why.to_string()))?,
+        );
     }
     let certificate = pem(user, "client-certificate-data", "client-certificate")?;
     let key = pem(user, "client-key-data", "client-key")?;
@@ -174,7 +178,7 @@ fn endpoint(config: &Value) -> Result<Endpoint, (&'static str, String)> {
     if cluster["proxy-url"].as_str().is_some_and(|proxy| !proxy.is_empty()) {
         return Err(("proxy-url", "webhooks are reached directly".to_owned()));
     }
-    let (place, path) = Address::new(&json!({"url": url})).map_err(|why| ("server", why))?;
+    let (address, path) = Address::new(&json!({"url": url})).map_err(|why| ("server", why.to_string()))?;
     let bundle = pem(&cluster, "certificate-authority-data", "certificate-authority")?;
     let trust = match &bundle {
         _ if cluster["insecure-skip-tls-verify"] == true => Trust::Anyone,
@@ -185,11 +189,11 @@ fn endpoint(config: &Value) -> Result<Endpoint, (&'static str, String)> {
     let tls = client_config(trust, credentials.certificate.as_ref(), &["http/1.1"])
         .map_err(|error| ("certificate-authority", error.to_string()))?;
     let name = cluster["tls-server-name"].as_str().filter(|name| !name.is_empty());
-    let name = ServerName::try_from(name.map_or_else(|| place.host(), str::to_owned));
+    let name = ServerName::try_from(name.map_or_else(|| address.host(), str::to_owned));
     let name = name.map_err(|error| ("server", error.to_string()))?;
-    let authority = place.authority();
+    let authority = address.authority();
     let connections = Connections::new(tls, name);
-    Ok(Endpoint { place, authority, path, connections, credentials, in_cluster: false })
+    Ok(Endpoint { address, authority, path, connections, credentials, in_cluster: false })
 }
 
 impl Endpoint {
@@ -215,10 +219,10 @@ mod tests {
              clusters: [{{name: a, cluster: {cluster}}}]\nusers: [{{name: u, user: {user}}}]\n"
         );
         std::fs::write(&path, text).expect("written");
-        let place = format!("{}/", directory.path().display());
+        let address = format!("{}/", directory.path().display());
         match Endpoint::of_kubeconfig(&path) {
             Ok(endpoint) => format!("{}{} {:?}", endpoint.authority, endpoint.path, endpoint.credentials),
-            Err(error) => error.to_string().replace(&place, ""),
+            Err(error) => error.to_string().replace(&address, ""),
         }
     }
 

@@ -15,6 +15,7 @@
 
 mod address;
 mod connection;
+mod error;
 mod kubeconfig;
 mod remembered;
 mod review;
@@ -35,6 +36,8 @@ use crate::egress::Egress;
 use crate::objects::Objects;
 use address::Address;
 use connection::{Connection, Connections};
+pub(crate) use error::ClientConfigError;
+use error::SendError;
 use kubeconfig::Credentials;
 pub use kubeconfig::KubeconfigError;
 pub(crate) use remembered::{Question, Remembered};
@@ -70,7 +73,7 @@ impl Failure {
 /// A server as a `clientConfig` names it, with connections to it.
 #[derive(Debug)]
 pub(crate) struct Endpoint {
-    place: Address,
+    address: Address,
     /// Name and port, as the server is called.
     authority: String,
     path: String,
@@ -85,16 +88,16 @@ impl Endpoint {
     ///
     /// # Errors
     /// Why it cannot be called.
-    pub(crate) fn new(config: &Value) -> Result<Endpoint, String> {
+    pub(crate) fn new(config: &Value) -> Result<Endpoint, ClientConfigError> {
         let bundle = config["caBundle"].as_str().filter(|bundle| !bundle.is_empty());
-        let bundle = bundle.map(|bundle| STANDARD.decode(bundle)).transpose().map_err(|e| e.to_string())?;
+        let bundle = bundle.map(|bundle| STANDARD.decode(bundle)).transpose()?;
         let trust = trust::config(bundle.as_deref())?;
-        let (place, path) = Address::new(config)?;
-        let name = ServerName::try_from(place.host()).map_err(|e| e.to_string())?;
-        let authority = place.authority();
+        let (address, path) = Address::new(config)?;
+        let name = ServerName::try_from(address.host())?;
+        let authority = address.authority();
         let connections = Connections::new(trust, name);
         Ok(Endpoint {
-            place,
+            address,
             authority,
             path,
             connections,
@@ -115,11 +118,12 @@ impl Endpoint {
         // The timeout is sent in whole seconds, rounded up.
         let seconds = left.as_secs() + u64::from(left.subsec_nanos() > 0);
         let uri = format!("{}?timeout={seconds}s", self.path);
-        let on_the_way = |why: &str| Failure::new(format!("Post \"https://{}{uri}\": {why}", self.authority));
+        let post_failed =
+            |why: &str| Failure::new(format!("Post \"https://{}{uri}\": {why}", self.authority));
         let answer = async {
             let sent = self.send(objects, &uri, &body).await;
             let (connection, answer) =
-                sent.map_err(|why| Failure { passes: why.is_reset, ..on_the_way(&why.text) })?;
+                sent.map_err(|why| Failure { passes: why.is_reset(), ..post_failed(&why.to_string()) })?;
             let status = answer.status();
             let says_when = answer.headers().contains_key(header::RETRY_AFTER);
             let body = match Limited::new(answer.into_body(), answer_bytes_max).collect().await {
@@ -135,7 +139,7 @@ impl Endpoint {
         let Ok(answer) = tokio::time::timeout(left, answer).await else {
             // The others may lead to the same server, which answers nobody.
             self.connections.clear();
-            return Err(Failure { late: true, ..on_the_way("context deadline exceeded") });
+            return Err(Failure { late: true, ..post_failed("context deadline exceeded") });
         };
         let (status, says_when, body) = answer?;
         if !(200..=206).contains(&status.as_u16()) {
@@ -151,7 +155,7 @@ impl Endpoint {
         objects: &dyn Objects,
         uri: &str,
         body: &Bytes,
-    ) -> Result<(Connection, http::Response<Incoming>), Unsent> {
+    ) -> Result<(Connection, http::Response<Incoming>), SendError> {
         let authorization = self.credentials.authorization()?;
         let request = || {
             let mut request = Request::post(uri)
@@ -163,7 +167,7 @@ impl Endpoint {
                 request = request.header(header::AUTHORIZATION, authorization);
             }
             let body = Full::new(body.clone()).map_err(|never| match never {}).boxed_unsync();
-            request.body(body).map_err(|e| e.to_string())
+            request.body(body)
         };
         if let Some(mut connection) = self.connections.take() {
             // Its server may have closed it just now. Webhooks bear to be asked twice.
@@ -173,31 +177,9 @@ impl Endpoint {
         }
         self.credentials.renew();
         let egress = if self.in_cluster { objects.egress() } else { Egress::default() };
-        let mut connection = self.connections.open(self.place.dial(objects, &egress).await?).await?;
+        let mut connection = self.connections.open(self.address.dial(objects, &egress).await?).await?;
         let answer = connection.send(request()?).await?;
         Ok((connection, answer))
-    }
-}
-
-/// Why a question did not reach the server, or its answer did not come back.
-struct Unsent {
-    text: String,
-    /// Whether the server cut the connection.
-    is_reset: bool,
-}
-
-impl From<String> for Unsent {
-    fn from(text: String) -> Self {
-        Unsent { text, is_reset: false }
-    }
-}
-
-impl From<hyper::Error> for Unsent {
-    fn from(error: hyper::Error) -> Self {
-        let cause =
-            std::error::Error::source(&error).and_then(|cause| cause.downcast_ref::<std::io::Error>());
-        let is_reset = cause.is_some_and(|cause| cause.kind() == std::io::ErrorKind::ConnectionReset);
-        Unsent { text: error.to_string(), is_reset }
     }
 }
 

@@ -15,11 +15,18 @@ use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootC
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 use x509_parser::time::ASN1Time;
 
+/// A failure to build the TLS configuration for a CA bundle.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TrustError {
+    #[error(transparent)]
+    Protocol(#[from] Error),
+    #[error("unable to load root certificates: {0}")]
+    Roots(isopod_pki::Error),
+}
+
 /// The configuration for a bundle in PEM.
-pub(crate) fn config(bundle: Option<&[u8]>) -> Result<Arc<ClientConfig>, String> {
-    let builder = ClientConfig::builder_with_provider(provider())
-        .with_safe_default_protocol_versions()
-        .map_err(|why| why.to_string())?;
+pub(crate) fn config(bundle: Option<&[u8]>) -> Result<Arc<ClientConfig>, TrustError> {
+    let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
     let verifier = verifier(bundle)?;
     let mut config = builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth();
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
@@ -31,10 +38,9 @@ fn provider() -> Arc<CryptoProvider> {
 }
 
 /// Judges servers by a bundle in PEM.
-pub(crate) fn verifier(bundle: Option<&[u8]>) -> Result<Arc<dyn ServerCertVerifier>, String> {
+pub(crate) fn verifier(bundle: Option<&[u8]>) -> Result<Arc<dyn ServerCertVerifier>, TrustError> {
     let trusted = match bundle {
-        Some(pem) => certificates(&String::from_utf8_lossy(pem))
-            .map_err(|why| format!("unable to load root certificates: {why}"))?,
+        Some(pem) => certificates(&String::from_utf8_lossy(pem)).map_err(TrustError::Roots)?,
         None => rustls_native_certs::load_native_certs().certs,
     };
     let mut roots = RootCertStore::empty();

@@ -115,18 +115,20 @@ impl Hook {
             Refusal::Failed(failed(&why.to_string()), failed(why.for_logs()))
         })?;
         self.read(&answered, version, &uid, phase)
-            .map_err(|why| Refusal::failed(format!("received invalid webhook response: {why}")))
     }
 
-    fn read(&self, answered: &Value, version: &str, uid: &str, phase: Phase) -> Result<Said, String> {
-        let answer = answer(answered, version, uid, phase).map_err(|error| error.to_string())?;
+    fn read(&self, answered: &Value, version: &str, uid: &str, phase: Phase) -> Result<Said, Refusal> {
+        let invalid = |why: &dyn std::fmt::Display| {
+            Refusal::failed(format!("received invalid webhook response: {why}"))
+        };
+        let answer = answer(answered, version, uid, phase).map_err(|why| invalid(&why))?;
         let annotations = answer.annotations.iter();
         let named =
             |(key, value): &(&str, &str)| Some((annotation(&self.name, key)?.into(), (*value).to_owned()));
         let patch = match answer.patch {
             _ if !answer.allowed => Err(Refusal::Denied(denial(&self.name, answer.result))),
             "" => Ok(None),
-            patch => decode_patch(&STANDARD.decode(patch).map_err(|why| why.to_string())?),
+            patch => decode_patch(&STANDARD.decode(patch).map_err(|why| invalid(&why))?),
         };
         Ok(Said {
             patch,

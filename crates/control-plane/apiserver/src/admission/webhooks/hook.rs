@@ -11,7 +11,7 @@ use isopod_apiserver_core::admission::{Criteria, Target};
 
 use crate::admission::policies::{Questions, Subjects};
 use crate::layers::{AdmissionRequest, Layers, Objects};
-use crate::webhook::Endpoint;
+use crate::webhook::{ClientConfigError, Endpoint};
 
 /// Time for an answer, if the configuration names none.
 const TIMEOUT_SECONDS: u64 = 10;
@@ -37,7 +37,7 @@ pub(super) struct Hook {
     /// Longest time for an answer.
     pub(super) timeout: Duration,
     /// Where it is.
-    pub(super) endpoint: Result<Endpoint, String>,
+    pub(super) endpoint: Result<Endpoint, ClientConfigError>,
     criteria: Result<Criteria, String>,
     conditions: Conditions,
     service_namespace: Option<String>,
