@@ -28,6 +28,17 @@ const ANSWER_BYTES_MAX: usize = 4096;
 /// In the order of upstream's tables.
 const NAMES: [&str; 3] = ["scheduler", "controller-manager", "etcd-0"];
 
+/// A failed request to the health endpoint of a component.
+#[derive(Debug, thiserror::Error)]
+enum ProbeError {
+    #[error(transparent)]
+    Backend(#[from] tunnel::BackendError),
+    #[error("{}", if body.is_empty() { code.to_string() } else { body.clone() })]
+    Unhealthy { code: http::StatusCode, body: String },
+    #[error("no answer in time")]
+    Timeout,
+}
+
 /// Answers a get or list.
 pub(crate) async fn serve(server: &ApiServer, ctx: &Ctx, resource: &Arc<Resource>) -> Answer {
     if ctx.info.verb == Verb::Get {
@@ -49,23 +60,24 @@ pub(crate) async fn serve(server: &ApiServer, ctx: &Ctx, resource: &Arc<Resource
 }
 
 async fn component(server: &ApiServer, name: &str) -> Value {
-    let answer = match (name, server.config.controllers) {
-        ("etcd-0", _) => health::store(server).await,
-        (_, Controllers::Here) => Ok(()),
-        ("scheduler", Controllers::Apart { scheduler, .. }) => ask(scheduler).await,
-        (_, Controllers::Apart { controller_manager, .. }) => ask(controller_manager).await,
+    let probe = |address: SocketAddr| async move {
+        let error = probe(address).await.err()?;
+        Some(format!("Get \"https://{address}/healthz\": {error}"))
     };
-    let (status, message) = match answer {
-        Ok(()) => ("True", "ok".to_owned()),
-        Err(why) => ("False", why),
+    let failure = match (name, server.config.controllers) {
+        ("etcd-0", _) => health::store(server).await.err().map(|error| error.to_string()),
+        (_, Controllers::Here) => None,
+        ("scheduler", Controllers::Apart { scheduler, .. }) => probe(scheduler).await,
+        (_, Controllers::Apart { controller_manager, .. }) => probe(controller_manager).await,
     };
+    let (status, message) = failure.map_or_else(|| ("True", "ok".to_owned()), |message| ("False", message));
     json!({"apiVersion": "v1", "kind": "ComponentStatus", "metadata": {"name": name},
         "conditions": [{"type": "Healthy", "status": status, "message": message}]})
 }
 
 /// Asks a component for its health.
-async fn ask(address: SocketAddr) -> Result<(), String> {
-    let told = async {
+async fn probe(address: SocketAddr) -> Result<(), ProbeError> {
+    let request = async {
         let answer = tunnel::get_unverified(address, "/healthz").await?;
         let code = answer.status();
         if code.is_success() {
@@ -73,9 +85,7 @@ async fn ask(address: SocketAddr) -> Result<(), String> {
         }
         let body = Limited::new(answer.into_body(), ANSWER_BYTES_MAX).collect().await;
         let text = body.map(|body| String::from_utf8_lossy(&body.to_bytes()).trim().to_owned());
-        Err(text.ok().filter(|text| !text.is_empty()).unwrap_or_else(|| code.to_string()))
+        Err(ProbeError::Unhealthy { code, body: text.unwrap_or_default() })
     };
-    let result = tokio::time::timeout(ANSWER_TIMEOUT, told).await;
-    let late = |_| Err("no answer in time".to_owned());
-    result.unwrap_or_else(late).map_err(|why| format!("Get \"https://{address}/healthz\": {why}"))
+    tokio::time::timeout(ANSWER_TIMEOUT, request).await.unwrap_or(Err(ProbeError::Timeout))
 }

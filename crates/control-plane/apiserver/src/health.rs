@@ -10,6 +10,7 @@ use http::Response;
 
 use crate::body::Body;
 use crate::context::Ctx;
+use crate::registry::encryption::PluginErrors;
 use crate::server::ApiServer;
 use crate::{respond, store_space};
 
@@ -23,13 +24,13 @@ enum Check {
     Running,
     Store,
     /// That changes of the store are seen.
-    Followed,
+    CacheSynced,
     /// That what every cluster has was written.
     Bootstrapped,
     /// That the plugins are well that guard keys for encryption at rest.
-    Keys,
+    Kms,
     /// That requests may be sent here.
-    Open,
+    Shutdown,
 }
 
 /// All checks, by upstream's names and in its order. Much that upstream starts by a hook is one thing here.
@@ -38,7 +39,7 @@ const CHECKS: &[(&str, Check)] = &[
     ("log", Check::Running),
     ("etcd", Check::Store),
     ("etcd-readiness", Check::Store),
-    ("informer-sync", Check::Followed),
+    ("informer-sync", Check::CacheSynced),
     ("poststarthook/start-apiserver-admission-initializer", Check::Running),
     ("poststarthook/generic-apiserver-start-informers", Check::Running),
     ("poststarthook/priority-and-fairness-config-consumer", Check::Running),
@@ -46,7 +47,7 @@ const CHECKS: &[(&str, Check)] = &[
     ("poststarthook/storage-object-count-tracker-hook", Check::Running),
     ("poststarthook/start-apiextensions-informers", Check::Running),
     ("poststarthook/start-apiextensions-controllers", Check::Running),
-    ("poststarthook/crd-informer-synced", Check::Followed),
+    ("poststarthook/crd-informer-synced", Check::CacheSynced),
     ("poststarthook/start-system-namespaces-controller", Check::Bootstrapped),
     ("poststarthook/start-cluster-authentication-info-controller", Check::Bootstrapped),
     ("poststarthook/start-kube-apiserver-identity-lease-controller", Check::Running),
@@ -67,8 +68,8 @@ const CHECKS: &[(&str, Check)] = &[
     ("autoregister-completion", Check::Bootstrapped),
     ("poststarthook/apiservice-openapi-controller", Check::Running),
     ("poststarthook/apiservice-openapiv3-controller", Check::Running),
-    (PLUGINS, Check::Keys),
-    ("shutdown", Check::Open),
+    (PLUGINS, Check::Kms),
+    ("shutdown", Check::Shutdown),
 ];
 /// There if there are any.
 const PLUGINS: &str = "kms-providers";
@@ -77,28 +78,43 @@ const SPACE: &str = "etcd-space";
 /// Those that only `readyz` has: a restart would not help.
 const READY_ONLY: &[&str] = &["etcd-readiness", "informer-sync", "shutdown"];
 
+/// A failed health check.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CheckError {
+    #[error(transparent)]
+    Store(isopod_kv::Error),
+    #[error("the store does not answer in time")]
+    StoreTimeout,
+    #[error(transparent)]
+    Kms(PluginErrors),
+    #[error("the store is not followed yet")]
+    NotSynced,
+    #[error("not finished")]
+    NotBootstrapped,
+    #[error("process is shutting down")]
+    ShuttingDown,
+}
+
 /// Whether the store answers.
-pub(crate) async fn store(server: &ApiServer) -> Result<(), String> {
+pub(crate) async fn store(server: &ApiServer) -> Result<(), CheckError> {
     match tokio::time::timeout(STORE_TIMEOUT, server.registry().feed.current()).await {
         Ok(Ok(_)) => Ok(()),
-        Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err("the store does not answer in time".to_owned()),
+        Ok(Err(error)) => Err(CheckError::Store(error)),
+        Err(_) => Err(CheckError::StoreTimeout),
     }
 }
 
-async fn check(server: &ApiServer, what: Check) -> Result<(), String> {
+async fn check(server: &ApiServer, what: Check) -> Result<(), CheckError> {
     let stops = server.shutdown().is_cancelled();
     match what {
         Check::Store => store(server).await,
-        Check::Keys => match &server.config.encryption {
-            Some(encryption) => encryption.check().await,
+        Check::Kms => match &server.config.encryption {
+            Some(encryption) => encryption.check().await.map_err(CheckError::Kms),
             None => Ok(()),
         },
-        Check::Followed if server.registry().feed.progress() == 0 => {
-            Err("the store is not followed yet".to_owned())
-        }
-        Check::Bootstrapped if !server.ready() && !stops => Err("not finished".to_owned()),
-        Check::Open if stops => Err("process is shutting down".to_owned()),
+        Check::CacheSynced if server.registry().feed.progress() == 0 => Err(CheckError::NotSynced),
+        Check::Bootstrapped if !server.ready() && !stops => Err(CheckError::NotBootstrapped),
+        Check::Shutdown if stops => Err(CheckError::ShuttingDown),
         _ => Ok(()),
     }
 }
@@ -142,11 +158,11 @@ pub(crate) async fn serve(server: &ApiServer, ctx: &Ctx, segments: &[&str]) -> R
         match check(server, *what).await {
             Ok(()) => lines.push_str(&format!("[+]{name} ok\n")),
             Err(why) => {
-                if matches!(what, Check::Store | Check::Keys) {
-                    tracing::warn!(endpoint, check = name, why, "health check failed");
+                if matches!(what, Check::Store | Check::Kms) {
+                    tracing::warn!(endpoint, check = name, %why, "health check failed");
                 } else {
                     // The other checks fail only while the server starts or shuts down.
-                    tracing::debug!(endpoint, check = name, why, "health check failed");
+                    tracing::debug!(endpoint, check = name, %why, "health check failed");
                 }
                 lines.push_str(&format!("[-]{name} failed: reason withheld\n"));
                 failed = true;

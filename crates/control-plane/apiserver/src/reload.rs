@@ -45,7 +45,7 @@ impl Reloads {
     }
 
     /// Tells and counts what came of a file that has changed. What was made of it is to take effect.
-    pub(crate) fn ended<T>(&self, followed: &Followed, made: Result<T, String>) -> Option<T> {
+    pub(crate) fn ended<T>(&self, followed: &Followed, made: Result<T, impl std::fmt::Display>) -> Option<T> {
         let (file, what) = (followed.file.display(), self.what);
         let status = match &made {
             Ok(_) => {
@@ -53,7 +53,7 @@ impl Reloads {
                 "success"
             }
             Err(error) => {
-                tracing::error!(%file, error, "failed to reload {what} configuration, keeping the previous one");
+                tracing::error!(%file, %error, "failed to reload {what} configuration, keeping the previous one");
                 "failure"
             }
         };
@@ -77,7 +77,7 @@ impl Followed {
     }
 
     /// What the file holds, if it has changed and was not looked at of late.
-    pub(crate) fn changed(&self, now: Instant) -> Option<Result<Vec<u8>, String>> {
+    pub(crate) fn changed(&self, now: Instant) -> Option<std::io::Result<Vec<u8>>> {
         // Who finds another looking goes on with what there is.
         let mut looked = self.looked.try_lock()?;
         if now.saturating_duration_since(looked.0) < LOOK {
@@ -89,6 +89,6 @@ impl Followed {
             return None;
         }
         looked.1 = found;
-        Some(std::fs::read(&self.file).map_err(|error| error.to_string()))
+        Some(std::fs::read(&self.file))
     }
 }

@@ -16,6 +16,7 @@ use isopod_api::{Value, yaml};
 use super::node::Node;
 use super::webhook::Webhook;
 use super::{Rbac, settings};
+use crate::body::BoxError;
 use crate::layers::{Attributes, Authorizer, Decision, Objects};
 use crate::reload::{Followed, Reloads};
 
@@ -118,7 +119,7 @@ impl Configuration {
                 before.iter().filter(|kind| !after.contains(kind)).map(|kind| kind.name()).collect();
             if missing.is_empty() { Ok(entries) } else { Err(Error::Missing(missing)) }
         };
-        let entries = content.and_then(|text| read(text).map_err(|error| error.to_string()));
+        let entries = content.map_err(BoxError::from).and_then(|text| Ok(read(text)?));
         if let Some(entries) = RELOADS.ended(file, entries) {
             self.current.store(Arc::new(entries));
         }

@@ -38,13 +38,26 @@ pub(super) struct Envelope {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) struct SourceId([u8; 32]);
 
+/// An envelope field that violates upstream's limits.
+#[derive(Debug, Clone, thiserror::Error)]
+pub(super) enum EnvelopeError {
+    #[error("keyID is empty")]
+    EmptyKeyId,
+    #[error("keyID is {0} bytes, which exceeds the max size of {KEY_ID_BYTES_MAX}")]
+    KeyIdTooLong(usize),
+    #[error("encrypted DEK source is {0} bytes, expected 1 to {SOURCE_BYTES_MAX}")]
+    SourceSize(usize),
+    #[error("total size of annotations is {0}, which exceeds the max size of {ANNOTATIONS_BYTES_MAX}")]
+    AnnotationsTooLarge(usize),
+    #[error("unknown encryptedDEKSourceType: {0}")]
+    UnknownSourceType(i32),
+}
+
 /// Whether a plugin may name a key so.
-pub(super) fn check_key_id(id: &str) -> Result<(), String> {
+pub(super) fn check_key_id(id: &str) -> Result<(), EnvelopeError> {
     match id.len() {
-        0 => Err("keyID is empty".to_owned()),
-        length if length > KEY_ID_BYTES_MAX => {
-            Err(format!("keyID is {length} bytes, which exceeds the max size of {KEY_ID_BYTES_MAX}"))
-        }
+        0 => Err(EnvelopeError::EmptyKeyId),
+        length if length > KEY_ID_BYTES_MAX => Err(EnvelopeError::KeyIdTooLong(length)),
         _ => Ok(()),
     }
 }
@@ -60,19 +73,18 @@ impl Envelope {
     }
 
     /// Whether all but the value is as it must be.
-    pub(super) fn check(&self) -> Result<(), String> {
+    pub(super) fn check(&self) -> Result<(), EnvelopeError> {
         check_key_id(&self.key_id)?;
         let length = self.source.len();
         if length == 0 || length > SOURCE_BYTES_MAX {
-            return Err(format!("encrypted DEK source is {length} bytes, 1 to {SOURCE_BYTES_MAX} are good"));
+            return Err(EnvelopeError::SourceSize(length));
         }
         let size: usize = self.annotations.iter().map(|(key, value)| key.len() + value.len()).sum();
         if size > ANNOTATIONS_BYTES_MAX {
-            let max = ANNOTATIONS_BYTES_MAX;
-            return Err(format!("total size of annotations is {size}, which exceeds the max size of {max}"));
+            return Err(EnvelopeError::AnnotationsTooLarge(size));
         }
         if ![KEY, SEED].contains(&self.source_type) {
-            return Err(format!("unknown encryptedDEKSourceType: {}", self.source_type));
+            return Err(EnvelopeError::UnknownSourceType(self.source_type));
         }
         Ok(())
     }

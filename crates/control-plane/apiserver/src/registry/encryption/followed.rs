@@ -12,8 +12,9 @@ use arc_swap::ArcSwap;
 use futures::future::join_all;
 use isopod_api::yaml;
 
-use super::kms::Plugin;
+use super::kms::{Plugin, PluginError};
 use super::{Step, Transformer, config};
+use crate::body::BoxError;
 use crate::reload::{Followed, Reloads};
 
 static RELOADS: LazyLock<Reloads> = LazyLock::new(|| Reloads::new("encryption"));
@@ -38,11 +39,16 @@ fn plugins(transformers: &Transformers) -> Vec<Arc<Plugin>> {
     steps.filter_map(plugin).collect()
 }
 
+/// The errors of all unhealthy KMS plugins.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))]
+pub(crate) struct PluginErrors(Vec<PluginError>);
+
 /// What the plugins say that are not well.
-async fn check(plugins: &[Arc<Plugin>]) -> Result<(), String> {
+async fn check(plugins: &[Arc<Plugin>]) -> Result<(), PluginErrors> {
     let answers = join_all(plugins.iter().map(|plugin| plugin.check())).await;
-    let faults: Vec<String> = answers.into_iter().filter_map(Result::err).collect();
-    if faults.is_empty() { Ok(()) } else { Err(faults.join(", ")) }
+    let faults: Vec<PluginError> = answers.into_iter().filter_map(Result::err).collect();
+    if faults.is_empty() { Ok(()) } else { Err(PluginErrors(faults)) }
 }
 
 impl Encryption {
@@ -85,7 +91,7 @@ impl Encryption {
     }
 
     /// What the plugins say that are not well.
-    pub(crate) async fn check(&self) -> Result<(), String> {
+    pub(crate) async fn check(&self) -> Result<(), PluginErrors> {
         self.refresh(Instant::now());
         let plugins = plugins(&self.current.load());
         check(&plugins).await
@@ -95,10 +101,8 @@ impl Encryption {
     fn refresh(&self, now: Instant) {
         let Some(file) = &self.file else { return };
         let Some(content) = file.changed(now) else { return };
-        let made = content.and_then(|bytes| {
-            let text = yaml::text(&bytes).map_err(|error| error.to_string())?;
-            config::transformers(&text).map_err(|error| error.to_string())
-        });
+        let made =
+            content.map_err(BoxError::from).and_then(|bytes| Ok(config::transformers(&yaml::text(&bytes)?)?));
         let (current, file) = (Arc::clone(&self.current), Arc::clone(file));
         let waiting = made.as_ref().map(plugins).unwrap_or_default();
         if waiting.is_empty() {
@@ -111,7 +115,7 @@ impl Encryption {
         let (edition, number) = (Arc::clone(&self.edition), self.edition.fetch_add(1, Ordering::Relaxed) + 1);
         // It takes effect when the plugins have given their keys, unless the file has changed again meanwhile.
         tokio::spawn(async move {
-            let made = check(&waiting).await.and(made);
+            let made = check(&waiting).await.map_err(BoxError::from).and(made);
             if edition.load(Ordering::Relaxed) != number {
                 return;
             }
@@ -130,6 +134,7 @@ mod tests {
     use isopod_testkit::kms::KmsPlugin;
 
     use super::*;
+    use crate::body::BoxError;
     use crate::reload::LOOK;
 
     fn text(provider: &str) -> String {

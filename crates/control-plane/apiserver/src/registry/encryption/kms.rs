@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use super::EncryptionError;
 use super::ciphers::{Cipher, SEED, random};
-use super::envelope::{self, Envelope, SourceId, check_key_id};
+use super::envelope::{self, Envelope, EnvelopeError, SourceId, check_key_id};
 
 /// How often a plugin that is well is asked for its key.
 const ASK: Duration = Duration::from_secs(60);
@@ -40,7 +40,42 @@ struct Writing {
     until: Instant,
 }
 
-type Answer = Result<(), String>;
+/// A failed health check of a KMS plugin.
+#[derive(Debug, Clone, thiserror::Error)]
+pub(super) enum PluginError {
+    #[error("failed to perform status section of the healthz check for KMS Provider {name}, error: {error}")]
+    Status { name: String, error: isopod_plugin_api::Error },
+    #[error("kmsv2 Provider {name} is not healthy, error: {error}")]
+    Unhealthy { name: String, error: InvalidStatus },
+    #[error("failed to rotate DEK of {name}: {error}")]
+    Rotation { name: String, error: RotationError },
+}
+
+/// What is wrong with a plugin's `StatusResponse`.
+#[derive(Debug, Clone, thiserror::Error)]
+pub(super) enum InvalidStatus {
+    #[error("expected KMSv2 KeyID to be set: {0}")]
+    KeyId(EnvelopeError),
+    #[error("got unexpected healthz status: {0}")]
+    Healthz(String),
+    #[error("expected KMSv2 API version v2, got {0}")]
+    Version(String),
+}
+
+/// A failure to get a new DEK seed encrypted.
+#[derive(Debug, Clone, thiserror::Error)]
+pub(super) enum RotationError {
+    #[error(transparent)]
+    Random(#[from] EncryptionError),
+    #[error(transparent)]
+    Encrypt(#[from] isopod_plugin_api::Error),
+    #[error("it encrypts with another key than it names")]
+    KeyIdMismatch,
+    #[error(transparent)]
+    Envelope(#[from] EnvelopeError),
+    #[error("no seed")]
+    InvalidSeed,
+}
 
 /// The plugin.
 pub(super) struct Plugin {
@@ -50,7 +85,7 @@ pub(super) struct Plugin {
     writing: ArcSwapOption<Writing>,
     known: RwLock<HashMap<SourceId, Arc<Cipher>>>,
     /// How it was when it was asked last; held by the one who asks.
-    health: Mutex<Option<(Instant, Answer)>>,
+    health: Mutex<Option<(Instant, Result<(), PluginError>)>>,
     /// The last failure to decrypt, and whether it was about one seed alone; held by the one who asks.
     refused: Mutex<Option<(Instant, Option<SourceId>, EncryptionError)>>,
 }
@@ -82,7 +117,7 @@ impl Plugin {
     }
 
     /// How the plugin is. It is asked unless a good answer is younger than `age_max`.
-    async fn ask(&self, age_max: Duration) -> Answer {
+    async fn ask(&self, age_max: Duration) -> Result<(), PluginError> {
         let mut health = self.health.lock().await;
         let was_well = health.as_ref().is_none_or(|(_, answer)| answer.is_ok());
         if let Some((at, answer)) = &*health
@@ -93,7 +128,7 @@ impl Plugin {
         let answer = self.probe().await;
         match &answer {
             Err(error) if was_well => {
-                tracing::warn!(plugin = self.name, error, "KMS plugin health check failed")
+                tracing::warn!(plugin = self.name, %error, "KMS plugin health check failed")
             }
             Ok(()) if !was_well => tracing::info!(plugin = self.name, "KMS plugin recovered"),
             _ => {}
@@ -103,49 +138,45 @@ impl Plugin {
     }
 
     /// Why it is not well.
-    pub(super) async fn check(&self) -> Answer {
+    pub(super) async fn check(&self) -> Result<(), PluginError> {
         self.ask(WELL_FOR).await
     }
 
-    async fn probe(&self) -> Answer {
-        let name = &self.name;
-        let failed = |error: &dyn std::fmt::Display| {
-            format!(
-                "failed to perform status section of the healthz check for KMS Provider {name}, error: {error}"
-            )
-        };
+    async fn probe(&self) -> Result<(), PluginError> {
+        let name = || self.name.clone();
         let until = Instant::now() + WRITE_FOR;
         let status: kms::StatusResponse = self
             .socket
             .call(kms::STATUS, &kms::StatusRequest {}, self.timeout)
             .await
-            .map_err(|error| failed(&error))?;
-        let ill = |why: String| format!("kmsv2 Provider {name} is not healthy, error: {why}");
-        check_key_id(&status.key_id).map_err(|why| ill(format!("expected KMSv2 KeyID to be set: {why}")))?;
-        self.take_up(&status.key_id, until).await?;
+            .map_err(|error| PluginError::Status { name: name(), error })?;
+        let unhealthy = |error| PluginError::Unhealthy { name: name(), error };
+        check_key_id(&status.key_id).map_err(|error| unhealthy(InvalidStatus::KeyId(error)))?;
+        self.use_key(&status.key_id, until)
+            .await
+            .map_err(|error| PluginError::Rotation { name: name(), error })?;
         if status.healthz != "ok" {
-            return Err(ill(format!("got unexpected healthz status: {}", status.healthz)));
+            return Err(unhealthy(InvalidStatus::Healthz(status.healthz)));
         }
         if !["v2", "v2beta1"].contains(&status.version.as_str()) {
-            return Err(ill(format!("expected KMSv2 API version v2, got {}", status.version)));
+            return Err(unhealthy(InvalidStatus::Version(status.version)));
         }
         Ok(())
     }
 
     /// Writes with the plugin's key until then.
-    async fn take_up(&self, key_id: &str, until: Instant) -> Answer {
+    async fn use_key(&self, key_id: &str, until: Instant) -> Result<(), RotationError> {
         if let Some(writing) = self.writing.load_full().filter(|writing| writing.envelope.key_id == key_id) {
             let (cipher, envelope) = (writing.cipher.clone(), writing.envelope.clone());
             self.writing.store(Some(Arc::new(Writing { cipher, envelope, until })));
             return Ok(());
         }
-        let failed = |why: &dyn std::fmt::Display| format!("failed to rotate DEK of {}: {why}", self.name);
-        let seed: [u8; SEED] = random().map_err(|error| failed(&error))?;
+        let seed: [u8; SEED] = random()?;
         let request = kms::EncryptRequest { plaintext: seed.to_vec(), uid: uid() };
         let answer = self.socket.call(kms::ENCRYPT, &request, self.timeout).await;
-        let answer: kms::EncryptResponse = answer.map_err(|error| failed(&error))?;
+        let answer: kms::EncryptResponse = answer?;
         if answer.key_id != key_id {
-            return Err(failed(&"it encrypts with another key than it names"));
+            return Err(RotationError::KeyIdMismatch);
         }
         let envelope = Envelope {
             data: Vec::new(),
@@ -154,8 +185,8 @@ impl Plugin {
             annotations: answer.annotations,
             source_type: envelope::SEED,
         };
-        envelope.check().map_err(|why| failed(&why))?;
-        let cipher = Arc::new(envelope.cipher(&seed).ok_or_else(|| failed(&"no seed"))?);
+        envelope.check()?;
+        let cipher = Arc::new(envelope.cipher(&seed).ok_or(RotationError::InvalidSeed)?);
         self.remember(envelope.source_id(), &cipher);
         self.writing.store(Some(Arc::new(Writing { cipher, envelope, until })));
         tracing::info!(plugin = self.name, "KMS key ID changed, encrypting with the new key");

@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 pub use config::{ConfigError, parse};
 pub use followed::Encryption;
+pub(crate) use followed::PluginErrors;
 pub use sealing::Sealing;
 
 use ciphers::Cipher;
