@@ -127,6 +127,7 @@ impl Issuers {
         let Some(file) = &self.file else { return };
         let Some(content) = file.changed(now) else { return };
         let issuers = content
+            .map_err(|e| e.to_string())
             .and_then(|text| settings::issuers(&text, &self.own, &algorithms()).map_err(|e| e.to_string()));
         if let Some(issuers) = RELOADS.ended(file, issuers) {
             self.current.store(Arc::new(issuers));

@@ -79,8 +79,9 @@ fn issuer(
     server(settings, &at, own, faults);
     let mapping = mapping(jwt, path, faults)?;
     let authority = Some(settings.certificate_authority.as_bytes()).filter(|pem| !pem.is_empty());
-    let trust = trust::config(authority)
-        .map_err(|why| faults.push(Fault::invalid(&at.child("certificateAuthority"), "<omitted>", why)));
+    let trust = trust::config(authority).map_err(|why| {
+        faults.push(Fault::invalid(&at.child("certificateAuthority"), "<omitted>", why.to_string()))
+    });
     let discovery = Some(settings.discovery_url.as_str()).filter(|url| !url.is_empty());
     let provider = Provider::new(&settings.url, discovery, &trust.ok()?, algorithms.to_vec())
         .map_err(|error| faults.push(Fault::internal(&at, error.to_string())));
