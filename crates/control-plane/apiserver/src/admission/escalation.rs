@@ -37,10 +37,14 @@ impl Escalation {
         matches!(self.layers.authorize(request.user, &attributes).await, Decision::Allow(_))
     }
 
-    async fn confirm(&self, request: &AdmissionRequest<'_>, wanted: &[Rule]) -> Result<(), String> {
+    /// Forbids the request unless its user holds all `wanted` permissions.
+    async fn confirm(&self, request: &AdmissionRequest<'_>, wanted: &[Rule]) -> Result<(), Status> {
+        let forbidden = |why: &dyn std::fmt::Display| {
+            Status::forbidden(GROUP, request.resource, &name_of(request), &why.to_string())
+        };
         let held = self.rbac.rules_for(request.user, request.namespace).await;
-        let (held, unresolved) = held.map_err(|status| status.message)?;
-        escalation::confirm(request.user, &held, &unresolved, wanted).map_err(|error| error.to_string())
+        let (held, unresolved) = held.map_err(|status| forbidden(&status))?;
+        escalation::confirm(request.user, &held, &unresolved, wanted).map_err(|why| forbidden(&why))
     }
 
     async fn role(&self, request: &AdmissionRequest<'_>) -> Result<(), Status> {
@@ -51,7 +55,7 @@ impl Escalation {
         }
         let refused = |why: &str| Status::forbidden(GROUP, request.resource, &name, why);
         let wanted = Rule::of_role(request.object);
-        self.confirm(request, &wanted).await.map_err(|why| refused(&why))?;
+        self.confirm(request, &wanted).await?;
         let aggregates = |role: &Value| !role["aggregationRule"]["clusterRoleSelectors"][0].is_null();
         if (aggregates(request.object) || aggregates(request.old))
             && self.confirm(request, &escalation::full_authority()).await.is_err()
@@ -71,9 +75,7 @@ impl Escalation {
         }
         let rules = self.rbac.rules_of_ref(request.namespace, kind, role).await?;
         let wanted = rules.map_err(|_| Status::not_found(GROUP, resource, role))?;
-        let name = name_of(request);
-        let confirmed = self.confirm(request, &wanted).await;
-        confirmed.map_err(|why| Status::forbidden(GROUP, request.resource, &name, &why))
+        self.confirm(request, &wanted).await
     }
 }
 

@@ -44,7 +44,7 @@ impl ValidatingPolicy {
             Ok(Some(target)) => target,
             Ok(None) => return Ok(()),
             Err(why) => {
-                judging.verdict.unusable(name, None, policy.failure, &why);
+                judging.verdict.unusable(name, None, policy.failure, &why.to_string());
                 return Ok(());
             }
         };
@@ -52,7 +52,9 @@ impl ValidatingPolicy {
             match hook.params_of(binding, request, &*self.objects).await {
                 Ok(params) if params.is_empty() => {}
                 Ok(params) => self.judge(hook, binding, &target, &params, request, judging).await?,
-                Err(why) => judging.verdict.unusable(name, Some(&binding.name), policy.failure, &why),
+                Err(why) => {
+                    judging.verdict.unusable(name, Some(&binding.name), policy.failure, &why.to_string())
+                }
             }
         }
         Ok(())

@@ -18,8 +18,9 @@ use k8s_openapi::api::authentication::v1::TokenReviewStatus;
 use parking_lot::Mutex;
 
 use super::service_account::Accepted;
+use crate::body::BoxError;
 use crate::layers::{AuthenticationError, Objects};
-use crate::webhook::{KubeconfigError, Question, Remembered, Reviewer};
+use crate::webhook::{Failure, KubeconfigError, Question, Remembered, Reviewer};
 
 /// Longest time for an answer, all attempts together; as upstream.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -27,7 +28,23 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 pub const VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 
 /// Whom a token stands for and for whom it is, if it is good; or why that is not known.
-type Answer = Result<Option<(UserInfo, Vec<String>)>, String>;
+type ReviewResult = Result<Option<(UserInfo, Vec<String>)>, Arc<ReviewError>>;
+
+/// Why a TokenReview gave no verdict.
+#[derive(Debug, thiserror::Error)]
+enum ReviewError {
+    #[error("webhook: {0}")]
+    Call(Failure),
+    #[error("webhook: the answer: {0}")]
+    Decode(BoxError),
+    /// The `status.error` that the webhook returned.
+    #[error("{0}")]
+    Reported(String),
+    #[error("webhook: the user has no name")]
+    NoUsername,
+    #[error(transparent)]
+    Task(tokio::task::JoinError),
+}
 
 /// A webhook that knows tokens.
 pub struct TokenWebhook {
@@ -36,7 +53,7 @@ pub struct TokenWebhook {
     age_max: Duration,
     known: Remembered<Option<(UserInfo, Vec<String>)>>,
     /// Tokens that are being asked about.
-    asked: Mutex<HashMap<Question, Shared<BoxFuture<'static, Answer>>>>,
+    asked: Mutex<HashMap<Question, Shared<BoxFuture<'static, ReviewResult>>>>,
 }
 
 impl std::fmt::Debug for TokenWebhook {
@@ -76,7 +93,10 @@ impl TokenWebhook {
         let question = Question::new(&json!([token, audiences]).to_string());
         let found = match self.known.get(question, Instant::now()) {
             Some(found) => found,
-            None => self.answer(question, token, audiences, objects).await.map_err(AuthenticationError)?,
+            None => self
+                .answer(question, token, audiences, objects)
+                .await
+                .map_err(|error| AuthenticationError(error.to_string()))?,
         };
         let Some((user, named)) = found else { return Ok(None) };
         let good = if named.is_empty() { ours } else { &named[..] };
@@ -92,7 +112,7 @@ impl TokenWebhook {
         token: &str,
         audiences: &[String],
         objects: &Arc<dyn Objects>,
-    ) -> Shared<BoxFuture<'static, Answer>> {
+    ) -> Shared<BoxFuture<'static, ReviewResult>> {
         let mut asked = self.asked.lock();
         if let Some(answer) = asked.get(&question) {
             return answer.clone();
@@ -107,9 +127,9 @@ impl TokenWebhook {
         let answer = tokio::spawn(async move {
             let end = Instant::now() + TIMEOUT;
             let status = webhook.reviewer.status(&*objects, &review, end, |_, _| {}).await;
-            let answer = status.map_err(|failure| format!("webhook: {failure}")).and_then(|status| {
+            let answer = status.map_err(|failure| Arc::new(ReviewError::Call(failure))).and_then(|status| {
                 let status = typed::<Option<TokenReviewStatus>>(&status);
-                read(status.map_err(|why| format!("webhook: the answer: {why}"))?.unwrap_or_default())
+                read(status.map_err(|why| ReviewError::Decode(why.into()))?.unwrap_or_default())
             });
             if let Ok(found) = &answer {
                 webhook.known.put(question, found.clone(), webhook.age_max, Instant::now());
@@ -117,7 +137,7 @@ impl TokenWebhook {
             webhook.asked.lock().remove(&question);
             answer
         });
-        let answer = answer.map(|ended| ended.unwrap_or_else(|error| Err(error.to_string())));
+        let answer = answer.map(|ended| ended.unwrap_or_else(|error| Err(ReviewError::Task(error).into())));
         let answer = answer.boxed().shared();
         asked.insert(question, answer.clone());
         answer
@@ -125,10 +145,10 @@ impl TokenWebhook {
 }
 
 /// What a status says.
-fn read(status: TokenReviewStatus) -> Answer {
+fn read(status: TokenReviewStatus) -> ReviewResult {
     if status.authenticated != Some(true) {
         return match status.error.filter(|error| !error.is_empty()) {
-            Some(error) => Err(error),
+            Some(error) => Err(ReviewError::Reported(error).into()),
             None => Ok(None),
         };
     }
@@ -141,7 +161,7 @@ fn read(status: TokenReviewStatus) -> Answer {
     };
     // Nobody is somebody without a name.
     if user.name.is_empty() {
-        return Err("webhook: the user has no name".to_owned());
+        return Err(ReviewError::NoUsername.into());
     }
     let is_grouped = user.in_group(GROUP_AUTHENTICATED) || user.in_group(GROUP_UNAUTHENTICATED);
     if user.name != USER_ANONYMOUS && !is_grouped {
@@ -159,7 +179,7 @@ mod tests {
         let read = |status| match read(typed(&status).expect("a status")) {
             Ok(Some((user, audiences))) => format!("{} {:?} {audiences:?}", user.name, user.groups),
             Ok(None) => "nobody's".to_owned(),
-            Err(why) => why,
+            Err(why) => why.to_string(),
         };
         let ann = json!({"username": "ann", "groups": ["dev"]});
         for (status, want) in [

@@ -5,7 +5,7 @@
 use std::sync::LazyLock;
 
 use isopod_api::Value;
-use isopod_cel::{Budget, Environment, Program, Type, Variables, limits};
+use isopod_cel::{Budget, CompileError, Environment, EvaluationError, Program, Type, Variables, limits};
 
 /// Types as upstream declares them.
 static REVIEW: LazyLock<Environment> = LazyLock::new(|| {
@@ -58,6 +58,20 @@ pub(super) struct Condition {
     expression: String,
 }
 
+/// A condition that could not be evaluated.
+#[derive(Debug, thiserror::Error)]
+enum ConditionError {
+    #[error("cel evaluation error: expression '{0}' did not evaluate to a boolean")]
+    NotBoolean(String),
+    #[error("cel evaluation error: expression '{expression}' resulted in error: {error}")]
+    Evaluation { expression: String, error: EvaluationError },
+}
+
+/// The errors of all conditions that could not be evaluated.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))]
+pub(super) struct ConditionErrors(Vec<ConditionError>);
+
 struct Review<'v>(&'v Value);
 
 impl Variables for Review<'_> {
@@ -67,31 +81,25 @@ impl Variables for Review<'_> {
 }
 
 impl Condition {
-    pub(super) fn new(expression: &str) -> Result<Condition, String> {
-        let program = REVIEW.compile(expression, &[Type::Bool]).map_err(|why| why.to_string())?;
+    pub(super) fn new(expression: &str) -> Result<Condition, CompileError> {
+        let program = REVIEW.compile(expression, &[Type::Bool])?;
         Ok(Condition { program, expression: expression.to_owned() })
     }
 }
 
 /// Whether all conditions hold for a review's spec.
-pub(super) fn hold(conditions: &[Condition], spec: &Value) -> Result<bool, String> {
+pub(super) fn hold(conditions: &[Condition], spec: &Value) -> Result<bool, ConditionErrors> {
     let mut faults = Vec::new();
     for Condition { program, expression } in conditions {
         let mut budget = Budget::new(limits::PER_CALL);
         match program.evaluate(&Review(spec), &mut budget).map(|value| value.to_json()) {
             Ok(Some(Value::Bool(true))) => {}
             Ok(Some(Value::Bool(false))) => return Ok(false),
-            Ok(_) => faults.push(format!(
-                "cel evaluation error: expression '{expression}' did not evaluate to a boolean"
-            )),
-            Err(why) => {
-                faults.push(format!(
-                    "cel evaluation error: expression '{expression}' resulted in error: {why}"
-                ));
-            }
+            Ok(_) => faults.push(ConditionError::NotBoolean(expression.clone())),
+            Err(error) => faults.push(ConditionError::Evaluation { expression: expression.clone(), error }),
         }
     }
-    if faults.is_empty() { Ok(true) } else { Err(faults.join(", ")) }
+    if faults.is_empty() { Ok(true) } else { Err(ConditionErrors(faults)) }
 }
 
 #[cfg(test)]
@@ -115,7 +123,7 @@ mod tests {
         let spec = question::spec(&UserInfo::authenticated("ann", &["dev"]), &attributes);
         let judge = |all: &[&str]| {
             let conditions: Vec<Condition> = all.iter().map(|one| Condition::new(one).expect(one)).collect();
-            hold(&conditions, &spec)
+            hold(&conditions, &spec).map_err(|error| error.to_string())
         };
         for holds in [
             "has(request.resourceAttributes) && !has(request.nonResourceAttributes)",

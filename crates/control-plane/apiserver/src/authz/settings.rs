@@ -221,7 +221,7 @@ fn conditions(given: &[Expression], path: &Path, faults: &mut ErrorList) -> Vec<
         } else {
             match Condition::new(expression) {
                 Ok(condition) => made.push(condition),
-                Err(why) => faults.push(Fault::invalid(&path, expression.as_str(), why)),
+                Err(why) => faults.push(Fault::invalid(&path, expression.as_str(), why.to_string())),
             }
         }
     }

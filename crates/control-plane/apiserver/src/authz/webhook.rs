@@ -107,8 +107,7 @@ impl Webhook {
                 Err(why) => {
                     FAULTS.with_label_values(&labels).inc();
                     tracing::debug!(
-                        authorizer = self.name,
-                        why,
+                        authorizer = self.name, %why,
                         "failed to evaluate authorization webhook matchConditions"
                     );
                     return self.failed();

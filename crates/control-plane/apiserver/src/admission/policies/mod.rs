@@ -2,6 +2,7 @@
 //! parameters, and the CEL variables of a request.
 
 mod authorization;
+mod error;
 mod params;
 mod questions;
 mod schemas;

@@ -7,6 +7,7 @@ use isopod_api::object::{Object, split_api_version};
 use isopod_api::selector::LabelSelector;
 use isopod_api::status::Status;
 
+use super::error::{PolicyError, UnknownParamKind};
 use super::text;
 use crate::layers::{AdmissionRequest, Objects};
 
@@ -29,7 +30,7 @@ impl ParamKind {
     pub(super) async fn find(
         kind: &Value,
         objects: &dyn Objects,
-    ) -> Result<Result<Option<ParamKind>, String>, Status> {
+    ) -> Result<Result<Option<ParamKind>, UnknownParamKind>, Status> {
         if kind.is_null() {
             return Ok(Ok(None));
         }
@@ -56,7 +57,11 @@ impl ParamKind {
                 return Ok(Ok(Some(found(text(accepted, "/plural").to_owned(), namespaced, true))));
             }
         }
-        Ok(Err(format!("failed to find resource referenced by paramKind: '{group}/{version}, Kind={name}'")))
+        Ok(Err(UnknownParamKind {
+            group: group.to_owned(),
+            version: version.to_owned(),
+            kind: name.to_owned(),
+        }))
     }
 
     /// Name of the resource in URLs.
@@ -70,30 +75,23 @@ impl ParamKind {
         reference: &Value,
         request: &AdmissionRequest<'_>,
         objects: &dyn Objects,
-    ) -> Result<Vec<Value>, String> {
+    ) -> Result<Vec<Value>, PolicyError> {
         let named = text(reference, "/namespace");
         let namespace = match (self.namespaced, named) {
             (false, "") => "",
-            (false, _) => {
-                return Err(
-                    "paramRef.namespace must not be provided for a cluster-scoped `paramKind`".to_owned()
-                );
-            }
+            (false, _) => return Err(PolicyError::ClusterScopedParamKind),
             (true, "") if request.namespace.is_empty() => {
-                return Err(
-                    "cannot use namespaced paramRef in policy binding that matches cluster-scoped resources"
-                        .to_owned(),
-                );
+                return Err(PolicyError::ClusterScopedRequest);
             }
             (true, "") => request.namespace,
             (true, named) => named,
         };
         let found = match text(reference, "/name") {
             "" => self.selected(&reference["selector"], namespace, objects).await?,
-            name => self.named(name, namespace, objects).await.map_err(|status| status.message)?,
+            name => self.named(name, namespace, objects).await?,
         };
         if found.is_empty() && text(reference, "/parameterNotFoundAction") == "Deny" {
-            return Err("no params found for policy binding with `Deny` parameterNotFoundAction".to_owned());
+            return Err(PolicyError::ParamsNotFound);
         }
         Ok(found.into_iter().map(|param| self.shown(param)).collect())
     }
@@ -112,10 +110,10 @@ impl ParamKind {
         selector: &Value,
         namespace: &str,
         objects: &dyn Objects,
-    ) -> Result<Vec<Value>, String> {
-        let selector = LabelSelector::from_value(selector).map_err(|error| error.to_string())?;
-        let all =
-            objects.list(&self.group, &self.plural, namespace).await.map_err(|status| status.message)?;
+    ) -> Result<Vec<Value>, PolicyError> {
+        let selector =
+            LabelSelector::from_value(selector).map_err(|error| PolicyError::ParamSelector(error.into()))?;
+        let all = objects.list(&self.group, &self.plural, namespace).await?;
         let all = all.into_iter().map(Object);
         Ok(all.filter(|object| selector.matches(object)).map(|object| object.0).collect())
     }

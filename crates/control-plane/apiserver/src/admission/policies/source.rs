@@ -12,6 +12,7 @@ use isopod_api::status::Status;
 use isopod_apiserver_core::admission::webhook::is_spared;
 use isopod_apiserver_core::admission::{Criteria, Target};
 
+use super::error::{PolicyError, UnknownParamKind};
 use super::params::{DEFINITIONS, ParamKind};
 use super::{GROUP, text};
 use crate::layers::{AdmissionRequest, Objects};
@@ -25,7 +26,7 @@ pub(in crate::admission) struct Hook<P> {
     /// The policy, compiled.
     pub policy: Arc<P>,
     /// The kind of its parameters, if it has some, or why there can be none.
-    pub params: Result<Option<ParamKind>, String>,
+    pub params: Result<Option<ParamKind>, UnknownParamKind>,
     /// Its bindings, by name.
     pub bindings: Vec<Binding>,
     version: String,
@@ -48,12 +49,12 @@ impl<P> Hook<P> {
         &self,
         request: &AdmissionRequest<'a>,
         objects: &dyn Objects,
-    ) -> Result<Option<Target<'a>>, String> {
-        let criteria = self.criteria.as_ref().map_err(Clone::clone)?;
-        let target = request.wanted(criteria, objects).await.map_err(|status| status.message)?;
+    ) -> Result<Option<Target<'a>>, PolicyError> {
+        let criteria = self.criteria.as_ref().map_err(|error| PolicyError::Criteria(error.to_string()))?;
+        let target = request.wanted(criteria, objects).await?;
         let target = target.filter(|_| !is_spared(request, criteria, None));
         match &self.params {
-            Err(why) if target.is_some() => Err(why.clone()),
+            Err(why) if target.is_some() => Err(PolicyError::ParamKind(why.clone())),
             _ => Ok(target),
         }
     }
@@ -65,9 +66,9 @@ impl<P> Hook<P> {
         binding: &Binding,
         request: &AdmissionRequest<'_>,
         objects: &dyn Objects,
-    ) -> Result<Vec<Value>, String> {
-        let criteria = binding.criteria.as_ref().map_err(Clone::clone)?;
-        if request.wanted(criteria, objects).await.map_err(|status| status.message)?.is_none() {
+    ) -> Result<Vec<Value>, PolicyError> {
+        let criteria = binding.criteria.as_ref().map_err(|error| PolicyError::Criteria(error.to_string()))?;
+        if request.wanted(criteria, objects).await?.is_none() {
             return Ok(Vec::new());
         }
         match (&self.params, &binding.object["spec"]["paramRef"]) {
