@@ -104,10 +104,10 @@ mod tests {
         spec: Value,
         old: Option<Value>,
         cluster: &[&'static str],
-    ) -> Result<(String, Vec<String>), String> {
+    ) -> Result<(String, Vec<String>), ErrorList> {
         let mut service = json!({"spec": spec});
         let old = old.map(|spec| json!({"spec": spec}));
-        settle(&mut service, old.as_ref(), cluster).map_err(|e| e[0].to_string())?;
+        settle(&mut service, old.as_ref(), cluster)?;
         Ok((
             service["spec"]["ipFamilyPolicy"].as_str().unwrap().to_owned(),
             texts(&service["spec"]["ipFamilies"]),
@@ -118,7 +118,8 @@ mod tests {
         let want = want.map(|(policy, families)| {
             (policy.to_owned(), families.iter().map(ToString::to_string).collect())
         });
-        assert_eq!(settled(spec.clone(), None, cluster), want.map_err(str::to_owned), "{spec}");
+        let got = settled(spec.clone(), None, cluster).map_err(|errors| errors[0].to_string());
+        assert_eq!(got, want.map_err(str::to_owned), "{spec}");
     }
 
     #[test]

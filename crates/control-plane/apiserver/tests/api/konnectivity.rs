@@ -100,7 +100,7 @@ async fn the_cluster_is_reached_by_calls_of_a_proxy() {
     assert!(answer.bytes.iter().all(|letter| *letter == b'x'));
     refused(2, "it ended the call").await;
     refused(3, "the proxy does not connect to 198.51.100.7:3: \"no agent\"").await;
-    refused(4, "its answer is to another question").await;
+    refused(4, "its response does not match the dial request").await;
     server.stop();
     while !told.lock().iter().any(|told| told == "closed") {
         tokio::task::yield_now().await;
