@@ -20,7 +20,7 @@ const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() {
     let everyone = |layers: &mut isopod_apiserver::layers::Layers| {
-        layers.authenticators = vec![std::sync::Arc::new(support::Everyone)];
+        layers.authenticators = vec![std::sync::Arc::new(support::AdminAuthenticator)];
     };
     let server = support::server_with(everyone).await;
     let service = Service::new(server.clone());

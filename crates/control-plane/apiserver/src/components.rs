@@ -16,7 +16,7 @@ use crate::context::Ctx;
 use crate::options::ListOptions;
 use crate::registry::Resource;
 use crate::registry::list::Page;
-use crate::respond::{self, Answer, Shown};
+use crate::respond::{self, HandlerResult, ResponseObject};
 use crate::server::ApiServer;
 use crate::{handlers, health, tunnel};
 
@@ -40,12 +40,12 @@ enum ProbeError {
 }
 
 /// Answers a get or list.
-pub(crate) async fn serve(server: &ApiServer, ctx: &Ctx, resource: &Arc<Resource>) -> Answer {
+pub(crate) async fn serve(server: &ApiServer, ctx: &Ctx, resource: &Arc<Resource>) -> HandlerResult {
     if ctx.info.verb == Verb::Get {
         let Some(name) = NAMES.iter().find(|name| **name == ctx.info.name) else {
             return Err(resource.not_found(&ctx.info.name));
         };
-        return respond::object(ctx, resource, 200, Shown::Value(component(server, name).await));
+        return respond::object(ctx, resource, 200, ResponseObject::Value(component(server, name).await));
     }
     let filter = handlers::filter(ctx, resource, &ListOptions::parse(&ctx.query, false)?)?;
     let revision = server.registry().feed.progress();

@@ -16,7 +16,7 @@ use crate::body::Body;
 use crate::context::Ctx;
 use crate::layers::PeerCertificates;
 use crate::request_info::RequestInfo;
-use crate::respond::{self, Answer};
+use crate::respond::{self, HandlerResult};
 use crate::server::ApiServer;
 
 /// Where tokens are made.
@@ -93,7 +93,7 @@ pub(crate) fn asks_token(info: &RequestInfo) -> bool {
 ///
 /// Only the command line asks for one. A browser shows the certificate for every page of this origin, and pods serve some of
 /// them: a token would let such a page be the user after it is closed.
-pub(crate) fn token(server: &ApiServer, ctx: &Ctx) -> Answer {
+pub(crate) fn token(server: &ApiServer, ctx: &Ctx) -> HandlerResult {
     // Browsers send these of themselves, and no page can keep them from it.
     if ctx.parts.headers.contains_key(header::ORIGIN) || ctx.parts.headers.contains_key("sec-fetch-site") {
         return Err(Status::bad_request("pages get no tokens: `isopod console` does"));

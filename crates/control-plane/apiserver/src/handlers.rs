@@ -23,7 +23,7 @@ use crate::registry::patch::Patch;
 use crate::registry::storage::ResponseFormat;
 use crate::registry::write::{Manager, Part, Write, name_of};
 use crate::registry::{Form, Resource};
-use crate::respond::{self, Answer, Shown, meta_schema};
+use crate::respond::{self, HandlerResult, ResponseObject, meta_schema};
 use crate::server::ApiServer;
 use crate::subresources::projection::Project;
 use crate::{components, definitions, nonresource, subresources, usage};
@@ -36,7 +36,7 @@ const DEPRECATED: &[(&str, &str, &str)] = &[
 
 impl ApiServer {
     /// Answers a request that authorisation has let through.
-    pub(crate) async fn dispatch(self: Arc<Self>, ctx: Arc<Ctx>, body: RequestBody) -> Answer {
+    pub(crate) async fn dispatch(self: Arc<Self>, ctx: Arc<Ctx>, body: RequestBody) -> HandlerResult {
         if !ctx.info.is_resource {
             return Box::pin(nonresource::serve(&self, &ctx)).await;
         }
@@ -64,7 +64,7 @@ impl ApiServer {
         ctx: &Arc<Ctx>,
         resource: &Arc<Resource>,
         body: RequestBody,
-    ) -> Answer {
+    ) -> HandlerResult {
         let verb = &ctx.info.verb;
         let named = ctx.info.named_by_path;
         let fits = match verb {
@@ -112,7 +112,7 @@ impl ApiServer {
         handler: &dyn crate::layers::VirtualResource,
         sub: Option<&isopod_api::facts::SubresourceFacts>,
         body: RequestBody,
-    ) -> Answer {
+    ) -> HandlerResult {
         let options = WriteOptions::parse(&ctx.query, "CreateOptions", false)?;
         let facts = &resource.facts;
         let gvk = sub.map_or(resource.form.gvk(), |s| (&s.group, &s.version, &s.kind));
@@ -136,27 +136,32 @@ impl ApiServer {
         Ok(respond::value_response(201, &answer, &accept, resource))
     }
 
-    async fn get(&self, ctx: &Arc<Ctx>, resource: &Arc<Resource>) -> Answer {
+    async fn get(&self, ctx: &Arc<Ctx>, resource: &Arc<Resource>) -> HandlerResult {
         let entry = self
             .registry
             .entry(resource, &ctx.info.namespace, &ctx.info.name, ctx.query.get("resourceVersion"))
             .await?;
-        respond::object(ctx, resource, 200, Shown::Entry(entry))
+        respond::object(ctx, resource, 200, ResponseObject::Entry(entry))
     }
 
-    async fn serve_list(&self, ctx: &Arc<Ctx>, resource: &Arc<Resource>) -> Answer {
+    async fn serve_list(&self, ctx: &Arc<Ctx>, resource: &Arc<Resource>) -> HandlerResult {
         let options = ListOptions::parse(&ctx.query, false)?;
         let filter = filter(ctx, resource, &options)?;
         page(ctx, resource, &options, self.registry.list(resource, &filter, &options).await)
     }
 
-    async fn serve_watch(self: &Arc<Self>, ctx: &Arc<Ctx>, resource: &Arc<Resource>) -> Answer {
+    async fn serve_watch(self: &Arc<Self>, ctx: &Arc<Ctx>, resource: &Arc<Resource>) -> HandlerResult {
         let options = ListOptions::parse(&ctx.query, true)?;
         let filter = filter(ctx, resource, &options)?;
         self.registry.watch(Arc::clone(ctx), resource, filter, options, self.shutdown.clone()).await
     }
 
-    async fn serve_create(&self, ctx: &Arc<Ctx>, resource: &Arc<Resource>, body: RequestBody) -> Answer {
+    async fn serve_create(
+        &self,
+        ctx: &Arc<Ctx>,
+        resource: &Arc<Resource>,
+        body: RequestBody,
+    ) -> HandlerResult {
         let options = WriteOptions::parse(&ctx.query, "CreateOptions", false)?;
         let bytes = read_body(body).await?;
         let object = decode_object(ctx, &bytes, resource, options.field_validation)?;
@@ -164,7 +169,7 @@ impl ApiServer {
         let wanted = respond::wanted(ctx, resource);
         let write = Write { name: "", wanted, ..self.write(ctx, resource, &options, &manager) };
         let created = write.create(object).await?;
-        respond::object(ctx, resource, 201, Shown::Written(created))
+        respond::object(ctx, resource, 201, ResponseObject::WrittenObject(created))
     }
 
     /// PUT of an object or a part of it.
@@ -175,7 +180,7 @@ impl ApiServer {
         part: Part,
         project: Option<Project>,
         body: RequestBody,
-    ) -> Answer {
+    ) -> HandlerResult {
         let options = WriteOptions::parse(&ctx.query, "UpdateOptions", false)?;
         let bytes = read_body(body).await?;
         let object = decode_object(ctx, &bytes, resource, options.field_validation)?;
@@ -208,7 +213,7 @@ impl ApiServer {
             if may_create { Some(&mut absent) } else { None };
         let updated = write.update(part, &mut change, absent).await?;
         let code = if updated.created { 201 } else { 200 };
-        respond::object(ctx, resource, code, Shown::Written(updated.now))
+        respond::object(ctx, resource, code, ResponseObject::WrittenObject(updated.now))
     }
 
     /// PATCH of an object or a part of it.
@@ -219,7 +224,7 @@ impl ApiServer {
         part: Part,
         project: Option<Project>,
         body: RequestBody,
-    ) -> Answer {
+    ) -> HandlerResult {
         let bytes = read_body(body).await?;
         let patch = Patch::parse(ctx.header(http::header::CONTENT_TYPE), &bytes)?;
         let apply = matches!(patch, Patch::Apply(_));
@@ -241,19 +246,24 @@ impl ApiServer {
             }
         };
         let code = if updated.created { 201 } else { 200 };
-        respond::object(ctx, resource, code, Shown::Written(updated.now))
+        respond::object(ctx, resource, code, ResponseObject::WrittenObject(updated.now))
     }
 
-    async fn serve_delete(&self, ctx: &Arc<Ctx>, resource: &Arc<Resource>, body: RequestBody) -> Answer {
+    async fn serve_delete(
+        &self,
+        ctx: &Arc<Ctx>,
+        resource: &Arc<Resource>,
+        body: RequestBody,
+    ) -> HandlerResult {
         let options = delete_options(ctx, body).await?;
         let write_options = WriteOptions { dry_run: options.dry_run, ..WriteOptions::none() };
         let manager = Manager::nobody();
         let write = self.write(ctx, resource, &write_options, &manager);
         let facts = &resource.facts;
         match write.delete(&options).await? {
-            Deleted::Marked(object) => respond::object(ctx, resource, 200, Shown::Value(object)),
+            Deleted::Marked(object) => respond::object(ctx, resource, 200, ResponseObject::Value(object)),
             Deleted::Gone(object) if returns_object(&resource.form) => {
-                respond::object(ctx, resource, 200, Shown::Value(object))
+                respond::object(ctx, resource, 200, ResponseObject::Value(object))
             }
             Deleted::Gone(object) => {
                 let mut status = json!({
@@ -275,7 +285,7 @@ impl ApiServer {
         ctx: &Arc<Ctx>,
         resource: &Arc<Resource>,
         body: RequestBody,
-    ) -> Answer {
+    ) -> HandlerResult {
         let options = delete_options(ctx, body).await?;
         let list_options = ListOptions::parse(&ctx.query, false)?;
         let filter = filter(ctx, resource, &list_options)?;
@@ -312,7 +322,7 @@ impl ApiServer {
 }
 
 /// Answers with a page of a list, or with the way to go on where its token is too old.
-fn page(ctx: &Ctx, resource: &Resource, options: &ListOptions, page: Result<Page, Status>) -> Answer {
+fn page(ctx: &Ctx, resource: &Resource, options: &ListOptions, page: Result<Page, Status>) -> HandlerResult {
     match page {
         Ok(page) => respond::list(ctx, resource, page),
         Err(failure) => match list::token_of_now(&options.continue_token) {

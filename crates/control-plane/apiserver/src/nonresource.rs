@@ -7,13 +7,13 @@ use isopod_api::status::Status;
 use isopod_apiserver_core::verb::Verb;
 
 use crate::context::Ctx;
-use crate::respond::{self, Answer};
+use crate::respond::{self, HandlerResult};
 use crate::server::ApiServer;
 use crate::version::GIT_VERSION;
 use crate::{console, discovery, health, metrics, openapi, tunnel};
 
 /// Answers a non-resource request.
-pub(crate) async fn serve(server: &Arc<ApiServer>, ctx: &Arc<Ctx>) -> Answer {
+pub(crate) async fn serve(server: &Arc<ApiServer>, ctx: &Arc<Ctx>) -> HandlerResult {
     if console::asks_token(&ctx.info) && server.config.console {
         return console::token(server, ctx);
     }

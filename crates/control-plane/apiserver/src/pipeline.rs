@@ -22,7 +22,7 @@ use crate::context::Ctx;
 use crate::flow::{self, Kind, Schema, Seat};
 use crate::layers::{Attributes, Authenticated, Decision, PeerCertificates};
 use crate::request_info::RequestInfo;
-use crate::respond::{self, Answer};
+use crate::respond::{self, HandlerResult};
 use crate::server::ApiServer;
 use crate::{aggregator, limits};
 
@@ -34,7 +34,7 @@ const CLUSTER_INFO: &str = "/api/v1/namespaces/kube-public/configmaps/cluster-in
 
 /// What is known of a request whatever becomes of it.
 #[derive(Default)]
-struct Noted {
+struct RequestTrace {
     record: Option<Arc<Record>>,
     schema: Option<Arc<Schema>>,
 }
@@ -82,7 +82,7 @@ impl ApiServer {
         let started = Instant::now();
         let headers = parts.headers.clone();
         let audit_id = crate::audit::id_of(&headers);
-        let mut noted = Noted::default();
+        let mut noted = RequestTrace::default();
         let long = info.is_long_running();
         let label = crate::metrics::Label::of(&self.registry, &info);
         let outcome = {
@@ -135,8 +135,8 @@ impl ApiServer {
         body: RequestBody,
         info: RequestInfo,
         audit_id: &str,
-        noted: &mut Noted,
-    ) -> Answer {
+        noted: &mut RequestTrace,
+    ) -> HandlerResult {
         let record_of = |user| self.audit.as_ref().and_then(|a| a.begin(audit_id, &parts, &info, user));
         let Authenticated { user, annotations } = match self.authenticate(&parts).await {
             Ok(authenticated) => authenticated,
@@ -215,7 +215,12 @@ impl ApiServer {
     /// Layer 2: whose turn is it. Streams to containers and what is proxied take no seat, since they may last; a
     /// watch has one until its first events are made. What an extension server answers takes none either: were it to
     /// hang, it would keep others waiting.
-    async fn queue(&self, ctx: &mut Ctx, noted: &mut Noted, remote: bool) -> Result<Option<Seat>, Status> {
+    async fn queue(
+        &self,
+        ctx: &mut Ctx,
+        noted: &mut RequestTrace,
+        remote: bool,
+    ) -> Result<Option<Seat>, Status> {
         let watch = ctx.info.verb == Verb::Watch;
         if ctx.info.is_long_running() && !watch {
             return Ok(None);

@@ -56,7 +56,7 @@ pub struct ApiServer {
     pub(crate) published: crate::discovery::Published,
     pub(crate) usage: crate::usage::Spans,
     /// Connections to kubelets for that.
-    pub(crate) scraped: crate::tunnel::scrape::Scraped,
+    pub(crate) scraper: crate::tunnel::scrape::Scraper,
     pub(crate) tunnels: crate::tunnel::reverse::Tunnels,
     allocator: Allocator,
     pub(crate) shutdown: CancellationToken,
@@ -118,7 +118,7 @@ impl ApiServer {
                 flow: Arc::new(Flow::new(config.seats)),
                 published: crate::discovery::Published::default(),
                 usage: crate::usage::Spans::default(),
-                scraped: crate::tunnel::scrape::Scraped::default(),
+                scraper: crate::tunnel::scrape::Scraper::default(),
                 tunnels: crate::tunnel::reverse::Tunnels::default(),
                 shutdown,
                 ready: AtomicBool::new(false),

@@ -9,7 +9,7 @@ use isopod_apiserver_core::admission::Target;
 use isopod_apiserver_core::admission::policy::{MutatingPolicy as Policy, Refusals, Unmade};
 
 use super::policies::{
-    self, Binding, Hook, Questions, Schemas, Source, Subjects, is_open_to_policies, is_written,
+    self, AuthzChecks, Binding, Hook, Schemas, Source, Subjects, is_open_to_policies, is_written,
 };
 use crate::layers::{Admission, AdmissionRequest, Authorizer, Layers, Objects, Operation, Rollbacks};
 
@@ -24,10 +24,10 @@ pub(super) struct MutatingPolicy {
 }
 
 /// What one request has met so far.
-struct Changing<'a, 'r> {
+struct MutationState<'a, 'r> {
     refusals: Refusals,
     subjects: Subjects<'a>,
-    questions: Questions<'r>,
+    authz_checks: AuthzChecks<'r>,
 }
 
 /// A policy under one of its bindings.
@@ -43,7 +43,7 @@ impl MutatingPolicy {
             source: Source::new(objects, OWN, Policy::new),
             schemas: Schemas::default(),
             objects: Arc::clone(objects),
-            layers: Questions::layers(authorizers),
+            layers: AuthzChecks::layers(authorizers),
         }
     }
 
@@ -51,13 +51,13 @@ impl MutatingPolicy {
         &self,
         hook: &Hook<Policy>,
         request: &mut AdmissionRequest<'a>,
-        changing: &mut Changing<'a, '_>,
+        state: &mut MutationState<'a, '_>,
     ) -> Result<(), Status> {
         let target = match hook.target(request, &*self.objects).await {
             Ok(Some(target)) => target,
             Ok(None) => return Ok(()),
             Err(why) => {
-                changing.refusals.unusable(&hook.name, None, hook.policy.failure, &why.to_string());
+                state.refusals.unusable(&hook.name, None, hook.policy.failure, &why.to_string());
                 return Ok(());
             }
         };
@@ -66,11 +66,11 @@ impl MutatingPolicy {
                 Ok(params) => {
                     for param in &params {
                         let invocation = Invocation { hook, binding, param };
-                        self.invoke(&invocation, &target, request, changing).await?;
+                        self.invoke(&invocation, &target, request, state).await?;
                     }
                 }
                 Err(why) => {
-                    changing.refusals.unusable(
+                    state.refusals.unusable(
                         &hook.name,
                         Some(&binding.name),
                         hook.policy.failure,
@@ -87,12 +87,12 @@ impl MutatingPolicy {
         invocation: &Invocation<'_>,
         target: &Target<'a>,
         request: &mut AdmissionRequest<'a>,
-        changing: &mut Changing<'a, '_>,
+        state: &mut MutationState<'a, '_>,
     ) -> Result<(), Status> {
         let Invocation { hook: Hook { name, policy, .. }, binding, param } = invocation;
-        let Changing { refusals, subjects, questions } = changing;
+        let MutationState { refusals, subjects, authz_checks } = state;
         subjects.prepare(request, target, &*self.objects).await?;
-        match questions.settle(|answers| policy.wants(subjects.seen(target, param, answers))).await {
+        match authz_checks.settle(|answers| policy.wants(subjects.seen(target, param, answers))).await {
             Ok(true) => {}
             Ok(false) => return Ok(()),
             Err(why) => {
@@ -107,7 +107,7 @@ impl MutatingPolicy {
         let schema = self.schemas.of(target, &*self.objects).await?;
         for mutation in 0..policy.len() {
             subjects.prepare(request, target, &*self.objects).await?;
-            let made = questions
+            let made = authz_checks
                 .settle(|answers| {
                     match policy.mutate(mutation, subjects.seen(target, param, answers), &schema) {
                         Err(Unmade::NeedsAuthorization(check)) => Err(check),
@@ -172,13 +172,13 @@ impl Admission for MutatingPolicy {
             request.reinvocation.policies.enter(request.change.object);
         }
         let (refusals, subjects) = (Refusals::default(), Subjects::new(request));
-        let mut changing =
-            Changing { refusals, subjects, questions: Questions::new(&self.layers, request.user) };
+        let mut state =
+            MutationState { refusals, subjects, authz_checks: AuthzChecks::new(&self.layers, request.user) };
         for hook in hooks.iter() {
-            self.ask(hook, request, &mut changing).await?;
+            self.ask(hook, request, &mut state).await?;
         }
         request.reinvocation.policies.leave(request.change.object);
-        changing.refusals.tell(&request.change)
+        state.refusals.tell(&request.change)
     }
 
     async fn validate(

@@ -8,7 +8,7 @@ use isopod_api::status::Status;
 use isopod_apiserver_core::admission::Target;
 use isopod_apiserver_core::admission::policy::{Actions, ValidatingPolicy as Policy, Verdict};
 
-use super::policies::{self, Binding, Hook, Questions, Source, Subjects, is_open_to_policies, is_written};
+use super::policies::{self, AuthzChecks, Binding, Hook, Source, Subjects, is_open_to_policies, is_written};
 use crate::layers::{Admission, AdmissionRequest, Authorizer, Layers, Objects, Operation, Rollbacks};
 
 const OWN: [&str; 2] = ["validatingadmissionpolicies", "validatingadmissionpolicybindings"];
@@ -21,39 +21,39 @@ pub(super) struct ValidatingPolicy {
 }
 
 /// What one request has met so far.
-struct Judging<'a, 'r> {
+struct ValidationState<'a, 'r> {
     verdict: Verdict,
     subjects: Subjects<'a>,
-    questions: Questions<'r>,
+    authz_checks: AuthzChecks<'r>,
 }
 
 impl ValidatingPolicy {
     pub(super) fn new(objects: &Arc<dyn Objects>, authorizers: &[Arc<dyn Authorizer>]) -> Self {
         let source = Source::new(objects, OWN, Policy::new);
-        Self { source, objects: Arc::clone(objects), layers: Questions::layers(authorizers) }
+        Self { source, objects: Arc::clone(objects), layers: AuthzChecks::layers(authorizers) }
     }
 
     async fn ask<'a>(
         &self,
         hook: &Hook<Policy>,
         request: &AdmissionRequest<'a>,
-        judging: &mut Judging<'a, '_>,
+        state: &mut ValidationState<'a, '_>,
     ) -> Result<(), Status> {
         let Hook { name, policy, .. } = hook;
         let target = match hook.target(request, &*self.objects).await {
             Ok(Some(target)) => target,
             Ok(None) => return Ok(()),
             Err(why) => {
-                judging.verdict.unusable(name, None, policy.failure, &why.to_string());
+                state.verdict.unusable(name, None, policy.failure, &why.to_string());
                 return Ok(());
             }
         };
         for binding in &hook.bindings {
             match hook.params_of(binding, request, &*self.objects).await {
                 Ok(params) if params.is_empty() => {}
-                Ok(params) => self.judge(hook, binding, &target, &params, request, judging).await?,
+                Ok(params) => self.judge(hook, binding, &target, &params, request, state).await?,
                 Err(why) => {
-                    judging.verdict.unusable(name, Some(&binding.name), policy.failure, &why.to_string())
+                    state.verdict.unusable(name, Some(&binding.name), policy.failure, &why.to_string())
                 }
             }
         }
@@ -67,14 +67,14 @@ impl ValidatingPolicy {
         target: &Target<'a>,
         params: &[Value],
         request: &AdmissionRequest<'a>,
-        judging: &mut Judging<'a, '_>,
+        state: &mut ValidationState<'a, '_>,
     ) -> Result<(), Status> {
-        let Judging { verdict, subjects, questions } = judging;
+        let ValidationState { verdict, subjects, authz_checks } = state;
         subjects.prepare(request, target, &*self.objects).await?;
         let actions = Actions::of(&binding.object);
         for param in params {
             let judgement =
-                questions.settle(|answers| hook.policy.judge(subjects.seen(target, param, answers))).await;
+                authz_checks.settle(|answers| hook.policy.judge(subjects.seen(target, param, answers))).await;
             verdict.add(&hook.name, &binding.name, &actions, judgement);
         }
         Ok(())
@@ -104,11 +104,11 @@ impl Admission for ValidatingPolicy {
             return Ok(());
         }
         let (verdict, subjects) = (Verdict::default(), Subjects::new(request));
-        let mut judging =
-            Judging { verdict, subjects, questions: Questions::new(&self.layers, request.user) };
+        let mut state =
+            ValidationState { verdict, subjects, authz_checks: AuthzChecks::new(&self.layers, request.user) };
         for hook in hooks.iter() {
-            self.ask(hook, request, &mut judging).await?;
+            self.ask(hook, request, &mut state).await?;
         }
-        judging.verdict.tell(&mut request.change)
+        state.verdict.tell(&mut request.change)
     }
 }

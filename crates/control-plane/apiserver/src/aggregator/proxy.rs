@@ -22,7 +22,7 @@ use crate::audit::PeerAddress;
 use crate::body::{Body, RequestBody};
 use crate::context::Ctx;
 use crate::request_info::percent_decode;
-use crate::respond::{self, Answer};
+use crate::respond::{self, HandlerResult};
 use crate::server::ApiServer;
 use crate::tunnel::{self, proxy::add_client};
 
@@ -30,7 +30,7 @@ use crate::tunnel::{self, proxy::add_client};
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A failure as upstream tells it.
-fn failed(code: u16, message: impl std::fmt::Display) -> Answer {
+fn failed(code: u16, message: impl std::fmt::Display) -> HandlerResult {
     Ok(respond::text(code, format!("{message}\n")))
 }
 
@@ -49,7 +49,7 @@ pub(crate) async fn serve(
     ctx: &Arc<Ctx>,
     remote: &Remote,
     body: RequestBody,
-) -> Answer {
+) -> HandlerResult {
     if !is_unambiguous(ctx.parts.uri.path()) {
         return Err(Status::bad_request("the path has an encoded slash, or an empty or relative segment"));
     }

@@ -38,7 +38,7 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 const PING: Duration = Duration::from_secs(15);
 const HTTP2: &[u8] = b"h2";
 
-type Shared = http2::SendRequest<RequestBody>;
+type Http2Sender = http2::SendRequest<RequestBody>;
 
 /// TLS to the server.
 struct Tls {
@@ -51,7 +51,7 @@ struct Tls {
 
 /// What a server has said of itself.
 #[derive(Default, Clone)]
-pub(super) struct Learned {
+pub(super) struct RemoteState {
     /// Its version in aggregated discovery; null until it has answered.
     pub(super) entry: Value,
     /// Whether it has not answered since.
@@ -76,8 +76,8 @@ pub(crate) struct Remote {
     pub(super) stop: CancellationToken,
     tls: Result<Tls, Arc<TlsConfigError>>,
     egress: Egress,
-    shared: Mutex<HashMap<SocketAddr, Shared>>,
-    learned: Mutex<Learned>,
+    shared: Mutex<HashMap<SocketAddr, Http2Sender>>,
+    learned: Mutex<RemoteState>,
 }
 
 fn tls(to: &Reference, spec: &Value, shown: Option<&Arc<ShownCertificate>>) -> Result<Tls, TlsConfigError> {
@@ -137,7 +137,7 @@ impl Remote {
         *self.learned.lock() = other.learned();
     }
 
-    pub(super) fn learned(&self) -> Learned {
+    pub(super) fn learned(&self) -> RemoteState {
         self.learned.lock().clone()
     }
 
@@ -152,7 +152,7 @@ impl Remote {
     }
 
     /// Changes what is known, and tells whether discovery has something else to show.
-    pub(super) fn learn(&self, change: impl FnOnce(&mut Learned)) -> bool {
+    pub(super) fn learn(&self, change: impl FnOnce(&mut RemoteState)) -> bool {
         let mut learned = self.learned.lock();
         let before = (learned.entry.clone(), learned.stale);
         change(&mut learned);

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use super::service_account::Accepted;
 use crate::body::BoxError;
 use crate::layers::{AuthenticationError, Objects};
-use crate::webhook::{Failure, KubeconfigError, Question, Remembered, Reviewer};
+use crate::webhook::{CacheKey, Failure, KubeconfigError, ResponseCache, Reviewer};
 
 /// Longest time for an answer, all attempts together; as upstream.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -51,9 +51,9 @@ pub struct TokenWebhook {
     reviewer: Reviewer,
     version: String,
     age_max: Duration,
-    known: Remembered<Option<(UserInfo, Vec<String>)>>,
+    known: ResponseCache<Option<(UserInfo, Vec<String>)>>,
     /// Tokens that are being asked about.
-    asked: Mutex<HashMap<Question, Shared<BoxFuture<'static, ReviewResult>>>>,
+    asked: Mutex<HashMap<CacheKey, Shared<BoxFuture<'static, ReviewResult>>>>,
 }
 
 impl std::fmt::Debug for TokenWebhook {
@@ -76,7 +76,7 @@ impl TokenWebhook {
             reviewer: Reviewer::new(kubeconfig, TIMEOUT)?,
             version: version.to_owned(),
             age_max,
-            known: Remembered::default(),
+            known: ResponseCache::default(),
             asked: Mutex::default(),
         }))
     }
@@ -90,11 +90,11 @@ impl TokenWebhook {
         ours: &[String],
         objects: &Arc<dyn Objects>,
     ) -> Result<Option<Accepted>, AuthenticationError> {
-        let question = Question::new(&json!([token, audiences]).to_string());
-        let found = match self.known.get(question, Instant::now()) {
+        let key = CacheKey::new(&json!([token, audiences]).to_string());
+        let found = match self.known.get(key, Instant::now()) {
             Some(found) => found,
             None => self
-                .answer(question, token, audiences, objects)
+                .answer(key, token, audiences, objects)
                 .await
                 .map_err(|error| AuthenticationError(error.to_string()))?,
         };
@@ -108,13 +108,13 @@ impl TokenWebhook {
     /// Asks, or waits with whoever does.
     fn answer(
         self: &Arc<Self>,
-        question: Question,
+        key: CacheKey,
         token: &str,
         audiences: &[String],
         objects: &Arc<dyn Objects>,
     ) -> Shared<BoxFuture<'static, ReviewResult>> {
         let mut asked = self.asked.lock();
-        if let Some(answer) = asked.get(&question) {
+        if let Some(answer) = asked.get(&key) {
             return answer.clone();
         }
         let mut review = json!({"kind": "TokenReview", "apiVersion": format!("authentication.k8s.io/{}", self.version),
@@ -132,14 +132,14 @@ impl TokenWebhook {
                 read(status.map_err(|why| ReviewError::Decode(why.into()))?.unwrap_or_default())
             });
             if let Ok(found) = &answer {
-                webhook.known.put(question, found.clone(), webhook.age_max, Instant::now());
+                webhook.known.put(key, found.clone(), webhook.age_max, Instant::now());
             }
-            webhook.asked.lock().remove(&question);
+            webhook.asked.lock().remove(&key);
             answer
         });
         let answer = answer.map(|ended| ended.unwrap_or_else(|error| Err(ReviewError::Task(error).into())));
         let answer = answer.boxed().shared();
-        asked.insert(question, answer.clone());
+        asked.insert(key, answer.clone());
         answer
     }
 }

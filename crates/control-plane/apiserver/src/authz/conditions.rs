@@ -107,7 +107,7 @@ mod tests {
     use isopod_api::identity::UserInfo;
 
     use super::*;
-    use crate::authz::question;
+    use crate::authz::review_spec;
     use crate::layers::Attributes;
 
     #[test]
@@ -120,7 +120,7 @@ mod tests {
             label_selector: "a=b".into(),
             ..Attributes::default()
         };
-        let spec = question::spec(&UserInfo::authenticated("ann", &["dev"]), &attributes);
+        let spec = review_spec::spec(&UserInfo::authenticated("ann", &["dev"]), &attributes);
         let judge = |all: &[&str]| {
             let conditions: Vec<Condition> = all.iter().map(|one| Condition::new(one).expect(one)).collect();
             hold(&conditions, &spec).map_err(|error| error.to_string())

@@ -134,7 +134,7 @@ impl Configuration {
 }
 
 /// Asks the authorisers of a configuration.
-pub(super) struct Configured {
+pub(super) struct AuthorizerChain {
     pub(super) configuration: Arc<Configuration>,
     pub(super) node: Node,
     pub(super) rbac: Arc<Rbac>,
@@ -142,7 +142,7 @@ pub(super) struct Configured {
 }
 
 #[async_trait]
-impl Authorizer for Configured {
+impl Authorizer for AuthorizerChain {
     fn name(&self) -> &'static str {
         "AuthorizationConfiguration"
     }

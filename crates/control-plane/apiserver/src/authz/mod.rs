@@ -8,8 +8,8 @@ mod conditions;
 mod configured;
 mod masters;
 mod node;
-mod question;
 mod rbac;
+mod review_spec;
 mod reviews;
 mod rules_review;
 mod settings;
@@ -17,7 +17,7 @@ mod webhook;
 
 use std::sync::Arc;
 
-use configured::Configured;
+use configured::AuthorizerChain;
 pub use configured::{Configuration, Error};
 pub use rbac::Rbac;
 
@@ -47,7 +47,7 @@ pub fn authorization(config: &Config, objects: &Arc<dyn Objects>) -> Authorizati
     let mut authorizers: Vec<Arc<dyn Authorizer>> = vec![Arc::new(masters::Masters)];
     match &config.configuration {
         None => authorizers.extend([Arc::new(node) as Arc<dyn Authorizer>, rbac.clone()]),
-        Some(configuration) => authorizers.push(Arc::new(Configured {
+        Some(configuration) => authorizers.push(Arc::new(AuthorizerChain {
             configuration: configuration.clone(),
             node,
             rbac: rbac.clone(),

@@ -16,7 +16,7 @@ const GROUP: &str = "authorization.k8s.io";
 
 /// Whose rights are asked about.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Whose {
+enum ReviewScope {
     /// Somebody's, named in the review.
     Subject,
     /// Somebody's, in the namespace of the review alone.
@@ -26,7 +26,7 @@ enum Whose {
 }
 
 struct AccessReview {
-    whose: Whose,
+    whose: ReviewScope,
     layers: Layers,
 }
 
@@ -35,15 +35,15 @@ pub(super) fn all(authorizers: &[Arc<dyn Authorizer>]) -> Vec<Arc<dyn VirtualRes
     let layers = Layers { authorizers: authorizers.to_vec(), ..Layers::default() };
     let review =
         |whose| -> Arc<dyn VirtualResource> { Arc::new(AccessReview { whose, layers: layers.clone() }) };
-    vec![review(Whose::Subject), review(Whose::Local), review(Whose::Own)]
+    vec![review(ReviewScope::Subject), review(ReviewScope::Local), review(ReviewScope::Own)]
 }
 
 impl AccessReview {
     fn kind(&self) -> &'static str {
         match self.whose {
-            Whose::Subject => "SubjectAccessReview",
-            Whose::Local => "LocalSubjectAccessReview",
-            Whose::Own => "SelfSubjectAccessReview",
+            ReviewScope::Subject => "SubjectAccessReview",
+            ReviewScope::Local => "LocalSubjectAccessReview",
+            ReviewScope::Own => "SelfSubjectAccessReview",
         }
     }
 
@@ -68,11 +68,11 @@ impl AccessReview {
         }
         let text = |field: &str| spec.get(field).and_then(Value::as_str).unwrap_or("");
         let groups = spec.get("groups").and_then(Value::as_array).is_some_and(|groups| !groups.is_empty());
-        if self.whose != Whose::Own && text("user").is_empty() && !groups {
+        if self.whose != ReviewScope::Own && text("user").is_empty() && !groups {
             let detail = "at least one of user or group must be specified";
             errors.push(Error::invalid(&path.child("user"), text("user"), detail));
         }
-        if self.whose == Whose::Local {
+        if self.whose == ReviewScope::Local {
             let own = object.pointer("/metadata/namespace").and_then(Value::as_str).unwrap_or("");
             let asked = spec.pointer("/resourceAttributes/namespace").and_then(Value::as_str).unwrap_or("");
             if asked != namespace || (!own.is_empty() && own != namespace) {
@@ -172,9 +172,9 @@ fn label_requirements(asked: &Value) -> Option<String> {
 impl VirtualResource for AccessReview {
     fn resource(&self) -> (&'static str, &'static str, &'static str) {
         let resource = match self.whose {
-            Whose::Subject => "subjectaccessreviews",
-            Whose::Local => "localsubjectaccessreviews",
-            Whose::Own => "selfsubjectaccessreviews",
+            ReviewScope::Subject => "subjectaccessreviews",
+            ReviewScope::Local => "localsubjectaccessreviews",
+            ReviewScope::Own => "selfsubjectaccessreviews",
         };
         (GROUP, resource, "")
     }
@@ -185,7 +185,7 @@ impl VirtualResource for AccessReview {
         if !errors.is_empty() {
             return Err(Status::invalid(GROUP, self.kind(), "", &errors));
         }
-        let user = if self.whose == Whose::Own { request.user.clone() } else { user_of(&spec) };
+        let user = if self.whose == ReviewScope::Own { request.user.clone() } else { user_of(&spec) };
         object["status"] = match self.layers.authorize(&user, &attributes_of(&spec)).await {
             Decision::Allow(reason) => status(true, false, &reason),
             Decision::Deny(reason) => status(false, true, &reason),

@@ -11,7 +11,7 @@ use serde::Deserialize;
 use super::conditions::Condition;
 use super::configured::{Entry, Error, Kind};
 use super::webhook::Webhook;
-use crate::webhook::{Remembered, Reviewer, told};
+use crate::webhook::{ResponseCache, Reviewer, told};
 
 const VERSIONS: [&str; 3] = ["v1", "v1beta1", "v1alpha1"];
 /// Versions of SubjectAccessReview that can be sent.
@@ -28,12 +28,12 @@ struct Document {
     #[serde(default)]
     kind: String,
     #[serde(default)]
-    authorizers: Vec<Given>,
+    authorizers: Vec<AuthorizerConfig>,
 }
 
 #[derive(Deserialize, Default)]
 #[serde(deny_unknown_fields, default)]
-struct Given {
+struct AuthorizerConfig {
     r#type: String,
     name: String,
     webhook: Option<Settings>,
@@ -201,7 +201,7 @@ fn webhook(name: &str, given: &Settings, path: &Path, faults: &mut ErrorList) ->
         other_age_max,
         denies_by_failure: given.failure_policy == "Deny",
         conditions,
-        known: Remembered::default(),
+        known: ResponseCache::default(),
     })
 }
 

@@ -12,11 +12,11 @@ use k8s_openapi::api::authorization::v1::SubjectAccessReviewStatus;
 use prometheus::{HistogramVec, IntCounterVec, histogram_opts, opts};
 
 use super::conditions::{Condition, hold};
-use super::question;
+use super::review_spec;
 use crate::layers::{Attributes, Decision, Objects};
 use crate::limits::REQUEST_TIMEOUT;
 use crate::metrics::register;
-use crate::webhook::{Failure, Question, Remembered, Reviewer};
+use crate::webhook::{CacheKey, Failure, ResponseCache, Reviewer};
 
 static EVALUATIONS: LazyLock<IntCounterVec> = LazyLock::new(|| {
     let opts = opts!("apiserver_authorization_webhook_evaluations_total", "Calls of authorising webhooks");
@@ -53,7 +53,7 @@ pub(super) struct Webhook {
     /// Whether its failure is a refusal. Otherwise those after it decide.
     pub(super) denies_by_failure: bool,
     pub(super) conditions: Vec<Condition>,
-    pub(super) known: Remembered<Decision>,
+    pub(super) known: ResponseCache<Decision>,
 }
 
 fn result(failure: Option<&Failure>) -> &'static str {
@@ -95,7 +95,7 @@ impl Webhook {
         user: &UserInfo,
         attributes: &Attributes,
     ) -> Decision {
-        let spec = question::spec(user, attributes);
+        let spec = review_spec::spec(user, attributes);
         if !self.conditions.is_empty() {
             let labels = ["Webhook", self.name.as_str()];
             match crate::expressions::evaluate(|| hold(&self.conditions, &spec)) {
@@ -114,8 +114,8 @@ impl Webhook {
                 }
             }
         }
-        let spec = question::sent(spec);
-        let asked = Question::new(&spec.to_string());
+        let spec = review_spec::sent(spec);
+        let asked = CacheKey::new(&spec.to_string());
         if let Some(decision) = self.known.get(asked, Instant::now()) {
             return decision;
         }

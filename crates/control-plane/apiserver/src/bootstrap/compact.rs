@@ -20,7 +20,7 @@ const KEY: &str = "compact_rev_key";
 
 /// What the last turn saw.
 #[derive(Default)]
-struct Turn {
+struct CompactionMark {
     /// Version of the key.
     version: i64,
     /// Revision of the store.
@@ -29,7 +29,7 @@ struct Turn {
 
 /// Compacts until the server stops.
 pub(super) async fn run(registry: Arc<Registry>, shutdown: CancellationToken) {
-    let mut turn = Turn::default();
+    let mut turn = CompactionMark::default();
     loop {
         tokio::select! {
             () = shutdown.cancelled() => return,
@@ -46,7 +46,7 @@ pub(super) async fn run(registry: Arc<Registry>, shutdown: CancellationToken) {
     }
 }
 
-async fn step(store: &dyn Store, turn: &mut Turn) -> Result<(), isopod_kv::Error> {
+async fn step(store: &dyn Store, turn: &mut CompactionMark) -> Result<(), isopod_kv::Error> {
     let kv = get_kv(store, KEY.to_owned())
         .await
         .map_err(|e| isopod_kv::Error::other(isopod_kv::Code::Internal, e.message))?;
@@ -66,11 +66,11 @@ async fn step(store: &dyn Store, turn: &mut Turn) -> Result<(), isopod_kv::Error
                 Ok(()) | Err(isopod_kv::Error::Compacted) => {}
                 Err(error) => return Err(error),
             }
-            *turn = Turn { version, revision: now };
+            *turn = CompactionMark { version, revision: now };
             return Ok(());
         }
     }
-    *turn = Turn { version, revision: now };
+    *turn = CompactionMark { version, revision: now };
     Ok(())
 }
 
@@ -89,7 +89,7 @@ mod tests {
         let put = || store.put(PutRequest::new("a", vec![0; 4000]));
         assert!(put().await.is_ok() && put().await.is_ok());
         assert_eq!(put().await, Err(Error::NoSpace));
-        let mut turn = Turn::default();
+        let mut turn = CompactionMark::default();
         for _ in 0..2 {
             step(&*store, &mut turn).await.unwrap();
         }

@@ -17,7 +17,7 @@ use crate::limits;
 
 /// Changes that wait, in their order.
 #[derive(Debug, Default)]
-pub(super) struct Waiting {
+pub(super) struct PendingChanges {
     changes: VecDeque<Raw>,
     bytes: usize,
 }
@@ -26,7 +26,7 @@ fn weight(raw: &Raw) -> usize {
     raw.key.len() + raw.value.as_ref().map_or(0, Bytes::len)
 }
 
-impl Waiting {
+impl PendingChanges {
     /// Puts a change behind the others; false if they are too many or too large now.
     pub(super) fn push(&mut self, raw: Raw) -> bool {
         self.bytes += weight(&raw);
@@ -182,7 +182,7 @@ mod tests {
 
     #[test]
     fn what_waits_is_bounded_by_number_and_by_size() {
-        let mut waiting = Waiting::default();
+        let mut waiting = PendingChanges::default();
         assert!((0..64).all(|_| waiting.push(raw(1 << 20))));
         assert_eq!(waiting.next_pass().len(), 2, "2 MiB at a time");
         assert!(!waiting.push(raw(1 << 20)), "64 MiB may wait");
@@ -190,9 +190,9 @@ mod tests {
         waiting.pop();
         assert!(waiting.push(raw(1 << 20)), "what was taken does not count");
 
-        let mut small = Waiting::default();
+        let mut small = PendingChanges::default();
         assert!((0..limits::EVENT_RING_MAX).all(|_| small.push(raw(1))) && !small.push(raw(1)));
-        let mut large = Waiting::default();
+        let mut large = PendingChanges::default();
         large.push(raw(3 << 20));
         large.push(raw(1));
         assert_eq!(large.next_pass().len(), 1, "the largest object is taken alone");

@@ -13,7 +13,7 @@ use parking_lot::RwLock;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::newest::Newest;
+use super::newest::RevisionFetcher;
 use super::resource::{Cache, Raw};
 use crate::limits;
 
@@ -27,7 +27,7 @@ const PROGRESS_AFTER: Duration = Duration::from_millis(20);
 /// The feed and what it has reached.
 pub struct Feed {
     store: Arc<dyn Store>,
-    newest: Newest,
+    newest: RevisionFetcher,
     prefix: String,
     caches: RwLock<Vec<Arc<Cache>>>,
     progress: watch::Sender<i64>,
@@ -44,7 +44,7 @@ impl Feed {
     /// A feed of all keys under `prefix` (with a final slash), not running yet.
     pub fn new(store: Arc<dyn Store>, prefix: String) -> Feed {
         Feed {
-            newest: Newest::new(Arc::clone(&store), prefix.clone()),
+            newest: RevisionFetcher::new(Arc::clone(&store), prefix.clone()),
             store,
             prefix,
             caches: RwLock::default(),

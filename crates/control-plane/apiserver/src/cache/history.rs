@@ -17,7 +17,7 @@ use crate::limits;
 
 /// Events of one resource that are to go before those of the ring.
 #[derive(Default)]
-struct Past {
+struct EventLog {
     events: Vec<Arc<Event>>,
     bytes: usize,
     /// The newest state seen of each object: mostly the next event's "before".
@@ -56,13 +56,13 @@ impl Cache {
     }
 
     /// All events in `(after, until]`; `None` if they are too many, or one cannot be decoded.
-    async fn read_past(&self, store: &dyn Store, after: i64, until: i64) -> Result<Option<Past>, Error> {
+    async fn read_past(&self, store: &dyn Store, after: i64, until: i64) -> Result<Option<EventLog>, Error> {
         let mut request = WatchCreateRequest::prefix(self.spec.prefix.clone(), after + 1);
         request.prev_kv = true;
         let mut responses = store.watch(request).await?;
         // Answered when everything before it has been sent, which is how the end is known.
         responses.request_progress();
-        let mut past = Past::default();
+        let mut past = EventLog::default();
         while let Some(response) = responses.next().await {
             let response = response?;
             let reached = response.events.is_empty() && response.header.is_some_and(|h| h.revision >= until);
@@ -95,7 +95,7 @@ impl Cache {
     /// Adds one event; `None` if a state of its object cannot be decoded.
     fn take_past(
         &self,
-        past: &mut Past,
+        past: &mut EventLog,
         kv: &KeyValue,
         before: Option<&KeyValue>,
         deleted: bool,

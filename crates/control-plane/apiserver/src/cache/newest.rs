@@ -15,25 +15,25 @@ use tokio::sync::Semaphore;
 const QUESTIONS_MAX: usize = 2;
 
 /// A question that several share.
-type Question = Shared<BoxFuture<'static, Result<i64, Error>>>;
+type SharedFetch = Shared<BoxFuture<'static, Result<i64, Error>>>;
 
 /// Asks for the revision.
-pub(super) struct Newest(Arc<Inner>);
+pub(super) struct RevisionFetcher(Arc<Inner>);
 
 struct Inner {
     store: Arc<dyn Store>,
     request: RangeRequest,
     /// The question that has not been sent yet.
-    next: Mutex<Option<Question>>,
+    next: Mutex<Option<SharedFetch>>,
     turns: Semaphore,
 }
 
-impl Newest {
+impl RevisionFetcher {
     /// Of a store of which one may read `key`.
-    pub(super) fn new(store: Arc<dyn Store>, key: String) -> Newest {
+    pub(super) fn new(store: Arc<dyn Store>, key: String) -> RevisionFetcher {
         let request = RangeRequest { count_only: true, ..RangeRequest::key(key) };
         let turns = Semaphore::new(QUESTIONS_MAX);
-        Newest(Arc::new(Inner { store, request, next: Mutex::default(), turns }))
+        RevisionFetcher(Arc::new(Inner { store, request, next: Mutex::default(), turns }))
     }
 
     /// A revision that includes every write answered before this call.

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 
 use super::backlog::{QueueWeight, ring_overflows};
-use super::converting::Waiting;
+use super::converting::PendingChanges;
 use super::entry::{Entry, Event, Prepared};
 use super::filter::{Change, Filter, Scope};
 use super::ordered::{Keyed as _, Ordered};
@@ -31,7 +31,7 @@ use crate::registry::encryption::Sealing;
 pub type Decode = Arc<dyn Fn(&str, &[u8]) -> Result<Value, DecodeError> + Send + Sync>;
 
 /// An event under a watcher's filter.
-pub type Seen = (Change, Arc<Event>);
+pub type FilteredEvent = (Change, Arc<Event>);
 
 /// A consistent view of all objects at a revision.
 #[derive(Clone)]
@@ -116,7 +116,7 @@ enum Phase {
     #[default]
     Cold,
     /// Being read from the store; changes that arrive meanwhile wait.
-    Filling(Waiting),
+    Filling(PendingChanges),
     Ready,
     /// The resource is not served any more.
     Closed,
@@ -152,7 +152,7 @@ pub(super) struct State {
     /// Incremented whenever the cache is reset.
     pub(super) era: u64,
     /// Changes that wait for a webhook or plugin; none after them is in the map.
-    pub(super) unconverted: Waiting,
+    pub(super) unconverted: PendingChanges,
     objects: Ordered<Entry>,
     undecodable: Ordered<Undecodable>,
     revision: i64,
@@ -170,7 +170,7 @@ struct Watcher {
     filter: Filter,
     /// Events up to this revision are not for it.
     after: i64,
-    sender: mpsc::Sender<Seen>,
+    sender: mpsc::Sender<FilteredEvent>,
     weight: QueueWeight,
 }
 
@@ -178,9 +178,9 @@ struct Watcher {
 #[derive(Debug)]
 pub struct Watch {
     /// Events that had happened already, oldest first.
-    pub backlog: Vec<Seen>,
+    pub backlog: Vec<FilteredEvent>,
     /// Subsequent events; closed when the watcher lags too far or the cache is reset.
-    pub events: mpsc::Receiver<Seen>,
+    pub events: mpsc::Receiver<FilteredEvent>,
 }
 
 impl Cache {
@@ -220,7 +220,7 @@ impl Cache {
                 // Whoever asks again finds what is served instead, if anything is.
                 return Err(Status::service_unavailable("the resource is being replaced").retry_after(1));
             }
-            state.phase = Phase::Filling(Waiting::default());
+            state.phase = Phase::Filling(PendingChanges::default());
         }
         let filled = self.fill(store).await;
         if filled.is_err() {

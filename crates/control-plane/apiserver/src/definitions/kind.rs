@@ -18,17 +18,17 @@ const LAST_VERBS: [&str; 7] = ["delete", "deletecollection", "get", "list", "pat
 
 /// What decides how a definition is served: as long as it is the same, watches go on.
 #[derive(Debug, PartialEq)]
-pub(super) struct Basis {
+pub(super) struct SpecFingerprint {
     /// Hash of uid and spec.
     spec: String,
     names: Value,
     terminating: bool,
 }
 
-impl Basis {
-    pub(super) fn of(definition: &Value) -> Basis {
+impl SpecFingerprint {
+    pub(super) fn of(definition: &Value) -> SpecFingerprint {
         let part = |pointer: &str| definition.pointer(pointer).cloned().unwrap_or_default();
-        Basis {
+        SpecFingerprint {
             spec: digest(definition),
             names: part("/status/acceptedNames"),
             terminating: is_condition_true(definition, "Terminating"),
@@ -36,7 +36,7 @@ impl Basis {
     }
 
     /// Whether objects and what they look like are the same, so that their cache can stay.
-    pub(super) fn is_same_kind(&self, other: &Basis) -> bool {
+    pub(super) fn is_same_kind(&self, other: &SpecFingerprint) -> bool {
         (&self.spec, &self.names) == (&other.spec, &other.names)
     }
 }

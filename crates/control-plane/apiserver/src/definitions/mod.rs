@@ -40,7 +40,7 @@ struct TrackedDefinition {
     /// Name, group and accepted names, as the others see them.
     names: Value,
     /// What its kind was compiled from; `None` while it is not served.
-    served: Option<kind::Basis>,
+    served: Option<kind::SpecFingerprint>,
     /// Stops the deletion of its objects if it is another definition by now.
     cleanup: Option<CancellationToken>,
 }
@@ -201,7 +201,7 @@ impl Definitions {
 
     /// Serves the kind of a definition, unless it is served so already.
     fn serve(&mut self, name: &str, definition: &Value) {
-        let basis = kind::Basis::of(definition);
+        let basis = kind::SpecFingerprint::of(definition);
         let Some(known) = self.known.get_mut(name).filter(|known| known.served.as_ref() != Some(&basis))
         else {
             return;

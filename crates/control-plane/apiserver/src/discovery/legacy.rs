@@ -10,7 +10,7 @@ use sha2::Digest as _;
 
 use crate::registry::Resource;
 use crate::registry::served::Group;
-use crate::respond::{self, Answer};
+use crate::respond::{self, HandlerResult};
 use crate::server::ApiServer;
 
 /// The groups but the core one, in order.
@@ -68,7 +68,7 @@ pub(super) fn apis(server: &ApiServer) -> Value {
 }
 
 /// `/apis/GROUP`.
-pub(super) fn group(server: &ApiServer, group: &str) -> Answer {
+pub(super) fn group(server: &ApiServer, group: &str) -> HandlerResult {
     let Some(group) = groups(server).into_iter().find(|known| known.name == group) else {
         return Ok(respond::text(404, "404 page not found\n"));
     };
@@ -86,7 +86,7 @@ fn storage_hash(resource: &Resource) -> String {
 }
 
 /// `/api/VERSION` and `/apis/GROUP/VERSION`.
-pub(super) fn resources(server: &ApiServer, group: &str, version: &str) -> Answer {
+pub(super) fn resources(server: &ApiServer, group: &str, version: &str) -> HandlerResult {
     let mut list = Vec::new();
     for resource in server.registry().served().resources() {
         let facts = &resource.facts;

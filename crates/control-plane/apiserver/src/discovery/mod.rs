@@ -5,7 +5,7 @@ use std::sync::Arc;
 use isopod_api::status::Status;
 
 use crate::context::Ctx;
-use crate::respond::{self, Answer};
+use crate::respond::{self, HandlerResult};
 use crate::server::ApiServer;
 
 mod aggregated;
@@ -15,7 +15,7 @@ mod published;
 pub(crate) use published::Published;
 
 /// Answers `/api`, `/apis` and below, and `/`.
-pub(crate) fn serve(server: &Arc<ApiServer>, ctx: &Ctx, segments: &[&str]) -> Answer {
+pub(crate) fn serve(server: &Arc<ApiServer>, ctx: &Ctx, segments: &[&str]) -> HandlerResult {
     match segments {
         [] | [""] => Ok(respond::json_value(200, &legacy::root(server))),
         [prefix @ ("api" | "apis")] => {

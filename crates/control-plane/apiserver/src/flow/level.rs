@@ -72,11 +72,11 @@ struct State {
     seats: Seats,
     /// What the pool has of this level.
     committed: i64,
-    queues: Queues<Waiting>,
+    queues: Queues<QueuedRequest>,
 }
 
 /// One that waits.
-struct Waiting {
+struct QueuedRequest {
     schema: Arc<Schema>,
     kind: Kind,
     sender: oneshot::Sender<Seat>,
@@ -155,7 +155,7 @@ impl Level {
             let arrival = state.queues.arrive(flow, width, limit, |_| {
                 let (sender, receives) = oneshot::channel();
                 receiver = Some(receives);
-                Waiting { schema: Arc::clone(schema), kind, sender }
+                QueuedRequest { schema: Arc::clone(schema), kind, sender }
             });
             // With what others lend there may be more room than when the last one ended.
             let granted = match arrival {

@@ -25,7 +25,7 @@ fn seconds(name: &str, help: &str, labels: &[&str]) -> HistogramVec {
     register(HistogramVec::new(histogram_opts!(name, help, buckets), labels))
 }
 
-struct All {
+struct FlowMetrics {
     dispatched: IntCounterVec,
     rejected: IntCounterVec,
     waiting: IntGaugeVec,
@@ -37,7 +37,7 @@ struct All {
     upper: IntGaugeVec,
 }
 
-static ALL: LazyLock<All> = LazyLock::new(|| All {
+static ALL: LazyLock<FlowMetrics> = LazyLock::new(|| FlowMetrics {
     dispatched: register(IntCounterVec::new(
         opts!(
             "apiserver_flowcontrol_dispatched_requests_total",

@@ -216,8 +216,8 @@ pub(crate) fn list_width(objects: usize, nominal: u32) -> u32 {
 
 /// Why a request got no seat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Refused {
-    At(Refusal),
+enum Rejection {
+    Level(Refusal),
     TimeOut,
 }
 
@@ -225,9 +225,9 @@ impl Refused {
     /// As upstream's metrics have it.
     fn name(self) -> &'static str {
         match self {
-            Refused::At(Refusal::Concurrency) => "concurrency-limit",
-            Refused::At(Refusal::QueueFull) => "queue-full",
-            Refused::TimeOut => "time-out",
+            Rejection::Level(Refusal::Concurrency) => "concurrency-limit",
+            Rejection::Level(Refusal::QueueFull) => "queue-full",
+            Rejection::TimeOut => "time-out",
         }
     }
 }

@@ -18,16 +18,16 @@ use tokio::time::Sleep;
 const TIME_MAX: Duration = Duration::from_secs(2);
 
 /// Whether a body of a connection was left before its end.
-pub(super) type Left = Arc<AtomicBool>;
+pub(super) type UnreadFlag = Arc<AtomicBool>;
 
 /// A request's body that says so when it is left.
-pub(super) struct Noted {
+pub(super) struct TrackedBody {
     pub(super) body: Incoming,
-    pub(super) left: Left,
+    pub(super) left: UnreadFlag,
     pub(super) has_ended: bool,
 }
 
-impl Body for Noted {
+impl Body for TrackedBody {
     type Data = Bytes;
     type Error = hyper::Error;
 
@@ -49,7 +49,7 @@ impl Body for Noted {
     }
 }
 
-impl Drop for Noted {
+impl Drop for TrackedBody {
     fn drop(&mut self) {
         if !self.has_ended && !self.body.is_end_stream() {
             self.left.store(true, Ordering::Relaxed);
@@ -60,12 +60,12 @@ impl Drop for Noted {
 /// A stream that is closed like that.
 pub(super) struct Lingering<S> {
     stream: S,
-    left: Left,
+    left: UnreadFlag,
     end: Option<Pin<Box<Sleep>>>,
 }
 
 impl<S> Lingering<S> {
-    pub(super) fn new(stream: S, left: Left) -> Self {
+    pub(super) fn new(stream: S, left: UnreadFlag) -> Self {
         Self { stream, left, end: None }
     }
 }

@@ -22,7 +22,7 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::linger::{self, Lingering, Noted};
+use super::linger::{self, Lingering, TrackedBody};
 use crate::audit::PeerAddress;
 use crate::body::BoxError;
 use crate::layers::PeerCertificates;
@@ -105,7 +105,7 @@ impl ApiServer {
     ) where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let left = linger::Left::default();
+        let left = linger::UnreadFlag::default();
         let stream = BufferedStream::new(Lingering::new(stream, Arc::clone(&left)));
         let service = service_fn(move |mut request: http::Request<Incoming>| {
             let (server, left) = (Arc::clone(&self), Arc::clone(&left));
@@ -115,7 +115,7 @@ impl ApiServer {
             }
             async move {
                 let request = request.map(|body| {
-                    let body = Noted { body, left, has_ended: false };
+                    let body = TrackedBody { body, left, has_ended: false };
                     body.map_err(|e| -> BoxError { e.into() }).boxed_unsync()
                 });
                 Ok::<_, std::convert::Infallible>(server.handle_beside(request).await)

@@ -23,7 +23,7 @@ use crate::context::Ctx;
 use crate::negotiate;
 use crate::registry::Served;
 use crate::registry::served::Group;
-use crate::respond::{self, Answer};
+use crate::respond::{self, HandlerResult};
 use crate::server::ApiServer;
 use crate::version::GIT_VERSION;
 pub(crate) use parts::Documents;
@@ -33,7 +33,7 @@ const V2_PROTO: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protob
 const V2_PROTO_OLD: &str = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
 
 /// Answers a request below `/openapi`.
-pub(crate) async fn serve(server: &Arc<ApiServer>, ctx: &Ctx, segments: &[&str]) -> Answer {
+pub(crate) async fn serve(server: &Arc<ApiServer>, ctx: &Ctx, segments: &[&str]) -> HandlerResult {
     match segments {
         ["openapi", "v2"] => v2(server, ctx).await,
         ["openapi", "v3"] => Ok(respond::json_value(200, &index(server))),
@@ -75,7 +75,7 @@ fn index(server: &ApiServer) -> Value {
     json!({"paths": paths})
 }
 
-async fn v3(server: &Arc<ApiServer>, ctx: &Ctx, rest: &[&str]) -> Answer {
+async fn v3(server: &Arc<ApiServer>, ctx: &Ctx, rest: &[&str]) -> HandlerResult {
     let wanted = rest.join("/");
     let found = group_versions(server).into_iter().find(|(g, v)| place(g, v) == wanted);
     let Some((group, version)) = found else { return Err(Status::no_such_resource()) };
@@ -107,7 +107,7 @@ async fn made(
     tokio::task::spawn_blocking(move || of(&kept, &served)).await.map_err(Status::internal)
 }
 
-async fn v2(server: &Arc<ApiServer>, ctx: &Ctx) -> Answer {
+async fn v2(server: &Arc<ApiServer>, ctx: &Ctx) -> HandlerResult {
     let ranges = ctx.header(header::ACCEPT).to_owned();
     let first = negotiate::ranges(&ranges)
         .into_iter()

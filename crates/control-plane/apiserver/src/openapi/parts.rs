@@ -148,12 +148,12 @@ pub(crate) struct Documents {
     /// What no definition adds: in version 2 all built-in kinds, in version 3 what the groups of custom resources share.
     built_in: Mutex<HashMap<Format, Arc<Part>>>,
     /// By the address of the resource, which nothing else has while there is a reference to it.
-    added: Mutex<HashMap<usize, Added>>,
+    added: Mutex<HashMap<usize, CustomParts>>,
 }
 
 /// What is kept of a resource.
 #[derive(Debug)]
-struct Added {
+struct CustomParts {
     resource: Weak<Resource>,
     parts: Vec<(Format, Arc<Part>)>,
 }
@@ -215,7 +215,7 @@ impl Documents {
     fn keep(&self, resource: &Arc<Resource>, format: Format, part: Part) -> Arc<Part> {
         let part = Arc::new(part);
         let mut all = self.added.lock();
-        let new = || Added { resource: Arc::downgrade(resource), parts: Vec::new() };
+        let new = || CustomParts { resource: Arc::downgrade(resource), parts: Vec::new() };
         let parts = &mut all.entry(Arc::as_ptr(resource) as usize).or_insert_with(new).parts;
         // Somebody who asks may have been as fast as the work in the background.
         let known = parts.iter().find(|(of, _)| *of == format).map(|(_, known)| Arc::clone(known));

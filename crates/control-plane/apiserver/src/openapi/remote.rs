@@ -15,12 +15,12 @@ use super::{V2_PROTO, V2_PROTO_OLD, custom, document, hash, made, unchanged};
 use crate::aggregator::proxy;
 use crate::body::Body;
 use crate::context::Ctx;
-use crate::respond::{self, Answer};
+use crate::respond::{self, HandlerResult};
 use crate::server::ApiServer;
 use crate::{negotiate, tunnel};
 
 /// Answers a request below `/openapi`.
-pub(crate) async fn serve(server: &Arc<ApiServer>, ctx: &Arc<Ctx>, segments: &[&str]) -> Answer {
+pub(crate) async fn serve(server: &Arc<ApiServer>, ctx: &Arc<Ctx>, segments: &[&str]) -> HandlerResult {
     match segments {
         ["openapi", "v2"] => v2(server, ctx, segments).await,
         ["openapi", "v3"] => {
@@ -49,7 +49,7 @@ async fn read(body: Body) -> Result<Bytes, Status> {
 }
 
 /// Version 2: what extension servers add is one more part of it.
-async fn v2(server: &Arc<ApiServer>, ctx: &Arc<Ctx>, segments: &[&str]) -> Answer {
+async fn v2(server: &Arc<ApiServer>, ctx: &Arc<Ctx>, segments: &[&str]) -> HandlerResult {
     let added = server.aggregator.openapi_v2();
     if added.is_empty() {
         return super::serve(server, ctx, segments).await;

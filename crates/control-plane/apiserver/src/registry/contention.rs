@@ -14,7 +14,7 @@ use isopod_api::status::Status;
 use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 
-use super::storage::Current;
+use super::storage::CurrentObject;
 use super::write::Write;
 
 /// Conflicts after which a write queues. One with a precondition fails after its first, and so never waits.
@@ -85,8 +85,8 @@ impl Retries {
     pub(super) async fn after_conflict(
         &mut self,
         write: &Write<'_>,
-        found: Option<Current>,
-    ) -> Result<Option<Current>, Status> {
+        found: Option<CurrentObject>,
+    ) -> Result<Option<CurrentObject>, Status> {
         let left = time_left(write.ctx.deadline)?;
         self.conflicts += 1;
         if self.conflicts < CONFLICTS_BEFORE_QUEUEING || self.head.is_some() {

@@ -11,7 +11,7 @@ use isopod_apiserver_core::admission::Phase;
 use isopod_apiserver_core::verb::Verb;
 use rand::Rng as _;
 
-use super::storage::{Current, Outcome, Written};
+use super::storage::{CurrentObject, Outcome, WrittenObject};
 use super::write::{AFTER_MUTATION, Part, Write, name_of};
 use crate::layers::{Operation, Rollbacks};
 use crate::limits;
@@ -38,7 +38,7 @@ pub fn generate_name(prefix: &str) -> String {
 
 impl Write<'_> {
     /// Creates an object (in the storage version, defaulted) and gives it as stored.
-    pub async fn create(&self, object: Value) -> Result<Written, Status> {
+    pub async fn create(&self, object: Value) -> Result<WrittenObject, Status> {
         let facts = &self.resource.facts;
         match self.try_create(object).await? {
             Created::Done(written) => Ok(written),
@@ -121,7 +121,7 @@ impl Write<'_> {
         let name = name_of(&object).to_owned();
         if self.options.dry_run {
             return Ok(match stored.current(store, self.namespace, &name).await? {
-                None => Created::Done(Written::Value(object)),
+                None => Created::Done(WrittenObject::Value(object)),
                 current => Created::Exists { name, current },
             });
         }
@@ -135,11 +135,11 @@ impl Write<'_> {
 
 /// How an attempt to create an object ended.
 pub(super) enum Created {
-    Done(Written),
+    Done(WrittenObject),
     /// Another object has the name.
     Exists {
         name: String,
-        current: Option<Current>,
+        current: Option<CurrentObject>,
     },
 }
 

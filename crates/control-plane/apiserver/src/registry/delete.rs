@@ -13,7 +13,7 @@ use isopod_apiserver_core::kinds::meta::{FINALIZER_FOREGROUND, FINALIZER_ORPHAN}
 use super::contention::Retries;
 use super::delete_options::DeleteOptions;
 use super::list::Page;
-use super::storage::{Current, Outcome, ResponseFormat, get_kv, set_revision};
+use super::storage::{CurrentObject, Outcome, ResponseFormat, get_kv, set_revision};
 use super::update::is_finished;
 use super::write::{Write, name_of};
 use crate::cache::Filter;
@@ -96,7 +96,7 @@ impl Write<'_> {
 
     async fn delete_steps(
         &self,
-        current: &Current,
+        current: &CurrentObject,
         options: &DeleteOptions,
         rollbacks: &mut Rollbacks,
     ) -> Result<Step, Status> {
@@ -211,7 +211,7 @@ impl Write<'_> {
 
 enum Step {
     Done(Deleted),
-    Again(Option<Current>),
+    Again(Option<CurrentObject>),
 }
 
 fn set_deletion(meta: &mut Map, now: jiff::Timestamp, grace: i64) {

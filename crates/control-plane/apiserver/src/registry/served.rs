@@ -9,13 +9,13 @@ use isopod_api::facts::{self, Name};
 use super::{Resource, Stored};
 use crate::version::priority;
 
-type ByName<T> = HashMap<Name, T>;
+type NameMap<T> = HashMap<Name, T>;
 
 /// All served resources.
 #[derive(Debug, Default)]
 pub struct Served {
-    resources: ByName<ByName<ByName<Arc<Resource>>>>,
-    stored: ByName<ByName<Arc<Stored>>>,
+    resources: NameMap<NameMap<NameMap<Arc<Resource>>>>,
+    stored: NameMap<NameMap<Arc<Stored>>>,
     ordered: Vec<Arc<Resource>>,
     groups: Vec<Group>,
     edition: u64,

@@ -17,7 +17,7 @@ use crate::cache::{Entry, Feed, Json, Prepared};
 
 /// An object as the store has it now.
 #[derive(Debug, Clone)]
-pub struct Current {
+pub struct CurrentObject {
     /// The object in the storage version, with its resourceVersion.
     pub object: Value,
     /// Revision of the last change.
@@ -32,7 +32,7 @@ pub enum Outcome<T> {
     /// Written, or deleted.
     Done(T),
     /// Somebody else changed the key first; what it holds now.
-    Conflict(Option<Current>),
+    Conflict(Option<CurrentObject>),
 }
 
 /// The format in which a write returns its object.
@@ -46,42 +46,42 @@ pub enum ResponseFormat {
 
 /// An object as a write leaves it, in the storage version.
 #[derive(Debug)]
-pub enum Written {
+pub enum WrittenObject {
     /// As its fields.
     Value(Value),
     /// Ready to send.
     Json(Json),
 }
 
-impl Written {
+impl WrittenObject {
     /// The object as a value.
     pub fn into_value(self) -> Value {
         match self {
-            Written::Value(object) => object,
-            Written::Json(json) => json.value(),
+            WrittenObject::Value(object) => object,
+            WrittenObject::Json(json) => json.value(),
         }
     }
 }
 
 /// What a write keeps of its object while it waits for the store, together with hundreds of others. A value that is let go
 /// before leaves its memory to the next request while the processor still has that in its caches.
-enum Kept {
+enum CachedForm {
     Value(Value),
     Json(Template),
 }
 
-impl Kept {
-    fn of(object: Value, in_its_place: Option<&Prepared>) -> Kept {
-        in_its_place.map_or(Kept::Value(object), |prepared| Kept::Json(prepared.template()))
+impl CachedForm {
+    fn of(object: Value, in_its_place: Option<&Prepared>) -> CachedForm {
+        in_its_place.map_or(CachedForm::Value(object), |prepared| CachedForm::Json(prepared.template()))
     }
 
-    fn at(self, revision: i64) -> Written {
+    fn at(self, revision: i64) -> WrittenObject {
         match self {
-            Kept::Value(mut object) => {
+            CachedForm::Value(mut object) => {
                 set_revision(&mut object, revision);
-                Written::Value(object)
+                WrittenObject::Value(object)
             }
-            Kept::Json(template) => Written::Json(template.at(revision)),
+            CachedForm::Json(template) => WrittenObject::Json(template.at(revision)),
         }
     }
 }
@@ -118,7 +118,7 @@ impl Stored {
         store: &dyn Store,
         namespace: &str,
         name: &str,
-    ) -> Result<Option<Current>, Status> {
+    ) -> Result<Option<CurrentObject>, Status> {
         match get_kv(store, self.store_key(namespace, name)).await? {
             Some(kv) => self.current_of(&kv).await.map(Some),
             None => Ok(None),
@@ -152,16 +152,16 @@ impl Stored {
     }
 
     /// Decodes a key-value.
-    pub async fn current_of(&self, kv: &KeyValue) -> Result<Current, Status> {
+    pub async fn current_of(&self, kv: &KeyValue) -> Result<CurrentObject, Status> {
         let key = self.cache.suffix(&kv.key).unwrap_or_default();
         let stale = self.is_stale(&kv.value);
         if let Some(entry) = self.cache.get(key).filter(|e| e.revision == kv.mod_revision) {
-            return Ok(Current { object: entry.object(), revision: kv.mod_revision, stale });
+            return Ok(CurrentObject { object: entry.object(), revision: kv.mod_revision, stale });
         }
         let store_key = String::from_utf8_lossy(&kv.key);
         let mut object = self.decode(&store_key, &kv.value).await?;
         set_revision(&mut object, kv.mod_revision);
-        Ok(Current { object, revision: kv.mod_revision, stale })
+        Ok(CurrentObject { object, revision: kv.mod_revision, stale })
     }
 
     /// Writes an object if its key is at `expected` (0: does not exist), and gives it with its new resourceVersion.
@@ -172,7 +172,7 @@ impl Stored {
         expected: i64,
         lease: i64,
         wanted: ResponseFormat,
-    ) -> Result<Outcome<Written>, Status> {
+    ) -> Result<Outcome<WrittenObject>, Status> {
         if let Some(meta) = object.get_mut("metadata").and_then(Value::as_object_mut) {
             meta.remove("resourceVersion");
         }
@@ -190,7 +190,7 @@ impl Stored {
         }
         let store_key = Bytes::from(store_key);
         let prepared = self.cache.is_ready().then(|| Prepared::new(&object, &self.form));
-        let kept = Kept::of(object, prepared.as_ref().filter(|_| wanted == ResponseFormat::Json));
+        let kept = CachedForm::of(object, prepared.as_ref().filter(|_| wanted == ResponseFormat::Json));
         // Whoever else is ready gets this far first, so that the store has their writes at once and syncs once for all.
         // Who is alone goes on without delay.
         tokio::task::yield_now().await;

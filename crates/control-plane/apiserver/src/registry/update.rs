@@ -14,7 +14,7 @@ use isopod_apiserver_core::verb::Verb;
 use super::Form;
 use super::contention::Retries;
 use super::create::Created;
-use super::storage::{Current, Outcome, Written, set_revision};
+use super::storage::{CurrentObject, Outcome, WrittenObject, set_revision};
 use super::write::{AFTER_MUTATION, Part, Write, name_of};
 use crate::authz::attributes::{attributes, forbidden};
 use crate::layers::{Attributes, Decision, Operation, Rollbacks};
@@ -24,7 +24,7 @@ use crate::subresources::projection::confine;
 #[derive(Debug)]
 pub struct Updated {
     /// The object.
-    pub now: Written,
+    pub now: WrittenObject,
     /// Whether it did not exist before.
     pub created: bool,
 }
@@ -90,7 +90,7 @@ impl Write<'_> {
     async fn update_steps(
         &self,
         part: Part,
-        current: Current,
+        current: CurrentObject,
         change: Change<'_>,
         rollbacks: &mut Rollbacks,
     ) -> Result<Step, Status> {
@@ -112,10 +112,10 @@ impl Write<'_> {
         keep_times(&mut new, old);
         self.validate_for_store(Operation::Update, &mut new, old, rollbacks).await?;
         if new == *old && !current.stale {
-            return Ok(Step::Done(Written::Value(new)));
+            return Ok(Step::Done(WrittenObject::Value(new)));
         }
         if self.options.dry_run {
-            return Ok(Step::Done(Written::Value(new)));
+            return Ok(Step::Done(WrittenObject::Value(new)));
         }
         let store = &*self.writer.registry.store;
         if is_finished(&new, &stored.form) {
@@ -123,13 +123,13 @@ impl Write<'_> {
                 Outcome::Done(revision) => {
                     set_revision(&mut new, revision);
                     self.writer.after_delete(stored, &new).await;
-                    Ok(Step::Done(Written::Value(new)))
+                    Ok(Step::Done(WrittenObject::Value(new)))
                 }
                 Outcome::Conflict(now) => Ok(Step::Again(now)),
             };
         }
         let lease = self.writer.lease(stored).await?;
-        let Current { object: old, revision, .. } = current;
+        let CurrentObject { object: old, revision, .. } = current;
         // Without a hook nothing needs them any more.
         let told = self.writer.hook(stored).map(|hook| (hook, old, new.clone()));
         match stored.put(store, new, revision, lease, self.wanted).await? {
@@ -197,9 +197,9 @@ impl Write<'_> {
 }
 
 enum Step {
-    Done(Written),
+    Done(WrittenObject),
     /// Somebody else was faster; the object as it is now.
-    Again(Option<Current>),
+    Again(Option<CurrentObject>),
 }
 
 /// Whether an object that is being deleted has nothing left to wait for.

@@ -15,13 +15,13 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 use super::{Registry, Resource};
 use crate::body::{Body, BoxError};
-use crate::cache::resource::Seen;
+use crate::cache::resource::FilteredEvent;
 use crate::cache::{Change, Entry, Feed, Filter};
 use crate::context::Ctx;
 use crate::limits;
 use crate::negotiate::{self, Accept, Media, Target};
 use crate::options::ListOptions;
-use crate::respond::{self, Answer};
+use crate::respond::{self, HandlerResult};
 use crate::table;
 
 /// Annotation of the bookmark that ends the initial events of a streamed list.
@@ -38,7 +38,7 @@ impl Registry {
         filter: Filter,
         options: ListOptions,
         shutdown: CancellationToken,
-    ) -> Answer {
+    ) -> HandlerResult {
         let mut accept = respond::accept_of(&ctx, resource)?;
         if accept.media == Media::Yaml {
             accept.media = Media::Json;
@@ -129,7 +129,7 @@ struct Stream {
     initial: std::vec::IntoIter<Arc<Entry>>,
     /// What follows them, and is encoded already.
     start: Vec<u8>,
-    events: mpsc::Receiver<Seen>,
+    events: mpsc::Receiver<FilteredEvent>,
     feed: Arc<Feed>,
     deadline: Instant,
     /// Whether the client wishes for bookmarks until then.
@@ -198,7 +198,7 @@ impl Stream {
         Some((Ok(out.into()), self))
     }
 
-    fn take(&mut self, out: &mut Vec<u8>, (change, event): Seen) {
+    fn take(&mut self, out: &mut Vec<u8>, (change, event): FilteredEvent) {
         self.encoder.event(out, change, &event);
         self.seen = self.seen.max(event.revision);
     }

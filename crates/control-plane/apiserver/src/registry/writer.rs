@@ -57,7 +57,7 @@ impl Writer {
     }
 
     /// A write in the server's own name.
-    fn own(&self, group: &str, resource: &str) -> Result<Own<'_>, Status> {
+    fn own(&self, group: &str, resource: &str) -> Result<InternalWrite<'_>, Status> {
         let user = UserInfo::authenticated(SYSTEM_USER, &[GROUP_MASTERS]);
         let (mut parts, ()) = http::Request::new(()).into_parts();
         parts.headers.insert(http::header::USER_AGENT, http::HeaderValue::from_static("kube-apiserver"));
@@ -65,12 +65,12 @@ impl Writer {
         let options = WriteOptions::none();
         let manager = Manager::of(&ctx, &options);
         let resource = self.registry.storage_resource(group, resource)?;
-        Ok(Own { writer: self, ctx, options, manager, resource })
+        Ok(InternalWrite { writer: self, ctx, options, manager, resource })
     }
 }
 
 /// What a write in the server's own name needs, in place of a request.
-struct Own<'a> {
+struct InternalWrite<'a> {
     writer: &'a Writer,
     ctx: Ctx,
     options: WriteOptions,
@@ -78,7 +78,7 @@ struct Own<'a> {
     resource: Arc<Resource>,
 }
 
-impl Own<'_> {
+impl InternalWrite<'_> {
     fn write<'a>(&'a self, namespace: &'a str, name: &'a str) -> Write<'a> {
         Write {
             writer: self.writer,

@@ -12,7 +12,7 @@ use isopod_api::schema::Schema;
 use isopod_api::{Value, facts, json};
 use isopod_http_connection::SKEW_BYTES;
 
-use super::{Answer, accept_of, gzip, is_stored, partial_metadata, value_response, with_body};
+use super::{HandlerResult, accept_of, gzip, is_stored, partial_metadata, value_response, with_body};
 use crate::body::Body;
 use crate::cache::Entry;
 use crate::context::Ctx;
@@ -23,7 +23,7 @@ use crate::registry::list::Page;
 use crate::table;
 
 /// A list in the form the client accepts.
-pub(crate) fn list(ctx: &Ctx, resource: &Resource, page: Page) -> Answer {
+pub(crate) fn list(ctx: &Ctx, resource: &Resource, page: Page) -> HandlerResult {
     let accept = accept_of(ctx, resource)?;
     let metadata = metadata(&page);
     if let Some(record) = ctx.audit.as_ref().filter(|record| record.wants_response()) {

@@ -18,14 +18,14 @@ use crate::cache::{Entry, Json};
 use crate::context::Ctx;
 use crate::negotiate::{self, Accept, Media, Target};
 use crate::registry::Resource;
-use crate::registry::storage::{ResponseFormat, Written};
+use crate::registry::storage::{ResponseFormat, WrittenObject};
 use crate::table;
 
 pub(crate) use gzip::compressed;
 pub(crate) use list::list;
 
 /// An answer on its way out.
-pub(crate) type Answer = Result<Response<Body>, Status>;
+pub(crate) type HandlerResult = Result<Response<Body>, Status>;
 
 /// A response with a body of one media type.
 pub(crate) fn with_body(code: u16, content_type: &'static str, body: Body) -> Response<Body> {
@@ -87,31 +87,31 @@ pub(crate) fn meta_schema(kind: &str) -> &'static isopod_api::schema::Schema {
 }
 
 /// One object to be sent, in the storage version of its kind.
-pub(crate) enum Shown {
+pub(crate) enum ResponseObject {
     /// From the cache.
     Entry(Arc<Entry>),
     /// Just written.
-    Written(Written),
+    WrittenObject(WrittenObject),
     /// Just made.
     Value(Value),
 }
 
-impl Shown {
+impl ResponseObject {
     /// The object as a value.
     pub(crate) fn into_value(self) -> Value {
         match self {
-            Shown::Entry(entry) => entry.object(),
-            Shown::Written(written) => written.into_value(),
-            Shown::Value(value) => value,
+            ResponseObject::Entry(entry) => entry.object(),
+            ResponseObject::WrittenObject(written) => written.into_value(),
+            ResponseObject::Value(value) => value,
         }
     }
 
     /// Its JSON, if there is one that is ready to send.
     fn json(&self) -> Option<&Json> {
         match self {
-            Shown::Entry(entry) => Some(&entry.json),
-            Shown::Written(Written::Json(json)) => Some(json),
-            Shown::Written(Written::Value(_)) | Shown::Value(_) => None,
+            ResponseObject::Entry(entry) => Some(&entry.json),
+            ResponseObject::WrittenObject(WrittenObject::Json(json)) => Some(json),
+            ResponseObject::WrittenObject(WrittenObject::Value(_)) | ResponseObject::Value(_) => None,
         }
     }
 }
@@ -166,13 +166,13 @@ pub(crate) fn wanted(ctx: &Ctx, resource: &Resource) -> ResponseFormat {
 }
 
 /// An object in the form the client accepts.
-pub(crate) fn object(ctx: &Ctx, resource: &Resource, code: u16, shown: Shown) -> Answer {
+pub(crate) fn object(ctx: &Ctx, resource: &Resource, code: u16, shown: ResponseObject) -> HandlerResult {
     let accept = accept_of(ctx, resource)?;
     let is_copied = |media| is_copied(ctx, &accept, resource, media);
     if let Some(json) = shown.json().filter(|_| is_copied(Media::Json)) {
         return Ok(with_body(code, "application/json", Body::full(json.bytes().clone())));
     }
-    if let (Shown::Entry(entry), true) = (&shown, is_copied(Media::Protobuf)) {
+    if let (ResponseObject::Entry(entry), true) = (&shown, is_copied(Media::Protobuf)) {
         let document = envelope(resource).wrap(entry.proto(&resource.stored.form.schema));
         return Ok(compressed(
             with_body(code, accept.media.as_str(), Body::empty()),

@@ -25,7 +25,7 @@ const SEARCH_MAX: u128 = 1 << 16;
 
 /// Why no address was got.
 #[derive(Debug)]
-pub(crate) enum Refused {
+pub(crate) enum AllocationError {
     /// Somebody has it.
     Taken,
     /// No range has it.
@@ -36,16 +36,16 @@ pub(crate) enum Refused {
     Failed(Status),
 }
 
-impl std::fmt::Display for Refused {
+impl std::fmt::Display for AllocationError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Refused::Taken => f.write_str("provided IP is already allocated"),
-            Refused::OutOfRange(ip, ranges) => write!(
+            AllocationError::Taken => f.write_str("provided IP is already allocated"),
+            AllocationError::OutOfRange(ip, ranges) => write!(
                 f,
                 "the provided IP ({ip}) is not in the valid range. The range of valid IPs is {ranges}"
             ),
-            Refused::Full => f.write_str("range is full"),
-            Refused::Failed(status) => write!(f, "{status}"),
+            AllocationError::Full => f.write_str("range is full"),
+            AllocationError::Failed(status) => write!(f, "{status}"),
         }
     }
 }
@@ -89,8 +89,8 @@ impl Allocator {
     }
 
     /// Ranges of a family: those configured and those of ServiceCIDR objects that are not going away.
-    async fn ranges(&self, is_ipv6: bool) -> Result<Vec<IpNet>, Refused> {
-        let objects = self.objects.list(GROUP, "servicecidrs", "").await.map_err(Refused::Failed)?;
+    async fn ranges(&self, is_ipv6: bool) -> Result<Vec<IpNet>, AllocationError> {
+        let objects = self.objects.list(GROUP, "servicecidrs", "").await.map_err(AllocationError::Failed)?;
         let mut ranges: Vec<IpNet> = self.config.service_cidrs.clone();
         for object in objects.iter().filter(|o| !o["metadata"]["deletionTimestamp"].is_string()) {
             for cidr in object["spec"]["cidrs"].as_array().into_iter().flatten() {
@@ -106,7 +106,7 @@ impl Allocator {
     }
 
     /// Whether Services may have this address, be it free or not.
-    pub(crate) async fn check_range(&self, ip: IpAddr) -> Result<(), Refused> {
+    pub(crate) async fn check_range(&self, ip: IpAddr) -> Result<(), AllocationError> {
         let ranges = self.ranges(ip.is_ipv6()).await?;
         let number = to_number(ip);
         let inside = ranges.iter().any(|r| {
@@ -115,18 +115,23 @@ impl Allocator {
         });
         if !inside {
             let all: Vec<String> = ranges.iter().map(ToString::to_string).collect();
-            return Err(Refused::OutOfRange(ip, all.join(",")));
+            return Err(AllocationError::OutOfRange(ip, all.join(",")));
         }
         Ok(())
     }
 
     /// Reserves one address for a Service.
-    pub(crate) async fn reserve(&self, ip: IpAddr, namespace: &str, name: &str) -> Result<(), Refused> {
+    pub(crate) async fn reserve(
+        &self,
+        ip: IpAddr,
+        namespace: &str,
+        name: &str,
+    ) -> Result<(), AllocationError> {
         self.check_range(ip).await?;
         self.create_address(ip, namespace, name).await
     }
 
-    async fn create_address(&self, ip: IpAddr, namespace: &str, name: &str) -> Result<(), Refused> {
+    async fn create_address(&self, ip: IpAddr, namespace: &str, name: &str) -> Result<(), AllocationError> {
         let object = json!({
             "metadata": {"name": ip.to_string(), "labels": {
                 LABEL_FAMILY: families::name(ip.is_ipv6()), LABEL_MANAGED_BY: MANAGER}},
@@ -134,8 +139,8 @@ impl Allocator {
         });
         match self.objects.create(GROUP, RESOURCE, "", object).await {
             Ok(_) => Ok(()),
-            Err(status) if status.reason == Reason::AlreadyExists => Err(Refused::Taken),
-            Err(status) => Err(Refused::Failed(status)),
+            Err(status) if status.reason == "AlreadyExists" => Err(AllocationError::Taken),
+            Err(status) => Err(AllocationError::Failed(status)),
         }
     }
 
@@ -145,9 +150,9 @@ impl Allocator {
         is_ipv6: bool,
         namespace: &str,
         name: &str,
-    ) -> Result<IpAddr, Refused> {
-        let stored = self.registry.stored(GROUP, RESOURCE).map_err(Refused::Failed)?;
-        stored.cache.ensure(&*self.registry.store).await.map_err(Refused::Failed)?;
+    ) -> Result<IpAddr, AllocationError> {
+        let stored = self.registry.stored(GROUP, RESOURCE).map_err(AllocationError::Failed)?;
+        stored.cache.ensure(&*self.registry.store).await.map_err(AllocationError::Failed)?;
         for range in self.ranges(is_ipv6).await? {
             let (first, last) = bounds(range);
             let size = last - first + 1;
@@ -164,12 +169,12 @@ impl Allocator {
                 }
                 match self.create_address(ip, namespace, name).await {
                     Ok(()) => return Ok(ip),
-                    Err(Refused::Taken) => {}
+                    Err(AllocationError::Taken) => {}
                     Err(other) => return Err(other),
                 }
             }
         }
-        Err(Refused::Full)
+        Err(AllocationError::Full)
     }
 
     /// Gives an address back, if it is reserved for this Service.

@@ -259,7 +259,7 @@ fn fill_ports(
     health_open: bool,
     bitmap: &mut node_ports::Bitmap,
     taken: &mut Vec<u16>,
-) -> Result<(), node_ports::Refused> {
+) -> Result<(), node_ports::AllocationError> {
     if open {
         let mut given: Vec<(u64, String, u64)> = Vec::new();
         for port in service["spec"]["ports"].as_array_mut().into_iter().flatten() {
@@ -292,7 +292,7 @@ fn fill_ports(
 }
 
 /// The error for a port that a Service asks for and cannot have.
-fn port_error(service: &Value, port: u16, refused: &node_ports::Refused) -> Status {
+fn port_error(service: &Value, port: u16, refused: &node_ports::AllocationError) -> Status {
     let mut ports = service["spec"]["ports"].as_array().into_iter().flatten();
     match ports.position(|p| p["nodePort"].as_u64() == Some(port.into())) {
         Some(at) => {

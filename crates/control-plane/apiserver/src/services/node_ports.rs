@@ -27,7 +27,7 @@ pub(crate) struct Bitmap {
 
 /// Why a port was not got.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Refused {
+pub(crate) enum AllocationError {
     /// Somebody has it.
     Taken,
     /// It is not in the range.
@@ -36,14 +36,14 @@ pub(crate) enum Refused {
     Full,
 }
 
-impl std::fmt::Display for Refused {
+impl std::fmt::Display for AllocationError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Refused::Taken => f.write_str("provided port is already allocated"),
-            Refused::OutOfRange(range) => {
+            AllocationError::Taken => f.write_str("provided port is already allocated"),
+            AllocationError::OutOfRange(range) => {
                 write!(f, "provided port is not in the valid range. The range of valid ports is {range}")
             }
-            Refused::Full => f.write_str("range is full"),
+            AllocationError::Full => f.write_str("range is full"),
         }
     }
 }
@@ -91,23 +91,24 @@ impl Bitmap {
     }
 
     /// Takes a port.
-    pub(crate) fn take(&mut self, port: u16) -> Result<(), Refused> {
+    pub(crate) fn take(&mut self, port: u16) -> Result<(), AllocationError> {
         let Some(at) = self.index(port) else {
-            return Err(Refused::OutOfRange(format!(
+            return Err(AllocationError::OutOfRange(format!(
                 "{}-{}",
                 self.first,
                 usize::from(self.first) + self.len - 1
             )));
         };
-        if std::mem::replace(&mut self.taken[at], true) { Err(Refused::Taken) } else { Ok(()) }
+        if std::mem::replace(&mut self.taken[at], true) { Err(AllocationError::Taken) } else { Ok(()) }
     }
 
     /// Takes any free port, from a random place on.
-    pub(crate) fn take_any(&mut self) -> Result<u16, Refused> {
+    pub(crate) fn take_any(&mut self) -> Result<u16, AllocationError> {
         let start = rand::rng().random_range(0..self.len);
-        let free = (start..self.len).chain(0..start).find(|i| !self.taken[*i]).ok_or(Refused::Full)?;
+        let free =
+            (start..self.len).chain(0..start).find(|i| !self.taken[*i]).ok_or(AllocationError::Full)?;
         self.taken[free] = true;
-        u16::try_from(usize::from(self.first) + free).map_err(|_| Refused::Full)
+        u16::try_from(usize::from(self.first) + free).map_err(|_| AllocationError::Full)
     }
 
     /// Gives a port back.
@@ -181,13 +182,13 @@ mod tests {
         let mut bitmap = Bitmap::new(&range);
         assert_eq!(bitmap.take(30_001), Ok(()));
         assert_eq!(bitmap.take(30_009), Ok(()));
-        assert_eq!(bitmap.take(30_009), Err(Refused::Taken));
+        assert_eq!(bitmap.take(30_009), Err(AllocationError::Taken));
         assert_eq!(bitmap.to_bytes(), [0b10, 0b10]);
         assert_eq!(Bitmap::from_bytes(&range, &bitmap.to_bytes()), bitmap);
-        assert!(matches!(bitmap.take(29_999), Err(Refused::OutOfRange(r)) if r == "30000-30099"));
+        assert!(matches!(bitmap.take(29_999), Err(AllocationError::OutOfRange(r)) if r == "30000-30099"));
         for _ in 0..98 {
             bitmap.take_any().unwrap();
         }
-        assert_eq!(bitmap.take_any(), Err(Refused::Full));
+        assert_eq!(bitmap.take_any(), Err(AllocationError::Full));
     }
 }

@@ -17,7 +17,7 @@ const ROUNDS: u32 = 3;
 
 /// Things found unused, and how many looks ago that began.
 #[derive(Default)]
-pub(crate) struct Suspects {
+pub(crate) struct LeakCounts {
     addresses: BTreeMap<String, u32>,
     ports: BTreeMap<u16, u32>,
 }
@@ -33,7 +33,7 @@ fn ripe<K: Ord + Clone>(suspects: &mut BTreeMap<K, u32>, unused: BTreeSet<K>) ->
 
 /// Looks now and then until the server stops.
 pub(crate) async fn run(allocator: Allocator, shutdown: CancellationToken) {
-    let mut suspects = Suspects::default();
+    let mut suspects = LeakCounts::default();
     loop {
         if let Err(error) = look(&allocator, &mut suspects).await {
             tracing::warn!(%error, "failed to repair Service IP and node port allocations");
@@ -45,7 +45,7 @@ pub(crate) async fn run(allocator: Allocator, shutdown: CancellationToken) {
     }
 }
 
-async fn look(allocator: &Allocator, suspects: &mut Suspects) -> Result<(), Status> {
+async fn look(allocator: &Allocator, suspects: &mut LeakCounts) -> Result<(), Status> {
     let services = allocator.objects.list("", "services", "").await?;
     let addresses = allocator.objects.list("networking.k8s.io", "ipaddresses", "").await?;
     let used: BTreeSet<String> = services.iter().flat_map(cluster_ips).collect();

@@ -15,7 +15,7 @@ use crate::registry::Resource;
 use crate::registry::decode::{decode_kind, media, read_body};
 use crate::registry::storage::ResponseFormat;
 use crate::registry::write::{Manager, Part, Write, name_of};
-use crate::respond::Answer;
+use crate::respond::HandlerResult;
 use crate::server::ApiServer;
 
 /// Sets a condition of an object's status by its type; the transition time moves only with the status.
@@ -101,7 +101,7 @@ pub(super) async fn serve(
     ctx: &Arc<Ctx>,
     resource: &Arc<Resource>,
     body: RequestBody,
-) -> Answer {
+) -> HandlerResult {
     let options = WriteOptions::parse(&ctx.query, "CreateOptions", false)?;
     let facts = isopod_api::facts::builtin().kind("", "v1", "Binding");
     let schema = &facts.ok_or_else(|| Status::internal("no Binding"))?.schema;

@@ -18,7 +18,7 @@ use crate::registry::contention::time_left;
 use crate::registry::decode::{decode_kind, media, read_body};
 use crate::registry::delete_options::DeleteOptions;
 use crate::registry::write::{Manager, Part, Write};
-use crate::respond::Answer;
+use crate::respond::HandlerResult;
 use crate::server::ApiServer;
 
 /// Most pods a budget may list as disrupted before it must be brought up to date.
@@ -31,7 +31,7 @@ pub(super) async fn serve(
     ctx: &Arc<Ctx>,
     resource: &Arc<Resource>,
     body: RequestBody,
-) -> Answer {
+) -> HandlerResult {
     let mut options = WriteOptions::parse(&ctx.query, "CreateOptions", false)?;
     let facts = isopod_api::facts::builtin().kind("policy", "v1", "Eviction");
     let schema = &facts.ok_or_else(|| Status::internal("no Eviction"))?.schema;

@@ -16,7 +16,7 @@ use crate::body::RequestBody;
 use crate::context::Ctx;
 use crate::registry::Resource;
 use crate::registry::write::Part;
-use crate::respond::{self, Answer, Shown};
+use crate::respond::{self, HandlerResult, ResponseObject};
 use crate::server::ApiServer;
 use crate::tunnel;
 use projection::projection;
@@ -27,7 +27,7 @@ pub(crate) async fn serve(
     ctx: &Arc<Ctx>,
     resource: &Arc<Resource>,
     body: RequestBody,
-) -> Answer {
+) -> HandlerResult {
     let info = &ctx.info;
     let Some(sub) = resource.subresource(&info.subresource) else {
         return Err(Status::no_such_resource());
@@ -53,7 +53,7 @@ pub(crate) async fn serve(
         _ if part == Part::Status && sub.name != "status" => Err(Status::method_not_allowed()),
         (_, Verb::Get) => {
             let entry = server.registry.entry(resource, &info.namespace, &info.name, "").await?;
-            respond::object(ctx, resource, 200, Shown::Entry(entry))
+            respond::object(ctx, resource, 200, ResponseObject::Entry(entry))
         }
         (_, Verb::Update) => server.serve_update(ctx, resource, part, project, body).await,
         (_, Verb::Patch) => server.serve_patch(ctx, resource, part, project, body).await,
@@ -67,12 +67,12 @@ pub(crate) async fn create_binding(
     ctx: &Arc<Ctx>,
     resource: &Arc<Resource>,
     body: RequestBody,
-) -> Answer {
+) -> HandlerResult {
     binding::serve(server, ctx, resource, body).await
 }
 
 /// The answer to a successful POST that stores nothing of its own.
-fn success(ctx: &Ctx, resource: &Resource) -> Answer {
+fn success(ctx: &Ctx, resource: &Resource) -> HandlerResult {
     let status = isopod_api::json!({"kind": "Status", "apiVersion": "v1", "metadata": {},
         "status": "Success", "code": 201});
     ctx.audit_response(&status);

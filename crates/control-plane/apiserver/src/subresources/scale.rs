@@ -15,7 +15,7 @@ use crate::registry::decode::{decode_kind, media, read_body};
 use crate::registry::patch::{Patch, patch_error};
 use crate::registry::scale::{rescaled, scale_of};
 use crate::registry::write::{Manager, Part};
-use crate::respond::{self, Answer};
+use crate::respond::{self, HandlerResult};
 use crate::server::ApiServer;
 use crate::table;
 
@@ -41,7 +41,7 @@ pub(super) async fn serve(
     ctx: &Arc<Ctx>,
     resource: &Arc<Resource>,
     body: RequestBody,
-) -> Answer {
+) -> HandlerResult {
     let info = &ctx.info;
     let accept = respond::accept(ctx)?;
     if info.verb == Verb::Get {

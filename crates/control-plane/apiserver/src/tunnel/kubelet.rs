@@ -18,7 +18,7 @@ use super::{
 use crate::context::Ctx;
 use crate::layers::Objects as _;
 use crate::registry::Resource;
-use crate::respond::{self, Answer};
+use crate::respond::{self, HandlerResult};
 use crate::server::ApiServer;
 
 /// Port of a kubelet that does not say another.
@@ -113,7 +113,11 @@ fn container(pod: &Value, asked: &str) -> Result<String, Status> {
 }
 
 /// Answers a request to one of the subresources.
-pub(crate) async fn serve(server: &Arc<ApiServer>, ctx: &Arc<Ctx>, resource: &Arc<Resource>) -> Answer {
+pub(crate) async fn serve(
+    server: &Arc<ApiServer>,
+    ctx: &Arc<Ctx>,
+    resource: &Arc<Resource>,
+) -> HandlerResult {
     let info = &ctx.info;
     let pod = server
         .objects
@@ -203,7 +207,7 @@ fn check_log_options(ctx: &Ctx) -> Result<(), Status> {
     }
 }
 
-async fn log(server: &ApiServer, ctx: &Ctx, backend: &Backend, uri: &str) -> Answer {
+async fn log(server: &ApiServer, ctx: &Ctx, backend: &Backend, uri: &str) -> HandlerResult {
     let request = Request::get(uri).header(header::HOST, backend.address.to_string()).body(no_body());
     let request = request.map_err(Status::internal)?;
     let answer = backend.send(request).await.map_err(|e| {
@@ -228,7 +232,7 @@ async fn log(server: &ApiServer, ctx: &Ctx, backend: &Backend, uri: &str) -> Ans
     })
 }
 
-async fn stream(server: &Arc<ApiServer>, ctx: &Ctx, backend: &Backend, uri: &str) -> Answer {
+async fn stream(server: &Arc<ApiServer>, ctx: &Ctx, backend: &Backend, uri: &str) -> HandlerResult {
     if !wants_upgrade(&ctx.parts.headers) {
         return Err(Status::bad_request("Upgrade request required"));
     }

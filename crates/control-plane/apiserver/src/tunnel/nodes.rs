@@ -16,7 +16,7 @@ use crate::audit::PeerAddress;
 use crate::body::Body;
 use crate::context::Ctx;
 use crate::egress::addresses::check_address;
-use crate::respond::Answer;
+use crate::respond::HandlerResult;
 use crate::server::ApiServer;
 
 /// What the connection goes on with.
@@ -27,7 +27,7 @@ const SEEN_FROM: &str = "isopod-seen-from";
 const REACH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Handles a node's tunnel request. No tunnel is opened if its kubelet is directly reachable.
-pub(crate) async fn open(server: &Arc<ApiServer>, ctx: &Ctx) -> Answer {
+pub(crate) async fn open(server: &Arc<ApiServer>, ctx: &Ctx) -> HandlerResult {
     // Who may act as a node is not the node: what is asked of its kubelet would go to him.
     let own = ctx.user.node_name().filter(|_| !ctx.parts.headers.contains_key("impersonate-user"));
     let refusal = || Status::forbidden("", "", "", "only a node itself opens the way to its kubelet");

@@ -21,7 +21,7 @@ use crate::context::Ctx;
 use crate::egress::addresses::{check_address, endpoint};
 use crate::objects::Objects;
 use crate::registry::Resource;
-use crate::respond::Answer;
+use crate::respond::HandlerResult;
 use crate::server::ApiServer;
 
 /// `[scheme:]name[:port]` in the place of a name.
@@ -50,7 +50,7 @@ pub(crate) async fn serve(
     ctx: &Arc<Ctx>,
     resource: &Arc<Resource>,
     body: RequestBody,
-) -> Answer {
+) -> HandlerResult {
     let info = &ctx.info;
     let target = Target::parse(&info.name)?;
     connect::admit(server, ctx, resource).await?;
@@ -99,7 +99,7 @@ fn is_read(method: &Method) -> bool {
     matches!(*method, Method::GET | Method::HEAD)
 }
 
-fn redirect(location: &str) -> Answer {
+fn redirect(location: &str) -> HandlerResult {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::MOVED_PERMANENTLY;
     response.headers_mut().insert(header::LOCATION, location.parse().map_err(Status::internal)?);

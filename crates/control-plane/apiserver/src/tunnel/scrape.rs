@@ -80,9 +80,9 @@ impl Connection {
 
 /// Connections that wait for the next question, by node. Kubelets end them if there is none.
 #[derive(Default)]
-pub(crate) struct Scraped(Mutex<HashMap<String, Connection>>);
+pub(crate) struct Scraper(Mutex<HashMap<String, Connection>>);
 
-impl Scraped {
+impl Scraper {
     /// Reads `path` from the kubelet of a node. The timeout includes the lookup of the `kubelet`.
     pub(crate) async fn scrape(
         &self,
@@ -153,12 +153,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_connection_serves_until_it_ends_or_the_node_moves() {
-        let (here, there, scraped) = (kubelet(2).await, kubelet(9).await, Scraped::default());
+        let (here, there, scraper) = (kubelet(2).await, kubelet(9).await, Scraper::default());
         let mut told = String::new();
         for backend in [&here, &here, &here, &here, &there, &there, &here] {
-            told += &scraped.get("n", backend, "/metrics").await.unwrap();
+            told += &scraper.get("n", backend, "/metrics").await.unwrap();
         }
         assert_eq!(told, "1122113");
-        assert_eq!(scraped.0.lock().len(), 1);
+        assert_eq!(scraper.0.lock().len(), 1);
     }
 }

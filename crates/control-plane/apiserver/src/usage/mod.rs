@@ -26,10 +26,10 @@ use crate::negotiate::{Accept, Media, Target};
 use crate::options::ListOptions;
 use crate::registry::list::Page;
 use crate::registry::{Form, Resource};
-use crate::respond::{self, Answer, Shown};
+use crate::respond::{self, HandlerResult, ResponseObject};
 use crate::server::ApiServer;
 pub(crate) use group::{GROUP, VERSION};
-use sample::{Sample, Use};
+use sample::{ResourceUsage, Sample};
 pub(crate) use span::Spans;
 
 /// Where kubelets have their figures. They need not measure whole pods for us; one that knows no such choice tells of all.
@@ -39,7 +39,7 @@ const PATH: &str = "/metrics/resource?name[]=node_cpu_usage_seconds_total&name[]
 const IN_FLIGHT_MAX: usize = 64;
 
 /// Answers a get or list.
-pub(crate) async fn serve(server: &Arc<ApiServer>, ctx: &Ctx, resource: &Arc<Resource>) -> Answer {
+pub(crate) async fn serve(server: &Arc<ApiServer>, ctx: &Ctx, resource: &Arc<Resource>) -> HandlerResult {
     let measured = server.registry().resource("", "v1", &resource.facts.plural);
     let measured = measured.ok_or_else(Status::no_such_resource)?;
     // All there are now: pages and old revisions are of what is stored.
@@ -57,7 +57,7 @@ pub(crate) async fn serve(server: &Arc<ApiServer>, ctx: &Ctx, resource: &Arc<Res
         let item = items.into_iter().next().ok_or_else(|| resource.not_found(&ctx.info.name))?;
         return match accept.target {
             Target::Object => Ok(plain(ctx, &item, accept, resource)),
-            _ => respond::object(ctx, resource, 200, Shown::Value(item)),
+            _ => respond::object(ctx, resource, 200, ResponseObject::Value(item)),
         };
     }
     if accept.target == Target::Object {
@@ -95,7 +95,7 @@ async fn spans(server: &Arc<ApiServer>, nodes: BTreeSet<&str>) -> BTreeMap<Strin
                 let take = || {
                     let (server, node) = (Arc::clone(&server), node.clone());
                     async move {
-                        let text = server.scraped.scrape(server.kubelet(&node), &node, PATH).await?;
+                        let text = server.scraper.scrape(server.kubelet(&node), &node, PATH).await?;
                         Ok(Sample::parse(&text, server.clock.now().as_millisecond()))
                     }
                     .boxed()
@@ -155,7 +155,7 @@ async fn pods(server: &Arc<ApiServer>, ctx: &Ctx, form: &Form, pods: &[Arc<Entry
 }
 
 /// What nodes and pods have in common.
-fn item(ctx: &Ctx, kind: &str, of: &Entry, used: &Use) -> Value {
+fn item(ctx: &Ctx, kind: &str, of: &Entry, used: &ResourceUsage) -> Value {
     let (namespace, name) = of.name();
     let mut metadata = json!({"name": name, "creationTimestamp": timestamp(ctx.now)});
     if !namespace.is_empty() {
@@ -169,7 +169,7 @@ fn item(ctx: &Ctx, kind: &str, of: &Entry, used: &Use) -> Value {
         "timestamp": timestamp(at), "window": duration(used.window_ms)})
 }
 
-fn usage(used: &Use) -> Value {
+fn usage(used: &ResourceUsage) -> Value {
     let cpu: Quantity = format!("{}n", used.cpu_nanos).parse().unwrap_or(Quantity::ZERO);
     let memory = Quantity::from_value(used.memory_bytes, Format::BinarySi);
     json!({"cpu": cpu.to_string(), "memory": memory.to_string()})
@@ -194,9 +194,9 @@ mod tests {
     fn spans_and_amounts_are_written_as_by_go() {
         let texts = [999, 1_000, 15_062, 20_500, 60_000, 90_010].map(duration);
         assert_eq!(texts, ["999ms", "1s", "15.062s", "20.5s", "1m0s", "1m30.01s"]);
-        let used = Use { at_ms: 0, window_ms: 1, cpu_nanos: 250_000_000, memory_bytes: 5 << 20 };
+        let used = ResourceUsage { at_ms: 0, window_ms: 1, cpu_nanos: 250_000_000, memory_bytes: 5 << 20 };
         assert_eq!(usage(&used), json!({"cpu": "250m", "memory": "5Mi"}));
-        let used = Use { cpu_nanos: 1_234_567, memory_bytes: 4_096, ..used };
+        let used = ResourceUsage { cpu_nanos: 1_234_567, memory_bytes: 4_096, ..used };
         assert_eq!(usage(&used), json!({"cpu": "1234567n", "memory": "4Ki"}));
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 /// CPU time since the start and memory in use, at a moment.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
-pub(super) struct Point {
+pub(super) struct DataPoint {
     at_ms: i64,
     cpu_seconds: f64,
     memory_bytes: f64,
@@ -12,7 +12,7 @@ pub(super) struct Point {
 
 /// The use of a node or container over a span of time.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(super) struct Use {
+pub(super) struct ResourceUsage {
     /// End of the span, in milliseconds since 1970.
     pub(super) at_ms: i64,
     /// Length of the span.
@@ -26,9 +26,9 @@ pub(super) struct Use {
 /// One answer of a kubelet.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Sample {
-    node: Point,
+    node: DataPoint,
     /// Containers by `namespace/pod` and name.
-    pods: BTreeMap<String, BTreeMap<String, Point>>,
+    pods: BTreeMap<String, BTreeMap<String, DataPoint>>,
 }
 
 impl Sample {
@@ -68,21 +68,21 @@ impl Sample {
     }
 
     /// What the node used since another sample.
-    pub(super) fn node_since(&self, before: &Sample) -> Option<Use> {
+    pub(super) fn node_since(&self, before: &Sample) -> Option<ResourceUsage> {
         self.node.since(&before.node)
     }
 
     /// What the containers of a pod used since another sample. `None` unless all of them ran then: what is left out
     /// would pass for nothing.
-    pub(super) fn pod_since(&self, before: &Sample, pod: &str) -> Option<Vec<(&str, Use)>> {
+    pub(super) fn pod_since(&self, before: &Sample, pod: &str) -> Option<Vec<(&str, ResourceUsage)>> {
         let (now, then) = (self.pods.get(pod)?, before.pods.get(pod)?);
         now.iter().map(|(name, point)| Some((name.as_str(), point.since(then.get(name)?)?))).collect()
     }
 }
 
-impl Point {
+impl DataPoint {
     /// `None` if no time has passed or the container restarted in between.
-    fn since(&self, before: &Point) -> Option<Use> {
+    fn since(&self, before: &DataPoint) -> Option<ResourceUsage> {
         let window_ms = self.at_ms - before.at_ms;
         let cpu_seconds = self.cpu_seconds - before.cpu_seconds;
         if window_ms <= 0 || before.at_ms == 0 || cpu_seconds < 0.0 {
@@ -91,7 +91,7 @@ impl Point {
         #[allow(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "far below 2^53")]
         let (cpu_nanos, memory_bytes) =
             ((cpu_seconds * 1e12 / window_ms as f64).round() as i64, self.memory_bytes as i64);
-        Some(Use { at_ms: self.at_ms, window_ms, cpu_nanos, memory_bytes })
+        Some(ResourceUsage { at_ms: self.at_ms, window_ms, cpu_nanos, memory_bytes })
     }
 }
 
@@ -121,7 +121,12 @@ mod tests {
     #[test]
     fn use_is_what_lies_between() {
         let (one, two) = (sample(1_000, 10.0, &[("a", 1.0)]), sample(3_000, 13.0, &[("a", 1.5)]));
-        let used = |cpu_nanos, memory_bytes| Use { at_ms: 3_000, window_ms: 2_000, cpu_nanos, memory_bytes };
+        let used = |cpu_nanos, memory_bytes| ResourceUsage {
+            at_ms: 3_000,
+            window_ms: 2_000,
+            cpu_nanos,
+            memory_bytes,
+        };
         assert_eq!(two.node_since(&one), Some(used(1_500_000_000, 4_096)));
         assert_eq!(two.pod_since(&one, "d/web"), Some(vec![("a", used(250_000_000, 1_024))]));
         assert_eq!(two.pod_since(&one, "d/other"), None);

@@ -14,10 +14,10 @@
 //! Authentication and authorization webhooks are configured by kubeconfig and called through a [`Reviewer`].
 
 mod address;
+mod cache;
 mod connection;
 mod error;
 mod kubeconfig;
-mod remembered;
 mod review;
 pub(crate) mod trust;
 
@@ -35,12 +35,12 @@ use rustls::pki_types::ServerName;
 use crate::egress::Egress;
 use crate::objects::Objects;
 use address::Address;
+pub(crate) use cache::{CacheKey, ResponseCache};
 use connection::{Connection, Connections};
 pub(crate) use error::ClientConfigError;
 use error::SendError;
 use kubeconfig::Credentials;
 pub use kubeconfig::KubeconfigError;
-pub(crate) use remembered::{Question, Remembered};
 pub(crate) use review::Reviewer;
 
 /// The maximum length of a failure message that is returned to the client.

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use crate::custom_resources::established;
-use crate::support::{Answer, Caller, guarded_server, guarded_server_with};
+use crate::support::{ApiResponse, Caller, guarded_server, guarded_server_with};
 use isopod_api::{Value, json};
 use isopod_apiserver::{ApiServer, audit};
 
@@ -69,7 +69,7 @@ fn workload(name: &str, replicas: i64) -> Value {
             "spec": {"containers": [{"name": "nginx", "image": "nginx:1"}]}}}})
 }
 
-fn warnings(answer: &Answer) -> Vec<String> {
+fn warnings(answer: &ApiResponse) -> Vec<String> {
     let warnings = answer.headers.get_all("warning").iter();
     warnings.map(|value| value.to_str().unwrap().to_owned()).collect()
 }

@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_util::sync::CancellationToken;
 
 use crate::support::extension::{
-    GROUP, Manner, PARCELS, SERVICE, aggregating, extension, in_a_network, reason,
+    GROUP, MockMode, PARCELS, SERVICE, aggregating, extension, in_a_network, reason,
 };
 use crate::support::{Caller, server};
 
@@ -108,9 +108,9 @@ fn requests_are_passed_on_with_the_identity_found_here() {
             "lastTransitionTime": null});
         seen["status"]["conditions"].as_array_mut().unwrap().push(own);
         assert_eq!(caller.put(&format!("{SERVICE}/status"), &seen).await.code, 200);
-        extension.behave(Manner::Hangs, &caller).await;
+        extension.behave(MockMode::Hangs, &caller).await;
         reason(&caller, SERVICE, "FailedDiscoveryCheck").await;
-        extension.behave(Manner::Well, &caller).await;
+        extension.behave(MockMode::Well, &caller).await;
         reason(&caller, SERVICE, "Passed").await;
         let conditions = caller.get(SERVICE).await.body["status"]["conditions"].clone();
         assert_eq!((&conditions[0]["type"], &conditions[1]["reason"]), (&json!("Available"), &json!("E2E")));
@@ -173,7 +173,7 @@ fn a_bad_server_costs_nobody_else_anything() {
         reason(&caller, SERVICE, "Passed").await;
 
         // It answers something: it is available, but what it serves is what it said last.
-        extension.behave(Manner::Garbage, &caller).await;
+        extension.behave(MockMode::Garbage, &caller).await;
         let stale = async || {
             let deadline = Instant::now() + Duration::from_secs(10);
             loop {
@@ -187,7 +187,7 @@ fn a_bad_server_costs_nobody_else_anything() {
         };
         assert_eq!(stale().await["resources"][0]["resource"], "parcels");
 
-        extension.behave(Manner::Hangs, &caller).await;
+        extension.behave(MockMode::Hangs, &caller).await;
         let condition = reason(&caller, SERVICE, "FailedDiscoveryCheck").await;
         let message = condition["message"].as_str().unwrap();
         assert!(message.starts_with("failing or missing response from https://198.51.100.1:"), "{message}");
@@ -195,7 +195,7 @@ fn a_bad_server_costs_nobody_else_anything() {
         assert_eq!(stale().await["resources"][0]["resource"], "parcels");
         assert_eq!(caller.get("/api/v1/namespaces/default").await.code, 200);
 
-        extension.behave(Manner::Well, &caller).await;
+        extension.behave(MockMode::Well, &caller).await;
         reason(&caller, SERVICE, "Passed").await;
         assert_eq!(caller.get(PARCELS).await.code, 200);
         drop(extension);
@@ -248,9 +248,9 @@ fn a_metrics_server_takes_its_place() {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        extension.behave(Manner::Garbage, &caller).await;
+        extension.behave(MockMode::Garbage, &caller).await;
         become_own(true).await;
-        extension.behave(Manner::Well, &caller).await;
+        extension.behave(MockMode::Well, &caller).await;
         become_own(false).await;
         assert_eq!(caller.delete(&path, &Value::Null).await.code, 200);
         become_own(true).await;

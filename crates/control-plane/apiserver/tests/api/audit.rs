@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::support::memory_store::MemoryStore;
-use crate::support::{Caller, Everyone, NOTED, config, server_of};
+use crate::support::{AdminAuthenticator, Caller, NOTED, config, server_of};
 use isopod_api::{Value, json};
 use isopod_apiserver::ApiServer;
 use isopod_apiserver::audit;
@@ -178,7 +178,8 @@ async fn refusals_and_impersonation() {
 /// A client that does not wait for its answer leaves a trace too.
 #[tokio::test]
 async fn a_client_that_goes_away_is_recorded() {
-    let (server, directory) = server(None, |layers| layers.authenticators = vec![Arc::new(Everyone)]).await;
+    let (server, directory) =
+        server(None, |layers| layers.authenticators = vec![Arc::new(AdminAuthenticator)]).await;
     let (mut near, far) = tokio::io::duplex(64 * 1024);
     let serving = tokio::spawn(Arc::clone(&server).connection(
         far,

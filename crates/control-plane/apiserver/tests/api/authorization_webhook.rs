@@ -7,7 +7,7 @@ use isopod_api::{Value, json};
 use isopod_apiserver::ApiServer;
 use isopod_apiserver::authz::Configuration;
 
-use crate::support::reviewer::{Manner, Reviewer};
+use crate::support::reviewer::{MockMode, Reviewer};
 use crate::support::{Caller, guarded_server_with};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
@@ -98,7 +98,7 @@ async fn one_that_fails_decides_nothing_or_refuses() {
     for (policy, may) in [("NoOpinion", true), ("Deny", false)] {
         let server = server(&webhook, json!({"timeout": "100ms", "failurePolicy": policy})).await;
         let bob = Caller::of(&server, "bob", &[]);
-        for manner in [Manner::Hangs, Manner::Garbage, Manner::Dies, Manner::Fails(503)] {
+        for manner in [MockMode::Hangs, MockMode::Garbage, MockMode::Dies, MockMode::Fails(503)] {
             webhook.manner.send_replace(manner);
             assert_eq!(may_ask(&bob).await, may, "{policy} {manner:?}");
             assert_eq!(Caller::new(&server).get(MAPS).await.code, 200, "an administrator gets in");

@@ -37,14 +37,14 @@ enum Interference {
 }
 
 /// Writes the ReplicaSet between another request's read and its write, `left` more times.
-struct Rival {
+struct ConcurrentWriter {
     how: Interference,
     left: AtomicUsize,
     caller: OnceLock<Caller>,
 }
 
 #[async_trait]
-impl Admission for Rival {
+impl Admission for ConcurrentWriter {
     fn name(&self) -> &'static str {
         "Rival"
     }
@@ -70,8 +70,8 @@ impl Admission for Rival {
     }
 }
 
-async fn contended(how: Interference) -> (Arc<ApiServer>, Caller, Arc<Rival>) {
-    let rival = Arc::new(Rival { how, left: AtomicUsize::new(0), caller: OnceLock::new() });
+async fn contended(how: Interference) -> (Arc<ApiServer>, Caller, Arc<ConcurrentWriter>) {
+    let rival = Arc::new(ConcurrentWriter { how, left: AtomicUsize::new(0), caller: OnceLock::new() });
     let plugin = Arc::clone(&rival);
     let server = server_with(move |layers| layers.admission.push(plugin)).await;
     assert!(rival.caller.set(Caller::of(&server, "rival", &[])).is_ok());

@@ -12,7 +12,7 @@ use isopod_apiserver::ApiServer;
 
 use crate::custom_resources::established;
 use crate::support::extension::{ADDRESS, in_a_network};
-use crate::support::{Answer, Caller, server as api_server};
+use crate::support::{ApiResponse, Caller, server as api_server};
 use crate::webhooks::server::{Hook, Reply};
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
@@ -97,7 +97,7 @@ async fn created(caller: &Caller, uri: &str, object: &Value) -> Value {
     answer.body
 }
 
-fn names(list: &Answer) -> Vec<&str> {
+fn names(list: &ApiResponse) -> Vec<&str> {
     list.body["items"]
         .as_array()
         .unwrap()

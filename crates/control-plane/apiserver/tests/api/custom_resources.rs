@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::support::memory_store::MemoryStore;
-use crate::support::{Answer, Caller, guarded_server, server, server_on};
+use crate::support::{ApiResponse, Caller, guarded_server, server, server_on};
 use http_body_util::BodyExt as _;
 use isopod_api::{Value, json};
 
@@ -66,7 +66,7 @@ fn has(definition: &Value, condition: &str, status: &str) -> bool {
     conditions.into_iter().any(|c| c["type"] == condition && c["status"] == status)
 }
 
-async fn define(caller: &Caller, definition: &Value) -> Answer {
+async fn define(caller: &Caller, definition: &Value) -> ApiResponse {
     let created = caller.post(DEFINITIONS, definition).await;
     assert_eq!(created.code, 201, "{}", created.body);
     let name = definition["metadata"]["name"].as_str().unwrap();
@@ -474,7 +474,7 @@ async fn versions_are_served_side_by_side() {
     );
     assert_eq!(caller.get(&format!("{WIDGETS}/a")).await.body["apiVersion"], "example.com/v1");
     let table = [("accept", "application/json;as=Table;v=v1;g=meta.k8s.io")];
-    let cells = |table: Answer| table.body["rows"][0]["cells"].clone();
+    let cells = |table: ApiResponse| table.body["rows"][0]["cells"].clone();
     assert_eq!(cells(caller.send("GET", &old, &table, Vec::new()).await), json!(["a", "red"]));
     assert_eq!(cells(caller.send("GET", WIDGETS, &table, Vec::new()).await), json!(["a", 3, null]));
     let group = caller.get("/apis/example.com").await.body;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::support::memory_store::MemoryStore;
-use crate::support::{Answer, Caller, config, server_of};
+use crate::support::{ApiResponse, Caller, config, server_of};
 use async_trait::async_trait;
 use isopod_api::identity::UserInfo;
 use isopod_api::json;
@@ -97,7 +97,7 @@ async fn a_flood_does_not_starve_others() {
     let uid = schema["metadata"]["uid"].as_str().unwrap();
     assert_eq!(answer.headers["x-kubernetes-pf-flowschema-uid"], uid);
     assert!(answer.headers.contains_key("x-kubernetes-pf-prioritylevel-uid"));
-    let answers: Vec<Answer> = tasks.join_all().await;
+    let answers: Vec<ApiResponse> = tasks.join_all().await;
     let refused: Vec<_> = answers.iter().filter(|a| a.code == 429).collect();
     assert_eq!(refused.len(), FLOOD - 300 - running);
     assert_eq!(

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
 
 use crate::custom_resources::established;
-use crate::support::{Answer, Caller, server};
+use crate::support::{ApiResponse, Caller, server};
 use isopod_api::{Value, json};
 
 const GROUP: &str = "mygroup.example.com";
@@ -18,7 +18,7 @@ async fn define(caller: &Caller, plural: &str, schema: &Value) {
 }
 
 /// Applies an object; `body` is what stands below its name.
-async fn apply(caller: &Caller, plural: &str, body: &str) -> Answer {
+async fn apply(caller: &Caller, plural: &str, body: &str) -> ApiResponse {
     let text = format!("\napiVersion: {GROUP}/v1beta1\nkind: {plural}\nmetadata:\n  name: mytest\n{body}");
     let uri = format!(
         "/apis/{GROUP}/v1beta1/{plural}/mytest?fieldManager=field_validation_mgr&fieldValidation=Strict"

@@ -18,9 +18,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use crate::egress::{make_pod, page, way};
 use crate::support::{Caller, guarded_server_with};
 
-type Told = Arc<Mutex<Vec<String>>>;
+type EventLog = Arc<Mutex<Vec<String>>>;
 
-async fn serve(stream: UnixStream, told: Told) {
+async fn serve(stream: UnixStream, told: EventLog) {
     let service = hyper::service::service_fn(move |request: http::Request<hyper::body::Incoming>| {
         let told = Arc::clone(&told);
         async move {
@@ -39,7 +39,7 @@ async fn serve(stream: UnixStream, told: Told) {
 }
 
 /// Is the place that is asked for, but where the port says otherwise: it serves a page of a million letters.
-async fn attend(mut packets: tonic::Streaming<Vec<u8>>, out: mpsc::Sender<Packet>, told: Told) {
+async fn attend(mut packets: tonic::Streaming<Vec<u8>>, out: mpsc::Sender<Packet>, told: EventLog) {
     let mut next = async || Packet::decode(packets.message().await.ok()??.as_slice()).ok()?.payload;
     let Some(Payload::DialRequest(dial)) = next().await else { panic!("no place is asked for") };
     assert_eq!(dial.protocol, "tcp");
@@ -88,7 +88,7 @@ async fn the_cluster_is_reached_by_calls_of_a_proxy() {
     refused(8080, "dialing the proxy failed").await;
 
     let listener = UnixListener::bind(&socket).unwrap();
-    let told: Told = Arc::default();
+    let told: EventLog = Arc::default();
     let telling = Arc::clone(&told);
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {

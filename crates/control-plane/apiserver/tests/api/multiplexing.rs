@@ -19,7 +19,7 @@ use isopod_apiserver::limits::{GZIP_BYTES_MIN, LIST_CHUNK_BYTES};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
-use crate::support::{Everyone, server_with};
+use crate::support::{AdminAuthenticator, server_with};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const PROTO: &str = "application/vnd.kubernetes.protobuf";
@@ -67,10 +67,10 @@ impl Client {
 }
 
 /// Never decides about the object `stuck`; hands out what tells when that request is given up.
-struct Undecided(mpsc::Sender<oneshot::Receiver<()>>);
+struct HangingAdmission(mpsc::Sender<oneshot::Receiver<()>>);
 
 #[async_trait]
-impl Admission for Undecided {
+impl Admission for HangingAdmission {
     fn name(&self) -> &'static str {
         "Undecided"
     }
@@ -93,8 +93,8 @@ impl Admission for Undecided {
 async fn a_write_that_waits_holds_up_nobody_and_ends_with_its_client() {
     let (asked, mut stuck) = mpsc::channel(1);
     let server = server_with(|layers| {
-        layers.authenticators = vec![Arc::new(Everyone)];
-        layers.admission = vec![Arc::new(Undecided(asked))];
+        layers.authenticators = vec![Arc::new(AdminAuthenticator)];
+        layers.admission = vec![Arc::new(HangingAdmission(asked))];
     })
     .await;
     let client = Client::of(&server).await;
@@ -122,7 +122,7 @@ async fn a_write_that_waits_holds_up_nobody_and_ends_with_its_client() {
 
 #[tokio::test]
 async fn lists_are_whole_whatever_the_size_of_their_items() {
-    let server = server_with(|layers| layers.authenticators = vec![Arc::new(Everyone)]).await;
+    let server = server_with(|layers| layers.authenticators = vec![Arc::new(AdminAuthenticator)]).await;
     let client = Client::of(&server).await;
     let chunk = LIST_CHUNK_BYTES;
     let sizes = [1, chunk / 2, chunk / 2 - 1000, 3 * chunk, 1, chunk - 300, chunk];
@@ -157,7 +157,7 @@ async fn lists_are_whole_whatever_the_size_of_their_items() {
 
 #[tokio::test]
 async fn a_watch_begins_with_what_there_was_however_slowly_it_is_read() {
-    let server = server_with(|layers| layers.authenticators = vec![Arc::new(Everyone)]).await;
+    let server = server_with(|layers| layers.authenticators = vec![Arc::new(AdminAuthenticator)]).await;
     let client = Client::of(&server).await;
     let mut expected = Vec::new();
     for number in 10..50 {

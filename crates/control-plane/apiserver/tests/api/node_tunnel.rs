@@ -28,10 +28,10 @@ use crate::tunnel::{connect, head, kubelet};
 const LOG: &str = "/api/v1/namespaces/default/pods/p/log";
 
 /// Takes everybody at his word: for a node by its name, else for an administrator.
-struct ByName;
+struct NameAuthenticator;
 
 #[async_trait]
-impl Authenticator for ByName {
+impl Authenticator for NameAuthenticator {
     fn name(&self) -> &'static str {
         "ByName"
     }
@@ -54,7 +54,7 @@ async fn cluster(tls: Arc<rustls::ClientConfig>) -> Arc<ApiServer> {
     let mut config = config();
     config.kubelet_tls = Some(isopod_pki::tls::ClientTls::new(tls));
     let change = Box::new(|mut layers: Layers| {
-        layers.authenticators = vec![Arc::new(ByName)];
+        layers.authenticators = vec![Arc::new(NameAuthenticator)];
         layers.admission.clear();
         layers
     });

@@ -7,7 +7,7 @@ use std::time::Duration;
 use isopod_api::{Value, json};
 
 use crate::custom_resources::established;
-use crate::support::{Answer, Caller, server};
+use crate::support::{ApiResponse, Caller, server};
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 /// Far beyond what a step takes on a busy machine.
@@ -32,7 +32,7 @@ impl Kind<'_> {
         Kind { caller, plural }
     }
 
-    async fn apply(&self, name: &str, mut object: Value) -> Answer {
+    async fn apply(&self, name: &str, mut object: Value) -> ApiResponse {
         (object["apiVersion"], object["kind"]) = ("example.com/v1".into(), self.plural.into());
         object["metadata"]["name"] = name.into();
         self.caller.apply(&format!("/apis/example.com/v1/{}/{name}", self.plural), "manager", &object).await
@@ -87,11 +87,11 @@ fn labelled(mut object: Value) -> Value {
     object
 }
 
-fn ok(answer: &Answer) {
+fn ok(answer: &ApiResponse) {
     assert!(matches!(answer.code, 200 | 201), "{}", answer.body);
 }
 
-fn names(answer: &Answer, places: &[&str]) {
+fn names(answer: &ApiResponse, places: &[&str]) {
     assert_eq!(answer.code, 422, "{}", answer.body);
     let causes = answer.body["details"]["causes"].as_array().unwrap().iter();
     let mut found: Vec<&str> = causes.map(|cause| cause["field"].as_str().unwrap()).collect();

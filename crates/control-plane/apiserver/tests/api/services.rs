@@ -13,7 +13,7 @@ use isopod_apiserver::layers::{Admission, AdmissionRequest, Operation, Rollbacks
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::support::{Answer, Caller, server_with};
+use crate::support::{ApiResponse, Caller, server_with};
 
 const SERVICES: &str = "/api/v1/namespaces/default/services";
 const MERGE: &str = "merge-patch+json";
@@ -67,7 +67,7 @@ fn fixed(verdict: &str) -> Value {
         "spec": {"type": "NodePort", "clusterIP": "10.43.0.9", "ports": [{"port": 80, "nodePort": 30009}]}})
 }
 
-fn spec_of(answer: Answer) -> Value {
+fn spec_of(answer: ApiResponse) -> Value {
     assert!(answer.code < 300, "{}", answer.body);
     answer.body["spec"].clone()
 }

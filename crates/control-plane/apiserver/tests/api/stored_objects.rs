@@ -11,7 +11,7 @@ use isopod_apiserver::{ApiServer, RuntimeConfig};
 use isopod_kv::{PutRequest, RangeRequest, Store as _};
 
 use crate::support::memory_store::MemoryStore;
-use crate::support::{Answer, Caller, config, samples, server_of, server_on};
+use crate::support::{ApiResponse, Caller, config, samples, server_of, server_on};
 
 const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const CRD_KEY: &str = "apiextensions.k8s.io/customresourcedefinitions/things.example.org";
@@ -58,12 +58,12 @@ async fn server_with(crd: &Value, thing: &Value) -> (Arc<MemoryStore>, Arc<ApiSe
     (store, server)
 }
 
-async fn label(caller: &Caller, path: &str) -> Answer {
+async fn label(caller: &Caller, path: &str) -> ApiResponse {
     caller.patch(path, "merge-patch+json", &json!({"metadata": {"labels": {"a": "b"}}})).await
 }
 
 #[track_caller]
-fn assert_fails_with(answer: &Answer, parts: &[&str]) {
+fn assert_fails_with(answer: &ApiResponse, parts: &[&str]) {
     let message = answer.body["message"].as_str().unwrap_or_default();
     assert!(answer.code == 500 && parts.iter().all(|part| message.contains(part)), "{}", answer.body);
 }

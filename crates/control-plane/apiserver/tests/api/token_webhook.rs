@@ -9,7 +9,7 @@ use isopod_api::{Value, json};
 use isopod_apiserver::ApiServer;
 use isopod_apiserver::authn::webhook::TokenWebhook;
 
-use crate::support::reviewer::{Manner, Reviewer};
+use crate::support::reviewer::{MockMode, Reviewer};
 use crate::support::{Caller, guarded_server_with};
 
 const REVIEWS: &str = "/apis/authentication.k8s.io/v1";
@@ -90,7 +90,7 @@ async fn one_that_hangs_costs_nobody_else_anything() {
     let bot = issued.body["status"]["token"].as_str().unwrap();
 
     webhook.take();
-    webhook.manner.send_replace(Manner::Hangs);
+    webhook.manner.send_replace(MockMode::Hangs);
     let waiting: Vec<_> = (0..3)
         .map(|_| {
             let server = Arc::clone(&server);
@@ -105,7 +105,7 @@ async fn one_that_hangs_costs_nobody_else_anything() {
     assert_eq!(name, "system:serviceaccount:default:bot");
     assert!(waiting.iter().all(|one| !one.is_finished()));
 
-    webhook.manner.send_replace(Manner::Well);
+    webhook.manner.send_replace(MockMode::Well);
     for one in waiting {
         assert_eq!(one.await.unwrap().unwrap()["username"], "bob");
     }
@@ -119,14 +119,14 @@ async fn what_fails_is_refused_and_not_remembered() {
     let server = server(&webhook, "v1", Duration::from_secs(600)).await;
     // A connection that ends may have been too old: a new one is tried.
     for (manner, asked_max) in
-        [(Manner::Garbage, 1), (Manner::Dies, 2), (Manner::Fails(403), 1), (Manner::Fails(503), 1)]
+        [(MockMode::Garbage, 1), (MockMode::Dies, 2), (MockMode::Fails(403), 1), (MockMode::Fails(503), 1)]
     {
         webhook.manner.send_replace(manner);
         assert_eq!(whoami(&server, "ann-token").await, Err(401), "{manner:?}");
         assert!((1..=asked_max).contains(&webhook.take().len()), "{manner:?}");
     }
     // What may pass is tried again.
-    webhook.manner.send_replace(Manner::Fails(500));
+    webhook.manner.send_replace(MockMode::Fails(500));
     let waiting = {
         let server = Arc::clone(&server);
         tokio::spawn(async move { whoami(&server, "ann-token").await })
@@ -134,7 +134,7 @@ async fn what_fails_is_refused_and_not_remembered() {
     while webhook.asked() == 0 {
         tokio::task::yield_now().await;
     }
-    webhook.manner.send_replace(Manner::Well);
+    webhook.manner.send_replace(MockMode::Well);
     assert_eq!(waiting.await.unwrap().unwrap()["username"], "ann");
     server.stop();
 }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use crate::support::memory_store::MemoryStore;
-use crate::support::{Caller, Everyone, config, server_of};
+use crate::support::{AdminAuthenticator, Caller, config, server_of};
 use isopod_api::json;
 use isopod_apiserver::ApiServer;
 use isopod_apiserver::layers::PeerCertificates;
@@ -103,8 +103,9 @@ pub(super) async fn cluster() -> Arc<ApiServer> {
 async fn cluster_with(port: u16, tls: Arc<rustls::ClientConfig>) -> Arc<ApiServer> {
     let mut config = config();
     config.kubelet_tls = Some(isopod_pki::tls::ClientTls::new(tls));
-    let change =
-        |layers: &mut isopod_apiserver::layers::Layers| layers.authenticators = vec![Arc::new(Everyone)];
+    let change = |layers: &mut isopod_apiserver::layers::Layers| {
+        layers.authenticators = vec![Arc::new(AdminAuthenticator)]
+    };
     let server = server_of(config, MemoryStore::new(), change).await;
     let caller = Caller::new(&server);
     let node = json!({"metadata": {"name": "n"}, "status": {"addresses": [{"type": "InternalIP", "address": "127.0.0.1"}],

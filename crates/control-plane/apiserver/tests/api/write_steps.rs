@@ -25,10 +25,10 @@ async fn with_pod(server: &Arc<ApiServer>, node: &str) -> (Caller, Value) {
 }
 
 /// Changes the first container's image in every update, and denies every binding.
-struct Meddler;
+struct ImageMutator;
 
 #[async_trait]
-impl Admission for Meddler {
+impl Admission for ImageMutator {
     fn name(&self) -> &'static str {
         "Meddler"
     }
@@ -67,14 +67,14 @@ async fn a_subresource_writes_its_own_fields_only() {
         "spec": {"ephemeralContainers": debug, "containers": [{"name": "c", "image": "applied"}]}});
     check(caller.apply(&format!("{uri}?force=true"), "test", &applied).await.body);
 
-    let meddling = server_with(|layers| layers.admission.push(Arc::new(Meddler))).await;
+    let meddling = server_with(|layers| layers.admission.push(Arc::new(ImageMutator))).await;
     let (caller, _) = with_pod(&meddling, "n").await;
     check(caller.patch(&uri, MERGE, &json!({"spec": {"ephemeralContainers": debug}})).await.body);
 }
 
 #[tokio::test]
 async fn a_binding_is_validated_before_validating_admission() {
-    let server = server_with(|layers| layers.admission.push(Arc::new(Meddler))).await;
+    let server = server_with(|layers| layers.admission.push(Arc::new(ImageMutator))).await;
     let (caller, _) = with_pod(&server, "").await;
     for (node, code) in [("", 422), ("n", 403)] {
         let binding = json!({"metadata": {"name": "p"}, "target": {"name": node}});

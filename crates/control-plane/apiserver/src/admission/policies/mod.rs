@@ -2,15 +2,15 @@
 //! parameters, and the CEL variables of a request.
 
 mod authorization;
+mod authz_checks;
 mod error;
 mod params;
-mod questions;
 mod schemas;
 mod source;
 mod subject;
 
 pub(super) use authorization::confirm;
-pub(super) use questions::Questions;
+pub(super) use authz_checks::AuthzChecks;
 pub(super) use schemas::Schemas;
 pub(super) use source::{Binding, Hook, Source};
 pub(super) use subject::Subjects;

@@ -80,7 +80,7 @@ impl<P> Hook<P> {
     }
 }
 
-struct Compiled<P> {
+struct CompiledPolicies<P> {
     /// Revisions of what it was made from.
     seen: [i64; 3],
     /// Whether definitions of custom resources matter.
@@ -94,7 +94,7 @@ pub(in crate::admission) struct Source<P> {
     policies: &'static str,
     bindings: &'static str,
     compile: fn(&Value) -> P,
-    compiled: ArcSwap<Compiled<P>>,
+    compiled: ArcSwap<CompiledPolicies<P>>,
     /// Held while policies are compiled, so that one request does so for all that wait.
     turn: tokio::sync::Mutex<()>,
 }
@@ -106,7 +106,7 @@ impl<P> Source<P> {
         [policies, bindings]: [&'static str; 2],
         compile: fn(&Value) -> P,
     ) -> Source<P> {
-        let none = Compiled { seen: [-1; 3], custom: false, hooks: Arc::default() };
+        let none = CompiledPolicies { seen: [-1; 3], custom: false, hooks: Arc::default() };
         Source {
             objects: Arc::clone(objects),
             policies,
@@ -132,7 +132,7 @@ impl<P> Source<P> {
             hook.params.as_ref().map_or(true, |kind| kind.as_ref().is_some_and(|k| k.custom))
         };
         let custom = hooks.iter().any(is_custom);
-        self.compiled.store(Arc::new(Compiled { seen: now, custom, hooks: Arc::clone(&hooks) }));
+        self.compiled.store(Arc::new(CompiledPolicies { seen: now, custom, hooks: Arc::clone(&hooks) }));
         Ok(hooks)
     }
 

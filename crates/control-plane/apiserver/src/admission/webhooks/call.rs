@@ -12,7 +12,7 @@ use isopod_apiserver_core::admission::webhook::{annotation, answer, denial};
 use isopod_apiserver_core::admission::{Phase, Target, review};
 
 use super::hook::Hook;
-use super::metrics::{self, End};
+use super::metrics::{self, CallOutcome};
 use crate::layers::{AdmissionRequest, Objects};
 
 /// Largest answer that is read: a patch may bring an object of the largest size, and is in base64.
@@ -35,16 +35,16 @@ impl Refusal {
 
 /// What a webhook has said.
 #[derive(Debug)]
-pub(super) struct Said {
+pub(super) struct CallResult {
     /// The operations of a patch, if it lets the request pass.
     pub(super) patch: Result<Option<Value>, Refusal>,
     warnings: Vec<String>,
     annotations: Vec<(Name, String)>,
 }
 
-impl Said {
-    fn nothing(refusal: Refusal) -> Said {
-        Said { patch: Err(refusal), warnings: Vec::new(), annotations: Vec::new() }
+impl CallResult {
+    fn nothing(refusal: Refusal) -> CallResult {
+        CallResult { patch: Err(refusal), warnings: Vec::new(), annotations: Vec::new() }
     }
 
     /// Passes on what it has to say whatever it decided.
@@ -63,20 +63,20 @@ impl Hook {
         target: &Target<'_>,
         object: &mut Value,
         phase: Phase,
-    ) -> Said {
+    ) -> CallResult {
         let started = Instant::now();
-        let said = match self.exchange(objects, request, target, object, phase).await {
-            Ok(said) => said,
-            Err(refusal) => Said::nothing(refusal),
+        let call = match self.exchange(objects, request, target, object, phase).await {
+            Ok(call) => call,
+            Err(refusal) => CallResult::nothing(refusal),
         };
-        let end = match &said.patch {
-            Ok(_) => End::Allowed,
-            Err(Refusal::Denied(status)) => End::Denied(status.code),
-            Err(Refusal::Failed(..)) if self.may_fail => End::Ignored,
-            Err(Refusal::Failed(..)) => End::Failed,
+        let end = match &call.patch {
+            Ok(_) => CallOutcome::Allowed,
+            Err(Refusal::Denied(status)) => CallOutcome::Denied(status.code),
+            Err(Refusal::Failed(..)) if self.may_fail => CallOutcome::Ignored,
+            Err(Refusal::Failed(..)) => CallOutcome::Failed,
         };
         metrics::observe(&self.name, phase, request.operation, &end, started.elapsed());
-        said
+        call
     }
 
     async fn exchange(
@@ -86,7 +86,7 @@ impl Hook {
         target: &Target<'_>,
         object: &mut Value,
         phase: Phase,
-    ) -> Result<Said, Refusal> {
+    ) -> Result<CallResult, Refusal> {
         if request.dry_run && !self.takes_dry_runs {
             let why = format!("admission webhook {:?} does not support dry run", self.name);
             return Err(Refusal::Denied(Status::bad_request(why)));
@@ -117,7 +117,7 @@ impl Hook {
         self.read(&answered, version, &uid, phase)
     }
 
-    fn read(&self, answered: &Value, version: &str, uid: &str, phase: Phase) -> Result<Said, Refusal> {
+    fn read(&self, answered: &Value, version: &str, uid: &str, phase: Phase) -> Result<CallResult, Refusal> {
         let invalid = |why: &dyn std::fmt::Display| {
             Refusal::failed(format!("received invalid webhook response: {why}"))
         };
@@ -130,7 +130,7 @@ impl Hook {
             "" => Ok(None),
             patch => decode_patch(&STANDARD.decode(patch).map_err(|why| invalid(&why))?),
         };
-        Ok(Said {
+        Ok(CallResult {
             patch,
             warnings: answer.warnings.into_iter().map(str::to_owned).collect(),
             annotations: annotations.filter_map(named).collect(),

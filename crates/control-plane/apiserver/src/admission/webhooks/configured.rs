@@ -15,7 +15,7 @@ use crate::objects::Objects;
 const GROUP: &str = "admissionregistration.k8s.io";
 
 /// All webhooks of one sort.
-pub(super) struct Configured {
+pub(super) struct HookSource {
     objects: Arc<dyn Objects>,
     resource: &'static str,
     known: ArcSwap<CompiledHooks>,
@@ -32,11 +32,11 @@ struct CompiledHooks {
     by_configuration: HashMap<(String, String), Vec<Arc<Hook>>>,
 }
 
-impl Configured {
+impl HookSource {
     /// Those of a resource of configurations.
-    pub(super) fn new(objects: &Arc<dyn Objects>, resource: &'static str) -> Configured {
+    pub(super) fn new(objects: &Arc<dyn Objects>, resource: &'static str) -> HookSource {
         let known = ArcSwap::from_pointee(CompiledHooks { revision: -1, ..CompiledHooks::default() });
-        Configured { objects: Arc::clone(objects), resource, known, turn: tokio::sync::Mutex::default() }
+        HookSource { objects: Arc::clone(objects), resource, known, turn: tokio::sync::Mutex::default() }
     }
 
     /// What the webhooks are now.

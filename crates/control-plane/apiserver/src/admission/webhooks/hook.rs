@@ -9,7 +9,7 @@ use isopod_apiserver_core::admission::policy::{Conditions, Failure};
 use isopod_apiserver_core::admission::webhook::is_spared;
 use isopod_apiserver_core::admission::{Criteria, Target};
 
-use crate::admission::policies::{Questions, Subjects};
+use crate::admission::policies::{AuthzChecks, Subjects};
 use crate::layers::{AdmissionRequest, Layers, Objects};
 use crate::webhook::{ClientConfigError, Endpoint};
 
@@ -93,11 +93,11 @@ impl Hook {
         let mut subjects = Subjects::new(request);
         subjects.prepare(request, &target, objects).await?;
         let failure = if self.may_fail { Failure::Ignore } else { Failure::Fail };
-        let mut questions = Questions::new(layers, request.user);
+        let mut authz_checks = AuthzChecks::new(layers, request.user);
         let evaluate =
             |answers: &_| self.conditions.admit(subjects.seen(&target, &Value::Null, answers), failure);
         let (group, resource) = (request.asked.group, request.asked.resource);
-        match questions.settle(evaluate).await {
+        match authz_checks.settle(evaluate).await {
             Ok(holds) => Ok(holds.then_some(target)),
             Err(why) => Err(Status::forbidden(group, resource, request.name, &why.to_string())),
         }

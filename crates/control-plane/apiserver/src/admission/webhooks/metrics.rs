@@ -35,7 +35,7 @@ static FAILED_OPEN: LazyLock<IntCounterVec> = LazyLock::new(|| {
 
 /// How a call ended.
 #[derive(Debug)]
-pub(super) enum End {
+pub(super) enum CallOutcome {
     /// The request goes on.
     Allowed,
     /// It was rejected with this code.
@@ -46,21 +46,22 @@ pub(super) enum End {
     Ignored,
 }
 
-pub(super) fn observe(name: &str, phase: Phase, operation: Operation, end: &End, took: Duration) {
+pub(super) fn observe(name: &str, phase: Phase, operation: Operation, end: &CallOutcome, took: Duration) {
     let kind = match phase {
         Phase::Mutating => "admit",
         Phase::Validating => "validating",
     };
-    let (operation, rejected) = (operation.name(), matches!(end, End::Denied(_) | End::Failed));
+    let (operation, rejected) =
+        (operation.name(), matches!(end, CallOutcome::Denied(_) | CallOutcome::Failed));
     let labels = [name, kind, operation, if rejected { "true" } else { "false" }];
     DURATION.with_label_values(&labels).observe(took.as_secs_f64());
     match end {
-        End::Allowed => {}
-        End::Ignored => FAILED_OPEN.with_label_values(&[name, kind]).inc(),
-        End::Denied(code) => {
+        CallOutcome::Allowed => {}
+        CallOutcome::Ignored => FAILED_OPEN.with_label_values(&[name, kind]).inc(),
+        CallOutcome::Denied(code) => {
             REJECTED.with_label_values(&[name, kind, operation, "no_error", &code.to_string()]).inc();
         }
-        End::Failed => {
+        CallOutcome::Failed => {
             REJECTED.with_label_values(&[name, kind, operation, "calling_webhook_error", "500"]).inc();
         }
     }

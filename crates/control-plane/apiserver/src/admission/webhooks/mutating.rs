@@ -9,22 +9,22 @@ use isopod_api::status::Status;
 use isopod_api::{Value, facts::Name};
 use isopod_apiserver_core::admission::webhook::is_exempt;
 
-use super::configured::Configured;
+use super::configured::HookSource;
 use super::hook::Hook;
-use crate::admission::policies::Questions;
+use crate::admission::policies::AuthzChecks;
 use crate::layers::{Admission, AdmissionRequest, Authorizer, Layers, Objects, Operation, Phase, Rollbacks};
 
 /// Asks the webhooks of MutatingWebhookConfigurations.
 pub(in crate::admission) struct Mutating {
     objects: Arc<dyn Objects>,
-    configured: Configured,
+    configured: HookSource,
     layers: Layers,
 }
 
 impl Mutating {
     pub(in crate::admission) fn new(objects: &Arc<dyn Objects>, authorizers: &[Arc<dyn Authorizer>]) -> Self {
-        let configured = Configured::new(objects, "mutatingwebhookconfigurations");
-        Self { objects: Arc::clone(objects), configured, layers: Questions::layers(authorizers) }
+        let configured = HookSource::new(objects, "mutatingwebhookconfigurations");
+        Self { objects: Arc::clone(objects), configured, layers: AuthzChecks::layers(authorizers) }
     }
 
     async fn ask_in_turn(
@@ -39,11 +39,11 @@ impl Mutating {
             }
             let Some(target) = hook.wants(request, &*self.objects, &self.layers).await? else { continue };
             let mut object = request.versions.show(request.object, &target).await?;
-            let mut said = hook.ask(&*self.objects, request, &target, &mut object, Phase::Mutating).await;
-            said.tell(request);
+            let mut call = hook.ask(&*self.objects, request, &target, &mut object, Phase::Mutating).await;
+            call.tell(request);
             let place = format!("mutation.webhook.admission.k8s.io/round_{}_index_{at}", u8::from(again));
             let mut changed = false;
-            let result = match said.patch {
+            let result = match call.patch {
                 Ok(None) => Ok(()),
                 Ok(Some(patch)) => {
                     if request.records_objects {

@@ -7,21 +7,21 @@ use futures::future::join_all;
 use isopod_api::status::Status;
 use isopod_apiserver_core::admission::webhook::is_exempt;
 
-use super::configured::Configured;
-use crate::admission::policies::Questions;
+use super::configured::HookSource;
+use crate::admission::policies::AuthzChecks;
 use crate::layers::{Admission, AdmissionRequest, Authorizer, Layers, Objects, Operation, Phase, Rollbacks};
 
 /// Asks the webhooks of ValidatingWebhookConfigurations.
 pub(in crate::admission) struct Validating {
     objects: Arc<dyn Objects>,
-    configured: Configured,
+    configured: HookSource,
     layers: Layers,
 }
 
 impl Validating {
     pub(in crate::admission) fn new(objects: &Arc<dyn Objects>, authorizers: &[Arc<dyn Authorizer>]) -> Self {
-        let configured = Configured::new(objects, "validatingwebhookconfigurations");
-        Self { objects: Arc::clone(objects), configured, layers: Questions::layers(authorizers) }
+        let configured = HookSource::new(objects, "validatingwebhookconfigurations");
+        Self { objects: Arc::clone(objects), configured, layers: AuthzChecks::layers(authorizers) }
     }
 }
 
@@ -58,9 +58,9 @@ impl Admission for Validating {
         let answers = join_all(calls).await;
         // Whoever is asked first has the first word, however long the others took.
         let mut result = Ok(());
-        for (at, ((hook, ..), mut said)) in asked.into_iter().zip(answers).enumerate() {
-            said.tell(request);
-            if let Err(refusal) = said.patch {
+        for (at, ((hook, ..), mut call)) in asked.into_iter().zip(answers).enumerate() {
+            call.tell(request);
+            if let Err(refusal) = call.patch {
                 let place = format!("validating.webhook.admission.k8s.io/round_0_index_{at}");
                 result = result.and(hook.settle(refusal, request, place));
             }

@@ -33,7 +33,7 @@ const WELL_FOR: Duration = Duration::from_secs(20);
 const SEEDS_MAX: usize = 10_000;
 
 /// What is written with.
-struct Writing {
+struct WriteKey {
     cipher: Arc<Cipher>,
     /// Without a value.
     envelope: Envelope,
@@ -82,7 +82,7 @@ pub(super) struct Plugin {
     pub(super) name: String,
     socket: Socket,
     timeout: Duration,
-    writing: ArcSwapOption<Writing>,
+    writing: ArcSwapOption<WriteKey>,
     known: RwLock<HashMap<SourceId, Arc<Cipher>>>,
     /// How it was when it was asked last; held by the one who asks.
     health: Mutex<Option<(Instant, Result<(), PluginError>)>>,
@@ -168,7 +168,7 @@ impl Plugin {
     async fn use_key(&self, key_id: &str, until: Instant) -> Result<(), RotationError> {
         if let Some(writing) = self.writing.load_full().filter(|writing| writing.envelope.key_id == key_id) {
             let (cipher, envelope) = (writing.cipher.clone(), writing.envelope.clone());
-            self.writing.store(Some(Arc::new(Writing { cipher, envelope, until })));
+            self.writing.store(Some(Arc::new(WriteKey { cipher, envelope, until })));
             return Ok(());
         }
         let seed: [u8; SEED] = random()?;
@@ -188,7 +188,7 @@ impl Plugin {
         envelope.check()?;
         let cipher = Arc::new(envelope.cipher(&seed).ok_or(RotationError::InvalidSeed)?);
         self.remember(envelope.source_id(), &cipher);
-        self.writing.store(Some(Arc::new(Writing { cipher, envelope, until })));
+        self.writing.store(Some(Arc::new(WriteKey { cipher, envelope, until })));
         tracing::info!(plugin = self.name, "KMS key ID changed, encrypting with the new key");
         Ok(())
     }

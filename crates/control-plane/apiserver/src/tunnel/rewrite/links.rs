@@ -16,7 +16,7 @@ pub(in crate::tunnel) struct Links {
 }
 
 /// Where a link is to be cut for its new form.
-struct Cut {
+struct LinkSplit {
     /// Whether scheme and host stay.
     keeps_host: bool,
     /// Whether the proxy's path is missing.
@@ -41,13 +41,13 @@ impl Links {
         Some(self.join(value, &cut, offsets[cut.path]))
     }
 
-    fn join(&self, link: &str, cut: &Cut, path: usize) -> String {
+    fn join(&self, link: &str, cut: &LinkSplit, path: usize) -> String {
         let host = if cut.keeps_host { &link[..path] } else { "" };
         let prefix = if cut.needs_prefix { self.prefix.as_str() } else { "" };
         format!("{host}{prefix}{}", &link[path..])
     }
 
-    fn cut(&self, link: &[u8]) -> Option<Cut> {
+    fn cut(&self, link: &[u8]) -> Option<LinkSplit> {
         let (host, path) = split(link)?;
         let ours = host == self.host.as_bytes();
         let theirs = self.backend.iter().any(|name| name.as_bytes() == host);
@@ -56,7 +56,7 @@ impl Links {
         }
         let keeps_host = ours && !host.is_empty();
         let needs_prefix = !link[path..].starts_with(self.prefix.as_bytes());
-        (needs_prefix || theirs).then_some(Cut { keeps_host, needs_prefix, path })
+        (needs_prefix || theirs).then_some(LinkSplit { keeps_host, needs_prefix, path })
     }
 }
 

@@ -54,7 +54,7 @@ pub(super) fn relay_with(answer: Response<Incoming>, links: Links) -> Response<B
         Body::Stream(source) => {
             let page = Page::new(links);
             Body::stream(
-                Passing { source, page, coding, waiting: Bytes::new(), place: BodyPosition::Begin }
+                PageStream { source, page, coding, waiting: Bytes::new(), place: BodyPosition::Begin }
                     .rewritten(),
             )
         }
@@ -136,7 +136,7 @@ enum BodyPosition {
 }
 
 /// A page on its way from a server to its client.
-struct Passing {
+struct PageStream {
     source: Pin<Box<dyn Stream<Item = Result<Bytes, BoxError>> + Send>>,
     page: Page,
     coding: Coding,
@@ -145,7 +145,7 @@ struct Passing {
     place: BodyPosition,
 }
 
-impl Passing {
+impl PageStream {
     fn rewritten(self) -> impl Stream<Item = Result<Bytes, BoxError>> + Send {
         stream::unfold(self, async |mut passing| {
             while passing.place != BodyPosition::End {
@@ -226,7 +226,7 @@ mod tests {
         let pieces: Vec<_> = sent.chunks(5000).map(|piece| Ok(Bytes::copy_from_slice(piece))).collect();
         let Some(coding) = page_coding(&headers) else { return Ok(sent.to_vec()) };
         let source = Box::pin(stream::iter(pieces));
-        let passing = Passing {
+        let passing = PageStream {
             source,
             page: Page::new(links),
             coding,

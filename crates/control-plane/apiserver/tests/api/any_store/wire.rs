@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use crate::support::{Caller, Everyone, server, server_with};
+use crate::support::{AdminAuthenticator, Caller, server, server_with};
 use isopod_api::codec::proto;
 use isopod_api::{Value, json};
 use isopod_testkit::saved;
@@ -154,7 +154,7 @@ async fn versions_share_objects() {
 #[tokio::test]
 async fn over_tls() {
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let server = server_with(|layers| layers.authenticators = vec![Arc::new(Everyone)]).await;
+    let server = server_with(|layers| layers.authenticators = vec![Arc::new(AdminAuthenticator)]).await;
     let key = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap();
     let private = rustls::pki_types::PrivateKeyDer::try_from(key.signing_key.serialize_der()).unwrap();
     let chain = vec![key.cert.der().clone()];

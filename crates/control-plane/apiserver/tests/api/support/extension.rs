@@ -24,7 +24,7 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use super::memory_store::MemoryStore;
-use super::{Caller, Everyone, config, server_of};
+use super::{AdminAuthenticator, Caller, config, server_of};
 
 /// Where extension servers listen: endpoints of Services cannot be on loopback addresses.
 pub const ADDRESS: &str = "198.51.100.1";
@@ -43,7 +43,7 @@ pub fn in_a_network<F: Future<Output = ()>>(test: impl FnOnce() -> F + Send) {
 
 /// How a server behaves.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub enum Manner {
+pub enum MockMode {
     Well,
     Hangs,
     Garbage,
@@ -53,7 +53,7 @@ pub enum Manner {
 pub struct Extension {
     pub port: u16,
     pub ca_pem: String,
-    manner: Arc<Mutex<Manner>>,
+    manner: Arc<Mutex<MockMode>>,
     stop: CancellationToken,
 }
 
@@ -63,22 +63,22 @@ impl Drop for Extension {
     }
 }
 
-type Answer = Response<BoxBody<Bytes, Infallible>>;
+type MockResponse = Response<BoxBody<Bytes, Infallible>>;
 
-fn answer(code: u16, kind: &str, body: impl Into<Bytes>) -> Answer {
+fn answer(code: u16, kind: &str, body: impl Into<Bytes>) -> MockResponse {
     let builder = Response::builder().status(code).header("content-type", kind).header("etag", "\"1\"");
     builder.body(Full::new(body.into()).boxed()).unwrap()
 }
 
-fn document(value: Value) -> Answer {
+fn document(value: Value) -> MockResponse {
     answer(200, "application/json", value.to_string())
 }
 
-async fn serve(mut request: Request<Incoming>, manner: Manner) -> Answer {
+async fn serve(mut request: Request<Incoming>, manner: MockMode) -> MockResponse {
     match manner {
-        Manner::Hangs => std::future::pending().await,
-        Manner::Garbage => return answer(200, "application/json", "<html>{{{"),
-        Manner::Well => {}
+        MockMode::Hangs => std::future::pending().await,
+        MockMode::Garbage => return answer(200, "application/json", "<html>{{{"),
+        MockMode::Well => {}
     }
     let root = format!("/apis/{GROUP}/v1");
     let path = request.uri().path().to_owned();
@@ -166,7 +166,7 @@ pub async fn extension(pki: &Pki) -> Extension {
     let tls = server_config(ServingCertificate::new(&leaf).unwrap(), &clients, &["h2", "http/1.1"]).unwrap();
     let listener = TcpListener::bind((ADDRESS, 0)).await.unwrap();
     let port = listener.local_addr().unwrap().port();
-    let (manner, stop) = (Arc::new(Mutex::new(Manner::Well)), CancellationToken::new());
+    let (manner, stop) = (Arc::new(Mutex::new(MockMode::Well)), CancellationToken::new());
     let (current, stopped) = (Arc::clone(&manner), stop.clone());
     tokio::spawn(async move {
         let acceptor = tokio_rustls::TlsAcceptor::from(tls);
@@ -196,7 +196,7 @@ pub async fn extension(pki: &Pki) -> Extension {
 
 impl Extension {
     /// Switches behavior, and notifies the API server by changing the endpoints as if a pod had been replaced.
-    pub async fn behave(&self, manner: Manner, caller: &Caller) {
+    pub async fn behave(&self, manner: MockMode, caller: &Caller) {
         *self.manner.lock() = manner;
         let label = json!({"metadata": {"labels": {"manner": format!("{manner:?}")}}});
         let slices = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/api-1";
@@ -245,7 +245,7 @@ pub async fn aggregating() -> (Arc<ApiServer>, Pki) {
     let mut config = config();
     config.authentication.front_proxy_headers.username.insert(0, "X-Who".to_owned());
     config.proxy_client = Some(ShownCertificate::new(&pki.front_proxy_client).unwrap());
-    let change = |layers: &mut Layers| layers.authenticators = vec![Arc::new(Everyone)];
+    let change = |layers: &mut Layers| layers.authenticators = vec![Arc::new(AdminAuthenticator)];
     (server_of(config, MemoryStore::new(), change).await, pki)
 }
 

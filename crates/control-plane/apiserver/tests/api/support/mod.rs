@@ -37,14 +37,14 @@ impl Authorizer for AllowAll {
     }
 }
 
-/// What [`Everyone`] notes in the audit log.
+/// What [`AdminAuthenticator`] notes in the audit log.
 pub const NOTED: (&str, String) = ("test/credentials", String::new());
 
 /// Takes everybody for an administrator.
-pub struct Everyone;
+pub struct AdminAuthenticator;
 
 #[async_trait]
-impl Authenticator for Everyone {
+impl Authenticator for AdminAuthenticator {
     fn name(&self) -> &'static str {
         "Everyone"
     }
@@ -141,7 +141,7 @@ pub fn guarded_config() -> Config {
 
 /// An answer.
 #[derive(Debug)]
-pub struct Answer {
+pub struct ApiResponse {
     pub code: u16,
     pub headers: http::HeaderMap,
     pub body: Value,
@@ -161,7 +161,13 @@ impl Caller {
         Caller(server.in_process(UserInfo::authenticated(name, groups)))
     }
 
-    pub async fn send(&self, method: &str, uri: &str, headers: &[(&str, &str)], body: Vec<u8>) -> Answer {
+    pub async fn send(
+        &self,
+        method: &str,
+        uri: &str,
+        headers: &[(&str, &str)],
+        body: Vec<u8>,
+    ) -> ApiResponse {
         let mut request = http::Request::builder().method(method).uri(uri);
         for (key, value) in headers {
             request = request.header(*key, *value);
@@ -171,28 +177,28 @@ impl Caller {
         let (parts, body) = response.into_parts();
         let bytes = body.collect().await.unwrap().to_bytes().to_vec();
         let body = serde_json::from_slice(&bytes).unwrap_or(Value::Null);
-        Answer { code: parts.status.as_u16(), headers: parts.headers, body, bytes }
+        ApiResponse { code: parts.status.as_u16(), headers: parts.headers, body, bytes }
     }
 
-    pub async fn get(&self, uri: &str) -> Answer {
+    pub async fn get(&self, uri: &str) -> ApiResponse {
         self.send("GET", uri, &[], Vec::new()).await
     }
-    pub async fn post(&self, uri: &str, body: &Value) -> Answer {
+    pub async fn post(&self, uri: &str, body: &Value) -> ApiResponse {
         self.send("POST", uri, &[("content-type", "application/json")], body.to_string().into_bytes()).await
     }
-    pub async fn put(&self, uri: &str, body: &Value) -> Answer {
+    pub async fn put(&self, uri: &str, body: &Value) -> ApiResponse {
         self.send("PUT", uri, &[("content-type", "application/json")], body.to_string().into_bytes()).await
     }
-    pub async fn patch(&self, uri: &str, kind: &str, body: &Value) -> Answer {
+    pub async fn patch(&self, uri: &str, kind: &str, body: &Value) -> ApiResponse {
         let media = format!("application/{kind}");
         self.send("PATCH", uri, &[("content-type", &media)], body.to_string().into_bytes()).await
     }
-    pub async fn apply(&self, uri: &str, manager: &str, body: &Value) -> Answer {
+    pub async fn apply(&self, uri: &str, manager: &str, body: &Value) -> ApiResponse {
         let uri = format!("{uri}{}fieldManager={manager}", if uri.contains('?') { '&' } else { '?' });
         let media = [("content-type", "application/apply-patch+yaml")];
         self.send("PATCH", &uri, &media, body.to_string().into_bytes()).await
     }
-    pub async fn delete(&self, uri: &str, body: &Value) -> Answer {
+    pub async fn delete(&self, uri: &str, body: &Value) -> ApiResponse {
         let body = if body.is_null() { Vec::new() } else { body.to_string().into_bytes() };
         self.send("DELETE", uri, &[("content-type", "application/json")], body).await
     }

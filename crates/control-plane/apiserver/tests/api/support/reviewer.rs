@@ -18,7 +18,7 @@ use tokio::sync::watch;
 
 /// How a webhook behaves.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub enum Manner {
+pub enum MockMode {
     Well,
     /// Answers nobody until its manner changes.
     Hangs,
@@ -31,13 +31,13 @@ pub enum Manner {
 }
 
 /// What it says to the `spec` of a review.
-pub type Judge = fn(&Value) -> Value;
+pub type ReviewFn = fn(&Value) -> Value;
 
 /// A running webhook.
 pub struct Reviewer {
     port: u16,
     authority: String,
-    pub manner: watch::Sender<Manner>,
+    pub manner: watch::Sender<MockMode>,
     /// The reviews that it was sent.
     asked: Arc<Mutex<Vec<Value>>>,
     directory: tempfile::TempDir,
@@ -45,7 +45,7 @@ pub struct Reviewer {
 
 impl Reviewer {
     /// Starts one.
-    pub async fn start(judge: Judge) -> Reviewer {
+    pub async fn start(judge: ReviewFn) -> Reviewer {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let pair = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).unwrap();
         let private = rustls::pki_types::PrivateKeyDer::try_from(pair.signing_key.serialize_der()).unwrap();
@@ -56,7 +56,7 @@ impl Reviewer {
         let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(tls));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let (manner, told) = watch::channel(Manner::Well);
+        let (manner, told) = watch::channel(MockMode::Well);
         let asked: Arc<Mutex<Vec<Value>>> = Arc::default();
         let seen = Arc::clone(&asked);
         tokio::spawn(async move {
@@ -104,23 +104,23 @@ impl Reviewer {
 async fn answer(
     request: Request<Incoming>,
     asked: &Mutex<Vec<Value>>,
-    mut told: watch::Receiver<Manner>,
-    judge: Judge,
+    mut told: watch::Receiver<MockMode>,
+    judge: ReviewFn,
 ) -> Result<Response<Full<Bytes>>, std::io::Error> {
     assert_eq!((request.method().as_str(), request.uri().path()), ("POST", "/review"));
     assert_eq!(request.headers()["authorization"], "Bearer from-kubeconfig");
     let body = request.into_body().collect().await.unwrap().to_bytes();
     let mut review: Value = serde_json::from_slice(&body).unwrap();
     asked.lock().push(review.clone());
-    let manner = *told.wait_for(|manner| *manner != Manner::Hangs).await.unwrap();
+    let manner = *told.wait_for(|manner| *manner != MockMode::Hangs).await.unwrap();
     let (code, body) = match manner {
-        Manner::Well | Manner::Hangs => {
+        MockMode::Well | MockMode::Hangs => {
             review["status"] = judge(&review["spec"]);
             (200, review.to_string())
         }
-        Manner::Garbage => (200, "<html>{{{".to_owned()),
-        Manner::Fails(code) => (code, String::new()),
-        Manner::Dies => return Err(std::io::Error::other("it dies")),
+        MockMode::Garbage => (200, "<html>{{{".to_owned()),
+        MockMode::Fails(code) => (code, String::new()),
+        MockMode::Dies => return Err(std::io::Error::other("it dies")),
     };
     Ok(Response::builder().status(code).body(Full::new(body.into())).unwrap())
 }

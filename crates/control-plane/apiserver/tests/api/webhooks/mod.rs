@@ -15,7 +15,7 @@ use std::sync::Arc;
 use isopod_api::{Value, json};
 use isopod_apiserver::ApiServer;
 
-use crate::support::{Answer, Caller, guarded_server};
+use crate::support::{ApiResponse, Caller, guarded_server};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const GROUP: &str = "/apis/admissionregistration.k8s.io/v1";
@@ -35,7 +35,7 @@ async fn created(caller: &Caller, uri: &str, object: &Value) -> Value {
     answer.body
 }
 
-fn message(answer: &Answer) -> &str {
+fn message(answer: &ApiResponse) -> &str {
     answer.body["message"].as_str().unwrap_or_default()
 }
 

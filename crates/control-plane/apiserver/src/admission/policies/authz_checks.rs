@@ -10,16 +10,16 @@ use crate::expressions;
 use crate::layers::{Attributes, Authorizer, Decision, Layers};
 
 /// The questions of one request, and their answers.
-pub(in crate::admission) struct Questions<'a> {
+pub(in crate::admission) struct AuthzChecks<'a> {
     layers: &'a Layers,
     user: &'a UserInfo,
     answers: Answers,
 }
 
-impl<'a> Questions<'a> {
+impl<'a> AuthzChecks<'a> {
     /// Nothing has been asked.
-    pub(in crate::admission) fn new(layers: &'a Layers, user: &'a UserInfo) -> Questions<'a> {
-        Questions { layers, user, answers: Answers::default() }
+    pub(in crate::admission) fn new(layers: &'a Layers, user: &'a UserInfo) -> AuthzChecks<'a> {
+        AuthzChecks { layers, user, answers: Answers::default() }
     }
 
     /// What asks the authorisers alone.

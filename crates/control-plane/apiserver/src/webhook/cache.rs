@@ -14,46 +14,46 @@ const ANSWERS_MAX: usize = 8192;
 
 /// A question, as its digest.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub(crate) struct Question([u8; 32]);
+pub(crate) struct CacheKey([u8; 32]);
 
-impl Question {
-    pub(crate) fn new(text: &str) -> Question {
+impl CacheKey {
+    pub(crate) fn new(text: &str) -> CacheKey {
         let mut bytes = [0; 32];
         bytes.copy_from_slice(digest(&SHA256, text.as_bytes()).as_ref());
-        Question(bytes)
+        CacheKey(bytes)
     }
 }
 
 /// Answers, and until when they count.
 #[derive(Debug)]
-pub(crate) struct Remembered<T>(Mutex<HashMap<Question, (Instant, T)>>);
+pub(crate) struct ResponseCache<T>(Mutex<HashMap<CacheKey, (Instant, T)>>);
 
-impl<T> Default for Remembered<T> {
+impl<T> Default for ResponseCache<T> {
     fn default() -> Self {
-        Remembered(Mutex::default())
+        ResponseCache(Mutex::default())
     }
 }
 
-impl<T: Clone> Remembered<T> {
-    pub(crate) fn get(&self, question: Question, now: Instant) -> Option<T> {
+impl<T: Clone> ResponseCache<T> {
+    pub(crate) fn get(&self, key: CacheKey, now: Instant) -> Option<T> {
         let answers = self.0.lock();
-        let (until, answer) = answers.get(&question)?;
+        let (until, answer) = answers.get(&key)?;
         (now < *until).then(|| answer.clone())
     }
 
-    pub(crate) fn put(&self, question: Question, answer: T, age_max: Duration, now: Instant) {
+    pub(crate) fn put(&self, key: CacheKey, answer: T, age_max: Duration, now: Instant) {
         if age_max.is_zero() {
             return;
         }
         let mut answers = self.0.lock();
-        if answers.len() >= ANSWERS_MAX && !answers.contains_key(&question) {
+        if answers.len() >= ANSWERS_MAX && !answers.contains_key(&key) {
             // Half of them at once, so that the next thousands of answers cost nothing.
             let mut ends: Vec<Instant> = answers.values().map(|(until, _)| *until).collect();
             let (_, middle, _) = ends.select_nth_unstable(ANSWERS_MAX / 2);
             let middle = *middle;
             answers.retain(|_, (until, _)| *until > middle);
         }
-        answers.insert(question, (now + age_max, answer));
+        answers.insert(key, (now + age_max, answer));
     }
 }
 
@@ -63,17 +63,17 @@ mod tests {
 
     #[test]
     fn answers_count_for_a_while_and_there_are_not_too_many() {
-        let (known, start, second) = (Remembered::default(), Instant::now(), Duration::from_secs(1));
-        let question = |n: usize| Question::new(&n.to_string());
-        known.put(question(0), 0, Duration::ZERO, start);
-        known.put(question(1), 1, second, start);
-        assert_eq!((known.get(question(0), start), known.get(question(1), start)), (None, Some(1)));
-        assert_eq!(known.get(question(1), start + second), None);
+        let (known, start, second) = (ResponseCache::default(), Instant::now(), Duration::from_secs(1));
+        let key = |n: usize| CacheKey::new(&n.to_string());
+        known.put(key(0), 0, Duration::ZERO, start);
+        known.put(key(1), 1, second, start);
+        assert_eq!((known.get(key(0), start), known.get(key(1), start)), (None, Some(1)));
+        assert_eq!(known.get(key(1), start + second), None);
         for n in 0..3 * ANSWERS_MAX {
-            known.put(question(n), n, second, start + Duration::from_micros(n as u64));
+            known.put(key(n), n, second, start + Duration::from_micros(n as u64));
         }
         assert!(known.0.lock().len() <= ANSWERS_MAX);
         let newest = 3 * ANSWERS_MAX - 1;
-        assert_eq!(known.get(question(newest), start), Some(newest));
+        assert_eq!(known.get(key(newest), start), Some(newest));
     }
 }
