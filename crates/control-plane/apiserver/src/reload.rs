@@ -45,7 +45,11 @@ impl Reloads {
     }
 
     /// Tells and counts what came of a file that has changed. What was made of it is to take effect.
-    pub(crate) fn ended<T>(&self, followed: &Followed, made: Result<T, impl std::fmt::Display>) -> Option<T> {
+    pub(crate) fn ended<T>(
+        &self,
+        followed: &WatchedFile,
+        made: Result<T, impl std::fmt::Display>,
+    ) -> Option<T> {
         let (file, what) = (followed.file.display(), self.what);
         let status = match &made {
             Ok(_) => {
@@ -65,15 +69,15 @@ impl Reloads {
 
 /// A file that is followed.
 #[derive(Debug)]
-pub(crate) struct Followed {
+pub(crate) struct WatchedFile {
     file: PathBuf,
     looked: Mutex<(Instant, State)>,
 }
 
-impl Followed {
+impl WatchedFile {
     /// A file that was read just now.
-    pub(crate) fn new(file: &Path) -> Followed {
-        Followed { file: file.to_owned(), looked: Mutex::new((Instant::now(), state(file))) }
+    pub(crate) fn new(file: &Path) -> WatchedFile {
+        WatchedFile { file: file.to_owned(), looked: Mutex::new((Instant::now(), state(file))) }
     }
 
     /// What the file holds, if it has changed and was not looked at of late.

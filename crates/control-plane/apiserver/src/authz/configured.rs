@@ -18,7 +18,7 @@ use super::webhook::Webhook;
 use super::{Rbac, settings};
 use crate::body::BoxError;
 use crate::layers::{Attributes, Authorizer, Decision, Objects};
-use crate::reload::{Followed, Reloads};
+use crate::reload::{Reloads, WatchedFile};
 
 static RELOADS: LazyLock<Reloads> = LazyLock::new(|| Reloads::new("authorization"));
 
@@ -68,7 +68,7 @@ pub(super) enum Entry {
 /// The authorisers of a configuration, in its order.
 pub struct Configuration {
     current: ArcSwap<Vec<Entry>>,
-    file: Option<Followed>,
+    file: Option<WatchedFile>,
 }
 
 fn builtin(entries: &[Entry]) -> Vec<Kind> {
@@ -105,7 +105,7 @@ impl Configuration {
     /// When it has a fault.
     pub fn from_file(file: &Path, content: &[u8]) -> Result<Configuration, Error> {
         let entries = settings::authorizers(content)?;
-        Ok(Configuration { current: ArcSwap::from_pointee(entries), file: Some(Followed::new(file)) })
+        Ok(Configuration { current: ArcSwap::from_pointee(entries), file: Some(WatchedFile::new(file)) })
     }
 
     /// Takes up the file as it is now, if it was not looked at of late.

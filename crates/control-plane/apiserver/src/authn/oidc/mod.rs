@@ -20,7 +20,7 @@ use jiff::Timestamp;
 
 use super::jwt;
 use crate::layers::AuthenticationError;
-use crate::reload::{Followed, Reloads};
+use crate::reload::{Reloads, WatchedFile};
 use identity::{ClaimError, Mapping};
 use provider::{Provider, SignatureError};
 
@@ -77,7 +77,7 @@ pub struct Issuers {
     current: ArcSwap<Vec<Issuer>>,
     /// The service account issuer, which no OIDC issuer may overlap with.
     own: String,
-    file: Option<Followed>,
+    file: Option<WatchedFile>,
 }
 
 impl std::fmt::Debug for Issuers {
@@ -118,7 +118,7 @@ impl Issuers {
         Ok(Issuers {
             current: ArcSwap::from_pointee(settings::issuers(content, own, &algorithms())?),
             own: own.to_owned(),
-            file: Some(Followed::new(file)),
+            file: Some(WatchedFile::new(file)),
         })
     }
 

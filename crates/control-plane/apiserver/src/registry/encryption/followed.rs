@@ -15,7 +15,7 @@ use isopod_api::yaml;
 use super::kms::{Plugin, PluginError};
 use super::{Step, Transformer, config};
 use crate::body::BoxError;
-use crate::reload::{Followed, Reloads};
+use crate::reload::{Reloads, WatchedFile};
 
 static RELOADS: LazyLock<Reloads> = LazyLock::new(|| Reloads::new("encryption"));
 
@@ -25,7 +25,7 @@ type Transformers = Vec<Arc<Transformer>>;
 #[derive(Debug)]
 pub struct Encryption {
     current: Arc<ArcSwap<Transformers>>,
-    file: Option<Arc<Followed>>,
+    file: Option<Arc<WatchedFile>>,
     /// Grows with each change of the file.
     edition: Arc<AtomicU64>,
 }
@@ -63,7 +63,7 @@ impl Encryption {
     /// The same, which follows the file that it was read from.
     #[must_use]
     pub fn following(self, file: &Path) -> Encryption {
-        Encryption { file: Some(Arc::new(Followed::new(file))), ..self }
+        Encryption { file: Some(Arc::new(WatchedFile::new(file))), ..self }
     }
 
     /// Whether what is configured can change.
