@@ -221,7 +221,7 @@ enum Rejection {
     TimeOut,
 }
 
-impl Refused {
+impl Rejection {
     /// As upstream's metrics have it.
     fn name(self) -> &'static str {
         match self {
