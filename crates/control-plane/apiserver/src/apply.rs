@@ -52,7 +52,7 @@ fn parse(write: &Write<'_>, document: &[u8]) -> Result<Value, Status> {
             form.kind
         )));
     }
-    // For an object that is there this would show later; one that is not would be made under the other name.
+    // An existing object would fail this check later, but a new one would be created under the wrong name.
     write.check_named(name_of(&config))?;
     if !config["metadata"]["managedFields"].is_null() {
         return Err(Status::bad_request("metadata.managedFields must be nil"));
@@ -61,12 +61,12 @@ fn parse(write: &Write<'_>, document: &[u8]) -> Result<Value, Status> {
     if !faults.is_empty() {
         return Err(Status::failure(500, Reason::Unknown, untyped(&config, &faults)));
     }
-    // What remains are values of the wrong type, and fields that stand twice.
+    // This still catches values of the wrong type and duplicate fields.
     decode_form(write.ctx, document, MediaType::Yaml, form, write.options.field_validation)?;
     Ok(config)
 }
 
-/// Says that a configuration is no object of its kind, in upstream's words, which clients show.
+/// The error for a configuration that does not match its kind's schema, with upstream's message.
 fn untyped(config: &Value, faults: &[String]) -> String {
     let faults = match faults {
         [one] => one.clone(),
@@ -75,14 +75,14 @@ fn untyped(config: &Value, faults: &[String]) -> String {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let (namespace, name) = (text(&config["metadata"]["namespace"]), name_of(config));
     let (version, kind) = (text(&config["apiVersion"]), text(&config["kind"]));
-    // The core group has no name, which shows.
+    // The message shows the empty name of the core group.
     let slash = if version.contains('/') { "" } else { "/" };
     format!(
         "failed to create typed patch object ({namespace}/{name}; {slash}{version}, Kind={kind}): {faults}"
     )
 }
 
-/// The object (in the storage version) that the configuration makes of the current one.
+/// Applies the configuration to the current object, and returns the result in the storage version.
 pub(crate) fn applied(
     write: &Write<'_>,
     part: Part,
@@ -123,10 +123,10 @@ impl Write<'_> {
         }
     }
 
-    /// Whether a request may set a top-level field. What it sends of others is left out of account, and belongs to nobody.
+    /// Whether a request may set a top-level field. Other fields that it sends are ignored and get no manager.
     fn may_set(&self, part: Part, key: &str) -> bool {
         match part {
-            // Of a custom resource, its status alone is written, without metadata.
+            // For a custom resource only the status is written, not the metadata.
             Part::Status => {
                 key == "status" || (key == "metadata" && self.resource.form.definition().is_none())
             }
@@ -135,7 +135,7 @@ impl Write<'_> {
         }
     }
 
-    /// Records in `metadata.managedFields` what the client changes, before anything else does.
+    /// Records the client's changes in `metadata.managedFields`, before anything else modifies the object.
     pub(crate) fn record_fields(&self, new: &mut Value, old: Option<&Value>, part: Part) {
         if self.manager.recorded {
             return;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::Stream;
 use http_body::{Frame, SizeHint};
 
-/// Any error of a body.
+/// A type-erased error.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// A request body, from a socket or from a caller in this process.
@@ -18,28 +18,28 @@ pub type RequestBody = http_body_util::combinators::UnsyncBoxBody<Bytes, BoxErro
 
 /// A response body.
 pub enum Body {
-    /// Bytes at hand; `None` once they are taken.
+    /// A buffered body; `None` once it has been taken.
     Full(Option<Bytes>),
     /// Chunks made on demand without waiting (a streamed LIST).
     Chunks(Box<dyn Iterator<Item = Bytes> + Send>),
-    /// Chunks that come with time (watch, log, proxy).
+    /// Chunks that arrive asynchronously (watch, log, proxy).
     Stream(Pin<Box<dyn Stream<Item = Result<Bytes, BoxError>> + Send>>),
 }
 
 impl Body {
-    /// No bytes.
+    /// An empty body.
     pub fn empty() -> Body {
         Body::Full(None)
     }
 
-    /// These bytes.
+    /// A buffered body.
     pub fn full(bytes: impl Into<Bytes>) -> Body {
         let bytes = bytes.into();
         Body::Full((!bytes.is_empty()).then_some(bytes))
     }
 
-    /// Chunks that take long to make. Each is made by a task of its own when it is asked for, since the task that sends them
-    /// serves a whole connection.
+    /// Chunks that are expensive to produce. Each is produced on demand in a separate task, because the sending task
+    /// serves the whole connection.
     pub fn laborious(chunks: impl Iterator<Item = Bytes> + Send + 'static) -> Body {
         Body::stream(futures::stream::try_unfold(chunks, |mut chunks| async {
             Ok(tokio::spawn(async { chunks.next().map(|chunk| (chunk, chunks)) }).await?)

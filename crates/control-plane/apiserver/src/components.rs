@@ -20,9 +20,9 @@ use crate::respond::{self, HandlerResult, ResponseObject};
 use crate::server::ApiServer;
 use crate::{handlers, health, tunnel};
 
-/// Time that a component has to answer; it is on the same machine.
+/// The probe timeout; components run on the same machine.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longest answer that is shown.
+/// Maximum size of a reported response body.
 const ANSWER_BYTES_MAX: usize = 4096;
 
 /// In the order of upstream's tables.
@@ -39,7 +39,7 @@ enum ProbeError {
     Timeout,
 }
 
-/// Answers a get or list.
+/// Serves a get or list.
 pub(crate) async fn serve(server: &ApiServer, ctx: &Ctx, resource: &Arc<Resource>) -> HandlerResult {
     if ctx.info.verb == Verb::Get {
         let Some(name) = NAMES.iter().find(|name| **name == ctx.info.name) else {
@@ -75,7 +75,7 @@ async fn component(server: &ApiServer, name: &str) -> Value {
         "conditions": [{"type": "Healthy", "status": status, "message": message}]})
 }
 
-/// Asks a component for its health.
+/// Requests a component's `/healthz`.
 async fn probe(address: SocketAddr) -> Result<(), ProbeError> {
     let request = async {
         let answer = tunnel::get_unverified(address, "/healthz").await?;

@@ -60,9 +60,9 @@ pub struct Config {
 /// Where the scheduler and the controller manager run.
 #[derive(Debug, Clone, Copy)]
 pub enum Controllers {
-    /// In this process, which ends when one of them does.
+    /// In this process, which exits if either of them does.
     Here,
-    /// In processes of their own, which serve their health here.
+    /// In separate processes, with health endpoints at these addresses.
     Apart {
         /// Address of the scheduler.
         scheduler: SocketAddr,
@@ -74,19 +74,19 @@ pub enum Controllers {
 /// Why a configuration cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// No range for Services.
+    /// No Service CIDR.
     #[error("service-cluster-ip-range: at least one range is required")]
     NoServiceCidr,
-    /// Too many ranges, or two of one family.
+    /// More than two Service CIDRs, or two of the same IP family.
     #[error("service-cluster-ip-range: give one range, or one IPv4 and one IPv6 range")]
     ServiceCidrs,
-    /// The range has no room for the addresses that every cluster needs.
+    /// The Service CIDR is too small for the addresses that every cluster needs.
     #[error("service-cluster-ip-range: {0} is too small, at least 8 addresses are required")]
     ServiceCidrTooSmall(IpNet),
-    /// No request could run.
+    /// The concurrency limit is zero.
     #[error("max-requests-inflight, max-mutating-requests-inflight: their sum must be at least 1")]
     Seats,
-    /// No port left for node ports.
+    /// The NodePort range is empty.
     #[error("service-node-port-range: the range is empty")]
     NodePorts,
 }

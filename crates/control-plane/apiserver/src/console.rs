@@ -19,13 +19,13 @@ use crate::request_info::RequestInfo;
 use crate::respond::{self, HandlerResult};
 use crate::server::ApiServer;
 
-/// Where tokens are made.
+/// The path of the console token endpoint.
 const TOKEN: &str = "/console/token";
-/// Seconds that a token is good for when nothing is said, and at most: a working day.
+/// The default token lifetime in seconds, and the maximum: one working day.
 const TOKEN_SECONDS: i64 = 3600;
 const TOKEN_SECONDS_MAX: i64 = 12 * 3600;
 
-/// What goes with each file besides its own headers. Other pages may neither frame the console nor hold on to its window.
+/// Security headers for every file. Other pages may neither frame the console nor keep a reference to its window.
 const HEADERS: [(HeaderName, HeaderValue); 7] = [
     (header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(isopod_console::SECURITY_POLICY)),
     (header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
@@ -36,7 +36,7 @@ const HEADERS: [(HeaderName, HeaderValue); 7] = [
     (header::VARY, HeaderValue::from_static("Accept-Encoding")),
 ];
 
-/// Answers a request for a file of the console; `None` if it is for something else.
+/// Serves a file of the console; `None` for any other path.
 pub(crate) fn file(parts: &http::request::Parts) -> Option<Response<Body>> {
     let path = parts.uri.path().strip_prefix("/console")?;
     if !matches!(parts.method, Method::GET | Method::HEAD) {
@@ -44,7 +44,7 @@ pub(crate) fn file(parts: &http::request::Parts) -> Option<Response<Body>> {
     }
     if path.is_empty() {
         let mut response = respond::text(308, "");
-        // Relative, so that it holds behind a proxy that serves this under another path.
+        // A relative URL, so that it works behind a proxy with a path prefix.
         response.headers_mut().insert(header::LOCATION, HeaderValue::from_static("console/"));
         return Some(response);
     }
@@ -63,16 +63,16 @@ pub(crate) fn file(parts: &http::request::Parts) -> Option<Response<Body>> {
     };
     let headers = response.headers_mut();
     headers.extend(HEADERS);
-    // Kept, and asked about each time: another version of the server has other files.
+    // Cache, but always revalidate: the files change with the server version.
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     headers.insert(header::ETAG, HeaderValue::from_static(file.etag));
     Some(response)
 }
 
-/// Whether a header that is a list has this word.
+/// Whether a comma-separated header contains a token.
 fn says(headers: &HeaderMap, name: HeaderName, word: &str) -> bool {
     let texts = headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
-    // What follows a semicolon is a weight, and what stands before a quote says that the tag is a weak one.
+    // Ignore weights after a semicolon and the weak-ETag prefix before a quote.
     let mut words = texts.flat_map(|text| text.split(',')).map(|item| item.split(';').next().unwrap_or(item));
     words.any(|item| item.trim().trim_start_matches("W/") == word)
 }
@@ -84,17 +84,18 @@ fn unpacked(gzip: &[u8]) -> Vec<u8> {
     content
 }
 
-/// Whether somebody asks for a token.
+/// Whether this is a request for a console token.
 pub(crate) fn asks_token(info: &RequestInfo) -> bool {
     info.path == TOKEN && info.verb == Verb::Post
 }
 
-/// A token for whoever shows a client certificate. It says the same, for `seconds` but never beyond the certificate's end.
+/// Exchanges a client certificate for a token with the same identity. It lasts `seconds`, but never outlives the
+/// certificate.
 ///
-/// Only the command line asks for one. A browser shows the certificate for every page of this origin, and pods serve some of
-/// them: a token would let such a page be the user after it is closed.
+/// Only the CLI may request one. A browser presents the certificate for every page of this origin, and pods serve some
+/// of them: a token would let such a page act as the user after it is closed.
 pub(crate) fn token(server: &ApiServer, ctx: &Ctx) -> HandlerResult {
-    // Browsers send these of themselves, and no page can keep them from it.
+    // Browsers add these headers automatically, and a page cannot suppress them.
     if ctx.parts.headers.contains_key(header::ORIGIN) || ctx.parts.headers.contains_key("sec-fetch-site") {
         return Err(Status::bad_request("pages get no tokens: `isopod console` does"));
     }

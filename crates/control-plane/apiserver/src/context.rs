@@ -15,10 +15,10 @@ use crate::flow::WatchPermit;
 use crate::options::Query;
 use crate::request_info::RequestInfo;
 
-/// Most warnings returned with one answer, and most characters of them together; as upstream.
+/// Maximum number and total length of the warnings in one response, as in upstream.
 const WARNINGS_MAX: usize = 64;
 const WARNINGS_CHARS_MAX: usize = 4096;
-/// Longest that a write may wait for webhooks, all of them together; as upstream.
+/// The total time that a write may wait for webhooks, as in upstream.
 const ANSWER_AFTER_MAX: Duration = Duration::from_secs(34);
 
 /// The context of an authenticated request.
@@ -41,7 +41,7 @@ pub struct Ctx {
     /// The permit that counts this request against its client's watch limit, if it is a watch.
     pub(crate) watch: Option<WatchPermit>,
     warnings: Mutex<Vec<String>>,
-    /// By which character the document that was sent may say something else than its author sees.
+    /// A warning about a lookalike character that may change the meaning of the request body.
     lookalike: OnceLock<String>,
 }
 
@@ -81,12 +81,12 @@ impl Ctx {
         }
     }
 
-    /// Notes a character that only looks like one of YAML's own.
+    /// Records a character that resembles YAML syntax.
     pub(crate) fn suspect(&self, lookalike: Option<String>) {
         lookalike.into_iter().for_each(|found| drop(self.lookalike.set(found)));
     }
 
-    /// Tells of the character that was noted: in the failure that it may have caused, otherwise as a warning.
+    /// Reports the recorded lookalike character: in the error that it may have caused, or else as a warning.
     pub(crate) fn explain<T>(&self, answer: Result<T, Status>) -> Result<T, Status> {
         let Some(found) = self.lookalike.get() else { return answer };
         match answer {
@@ -114,14 +114,14 @@ impl Ctx {
         std::mem::take(&mut *self.warnings.lock())
     }
 
-    /// Notes the object that was sent for the audit log.
+    /// Records the request object for the audit log.
     pub(crate) fn audit_request(&self, object: &Value) {
         if let Some(record) = &self.audit {
             record.request_object(object);
         }
     }
 
-    /// Notes the object that is answered for the audit log.
+    /// Records the response object for the audit log.
     pub(crate) fn audit_response(&self, object: &Value) {
         if let Some(record) = &self.audit {
             record.response_object(object);
@@ -147,7 +147,7 @@ pub fn timestamp(now: jiff::Timestamp) -> Value {
     now.strftime("%Y-%m-%dT%H:%M:%SZ").to_string().into()
 }
 
-/// The program that upstream runs under a system identity.
+/// The name of the upstream component that uses a system identity.
 fn part_of(user: &str) -> &str {
     if user.starts_with("system:serviceaccount:kube-system:") {
         "kube-controller-manager"

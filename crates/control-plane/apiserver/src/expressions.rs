@@ -4,8 +4,8 @@
 
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-/// Runs what evaluates expressions. This wakes another thread, so it is not for writes that meet none. A runtime that has
-/// no other thread waits.
+/// Runs CEL evaluation without blocking other tasks. This wakes another thread, so skip it for writes without
+/// expressions. A single-threaded runtime blocks.
 pub(crate) fn evaluate<T>(run: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(run),

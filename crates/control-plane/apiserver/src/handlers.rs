@@ -28,14 +28,14 @@ use crate::server::ApiServer;
 use crate::subresources::projection::Project;
 use crate::{components, definitions, nonresource, subresources, usage};
 
-/// Kinds whose use draws a warning: apiVersion, kind, since when and what instead.
+/// Deprecated kinds: apiVersion, kind, and the text that gives the release and the replacement.
 const DEPRECATED: &[(&str, &str, &str)] = &[
     ("v1", "ComponentStatus", "v1.19+"),
     ("v1", "Endpoints", "v1.33+; use discovery.k8s.io/v1 EndpointSlice"),
 ];
 
 impl ApiServer {
-    /// Answers a request that authorisation has let through.
+    /// Proxies an authorized request.
     pub(crate) async fn dispatch(self: Arc<Self>, ctx: Arc<Ctx>, body: RequestBody) -> HandlerResult {
         if !ctx.info.is_resource {
             return Box::pin(nonresource::serve(&self, &ctx)).await;
@@ -321,7 +321,7 @@ impl ApiServer {
     }
 }
 
-/// Answers with a page of a list, or with the way to go on where its token is too old.
+/// Responds with a page of a list, or with a fresh continue token if the client's has expired.
 fn page(ctx: &Ctx, resource: &Resource, options: &ListOptions, page: Result<Page, Status>) -> HandlerResult {
     match page {
         Ok(page) => respond::list(ctx, resource, page),
@@ -366,7 +366,7 @@ fn returns_object(form: &Form) -> bool {
     of_core && kinds
 }
 
-/// Options of a delete out of its body and query.
+/// Reads DeleteOptions from the body and the query.
 pub(crate) async fn delete_options(ctx: &Ctx, body: RequestBody) -> Result<DeleteOptions, Status> {
     let bytes = read_body(body).await?;
     if bytes.is_empty() {
@@ -398,7 +398,7 @@ pub(crate) fn filter(ctx: &Ctx, resource: &Resource, options: &ListOptions) -> R
     Ok(Filter { namespace, labels: options.labels.clone(), fields })
 }
 
-/// Refuses paths whose scope does not fit the resource, and names that are no names before they become keys.
+/// Rejects paths whose scope does not match the resource, and invalid names before they become store keys.
 fn check_scope(ctx: &Ctx, resource: &Resource) -> Result<(), Status> {
     let info = &ctx.info;
     let namespaced = resource.facts.namespaced;
@@ -414,7 +414,7 @@ fn check_scope(ctx: &Ctx, resource: &Resource) -> Result<(), Status> {
         return Err(Status::method_not_allowed());
     }
     if !info.namespace.is_empty() && !isopod_api::names::is_dns1123_label(&info.namespace).is_empty() {
-        // No object can be there; the answer is that of any name without an object.
+        // No object can have this name, so respond as for any missing object.
         return Err(resource.not_found(&info.name));
     }
     if info.named_by_path && !isopod_api::names::is_path_segment_name(&info.name).is_empty() {

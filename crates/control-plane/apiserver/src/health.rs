@@ -20,20 +20,20 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(2);
 /// What a check looks at.
 #[derive(Clone, Copy)]
 enum Check {
-    /// What runs for as long as the server answers.
+    /// Always passes while the server runs.
     Running,
     Store,
-    /// That changes of the store are seen.
+    /// The store watch is established.
     CacheSynced,
-    /// That what every cluster has was written.
+    /// The built-in objects have been created.
     Bootstrapped,
-    /// That the plugins are well that guard keys for encryption at rest.
+    /// The KMS plugins are healthy.
     Kms,
-    /// That requests may be sent here.
+    /// The server is not shutting down.
     Shutdown,
 }
 
-/// All checks, by upstream's names and in its order. Much that upstream starts by a hook is one thing here.
+/// All checks, with upstream's names and order. Many of upstream's post-start hooks map to the same check.
 const CHECKS: &[(&str, Check)] = &[
     ("ping", Check::Running),
     ("log", Check::Running),
@@ -71,11 +71,11 @@ const CHECKS: &[(&str, Check)] = &[
     (PLUGINS, Check::Kms),
     ("shutdown", Check::Shutdown),
 ];
-/// There if there are any.
+/// Present only if KMS plugins are configured.
 const PLUGINS: &str = "kms-providers";
 /// Not in [`CHECKS`]: it fails only when it is asked for by name.
 const SPACE: &str = "etcd-space";
-/// Those that only `readyz` has: a restart would not help.
+/// Checks that only `readyz` has, because a restart would not fix them.
 const READY_ONLY: &[&str] = &["etcd-readiness", "informer-sync", "shutdown"];
 
 /// A failed health check.

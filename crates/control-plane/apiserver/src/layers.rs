@@ -91,9 +91,9 @@ pub struct Attributes {
 pub enum Decision {
     /// Permitted, with the reason kept for the audit log.
     Allow(String),
-    /// Refused for good: later authorisers are not asked.
+    /// Denied; later authorizers are skipped.
     Deny(String),
-    /// This authoriser has no opinion; the reason appears in the final refusal.
+    /// No opinion; the reason appears in the message if the request is denied.
     NoOpinion(String),
 }
 
@@ -173,7 +173,7 @@ impl<'a> AdmissionRequest<'a> {
             NamespaceMatch::No => false,
             NamespaceMatch::Depends(name) => {
                 let found = match objects.get("", "namespaces", "", name).await? {
-                    // It may have been made just now, and the cache not know it yet.
+                    // It may be too new to be in the cache.
                     None => objects.get_latest("", "namespaces", "", name).await?,
                     found => found,
                 };

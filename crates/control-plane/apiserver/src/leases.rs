@@ -13,10 +13,10 @@ use crate::registry::storage::store_error;
 /// Objects written within this time share a lease, so that a burst of events makes few of them.
 const REUSE: Duration = Duration::from_secs(60);
 
-/// Has events expire.
+/// Store leases that make Events expire.
 pub(crate) struct EventLeases {
     store: Arc<dyn Store>,
-    /// Seconds that an event lasts at least; zero for ever.
+    /// The minimum lifetime of an Event in seconds; zero means forever.
     ttl_seconds: u32,
     /// The lease in use.
     current: tokio::sync::Mutex<Option<(i64, Instant)>>,

@@ -10,7 +10,7 @@ use std::time::Duration;
 pub const REQUEST_BODY_BYTES_MAX: usize = 3 * 1024 * 1024;
 /// Largest request header block in bytes, as Go's `net/http` defaults (1 MiB).
 pub const HEADER_BYTES_MAX: usize = 1024 * 1024;
-/// Deepest nesting of a decoded document; real manifests stay under 30, a recursive decoder needs a floor.
+/// Maximum nesting depth of a document. Real manifests stay under 30, and the recursive decoder needs a bound.
 pub const JSON_DEPTH_MAX: usize = 120;
 /// Most operations in one JSON patch; upstream's limit.
 pub const JSON_PATCH_OPERATIONS_MAX: usize = 10_000;
@@ -39,7 +39,7 @@ pub const CONNECTIONS_MAX: usize = 16_384;
 pub const HTTP2_STREAMS_MAX: u32 = 1_000;
 /// Largest response chunk that is built before it is handed to the socket.
 pub const RESPONSE_CHUNK_BYTES: usize = 64 * 1024;
-/// The same for lists: more than a connection gathers, so that it does not copy them first.
+/// The chunk size for lists: larger than a connection's write buffer, so that chunks are not copied into it.
 pub const LIST_CHUNK_BYTES: usize = 256 * 1024;
 /// Responses above this size are compressed when the client accepts gzip (upstream's threshold).
 pub const GZIP_BYTES_MIN: usize = 128 * 1024;

@@ -12,14 +12,14 @@ pub fn watch_content_type(media: Media) -> &'static str {
     }
 }
 
-/// The serialisation of a request body by its `Content-Type`; JSON when nothing is said.
+/// The format of a request body by its `Content-Type`; the default is JSON.
 pub fn of_body(content_type: Option<&str>) -> Result<Media, Status> {
     let text = content_type.unwrap_or_default();
     if let Some(media) = Media::from_content_type(text) {
         return Ok(media);
     }
     match text.split(';').next().unwrap_or_default().trim() {
-        // Plain curl and `kubectl --raw` send these without meaning them.
+        // curl and `kubectl --raw` send these by default.
         "*/*" | "application/x-www-form-urlencoded" | "text/plain" => Ok(Media::Json),
         _ => Err(Status::unsupported_media_type(SUPPORTED)),
     }
@@ -40,7 +40,7 @@ pub enum Target {
     Metadata(String),
 }
 
-/// The answer's form.
+/// The negotiated response format.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Accept {
     /// Serialisation.
@@ -109,7 +109,7 @@ fn media_of(range: &str) -> Option<Media> {
     }
 }
 
-/// Picks the form of an answer to a request for objects.
+/// Negotiates the response format for objects.
 pub fn objects(headers: &http::HeaderMap) -> Result<Accept, Status> {
     pick(headers, true, true)
 }
@@ -119,7 +119,7 @@ pub fn custom_objects(headers: &http::HeaderMap) -> Result<Accept, Status> {
     pick(headers, true, false)
 }
 
-/// Picks the form of an answer that no table is made of, as of a review.
+/// Negotiates the response format where no Table exists, such as for a review.
 pub fn without_tables(headers: &http::HeaderMap) -> Result<Accept, Status> {
     pick(headers, false, true)
 }

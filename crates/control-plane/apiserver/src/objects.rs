@@ -33,7 +33,7 @@ pub trait Objects: Send + Sync {
     async fn list(&self, group: &str, resource: &str, namespace: &str) -> Result<Vec<Value>, Status>;
     /// All objects of a resource, never older than the moment of the call.
     async fn list_latest(&self, group: &str, resource: &str) -> Result<Vec<Value>, Status>;
-    /// As [`Objects::get`], for those who only look at the object, and may do so at every request.
+    /// Like [`Objects::get`], but shares the object, for read-only use on the request path.
     async fn shared(
         &self,
         group: &str,
@@ -43,7 +43,7 @@ pub trait Objects: Send + Sync {
     ) -> Result<Option<Arc<Value>>, Status> {
         Ok(self.get(group, resource, namespace, name).await?.map(Arc::new))
     }
-    /// As [`Objects::list`], for those who only look at the objects, and may do so at every request.
+    /// Like [`Objects::list`], but shares the objects, for read-only use on the request path.
     async fn shared_list(
         &self,
         group: &str,
@@ -52,8 +52,8 @@ pub trait Objects: Send + Sync {
     ) -> Result<Vec<Arc<Value>>, Status> {
         Ok(self.list(group, resource, namespace).await?.into_iter().map(Arc::new).collect())
     }
-    /// Revision of the newest change to any object of the resource that the cache has seen. Whoever keeps
-    /// something derived from [`Objects::list`] (a compiled RBAC index, say) rebuilds it when this moves.
+    /// The revision of the newest cached change to the resource. Callers rebuild data derived from [`Objects::list`],
+    /// such as the RBAC index, when it advances.
     async fn revision(&self, group: &str, resource: &str) -> Result<i64, Status>;
     /// Creates an object as the system itself: metadata is filled in, defaults and rules apply.
     async fn create(
@@ -63,8 +63,8 @@ pub trait Objects: Send + Sync {
         namespace: &str,
         object: Value,
     ) -> Result<Value, Status>;
-    /// Changes a stored object, trying again when somebody else changed it meanwhile. `change` gets the
-    /// current object and gives the new one, or `None` to leave it.
+    /// Updates a stored object, retrying on conflict. `change` gets the current object and returns the new one, or
+    /// `None` to leave it unchanged.
     async fn update(
         &self,
         group: &str,
@@ -77,7 +77,7 @@ pub trait Objects: Send + Sync {
     fn egress(&self) -> Egress {
         Egress::default()
     }
-    /// Deletes an object at once; one that is not there is no error.
+    /// Deletes an object immediately; a missing object is not an error.
     async fn delete(&self, group: &str, resource: &str, namespace: &str, name: &str) -> Result<(), Status>;
 
     /// Creates an object unless it exists.

@@ -51,7 +51,7 @@ impl Query {
 /// How exactly a list must meet the revision it names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum VersionMatch {
-    /// Nothing said.
+    /// Not specified.
     Unset,
     /// At that revision or later.
     NotOlderThan,
@@ -201,7 +201,7 @@ pub fn parse_resource_version(text: &str) -> Result<i64, Status> {
 /// Options of create, update and patch.
 #[derive(Debug, Clone)]
 pub struct WriteOptions {
-    /// Nothing is to be stored.
+    /// Whether this is a dry run.
     pub dry_run: bool,
     /// Treatment of unknown fields.
     pub field_validation: FieldValidation,
@@ -215,7 +215,7 @@ pub struct WriteOptions {
 const FIELD_MANAGER_MAX: usize = 128;
 
 impl WriteOptions {
-    /// Options of a write that the client said nothing about.
+    /// The default options.
     pub fn none() -> WriteOptions {
         WriteOptions {
             dry_run: false,

@@ -29,10 +29,11 @@ use crate::{aggregator, limits};
 /// Paths that need no credentials: health and version.
 const ANONYMOUS: &[&str] = &["/healthz", "/livez", "/readyz", "/version", CLUSTER_INFO];
 
-/// What machines read before they trust the cluster, if somebody has given everyone the right to: kubeadm does.
+/// The ConfigMap that joining nodes read before they trust the cluster, if RBAC allows anonymous access, as kubeadm
+/// sets up.
 const CLUSTER_INFO: &str = "/api/v1/namespaces/kube-public/configmaps/cluster-info";
 
-/// What is known of a request whatever becomes of it.
+/// The audit record and FlowSchema of a request, which are needed whatever its outcome.
 #[derive(Default)]
 struct RequestTrace {
     record: Option<Arc<Record>>,
@@ -46,11 +47,12 @@ impl ApiServer {
         self.answer(request, info)
     }
 
-    /// The same for a caller whose task serves others too. That one does no more than read an object or send what is ready.
+    /// Like `handle`, for a task that serves other requests too; that task only does simple gets and sends ready
+    /// responses.
     pub(crate) async fn handle_beside(self: Arc<Self>, request: Request<RequestBody>) -> Response<Body> {
         let info = RequestInfo::parse(request.method(), request.uri().path(), request.uri().query());
         let is_light = info.is_resource && info.verb == Verb::Get && info.subresource.is_empty();
-        // A connection of HTTP/1 has one request at a time.
+        // An HTTP/1 connection has one request at a time.
         let is_alone = request.version() < http::Version::HTTP_2;
         let answer = self.answer(request, info);
         if is_light || is_alone {
@@ -156,7 +158,7 @@ impl ApiServer {
         if remote.is_some()
             && let Ok(id) = HeaderValue::from_str(audit_id)
         {
-            // Both servers' logs name the request alike.
+            // Both servers' audit logs use the same ID.
             parts.headers.insert("audit-id", id);
         }
         let mut ctx = Ctx::new(user, info, parts, self.clock.now());
@@ -186,7 +188,7 @@ impl ApiServer {
         Ok(response)
     }
 
-    /// Layer 1: who asks.
+    /// Layer 1: authentication.
     async fn authenticate(&self, parts: &http::request::Parts) -> Result<Authenticated, Status> {
         if let Some(identity) = parts.extensions.get::<InProcessIdentity>() {
             return Ok(identity.user().clone().into());
@@ -212,9 +214,9 @@ impl ApiServer {
         if refused || !open { Err(Status::unauthorized()) } else { Ok(UserInfo::anonymous().into()) }
     }
 
-    /// Layer 2: whose turn is it. Streams to containers and what is proxied take no seat, since they may last; a
-    /// watch has one until its first events are made. What an extension server answers takes none either: were it to
-    /// hang, it would keep others waiting.
+    /// Layer 2: API Priority and Fairness. Container streams and proxied requests are long-running and take no seat; a
+    /// watch holds one until its initial events are built. Requests to extension API servers take none, so that a
+    /// hanging one blocks no others.
     async fn queue(
         &self,
         ctx: &mut Ctx,
@@ -254,7 +256,7 @@ impl ApiServer {
         flow::list_width(stored.min(asked.unwrap_or(stored)), nominal)
     }
 
-    /// Layer 3: may they.
+    /// Layer 3: authorization.
     async fn authorize(&self, ctx: &Ctx) -> Result<(), Status> {
         let attributes = attributes(ctx);
         let decision = if console::asks_token(&ctx.info) {
@@ -278,7 +280,7 @@ impl ApiServer {
         }
     }
 
-    /// Acts as another user if the request asks for that and the user may.
+    /// Applies the impersonation headers, if the user is authorized to.
     async fn impersonate(
         &self,
         user: UserInfo,
@@ -334,7 +336,7 @@ impl ApiServer {
     }
 }
 
-/// Records the answer: at once, or for one that goes on when its stream ends.
+/// Audits the response: immediately, or at the end of the stream for a streaming response.
 fn recorded(response: Response<Body>, record: Arc<Record>, long: bool) -> Response<Body> {
     let code = response.status().as_u16();
     if !long || code >= 400 {
@@ -350,7 +352,7 @@ fn recorded(response: Response<Body>, record: Arc<Record>, long: bool) -> Respon
     })
 }
 
-/// What must be allowed for a user to act as another.
+/// The authorization checks that impersonating a user requires.
 fn impersonation_questions(wanted: &UserInfo) -> Vec<Attributes> {
     let ask = |group: &str, resource: &str, namespace: &str, name: &str, sub: &str| Attributes {
         verb: Verb::from("impersonate"),

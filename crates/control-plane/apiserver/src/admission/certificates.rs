@@ -62,10 +62,10 @@ impl SignerVerb {
     }
 }
 
-/// A right over a signer: to approve requests for it, to sign in its name, or to publish whom it trusts.
+/// Requires a permission on a signer: to approve its requests, to sign as it, or to attest its trust bundles.
 pub(super) struct SignerRight {
     name: &'static str,
-    /// Resources and subresources whose writes need the right.
+    /// The resources and subresources whose writes need the permission.
     written: &'static [(&'static str, &'static str)],
     verb: SignerVerb,
     layers: Layers,
@@ -77,7 +77,7 @@ impl SignerRight {
         Self::new("CertificateApproval", &[(RESOURCE, "approval")], SignerVerb::Approve, authorizers)
     }
 
-    /// CertificateSigning; and what upstream checks in the strategy of PodCertificateRequests.
+    /// CertificateSigning, plus the check that upstream does in the PodCertificateRequest strategy.
     pub(super) fn signing(authorizers: &[Arc<dyn Authorizer>]) -> Self {
         let written = &[(RESOURCE, "status"), ("podcertificaterequests", "status")];
         Self::new("CertificateSigning", written, SignerVerb::Sign, authorizers)
@@ -98,7 +98,7 @@ impl SignerRight {
         Self { name, written, verb, layers }
     }
 
-    /// The signer over which the request needs the right, if it needs it.
+    /// The signer on which the request needs the permission, if it needs one.
     fn asked<'r>(&self, request: &'r AdmissionRequest<'_>) -> Option<&'r str> {
         match self.verb {
             SignerVerb::Attest => {
@@ -150,7 +150,7 @@ impl Admission for SignerRight {
     }
 }
 
-/// Nobody becomes an administrator by a certificate request.
+/// CertificateSubjectRestriction: rejects CSRs that would make the requester an administrator.
 pub(super) struct SubjectRestriction;
 
 #[async_trait]
@@ -177,7 +177,7 @@ impl Admission for SubjectRestriction {
     }
 }
 
-/// A node asks for certificates in its own name alone.
+/// Restricts a node to requesting certificates for its own identity.
 pub(super) struct NodeRequests;
 
 #[async_trait]

@@ -49,7 +49,7 @@ impl Escalation {
 
     async fn role(&self, request: &AdmissionRequest<'_>) -> Result<(), Status> {
         let name = name_of(request);
-        // As for any verb, the name is that of the URL, which a POST does not have.
+        // As for any verb, the name comes from the URL, so a POST has none.
         if self.may(request, "escalate", request.resource, &request.versions.ctx().info.name).await {
             return Ok(());
         }
@@ -85,7 +85,7 @@ fn name_of(request: &AdmissionRequest<'_>) -> String {
     named.unwrap_or(request.name).to_owned()
 }
 
-/// Whether owners and finalizers alone change, as garbage collection does it in its own name: that grants nothing.
+/// Whether only owner references and finalizers change, as in garbage collection. That grants no permissions.
 pub(super) fn is_housekeeping(request: &AdmissionRequest<'_>) -> bool {
     let strip = |object: &Value| {
         let mut object = object.clone();

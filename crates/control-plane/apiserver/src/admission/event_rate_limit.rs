@@ -9,11 +9,11 @@ use parking_lot::Mutex;
 
 use crate::layers::{Admission, AdmissionRequest, Operation, Rollbacks};
 
-/// Events a second that a namespace may record over time: far above what a busy one does.
+/// Sustained events per second per namespace, far above what a busy namespace records.
 const PER_SECOND: f64 = 200.0;
-/// Events at once: a few for each of a thousand pods that start together.
+/// Burst size: a few events for each of a thousand pods that start together.
 const BURST: f64 = 5000.0;
-/// Namespaces remembered; when there are more, those that have not used up anything are forgotten.
+/// Maximum number of tracked namespaces; beyond it, those with a full bucket are evicted.
 const NAMESPACES_MAX: usize = 4096;
 
 struct Bucket {

@@ -15,7 +15,7 @@ use crate::layers::{Admission, AdmissionRequest, Authorizer, Layers, Objects, Op
 
 const OWN: [&str; 2] = ["mutatingadmissionpolicies", "mutatingadmissionpolicybindings"];
 
-/// Asks the MutatingAdmissionPolicies.
+/// Evaluates MutatingAdmissionPolicies.
 pub(super) struct MutatingPolicy {
     source: Source<Policy>,
     schemas: Schemas,
@@ -23,7 +23,7 @@ pub(super) struct MutatingPolicy {
     layers: Layers,
 }
 
-/// What one request has met so far.
+/// The state of one request across all policies.
 struct MutationState<'a, 'r> {
     refusals: Refusals,
     subjects: Subjects<'a>,
@@ -138,7 +138,7 @@ impl MutatingPolicy {
 }
 
 impl Invocation<'_> {
-    /// By which it is known in the second round.
+    /// Identifies the invocation for reinvocation.
     fn key(&self) -> String {
         let metadata = &self.param["metadata"];
         format!("{}/{}/{}/{}", self.hook.name, self.binding.name, metadata["namespace"], metadata["name"])

@@ -28,7 +28,7 @@ impl Pure {
             Query::Get { group, resource, namespace, name } => {
                 let cached = self.objects.shared(group, resource, namespace, name).await?;
                 let found = match cached {
-                    // It may have been made just now, and the cache not know it yet.
+                    // It may be too new to be in the cache.
                     None => self.objects.get_latest(group, resource, namespace, name).await?.map(Arc::new),
                     found => found,
                 };

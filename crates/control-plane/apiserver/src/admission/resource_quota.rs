@@ -16,7 +16,7 @@ use crate::layers::{Admission, AdmissionRequest, Objects, Operation, Rollback, R
 
 const RESOURCE: &str = "resourcequotas";
 
-/// Reserves.
+/// The ResourceQuota plugin: reserves quota for a request.
 pub(super) struct ResourceQuota {
     objects: Arc<dyn Objects>,
 }
@@ -38,7 +38,7 @@ impl ResourceQuota {
         Ok(devices)
     }
 
-    /// Stores what `reserve` makes of the quota as it is in the store.
+    /// Applies `reserve` to the latest stored quota and writes the result.
     async fn store(
         &self,
         namespace: &str,
@@ -55,7 +55,7 @@ impl ResourceQuota {
             Ok(Some(current))
         };
         match self.objects.update("", RESOURCE, namespace, quota, &mut change).await {
-            // Deleted meanwhile: then it limits nothing.
+            // A quota that was deleted in the meantime limits nothing.
             Err(status) if status.code == 404 => return Ok(()),
             result => result?,
         };
@@ -136,7 +136,7 @@ impl Admission for ResourceQuota {
             match reserve(&quota) {
                 Ok(None) => {}
                 cached if request.dry_run => drop(cached?),
-                // Also when the cache says there is no room: it may be behind.
+                // Also when the cached quota is exhausted, since the cache may be stale.
                 _ => {
                     let quota = quota["metadata"]["name"].as_str().unwrap_or_default();
                     self.store(namespace, quota, &reserve, rollbacks).await?;

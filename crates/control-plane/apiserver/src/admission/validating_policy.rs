@@ -13,14 +13,14 @@ use crate::layers::{Admission, AdmissionRequest, Authorizer, Layers, Objects, Op
 
 const OWN: [&str; 2] = ["validatingadmissionpolicies", "validatingadmissionpolicybindings"];
 
-/// Asks the ValidatingAdmissionPolicies.
+/// Evaluates ValidatingAdmissionPolicies.
 pub(super) struct ValidatingPolicy {
     source: Source<Policy>,
     objects: Arc<dyn Objects>,
     layers: Layers,
 }
 
-/// What one request has met so far.
+/// The state of one request across all policies.
 struct ValidationState<'a, 'r> {
     verdict: Verdict,
     subjects: Subjects<'a>,

@@ -11,9 +11,9 @@ use isopod_apiserver_core::apiservices::{AUTOMANAGED, GROUP, Step, built_in, cus
 use super::{Aggregator, PLURAL};
 use crate::layers::Objects as _;
 
-/// Pause after a change of what is served.
+/// Debounce delay after the served resources change.
 pub(super) const SETTLE: Duration = Duration::from_millis(100);
-/// Writes under way at once, so that they share the store's syncs.
+/// Concurrent writes, which lets them share the store's fsyncs.
 const CONCURRENT_MAX: usize = 32;
 
 /// The APIService of a group version that is served here, if it has one.
@@ -58,7 +58,7 @@ impl Aggregator {
         served.group(group).is_some_and(|group| group.versions.iter().any(|known| known == version))
     }
 
-    /// Puts one of them right.
+    /// Reconciles one APIService.
     pub(super) async fn reconcile(&self, name: &str, current: Option<&Value>, starting: bool) {
         let (version, group) = name.split_once('.').unwrap_or((name, ""));
         let wanted = if self.is_served(name) { wanted(group, version) } else { None };

@@ -27,15 +27,15 @@ use super::{Aggregator, GROUP, PLURAL};
 use crate::cache::{Filter, Watch};
 use crate::metrics::register;
 
-/// Time between two checks of a server that is well.
+/// The interval between checks of an available server.
 const INTERVAL: Duration = Duration::from_secs(30);
-/// Pauses after failures: each is twice as long as the one before.
+/// The initial backoff after a failure.
 const RETRY_MIN: Duration = Duration::from_millis(100);
-/// Time that a server has to answer.
+/// The timeout of a check.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Addresses asked at once: one that answers is enough.
+/// Addresses probed concurrently; one success is enough.
 const ATTEMPTS_MAX: usize = 5;
-/// Longest list of resources that is read. Most are under 10 kB.
+/// Maximum size of a discovery document. Most are under 10 kB.
 const DISCOVERY_BYTES_MAX: usize = 2 << 20;
 
 static UNAVAILABLE: LazyLock<IntGaugeVec> = LazyLock::new(|| {
@@ -49,7 +49,7 @@ static FAILURES: LazyLock<IntCounterVec> = LazyLock::new(|| {
     register(IntCounterVec::new(opts!("aggregator_unavailable_apiservice_total", about), &["name", "reason"]))
 });
 
-/// Checks a server until it is not asked for any more.
+/// Checks a server until its task is cancelled.
 pub(super) async fn run(aggregator: Arc<Aggregator>, remote: Arc<Remote>) {
     let mut pause = RETRY_MIN;
     loop {
@@ -88,7 +88,7 @@ pub(super) async fn run(aggregator: Arc<Aggregator>, remote: Arc<Remote>) {
                 }
             } => {
                 pause = RETRY_MIN;
-                // Endpoints come and go by steps.
+                // Debounce: endpoints change in several steps.
                 tokio::time::sleep(RETRY_MIN).await;
             }
         }
@@ -104,9 +104,9 @@ fn note(remote: &Remote, available: &Available) {
     gauge.set((!available.status).into());
 }
 
-/// Drops the metrics of a server that is not asked for any more.
+/// Removes the metrics of a server that is no longer registered.
 pub(super) fn forget(remote: &Remote) {
-    // One that was never asked has none.
+    // A server that was never checked has none.
     let _ = UNAVAILABLE.remove_label_values(&[&remote.name]);
 }
 
@@ -122,7 +122,7 @@ fn learn(aggregator: &Aggregator, remote: &Remote, entry: Option<Value>) {
     }
 }
 
-/// Whether an APIService says of itself what has been found.
+/// Whether the status of an APIService already has this condition.
 fn says(aggregator: &Aggregator, remote: &Remote, available: &Available) -> bool {
     let Ok(stored) = aggregator.registry.stored(GROUP, PLURAL) else { return false };
     let Some(service) = stored.cache.get(&remote.name).map(|entry| entry.object()) else { return false };
@@ -131,7 +131,7 @@ fn says(aggregator: &Aggregator, remote: &Remote, available: &Available) -> bool
     wanted == service
 }
 
-/// What the server serves, if that can be understood, or why it is not available.
+/// The server's discovery entry, if it can be parsed, or why the server is unavailable.
 async fn look(
     aggregator: &Aggregator,
     remote: &Remote,
@@ -168,14 +168,14 @@ async fn resources(remote: &Remote, address: SocketAddr) -> Result<Value, Discov
     }
 }
 
-/// An answer that was read whole.
+/// A fully buffered response.
 pub(super) struct Document {
     pub(super) code: StatusCode,
     pub(super) etag: String,
     pub(super) body: bytes::Bytes,
 }
 
-/// Reads a document from a server in the aggregator's own name.
+/// Fetches a document from a server as `system:kube-aggregator`.
 pub(super) async fn fetch(
     remote: &Remote,
     address: SocketAddr,
@@ -211,7 +211,7 @@ pub(super) async fn fetch(
     tokio::time::timeout(timeout, answer).await.unwrap_or_else(late)
 }
 
-/// Ends when the Service or its endpoints change; `None` if nobody would tell.
+/// Completes when the Service or its endpoints change; `None` if they cannot be watched.
 fn changes(
     aggregator: &Aggregator,
     remote: &Remote,

@@ -14,7 +14,7 @@ use crate::registry::Served;
 use crate::registry::served::Group;
 use crate::version::priority;
 
-/// A version on its way into the list.
+/// A group version with its sort priorities.
 struct Ranked {
     group: Name,
     version: Name,
@@ -54,7 +54,7 @@ impl Aggregator {
         merged(all)
     }
 
-    /// What aggregated discovery shows of a version that an extension server answers.
+    /// The aggregated discovery entry of a version that an extension API server serves.
     pub(crate) fn entry(&self, group: &str, version: &str) -> Option<Value> {
         find(&self.remotes.load(), group, version).map(|remote| remote.entry())
     }
@@ -80,7 +80,7 @@ fn merged(mut all: Vec<Ranked>) -> Vec<Group> {
 mod tests {
     use super::*;
 
-    /// What is ranked by priorities has the order that discovery has without extension servers.
+    /// Sorting by priority gives the order that discovery has without extension API servers.
     #[test]
     fn built_in_groups_keep_their_order() {
         let known = builtin().groups().iter().filter(|group| !group.name.is_empty());

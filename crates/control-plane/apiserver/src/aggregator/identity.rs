@@ -35,7 +35,7 @@ pub(super) fn identify(
     Ok(())
 }
 
-/// Upstream's name of a header and the first that is configured, if that is another; each with `rest` behind it.
+/// Upstream's header name and the first configured one if it differs, each with the suffix `rest`.
 fn names(usual: &str, configured: &[String], rest: &str) -> Vec<HeaderName> {
     let first = configured.iter().map(|name| name.trim()).find(|name| !name.is_empty());
     let full = |name: &str| HeaderName::from_bytes(format!("{name}{rest}").as_bytes()).ok();
@@ -44,7 +44,7 @@ fn names(usual: &str, configured: &[String], rest: &str) -> Vec<HeaderName> {
     names
 }
 
-/// A key as part of a header's name: what cannot stand there is percent-encoded.
+/// Percent-encodes an extra key for use in a header name.
 fn escaped(key: &str) -> String {
     let mut out = String::with_capacity(key.len());
     for byte in key.bytes() {

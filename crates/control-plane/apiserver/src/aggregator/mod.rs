@@ -40,19 +40,19 @@ use remote::Remote;
 
 /// Plural of APIServices.
 const PLURAL: &str = "apiservices";
-/// Pause before the APIServices are read again if that fails.
+/// The delay before listing APIServices again after a failure.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// What follows the APIServices.
+/// Watches APIServices and tracks their extension API servers.
 pub(crate) struct Aggregator {
     registry: Arc<Registry>,
     objects: Arc<Writer>,
     clock: Arc<dyn Clock>,
     identity: Arc<IdentityHeaders>,
-    /// What extension servers know this one by.
+    /// The proxy client certificate.
     shown: Option<Arc<ShownCertificate>>,
     shutdown: CancellationToken,
-    /// All extension servers, a handful at most. Only the one task that follows changes the list.
+    /// All extension API servers; there are few. Only the watch task changes the list.
     remotes: ArcSwap<Vec<Arc<Remote>>>,
     edition: AtomicU64,
 }
@@ -78,7 +78,7 @@ impl Aggregator {
         })
     }
 
-    /// Makes the APIServices that come of themselves, and follows all in the background.
+    /// Registers the APIServices of local groups, and starts watching all APIServices.
     pub(crate) async fn start(self: &Arc<Self>) -> Result<(), Status> {
         self.settle(true).await;
         let seen = self.take_all().await?;
@@ -92,7 +92,7 @@ impl Aggregator {
         Ok(())
     }
 
-    /// The server that a request is for, if it is not this one.
+    /// The extension API server for a request; `None` if it is served locally.
     pub(crate) fn remote(&self, info: &RequestInfo) -> Option<Arc<Remote>> {
         let remotes = self.remotes.load();
         if remotes.is_empty() {
@@ -110,7 +110,7 @@ impl Aggregator {
         find(&remotes, place.0, place.1).filter(|_| segments.next().is_none()).cloned()
     }
 
-    /// A number that is another one whenever discovery shows something else of the extension servers.
+    /// A generation that changes whenever the discovery of extension API servers does.
     pub(crate) fn edition(&self) -> u64 {
         self.edition.load(Ordering::Acquire)
     }
@@ -119,7 +119,7 @@ impl Aggregator {
         self.edition.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// Looks at every APIService, and gives the revision of what it saw.
+    /// Processes every APIService and returns the revision of the list.
     async fn take_all(self: &Arc<Self>) -> Result<i64, Status> {
         let stored = self.registry.stored(GROUP, PLURAL)?;
         let Snapshot { objects, revision, .. } = self.registry.cached(&stored).await?;
@@ -159,7 +159,7 @@ impl Aggregator {
                     if ended {
                         break;
                     }
-                    // Definitions often come in numbers.
+                    // CRDs are often created in batches.
                     tokio::time::sleep(automatic::SETTLE).await;
                 }
             }
@@ -180,13 +180,13 @@ impl Aggregator {
             Some(service) => self.take(service).await,
             None => self.forget(event.key()),
         }
-        // One for what is not served is left until that changes: another API server may know a definition earlier.
+        // Leave the APIService of an unserved version alone for now: another API server may see a new CRD first.
         if self.is_served(event.key()) {
             self.reconcile(event.key(), now.as_ref(), false).await;
         }
     }
 
-    /// Passes requests on, or not, as an APIService says.
+    /// Starts or stops proxying according to an APIService.
     async fn take(self: &Arc<Self>, service: &Value) {
         let name = service["metadata"]["name"].as_str().unwrap_or_default();
         let Some(to) = Reference::of(service).filter(|_| service["spec"]["group"] != GROUP) else {
@@ -222,7 +222,7 @@ impl Aggregator {
         });
     }
 
-    /// Answers the requests of an APIService here again, if it led elsewhere.
+    /// Stops proxying for an APIService.
     fn forget(&self, name: &str) {
         let remotes = self.remotes.load_full();
         if let Some(known) = remotes.iter().find(|remote| remote.name == name) {
@@ -234,7 +234,7 @@ impl Aggregator {
         }
     }
 
-    /// Writes the condition of an APIService unless it says so already, or has another spec by now.
+    /// Writes the Available condition of an APIService, unless it is unchanged or the spec has changed.
     async fn tell(&self, name: &str, spec: &Value, available: &Available) {
         let now = timestamp(self.clock.now());
         let mut change = |mut service: Value| {
@@ -250,7 +250,7 @@ impl Aggregator {
     }
 }
 
-/// The server that answers a group version, if it is not this one.
+/// The extension API server for a group version; `None` if it is served locally.
 fn find<'r>(remotes: &'r [Arc<Remote>], group: &str, version: &str) -> Option<&'r Arc<Remote>> {
     let mut remotes = remotes.iter().filter(|remote| remote.version == version && remote.group == group);
     remotes.find(|remote| remote.is_in_charge())

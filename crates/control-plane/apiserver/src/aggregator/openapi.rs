@@ -15,11 +15,11 @@ use super::check::{Document, fetch};
 use super::remote::Remote;
 use super::{Aggregator, find};
 
-/// Least age of what is asked for again.
+/// The minimum interval between refreshes.
 const REFRESH: Duration = Duration::from_secs(55);
-/// Time that a server has to answer. A document may have to be made first.
+/// The fetch timeout. A server may have to generate the document first.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
-/// Longest documents that are read.
+/// Maximum document sizes.
 const INDEX_BYTES_MAX: usize = 1 << 20;
 const DOCUMENT_BYTES_MAX: usize = 16 << 20;
 
@@ -27,9 +27,9 @@ const DOCUMENT_BYTES_MAX: usize = 16 << 20;
 #[derive(Default, Clone)]
 pub(super) struct Documents {
     read: Option<Instant>,
-    /// Where version 3 is found.
+    /// The URL of the OpenAPI v3 document.
     v3: Option<String>,
-    /// The ETag of version 2, and the part of it that is shown.
+    /// The ETag of the OpenAPI v2 document, and the part that is published.
     v2: Option<(String, Arc<Value>)>,
 }
 
@@ -74,26 +74,26 @@ fn place(remote: &Remote) -> String {
     format!("apis/{}/{}", remote.group, remote.version)
 }
 
-/// The place of a server's document, out of its index.
+/// The URL of a server's v3 document, from its index.
 fn url(index: &[u8], remote: &Remote) -> Option<String> {
     let index: Value = serde_json::from_slice(index).ok()?;
     let place = place(remote);
     let url = index["paths"][&place]["serverRelativeURL"].as_str()?;
     let own = format!("/openapi/v3/{place}");
-    // Who follows it must come out where requests are passed on.
+    // The URL must be one that is proxied to this server.
     let fits = url.strip_prefix(&own).is_some_and(|rest| rest.is_empty() || rest.starts_with('?'));
     Some(if fits { url.to_owned() } else { own })
 }
 
 impl Aggregator {
-    /// The entries of extension servers in the index of version 3: place and URL.
+    /// The entries of extension API servers in the OpenAPI v3 index: path and URL.
     pub(crate) fn openapi_v3(&self) -> Vec<(String, String)> {
         let remotes = self.remotes.load();
         let remotes = remotes.iter().filter(|remote| remote.is_in_charge());
         remotes.filter_map(|remote| Some((place(remote), remote.learned().documents.v3?))).collect()
     }
 
-    /// What extension servers add to version 2, with the ETags of it.
+    /// The parts that extension API servers add to OpenAPI v2, with their ETags.
     pub(crate) fn openapi_v2(&self) -> Vec<(String, Arc<Value>)> {
         let remotes = self.remotes.load();
         let parts = remotes.iter().filter_map(|remote| {
@@ -103,7 +103,7 @@ impl Aggregator {
         parts.collect()
     }
 
-    /// The server that answers a group version, if it is not this one.
+    /// The extension API server for a group version; `None` if it is served locally.
     pub(crate) fn remote_of(&self, group: &str, version: &str) -> Option<Arc<Remote>> {
         find(&self.remotes.load(), group, version).cloned()
     }

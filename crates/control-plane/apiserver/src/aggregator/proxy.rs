@@ -26,16 +26,16 @@ use crate::respond::{self, HandlerResult};
 use crate::server::ApiServer;
 use crate::tunnel::{self, proxy::add_client};
 
-/// Time that a server has for the resources of its group version, which clients ask every server for.
+/// The timeout of discovery requests, which clients send for every group version.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A failure as upstream tells it.
+/// A plain-text error response, as upstream sends it.
 fn failed(code: u16, message: impl std::fmt::Display) -> HandlerResult {
     Ok(respond::text(code, format!("{message}\n")))
 }
 
 impl Aggregator {
-    /// Whether the APIService of a server says now that it is available.
+    /// Whether the server's APIService is currently Available.
     fn is_available(&self, remote: &Remote) -> bool {
         let stored = self.registry.stored(GROUP, PLURAL).ok();
         let entry = stored.and_then(|stored| stored.cache.get(&remote.name));
@@ -43,7 +43,7 @@ impl Aggregator {
     }
 }
 
-/// Answers a request that authorisation has let through.
+/// Proxies an authorized request.
 pub(crate) async fn serve(
     server: &Arc<ApiServer>,
     ctx: &Arc<Ctx>,
@@ -108,7 +108,7 @@ pub(crate) async fn serve(
     if ctx.watch.is_none() {
         return Ok(response);
     }
-    // The place among the client's watches is taken until the last event.
+    // Hold the client's watch permit until the stream ends.
     let held = Arc::clone(ctx);
     Ok(response.map(|body| match body {
         Body::Stream(stream) => Body::stream(stream.inspect(move |_| {
@@ -118,7 +118,7 @@ pub(crate) async fn serve(
     }))
 }
 
-/// Whether whoever splits and decodes a path finds the same segments, in whichever order.
+/// Whether a path has the same segments whether it is split or decoded first.
 fn is_unambiguous(path: &str) -> bool {
     let mut segments = path.trim_matches('/').split('/').map(percent_decode);
     segments.all(|segment| !segment.contains('/') && !matches!(&*segment, "" | "." | ".."))

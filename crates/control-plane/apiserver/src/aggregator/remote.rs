@@ -32,9 +32,9 @@ use crate::egress::{Egress, Stream};
 use crate::tunnel::{Backend, BackendError};
 use crate::usage;
 
-/// Longest a connection and its TLS handshake may take.
+/// The timeout for connecting, including the TLS handshake.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
-/// A shared connection is given up if the server does not answer a ping for so long.
+/// The keep-alive interval and timeout of a shared connection.
 const PING: Duration = Duration::from_secs(15);
 const HTTP2: &[u8] = b"h2";
 
@@ -44,17 +44,17 @@ type Http2Sender = http2::SendRequest<RequestBody>;
 struct Tls {
     /// Offers HTTP/2.
     config: Arc<ClientConfig>,
-    /// Does not, since an upgrade needs HTTP/1.1.
+    /// Offers only HTTP/1.1, which upgrades need.
     upgradable: Arc<ClientConfig>,
     name: ServerName<'static>,
 }
 
-/// What a server has said of itself.
+/// The cached discovery and OpenAPI data of a server.
 #[derive(Default, Clone)]
 pub(super) struct RemoteState {
-    /// Its version in aggregated discovery; null until it has answered.
+    /// Its aggregated discovery entry; null until the first response.
     pub(super) entry: Value,
-    /// Whether it has not answered since.
+    /// Whether the last check failed to refresh the entry.
     pub(super) stale: bool,
     /// OpenAPI.
     pub(super) documents: super::openapi::Documents,
@@ -72,7 +72,7 @@ pub(crate) struct Remote {
     pub(super) to: Reference,
     /// The names of the identity headers that the server is configured to trust.
     pub(super) identity: Arc<IdentityHeaders>,
-    /// Ends what goes on in the background for it.
+    /// Cancels its background tasks.
     pub(super) stop: CancellationToken,
     tls: Result<Tls, Arc<TlsConfigError>>,
     egress: Egress,
@@ -132,7 +132,7 @@ impl Remote {
         }
     }
 
-    /// Takes over what is known of the group version.
+    /// Copies the cached state of the group version from a predecessor.
     pub(super) fn learn_from(&self, other: &Remote) {
         *self.learned.lock() = other.learned();
     }
@@ -141,8 +141,8 @@ impl Remote {
         self.learned.lock().clone()
     }
 
-    /// Whether the group version is this server's to answer. What nodes and pods use is known here too: our own metrics
-    /// count until a metrics-server tells what it serves, and while it does not.
+    /// Whether this server serves the group version. The built-in resource metrics API serves `metrics.k8s.io` whenever
+    /// metrics-server has no current discovery.
     pub(super) fn is_in_charge(&self) -> bool {
         if (&*self.group, &*self.version) != (usage::GROUP, usage::VERSION) {
             return true;
@@ -151,7 +151,7 @@ impl Remote {
         !learned.entry.is_null() && !learned.stale
     }
 
-    /// Changes what is known, and tells whether discovery has something else to show.
+    /// Updates the cached state and returns whether discovery changed.
     pub(super) fn learn(&self, change: impl FnOnce(&mut RemoteState)) -> bool {
         let mut learned = self.learned.lock();
         let before = (learned.entry.clone(), learned.stale);
@@ -159,7 +159,7 @@ impl Remote {
         before != (learned.entry.clone(), learned.stale)
     }
 
-    /// The version in aggregated discovery. One that has not answered yet has no resources.
+    /// The aggregated discovery entry. It has no resources before the first response.
     pub(super) fn entry(&self) -> Value {
         let learned = self.learned.lock();
         let is_known = !learned.entry.is_null();
@@ -168,7 +168,7 @@ impl Remote {
         entry
     }
 
-    /// A backend for a request that asks for another protocol.
+    /// A backend for an upgrade request.
     pub(super) fn backend(&self, address: SocketAddr) -> Result<Backend, RemoteError> {
         let tls = self.tls.as_ref().map_err(Arc::clone)?;
         let tls = Some((Arc::clone(&tls.upgradable), tls.name.clone()));
@@ -207,7 +207,7 @@ impl Remote {
         }
         let stream = self.dial(address).await?;
         let multiplexes = stream.get_ref().1.alpn_protocol() == Some(HTTP2);
-        // As what tunnels speak over, so that HTTP is compiled once for both.
+        // Use the stream type of tunnels, so that hyper is instantiated only once.
         let stream: Box<dyn Stream> = Box::new(stream);
         if !multiplexes {
             *request.uri_mut() = path;
@@ -226,7 +226,7 @@ impl Remote {
         Ok(shared.send_request(request).await?)
     }
 
-    /// A GET in the name of somebody.
+    /// Builds a GET with the given identity headers.
     pub(super) fn get(path: &str, headers: HeaderMap) -> Result<Request<RequestBody>, RemoteError> {
         let mut request = Request::new(crate::tunnel::no_body());
         *request.method_mut() = Method::GET;
@@ -245,7 +245,7 @@ fn absolute(address: SocketAddr, path: &Uri) -> Result<Uri, RemoteError> {
 pub(super) struct ServiceEndpoints {
     pub(super) service: Option<Value>,
     pub(super) slices: Vec<Value>,
-    /// What has been seen of each.
+    /// The cache revisions of Services and of EndpointSlices.
     pub(super) revisions: (i64, i64),
 }
 
@@ -254,7 +254,7 @@ impl Aggregator {
         self.registry.cached(&*self.registry.stored(group, plural)?).await
     }
 
-    /// Looks up where a Service leads.
+    /// Looks up a Service and its EndpointSlices.
     pub(super) async fn place(&self, to: &Reference) -> Result<ServiceEndpoints, ResolveError> {
         let services = self.snapshot("", "services").await?;
         let slices = self.snapshot("discovery.k8s.io", "endpointslices").await?;
@@ -269,7 +269,7 @@ impl Aggregator {
         })
     }
 
-    /// The addresses at which a server can be asked, in any order.
+    /// The dialable addresses of a server, in no particular order.
     pub(super) async fn addresses(
         &self,
         remote: &Remote,
@@ -292,7 +292,7 @@ impl Aggregator {
         if addresses.is_empty() {
             return Err(ResolveError::AddressNotAllowed);
         }
-        // Connections to what is no endpoint any more are let go of.
+        // Drop connections to addresses that are no longer endpoints.
         remote.shared.lock().retain(|address, shared| addresses.contains(address) && !shared.is_closed());
         Ok(addresses)
     }

@@ -101,7 +101,7 @@ impl Event<'_> {
     /// The event as a line of JSON.
     pub(super) fn json(&self) -> Vec<u8> {
         let mut line = Vec::with_capacity(1024);
-        // Strings, maps with text as keys and JSON values: nothing that cannot be written.
+        // Strings, string-keyed maps and JSON values always serialize.
         serde_json::to_writer(&mut line, self).expect("events serialise");
         line.push(b'\n');
         line

@@ -17,41 +17,41 @@ use isopod_client::Clock;
 
 use super::{Error, lost};
 
-/// Events waiting to be written; upstream's size of the same queue.
+/// Maximum number of queued events, as in upstream.
 const QUEUE_EVENTS_MAX: usize = 10_000;
 /// Bytes waiting to be written, since an event with bodies may have megabytes.
 const QUEUE_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// Bytes written at once, as far as they are there.
+/// Maximum bytes per write.
 const WRITE_BYTES: usize = 256 * 1024;
-/// How long the writer rests after it has written all there was. Else each request would wake it, and make a write.
+/// How long the writer sleeps after draining the queue, so that events are batched instead of written per request.
 const REST: Duration = Duration::from_millis(5);
-/// Longest a flush waits for the writer.
+/// How long a flush waits for the writer.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
-/// The time in the name of a file that is no longer written.
+/// The timestamp format in the names of rotated files.
 const TIME_IN_NAME: &str = "%Y-%m-%dT%H-%M-%S";
 const MIB: u64 = 1024 * 1024;
 
-/// How an event is written.
+/// The audit log format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Format {
     /// A line of JSON.
     Json,
-    /// Upstream's older line of text.
+    /// Upstream's legacy text format.
     Legacy,
 }
 
-/// Where events go, and for how long.
+/// The audit log's destination and retention.
 #[derive(Debug, Clone)]
 pub struct Config {
     /// The file; `-` is standard output.
     pub path: PathBuf,
-    /// Days that a renamed file is kept; zero keeps it whatever its age.
+    /// Days to keep rotated files; zero means no limit.
     pub max_age_days: u32,
-    /// Renamed files that are kept; zero keeps all.
+    /// Number of rotated files to keep; zero keeps all.
     pub max_backups: u32,
-    /// Size in MiB at which the file is renamed; zero is 100.
+    /// Size in MiB at which the file is rotated; zero means 100.
     pub max_size_mib: u32,
-    /// How an event is written.
+    /// The audit log format.
     pub format: Format,
 }
 
@@ -72,7 +72,7 @@ enum Message {
     Flush(SyncSender<()>),
 }
 
-/// The queue to the thread that writes. The thread ends, with everything written, when this is dropped.
+/// The queue to the writer thread. Dropping it flushes the queue and ends the thread.
 pub(crate) struct Writer {
     queue: SyncSender<Message>,
     waiting: Arc<AtomicUsize>,
@@ -102,7 +102,7 @@ impl Writer {
         self.format
     }
 
-    /// Queues a line; a full queue loses it.
+    /// Queues a line, or drops it if the queue is full.
     pub(super) fn write(&self, line: Vec<u8>) {
         let bytes = line.len();
         if self.waiting.fetch_add(bytes, Ordering::Relaxed) > QUEUE_BYTES_MAX
@@ -178,7 +178,7 @@ impl Sink {
     }
 }
 
-/// A file that is renamed when it is large enough.
+/// A log file that is rotated by size.
 struct Rotating {
     config: Config,
     clock: Arc<dyn Clock>,
@@ -188,7 +188,7 @@ struct Rotating {
 
 fn open(path: &Path) -> std::io::Result<File> {
     let file = OpenOptions::new().create(true).append(true).mode(0o600).open(path)?;
-    // A file that was there before may be readable by others.
+    // An existing file may be readable by other users.
     file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
     Ok(file)
 }
@@ -241,7 +241,7 @@ impl Rotating {
         Ok(())
     }
 
-    /// Deletes renamed files that are too many or too old. Failures leave them for the next time.
+    /// Deletes rotated files beyond the count or age limit. Failures are retried at the next rotation.
     fn prune(&self) {
         let (start, end) = self.name();
         let directory = match self.config.path.parent() {
@@ -316,7 +316,7 @@ mod tests {
             let mode = std::fs::metadata(logs.join(name)).unwrap().permissions().mode();
             assert_eq!(mode & 0o777, 0o600, "{name}");
         }
-        // A third one: the oldest goes. A foreign file stays.
+        // A third rotation deletes the oldest file, and leaves unrelated files alone.
         std::fs::write(logs.join("audit-notes.log"), "mine").unwrap();
         file.write(&half).unwrap();
         assert_eq!(

@@ -22,7 +22,7 @@ pub(crate) use record::Record;
 
 use crate::request_info::RequestInfo;
 
-/// Longest `Audit-ID` that is taken over from a client, as upstream.
+/// Maximum length of a client-supplied `Audit-ID`, as in upstream.
 const AUDIT_ID_BYTES_MAX: usize = 64;
 /// Longest user agent that is recorded, as upstream.
 const USER_AGENT_BYTES_MAX: usize = 1024;
@@ -39,15 +39,15 @@ pub struct Config {
 /// Why auditing cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The policy says nothing that can be followed.
+    /// The policy is invalid.
     #[error("audit policy: {0}")]
     Policy(#[from] PolicyError),
     /// The log cannot be opened.
     #[error("failed to open audit log {path:?}")]
     Open {
-        /// Where.
+        /// The path of the log.
         path: std::path::PathBuf,
-        /// Why.
+        /// The cause.
         #[source]
         error: std::io::Error,
     },
@@ -61,7 +61,7 @@ pub fn parse_policy(text: &str) -> Result<Policy, Error> {
     Ok(Policy::parse(text)?)
 }
 
-/// Events made, those lost, and requests by level, under upstream's names.
+/// Counters of generated events, dropped events and requests by level, with upstream's names.
 static EVENTS: LazyLock<IntCounter> = LazyLock::new(|| {
     let opts = opts!(
         "apiserver_audit_event_total",
@@ -83,13 +83,13 @@ static LEVELS: LazyLock<IntCounterVec> = LazyLock::new(|| {
     );
     crate::metrics::register(IntCounterVec::new(opts, &["level"]))
 });
-/// The counters of the levels, found once.
+/// The per-level counters, looked up once.
 static BY_LEVEL: LazyLock<[IntCounter; 4]> = LazyLock::new(|| {
     [Level::None, Level::Metadata, Level::Request, Level::RequestResponse]
         .map(|level| LEVELS.with_label_values(&[level.name()]))
 });
 
-/// Counts events that were made and could not be kept.
+/// Counts dropped events.
 fn lost(events: u64) {
     ERRORS.with_label_values(&["log"]).inc_by(events);
 }
@@ -109,13 +109,13 @@ impl Audit {
     /// Opens the log.
     pub(crate) fn new(config: &Config, clock: Arc<dyn Clock>) -> Result<Audit, Error> {
         let writer = Arc::new(log::Writer::open(&config.log, Arc::clone(&clock))?);
-        // Shown from the start, also while nothing is lost.
+        // Export the counter from the start, even while it is zero.
         lost(0);
         Ok(Audit { policy: config.policy.clone(), writer, clock })
     }
 
-    /// The record of a request, if the policy wants one; its `RequestReceived` event is made. `user` is `None`
-    /// when authentication failed.
+    /// Starts the record of a request and emits `RequestReceived`, if the policy audits it. `user` is `None` when
+    /// authentication failed.
     pub(crate) fn begin(
         &self,
         id: &str,
@@ -150,7 +150,7 @@ impl Audit {
     }
 }
 
-/// The id of a request: the client's own, if it sent a fit one.
+/// The audit ID of a request: the client's, if it sent a valid one.
 pub(crate) fn id_of(headers: &HeaderMap) -> String {
     let sent = headers.get("audit-id").and_then(|v| v.to_str().ok());
     let fit = |id: &&str| {
@@ -161,7 +161,7 @@ pub(crate) fn id_of(headers: &HeaderMap) -> String {
     sent.filter(fit).map_or_else(|| uuid::Uuid::new_v4().to_string(), str::to_owned)
 }
 
-/// Where a request came from: what proxies say, then the address of the connection.
+/// The source IPs of a request: those in forwarding headers, then the peer address.
 fn source_addresses(parts: &http::request::Parts) -> Vec<String> {
     let header = |name: &str| parts.headers.get(name).and_then(|v| v.to_str().ok()).unwrap_or_default();
     let address = |text: &str| text.trim().parse::<std::net::IpAddr>().ok();
@@ -174,7 +174,7 @@ fn source_addresses(parts: &http::request::Parts) -> Vec<String> {
     found.iter().map(ToString::to_string).collect()
 }
 
-/// The start of the user agent.
+/// The user agent, truncated.
 fn user_agent(headers: &HeaderMap) -> String {
     let agent = headers.get(http::header::USER_AGENT).and_then(|v| v.to_str().ok()).unwrap_or_default();
     // Header values that are text are ASCII, so any byte is a boundary.

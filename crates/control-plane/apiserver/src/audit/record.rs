@@ -17,7 +17,7 @@ use super::event::{Event, ObjectReference, User, micro_time};
 use super::log::{Format, Writer};
 use crate::request_info::RequestInfo;
 
-/// Status code in the event of a request whose client did not wait for the answer (as nginx has it).
+/// The status code recorded when the client disconnects before the response, as in nginx.
 const CLIENT_GONE: u16 = 499;
 
 /// The record of one request.
@@ -25,7 +25,7 @@ pub(crate) struct Record {
     judgement: Judgement,
     /// Whether bodies must not be recorded, whatever the policy says.
     confidential: bool,
-    /// Whether messages of faults may quote what was sent, and that is a secret.
+    /// Whether error messages may quote secret request content.
     mute: bool,
     id: String,
     uri: String,
@@ -98,12 +98,12 @@ impl Record {
         self.judgement.level >= level && !self.confidential
     }
 
-    /// The request is acted upon in another's name.
+    /// Records the impersonated user.
     pub(crate) fn impersonated(&self, user: &UserInfo) {
         self.state.lock().impersonated = Some(User::from(user));
     }
 
-    /// Adds an annotation; the first of a name stays.
+    /// Adds an annotation; the first value of a key wins.
     pub(crate) fn annotate(&self, name: impl Into<Name>, value: impl Into<String>) {
         self.state.lock().annotations.entry(name.into()).or_insert_with(|| value.into());
     }
@@ -132,12 +132,12 @@ impl Record {
         self.records(Level::Request)
     }
 
-    /// Whether the answer's body is recorded.
+    /// Whether the response body is recorded.
     pub(crate) fn wants_response(&self) -> bool {
         self.records(Level::RequestResponse)
     }
 
-    /// The object of the answer; its name is noted at every level, since the server may have made it.
+    /// Records the response object. Its name is recorded at every level, since it may be generated.
     pub(crate) fn response_object(&self, object: &Value) {
         let body = self.wants_response().then(|| self.shown(object));
         let mut state = self.state.lock();
@@ -151,7 +151,7 @@ impl Record {
         }
     }
 
-    /// The failure that the answer is.
+    /// Records the error status of the response.
     pub(crate) fn failure(&self, status: &Status) {
         let mut value = status.to_value();
         if let Some(map) = value.as_object_mut() {
@@ -171,7 +171,7 @@ impl Record {
         state.status = Some(value);
     }
 
-    /// Makes the event of a stage, unless the policy leaves it out.
+    /// Emits the event of a stage, unless the policy omits it.
     pub(crate) fn event(&self, stage: Stage) {
         if self.judgement.omit.contains(stage) {
             return;
@@ -208,7 +208,7 @@ impl Record {
         });
     }
 
-    /// The answer has this code; a failure told before says more.
+    /// Records the response code, unless a more detailed error status is already recorded.
     fn answered(&self, code: u16) {
         let mut state = self.state.lock();
         if state.status.is_none() {
@@ -216,19 +216,19 @@ impl Record {
         }
     }
 
-    /// The answer has begun and goes on; its end is recorded when the record is let go.
+    /// Records the start of a streaming response; its completion is recorded on drop.
     pub(crate) fn started(&self, code: u16) {
         self.answered(code);
         self.event(Stage::ResponseStarted);
     }
 
-    /// The answer is complete.
+    /// Records that the response is complete.
     pub(crate) fn complete(&self, code: u16) {
         self.answered(code);
         self.finish(Stage::ResponseComplete);
     }
 
-    /// The client could not be authenticated: upstream records that at the start of the answer alone.
+    /// Records an authentication failure. As in upstream, it has only the `ResponseStarted` stage.
     pub(crate) fn refused(&self, status: &Status) {
         self.failure(status);
         self.finish(Stage::ResponseStarted);
@@ -272,7 +272,7 @@ impl Drop for Record {
     }
 }
 
-/// Names the object where the path did not.
+/// Fills in the object's name if the path had none.
 fn complete(reference: &mut ObjectReference, object: &Value) {
     let text = |key: &str| object["metadata"][key].as_str().unwrap_or_default();
     if reference.name.is_empty() {

@@ -15,7 +15,7 @@ use crate::layers::{Authenticated, AuthenticationError, Authenticator, Objects, 
 /// How a WebSocket client that cannot set headers sends its token (a subprotocol).
 const PROTOCOL_PREFIX: &str = "base64url.bearer.authorization.k8s.io.";
 
-/// Everyone who knows tokens.
+/// All bearer token authenticators.
 pub struct BearerTokens {
     service_accounts: Option<Arc<ServiceAccountTokens>>,
     bootstrap: bool,
@@ -26,7 +26,7 @@ pub struct BearerTokens {
 }
 
 impl BearerTokens {
-    /// As configured.
+    /// Builds the configured authenticators.
     pub fn new(config: &Config, objects: &Arc<dyn Objects>) -> Self {
         Self {
             service_accounts: config.service_accounts.clone(),
@@ -43,8 +43,8 @@ impl BearerTokens {
         self.service_accounts.as_deref().map(ServiceAccountTokens::audiences).unwrap_or_default()
     }
 
-    /// Whom a token stands for, and for which of `audiences` it is; `None` when nobody knows it. As upstream, a webhook is
-    /// also asked about tokens that were refused here: they may be another cluster's.
+    /// Returns a token's user and which of `audiences` it is valid for; `None` if no authenticator accepts it. As in
+    /// upstream, the webhook also gets tokens that were rejected locally, since they may be another cluster's.
     pub(super) async fn identify(
         &self,
         token: &str,
@@ -93,7 +93,7 @@ impl BearerTokens {
         Ok(None)
     }
 
-    /// Of these audiences the API server's own: the other tokens are for it and for nobody else.
+    /// The subset of `audiences` that are the API server's, for tokens that are valid only there.
     fn ours(&self, audiences: &[String]) -> Vec<String> {
         audiences.iter().filter(|audience| self.audiences().contains(audience)).cloned().collect()
     }

@@ -20,7 +20,7 @@ fn split(token: &str) -> Option<(&str, &str)> {
         .then_some((id, secret))
 }
 
-/// Whom the token stands for; `None` when it is no valid bootstrap token.
+/// Returns the token's user; `None` if it is not a valid bootstrap token.
 pub(super) async fn authenticate(
     token: &str,
     objects: &dyn Objects,
@@ -69,7 +69,7 @@ fn check(object: &Value, id: &str, secret: &str, now: Timestamp) -> Option<UserI
     Some(UserInfo { name: format!("system:bootstrap:{id}"), groups, ..UserInfo::default() })
 }
 
-/// Takes as long for a near miss as for a far one.
+/// Compares in constant time, to prevent timing attacks.
 fn equal_in_constant_time(left: &[u8], right: &[u8]) -> bool {
     left.len() == right.len()
         && left.iter().zip(right).fold(0, |diff, (left, right)| diff | (left ^ right)) == 0

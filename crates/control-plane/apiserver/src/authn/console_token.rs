@@ -12,10 +12,10 @@ use super::keys::KeyError;
 use super::{ServiceAccountTokens, jwt, service_account, x509};
 use crate::layers::AuthenticationError;
 
-/// Who issues them, and whom they are for.
+/// The issuer and audience of console tokens.
 const NAME: &str = "isopod:console";
 
-/// Makes a token for a user that is good until `end`, in seconds since 1970.
+/// Issues a token for a user that expires at `end`, in Unix seconds.
 pub(crate) fn issue(
     tokens: &ServiceAccountTokens,
     user: &UserInfo,
@@ -30,7 +30,7 @@ pub(crate) fn issue(
     jwt::sign(tokens.signing_key(), &claims)
 }
 
-/// Whom a token stands for. `None`: it is not one of these.
+/// Returns the token's user; `None` if it is not a console token.
 pub(super) fn authenticate(
     tokens: &ServiceAccountTokens,
     token: &str,
@@ -71,7 +71,7 @@ mod tests {
         let at = |seconds| Timestamp::from_second(now.as_second() + seconds).expect("in range");
         let found = authenticate(&tokens, &token, at(59)).expect("good").expect("ours");
         assert_eq!((&found.name, &found.groups), (&user.name, &user.groups));
-        // Else one could be made of the other for ever.
+        // Otherwise a token could be renewed with itself indefinitely.
         assert!(!x509::has_named(&found), "{found:?}");
         assert!(authenticate(&tokens, &token, at(60)).is_err(), "at its end");
         let others = ServiceAccountTokens::new(

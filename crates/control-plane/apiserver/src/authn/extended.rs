@@ -13,9 +13,9 @@ use prometheus::{IntCounter, opts};
 
 use crate::metrics::register;
 
-/// Life, in seconds, that marks a token as one to extend.
+/// The requested lifetime, in seconds, that marks a token for extension.
 pub(super) const MARK_SECONDS: i64 = 60 * 60 + 7;
-/// Life of an extended token in seconds: a year.
+/// The lifetime of an extended token in seconds: one year.
 pub(super) const EXTENDED_SECONDS: i64 = 365 * 24 * 60 * 60;
 /// Claim that says when the token should be replaced.
 pub(super) const WARN_AFTER: &str = "warnafter";
@@ -33,7 +33,7 @@ static VALID: LazyLock<IntCounter> = LazyLock::new(|| {
     counter("serviceaccount_valid_tokens_total", "Cumulative valid projected service account tokens used")
 });
 
-/// Counts the use of an extended token; gives the seconds since it should have been replaced.
+/// Counts a use of an extended token, and returns the seconds since it should have been replaced.
 pub(super) fn overdue(claims: &Value, now: Timestamp) -> Option<i64> {
     let since = claims.get("kubernetes.io")?.get(WARN_AFTER)?.as_i64().filter(|time| *time != 0)?;
     let seconds = now.as_second() - since;
@@ -45,7 +45,7 @@ pub(super) fn overdue(claims: &Value, now: Timestamp) -> Option<i64> {
     Some(seconds)
 }
 
-/// What the audit log says of an overdue token.
+/// The audit annotation for a stale token.
 pub(super) fn annotation(user: &UserInfo, seconds: i64) -> (&'static str, String) {
     (STALE_TOKEN, format!("subject: {}, seconds after warning threshold: {seconds}", user.name))
 }

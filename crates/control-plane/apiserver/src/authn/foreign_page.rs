@@ -8,7 +8,7 @@
 use http::HeaderName;
 use http::header::{HOST, ORIGIN, USER_AGENT};
 
-/// Whether a browser sends this for a page of another origin than this server.
+/// Whether this is a cross-origin request from a browser.
 pub(super) fn asks(parts: &http::request::Parts) -> bool {
     let text =
         |name: HeaderName| parts.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
@@ -17,7 +17,8 @@ pub(super) fn asks(parts: &http::request::Parts) -> bool {
     if !is_browser {
         return false;
     }
-    // Images, scripts and frames of a page name no origin. Who follows a link comes from elsewhere too, but sees the answer.
+    // Images, scripts and frames send no `Origin`. Navigations are cross-site too, but there the user sees the
+    // response.
     let site = text(HeaderName::from_static("sec-fetch-site"));
     if matches!(site, "cross-site" | "same-site")
         && text(HeaderName::from_static("sec-fetch-mode")) != "navigate"
@@ -27,7 +28,7 @@ pub(super) fn asks(parts: &http::request::Parts) -> bool {
     if !parts.headers.contains_key(ORIGIN) {
         return false;
     }
-    // HTTP/2 has the host in the address.
+    // HTTP/2 carries the host in the URI authority.
     let host = parts.uri.authority().map_or(text(HOST), |authority| authority.as_str());
     let bare = |host: &str| host.strip_suffix(":443").unwrap_or(host).to_ascii_lowercase();
     text(ORIGIN).strip_prefix("https://").map(bare) != Some(bare(host))

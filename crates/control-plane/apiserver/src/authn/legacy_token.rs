@@ -14,11 +14,11 @@ use super::keys::KeyError;
 use super::service_account::{Accepted, ServiceAccountTokens, alive, refused};
 use crate::layers::{AuthenticationError, Objects};
 
-/// Issuer of these tokens, whatever that of others is.
+/// The fixed issuer of legacy tokens.
 pub(super) const ISSUER: &str = "kubernetes/serviceaccount";
 /// Label of Secrets with the day on which their token was last used.
 const LAST_USED: &str = "kubernetes.io/legacy-token-last-used";
-/// Label of Secrets whose token was taken out of use because nobody used it.
+/// Label of Secrets whose token was invalidated for being unused.
 const INVALID_SINCE: &str = "kubernetes.io/legacy-token-invalid-since";
 
 fn claim(name: &str) -> String {
@@ -26,10 +26,10 @@ fn claim(name: &str) -> String {
 }
 
 impl ServiceAccountTokens {
-    /// Makes the token of a Secret.
+    /// Issues the legacy token for a Secret.
     ///
     /// # Errors
-    /// When the key cannot sign.
+    /// If signing fails.
     pub fn sign_legacy(
         &self,
         namespace: &str,
@@ -48,7 +48,7 @@ impl ServiceAccountTokens {
         jwt::sign(self.signing_key(), &claims)
     }
 
-    /// Whom the token of a Secret stands for.
+    /// Returns the user of a legacy Secret-based token.
     pub(super) async fn authenticate_legacy(
         &self,
         token: &str,
@@ -79,7 +79,7 @@ impl ServiceAccountTokens {
     }
 }
 
-/// Labels a Secret with the day, once a day, for the controller that takes unused tokens out of use.
+/// Updates a Secret's last-used label at most once a day, for the legacy token cleaner.
 async fn note_use(objects: &dyn Objects, secret: &Value, now: Timestamp) {
     let today = json!(now.strftime("%Y-%m-%d").to_string());
     let metadata = &secret["metadata"];
@@ -91,7 +91,7 @@ async fn note_use(objects: &dyn Objects, secret: &Value, now: Timestamp) {
         current["metadata"]["labels"][LAST_USED] = today.clone();
         Ok(Some(current))
     };
-    // The next request tries again; this one has a good token either way.
+    // The next request retries; this one is authenticated either way.
     if let Err(status) = objects.update("", "secrets", namespace, name, &mut change).await {
         tracing::warn!(
             namespace,
@@ -121,7 +121,7 @@ async fn holds(
     if let Some(cached) = cached.filter(fits) {
         return Ok(cached);
     }
-    // It may have been filled just now.
+    // The token may be too new to be in the cache.
     let latest = objects.get_latest("", "secrets", namespace, secret).await.map_err(failed)?;
     latest.filter(fits).ok_or_else(|| refused("its secret does not hold it"))
 }

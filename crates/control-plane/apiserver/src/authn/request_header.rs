@@ -15,16 +15,17 @@ use super::x509::Verifier;
 use crate::layers::{Authenticated, AuthenticationError, Authenticator, PeerCertificates};
 use crate::request_info::percent_decode;
 
-/// Names of headers. Of several, the first that a request has counts; groups and extra keys of all are taken together.
+/// The names of front-proxy identity headers. For the username and UID the first header present wins; groups and extras
+/// are merged from all.
 #[derive(Debug, Clone)]
 pub struct IdentityHeaders {
-    /// Have the user's name.
+    /// Headers for the username.
     pub username: Vec<String>,
-    /// Have the user's uid.
+    /// Headers for the UID.
     pub uid: Vec<String>,
-    /// Have one of the user's groups each.
+    /// Headers for groups, one group per value.
     pub group: Vec<String>,
-    /// With these begin the names of headers that have more of the user.
+    /// Prefixes of the headers for extras.
     pub extra_prefix: Vec<String>,
 }
 
@@ -54,7 +55,7 @@ impl IdentityHeaders {
     }
 }
 
-/// Authenticates by `X-Remote-*`, or what these headers are called otherwise.
+/// Front-proxy authentication by `X-Remote-*` or the configured headers.
 pub(super) struct RequestHeader {
     verifier: Verifier,
     names: Vec<String>,
@@ -106,7 +107,7 @@ impl Authenticator for RequestHeader {
     }
 }
 
-/// A name may have any character, as upstream sends it: as UTF-8.
+/// Names may be any UTF-8, as upstream sends them.
 fn text(value: &http::HeaderValue) -> Option<&str> {
     std::str::from_utf8(value.as_bytes()).ok().filter(|text| !text.is_empty())
 }

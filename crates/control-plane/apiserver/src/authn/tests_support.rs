@@ -9,7 +9,7 @@ use jiff::Timestamp;
 
 use crate::objects::Objects;
 
-/// A fresh set of keys, in a directory that is gone when this returns, and the time they were made at.
+/// A fresh PKI and its creation time. Its directory is deleted on return.
 pub(crate) fn pki() -> (isopod_pki::Pki, Timestamp) {
     let directory = tempfile::tempdir().expect("temporary directory");
     let now: Timestamp = "2026-05-01T00:00:00Z".parse().expect("a timestamp");

@@ -18,9 +18,9 @@ use super::{ServiceAccountTokens, extended};
 use crate::layers::{Attributes, Authorizer, Decision, Layers, Objects, VirtualRequest, VirtualResource};
 
 const GROUP: &str = "authentication.k8s.io";
-/// Life of a token when the client names none.
+/// The default token lifetime.
 const DEFAULT_SECONDS: i64 = 3600;
-/// Shortest life a client may ask for.
+/// The minimum lifetime that a client may request.
 const MIN_SECONDS: i64 = 600;
 
 /// Issues tokens.
@@ -28,9 +28,9 @@ pub(super) struct TokenRequest {
     tokens: Arc<ServiceAccountTokens>,
     objects: Arc<dyn Objects>,
     clock: Arc<dyn Clock>,
-    /// Who knows which further audiences a node may ask for.
+    /// Authorizes additional audiences for nodes.
     layers: Layers,
-    /// Whether tokens of pods live on after the time asked for.
+    /// Whether pod tokens are extended beyond the requested lifetime.
     extends: bool,
 }
 
@@ -51,8 +51,8 @@ impl TokenRequest {
         found.ok_or_else(|| Status::not_found("", resource, name))
     }
 
-    /// NodeRestriction: a kubelet gets tokens of the pods on its node alone, and for audiences that their volumes need or
-    /// that it has a right to.
+    /// NodeRestriction: a kubelet gets tokens only for pods on its node, and only for audiences that their volumes need
+    /// or that it is authorized for.
     async fn check_node(&self, request: &VirtualRequest<'_>, object: &Value) -> Result<(), Status> {
         if !request.user.in_group(GROUP_NODES) {
             return Ok(());
@@ -86,7 +86,7 @@ impl TokenRequest {
         Err(refused(format!("{user} is not authorized to request tokens for audience {audience:?}")))
     }
 
-    /// Audiences for which the CSI drivers of a pod's volumes ask for its tokens.
+    /// The audiences in the token requests of the CSI drivers of a pod's volumes.
     async fn audiences_of_drivers(&self, namespace: &str, pod: &Value) -> Result<BTreeSet<String>, Status> {
         let text = |value: &Value, pointer: &str| {
             value.pointer(pointer).and_then(Value::as_str).filter(|t| !t.is_empty()).map(str::to_owned)

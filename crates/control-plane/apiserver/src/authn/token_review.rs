@@ -24,7 +24,7 @@ fn user_value(user: &UserInfo) -> Value {
     value
 }
 
-/// Reviews tokens for others.
+/// The TokenReview endpoint.
 pub(super) struct TokenReview(BearerTokens);
 
 impl TokenReview {
@@ -57,7 +57,7 @@ impl VirtualResource for TokenReview {
             .unwrap_or_default();
         let audiences = if asked.is_empty() { self.0.audiences().to_vec() } else { asked.clone() };
         object["status"] = match self.0.identify(&token, &audiences).await {
-            // Who asks for no audience of ours is not told that the token is good for others.
+            // Do not report a token as valid if it matches none of the requested audiences.
             Ok(Some(Accepted { user, audiences: for_them, .. })) if !for_them.is_empty() => {
                 let mut status = json!({"authenticated": true, "user": user_value(&user)});
                 if !asked.is_empty() {
@@ -68,14 +68,14 @@ impl VirtualResource for TokenReview {
                 status
             }
             Ok(_) => json!({"user": {}}),
-            // The reason is for the log; a reviewer learns that the token is no good.
+            // The caller learns that the token is invalid.
             Err(error) => json!({"user": {}, "error": format!("[invalid bearer token, {error}]")}),
         };
         Ok(object)
     }
 }
 
-/// Tells a client who it is.
+/// The SelfSubjectReview endpoint.
 pub(super) struct SelfSubjectReview;
 
 #[async_trait]

@@ -22,12 +22,12 @@ use crate::body::BoxError;
 use crate::layers::{AuthenticationError, Objects};
 use crate::webhook::{CacheKey, Failure, KubeconfigError, ResponseCache, Reviewer};
 
-/// Longest time for an answer, all attempts together; as upstream.
+/// The timeout across all attempts, as in upstream.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Versions of TokenReview that can be sent.
 pub const VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 
-/// Whom a token stands for and for whom it is, if it is good; or why that is not known.
+/// A valid token's user and audiences; `None` for an invalid token.
 type ReviewResult = Result<Option<(UserInfo, Vec<String>)>, Arc<ReviewError>>;
 
 /// Why a TokenReview gave no verdict.
@@ -46,13 +46,13 @@ enum ReviewError {
     Task(tokio::task::JoinError),
 }
 
-/// A webhook that knows tokens.
+/// The token authentication webhook.
 pub struct TokenWebhook {
     reviewer: Reviewer,
     version: String,
     age_max: Duration,
     known: ResponseCache<Option<(UserInfo, Vec<String>)>>,
-    /// Tokens that are being asked about.
+    /// Reviews in flight.
     asked: Mutex<HashMap<CacheKey, Shared<BoxFuture<'static, ReviewResult>>>>,
 }
 
@@ -63,10 +63,11 @@ impl std::fmt::Debug for TokenWebhook {
 }
 
 impl TokenWebhook {
-    /// The webhook that a kubeconfig names, which is sent one of [`VERSIONS`]. Its answers count for `age_max`; zero: once.
+    /// Creates the client from a kubeconfig. `version` is one of [`VERSIONS`]. Responses are cached for `age_max`; zero
+    /// disables the cache.
     ///
     /// # Errors
-    /// Why it cannot be asked.
+    /// If the kubeconfig is unusable.
     pub fn new(
         kubeconfig: &Path,
         version: &str,
@@ -81,8 +82,8 @@ impl TokenWebhook {
         }))
     }
 
-    /// Whom a token stands for, and for which of `audiences` it is. `ours` are those of this server, for which a token is
-    /// that the webhook knows without naming any.
+    /// Returns a token's user and which of `audiences` it is valid for. If the webhook names no audiences, the token is
+    /// valid for `ours`, those of the API server.
     pub(super) async fn identify(
         self: &Arc<Self>,
         token: &str,
@@ -105,7 +106,7 @@ impl TokenWebhook {
         Ok((!is_for_others).then_some(Accepted { user, audiences: good, overdue_seconds: None }))
     }
 
-    /// Asks, or waits with whoever does.
+    /// Starts a review, or joins the one in flight.
     fn answer(
         self: &Arc<Self>,
         key: CacheKey,
@@ -123,7 +124,7 @@ impl TokenWebhook {
             review["spec"]["audiences"] = json!(audiences);
         }
         let (webhook, objects) = (Arc::clone(self), Arc::clone(objects));
-        // A task of its own: those who wait are not to suffer when the first one goes away.
+        // A separate task, so that cancelling the first request does not affect the others.
         let answer = tokio::spawn(async move {
             let end = Instant::now() + TIMEOUT;
             let status = webhook.reviewer.status(&*objects, &review, end, |_, _| {}).await;
@@ -144,7 +145,7 @@ impl TokenWebhook {
     }
 }
 
-/// What a status says.
+/// Interprets the status of a TokenReview.
 fn read(status: TokenReviewStatus) -> ReviewResult {
     if status.authenticated != Some(true) {
         return match status.error.filter(|error| !error.is_empty()) {
@@ -159,7 +160,7 @@ fn read(status: TokenReviewStatus) -> ReviewResult {
         groups: found.groups.unwrap_or_default(),
         extra: found.extra.unwrap_or_default().into_iter().collect(),
     };
-    // Nobody is somebody without a name.
+    // An authenticated user must have a name.
     if user.name.is_empty() {
         return Err(ReviewError::NoUsername.into());
     }

@@ -18,9 +18,9 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use super::foreign_page;
 use crate::layers::{Authenticated, AuthenticationError, Authenticator, PeerCertificates};
 
-/// Seconds a verified chain is taken for verified; it bounds how late its expiry is noticed.
+/// How long a verified chain is cached; this bounds how late its expiry is noticed.
 const REMEMBERED_SECONDS: i64 = 60;
-/// Chains remembered; when there are more, all are forgotten.
+/// Maximum number of cached chains; beyond it the cache is cleared.
 const REMEMBERED_MAX: usize = 4096;
 
 /// Verifies certificate chains against one CA bundle and caches the results.
@@ -30,10 +30,10 @@ pub(super) struct Verifier {
     verified: Mutex<Verified>,
 }
 
-/// Subjects by digest of their chain, with the time until which they are taken for verified.
+/// Verified subjects by chain digest, with the expiry of the cache entry.
 type Verified = HashMap<[u8; 32], (Arc<Subject>, i64)>;
 
-/// Whom a certificate names.
+/// The subject of a certificate.
 pub(super) struct Subject {
     pub(super) common_name: String,
     organizations: Vec<String>,
@@ -41,11 +41,11 @@ pub(super) struct Subject {
     fingerprint: String,
 }
 
-/// What says by which credentials a user was named, and how that of a certificate begins.
+/// The extra key for the credential ID, and the prefix of a certificate's ID.
 pub(super) const CREDENTIAL: &str = "authentication.kubernetes.io/credential-id";
 const FINGERPRINT: &str = "X509SHA256=";
 
-/// Where a certificate may carry the user's uid (upstream's own object identifier).
+/// Upstream's OID for the user's UID in a certificate.
 const UID_OID: &str = "1.3.6.1.4.1.57683.2";
 
 impl Verifier {
@@ -53,7 +53,7 @@ impl Verifier {
         Ok(Self { trust: ClientTrust::new(ca_pem)?, clock, verified: Mutex::default() })
     }
 
-    /// The subject of a chain that leads to a trusted authority.
+    /// Returns the subject if the chain leads to a trusted CA.
     pub(super) fn verify(
         &self,
         chain: &[CertificateDer<'static>],
@@ -97,13 +97,13 @@ fn subject_of(chain: &[CertificateDer<'static>]) -> Result<(Subject, i64), Authe
     Ok((subject, certificate.validity().not_after.timestamp()))
 }
 
-/// Until when the certificate that was shown is good, in seconds since 1970.
+/// The expiry of the client certificate, in Unix seconds.
 pub(crate) fn end(peer: &PeerCertificates) -> Option<i64> {
     let (_, certificate) = X509Certificate::from_der(peer.0.first()?).ok()?;
     Some(certificate.validity().not_after.timestamp())
 }
 
-/// Whether a certificate has named the user, and not something that was made for one.
+/// Whether the user was authenticated by a certificate, and not by a token derived from one.
 pub(crate) fn has_named(user: &UserInfo) -> bool {
     let credentials = user.extra.get(CREDENTIAL);
     credentials.is_some_and(|all| all.iter().any(|credential| credential.starts_with(FINGERPRINT)))

@@ -12,7 +12,7 @@ pub(crate) fn attributes(ctx: &Ctx) -> Attributes {
     let info = &ctx.info;
     let selects = matches!(info.verb, Verb::List | Verb::Watch | Verb::DeleteCollection);
     let selector = |name: &str| if selects { ctx.query.get(name).to_owned() } else { String::new() };
-    // A GET that upgrades runs commands as much as a POST does, also by way of a node's proxy.
+    // An upgrading GET can run commands just as a POST can, including through `nodes/proxy`.
     let connects = matches!(info.subresource.as_str(), "exec" | "attach" | "portforward")
         || info.resource == "nodes" && info.subresource == "proxy" && runs_commands(&info.split_rest().1);
     Attributes {
@@ -30,11 +30,11 @@ pub(crate) fn attributes(ctx: &Ctx) -> Attributes {
     }
 }
 
-/// Whether what follows `nodes/NAME/proxy` leads to where the kubelet runs commands in containers.
+/// Whether the path after `nodes/NAME/proxy` is a kubelet endpoint that runs commands in containers.
 fn runs_commands(rest: &str) -> bool {
     let decoded = rest.replace("%2f", "/").replace("%2F", "/");
     let first = decoded.split('/').find(|s| !s.is_empty() && *s != ".").unwrap_or_default();
-    // Anything encoded in the first segment may become one of them on the other side.
+    // The kubelet may decode an escaped first segment into one of these.
     first.contains('%')
         || decoded.split('/').any(|s| s == "..")
         || ["exec", "attach", "portforward", "run", "cri"].contains(&first.to_ascii_lowercase().as_str())

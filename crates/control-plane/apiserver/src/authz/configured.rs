@@ -22,26 +22,26 @@ use crate::reload::{Reloads, WatchedFile};
 
 static RELOADS: LazyLock<Reloads> = LazyLock::new(|| Reloads::new("authorization"));
 
-/// Why a configuration cannot be followed.
+/// An invalid authorization configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// It cannot be read.
+    /// It cannot be parsed.
     #[error(transparent)]
     Form(#[from] yaml::Error),
-    /// It is another document.
+    /// It has another kind or version.
     #[error(
         "it is of kind {0:?} and version {1:?}, not an AuthorizationConfiguration of apiserver.config.k8s.io/v1"
     )]
     Kind(String, String),
-    /// Fields have faults; the text is upstream's.
+    /// Field validation failed; the text is upstream's.
     #[error("{0}")]
     Fields(String),
-    /// A changed file lacks what the first one had.
+    /// A reloaded file drops a built-in authorizer.
     #[error("missing required types: {0:?}")]
     Missing(Vec<&'static str>),
 }
 
-/// An authoriser that is built in.
+/// A built-in authorizer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Kind {
     Node,
@@ -59,13 +59,13 @@ impl Kind {
     }
 }
 
-/// One authoriser.
+/// One authorizer in the chain.
 pub(super) enum Entry {
     Builtin(Kind),
     Webhook(Box<Webhook>),
 }
 
-/// The authorisers of a configuration, in its order.
+/// The configured authorizers, in order.
 pub struct Configuration {
     current: ArcSwap<Vec<Entry>>,
     file: Option<WatchedFile>,
@@ -90,25 +90,25 @@ impl std::fmt::Debug for Configuration {
 }
 
 impl Configuration {
-    /// One that does not change.
+    /// Creates a static configuration.
     ///
     /// # Errors
-    /// When it has a fault.
+    /// If it is invalid.
     pub fn new(configuration: &Value) -> Result<Configuration, Error> {
         let entries = settings::authorizers(configuration.to_string().as_bytes())?;
         Ok(Configuration { current: ArcSwap::from_pointee(entries), file: None })
     }
 
-    /// That of a file, which may change.
+    /// Creates a configuration that is reloaded when `file` changes.
     ///
     /// # Errors
-    /// When it has a fault.
+    /// If it is invalid.
     pub fn from_file(file: &Path, content: &[u8]) -> Result<Configuration, Error> {
         let entries = settings::authorizers(content)?;
         Ok(Configuration { current: ArcSwap::from_pointee(entries), file: Some(WatchedFile::new(file)) })
     }
 
-    /// Takes up the file as it is now, if it was not looked at of late.
+    /// Reloads the file if a check is due and it has changed.
     fn refresh(&self, now: Instant) {
         let Some(file) = &self.file else { return };
         let Some(content) = file.changed(now) else { return };
@@ -125,7 +125,7 @@ impl Configuration {
         }
     }
 
-    /// Whether roles count, and whether webhooks do.
+    /// Whether the chain includes RBAC, and whether it includes a webhook.
     pub(super) fn counts(&self) -> (bool, bool) {
         let entries = self.current.load();
         let is_webhook = |entry: &Entry| matches!(entry, Entry::Webhook(_));
@@ -133,7 +133,7 @@ impl Configuration {
     }
 }
 
-/// Asks the authorisers of a configuration.
+/// Runs the configured authorizers in order.
 pub(super) struct AuthorizerChain {
     pub(super) configuration: Arc<Configuration>,
     pub(super) node: Node,

@@ -5,7 +5,7 @@ use isopod_api::identity::{GROUP_MASTERS, UserInfo};
 
 use crate::layers::{Attributes, Authorizer, Decision};
 
-/// The first authoriser.
+/// Allows everything for `system:masters`; first in the chain.
 pub(super) struct Masters;
 
 #[async_trait]

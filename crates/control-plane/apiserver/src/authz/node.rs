@@ -19,7 +19,7 @@ use super::rbac::request;
 use crate::layers::{Attributes, Authorizer, Decision, Objects};
 use crate::tunnel;
 
-/// Decides for kubelets.
+/// The Node authorizer.
 pub(super) struct Node {
     objects: Arc<dyn Objects>,
     graph: RwLock<NodeGraph>,
@@ -35,7 +35,7 @@ impl Node {
         authorize(&self.graph.read(), &self.rules, node, request).map_err(|denial| denial.to_string())
     }
 
-    /// Reads what the graph lacks for this request. Says whether there is anything to read.
+    /// Refreshes the part of the graph that this request needs. Returns false if the graph is irrelevant to it.
     async fn refresh(&self, request: &Request<'_>) -> Result<bool, Status> {
         match (request.group, request.resource) {
             ("", "persistentvolumes") => {

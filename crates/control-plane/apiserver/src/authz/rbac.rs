@@ -21,17 +21,17 @@ const RESOURCES: [&str; 4] = ["clusterroles", "roles", "clusterrolebindings", "r
 /// Namespace, name → resource version.
 type ResourceVersions = HashMap<(String, String), String>;
 
-/// Decides by roles and bindings.
+/// The RBAC authorizer.
 pub struct Rbac {
     objects: Arc<dyn Objects>,
     index: RwLock<RbacIndex>,
     revisions: [AtomicI64; 4],
-    /// What is in the index; locked while it is brought up to date, so that one request does so for all that wait.
+    /// The versions of the indexed objects. Locked during a refresh, so that concurrent requests refresh only once.
     known: tokio::sync::Mutex<[ResourceVersions; 4]>,
 }
 
 impl Rbac {
-    /// Decides by what `objects` reads.
+    /// Creates an authorizer that reads roles and bindings from `objects`.
     pub fn new(objects: Arc<dyn Objects>) -> Self {
         Self {
             objects,
@@ -41,7 +41,7 @@ impl Rbac {
         }
     }
 
-    /// All rules that apply to `user` in `namespace`, and references to roles that are not there.
+    /// All rules that apply to `user` in `namespace`, and the references to missing roles.
     pub async fn rules_for(
         &self,
         user: &UserInfo,
@@ -108,7 +108,7 @@ fn set(index: &mut RbacIndex, which: usize, (namespace, name): &(String, String)
     }
 }
 
-/// The same question, for the pure rules.
+/// Borrows the attributes in the form that the core's rules take.
 pub(super) fn request(attributes: &Attributes) -> Request<'_> {
     Request {
         verb: attributes.verb.as_str(),

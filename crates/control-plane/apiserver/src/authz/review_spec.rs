@@ -9,7 +9,7 @@ use isopod_api::{Value, json};
 
 use crate::layers::Attributes;
 
-/// The spec with every field of the user and of what he does, which is what conditions see.
+/// The SubjectAccessReview spec with all fields present, as `matchConditions` see it.
 pub(super) fn spec(user: &UserInfo, attributes: &Attributes) -> Value {
     let mut spec = json!({"user": user.name, "uid": user.uid, "groups": user.groups, "extra": user.extra});
     let a = attributes;

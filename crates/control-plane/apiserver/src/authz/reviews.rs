@@ -14,14 +14,14 @@ use crate::layers::{Attributes, Authorizer, Decision, Layers, VirtualRequest, Vi
 
 const GROUP: &str = "authorization.k8s.io";
 
-/// Whose rights are asked about.
+/// Whose access a review checks.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ReviewScope {
-    /// Somebody's, named in the review.
+    /// SubjectAccessReview: the user named in the review.
     Subject,
-    /// Somebody's, in the namespace of the review alone.
+    /// LocalSubjectAccessReview: the same, restricted to the review's namespace.
     Local,
-    /// The client's own.
+    /// SelfSubjectAccessReview: the client.
     Own,
 }
 
@@ -144,8 +144,8 @@ fn attributes_of(spec: &Value) -> Attributes {
     Attributes { verb: text("verb").as_str().into(), path: text("path"), ..Attributes::default() }
 }
 
-/// A field selector given as requirements, in the form it has in a query. One that cannot be expressed is left out,
-/// which asks about more.
+/// Converts field selector requirements to query syntax. Those that cannot be expressed are dropped, which only widens
+/// the access checked.
 fn requirements(asked: &Value, field: &str) -> Option<String> {
     let list = asked.get(field)?.get("requirements")?.as_array()?;
     let text = |requirement: &Value| {
@@ -161,7 +161,8 @@ fn requirements(asked: &Value, field: &str) -> Option<String> {
     Some(list.iter().filter_map(text).collect::<Vec<_>>().join(","))
 }
 
-/// A label selector given as requirements, likewise. One that cannot be expressed is left out, which asks about more.
+/// Converts label selector requirements to query syntax. Those that cannot be expressed are dropped, which only widens
+/// the access checked.
 fn label_requirements(asked: &Value) -> Option<String> {
     let list = asked.get("labelSelector")?.get("requirements")?.as_array()?;
     let read = |requirement| LabelSelector::from_value(&json!({"matchExpressions": [requirement]})).ok();

@@ -56,7 +56,7 @@ impl VirtualResource for SelfSubjectRulesReview {
         let (paths, resources): (Vec<Rule>, Vec<Rule>) =
             rules.into_iter().partition(|rule| !rule.non_resource_urls.is_empty());
         let on_paths = |rule: &Rule| json!({"verbs": rule.verbs, "nonResourceURLs": rule.non_resource_urls});
-        // Kubelets also have rights that no role names.
+        // Kubelets also have permissions that come from no role.
         let incomplete = request.user.node_name().is_some() || !missing.is_empty();
         object["status"] = json!({
             "resourceRules": resources,

@@ -16,7 +16,7 @@ use crate::webhook::{ResponseCache, Reviewer, told};
 const VERSIONS: [&str; 3] = ["v1", "v1beta1", "v1alpha1"];
 /// Versions of SubjectAccessReview that can be sent.
 const REVIEWS: [&str; 2] = ["v1", "v1beta1"];
-/// Most conditions of a webhook.
+/// Maximum number of `matchConditions` per webhook.
 const CONDITIONS_MAX: usize = 64;
 const TIMEOUT_MAX: Duration = Duration::from_secs(30);
 
@@ -69,7 +69,7 @@ struct Expression {
     expression: String,
 }
 
-/// The authorisers of a configuration, in its order.
+/// The configured authorizers, in order.
 pub(super) fn authorizers(content: &[u8]) -> Result<Vec<Entry>, Error> {
     let document: Document = yaml::from_slice(content)?;
     let version = document.api_version.strip_prefix("apiserver.config.k8s.io/");
@@ -141,10 +141,10 @@ fn name<'n>(name: &'n str, path: &Path, seen: &mut HashSet<&'n str>, faults: &mu
     }
 }
 
-/// A time, or what stands for none.
+/// Parses a duration, or returns the default.
 fn time(text: Option<&str>, default: Duration, path: &Path, faults: &mut ErrorList) -> Duration {
     match text {
-        // As upstream, zero is none.
+        // As in upstream, zero means unset.
         None | Some("" | "0" | "0s") => default,
         Some(text) => duration::parse(text).unwrap_or_else(|why| {
             faults.push(Fault::invalid(path, text, why.to_string()));

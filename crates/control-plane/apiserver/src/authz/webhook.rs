@@ -46,11 +46,11 @@ pub(super) struct Webhook {
     pub(super) reviewer: Reviewer,
     /// Version of the review.
     pub(super) version: String,
-    /// How long a permission counts.
+    /// The cache TTL for allowed requests.
     pub(super) allowed_age_max: Duration,
-    /// How long another answer counts.
+    /// The cache TTL for other decisions.
     pub(super) other_age_max: Duration,
-    /// Whether its failure is a refusal. Otherwise those after it decide.
+    /// Whether `failurePolicy` is `Deny`. Otherwise later authorizers decide.
     pub(super) denies_by_failure: bool,
     pub(super) conditions: Vec<Condition>,
     pub(super) known: ResponseCache<Decision>,
@@ -66,7 +66,7 @@ fn result(failure: Option<&Failure>) -> &'static str {
 
 impl Webhook {
     fn failed(&self) -> Decision {
-        // Why is for the log: the client is not told where the webhook is.
+        // The cause is only logged, so that clients do not learn the webhook's address.
         if self.denies_by_failure {
             Decision::Deny(String::new())
         } else {

@@ -14,11 +14,11 @@ use tokio_util::sync::CancellationToken;
 use crate::registry::Registry;
 use crate::registry::storage::get_kv;
 
-/// Time between compactions, and least age of what goes.
+/// The compaction interval, and the minimum age of compacted revisions.
 const INTERVAL: Duration = Duration::from_secs(300);
 const KEY: &str = "compact_rev_key";
 
-/// What the last turn saw.
+/// What the previous round observed.
 #[derive(Default)]
 struct CompactionMark {
     /// Version of the key.

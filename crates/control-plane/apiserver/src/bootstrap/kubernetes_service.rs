@@ -15,14 +15,14 @@ use crate::objects::Objects;
 use crate::registry::storage::store_error;
 use crate::services::addresses::first_address;
 
-/// Life of a server's key after its last sign of life (upstream's 15 s).
+/// The TTL of a server's lease key (upstream's 15 s).
 const LEASE_SECONDS: i64 = 15;
-/// Time between two signs of life.
+/// The lease renewal interval.
 const INTERVAL: Duration = Duration::from_secs(5);
 const NAME: &str = "kubernetes";
 const NAMESPACE: &str = "default";
 
-/// Makes the ServiceCIDR and the Service.
+/// Creates the ServiceCIDR and the Service.
 pub(super) async fn create(tools: &Tools) -> Result<(), Status> {
     let cidrs: Vec<String> = tools.config.service_cidrs.iter().map(ToString::to_string).collect();
     let cidrs = json!(cidrs);
@@ -50,14 +50,14 @@ pub(super) async fn create(tools: &Tools) -> Result<(), Status> {
             "ipFamilyPolicy": "SingleStack",
             "ports": [{"name": "https", "port": 443, "protocol": "TCP", "targetPort": tools.config.advertise_port}]},
     });
-    // The address may be reserved by a start that ended before the Service was stored.
+    // An earlier start may have reserved the address and stopped before storing the Service.
     if tools.objects.get_latest("", "services", NAMESPACE, NAME).await?.is_none() {
         tools.allocator.release(&ip, NAMESPACE, NAME).await;
     }
     tools.objects.ensure("", "services", NAMESPACE, service).await
 }
 
-/// Whether a server was given a second range for a cluster that has one.
+/// Whether the configuration adds a second Service CIDR to a single-stack cluster.
 fn gains_a_family(stored: &Value, configured: &Value) -> bool {
     match (stored.as_array().map(Vec::as_slice), configured.as_array().map(Vec::as_slice)) {
         (Some([one]), Some([first, _])) => one == first,
@@ -65,7 +65,7 @@ fn gains_a_family(stored: &Value, configured: &Value) -> bool {
     }
 }
 
-/// Keeps the Endpoints up to date until the server stops, then leaves them.
+/// Reconciles the Endpoints until shutdown, then removes this server from them.
 pub(super) async fn keep(tools: Tools) {
     let mut lease = 0;
     loop {
@@ -132,7 +132,7 @@ async fn reconcile(tools: &Tools, ips: &BTreeSet<String>) -> Result<(), Status> 
     bring(&*tools.objects, "discovery.k8s.io", "endpointslices", slice, &["endpoints", "ports"]).await
 }
 
-/// Creates an object or brings the named fields of the existing one to what they should be.
+/// Creates an object, or reconciles the named fields of the existing one.
 async fn bring(
     objects: &dyn Objects,
     group: &str,

@@ -27,13 +27,13 @@ use crate::store_space::is_insufficient_storage;
 /// Namespaces that exist in every cluster.
 const NAMESPACES: &[&str] = &["default", "kube-system", "kube-public", "kube-node-lease"];
 
-/// Says since when the use of tokens in Secrets is noted.
+/// The ConfigMap that records when legacy token tracking began.
 const TOKEN_TRACKING: &str = "kube-apiserver-legacy-service-account-token-tracking";
 
 /// Time between attempts to write the built-in objects to a full store.
 const RETRY: Duration = Duration::from_secs(5);
 
-/// What this work needs of the server.
+/// The parts of the server that bootstrapping needs.
 #[derive(Clone)]
 pub(crate) struct Tools {
     pub(crate) config: Arc<Config>,
@@ -45,7 +45,7 @@ pub(crate) struct Tools {
     pub(crate) shutdown: CancellationToken,
 }
 
-/// Creates and reconciles the built-in objects; then goes on beside the requests until the server stops.
+/// Creates and reconciles the built-in objects, then starts the background tasks that run until shutdown.
 pub(crate) async fn run(tools: Tools) -> Result<(), Status> {
     let Tools { clock, registry, objects, allocator, flow, shutdown, .. } = tools.clone();
     if let Err(status) = ensure(&tools).await {
@@ -87,7 +87,7 @@ async fn ensure(tools: &Tools) -> Result<(), Status> {
     for name in NAMESPACES {
         objects.ensure("", "namespaces", "", json!({"metadata": {"name": name}})).await?;
     }
-    // Upstream's controller that removes tokens that nobody uses asks since when their use is noted.
+    // Upstream's legacy token cleaner needs to know when tracking began.
     let since = clock.now().strftime("%Y-%m-%d").to_string();
     let tracking = json!({"metadata": {"name": TOKEN_TRACKING}, "data": {"since": since}});
     objects.ensure("", "configmaps", "kube-system", tracking).await?;

@@ -14,9 +14,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::objects::Objects;
 
-/// Writes under way at once, so that they share the store's syncs.
+/// Concurrent writes, which lets them share the store's fsyncs.
 const CONCURRENT_MAX: usize = 32;
-/// How often it is looked whether a ClusterRole has changed: one comparison of two numbers.
+/// How often to poll for ClusterRole changes; a poll only compares two revisions.
 const AGGREGATION_INTERVAL: Duration = Duration::from_secs(1);
 
 fn text<'a>(object: &'a Value, field: &str) -> &'a str {
@@ -81,7 +81,7 @@ async fn reconcile_one(
     objects.update(GROUP, resource, &namespace, &name, &mut change).await.map(|_| ())
 }
 
-/// Sums up aggregated roles whenever a ClusterRole has changed, until the server stops.
+/// Recomputes aggregated ClusterRoles whenever a ClusterRole changes, until shutdown.
 pub(super) async fn keep_aggregated(objects: Arc<dyn Objects>, shutdown: CancellationToken) {
     let mut done = -1;
     loop {

@@ -7,7 +7,7 @@ const RING_BYTES_HARD_MAX: usize = 4 * limits::EVENT_RING_BYTES_MAX;
 /// Weight of a watcher's queue beyond which the watcher is dropped: dozens of the largest updates.
 const QUEUE_BYTES_MAX: usize = 128 << 20;
 
-/// Whether a ring of so many events and bytes must drop its oldest.
+/// Whether a ring of this size must drop its oldest event.
 pub(super) fn ring_overflows(events: usize, bytes: usize) -> bool {
     events > limits::EVENT_RING_MAX
         || (events > limits::EVENT_RING_MIN && bytes > limits::EVENT_RING_BYTES_MAX)
@@ -23,7 +23,7 @@ pub(super) struct QueueWeight {
 }
 
 impl QueueWeight {
-    /// Counts an event that goes behind `queued` others; false if the queue gets too heavy.
+    /// Accounts for an event that follows `queued` others; false if the queue exceeds its weight limit.
     pub(super) fn add(&mut self, queued: usize, weight: usize) -> bool {
         self.bytes = self.bytes.min(queued * self.heaviest) + weight;
         self.heaviest = if queued == 0 { weight } else { self.heaviest.max(weight) };

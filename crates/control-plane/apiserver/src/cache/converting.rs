@@ -15,7 +15,7 @@ use super::entry::Prepared;
 use super::resource::{Cache, Decoded, Raw, Read, State};
 use crate::limits;
 
-/// Changes that wait, in their order.
+/// A bounded FIFO queue of changes.
 #[derive(Debug, Default)]
 pub(super) struct PendingChanges {
     changes: VecDeque<Raw>,
@@ -27,7 +27,7 @@ fn weight(raw: &Raw) -> usize {
 }
 
 impl PendingChanges {
-    /// Puts a change behind the others; false if they are too many or too large now.
+    /// Appends a change; false if the queue then exceeds its count or size limit.
     pub(super) fn push(&mut self, raw: Raw) -> bool {
         self.bytes += weight(&raw);
         self.changes.push_back(raw);
@@ -49,7 +49,7 @@ impl PendingChanges {
         self.changes.is_empty()
     }
 
-    /// The first ones, as many as are converted at a time.
+    /// The next batch to convert.
     fn next_pass(&self) -> Vec<Raw> {
         let mut bytes = 0;
         let fits = self.changes.iter().take_while(|raw| {
@@ -72,7 +72,7 @@ impl Cache {
         self.entries(&raws).await
     }
 
-    /// What changes leave behind, in order; nothing for a delete.
+    /// The resulting entry of each change, in order; `None` for a delete.
     async fn entries(&self, raws: &[Raw]) -> Result<Vec<Decoded>, Status> {
         let mut entries = Vec::with_capacity(raws.len());
         let (mut places, mut foreign): (Vec<usize>, Vec<Value>) = Default::default();
@@ -97,7 +97,7 @@ impl Cache {
         Ok(entries)
     }
 
-    /// Puts a change behind those that wait for the webhook.
+    /// Queues a change for the webhook.
     pub(super) fn wait_for_webhook(self: &Arc<Self>, state: &mut State, raw: Raw) {
         let is_first = state.unconverted.is_empty();
         if !state.unconverted.push(raw) {
@@ -117,7 +117,7 @@ impl Cache {
         self.settled.notify_waiters();
     }
 
-    /// Takes the changes that wait, until there are none.
+    /// Converts queued changes until none are left.
     async fn convert_waiting(self: Arc<Self>, era: u64) {
         loop {
             let waiting: Vec<Raw> = {
@@ -153,12 +153,12 @@ impl Cache {
         }
     }
 
-    /// Revision up to which this cache has every change, if the feed has come to `progress`.
+    /// The revision up to which this cache is complete, given the feed's `progress`.
     pub fn reached(&self, progress: i64) -> i64 {
         self.state.lock().reached(progress)
     }
 
-    /// Waits until no change up to a revision waits for the webhook any more.
+    /// Waits until all changes up to a revision have been converted.
     pub async fn settle(&self, revision: i64) {
         loop {
             let mut settled = std::pin::pin!(self.settled.notified());

@@ -15,13 +15,13 @@ use crate::registry::Form;
 #[derive(Debug, Clone)]
 pub struct Template {
     bytes: Bytes,
-    /// Where `"resourceVersion":"N"` belongs: right behind `"metadata":{`.
+    /// The offset at which `"resourceVersion":"N"` is inserted: directly after `"metadata":{`.
     revision_at: usize,
     /// Length of `{"kind":…,"apiVersion":…,`, which items of a list leave out.
     head: usize,
 }
 
-/// Room for most objects. A template lasts no longer than its write.
+/// An initial capacity that fits most objects. A template lives only as long as its write.
 const BYTES_USUAL: usize = 4096;
 
 const REVISION_KEY: &[u8] = b"\"resourceVersion\":\"";
@@ -80,7 +80,7 @@ fn write_pair(out: &mut Vec<u8>, key: &str, value: &Value) {
     value.write(out);
 }
 
-/// Ready-to-send JSON of an object that knows where its resourceVersion stands.
+/// The pre-encoded JSON of an object, with the position of its resourceVersion.
 #[derive(Debug, Clone)]
 pub struct Json {
     bytes: Bytes,
@@ -100,7 +100,7 @@ impl Json {
         Value::from_json(&self.bytes).expect("the cache serialised this itself")
     }
 
-    /// The fields that an item of a list has, which are all but kind and apiVersion, and the brace that ends them.
+    /// The JSON after kind and apiVersion, which list items omit, including the closing brace.
     pub fn untyped(&self) -> &[u8] {
         &self.bytes[self.head..]
     }
@@ -127,7 +127,7 @@ pub struct Entry {
     pub labels: Map,
     /// Values of the form's selectable fields, in its order.
     fields: Box<[Text]>,
-    /// Its message in protobuf, once somebody has asked for it.
+    /// The protobuf encoding, computed on first use.
     proto: OnceLock<Box<[u8]>>,
 }
 
@@ -146,7 +146,7 @@ pub struct Prepared {
 }
 
 impl Prepared {
-    /// Serialises an object and takes out what selectors ask for.
+    /// Serializes an object and extracts its labels and selectable fields.
     pub fn new(object: &Value, form: &Form) -> Prepared {
         let labels = object["metadata"]["labels"].as_object().cloned().unwrap_or_default();
         Prepared { template: Template::new(object), labels, fields: form.selected(object) }
@@ -159,7 +159,7 @@ impl Prepared {
         Entry { key: key.into(), revision, json, labels, fields, proto: OnceLock::new() }
     }
 
-    /// The JSON that waits for a revision.
+    /// The JSON without a resourceVersion.
     pub fn template(&self) -> Template {
         self.template.clone()
     }
@@ -200,7 +200,7 @@ pub struct Event {
     pub now: Option<Arc<Entry>>,
     /// The object before; `None` if it is new.
     pub before: Option<Arc<Entry>>,
-    /// JSON of `before` at the revision of its disappearance, made once.
+    /// The JSON of `before` with this event's revision, computed on first use.
     gone: OnceLock<Bytes>,
 }
 

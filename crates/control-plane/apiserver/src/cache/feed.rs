@@ -17,14 +17,14 @@ use super::newest::RevisionFetcher;
 use super::resource::{Cache, Raw};
 use crate::limits;
 
-/// Shortest and longest pause before the watch on the store is tried again.
+/// The initial and maximum backoff for restarting the store watch.
 const RETRY_MIN: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(5);
-/// How long a reader waits before it asks the store for progress: by then an event in this process would
-/// have come, and what is missing is a change outside our keys.
+/// How long a reader waits before requesting a progress notification. By then any event would have arrived, so the
+/// missing revision is a change outside the prefix.
 const PROGRESS_AFTER: Duration = Duration::from_millis(20);
 
-/// The feed and what it has reached.
+/// The store watch and its progress.
 pub struct Feed {
     store: Arc<dyn Store>,
     newest: RevisionFetcher,
@@ -60,8 +60,8 @@ impl Feed {
         caches.insert(at, cache);
     }
 
-    /// Puts caches in the place of others, which end unless they are among the new ones. No change arrives while `switch`
-    /// leads readers from one to the other, so that no cache misses any.
+    /// Replaces caches, and closes the old ones that are not among the new. No change is delivered while `switch`
+    /// redirects readers, so no cache misses any.
     pub fn exchange(&self, old: &[Arc<Cache>], new: &[Arc<Cache>], switch: impl FnOnce()) {
         let is_in =
             |caches: &[Arc<Cache>], one: &Arc<Cache>| caches.iter().any(|cache| Arc::ptr_eq(cache, one));
@@ -87,7 +87,7 @@ impl Feed {
         *self.progress.borrow()
     }
 
-    /// Told of every step of the progress.
+    /// Notifies of every change of the progress.
     pub fn subscribe(&self) -> watch::Receiver<i64> {
         self.progress.subscribe()
     }
@@ -152,7 +152,7 @@ impl Feed {
         let mut request = WatchCreateRequest::prefix(self.prefix.clone(), from + 1);
         request.progress_notify = true;
         let mut events = self.store.watch(request).await?;
-        // A cache filled before this watch stood may have missed what came in between.
+        // A cache filled before this watch was established may have missed changes.
         for cache in self.caches() {
             cache.reset();
         }
@@ -178,8 +178,8 @@ impl Feed {
         for event in response.events {
             let Some(kv) = event.kv else { continue };
             newest = newest.max(kv.mod_revision);
-            // The last cache whose prefix is not greater than the key is the only one it can belong to, but for others with
-            // the same prefix: versions of a kind that a webhook converts.
+            // A key can only belong to the last cache whose prefix is not greater than it, and to caches with the same
+            // prefix, which are versions of a webhook-converted kind.
             let after = caches.partition_point(|c| c.spec.prefix.as_bytes() <= &kv.key[..]);
             let Some(last) = after.checked_sub(1).map(|i| &caches[i]) else { continue };
             let Some(key) = last.suffix(&kv.key) else { continue };

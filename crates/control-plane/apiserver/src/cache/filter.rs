@@ -7,7 +7,7 @@ use isopod_api::selector::{FieldSelector, LabelSelector};
 use super::entry::{Entry, Event};
 use crate::registry::Form;
 
-/// The narrowest set a watch can be filed under, so that a change wakes only those it may concern.
+/// The narrowest index bucket for a watch, so that a change wakes only watchers that it may match.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Scope {
     /// Every object.
@@ -20,7 +20,7 @@ pub enum Scope {
     Index(String),
 }
 
-/// Field by whose value watches are filed, per kind: upstream's index triggers.
+/// The field by which a kind's watches are indexed, like upstream's index triggers.
 pub fn indexed_field(group: &str, kind: &str) -> Option<&'static str> {
     (group.is_empty() && kind == "Pod").then_some("spec.nodeName")
 }
@@ -36,14 +36,14 @@ pub struct Filter {
     pub fields: FieldSelector,
 }
 
-/// What a change is to a watcher with a filter.
+/// The type of an event under a watcher's filter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change {
-    /// The object came into view.
+    /// The object started to match.
     Added,
-    /// The object changed in view.
+    /// The object changed and still matches.
     Modified,
-    /// The object went out of view.
+    /// The object was deleted or stopped matching.
     Deleted,
 }
 
@@ -73,7 +73,7 @@ impl Filter {
         self.labels.is_everything() && self.fields.is_everything()
     }
 
-    /// Start of the keys that can match.
+    /// The prefix of the keys that can match.
     pub fn key_prefix(&self) -> String {
         if self.namespace.is_empty() { String::new() } else { format!("{}/", self.namespace) }
     }
@@ -88,7 +88,7 @@ impl Filter {
         }
     }
 
-    /// Where a watch with this filter is filed.
+    /// The index bucket for a watch with this filter.
     pub fn scope(&self, namespaced: bool, index: Option<&str>) -> Scope {
         if let Some(key) = self.exact_key(namespaced) {
             return Scope::Object(key);
@@ -106,7 +106,7 @@ impl Filter {
             && (self.fields.is_everything() || self.fields.matches(|f| Cow::Borrowed(entry.field(form, f))))
     }
 
-    /// What a change is under this filter; `None` if it concerns nothing in view.
+    /// The type of an event under this filter; `None` if the object matches neither before nor after.
     pub fn change(&self, event: &Event, form: &Form) -> Option<Change> {
         let seen = |e: &Option<std::sync::Arc<Entry>>| e.as_ref().is_some_and(|e| self.matches(e, form));
         match (seen(&event.before), seen(&event.now)) {

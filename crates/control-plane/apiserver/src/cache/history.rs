@@ -15,7 +15,7 @@ use super::ordered::Keyed as _;
 use super::resource::Cache;
 use crate::limits;
 
-/// Events of one resource that are to go before those of the ring.
+/// Historical events of one resource, to be prepended to the ring.
 #[derive(Default)]
 struct EventLog {
     events: Vec<Arc<Event>>,
@@ -25,9 +25,8 @@ struct EventLog {
 }
 
 impl Cache {
-    /// Brings the events after `after` back into the ring. False if the store has compacted them, if they are more
-    /// than the ring may hold, or if reading them takes too long: the client has to list again then. So it has where a
-    /// webhook would have to convert them all.
+    /// Reloads the events after `after` into the ring. Returns false, and the client must relist, if they are
+    /// compacted, exceed the ring, take too long to read, or need a conversion webhook.
     pub async fn recall(&self, store: &dyn Store, after: i64) -> bool {
         if self.spec.form.asks_webhook() || self.is_forgotten(after) {
             return false;
@@ -60,7 +59,7 @@ impl Cache {
         let mut request = WatchCreateRequest::prefix(self.spec.prefix.clone(), after + 1);
         request.prev_kv = true;
         let mut responses = store.watch(request).await?;
-        // Answered when everything before it has been sent, which is how the end is known.
+        // The progress notification follows all earlier events, and so marks the end.
         responses.request_progress();
         let mut past = EventLog::default();
         while let Some(response) = responses.next().await {
@@ -80,7 +79,7 @@ impl Cache {
                 if self.take_past(&mut past, &kv, event.prev_kv.as_ref(), deleted).is_none() {
                     return Ok(None);
                 }
-                // For each event: one response may hold a thousand of the largest objects.
+                // Check per event: one response may hold a thousand objects of the maximum size.
                 if past.events.len() > limits::EVENT_RING_MAX || past.bytes > limits::EVENT_RING_BYTES_MAX {
                     return Ok(None);
                 }

@@ -11,32 +11,32 @@ use isopod_kv::{Error, RangeRequest, Store};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-/// Questions under way. With one alone, who comes while it is on a long way would wait for almost two.
+/// Maximum concurrent fetches. With only one, a caller that just missed it would wait almost two round trips.
 const QUESTIONS_MAX: usize = 2;
 
-/// A question that several share.
+/// A fetch that several callers share.
 type SharedFetch = Shared<BoxFuture<'static, Result<i64, Error>>>;
 
-/// Asks for the revision.
+/// Fetches the store's current revision, batching concurrent callers.
 pub(super) struct RevisionFetcher(Arc<Inner>);
 
 struct Inner {
     store: Arc<dyn Store>,
     request: RangeRequest,
-    /// The question that has not been sent yet.
+    /// The fetch that has not been sent yet.
     next: Mutex<Option<SharedFetch>>,
     turns: Semaphore,
 }
 
 impl RevisionFetcher {
-    /// Of a store of which one may read `key`.
+    /// `key` is any key that the server may read.
     pub(super) fn new(store: Arc<dyn Store>, key: String) -> RevisionFetcher {
         let request = RangeRequest { count_only: true, ..RangeRequest::key(key) };
         let turns = Semaphore::new(QUESTIONS_MAX);
         RevisionFetcher(Arc::new(Inner { store, request, next: Mutex::default(), turns }))
     }
 
-    /// A revision that includes every write answered before this call.
+    /// Returns a revision that includes every write acknowledged before this call.
     pub(super) async fn ask(&self) -> Result<i64, Error> {
         let question = || ask(Arc::clone(&self.0)).boxed().shared();
         let next = self.0.next.lock().get_or_insert_with(question).clone();
@@ -46,7 +46,7 @@ impl RevisionFetcher {
 
 async fn ask(inner: Arc<Inner>) -> Result<i64, Error> {
     let _turn = inner.turns.acquire().await;
-    // From here on it is too late to join.
+    // Later callers must not join this fetch.
     inner.next.lock().take();
     let response = inner.store.range(inner.request.clone()).await?;
     Ok(response.header.map_or(0, |header| header.revision))

@@ -33,7 +33,7 @@ impl<T> Default for Ordered<T> {
     }
 }
 
-/// A place in an [`Ordered`].
+/// A cursor into an [`Ordered`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Position {
     chunk: usize,
@@ -104,14 +104,14 @@ impl<T: Keyed> Ordered<T> {
         Some(removed)
     }
 
-    /// The first place whose key is not less than `key`.
+    /// The first position whose key is not less than `key`.
     pub fn seek(&self, key: &str) -> Position {
         let chunk = self.chunk_of(key);
         let at = self.chunks.get(chunk).map_or(0, |c| c.partition_point(|e| e.key() < key));
         Position { chunk, at }
     }
 
-    /// The entry at a place, which then moves on by one.
+    /// Returns the entry at a position and advances it.
     pub fn next(&self, position: &mut Position) -> Option<&Arc<T>> {
         loop {
             let chunk = self.chunks.get(position.chunk)?;

@@ -26,8 +26,8 @@ use crate::limits;
 use crate::registry::Form;
 use crate::registry::encryption::Sealing;
 
-/// Turns stored bytes into an object in the storage version, unless a webhook is to be asked for that.
-/// The first argument is the key in the store.
+/// Decodes stored bytes, and converts them to the storage version unless that needs a webhook. The first argument is
+/// the store key.
 pub type Decode = Arc<dyn Fn(&str, &[u8]) -> Result<Value, DecodeError> + Send + Sync>;
 
 /// An event under a watcher's filter.
@@ -50,41 +50,41 @@ impl std::fmt::Debug for Snapshot {
     }
 }
 
-/// What is fixed about a cached resource.
+/// The static description of a cached resource.
 pub struct Spec {
     /// API group, for errors.
     pub group: String,
     /// Plural, for errors.
     pub resource: String,
-    /// Start of its keys in the store, with a final slash.
+    /// Its key prefix in the store, with a trailing slash.
     pub prefix: String,
     /// Whether keys are `namespace/name`.
     pub namespaced: bool,
-    /// What its objects look like.
+    /// The kind and schema of its objects.
     pub form: Form,
-    /// Field that watches are filed by.
+    /// The field by which watches are indexed.
     pub index: Option<&'static str>,
     /// Decoder of stored objects.
     pub decode: Decode,
-    /// How they are encrypted, if they are.
+    /// Its encryption at rest, if any.
     pub sealing: Option<Sealing>,
 }
 
 impl Spec {
-    /// Whether a webhook or a plugin may have to be asked about what is stored.
+    /// Whether reading may need a conversion webhook or a KMS plugin.
     pub fn asks_others(&self) -> bool {
         self.form.asks_webhook() || self.sealing.as_ref().is_some_and(Sealing::asks_plugin)
     }
 
-    /// Whether a plugin must be asked before a stored value can be decoded.
+    /// Whether decoding a stored value needs a call to a KMS plugin.
     fn is_locked(&self, value: &[u8]) -> bool {
         self.sealing.as_ref().is_some_and(|sealing| sealing.is_locked(value))
     }
 
-    /// Asks it.
+    /// Has the KMS plugin decrypt the value's seed.
     ///
     /// # Errors
-    /// When it does not do its part.
+    /// If the plugin fails.
     pub async fn unlock(&self, value: &[u8]) -> Result<(), Status> {
         match &self.sealing {
             Some(sealing) => sealing.unlock(value).await.map_err(Status::internal),
@@ -95,13 +95,13 @@ impl Spec {
 
 /// The cache of one resource.
 pub struct Cache {
-    /// What is fixed.
+    /// The description of the resource.
     pub spec: Spec,
     pub(super) state: Mutex<State>,
-    /// Told whenever a webhook has converted what waited for it, or will not.
+    /// Notified whenever queued changes have been converted or abandoned.
     pub(super) settled: Notify,
     filling: tokio::sync::Mutex<()>,
-    /// Writes under way in this process: what the feed will see need not be decoded again.
+    /// In-flight writes of this process, which the feed need not decode again.
     pending: Mutex<HashMap<Box<str>, (Bytes, Prepared)>>,
 }
 
@@ -136,13 +136,13 @@ pub struct Raw {
 /// The object that a change leaves behind; `None` after a delete.
 pub(super) type Decoded = Result<Option<Entry>, Arc<Undecodable>>;
 
-/// What a change leaves behind.
+/// The result of decoding a change.
 pub(super) enum Read {
-    /// Nobody has to be asked.
+    /// No webhook or plugin is needed.
     Ready(Decoded),
     /// An object that a webhook must convert first.
     Foreign(Value),
-    /// A value that a plugin must be asked about first.
+    /// A value whose seed a KMS plugin must decrypt first.
     Locked,
 }
 
@@ -160,7 +160,7 @@ pub(super) struct State {
     ring_bytes: usize,
     /// Every event after this revision is in the ring.
     ring_start: i64,
-    /// Watches from this revision or an older one have been refused for good.
+    /// Watches from this revision or older are permanently expired.
     forgotten: i64,
     watchers: HashMap<Scope, Vec<Watcher>>,
     pages: VecDeque<Snapshot>,
@@ -168,7 +168,7 @@ pub(super) struct State {
 
 struct Watcher {
     filter: Filter,
-    /// Events up to this revision are not for it.
+    /// The watcher skips events up to this revision.
     after: i64,
     sender: mpsc::Sender<FilteredEvent>,
     weight: QueueWeight,
@@ -205,7 +205,7 @@ impl Cache {
         if self.is_ready() {
             return Ok(());
         }
-        // Boxed, or every request that looks at a cache would carry the room for it around.
+        // Boxed, or this large future would inflate that of every request that reads a cache.
         Box::pin(self.fill_in_turn(store)).await
     }
 
@@ -217,7 +217,7 @@ impl Cache {
         {
             let mut state = self.state.lock();
             if let Phase::Closed = state.phase {
-                // Whoever asks again finds what is served instead, if anything is.
+                // A retry finds the resource that replaced this one, if any.
                 return Err(Status::service_unavailable("the resource is being replaced").retry_after(1));
             }
             state.phase = Phase::Filling(PendingChanges::default());
@@ -256,8 +256,7 @@ impl Cache {
         Ok(())
     }
 
-    /// All objects as the store has them at a revision, or now if that is 0. `failed` makes the answer for an error of
-    /// the store.
+    /// Reads all objects from the store at a revision; 0 means the latest. `failed` maps store errors.
     pub async fn read_store(
         &self,
         store: &dyn Store,
@@ -296,7 +295,7 @@ impl Cache {
         std::str::from_utf8(key.strip_prefix(self.spec.prefix.as_bytes())?).ok()
     }
 
-    /// What a change leaves behind.
+    /// The result of decoding a change.
     pub(super) fn read(&self, raw: &Raw) -> Read {
         let Some(value) = raw.value.as_ref() else { return Read::Ready(Ok(None)) };
         if let Some((announced, prepared)) = self.pending.lock().remove(raw.key.as_str())
@@ -322,8 +321,7 @@ impl Cache {
         }
     }
 
-    /// The entry of a state that the object no longer has: nothing announced can be meant by it. `None` if it
-    /// cannot be decoded.
+    /// Decodes an earlier state of an object, ignoring announced writes. `None` if it cannot be decoded.
     pub(super) fn decode_past(&self, kv: &KeyValue) -> Option<Entry> {
         match self.decode(self.suffix(&kv.key)?, &kv.value, kv.mod_revision) {
             Read::Ready(entry) => entry.ok()?,
@@ -331,12 +329,12 @@ impl Cache {
         }
     }
 
-    /// Keeps out everybody else who reads the store for this cache.
+    /// Serializes reads of the store for this cache.
     pub(super) async fn filling(&self) -> tokio::sync::MutexGuard<'_, ()> {
         self.filling.lock().await
     }
 
-    /// Revision after which all events are at hand; `None` while the cache is not filled.
+    /// The revision after which all events are in the ring; `None` while the cache is not filled.
     pub(super) fn ring_start(&self) -> Option<i64> {
         let state = self.state.lock();
         matches!(state.phase, Phase::Ready).then_some(state.ring_start)
@@ -353,8 +351,7 @@ impl Cache {
         state.forgotten = state.forgotten.max(after);
     }
 
-    /// Puts the events of `(after, until]` before those of the ring; false if the ring does not begin at `until`
-    /// any more.
+    /// Prepends the events of `(after, until]` to the ring; false if the ring no longer starts at `until`.
     pub(super) fn prepend(&self, after: i64, until: i64, events: Vec<Arc<Event>>) -> bool {
         let mut state = self.state.lock();
         if state.ring_start != until || !matches!(state.phase, Phase::Ready) {
@@ -368,7 +365,7 @@ impl Cache {
         true
     }
 
-    /// Takes one change from the store. The feed alone calls this, so that changes come in order.
+    /// Applies one change from the store. Only the feed calls this, so changes are ordered.
     pub fn apply(self: &Arc<Self>, raw: Raw) {
         let others_wait = match &*self.state.lock() {
             State { phase: Phase::Cold | Phase::Closed, .. } => return,
@@ -397,7 +394,7 @@ impl Cache {
         self.settled.notify_waiters();
     }
 
-    /// Ends all watches for good: the resource is not served any more.
+    /// Ends all watches permanently, because the resource is no longer served.
     pub fn close(&self) {
         let mut state = self.state.lock();
         *state = State { phase: Phase::Closed, era: state.era + 1, ..State::default() };
@@ -441,7 +438,7 @@ impl Cache {
         self.state.lock().pages.iter().find(|p| p.revision == revision).cloned()
     }
 
-    /// Forgets what is older than a revision: snapshots kept for paging, events kept for clients that resume.
+    /// Drops the paging snapshots and events that are older than a revision.
     pub fn forget(&self, before: i64) {
         let mut state = self.state.lock();
         state.pages.retain(|p| p.revision >= before);
@@ -451,8 +448,7 @@ impl Cache {
         state.ring.shrink_to(limits::EVENT_RING_MIN);
     }
 
-    /// Registers a watch for every change after `after`. What the cache does not have any more, or not yet,
-    /// is refused.
+    /// Registers a watch for every change after `after`. Fails if that revision is outside the cached range.
     pub fn watch(&self, filter: Filter, after: i64) -> Result<Watch, Status> {
         let mut state = self.state.lock();
         if after < state.ring_start || !matches!(state.phase, Phase::Ready) {
@@ -476,8 +472,8 @@ impl Cache {
         Ok(Watch { backlog, events })
     }
 
-    /// Notes what is about to be written, so that the feed need not decode it again. The value must be the
-    /// very bytes handed to the store.
+    /// Announces a write, so that the feed need not decode it again. `value` must be exactly the bytes sent to the
+    /// store.
     pub fn announce(&self, key: &str, value: Bytes, prepared: Prepared) {
         self.pending.lock().insert(key.into(), (value, prepared));
     }
@@ -501,7 +497,7 @@ impl State {
         }
     }
 
-    /// Revision up to which every change is in the map, if the feed has come to `progress`.
+    /// The revision up to which the map is complete, given the feed's `progress`.
     pub(super) fn reached(&self, progress: i64) -> i64 {
         self.unconverted.first().map_or(progress, |first| progress.min(first.revision - 1))
     }
@@ -576,8 +572,8 @@ impl State {
         }
     }
 
-    /// Hands an event to the watchers filed under a scope; one that cannot take it is dropped, so that it
-    /// never holds up the others.
+    /// Sends an event to the watchers of a scope. A watcher with a full queue is dropped, so that it never blocks the
+    /// others.
     fn dispatch_scope(&mut self, spec: &Spec, scope: &Scope, event: &Arc<Event>) {
         let Some(watchers) = self.watchers.get_mut(scope) else { return };
         watchers.retain_mut(|watcher| {

@@ -18,18 +18,18 @@ use crate::layers::Objects as _;
 use crate::registry::Registry;
 use crate::registry::writer::Writer;
 
-/// How often what is left is looked at if nobody tells of a change, and if somebody does.
+/// The delay before rechecking the remaining objects: without a change event, and after one.
 const LOOK_AGAIN: Duration = Duration::from_secs(5);
 const LOOK_SOON: Duration = Duration::from_millis(50);
 
-/// Whether the objects of a definition are to be deleted.
+/// Whether the custom resources of a CRD must be deleted.
 pub(super) fn is_due(definition: &Value) -> bool {
     let metadata = &definition["metadata"];
     let finalizers = metadata["finalizers"].as_array().into_iter().flatten();
     metadata["deletionTimestamp"].is_string() && finalizers.into_iter().any(|name| name == CLEANUP_FINALIZER)
 }
 
-/// Deletes the objects of a definition, waits until they are gone, and lets the definition go.
+/// Deletes the custom resources of a CRD, waits until they are gone, and removes the CRD's finalizer.
 pub(super) async fn run(
     registry: Arc<Registry>,
     objects: Arc<Writer>,
@@ -82,7 +82,7 @@ async fn empty(registry: &Registry, objects: &Writer, group: &str, plural: &str)
                 objects.delete(group, plural, text("namespace"), text("name")).await?;
             }
         }
-        // Whatever changes next may be the last of them.
+        // The next change may delete the last object.
         tokio::time::sleep(LOOK_SOON).await;
         let _ = tokio::time::timeout(LOOK_AGAIN, progress.changed()).await;
     }

@@ -13,10 +13,10 @@ use crate::registry::conversion::Conversion;
 use crate::registry::{Form, Registry, Resource, Stored};
 
 const VERBS: [&str; 8] = ["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
-/// Verbs of a resource whose definition is being deleted: finalizers of its objects must still be removed.
+/// The verbs of a resource whose CRD is terminating; finalizers of its objects must still be removable.
 const LAST_VERBS: [&str; 7] = ["delete", "deletecollection", "get", "list", "patch", "update", "watch"];
 
-/// What decides how a definition is served: as long as it is the same, watches go on.
+/// The parts of a CRD that determine how it is served. Watches continue while it is unchanged.
 #[derive(Debug, PartialEq)]
 pub(super) struct SpecFingerprint {
     /// Hash of uid and spec.
@@ -35,7 +35,7 @@ impl SpecFingerprint {
         }
     }
 
-    /// Whether objects and what they look like are the same, so that their cache can stay.
+    /// Whether the objects and their schema are unchanged, so that the cache can be kept.
     pub(super) fn is_same_kind(&self, other: &SpecFingerprint) -> bool {
         (&self.spec, &self.names) == (&other.spec, &other.names)
     }
@@ -54,8 +54,8 @@ fn names(value: &Value) -> Vec<Name> {
     value.as_array().into_iter().flatten().map(name).collect()
 }
 
-/// The resources of an established definition, one for each served version, that of the stored version first. `is_same`
-/// says that what is served already looks the same, so that its caches can stay.
+/// The resources of an established CRD, one per served version, with the storage version first. `is_same` means that
+/// the existing caches can be kept.
 pub(super) fn resources(
     registry: &Registry,
     objects: &Arc<dyn Objects>,
@@ -75,7 +75,7 @@ pub(super) fn resources(
         Form::custom(kinds.clone(), version, &versions, basis.clone(), conversion.clone())
     };
     let facts = |version: &Version| facts(definition, version, &storage.name);
-    // Versions with the same fields share a storage; a webhook has each version see its own objects.
+    // Without a conversion webhook all versions share one storage; with one, each version has its own.
     let mut shared: Option<Arc<Stored>> = None;
     let mut stored = |facts_of: &ResourceFacts, version: &Arc<Version>| -> Arc<Stored> {
         let known =

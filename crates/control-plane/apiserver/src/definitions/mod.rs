@@ -23,10 +23,10 @@ use crate::registry::writer::Writer;
 use crate::registry::{Registry, Resource};
 use crate::request_info::RequestInfo;
 
-/// Group and plural of definitions.
+/// The group and plural of CRDs.
 const DEFINITIONS: (&str, &str) = ("apiextensions.k8s.io", "customresourcedefinitions");
 
-/// What follows the definitions.
+/// The CRD controller.
 pub(crate) struct Definitions {
     registry: Arc<Registry>,
     objects: Arc<Writer>,
@@ -37,16 +37,16 @@ pub(crate) struct Definitions {
 
 /// The controller's state for one CRD.
 struct TrackedDefinition {
-    /// Name, group and accepted names, as the others see them.
+    /// The name, group and accepted names, for detecting conflicts with other CRDs.
     names: Value,
     /// What its kind was compiled from; `None` while it is not served.
     served: Option<kind::SpecFingerprint>,
-    /// Stops the deletion of its objects if it is another definition by now.
+    /// Cancels the deletion of its objects if the CRD is replaced.
     cleanup: Option<CancellationToken>,
 }
 
 impl Definitions {
-    /// Serves the kinds of all definitions there are, and goes on following them in the background.
+    /// Serves all existing CRDs, and starts watching them.
     pub(crate) async fn start(
         registry: &Arc<Registry>,
         objects: &Arc<Writer>,
@@ -71,7 +71,7 @@ impl Definitions {
         Ok(())
     }
 
-    /// Looks at every definition, and gives the revision of what it saw.
+    /// Processes every CRD and returns the revision of the list.
     async fn take_all(&mut self) -> Result<i64, Status> {
         let stored = self.registry.stored(DEFINITIONS.0, DEFINITIONS.1)?;
         // A CRD that cannot be decoded is not served, so that its objects are never pruned by a partial schema.
@@ -120,13 +120,13 @@ impl Definitions {
             Some(entry) => self.take(entry.object()).await,
             None => {
                 let group = self.forget(event.key());
-                // Names are free again: others may have waited for them.
+                // Its names are free again, which may unblock other CRDs.
                 self.reconsider(&group).await;
             }
         }
     }
 
-    /// Notes the names that a definition holds.
+    /// Records the accepted names of a CRD.
     fn remember(&mut self, definition: &Value) {
         let part = |pointer: &str| definition.pointer(pointer).cloned().unwrap_or_default();
         let names = json!({"metadata": {"name": part("/metadata/name")}, "spec": {"group": part("/spec/group")},
@@ -137,7 +137,7 @@ impl Definitions {
             .names = names;
     }
 
-    /// Stops serving the kind of a definition that is gone, and gives its group.
+    /// Stops serving a deleted CRD and returns its group.
     fn forget(&mut self, name: &str) -> String {
         let (plural, group) = name.split_once('.').unwrap_or((name, ""));
         if let Some(known) = self.known.remove(name) {
@@ -149,7 +149,7 @@ impl Definitions {
         group.to_owned()
     }
 
-    /// Looks at the definitions of a group that lack names.
+    /// Reprocesses the CRDs of a group whose names were not accepted.
     async fn reconsider(&mut self, group: &str) {
         let of_group = self.known.values().filter(|known| known.names["spec"]["group"] == group);
         let names: Vec<String> = of_group.map(|known| name_of(&known.names).to_owned()).collect();
@@ -163,7 +163,7 @@ impl Definitions {
         }
     }
 
-    /// Brings a definition's status and what is served in line with it.
+    /// Reconciles a CRD's status and served resources.
     async fn take(&mut self, definition: Value) {
         let name = name_of(&definition).to_owned();
         let now = timestamp(self.clock.now());
@@ -199,7 +199,7 @@ impl Definitions {
         }
     }
 
-    /// Serves the kind of a definition, unless it is served so already.
+    /// Serves a CRD, unless it is already served in this form.
     fn serve(&mut self, name: &str, definition: &Value) {
         let basis = kind::SpecFingerprint::of(definition);
         let Some(known) = self.known.get_mut(name).filter(|known| known.served.as_ref() != Some(&basis))
@@ -218,7 +218,7 @@ impl Definitions {
         let revision = seen["metadata"]["resourceVersion"].clone();
         let mut settled = Some(settled);
         let mut change = |current: Value| {
-            // Somebody else has changed it: the event of that leads here again.
+            // After a concurrent change, its watch event triggers another reconciliation.
             let is_same = current["metadata"]["resourceVersion"] == revision;
             Ok(settled.take().filter(|_| is_same))
         };
@@ -231,8 +231,8 @@ impl Definitions {
     }
 }
 
-/// The resource of a request that names none that is served yet, though its definition says `Established`: another API
-/// server may have served it first and written so, and a client that has waited for that may ask here at once.
+/// Waits for a resource that is not served yet although its CRD is `Established`. Another API server may have set the
+/// condition, and a client that waited for it may immediately call this one.
 pub(crate) async fn awaited(registry: &Registry, info: &RequestInfo) -> Option<Arc<Resource>> {
     let stored = registry.stored(DEFINITIONS.0, DEFINITIONS.1).ok()?;
     let definition = stored.cache.get(&format!("{}.{}", info.resource, info.group))?.object();
@@ -255,9 +255,9 @@ pub(crate) async fn awaited(registry: &Registry, info: &RequestInfo) -> Option<A
     tokio::time::timeout(SERVED_AFTER_MAX, served).await.ok()
 }
 
-/// Far more than it takes to serve a kind once its definition is known here.
+/// Far longer than it takes to serve a CRD that is in the cache.
 const SERVED_AFTER_MAX: std::time::Duration = std::time::Duration::from_secs(2);
-/// Pause before the definitions are read again if that fails.
+/// The delay before listing CRDs again after a failure.
 const RETRY: std::time::Duration = std::time::Duration::from_secs(1);
 
 fn name_of(definition: &Value) -> &str {

@@ -17,7 +17,7 @@ use crate::registry::{Resource, Served};
 use crate::respond;
 use crate::server::ApiServer;
 
-/// The version of `apidiscovery.k8s.io` that a client accepts before plain JSON.
+/// The version of `apidiscovery.k8s.io` that a client prefers to plain JSON.
 pub(super) fn wanted(accept: &str) -> Option<&'static str> {
     for range in crate::negotiate::ranges(accept) {
         let aggregated =
@@ -32,7 +32,7 @@ pub(super) fn wanted(accept: &str) -> Option<&'static str> {
     None
 }
 
-/// Answers with the document, or with 304 if the client has it.
+/// Serves the document, or 304 if the client's ETag matches.
 pub(super) fn serve(server: &ApiServer, ctx: &Ctx, prefix: &str, version: &'static str) -> Response<Body> {
     let key = match (prefix, version) {
         ("api", "v2") => "api v2",

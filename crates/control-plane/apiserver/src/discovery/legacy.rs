@@ -13,12 +13,12 @@ use crate::registry::served::Group;
 use crate::respond::{self, HandlerResult};
 use crate::server::ApiServer;
 
-/// The groups but the core one, in order.
+/// All groups except the core group, in order.
 fn groups(server: &ApiServer) -> Vec<Group> {
     server.aggregator.groups(&server.registry().served())
 }
 
-/// `/`: the paths there are.
+/// `/`: the list of paths.
 pub(super) fn root(server: &ApiServer) -> Value {
     let mut paths: Vec<String> = [
         "/.well-known/openid-configuration",

@@ -5,18 +5,18 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-/// Documents of aggregated discovery, by what is asked for.
+/// Aggregated discovery documents, by requested variant.
 type Documents = std::collections::BTreeMap<&'static str, Document>;
 
-/// Documents made on demand.
+/// Lazily built discovery documents.
 #[derive(Debug, Default)]
 pub(crate) struct Published {
     pub(crate) openapi: Arc<crate::openapi::Documents>,
-    /// Of one edition of the served resources, and of the extension servers.
+    /// Valid for one generation of the served resources and of the extension API servers.
     pub(super) aggregated: Mutex<((u64, u64), Documents)>,
 }
 
-/// A document and the hash of it.
+/// A document and its hash.
 #[derive(Debug, Clone)]
 pub(super) struct Document {
     pub(super) body: Bytes,

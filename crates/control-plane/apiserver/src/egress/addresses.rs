@@ -39,7 +39,7 @@ pub(crate) fn check_address(ip: IpAddr) -> Result<(), Status> {
     Ok(())
 }
 
-/// One of the ready endpoints behind a port of a Service, which is named; the only one may have no name.
+/// Picks a ready endpoint of a Service port, given by name. A Service's only port may be unnamed.
 pub(crate) async fn endpoint(
     objects: &dyn Objects,
     namespace: &str,
@@ -68,7 +68,7 @@ pub(crate) async fn endpoint(
     Ok(candidates[rand::random_range(0..candidates.len())])
 }
 
-/// The addresses to which a Service of type ExternalName leads, as far as they may be dialled; at least one.
+/// Resolves an ExternalName Service to the addresses that may be dialed; there is at least one.
 pub(crate) async fn external(service: &Value, port: u16) -> Result<Vec<SocketAddr>, ResolveError> {
     let name = service["spec"]["externalName"].as_str().unwrap_or_default();
     let found = tokio::net::lookup_host((name, port)).await;

@@ -12,16 +12,16 @@ use serde::Deserialize;
 use super::{DialMode, Egress, Proxy};
 use crate::trust::{ShownCertificate, Trust, client_config};
 
-/// Why a configuration cannot be followed.
+/// An invalid authorization configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// It cannot be read.
+    /// It cannot be parsed.
     #[error(transparent)]
     Form(#[from] yaml::Error),
-    /// It is another document.
+    /// It has another kind or version.
     #[error("it is of kind {0:?} and version {1:?}, not an EgressSelectorConfiguration of apiserver.k8s.io")]
     Kind(String, String),
-    /// A field has a fault.
+    /// A field is invalid.
     #[error("{0}: {1}")]
     Field(String, String),
 }
@@ -91,10 +91,10 @@ fn fault<T>(field: &'static str, why: impl Into<String>) -> Result<T, Fault> {
 }
 
 impl Egress {
-    /// The way that a configuration names.
+    /// Parses an `EgressSelectorConfiguration`.
     ///
     /// # Errors
-    /// When it has a fault, or wants what is not to be had.
+    /// If it is invalid or uses an unsupported feature.
     pub fn parse(content: &[u8]) -> Result<Egress, Error> {
         let document: Document = yaml::from_slice(content)?;
         if document.kind != "EgressSelectorConfiguration"

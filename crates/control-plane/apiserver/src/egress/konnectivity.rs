@@ -14,9 +14,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::Stream;
 use super::error::{DialError, HandshakeError};
 
-/// Most bytes of a packet, and those that wait for their reader.
+/// The maximum packet size, which is also the size of the read buffer.
 const PACKET_BYTES: usize = 32 * 1024;
-/// Packets on their way to the proxy; whoever writes more waits.
+/// The queue length for packets to the proxy; writers wait when it is full.
 const PACKETS_MAX: usize = 4;
 /// How long the proxy may take to say that a connection is closed (upstream's `CloseTimeout`).
 const CLOSE: Duration = Duration::from_secs(10);
@@ -25,14 +25,14 @@ fn packet(payload: Payload) -> Vec<u8> {
     Packet::from(payload).encode_to_vec()
 }
 
-/// Has the proxy behind a socket connect to a address.
+/// Connects to an address through the proxy at a socket.
 pub(super) async fn connect(socket: &Socket, address: &str) -> Result<Box<dyn Stream>, DialError> {
     let random = rand::random::<i64>();
     let (out, packets) = mpsc::channel(PACKETS_MAX);
     let dial = DialRequest { protocol: "tcp".to_owned(), address: address.to_owned(), random };
     let failed = |error| DialError::ProxyHandshake { address: address.to_owned(), error };
     out.try_send(packet(Payload::DialRequest(dial))).map_err(|error| failed(HandshakeError::Queue(error)))?;
-    // Callers say how long they wait.
+    // Callers apply their own timeouts.
     let answers = socket.converse(PROXY, ReceiverStream::new(packets), Duration::MAX).await;
     let mut answers = answers.map_err(DialError::GrpcProxy)?;
     let answer = answers.next::<Packet>().await.map_err(|error| failed(HandshakeError::Grpc(error)))?;

@@ -24,7 +24,7 @@ pub(crate) use error::DialError;
 use error::HandshakeError;
 pub(crate) use stream::Stream;
 
-/// Most bytes that a proxy may say before the connection stands.
+/// Maximum size of the proxy's response to CONNECT.
 const ANSWER_BYTES_MAX: usize = 8 * 1024;
 
 /// Dials in-cluster endpoints, directly by default.
@@ -39,11 +39,11 @@ enum DialMode {
     Grpc(Arc<Socket>),
 }
 
-/// A proxy that is asked by HTTP's CONNECT.
+/// An HTTP CONNECT proxy.
 #[derive(Debug)]
 enum Proxy {
     Socket(PathBuf),
-    /// Name and port, as they are dialled, and TLS to it.
+    /// The proxy's `host:port`, and its TLS settings if any.
     Tcp(String, Option<(Arc<ClientConfig>, ServerName<'static>)>),
 }
 
@@ -71,7 +71,7 @@ impl Proxy {
         }
     }
 
-    /// Has the proxy connect to a address. What comes after its answer is the address's own.
+    /// Sends CONNECT. Everything after the response headers comes from the target.
     async fn connect(&self, address: &str) -> Result<Box<dyn Stream>, DialError> {
         let mut stream = self.dial().await.map_err(|error| DialError::ConnectProxy(Box::new(error)))?;
         let handshake = |error| DialError::ProxyHandshake { address: address.to_owned(), error };
@@ -96,12 +96,12 @@ impl Proxy {
 }
 
 impl Egress {
-    /// A connection to an address.
+    /// Connects to a socket address.
     pub(crate) async fn connect(&self, address: SocketAddr) -> Result<Box<dyn Stream>, DialError> {
         self.connect_to(&address.to_string()).await
     }
 
-    /// A connection to a name, or an address, with a port.
+    /// Connects to `host:port`, where the host is a name or an IP address.
     pub(crate) async fn connect_to(&self, address: &str) -> Result<Box<dyn Stream>, DialError> {
         match &self.0 {
             DialMode::Direct => Ok(Box::new(tcp(address).await?)),

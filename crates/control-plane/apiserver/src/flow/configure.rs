@@ -21,9 +21,9 @@ use crate::objects::Objects;
 const GROUP: &str = "flowcontrol.apiserver.k8s.io";
 const LEVELS: &str = "prioritylevelconfigurations";
 const SCHEMAS: &str = "flowschemas";
-/// Writes under way at once, so that they share the store's syncs.
+/// Concurrent writes, which lets them share the store's fsyncs.
 const CONCURRENT_MAX: usize = 32;
-/// How often it is looked whether an object has changed: comparisons of numbers.
+/// How often to poll for changes; a poll only compares revisions.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 fn name(object: &Value) -> &str {
@@ -66,9 +66,9 @@ async fn ensure_one(
     objects.update(GROUP, resource, "", name(&expected), &mut change).await.map(|_| ())
 }
 
-/// Takes over the objects as they are now.
+/// Loads the current FlowSchemas and priority levels.
 async fn load(flow: &Flow, objects: &dyn Objects) -> Result<(), Status> {
-    // They may have been made just now: what the cache knows is too old.
+    // They may be too new to be in the cache.
     let levels = objects.list_latest(GROUP, LEVELS).await?;
     let schemas = objects.list_latest(GROUP, SCHEMAS).await?;
     flow.configure(
@@ -78,7 +78,7 @@ async fn load(flow: &Flow, objects: &dyn Objects) -> Result<(), Status> {
     Ok(())
 }
 
-/// Follows the objects until the server stops.
+/// Reloads the configuration on changes, until shutdown.
 pub(crate) async fn keep(
     flow: Arc<Flow>,
     objects: Arc<dyn Objects>,
@@ -110,7 +110,7 @@ pub(crate) async fn keep(
     }
 }
 
-/// Says in each schema's status whether its level exists.
+/// Sets the Dangling condition of each FlowSchema.
 async fn tell_dangling(objects: &dyn Objects, clock: &dyn Clock) -> Result<(), Status> {
     let levels = objects.list(GROUP, LEVELS, "").await?;
     let schemas = objects.list(GROUP, SCHEMAS, "").await?;
@@ -126,7 +126,7 @@ async fn tell_dangling(objects: &dyn Objects, clock: &dyn Clock) -> Result<(), S
     Ok(())
 }
 
-/// The schema with its condition; `None` if it says so already.
+/// The schema with an updated Dangling condition; `None` if it is unchanged.
 fn dangling(mut schema: Value, level: &str, exists: bool, now: &Value) -> Option<Value> {
     let (status, reason, does) =
         if exists { ("False", "Found", "exists") } else { ("True", "NotFound", "does not exist") };

@@ -16,7 +16,7 @@ use crate::limits;
 /// How a request is counted.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Kind {
-    /// Whether it changes nothing.
+    /// Whether it is read-only.
     pub(crate) read_only: bool,
     /// Whether it is a watch.
     pub(crate) watch: bool,
@@ -25,7 +25,7 @@ pub(crate) struct Kind {
 /// The seats of the server, over all levels.
 pub(super) struct Pool {
     total: u32,
-    /// Seats in use, or kept from others: of each level the larger number.
+    /// The sum over all levels of the seats in use or reserved, whichever is larger.
     committed: AtomicI64,
     reading: AtomicUsize,
     writing: AtomicUsize,
@@ -45,7 +45,7 @@ impl Pool {
         self.total
     }
 
-    /// Seats that nobody uses and nobody keeps.
+    /// Seats that are neither in use nor reserved.
     fn spare(&self) -> u32 {
         u32::try_from(i64::from(self.total) - self.committed.load(Ordering::Relaxed)).unwrap_or(0)
     }
@@ -70,12 +70,12 @@ pub(super) struct Level {
 
 struct State {
     seats: Seats,
-    /// What the pool has of this level.
+    /// This level's share of the pool's `committed`.
     committed: i64,
     queues: Queues<QueuedRequest>,
 }
 
-/// One that waits.
+/// A request that waits for seats.
 struct QueuedRequest {
     schema: Arc<Schema>,
     kind: Kind,
@@ -83,13 +83,13 @@ struct QueuedRequest {
 }
 
 impl State {
-    /// Seats that may be in use now: its own, and those that others lend.
+    /// The current concurrency limit: nominal seats plus those that can be borrowed.
     fn limit(&self, pool: &Pool) -> u32 {
         let borrowed = self.queues.seats_in_use().saturating_add(pool.spare());
         self.seats.upper.min(borrowed).max(self.seats.nominal)
     }
 
-    /// Tells the pool what has changed.
+    /// Updates the pool's count of committed seats.
     fn settle(&mut self, pool: &Pool) {
         let now = i64::from(self.queues.seats_in_use().max(self.seats.reserved));
         pool.committed.fetch_add(now - self.committed, Ordering::Relaxed);
@@ -108,12 +108,12 @@ impl Level {
         self.exempt
     }
 
-    /// Its own seats.
+    /// Its nominal seats.
     pub(super) fn nominal(&self) -> u32 {
         self.nominal.load(Ordering::Relaxed)
     }
 
-    /// Gives the level other seats or queues. Whoever waits and may run now does.
+    /// Reconfigures seats and queues, and dispatches the queued requests that then fit.
     pub(super) fn set(self: &Arc<Self>, seats: Seats, queuing: Option<Queuing>) {
         self.nominal.store(seats.nominal, Ordering::Relaxed);
         self.metrics.seats(seats);
@@ -137,7 +137,7 @@ impl Level {
         granted
     }
 
-    /// Seats for a request of a flow.
+    /// Acquires seats for a request of a flow, or queues it.
     pub(super) async fn enter(
         schema: &Arc<Schema>,
         flow: u64,
@@ -157,7 +157,7 @@ impl Level {
                 receiver = Some(receives);
                 QueuedRequest { schema: Arc::clone(schema), kind, sender }
             });
-            // With what others lend there may be more room than when the last one ended.
+            // Other levels may lend more seats than when the last request finished.
             let granted = match arrival {
                 Arrival::Wait(_) => level.dispatch(&mut state),
                 _ => {
@@ -177,7 +177,7 @@ impl Level {
         wait(schema, ticket, receiver).await
     }
 
-    /// Gives seats back.
+    /// Releases seats.
     fn leave(self: &Arc<Self>, ticket: Ticket, seconds: f64) {
         let granted = {
             let mut state = self.state.lock();
@@ -190,12 +190,12 @@ impl Level {
 
 impl Drop for Level {
     fn drop(&mut self) {
-        // A level that is gone keeps no seats from others.
+        // A deleted level reserves no seats.
         self.pool.committed.fetch_sub(self.state.get_mut().committed, Ordering::Relaxed);
     }
 }
 
-/// Hands seats to those who wait for them; a seat whose taker has gone is given back by its own end.
+/// Sends seats to their waiters. If a waiter is gone, dropping the seat releases it.
 fn send(granted: Vec<(oneshot::Sender<Seat>, Seat)>) {
     for (sender, seat) in granted {
         let _ = sender.send(seat);
@@ -213,7 +213,7 @@ impl Drop for QueueGuard<'_> {
         let level = &self.schema.level;
         let mut state = level.state.lock();
         let gone = state.queues.cancel(self.ticket);
-        // It may have been the wide one that all others waited behind.
+        // It may have been a wide request that blocked the queue.
         let granted = if gone.is_some() { level.dispatch(&mut state) } else { Vec::new() };
         drop(state);
         self.schema.metrics.left_queue();
@@ -233,7 +233,7 @@ async fn wait(
     drop(place);
     let seat = match outcome {
         Ok(seat) => seat.ok(),
-        // It may have come between the end of the time and that of the place.
+        // The seat may have been granted between the timeout and the removal from the queue.
         Err(_) => receiver.try_recv().ok(),
     };
     schema.metrics.waited(started.elapsed(), seat.is_some());
@@ -243,7 +243,7 @@ async fn wait(
 /// Seats that a request has until this is dropped.
 pub(crate) struct Seat {
     schema: Arc<Schema>,
-    /// `None` at a level that counts none.
+    /// `None` at an exempt level.
     ticket: Option<Ticket>,
     kind: Kind,
     started: Instant,

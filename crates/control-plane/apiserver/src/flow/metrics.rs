@@ -81,7 +81,7 @@ static ALL: LazyLock<FlowMetrics> = LazyLock::new(|| FlowMetrics {
     ),
 });
 
-/// The metrics of one flow schema, found once.
+/// The metrics of one FlowSchema, looked up once.
 pub(super) struct SchemaMetrics {
     names: [String; 2],
     dispatched: IntCounter,

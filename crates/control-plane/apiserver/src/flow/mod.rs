@@ -31,17 +31,17 @@ pub(crate) use watches::{WatchPermit, Watches};
 
 use crate::context::Ctx;
 
-/// Objects of a list that one more seat is taken for; upstream's figure.
+/// Listed objects per seat, as in upstream.
 const OBJECTS_PER_SEAT: usize = 100;
-/// Most seats that one list takes, and the percentage of its level's seats that it takes at most.
+/// The maximum seats of one list, absolute and as a percentage of its level's seats.
 const LIST_SEATS_MAX: u32 = 10;
 const LIST_SEATS_PERCENT: u32 = 15;
 
-/// Tell the client which objects decided about its request.
+/// Response headers that identify the matching FlowSchema and priority level.
 const SCHEMA_HEADER: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowschema-uid");
 const LEVEL_HEADER: HeaderName = HeaderName::from_static("x-kubernetes-pf-prioritylevel-uid");
 
-/// A FlowSchema with what is found once for all its requests.
+/// A FlowSchema with precomputed data for its requests.
 pub(crate) struct Schema {
     rule: FlowSchema,
     uid: HeaderValue,
@@ -57,33 +57,33 @@ impl std::fmt::Debug for Schema {
 }
 
 impl Schema {
-    /// Names the objects in an answer.
+    /// Sets the response headers that identify the schema and its level.
     pub(crate) fn mark(&self, headers: &mut HeaderMap) {
         headers.insert(SCHEMA_HEADER, self.uid.clone());
         headers.insert(LEVEL_HEADER, self.level_uid.clone());
     }
 }
 
-/// What is configured now.
+/// The current configuration.
 #[derive(Default)]
 struct State {
-    /// In the order they are asked; the last one fits all that authentication lets through.
+    /// In matching order; the last one matches every request that passes authentication.
     schemas: Vec<Arc<Schema>>,
     levels: HashMap<String, Arc<Level>>,
 }
 
-/// The seats of a server.
+/// API Priority and Fairness for one server.
 pub(crate) struct Flow {
     state: RwLock<Arc<State>>,
     pool: Arc<Pool>,
-    /// Seeded at random, so that nobody can choose a name whose requests meet another's in all queues.
+    /// Randomly seeded, so that an attacker cannot pick a name that shares all queues with another flow.
     hasher: RandomState,
     /// Watches of each client.
     pub(crate) watches: Arc<Watches>,
 }
 
 impl Flow {
-    /// Seats for `total` requests, dealt as the built-in objects say.
+    /// Distributes `total` seats according to the built-in configuration.
     pub(crate) fn new(total: u32) -> Flow {
         let flow = Flow {
             state: RwLock::default(),
@@ -97,10 +97,10 @@ impl Flow {
         flow
     }
 
-    /// Takes over the objects as they are now. Requests that run or wait stay with the level they came to.
-    /// Schemas of levels that do not exist are left out.
+    /// Applies a configuration. Running and queued requests stay at their level. Schemas that refer to a missing level
+    /// are skipped.
     pub(crate) fn configure(&self, mut levels: Vec<PriorityLevel>, mut schemas: Vec<FlowSchema>) {
-        // Whatever is stored, administrators get through and everybody belongs somewhere.
+        // Whatever is stored, administrators are exempt and every request has a level.
         for object in bootstrap::priority_levels().iter().map(PriorityLevel::of) {
             if bootstrap::MANDATORY.contains(&&*object.name) && !levels.iter().any(|l| l.name == object.name)
             {
@@ -130,7 +130,7 @@ impl Flow {
         }
         for (name, level) in &before.levels {
             if !now.levels.get(name).is_some_and(|kept| Arc::ptr_eq(kept, level)) {
-                // Gone: what is still in it goes on with the seats it has, and keeps none from others.
+                // A deleted level drains its remaining requests and reserves no seats.
                 level.set(Seats { nominal: 1, reserved: 0, upper: 1 }, None);
             }
         }
@@ -162,8 +162,8 @@ impl Flow {
         Some((Arc::clone(schema), flow))
     }
 
-    /// Seats for a request of a flow, held until it is answered; waits a bounded time. `width` gives the number of
-    /// them, of those that the level has.
+    /// Acquires seats for a request, waiting a bounded time. `width` computes their number from the level's nominal
+    /// seats.
     pub(crate) async fn seat(
         &self,
         schema: &Arc<Schema>,
@@ -222,7 +222,7 @@ enum Rejection {
 }
 
 impl Rejection {
-    /// As upstream's metrics have it.
+    /// The reason label in upstream's metrics.
     fn name(self) -> &'static str {
         match self {
             Rejection::Level(Refusal::Concurrency) => "concurrency-limit",
@@ -289,12 +289,12 @@ mod tests {
         assert_eq!(flow.in_flight(), (5, 0));
         let refused = enter(&flow, "u", 1).await.unwrap_err();
         assert_eq!((refused.code, refused.retry_after_seconds), (429, 1));
-        // Administrators have room.
+        // Administrators are not limited.
         let admin = ctx(&UserInfo::authenticated("a", &[GROUP_MASTERS]), "GET", "/api/v1/pods");
         let (schema, hash) = flow.classify(&admin).unwrap();
         assert_eq!(schema.rule.name, "exempt");
         drop(flow.seat(&schema, hash, READ, |_| 1).await.unwrap());
-        // Whoever waits gets the next free seat.
+        // A queued request gets the next free seat.
         let waiting = enter(&flow, "u", 1);
         let free = async {
             tokio::task::yield_now().await;
@@ -311,7 +311,7 @@ mod tests {
         let started = tokio::time::Instant::now();
         assert!(enter(&flow, "u", 1).await.is_err());
         assert_eq!(started.elapsed(), std::time::Duration::ZERO);
-        // Those that give up leave their place, and no seat is lost.
+        // Cancelled requests leave the queue, and no seat leaks.
         drop(waiting);
         drop(seats);
         assert_eq!(flow.in_flight(), (0, 0));
@@ -322,7 +322,7 @@ mod tests {
         assert!(futures::poll!(Box::pin(enter(&flow, "u", 1))).is_pending());
     }
 
-    /// A seat that is given to somebody who has just gone is given to the next.
+    /// A seat granted to a cancelled request passes to the next one.
     #[tokio::test(start_paused = true)]
     async fn a_seat_is_not_lost_with_its_taker() {
         let flow = small(Some(0));
@@ -347,7 +347,7 @@ mod tests {
             seats.push(enter(&flow, "u", 1).await.unwrap());
         }
         assert!(futures::poll!(Box::pin(enter(&flow, "u", 1))).is_pending());
-        // The lender has its own all the same, at once.
+        // The lender still gets its own seats immediately.
         let account = UserInfo::service_account("ns", "a", "");
         let (schema, hash) = flow.classify(&ctx(&account, "GET", "/api/v1/pods")).unwrap();
         assert_eq!(schema.rule.level, "workload-low");
@@ -365,7 +365,7 @@ mod tests {
     async fn configuration_changes_under_way() {
         let flow = small(Some(0));
         let seat = enter(&flow, "u", 1).await.unwrap();
-        // The level goes, and with it the schema: its requests are caught, the one that runs ends in peace.
+        // Deleting the level disables its schema: new requests go to catch-all, and the running one finishes.
         let levels = vec![level("workload-low", 5, 60, None, true)];
         let schemas: Vec<_> = bootstrap::flow_schemas().iter().map(FlowSchema::of).collect();
         flow.configure(levels, schemas.clone());

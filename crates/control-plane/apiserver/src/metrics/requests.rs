@@ -27,7 +27,7 @@ static DURATION: LazyLock<HistogramVec> = LazyLock::new(|| {
     register(HistogramVec::new(opts, &["verb", "group", "version", "resource", "subresource"]))
 });
 
-/// The labels of a request; made of known names only, so that clients cannot make series.
+/// The metric labels of a request. Only known names are used, so that clients cannot create time series.
 #[derive(Debug)]
 pub(crate) struct Label {
     verb: String,

@@ -14,13 +14,13 @@ use hyper::body::{Body, Bytes, Frame, Incoming, SizeHint};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
 
-/// Longest that a client may go on.
+/// How long to keep draining what the client sends.
 const TIME_MAX: Duration = Duration::from_secs(2);
 
-/// Whether a body of a connection was left before its end.
+/// Set when a request body of the connection was dropped before its end.
 pub(super) type UnreadFlag = Arc<AtomicBool>;
 
-/// A request's body that says so when it is left.
+/// A request body that sets the flag if it is dropped early.
 pub(super) struct TrackedBody {
     pub(super) body: Incoming,
     pub(super) left: UnreadFlag,
@@ -57,7 +57,7 @@ impl Drop for TrackedBody {
     }
 }
 
-/// A stream that is closed like that.
+/// A stream with a lingering close.
 pub(super) struct Lingering<S> {
     stream: S,
     left: UnreadFlag,

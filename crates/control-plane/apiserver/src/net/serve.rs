@@ -29,7 +29,7 @@ use crate::layers::PeerCertificates;
 use crate::limits;
 use crate::server::ApiServer;
 
-/// Pause after a failed accept: out of descriptors, most likely.
+/// The delay after a failed accept, which usually means that file descriptors ran out.
 const ACCEPT_PAUSE: std::time::Duration = std::time::Duration::from_millis(100);
 
 impl ApiServer {
@@ -74,7 +74,7 @@ impl ApiServer {
                 });
             }
             drop(listener);
-            // Watches would keep their connections open for as long as they may.
+            // Otherwise watches would keep their connections open until they time out.
             self.stop();
             connections.close();
             if tokio::time::timeout(limits::SHUTDOWN_GRACE, connections.wait()).await.is_err() {
@@ -140,8 +140,7 @@ impl ApiServer {
     }
 }
 
-/// Waits for the TLS handshake, and then for the client to say something: hyper's own limit for a head begins with its
-/// first byte.
+/// Waits for the TLS handshake and the first byte, since hyper's header timeout only starts with that byte.
 async fn open<S>(acceptor: &TlsAcceptor, stream: S) -> Option<TlsStream<S>>
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -185,7 +184,7 @@ mod tests {
     use rustls::pki_types::{PrivateKeyDer, ServerName};
     use tokio::io::AsyncWriteExt as _;
 
-    /// What the server makes of a client that shakes hands, and then does what is given.
+    /// The result of `open` for a client that completes the handshake and then runs `then`.
     async fn opened<F: Future<Output = ()>>(
         then: impl FnOnce(tokio_rustls::client::TlsStream<tokio::io::DuplexStream>) -> F,
     ) -> bool {

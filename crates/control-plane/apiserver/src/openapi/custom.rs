@@ -27,7 +27,7 @@ pub(super) fn chosen<'s>(
     served.resources().iter().filter(|r| r.form.definition().is_some()).filter(fits)
 }
 
-/// What changes whenever a definition does that a document shows; empty if it shows none.
+/// A hash that changes with any CRD in the document; empty if it has none.
 pub(super) fn fingerprint(served: &Served, only: Option<(&str, &str)>) -> String {
     let mut hash = sha2::Sha256::new();
     let mut any = false;
@@ -63,7 +63,7 @@ pub(super) fn models(resource: &Resource, flavor: Flavor) -> Map {
 fn reference(model: &str, flavor: Flavor) -> Value {
     match flavor {
         Flavor::V2 => json!({"$ref": format!("#/definitions/{model}")}),
-        // A reference with a description beside it is a part of its own.
+        // In v3, a `$ref` with a description must be wrapped in `allOf`.
         Flavor::V3 => json!({"allOf": [{"$ref": format!("#/components/schemas/{model}")}], "default": {}}),
     }
 }
@@ -75,7 +75,7 @@ fn kind_of(resource: &Resource, kind: &str) -> Value {
 fn shown(resource: &Resource, mut schema: Value, flavor: Flavor) -> Value {
     let keeps = schema["x-kubernetes-preserve-unknown-fields"] == true;
     let mut schema = match flavor {
-        // Nothing more may be said: kubectl would refuse all other fields.
+        // Listing properties would make kubectl reject all other fields.
         Flavor::V2 if keeps => json!({"type": "object"}),
         _ => {
             if flavor == Flavor::V2 {
@@ -127,7 +127,7 @@ fn embedded(schema: &mut Value, flavor: Flavor) {
     });
 }
 
-/// Takes out what version 2 does not have.
+/// Removes what OpenAPI v2 cannot express.
 fn simplify(schema: &mut Value) {
     if let Some(map) = schema.as_object_mut() {
         for key in ["allOf", "oneOf", "anyOf", "not"] {

@@ -17,7 +17,7 @@ impl Message {
         self.0.push(value as u8);
     }
 
-    /// What stands before a text or message.
+    /// Writes the tag and length of a string or nested message.
     fn begin(&mut self, tag: u32, len: usize) {
         self.varint(u64::from(tag << 3 | 2));
         self.varint(len as u64);
@@ -103,7 +103,7 @@ pub(super) fn head(about: &Value, paths_len: usize) -> Vec<u8> {
     out.0
 }
 
-/// What stands before the definitions, which take `len` bytes.
+/// The tag and length of the definitions, which take `len` bytes.
 pub(super) fn definitions_head(len: usize) -> Vec<u8> {
     let mut out = Message::default();
     out.begin(9, len);

@@ -42,7 +42,7 @@ pub(crate) async fn serve(server: &Arc<ApiServer>, ctx: &Ctx, segments: &[&str])
     }
 }
 
-/// A hash that changes when the document of a place may.
+/// A hash that changes whenever the document at a path may have.
 fn hash(place: &str, definitions: &str) -> String {
     let built = env!("CARGO_PKG_VERSION");
     let digest = sha2::Sha512::digest(format!("{GIT_VERSION} {built} {place}{definitions}"));
@@ -59,7 +59,7 @@ fn place(group: &str, version: &str) -> String {
     if group.is_empty() { format!("api/{version}") } else { format!("apis/{group}/{version}") }
 }
 
-/// What the document of a group version, or of all, depends on beside the program; empty if on nothing.
+/// A hash of the run-time inputs of a group version's document, or of the whole document; empty if there are none.
 fn fingerprint(server: &ApiServer, only: Option<(&str, &str)>) -> String {
     format!("{}{}", server.config.runtime_config, custom::fingerprint(&server.registry().served(), only))
 }
@@ -96,7 +96,7 @@ async fn v3(server: &Arc<ApiServer>, ctx: &Ctx, rest: &[&str]) -> HandlerResult 
     Ok(document(ctx, "application/json", Format::V3, &parts, &etag))
 }
 
-/// Has the parts of a document made where that holds nobody up.
+/// Builds the parts of a document on a blocking thread.
 async fn made(
     server: &Arc<ApiServer>,
     of: impl FnOnce(&Documents, &Served) -> Vec<Arc<Part>> + Send + 'static,

@@ -15,20 +15,20 @@ use flate2::write::DeflateEncoder;
 
 use crate::limits;
 
-/// More than other answers get, since pieces are made once and kept.
+/// A higher level than for other responses, since pieces are compressed once and cached.
 const LEVEL: flate2::Compression = flate2::Compression::new(4);
 
 /// A compressed piece.
 #[derive(Debug)]
 pub(super) struct Packed {
     bytes: Bytes,
-    /// Of the text, with its length.
+    /// The checksum and length of the uncompressed text.
     crc: Crc,
     len: usize,
 }
 
-/// Packs pieces, one after the other. What compressing needs is many times as large as most pieces, so it is made once, and
-/// not before there is something to compress.
+/// Compresses pieces in sequence. The compressor's state is much larger than most pieces, so it is created lazily and
+/// reused.
 #[derive(Default)]
 pub(super) struct Packer {
     encoder: Option<DeflateEncoder<Vec<u8>>>,
@@ -50,11 +50,11 @@ impl Packer {
         self.len == 0
     }
 
-    /// Gives the piece, and begins another one.
+    /// Finishes the current piece and starts a new one.
     pub(super) fn take(&mut self) -> Packed {
         let mut bytes = Vec::new();
         if let Some(encoder) = &mut self.encoder {
-            // The end that the encoder writes with its last block goes to what is left behind.
+            // The encoder's final block goes to the discarded buffer.
             encoder.flush().expect("memory takes every byte");
             bytes = std::mem::take(encoder.get_mut());
             encoder.reset(Vec::new()).expect("memory takes every byte");
@@ -65,7 +65,7 @@ impl Packer {
 }
 
 impl Packed {
-    /// Bytes of the text.
+    /// The uncompressed length.
     pub(super) fn len(&self) -> usize {
         self.len
     }
@@ -78,12 +78,12 @@ enum Piece {
     Packed(Arc<Packed>),
 }
 
-/// A document as a row of pieces.
+/// A document as a sequence of pieces.
 #[derive(Debug, Default)]
 pub(super) struct Pieces(Vec<Piece>);
 
 impl Pieces {
-    /// Adds what belongs to this document alone. It is short, and not compressed.
+    /// Adds short, uncompressed text that is specific to this document.
     pub(super) fn text(&mut self, text: impl Into<Vec<u8>>) {
         self.0.push(Piece::Text(text.into()));
     }
@@ -99,7 +99,7 @@ impl Pieces {
         for piece in &self.0 {
             match piece {
                 Piece::Text(text) => {
-                    // Stored blocks, whose length stands before them twice.
+                    // Deflate stored blocks, each preceded by its length and the length's complement.
                     for chunk in text.chunks(usize::from(u16::MAX)) {
                         let length = chunk.len() as u16;
                         out.push(0);
@@ -122,7 +122,7 @@ impl Pieces {
         out.into()
     }
 
-    /// The whole document as it is, in chunks.
+    /// The whole document, uncompressed, in chunks.
     pub(super) fn plain(self) -> Plain {
         Plain { pieces: self.0.into_iter(), open: None }
     }
@@ -183,7 +183,7 @@ mod tests {
         let mut read = String::new();
         let packed = pieces().gzip();
         assert!(packed.len() < want.len() / 2);
-        // One member: some clients read no further.
+        // A single gzip member, because some clients read only the first.
         flate2::read::GzDecoder::new(&*packed).read_to_string(&mut read).unwrap();
         assert!(read == want);
         assert!(pieces().plain().flatten().eq(want.bytes()));

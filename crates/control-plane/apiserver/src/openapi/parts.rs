@@ -19,7 +19,7 @@ use super::{custom, gnostic, paths};
 use crate::registry::{Registry, Resource, Served};
 use crate::version::GIT_VERSION;
 
-/// Pause before parts are made of what has changed: definitions come in bursts, and a start has better to do.
+/// Debounce delay before rebuilding parts: CRDs come in bursts, and startup has priority.
 const BURST: Duration = Duration::from_millis(200);
 
 /// How a document is written.
@@ -42,7 +42,7 @@ impl Format {
 /// The formats of whole documents.
 const WHOLE: [Format; 2] = [Format::V2, Format::V2Proto];
 
-/// A share of a document: some of its paths and of its schemas.
+/// A fragment of a document: some of its paths and schemas.
 #[derive(Debug)]
 pub(super) struct Part {
     paths: Arc<Packed>,
@@ -59,7 +59,7 @@ impl Part {
         Part { paths: packed(gnostic::path, paths), schemas: packed(gnostic::definition, schemas) }
     }
 
-    /// What built-in resources and kinds contribute. It is large, and no more than a piece of it is held as values.
+    /// The part for built-in resources and kinds. It is large, so only one piece at a time is held as values.
     fn built_in<'r>(
         packer: &mut Packer,
         format: Format,
@@ -82,7 +82,7 @@ impl Part {
 /// Paths or schemas, packed as they come.
 struct Section<'p> {
     packer: &'p mut Packer,
-    /// Writes a member as protobuf; JSON without.
+    /// Encodes a member as protobuf; `None` means JSON.
     encode: Option<fn(&str, &Value) -> Vec<u8>>,
 }
 
@@ -140,18 +140,18 @@ pub(super) fn join(format: Format, parts: &[Arc<Part>]) -> Pieces {
     pieces
 }
 
-/// The parts that are kept.
+/// The cache of document parts.
 #[derive(Debug, Default)]
 pub(crate) struct Documents {
-    /// Lets one document be made at a time.
+    /// Serializes the building of documents.
     pub(super) turn: tokio::sync::Mutex<()>,
-    /// What no definition adds: in version 2 all built-in kinds, in version 3 what the groups of custom resources share.
+    /// The parts that do not depend on CRDs: all built-in kinds in v2, and the schemas that custom groups share in v3.
     built_in: Mutex<HashMap<Format, Arc<Part>>>,
-    /// By the address of the resource, which nothing else has while there is a reference to it.
+    /// Keyed by the resource's memory address, which the weak reference keeps unique.
     added: Mutex<HashMap<usize, CustomParts>>,
 }
 
-/// What is kept of a resource.
+/// The cached parts of a custom resource.
 #[derive(Debug)]
 struct CustomParts {
     resource: Weak<Resource>,
@@ -159,7 +159,7 @@ struct CustomParts {
 }
 
 impl Documents {
-    /// The parts of the whole document of version 2, in order. Whoever adds to what is served adds its part here.
+    /// The parts of the whole OpenAPI v2 document, in order. Anything that serves more resources adds its part here.
     pub(super) fn of_all(&self, served: &Served, format: Format) -> Vec<Arc<Part>> {
         let packer = &mut Packer::default();
         let built_in = self.built_in(format, || {
@@ -177,11 +177,11 @@ impl Documents {
             let facts = &resource.facts;
             resource.form.definition().is_none() && facts.group == group && facts.version == version
         });
-        // What the subresources of custom resources may show.
+        // The schemas that subresources of custom resources may refer to.
         let has_added = custom::chosen(served, only).next().is_some();
         let kinds = if has_added { &[("autoscaling", "v1", "Scale")][..] } else { &[] };
         let first = match own.clone().next() {
-            // Large and rarely read: made when asked for, and let go.
+            // Large and rarely read, so built on demand and not cached.
             Some(_) => Arc::new(Part::built_in(packer, Format::V3, own, kinds)),
             None => self.built_in(Format::V3, || Part::built_in(packer, Format::V3, own, kinds)),
         };
@@ -217,7 +217,7 @@ impl Documents {
         let mut all = self.added.lock();
         let new = || CustomParts { resource: Arc::downgrade(resource), parts: Vec::new() };
         let parts = &mut all.entry(Arc::as_ptr(resource) as usize).or_insert_with(new).parts;
-        // Somebody who asks may have been as fast as the work in the background.
+        // A request may have built it concurrently with the background task.
         let known = parts.iter().find(|(of, _)| *of == format).map(|(_, known)| Arc::clone(known));
         known.unwrap_or_else(|| {
             parts.push((format, Arc::clone(&part)));
@@ -225,7 +225,7 @@ impl Documents {
         })
     }
 
-    /// Forgets what is not served any more, and makes what the whole documents lack of custom resources.
+    /// Drops the parts of resources that are no longer served, and builds those missing for custom resources.
     fn keep_up(&self, packer: &mut Packer, served: &Served) {
         self.added.lock().retain(|_, added| added.resource.strong_count() > 0);
         for resource in custom::chosen(served, None) {
@@ -242,8 +242,7 @@ impl Documents {
         }
     }
 
-    /// Keeps parts up with the definitions. A cluster without definitions has none: what is built in is made when somebody
-    /// asks for it.
+    /// Rebuilds parts when CRDs change. Without CRDs nothing is built in advance; built-in parts are built on request.
     pub(crate) fn follow(self: &Arc<Self>, registry: &Arc<Registry>, shutdown: &CancellationToken) {
         let (documents, registry, shutdown) = (Arc::clone(self), Arc::clone(registry), shutdown.clone());
         tokio::spawn(async move {
@@ -257,7 +256,7 @@ impl Documents {
                     kept.keep_up(&mut packer, &served);
                     packer
                 });
-                // Nobody waits for it, and a failure shows when the document is asked for.
+                // A failure here resurfaces when the document is requested.
                 packer = work.await.unwrap_or_default();
                 tokio::select! {
                     () = shutdown.cancelled() => return,

@@ -48,7 +48,7 @@ async fn read(body: Body) -> Result<Bytes, Status> {
     body.collect().await.map(|collected| collected.to_bytes()).map_err(Status::internal)
 }
 
-/// Version 2: what extension servers add is one more part of it.
+/// OpenAPI v2, with the contributions of extension API servers as an extra part.
 async fn v2(server: &Arc<ApiServer>, ctx: &Arc<Ctx>, segments: &[&str]) -> HandlerResult {
     let added = server.aggregator.openapi_v2();
     if added.is_empty() {

@@ -30,7 +30,7 @@ impl Write<'_> {
         }
         if self.subresource == "scale" {
             let mut scale = scale_of(self.resource, object)?;
-            // What is scaled for the first time may have had no number of replicas.
+            // An object that is scaled for the first time may have no replica count.
             let before = scale_of(self.resource, old).unwrap_or_default();
             let sent = scale.clone();
             self.ask(operation, phase, &mut scale, &before, rollbacks).await?;
@@ -41,8 +41,8 @@ impl Write<'_> {
         }
         self.ask(operation, phase, object, old, rollbacks).await?;
         if phase == Phase::Mutating && kind_of(self.resource, self.subresource).is_none() {
-            // What a plugin has filled in may bring defaults with it, as limits bring a policy for their change: they
-            // must be there from the start, or the next update would add them and be refused for it.
+            // Fields that a plugin added may have defaults of their own, as limits imply a resize policy. Without them,
+            // the next update would add them and be rejected.
             self.resource.stored.form.default(object);
         }
         Ok(())

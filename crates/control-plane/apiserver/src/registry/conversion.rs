@@ -19,12 +19,12 @@ use isopod_apiserver_core::kinds::meta;
 use crate::objects::Objects;
 use crate::webhook::{ClientConfigError, Endpoint, Failure};
 
-/// Most bytes of objects that one call sends, unless there is but one: many webhooks, and the limit of their answers, are
-/// made for single objects. A list of ordinary length is one call.
+/// Maximum bytes of objects per call, unless one object is larger: many webhooks and their response limits are sized
+/// for single objects. A typical list takes one call.
 const REVIEW_BYTES_MAX: usize = 2 << 20;
-/// Largest answer that is read: one that makes some times as much of what was sent is no conversion.
+/// Maximum response size: several times the request size.
 const ANSWER_BYTES_MAX: usize = 8 << 20;
-/// Time for an answer, as upstream gives it.
+/// The call timeout, as in upstream.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 const META_RULES: [MetaRule; 2] = [
@@ -32,12 +32,12 @@ const META_RULES: [MetaRule; 2] = [
     |annotations| meta::validate_annotations(Some(annotations), &Path::new("metadata").child("annotations")),
 ];
 
-/// The webhook of a definition.
+/// The conversion webhook of a CRD.
 pub struct Conversion {
     name: String,
     version: ReviewVersion,
     endpoint: Result<Endpoint, ClientConfigError>,
-    /// Among them are the Services that lead to webhooks. They hold the kinds that are served, and so this.
+    /// Resolves the webhook's Service. Weak, because it owns the served resources and so this value.
     objects: Weak<dyn Objects>,
 }
 
@@ -48,7 +48,7 @@ impl std::fmt::Debug for Conversion {
 }
 
 impl Conversion {
-    /// What a definition says of conversion; `None` if all versions have the same fields.
+    /// The conversion webhook of a CRD; `None` if it has none.
     pub(crate) fn of(definition: &Value, objects: &Arc<dyn Objects>) -> Option<Arc<Conversion>> {
         let conversion = definition.get("spec")?.get("conversion")?;
         if conversion.get("strategy")? != "Webhook" {
@@ -63,7 +63,7 @@ impl Conversion {
         }))
     }
 
-    /// Objects in another version of their group, in order. Those that have it already are not sent.
+    /// Converts objects to another version of their group, in order. Those already in that version are not sent.
     pub(super) async fn convert(
         &self,
         group: &str,

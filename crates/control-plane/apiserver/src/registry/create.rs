@@ -67,7 +67,7 @@ impl Write<'_> {
         self.settle(result, &mut rollbacks).await
     }
 
-    /// As upstream, an object is completed once, and then gets its name if that is to be generated.
+    /// As in upstream, the object is initialized once, and then gets its generated name.
     async fn create_mutated(&self, mut object: Value, rollbacks: &mut Rollbacks) -> Result<Created, Status> {
         self.admit(Operation::Create, Phase::Mutating, &mut object, &Value::Null, rollbacks).await?;
         self.dedup_owners(&mut object, AFTER_MUTATION);
@@ -99,7 +99,7 @@ impl Write<'_> {
         self.settle(result, &mut rollbacks).await
     }
 
-    /// Takes back what was reserved for an object that is not stored.
+    /// Rolls back the reservations of an object that was not stored.
     async fn settle(
         &self,
         result: Result<Created, Status>,

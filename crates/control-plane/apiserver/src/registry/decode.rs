@@ -32,7 +32,7 @@ async fn collect(mut body: RequestBody) -> Result<Bytes, Status> {
         {
             return Err(Status::too_large(&format!("limit is {}", limits::REQUEST_BODY_BYTES_MAX)));
         }
-        // Most bodies are one frame, which is kept as it came.
+        // Most bodies are a single frame, which is not copied.
         match &mut more {
             Some(more) => more.extend_from_slice(&data),
             None if first.is_empty() => first = data,
@@ -55,7 +55,7 @@ pub fn media(ctx: &Ctx) -> Result<Media, Status> {
 
 /// Refuses documents nested deeper than any real object, before a recursive decoder meets them.
 pub fn check_depth(bytes: &[u8]) -> Result<(), Status> {
-    // Most documents do not open that many in all, which is counted much faster.
+    // Fast path: most documents have fewer opening brackets in total than the limit.
     if memchr::memchr2_iter(b'{', b'[', bytes).nth(limits::JSON_DEPTH_MAX).is_none() {
         return Ok(());
     }

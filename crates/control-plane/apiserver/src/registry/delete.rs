@@ -22,8 +22,7 @@ use crate::layers::{Operation, Rollbacks};
 use crate::limits;
 use crate::options::ListOptions;
 
-/// What whoever deletes a Job without saying what becomes of its pods should know; in upstream's words, which tests of
-/// clients compare.
+/// The warning for deleting a Job without a propagation policy. The text is upstream's, since client tests compare it.
 const PODS_STAY: &str = "child pods are preserved by default when jobs are deleted; set propagationPolicy=Background \
     to remove them or set propagationPolicy=Orphan to suppress this warning";
 
@@ -154,7 +153,7 @@ impl Write<'_> {
         }
     }
 
-    /// Marks an object for deletion where something holds it; says whether something does.
+    /// Marks an object for deletion if finalizers or a grace period delay it, and returns whether they do.
     fn mark(&self, object: &mut Value, options: &DeleteOptions) -> bool {
         let stored = &self.resource.stored;
         let strategy = stored.form.strategy;

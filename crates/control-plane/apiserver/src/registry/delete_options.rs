@@ -11,7 +11,7 @@ const IGNORE_READ_ERROR: &str = "ignoreStoreReadErrorWithClusterBreakingPotentia
 /// `metav1.DeleteOptions`.
 #[derive(Debug, Clone, Default)]
 pub struct DeleteOptions {
-    /// Seconds the object gets to end.
+    /// The grace period in seconds.
     pub grace_seconds: Option<i64>,
     /// `Orphan`, `Background` or `Foreground`.
     pub propagation: Option<String>,
@@ -19,7 +19,7 @@ pub struct DeleteOptions {
     pub uid: Option<String>,
     /// Revision the object must have.
     pub resource_version: Option<String>,
-    /// Nothing is to be deleted.
+    /// Whether this is a dry run.
     pub dry_run: bool,
     /// Remove the object even if it cannot be decoded (KEP-3926).
     pub ignore_read_error: bool,

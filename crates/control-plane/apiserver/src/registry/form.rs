@@ -20,7 +20,7 @@ use super::conversion::Conversion;
 use crate::negotiate::Media;
 use crate::version::priority;
 
-/// What holds for every custom resource.
+/// The strategy of all custom resources.
 static CUSTOM: Strategy = Strategy {
     generation: true,
     unconditional_update: false,
@@ -47,11 +47,11 @@ pub struct Form {
     pub kind: Name,
     /// Name of the kind of its lists.
     pub list_kind: Name,
-    /// By which its objects are decoded.
+    /// The schema that its objects are decoded with.
     pub schema: Schema,
-    /// What is particular to the kind.
+    /// The kind-specific rules.
     pub strategy: &'static Strategy,
-    /// What a definition says in its place.
+    /// The CRD's data, for a custom resource.
     custom: Option<Custom>,
 }
 
@@ -60,10 +60,9 @@ pub struct Form {
 struct Custom {
     version: Arc<Version>,
     all: Arc<[Arc<Version>]>,
-    /// Which definition in which state says it.
+    /// Identifies the CRD and its state.
     basis: Name,
-    /// Fields by which the stored objects are selected. Where all versions have the same fields, they share one cache, so
-    /// that these are the fields of all.
+    /// The selectable fields of the stored objects. Versions that share a cache have the union of their fields.
     selectable: Arc<[Selectable]>,
     conversion: Option<Arc<Conversion>>,
 }
@@ -74,7 +73,7 @@ impl Custom {
     }
 }
 
-/// The fields that any of some versions selects by.
+/// The union of the selectable fields of some versions.
 fn selectable<'v>(versions: impl Iterator<Item = &'v Arc<Version>>) -> Arc<[Selectable]> {
     let mut fields: Vec<Selectable> = Vec::new();
     for field in versions.flat_map(|version| &version.selectable) {
@@ -99,8 +98,8 @@ impl Form {
         }
     }
 
-    /// The form of a version of a custom resource. `basis` tells the state of its definition from all others, `conversion`
-    /// converts its objects where versions differ by more than their name.
+    /// The form of one version of a custom resource. `basis` identifies the state of its CRD, and `conversion` is its
+    /// conversion webhook, if any.
     pub fn custom(
         (group, kind, list_kind): (Name, Name, Name),
         version: &Arc<Version>,
@@ -129,7 +128,7 @@ impl Form {
         }
     }
 
-    /// What a definition says of this version; `None` for kinds that are built in.
+    /// This version in the CRD; `None` for built-in kinds.
     pub fn definition(&self) -> Option<&Version> {
         self.custom.as_ref().map(|custom| &*custom.version)
     }
@@ -162,7 +161,7 @@ impl Form {
         }
     }
 
-    /// Tells the state of a definition from all others; empty for kinds that are built in.
+    /// Identifies the state of the CRD; empty for built-in kinds.
     pub fn basis(&self) -> &str {
         self.custom.as_ref().map_or("", |custom| &custom.basis)
     }
@@ -182,7 +181,7 @@ impl Form {
         (&self.group, &self.version, &self.kind)
     }
 
-    /// Whether this is the kind whose objects hold others and wait for them when deleted.
+    /// Whether this is the Namespace kind, whose deletion waits for its content.
     pub fn is_namespace(&self) -> bool {
         self.group.is_empty() && self.kind == "Namespace"
     }
@@ -204,13 +203,13 @@ impl Form {
 
     /// An object without content, as a decoder gives it.
     pub fn empty(&self) -> Value {
-        // Nothing in it is to be dropped, so that no schema of a custom resource is compiled for this.
+        // There is nothing to prune, so this avoids compiling the schema of a custom resource.
         let empty =
             codec::normalize(Value::Object(Default::default()), &self.schema, FieldValidation::Ignore);
         empty.map(|decoded| decoded.value).unwrap_or_default()
     }
 
-    /// Brings an object to what will be read from the store.
+    /// Normalizes an object to what reading it from the store would give.
     pub fn settle(&self, object: &mut Value) {
         if self.custom.is_none() {
             codec::settle(object, &self.schema);
@@ -218,7 +217,7 @@ impl Form {
         }
     }
 
-    /// Drops what a definition does not know.
+    /// Prunes the fields that the CRD's schema does not declare.
     fn known(&self, mut decoded: Decoded, validation: FieldValidation) -> Result<Decoded, DecodeError> {
         let Some(version) = self.definition() else { return Ok(decoded) };
         let dropped = version.prune(&mut decoded.value)?;
@@ -232,7 +231,7 @@ impl Form {
         Ok(decoded)
     }
 
-    /// Fills in what an object leaves out.
+    /// Applies defaults.
     pub fn default(&self, object: &mut Value) {
         match self.definition() {
             Some(version) => version.default(object),
@@ -240,7 +239,7 @@ impl Form {
         }
     }
 
-    /// An object of another version of the kind in this one.
+    /// Converts an object from another version to this one.
     pub fn convert(&self, mut object: Value) -> Result<Value, Status> {
         let Some(version) = self.definition() else {
             return convert(object, &self.group, &self.version)
@@ -253,13 +252,13 @@ impl Form {
         Ok(object)
     }
 
-    /// A custom resource as it came out of the store, in whatever version, in this one.
+    /// Converts a stored custom resource of any version to this one.
     pub fn revive(&self, mut object: Value) -> Result<Value, Status> {
         let api_version = object["apiVersion"].as_str().unwrap_or_default().to_owned();
         let (group, version) = object::split_api_version(&api_version);
         let stored = self.custom.as_ref().and_then(|custom| custom.known(version));
         if let Some(stored) = stored {
-            // Defaults that the definition has got since are there for readers too.
+            // Readers also get the defaults that were added to the CRD later.
             stored.prune_stored(&mut object);
             stored.default(&mut object);
         }

@@ -37,7 +37,7 @@ use crate::body::{Body, BoxError, RequestBody};
 use crate::egress::{Egress, Stream};
 pub(crate) use error::BackendError;
 
-/// Longest a connection and its TLS handshake may take.
+/// The timeout for connecting, including the TLS handshake.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest text of a backend's error that is shown to the client.
 const ERROR_BYTES_MAX: usize = 64 * 1024;

@@ -38,7 +38,7 @@ const PATH: &str = "/metrics/resource?name[]=node_cpu_usage_seconds_total&name[]
 /// Kubelets asked at once: each costs a connection.
 const IN_FLIGHT_MAX: usize = 64;
 
-/// Answers a get or list.
+/// Serves a get or list.
 pub(crate) async fn serve(server: &Arc<ApiServer>, ctx: &Ctx, resource: &Arc<Resource>) -> HandlerResult {
     let measured = server.registry().resource("", "v1", &resource.facts.plural);
     let measured = measured.ok_or_else(Status::no_such_resource)?;

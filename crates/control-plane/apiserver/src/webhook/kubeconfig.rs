@@ -26,7 +26,7 @@ pub enum KubeconfigError {
     /// There is no such file, or it is no kubeconfig.
     #[error(transparent)]
     File(#[from] ConnectError),
-    /// A field has a fault.
+    /// A field is invalid.
     #[error("{path}: {field}: {why}", path = path.display())]
     Field {
         /// The kubeconfig.

@@ -11,10 +11,10 @@ use super::params::ParamKind;
 use super::{GROUP, text};
 use crate::layers::{AdmissionRequest, Attributes, Decision, Layers, Objects};
 
-/// Confirms that the author of a policy or binding may read its parameters. `policies` is the plural of the policies.
+/// Checks that the author of a policy or binding may read its parameters. `policies` is the policy resource's plural.
 ///
 /// # Errors
-/// The refusal.
+/// If the author lacks the permission.
 pub(in crate::admission) async fn confirm(
     request: &AdmissionRequest<'_>,
     policies: &str,
@@ -68,7 +68,7 @@ pub(in crate::admission) async fn confirm(
     Err(Status::invalid(GROUP, text(request.object, "/kind"), request.name, &[fault]))
 }
 
-/// Group, version and plural of a kind; what is not known may be anything.
+/// The group, version and plural of a kind, with `*` for unknown parts.
 async fn place(kind: &Value, objects: &dyn Objects) -> Result<(String, String, String), Status> {
     let any = || "*".to_owned();
     if kind.is_null() {

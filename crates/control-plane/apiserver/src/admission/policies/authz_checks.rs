@@ -9,7 +9,7 @@ use isopod_cel::{Asked, Check, Decision as Answer};
 use crate::expressions;
 use crate::layers::{Attributes, Authorizer, Decision, Layers};
 
-/// The questions of one request, and their answers.
+/// The CEL `authorizer` checks of one request, with their cached decisions.
 pub(in crate::admission) struct AuthzChecks<'a> {
     layers: &'a Layers,
     user: &'a UserInfo,
@@ -17,17 +17,17 @@ pub(in crate::admission) struct AuthzChecks<'a> {
 }
 
 impl<'a> AuthzChecks<'a> {
-    /// Nothing has been asked.
+    /// Starts with no cached decisions.
     pub(in crate::admission) fn new(layers: &'a Layers, user: &'a UserInfo) -> AuthzChecks<'a> {
         AuthzChecks { layers, user, answers: Answers::default() }
     }
 
-    /// What asks the authorisers alone.
+    /// Layers that contain only the authorizers.
     pub(in crate::admission) fn layers(authorizers: &[Arc<dyn Authorizer>]) -> Layers {
         Layers { authorizers: authorizers.to_vec(), ..Layers::default() }
     }
 
-    /// Evaluates something until no question is open.
+    /// Repeats an evaluation until all authorization checks that it needs are resolved.
     pub(in crate::admission) async fn settle<T>(
         &mut self,
         mut evaluate: impl FnMut(&Answers) -> Result<T, Box<Check>> + Send,

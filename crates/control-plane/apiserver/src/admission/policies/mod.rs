@@ -29,8 +29,8 @@ const OWN: [&str; 4] = [
     "validatingadmissionpolicybindings",
 ];
 
-/// Whether policies look at such requests. Reviews of who somebody is and what they may do are not among them: other
-/// parts of the cluster ask for those before they do anything.
+/// Whether policies apply to a resource. Authentication and authorization reviews are exempt, because other components
+/// depend on them for every action.
 pub(super) fn is_open_to_policies(group: &str, resource: &str) -> bool {
     match group {
         GROUP => !OWN.contains(&resource),

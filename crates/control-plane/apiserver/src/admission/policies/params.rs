@@ -11,7 +11,7 @@ use super::error::{PolicyError, UnknownParamKind};
 use super::text;
 use crate::layers::{AdmissionRequest, Objects};
 
-/// Group and plural of definitions of custom resources.
+/// The group and plural of CRDs.
 pub(super) const DEFINITIONS: (&str, &str) = ("apiextensions.k8s.io", "customresourcedefinitions");
 
 /// The kind of a policy's parameters.
@@ -21,12 +21,12 @@ pub(in crate::admission) struct ParamKind {
     version: String,
     plural: String,
     namespaced: bool,
-    /// Whether a definition adds it.
+    /// Whether it is a custom resource.
     pub custom: bool,
 }
 
 impl ParamKind {
-    /// Finds out where objects of a `paramKind` are kept; the inner error says that nobody serves it.
+    /// Resolves a `paramKind` to a resource; the inner error means that the kind is not served.
     pub(super) async fn find(
         kind: &Value,
         objects: &dyn Objects,
@@ -69,7 +69,7 @@ impl ParamKind {
         &self.plural
     }
 
-    /// The parameters that a `paramRef` chooses for a request. None at all means that the policy is not to be asked.
+    /// The parameters that a `paramRef` selects for a request. If there are none, the policy is skipped.
     pub(in crate::admission) async fn choose(
         &self,
         reference: &Value,
@@ -98,7 +98,7 @@ impl ParamKind {
 
     async fn named(&self, name: &str, namespace: &str, objects: &dyn Objects) -> Result<Vec<Value>, Status> {
         let found = match objects.get(&self.group, &self.plural, namespace, name).await? {
-            // It may have been made just now, and the cache not know it yet.
+            // It may be too new to be in the cache.
             None => objects.get_latest(&self.group, &self.plural, namespace, name).await?,
             found => found,
         };

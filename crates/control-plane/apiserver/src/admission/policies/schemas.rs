@@ -12,16 +12,16 @@ use parking_lot::Mutex;
 use super::params::DEFINITIONS;
 use crate::objects::Objects;
 
-/// Schemas of custom resources that policies have changed, by group, version and plural, and the revision of the
-/// definitions that they were made from. Those of built-in kinds are at hand.
+/// Cached schemas of custom resources that policies have mutated, by group, version and plural, with the CRD revision
+/// that they were built from. Built-in schemas need no cache.
 #[derive(Default)]
 pub(in crate::admission) struct Schemas(Mutex<(i64, HashMap<[String; 3], Schema>)>);
 
 impl Schemas {
-    /// The schema of the object that goes with a target.
+    /// The schema of a target's kind.
     ///
     /// # Errors
-    /// If nobody knows its kind any more.
+    /// If the kind is no longer served.
     pub(in crate::admission) async fn of(
         &self,
         target: &Target<'_>,

@@ -21,11 +21,11 @@ use crate::layers::{AdmissionRequest, Objects};
 pub(in crate::admission) struct Hook<P> {
     /// Name of the policy.
     pub name: String,
-    /// Which requests it is for.
+    /// Its `matchConstraints`.
     pub criteria: Result<Criteria, String>,
     /// The policy, compiled.
     pub policy: Arc<P>,
-    /// The kind of its parameters, if it has some, or why there can be none.
+    /// Its resolved `paramKind`, if it has one.
     pub params: Result<Option<ParamKind>, UnknownParamKind>,
     /// Its bindings, by name.
     pub bindings: Vec<Binding>,
@@ -36,15 +36,15 @@ pub(in crate::admission) struct Hook<P> {
 pub(in crate::admission) struct Binding {
     /// Its name.
     pub name: String,
-    /// Which of the policy's requests it is for.
+    /// Its `matchResources`, which narrow the policy's constraints.
     pub criteria: Result<Criteria, String>,
     /// The object.
     pub object: Value,
 }
 
 impl<P> Hook<P> {
-    /// In which version the policy wants to see the object; `None` if the request does not concern it, or is one by which
-    /// the cluster lives and the policy does not name it. The error is one of the policy.
+    /// The version in which the policy sees the object; `None` if the request does not match, or is critical to the
+    /// cluster and not named explicitly by the policy. An error is attributed to the policy.
     pub(in crate::admission) async fn target<'a>(
         &self,
         request: &AdmissionRequest<'a>,
@@ -59,8 +59,8 @@ impl<P> Hook<P> {
         }
     }
 
-    /// The parameters under which a binding wants the policy asked, null where there are none; no item if it does not
-    /// want that. The error is one of the binding.
+    /// The parameters to evaluate the policy with: a single null if it takes none, and empty if the binding does not
+    /// apply. An error is attributed to the binding.
     pub(in crate::admission) async fn params_of(
         &self,
         binding: &Binding,
@@ -81,26 +81,26 @@ impl<P> Hook<P> {
 }
 
 struct CompiledPolicies<P> {
-    /// Revisions of what it was made from.
+    /// The cache revisions that it was built from.
     seen: [i64; 3],
-    /// Whether definitions of custom resources matter.
+    /// Whether it depends on CRDs.
     custom: bool,
     hooks: Arc<Vec<Hook<P>>>,
 }
 
-/// Where policies of one sort come from.
+/// Loads and caches the validating or the mutating policies.
 pub(in crate::admission) struct Source<P> {
     objects: Arc<dyn Objects>,
     policies: &'static str,
     bindings: &'static str,
     compile: fn(&Value) -> P,
     compiled: ArcSwap<CompiledPolicies<P>>,
-    /// Held while policies are compiled, so that one request does so for all that wait.
+    /// Held during compilation, so that concurrent requests compile only once.
     turn: tokio::sync::Mutex<()>,
 }
 
 impl<P> Source<P> {
-    /// Policies and bindings are kept under these plurals.
+    /// Takes the plurals of the policy and binding resources.
     pub(in crate::admission) fn new(
         objects: &Arc<dyn Objects>,
         [policies, bindings]: [&'static str; 2],
@@ -163,7 +163,7 @@ impl<P> Source<P> {
         let mut hooks = Vec::new();
         for policy in self.objects.list(GROUP, self.policies, "").await? {
             let name = text(&policy, "/metadata/name").to_owned();
-            // One that no binding uses does nothing.
+            // A policy without bindings has no effect.
             let Some(bindings) = bound.remove(&name) else { continue };
             let version = text(&policy, "/metadata/resourceVersion").to_owned();
             let same = before.iter().find(|known| known.name == name && known.version == version);

@@ -18,7 +18,7 @@ pub(in crate::admission) struct Subject {
     request: Value,
 }
 
-/// A request in all versions that were asked for so far.
+/// A request in each version that has been needed so far.
 pub(in crate::admission) struct Subjects<'a> {
     shown: Vec<(Target<'a>, Subject)>,
     resource: Asked,
@@ -26,7 +26,7 @@ pub(in crate::admission) struct Subjects<'a> {
 }
 
 impl<'a> Subjects<'a> {
-    /// Nothing has been asked for.
+    /// Starts with no versions.
     pub(in crate::admission) fn new(request: &AdmissionRequest<'a>) -> Subjects<'a> {
         let text = str::to_owned;
         let resource = Asked::Resource {
@@ -41,10 +41,10 @@ impl<'a> Subjects<'a> {
         Subjects { shown: Vec::new(), resource, namespace: None }
     }
 
-    /// Makes the request ready to be seen in a version.
+    /// Converts the request to a version, unless that is cached.
     ///
     /// # Errors
-    /// If its objects cannot be converted, or its namespace is not there.
+    /// If its objects cannot be converted, or its namespace does not exist.
     pub(in crate::admission) async fn prepare(
         &mut self,
         request: &AdmissionRequest<'a>,
@@ -65,12 +65,12 @@ impl<'a> Subjects<'a> {
         Ok(())
     }
 
-    /// Forgets the object, since it has changed.
+    /// Drops the cached object after a mutation.
     pub(in crate::admission) fn forget(&mut self) {
         self.shown.clear();
     }
 
-    /// The request in a version that it was made ready for.
+    /// The request in a version that has been prepared.
     pub(in crate::admission) fn seen<'s>(
         &'s self,
         target: &Target<'_>,
@@ -91,14 +91,14 @@ impl<'a> Subjects<'a> {
     }
 }
 
-/// The namespace of a request, null for what is in none.
+/// The Namespace object of a request; null for cluster-scoped resources.
 async fn namespace(request: &AdmissionRequest<'_>, objects: &dyn Objects) -> Result<Value, Status> {
     let name = request.namespace;
     if name.is_empty() || (request.asked.group, request.asked.resource) == ("", "namespaces") {
         return Ok(Value::Null);
     }
     let found = match objects.get("", "namespaces", "", name).await? {
-        // It may have been made just now, and the cache not know it yet.
+        // It may be too new to be in the cache.
         None => objects.get_latest("", "namespaces", "", name).await?,
         found => found,
     };

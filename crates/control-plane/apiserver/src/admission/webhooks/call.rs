@@ -15,15 +15,15 @@ use super::hook::Hook;
 use super::metrics::{self, CallOutcome};
 use crate::layers::{AdmissionRequest, Objects};
 
-/// Largest answer that is read: a patch may bring an object of the largest size, and is in base64.
+/// Maximum response size: a base64 patch may contain an object of the maximum size.
 const ANSWER_BYTES_MAX: usize = 5 * 1024 * 1024;
 
-/// Why a webhook has not let a request pass.
+/// Why a webhook did not admit a request.
 #[derive(Debug)]
 pub(super) enum Refusal {
     /// The call failed or the response is invalid: the message for the client, and the one for the log.
     Failed(String, String),
-    /// It said no, or may not be asked.
+    /// It denied the request, or cannot be called for it.
     Denied(Status),
 }
 
@@ -33,10 +33,10 @@ impl Refusal {
     }
 }
 
-/// What a webhook has said.
+/// The result of one webhook call.
 #[derive(Debug)]
 pub(super) struct CallResult {
-    /// The operations of a patch, if it lets the request pass.
+    /// The patch operations, if the request is allowed.
     pub(super) patch: Result<Option<Value>, Refusal>,
     warnings: Vec<String>,
     annotations: Vec<(Name, String)>,
@@ -47,7 +47,7 @@ impl CallResult {
         CallResult { patch: Err(refusal), warnings: Vec::new(), annotations: Vec::new() }
     }
 
-    /// Passes on what it has to say whatever it decided.
+    /// Adds the warnings and audit annotations to the request, whatever the decision.
     pub(super) fn tell(&mut self, request: &mut AdmissionRequest<'_>) {
         request.warnings.append(&mut self.warnings);
         request.annotations.append(&mut self.annotations);
@@ -55,7 +55,7 @@ impl CallResult {
 }
 
 impl Hook {
-    /// Asks about a request. `object` is as `target` has it, and there again afterwards.
+    /// Calls the webhook. `object` is in the version of `target`; it is borrowed for the review and restored.
     pub(super) async fn ask(
         &self,
         objects: &dyn Objects,
@@ -137,7 +137,7 @@ impl Hook {
         })
     }
 
-    /// What becomes of the request by a refusal. `place` names the call in the audit log.
+    /// Applies `failurePolicy` to a refusal. `place` identifies the call in the audit log.
     pub(super) fn settle(
         &self,
         refusal: Refusal,

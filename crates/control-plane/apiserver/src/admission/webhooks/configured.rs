@@ -14,7 +14,7 @@ use crate::objects::Objects;
 
 const GROUP: &str = "admissionregistration.k8s.io";
 
-/// All webhooks of one sort.
+/// Loads and caches the mutating or the validating webhooks.
 pub(super) struct HookSource {
     objects: Arc<dyn Objects>,
     resource: &'static str,
@@ -24,22 +24,22 @@ pub(super) struct HookSource {
 
 #[derive(Default)]
 struct CompiledHooks {
-    /// Revision of the configurations that they were made from.
+    /// The cache revision that they were built from.
     revision: i64,
-    /// In the order in which they are asked.
+    /// In call order.
     hooks: Arc<[Arc<Hook>]>,
     /// By name and resourceVersion of the configuration.
     by_configuration: HashMap<(String, String), Vec<Arc<Hook>>>,
 }
 
 impl HookSource {
-    /// Those of a resource of configurations.
+    /// `resource` is the plural of the webhook configurations.
     pub(super) fn new(objects: &Arc<dyn Objects>, resource: &'static str) -> HookSource {
         let known = ArcSwap::from_pointee(CompiledHooks { revision: -1, ..CompiledHooks::default() });
         HookSource { objects: Arc::clone(objects), resource, known, turn: tokio::sync::Mutex::default() }
     }
 
-    /// What the webhooks are now.
+    /// The current webhooks.
     pub(super) async fn now(&self) -> Result<Arc<[Arc<Hook>]>, Status> {
         let revision = self.objects.revision(GROUP, self.resource).await?;
         let hooks = |known: &CompiledHooks| (known.revision >= revision).then(|| Arc::clone(&known.hooks));

@@ -13,30 +13,30 @@ use crate::admission::policies::{AuthzChecks, Subjects};
 use crate::layers::{AdmissionRequest, Layers, Objects};
 use crate::webhook::{ClientConfigError, Endpoint};
 
-/// Time for an answer, if the configuration names none.
+/// The default for `timeoutSeconds`.
 const TIMEOUT_SECONDS: u64 = 10;
-/// Versions of AdmissionReview that are spoken here.
+/// The supported AdmissionReview versions.
 const REVIEWS: [&str; 2] = ["v1", "v1beta1"];
 
 /// A webhook.
 pub(super) struct Hook {
-    /// Tells it from all others.
+    /// Unique across all configurations.
     pub(super) key: String,
-    /// Its own name.
+    /// The webhook's name.
     pub(super) name: String,
     /// Name of its configuration.
     pub(super) configuration: String,
-    /// Whether a failure to call it counts for nothing.
+    /// Whether `failurePolicy` is `Ignore`.
     pub(super) may_fail: bool,
-    /// Whether it may be asked about what is not going to be stored.
+    /// Whether `sideEffects` allows calling it for dry runs.
     pub(super) takes_dry_runs: bool,
-    /// Whether it wants to see what others have changed after it.
+    /// Whether `reinvocationPolicy` is `IfNeeded`.
     pub(super) is_reinvoked: bool,
-    /// The version of AdmissionReview that it likes best of those known.
+    /// Its most preferred supported AdmissionReview version.
     pub(super) review: Option<&'static str>,
-    /// Longest time for an answer.
+    /// The call timeout.
     pub(super) timeout: Duration,
-    /// Where it is.
+    /// The client for its `clientConfig`.
     pub(super) endpoint: Result<Endpoint, ClientConfigError>,
     criteria: Result<Criteria, String>,
     conditions: Conditions,
@@ -72,8 +72,8 @@ impl Hook {
         }
     }
 
-    /// In which version the webhook is to be shown the object, if it is to be asked at all. `layers` are the authorisers,
-    /// which its conditions can ask.
+    /// The version in which the webhook gets the object; `None` if the request does not match. `layers` provides the
+    /// authorizers for `matchConditions`.
     pub(super) async fn wants<'a>(
         &self,
         request: &AdmissionRequest<'a>,

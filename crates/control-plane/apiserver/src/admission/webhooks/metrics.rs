@@ -36,13 +36,13 @@ static FAILED_OPEN: LazyLock<IntCounterVec> = LazyLock::new(|| {
 /// How a call ended.
 #[derive(Debug)]
 pub(super) enum CallOutcome {
-    /// The request goes on.
+    /// The request was allowed.
     Allowed,
     /// It was rejected with this code.
     Denied(u16),
     /// The call failed, and so does the request.
     Failed,
-    /// The call failed, and the request goes on.
+    /// The call failed open.
     Ignored,
 }
 

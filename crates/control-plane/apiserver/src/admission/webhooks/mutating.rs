@@ -14,7 +14,7 @@ use super::hook::Hook;
 use crate::admission::policies::AuthzChecks;
 use crate::layers::{Admission, AdmissionRequest, Authorizer, Layers, Objects, Operation, Phase, Rollbacks};
 
-/// Asks the webhooks of MutatingWebhookConfigurations.
+/// Calls the webhooks of MutatingWebhookConfigurations.
 pub(in crate::admission) struct Mutating {
     objects: Arc<dyn Objects>,
     configured: HookSource,
@@ -84,7 +84,7 @@ fn apply(hook: &Hook, patch: &Value, object: &mut Value) -> Result<(), Status> {
     json_patch(object, patch).map_err(Status::internal)
 }
 
-/// What the audit log says of a call.
+/// The audit annotation for a call.
 fn note(hook: &Hook, name: String, more: Value) -> (Name, String) {
     let mut note = json!({"configuration": hook.configuration, "webhook": hook.name});
     for (key, value) in more.as_object().into_iter().flatten() {

@@ -11,7 +11,7 @@ use super::configured::HookSource;
 use crate::admission::policies::AuthzChecks;
 use crate::layers::{Admission, AdmissionRequest, Authorizer, Layers, Objects, Operation, Phase, Rollbacks};
 
-/// Asks the webhooks of ValidatingWebhookConfigurations.
+/// Calls the webhooks of ValidatingWebhookConfigurations.
 pub(in crate::admission) struct Validating {
     objects: Arc<dyn Objects>,
     configured: HookSource,
@@ -56,7 +56,7 @@ impl Admission for Validating {
             .iter_mut()
             .map(|(hook, target, object)| hook.ask(objects, shared, target, object, Phase::Validating));
         let answers = join_all(calls).await;
-        // Whoever is asked first has the first word, however long the others took.
+        // The first rejection in configuration order wins, regardless of which call finished first.
         let mut result = Ok(());
         for (at, ((hook, ..), mut call)) in asked.into_iter().zip(answers).enumerate() {
             call.tell(request);

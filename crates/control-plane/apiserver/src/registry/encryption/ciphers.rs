@@ -19,7 +19,7 @@ use super::EncryptionError;
 const CBC_BLOCK: usize = 16;
 const BOX_NONCE: usize = 24;
 const BOX_TAG: usize = 16;
-/// Bytes of a seed, and of what is mixed with it for each value.
+/// The length of a seed, and of the per-value HKDF info.
 pub(super) const SEED: usize = 32;
 
 /// A key, for one of the providers.
@@ -31,7 +31,7 @@ pub(super) enum Cipher {
 }
 
 impl Cipher {
-    /// A key of a provider; `None` if the provider knows no keys of this length.
+    /// Creates a provider's cipher; `None` if the key length is invalid for it.
     pub(super) fn new(provider: &str, key: &[u8]) -> Option<Cipher> {
         match (provider, key.len()) {
             ("aesgcm", 16) => Some(gcm(UnboundKey::new(&AES_128_GCM, key).ok()?)),
@@ -87,7 +87,7 @@ impl Cipher {
         }
     }
 
-    /// The value in what follows the start.
+    /// Decrypts the bytes that follow the prefix.
     pub(super) fn open(&self, store_key: &str, sealed: &[u8]) -> Result<Vec<u8>, EncryptionError> {
         let damaged = || EncryptionError::Damaged;
         match self {
@@ -122,7 +122,7 @@ impl Cipher {
     }
 }
 
-/// The key of one value.
+/// Derives the key of one value.
 fn derived(seed: &Prk, info: &[u8]) -> Result<Cipher, EncryptionError> {
     let info = [info];
     let key = seed.expand(&info, &AES_256_GCM).map_err(|_| EncryptionError::Damaged)?;

@@ -13,13 +13,13 @@ use super::ciphers::Cipher;
 use super::kms::Plugin;
 use super::{Encryption, Step, Transformer};
 
-/// Time for a plugin's answer, if the configuration names none.
+/// The default timeout for KMS plugin calls.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Why a configuration cannot be used. Nothing secret is in the text.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// It is no EncryptionConfiguration. The parser's text is left out, since it may quote a key.
+    /// It does not parse as an EncryptionConfiguration. The parser's message is omitted, since it may quote a key.
     #[error("not an apiserver.config.k8s.io/v1 EncryptionConfiguration{0}")]
     Form(String),
     /// Another version or kind.
@@ -77,7 +77,7 @@ struct Kms {
     #[serde(default)]
     endpoint: String,
     timeout: Option<String>,
-    /// Of the first version.
+    /// Only for KMS v1.
     cachesize: Option<Value>,
 }
 
@@ -94,10 +94,10 @@ struct Key {
     secret: String,
 }
 
-/// Reads a configuration: YAML or JSON.
+/// Parses a configuration from YAML or JSON.
 ///
 /// # Errors
-/// When it cannot be followed to the letter.
+/// If any part of it is invalid or unsupported.
 pub fn parse(text: &str) -> Result<Encryption, ConfigError> {
     transformers(text).map(Encryption::new)
 }
@@ -123,7 +123,7 @@ fn entry(place: &str, why: impl Into<String>) -> ConfigError {
     ConfigError::Entry { place: place.to_owned(), why: why.into() }
 }
 
-/// `plugins` are the names that others have.
+/// `plugins` has the KMS plugin names that are already in use.
 fn transformer(
     place: &str,
     resources: Resources,
@@ -184,7 +184,7 @@ fn plugin(place: &str, kms: &Kms, plugins: &mut HashSet<String>) -> Result<Step,
         return fault("name", "duplicated kms provider name, names must be unique");
     }
     let socket = match kms.endpoint.strip_prefix("unix://") {
-        // A name that is no file, which the kernel has begin with a zero.
+        // An abstract socket, whose name starts with a NUL byte.
         Some(path) if path.starts_with("/@") => PathBuf::from(format!("\0{}", &path[2..])),
         Some(path) if path.starts_with('/') && path.len() > 1 => PathBuf::from(path),
         _ => return fault("endpoint", "a socket such as unix:///run/kms/plugin.sock is needed"),

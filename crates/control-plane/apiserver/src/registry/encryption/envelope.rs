@@ -12,12 +12,12 @@ const KEY_ID_BYTES_MAX: usize = 1024;
 const SOURCE_BYTES_MAX: usize = 1024;
 const ANNOTATIONS_BYTES_MAX: usize = 32 * 1024;
 
-/// The source is a key of AES-GCM.
+/// The DEK source is an AES-GCM key.
 const KEY: i32 = 0;
-/// The source is a seed, of which each value has a key of its own.
+/// The DEK source is a seed from which each value's key is derived.
 pub(super) const SEED: i32 = 1;
 
-/// A sealed value, with what the plugin must be shown to read it.
+/// An encrypted value, with the data that the KMS plugin needs to decrypt its key.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(super) struct Envelope {
     #[prost(bytes = "vec", tag = "1")]
@@ -53,7 +53,7 @@ pub(super) enum EnvelopeError {
     UnknownSourceType(i32),
 }
 
-/// Whether a plugin may name a key so.
+/// Validates a KMS key ID.
 pub(super) fn check_key_id(id: &str) -> Result<(), EnvelopeError> {
     match id.len() {
         0 => Err(EnvelopeError::EmptyKeyId),
@@ -72,7 +72,7 @@ impl Envelope {
         }
     }
 
-    /// Whether all but the value is as it must be.
+    /// Validates all fields except the data.
     pub(super) fn check(&self) -> Result<(), EnvelopeError> {
         check_key_id(&self.key_id)?;
         let length = self.source.len();

@@ -21,12 +21,12 @@ static RELOADS: LazyLock<Reloads> = LazyLock::new(|| Reloads::new("encryption"))
 
 type Transformers = Vec<Arc<Transformer>>;
 
-/// How the values of all resources are stored.
+/// The encryption-at-rest configuration of all resources.
 #[derive(Debug)]
 pub struct Encryption {
     current: Arc<ArcSwap<Transformers>>,
     file: Option<Arc<WatchedFile>>,
-    /// Grows with each change of the file.
+    /// Incremented on each change of the file.
     edition: Arc<AtomicU64>,
 }
 
@@ -44,7 +44,7 @@ fn plugins(transformers: &Transformers) -> Vec<Arc<Plugin>> {
 #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))]
 pub(crate) struct PluginErrors(Vec<PluginError>);
 
-/// What the plugins say that are not well.
+/// Checks the health of all KMS plugins.
 async fn check(plugins: &[Arc<Plugin>]) -> Result<(), PluginErrors> {
     let answers = join_all(plugins.iter().map(|plugin| plugin.check())).await;
     let faults: Vec<PluginError> = answers.into_iter().filter_map(Result::err).collect();
@@ -60,28 +60,28 @@ impl Encryption {
         }
     }
 
-    /// The same, which follows the file that it was read from.
+    /// Enables automatic reload from the file that it was read from.
     #[must_use]
     pub fn following(self, file: &Path) -> Encryption {
         Encryption { file: Some(Arc::new(WatchedFile::new(file))), ..self }
     }
 
-    /// Whether what is configured can change.
+    /// Whether automatic reload is enabled.
     pub(super) fn can_change(&self) -> bool {
         self.file.is_some()
     }
 
-    /// How a resource is stored now; `None`: in the clear.
+    /// The current transformer of a resource; `None` if it is stored unencrypted.
     pub fn of(&self, group: &str, plural: &str) -> Option<Arc<Transformer>> {
         self.refresh(Instant::now());
         self.current.load().iter().find(|transformer| transformer.covers(group, plural)).cloned()
     }
 
-    /// Asks the plugins for their keys, and waits until they have answered or will not.
+    /// Starts polling the KMS plugins, and waits for the first result from each.
     pub(crate) async fn start(&self) {
         let plugins = plugins(&self.current.load());
         plugins.iter().for_each(Plugin::follow);
-        // Why one is not well is in the log. It may start after this server.
+        // Failures are logged. A plugin may start later than this server.
         let _ = check(&plugins).await;
     }
 
@@ -90,14 +90,14 @@ impl Encryption {
         !plugins(&self.current.load()).is_empty()
     }
 
-    /// What the plugins say that are not well.
+    /// Checks the health of all KMS plugins.
     pub(crate) async fn check(&self) -> Result<(), PluginErrors> {
         self.refresh(Instant::now());
         let plugins = plugins(&self.current.load());
         check(&plugins).await
     }
 
-    /// Takes up the file as it is now, if it was not looked at of late.
+    /// Reloads the file if a check is due and it has changed.
     fn refresh(&self, now: Instant) {
         let Some(file) = &self.file else { return };
         let Some(content) = file.changed(now) else { return };
@@ -113,7 +113,7 @@ impl Encryption {
             return;
         }
         let (edition, number) = (Arc::clone(&self.edition), self.edition.fetch_add(1, Ordering::Relaxed) + 1);
-        // It takes effect when the plugins have given their keys, unless the file has changed again meanwhile.
+        // Apply it once the plugins have provided keys, unless the file has changed again.
         tokio::spawn(async move {
             let made = check(&waiting).await.map_err(BoxError::from).and(made);
             if edition.load(Ordering::Relaxed) != number {
@@ -169,7 +169,7 @@ mod tests {
         change("resources: 7");
         assert!(writes_as("k8s:enc:aesgcm:v1:another:"));
 
-        // A plugin's configuration counts from when the plugin has given a key.
+        // A KMS configuration takes effect once the plugin has provided a key.
         let socket = directory.path().join("kms.sock");
         let _plugin = KmsPlugin::start(&socket).unwrap();
         let endpoint = format!("endpoint: 'unix://{}'", socket.display());

@@ -21,21 +21,21 @@ use super::EncryptionError;
 use super::ciphers::{Cipher, SEED, random};
 use super::envelope::{self, Envelope, EnvelopeError, SourceId, check_key_id};
 
-/// How often a plugin that is well is asked for its key.
+/// The status poll interval for a healthy plugin.
 const ASK: Duration = Duration::from_secs(60);
-/// How soon one that is not well is asked again.
+/// The retry interval for an unhealthy plugin.
 const ASK_AGAIN: Duration = Duration::from_secs(3);
-/// How long values are written after the plugin was well, as upstream.
+/// How long writes continue after the last successful poll, as in upstream.
 const WRITE_FOR: Duration = Duration::from_secs(3 * 60);
-/// How long a good answer counts for a health check.
+/// How long health checks reuse a successful result.
 const WELL_FOR: Duration = Duration::from_secs(20);
 /// The most cached seeds. There is one per server start and KMS key, until all values are rewritten.
 const SEEDS_MAX: usize = 10_000;
 
-/// What is written with.
+/// The key for new writes.
 struct WriteKey {
     cipher: Arc<Cipher>,
-    /// Without a value.
+    /// A template with empty data.
     envelope: Envelope,
     until: Instant,
 }
@@ -77,21 +77,21 @@ pub(super) enum RotationError {
     InvalidSeed,
 }
 
-/// The plugin.
+/// The client for one KMS plugin.
 pub(super) struct Plugin {
     pub(super) name: String,
     socket: Socket,
     timeout: Duration,
     writing: ArcSwapOption<WriteKey>,
     known: RwLock<HashMap<SourceId, Arc<Cipher>>>,
-    /// How it was when it was asked last; held by the one who asks.
+    /// The last health result; locked during a probe.
     health: Mutex<Option<(Instant, Result<(), PluginError>)>>,
-    /// The last failure to decrypt, and whether it was about one seed alone; held by the one who asks.
+    /// The last decryption failure, with its seed if it concerned only one; locked during a call.
     refused: Mutex<Option<(Instant, Option<SourceId>, EncryptionError)>>,
 }
 
 impl Plugin {
-    /// The plugin behind a socket, which need not be there yet.
+    /// Creates a client. The socket need not exist yet.
     pub(super) fn new(name: &str, socket: PathBuf, timeout: Duration) -> Arc<Plugin> {
         Arc::new(Plugin {
             name: name.to_owned(),
@@ -104,7 +104,7 @@ impl Plugin {
         })
     }
 
-    /// Asks the plugin now and then, as long as somebody has it.
+    /// Polls the plugin until the client is dropped.
     pub(super) fn follow(self: &Arc<Self>) {
         let plugin = Arc::downgrade(self);
         tokio::spawn(async move {
@@ -116,7 +116,7 @@ impl Plugin {
         });
     }
 
-    /// How the plugin is. It is asked unless a good answer is younger than `age_max`.
+    /// Returns the plugin's health, probing it unless a success is younger than `age_max`.
     async fn ask(&self, age_max: Duration) -> Result<(), PluginError> {
         let mut health = self.health.lock().await;
         let was_well = health.as_ref().is_none_or(|(_, answer)| answer.is_ok());
@@ -137,7 +137,7 @@ impl Plugin {
         answer
     }
 
-    /// Why it is not well.
+    /// The health check, with cached results.
     pub(super) async fn check(&self) -> Result<(), PluginError> {
         self.ask(WELL_FOR).await
     }
@@ -164,7 +164,7 @@ impl Plugin {
         Ok(())
     }
 
-    /// Writes with the plugin's key until then.
+    /// Enables writes with this KMS key until `until`, creating a new seed if the key has changed.
     async fn use_key(&self, key_id: &str, until: Instant) -> Result<(), RotationError> {
         if let Some(writing) = self.writing.load_full().filter(|writing| writing.envelope.key_id == key_id) {
             let (cipher, envelope) = (writing.cipher.clone(), writing.envelope.clone());
@@ -225,7 +225,7 @@ impl Plugin {
         Ok(out)
     }
 
-    /// The value in what follows the start. [`Plugin::unlock`] makes its seed known.
+    /// Decrypts the bytes that follow the prefix. [`Plugin::unlock`] must have cached the seed.
     pub(super) fn open(&self, store_key: &str, sealed: &[u8]) -> Result<Vec<u8>, EncryptionError> {
         let envelope = Envelope::read(sealed)?;
         let cipher = self.known.read().get(&envelope.source_id()).cloned();
@@ -256,7 +256,7 @@ impl Plugin {
         if is_known() {
             return Ok(());
         }
-        // One after the other: who waited for a plugin that does not answer need not ask it again.
+        // Serialize calls, so that requests queued behind a failing one share its error.
         let mut refused = self.refused.lock().await;
         if is_known() {
             return Ok(());
@@ -297,7 +297,7 @@ impl Plugin {
     }
 }
 
-/// A name for one question, by which it is found in the plugin's log.
+/// A request UID, for correlation with the plugin's log.
 fn uid() -> String {
     uuid::Uuid::new_v4().to_string()
 }

@@ -22,7 +22,7 @@ pub use sealing::Sealing;
 use ciphers::Cipher;
 use kms::Plugin;
 
-/// Start of every encrypted value.
+/// The prefix of every encrypted value.
 const ENCRYPTED: &[u8] = b"k8s:enc:";
 
 /// Why a value cannot be stored or read. Nothing secret is in the text.
@@ -40,12 +40,12 @@ pub enum EncryptionError {
     /// The value is encrypted, and its resource has no provider.
     #[error("the stored value is encrypted and no key is configured")]
     NoKey,
-    /// A plugin does not do its part.
+    /// A KMS plugin failed.
     #[error("KMS plugin {0}: {1}")]
     Plugin(String, String),
 }
 
-/// One key of one provider, or none: values in the clear.
+/// One key of one provider, or the identity provider.
 enum Step {
     Identity,
     Key { prefix: Vec<u8>, cipher: Cipher },
@@ -60,7 +60,7 @@ impl Step {
         }
     }
 
-    /// The plugin that wrote a value, with what it wrote.
+    /// The KMS plugin that encrypted a value, with the bytes after its prefix.
     fn plugin<'v>(&self, value: &'v [u8]) -> Option<(&Arc<Plugin>, &'v [u8])> {
         match self {
             Step::Plugin { prefix, plugin } => Some((plugin, value.strip_prefix(&prefix[..])?)),
@@ -69,7 +69,7 @@ impl Step {
     }
 }
 
-/// How the values of some resources are stored.
+/// The providers for a set of resources.
 pub struct Transformer {
     /// Resources as the configuration writes them: `secrets`, `deployments.apps`, `*.apps`, `*.`, `*.*`.
     resources: Vec<String>,
@@ -93,7 +93,7 @@ impl Transformer {
         })
     }
 
-    /// The bytes to store for a value of a store key.
+    /// Encrypts a value for storage under a store key.
     pub fn seal(&self, store_key: &str, value: Vec<u8>) -> Result<Vec<u8>, EncryptionError> {
         match &self.steps[0] {
             Step::Identity => Ok(value),
@@ -102,7 +102,7 @@ impl Transformer {
         }
     }
 
-    /// The value in stored bytes of a store key; `None` if they are it.
+    /// Decrypts the bytes stored under a store key; `None` if they are not encrypted.
     pub fn open(&self, store_key: &str, stored: &[u8]) -> Result<Option<Vec<u8>>, EncryptionError> {
         let mut result = Err(EncryptionError::UnknownKey);
         for step in self.steps.iter().filter(|step| step.wrote(stored)) {
@@ -120,7 +120,7 @@ impl Transformer {
         result
     }
 
-    /// Whether stored bytes would be written otherwise now.
+    /// Whether the bytes were stored with a provider or key other than the current one.
     pub fn is_stale(&self, stored: &[u8]) -> bool {
         let first = &self.steps[0];
         !first.wrote(stored) || first.plugin(stored).is_some_and(|(plugin, sealed)| plugin.is_stale(sealed))
@@ -130,7 +130,7 @@ impl Transformer {
         self.steps.iter().any(|step| matches!(step, Step::Plugin { .. }))
     }
 
-    /// The plugin that wrote stored bytes, if one did, with what it wrote.
+    /// The KMS plugin that encrypted the bytes, if any, with the bytes after its prefix.
     fn plugin<'v>(&self, stored: &'v [u8]) -> Option<(&Arc<Plugin>, &'v [u8])> {
         self.steps.iter().find_map(|step| step.plugin(stored))
     }
@@ -204,7 +204,7 @@ mod tests {
         assert_eq!(rolled.open(KEY, &sealed), Ok(Some(b"value".to_vec())));
         assert_eq!(secrets(&["aesgcm:c:3"]).open(KEY, &sealed), Err(EncryptionError::UnknownKey));
         assert_eq!(secrets(&["aesgcm:a:3"]).open(KEY, &sealed), Err(EncryptionError::Damaged));
-        // A value cannot be moved to another object, nor put there in the clear.
+        // A value cannot be moved to another key, or replaced by plaintext.
         assert_eq!(old.open("/registry/secrets/default/t", &sealed), Err(EncryptionError::Damaged));
         assert_eq!(old.open(KEY, b"k8s\0plain"), Err(EncryptionError::UnknownKey));
         let off = secrets(&["identity", "aesgcm:a:1"]);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{Encryption, EncryptionError, Transformer, is_encrypted};
 
-/// Seals and opens the values of one resource.
+/// Encrypts and decrypts the values of one resource.
 #[derive(Clone, Debug)]
 pub struct Sealing {
     encryption: Arc<Encryption>,
@@ -13,7 +13,7 @@ pub struct Sealing {
 }
 
 impl Sealing {
-    /// That of a resource; `None` if its values are in the clear and stay so.
+    /// `None` if the resource is unencrypted and no reload can change that.
     pub fn new(encryption: &Arc<Encryption>, group: &str, plural: &str) -> Option<Sealing> {
         let is_needed = encryption.can_change() || encryption.of(group, plural).is_some();
         let (group, plural) = (group.to_owned(), plural.to_owned());
@@ -24,7 +24,7 @@ impl Sealing {
         self.encryption.of(&self.group, &self.plural)
     }
 
-    /// The bytes to store for a value of a store key.
+    /// Encrypts a value for storage under a store key.
     pub fn seal(&self, store_key: &str, value: Vec<u8>) -> Result<Vec<u8>, EncryptionError> {
         match self.now() {
             Some(transformer) => transformer.seal(store_key, value),
@@ -32,7 +32,7 @@ impl Sealing {
         }
     }
 
-    /// The value in stored bytes of a store key; `None` if they are it.
+    /// Decrypts the bytes stored under a store key; `None` if they are not encrypted.
     pub fn open(&self, store_key: &str, stored: &[u8]) -> Result<Option<Vec<u8>>, EncryptionError> {
         match self.now() {
             Some(transformer) => transformer.open(store_key, stored),
@@ -41,17 +41,17 @@ impl Sealing {
         }
     }
 
-    /// Whether stored bytes would be written otherwise now.
+    /// Whether the bytes were stored with a provider or key other than the current one.
     pub fn is_stale(&self, stored: &[u8]) -> bool {
         self.now().is_some_and(|transformer| transformer.is_stale(stored))
     }
 
-    /// Whether a plugin guards the keys of some values.
+    /// Whether any provider is a KMS plugin.
     pub fn asks_plugin(&self) -> bool {
         self.now().is_some_and(|transformer| transformer.asks_plugin())
     }
 
-    /// Whether a plugin must be asked before stored bytes can be opened.
+    /// Whether decrypting the bytes needs a call to a KMS plugin.
     pub fn is_locked(&self, stored: &[u8]) -> bool {
         if !is_encrypted(stored) {
             return false;
@@ -61,10 +61,10 @@ impl Sealing {
         plugin.is_some_and(|(plugin, sealed)| plugin.is_locked(sealed))
     }
 
-    /// Asks a plugin for what it takes to open stored bytes, if that is needed.
+    /// Has the KMS plugin decrypt the key of the stored bytes, if necessary.
     ///
     /// # Errors
-    /// When the plugin does not give it.
+    /// If the plugin fails.
     pub async fn unlock(&self, stored: &[u8]) -> Result<(), EncryptionError> {
         if !self.is_locked(stored) {
             return Ok(());
