@@ -104,7 +104,7 @@ impl ApiServer {
         }
     }
 
-    /// Answers a POST to a resource that is not stored. `sub` is the subresource posted to.
+    /// Serves a POST to a resource that is not stored. `sub` is the subresource posted to.
     pub(crate) async fn create_virtual(
         &self,
         ctx: &Arc<Ctx>,

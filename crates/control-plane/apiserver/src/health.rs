@@ -119,7 +119,7 @@ async fn check(server: &ApiServer, what: Check) -> Result<(), CheckError> {
     }
 }
 
-/// Answers `/readyz`, `/readyz/NAME`, and so on.
+/// Serves `/readyz`, `/readyz/NAME`, and so on.
 pub(crate) async fn serve(server: &ApiServer, ctx: &Ctx, segments: &[&str]) -> Response<Body> {
     let endpoint = segments[0];
     let has_plugins = server.config.encryption.as_ref().is_some_and(|encryption| encryption.has_plugins());

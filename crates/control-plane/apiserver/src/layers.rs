@@ -215,7 +215,7 @@ pub trait Admission: Send + Sync {
 pub trait VirtualResource: Send + Sync {
     /// Group, plural resource and subresource (or empty) that this answers.
     fn resource(&self) -> (&'static str, &'static str, &'static str);
-    /// Answers a create. `object` is decoded, defaulted and in the requested version.
+    /// Serves a create. `object` is decoded, defaulted and in the requested version.
     async fn create(&self, request: &VirtualRequest<'_>, object: Value) -> Result<Value, Status>;
 }
 

@@ -43,7 +43,7 @@ pub enum Target {
 /// The negotiated response format.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Accept {
-    /// Serialisation.
+    /// Serialization.
     pub media: Media,
     /// Transformation.
     pub target: Target,

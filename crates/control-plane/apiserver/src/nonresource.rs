@@ -12,7 +12,7 @@ use crate::server::ApiServer;
 use crate::version::GIT_VERSION;
 use crate::{console, discovery, health, metrics, openapi, tunnel};
 
-/// Answers a non-resource request.
+/// Serves a non-resource request.
 pub(crate) async fn serve(server: &Arc<ApiServer>, ctx: &Arc<Ctx>) -> HandlerResult {
     if console::asks_token(&ctx.info) && server.config.console {
         return console::token(server, ctx);

@@ -41,7 +41,7 @@ struct RequestTrace {
 }
 
 impl ApiServer {
-    /// Answers one request. Never fails and never panics: what goes wrong becomes a `Status`.
+    /// Serves one request. Never fails and never panics: what goes wrong becomes a `Status`.
     pub fn handle(self: Arc<Self>, request: Request<RequestBody>) -> BoxFuture<'static, Response<Body>> {
         let info = RequestInfo::parse(request.method(), request.uri().path(), request.uri().query());
         self.answer(request, info)

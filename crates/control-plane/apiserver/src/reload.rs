@@ -12,10 +12,10 @@ use prometheus::{GaugeVec, IntCounterVec, opts};
 
 use crate::metrics::register;
 
-/// How long a change of a file may go unseen.
+/// The minimum interval between checks of a file.
 pub(crate) const LOOK: Duration = Duration::from_secs(5);
 
-/// What a file was when it was read: changed, and how long.
+/// A file's modification time and size.
 type State = Option<(SystemTime, u64)>;
 
 fn state(file: &Path) -> State {
@@ -23,7 +23,7 @@ fn state(file: &Path) -> State {
     Some((data.modified().ok()?, data.len()))
 }
 
-/// How often a configuration was read again, and when.
+/// The reload metrics of one configuration.
 pub(crate) struct Reloads {
     what: &'static str,
     total: IntCounterVec,
@@ -31,7 +31,7 @@ pub(crate) struct Reloads {
 }
 
 impl Reloads {
-    /// Those of one configuration: `authentication`, say.
+    /// Registers the metrics of a configuration, such as `authentication`.
     pub(crate) fn new(what: &'static str) -> Reloads {
         let prefix = format!("apiserver_{what}_config_controller_automatic_reload");
         let total = opts!(format!("{prefix}s_total"), format!("Reloads of the {what} configuration"));
@@ -44,7 +44,7 @@ impl Reloads {
         }
     }
 
-    /// Tells and counts what came of a file that has changed. What was made of it is to take effect.
+    /// Logs and counts the result of a reload, and returns the new configuration on success.
     pub(crate) fn ended<T>(
         &self,
         followed: &WatchedFile,
@@ -67,7 +67,7 @@ impl Reloads {
     }
 }
 
-/// A file that is followed.
+/// A configuration file that is polled for changes.
 #[derive(Debug)]
 pub(crate) struct WatchedFile {
     file: PathBuf,
@@ -75,14 +75,14 @@ pub(crate) struct WatchedFile {
 }
 
 impl WatchedFile {
-    /// A file that was read just now.
+    /// Starts watching a file that has just been read.
     pub(crate) fn new(file: &Path) -> WatchedFile {
         WatchedFile { file: file.to_owned(), looked: Mutex::new((Instant::now(), state(file))) }
     }
 
-    /// What the file holds, if it has changed and was not looked at of late.
+    /// The file's content, if a check is due and the file has changed.
     pub(crate) fn changed(&self, now: Instant) -> Option<std::io::Result<Vec<u8>>> {
-        // Who finds another looking goes on with what there is.
+        // If another thread is checking, keep the current configuration.
         let mut looked = self.looked.try_lock()?;
         if now.saturating_duration_since(looked.0) < LOOK {
             return None;

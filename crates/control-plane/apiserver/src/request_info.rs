@@ -7,7 +7,7 @@
 use isopod_api::selector::FieldSelector;
 use isopod_apiserver_core::verb::Verb;
 
-/// The subject of a request, as authorisation and routing see it.
+/// The subject of a request, as authorization and routing see it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RequestInfo {
     /// Whether the path names a resource.

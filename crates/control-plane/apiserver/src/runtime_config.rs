@@ -15,25 +15,25 @@ use isopod_api::object::{api_version, split_api_version};
 /// Why a configuration cannot be used.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum Error {
-    /// Nothing would be left.
+    /// It disables every API.
     #[error("invalid runtime-config with only {ALL}=false")]
     Nothing,
-    /// A key of another form than those there are.
+    /// A malformed key.
     #[error("runtime-config invalid key {0}")]
     Key(String),
     /// Groups that are not built in.
     #[error("unknown api groups {0}")]
     Groups(String),
-    /// A level is neither on nor off.
+    /// The value of a stability level is not a boolean.
     #[error("invalid value {0}={1}")]
     Level(String, String),
     /// A version that its group does not have.
     #[error("group version {0} that has not been registered")]
     Version(String),
-    /// A version or resource is neither on nor off.
+    /// The value of a version or resource is not a boolean.
     #[error("invalid value of {0}: {1}, err: strconv.ParseBool: parsing {1:?}: invalid syntax")]
     Value(String, String),
-    /// A resource that is not spelt as in URLs.
+    /// A resource that is not written as in URLs.
     #[error("invalid key {0}: group/version/resource and resource is always lowercase plural, not {1:?}")]
     Resource(String, String),
 }
@@ -41,10 +41,10 @@ pub enum Error {
 const ALL: &str = "api/all";
 /// The levels, each of which wins over those before it.
 const LEVELS: [&str; 4] = [ALL, "api/ga", "api/beta", "api/alpha"];
-/// Groups that upstream serves by other programs, which this says nothing about.
+/// Groups that upstream serves through separate programs; this setting does not affect them.
 const OTHERS: [&str; 2] = ["metrics.k8s.io", "meta.k8s.io"];
 
-/// What is to be served other than by default.
+/// The `--runtime-config` overrides of which APIs are served.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RuntimeConfig {
     levels: BTreeMap<usize, bool>,
@@ -115,7 +115,7 @@ impl RuntimeConfig {
     }
 }
 
-/// Tells one configuration from all others; empty for the default.
+/// A canonical form that identifies the configuration; empty for the default.
 impl fmt::Display for RuntimeConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.levels.iter().try_for_each(|(level, on)| write!(f, "{}={on},", LEVELS[*level]))?;
@@ -152,7 +152,7 @@ fn is_registered(api_version: &str) -> bool {
     facts::builtin().kinds().iter().any(|kind| (kind.group, kind.version) == known)
 }
 
-/// What Go's `strconv.ParseBool` takes for true and false; a key alone is on.
+/// Parses a boolean as Go's `strconv.ParseBool` does; a key without a value is true.
 fn truth(text: &str) -> Option<bool> {
     match text {
         "" | "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),

@@ -31,13 +31,13 @@ pub enum Error {
     /// The certificates given for authentication cannot be used.
     #[error("authentication: {0}")]
     Authentication(#[from] isopod_pki::Error),
-    /// The audit log cannot be kept.
+    /// The audit log cannot be started.
     #[error(transparent)]
     Audit(#[from] crate::audit::Error),
     /// The store does not answer.
     #[error("failed to watch the store")]
     Store,
-    /// The objects every cluster has could not be made.
+    /// The built-in objects could not be created.
     #[error("failed to bootstrap built-in objects: {0}")]
     PostStart(isopod_api::status::Status),
 }
@@ -55,7 +55,7 @@ pub struct ApiServer {
     pub(crate) aggregator: Arc<Aggregator>,
     pub(crate) published: crate::discovery::Published,
     pub(crate) usage: crate::usage::Spans,
-    /// Connections to kubelets for that.
+    /// Connections to kubelets for resource metrics.
     pub(crate) scraper: crate::tunnel::scrape::Scraper,
     pub(crate) tunnels: crate::tunnel::reverse::Tunnels,
     allocator: Allocator,
@@ -91,7 +91,7 @@ impl ApiServer {
             }
             let registry = Registry::new(store, config.storage(), &config.runtime_config);
             let (config, registry) = (Arc::new(config), Arc::new(registry));
-            // Addresses are objects too; around their own writes nothing is to be done.
+            // IPAddresses are objects too, and their writes need no hooks.
             let plain = Writer::new(&config, &registry, &clock, Vec::new());
             let allocator = Allocator::new(&config, &registry, Arc::new(plain));
             let events = EventLeases::new(&registry.store, config.event_ttl_seconds);

@@ -14,7 +14,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) const REMEDY: &str = "delete objects that are not needed, free disk space or raise --quota-backend-bytes; \
     writes then resume (an external etcd also needs `etcdctl defrag` and `etcdctl alarm disarm`)";
 
-/// The answer to a write that the store has no space for. It begins with etcd's text, which clients match.
+/// The error for a write that the store has no space for. It begins with etcd's text, which clients match.
 pub(crate) fn insufficient_storage() -> Status {
     Status::failure(CODE, Reason::InsufficientStorage, format!("{}: {REMEDY}", Error::NoSpace))
 }
@@ -24,7 +24,7 @@ pub(crate) fn is_insufficient_storage(status: &Status) -> bool {
     status.code == CODE
 }
 
-/// What the store reports about a lack of space. One that does not answer reports nothing: other checks fail for that.
+/// The store's out-of-space alarm, if any. An unresponsive store reports none, since other checks cover that.
 pub(crate) async fn alarm(store: &dyn Store) -> Option<String> {
     let status = tokio::time::timeout(STATUS_TIMEOUT, store.status()).await.ok()?.ok()?;
     let errors = status.errors.iter().map(|error| error.trim());

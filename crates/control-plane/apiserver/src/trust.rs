@@ -32,34 +32,34 @@ fn certified_key(leaf: &Leaf) -> Result<CertifiedKey, Error> {
         .map_err(|error| fail(&error))
 }
 
-/// Whom to take for the server.
+/// How to verify the server's certificate.
 #[derive(Debug, Clone, Copy)]
 pub enum Trust<'a> {
-    /// Whose certificate an authority of this bundle (PEM) has signed, or the bundle has itself.
+    /// It must be signed by a CA in this PEM bundle, or be in the bundle itself.
     Bundle(&'a str),
-    /// Whose certificate an authority has signed that this machine trusts.
+    /// It must be signed by one of the system's root CAs.
     Machine,
-    /// Anybody.
+    /// No verification.
     Anyone,
 }
 
-/// A client's certificate that can be replaced; new connections show the new one.
+/// A client certificate that can be rotated; new connections present the new one.
 #[derive(Debug)]
 pub struct ShownCertificate(RwLock<Arc<CertifiedKey>>);
 
 impl ShownCertificate {
-    /// Shows `leaf`.
+    /// Presents `leaf`.
     ///
     /// # Errors
-    /// When it cannot be used.
+    /// If it is invalid.
     pub fn new(leaf: &Leaf) -> Result<Arc<Self>, Error> {
         Ok(Arc::new(Self(RwLock::new(Arc::new(certified_key(leaf)?)))))
     }
 
-    /// Shows `leaf` from now on.
+    /// Presents `leaf` on new connections.
     ///
     /// # Errors
-    /// When it cannot be used; the old one then stays.
+    /// If it is invalid; the previous certificate stays in use.
     pub fn replace(&self, leaf: &Leaf) -> Result<(), Error> {
         let key = Arc::new(certified_key(leaf)?);
         *self.0.write() = key;
@@ -104,7 +104,7 @@ pub fn client_config(
     Ok(Arc::new(config))
 }
 
-/// Takes any certificate whose key the server holds.
+/// Accepts any certificate whose key the server holds.
 #[derive(Debug)]
 struct AnyServer(Arc<CryptoProvider>);
 

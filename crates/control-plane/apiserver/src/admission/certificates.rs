@@ -33,7 +33,7 @@ fn refused(request: &AdmissionRequest<'_>, why: &str) -> Status {
     Status::forbidden(GROUP, request.resource, name, why)
 }
 
-/// Common name and organisations of the request; `None` when it cannot be parsed, which validation reports.
+/// Common name and organizations of the request; `None` when it cannot be parsed, which validation reports.
 fn subject(object: &Value) -> Option<(String, Vec<String>)> {
     let pem = STANDARD.decode(object.pointer("/spec/request")?.as_str()?).ok()?;
     let (_, pem) = x509_parser::pem::parse_x509_pem(&pem).ok()?;

@@ -24,7 +24,7 @@ use crate::request_info::RequestInfo;
 
 /// Maximum length of a client-supplied `Audit-ID`, as in upstream.
 const AUDIT_ID_BYTES_MAX: usize = 64;
-/// Longest user agent that is recorded, as upstream.
+/// Longest user agent that is recorded, as in upstream.
 const USER_AGENT_BYTES_MAX: usize = 1024;
 
 /// Audit logging configuration.

@@ -27,7 +27,7 @@ const BYTES_USUAL: usize = 4096;
 const REVISION_KEY: &[u8] = b"\"resourceVersion\":\"";
 
 impl Template {
-    /// Serialises an object in the order kind, apiVersion, metadata, everything else.
+    /// Serializes an object in the order kind, apiVersion, metadata, everything else.
     pub fn new(object: &Value) -> Template {
         let mut out = Vec::with_capacity(BYTES_USUAL);
         let text = |key: &str| object[key].as_str().unwrap_or_default();

@@ -14,7 +14,7 @@ mod published;
 
 pub(crate) use published::Published;
 
-/// Answers `/api`, `/apis` and below, and `/`.
+/// Serves `/api`, `/apis` and below, and `/`.
 pub(crate) fn serve(server: &Arc<ApiServer>, ctx: &Ctx, segments: &[&str]) -> HandlerResult {
     match segments {
         [] | [""] => Ok(respond::json_value(200, &legacy::root(server))),

@@ -32,7 +32,7 @@ use parts::{Format, Part};
 const V2_PROTO: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
 const V2_PROTO_OLD: &str = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
 
-/// Answers a request below `/openapi`.
+/// Serves a request below `/openapi`.
 pub(crate) async fn serve(server: &Arc<ApiServer>, ctx: &Ctx, segments: &[&str]) -> HandlerResult {
     match segments {
         ["openapi", "v2"] => v2(server, ctx).await,

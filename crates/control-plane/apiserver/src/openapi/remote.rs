@@ -19,7 +19,7 @@ use crate::respond::{self, HandlerResult};
 use crate::server::ApiServer;
 use crate::{negotiate, tunnel};
 
-/// Answers a request below `/openapi`.
+/// Serves a request below `/openapi`.
 pub(crate) async fn serve(server: &Arc<ApiServer>, ctx: &Arc<Ctx>, segments: &[&str]) -> HandlerResult {
     match segments {
         ["openapi", "v2"] => v2(server, ctx, segments).await,

@@ -278,23 +278,23 @@ impl Form {
         self.custom.as_ref().is_some_and(|custom| custom.conversion.is_some())
     }
 
-    /// Whether a webhook must be asked before a revived object can be shown in this version.
+    /// Whether a stored object needs the conversion webhook to be served in this version.
     pub fn is_foreign(&self, object: &Value) -> bool {
         self.asks_webhook() && object.get("apiVersion").and_then(Value::as_str) != Some(&*self.api_version())
     }
 
-    /// Foreign objects in this version, in order.
+    /// Converts objects to this version with the webhook, in order.
     pub async fn converted(&self, objects: Vec<Value>) -> Result<Vec<Value>, Status> {
         match &self.custom {
             Some(Custom { version, conversion: Some(conversion), .. }) if !objects.is_empty() => {
-                // Boxed, or every request that reads an object would carry the room for a call around.
+                // Boxed, or the webhook call would inflate the future of every request that reads an object.
                 Box::pin(conversion.convert(&self.group, version, objects)).await
             }
             _ => Ok(objects),
         }
     }
 
-    /// An object of this version as a webhook has it stored; `None` if it is stored as it is.
+    /// Converts an object to the CRD's storage version with the webhook; `None` if no conversion is needed.
     pub async fn foreign(&self, object: &Value) -> Result<Option<Value>, Status> {
         let Some(Custom { version, all, conversion: Some(conversion), .. }) = &self.custom else {
             return Ok(None);
@@ -309,7 +309,7 @@ impl Form {
         }
     }
 
-    /// What a definition finds wrong with an object of this version, metadata apart.
+    /// Validates an object against this version of the CRD, except for its metadata.
     pub fn faults(&self, new: &Value, old: Option<&Value>, part: Part) -> ErrorList {
         let Some(version) = self.definition() else { return ErrorList::new() };
         version.validate(new, old, part, |object| {
@@ -326,7 +326,7 @@ impl Form {
         proto::encode_object(&self.schema, object)
     }
 
-    /// What field selectors ask of an object beside its name and namespace, by [`Form::position`].
+    /// The values of an object's selectable fields other than name and namespace, indexed by [`Form::position`].
     pub fn selected(&self, object: &Value) -> Box<[Text]> {
         if let Some(custom) = &self.custom {
             return custom.selectable.iter().map(|field| (*field.text(object)).into()).collect();
@@ -343,11 +343,11 @@ impl Form {
         }
     }
 
-    /// The label here of what a request to `group` calls `label`; `None` if it cannot be selected by.
+    /// Maps a field label of a request to `group` to this form's label; `None` if it is not selectable.
     pub fn selectable_label(&self, group: &str, label: &str) -> Option<Cow<'_, str>> {
         let custom = || {
             let Custom { version, all, conversion, .. } = self.custom.as_ref()?;
-            // A version that names no fields has those of the stored one. If a webhook converts, it has other fields.
+            // A version without selectable fields inherits those of the storage version, unless a webhook converts it.
             let named = match all.iter().find(|known| known.storage) {
                 Some(storage) if version.selectable.is_empty() && conversion.is_none() => storage,
                 _ => version,
@@ -397,7 +397,7 @@ impl Form {
     }
 }
 
-/// Records of who has set which fields are in the version of the request that set them.
+/// Each managedFields entry is in the version of the request that wrote it.
 impl Versions for Form {
     fn schema(&self, api_version: &str) -> Option<&Schema> {
         let (group, version) = object::split_api_version(api_version);
@@ -418,7 +418,7 @@ impl Versions for Form {
         let Some(custom) = &self.custom else { return convert(object.clone(), group, version).ok() };
         let known = custom.known(version).filter(|_| group == self.group)?;
         if self.asks_webhook() && version != &*self.version {
-            // Who wrote in that version keeps what it has until it writes again.
+            // A manager in that version keeps its fields until its next write.
             return None;
         }
         let mut object = object.clone();
@@ -463,7 +463,7 @@ mod tests {
         let selected = bare.selected(&json!({"a": "x", "b": "y"}));
         assert_eq!(bare.position("a").map(|at| &*selected[at]), Some("x"));
 
-        // What a webhook makes of an object need not have the field. This one is never called.
+        // A converted object may lack the field. This webhook is never called.
         let webhook = json!({"conversionReviewVersions": ["v1"], "clientConfig": {"caBundle": "none"}});
         let definition = json!({"spec": {"conversion": {"strategy": "Webhook", "webhook": webhook}}});
         let objects: Arc<dyn Objects> = Arc::new(Fixed::default());

@@ -16,8 +16,8 @@ pub(crate) trait Hook: Send + Sync {
     /// Storage group and plural of the resource.
     fn resource(&self) -> (&'static str, &'static str);
 
-    /// Completes a valid object with values that must be unique. Validating admission follows, and sees them.
-    /// `rollbacks` releases them if the write does not happen; a dry run reserves nothing.
+    /// Allocates the values of a valid object that must be unique, before validating admission. `rollbacks` releases
+    /// them if the write fails; a dry run reserves nothing.
     async fn allocate(
         &self,
         _new: &mut Value,
@@ -28,10 +28,10 @@ pub(crate) trait Hook: Send + Sync {
         Ok(())
     }
 
-    /// After an object has changed, or is gone.
+    /// Runs after an object was updated or deleted.
     async fn after_store(&self, _old: &Value, _new: Option<&Value>) {}
 
-    /// The store lease that objects are written under; 0 for objects that stay.
+    /// The store lease that objects are written under; 0 for none.
     async fn lease(&self) -> Result<i64, Status> {
         Ok(0)
     }
@@ -55,7 +55,7 @@ impl Write<'_> {
 }
 
 impl Writer {
-    /// After an object is gone.
+    /// Runs after an object was deleted.
     pub(super) async fn after_delete(&self, stored: &Stored, object: &Value) {
         if let Some(hook) = self.hook(stored) {
             hook.after_store(object, None).await;

@@ -14,7 +14,7 @@ use crate::cache::{Entry, Filter, Snapshot, ordered::Keyed as _};
 use crate::limits;
 use crate::options::{ListOptions, VersionMatch};
 
-/// The objects of one answer.
+/// One page of a list.
 #[derive(Debug)]
 pub struct Page {
     /// Matching entries in order.
@@ -56,7 +56,7 @@ impl Token {
     }
 }
 
-/// The token that goes on where `text` does, in whatever state the objects are then; `None` if it is no token.
+/// Turns a continue token into one that resumes at the same key at the latest revision; `None` if it is invalid.
 pub fn token_of_now(text: &str) -> Option<String> {
     Token::decode(text, "").ok().map(|token| Token::encode(-1, &token.start))
 }
@@ -149,7 +149,8 @@ impl Registry {
         }
     }
 
-    /// The state at exactly one revision: kept for paging, current by chance, or read from the store.
+    /// The state at an exact revision: from a paging snapshot, from the cache if it is at that revision, or from the
+    /// store.
     async fn snapshot_at(&self, resource: &Resource, revision: i64) -> Result<Snapshot, Status> {
         let stored = &resource.stored;
         stored.cache.ensure(&*self.store).await?;
@@ -166,7 +167,7 @@ impl Registry {
             ));
         }
         if let Some(now) = stored.cache.snapshot(revision).filter(|s| s.revision == revision) {
-            // What is compacted is gone, also if nothing has changed since. The store alone knows that.
+            // A compacted revision is expired even if nothing has changed since, and only the store knows that.
             let mut question = RangeRequest::key(stored.cache.spec.prefix.clone());
             question.revision = revision;
             self.store.range(question).await.map_err(|e| store_error(&e))?;

@@ -46,10 +46,10 @@ pub struct Registry {
     pub store: Arc<dyn Store>,
     /// The store watch that updates the caches.
     pub feed: Arc<Feed>,
-    /// What is served now. A request reads it with one atomic load; whoever changes it puts a new table in its place.
+    /// The served resources. Requests read them with one atomic load; changes replace the whole table.
     served: ArcSwap<Served>,
     changing: Mutex<()>,
-    /// Told of every change of what is served.
+    /// Notified whenever the served resources change.
     pub(crate) changed: Notify,
     /// Built-in resources that are switched off, which the server itself still uses.
     hidden: Vec<Arc<Resource>>,
@@ -74,7 +74,7 @@ impl Registry {
             if !is_served && !facts.served {
                 continue;
             }
-            // All versions of a resource, and its twins in other groups, as of events, share their storage.
+            // All versions of a resource share one storage, as do its equivalents in other groups, such as Events.
             let stored = places.entry((&facts.storage_group, &facts.plural)).or_insert_with(|| {
                 let stored = Stored::built_in(facts, &storage);
                 if facts.verbs.contains(&"get") && facts.verbs.contains(&"list") {

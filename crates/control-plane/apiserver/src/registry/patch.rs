@@ -58,7 +58,7 @@ impl Patch {
     }
 }
 
-/// The same for custom resources, whose schemas say nothing of strategic merge.
+/// The same for custom resources, which do not support strategic merge patch.
 const SUPPORTED_CUSTOM: &str =
     "application/json-patch+json, application/merge-patch+json, application/apply-patch+yaml";
 
@@ -88,7 +88,7 @@ impl Write<'_> {
         Ok(())
     }
 
-    /// The object that a patch makes of the current one, both in the storage version.
+    /// Applies a patch to the current object; input and result are in the storage version.
     pub fn patched(
         &self,
         patch: &Patch,
@@ -174,8 +174,8 @@ pub(crate) fn patch_error(error: &patch::PatchError) -> Status {
     }
 }
 
-/// The failure of a patch whose outcome is no object of the kind. What was sent is not repeated as upstream does:
-/// it may be a Secret, and failures are recorded.
+/// The error for a patch whose result is not a valid object. Unlike upstream it does not quote the request, which may
+/// be a Secret, since errors are audited.
 fn invalid_patch(error: &dyn std::fmt::Display) -> Status {
     let why = field::Error::invalid(&field::Path::new("patch"), "(not shown)", error.to_string());
     Status::invalid("", "", "", &[why])

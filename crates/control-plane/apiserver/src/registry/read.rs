@@ -9,8 +9,8 @@ use crate::cache::Entry;
 use crate::options::parse_resource_version;
 
 impl Registry {
-    /// One object. Without a resourceVersion the answer is never older than the request; with one it may
-    /// come from the cache once that has reached it.
+    /// Gets one object. Without a resourceVersion the read is consistent; with one it may come from the cache once that
+    /// has reached it.
     pub async fn entry(
         &self,
         resource: &Resource,
@@ -20,13 +20,13 @@ impl Registry {
     ) -> Result<Arc<Entry>, Status> {
         let stored = &resource.stored;
         let found = if resource_version.is_empty() && stored.form.asks_webhook() && stored.cache.is_ready() {
-            // The cache asks the webhook once for all who read an object.
+            // The cache calls the webhook once for all readers of an object.
             let snapshot = self.snapshot(resource, None).await?;
             snapshot.get(&stored.key(namespace, name))?.cloned()
         } else if resource_version.is_empty() {
-            // One object that a webhook cannot convert is no reason to refuse the others.
+            // An object that the webhook cannot convert must not fail reads of the others.
             if !stored.cache.is_ready() && !stored.form.asks_webhook() {
-                // The first reader of a resource fills its cache; the others then send bytes.
+                // The first read of a resource fills its cache; later ones send pre-encoded bytes.
                 stored.cache.ensure(&*self.store).await?;
             }
             stored.entry((&*self.store, &self.feed), namespace, name).await?

@@ -11,9 +11,9 @@ use parking_lot::Mutex;
 
 use crate::cache::Entry;
 
-/// Objects remembered; when there are more, all are forgotten.
+/// Maximum number of cached objects; beyond it the cache is cleared.
 const OBJECTS_MAX: usize = 1024;
-/// Longest JSON of an object that is remembered, so that all of them together stay below some megabytes.
+/// Maximum JSON size of a cached object, which bounds the cache to a few megabytes.
 const BYTES_MAX: usize = 4096;
 
 /// An entry and its value.

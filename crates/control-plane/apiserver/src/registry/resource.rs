@@ -33,7 +33,7 @@ pub struct StorageConfig {
 pub struct Resource {
     /// Its names, verbs and subresources.
     pub facts: ResourceFacts,
-    /// What its objects look like in this version, and what they obey.
+    /// The schema and rules of its objects in this version.
     pub form: Form,
     /// Where its objects are stored.
     pub stored: Arc<Stored>,
@@ -55,7 +55,7 @@ impl Resource {
         self.facts.verbs.contains(&verb.as_str())
     }
 
-    /// The refusal of a verb that is not served.
+    /// The error for a verb that is not served.
     pub fn refusal(&self, verb: &Verb) -> Status {
         let mut status = Status::method_not_allowed();
         if *verb == Verb::Create && self.form.definition().is_some() {
@@ -65,13 +65,12 @@ impl Resource {
         status
     }
 
-    /// The form whose columns its tables have. Built-in kinds are shown as they are stored; a definition has columns for
-    /// each version.
+    /// The form that defines its table columns: the storage form for built-in kinds, and each version's own for CRDs.
     pub fn table_form(&self) -> &Form {
         if self.form.definition().is_some() { &self.form } else { &self.stored.form }
     }
 
-    /// Whether status is written by itself.
+    /// Whether it has a status subresource.
     pub fn has_status(&self) -> bool {
         self.subresource("status").is_some()
     }
@@ -103,7 +102,7 @@ impl Resource {
         }
         let mut object = self.stored.form.convert(object)?;
         if self.form.definition().is_some() {
-            // As it will be read from the store.
+            // Apply the defaults that reading it from the store would.
             self.stored.form.default(&mut object);
         }
         Ok(object)
@@ -115,7 +114,7 @@ impl Resource {
     }
 }
 
-/// Where the objects of a resource are stored, as one version has them.
+/// The storage of a resource, in one version.
 pub struct Stored {
     /// The form in which they are stored.
     pub form: Form,
@@ -127,8 +126,7 @@ pub struct Stored {
     pub cache: Arc<Cache>,
     /// An object without content, as a decoder gives it.
     pub empty: Value,
-    /// Revision of this server's own newest write to the resource: what it knows of must not be missing from the
-    /// cache when it decides by it.
+    /// The revision of this server's newest write to the resource. Decisions based on the cache wait for it.
     pub(super) written: AtomicI64,
     json: bool,
     sealing: Option<Sealing>,
@@ -228,7 +226,7 @@ impl Stored {
         }
     }
 
-    /// Whether stored bytes would be encrypted otherwise now.
+    /// Whether the bytes were stored with an encryption provider or key other than the current one.
     pub fn is_stale(&self, bytes: &[u8]) -> bool {
         self.sealing.as_ref().is_some_and(|sealing| sealing.is_stale(bytes))
     }
@@ -239,7 +237,7 @@ impl Stored {
         self.shown((self.cache.spec.decode)(store_key, bytes).map_err(Status::internal)?).await
     }
 
-    /// A revived object as this storage has it, which a webhook may have to say.
+    /// Converts a stored object to this storage's version, with the webhook if necessary.
     pub(super) async fn shown(&self, object: Value) -> Result<Value, Status> {
         if !self.form.is_foreign(&object) {
             return Ok(object);

@@ -78,7 +78,7 @@ impl Served {
         served
     }
 
-    /// A resource by its place in URLs.
+    /// Looks up a resource by group, version and plural.
     pub fn resource(&self, group: &str, version: &str, plural: &str) -> Option<&Arc<Resource>> {
         self.resources.get(group)?.get(version)?.get(plural)
     }
@@ -93,7 +93,7 @@ impl Served {
         self.stored.get(group)?.get(plural)
     }
 
-    /// A number by which whoever derives something from the table knows it again.
+    /// The table's generation, for invalidating derived data.
     pub fn edition(&self) -> u64 {
         self.edition
     }

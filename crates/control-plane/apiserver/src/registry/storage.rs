@@ -22,7 +22,7 @@ pub struct CurrentObject {
     pub object: Value,
     /// Revision of the last change.
     pub revision: i64,
-    /// Whether the bytes stored would be encrypted otherwise now, so that an update is due that changes nothing.
+    /// Whether it was stored with an outdated encryption key or provider, so that even a no-op update rewrites it.
     pub stale: bool,
 }
 
@@ -31,14 +31,14 @@ pub struct CurrentObject {
 pub enum Outcome<T> {
     /// Written, or deleted.
     Done(T),
-    /// Somebody else changed the key first; what it holds now.
+    /// The key was changed concurrently; has its current value.
     Conflict(Option<CurrentObject>),
 }
 
 /// The format in which a write returns its object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ResponseFormat {
-    /// Somebody will look at its fields.
+    /// The caller reads its fields.
     Value,
     /// It will be sent as JSON, or not at all.
     Json,
@@ -47,7 +47,7 @@ pub enum ResponseFormat {
 /// An object as a write leaves it, in the storage version.
 #[derive(Debug)]
 pub enum WrittenObject {
-    /// As its fields.
+    /// Decoded.
     Value(Value),
     /// Ready to send.
     Json(Json),
@@ -63,8 +63,8 @@ impl WrittenObject {
     }
 }
 
-/// What a write keeps of its object while it waits for the store, together with hundreds of others. A value that is let go
-/// before leaves its memory to the next request while the processor still has that in its caches.
+/// What a write retains of its object while it waits for the store with hundreds of others. Dropping the value early
+/// lets the next request reuse its memory while that is still in the CPU caches.
 enum CachedForm {
     Value(Value),
     Json(Template),
@@ -133,8 +133,8 @@ impl Stored {
         name: &str,
     ) -> Result<Option<Arc<Entry>>, Status> {
         let key = self.key(namespace, name);
-        // One question for the store's revision serves all who read at a time. While others write, the cache is mostly a
-        // little behind, and the object is read; so is one that the cache does not have, which may be there and unreadable.
+        // Concurrent readers share one fetch of the store's revision. Under write load the cache usually lags slightly,
+        // and the object is read from the store; so is one missing from the cache, which may exist but be undecodable.
         if !self.cache.spec.asks_others() && self.cache.get(&key).is_some() {
             let now = feed.current().await.map_err(|e| store_error(&e))?;
             if feed.progress() >= now
@@ -182,17 +182,16 @@ impl Stored {
         let key = self.key(text("namespace"), text("name"));
         let store_key = format!("{}{key}", self.cache.spec.prefix);
         let foreign = self.form.foreign(&object).await?;
-        // A store in this process keeps these very bytes, and would keep with them the room that the encoder has left over.
+        // An in-process store retains this allocation, so copy it to drop the encoder's spare capacity.
         let value = Bytes::copy_from_slice(&self.encode(&store_key, foreign.as_ref().unwrap_or(&object))?);
         if let Some(foreign) = foreign {
-            // What the webhook makes of it is what everybody will read.
+            // Return the webhook's conversion, which is what readers will see.
             object = self.shown(self.form.revive(foreign)?).await?;
         }
         let store_key = Bytes::from(store_key);
         let prepared = self.cache.is_ready().then(|| Prepared::new(&object, &self.form));
         let kept = CachedForm::of(object, prepared.as_ref().filter(|_| wanted == ResponseFormat::Json));
-        // Whoever else is ready gets this far first, so that the store has their writes at once and syncs once for all.
-        // Who is alone goes on without delay.
+        // Yield so that other ready writes reach the store together and share one fsync. A lone write is not delayed.
         tokio::task::yield_now().await;
         if let Some(prepared) = prepared {
             self.cache.announce(&key, value.clone(), prepared);

@@ -29,7 +29,7 @@ pub struct Updated {
     pub created: bool,
 }
 
-/// Makes the new object out of the current one. Called again when the object changed meanwhile.
+/// Computes the new object from the current one. Called again after a conflict.
 pub type Change<'c> = &'c mut (dyn FnMut(&Value) -> Result<Value, Status> + Send);
 
 impl Write<'_> {
@@ -130,7 +130,7 @@ impl Write<'_> {
         }
         let lease = self.writer.lease(stored).await?;
         let CurrentObject { object: old, revision, .. } = current;
-        // Without a hook nothing needs them any more.
+        // Only a hook needs the old and new objects afterwards.
         let told = self.writer.hook(stored).map(|hook| (hook, old, new.clone()));
         match stored.put(store, new, revision, lease, self.wanted).await? {
             Outcome::Done(written) => {
@@ -143,7 +143,7 @@ impl Write<'_> {
         }
     }
 
-    /// What an object says its name is must be the name in the path, if it says any.
+    /// Checks that the object's name, if set, is the name in the path.
     pub(crate) fn check_named(&self, name: &str) -> Result<(), Status> {
         if name.is_empty() || name == self.name {
             return Ok(());
@@ -153,7 +153,7 @@ impl Write<'_> {
         Err(Status::bad_request(message))
     }
 
-    /// Whoever replaces an object by one with a UID means that one, not another of the same name.
+    /// A UID in the sent object is a precondition: it must not replace another object of the same name.
     pub(crate) fn check_uid(&self, sent: &Value, current: &Value) -> Result<(), Status> {
         let uid = |object: &Value| object["metadata"]["uid"].as_str().unwrap_or_default().to_owned();
         let (asked, actual) = (uid(sent), uid(current));
@@ -198,7 +198,7 @@ impl Write<'_> {
 
 enum Step {
     Done(WrittenObject),
-    /// Somebody else was faster; the object as it is now.
+    /// A concurrent write won; has the current object.
     Again(Option<CurrentObject>),
 }
 

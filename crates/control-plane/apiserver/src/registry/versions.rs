@@ -12,7 +12,7 @@ use super::delete_options::DeleteOptions;
 use super::{Registry, Resource};
 use crate::context::Ctx;
 
-/// The versions in which the object of a change can be seen.
+/// Converts the objects of a write to the versions that webhooks and policies match.
 pub struct Versions<'a> {
     pub(super) ctx: &'a Ctx,
     pub(super) registry: &'a Registry,
@@ -37,12 +37,12 @@ impl Versions<'_> {
         self.ctx
     }
 
-    /// What the client has asked for.
+    /// The resource and version that the client requested.
     pub(super) fn asked(&self) -> Target<'_> {
         target(self.resource, self.subresource)
     }
 
-    /// The other resources that have the same objects.
+    /// The equivalent resources, which share the same storage.
     fn others(&self) -> &[Arc<Resource>] {
         self.others.get_or_init(|| {
             let (own, sub) = (self.resource, self.subresource);
@@ -85,11 +85,11 @@ impl Versions<'_> {
         resource.form.asks_webhook() && !Arc::ptr_eq(resource, self.resource)
     }
 
-    /// An object that was shown as `target` and has been changed, as the change itself has it: without fields that its
-    /// kind does not know, and with what it leaves out.
+    /// Converts a mutated object from `target` back to the request's form, pruning unknown fields and applying
+    /// defaults.
     ///
     /// # Errors
-    /// If it is no object of the kind any more.
+    /// If it is no longer a valid object of the kind.
     pub async fn take(&self, mut object: Value, target: &Target<'_>) -> Result<Value, Status> {
         let (group, version, kind) = target.kind;
         let wanted = object::api_version(group, version);
@@ -130,7 +130,7 @@ impl Versions<'_> {
     }
 }
 
-/// An object of another version as a webhook has it in that of this resource.
+/// Converts an object to this resource's version with the webhook.
 async fn converted(resource: &Resource, object: Value) -> Result<Value, Status> {
     let object = resource.form.converted(vec![object]).await?.pop();
     object.ok_or_else(|| Status::internal("a conversion has lost an object"))

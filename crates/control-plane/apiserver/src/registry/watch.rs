@@ -60,7 +60,7 @@ impl Registry {
                 if !filter.matches(entry, &resource.stored.form) {
                     continue;
                 }
-                // What is more than a copy is done now, while the request has its seat and a task of its own.
+                // Do any real encoding now, while the request has a seat and its own task.
                 match encoder.stored(entry) {
                     Some(_) => initial.push(Arc::clone(entry)),
                     None => encoder.entry(&mut start, Change::Added, entry),
@@ -125,26 +125,26 @@ fn next_bookmark(left: Duration) -> Duration {
 
 /// A watch being served.
 struct Stream {
-    /// The objects that it begins with, copied as the client takes them.
+    /// The initial objects, copied as the client reads them.
     initial: std::vec::IntoIter<Arc<Entry>>,
-    /// What follows them, and is encoded already.
+    /// The pre-encoded events that follow them.
     start: Vec<u8>,
     events: mpsc::Receiver<FilteredEvent>,
     feed: Arc<Feed>,
     deadline: Instant,
-    /// Whether the client wishes for bookmarks until then.
+    /// Whether the client allows bookmarks.
     bookmarks: bool,
     /// Fires at the next bookmark or the deadline. Like the next field it is reused, since creating it for each event
     /// would cost more than the event.
     timer: Pin<Box<Sleep>>,
     shutdown: Pin<Box<WaitForCancellationFutureOwned>>,
-    /// Newest revision the client has been told of.
+    /// The newest revision sent to the client.
     seen: i64,
     encoder: Encoder,
 }
 
 impl Stream {
-    /// The next chunk: all events at hand, up to a size.
+    /// The next chunk: all available events, up to a size limit.
     async fn next(mut self) -> Option<(Result<Bytes, BoxError>, Stream)> {
         let mut out = Vec::new();
         if let Some(first) = self.initial.next() {
@@ -155,7 +155,7 @@ impl Stream {
                 self.encoder.entry(&mut out, Change::Added, &entry);
             }
             if self.initial.len() == 0 {
-                // The watch lasts, and its room for them would.
+                // Free the allocation, which would otherwise live as long as the watch.
                 self.initial = Vec::new().into_iter();
             }
             return Some((Ok(out.into()), self));
@@ -175,7 +175,7 @@ impl Stream {
             if !self.bookmarks {
                 return None;
             }
-            // Everything up to the feed's progress is in the queue already: drain it, then say so.
+            // All events up to the feed's progress are already queued: drain them, then send the bookmark.
             let reached = self.encoder.resource.stored.cache.reached(self.feed.progress());
             while let Ok(seen) = self.events.try_recv() {
                 self.take(&mut out, seen);
@@ -189,7 +189,7 @@ impl Stream {
             return Some((Ok(out.into()), self));
         };
         self.take(&mut out, seen);
-        // Those that wait are likely as long as this one.
+        // The queued events are probably about as large as this one.
         out.reserve((self.events.len() * out.len()).min(limits::RESPONSE_CHUNK_BYTES));
         while out.len() < limits::RESPONSE_CHUNK_BYTES {
             let Ok(seen) = self.events.try_recv() else { break };
@@ -222,7 +222,7 @@ impl Encoder {
         respond::is_stored(&self.accept, &self.resource, media)
     }
 
-    /// What the cache has of an object, if that is what the client wants.
+    /// The cached encoding of an object, if it is in the format that the client wants.
     fn stored<'e>(&self, entry: &'e Entry) -> Option<&'e [u8]> {
         if self.is_stored(Media::Protobuf) {
             return Some(entry.proto(&self.resource.stored.form.schema));

@@ -25,9 +25,9 @@ pub(super) const AFTER_MUTATION: &str = " after mutating admission happens";
 /// One write request on one object (or, for creates, collection).
 #[derive(Clone, Copy)]
 pub struct Write<'a> {
-    /// What writes.
+    /// The writer.
     pub writer: &'a Writer,
-    /// Who is asked before; nobody for what the server writes on its own behalf.
+    /// The admission chain; empty for the server's own writes.
     pub admission: &'a [Arc<dyn Admission>],
     /// Authorizes the additional verbs that some writes need; `None` for the server's own writes.
     pub authorization: Option<&'a Layers>,
@@ -47,7 +47,7 @@ pub struct Write<'a> {
     pub manager: &'a Manager,
     /// Options of a delete.
     pub deletion: Option<&'a DeleteOptions>,
-    /// In which form the object is given back, if it is at hand so.
+    /// The preferred format of the returned object, if available without extra work.
     pub wanted: ResponseFormat,
 }
 
@@ -56,7 +56,7 @@ pub struct Write<'a> {
 pub struct Manager {
     /// Field manager.
     pub name: String,
-    /// Whether there is nothing left to record: an apply does so itself, and some changes belong to nobody.
+    /// Whether managedFields needs no update: an apply records itself, and some changes have no manager.
     pub recorded: bool,
 }
 
@@ -70,14 +70,14 @@ impl Manager {
         Manager { name, recorded: false }
     }
 
-    /// Whoever changes what nobody owns.
+    /// A manager for changes that are not recorded.
     pub fn nobody() -> Manager {
         Manager { name: String::new(), recorded: true }
     }
 }
 
 impl Write<'_> {
-    /// Drops what clients may not say of a new object, and puts it where the path leads.
+    /// Clears the metadata that clients may not set on a new object, and sets its namespace from the path.
     pub fn clean_metadata(&self, object: &mut Value) -> Result<(), Status> {
         let meta = child_mut(object, "metadata");
         if meta.get("resourceVersion").and_then(Value::as_str).is_some_and(|v| !v.is_empty() && v != "0") {
@@ -101,7 +101,7 @@ impl Write<'_> {
         self.settle_namespace(meta)
     }
 
-    /// Fills in what the system decides about a new object's metadata, whatever admission has made of it.
+    /// Sets the system-owned metadata of a new object, overriding any changes by admission.
     pub fn fill_metadata(&self, object: &mut Value) -> Result<(), Status> {
         self.clean_metadata(object)?;
         let meta = child_mut(object, "metadata");
@@ -113,8 +113,8 @@ impl Write<'_> {
         Ok(())
     }
 
-    /// Makes `metadata.namespace` that of the path. An object of the cluster has none, whatever was sent, since
-    /// people keep such objects in manifests with everything else of a namespace.
+    /// Sets `metadata.namespace` from the path. It is silently cleared on cluster-scoped objects, which often share a
+    /// manifest with namespaced ones.
     pub fn settle_namespace(&self, meta: &mut Map) -> Result<(), Status> {
         if !self.resource.stored.namespaced {
             meta.remove("namespace");
@@ -189,7 +189,7 @@ impl Write<'_> {
                 (strategy.prepare_for_update)(new, old, &rules);
             }
             Part::Status => {
-                // What else was sent counts for nothing.
+                // Everything else that was sent is ignored.
                 let own = |key: &str| matches!(key, "status" | "metadata");
                 if let Some(new) = new.as_object_mut() {
                     new.retain(|key, _| own(key));
@@ -201,7 +201,7 @@ impl Write<'_> {
             Part::Subresource => {}
         }
         self.drop_disabled(new, Some(old));
-        // A pod is still the one its author wrote when a scheduler has found a node for it.
+        // Binding a pod to a node does not change its generation.
         let status_counts = stored.form.definition().is_some() && !self.resource.has_status();
         bump_generation(new, old, strategy.generation && self.subresource != "binding", status_counts);
         let mut errors = meta::validate(new, stored.namespaced, strategy.name);
@@ -236,7 +236,7 @@ impl Write<'_> {
         meta::validate_finalizer_domains(stored.group(), new, old)
     }
 
-    /// What the definition of a custom resource finds wrong, which looks at the version that was asked for.
+    /// Validates a custom resource against its CRD, in the requested version.
     fn faults(&self, new: &Value, old: Option<&Value>, part: isopod_apiextensions::Part) -> ErrorList {
         let form = &self.resource.form;
         let Some(definition) = form.definition() else { return ErrorList::new() };
@@ -255,13 +255,13 @@ impl Write<'_> {
         (self.resource.stored.group(), self.resource.stored.kind())
     }
 
-    /// Takes out what feature gates leave off, and tells the client.
+    /// Drops the fields of disabled feature gates, and warns the client.
     fn drop_disabled(&self, new: &mut Value, old: Option<&Value>) {
         let dropped = gates::drop_disabled(self.kind(), new, old, self.writer.config.gates);
         dropped.into_iter().for_each(|warning| self.ctx.warn(warning));
     }
 
-    /// Tells the client what is allowed and yet not what it may expect.
+    /// Adds the kind's warnings to the response.
     fn warn(&self, new: &Value, old: Option<&Value>) {
         let stored = &self.resource.stored;
         let likely_mistakes = (stored.form.strategy.warnings)(new, old);
@@ -317,7 +317,7 @@ fn put_or_remove(object: &mut Value, key: &str, value: Option<Value>) {
     };
 }
 
-/// Counts a change of anything but metadata and status.
+/// Increments the generation if anything other than metadata and status changed.
 fn bump_generation(new: &mut Value, old: &Value, counts: bool, status_counts: bool) {
     if counts && !content(new, status_counts).eq(content(old, status_counts)) {
         let generation =
@@ -326,7 +326,7 @@ fn bump_generation(new: &mut Value, old: &Value, counts: bool, status_counts: bo
     }
 }
 
-/// The fields of an object that its generation tells of, by name.
+/// The top-level fields that the generation tracks, by name.
 fn content(object: &Value, with_status: bool) -> impl Iterator<Item = (&Text, &Value)> {
     let fields = object.as_object().into_iter().flatten();
     fields.filter(move |(key, _)| match key.as_str() {

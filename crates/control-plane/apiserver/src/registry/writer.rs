@@ -26,10 +26,10 @@ use crate::objects::Objects;
 use crate::options::WriteOptions;
 use crate::request_info::RequestInfo;
 
-/// Name under which the server acts itself.
+/// The username of the server's own writes.
 const SYSTEM_USER: &str = "system:apiserver";
 
-/// Writes objects: those of requests by [`Write`], its own by [`Objects`].
+/// Writes objects: for requests through [`Write`], and for the server itself through [`Objects`].
 pub struct Writer {
     pub(super) config: Arc<Config>,
     pub(super) registry: Arc<Registry>,
@@ -40,7 +40,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// A writer; `hooks` are asked around the writes of their resources.
+    /// Creates a writer; `hooks` run around the writes of their resources.
     pub(crate) fn new(
         config: &Arc<Config>,
         registry: &Arc<Registry>,
@@ -56,7 +56,7 @@ impl Writer {
         hook.map(Arc::as_ref)
     }
 
-    /// A write in the server's own name.
+    /// Prepares a write by the server itself.
     fn own(&self, group: &str, resource: &str) -> Result<InternalWrite<'_>, Status> {
         let user = UserInfo::authenticated(SYSTEM_USER, &[GROUP_MASTERS]);
         let (mut parts, ()) = http::Request::new(()).into_parts();
@@ -69,7 +69,7 @@ impl Writer {
     }
 }
 
-/// What a write in the server's own name needs, in place of a request.
+/// The stand-in for a request when the server itself writes.
 struct InternalWrite<'a> {
     writer: &'a Writer,
     ctx: Ctx,
@@ -112,12 +112,12 @@ impl Registry {
         found.or_else(any).or_else(hidden).ok_or_else(Status::no_such_resource)
     }
 
-    /// What the cache of a resource holds now: everything that this server has written itself, and what it has
-    /// been told of others' writes. A quota that was just created here counts for the next request.
+    /// A cache snapshot that includes all of this server's own writes, so that a quota created here applies to the next
+    /// request. Other servers' writes may lag.
     pub(crate) async fn cached(&self, stored: &Stored) -> Result<Snapshot, Status> {
         for _ in 0..limits::CACHE_RETRIES_MAX {
             stored.cache.ensure(&*self.store).await?;
-            // A store that does not tell of changes in time is no reason to stop: then the cache is a little behind.
+            // If the store delivers events late, continue with a slightly stale cache.
             let written = stored.written.load(Ordering::Acquire);
             self.feed.wait(written).await;
             stored.cache.settle(written).await;
@@ -197,7 +197,8 @@ impl Objects for Writer {
     async fn revision(&self, group: &str, resource: &str) -> Result<i64, Status> {
         let stored = self.registry.stored(group, resource)?;
         stored.cache.ensure(&*self.registry.store).await?;
-        // What was written here counts at once, unless the store is slow to tell of it: every request asks for this.
+        // Local writes take effect immediately, unless the store delivers them late; the wait is short because every
+        // request calls this.
         let (feed, written) = (&self.registry.feed, stored.written.load(Ordering::Acquire));
         if feed.progress() < written {
             let _ = tokio::time::timeout(limits::OWN_WRITE_WAIT_MAX, feed.wait(written)).await;

@@ -10,7 +10,7 @@ use http::{HeaderValue, Response, header};
 use crate::body::Body;
 use crate::limits;
 
-/// Puts bytes into a response, compressed if they are many and the client allows it.
+/// Sets the response body, compressed if it is large and the client accepts gzip.
 pub(crate) fn compressed(mut response: Response<Body>, bytes: Bytes, gzip: bool) -> Response<Body> {
     if !gzip || bytes.len() < limits::GZIP_BYTES_MIN {
         *response.body_mut() = Body::full(bytes);
@@ -21,7 +21,7 @@ pub(crate) fn compressed(mut response: Response<Body>, bytes: Bytes, gzip: bool)
     with_packed(response, Body::full(encoder.finish().expect("memory takes all")))
 }
 
-/// Puts chunks into a response, each compressed when the client has taken those before it.
+/// Sets a streaming response body; each chunk is compressed when the client has read the previous ones.
 pub(super) fn streamed(
     response: Response<Body>,
     chunks: impl Iterator<Item = Bytes> + Send + 'static,

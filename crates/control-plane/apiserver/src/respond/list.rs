@@ -85,13 +85,13 @@ fn list_value(resource: &Resource, page: &Page, metadata: Value) -> Value {
         "metadata": metadata, "items": items})
 }
 
-/// Whether the items of a list say their kind. Those of custom resources do, since nothing else tells a client what a list
-/// with a name of its own holds.
+/// Whether list items carry their kind. Those of custom resources do, since a client cannot infer it from a custom list
+/// kind.
 fn has_typed_items(resource: &Resource) -> bool {
     resource.form.definition().is_some()
 }
 
-/// Most that a list has around an item: what stands before it, and the list's end after it.
+/// Maximum framing around an item: its separator or header, and the end of the list.
 const ITEM_FRAME_BYTES: usize = 10;
 
 /// How entries become items.
@@ -136,9 +136,9 @@ impl Items {
 struct Chunks {
     entries: std::vec::IntoIter<Arc<Entry>>,
     items: Items,
-    /// Bytes of the whole, or a few more.
+    /// An upper estimate of the total size.
     size: usize,
-    /// The chunk that has been begun; none after the last.
+    /// The chunk being filled; `None` after the last.
     buffer: Option<Vec<u8>>,
 }
 
@@ -157,7 +157,7 @@ impl Chunks {
         Chunks::new(head.as_bytes(), entries, Items::Json { typed: has_typed_items(resource), first: true })
     }
 
-    /// The length comes first, so what nobody has asked for in protobuf yet is encoded now.
+    /// The length comes first, so entries without a cached protobuf encoding are encoded now.
     fn proto(resource: &Resource, list: &Schema, entries: Vec<Arc<Entry>>, metadata: Value) -> Chunks {
         let items = Items::Proto(resource.stored.form.schema.clone());
         let metadata = encode_message(list, &json!({"metadata": metadata}));

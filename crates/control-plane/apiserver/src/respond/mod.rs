@@ -24,7 +24,7 @@ use crate::table;
 pub(crate) use gzip::compressed;
 pub(crate) use list::list;
 
-/// An answer on its way out.
+/// A response, or the error to send instead.
 pub(crate) type HandlerResult = Result<Response<Body>, Status>;
 
 /// A response with a body of one media type.
@@ -48,12 +48,12 @@ pub(crate) fn json_value(code: u16, value: &Value) -> Response<Body> {
     with_body(code, "application/json", Body::full(value.to_json()))
 }
 
-/// A failure (or success) as the client asked to read it; JSON if its wish cannot be met.
+/// A `Status` response in the accepted format, falling back to JSON.
 pub(crate) fn status(headers: &http::HeaderMap, status: &Status) -> Response<Body> {
     status_value(headers, status, status.to_value())
 }
 
-/// The failure of a list whose token is too old, with one by which the client gets the rest as it is now.
+/// The error for an expired continue token, with a new token that lists the rest at the latest revision.
 pub(crate) fn expired_page(headers: &http::HeaderMap, token: &str) -> Response<Body> {
     let failure = Status::expired(
         "The provided continue parameter is too old to display a consistent list result. You can start a new list \
@@ -92,7 +92,7 @@ pub(crate) enum ResponseObject {
     Entry(Arc<Entry>),
     /// Just written.
     WrittenObject(WrittenObject),
-    /// Just made.
+    /// Computed for this request.
     Value(Value),
 }
 
@@ -116,12 +116,12 @@ impl ResponseObject {
     }
 }
 
-/// How a request wants its objects.
+/// Negotiates the response format for objects.
 pub(crate) fn accept(ctx: &Ctx) -> Result<Accept, Status> {
     Ok(indented(ctx, negotiate::objects(&ctx.parts.headers)?))
 }
 
-/// How a request wants the objects of a resource.
+/// Negotiates the response format for the objects of a resource.
 pub(crate) fn accept_of(ctx: &Ctx, resource: &Resource) -> Result<Accept, Status> {
     match resource.form.definition() {
         Some(_) => Ok(indented(ctx, negotiate::custom_objects(&ctx.parts.headers)?)),
@@ -129,7 +129,7 @@ pub(crate) fn accept_of(ctx: &Ctx, resource: &Resource) -> Result<Accept, Status
     }
 }
 
-/// How a request wants an answer that no table is made of.
+/// Negotiates the response format where no Table exists.
 pub(crate) fn accept_without_tables(ctx: &Ctx) -> Result<Accept, Status> {
     Ok(indented(ctx, negotiate::without_tables(&ctx.parts.headers)?))
 }
@@ -143,17 +143,18 @@ fn indented(ctx: &Ctx, mut accept: Accept) -> Accept {
     accept
 }
 
-/// Whether objects are wanted whole and as they are stored, in this media type: what the cache has can be copied.
+/// Whether the client wants whole objects in the storage version and this media type, so that cached bytes can be
+/// copied.
 pub(crate) fn is_stored(accept: &Accept, resource: &Resource, media: Media) -> bool {
     accept.media == media && accept.target == Target::Object && resource.is_storage_version()
 }
 
-/// What makes a document of the protobuf that the cache has of an object.
+/// The protobuf envelope to put around a cached object.
 pub(crate) fn envelope(resource: &Resource) -> Envelope {
     Envelope::new(&resource.api_version(), &resource.form.kind)
 }
 
-/// Whether one object is answered with what the cache has of it in this media type, and nobody looks at its fields.
+/// Whether an object can be sent as its cached bytes in this media type, with nothing reading its fields.
 fn is_copied(ctx: &Ctx, accept: &Accept, resource: &Resource, media: Media) -> bool {
     let audited = ctx.audit.as_ref().is_some_and(|record| record.wants_response());
     is_stored(accept, resource, media) && !audited && !(media == Media::Json && accept.pretty)
@@ -201,7 +202,7 @@ pub(crate) fn value_response(
     compressed(with_body(code, accept.media.as_str(), Body::Full(None)), bytes, accept.gzip)
 }
 
-/// Serialises a value; its schema is found by its own kind.
+/// Serializes a value; its schema is found by its own kind.
 pub(crate) fn encode(value: &Value, accept: &Accept, resource: &Resource) -> Bytes {
     match accept.media {
         Media::Json if accept.pretty => serde_json::to_vec_pretty(value).expect("values serialise").into(),

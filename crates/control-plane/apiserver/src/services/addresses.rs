@@ -18,17 +18,17 @@ const LABEL_FAMILY: &str = "ipaddress.kubernetes.io/ip-family";
 /// Label with the allocator's name.
 const LABEL_MANAGED_BY: &str = "ipaddress.kubernetes.io/managed-by";
 const MANAGER: &str = "ipallocator.k8s.io";
-/// Random places tried before the range is searched from one end to the other.
+/// Random addresses to try before searching the range linearly.
 const RANDOM_TRIES: usize = 16;
-/// Most addresses looked at before a range counts as full.
+/// Maximum addresses to examine before the range counts as full.
 const SEARCH_MAX: u128 = 1 << 16;
 
-/// Why no address was got.
+/// Why a cluster IP could not be allocated.
 #[derive(Debug)]
 pub(crate) enum AllocationError {
-    /// Somebody has it.
+    /// It is already allocated.
     Taken,
-    /// No range has it.
+    /// It is in no Service CIDR.
     OutOfRange(IpAddr, String),
     /// No address is left.
     Full,
@@ -88,7 +88,7 @@ impl Allocator {
         self.config.service_cidrs.iter().map(|c| families::name(matches!(c, IpNet::V6(_)))).collect()
     }
 
-    /// Ranges of a family: those configured and those of ServiceCIDR objects that are not going away.
+    /// The Service CIDRs of an IP family: the configured ones, and ServiceCIDR objects that are not being deleted.
     async fn ranges(&self, is_ipv6: bool) -> Result<Vec<IpNet>, AllocationError> {
         let objects = self.objects.list(GROUP, "servicecidrs", "").await.map_err(AllocationError::Failed)?;
         let mut ranges: Vec<IpNet> = self.config.service_cidrs.clone();
@@ -105,7 +105,7 @@ impl Allocator {
         Ok(ranges)
     }
 
-    /// Whether Services may have this address, be it free or not.
+    /// Checks that an address is in a Service CIDR, whether or not it is free.
     pub(crate) async fn check_range(&self, ip: IpAddr) -> Result<(), AllocationError> {
         let ranges = self.ranges(ip.is_ipv6()).await?;
         let number = to_number(ip);
@@ -177,7 +177,7 @@ impl Allocator {
         Err(AllocationError::Full)
     }
 
-    /// Gives an address back, if it is reserved for this Service.
+    /// Releases an address, if it is reserved for this Service.
     pub(crate) async fn release(&self, ip: &str, namespace: &str, name: &str) {
         let current = self.objects.get_latest(GROUP, RESOURCE, "", ip).await;
         if let Ok(Some(object)) = &current

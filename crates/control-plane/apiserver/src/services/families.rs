@@ -18,8 +18,8 @@ fn texts(value: &Value) -> Vec<String> {
     value.as_array().into_iter().flatten().filter_map(|v| v.as_str().map(str::to_owned)).collect()
 }
 
-/// Whether a Service keeps its families: one that prefers both has what it has, also when the cluster gains or loses a
-/// family, until somebody asks for others.
+/// Whether a Service keeps its IP families: a `PreferDualStack` Service keeps them when the cluster gains or loses a
+/// family, until an update requests others.
 fn stays(service: &Value, old: &Value) -> bool {
     let (new, old) = (&service["spec"], &old["spec"]);
     let prefers = |spec: &Value| spec["ipFamilyPolicy"] == "PreferDualStack";
@@ -66,7 +66,7 @@ pub(crate) fn settle(
             errors.push(Error::invalid(&path.child("clusterIPs").index(i), json!(asked_ips), detail));
         }
     }
-    // Endpoints of a headless Service without a selector are whatever somebody writes: no family is excluded.
+    // A headless Service without a selector has user-managed endpoints, so any family is allowed.
     if errors.is_empty() && !anybody {
         if policy == "RequireDualStack" && cluster.len() < 2 {
             let detail = "this cluster is not configured for dual-stack services";

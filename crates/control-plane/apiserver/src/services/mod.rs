@@ -53,12 +53,12 @@ fn invalid(service: &Value, error: Error) -> Status {
     Status::invalid("", "Service", text(service, "name"), &[error])
 }
 
-/// Gives Services their addresses and ports.
+/// Allocates cluster IPs and NodePorts.
 #[derive(Clone)]
 pub(crate) struct Allocator {
     config: Arc<Config>,
     registry: Arc<Registry>,
-    /// Addresses are objects themselves.
+    /// Stores the IPAddress objects.
     objects: Arc<dyn Objects>,
     /// Held while the node port bitmap is changed, so that requests to one server do not conflict over it.
     node_port_writer: Arc<tokio::sync::Mutex<()>>,
@@ -83,7 +83,8 @@ impl Hook for Allocator {
         self.allocate_ports(service, old, rollbacks, dry_run).await
     }
 
-    /// Releases what a Service had and has no more. As upstream, its Endpoints go with it, whoever wrote them.
+    /// Releases the IPs and ports that a Service no longer has. As in upstream, deleting it also deletes its Endpoints,
+    /// whoever wrote them.
     async fn after_store(&self, old: &Value, new: Option<&Value>) {
         let (namespace, name) = (text(old, "namespace"), text(old, "name"));
         if new.is_none()
@@ -155,7 +156,7 @@ impl Allocator {
                     let ip: IpAddr = text.parse().map_err(|_| {
                         refused(&"must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)", text)
                     })?;
-                    // Whether it is free may change until the real request; upstream does not say either.
+                    // As in upstream, a dry run does not check availability, which may change before the real request.
                     let result = match dry_run {
                         true => self.check_range(ip).await,
                         false => self.reserve(ip, &namespace, &name).await,
@@ -164,7 +165,8 @@ impl Allocator {
                     ips[i] = ip.to_string();
                     ip
                 }
-                // As upstream, a dry run shows the address of the range: a free one may be taken by the real request.
+                // As in upstream, a dry run returns the CIDR's network address, since a free one may be taken before
+                // the real request.
                 None if dry_run => {
                     let ranges = self.config.service_cidrs.iter();
                     let of_family = |range: &&IpNet| families::name(matches!(range, IpNet::V6(_))) == family;
@@ -252,7 +254,7 @@ impl Allocator {
     }
 }
 
-/// Fills in ports that were left open. Ports of one number and different protocols share a node port.
+/// Allocates the unspecified NodePorts. Ports with the same number and different protocols share one.
 fn fill_ports(
     service: &mut Value,
     open: bool,

@@ -25,10 +25,10 @@ pub(crate) struct Bitmap {
     taken: Vec<bool>,
 }
 
-/// Why a port was not got.
+/// Why a NodePort could not be allocated.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum AllocationError {
-    /// Somebody has it.
+    /// It is already allocated.
     Taken,
     /// It is not in the range.
     OutOfRange(String),
@@ -54,7 +54,7 @@ impl Bitmap {
         Bitmap { first: *range.start(), len, taken: vec![false; len] }
     }
 
-    /// Upstream's form: a big-endian number, as short as it gets.
+    /// Upstream's format: a big-endian number without leading zeros.
     fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = vec![0u8; self.len.div_ceil(8)];
         let last = bytes.len() - 1;
@@ -102,7 +102,7 @@ impl Bitmap {
         if std::mem::replace(&mut self.taken[at], true) { Err(AllocationError::Taken) } else { Ok(()) }
     }
 
-    /// Takes any free port, from a random place on.
+    /// Allocates any free port, searching from a random offset.
     pub(crate) fn take_any(&mut self) -> Result<u16, AllocationError> {
         let start = rand::rng().random_range(0..self.len);
         let free =
@@ -111,7 +111,7 @@ impl Bitmap {
         u16::try_from(usize::from(self.first) + free).map_err(|_| AllocationError::Full)
     }
 
-    /// Gives a port back.
+    /// Releases a port.
     pub(crate) fn give_back(&mut self, port: u16) {
         if let Some(at) = self.index(port) {
             self.taken[at] = false;
@@ -133,7 +133,7 @@ impl Allocator {
         })
     }
 
-    /// Changes the bitmap in the store. `change` is called again when another server was faster.
+    /// Updates the stored bitmap. `change` is called again after a conflict with another server.
     pub(crate) async fn change_node_ports<T: Send>(
         &self,
         mut change: impl FnMut(&mut Bitmap) -> Result<T, Status> + Send,

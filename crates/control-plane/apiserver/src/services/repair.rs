@@ -10,19 +10,20 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Allocator, cluster_ips, node_ports, text};
 
-/// Time between two looks.
+/// The interval between repair rounds.
 const INTERVAL: Duration = Duration::from_secs(180);
-/// Looks in a row that must find a thing unused before it is released: its Service may be on its way.
+/// Consecutive rounds in which an allocation must be unused before it is released, since its Service may still be being
+/// created.
 const ROUNDS: u32 = 3;
 
-/// Things found unused, and how many looks ago that began.
+/// Unused allocations, with the number of rounds for which they have been unused.
 #[derive(Default)]
 pub(crate) struct LeakCounts {
     addresses: BTreeMap<String, u32>,
     ports: BTreeMap<u16, u32>,
 }
 
-/// Keeps a count of those that are still unused and gives those that have been for long enough.
+/// Counts the allocations that are still unused, and returns those that have reached the limit.
 fn ripe<K: Ord + Clone>(suspects: &mut BTreeMap<K, u32>, unused: BTreeSet<K>) -> Vec<K> {
     suspects.retain(|key, _| unused.contains(key));
     for key in unused {
@@ -31,7 +32,7 @@ fn ripe<K: Ord + Clone>(suspects: &mut BTreeMap<K, u32>, unused: BTreeSet<K>) ->
     suspects.iter().filter(|(_, n)| **n >= ROUNDS).map(|(key, _)| key.clone()).collect()
 }
 
-/// Looks now and then until the server stops.
+/// Runs repair rounds until shutdown.
 pub(crate) async fn run(allocator: Allocator, shutdown: CancellationToken) {
     let mut suspects = LeakCounts::default();
     loop {

@@ -95,7 +95,7 @@ fn validate(write: &Write<'_>, binding: &Value) -> Result<(), Status> {
     if errors.is_empty() { Ok(()) } else { Err(Status::invalid("", "Binding", name, &errors)) }
 }
 
-/// Answers a POST of a Binding.
+/// Serves a POST of a Binding.
 pub(super) async fn serve(
     server: &ApiServer,
     ctx: &Arc<Ctx>,
@@ -108,7 +108,7 @@ pub(super) async fn serve(
     let bytes = read_body(body).await?;
     let mut binding =
         decode_kind(ctx, &bytes, media(ctx)?, schema, ("", "v1", "Binding"), options.field_validation)?;
-    // As upstream, nobody owns the name of the node.
+    // As in upstream, `spec.nodeName` gets no field manager.
     let manager = Manager::nobody();
     let judged = server.write(ctx, resource, &options, &manager);
     judged.admit_checked(Operation::Create, &mut binding, |binding| validate(&judged, binding)).await?;

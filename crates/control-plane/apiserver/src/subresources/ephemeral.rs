@@ -15,7 +15,7 @@ fn invalid(pod: &Value, error: Error) -> Status {
     Status::invalid("", "Pod", pod["metadata"]["name"].as_str().unwrap_or_default(), &[error])
 }
 
-/// Takes `spec.ephemeralContainers`, to which containers can be added and nothing else.
+/// Takes `spec.ephemeralContainers`, to which containers can only be added.
 pub(super) fn containers(sent: &Value, current: &Value, _: &Ctx) -> Result<Value, Status> {
     let field = "ephemeralContainers";
     let (old, new) = (list(current, field), list(sent, field));
@@ -53,7 +53,7 @@ pub(super) fn containers(sent: &Value, current: &Value, _: &Ctx) -> Result<Value
     Ok(pod)
 }
 
-/// Takes the CPU and memory of the pod as a whole and of containers, which stay the same ones in the same order.
+/// Takes the CPU and memory resources of the pod and its containers. The containers and their order must not change.
 pub(super) fn resize(sent: &Value, current: &Value, _: &Ctx) -> Result<Value, Status> {
     let errors: Vec<Error> = ["containers", "initContainers"]
         .into_iter()
@@ -64,7 +64,7 @@ pub(super) fn resize(sent: &Value, current: &Value, _: &Ctx) -> Result<Value, St
         return Err(Status::invalid("", "Pod", name, &errors));
     }
     let mut pod = current.clone();
-    // A client that does not know the field drops it, and means nothing by it.
+    // A client that does not know the field omits it, which is not a request to clear it.
     if let Some(level) = sent["spec"].get("resources") {
         child_mut(&mut pod, "spec").insert("resources", level.clone());
     }

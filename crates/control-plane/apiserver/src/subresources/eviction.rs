@@ -21,11 +21,11 @@ use crate::registry::write::{Manager, Part, Write};
 use crate::respond::HandlerResult;
 use crate::server::ApiServer;
 
-/// Most pods a budget may list as disrupted before it must be brought up to date.
+/// Maximum `disruptedPods` of a PDB before the disruption controller must catch up.
 const DISRUPTED_PODS_MAX: usize = 2000;
 const REFUSED: &str = "Cannot evict pod as it would violate the pod's disruption budget.";
 
-/// Answers a POST of an Eviction.
+/// Serves a POST of an Eviction.
 pub(super) async fn serve(
     server: &ApiServer,
     ctx: &Arc<Ctx>,
@@ -66,7 +66,7 @@ pub(super) async fn serve(
 #[derive(PartialEq, Eq)]
 enum Attempt {
     Evicted,
-    /// The pod is no longer as it was when its eviction was found to cost no disruption.
+    /// The pod changed after its eviction was found to be exempt from the PDB.
     PodChanged,
 }
 
@@ -81,7 +81,7 @@ async fn evict(server: &ApiServer, write: &Write<'_>, asked: &DeleteOptions) -> 
         Some(budget) => !take(server, ctx, &pod, budget, asked.dry_run).await?,
         None => pod["status"]["phase"] == "Pending" && pod["metadata"]["deletionTimestamp"].is_null(),
     };
-    // What was judged must be what is deleted.
+    // Delete only the version of the pod that was checked.
     let judged = |key: &str| pod["metadata"][key].as_str().map(str::to_owned);
     let mut delete = DeleteOptions { uid: judged("uid"), ..asked.clone() };
     if exempt_for_now {
@@ -134,7 +134,7 @@ async fn mark_and_delete(write: &Write<'_>, mut delete: DeleteOptions) -> Result
     write.delete(&delete).await.map(drop)
 }
 
-/// Pods that run nothing any more, or not yet, or are going already, break no budget.
+/// Pods that are finished, pending or already terminating do not count against a PDB.
 fn ignores_budget(pod: &Value) -> bool {
     matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed" | "Pending"))
         || pod["metadata"]["deletionTimestamp"].is_string()
@@ -145,7 +145,7 @@ fn is_ready(pod: &Value) -> bool {
     conditions.into_iter().flatten().any(|c| c["type"] == "Ready" && c["status"] == "True")
 }
 
-/// Takes one disruption from a budget, or says why there is none. `false` if the pod is not ready and needs none.
+/// Takes one disruption from a PDB, or fails if none is allowed. `false` if the pod is not ready and needs none.
 async fn take(
     server: &ApiServer,
     ctx: &Ctx,

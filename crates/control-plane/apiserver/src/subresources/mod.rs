@@ -21,7 +21,7 @@ use crate::server::ApiServer;
 use crate::tunnel;
 use projection::projection;
 
-/// Answers a request to a subresource.
+/// Serves a request to a subresource.
 pub(crate) async fn serve(
     server: &Arc<ApiServer>,
     ctx: &Arc<Ctx>,

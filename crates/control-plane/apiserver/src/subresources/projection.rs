@@ -9,7 +9,7 @@ use crate::context::Ctx;
 use crate::registry::Resource;
 use crate::registry::write::Write;
 
-/// Makes the object to store out of the one sent to a subresource and the current one.
+/// Computes the object to store from the one sent to a subresource and the current one.
 pub(crate) type Project = fn(&Value, &Value, &Ctx) -> Result<Value, Status>;
 
 /// Subresources that write a part of their object: plural, name, and what the part is.

@@ -28,14 +28,14 @@ fn shown(ctx: &Ctx, scale: Value, accept: &Accept) -> Value {
     }
 }
 
-/// What an applied Scale says of its object, so that the number has an owner there.
+/// Translates an applied Scale into an apply configuration for its parent, so that the replica count gets a manager.
 fn configuration(resource: &Resource, scale: &Value, name: &str) -> Result<Value, Status> {
     let kind: &str = &resource.form.kind;
     let bare = json!({"apiVersion": resource.api_version(), "kind": kind});
     if scale["spec"]["replicas"].is_null() { Ok(bare) } else { rescaled(resource, &bare, scale, name) }
 }
 
-/// Answers a request to a scale subresource.
+/// Serves a request to a scale subresource.
 pub(super) async fn serve(
     server: &ApiServer,
     ctx: &Arc<Ctx>,

@@ -12,10 +12,10 @@ use crate::registry::Resource;
 use crate::registry::write::Manager;
 use crate::server::ApiServer;
 
-/// Asks about the connection that a request wants.
+/// Runs admission for a CONNECT request.
 ///
 /// # Errors
-/// The refusal. Changes of the options are one too: they would have no effect.
+/// If it is denied, or if a plugin mutates the options, which would have no effect.
 pub(super) async fn admit(server: &ApiServer, ctx: &Ctx, resource: &Arc<Resource>) -> Result<(), Status> {
     let options = WriteOptions::none();
     let manager = Manager::nobody();

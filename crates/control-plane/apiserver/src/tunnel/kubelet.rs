@@ -21,7 +21,7 @@ use crate::registry::Resource;
 use crate::respond::{self, HandlerResult};
 use crate::server::ApiServer;
 
-/// Port of a kubelet that does not say another.
+/// The default kubelet port.
 const KUBELET_PORT: u16 = 10_250;
 
 /// Query parameters of a log request that are passed on.
@@ -112,7 +112,7 @@ fn container(pod: &Value, asked: &str) -> Result<String, Status> {
     Err(Status::bad_request(format!("container {asked} is not valid for pod {name}")))
 }
 
-/// Answers a request to one of the subresources.
+/// Serves a request to one of the subresources.
 pub(crate) async fn serve(
     server: &Arc<ApiServer>,
     ctx: &Arc<Ctx>,

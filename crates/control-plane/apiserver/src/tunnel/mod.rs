@@ -54,15 +54,15 @@ const HOP_BY_HOP: &[&str] = &[
     "upgrade",
 ];
 
-/// Where to, and how.
+/// A proxy target and how to reach it.
 pub(crate) struct Backend {
-    /// Address dialled.
+    /// Address dialed.
     pub address: SocketAddr,
     /// TLS, and the name the certificate must carry.
     pub tls: Option<(Arc<rustls::ClientConfig>, ServerName<'static>)>,
-    /// The way there, where the address cannot be dialled.
+    /// The reverse tunnel, if the address is not directly reachable.
     pub tunnel: Option<reverse::Tunnel>,
-    /// The way there otherwise.
+    /// The dialer to use without a tunnel.
     pub egress: Egress,
 }
 
@@ -84,7 +84,7 @@ impl Backend {
         }
     }
 
-    /// Opens a connection, which ends when nobody can send on it any more.
+    /// Opens a connection, which closes when the sender is dropped.
     async fn open(&self) -> Result<SendRequest<RequestBody>, BackendError> {
         let stream = self.dial().await?;
         let (sender, connection) = handshake(TokioIo::new(stream)).await?;
@@ -96,15 +96,14 @@ impl Backend {
         Ok(sender)
     }
 
-    /// Sends one request and gives the answer; its connection ends with the answer's body, or lives on in
-    /// the upgraded stream.
+    /// Sends one request on a new connection, which ends with the response body or becomes the upgraded stream.
     async fn send(&self, request: Request<RequestBody>) -> Result<Response<Incoming>, BackendError> {
         let mut sender = self.open().await?;
         Ok(sender.send_request(request).await?)
     }
 }
 
-/// The answer to a GET over TLS, whoever signed the server's certificate. It carries no credentials.
+/// Sends a GET over TLS without verifying the server's certificate, and without credentials.
 pub(crate) async fn get_unverified(
     address: SocketAddr,
     path: &str,
@@ -114,7 +113,7 @@ pub(crate) async fn get_unverified(
     Backend { address, tls, tunnel: None, egress: Egress::default() }.send(request?).await
 }
 
-/// Whether the client asks for another protocol on its connection.
+/// Whether the client requests a protocol upgrade.
 pub(crate) fn wants_upgrade(headers: &HeaderMap) -> bool {
     headers.contains_key(header::UPGRADE)
         && headers
@@ -124,8 +123,8 @@ pub(crate) fn wants_upgrade(headers: &HeaderMap) -> bool {
             .any(|v| v.split(',').any(|token| token.trim().eq_ignore_ascii_case("upgrade")))
 }
 
-/// Copies headers for the backend: nothing of this connection, nothing that says who the client is. `identity` are the names
-/// that front proxies use for that here, beside the usual ones.
+/// Copies request headers for the backend, without hop-by-hop and identity headers. `identity` adds the configured
+/// front-proxy header names to the default ones.
 pub(crate) fn forwarded_headers(headers: &HeaderMap, identity: &IdentityHeaders, upgrade: bool) -> HeaderMap {
     let mut out = HeaderMap::with_capacity(headers.len());
     for (name, value) in headers {
@@ -147,8 +146,8 @@ pub(crate) fn forwarded_headers(headers: &HeaderMap, identity: &IdentityHeaders,
     out
 }
 
-/// Protocols that a WebSocket client offers, but for the one that carries its bearer token (browsers cannot set
-/// headers): the backend must not learn it.
+/// The WebSocket subprotocols without the one that carries the bearer token (browsers cannot set headers), which the
+/// backend must not see.
 fn without_token(value: &header::HeaderValue) -> Option<header::HeaderValue> {
     let text = value.to_str().ok()?;
     let kept: Vec<&str> = text
@@ -181,7 +180,7 @@ pub(crate) async fn upgrade(
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     *response.headers_mut() = answer.headers().clone();
     tokio::spawn(async move {
-        // The stream's end is recorded when the record is let go.
+        // Dropping the audit record logs the end of the stream.
         let _audit = audit;
         let (Ok(client), Ok(upstream)) = tokio::join!(client, upstream) else { return };
         tokio::select! {
@@ -197,7 +196,7 @@ pub(crate) fn dial_error(error: impl std::fmt::Display) -> Status {
     Status::failure(500, Reason::Unknown, format!("error dialing backend: {error}"))
 }
 
-/// Passes an answer on as it is.
+/// Relays a response unchanged.
 pub(crate) fn relay(answer: Response<Incoming>) -> Response<Body> {
     let (parts, body) = answer.into_parts();
     let mut response = Response::new(stream_body(body));
@@ -206,8 +205,8 @@ pub(crate) fn relay(answer: Response<Incoming>) -> Response<Body> {
     response
 }
 
-/// Copies headers for the client: nothing of the backend's connection. A script of the backend may not take over the
-/// requests of pages that others serve under the API server's name.
+/// Copies response headers for the client, without hop-by-hop headers. `Service-Worker-Allowed` is dropped too, so that
+/// a backend's script cannot intercept other pages on the API server's origin.
 fn returned_headers(headers: &HeaderMap) -> HeaderMap {
     let mut out = HeaderMap::with_capacity(headers.len());
     for (name, value) in headers {

@@ -19,16 +19,16 @@ use crate::egress::addresses::check_address;
 use crate::respond::HandlerResult;
 use crate::server::ApiServer;
 
-/// What the connection goes on with.
+/// The protocol that the connection is upgraded to.
 const PROTOCOL: &str = "isopod-node-tunnel";
-/// Tells the node by which address it is seen: that of its router, if that translates.
+/// Reports the node's source address as the server sees it; behind NAT that is its router's.
 const SEEN_FROM: &str = "isopod-seen-from";
-/// Time for a kubelet to be reached. Those that can be take some round trips.
+/// The timeout for dialing a kubelet directly; a reachable one needs only a few round trips.
 const REACH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Handles a node's tunnel request. No tunnel is opened if its kubelet is directly reachable.
 pub(crate) async fn open(server: &Arc<ApiServer>, ctx: &Ctx) -> HandlerResult {
-    // Who may act as a node is not the node: what is asked of its kubelet would go to him.
+    // A user who impersonates a node must not receive the requests for its kubelet.
     let own = ctx.user.node_name().filter(|_| !ctx.parts.headers.contains_key("impersonate-user"));
     let refusal = || Status::forbidden("", "", "", "only a node itself opens the way to its kubelet");
     let node = own.ok_or_else(refusal)?.to_owned();
@@ -38,11 +38,11 @@ pub(crate) async fn open(server: &Arc<ApiServer>, ctx: &Ctx) -> HandlerResult {
     let mut kubelet = server.kubelet(&node).await?;
     kubelet.tunnel = None;
     let mut response = Response::new(Body::empty());
-    // The address is the node's own word, so this server goes no further for it than for whom it proxies.
+    // The node reports this address itself, so the restrictions on proxy targets apply.
     if check_address(kubelet.address.ip()).is_ok()
         && matches!(tokio::time::timeout(REACH_TIMEOUT, kubelet.dial()).await, Ok(Ok(_)))
     {
-        // An older way may lead to a machine that had the name before.
+        // An older tunnel may lead to a machine that previously had this name.
         server.tunnels.remove(&node);
         *response.status_mut() = StatusCode::NO_CONTENT;
         return Ok(response);

@@ -24,7 +24,7 @@ use crate::registry::Resource;
 use crate::respond::HandlerResult;
 use crate::server::ApiServer;
 
-/// `[scheme:]name[:port]` in the place of a name.
+/// A proxy target: `[scheme:]name[:port]`.
 struct Target<'p> {
     scheme: &'p str,
     name: &'p str,
@@ -44,7 +44,7 @@ impl<'p> Target<'p> {
     }
 }
 
-/// Answers a request to a proxy subresource.
+/// Serves a request to a proxy subresource.
 pub(crate) async fn serve(
     server: &Arc<ApiServer>,
     ctx: &Arc<Ctx>,
@@ -63,7 +63,7 @@ pub(crate) async fn serve(
     let query = ctx.parts.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
     let upgrades = wants_upgrade(&ctx.parts.headers);
     if !info.path.ends_with('/') && rest.is_empty() && !upgrades && is_read(&ctx.parts.method) {
-        // The links of a page at the root lead below it only from a path with a slash.
+        // Relative links on the root page only resolve below it if the path ends in a slash.
         return redirect(&format!("{}/{query}", info.path));
     }
     // A trailing slash means something to many servers.
@@ -106,13 +106,13 @@ fn redirect(location: &str) -> HandlerResult {
     Ok(response)
 }
 
-/// What the client calls this server.
+/// The host by which the client addresses this server.
 fn host(ctx: &Ctx) -> Option<String> {
     let named = ctx.parts.headers.get(header::HOST).and_then(|host| host.to_str().ok());
     named.or(ctx.parts.uri.authority().map(|authority| authority.as_str())).map(str::to_owned)
 }
 
-/// Adds the client to those that a request was forwarded for.
+/// Appends the client to `X-Forwarded-For`.
 pub(crate) fn add_client(headers: &mut HeaderMap, client: IpAddr) {
     const NAME: &str = "x-forwarded-for";
     let known = headers.get_all(NAME).iter().filter_map(|value| value.to_str().ok());
@@ -123,7 +123,7 @@ pub(crate) fn add_client(headers: &mut HeaderMap, client: IpAddr) {
 }
 
 impl Backend {
-    /// What may stand for it in a link.
+    /// The names by which links may refer to the backend.
     fn names(&self) -> Vec<String> {
         let default = if self.tls.is_some() { 443 } else { 80 };
         let bare = match self.address {
@@ -135,7 +135,7 @@ impl Backend {
     }
 }
 
-/// TLS to something whose certificate the cluster knows nothing about, if the target asks for it.
+/// TLS without certificate verification, if the target's scheme asks for TLS.
 fn tls(scheme: &str, ip: IpAddr) -> Option<(Arc<rustls::ClientConfig>, ServerName<'static>)> {
     (scheme == "https").then(|| (super::proxy_tls::config(), ServerName::from(ip)))
 }

@@ -17,11 +17,11 @@ use parking_lot::Mutex;
 use super::{Backend, BackendError, no_body};
 use crate::body::{BoxError, RequestBody};
 
-/// Time that a kubelet has to answer: a node that hangs is left out, and holds nobody up for long.
+/// The scrape timeout; a hanging node is omitted so that it does not delay the response.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longest answer that is read. 500 containers have about 300 kB of metrics.
+/// Maximum response size. 500 containers have about 300 kB of metrics.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
-/// Connections that wait for the next question; each takes some 50 kB here and as much of its node.
+/// Maximum idle connections; each uses about 50 kB here and on its node.
 const KEPT_MAX: usize = 200;
 
 /// A failure to read from a kubelet.
@@ -54,7 +54,7 @@ impl Connection {
         Ok(Connection { address: to.address, tls, sender: to.open().await? })
     }
 
-    /// Whether a new connection would be the same. The node may have moved, and credentials are replaced in time.
+    /// Whether the connection still matches the backend, whose address and credentials can change.
     fn leads_to(&self, backend: &Backend) -> bool {
         let same = match (&self.tls, &backend.tls) {
             (Some(own), Some((current, _))) => Arc::ptr_eq(own, current),
@@ -78,7 +78,7 @@ impl Connection {
     }
 }
 
-/// Connections that wait for the next question, by node. Kubelets end them if there is none.
+/// Scrapes kubelets, keeping one idle connection per node. Kubelets close unused ones.
 #[derive(Default)]
 pub(crate) struct Scraper(Mutex<HashMap<String, Connection>>);
 
@@ -110,7 +110,7 @@ impl Scraper {
     }
 
     async fn get(&self, node: &str, backend: &Backend, path: &str) -> Result<String, ScrapeError> {
-        // One that has waited may be about to end, which is not the node's answer.
+        // An idle connection may be closing, so a failure on it is retried on a new one.
         if let Some(mut connection) = self.take(node, backend)
             && let Ok(text) = connection.get(path).await
         {
@@ -131,7 +131,7 @@ mod tests {
     use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
     use tokio::net::TcpListener;
 
-    /// Answers `answers` questions on each connection, with the connection's number.
+    /// Serves `answers` requests per connection, responding with the connection's number.
     async fn kubelet(answers: usize) -> Backend {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();

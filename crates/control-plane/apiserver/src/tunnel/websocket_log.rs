@@ -113,12 +113,12 @@ async fn send(client: DuplexStream, log: Incoming, form: Form) {
             }
             next = log.next().await.and_then(Result::ok);
         }
-        // Clients take an end without a status for a failure.
+        // Clients treat a close without a status code as an error.
         let end = CloseFrame { code: CloseCode::Normal, reason: Utf8Bytes::default() };
         let _ = sink.send(Message::Close(Some(end))).await;
         let _ = sink.close().await;
     };
-    // The client's end is noticed by reading, also while the log is silent.
+    // Keep reading, to notice a client disconnect while the log is idle.
     let gone = async { while let Some(Ok(_)) = source.next().await {} };
     tokio::select! {
         () = write => {}

@@ -32,17 +32,18 @@ pub(crate) use group::{GROUP, VERSION};
 use sample::{ResourceUsage, Sample};
 pub(crate) use span::Spans;
 
-/// Where kubelets have their figures. They need not measure whole pods for us; one that knows no such choice tells of all.
+/// The kubelet's resource metrics, filtered to skip pod-level series. A kubelet that ignores the filter returns all of
+/// them.
 const PATH: &str = "/metrics/resource?name[]=node_cpu_usage_seconds_total&name[]=node_memory_working_set_bytes\
                     &name[]=container_cpu_usage_seconds_total&name[]=container_memory_working_set_bytes";
-/// Kubelets asked at once: each costs a connection.
+/// Kubelets scraped concurrently; each needs a connection.
 const IN_FLIGHT_MAX: usize = 64;
 
 /// Serves a get or list.
 pub(crate) async fn serve(server: &Arc<ApiServer>, ctx: &Ctx, resource: &Arc<Resource>) -> HandlerResult {
     let measured = server.registry().resource("", "v1", &resource.facts.plural);
     let measured = measured.ok_or_else(Status::no_such_resource)?;
-    // All there are now: pages and old revisions are of what is stored.
+    // Always list all current objects: pagination and old revisions only apply to stored resources.
     let asked = ListOptions::parse(&ctx.query, false)?;
     let options = ListOptions { limit: 0, continue_token: String::new(), resource_version: Some(0), ..asked };
     let filter = handlers::filter(ctx, &measured, &options)?;
@@ -81,7 +82,7 @@ fn plain(ctx: &Ctx, value: &Value, accept: Accept, resource: &Resource) -> http:
     respond::value_response(200, value, &Accept { media, ..accept }, resource)
 }
 
-/// The samples of nodes. One that does not answer is missing.
+/// Two samples for each node. Nodes that do not respond are omitted.
 async fn spans(server: &Arc<ApiServer>, nodes: BTreeSet<&str>) -> BTreeMap<String, span::Pair> {
     server.usage.sweep();
     let asks: Vec<_> = nodes
@@ -115,7 +116,7 @@ async fn spans(server: &Arc<ApiServer>, nodes: BTreeSet<&str>) -> BTreeMap<Strin
     answers.into_iter().flatten().collect()
 }
 
-/// Whether nobody hears of a node. To ask it too would hold up who asks for the others.
+/// Whether a node is missing or its Ready condition is Unknown. Scraping it would delay the response for the others.
 async fn is_lost(server: &ApiServer, node: &str) -> bool {
     let Ok(Some(node)) = server.objects.get("", "nodes", "", node).await else { return true };
     let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
@@ -134,7 +135,7 @@ async fn nodes(server: &Arc<ApiServer>, ctx: &Ctx, nodes: &[Arc<Entry>]) -> Vec<
     measured.collect()
 }
 
-/// What is needed of a pod is what it can be selected by, so no object is read.
+/// Only selectable fields of the pods are needed, so no object is decoded.
 async fn pods(server: &Arc<ApiServer>, ctx: &Ctx, form: &Form, pods: &[Arc<Entry>]) -> Vec<Value> {
     let running: Vec<(&Arc<Entry>, &str)> = pods
         .iter()

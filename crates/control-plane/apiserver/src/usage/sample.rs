@@ -10,20 +10,20 @@ pub(super) struct DataPoint {
     memory_bytes: f64,
 }
 
-/// The use of a node or container over a span of time.
+/// The resource usage of a node or container over a window.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct ResourceUsage {
-    /// End of the span, in milliseconds since 1970.
+    /// The end of the window, in Unix milliseconds.
     pub(super) at_ms: i64,
-    /// Length of the span.
+    /// The length of the window.
     pub(super) window_ms: i64,
-    /// Billionths of a core.
+    /// CPU usage in nanocores.
     pub(super) cpu_nanos: i64,
     /// Working set at the end.
     pub(super) memory_bytes: i64,
 }
 
-/// One answer of a kubelet.
+/// One scrape of a kubelet.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Sample {
     node: DataPoint,
@@ -32,7 +32,7 @@ pub(super) struct Sample {
 }
 
 impl Sample {
-    /// Reads the metrics; other lines are passed over. `now_ms` is for those without a time.
+    /// Parses the metrics, skipping other lines. `now_ms` is used for samples without a timestamp.
     pub(super) fn parse(text: &str, now_ms: i64) -> Sample {
         let mut sample = Sample::default();
         for line in text.lines() {
@@ -72,8 +72,8 @@ impl Sample {
         self.node.since(&before.node)
     }
 
-    /// What the containers of a pod used since another sample. `None` unless all of them ran then: what is left out
-    /// would pass for nothing.
+    /// The usage of a pod's containers since an earlier sample. `None` unless all of them are in both, since a missing
+    /// one would count as zero.
     pub(super) fn pod_since(&self, before: &Sample, pod: &str) -> Option<Vec<(&str, ResourceUsage)>> {
         let (now, then) = (self.pods.get(pod)?, before.pods.get(pod)?);
         now.iter().map(|(name, point)| Some((name.as_str(), point.since(then.get(name)?)?))).collect()

@@ -15,11 +15,11 @@ use tokio::time::Instant;
 use super::sample::Sample;
 use crate::tunnel::scrape::ScrapeError;
 
-/// Age up to which a sample is the newest there need be: a little less than metrics-server's 15 seconds.
+/// How long a sample is reused: a little less than metrics-server's 15 seconds.
 const FRESH: Duration = Duration::from_secs(10);
-/// Shortest span: long enough for the hundredths of a second in which kernels count.
+/// The minimum window, long enough for the kernel's 10 ms accounting granularity.
 const SPAN_MIN: Duration = Duration::from_secs(1);
-/// Longest span: what was a minute ago does not tell of now.
+/// The maximum window; older samples do not reflect current usage.
 const SPAN_MAX: Duration = Duration::from_secs(60);
 
 /// The earlier and the later sample.
@@ -37,7 +37,7 @@ impl Span {
     }
 }
 
-/// What is remembered of each node.
+/// The latest samples of each node.
 #[derive(Default)]
 pub(crate) struct Spans(Mutex<HashMap<String, Arc<tokio::sync::Mutex<Span>>>>);
 
@@ -49,7 +49,7 @@ impl Spans {
         });
     }
 
-    /// The samples of a node. Many who ask at once wait for the same ones.
+    /// The samples of a node. Concurrent callers share one scrape.
     pub(super) async fn of(
         &self,
         node: &str,

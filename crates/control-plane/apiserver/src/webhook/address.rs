@@ -14,14 +14,14 @@ const HTTPS: u16 = 443;
 /// The host or Service of a webhook, with its port.
 #[derive(Debug)]
 pub(super) enum Address {
-    /// A name or an address.
+    /// A host name or IP address.
     Host(String, u16),
     /// Namespace and name of a Service.
     Service(String, String, u16),
 }
 
 impl Address {
-    /// The place that a `clientConfig` names, and the path there.
+    /// Parses the address and URL path of a `clientConfig`.
     pub(super) fn new(config: &Value) -> Result<(Address, String), ClientConfigError> {
         let service = &config["service"];
         if service.is_object() {
@@ -38,7 +38,7 @@ impl Address {
         Ok((Address::Host(host, url.port_u16().unwrap_or(HTTPS)), url.path().to_owned()))
     }
 
-    /// The name or address by which the server is called, which its certificate must have.
+    /// The server name that its certificate must be valid for.
     pub(super) fn host(&self) -> String {
         match self {
             Address::Host(host, _) => host.clone(),
@@ -53,7 +53,7 @@ impl Address {
         if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
     }
 
-    /// A connection there, by a way into the cluster.
+    /// Connects through `egress`.
     pub(super) async fn dial(
         &self,
         objects: &dyn Objects,
@@ -79,7 +79,7 @@ impl Address {
     }
 }
 
-/// Addresses behind a port of a Service, which may all be dialled.
+/// Resolves a Service port to addresses that may be dialed.
 async fn resolve(
     objects: &dyn Objects,
     namespace: &str,
@@ -107,7 +107,7 @@ mod tests {
     use super::*;
     use crate::authn::tests_support::Fixed;
 
-    /// The one who listens shows that it is not for want of somebody who does.
+    /// The listener proves that the dial does not fail merely because nothing listens.
     #[tokio::test]
     async fn an_external_name_does_not_lead_to_this_machine_itself() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");

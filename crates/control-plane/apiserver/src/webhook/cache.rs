@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 
-/// Most answers of one webhook, as upstream keeps. Whoever makes up questions pushes out others' answers, which costs them
-/// a question each.
+/// Maximum cached responses per webhook, as in upstream. A flood of distinct requests evicts other entries, which costs
+/// one call each.
 const ANSWERS_MAX: usize = 8192;
 
-/// A question, as its digest.
+/// The digest of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct CacheKey([u8; 32]);
 
@@ -24,7 +24,7 @@ impl CacheKey {
     }
 }
 
-/// Answers, and until when they count.
+/// Responses with their expiry times.
 #[derive(Debug)]
 pub(crate) struct ResponseCache<T>(Mutex<HashMap<CacheKey, (Instant, T)>>);
 
@@ -47,7 +47,7 @@ impl<T: Clone> ResponseCache<T> {
         }
         let mut answers = self.0.lock();
         if answers.len() >= ANSWERS_MAX && !answers.contains_key(&key) {
-            // Half of them at once, so that the next thousands of answers cost nothing.
+            // Evict half at once, to amortize the cost over the next thousands of inserts.
             let mut ends: Vec<Instant> = answers.values().map(|(until, _)| *until).collect();
             let (_, middle, _) = ends.select_nth_unstable(ANSWERS_MAX / 2);
             let middle = *middle;

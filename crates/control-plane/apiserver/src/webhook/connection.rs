@@ -14,9 +14,9 @@ use super::error::SendError;
 use crate::body::RequestBody;
 use crate::egress::Stream;
 
-/// Connections that wait for calls. More calls than that at the same time open their own.
+/// Maximum idle connections. Additional concurrent calls open their own.
 const IDLE_MAX: usize = 16;
-/// Longest that a connection waits; as Go's clients, so that one to a server that vanished is not kept for ever.
+/// The idle timeout, as in Go's clients, so that connections to vanished servers are dropped.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(90);
 
 /// A connection that serves one call at a time.
@@ -33,7 +33,7 @@ impl Connection {
     }
 }
 
-/// How to connect, and the connections that wait.
+/// The TLS settings and idle connections of one server.
 #[derive(Debug)]
 pub(super) struct Connections {
     trust: Arc<rustls::ClientConfig>,
@@ -42,19 +42,19 @@ pub(super) struct Connections {
 }
 
 impl Connections {
-    /// Connections to the server that proves to have this name.
+    /// Creates a pool for a server whose certificate must be valid for `name`.
     pub(super) fn new(trust: Arc<rustls::ClientConfig>, name: ServerName<'static>) -> Connections {
         Connections { trust, name, idle: Mutex::default() }
     }
 
-    /// A connection that waits; the one that was used last, so that others can end.
+    /// Takes the most recently used idle connection, so that the others can expire.
     pub(super) fn take(&self) -> Option<Connection> {
         let mut idle = self.idle.lock();
         idle.retain(|(since, connection)| since.elapsed() < IDLE_TIME_MAX && !connection.0.is_closed());
         idle.pop().map(|(_, connection)| connection)
     }
 
-    /// Keeps a connection whose answer has been read to its end.
+    /// Returns a connection to the pool after its response was fully read.
     pub(super) fn keep(&self, connection: Connection) {
         let mut idle = self.idle.lock();
         if idle.len() < IDLE_MAX {
@@ -62,12 +62,12 @@ impl Connections {
         }
     }
 
-    /// Ends those that wait.
+    /// Closes all idle connections.
     pub(super) fn clear(&self) {
         self.idle.lock().clear();
     }
 
-    /// A new connection on a stream.
+    /// Performs the TLS and HTTP handshakes on a stream.
     pub(super) async fn open(&self, stream: Box<dyn Stream>) -> Result<Connection, SendError> {
         let connector = tokio_rustls::TlsConnector::from(Arc::clone(&self.trust));
         let stream = connector.connect(self.name.clone(), stream).await;

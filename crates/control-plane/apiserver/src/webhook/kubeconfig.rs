@@ -20,10 +20,10 @@ use super::error::CredentialsError;
 use super::{Address, Endpoint};
 use crate::trust::{ShownCertificate, Trust, client_config};
 
-/// Why the server that a kubeconfig names cannot be asked. No secret is in the text.
+/// An unusable webhook kubeconfig. Messages contain no secrets.
 #[derive(Debug, thiserror::Error)]
 pub enum KubeconfigError {
-    /// There is no such file, or it is no kubeconfig.
+    /// The file is missing or is not a kubeconfig.
     #[error(transparent)]
     File(#[from] ConnectError),
     /// A field is invalid.
@@ -38,14 +38,14 @@ pub enum KubeconfigError {
     },
 }
 
-/// What a server is shown.
+/// The client credentials for a webhook.
 #[derive(Debug, Default)]
 pub(super) struct Credentials {
     /// Marked as a secret, so that nothing prints it.
     header: Option<HeaderValue>,
     token_file: Option<PathBuf>,
     certificate: Option<Arc<ShownCertificate>>,
-    /// Where the certificate and its key lie, if they can change.
+    /// The certificate and key files, if they can be rotated.
     certificate_files: Option<(PathBuf, PathBuf)>,
 }
 
@@ -72,7 +72,7 @@ impl Credentials {
         }
     }
 
-    /// Takes up the certificate that is there now. One that cannot be used leaves the old one.
+    /// Reloads the client certificate; if that fails, the previous one stays in use.
     pub(super) fn renew(&self) {
         let (Some(shown), Some((certificate, key))) = (&self.certificate, &self.certificate_files) else {
             return;
@@ -118,7 +118,7 @@ impl Context {
     }
 }
 
-/// A PEM that stands in the file, in base64, or in one of its own.
+/// Reads PEM data that is either inline in base64 or in a separate file.
 fn pem(
     entry: &Value,
     data: &'static str,
@@ -197,10 +197,10 @@ fn endpoint(config: &Value) -> Result<Endpoint, (&'static str, String)> {
 }
 
 impl Endpoint {
-    /// The server that the current context of a kubeconfig names.
+    /// The server in the current context of a kubeconfig.
     ///
     /// # Errors
-    /// Why it cannot be asked.
+    /// If the kubeconfig is unusable.
     pub(crate) fn of_kubeconfig(path: &Path) -> Result<Endpoint, KubeconfigError> {
         let config = isopod_api::object::value_of(&isopod_client::read_kubeconfig(path)?);
         endpoint(&config).map_err(|(field, why)| KubeconfigError::Field { path: path.to_owned(), field, why })

@@ -46,16 +46,16 @@ pub(crate) use review::Reviewer;
 /// The maximum length of a failure message that is returned to the client.
 const FAILURE_CHARS_MAX: usize = 1024;
 
-/// Why a webhook gave no answer; the texts are upstream's where it has the same fault.
+/// A failed webhook call. The messages are upstream's where it has the same failure.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub(crate) struct Failure {
     message: String,
-    /// What logs say instead where the message quotes the server, which may quote what it was sent: a Secret perhaps.
+    /// The message for logs if `message` quotes the server, which may echo a Secret that it was sent.
     logged: Option<String>,
-    /// Whether it took too long.
+    /// Whether it timed out.
     pub(crate) late: bool,
-    /// Whether it may answer if it is asked again, as upstream sees it.
+    /// Whether upstream considers it transient and retries.
     pub(crate) passes: bool,
 }
 
@@ -64,30 +64,30 @@ impl Failure {
         Failure { message: message.into(), logged: None, late: false, passes: false }
     }
 
-    /// What logs may say of it.
+    /// The message that is safe to log.
     pub(crate) fn for_logs(&self) -> &str {
         self.logged.as_deref().unwrap_or(&self.message)
     }
 }
 
-/// A server as a `clientConfig` names it, with connections to it.
+/// A webhook server and its connection pool.
 #[derive(Debug)]
 pub(crate) struct Endpoint {
     address: Address,
-    /// Name and port, as the server is called.
+    /// The `host:port` for the Host header.
     authority: String,
     path: String,
     connections: Connections,
     credentials: Credentials,
-    /// Whether it is in the cluster, to which there may be a way of its own.
+    /// Whether it is dialed through the cluster egress selector.
     in_cluster: bool,
 }
 
 impl Endpoint {
-    /// The server that a `clientConfig` names.
+    /// Creates the client for a `clientConfig`.
     ///
     /// # Errors
-    /// Why it cannot be called.
+    /// If the address or the CA bundle is invalid.
     pub(crate) fn new(config: &Value) -> Result<Endpoint, ClientConfigError> {
         let bundle = config["caBundle"].as_str().filter(|bundle| !bundle.is_empty());
         let bundle = bundle.map(|bundle| STANDARD.decode(bundle)).transpose()?;
@@ -106,7 +106,7 @@ impl Endpoint {
         })
     }
 
-    /// Sends a JSON document and gives the one that is answered.
+    /// Posts a JSON document and returns the parsed response.
     pub(crate) async fn post(
         &self,
         objects: &dyn Objects,
@@ -137,7 +137,7 @@ impl Endpoint {
             Ok((status, says_when, body))
         };
         let Ok(answer) = tokio::time::timeout(left, answer).await else {
-            // The others may lead to the same server, which answers nobody.
+            // The idle connections may lead to the same unresponsive server.
             self.connections.clear();
             return Err(Failure { late: true, ..post_failed("context deadline exceeded") });
         };
@@ -170,7 +170,7 @@ impl Endpoint {
             request.body(body)
         };
         if let Some(mut connection) = self.connections.take() {
-            // Its server may have closed it just now. Webhooks bear to be asked twice.
+            // The server may have just closed it. Webhooks are idempotent, so a retry is safe.
             if let Ok(answer) = connection.send(request()?).await {
                 return Ok((connection, answer));
             }
@@ -189,7 +189,7 @@ pub(crate) fn told(error: &dyn std::error::Error) -> String {
     causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))
 }
 
-/// What upstream's client says of an answer that is none.
+/// The message that upstream's client gives for an error response.
 fn refusal(status: StatusCode, body: &[u8]) -> Failure {
     match status.as_u16() {
         404 => Failure::new("the server could not find the requested resource"),

@@ -12,32 +12,32 @@ use isopod_api::Value;
 use super::{Endpoint, Failure, KubeconfigError};
 use crate::objects::Objects;
 
-/// Most bytes of an answer. One has a user with his groups, or a reason.
+/// Maximum response size; a response has only a user with groups, or a reason.
 const ANSWER_BYTES_MAX: usize = 1024 * 1024;
-/// How often a question is asked.
+/// Maximum attempts per review.
 const ATTEMPTS: u32 = 5;
-/// The first pause between two of them.
+/// The delay before the first retry.
 const PAUSE: Duration = Duration::from_millis(500);
-/// By how much each pause is longer than the one before.
+/// The backoff factor, as in upstream.
 const PAUSE_FACTOR: f64 = 1.5;
 
-/// A server that reviews.
+/// The client for an authentication or authorization webhook.
 #[derive(Debug)]
 pub(crate) struct Reviewer {
     endpoint: Endpoint,
-    /// The file that names it.
+    /// Its kubeconfig, for logs.
     kubeconfig: PathBuf,
-    /// Longest time for one answer.
+    /// The timeout per attempt.
     timeout: Duration,
-    /// Whether it failed last. The log tells when that changes, so that a server that is away does not fill it.
+    /// Whether the last call failed. Only transitions are logged, so that an outage does not flood the log.
     fails: AtomicBool,
 }
 
 impl Reviewer {
-    /// The server that a kubeconfig names.
+    /// Creates the client from a kubeconfig.
     ///
     /// # Errors
-    /// Why it cannot be asked.
+    /// If the kubeconfig is unusable.
     pub(crate) fn new(kubeconfig: &Path, timeout: Duration) -> Result<Reviewer, KubeconfigError> {
         let endpoint = Endpoint::of_kubeconfig(kubeconfig)?;
         Ok(Reviewer { endpoint, kubeconfig: kubeconfig.to_owned(), timeout, fails: AtomicBool::new(false) })
@@ -62,7 +62,7 @@ impl Reviewer {
             each(started.elapsed(), answer.as_ref().err());
             self.tell(answer.as_ref().err());
             let Err(failure) = answer else { return answer };
-            // Partly up to chance, so that many do not ask at the same moment.
+            // Jitter, so that retries are not synchronized.
             let wait = pause.mul_f64(rand::random_range(1.0..1.2));
             if !failure.passes || attempt == ATTEMPTS || Instant::now() + wait >= end {
                 return Err(failure);
@@ -87,7 +87,7 @@ impl Reviewer {
     }
 }
 
-/// The status in an answer to a review. As upstream, an answer need not say again what it is.
+/// Extracts the status from a response. As in upstream, the response may omit its kind and apiVersion.
 fn status_of(review: &Value, mut answer: Value) -> Result<Value, Failure> {
     let group = |value: &Value| {
         value.as_str().and_then(|version| version.split_once('/')).map(|(group, _)| group.to_owned())

@@ -37,7 +37,7 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-/// Judges servers by a bundle in PEM.
+/// Verifies server certificates against a PEM bundle.
 pub(crate) fn verifier(bundle: Option<&[u8]>) -> Result<Arc<dyn ServerCertVerifier>, TrustError> {
     let trusted = match bundle {
         Some(pem) => certificates(&String::from_utf8_lossy(pem)).map_err(TrustError::Roots)?,
@@ -118,7 +118,7 @@ fn is_valid_at(certificate: &CertificateDer<'_>, now: UnixTime) -> Result<(), Er
     }
 }
 
-/// A failed handshake in upstream's words where people look for them.
+/// Describes a failed TLS handshake with Go's messages, which people search for.
 pub(super) fn explain(failure: &std::io::Error) -> String {
     let why = match failure.get_ref().and_then(|why| why.downcast_ref::<Error>()) {
         Some(Error::InvalidCertificate(why)) => why,

@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use super::links::Links;
 
-/// Longest tag that is looked at: inline images make long ones. A longer one passes as it is.
+/// Maximum size of a tag that is rewritten; inline images make large ones. Larger tags pass unchanged.
 const TAG_BYTES_MAX: usize = 1 << 20;
 
 /// Elements with links, and the attributes that hold them.
@@ -39,11 +39,11 @@ const LINKS: &[(&str, &[&str])] = &[
     ("video", &["poster", "src"]),
 ];
 
-/// Elements whose text has no tags in it but their own end.
+/// Raw text elements, whose content has no tags other than their end tag.
 const RAW: &[&str] =
     &["iframe", "noembed", "noframes", "plaintext", "script", "style", "textarea", "title", "xmp"];
 
-/// Where in the page we are.
+/// The state of the HTML tokenizer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ParserState {
     Text,
@@ -78,7 +78,7 @@ enum ParserState {
     },
 }
 
-/// A page on its way.
+/// A streaming HTML rewriter for one page.
 #[derive(Debug)]
 pub(super) struct Page {
     links: Links,
@@ -96,7 +96,7 @@ impl Page {
         Self { links, place: ParserState::Text, tag: Vec::new(), attribute: 0..0, attributes: Vec::new() }
     }
 
-    /// Takes the next bytes, and gives those that may go on.
+    /// Consumes the next bytes and returns those that can be sent.
     pub(super) fn push(&mut self, bytes: &[u8]) -> Vec<u8> {
         let mut out = Vec::with_capacity(bytes.len() + self.tag.len());
         for &byte in bytes {
@@ -128,7 +128,7 @@ impl Page {
         }
         self.place = match (self.place, byte) {
             (ParserState::Opening, b'a'..=b'z' | b'A'..=b'Z') => {
-                // The `<` went on already; the tag is what follows it.
+                // The `<` has already been sent; the buffer has what follows it.
                 self.tag.push(byte);
                 self.attribute = 0..0;
                 self.place = ParserState::Element;
@@ -198,7 +198,7 @@ impl Page {
         ParserState::Tag
     }
 
-    /// Lets the tag go on, with its links rewritten.
+    /// Emits the tag with its links rewritten.
     fn end_tag(&mut self, out: &mut Vec<u8>) -> ParserState {
         let tag = std::mem::take(&mut self.tag);
         let length = tag.iter().take_while(|b| !b.is_ascii_whitespace() && !b"/>".contains(b)).count();

@@ -4,18 +4,18 @@
 //! `/api/v1/namespaces/default/pods/web/proxy/style.css`. As in upstream's `rewriteURL`, this applies to URLs with an
 //! absolute path that point to the backend under any of its names.
 
-/// The links of one answer.
+/// The link rewriting settings for one response.
 #[derive(Debug, Clone)]
 pub(in crate::tunnel) struct Links {
     /// The proxy's own path, percent-encoded, without a slash at the end.
     pub prefix: String,
-    /// The names of the server's address; they mean nothing to the client.
+    /// The backend's own host names, which the client cannot reach.
     pub backend: Vec<String>,
-    /// What the client called the server, and the server knows from the `Host` header.
+    /// The host that the client used, which the backend sees in the `Host` header.
     pub host: String,
 }
 
-/// Where a link is to be cut for its new form.
+/// How a link is split for rewriting.
 struct LinkSplit {
     /// Whether scheme and host stay.
     keeps_host: bool,
@@ -73,8 +73,8 @@ fn split(link: &[u8]) -> Option<(&[u8], usize)> {
     Some((&rest[..length], space + scheme + 2 + length))
 }
 
-/// Percent-encodes what no link may have, so that it means nothing else to who reads it; in a path that is not taken
-/// as it is, also what Go encodes there.
+/// Percent-encodes the characters that are invalid in a URL, so that it cannot be misread. In a path that is changed or
+/// invalid, also encodes what Go does.
 pub(super) fn escape(link: &str, changed: bool) -> String {
     let query = link.find(['?', '#']).unwrap_or(link.len());
     let allowed =

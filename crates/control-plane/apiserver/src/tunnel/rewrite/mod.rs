@@ -23,7 +23,7 @@ use crate::body::{Body, BoxError};
 
 pub(super) use links::Links;
 
-/// Compressed bytes that are taken at a time: they may stand for a thousand times as many.
+/// Compressed bytes to inflate at a time; they may expand a thousandfold.
 const COMPRESSED_BYTES: usize = 1024;
 
 /// The request path as it is forwarded to a backend.
@@ -31,7 +31,7 @@ pub(super) fn forwarded_uri(path: &str) -> String {
     links::escape(path, true)
 }
 
-/// Passes an answer on, with its links rewritten.
+/// Relays a response with its links rewritten.
 pub(super) fn relay_with(answer: Response<Incoming>, links: Links) -> Response<Body> {
     let mut response = relay(answer);
     let headers = response.headers_mut();
@@ -62,7 +62,7 @@ pub(super) fn relay_with(answer: Response<Incoming>, links: Links) -> Response<B
     })
 }
 
-/// How a page is compressed; none if the answer is no page, or is compressed in a way that is not understood.
+/// The content encoding of a page; `None` if the response is not HTML or its encoding is unsupported.
 fn page_coding(headers: &HeaderMap) -> Option<Coding> {
     let text = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     if text(header::CONTENT_TYPE).split(';').next()?.trim() != "text/html" {
@@ -81,7 +81,7 @@ fn page_coding(headers: &HeaderMap) -> Option<Coding> {
 
 enum Coding {
     Plain,
-    /// With the frame of zlib or without it: the first byte tells.
+    /// With or without the zlib wrapper, as detected from the first byte.
     Deflate,
     Compressed {
         decoder: Box<dyn Coder>,
@@ -94,9 +94,9 @@ impl Coding {
         Self::Compressed { decoder: Box::new(decoder), encoder: Box::new(encoder) }
     }
 
-    /// RFC 9110 means the frame by `deflate`; some servers leave it out, and clients take both.
+    /// RFC 9110 requires the zlib wrapper for `deflate`; some servers omit it, and clients accept both.
     fn deflate(first: u8) -> Self {
-        // What is compressed never begins so: it would be a block that is not, with padding other than zeros.
+        // Raw deflate never starts like this: it would be a stored block with non-zero padding.
         if first & 0x0f == 8 {
             let encoder = ZlibEncoder::new(Vec::new(), Compression::fast());
             Self::of(ZlibDecoder::new(Vec::new()), encoder)
@@ -135,12 +135,12 @@ enum BodyPosition {
     End,
 }
 
-/// A page on its way from a server to its client.
+/// A response body that is rewritten as it streams.
 struct PageStream {
     source: Pin<Box<dyn Stream<Item = Result<Bytes, BoxError>> + Send>>,
     page: Page,
     coding: Coding,
-    /// What came and was not looked at yet.
+    /// Received bytes that have not been processed yet.
     waiting: Bytes,
     place: BodyPosition,
 }
@@ -165,7 +165,7 @@ impl PageStream {
         if self.waiting.is_empty() {
             match self.source.next().await {
                 Some(bytes) => self.waiting = bytes?,
-                // The answer to a HEAD has no page, and not the frame of a compressed one either.
+                // A response to HEAD has no body, not even a compression header.
                 None if self.place == BodyPosition::Begin => self.place = BodyPosition::End,
                 None => {
                     self.place = BodyPosition::End;
@@ -190,7 +190,7 @@ impl PageStream {
         decoder.flush()?;
         encoder.write_all(&self.page.push(&take(decoder.result())))?;
         if self.waiting.is_empty() {
-            // The client sees as much as the server has sent.
+            // Flush, so that the client gets everything that the backend has sent so far.
             encoder.flush()?;
         }
         Ok(take(encoder.result()))
