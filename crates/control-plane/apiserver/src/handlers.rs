@@ -169,7 +169,7 @@ impl ApiServer {
         let wanted = respond::wanted(ctx, resource);
         let write = Write { name: "", wanted, ..self.write(ctx, resource, &options, &manager) };
         let created = write.create(object).await?;
-        respond::object(ctx, resource, 201, ResponseObject::WrittenObject(created))
+        respond::object(ctx, resource, 201, ResponseObject::Written(created))
     }
 
     /// PUT of an object or a part of it.
@@ -213,7 +213,7 @@ impl ApiServer {
             if may_create { Some(&mut absent) } else { None };
         let updated = write.update(part, &mut change, absent).await?;
         let code = if updated.created { 201 } else { 200 };
-        respond::object(ctx, resource, code, ResponseObject::WrittenObject(updated.now))
+        respond::object(ctx, resource, code, ResponseObject::Written(updated.now))
     }
 
     /// PATCH of an object or a part of it.
@@ -246,7 +246,7 @@ impl ApiServer {
             }
         };
         let code = if updated.created { 201 } else { 200 };
-        respond::object(ctx, resource, code, ResponseObject::WrittenObject(updated.now))
+        respond::object(ctx, resource, code, ResponseObject::Written(updated.now))
     }
 
     async fn serve_delete(

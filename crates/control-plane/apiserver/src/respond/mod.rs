@@ -91,7 +91,7 @@ pub(crate) enum ResponseObject {
     /// From the cache.
     Entry(Arc<Entry>),
     /// Just written.
-    WrittenObject(WrittenObject),
+    Written(WrittenObject),
     /// Computed for this request.
     Value(Value),
 }
@@ -101,7 +101,7 @@ impl ResponseObject {
     pub(crate) fn into_value(self) -> Value {
         match self {
             ResponseObject::Entry(entry) => entry.object(),
-            ResponseObject::WrittenObject(written) => written.into_value(),
+            ResponseObject::Written(written) => written.into_value(),
             ResponseObject::Value(value) => value,
         }
     }
@@ -110,8 +110,8 @@ impl ResponseObject {
     fn json(&self) -> Option<&Json> {
         match self {
             ResponseObject::Entry(entry) => Some(&entry.json),
-            ResponseObject::WrittenObject(WrittenObject::Json(json)) => Some(json),
-            ResponseObject::WrittenObject(WrittenObject::Value(_)) | ResponseObject::Value(_) => None,
+            ResponseObject::Written(WrittenObject::Json(json)) => Some(json),
+            ResponseObject::Written(WrittenObject::Value(_)) | ResponseObject::Value(_) => None,
         }
     }
 }
