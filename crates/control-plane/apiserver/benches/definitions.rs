@@ -42,7 +42,7 @@ fn resident_mib() -> f64 {
     pages.split(' ').nth(1).unwrap().parse::<f64>().unwrap() * 4096.0 / f64::from(1 << 20)
 }
 
-/// Reads an answer as Go's clients do, which take gzip, and leaves it packed.
+/// Reads a response with gzip accepted, as Go's clients do, without decompressing it.
 async fn timed(caller: &Caller, when: &str, uri: &str) {
     let request = http::Request::get(uri).header("accept-encoding", "gzip");
     let request = request.body(kube::client::Body::empty()).unwrap();

@@ -59,7 +59,7 @@ async fn police(
     let named = |spec: Value| json!({"metadata": {"name": name}, "spec": spec});
     made(caller, &format!("{GROUP}/{sort}admissionpolicies"), &named(policy)).await;
     made(caller, &format!("{GROUP}/{sort}admissionpolicybindings"), &named(bound)).await;
-    // Whoever sees a binding sees it work.
+    // A binding is enforced as soon as it is visible.
     assert_eq!(caller.get(&format!("{GROUP}/{sort}admissionpolicybindings")).await.code, 200);
 }
 
@@ -108,7 +108,7 @@ async fn deployments_are_validated() {
     server.stop();
 }
 
-/// Where the message of an expression cannot be told, the expression is.
+/// If a `messageExpression` fails, the message quotes the expression.
 #[tokio::test]
 async fn a_message_that_fails_refuses_all_the_same() {
     let (server, caller) = shop().await;
@@ -184,7 +184,7 @@ async fn mutations_that_fail_and_that_others_follow() {
         json!({"reinvocationPolicy": "IfNeeded",
             "mutations": [{"patchType": "JSONPatch", "jsonPatch": {"expression": expression}}]})
     };
-    // The first one counts what the second one adds, since it is asked again.
+    // The first policy counts what the second adds, since it is reinvoked.
     let count = patch("[JSONPatch{op: 'add', path: '/data/count', value: string(object.data.size())}]");
     police(&caller, "mutating", "a-count", ("", "configmaps"), count, json!({})).await;
     let add = patch("[JSONPatch{op: 'add', path: '/data/' + jsonpatch.escapeKey('added'), value: 'x'}]");
@@ -230,7 +230,7 @@ async fn parameters() {
     assert!(refused["message"].as_str().unwrap().ends_with("denied request: at most 3"), "{refused}");
     made(&caller, DEPLOYMENTS, &workload("d", 3)).await;
 
-    // By labels: every parameter must be met, and none may be there.
+    // With a selector, every matching parameter must pass, and there may be none.
     let selector = json!({"selector": {"matchLabels": {"is": "limit"}}, "parameterNotFoundAction": "Allow"});
     let bindings = format!("{GROUP}/validatingadmissionpolicybindings");
     let patch = json!([{"op": "replace", "path": "/spec/paramRef", "value": selector}]);
@@ -275,7 +275,7 @@ async fn parameters_and_objects_of_ones_own_kind() {
     assert_eq!(caller.post(DEPLOYMENTS, &workload("d", 4)).await.code, 422);
     made(&caller, DEPLOYMENTS, &workload("d", 3)).await;
 
-    // Such objects are changed and judged like any other.
+    // Such objects are mutated and validated like any other.
     let apply = json!({"mutations": [{"patchType": "ApplyConfiguration",
         "applyConfiguration": {"expression": "Object{note: 'at most ' + string(object.maxReplicas)}"}}]});
     police(&caller, "mutating", "note", ("rules.example.com", "replicalimits"), apply, json!({})).await;
@@ -359,7 +359,7 @@ async fn nobody_locks_themselves_out() {
     assert_eq!(caller.post(MAPS, &json!({"metadata": {"name": "m"}})).await.code, 422);
     let review = json!({"spec": {"resourceAttributes": {"verb": "get", "resource": "pods"}}});
     made(&caller, "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", &review).await;
-    // The parts of the cluster are alive by leases, unless somebody means just those.
+    // Leases keep cluster components alive, so they are exempt unless a policy names them.
     let leases = "/apis/coordination.k8s.io/v1/namespaces/shop/leases";
     let lease = |name: &str| json!({"metadata": {"name": name}, "spec": {"holderIdentity": "me"}});
     made(&caller, leases, &lease("a")).await;
@@ -375,7 +375,7 @@ async fn nobody_locks_themselves_out() {
     server.stop();
 }
 
-/// Whoever could bind any object as a parameter could have its content told by messages.
+/// A user who could bind any object as a parameter could read its content through messages.
 #[tokio::test]
 async fn parameters_are_for_those_who_may_read_them() {
     let (server, caller) = shop().await;
@@ -461,7 +461,7 @@ async fn operations_of_the_api() {
     server.stop();
 }
 
-/// The status belongs to a controller, which has its own way to write it.
+/// A controller writes the status through its subresource.
 #[tokio::test]
 async fn status_of_a_policy() {
     let (server, caller) = shop().await;

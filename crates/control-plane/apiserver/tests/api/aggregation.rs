@@ -17,7 +17,7 @@ use crate::support::{Caller, server};
 const SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
-/// What aggregated discovery says of a version, and the place of its group.
+/// A version's entry in aggregated discovery, and the position of its group.
 async fn discovered(caller: &Caller, group: &str) -> Option<(usize, Value)> {
     let list = caller.send("GET", "/apis", &[("accept", AGGREGATED)], Vec::new()).await.body;
     let groups = list["items"].as_array().unwrap();
@@ -48,7 +48,7 @@ fn requests_are_passed_on_with_the_identity_found_here() {
         extension.endpoints(&caller).await;
         assert_eq!(reason(&caller, SERVICE, "Passed").await["message"], "all checks passed");
 
-        // Who has seen the condition can rely on it.
+        // Proxying works as soon as the condition is visible.
         let sent = [
             ("x-remote-user", "root"),
             ("x-who", "root"),
@@ -83,7 +83,7 @@ fn requests_are_passed_on_with_the_identity_found_here() {
         let redirected = caller.get(&format!("{PARCELS}/elsewhere")).await;
         assert_eq!(redirected.code, 502);
 
-        // Discovery tells of it where its priority puts it, in all forms.
+        // All forms of discovery list it according to its priority.
         let (at, version) = discovered(&caller, GROUP).await.unwrap();
         assert_eq!(
             (&version["freshness"], &version["resources"][0]["resource"]),
@@ -102,7 +102,7 @@ fn requests_are_passed_on_with_the_identity_found_here() {
         );
         assert_eq!(caller.get(PARCELS).await.code, 200, "it stays available");
 
-        // Others may have something to say in its status too.
+        // Other clients may write its status too.
         let mut seen = caller.get(&format!("{SERVICE}/status")).await.body;
         let own = json!({"type": "StatusUpdated", "status": "True", "reason": "E2E", "message": "Set by a test",
             "lastTransitionTime": null});
@@ -160,7 +160,7 @@ fn an_upgraded_connection_goes_both_ways() {
     });
 }
 
-/// What a server does that hangs, answers garbage or goes away is its own trouble.
+/// An extension API server that hangs, returns garbage or disappears does not affect other APIs.
 #[test]
 fn a_bad_server_costs_nobody_else_anything() {
     in_a_network(|| async {
@@ -172,7 +172,7 @@ fn a_bad_server_costs_nobody_else_anything() {
         assert_eq!(caller.post(SERVICES, &extension.api_service(GROUP, "v1")).await.code, 201);
         reason(&caller, SERVICE, "Passed").await;
 
-        // It answers something: it is available, but what it serves is what it said last.
+        // Any successful response makes it available, but discovery keeps its last valid resources.
         extension.behave(MockMode::Garbage, &caller).await;
         let stale = async || {
             let deadline = Instant::now() + Duration::from_secs(10);
@@ -205,7 +205,7 @@ fn a_bad_server_costs_nobody_else_anything() {
     });
 }
 
-/// Somebody's metrics-server takes the place of the metrics that isopod has itself as long as it is there.
+/// An installed metrics-server replaces the built-in resource metrics API while it exists.
 #[test]
 fn a_metrics_server_takes_its_place() {
     in_a_network(|| async {
@@ -322,7 +322,7 @@ async fn what_is_served_here_has_apiservices_of_itself() {
         assert_eq!(caller.get(&format!("{SERVICES}/{own}")).await.code, 404, "{own}");
     }
 
-    // Custom resources have theirs as long as they are there, whatever others do to it.
+    // A custom resource has an APIService while it exists, even if clients change or delete that.
     let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
     assert_eq!(caller.post(definitions, &definition()).await.code, 201);
     let path = format!("{SERVICES}/v1.example.com");

@@ -143,7 +143,7 @@ rules:
     server.stop();
 }
 
-/// Refused logins, refused requests, and what an administrator does in another's name.
+/// Failed authentication, denied requests and impersonation are audited.
 #[tokio::test]
 async fn refusals_and_impersonation() {
     let (server, directory) = server(None, |layers| layers.authenticators.clear()).await;
@@ -175,7 +175,7 @@ async fn refusals_and_impersonation() {
     server.stop();
 }
 
-/// A client that does not wait for its answer leaves a trace too.
+/// A request whose client disconnects is audited too.
 #[tokio::test]
 async fn a_client_that_goes_away_is_recorded() {
     let (server, directory) =

@@ -11,10 +11,10 @@ use crate::support::reviewer::{MockMode, Reviewer};
 use crate::support::{Caller, guarded_server_with};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
-/// Everybody may ask this, as roles say.
+/// RBAC allows this for every user.
 const OPEN: &str = "/apis/authorization.k8s.io/v1/selfsubjectrulesreviews";
 
-/// Jane may read, Eve may nothing, and about others it says nothing.
+/// Allows Jane to read, denies Eve everything, and has no opinion on others.
 fn judge(spec: &Value) -> Value {
     match spec["user"].as_str().unwrap() {
         "jane" if spec["resourceAttributes"]["verb"] == "list" => {
@@ -91,7 +91,7 @@ async fn conditions_spare_it_questions() {
     server.stop();
 }
 
-/// Whatever it does: others go on, and its failure counts as the configuration says.
+/// However the webhook fails, other requests proceed and `failurePolicy` applies.
 #[tokio::test]
 async fn one_that_fails_decides_nothing_or_refuses() {
     let webhook = Reviewer::start(judge).await;

@@ -87,7 +87,7 @@ async fn published_objects_are_taken() {
     server.stop();
 }
 
-/// Definitions of custom resources as their projects publish them are established, and the objects beside them taken.
+/// Published CRDs of real projects become established, and their sample objects are accepted.
 #[tokio::test]
 async fn published_kinds_are_served() {
     let manifests = isopod_testkit::published_manifests().unwrap();

@@ -10,10 +10,10 @@ async fn it_can_be_turned_off_and_gives_tokens_for_certificates_alone() {
         let caller = Caller::of(&server, "jane", &[]);
         let page = caller.get("/console/").await;
         assert_eq!(page.code, if on { 200 } else { 403 }, "{}", page.body);
-        // Who comes without a certificate has nothing to exchange.
+        // A client without a certificate has nothing to exchange.
         let token = caller.send("POST", "/console/token", &[], Vec::new()).await;
         assert_eq!(token.code, if on { 400 } else { 405 }, "{}", token.body);
-        // Pages are not even asked for one.
+        // Requests from browser pages are rejected outright.
         for header in [("origin", "https://10.0.0.1:6443"), ("sec-fetch-site", "same-origin")] {
             let refused = caller.send("POST", "/console/token", &[header], Vec::new()).await;
             let why = refused.body["message"].as_str().unwrap();

@@ -312,7 +312,7 @@ async fn failures_are_told_in_upstreams_words() {
     server.stop();
 }
 
-/// A webhook that never answers holds up who needs it, and nobody else.
+/// A webhook that never responds blocks only the requests that need it.
 #[tokio::test]
 async fn a_webhook_that_hangs_holds_up_its_own_version() {
     let (server, caller, _hook) = cluster("/hang").await;
@@ -331,7 +331,7 @@ async fn a_webhook_that_hangs_holds_up_its_own_version() {
     server.stop();
 }
 
-/// Webhooks from before version 1 of the question do not say what they answer.
+/// Webhooks that predate ConversionReview v1 omit the kind and apiVersion in their response.
 fn behave_as_of_old(_: &str, request: &Value) -> Reply {
     if request["reviewVersion"] != "apiextensions.k8s.io/v1beta1" {
         return Reply::Raw(http::StatusCode::BAD_REQUEST, "", Vec::new());

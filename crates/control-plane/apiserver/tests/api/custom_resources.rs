@@ -86,7 +86,7 @@ async fn a_kind_from_its_definition_to_its_end() {
     assert_eq!(caller.get(WIDGETS).await.code, 404);
     define(&caller, &definition()).await;
 
-    // Whoever has seen that it is established can use it.
+    // The resource is usable as soon as the CRD is Established.
     let created = caller.post(WIDGETS, &widget("a")).await;
     assert_eq!(created.code, 201, "{}", created.body);
     assert_eq!(created.body["spec"], json!({"size": 3, "color": "red"}));
@@ -119,7 +119,7 @@ async fn a_kind_from_its_definition_to_its_end() {
     server.stop();
 }
 
-/// Whoever has waited for a kind at one API server can use it there, whichever has served it first.
+/// A CRD that is Established on one API server is usable there, whichever server set the condition.
 #[tokio::test]
 async fn two_servers_agree_on_what_is_established() {
     let store = MemoryStore::new();
@@ -314,7 +314,7 @@ async fn apply_merges_by_the_schema() {
             .contains(".spec.template.metadata.label: field not declared in schema"),
         "{unknown}"
     );
-    // What one does not want any more goes, and nothing of two's.
+    // Fields that manager `one` stops applying are removed; those of `two` stay.
     let applied = caller.apply(&uri, "one", &config(json!({"size": 1}))).await;
     assert_eq!(applied.body["spec"]["parts"], json!([{"name": "y", "weight": 2}]), "{}", applied.body);
     assert_eq!(applied.body["spec"]["any"], json!({"a": {"c": 2}}));
@@ -498,7 +498,7 @@ async fn clients_find_the_schema() {
     let patch =
         &document.body["paths"]["/apis/example.com/v1/namespaces/{namespace}/widgets/{name}"]["patch"];
     assert!(patch["requestBody"]["content"]["application/apply-patch+yaml"].is_object(), "{patch}");
-    // Every reference leads somewhere.
+    // Every `$ref` resolves.
     let text = String::from_utf8(document.bytes).unwrap();
     for reference in text.split("#/components/schemas/").skip(1).map(|rest| rest.split('"').next().unwrap()) {
         assert!(document.body["components"]["schemas"][reference].is_object(), "{reference}");
@@ -507,7 +507,7 @@ async fn clients_find_the_schema() {
     assert!(after.body["definitions"]["com.example.v1.Widgets"].is_object());
     assert_ne!(before.headers["etag"], after.headers["etag"]);
 
-    // Whoever takes gzip gets the same, and a change of one definition changes its part.
+    // The gzip response has the same content, and changing one CRD changes its part.
     let packed = caller.send("GET", "/openapi/v2", &[("accept-encoding", "gzip")], Vec::new()).await;
     assert_eq!(packed.headers["content-encoding"], "gzip");
     let mut plain = Vec::new();

@@ -37,7 +37,7 @@ fn thing(name: &str) -> Value {
     json!({"apiVersion": "example.com/v1", "kind": "Thing", "metadata": {"name": name}})
 }
 
-/// Asks again until an answer is as it must become.
+/// Polls until the response meets a condition.
 async fn becomes(caller: &Caller, uri: &str, holds: impl Fn(&Value) -> bool) -> Value {
     let wait = async {
         loop {
@@ -91,7 +91,7 @@ async fn their_status_can_be_written() {
     let patch = json!([{"op": "add", "path": "/status/conditions", "value": [{"message": "patched"}]}]);
     let patched = caller.patch(&uri, "json-patch+json", &patch).await;
     assert!(patched.code == 200 && has(&patched.body, "patched"), "{}", patched.body);
-    // What the server has to say of the definition comes back, and its kind is served all the time.
+    // The server restores its conditions on the CRD, and serves its kind throughout.
     established(&caller, "things.example.com").await;
     assert_eq!(caller.get(THINGS).await.code, 200);
     server.stop();
@@ -203,7 +203,7 @@ async fn apply_merges_at_every_depth() {
     server.stop();
 }
 
-/// Who has set what is remembered when a list is merged by its items from now on, and when it no longer is.
+/// Field ownership survives a list changing from atomic to merged, and back.
 #[tokio::test]
 async fn apply_bears_a_list_that_changes_its_type() {
     let server = server().await;

@@ -19,8 +19,8 @@ use crate::webhooks::server::{Hook, deny};
 
 const NAMESPACE: &str = "/api/v1/namespaces/default";
 
-/// Connects to `hook.example` by the port that is given, is everything else itself, and hangs, dies or talks nonsense where
-/// the address says so. Tells what it was asked.
+/// A mock proxy. It forwards `hook.example` to the given port and serves all other targets itself, hanging, closing or
+/// sending garbage depending on the address. Records the requested targets.
 async fn proxy(path: &Path, hook: u16) -> Arc<Mutex<Vec<String>>> {
     let listener = UnixListener::bind(path).unwrap();
     let asked: Arc<Mutex<Vec<String>>> = Arc::default();
@@ -54,7 +54,7 @@ async fn serve(stream: impl AsyncRead + AsyncWrite + Unpin, hook: u16, asked: Ar
     stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nhi").await.unwrap();
 }
 
-/// The way to the cluster that leads through a proxy.
+/// An egress configuration that uses a proxy.
 pub(crate) fn way(protocol: &str, transport: &Value) -> Egress {
     let connection = json!({"proxyProtocol": protocol, "transport": transport});
     let selection = json!({"name": "cluster", "connection": connection});
@@ -104,7 +104,7 @@ async fn the_cluster_is_reached_through_a_proxy() {
         (200, &b"hi"[..], "198.51.100.7:8080")
     );
 
-    // A proxy that dies, refuses, or talks nonsense fails that request, one that hangs when its time is over.
+    // A proxy that closes, refuses or sends garbage fails the request; one that hangs fails it at the timeout.
     for port in [2, 3, 4] {
         assert_eq!(caller.get(&page(port)).await.code, 503, "{port}");
     }
@@ -166,7 +166,7 @@ async fn a_proxy_at_an_address_is_asked_in_tls_and_by_name() {
         while let Ok((stream, _)) = listener.accept().await {
             let (acceptor, told) = (acceptor.clone(), Arc::clone(&told));
             tokio::spawn(async move {
-                // Who shows no certificate goes away here.
+                // A client without a certificate fails here.
                 let Ok(stream) = acceptor.accept(stream).await else { return };
                 serve(stream, 0, told).await;
             });

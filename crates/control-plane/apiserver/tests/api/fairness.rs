@@ -108,7 +108,7 @@ async fn a_flood_does_not_starve_others() {
     server.stop();
 }
 
-/// What administrators make of the objects is followed, but for what every cluster must have.
+/// Administrators' changes take effect, except on the mandatory objects.
 #[tokio::test]
 async fn stored_objects_are_followed() {
     let server = crate::support::server().await;

@@ -17,7 +17,7 @@ use crate::support::{Caller, config, server_of};
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const PREFIX: &[u8] = b"k8s:enc:kms:v2:vault:";
-/// As long as it waits, on a machine that is busy.
+/// Generous enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 async fn server(store: &Arc<MemoryStore>, socket: &Path, timeout: &str) -> Arc<ApiServer> {
@@ -55,7 +55,7 @@ async fn settles(caller: &Caller, uri: &str, code: u16) {
     waited.await.unwrap_or_else(|_| panic!("{uri} is not answered with {code}"));
 }
 
-/// Lets the server's clocks be later.
+/// Advances the server's clocks.
 async fn later(seconds: u64) {
     tokio::time::pause();
     tokio::time::advance(Duration::from_secs(seconds)).await;
@@ -116,7 +116,7 @@ async fn one_that_fails_costs_only_those_who_need_it() {
     let caller = Caller::new(&first);
     assert_eq!(create(&caller, "s").await, 201);
     plugin.manner.send_replace(Manner::Fails);
-    // Who has a key goes on with it, for a while.
+    // A server with a cached key keeps using it for a while.
     assert_eq!(create(&caller, "t").await, 201);
     later(61).await;
     settles(&caller, "/readyz/kms-providers", 500).await;
@@ -125,7 +125,7 @@ async fn one_that_fails_costs_only_those_who_need_it() {
     assert_eq!((create(&caller, "v").await, caller.get(&format!("{SECRETS}/s")).await.code), (500, 200));
     first.stop();
 
-    // Who has none reads and writes no Secrets, but all else.
+    // A server without one cannot read or write Secrets, but serves everything else.
     for manner in [Manner::Hangs, Manner::Garbage, Manner::Fails] {
         plugin.manner.send_replace(manner);
         let server = server(&store, &socket, "100ms").await;

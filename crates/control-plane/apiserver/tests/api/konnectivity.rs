@@ -38,7 +38,7 @@ async fn serve(stream: UnixStream, told: EventLog) {
     let _ = server.serve_connection(TokioIo::new(stream), service).await;
 }
 
-/// Is the place that is asked for, but where the port says otherwise: it serves a page of a million letters.
+/// Acts as the requested target and serves a page of a million letters, unless the port selects a failure.
 async fn attend(mut packets: tonic::Streaming<Vec<u8>>, out: mpsc::Sender<Packet>, told: EventLog) {
     let mut next = async || Packet::decode(packets.message().await.ok()??.as_slice()).ok()?.payload;
     let Some(Payload::DialRequest(dial)) = next().await else { panic!("no place is asked for") };

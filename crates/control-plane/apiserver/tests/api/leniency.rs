@@ -39,7 +39,7 @@ async fn an_object_of_the_cluster_loses_its_namespace() {
     server.stop();
 }
 
-/// Recorders of the older version write what they counted over the same event.
+/// Event recorders for the older version update the count on the same Event.
 #[tokio::test]
 async fn an_event_can_be_changed_by_its_older_version() {
     let server = server().await;

@@ -28,7 +28,7 @@ const PROTO: &str = "application/vnd.kubernetes.protobuf";
 struct Client(SendRequest<Full<Bytes>>);
 
 impl Client {
-    /// On a way so narrow that the server has to wait for it again and again.
+    /// Uses a small buffer, so that the server blocks on writes repeatedly.
     async fn of(server: &Arc<ApiServer>) -> Client {
         let (near, far) = tokio::io::duplex(1024);
         tokio::spawn(Arc::clone(server).connection(
@@ -66,7 +66,7 @@ impl Client {
     }
 }
 
-/// Never decides about the object `stuck`; hands out what tells when that request is given up.
+/// Blocks forever on the object `stuck`, and sends a channel that closes when that request is cancelled.
 struct HangingAdmission(mpsc::Sender<oneshot::Receiver<()>>);
 
 #[async_trait]

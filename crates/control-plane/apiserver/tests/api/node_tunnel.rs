@@ -27,7 +27,7 @@ use crate::tunnel::{connect, head, kubelet};
 
 const LOG: &str = "/api/v1/namespaces/default/pods/p/log";
 
-/// Takes everybody at his word: for a node by its name, else for an administrator.
+/// Trusts the identity that a client claims: a node by its name, otherwise an administrator.
 struct NameAuthenticator;
 
 #[async_trait]
@@ -46,7 +46,7 @@ impl Authenticator for NameAuthenticator {
     }
 }
 
-/// A server with its own authorisers and two nodes, at an address that hangs up.
+/// A server with the real authorizers and two nodes, at an address that closes connections.
 async fn cluster(tls: Arc<rustls::ClientConfig>) -> Arc<ApiServer> {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -72,7 +72,7 @@ async fn cluster(tls: Arc<rustls::ClientConfig>) -> Arc<ApiServer> {
     server
 }
 
-/// Asks for a tunnel; gives the first line of the answer, and the connection as it goes on.
+/// Requests a tunnel; returns the status line and the connection.
 async fn ask(server: &Arc<ApiServer>, who: &str, more: &str) -> (String, BufReader<DuplexStream>) {
     let mut stream = connect(server);
     let text = format!(

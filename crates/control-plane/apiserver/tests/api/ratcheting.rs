@@ -38,8 +38,8 @@ impl Kind<'_> {
         self.caller.apply(&format!("/apis/example.com/v1/{}/{name}", self.plural), "manager", &object).await
     }
 
-    /// Gives the kind these properties, and waits until an object is refused for what they say. That the name of a label is
-    /// none either does not keep that back.
+    /// Sets the kind's properties, and waits until an object is rejected for violating them. An invalid label name on
+    /// the probe object does not mask that error.
     async fn obey(&self, mut properties: Value) {
         properties["sentinel"] = json!({"type": "string", "enum": ["found"]});
         let schema = json!({"type": "object", "properties": properties});
@@ -143,7 +143,7 @@ async fn what_rules_say() {
     kind.obey(obeys(json!({"rule": "self == 'foo'"}))).await;
     names(&kind.apply("one", everywhere("notfoo")).await, &BY_RULE);
 
-    // A rule about a change judges that there is none.
+    // A transition rule is evaluated even if nothing changes.
     let kind = Kind::new(&caller, "compared").await;
     ok(&kind.apply("one", everywhere("foo")).await);
     kind.obey(obeys(json!({"rule": "self != oldSelf"}))).await;
@@ -156,7 +156,7 @@ async fn what_rules_say() {
     server.stop();
 }
 
-/// Items that nothing tells apart are new whenever their list changes.
+/// Items without a key count as new whenever their list changes.
 #[tokio::test]
 async fn lists_without_keys() {
     let server = server().await;

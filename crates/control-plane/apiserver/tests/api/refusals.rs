@@ -51,13 +51,13 @@ async fn strangers_reach_health_and_version_alone() {
     }
     for method in ["POST", "PUT", "DELETE", "PATCH"] {
         assert_eq!(code(&server, method, "/api/v1/namespaces/default/pods", "").await, 401, "{method}");
-        // Health may be looked at and nothing else.
+        // Anonymous clients may only read health endpoints.
         assert_eq!(code(&server, method, "/healthz", "").await, 403, "{method}");
     }
-    // Single checks are for those who have a name and the right.
+    // Individual checks need authentication and authorization.
     assert_eq!(code(&server, "GET", "/livez/ping", "").await, 403);
     assert_eq!(code(&server, "GET", "/healthz/../api", "").await, 403);
-    // Who shows bad credentials is not taken for a stranger, and who names himself is nobody.
+    // Invalid credentials do not fall back to anonymous, and self-asserted identity headers are ignored.
     assert_eq!(code(&server, "GET", "/healthz", "authorization: Bearer forged\r\n").await, 401);
     assert_eq!(
         code(&server, "GET", "/api", "x-remote-user: admin\r\nx-remote-group: system:masters\r\n").await,
@@ -130,7 +130,7 @@ async fn commands_in_containers_need_create() {
     server.stop();
 }
 
-/// Devices that others use are for namespaces that somebody has marked.
+/// Admin access to devices requires a label on the namespace.
 #[tokio::test]
 async fn admin_access_to_devices_needs_a_label() {
     let server = guarded_server().await;
@@ -149,7 +149,7 @@ async fn admin_access_to_devices_needs_a_label() {
     server.stop();
 }
 
-/// External IPs are refused unless the administrator turns the plugin off that refuses them.
+/// External IPs are rejected unless the admission plugin is disabled.
 #[tokio::test]
 async fn external_addresses_are_allowed_by_the_administrator_alone() {
     let service =
@@ -163,8 +163,8 @@ async fn external_addresses_are_allowed_by_the_administrator_alone() {
     }
 }
 
-/// A node asks for certificates in its own name, nobody for one of an administrator, and who approves or signs needs
-/// the right over the signer.
+/// A node may request certificates only for itself, nobody may request an administrator's, and approving or signing
+/// needs a permission on the signer.
 #[tokio::test]
 async fn certificate_requests_are_held_to_their_authors() {
     use base64::Engine as _;

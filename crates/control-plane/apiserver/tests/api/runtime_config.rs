@@ -334,7 +334,7 @@ async fn the_server_keeps_what_it_needs_itself() {
     server.stop();
 }
 
-/// Who publishes whom a signer trusts needs a right over the signer.
+/// Publishing a signer's trust bundle needs a permission on the signer.
 #[tokio::test]
 async fn trust_bundles_of_signers() {
     let beta = parse(&["certificates.k8s.io/v1beta1=true"]);

@@ -34,7 +34,7 @@ async fn server(webhook: &Reviewer, version: &str, age_max: Duration) -> Arc<Api
     guarded_server_with(|config| config.authentication.webhook = Some(webhook)).await
 }
 
-/// Whom the server takes the bearer of a token for, or the code of its refusal.
+/// The user that the server authenticates a token as, or the error code.
 async fn whoami(server: &Arc<ApiServer>, token: &str) -> Result<Value, u16> {
     let request = http::Request::post(format!("{REVIEWS}/selfsubjectreviews"))
         .header("authorization", format!("Bearer {token}"))
@@ -117,7 +117,7 @@ async fn one_that_hangs_costs_nobody_else_anything() {
 async fn what_fails_is_refused_and_not_remembered() {
     let webhook = Reviewer::start(judge).await;
     let server = server(&webhook, "v1", Duration::from_secs(600)).await;
-    // A connection that ends may have been too old: a new one is tried.
+    // A closed connection may have been stale, so a new one is tried.
     for (manner, asked_max) in
         [(MockMode::Garbage, 1), (MockMode::Dies, 2), (MockMode::Fails(403), 1), (MockMode::Fails(503), 1)]
     {
@@ -125,7 +125,7 @@ async fn what_fails_is_refused_and_not_remembered() {
         assert_eq!(whoami(&server, "ann-token").await, Err(401), "{manner:?}");
         assert!((1..=asked_max).contains(&webhook.take().len()), "{manner:?}");
     }
-    // What may pass is tried again.
+    // Transient failures are retried.
     webhook.manner.send_replace(MockMode::Fails(500));
     let waiting = {
         let server = Arc::clone(&server);

@@ -61,7 +61,7 @@ pub(super) async fn kubelet() -> (u16, Arc<rustls::ClientConfig>) {
                 } else if line.starts_with("GET /containerLogs/default/p/c") {
                     stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nline").await.unwrap();
                 } else if line.starts_with("GET /metrics/resource?name[]=node_cpu_usage_seconds_total&") {
-                    // Who asks on another connection hears of the same moment again.
+                    // A scrape on another connection starts from the same sample again.
                     for nth in 1..=2 {
                         let text = metrics(nth);
                         let head = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n", text.len());
@@ -164,7 +164,7 @@ async fn refusals_do_not_open_the_backend() {
     server.stop();
 }
 
-/// Somebody at the node's address whose certificate another authority signed sees nothing of the request.
+/// A server at the node's address with a certificate from another CA receives nothing of the request.
 #[tokio::test]
 async fn a_kubelet_of_another_authority_is_refused() {
     let (port, _) = kubelet().await;

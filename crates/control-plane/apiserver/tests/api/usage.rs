@@ -16,7 +16,7 @@ async fn use_of_nodes_and_pods() {
     let path = "/api/v1/namespaces/default/pods/p/status";
     assert_eq!(caller.send("PATCH", path, &patch, running.to_string().into_bytes()).await.code, 200);
 
-    // A node that nobody hears of is not asked.
+    // A node whose status is Unknown is not scraped.
     let mut lost = caller.get("/api/v1/nodes/n").await.body;
     lost["metadata"] = json!({"name": "lost"});
     lost["status"]["conditions"] = json!([{"type": "Ready", "status": "Unknown"}]);

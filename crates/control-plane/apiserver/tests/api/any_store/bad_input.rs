@@ -115,7 +115,7 @@ async fn invalid_objects_name_their_fields() {
     server.stop();
 }
 
-/// A handler's fault is one request's 500.
+/// A panic in a handler fails only its request, with 500.
 #[tokio::test]
 async fn a_panic_stays_in_its_request() {
     struct Faulty;

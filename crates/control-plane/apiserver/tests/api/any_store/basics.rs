@@ -123,7 +123,7 @@ async fn services_get_addresses_and_ports() {
     let taken = json!({"metadata": {"name": "b"}, "spec": {"type": "NodePort", "ports": ports}});
     let refused = caller.post(services, &taken).await;
     assert_eq!(refused.body["details"]["causes"][0]["field"], "spec.ports[0].nodePort");
-    // A dry run shows a Service as it would be, with the range's own address, and says what can never be had.
+    // A dry run returns the Service with the CIDR's network address, and rejects values that can never be allocated.
     let dry = caller
         .post(&format!("{services}?dryRun=All"), &json!({"metadata": {"name": "b"}, "spec": spec}))
         .await;
@@ -226,7 +226,7 @@ async fn server_side_apply() {
     assert_eq!(refused.code, 500);
     let message = "failed to create typed patch object (/d; apps/v1, Kind=Deployment): .spec.x: field not declared in schema";
     assert_eq!(refused.body["message"], message);
-    // Who created an object owns each field of its containers; status is nobody's.
+    // The creator of an object owns each field of its containers; the status has no manager.
     let mut other = config(1, "i:1");
     other["metadata"]["name"] = "e".into();
     let made = caller.post("/apis/apps/v1/namespaces/default/deployments", &other).await;

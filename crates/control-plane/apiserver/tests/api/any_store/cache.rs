@@ -23,7 +23,7 @@ async fn names(caller: &Caller) -> Vec<String> {
     items.iter().map(|i| i["metadata"]["name"].as_str().unwrap().to_owned()).collect()
 }
 
-/// Nothing written while the store cannot be followed is missing afterwards.
+/// No write is lost while the store watch is broken.
 #[tokio::test]
 async fn broken_watches_lose_nothing() {
     let store = MemoryStore::new();
@@ -44,7 +44,7 @@ async fn broken_watches_lose_nothing() {
     server.stop();
 }
 
-/// A quota counts from the next request on, also while the store has not told of it yet.
+/// A quota applies to the next request, even before the store has delivered its event.
 #[tokio::test]
 async fn admission_knows_what_was_written_here() {
     let store = MemoryStore::lagging(std::time::Duration::from_millis(30));
@@ -171,7 +171,7 @@ async fn watches_resume_after_a_restart() {
     server.stop();
 }
 
-/// A client that pages too slowly is given a way to go on, without the promise of one state.
+/// A client that pages too slowly gets a token to continue inconsistently.
 #[tokio::test]
 async fn an_old_page_is_continued_in_the_state_of_now() {
     let store = MemoryStore::new();

@@ -212,7 +212,7 @@ async fn quotas_are_reserved_once() {
             "exceeded quota: q, requested: configmaps=1, used: configmaps=3, limited: configmaps=3"
         )
     );
-    // A create that fails after it was reserved for gives the place back.
+    // A create that fails after reserving quota releases the reservation.
     let used =
         || async { admin.get(&format!("{quotas}/q")).await.body["status"]["used"]["configmaps"].clone() };
     assert_eq!(used().await, "3");

@@ -175,7 +175,7 @@ async fn over_tls() {
     stream.read_to_end(&mut answer).await.unwrap();
     let answer = String::from_utf8(answer).unwrap();
     assert!(answer.starts_with("HTTP/1.1 200") && answer.ends_with("ok"), "{answer}");
-    // Bytes that are no TLS, and a connection that says nothing, hold nobody up.
+    // Non-TLS bytes and a silent connection do not block other clients.
     let mut noise = tokio::net::TcpStream::connect(address).await.unwrap();
     noise.write_all(&[0; 64]).await.unwrap();
     let _silent = tokio::net::TcpStream::connect(address).await.unwrap();
@@ -261,7 +261,7 @@ async fn yaml_files_as_people_save_them() {
     let strict = caller.send("POST", &format!("{pods}&fieldValidation=Strict"), &yaml, twice.into()).await;
     let message = strict.body["message"].as_str().unwrap();
     assert!(message.contains("strict decoding error: yaml: unmarshal errors:\n  line 20: key"), "{message}");
-    // What upstream takes for a text is one, and a warning says that it may not be meant.
+    // What upstream parses as a string is a string, with a warning that this may be unintended.
     let folded = text.replace("place: Orléans\n", "place: Orléans\n      time:\u{A0}noon\n");
     let warned = caller.send("POST", pods, &yaml, folded.into()).await;
     assert_eq!(warned.body["metadata"]["annotations"], json!({"place": "Orléans time:\u{A0}noon"}));

@@ -41,7 +41,7 @@ pub fn in_a_network<F: Future<Output = ()>>(test: impl FnOnce() -> F + Send) {
     });
 }
 
-/// How a server behaves.
+/// How the mock server behaves.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum MockMode {
     Well,
@@ -249,7 +249,7 @@ pub async fn aggregating() -> (Arc<ApiServer>, Pki) {
     (server_of(config, MemoryStore::new(), change).await, pki)
 }
 
-/// Reason of an APIService's condition once it is this one; fails with what it is.
+/// Waits until an APIService's condition has this reason; fails with the actual one.
 pub async fn reason(caller: &Caller, path: &str, want: &str) -> Value {
     let deadline = tokio::time::Instant::now() + Duration::from_secs(30);
     loop {

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::broadcast;
 use tokio_stream::wrappers::BroadcastStream;
 
-/// Events on their way to a watcher at most.
+/// Maximum events in flight to a watcher.
 const LAGGING_MAX: usize = 65_536;
 
 #[derive(Default)]
@@ -36,7 +36,7 @@ impl MemoryStore {
         Self::lagging(Duration::ZERO)
     }
 
-    /// One whose watchers hear of everything so much later, as those of a store on another machine do.
+    /// A store that delays all watch events, like one on another machine.
     pub fn lagging(lag: Duration) -> Arc<MemoryStore> {
         let state = State { revision: 1, ..State::default() };
         Arc::new(MemoryStore {
@@ -132,7 +132,7 @@ impl State {
     }
 }
 
-/// Tells all watches how far they are: more than was asked for, which a watch must bear.
+/// Sends progress to all watches, not only the requesting one, which a watch must tolerate.
 struct Control {
     state: Arc<Mutex<State>>,
     events: broadcast::Sender<WatchResponse>,
@@ -237,7 +237,7 @@ impl Store for MemoryStore {
             }
             response
         });
-        // Each is late by as much, and none waits for the one before.
+        // Each event is delayed independently by the same time.
         let stream = stream.buffered(LAGGING_MAX);
         let stream = stream.take_until(Box::pin(async move { drop(breaks.recv().await) }));
         let stream = stream.chain(futures::stream::iter([Err(Error::WatchCanceled)]));

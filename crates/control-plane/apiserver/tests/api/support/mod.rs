@@ -40,7 +40,7 @@ impl Authorizer for AllowAll {
 /// What [`AdminAuthenticator`] notes in the audit log.
 pub const NOTED: (&str, String) = ("test/credentials", String::new());
 
-/// Takes everybody for an administrator.
+/// Authenticates every request as an administrator.
 pub struct AdminAuthenticator;
 
 #[async_trait]

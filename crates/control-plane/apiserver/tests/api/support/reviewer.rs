@@ -20,7 +20,7 @@ use tokio::sync::watch;
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum MockMode {
     Well,
-    /// Answers nobody until its manner changes.
+    /// Does not respond until its mode changes.
     Hangs,
     /// Something that is no review.
     Garbage,
@@ -30,7 +30,7 @@ pub enum MockMode {
     Dies,
 }
 
-/// What it says to the `spec` of a review.
+/// Computes the status for the `spec` of a review.
 pub type ReviewFn = fn(&Value) -> Value;
 
 /// A running webhook.

@@ -41,7 +41,7 @@ async fn one_that_fails_is_a_matter_of_the_failure_policy() {
     let open = json!({"webhooks": with(&hook, &[fails], json!({"failurePolicy": "Ignore"}))});
     assert_eq!(caller.patch(&format!("{GROUP}/{VALIDATING}/one"), "merge-patch+json", &open).await.code, 200);
     created(&caller, MAPS, &map("a", "k", "v")).await;
-    // What another one says for sure decides.
+    // A condition that is definitely false wins over one that fails.
     let sure = json!({"webhooks": with(&hook, &[fails, "false"], json!({}))});
     assert_eq!(caller.patch(&format!("{GROUP}/{VALIDATING}/one"), "merge-patch+json", &sure).await.code, 200);
     created(&caller, MAPS, &map("b", "k", "v")).await;

@@ -169,7 +169,7 @@ async fn what_configures_webhooks_is_out_of_their_reach() {
     .await;
     assert_eq!(caller.post(MAPS, &map("a", "k", "v")).await.code, 400);
 
-    // What the cluster lives by is spared, unless it is named.
+    // Resources that are critical to the cluster are exempt, unless named explicitly.
     let leases = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
     let lease = |name: &str| json!({"metadata": {"name": name}, "spec": {"holderIdentity": "me"}});
     created(&caller, leases, &lease("a")).await;

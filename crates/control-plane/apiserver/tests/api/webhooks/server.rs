@@ -23,7 +23,7 @@ pub enum Reply {
     Review(Value),
     /// This, whatever it is.
     Raw(StatusCode, &'static str, Vec<u8>),
-    /// Nothing, as long as somebody waits.
+    /// No response, until the client gives up.
     Never,
 }
 
@@ -50,7 +50,7 @@ impl Hook {
     /// The same at another address of this machine: Services do not lead to loopback addresses.
     pub async fn start_at(address: &str, names: &[&str], behaviour: Behaviour) -> Hook {
         let _ = rustls::crypto::ring::default_provider().install_default();
-        // As `openssl req -x509` makes it: signed by itself, and an authority.
+        // As `openssl req -x509` creates it: a self-signed CA certificate.
         let names: Vec<String> = names.iter().map(ToString::to_string).collect();
         let mut parameters = rcgen::CertificateParams::new(names).unwrap();
         parameters.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
