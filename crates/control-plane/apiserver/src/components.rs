@@ -35,7 +35,7 @@ enum ProbeError {
     Backend(#[from] tunnel::BackendError),
     #[error("{}", if body.is_empty() { code.to_string() } else { body.clone() })]
     Unhealthy { code: http::StatusCode, body: String },
-    #[error("no answer in time")]
+    #[error("request timed out")]
     Timeout,
 }
 

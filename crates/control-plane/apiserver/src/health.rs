@@ -87,7 +87,7 @@ pub(crate) enum CheckError {
     StoreTimeout,
     #[error(transparent)]
     Kms(PluginErrors),
-    #[error("the store is not followed yet")]
+    #[error("the store watch is not established yet")]
     NotSynced,
     #[error("not finished")]
     NotBootstrapped,

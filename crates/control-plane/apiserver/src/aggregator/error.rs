@@ -39,7 +39,7 @@ pub(super) enum RemoteError {
     Body(BoxError),
     #[error("Get \"{url}\": no answer in {seconds} s")]
     FetchTimeout { url: String, seconds: u64 },
-    #[error("no answer in time")]
+    #[error("timed out waiting for the extension API server")]
     ProxyTimeout,
 }
 

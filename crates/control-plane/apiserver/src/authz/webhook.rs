@@ -19,25 +19,40 @@ use crate::metrics::register;
 use crate::webhook::{CacheKey, Failure, ResponseCache, Reviewer};
 
 static EVALUATIONS: LazyLock<IntCounterVec> = LazyLock::new(|| {
-    let opts = opts!("apiserver_authorization_webhook_evaluations_total", "Calls of authorising webhooks");
+    let opts = opts!(
+        "apiserver_authorization_webhook_evaluations_total",
+        "Calls to authorization webhooks, by name and result"
+    );
     register(IntCounterVec::new(opts, &["name", "result"]))
 });
 static SECONDS: LazyLock<HistogramVec> = LazyLock::new(|| {
     let name = "apiserver_authorization_webhook_duration_seconds";
     let steps = vec![0.005, 0.05, 0.1, 0.5, 1.0, 2.5, 10.0, 30.0];
-    register(HistogramVec::new(histogram_opts!(name, "How long they took", steps), &["name", "result"]))
+    register(HistogramVec::new(
+        histogram_opts!(name, "Latency of authorization webhook calls in seconds", steps),
+        &["name", "result"],
+    ))
 });
 static OPEN: LazyLock<IntCounterVec> = LazyLock::new(|| {
     let name = "apiserver_authorization_webhook_evaluations_fail_open_total";
-    register(IntCounterVec::new(opts!(name, "Failures that others decided after"), &["name", "result"]))
+    register(IntCounterVec::new(
+        opts!(name, "Authorization webhook failures that fell through to later authorizers"),
+        &["name", "result"],
+    ))
 });
 static SPARED: LazyLock<IntCounterVec> = LazyLock::new(|| {
     let name = "apiserver_authorization_match_condition_exclusions_total";
-    register(IntCounterVec::new(opts!(name, "Questions that conditions excluded"), &["type", "name"]))
+    register(IntCounterVec::new(
+        opts!(name, "Requests for which matchConditions skipped an authorization webhook"),
+        &["type", "name"],
+    ))
 });
 static FAULTS: LazyLock<IntCounterVec> = LazyLock::new(|| {
     let name = "apiserver_authorization_match_condition_evaluation_errors_total";
-    register(IntCounterVec::new(opts!(name, "Conditions that failed"), &["type", "name"]))
+    register(IntCounterVec::new(
+        opts!(name, "Evaluation errors of authorization webhook matchConditions"),
+        &["type", "name"],
+    ))
 });
 
 /// The webhook.

@@ -19,8 +19,8 @@ pub(crate) enum BackendError {
     InvalidRequest(#[from] http::Error),
     #[error(transparent)]
     Http(#[from] hyper::Error),
-    #[error("the node's tunnel: {0}")]
+    #[error("reverse tunnel: {0}")]
     Tunnel(hyper::Error),
-    #[error("the node's tunnel: its kubelet is not reached ({0})")]
+    #[error("reverse tunnel: the node failed to connect to its kubelet ({0})")]
     TunnelRefused(StatusCode),
 }

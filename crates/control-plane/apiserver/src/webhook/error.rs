@@ -31,7 +31,7 @@ pub(super) enum CredentialsError {
     Read { path: PathBuf, error: io::Error },
     #[error("{}: {error}", path.display())]
     Encoding { path: PathBuf, error: isopod_api::yaml::Error },
-    #[error("it cannot stand in a header")]
+    #[error("not a valid HTTP header value")]
     InvalidHeader,
     #[error(transparent)]
     Certificate(#[from] isopod_pki::Error),

@@ -127,7 +127,7 @@ fn pem(
     let given = |field: &str| entry[field].as_str().filter(|text| !text.is_empty()).map(str::to_owned);
     if let Some(text) = given(data) {
         let decoded = STANDARD.decode(text.trim()).ok().and_then(|bytes| String::from_utf8(bytes).ok());
-        return decoded.map(Some).ok_or_else(|| (data, "it is no PEM in base64".to_owned()));
+        return decoded.map(Some).ok_or_else(|| (data, "not base64-encoded PEM".to_owned()));
     }
     given(file).map(|path| text_of(Path::new(&path)).map_err(|why| (file, why.to_string()))).transpose()
 }
@@ -135,7 +135,7 @@ fn pem(
 fn credentials(user: &Value) -> Result<Credentials, (&'static str, String)> {
     for field in ["exec", "auth-provider"] {
         if !user[field].is_null() {
-            return Err((field, "webhooks are shown a certificate, a token or a password".to_owned()));
+            return Err((field, "only a client certificate, a token or a password is supported".to_owned()));
         }
     }
     let given = |field: &str| user[field].as_str().filter(|text| !text.is_empty());
@@ -173,7 +173,7 @@ fn endpoint(config: &Value) -> Result<Endpoint, (&'static str, String)> {
     let Context { cluster, user } = Context::of(config)?;
     let url = cluster["server"].as_str().unwrap_or_default();
     if !url.starts_with("https://") {
-        return Err(("server", format!("{url:?} is no address that begins with https://")));
+        return Err(("server", format!("{url:?} is not an https:// URL")));
     }
     if cluster["proxy-url"].as_str().is_some_and(|proxy| !proxy.is_empty()) {
         return Err(("proxy-url", "webhooks are reached directly".to_owned()));
@@ -236,7 +236,7 @@ mod tests {
             (
                 "{server: 'http://hook.example'}",
                 "{}",
-                "server: \"http://hook.example\" is no address that begins with https://",
+                "server: \"http://hook.example\" is not an https:// URL",
             ),
             (
                 "{server: 'https://a', proxy-url: 'http://p'}",
@@ -246,12 +246,12 @@ mod tests {
             (
                 "{server: 'https://a', certificate-authority-data: '?'}",
                 "{}",
-                "certificate-authority-data: it is no PEM in base64",
+                "certificate-authority-data: not base64-encoded PEM",
             ),
             (
                 good,
                 "{exec: {command: login}}",
-                "exec: webhooks are shown a certificate, a token or a password",
+                "exec: only a client certificate, a token or a password is supported",
             ),
             (good, "{client-certificate-data: YQ==}", "client-key: the certificate needs its key"),
             (good, "{tokenFile: nowhere}", "tokenFile: nowhere: No such file or directory (os error 2)"),

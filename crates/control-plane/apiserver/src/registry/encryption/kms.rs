@@ -69,11 +69,11 @@ pub(super) enum RotationError {
     Random(#[from] EncryptionError),
     #[error(transparent)]
     Encrypt(#[from] isopod_plugin_api::Error),
-    #[error("it encrypts with another key than it names")]
+    #[error("the key ID in the Encrypt response differs from the one in Status")]
     KeyIdMismatch,
     #[error(transparent)]
     Envelope(#[from] EnvelopeError),
-    #[error("no seed")]
+    #[error("invalid DEK seed")]
     InvalidSeed,
 }
 
@@ -275,9 +275,9 @@ impl Plugin {
         };
         let answer = self.socket.call::<_, kms::DecryptResponse>(kms::DECRYPT, &request, self.timeout).await;
         let found = match answer {
-            Ok(answer) => envelope
-                .cipher(&answer.plaintext)
-                .ok_or_else(|| (Some(id), self.failure("what it decrypts is no seed and no key"))),
+            Ok(answer) => envelope.cipher(&answer.plaintext).ok_or_else(|| {
+                (Some(id), self.failure("the decrypted DEK source is not a valid seed or key"))
+            }),
             Err(error) => {
                 let about = error.is_final().then_some(id);
                 Err((about, self.failure(format!("failed to decrypt DEK, error: {error}"))))

@@ -35,7 +35,7 @@ pub enum EncryptionError {
     #[error("the stored value cannot be decrypted")]
     Damaged,
     /// The system's source of randomness failed.
-    #[error("no randomness for encryption")]
+    #[error("failed to generate random bytes for encryption")]
     Randomness,
     /// The value is encrypted, and its resource has no provider.
     #[error("the stored value is encrypted and no key is configured")]
