@@ -17,6 +17,7 @@ use isopod_api::Value;
 use isopod_api::identity::{GROUP_MASTERS, UserInfo};
 use isopod_api::selector::{FieldSelector, LabelSelector};
 use isopod_apiserver_core::apiservices::{Available, discovery, obstacle};
+use isopod_backoff::Backoff;
 use prometheus::{IntCounterVec, IntGaugeVec, opts};
 use rand::seq::SliceRandom as _;
 
@@ -51,7 +52,7 @@ static FAILURES: LazyLock<IntCounterVec> = LazyLock::new(|| {
 
 /// Checks a server until its task is cancelled.
 pub(super) async fn run(aggregator: Arc<Aggregator>, remote: Arc<Remote>) {
-    let mut pause = RETRY_MIN;
+    let mut backoff = Backoff::new(RETRY_MIN, INTERVAL);
     loop {
         let place = aggregator.place(&remote.to).await;
         let outcome = match &place {
@@ -73,12 +74,12 @@ pub(super) async fn run(aggregator: Arc<Aggregator>, remote: Arc<Remote>) {
             aggregator.tell(&remote.name, &remote.spec, &available).await;
         }
         if well {
-            pause = RETRY_MIN;
+            backoff.reset();
             super::openapi::refresh(&aggregator, &remote).await;
         }
         let changed = place.ok().and_then(|place| changes(&aggregator, &remote, &place));
-        let wait = if well { INTERVAL } else { pause };
-        pause = (pause * 2).min(INTERVAL);
+        let delay = backoff.next_delay();
+        let wait = if well { INTERVAL } else { delay };
         tokio::select! {
             () = tokio::time::sleep(wait) => {}
             () = async {
@@ -87,7 +88,7 @@ pub(super) async fn run(aggregator: Arc<Aggregator>, remote: Arc<Remote>) {
                     None => std::future::pending().await,
                 }
             } => {
-                pause = RETRY_MIN;
+                backoff.reset();
                 // Debounce: endpoints change in several steps.
                 tokio::time::sleep(RETRY_MIN).await;
             }

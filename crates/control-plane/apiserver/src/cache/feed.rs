@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
+use isopod_backoff::Backoff;
 use isopod_kv::{Store, WatchCreateRequest, WatchResponse, event};
 use parking_lot::RwLock;
 use tokio::sync::{Notify, watch};
@@ -122,7 +123,7 @@ impl Feed {
         started: tokio::sync::oneshot::Sender<()>,
     ) {
         let mut started = Some(started);
-        let mut pause = RETRY_MIN;
+        let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         loop {
             let result = tokio::select! {
                 () = shutdown.cancelled() => return,
@@ -132,14 +133,14 @@ impl Feed {
                 cache.reset();
             }
             if self.progress() > 0 && started.is_none() {
-                pause = RETRY_MIN;
+                backoff.reset();
             }
             if let Err(error) = result {
                 tracing::warn!(%error, "store watch failed, resetting watch caches");
             }
             tokio::select! {
                 () = shutdown.cancelled() => return,
-                () = tokio::time::sleep(pause) => pause = (pause * 2).min(RETRY_MAX),
+                () = tokio::time::sleep(backoff.next_delay()) => {}
             }
         }
     }

@@ -139,7 +139,7 @@ impl Allocator {
         });
         match self.objects.create(GROUP, RESOURCE, "", object).await {
             Ok(_) => Ok(()),
-            Err(status) if status.reason == "AlreadyExists" => Err(AllocationError::Taken),
+            Err(status) if status.reason == Reason::AlreadyExists => Err(AllocationError::Taken),
             Err(status) => Err(AllocationError::Failed(status)),
         }
     }

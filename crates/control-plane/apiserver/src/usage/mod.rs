@@ -167,7 +167,7 @@ fn item(ctx: &Ctx, kind: &str, of: &Entry, used: &ResourceUsage) -> Value {
     }
     let at = jiff::Timestamp::from_millisecond(used.at_ms).unwrap_or(ctx.now);
     json!({"kind": kind, "apiVersion": "metrics.k8s.io/v1beta1", "metadata": metadata,
-        "timestamp": timestamp(at), "window": duration(used.window_ms)})
+        "timestamp": timestamp(at), "window": window(used.window_ms)})
 }
 
 fn usage(used: &ResourceUsage) -> Value {
@@ -176,15 +176,9 @@ fn usage(used: &ResourceUsage) -> Value {
     json!({"cpu": cpu.to_string(), "memory": memory.to_string()})
 }
 
-/// A span as Go writes it: `15.062s`, `1m0.5s`.
-fn duration(ms: i64) -> String {
-    if ms < 1_000 {
-        return format!("{ms}ms");
-    }
-    let (minutes, ms) = (ms / 60_000, ms % 60_000);
-    let seconds = format!("{}.{:03}", ms / 1_000, ms % 1_000);
-    let seconds = seconds.trim_end_matches('0').trim_end_matches('.');
-    if minutes == 0 { format!("{seconds}s") } else { format!("{minutes}m{seconds}s") }
+/// Formats a window as a Go duration, such as `15.062s` or `1m0.5s`.
+fn window(ms: i64) -> String {
+    isopod_api::duration::format(std::time::Duration::from_millis(ms.unsigned_abs()))
 }
 
 #[cfg(test)]
@@ -193,7 +187,7 @@ mod tests {
 
     #[test]
     fn spans_and_amounts_are_written_as_by_go() {
-        let texts = [999, 1_000, 15_062, 20_500, 60_000, 90_010].map(duration);
+        let texts = [999, 1_000, 15_062, 20_500, 60_000, 90_010].map(window);
         assert_eq!(texts, ["999ms", "1s", "15.062s", "20.5s", "1m0s", "1m30.01s"]);
         let used = ResourceUsage { at_ms: 0, window_ms: 1, cpu_nanos: 250_000_000, memory_bytes: 5 << 20 };
         assert_eq!(usage(&used), json!({"cpu": "250m", "memory": "5Mi"}));

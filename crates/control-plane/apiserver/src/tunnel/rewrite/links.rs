@@ -4,6 +4,23 @@
 //! `/api/v1/namespaces/default/pods/web/proxy/style.css`. As in upstream's `rewriteURL`, this applies to URLs with an
 //! absolute path that point to the backend under any of its names.
 
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+
+/// The characters that are invalid anywhere in a URL.
+const INVALID: &AsciiSet = &CONTROLS
+    .add(b' ')
+    .add(b'"')
+    .add(b'<')
+    .add(b'>')
+    .add(b'\\')
+    .add(b'^')
+    .add(b'`')
+    .add(b'{')
+    .add(b'|')
+    .add(b'}');
+/// What Go encodes in a path.
+const GO_PATH: &AsciiSet = &INVALID.add(b'!').add(b'\'').add(b'(').add(b')').add(b'*');
+
 /// The link rewriting settings for one response.
 #[derive(Debug, Clone)]
 pub(in crate::tunnel) struct Links {
@@ -76,19 +93,10 @@ fn split(link: &[u8]) -> Option<(&[u8], usize)> {
 /// Percent-encodes the characters that are invalid in a URL, so that it cannot be misread. In a path that is changed or
 /// invalid, also encodes what Go does.
 pub(super) fn escape(link: &str, changed: bool) -> String {
-    let query = link.find(['?', '#']).unwrap_or(link.len());
-    let allowed =
-        |byte| matches!(byte, b'!' | b'#'..=b';' | b'=' | b'?'..=b'[' | b']' | b'_' | b'a'..=b'z' | b'~');
-    let strict = changed || !link.as_bytes()[..query].iter().all(|byte| allowed(*byte));
-    let mut out = String::with_capacity(link.len());
-    for (at, byte) in link.bytes().enumerate() {
-        if allowed(byte) && !(strict && at < query && b"!'()*".contains(&byte)) {
-            out.push(char::from(byte));
-        } else {
-            out.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    out
+    let (path, query) = link.split_at(link.find(['?', '#']).unwrap_or(link.len()));
+    let strict = changed || utf8_percent_encode(path, INVALID).to_string() != path;
+    let path = utf8_percent_encode(path, if strict { GO_PATH } else { INVALID });
+    path.chain(utf8_percent_encode(query, INVALID)).collect()
 }
 
 /// The text of an attribute, and where each of its bytes, and its end, is written in the page. Characters that mean
