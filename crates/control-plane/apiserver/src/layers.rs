@@ -12,8 +12,8 @@ use async_trait::async_trait;
 use isopod_api::Value;
 use isopod_api::identity::UserInfo;
 use isopod_api::status::Status;
+pub use isopod_apiserver_core::admission::{AdmissionPhase, Operation};
 use isopod_apiserver_core::admission::{Criteria, NamespaceMatch, Reinvocation, Request, Target};
-pub use isopod_apiserver_core::admission::{Operation, Phase};
 pub use isopod_apiserver_core::verb::Verb;
 use rustls::pki_types::CertificateDer;
 

@@ -34,7 +34,7 @@ pub mod webhook;
 pub use device_admin_access::DEVICE_ADMIN_ACCESS;
 pub use matching::{Criteria, NamespaceMatch};
 pub use node_restriction::{TokenDenial, token as node_may_request_token};
-pub use phase::Phase;
+pub use phase::AdmissionPhase;
 pub use plugin::{Handler, Plugin, Query, View};
 pub use reinvocation::{InvokedMutators, Reinvocation};
 pub use request::RequestDetails as Particulars;

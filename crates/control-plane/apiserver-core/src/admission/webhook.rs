@@ -3,7 +3,7 @@
 use isopod_api::status::Status;
 use isopod_api::{Value, names};
 
-use super::{Criteria, Phase, Request};
+use super::{AdmissionPhase, Criteria, Request};
 
 const GROUP: &str = "admissionregistration.k8s.io";
 /// The namespace of the cluster's own pods.
@@ -83,7 +83,7 @@ pub fn answer<'a>(
     review: &'a Value,
     version: &str,
     uid: &str,
-    phase: Phase,
+    phase: AdmissionPhase,
 ) -> Result<WebhookResponse<'a>, ResponseError> {
     let text = |of: &'a Value, key: &str| of.get(key).and_then(Value::as_str).unwrap_or_default();
     let response = review.get("response").filter(|response| response.is_object());
@@ -102,10 +102,10 @@ pub fn answer<'a>(
             return Err(ResponseError::WrongKind(got));
         }
         match (phase, patch.is_empty(), kind) {
-            (Phase::Mutating, false, None) => return Err(ResponseError::PatchWithoutType),
-            (Phase::Mutating, true, Some(_)) => return Err(ResponseError::TypeWithoutPatch),
-            (Phase::Validating, false, _) => return Err(ResponseError::UnexpectedPatch),
-            (Phase::Validating, _, Some(_)) => return Err(ResponseError::UnexpectedPatchType),
+            (AdmissionPhase::Mutating, false, None) => return Err(ResponseError::PatchWithoutType),
+            (AdmissionPhase::Mutating, true, Some(_)) => return Err(ResponseError::TypeWithoutPatch),
+            (AdmissionPhase::Validating, false, _) => return Err(ResponseError::UnexpectedPatch),
+            (AdmissionPhase::Validating, _, Some(_)) => return Err(ResponseError::UnexpectedPatchType),
             _ => {}
         }
         // A denial counts regardless of its patch: treated as a failed call, it would be admitted by `failurePolicy:
@@ -119,7 +119,7 @@ pub fn answer<'a>(
     Ok(WebhookResponse {
         allowed: response.get("allowed") == Some(&Value::Bool(true)),
         result: response.get("status").unwrap_or(&Value::Null),
-        patch: if phase == Phase::Mutating { patch } else { "" },
+        patch: if phase == AdmissionPhase::Mutating { patch } else { "" },
         warnings: warnings.filter_map(Value::as_str).collect(),
         annotations: annotations.filter_map(|(key, value)| Some((key.as_str(), value.as_str()?))).collect(),
     })
@@ -187,27 +187,41 @@ mod tests {
             review(response)
         };
         for (given, phase, want) in [
-            (review(patched()), Phase::Mutating, "ok"),
-            (json!([]), Phase::Mutating, "webhook response was absent"),
-            (without("uid"), Phase::Mutating, "expected response.uid=\"1\", got \"\""),
+            (review(patched()), AdmissionPhase::Mutating, "ok"),
+            (json!([]), AdmissionPhase::Mutating, "webhook response was absent"),
+            (without("uid"), AdmissionPhase::Mutating, "expected response.uid=\"1\", got \"\""),
             (
                 without("patchType"),
-                Phase::Mutating,
+                AdmissionPhase::Mutating,
                 "webhook returned response.patch but not response.patchType",
             ),
-            (without("patch"), Phase::Mutating, "webhook returned response.patchType but not response.patch"),
-            (review(patched()), Phase::Validating, "validating webhook may not return response.patch"),
-            (without("patch"), Phase::Validating, "validating webhook may not return response.patchType"),
+            (
+                without("patch"),
+                AdmissionPhase::Mutating,
+                "webhook returned response.patchType but not response.patch",
+            ),
+            (
+                review(patched()),
+                AdmissionPhase::Validating,
+                "validating webhook may not return response.patch",
+            ),
+            (
+                without("patch"),
+                AdmissionPhase::Validating,
+                "validating webhook may not return response.patchType",
+            ),
             (
                 json!({"response": patched()}),
-                Phase::Mutating,
+                AdmissionPhase::Mutating,
                 "expected webhook response of admission.k8s.io/v1, Kind=AdmissionReview, got /, Kind=",
             ),
         ] {
             let read = answer(&given, "v1", "1", phase).map(|_| "ok".to_owned());
             assert_eq!(read.unwrap_or_else(|why| why.to_string()), want, "{given}");
         }
-        assert!(answer(&json!({"response": {"patch": "W10="}}), "v1beta1", "1", Phase::Mutating).is_ok());
+        assert!(
+            answer(&json!({"response": {"patch": "W10="}}), "v1beta1", "1", AdmissionPhase::Mutating).is_ok()
+        );
     }
 
     #[test]

@@ -13,14 +13,14 @@ use super::create::generate_name;
 use super::scale::{rescaled, scale_of};
 use super::versions::{Versions, kind_of};
 use super::write::Write;
-use crate::layers::{AdmissionRequest, Operation, Phase, Rollbacks};
+use crate::layers::{AdmissionPhase, AdmissionRequest, Operation, Rollbacks};
 
 impl Write<'_> {
     /// Runs one phase of admission over an object.
     pub async fn admit(
         &self,
         operation: Operation,
-        phase: Phase,
+        phase: AdmissionPhase,
         object: &mut Value,
         old: &Value,
         rollbacks: &mut Rollbacks,
@@ -40,7 +40,7 @@ impl Write<'_> {
             return Ok(());
         }
         self.ask(operation, phase, object, old, rollbacks).await?;
-        if phase == Phase::Mutating && kind_of(self.resource, self.subresource).is_none() {
+        if phase == AdmissionPhase::Mutating && kind_of(self.resource, self.subresource).is_none() {
             // Fields that a plugin added may have defaults of their own, as limits imply a resize policy. Without them,
             // the next update would add them and be rejected.
             self.resource.stored.form.default(object);
@@ -59,7 +59,7 @@ impl Write<'_> {
         rollbacks: &mut Rollbacks,
     ) -> Result<(), Status> {
         let mut held = UndoOnDrop(std::mem::take(rollbacks));
-        let result = self.admit(operation, Phase::Validating, object, old, &mut held.0).await;
+        let result = self.admit(operation, AdmissionPhase::Validating, object, old, &mut held.0).await;
         *rollbacks = std::mem::take(&mut held.0);
         result
     }
@@ -77,10 +77,12 @@ impl Write<'_> {
         check: impl FnOnce(&Value) -> Result<(), Status> + Send,
     ) -> Result<(), Status> {
         let mut rollbacks = Rollbacks::default();
-        let result = self.admit(operation, Phase::Mutating, object, &Value::Null, &mut rollbacks).await;
+        let result =
+            self.admit(operation, AdmissionPhase::Mutating, object, &Value::Null, &mut rollbacks).await;
         let mut result = result.and_then(|()| check(object));
         if result.is_ok() {
-            result = self.admit(operation, Phase::Validating, object, &Value::Null, &mut rollbacks).await;
+            result =
+                self.admit(operation, AdmissionPhase::Validating, object, &Value::Null, &mut rollbacks).await;
         }
         if result.is_err() {
             rollbacks.undo().await;
@@ -91,7 +93,7 @@ impl Write<'_> {
     async fn ask(
         &self,
         operation: Operation,
-        phase: Phase,
+        phase: AdmissionPhase,
         object: &mut Value,
         old: &Value,
         rollbacks: &mut Rollbacks,
@@ -156,7 +158,7 @@ impl Write<'_> {
 
     async fn round(
         &self,
-        phase: Phase,
+        phase: AdmissionPhase,
         request: &mut AdmissionRequest<'_>,
         rollbacks: &mut Rollbacks,
     ) -> Result<(), Status> {
@@ -165,8 +167,8 @@ impl Write<'_> {
                 continue;
             }
             match phase {
-                Phase::Mutating => plugin.admit(request, rollbacks).await?,
-                Phase::Validating => plugin.validate(request, rollbacks).await?,
+                AdmissionPhase::Mutating => plugin.admit(request, rollbacks).await?,
+                AdmissionPhase::Validating => plugin.validate(request, rollbacks).await?,
             }
         }
         Ok(())

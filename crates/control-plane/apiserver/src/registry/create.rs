@@ -7,7 +7,7 @@
 use isopod_api::Value;
 use isopod_api::object::child_mut;
 use isopod_api::status::Status;
-use isopod_apiserver_core::admission::Phase;
+use isopod_apiserver_core::admission::AdmissionPhase;
 use isopod_apiserver_core::verb::Verb;
 use rand::Rng as _;
 
@@ -69,7 +69,7 @@ impl Write<'_> {
 
     /// As in upstream, the object is initialized once, and then gets its generated name.
     async fn create_mutated(&self, mut object: Value, rollbacks: &mut Rollbacks) -> Result<Created, Status> {
-        self.admit(Operation::Create, Phase::Mutating, &mut object, &Value::Null, rollbacks).await?;
+        self.admit(Operation::Create, AdmissionPhase::Mutating, &mut object, &Value::Null, rollbacks).await?;
         self.dedup_owners(&mut object, AFTER_MUTATION);
         self.fill_metadata(&mut object)?;
         let prefix = object

@@ -7,7 +7,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use isopod_api::object::child_mut;
 use isopod_api::status::Status;
 use isopod_api::{Map, Value, json};
-use isopod_apiserver_core::admission::Phase;
+use isopod_apiserver_core::admission::AdmissionPhase;
 use isopod_apiserver_core::kinds::meta::{FINALIZER_FOREGROUND, FINALIZER_ORPHAN};
 
 use super::contention::Retries;
@@ -103,8 +103,12 @@ impl Write<'_> {
         self.check_preconditions(&current.object, options)?;
         let mut nothing = Value::Null;
         let judged = Write { deletion: Some(options), ..*self };
-        judged.admit(Operation::Delete, Phase::Mutating, &mut nothing, &current.object, rollbacks).await?;
-        judged.admit(Operation::Delete, Phase::Validating, &mut nothing, &current.object, rollbacks).await?;
+        judged
+            .admit(Operation::Delete, AdmissionPhase::Mutating, &mut nothing, &current.object, rollbacks)
+            .await?;
+        judged
+            .admit(Operation::Delete, AdmissionPhase::Validating, &mut nothing, &current.object, rollbacks)
+            .await?;
         let store = &*self.writer.registry.store;
         let (name, mut object) = (name_of(&current.object).to_owned(), current.object.clone());
         if object["metadata"]["deletionTimestamp"].is_null() {

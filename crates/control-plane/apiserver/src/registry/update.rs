@@ -7,7 +7,7 @@ use isopod_api::Value;
 use isopod_api::field::{Error, Path};
 use isopod_api::object::child_mut;
 use isopod_api::status::Status;
-use isopod_apiserver_core::admission::Phase;
+use isopod_apiserver_core::admission::AdmissionPhase;
 use isopod_apiserver_core::managedfields::keep_times;
 use isopod_apiserver_core::verb::Verb;
 
@@ -101,7 +101,7 @@ impl Write<'_> {
         self.record_fields(&mut new, Some(old), part);
         self.check_name(&mut new)?;
         self.check_revision(&mut new, current.revision)?;
-        self.admit(Operation::Update, Phase::Mutating, &mut new, old, rollbacks).await?;
+        self.admit(Operation::Update, AdmissionPhase::Mutating, &mut new, old, rollbacks).await?;
         self.check_name(&mut new)?;
         self.check_revision(&mut new, current.revision)?;
         confine(self, &mut new, old)?;

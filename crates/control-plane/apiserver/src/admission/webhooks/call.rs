@@ -9,7 +9,7 @@ use isopod_api::patch::json_patch_operations;
 use isopod_api::status::Status;
 use isopod_api::{Value, json};
 use isopod_apiserver_core::admission::webhook::{annotation, answer, denial};
-use isopod_apiserver_core::admission::{Phase, Target, review};
+use isopod_apiserver_core::admission::{AdmissionPhase, Target, review};
 
 use super::hook::Hook;
 use super::metrics::{self, CallOutcome};
@@ -62,7 +62,7 @@ impl Hook {
         request: &AdmissionRequest<'_>,
         target: &Target<'_>,
         object: &mut Value,
-        phase: Phase,
+        phase: AdmissionPhase,
     ) -> CallResult {
         let started = Instant::now();
         let call = match self.exchange(objects, request, target, object, phase).await {
@@ -85,7 +85,7 @@ impl Hook {
         request: &AdmissionRequest<'_>,
         target: &Target<'_>,
         object: &mut Value,
-        phase: Phase,
+        phase: AdmissionPhase,
     ) -> Result<CallResult, Refusal> {
         if request.dry_run && !self.takes_dry_runs {
             let why = format!("admission webhook {:?} does not support dry run", self.name);
@@ -117,7 +117,13 @@ impl Hook {
         self.read(&answered, version, &uid, phase)
     }
 
-    fn read(&self, answered: &Value, version: &str, uid: &str, phase: Phase) -> Result<CallResult, Refusal> {
+    fn read(
+        &self,
+        answered: &Value,
+        version: &str,
+        uid: &str,
+        phase: AdmissionPhase,
+    ) -> Result<CallResult, Refusal> {
         let invalid = |why: &dyn std::fmt::Display| {
             Refusal::failed(format!("received invalid webhook response: {why}"))
         };

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use prometheus::{HistogramVec, IntCounterVec, histogram_opts, opts};
 
-use crate::layers::{Operation, Phase};
+use crate::layers::{AdmissionPhase, Operation};
 use crate::metrics::register;
 
 static DURATION: LazyLock<HistogramVec> = LazyLock::new(|| {
@@ -46,10 +46,16 @@ pub(super) enum CallOutcome {
     Ignored,
 }
 
-pub(super) fn observe(name: &str, phase: Phase, operation: Operation, end: &CallOutcome, took: Duration) {
+pub(super) fn observe(
+    name: &str,
+    phase: AdmissionPhase,
+    operation: Operation,
+    end: &CallOutcome,
+    took: Duration,
+) {
     let kind = match phase {
-        Phase::Mutating => "admit",
-        Phase::Validating => "validating",
+        AdmissionPhase::Mutating => "admit",
+        AdmissionPhase::Validating => "validating",
     };
     let (operation, rejected) =
         (operation.name(), matches!(end, CallOutcome::Denied(_) | CallOutcome::Failed));

@@ -12,7 +12,9 @@ use isopod_apiserver_core::admission::webhook::is_exempt;
 use super::configured::HookSource;
 use super::hook::Hook;
 use crate::admission::policies::AuthzChecks;
-use crate::layers::{Admission, AdmissionRequest, Authorizer, Layers, Objects, Operation, Phase, Rollbacks};
+use crate::layers::{
+    Admission, AdmissionPhase, AdmissionRequest, Authorizer, Layers, Objects, Operation, Rollbacks,
+};
 
 /// Calls the webhooks of MutatingWebhookConfigurations.
 pub(in crate::admission) struct Mutating {
@@ -39,7 +41,8 @@ impl Mutating {
             }
             let Some(target) = hook.wants(request, &*self.objects, &self.layers).await? else { continue };
             let mut object = request.versions.show(request.object, &target).await?;
-            let mut call = hook.ask(&*self.objects, request, &target, &mut object, Phase::Mutating).await;
+            let mut call =
+                hook.ask(&*self.objects, request, &target, &mut object, AdmissionPhase::Mutating).await;
             call.tell(request);
             let place = format!("mutation.webhook.admission.k8s.io/round_{}_index_{at}", u8::from(again));
             let mut changed = false;

@@ -9,7 +9,9 @@ use isopod_apiserver_core::admission::webhook::is_exempt;
 
 use super::configured::HookSource;
 use crate::admission::policies::AuthzChecks;
-use crate::layers::{Admission, AdmissionRequest, Authorizer, Layers, Objects, Operation, Phase, Rollbacks};
+use crate::layers::{
+    Admission, AdmissionPhase, AdmissionRequest, Authorizer, Layers, Objects, Operation, Rollbacks,
+};
 
 /// Calls the webhooks of ValidatingWebhookConfigurations.
 pub(in crate::admission) struct Validating {
@@ -52,9 +54,9 @@ impl Admission for Validating {
             }
         }
         let (objects, shared) = (&*self.objects, &*request);
-        let calls = asked
-            .iter_mut()
-            .map(|(hook, target, object)| hook.ask(objects, shared, target, object, Phase::Validating));
+        let calls = asked.iter_mut().map(|(hook, target, object)| {
+            hook.ask(objects, shared, target, object, AdmissionPhase::Validating)
+        });
         let answers = join_all(calls).await;
         // The first rejection in configuration order wins, regardless of which call finished first.
         let mut result = Ok(());
