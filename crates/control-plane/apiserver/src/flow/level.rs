@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::metrics::LevelMetrics;
-use super::{Refused, Schema};
+use super::{Rejection, Schema};
 use crate::limits;
 
 /// How a request is counted.
@@ -143,7 +143,7 @@ impl Level {
         flow: u64,
         width: u32,
         kind: Kind,
-    ) -> Result<Seat, Refused> {
+    ) -> Result<Seat, Rejection> {
         let level = &schema.level;
         if level.exempt {
             return Ok(Seat::new(schema, None, kind));
@@ -170,7 +170,7 @@ impl Level {
         send(granted);
         let ticket = match arrival {
             Arrival::Run(ticket) => return Ok(Seat::new(schema, Some(ticket), kind)),
-            Arrival::Refused(why) => return Err(Refused::At(why)),
+            Arrival::Refused(why) => return Err(Rejection::Level(why)),
             Arrival::Wait(ticket) => ticket,
         };
         let receiver = receiver.expect("whoever waits has a receiver");
@@ -225,7 +225,7 @@ async fn wait(
     schema: &Arc<Schema>,
     ticket: Ticket,
     mut receiver: oneshot::Receiver<Seat>,
-) -> Result<Seat, Refused> {
+) -> Result<Seat, Rejection> {
     let started = Instant::now();
     schema.metrics.entered_queue();
     let place = QueueGuard { schema, ticket };
@@ -237,7 +237,7 @@ async fn wait(
         Err(_) => receiver.try_recv().ok(),
     };
     schema.metrics.waited(started.elapsed(), seat.is_some());
-    seat.ok_or(Refused::TimeOut)
+    seat.ok_or(Rejection::TimeOut)
 }
 
 /// Seats that a request has until this is dropped.
