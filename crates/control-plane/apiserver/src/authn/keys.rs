@@ -81,8 +81,8 @@ impl VerifyingKey {
         Ok(Self { id, algorithm, key, jwk })
     }
 
-    pub(super) fn verify(&self, message: &[u8], signature: &[u8]) -> bool {
-        self.key.verify(self.algorithm, message, signature)
+    pub(super) fn verifies(&self, token: &isopod_jwt::Jws<'_>) -> bool {
+        token.matches_key_id(&self.id) && token.verify(&self.key, self.algorithm)
     }
 
     pub(super) fn jwk(&self) -> &Value {
@@ -104,7 +104,7 @@ impl SigningKey {
         Ok(Self { public: VerifyingKey::from_spki(&spki)?, private })
     }
 
-    pub(super) fn sign(&self, message: &[u8]) -> Result<Vec<u8>, KeyError> {
-        self.private.sign(message).map_err(KeyError::Sign)
+    pub(super) fn sign(&self, header: &str, claims: &str) -> Result<String, KeyError> {
+        isopod_jwt::sign(&self.private, header, claims).map_err(KeyError::Sign)
     }
 }

@@ -10,16 +10,6 @@ use std::path::Path;
 /// The most files that one cycle may contain.
 const CYCLE_FILES_MAX: usize = 12;
 
-/// Directories under `crates` that exceed [`CYCLE_FILES_MAX`], with their own limits. Never raise these limits.
-const EXCEPTIONS: &[(&str, usize)] = &[
-    ("control-plane/apiserver-core", 88),
-    ("control-plane/etcd", 34),
-    ("isopod", 50),
-    ("node/kubelet", 55),
-    ("node/runtime", 34),
-    ("support/cel", 31),
-];
-
 /// A path from the crate root, such as `["registry", "storage"]`.
 type ModulePath = Vec<String>;
 
@@ -222,11 +212,9 @@ fn import_cycles_are_small() {
         let mut modules = BTreeMap::new();
         read_modules(&file, Vec::new(), &mut modules);
         let cycle = largest_cycle(&modules);
-        let exception = EXCEPTIONS.iter().find(|(name, _)| file.starts_with(crates.join(name)));
-        let limit = exception.map_or(CYCLE_FILES_MAX, |(_, limit)| *limit);
-        if cycle.len() > limit {
+        if cycle.len() > CYCLE_FILES_MAX {
             let (file, size, members) = (file.display(), cycle.len(), cycle.join(", "));
-            faults.push(format!("{file}: import cycle of {size} files, at most {limit}: {members}"));
+            faults.push(format!("{file}: import cycle of {size} files, at most {CYCLE_FILES_MAX}: {members}"));
         }
     }
     assert!(faults.is_empty(), "\n{}", faults.join("\n"));

@@ -97,6 +97,9 @@ fn every_crate_inherits_the_lints() {
 fn layer(name: &str) -> u8 {
     match name {
         "isopod-api"
+        | "isopod-atomic-file"
+        | "isopod-backoff"
+        | "isopod-jwt"
         | "isopod-cron"
         | "isopod-csi-translation"
         | "isopod-precompiled-serde"
