@@ -10,8 +10,6 @@ use isopod_api::{Value, json};
 
 use crate::definition::{ApprovalError, api_approval, is_condition_true, list, text};
 
-pub use self::NamesInUse as Taken;
-
 /// The names that other CRDs of a group have been granted.
 #[derive(Debug, Default)]
 pub struct NamesInUse<'d> {

@@ -6,7 +6,9 @@ use isopod_api::object::child_mut;
 use isopod_api::schema::{Schema, Ty};
 use isopod_api::status::Reason;
 use isopod_api::status::Status;
-use isopod_apiserver_core::managedfields::{Apply, Who, conflict_status, record_update, undeclared};
+use isopod_apiserver_core::managedfields::{
+    Apply, ManagerIdentity, conflict_status, record_update, undeclared,
+};
 
 use crate::context::timestamp;
 use crate::registry::decode::{check_depth, decode_form};
@@ -113,8 +115,8 @@ pub(crate) fn applied(
 }
 
 impl Write<'_> {
-    fn who<'a>(&'a self, api_version: &'a str, apply: bool, time: &'a Value) -> Who<'a> {
-        Who {
+    fn who<'a>(&'a self, api_version: &'a str, apply: bool, time: &'a Value) -> ManagerIdentity<'a> {
+        ManagerIdentity {
             manager: &self.manager.name,
             apply,
             api_version,

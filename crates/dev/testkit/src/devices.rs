@@ -27,7 +27,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use tonic::Status;
 
-use crate::plugin::{PluginServer, Told, registrar, serve_plugin, serve_telling_plugin};
+use crate::plugin::{PluginServer, StreamingMethod, registrar, serve_plugin, serve_telling_plugin};
 
 /// How long the kubelet may take to answer.
 const ANSWER: Duration = Duration::from_secs(30);
@@ -64,7 +64,7 @@ impl DevicePlugin {
             Arc::new(move |call, message| Box::pin(std::future::ready(served.answer(&call, &message))));
         let server = {
             let _within = runtime.enter();
-            let told = Told::new(LIST_AND_WATCH, &state.devices, list);
+            let told = StreamingMethod::new(LIST_AND_WATCH, &state.devices, list);
             serve_telling_plugin(&path, answer, told)
                 .with_context(|| format!("listen on {}", path.display()))?
         };
@@ -196,7 +196,7 @@ impl DraDriver {
         let info = registrar(registration::DRA_PLUGIN, name, &endpoint.to_string_lossy(), &versions, |_| {});
         let servers = {
             let _within = runtime.enter();
-            let told = Told::new(WATCH_RESOURCES, &state.fault, health);
+            let told = StreamingMethod::new(WATCH_RESOURCES, &state.fault, health);
             let node = serve_telling_plugin(&endpoint, answer, told)?;
             [node, serve_plugin(&kubelet.join("plugins_registry").join(format!("{name}-reg.sock")), info)?]
         };

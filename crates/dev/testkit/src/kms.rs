@@ -16,7 +16,7 @@ use crate::plugin::{PluginServer, serve_plugin};
 
 /// How the plugin behaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Manner {
+pub enum KmsBehaviour {
     /// It does its work.
     Well,
     /// It answers nobody until its manner changes.
@@ -30,7 +30,7 @@ pub enum Manner {
 /// A running plugin; it ends when this is dropped.
 pub struct KmsPlugin {
     /// How it behaves.
-    pub manner: watch::Sender<Manner>,
+    pub manner: watch::Sender<KmsBehaviour>,
     /// The key that it encrypts with.
     pub key: watch::Sender<&'static str>,
     _server: PluginServer,
@@ -73,19 +73,19 @@ impl KmsPlugin {
     /// # Errors
     /// When there can be no socket.
     pub fn start(path: &Path) -> std::io::Result<KmsPlugin> {
-        let (manner, told) = watch::channel(Manner::Well);
+        let (manner, told) = watch::channel(KmsBehaviour::Well);
         let (key, chosen) = watch::channel("key-1");
         let server = serve_plugin(
             path,
             Arc::new(move |call, message| {
                 let (mut told, chosen) = (told.clone(), chosen.clone());
                 Box::pin(async move {
-                    let manner = told.wait_for(|manner| *manner != Manner::Hangs).await;
+                    let manner = told.wait_for(|manner| *manner != KmsBehaviour::Hangs).await;
                     let manner = *manner.map_err(|_| Status::cancelled("it ends"))?;
                     match manner {
-                        Manner::Garbage => Ok(vec![0xff; 7]),
-                        Manner::Fails => Err(Status::internal("it fails")),
-                        Manner::Well | Manner::Hangs => answer(*chosen.borrow(), &call, &message),
+                        KmsBehaviour::Garbage => Ok(vec![0xff; 7]),
+                        KmsBehaviour::Fails => Err(Status::internal("it fails")),
+                        KmsBehaviour::Well | KmsBehaviour::Hangs => answer(*chosen.borrow(), &call, &message),
                     }
                 })
             }),

@@ -104,13 +104,13 @@ impl Netns {
     }
 
     /// [`ask_tcp`] from inside.
-    pub fn ask_tcp(&self, to: impl Into<String>) -> Answer {
+    pub fn ask_tcp(&self, to: impl Into<String>) -> ProbeResult {
         let to = to.into();
         self.within(|| ask_tcp(&to))
     }
 
     /// [`ask_udp`] from inside.
-    pub fn ask_udp(&self, to: impl Into<String>) -> Answer {
+    pub fn ask_udp(&self, to: impl Into<String>) -> ProbeResult {
         let to = to.into();
         self.within(|| ask_udp(&to))
     }
@@ -118,7 +118,7 @@ impl Netns {
 
 /// The result of querying a server started by [`Netns::serve_tcp`] or [`Netns::serve_udp`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Answer {
+pub enum ProbeResult {
     /// The server's name, and the address it saw the question come from.
     From(String, IpAddr),
     /// The connection was refused.
@@ -129,7 +129,7 @@ pub enum Answer {
     Failed(String),
 }
 
-impl Answer {
+impl ProbeResult {
     /// The server's name.
     #[must_use]
     pub fn server(&self) -> Option<&str> {
@@ -157,7 +157,7 @@ impl Answer {
 }
 
 /// Connects to `to` (`IP:PORT`) from the calling thread's namespace and reads the answer.
-pub fn ask_tcp(to: &str) -> Answer {
+pub fn ask_tcp(to: &str) -> ProbeResult {
     let ask = || {
         let address: SocketAddr = to.parse().expect("an address with a port");
         let mut stream = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT)?;
@@ -166,11 +166,11 @@ pub fn ask_tcp(to: &str) -> Answer {
         stream.read_to_string(&mut line)?;
         Ok(line)
     };
-    Answer::of(ask())
+    ProbeResult::of(ask())
 }
 
 /// Sends a datagram to `to` from the calling thread's namespace and waits for the answer.
-pub fn ask_udp(to: &str) -> Answer {
+pub fn ask_udp(to: &str) -> ProbeResult {
     let ask = || {
         let address: SocketAddr = to.parse().expect("an address with a port");
         let socket = UdpSocket::bind(if address.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })?;
@@ -181,7 +181,7 @@ pub fn ask_udp(to: &str) -> Answer {
         let length = socket.recv(&mut buffer)?;
         Ok(String::from_utf8_lossy(&buffer[..length]).into_owned())
     };
-    Answer::of(ask())
+    ProbeResult::of(ask())
 }
 
 /// Runs a command line (split at spaces) in the calling thread's namespace; it must succeed.

@@ -34,12 +34,12 @@ pub fn serve_plugin(path: &Path, answer: UnaryHandler) -> std::io::Result<Plugin
 
 /// A server-streaming method: sends a value's current state, and then every change.
 #[derive(Clone)]
-pub struct Told {
+pub struct StreamingMethod {
     call: &'static str,
     values: Arc<dyn Fn() -> BoxStream<'static, Vec<u8>> + Send + Sync>,
 }
 
-impl Told {
+impl StreamingMethod {
     /// Answers with what `encode` makes of the value.
     pub fn new<T: Clone + Send + Sync + 'static>(
         call: &'static str,
@@ -53,7 +53,11 @@ impl Told {
 }
 
 /// Like [`serve_plugin`], for a plugin with a server-streaming method.
-pub fn serve_telling_plugin(path: &Path, answer: UnaryHandler, told: Told) -> std::io::Result<PluginServer> {
+pub fn serve_telling_plugin(
+    path: &Path,
+    answer: UnaryHandler,
+    told: StreamingMethod,
+) -> std::io::Result<PluginServer> {
     let listener = isopod_plugin_api::listen(path)?;
     let serving = async move {
         let mut clients = tokio::task::JoinSet::new();
@@ -64,7 +68,7 @@ pub fn serve_telling_plugin(path: &Path, answer: UnaryHandler, told: Told) -> st
     Ok(PluginServer(tokio::spawn(serving).abort_handle()))
 }
 
-async fn attend(stream: UnixStream, answer: UnaryHandler, told: Told) {
+async fn attend(stream: UnixStream, answer: UnaryHandler, told: StreamingMethod) {
     let service = hyper::service::service_fn(move |request: http::Request<hyper::body::Incoming>| {
         let (answer, told) = (answer.clone(), told.clone());
         async move {

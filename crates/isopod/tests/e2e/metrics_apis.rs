@@ -20,11 +20,11 @@ const MINUTES: Duration = Duration::from_secs(180);
 const NOW: &str = "NOW";
 
 /// Answers by path and query, as they are before escaping.
-type Answers = Arc<Mutex<BTreeMap<String, Value>>>;
+type MetricResponses = Arc<Mutex<BTreeMap<String, Value>>>;
 
 /// An extension API server.
 struct Server {
-    answers: Answers,
+    answers: MetricResponses,
     bundle: String,
 }
 
@@ -36,7 +36,7 @@ impl Server {
         let clients = Clients::Required { ca_pem: front_proxy(cluster)? };
         let tls = server_config(ServingCertificate::new(&leaf)?, &clients, &["http/1.1"])?;
         let listener = host.listen("0.0.0.0:8443")?;
-        let answers = Answers::default();
+        let answers = MetricResponses::default();
         let told = answers.clone();
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
@@ -81,7 +81,7 @@ impl Server {
 }
 
 /// Answers one request.
-fn answer(stream: TcpStream, tls: Arc<rustls::ServerConfig>, answers: &Answers) -> Result<()> {
+fn answer(stream: TcpStream, tls: Arc<rustls::ServerConfig>, answers: &MetricResponses) -> Result<()> {
     stream.set_read_timeout(Some(Duration::from_secs(10)))?;
     let mut stream = BufReader::new(rustls::StreamOwned::new(rustls::ServerConnection::new(tls)?, stream));
     let mut first = String::new();

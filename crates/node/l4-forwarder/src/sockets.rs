@@ -135,7 +135,7 @@ pub fn node_addresses() -> Vec<IpAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use isopod_testkit::netns::{Answer, ask_tcp, ask_udp, isolated};
+    use isopod_testkit::netns::{ProbeResult, ask_tcp, ask_udp, isolated};
 
     #[test]
     fn who_is_refused_is_so_while_another_process_has_the_socket() {
@@ -146,8 +146,8 @@ mod tests {
             let copies = (listener.try_clone().unwrap(), datagrams.try_clone().unwrap());
             Socket::Connections(listener).refuse();
             Socket::Udp(datagrams).refuse();
-            assert_eq!(ask_tcp(at), Answer::Refused);
-            assert_eq!(ask_udp(at), Answer::Refused);
+            assert_eq!(ask_tcp(at), ProbeResult::Refused);
+            assert_eq!(ask_udp(at), ProbeResult::Refused);
             drop(copies);
         });
     }

@@ -9,7 +9,7 @@ use isopod_controller_manager_core::network_policy_peers::{CONTROLLER, POD_LABEL
 use isopod_cri::{PodNetwork, PodNetworkRequest};
 use isopod_netpolicy::{Config, Policies, Sandbox};
 use isopod_testkit::fake_api::FakeApi;
-use isopod_testkit::netns::{Answer, Netns, ask_tcp, isolated, run};
+use isopod_testkit::netns::{Netns, ProbeResult, ask_tcp, isolated, run};
 use isopod_testkit::without_netfilter;
 use k8s_openapi::api::core::v1::Event;
 use kube::api::ListParams;
@@ -150,7 +150,7 @@ async fn rules(holds: impl Fn(&str) -> bool) {
     }
 }
 
-fn answers(answer: &Answer) -> bool {
+fn answers(answer: &ProbeResult) -> bool {
     answer.server().is_some()
 }
 
@@ -174,14 +174,14 @@ fn a_policy_judges_true_addresses_and_new_connections() {
         rules(|rules| rules.contains("to-10.42.0.2")).await;
         assert_eq!(
             friend.ask_tcp("10.42.0.2:8080"),
-            Answer::From("web".into(), "10.42.0.3".parse().unwrap())
+            ProbeResult::From("web".into(), "10.42.0.3".parse().unwrap())
         );
-        assert_eq!(friend.ask_tcp("10.42.0.2:8081"), Answer::Nothing, "another port");
-        assert_eq!(other.ask_tcp("10.42.0.2:8080"), Answer::Nothing);
-        assert_eq!(world.outside.ask_tcp("10.42.0.2:8080"), Answer::Nothing);
+        assert_eq!(friend.ask_tcp("10.42.0.2:8081"), ProbeResult::Nothing, "another port");
+        assert_eq!(other.ask_tcp("10.42.0.2:8080"), ProbeResult::Nothing);
+        assert_eq!(world.outside.ask_tcp("10.42.0.2:8080"), ProbeResult::Nothing);
         // By the Service too, and the pod itself by it.
         assert!(answers(&friend.ask_tcp("10.43.0.80:80")));
-        assert_eq!(other.ask_tcp("10.43.0.80:80"), Answer::Nothing);
+        assert_eq!(other.ask_tcp("10.43.0.80:80"), ProbeResult::Nothing);
         assert!(answers(&web.ask_tcp("10.43.0.80:80")));
         // Probes come from the node.
         assert!(answers(&ask_tcp("10.42.0.2:8081")));
@@ -196,9 +196,9 @@ fn a_policy_judges_true_addresses_and_new_connections() {
         let block = json!([{"ipBlock": {"cidr": "192.0.2.0/24", "except": ["192.0.2.1/32"]}}]);
         world.put_policy("outside", json!({"podSelector": web_selector, "ingress": [{"from": block}]}));
         rules(|rules| rules.contains("192.0.2.0/24")).await;
-        let Answer::From(_, seen) = world.outside.ask_tcp("10.42.0.2:8080") else { panic!("no answer") };
+        let ProbeResult::From(_, seen) = world.outside.ask_tcp("10.42.0.2:8080") else { panic!("no answer") };
         assert_eq!(seen, "10.42.0.1".parse::<IpAddr>().unwrap());
-        assert_eq!(other.ask_tcp("10.42.0.2:8080"), Answer::Nothing);
+        assert_eq!(other.ask_tcp("10.42.0.2:8080"), ProbeResult::Nothing);
 
         // Egress: to the pod behind the Service, and to the node, where DNS is; nowhere else.
         let to = json!([{"podSelector": web_selector}]);
@@ -207,8 +207,8 @@ fn a_policy_judges_true_addresses_and_new_connections() {
         Netns::current().serve_udp("10.42.0.1:5353".parse().unwrap(), "dns");
         assert!(answers(&friend.ask_tcp("10.43.0.80:80")));
         assert!(answers(&friend.ask_udp("10.42.0.1:5353")));
-        assert_eq!(friend.ask_tcp("10.42.0.4:8080"), Answer::Nothing);
-        assert_eq!(friend.ask_tcp("192.0.2.9:8080"), Answer::Nothing);
+        assert_eq!(friend.ask_tcp("10.42.0.4:8080"), ProbeResult::Nothing);
+        assert_eq!(friend.ask_tcp("192.0.2.9:8080"), ProbeResult::Nothing);
 
         for name in ["web", "outside", "friend"] {
             world.api.delete(POLICIES, "ns", name);
@@ -287,8 +287,8 @@ fn both_families() {
         world.put_policy("web", json!({"podSelector": {"matchLabels": {"app": "web"}}, "ingress": [{"from": from, "ports": ports}]}));
         rules(|rules| rules.contains("to-fd42__2")).await;
         assert!(answers(&friend.ask_tcp("[fd42::2]:8080")));
-        assert_eq!(other.ask_tcp("[fd42::2]:8080"), Answer::Nothing);
-        assert_eq!(other.ask_tcp("10.42.0.2:8080"), Answer::Nothing);
+        assert_eq!(other.ask_tcp("[fd42::2]:8080"), ProbeResult::Nothing);
+        assert_eq!(other.ask_tcp("10.42.0.2:8080"), ProbeResult::Nothing);
         shutdown.cancel();
         running.await.unwrap();
         isopod_netpolicy::purge().await.unwrap();
@@ -337,7 +337,7 @@ fn a_pod_is_isolated_before_it_starts() {
         rules(|rules| rules.contains("to-10.42.0.3")).await;
         network.attach(request(0)).await.unwrap();
         assert!(run("nft list ruleset").contains("to-10.42.0.2"), "in force when the network is ready");
-        assert_eq!(world.pods[2].ask_tcp("10.42.0.2:8080"), Answer::Nothing);
+        assert_eq!(world.pods[2].ask_tcp("10.42.0.2:8080"), ProbeResult::Nothing);
         network.detach(request(0)).await.unwrap();
         rules(|rules| !rules.contains("10.42.0.2")).await;
         shutdown.cancel();

@@ -6,7 +6,7 @@ use isopod_cri::v1::Protocol;
 use isopod_cri::{HostPort, PodNetwork, PodNetworkRequest};
 use isopod_network::cni::{Cni, Config};
 use isopod_testkit::eventually;
-use isopod_testkit::netns::{Answer, Netns, isolated, run};
+use isopod_testkit::netns::{Netns, ProbeResult, isolated, run};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::net::TcpListener;
@@ -75,7 +75,7 @@ async fn on_a_node() {
         b.serve_tcp((*to, 80).into(), "b");
         assert_eq!(
             a.ask_tcp(std::net::SocketAddr::new(*to, 80).to_string()),
-            Answer::From("b".into(), *from)
+            ProbeResult::From("b".into(), *from)
         );
     }
     a.serve_tcp((a_ips[0], 80).into(), "a");
@@ -105,7 +105,7 @@ async fn on_a_node() {
     assert_eq!(network.attached().iter().map(|pod| pod.ips()).collect::<Vec<_>>(), [a_ips]);
     network.reconcile(&BTreeSet::new()).await;
     assert_eq!(held(dir), BTreeSet::new());
-    assert_eq!(outside.ask_tcp("192.0.2.1:8080"), Answer::Refused);
+    assert_eq!(outside.ask_tcp("192.0.2.1:8080"), ProbeResult::Refused);
     assert!(network.attached().is_empty() && !run("ip link").contains("veth"));
 }
 

@@ -6,7 +6,7 @@ mod nodes;
 
 use isopod_testkit::eventually;
 use isopod_testkit::fake_api::FakeApi;
-use isopod_testkit::netns::{Answer, Netns};
+use isopod_testkit::netns::{Netns, ProbeResult};
 use nodes::{LIMIT, Node, carries_much, connect};
 
 #[test]
@@ -40,7 +40,7 @@ fn pods_of_nodes_behind_a_router() {
     // The node itself is answered too, and packets that are too large are cut to size.
     assert_eq!(
         one.machine.ask_tcp("10.42.3.2:80"),
-        Answer::From("pod-3".into(), "10.42.1.1".parse().unwrap())
+        ProbeResult::From("pod-3".into(), "10.42.1.1".parse().unwrap())
     );
     assert!(one.machine.run("ip link show isopod-vxlan").contains("mtu 1450"));
     carries_much(&one, &far);
@@ -51,7 +51,10 @@ fn pods_of_nodes_behind_a_router() {
     one.machine.run("nft add rule ip ports pre tcp dport 3080 dnat to 10.42.3.2:80");
     one.machine.run("nft add chain ip ports post { type nat hook postrouting priority srcnat ; }");
     one.machine.run("nft add rule ip ports post ct status dnat masquerade");
-    assert_eq!(router.ask_tcp("192.0.2.1:3080"), Answer::From("pod-3".into(), "10.42.1.1".parse().unwrap()));
+    assert_eq!(
+        router.ask_tcp("192.0.2.1:3080"),
+        ProbeResult::From("pod-3".into(), "10.42.1.1".parse().unwrap())
+    );
 
     // A machine that is no node gets nothing in.
     router.run("ip link add stranger type vxlan id 4242 dstport 8472 remote 192.0.2.1");
@@ -61,7 +64,7 @@ fn pods_of_nodes_behind_a_router() {
     // The node's VXLAN endpoint, which anyone can derive.
     router.run("ip neighbour add 10.42.1.2 lladdr 0a:00:00:0a:2a:01 dev stranger");
     one.machine.run("ip route add 10.42.9.1/32 via 192.0.2.254");
-    assert_eq!(router.ask_tcp("10.42.1.2:80"), Answer::Nothing);
+    assert_eq!(router.ask_tcp("10.42.1.2:80"), ProbeResult::Nothing);
 
     // Nor does a pod that makes packets as nodes do, though they would leave with its node's address.
     one.pod.run("sysctl -qw net.ipv4.conf.all.rp_filter=0 net.ipv4.conf.eth0.rp_filter=0");
@@ -69,9 +72,9 @@ fn pods_of_nodes_behind_a_router() {
     one.pod.run("ip link set forged up");
     one.pod.run("ip route add 10.42.3.2/32 dev forged src 10.42.1.2");
     one.pod.run("ip neighbour add 10.42.3.2 lladdr 0a:00:00:0a:2a:03 dev forged");
-    assert_eq!(one.pod.ask_tcp("10.42.3.2:80"), Answer::Nothing);
+    assert_eq!(one.pod.ask_tcp("10.42.3.2:80"), ProbeResult::Nothing);
     one.machine.run("nft flush chain ip isopod-net overlay");
-    let forged = Answer::From("pod-3".into(), "10.42.1.2".parse().unwrap());
+    let forged = ProbeResult::From("pod-3".into(), "10.42.1.2".parse().unwrap());
     assert_eq!(one.pod.ask_tcp("10.42.3.2:80"), forged, "it is the rule that keeps them");
     one.pod.run("ip link delete forged");
 

@@ -5,7 +5,7 @@
 use isopod_cri::v1::Protocol;
 use isopod_cri::{HostPort, PodNetwork, PodNetworkRequest};
 use isopod_network::{Config, Network, purge};
-use isopod_testkit::netns::{Answer, Netns, ask_tcp, isolated, run};
+use isopod_testkit::netns::{Netns, ProbeResult, ask_tcp, isolated, run};
 use isopod_testkit::{eventually, refuse_netfilter};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::socket::{
@@ -84,7 +84,7 @@ fn pods_reach_pods_node_and_outside() {
         b.serve_tcp("10.42.0.3:80".parse().unwrap(), "b");
         b.serve_tcp("[fd42::3]:80".parse().unwrap(), "b6");
 
-        let from = |name: &str, ip: IpAddr| Answer::From(name.into(), ip);
+        let from = |name: &str, ip: IpAddr| ProbeResult::From(name.into(), ip);
         assert_eq!(a.ask_tcp("10.42.0.3:80"), from("b", a_ips[0]));
         assert_eq!(a.ask_tcp("[fd42::3]:80"), from("b6", a_ips[1]));
         assert_eq!(ask_tcp("10.42.0.3:80"), from("b", "10.42.0.1".parse().unwrap()));
@@ -141,10 +141,13 @@ fn host_ports_lead_to_the_pod() {
         for client in [&outside, &node, &b, &a] {
             assert_eq!(client.ask_tcp("192.0.2.1:8080").server(), Some("a"));
             assert_eq!(client.ask_tcp("192.0.2.2:8081").server(), Some("a"));
-            assert_eq!(client.ask_tcp("192.0.2.1:8081"), Answer::Refused);
+            assert_eq!(client.ask_tcp("192.0.2.1:8081"), ProbeResult::Refused);
         }
-        assert_eq!(outside.ask_tcp("192.0.2.1:8080"), Answer::From("a".into(), "192.0.2.9".parse().unwrap()));
-        assert_eq!(ask_tcp("127.0.0.1:8080"), Answer::Refused);
+        assert_eq!(
+            outside.ask_tcp("192.0.2.1:8080"),
+            ProbeResult::From("a".into(), "192.0.2.9".parse().unwrap())
+        );
+        assert_eq!(ask_tcp("127.0.0.1:8080"), ProbeResult::Refused);
         // From another of the node's addresses loopback leads there, as the conformance tests want it.
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind("192.0.2.1:0".parse().unwrap()).unwrap();
@@ -159,7 +162,7 @@ fn host_ports_lead_to_the_pod() {
         assert!(error.message.contains("TCP/8081 is already used by pod default/a"), "{error:?}");
 
         network.detach(wanted).await.unwrap();
-        assert_eq!(outside.ask_tcp("192.0.2.1:8080"), Answer::Refused);
+        assert_eq!(outside.ask_tcp("192.0.2.1:8080"), ProbeResult::Refused);
         network.attach(clashing).await.unwrap();
     });
 }
@@ -198,7 +201,7 @@ fn without_nftables_pods_are_reached_and_host_ports_forwarded() {
             for client in [&outside, &node, &b, &a] {
                 assert_eq!(client.ask_tcp("192.0.2.1:8080").server(), Some("a"));
                 assert_eq!(client.ask_tcp("192.0.2.2:8081").server(), Some("a"));
-                assert_eq!(client.ask_tcp("192.0.2.1:8081"), Answer::Refused);
+                assert_eq!(client.ask_tcp("192.0.2.1:8081"), ProbeResult::Refused);
                 // The answer comes from the address that was asked, though it is not the node's first.
                 assert_eq!(client.ask_udp("192.0.2.2:8080").server(), Some("a"));
             }
@@ -209,7 +212,7 @@ fn without_nftables_pods_are_reached_and_host_ports_forwarded() {
             // Who routes the pods' range here is reached, and sees the pod.
             outside.run("ip route add 10.42.0.0/24 via 192.0.2.1");
             outside.serve_tcp("192.0.2.9:80".parse().unwrap(), "outside");
-            assert_eq!(a.ask_tcp("192.0.2.9:80"), Answer::From("outside".into(), ips[0]));
+            assert_eq!(a.ask_tcp("192.0.2.9:80"), ProbeResult::From("outside".into(), ips[0]));
 
             // A port that is in use is reported, and leaves no state behind.
             node.serve_tcp("0.0.0.0:7000".parse().unwrap(), "node");
@@ -218,11 +221,11 @@ fn without_nftables_pods_are_reached_and_host_ports_forwarded() {
             let error = network.attach(refused).await.unwrap_err();
             let reason = "host port TCP/7000: Address already in use";
             assert!(error.message.starts_with(reason), "{error:?}");
-            assert_eq!(ask_tcp("192.0.2.1:7002"), Answer::Refused);
+            assert_eq!(ask_tcp("192.0.2.1:7002"), ProbeResult::Refused);
 
             // The next pod has the ports at once.
             network.detach(wanted.clone()).await.unwrap();
-            assert_eq!(outside.ask_tcp("192.0.2.1:8080"), Answer::Refused);
+            assert_eq!(outside.ask_tcp("192.0.2.1:8080"), ProbeResult::Refused);
             let next = PodNetworkRequest { host_ports: wanted.host_ports, ..request(&c, "next") };
             let ips = network.attach(next).await.unwrap();
             c.serve_tcp((ips[0], 80).into(), "next");
@@ -235,7 +238,7 @@ fn without_nftables_pods_are_reached_and_host_ports_forwarded() {
             assert_eq!(outside.ask_tcp("192.0.2.2:8081").server(), Some("node"));
             assert_eq!(outside.ask_tcp("192.0.2.1:8080").server(), Some("next"));
             network.reconcile(&BTreeSet::new()).await.unwrap();
-            assert_eq!(outside.ask_tcp("192.0.2.1:8080"), Answer::Refused);
+            assert_eq!(outside.ask_tcp("192.0.2.1:8080"), ProbeResult::Refused);
             drop(network);
             purge(dir.path()).await.unwrap();
             assert!(!dir.path().exists());
@@ -264,13 +267,13 @@ fn rules_that_nobody_can_change_any_more_go() {
             network.attach(wanted).await.unwrap();
             a.serve_tcp("10.42.0.2:80".parse().unwrap(), "a");
             let client = "192.0.2.9".parse().unwrap();
-            assert_eq!(outside.ask_tcp("192.0.2.1:8080"), Answer::From("a".into(), client));
+            assert_eq!(outside.ask_tcp("192.0.2.1:8080"), ProbeResult::From("a".into(), client));
         });
         take_nft_away();
         as_a_process(async {
             let _network = started(dir.path()).await;
             let forwarded = "10.42.0.1".parse().unwrap();
-            assert_eq!(outside.ask_tcp("192.0.2.1:8080"), Answer::From("a".into(), forwarded));
+            assert_eq!(outside.ask_tcp("192.0.2.1:8080"), ProbeResult::From("a".into(), forwarded));
         });
     });
 }
@@ -368,7 +371,7 @@ fn refusals_reach_the_pod_each_time() {
         run("nft add chain ip refusing forward { type filter hook forward priority 0 ; }");
         run("nft add rule ip refusing forward ip daddr 10.43.0.9 reject");
         for _ in 0..4 {
-            assert_eq!(a.ask_tcp("10.43.0.9:80"), Answer::Refused);
+            assert_eq!(a.ask_tcp("10.43.0.9:80"), ProbeResult::Refused);
         }
     });
 }

@@ -11,7 +11,7 @@ mod nodes;
 use isopod_network::wireguard;
 use isopod_testkit::eventually;
 use isopod_testkit::fake_api::FakeApi;
-use isopod_testkit::netns::{Answer, Netns, isolated};
+use isopod_testkit::netns::{Netns, ProbeResult, isolated};
 use nodes::{LIMIT, Node, carries_much, connect};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -93,7 +93,7 @@ fn pods_of_nodes_behind_address_translation() {
     assert_eq!(one.route(&two), "10.42.4.0/24 via 10.42.4.1 dev isopod-wg proto 118 src 10.42.3.1 onlink");
     assert!(one.machine.run("ip link show isopod-wg").contains("mtu 1420"));
     // The node itself is answered too.
-    let seen = Answer::From("pod-3".into(), "10.42.1.1".parse().unwrap());
+    let seen = ProbeResult::From("pod-3".into(), "10.42.1.1".parse().unwrap());
     assert_eq!(server.machine.ask_tcp("10.42.3.2:80"), seen);
     let key = one.directory.path().join("wireguard.key");
     assert_eq!(key.metadata().unwrap().permissions().mode() & 0o777, 0o600);

@@ -4,7 +4,7 @@
 
 use isopod_proxy::{Config, LocalDns, Mode};
 use isopod_testkit::fake_api::FakeApi;
-use isopod_testkit::netns::{Answer, Netns, ask_tcp, ask_udp, isolated, run};
+use isopod_testkit::netns::{Netns, ProbeResult, ask_tcp, ask_udp, isolated, run};
 use isopod_testkit::without_netfilter;
 use k8s_openapi::api::core::v1::Event;
 use kube::api::ListParams;
@@ -130,7 +130,7 @@ async fn follows_the_api(node: Node, mode: &str) {
     put_service(api, "Local");
     put_slice(api, &["10.42.0.2"]);
     becomes("the first endpoint", || ask_tcp("10.43.0.80:80").server() == Some("one")).await;
-    assert_eq!(ask_tcp("192.0.2.1:30080"), Answer::Refused, "the node's address is not known yet");
+    assert_eq!(ask_tcp("192.0.2.1:30080"), ProbeResult::Refused, "the node's address is not known yet");
     put_node(api, "192.0.2.1");
     becomes("the node port", || ask_tcp("192.0.2.1:30080").server() == Some("one")).await;
     put_slice(api, &["10.42.0.3"]);
@@ -147,7 +147,7 @@ async fn follows_the_api(node: Node, mode: &str) {
     assert!(check.starts_with("HTTP/1.1 200") && check.contains("\"localEndpoints\":1"), "{check}");
 
     put_slice(api, &[]);
-    becomes("the refusal", || ask_tcp("10.43.0.80:80") == Answer::Refused).await;
+    becomes("the refusal", || ask_tcp("10.43.0.80:80") == ProbeResult::Refused).await;
     assert!(get("127.0.0.1:31000", "/").starts_with("HTTP/1.1 503"));
     put_slice(api, &["10.42.0.2", "10.42.0.3"]);
     becomes("both endpoints", || ask_tcp("10.43.0.80:80").server().is_some()).await;
@@ -297,7 +297,7 @@ async fn dns_goes_to_the_local_server(node: Node, mode: Mode) {
     let shutdown = CancellationToken::new();
     let proxy = tokio::spawn(isopod_proxy::run(config, api.client(), shutdown.clone()));
     let answers = async |what: &str, server: &str| {
-        let ask = |ask: fn(&str) -> Answer| ask("10.43.0.10:53").server() == Some(server);
+        let ask = |ask: fn(&str) -> ProbeResult| ask("10.43.0.10:53").server() == Some(server);
         becomes(what, || (0..8).all(|_| ask(ask_udp) && ask(ask_tcp))).await;
     };
     let put_service = |name: &str, selector: serde_json::Value| {

@@ -30,7 +30,6 @@ mod value;
 mod variables;
 mod work;
 
-pub use authorization::CheckTarget as Asked;
 pub use authorization::{Check, CheckTarget, Decision};
 pub use declared::Declared;
 pub use environment::{CompileError, Environment};

@@ -2,7 +2,7 @@
 
 use isopod_api::field::{Error, ErrorList, Path};
 use isopod_api::{Map, Value};
-use isopod_cel::{Budget, EvaluationError, Program, Schema, Value as Seen, Variables, limits};
+use isopod_cel::{Budget, EvaluationError, Program, Schema, Value as CelValue, Variables, limits};
 
 use crate::structural::{Additional, Structural, Type};
 use crate::validate::same_item;
@@ -82,12 +82,12 @@ struct Run {
 }
 
 struct RuleVariables<'v> {
-    this: Seen<'v>,
-    old: Option<Seen<'v>>,
+    this: CelValue<'v>,
+    old: Option<CelValue<'v>>,
 }
 
 impl Variables for RuleVariables<'_> {
-    fn get(&self, name: &str) -> Option<Seen<'_>> {
+    fn get(&self, name: &str) -> Option<CelValue<'_>> {
         match name {
             SELF => Some(self.this.clone()),
             OLD_SELF => self.old.clone(),
@@ -198,9 +198,9 @@ impl Run {
             self.errors.push(Error::invalid(at, ty, SPENT));
             return Err(Stop);
         }
-        let given = Seen::described(new, seen).and_then(|this| {
+        let given = CelValue::described(new, seen).and_then(|this| {
             let old = old.filter(|_| rules.iter().any(|rule| rule.uses_old));
-            let old = old.map(|old| Seen::described(old, seen)).transpose()?;
+            let old = old.map(|old| CelValue::described(old, seen)).transpose()?;
             Ok((this, old))
         });
         for rule in rules {
@@ -210,7 +210,7 @@ impl Run {
                 continue;
             }
             let result = given.clone().and_then(|(this, old)| {
-                let old = if rule.is_optional { Some(Seen::optional(old)) } else { old };
+                let old = if rule.is_optional { Some(CelValue::optional(old)) } else { old };
                 let given = RuleVariables { this, old };
                 program.evaluate(&given, &mut self.budget).map(|value| value.as_bool())
             });

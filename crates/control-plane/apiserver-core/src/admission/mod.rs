@@ -37,7 +37,6 @@ pub use node_restriction::{TokenDenial, token as node_may_request_token};
 pub use phase::AdmissionPhase;
 pub use plugin::{Handler, Plugin, Query, View};
 pub use reinvocation::{InvokedMutators, Reinvocation};
-pub use request::RequestDetails as Particulars;
 pub use request::{Operation, Request, RequestDetails, Target};
 pub use review::review;
 

@@ -7,8 +7,6 @@ use isopod_api::identity::UserInfo;
 use isopod_api::{Value, yaml};
 use serde::Deserialize;
 
-pub use self::AuditSettings as Judgement;
-
 /// The default audit policy: everything at `Metadata`, except the constant reads and renewals by cluster components,
 /// which would log tens of megabytes a day on an idle cluster. Reads by other `kube-system` accounts are logged, so
 /// that the use of a stolen token is visible.

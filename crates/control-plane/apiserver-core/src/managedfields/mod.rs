@@ -18,7 +18,6 @@ mod walk;
 
 pub use apply::{Applied, Apply, Conflict, conflict_status};
 pub use declared::undeclared;
-pub use managers::ManagerIdentity as Who;
 pub use managers::{ManagerIdentity, Managers};
 pub use overlay::{OverlayError, overlay};
 pub use record::{keep_times, record_update};

@@ -18,6 +18,5 @@ pub mod rule;
 /// API group of roles and bindings.
 pub const GROUP: &str = "rbac.authorization.k8s.io";
 
-pub use index::RbacDecision as Answer;
 pub use index::{RbacDecision, RbacIndex, RoleRefError};
 pub use rule::{Request, Rule};

@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use isopod_api::Value;
 use isopod_api::status::Status;
 use isopod_apiserver_core::admission::Target;
-use isopod_apiserver_core::admission::policy::{MutatingPolicy as Policy, Refusals, Unmade};
+use isopod_apiserver_core::admission::policy::{MutatingPolicy as Policy, MutationAbort, Refusals};
 
 use super::policies::{
     self, AuthzChecks, Binding, Hook, Schemas, Source, Subjects, is_open_to_policies, is_written,
@@ -110,8 +110,8 @@ impl MutatingPolicy {
             let made = authz_checks
                 .settle(|answers| {
                     match policy.mutate(mutation, subjects.seen(target, param, answers), &schema) {
-                        Err(Unmade::NeedsAuthorization(check)) => Err(check),
-                        Err(Unmade::Refused(status)) => Ok(Err(status)),
+                        Err(MutationAbort::NeedsAuthorization(check)) => Err(check),
+                        Err(MutationAbort::Refused(status)) => Ok(Err(status)),
                         Ok(made) => Ok(Ok(made)),
                     }
                 })

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use isopod_api::Value;
 use isopod_api::status::Status;
-use isopod_apiserver_core::admission::{Operation, Phase, Plugin, Query, Request, View};
+use isopod_apiserver_core::admission::{Handler, Operation, Plugin, Query, Request, View};
 
 use crate::layers::{Admission, AdmissionRequest, Objects, Rollbacks};
 
@@ -37,7 +37,7 @@ impl Pure {
         }
     }
 
-    async fn run(&self, phase: Option<Phase>, request: &mut Request<'_>) -> Result<(), Status> {
+    async fn run(&self, phase: Option<Handler>, request: &mut Request<'_>) -> Result<(), Status> {
         let Some(phase) = phase else { return Ok(()) };
         let mut answers = Vec::new();
         for query in (self.plugin.needs)(request) {

@@ -8,7 +8,7 @@ use isopod_api::identity::UserInfo;
 use isopod_api::status::Reason;
 use isopod_api::status::Status;
 use isopod_api::{Value, json};
-use isopod_apiserver_core::audit::{Judgement, Level, Stage, carries_credentials};
+use isopod_apiserver_core::audit::{AuditSettings, Level, Stage, carries_credentials};
 use isopod_apiserver_core::verb::Verb;
 use isopod_client::Clock;
 use parking_lot::Mutex;
@@ -22,7 +22,7 @@ const CLIENT_GONE: u16 = 499;
 
 /// The record of one request.
 pub(crate) struct Record {
-    judgement: Judgement,
+    judgement: AuditSettings,
     /// Whether bodies must not be recorded, whatever the policy says.
     confidential: bool,
     /// Whether error messages may quote secret request content.
@@ -59,7 +59,7 @@ impl std::fmt::Debug for Record {
 
 impl Record {
     pub(super) fn new(
-        judgement: Judgement,
+        judgement: AuditSettings,
         id: &str,
         parts: &http::request::Parts,
         info: &RequestInfo,

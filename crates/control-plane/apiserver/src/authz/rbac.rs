@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use isopod_api::Value;
 use isopod_api::identity::UserInfo;
 use isopod_api::status::Status;
-use isopod_apiserver_core::rbac::{Answer, GROUP, RbacIndex, Request, Rule};
+use isopod_apiserver_core::rbac::{GROUP, RbacDecision, RbacIndex, Request, Rule};
 use parking_lot::RwLock;
 
 use crate::layers::{Attributes, Authorizer, Decision, Objects};
@@ -134,9 +134,9 @@ impl Authorizer for Rbac {
             return Decision::NoOpinion(format!("RBAC: roles cannot be read: {}", status.message));
         }
         match self.index.read().authorize(user, &request(attributes)) {
-            Answer::Allowed(reason) => Decision::Allow(reason),
-            Answer::NoRule(missing) if missing.is_empty() => Decision::NoOpinion(String::new()),
-            Answer::NoRule(missing) => Decision::NoOpinion(format!("RBAC: {}", missing.join(", "))),
+            RbacDecision::Allowed(reason) => Decision::Allow(reason),
+            RbacDecision::NoRule(missing) if missing.is_empty() => Decision::NoOpinion(String::new()),
+            RbacDecision::NoRule(missing) => Decision::NoOpinion(format!("RBAC: {}", missing.join(", "))),
         }
     }
 }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use isopod_api::status::Status;
 use isopod_api::{Value, json};
 use isopod_apiextensions::definition::is_condition_true;
-use isopod_apiextensions::names::{Taken, settle};
+use isopod_apiextensions::names::{NamesInUse, settle};
 use isopod_client::clock::Clock;
 use tokio_util::sync::CancellationToken;
 
@@ -168,7 +168,7 @@ impl Definitions {
         let name = name_of(&definition).to_owned();
         let now = timestamp(self.clock.now());
         let group = definition["spec"]["group"].as_str().unwrap_or_default();
-        let taken = Taken::by(self.known.values().map(|known| &known.names), group, &name);
+        let taken = NamesInUse::by(self.known.values().map(|known| &known.names), group, &name);
         let settled = settle(&definition, &taken, &now);
         let current = settled.as_ref().unwrap_or(&definition);
         self.remember(current);

@@ -6,7 +6,7 @@ use isopod_api::codec::{self, FieldValidation};
 use isopod_api::facts::SubresourceFacts;
 use isopod_api::status::Status;
 use isopod_api::{Value, defaults, facts, json, object};
-use isopod_apiserver_core::admission::{Operation, Particulars, Target};
+use isopod_apiserver_core::admission::{Operation, RequestDetails, Target};
 
 use super::delete_options::DeleteOptions;
 use super::{Registry, Resource};
@@ -136,7 +136,7 @@ async fn converted(resource: &Resource, object: Value) -> Result<Value, Status> 
     object.ok_or_else(|| Status::internal("a conversion has lost an object"))
 }
 
-impl Particulars for Versions<'_> {
+impl RequestDetails for Versions<'_> {
     fn options(&self) -> Value {
         let kind = match self.operation {
             Operation::Create => "CreateOptions",

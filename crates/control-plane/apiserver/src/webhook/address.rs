@@ -117,7 +117,11 @@ mod tests {
             let objects = Fixed::new(&[("services", "ns", "hook", service)]);
             let dialled = Address::Service("ns".to_owned(), "hook".to_owned(), port);
             let dialled = dialled.dial(&objects, &Egress::default()).await;
-            assert_eq!(dialled.map(drop), Err("address not allowed".to_owned()), "{name}");
+            assert_eq!(
+                dialled.map(drop).map_err(|why| why.to_string()),
+                Err("address not allowed".to_owned()),
+                "{name}"
+            );
         }
     }
 
@@ -135,7 +139,7 @@ mod tests {
         ] {
             let place = Address::new(&config);
             let text = place.map(|(place, path)| format!("{} {path}", place.authority()));
-            assert_eq!(text.unwrap_or_else(|why| why), want, "{config}");
+            assert_eq!(text.unwrap_or_else(|why| why.to_string()), want, "{config}");
         }
     }
 }

@@ -9,7 +9,7 @@ use isopod_api::json;
 use isopod_apiserver::ApiServer;
 use isopod_apiserver::registry::encryption;
 use isopod_kv::{RangeRequest, Store as _};
-use isopod_testkit::kms::{KmsPlugin, Manner};
+use isopod_testkit::kms::{KmsBehaviour, KmsPlugin};
 
 use crate::support::memory_store::MemoryStore;
 use crate::support::{Caller, config, server_of};
@@ -115,7 +115,7 @@ async fn one_that_fails_costs_only_those_who_need_it() {
     let first = server(&store, &socket, "30s").await;
     let caller = Caller::new(&first);
     assert_eq!(create(&caller, "s").await, 201);
-    plugin.manner.send_replace(Manner::Fails);
+    plugin.manner.send_replace(KmsBehaviour::Fails);
     // A server with a cached key keeps using it for a while.
     assert_eq!(create(&caller, "t").await, 201);
     later(61).await;
@@ -126,7 +126,7 @@ async fn one_that_fails_costs_only_those_who_need_it() {
     first.stop();
 
     // A server without one cannot read or write Secrets, but serves everything else.
-    for manner in [Manner::Hangs, Manner::Garbage, Manner::Fails] {
+    for manner in [KmsBehaviour::Hangs, KmsBehaviour::Garbage, KmsBehaviour::Fails] {
         plugin.manner.send_replace(manner);
         let server = server(&store, &socket, "100ms").await;
         let caller = Caller::new(&server);
@@ -142,7 +142,7 @@ async fn one_that_fails_costs_only_those_who_need_it() {
     let server = server(&store, &socket, "30s").await;
     let caller = Caller::new(&server);
     assert_eq!(caller.get(SECRETS).await.code, 500);
-    plugin.manner.send_replace(Manner::Well);
+    plugin.manner.send_replace(KmsBehaviour::Well);
     later(4).await;
     settles(&caller, &format!("{SECRETS}/s"), 200).await;
     settles(&caller, "/readyz/kms-providers", 200).await;

@@ -214,7 +214,8 @@ fn import_cycles_are_small() {
         let cycle = largest_cycle(&modules);
         if cycle.len() > CYCLE_FILES_MAX {
             let (file, size, members) = (file.display(), cycle.len(), cycle.join(", "));
-            faults.push(format!("{file}: import cycle of {size} files, at most {CYCLE_FILES_MAX}: {members}"));
+            faults
+                .push(format!("{file}: import cycle of {size} files, at most {CYCLE_FILES_MAX}: {members}"));
         }
     }
     assert!(faults.is_empty(), "\n{}", faults.join("\n"));

@@ -16,7 +16,9 @@ const PARAPHRASES: [(&[&str], &str); 9] = [
 ];
 
 /// Type names that do not say what the type is.
-const VAGUE_TYPES: [&str; 6] = ["Place", "Known", "Wanted", "Thing", "Held", "Way"];
+const VAGUE_TYPES: &str = "About Answer Answers Asked Fate Found Given Held Judgement Kept Known Manner Noted Of Ours \
+    Particulars Place Places Question Remembered Said Seen Shown Taken Thing Told Turns Usual Want Wanted Wants Way Ways \
+    Which Who Whose Wish";
 
 /// Whether `text` has `phrase` as whole words. A field access, such as the DNS library's `.authorities`, is not prose.
 fn has_phrase(text: &str, phrase: &str) -> bool {
@@ -46,9 +48,12 @@ fn standard_terms_are_used() {
 #[test]
 fn types_have_specific_names() {
     check("rs", |_, text| {
-        let declares = |name: &&&str| {
-            ["struct", "enum", "trait", "type"].iter().any(|item| has_phrase(text, &format!("{item} {name}")))
+        let declares = |name: &&str| {
+            text.contains(name)
+                && ["struct", "enum", "trait", "type"]
+                    .iter()
+                    .any(|item| has_phrase(text, &format!("{item} {name}")))
         };
-        VAGUE_TYPES.iter().find(declares).map(|name| format!("declares a type named {name}"))
+        VAGUE_TYPES.split_whitespace().find(declares).map(|name| format!("declares a type named {name}"))
     });
 }

@@ -5,7 +5,7 @@ use isopod_network::wireguard::{self, UnreachableNode};
 use isopod_network::{Config, Network, routes};
 use isopod_testkit::eventually;
 use isopod_testkit::fake_api::FakeApi;
-use isopod_testkit::netns::{Answer, Netns};
+use isopod_testkit::netns::{Netns, ProbeResult};
 use serde_json::json;
 use std::io::{Read, Write};
 use std::net::{IpAddr, TcpListener, TcpStream};
@@ -139,7 +139,7 @@ impl Node {
     pub(crate) fn reaches(&self, other: &Node) -> bool {
         self.ips().into_iter().zip(other.ips()).all(|(own, to)| {
             let to = std::net::SocketAddr::new(to, 80).to_string();
-            self.pod.ask_tcp(to) == Answer::From(format!("pod-{}", other.number), own)
+            self.pod.ask_tcp(to) == ProbeResult::From(format!("pod-{}", other.number), own)
         })
     }
 

@@ -4,7 +4,7 @@ use super::world::{Machine, World, ask_tcp, ask_udp, check, here, object, put, s
 use crate::backend::Mode;
 use crate::proxier::Proxier;
 use isopod_proxy_core::input::Family;
-use isopod_testkit::netns::Answer;
+use isopod_testkit::netns::ProbeResult;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{self, setsockopt, sockopt};
 use serde_json::json;
@@ -67,9 +67,9 @@ pub(super) async fn a_process_of_the_node_on_the_same_port(world: World, proxier
     put(proxier, json!({}), "TCP", 8080, &[2]);
     assert_eq!(proxier.sync().await.unwrap(), []);
     assert_eq!(ask_tcp("10.43.0.80:80").server(), Some("pod2"));
-    for ask in [ask_tcp as fn(&str) -> Answer, ask_udp] {
-        assert_eq!(ask("10.43.0.80:81"), Answer::Refused);
-        assert_eq!(world.pods[0].within(|| ask("10.43.0.80:81")), Answer::Refused);
+    for ask in [ask_tcp as fn(&str) -> ProbeResult, ask_udp] {
+        assert_eq!(ask("10.43.0.80:81"), ProbeResult::Refused);
+        assert_eq!(world.pods[0].within(|| ask("10.43.0.80:81")), ProbeResult::Refused);
     }
     assert_eq!(world.outside.ask_tcp("192.0.2.1:80").server(), Some("node"));
     // A process that starts later can still bind the port.
@@ -175,7 +175,7 @@ fn an_endpoint_that_refuses_is_passed_over() {
     check(Mode::Userspace, Family::V4, async |world, proxier| {
         // The third pod serves neither port, and its ICMP errors are not rate limited.
         world.pods[1].run("sysctl -qw net.ipv4.icmp_ratelimit=0");
-        for (protocol, ask) in [("TCP", ask_tcp as fn(&str) -> Answer), ("UDP", ask_udp)] {
+        for (protocol, ask) in [("TCP", ask_tcp as fn(&str) -> ProbeResult), ("UDP", ask_udp)] {
             let port = if protocol == "TCP" { 9000 } else { 9001 };
             if protocol == "TCP" {
                 world.pods[0].serve_tcp("0.0.0.0:9000", "pod2");

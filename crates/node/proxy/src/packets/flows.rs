@@ -2,7 +2,7 @@
 
 use super::world::{World, ask_udp, endpoint, here, put, put_endpoints};
 use crate::proxier::Proxier;
-use isopod_testkit::netns::Answer;
+use isopod_testkit::netns::ProbeResult;
 use serde_json::json;
 use std::io::{self, ErrorKind};
 use std::net::UdpSocket;
@@ -48,8 +48,8 @@ pub(super) async fn udp_clients_move_when_their_endpoint_goes(world: World, prox
     proxier.sync().await.unwrap();
     for (client, to) in clients.iter().zip(WAYS) {
         assert_eq!(ask(client).unwrap_err().kind(), ErrorKind::ConnectionRefused, "{to}");
-        assert_eq!(ask_udp(to), Answer::Refused, "{to}");
-        assert_eq!(world.outside.ask_udp(to), Answer::Refused, "{to}");
+        assert_eq!(ask_udp(to), ProbeResult::Refused, "{to}");
+        assert_eq!(world.outside.ask_udp(to), ProbeResult::Refused, "{to}");
     }
 }
 

@@ -17,7 +17,7 @@ use flows::{
     udp_clients_stay_while_their_endpoint_drains,
 };
 use isopod_proxy_core::input::Family;
-use isopod_testkit::netns::Answer;
+use isopod_testkit::netns::ProbeResult;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use own_address::the_nodes_own_address;
@@ -86,16 +86,16 @@ async fn cluster_ip(world: World, proxier: &mut Proxier<'static>) {
     // A pod sees the client pod's own address; itself it sees as the gateway.
     for _ in 0..16 {
         match pod3.ask_tcp("10.43.0.80:80") {
-            Answer::From(server, client) if server == "pod2" => {
+            ProbeResult::From(server, client) if server == "pod2" => {
                 assert_eq!(client, world.seen("10.42.0.3"))
             }
-            Answer::From(_, client) => assert_eq!(client, ip("10.42.0.1")),
+            ProbeResult::From(_, client) => assert_eq!(client, ip("10.42.0.1")),
             other => panic!("{other:?}"),
         }
     }
     // A port that the Service lacks is rejected; an unallocated cluster IP is dropped.
-    assert_eq!(ask_tcp("10.43.0.80:81"), Answer::Refused);
-    assert_eq!(pod2.ask_tcp("10.43.0.80:81"), Answer::Refused);
+    assert_eq!(ask_tcp("10.43.0.80:81"), ProbeResult::Refused);
+    assert_eq!(pod2.ask_tcp("10.43.0.80:81"), ProbeResult::Refused);
     assert_eq!(ask_tcp("10.43.0.81:80").server(), None);
 
     put(proxier, json!({}), "TCP", 8080, &[3]);
@@ -104,9 +104,9 @@ async fn cluster_ip(world: World, proxier: &mut Proxier<'static>) {
 
     put(proxier, json!({}), "TCP", 8080, &[]);
     proxier.sync().await.unwrap();
-    assert_eq!(pod2.ask_tcp("10.43.0.80:80"), Answer::Refused);
-    assert_eq!(ask_tcp("10.43.0.80:80"), Answer::Refused);
-    assert_eq!(world.outside.ask_tcp("192.0.2.1:30080"), Answer::Refused);
+    assert_eq!(pod2.ask_tcp("10.43.0.80:80"), ProbeResult::Refused);
+    assert_eq!(ask_tcp("10.43.0.80:80"), ProbeResult::Refused);
+    assert_eq!(world.outside.ask_tcp("192.0.2.1:30080"), ProbeResult::Refused);
 
     put(proxier, json!({}), "TCP", 8080, &[2]);
     proxier.sync().await.unwrap();
@@ -127,10 +127,10 @@ async fn node_ports_and_external_addresses(world: World, proxier: &mut Proxier<'
         assert_eq!(World::servers(|| pod2.ask_tcp(to), 32), both, "{to}");
         assert_eq!(World::servers(|| ask_tcp(to), 32), both, "{to}");
         // Policy Cluster masquerades the source.
-        let Answer::From(_, client) = world.outside.ask_tcp(to) else { panic!("no answer") };
+        let ProbeResult::From(_, client) = world.outside.ask_tcp(to) else { panic!("no answer") };
         assert_eq!(client, ip("10.42.0.1"));
     }
-    assert_eq!(ask_tcp("127.0.0.1:30080"), Answer::Refused);
+    assert_eq!(ask_tcp("127.0.0.1:30080"), ProbeResult::Refused);
 
     let local = json!({"externalIPs": ["198.51.100.7"], "externalTrafficPolicy": "Local"});
     put(proxier, local.clone(), "TCP", 8080, &[2, 13]);
@@ -139,7 +139,7 @@ async fn node_ports_and_external_addresses(world: World, proxier: &mut Proxier<'
         for _ in 0..8 {
             assert_eq!(
                 world.outside.ask_tcp(to),
-                Answer::From("pod2".into(), world.seen("192.0.2.9")),
+                ProbeResult::From("pod2".into(), world.seen("192.0.2.9")),
                 "{to}"
             );
         }
@@ -147,8 +147,8 @@ async fn node_ports_and_external_addresses(world: World, proxier: &mut Proxier<'
     // No endpoint here: dropped, so that a load balancer goes elsewhere.
     put(proxier, local, "TCP", 8080, &[13]);
     proxier.sync().await.unwrap();
-    assert_eq!(world.outside.ask_tcp("192.0.2.1:30080"), Answer::Nothing);
-    assert_eq!(world.outside.ask_tcp("198.51.100.7:80"), Answer::Nothing);
+    assert_eq!(world.outside.ask_tcp("192.0.2.1:30080"), ProbeResult::Nothing);
+    assert_eq!(world.outside.ask_tcp("198.51.100.7:80"), ProbeResult::Nothing);
 }
 
 async fn load_balancer_source_ranges(world: World, proxier: &mut Proxier<'static>) {
@@ -170,7 +170,7 @@ async fn load_balancer_source_ranges(world: World, proxier: &mut Proxier<'static
     assert_eq!(world.outside.ask_tcp("198.51.100.8:80").server(), Some("pod2"));
     proxier.set_service("ns/web", Some(&service(json!(["203.0.113.0/24"]))), &slices);
     proxier.sync().await.unwrap();
-    assert_eq!(world.outside.ask_tcp("198.51.100.8:80"), Answer::Nothing);
+    assert_eq!(world.outside.ask_tcp("198.51.100.8:80"), ProbeResult::Nothing);
     assert_eq!(world.outside.ask_tcp("10.43.0.80:80").server(), Some("pod2"));
 }
 
@@ -187,7 +187,7 @@ async fn endpoints_that_drain_are_the_last_resort(world: World, proxier: &mut Pr
         proxier.sync().await.unwrap();
         assert_eq!(World::servers(|| world.pods[0].ask_tcp("10.43.0.80:80"), 16), set(&[wanted]));
     }
-    assert_eq!(ask_tcp("10.43.0.80:80"), Answer::Refused);
+    assert_eq!(ask_tcp("10.43.0.80:80"), ProbeResult::Refused);
 }
 
 async fn internal_traffic_policy_local(world: World, proxier: &mut Proxier<'static>) {
@@ -198,8 +198,8 @@ async fn internal_traffic_policy_local(world: World, proxier: &mut Proxier<'stat
     // Others have endpoints, this node has none.
     put(proxier, local, "TCP", 8080, &[13]);
     proxier.sync().await.unwrap();
-    assert_eq!(world.pods[1].ask_tcp("10.43.0.80:80"), Answer::Nothing);
-    assert_eq!(ask_tcp("10.43.0.80:80"), Answer::Nothing);
+    assert_eq!(world.pods[1].ask_tcp("10.43.0.80:80"), ProbeResult::Nothing);
+    assert_eq!(ask_tcp("10.43.0.80:80"), ProbeResult::Nothing);
 }
 
 async fn session_affinity(world: World, proxier: &mut Proxier<'static>) {
@@ -232,12 +232,12 @@ async fn an_endpoint_on_the_node_itself(world: World, proxier: &mut Proxier<'sta
     Machine::current().serve_udp("10.42.0.1:5300", "node");
     Machine::current().serve_tcp("10.42.0.1:5300", "node");
     run("ip route add 10.43.0.0/16 dev pod2 src 10.42.0.1");
-    for (protocol, ask) in [("UDP", ask_udp as fn(&str) -> Answer), ("TCP", ask_tcp)] {
+    for (protocol, ask) in [("UDP", ask_udp as fn(&str) -> ProbeResult), ("TCP", ask_tcp)] {
         put(proxier, json!({}), protocol, 5300, &[1]);
         proxier.sync().await.unwrap();
         assert_eq!(ask("10.43.0.80:80").server(), Some("node"), "{protocol}");
         let from_pod = world.pods[0].within(|| ask("10.43.0.80:80"));
-        assert_eq!(from_pod, Answer::From("node".into(), world.seen("10.42.0.2")), "{protocol}");
+        assert_eq!(from_pod, ProbeResult::From("node".into(), world.seen("10.42.0.2")), "{protocol}");
     }
 }
 
@@ -245,7 +245,7 @@ async fn an_endpoint_on_the_node_itself(world: World, proxier: &mut Proxier<'sta
 async fn an_external_address_of_another_machine(world: World, proxier: &mut Proxier<'static>) {
     world.outside.run("ip route add 10.42.0.0/16 via 192.0.2.1");
     world.outside.serve_tcp("192.0.2.9:81", "outside");
-    for (protocol, port, ask) in [("TCP", 8080, ask_tcp as fn(&str) -> Answer), ("UDP", 5353, ask_udp)] {
+    for (protocol, port, ask) in [("TCP", 8080, ask_tcp as fn(&str) -> ProbeResult), ("UDP", 5353, ask_udp)] {
         put(proxier, json!({"externalIPs": ["192.0.2.9"]}), protocol, port, &[2]);
         proxier.sync().await.unwrap();
         for from in [&Machine::current(), &world.pods[1]] {
@@ -273,7 +273,7 @@ async fn addresses_that_no_machine_can_have(world: World, proxier: &mut Proxier<
     put(proxier, json!({}), "TCP", 8080, &[2]);
     assert_eq!(proxier.sync().await.unwrap(), []);
     assert_eq!(world.pods[0].ask_tcp("10.43.0.80:80").server(), Some("pod2"));
-    assert_eq!(ask_tcp("10.43.0.81:80"), Answer::Refused);
+    assert_eq!(ask_tcp("10.43.0.81:80"), ProbeResult::Refused);
 }
 
 async fn a_node_that_gets_another_address(world: World, proxier: &mut Proxier<'static>) {
@@ -285,7 +285,7 @@ async fn a_node_that_gets_another_address(world: World, proxier: &mut Proxier<'s
     put(proxier, json!({}), "TCP", 8080, &[2]);
     proxier.sync().await.unwrap();
     assert_eq!(world.outside.ask_tcp("192.0.2.2:30080").server(), Some("pod2"));
-    assert_eq!(world.outside.ask_tcp("192.0.2.1:30080"), Answer::Refused);
+    assert_eq!(world.outside.ask_tcp("192.0.2.1:30080"), ProbeResult::Refused);
 }
 
 async fn what_vanishes_is_made_again(world: World, proxier: &mut Proxier<'static>) {

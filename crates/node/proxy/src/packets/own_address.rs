@@ -3,7 +3,7 @@
 use super::world::{Machine, World, ask_tcp, here, object};
 use crate::backend::Mode;
 use crate::proxier::Proxier;
-use isopod_testkit::netns::Answer;
+use isopod_testkit::netns::ProbeResult;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use serde_json::json;
@@ -11,7 +11,7 @@ use std::net::TcpListener;
 use std::sync::Arc;
 
 /// Connects to an address from some client.
-type Probe<'a> = &'a dyn Fn(&str) -> Answer;
+type Probe<'a> = &'a dyn Fn(&str) -> ProbeResult;
 
 /// A Service with the load balancer's address 192.0.2.1 and the ports 80, 22 and 2222, all served by port 8080 of pods.
 fn put(proxier: &mut Proxier<'_>, sources: &[&str], pods: &[u8]) {
@@ -60,12 +60,12 @@ pub(super) async fn the_nodes_own_address(world: World, proxier: &mut Proxier<'s
     // Neither source ranges nor missing endpoints block the node's own port.
     put(proxier, &["203.0.113.0/24"], &[2]);
     proxier.sync().await.unwrap();
-    assert_eq!(world.outside.ask_tcp("192.0.2.1:80"), Answer::Nothing);
+    assert_eq!(world.outside.ask_tcp("192.0.2.1:80"), ProbeResult::Nothing);
     assert_eq!(world.outside.ask_tcp("192.0.2.1:22").server(), Some("node"));
     put(proxier, &[], &[]);
     proxier.sync().await.unwrap();
     for (who, ask) in asks {
-        assert_eq!(ask("192.0.2.1:80"), Answer::Refused, "{who}");
+        assert_eq!(ask("192.0.2.1:80"), ProbeResult::Refused, "{who}");
         assert_eq!(ask("192.0.2.1:22").server(), Some("node"), "{who}");
     }
 

@@ -6,7 +6,7 @@ use crate::convert::NodeInfo;
 use crate::health::Health;
 use crate::proxier::Proxier;
 use isopod_proxy_core::input::Family;
-use isopod_testkit::netns::{self, Answer, Netns, isolated};
+use isopod_testkit::netns::{self, Netns, ProbeResult, isolated};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use serde::de::DeserializeOwned;
@@ -74,11 +74,11 @@ pub(super) fn run(line: &str) -> String {
     netns::run(&here(line))
 }
 
-pub(super) fn ask_tcp(to: &str) -> Answer {
+pub(super) fn ask_tcp(to: &str) -> ProbeResult {
     netns::ask_tcp(&here(to))
 }
 
-pub(super) fn ask_udp(to: &str) -> Answer {
+pub(super) fn ask_udp(to: &str) -> ProbeResult {
     netns::ask_udp(&here(to))
 }
 
@@ -120,11 +120,11 @@ impl Machine {
         self.0.serve_udp(here(at).parse().unwrap(), name);
     }
 
-    pub(super) fn ask_tcp(&self, to: &str) -> Answer {
+    pub(super) fn ask_tcp(&self, to: &str) -> ProbeResult {
         self.0.ask_tcp(here(to))
     }
 
-    pub(super) fn ask_udp(&self, to: &str) -> Answer {
+    pub(super) fn ask_udp(&self, to: &str) -> ProbeResult {
         self.0.ask_udp(here(to))
     }
 
@@ -175,7 +175,7 @@ impl World {
     }
 
     /// The servers that `count` requests from the calling thread's namespace reach.
-    pub(super) fn servers(ask: impl Fn() -> Answer, count: usize) -> BTreeSet<String> {
+    pub(super) fn servers(ask: impl Fn() -> ProbeResult, count: usize) -> BTreeSet<String> {
         (0..count).map(|_| ask().server().unwrap_or("nobody").to_owned()).collect()
     }
 

@@ -19,7 +19,7 @@ use super::{MESSAGE_BYTES_MAX, decode};
 use crate::v1::*;
 use crate::{Error, ImageService, RuntimeService};
 
-type Answer = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
+type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
 type Items<T> = Pin<Box<dyn Stream<Item = Result<T, tonic::Status>> + Send>>;
 /// Handles one call, given its encoded request.
 type Method<T> = Box<dyn FnOnce(Vec<u8>) -> BoxFuture<'static, Result<T, Error>> + Send>;
@@ -90,7 +90,7 @@ impl<I: ?Sized> NamedService for ImageServer<I> {
     const NAME: &'static str = "runtime.v1.ImageService";
 }
 
-fn unary<Q, A, Fut>(request: Request<Body>, call: impl FnOnce(Q) -> Fut + Send + 'static) -> Answer
+fn unary<Q, A, Fut>(request: Request<Body>, call: impl FnOnce(Q) -> Fut + Send + 'static) -> ResponseFuture
 where
     Q: prost::Message + Default + 'static,
     A: prost::Message,
@@ -103,7 +103,10 @@ where
     answer_once(request, Box::new(|message| Box::pin(method(message))))
 }
 
-fn streaming<Q, A, Fut>(request: Request<Body>, call: impl FnOnce(Q) -> Fut + Send + 'static) -> Answer
+fn streaming<Q, A, Fut>(
+    request: Request<Body>,
+    call: impl FnOnce(Q) -> Fut + Send + 'static,
+) -> ResponseFuture
 where
     Q: prost::Message + Default + 'static,
     A: prost::Message + 'static,
@@ -116,7 +119,7 @@ where
     answer_often(request, Box::new(|message| Box::pin(method(message))))
 }
 
-fn answer_once(request: Request<Body>, method: Method<Vec<u8>>) -> Answer {
+fn answer_once(request: Request<Body>, method: Method<Vec<u8>>) -> ResponseFuture {
     Box::pin(async move {
         let mut grpc = tonic::server::Grpc::new(Bytes)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
@@ -125,7 +128,7 @@ fn answer_once(request: Request<Body>, method: Method<Vec<u8>>) -> Answer {
     })
 }
 
-fn answer_often<S>(request: Request<Body>, method: Method<S>) -> Answer
+fn answer_often<S>(request: Request<Body>, method: Method<S>) -> ResponseFuture
 where
     S: Stream<Item = Result<Vec<u8>, tonic::Status>> + Send + 'static,
 {
@@ -152,7 +155,7 @@ impl<T: 'static> tower::Service<tonic::Request<Vec<u8>>> for Called<T> {
     }
 }
 
-fn unknown_call() -> Answer {
+fn unknown_call() -> ResponseFuture {
     Box::pin(async { Ok(tonic::Status::unimplemented("no such call").into_http()) })
 }
 
@@ -169,7 +172,7 @@ fn chunks<T: Send + 'static, A: Send + 'static>(items: Vec<T>, wrap: fn(Vec<T>) 
 
 macro_rules! server_runtime {
     ($($method:ident, $name:literal, $request:ident, $response:ident;)*) => {
-        fn runtime_call<R: RuntimeService + ?Sized>(runtime: Arc<R>, request: Request<Body>) -> Answer {
+        fn runtime_call<R: RuntimeService + ?Sized>(runtime: Arc<R>, request: Request<Body>) -> ResponseFuture {
             let call = request.uri().path().rsplit('/').next().unwrap_or_default().to_owned();
             match call.as_str() {
                 $($name => unary(request, |message: $request| async move { runtime.$method(message).await }),)*
@@ -181,7 +184,7 @@ macro_rules! server_runtime {
 
 macro_rules! server_image {
     ($($method:ident, $name:literal, $request:ident, $response:ident;)*) => {
-        fn image_call<I: ImageService + ?Sized>(images: Arc<I>, request: Request<Body>) -> Answer {
+        fn image_call<I: ImageService + ?Sized>(images: Arc<I>, request: Request<Body>) -> ResponseFuture {
             let call = request.uri().path().rsplit('/').next().unwrap_or_default().to_owned();
             match call.as_str() {
                 $($name => unary(request, |message: $request| async move { images.$method(message).await }),)*
@@ -194,7 +197,7 @@ macro_rules! server_image {
 runtime_calls!(server_runtime);
 image_calls!(server_image);
 
-fn runtime_streaming<R: RuntimeService + ?Sized>(runtime: Arc<R>, request: Request<Body>) -> Answer {
+fn runtime_streaming<R: RuntimeService + ?Sized>(runtime: Arc<R>, request: Request<Body>) -> ResponseFuture {
     match request.uri().path().rsplit('/').next().unwrap_or_default() {
         "GetContainerEvents" => streaming(request, |message: GetEventsRequest| async move {
             let events = runtime.get_container_events(message).await?;
@@ -228,7 +231,7 @@ fn runtime_streaming<R: RuntimeService + ?Sized>(runtime: Arc<R>, request: Reque
     }
 }
 
-fn image_streaming<I: ImageService + ?Sized>(images: Arc<I>, request: Request<Body>) -> Answer {
+fn image_streaming<I: ImageService + ?Sized>(images: Arc<I>, request: Request<Body>) -> ResponseFuture {
     match request.uri().path().rsplit('/').next().unwrap_or_default() {
         "StreamImages" => streaming(request, |message: StreamImagesRequest| async move {
             let list = images.list_images(ListImagesRequest { filter: message.filter }).await?;
@@ -241,13 +244,13 @@ fn image_streaming<I: ImageService + ?Sized>(images: Arc<I>, request: Request<Bo
 impl<R: RuntimeService + ?Sized> tower::Service<Request<Body>> for RuntimeServer<R> {
     type Response = Response<Body>;
     type Error = Infallible;
-    type Future = Answer;
+    type Future = ResponseFuture;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: Request<Body>) -> Answer {
+    fn call(&mut self, request: Request<Body>) -> ResponseFuture {
         runtime_call(self.0.clone(), request)
     }
 }
@@ -255,13 +258,13 @@ impl<R: RuntimeService + ?Sized> tower::Service<Request<Body>> for RuntimeServer
 impl<I: ImageService + ?Sized> tower::Service<Request<Body>> for ImageServer<I> {
     type Response = Response<Body>;
     type Error = Infallible;
-    type Future = Answer;
+    type Future = ResponseFuture;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: Request<Body>) -> Answer {
+    fn call(&mut self, request: Request<Body>) -> ResponseFuture {
         image_call(self.0.clone(), request)
     }
 }

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use isopod_api::identity::UserInfo;
-use isopod_apiserver_core::admission::policy::Answers;
-use isopod_cel::{Asked, Check, Decision as Answer};
+use isopod_apiserver_core::admission::policy::AuthorizationDecisions;
+use isopod_cel::{Check, CheckTarget, Decision as CelDecision};
 
 use crate::expressions;
 use crate::layers::{Attributes, Authorizer, Decision, Layers};
@@ -13,13 +13,13 @@ use crate::layers::{Attributes, Authorizer, Decision, Layers};
 pub(in crate::admission) struct AuthzChecks<'a> {
     layers: &'a Layers,
     user: &'a UserInfo,
-    answers: Answers,
+    answers: AuthorizationDecisions,
 }
 
 impl<'a> AuthzChecks<'a> {
     /// Starts with no cached decisions.
     pub(in crate::admission) fn new(layers: &'a Layers, user: &'a UserInfo) -> AuthzChecks<'a> {
-        AuthzChecks { layers, user, answers: Answers::default() }
+        AuthzChecks { layers, user, answers: AuthorizationDecisions::default() }
     }
 
     /// Layers that contain only the authorizers.
@@ -30,7 +30,7 @@ impl<'a> AuthzChecks<'a> {
     /// Repeats an evaluation until all authorization checks that it needs are resolved.
     pub(in crate::admission) async fn settle<T>(
         &mut self,
-        mut evaluate: impl FnMut(&Answers) -> Result<T, Box<Check>> + Send,
+        mut evaluate: impl FnMut(&AuthorizationDecisions) -> Result<T, Box<Check>> + Send,
     ) -> T {
         loop {
             let check = match expressions::evaluate(|| evaluate(&self.answers)) {
@@ -42,16 +42,16 @@ impl<'a> AuthzChecks<'a> {
         }
     }
 
-    async fn ask(&self, check: &Check) -> Answer {
+    async fn ask(&self, check: &Check) -> CelDecision {
         let account = check
             .service_account
             .as_ref()
             .map(|(namespace, name)| UserInfo::service_account(namespace, name, ""));
         let attributes = match check.what.clone() {
-            Asked::Path(path) => {
+            CheckTarget::Path(path) => {
                 Attributes { path, verb: check.verb.as_str().into(), ..Attributes::default() }
             }
-            Asked::Resource {
+            CheckTarget::Resource {
                 group,
                 resource,
                 subresource,
@@ -74,9 +74,9 @@ impl<'a> AuthzChecks<'a> {
             },
         };
         match self.layers.authorize(account.as_ref().unwrap_or(self.user), &attributes).await {
-            Decision::Allow(reason) => Answer { allowed: true, reason, error: None },
+            Decision::Allow(reason) => CelDecision { allowed: true, reason, error: None },
             Decision::Deny(reason) | Decision::NoOpinion(reason) => {
-                Answer { allowed: false, reason, error: None }
+                CelDecision { allowed: false, reason, error: None }
             }
         }
     }

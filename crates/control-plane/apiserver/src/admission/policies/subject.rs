@@ -2,9 +2,9 @@
 
 use isopod_api::Value;
 use isopod_api::status::Status;
-use isopod_apiserver_core::admission::policy::{Answers, Seen};
+use isopod_apiserver_core::admission::policy::{AuthorizationDecisions, PolicyInput};
 use isopod_apiserver_core::admission::{Target, review};
-use isopod_cel::Asked;
+use isopod_cel::CheckTarget;
 
 use crate::layers::{AdmissionRequest, Objects};
 
@@ -21,7 +21,7 @@ pub(in crate::admission) struct Subject {
 /// A request in each version that has been needed so far.
 pub(in crate::admission) struct Subjects<'a> {
     shown: Vec<(Target<'a>, Subject)>,
-    resource: Asked,
+    resource: CheckTarget,
     namespace: Option<Value>,
 }
 
@@ -29,7 +29,7 @@ impl<'a> Subjects<'a> {
     /// Starts with no versions.
     pub(in crate::admission) fn new(request: &AdmissionRequest<'a>) -> Subjects<'a> {
         let text = str::to_owned;
-        let resource = Asked::Resource {
+        let resource = CheckTarget::Resource {
             group: text(request.asked.group),
             resource: text(request.asked.resource),
             subresource: text(request.subresource),
@@ -75,11 +75,11 @@ impl<'a> Subjects<'a> {
         &'s self,
         target: &Target<'_>,
         params: &'s Value,
-        answers: &'s Answers,
-    ) -> Seen<'s> {
+        answers: &'s AuthorizationDecisions,
+    ) -> PolicyInput<'s> {
         let subject = self.shown.iter().find(|(known, _)| known == target).map(|(_, subject)| subject);
         let part = |part: fn(&Subject) -> &Value| subject.map_or(&Value::Null, part);
-        Seen {
+        PolicyInput {
             object: part(|subject| &subject.object),
             old: part(|subject| &subject.old),
             request: part(|subject| &subject.request),

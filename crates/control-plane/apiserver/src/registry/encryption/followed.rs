@@ -134,7 +134,6 @@ mod tests {
     use isopod_testkit::kms::KmsPlugin;
 
     use super::*;
-    use crate::body::BoxError;
     use crate::reload::LOOK;
 
     fn text(provider: &str) -> String {
