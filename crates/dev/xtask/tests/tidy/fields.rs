@@ -25,8 +25,8 @@ const ALLOWED: &[(&str, &str)] = &[
     ),
     (
         "JWT, JWK, OIDC discovery",
-        "alg aud crit crv e email_verified exp iat isopod iss issuer jti jwks_uri keys kid kty n nbf node pod \
-         serviceaccount sub use x y",
+        "alg aud email_verified exp iat isopod iss issuer jti jwks_uri kid nbf node pod \
+         serviceaccount sub use",
     ),
     (
         "kubeconfig and component configuration",
