@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::core::v1::{Container, Service};
 
 /// Expands `$(NAME)` with `lookup`. `$$` is a literal `$`, and unknown references are left unchanged.
 #[must_use]
@@ -49,6 +49,16 @@ pub fn missing(text: &str, lookup: impl Fn(&str) -> Option<String>) -> Vec<Strin
         found
     });
     names.into_inner()
+}
+
+/// Expands the command of an exec probe. As upstream, it sees only `env`, whose `valueFrom` entries count as empty.
+#[must_use]
+pub fn expand_probe_command(command: &[String], container: &Container) -> Vec<String> {
+    let lookup = |name: &str| {
+        let variable = container.env.iter().flatten().rfind(|variable| variable.name == name)?;
+        Some(variable.value.clone().unwrap_or_default())
+    };
+    command.iter().map(|word| expand(word, lookup)).collect()
 }
 
 /// An environment under construction.
@@ -135,6 +145,16 @@ fn variable(name: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn probe_commands_see_literal_variables() {
+        let container: Container = isopod_api::object::typed(&isopod_api::json!({"name": "c", "env": [
+            {"name": "PORT", "value": "80"}, {"name": "PORT", "value": "8080"},
+            {"name": "IP", "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}}]}))
+        .unwrap();
+        let command = ["check", "$(IP):$(PORT)", "$$(PORT)", "$(hostname)"].map(str::to_owned);
+        assert_eq!(expand_probe_command(&command, &container), ["check", ":8080", "$(PORT)", "$(hostname)"]);
+    }
 
     #[test]
     fn expansion() {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use isopod_cri::{Code, v1};
+use isopod_kubelet_core::env::expand_probe_command;
 use isopod_kubelet_core::probe::{Kind, Machine, Outcome};
 use isopod_kubelet_core::spec::{self, Role};
 use isopod_kubelet_core::{Memory, Observed, plan};
@@ -181,7 +182,8 @@ impl ProbeTask {
         let seconds = self.probe.timeout_seconds.filter(|s| *s > 0).unwrap_or(1);
         let limit = Duration::from_secs(u64::from(seconds.unsigned_abs()));
         if let Some(e) = &self.probe.exec {
-            return self.exec(e.command.clone().unwrap_or_default(), limit).await;
+            let command = expand_probe_command(e.command.as_deref().unwrap_or_default(), &self.container);
+            return self.exec(command, limit).await;
         }
         if let Some(h) = &self.probe.http_get {
             return self.http(h, limit).await;
