@@ -37,13 +37,13 @@ pub fn expand(text: &str, lookup: impl Fn(&str) -> Option<String>) -> String {
     out
 }
 
-/// Names that a `$(NAME)` in `text` refers to and that `lookup` does not know.
+/// The variables that `text` refers to and that are unset or empty.
 #[must_use]
 pub fn missing(text: &str, lookup: impl Fn(&str) -> Option<String>) -> Vec<String> {
     let names = std::cell::RefCell::new(Vec::new());
     let _ = expand(text, |name| {
         let found = lookup(name);
-        if found.is_none() {
+        if found.as_deref().is_none_or(str::is_empty) {
             names.borrow_mut().push(name.to_owned());
         }
         found
@@ -176,7 +176,7 @@ mod tests {
         ] {
             assert_eq!(expand(input, vars), want, "{input}");
         }
-        assert_eq!(missing("$(A)/$(B)", vars), ["B"]);
+        assert_eq!(missing("$(A)/$(B)/$(EMPTY)", vars), ["B", "EMPTY"]);
     }
 
     #[test]
