@@ -89,13 +89,23 @@ impl Limits {
 #[must_use]
 pub fn pod_limits(pod: &Pod) -> Limits {
     let (requests, limits) = (resources::pod_requests(pod), resources::pod_limits(pod));
-    let cpu_limit = limits.get("cpu").copied().unwrap_or(0);
+    let limit = |name| limits.get(name).copied().filter(|_| !has_unlimited_init(pod, name)).unwrap_or(0);
+    let cpu_limit = limit("cpu");
     let request = requests.get("cpu").copied().unwrap_or(0);
     Limits {
         shares: shares(if request == 0 { cpu_limit } else { request }),
         quota_us: quota_us(cpu_limit),
-        memory_bytes: limits.get("memory").copied().unwrap_or(0),
+        memory_bytes: limit("memory"),
     }
+}
+
+/// Whether an init container may use any amount of a resource, so that the pod's cgroup must not limit it.
+/// A pod-level limit applies to it, and so, as upstream, does that of a sidecar that starts before it.
+fn has_unlimited_init(pod: &Pod, resource: &str) -> bool {
+    let is_set = |limits: &resources::Amounts| limits.get(resource).is_some_and(|limit| *limit > 0);
+    let pod_level = resources::amounts(spec::of(pod).resources.as_ref().and_then(|r| r.limits.as_ref()));
+    let mut before_sidecars = spec::init(pod).iter().take_while(|c| !spec::is_sidecar(c));
+    !is_set(&pod_level) && before_sidecars.any(|c| !is_set(&resources::limits(c)))
 }
 
 /// Limits of a container's cgroup.
@@ -193,6 +203,22 @@ mod tests {
             (50, 0, 0, 0)
         );
         assert_eq!(qos_parent("BestEffort"), "/kubepods/besteffort");
+    }
+
+    #[test]
+    fn an_init_container_without_a_limit_is_not_capped_by_the_others() {
+        use isopod_api::{Value, json};
+        let limits = |init: Value, pod_level: Value| {
+            let main = json!({"name": "main", "resources": {"limits": {"cpu": "1", "memory": "100"}}});
+            let spec = json!({"initContainers": init, "containers": [main], "resources": pod_level});
+            let limits = pod_limits(&isopod_api::object::typed(&json!({"spec": spec})).unwrap());
+            (limits.quota_us, limits.memory_bytes)
+        };
+        assert_eq!(limits(json!([{"name": "init"}]), Value::Null), (-1, 0));
+        let memory = json!({"limits": {"memory": "300"}});
+        assert_eq!(limits(json!([{"name": "init", "resources": memory.clone()}]), Value::Null), (-1, 300));
+        assert_eq!(limits(json!([{"name": "init"}]), memory), (-1, 300));
+        assert_eq!(limits(json!([]), Value::Null), (100_000, 100));
     }
 
     #[test]
