@@ -155,6 +155,7 @@ async fn users_terminals_and_one_process_namespace() {
     node.start(&id).await;
     let run = async |script: &str| exec(&node.runtime, &id, script).await;
     assert_eq!(run("id -u; id -g; id -G; echo x > /dev/stdout").await, "1000\n2000\n2000 3000\nx\n");
+    assert_eq!(run("echo $(busybox grep Groups: /proc/self/status)").await, "Groups: 2000 3000\n");
     assert_eq!(run("cat /proc/1/comm; ls /proc/1/root/ 2>&1 | busybox grep -c denied").await, "pause\n1\n");
     let sysctls = "cat /proc/sys/kernel/shm_rmid_forced /proc/sys/net/ipv4/ip_local_port_range";
     assert_eq!(run(sysctls).await, "1\n2000\t3000\n");

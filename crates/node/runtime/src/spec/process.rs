@@ -79,12 +79,11 @@ fn environment(input: &Input<'_>) -> Vec<String> {
     env.into_iter().map(|(name, value)| format!("{name}={value}")).collect()
 }
 
-/// The groups asked for, and with policy Merge those that the image lists the user in.
+/// The primary group, the requested groups and, with policy Merge, the user's groups in the image.
 fn groups(input: &Input<'_>, security: &LinuxContainerSecurityContext) -> Result<Vec<u32>, Error> {
-    let mut groups: Vec<u32> = Vec::new();
+    let mut groups = vec![input.user.gid];
     let strict = security.supplemental_groups_policy == SupplementalGroupsPolicy::Strict as i32;
     if !strict {
-        groups.push(input.user.gid);
         groups.extend(&input.user.groups);
     }
     for group in &security.supplemental_groups {
