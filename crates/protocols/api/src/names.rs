@@ -86,6 +86,23 @@ pub fn is_dns1123_subdomain(value: &str) -> Vec<String> {
     errors
 }
 
+/// RFC 1123 subdomain whose labels may start with or contain `_`: DNS search paths.
+pub fn is_dns1123_subdomain_with_underscore(value: &str) -> Vec<String> {
+    const LABEL_FMT: &str = "_?[a-z0-9]([-_a-z0-9]*[a-z0-9])?";
+    let mut errors = Vec::new();
+    if value.len() > DNS1123_SUBDOMAIN_MAX {
+        errors.push(max_len_error(DNS1123_SUBDOMAIN_MAX));
+    }
+    if !value.split('.').all(|label| dns_label(&label.strip_prefix('_').unwrap_or(label).replace('_', "-"))) {
+        errors.push(regex_error(
+            "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '_', '-' or '.', and must start and end with an alphanumeric character",
+            &format!("{LABEL_FMT}(\\.{LABEL_FMT})*"),
+            &["example.com"],
+        ));
+    }
+    errors
+}
+
 /// RFC 1123 subdomain with a leading `*.`.
 pub fn is_wildcard_dns1123_subdomain(value: &str) -> Vec<String> {
     let mut errors = Vec::new();
@@ -291,6 +308,9 @@ mod tests {
     fn right_and_wrong() {
         type Rule = fn(&str) -> Vec<String>;
         let table: &[(Rule, &str, bool)] = &[
+            (is_dns1123_subdomain_with_underscore, "_sip._tcp.abc_d.example.com", true),
+            (is_dns1123_subdomain_with_underscore, "__sip.example.com", false),
+            (is_dns1123_subdomain_with_underscore, "sip_.example.com", false),
             (is_dns1123_label, "a-b1", true),
             (is_dns1123_label, "-a", false),
             (is_dns1123_label, "a.b", false),

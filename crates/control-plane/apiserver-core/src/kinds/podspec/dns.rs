@@ -47,9 +47,9 @@ pub(super) fn policy_and_config(spec: &Cursor<'_>) {
     }
     for search in searches.items() {
         // Underscores, a lone dot and a trailing dot are fine in a search path.
-        let domain = search.str().strip_suffix('.').unwrap_or(search.str()).replace('_', "-");
+        let domain = search.str().strip_suffix('.').unwrap_or(search.str());
         if search.str() != "." {
-            names::is_dns1123_subdomain(domain.trim_matches('-')).into_iter().for_each(|m| search.invalid(m));
+            names::is_dns1123_subdomain_with_underscore(domain).into_iter().for_each(|m| search.invalid(m));
         }
     }
     for option in config.field("options").items() {
