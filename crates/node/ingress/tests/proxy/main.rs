@@ -411,7 +411,7 @@ async fn answers_that_a_client_leaves_unread_keep_their_places() {
         unread.push(answer);
     }
     let answer = get(&proxy, "/").await;
-    assert!(answer.starts_with("HTTP/1.1 503") && answer.ends_with("under way\n"), "{answer}");
+    assert!(answer.starts_with("HTTP/1.1 503") && answer.ends_with("in flight\n"), "{answer}");
     assert_eq!(other.ask().await.status(), 200, "another client has its own share");
     drop(unread);
     serves_again(&proxy).await;
