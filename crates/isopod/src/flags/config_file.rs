@@ -39,7 +39,12 @@ fn parse_merged(values: &FlagValues) -> Result<ParsedFlags<ServerArgs>> {
     // clap would name only the missing flag, which has no line in the file.
     let paired = values.0.contains_key("server") == values.0.contains_key("token");
     ensure!(paired, "--server and --token must be specified together");
-    ParsedFlags::parse(values.arguments())
+    let mut merged = ParsedFlags::<ServerArgs>::parse(values.arguments())?;
+    // A list item in the file is one path, even if it contains a comma.
+    if let Some(paths) = values.0.get("cni-bin-dir") {
+        merged.args.node.cni_bin_dir = paths.iter().map(PathBuf::from).collect();
+    }
+    Ok(merged)
 }
 
 /// The values in a file. A key with null or an empty list is unset.
@@ -92,13 +97,17 @@ impl<'de> Visitor<'de> for FileSeed<'_> {
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<FlagValues, A::Error> {
         let mut values = FlagValues::default();
         while let Some(flag) = entries.next_key_seed(KeySeed(self.0))? {
-            let items = if has_type::<CommaSeparated>(flag) {
+            let mut items: Vec<OsString> = if has_type::<CommaSeparated>(flag) {
                 entries.next_value::<StringOrList>()?.0.into_iter().collect()
             } else if matches!(flag.get_action(), ArgAction::Append) {
                 entries.next_value_seed(ListSeed(flag))?
             } else {
                 entries.next_value_seed(OptionSeed(flag))?.into_iter().collect()
             };
+            // An empty path is unset, except for the data and run directories, which must not fall back to the default.
+            if has_type::<PathBuf>(flag) && !flag.is_global_set() {
+                items.retain(|path| !path.is_empty());
+            }
             if !items.is_empty() {
                 values.0.insert(flag.get_long().unwrap_or_default().to_owned(), items);
             }

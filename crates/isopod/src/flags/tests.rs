@@ -192,3 +192,13 @@ fn an_invalid_setting_is_reported_with_its_line_and_key() {
     let overridden = with_file("node-name: n", &["--node-name=A_b"]).and_then(Config::load);
     assert!(overridden.expect_err("invalid").to_string().starts_with("--node-name \"A_b\": "));
 }
+
+#[test]
+fn an_empty_path_is_unset_and_a_listed_path_is_not_split() -> Result<()> {
+    let flags = with_file("etcd-cafile: ''\ncni-bin-dir: ['', '/opt/a,b']", &[])?.args;
+    assert_eq!(flags.etcd_cafile, None);
+    assert_eq!(flags.node.cni_bin_dir, [Path::new("/opt/a,b")]);
+    let flags = with_file("cni-bin-dir: [/opt/c]", &["--cni-bin-dir=/opt/a,/opt/b"])?.args;
+    assert_eq!(flags.node.cni_bin_dir, [Path::new("/opt/a"), Path::new("/opt/b")]);
+    Ok(())
+}
