@@ -122,7 +122,7 @@ impl Authority {
     /// the usages are exactly those given. Returns the certificate in PEM.
     ///
     /// # Errors
-    /// The CSR cannot be parsed or its signature is invalid.
+    /// The CSR cannot be parsed, its subject is ambiguous, or its signature is invalid.
     pub fn sign_request(
         &self,
         request_pem: &str,
@@ -130,7 +130,8 @@ impl Authority {
         life: Duration,
         now: Timestamp,
     ) -> Result<String, Error> {
-        let mut request = CertificateSigningRequestParams::from_pem(request_pem)
+        let (der, _) = crate::request::parse(request_pem.as_bytes())?;
+        let mut request = CertificateSigningRequestParams::from_der(&der.into())
             .map_err(|error| Error::Request(error.to_string()))?;
         let params = &mut request.params;
         params.is_ca = IsCa::NoCa;

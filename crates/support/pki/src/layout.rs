@@ -401,5 +401,29 @@ mod tests {
         assert!(certificate.subject().to_string().contains("system:node:node-2"));
         let usage = certificate.extended_key_usage().expect("extension").expect("present").value;
         assert!(usage.server_auth && !usage.client_auth);
+
+        // What is signed is what `requested_names` reports, whatever else the request contains.
+        let sign =
+            |request: &str| pki.serving_ca.sign_request(request, &usages, Duration::from_secs(3600), now());
+        let request_for = |more: Option<(rcgen::DnType, rcgen::DnValue)>, name: &str| {
+            let mut params = rcgen::CertificateParams::default();
+            params.distinguished_name.push(rcgen::DnType::CommonName, name);
+            if let Some((kind, value)) = more {
+                params.distinguished_name.push(kind, value);
+            }
+            params.serialize_request(&rcgen::KeyPair::generate().unwrap()).unwrap().pem().unwrap()
+        };
+        let second_name = (rcgen::DnType::CustomDnType(vec![2, 5, 4, 3]), "admin".into());
+        let utf16 = rcgen::DnValue::BmpString("system:masters".try_into().unwrap());
+        for more in [second_name, (rcgen::DnType::OrganizationName, utf16)] {
+            let request = request_for(Some(more), "node");
+            assert!(crate::request::requested_names(request.as_bytes()).is_err());
+            assert!(sign(&request).is_err());
+        }
+        let two_blocks = format!("x{}{}", request_for(None, "admin"), request_for(None, "node"));
+        assert_eq!(crate::request::requested_names(two_blocks.as_bytes()).unwrap().common_name, "node");
+        let issued = sign(&two_blocks).unwrap();
+        let (_, issued) = x509_parser::pem::parse_x509_pem(issued.as_bytes()).unwrap();
+        assert_eq!(issued.parse_x509().unwrap().subject().to_string(), "CN=node");
     }
 }

@@ -29,17 +29,28 @@ pub struct RequestedNames {
 /// Parses a CSR in PEM.
 ///
 /// # Errors
-/// It is not a valid CSR.
+/// It is not a valid CSR, or its subject is ambiguous.
 pub fn requested_names(pem: &[u8]) -> Result<RequestedNames, Error> {
+    parse(pem).map(|(_, names)| names)
+}
+
+/// The DER and the names of a CSR. Approval and signing both read it here, so that what is signed is what was checked.
+pub(crate) fn parse(pem: &[u8]) -> Result<(Vec<u8>, RequestedNames), Error> {
     let wrong = |what: &str| Error::Request(what.to_owned());
     let (_, pem) = x509_parser::pem::parse_x509_pem(pem).map_err(|_| wrong("not PEM-encoded"))?;
     let (_, request) =
         X509CertificationRequest::from_der(&pem.contents).map_err(|_| wrong("not a PKCS#10 request"))?;
     let name = &request.certification_request_info.subject;
-    let text = |value: &x509_parser::x509::AttributeTypeAndValue<'_>| value.as_str().ok().map(str::to_owned);
+    // Parsers disagree about which of several common names counts, and a name that cannot be read cannot be checked.
+    if name.iter_common_name().count() > 1 {
+        return Err(wrong("the subject has more than one common name"));
+    }
+    let text = |value: &x509_parser::x509::AttributeTypeAndValue<'_>| {
+        value.as_str().map(str::to_owned).map_err(|_| wrong("a name in the subject is not ASCII or UTF-8"))
+    };
     let mut names = RequestedNames {
-        common_name: name.iter_common_name().next().and_then(text).unwrap_or_default(),
-        organizations: name.iter_organization().filter_map(text).collect(),
+        common_name: name.iter_common_name().next().map(text).transpose()?.unwrap_or_default(),
+        organizations: name.iter_organization().map(text).collect::<Result<_, _>>()?,
         ..RequestedNames::default()
     };
     for extension in request.requested_extensions().into_iter().flatten() {
@@ -55,7 +66,7 @@ pub fn requested_names(pem: &[u8]) -> Result<RequestedNames, Error> {
             }
         }
     }
-    Ok(names)
+    Ok((pem.contents.clone(), names))
 }
 
 /// Generates a key and a CSR for an identity. Returns the CSR and the key, both in PEM.
