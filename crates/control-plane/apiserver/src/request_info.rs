@@ -94,18 +94,12 @@ impl RequestInfo {
         }
         match self.verb {
             Verb::Get => {
-                let mut watch = false;
-                for (key, value) in query_pairs(query.unwrap_or_default()) {
-                    match key.as_str() {
-                        "watch" => watch = parse_bool(&value),
-                        "fieldSelector" => {
-                            if let Some(name) = name_of_selector(&value) {
-                                self.name = name;
-                            }
-                        }
-                        _ => {}
-                    }
-                }
+                // The handler uses the first value of a repeated parameter, so authorization must too.
+                let first = |name: &str| query_pairs(query.unwrap_or_default()).find(|(key, _)| key == name);
+                let watch = first("watch").is_some_and(|(_, value)| parse_bool(&value));
+                self.name = first("fieldSelector")
+                    .and_then(|(_, value)| name_of_selector(&value))
+                    .unwrap_or_default();
                 self.verb = if watch { Verb::Watch } else { Verb::List };
             }
             Verb::Delete => self.verb = Verb::DeleteCollection,
@@ -201,6 +195,12 @@ mod tests {
             ("PUT", "/api/v1/namespaces/x/finalize", "update /v1 ns=x namespaces/x sub=finalize rest="),
             ("GET", "/api/v1/namespaces/x/pods?watch=1", "watch /v1 ns=x pods/ sub= rest="),
             ("GET", "/api/v1/pods?fieldSelector=metadata.name%3Da", "list /v1 ns= pods/a sub= rest="),
+            (
+                "GET",
+                "/api/v1/pods?fieldSelector=&fieldSelector=metadata.name%3Da",
+                "list /v1 ns= pods/ sub= rest=",
+            ),
+            ("GET", "/api/v1/pods?watch=0&watch=1", "list /v1 ns= pods/ sub= rest="),
             ("DELETE", "/api/v1/namespaces/x/pods", "deletecollection /v1 ns=x pods/ sub= rest="),
             ("POST", "/api/v1/namespaces/x/pods/p/exec", "create /v1 ns=x pods/p sub=exec rest="),
             ("GET", "/api/v1/nodes/n/proxy/a/b", "get /v1 ns= nodes/n sub=proxy rest=a/b"),
