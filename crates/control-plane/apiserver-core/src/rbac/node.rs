@@ -464,7 +464,7 @@ fn own_node(node: &str, request: &Request<'_>) -> Result<(), NodeDenial> {
 /// may write.
 fn pod(graph: &NodeGraph, rules: &[Rule], node: &str, request: &Request<'_>) -> Result<(), NodeDenial> {
     match (Verb::from(request.verb), request.subresource) {
-        (Verb::Get, _) => {
+        (Verb::Get, "") => {
             let key = (request.namespace.to_owned(), request.name.to_owned());
             let own = graph.pods.get(&key).is_some_and(|source| source.node == node);
             if own { Ok(()) } else { Err(NodeDenial::Unrelated(node.to_owned())) }
@@ -529,6 +529,9 @@ mod tests {
     fn a_node_sees_what_its_pods_need() {
         let mut graph = graph();
         let cases = [
+            ("get", "pods", "a", "p", true),
+            ("get", "pods/proxy", "a", "p", false),
+            ("get", "pods/log", "a", "p", false),
             ("get", "secrets", "a", "key", true),
             ("watch", "secrets", "a", "vol", true),
             ("get", "secrets", "a", "pull", true),

@@ -46,6 +46,8 @@ pub(crate) async fn serve(
         ("log", Verb::Get) | ("exec" | "attach" | "portforward", Verb::Get | Verb::Create) => {
             tunnel::kubelet::serve(server, ctx, resource).await
         }
+        // Under `/watch/`, permission to watch would be enough to connect.
+        ("proxy", Verb::Watch) => Err(Status::no_such_resource()),
         ("proxy", _) => tunnel::proxy::serve(server, ctx, resource, body).await,
         ("scale", _) => scale::serve(server, ctx, resource, body).await,
         ("binding", Verb::Create) => binding::serve(server, ctx, resource, body).await,

@@ -112,6 +112,7 @@ async fn a_node_opens_the_way_to_its_own_kubelet_alone() {
     let server = cluster(tls).await;
     let caller = Caller::new(&server);
     assert_eq!(caller.get(LOG).await.code, 500);
+    assert_eq!(caller.get("/api/v1/watch/nodes/n/proxy/healthz").await.code, 404);
 
     let as_node = "impersonate-user: system:node:n\r\nimpersonate-group: system:nodes\r\n";
     for (who, more) in [("admin", ""), ("admin", as_node)] {
