@@ -287,23 +287,7 @@ impl ApiServer {
         headers: &http::HeaderMap,
         record: Option<&Record>,
     ) -> Result<UserInfo, Status> {
-        let text =
-            |name: &str| headers.get(name).and_then(|v| v.to_str().ok()).unwrap_or_default().to_owned();
-        let name = text("impersonate-user");
-        let groups: Vec<String> = headers
-            .get_all("impersonate-group")
-            .iter()
-            .filter_map(|v| v.to_str().ok().map(str::to_owned))
-            .collect();
-        let uid = text("impersonate-uid");
-        let mut wanted = UserInfo { name, uid, groups, ..UserInfo::default() };
-        for (key, value) in headers {
-            if let (Some(key), Ok(value)) = (key.as_str().strip_prefix("impersonate-extra-"), value.to_str())
-            {
-                let key = crate::request_info::percent_decode(key);
-                wanted.extra.entry(key).or_default().push(value.to_owned());
-            }
-        }
+        let mut wanted = impersonated_user(headers)?;
         if wanted.name.is_empty() {
             if wanted != UserInfo::default() {
                 return Err(Status::bad_request("impersonation of groups, uid or extra requires a user"));
@@ -387,4 +371,41 @@ fn panic_text(panic: &(dyn std::any::Any + Send)) -> &str {
         .copied()
         .or_else(|| panic.downcast_ref::<String>().map(String::as_str))
         .unwrap_or("of unknown content")
+}
+
+/// The user in a request's `Impersonate-*` headers; the default if it has none.
+fn impersonated_user(headers: &http::HeaderMap) -> Result<UserInfo, Status> {
+    let mut user = UserInfo::default();
+    for (name, value) in headers {
+        let Some(field) = name.as_str().strip_prefix("impersonate-") else { continue };
+        // Skipping a header would run the request with the caller's own permissions.
+        let value = String::from_utf8(value.as_bytes().to_vec())
+            .map_err(|_| Status::bad_request(format!("header {name} is not valid UTF-8")))?;
+        match field {
+            "user" if user.name.is_empty() => user.name = value,
+            "uid" if user.uid.is_empty() => user.uid = value,
+            "group" => user.groups.push(value),
+            _ => {
+                if let Some(key) = field.strip_prefix("extra-") {
+                    user.extra.entry(crate::request_info::percent_decode(key)).or_default().push(value);
+                }
+            }
+        }
+    }
+    Ok(user)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn impersonation_headers_are_utf8() {
+        let user = |name: &[u8]| {
+            let name = http::HeaderValue::from_bytes(name).unwrap();
+            let headers =
+                http::HeaderMap::from_iter([(http::HeaderName::from_static("impersonate-user"), name)]);
+            super::impersonated_user(&headers).map(|user| user.name).map_err(|status| status.code)
+        };
+        assert_eq!(user("jörg".as_bytes()), Ok("jörg".to_owned()));
+        assert_eq!(user(b"j\xf6rg"), Err(400));
+    }
 }
