@@ -33,8 +33,11 @@ fn things_go_where_contributing_says() {
         files(&root().join("crates"), extension, &mut sources);
     }
     sources.retain(|path| {
-        let in_product =
-            path.components().any(|part| part.as_os_str() == "src" || part.as_os_str() == "facts");
+        let in_product = path
+            .strip_prefix(root())
+            .expect("a file of the workspace")
+            .components()
+            .any(|part| part.as_os_str() == "src" || part.as_os_str() == "facts");
         // Upstream's flags are named after upstream's controllers.
         in_product && !path.parent().is_some_and(|folder| folder.ends_with("parts/upstream"))
     });
