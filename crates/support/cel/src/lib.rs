@@ -36,7 +36,6 @@ pub use environment::{CompileError, Environment};
 pub use error::EvaluationError;
 pub use escape::{escape, is_identifier};
 pub use estimate::{CostRange, Sizes};
-pub use library::pattern::translated;
 pub use library::{LibraryValue, SemverError, time::Time};
 pub use program::{Budget, Program};
 pub use schema::{Format, Items, Schema, Shape};

@@ -70,8 +70,7 @@ fn matched<'v>(work: &mut Work, args: &[Value<'v>], pattern: &Pattern) -> Outcom
 fn found<'v>(work: &mut Work, args: &[Value<'v>], pattern: &Pattern) -> Outcome<'v> {
     let all = text(&args[0])?;
     work.effort(all.len() as u64)?;
-    let found = pattern.find_at(all, 0)?;
-    Ok(Value::text(found.map_or("", |(start, end)| &all[start..end])))
+    Ok(Value::text(pattern.find_all(all, 1)?.first().copied().unwrap_or_default()))
 }
 
 fn all_found<'v>(work: &mut Work, args: &[Value<'v>], pattern: &Pattern) -> Outcome<'v> {
