@@ -277,7 +277,7 @@ impl Encoder {
         if self.accept.media == Media::Protobuf {
             frame::event(out, name, &respond::encode_proto(object, &self.resource));
         } else {
-            self.raw(out, name, object.to_string().as_bytes());
+            self.raw(out, name, &respond::encode_json(object, &self.resource));
         }
     }
 

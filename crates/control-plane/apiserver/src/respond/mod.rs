@@ -146,7 +146,20 @@ fn indented(ctx: &Ctx, mut accept: Accept) -> Accept {
 /// Whether the client wants whole objects in the storage version and this media type, so that cached bytes can be
 /// copied.
 pub(crate) fn is_stored(accept: &Accept, resource: &Resource, media: Media) -> bool {
-    accept.media == media && accept.target == Target::Object && resource.is_storage_version()
+    accept.media == media
+        && accept.target == Target::Object
+        && resource.is_storage_version()
+        && !(media == Media::Json && is_compared_as_bytes(resource))
+}
+
+/// Whether Go clients compare the JSON of this kind byte by byte with their own.
+fn is_compared_as_bytes(resource: &Resource) -> bool {
+    &*resource.form.kind == "ControllerRevision"
+}
+
+/// Compact JSON.
+pub(crate) fn encode_json(value: &Value, resource: &Resource) -> Vec<u8> {
+    if is_compared_as_bytes(resource) { value.to_go_json() } else { value.to_json() }
 }
 
 /// The protobuf envelope to put around a cached object.
@@ -206,7 +219,7 @@ pub(crate) fn value_response(
 pub(crate) fn encode(value: &Value, accept: &Accept, resource: &Resource) -> Bytes {
     match accept.media {
         Media::Json if accept.pretty => serde_json::to_vec_pretty(value).expect("values serialise").into(),
-        Media::Json => value.to_json().into(),
+        Media::Json => encode_json(value, resource).into(),
         Media::Yaml => codec::encode(value, Media::Yaml, &resource.form.schema).into(),
         Media::Protobuf => encode_proto(value, resource).into(),
     }

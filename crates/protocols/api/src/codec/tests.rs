@@ -17,6 +17,14 @@ fn check(kind: &str, text: &str, validation: FieldValidation) -> String {
 }
 
 #[test]
+fn embedded_objects_have_the_bytes_that_go_marshals() {
+    let revision = json!({"data": {"command": "a && b <c >d \u{2028}é"}, "revision": 1});
+    let bytes = encode(&revision, MediaType::Protobuf, &schema("apps", "v1", "ControllerRevision"));
+    let go = r#"{"command":"a \u0026\u0026 b \u003cc \u003ed \u2028é"}"#;
+    assert!(String::from_utf8_lossy(&bytes).contains(go));
+}
+
+#[test]
 fn writes_what_upstream_always_writes() {
     let got = check(
         "Namespace",

@@ -15,6 +15,21 @@ impl Value {
         out
     }
 
+    /// The value as Go's `encoding/json` writes a map, with HTML's special characters escaped. Upstream's controllers
+    /// and kubectl compare the bytes of a ControllerRevision's `data` with such JSON.
+    pub fn to_go_json(&self) -> Vec<u8> {
+        let mut out = Vec::with_capacity(128);
+        for character in self.to_string().chars() {
+            match character {
+                '<' | '>' | '&' | '\u{2028}' | '\u{2029}' => {
+                    write!(out, "\\u{:04x}", u32::from(character)).expect("memory takes all");
+                }
+                other => out.extend_from_slice(other.encode_utf8(&mut [0; 4]).as_bytes()),
+            }
+        }
+        out
+    }
+
     /// Appends the value as compact JSON.
     pub fn write(&self, out: &mut Vec<u8>) {
         match self {

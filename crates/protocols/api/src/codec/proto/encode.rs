@@ -90,6 +90,9 @@ fn single(types: &Types, ty: Ty, tag: u16, value: &Value, out: &mut Vec<u8>) {
                 wire::number(out, 2, nanos.into());
             }
         }),
+        Ty::Raw if !value.is_null() => {
+            wire::message(out, tag, |out| wire::message(out, 1, |out| out.extend(value.to_go_json())));
+        }
         Ty::FieldsV1 | Ty::Raw | Ty::Json => wire::message(out, tag, |out| {
             if !value.is_null() {
                 wire::message(out, 1, |out| value.write(out));
