@@ -99,7 +99,7 @@ pub(crate) fn applied(
     let request = Apply {
         config,
         schema: form.ownership(),
-        versions: form,
+        versions: &write.ctx.conversions.with(form),
         who: write.who(&api_version, true, &time),
         force: write.options.force,
         owns: &|key| write.may_set(part, key),
@@ -109,6 +109,10 @@ pub(crate) fn applied(
     if let Some(map) = object.as_object_mut() {
         map.insert("apiVersion", api_version.as_str().into());
         map.insert("kind", form.kind.as_ref().into());
+    }
+    if let Some(version) = form.definition() {
+        // Field management allows undeclared fields in places where the CRD's schema does not keep them.
+        version.prune(&mut object).map_err(|error| Status::bad_request(error.to_string()))?;
     }
     form.default(&mut object);
     resource.to_storage(object)
@@ -146,16 +150,17 @@ impl Write<'_> {
         let (api_version, time) = (resource.api_version(), timestamp(self.ctx.now));
         let who = self.who(&api_version, false, &time);
         let owns = |key: &str| self.may_set(part, key);
+        let versions = self.ctx.conversions.with(&resource.form);
         if resource.is_storage_version() {
             let old = old.unwrap_or(&resource.stored.empty);
-            return record_update(new, old, &resource.form, &who, owns);
+            return record_update(new, old, &versions, &who, owns);
         }
         let mut shown = resource.to_version(new.clone());
         let old = match old {
             Some(old) => resource.to_version(old.clone()),
             None => resource.form.empty(),
         };
-        record_update(&mut shown, &old, &resource.form, &who, owns);
+        record_update(&mut shown, &old, &versions, &who, owns);
         let records = child_mut(&mut shown, "metadata").remove("managedFields");
         let metadata = child_mut(new, "metadata");
         match records {

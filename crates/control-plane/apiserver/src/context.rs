@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use crate::audit::Record;
 use crate::flow::WatchPermit;
 use crate::options::Query;
+use crate::registry::converted::Conversions;
 use crate::request_info::RequestInfo;
 
 /// Maximum number and total length of the warnings in one response, as in upstream.
@@ -40,6 +41,8 @@ pub struct Ctx {
     pub(crate) audit: Option<Arc<Record>>,
     /// The permit that counts this request against its client's watch limit, if it is a watch.
     pub(crate) watch: Option<WatchPermit>,
+    /// What a conversion webhook has converted for field management.
+    pub(crate) conversions: Conversions,
     warnings: Mutex<Vec<String>>,
     /// A warning about a lookalike character that may change the meaning of the request body.
     lookalike: OnceLock<String>,
@@ -49,10 +52,22 @@ impl Ctx {
     /// The context of a request.
     pub fn new(user: UserInfo, info: RequestInfo, parts: http::request::Parts, now: jiff::Timestamp) -> Ctx {
         let query = Query::parse(parts.uri.query());
-        let (warnings, lookalike) = Default::default();
+        let (conversions, warnings, lookalike) = Default::default();
         let asked = duration::parse(query.get("timeout")).ok().filter(|asked| !asked.is_zero());
         let deadline = Instant::now() + asked.unwrap_or(ANSWER_AFTER_MAX).min(ANSWER_AFTER_MAX);
-        Ctx { user, info, query, parts, now, deadline, audit: None, watch: None, warnings, lookalike }
+        Ctx {
+            user,
+            info,
+            query,
+            parts,
+            now,
+            deadline,
+            audit: None,
+            watch: None,
+            conversions,
+            warnings,
+            lookalike,
+        }
     }
 
     /// A header as text, empty when absent.

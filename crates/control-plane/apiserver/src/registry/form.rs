@@ -294,6 +294,20 @@ impl Form {
         }
     }
 
+    /// Converts objects to another version of the CRD with the webhook, in order.
+    pub(super) async fn converted_to(
+        &self,
+        api_version: &str,
+        objects: Vec<Value>,
+    ) -> Result<Vec<Value>, Status> {
+        let custom = self.custom.as_ref();
+        let version = custom.and_then(|custom| custom.known(object::split_api_version(api_version).1));
+        match custom.and_then(|custom| custom.conversion.as_ref()).zip(version) {
+            Some((conversion, version)) => Box::pin(conversion.convert(&self.group, version, objects)).await,
+            None => Err(Status::internal(format!("no conversion webhook for {api_version}"))),
+        }
+    }
+
     /// Converts an object to the CRD's storage version with the webhook; `None` if no conversion is needed.
     pub async fn foreign(&self, object: &Value) -> Result<Option<Value>, Status> {
         let Some(Custom { version, all, conversion: Some(conversion), .. }) = &self.custom else {
@@ -417,8 +431,8 @@ impl Versions for Form {
         let (group, version) = object::split_api_version(api_version);
         let Some(custom) = &self.custom else { return convert(object.clone(), group, version).ok() };
         let known = custom.known(version).filter(|_| group == self.group)?;
-        if self.asks_webhook() && version != &*self.version {
-            // A manager in that version keeps its fields until its next write.
+        if self.asks_webhook() {
+            // See `converted`.
             return None;
         }
         let mut object = object.clone();

@@ -3,6 +3,7 @@
 pub mod admit;
 pub(crate) mod contention;
 pub mod conversion;
+pub(crate) mod converted;
 pub mod create;
 pub mod decode;
 pub mod delete;

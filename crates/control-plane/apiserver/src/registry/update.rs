@@ -87,6 +87,27 @@ impl Write<'_> {
         }
     }
 
+    /// The object as the client changes it, with its `managedFields`.
+    async fn changed(&self, part: Part, old: &Value, change: Change<'_>) -> Result<Value, Status> {
+        let form = &self.resource.form;
+        loop {
+            let new = change(old).map(|mut new| {
+                self.dedup_owners(&mut new, "");
+                self.record_fields(&mut new, Some(old), part);
+                new
+            });
+            if !form.asks_webhook() {
+                return new;
+            }
+            match Box::pin(self.ctx.conversions.obtain(form)).await {
+                Ok(true) => {}
+                // The outcome of an apply depends on the conversions. For other writes only the bookkeeping does.
+                Err(status) if self.manager.recorded => return Err(status),
+                Ok(false) | Err(_) => return new,
+            }
+        }
+    }
+
     async fn update_steps(
         &self,
         part: Part,
@@ -96,9 +117,7 @@ impl Write<'_> {
     ) -> Result<Step, Status> {
         let stored = &self.resource.stored;
         let old = &current.object;
-        let mut new = change(old)?;
-        self.dedup_owners(&mut new, "");
-        self.record_fields(&mut new, Some(old), part);
+        let mut new = self.changed(part, old, change).await?;
         self.check_name(&mut new)?;
         self.check_revision(&mut new, current.revision)?;
         self.admit(Operation::Update, AdmissionPhase::Mutating, &mut new, old, rollbacks).await?;

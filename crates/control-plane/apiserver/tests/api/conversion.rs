@@ -204,6 +204,30 @@ async fn every_write_goes_through_every_version() {
     server.stop();
 }
 
+#[tokio::test]
+async fn field_managers_are_followed_across_versions() {
+    let (server, caller, _hook) = cluster("/convert").await;
+    let (one, two) = (format!("{}/a", uri("v1")), format!("{}/a", uri("v2")));
+    let mut labelled = host("v1", "a", json!({"hostPort": "h:1"}));
+    labelled["metadata"]["labels"] = json!({"old": "x"});
+    assert_eq!(caller.apply(&one, "first", &labelled).await.code, 201);
+
+    // The field has another name in version 2, and conflicts all the same.
+    let refused = caller.apply(&two, "second", &host("v2", "a", json!({"port": "2"}))).await;
+    assert_eq!((refused.code, &refused.body["details"]["causes"][0]["field"]), (409, &json!(".hostPort")));
+
+    // The first manager moves to version 2 and drops its label.
+    let moved = caller.apply(&two, "first", &host("v2", "a", json!({"host": "h", "port": "1"}))).await.body;
+    assert_eq!((&moved["host"], &moved["metadata"]["labels"]), (&json!("h"), &Value::Null), "{moved}");
+
+    // An update in version 1 takes the port from it.
+    let patched = caller.patch(&one, "merge-patch+json", &json!({"hostPort": "h:3"})).await.body;
+    let managers = patched["metadata"]["managedFields"].as_array().unwrap();
+    let first = managers.iter().find(|entry| entry["manager"] == "first").unwrap();
+    assert_eq!(first["fieldsV1"], json!({"f:host": {}}));
+    server.stop();
+}
+
 /// Upstream's `CustomResourceFieldSelectors MUST list and watch custom resources matching the field selector`.
 #[tokio::test]
 async fn each_version_has_fields_to_select_by() {

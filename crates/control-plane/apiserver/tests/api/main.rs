@@ -6,6 +6,7 @@ mod added_kinds;
 mod admission_policies;
 mod aggregation;
 mod any_store;
+mod apply_schemas;
 mod audit;
 mod authorization_webhook;
 mod compat;
