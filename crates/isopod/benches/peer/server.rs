@@ -55,7 +55,9 @@ pub(crate) fn programs() -> Result<[Program; 2]> {
 pub(crate) struct Server {
     pub(crate) client: Client,
     processes: Processes,
-    _directory: TempDir,
+    /// Holds the data, the logs and the certificates in `pki`.
+    #[allow(dead_code, reason = "the differential test reads it")]
+    pub(crate) directory: TempDir,
 }
 
 struct Processes(Vec<Child>);
@@ -84,6 +86,11 @@ fn certificates(directory: &Path) -> Result<()> {
 
 impl Server {
     pub(crate) async fn start(program: &Program) -> Result<Self> {
+        Self::start_with(program, &[]).await
+    }
+
+    /// Passes more flags to the API server.
+    pub(crate) async fn start_with(program: &Program, more: &[&str]) -> Result<Self> {
         let _ = isopod_testkit::run(
             Command::new("ip").args(["addr", "add", &format!("{ADDRESS}/32"), "dev", "lo"]),
             None,
@@ -128,8 +135,8 @@ impl Server {
             ("service-cluster-ip-range", "10.43.0.0/16".to_owned()),
             ("authorization-mode", "Node,RBAC".to_owned()),
         ];
-        let flags = flags.into_iter().map(|(name, value)| format!("--{name}={value}")).collect();
-        start(&program.api, "api", flags)?;
+        let flags = flags.into_iter().map(|(name, value)| format!("--{name}={value}"));
+        start(&program.api, "api", flags.chain(more.iter().map(ToString::to_string)).collect())?;
         let begin = Instant::now();
         let client = loop {
             let client = Client::open(SocketAddr::from((ADDRESS, port)), &pki, CONNECTIONS).await;
@@ -144,7 +151,7 @@ impl Server {
             ensure!(!ended && begin.elapsed() < START_MAX, "not ready:\n{}", errors());
             tokio::time::sleep(Duration::from_millis(20)).await;
         };
-        Ok(Server { client, processes, _directory: directory })
+        Ok(Server { client, processes, directory })
     }
 
     /// The resource usage of both processes.

@@ -40,7 +40,7 @@ pub(crate) fn binary() -> &'static Path {
 /// The administrator's connections to an API server, used in turn.
 #[derive(Clone)]
 pub(crate) struct Client {
-    address: SocketAddr,
+    pub(crate) address: SocketAddr,
     connections: Arc<[SendRequest<Bytes>]>,
     next: Arc<AtomicUsize>,
 }

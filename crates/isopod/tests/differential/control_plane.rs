@@ -1,0 +1,151 @@
+//! A store, an API server, a controller manager and a scheduler, as four processes.
+
+use crate::server::{Program, Server};
+use anyhow::{Context, Result, ensure};
+use isopod_api::{Value, json};
+use std::cell::RefCell;
+use std::fs::{self, File};
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+/// How long a node may be silent: short, yet long enough for heartbeats on a busy machine.
+const NODE_GRACE: &str = "--node-monitor-grace-period=15s";
+/// Gates that v1.36 enables by default and conda-forge's v1.34 does not.
+const GATES_OF_1_36: &str =
+    "--feature-gates=DeploymentReplicaSetTerminatingReplicas=true,PodTopologyLabelsAdmission=true";
+
+pub(crate) struct ControlPlane {
+    pub(crate) name: &'static str,
+    controller_manager: RefCell<Process>,
+    _scheduler: Process,
+    server: Server,
+}
+
+/// A process that is killed on drop.
+struct Process {
+    command: Command,
+    child: Child,
+}
+
+impl Process {
+    /// Starts a component with the certificate of `identity`.
+    fn start(mut command: Command, server: &Server, identity: &str) -> Result<Self> {
+        let file = |name: &str| server.directory.path().join(name).to_string_lossy().into_owned();
+        let kubeconfig = json!({
+            "apiVersion": "v1", "kind": "Config", "current-context": "test",
+            "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
+            "clusters": [{"name": "test", "cluster": {
+                "server": format!("https://{}", server.client.address),
+                "certificate-authority": file("pki/serving-ca.crt"),
+            }}],
+            "users": [{"name": "test", "user": {
+                "client-certificate": file(&format!("pki/{identity}.crt")),
+                "client-key": file(&format!("pki/{identity}.key")),
+            }}],
+        });
+        let path = file(&format!("{identity}.kubeconfig"));
+        fs::write(&path, kubeconfig.to_json())?;
+        let log = File::create(file(&format!("{identity}.log")))?;
+        command.args(["--kubeconfig", &path, "--leader-elect=false", "--secure-port=0"]);
+        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+        let child = command.spawn().with_context(|| format!("failed to start {command:?}"))?;
+        Ok(Self { command, child })
+    }
+
+    fn kill(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        self.kill();
+    }
+}
+
+impl ControlPlane {
+    pub(crate) async fn isopod(program: &Program) -> Result<Self> {
+        let component = |name: &str| {
+            let mut command = Command::new(&program.api.0);
+            command.arg(name);
+            command
+        };
+        Self::start(program, &[], component).await
+    }
+
+    pub(crate) async fn upstream(program: &Program) -> Result<Self> {
+        let gates: &[&str] = if program.version()?.contains("v1.34.") { &[GATES_OF_1_36] } else { &[] };
+        let component = |name: &str| {
+            let mut command = Command::new(program.api.0.with_file_name(name));
+            command.args(["--kube-api-qps=1000", "--kube-api-burst=1000"]).args(gates);
+            command
+        };
+        Self::start(program, gates, component).await
+    }
+
+    async fn start(program: &Program, flags: &[&str], component: impl Fn(&str) -> Command) -> Result<Self> {
+        let server = Server::start_with(program, flags).await.context(program.name)?;
+        let mut manager = component("kube-controller-manager");
+        manager.args(["--use-service-account-credentials=true", NODE_GRACE, "--node-monitor-period=1s"]);
+        let plane = Self {
+            name: program.name,
+            controller_manager: Process::start(manager, &server, "controller-manager")?.into(),
+            _scheduler: Process::start(component("kube-scheduler"), &server, "scheduler")?,
+            server,
+        };
+        plane.await_controllers().await?;
+        Ok(plane)
+    }
+
+    /// Kills the controller manager and starts it again.
+    pub(crate) async fn restart_controllers(&self) -> Result<()> {
+        {
+            let mut process = self.controller_manager.borrow_mut();
+            process.kill();
+            process.child = process.command.spawn()?;
+        }
+        self.await_controllers().await
+    }
+
+    /// Waits for the garbage collector, which starts last because it needs every informer.
+    async fn await_controllers(&self) -> Result<()> {
+        let path = "/api/v1/namespaces/default/configmaps/garbage";
+        let owner = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "absent", "uid": "absent"});
+        let metadata = json!({"name": "garbage", "ownerReferences": [owner]});
+        self.apply(path, &json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata})).await?;
+        for _ in 0..600 {
+            if self.send("GET", path, &Value::Null).await? == 404 {
+                return Ok(());
+            }
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+        let log = fs::read_to_string(self.server.directory.path().join("controller-manager.log"))?;
+        anyhow::bail!("{}: the controller manager does not work:\n{log}", self.name)
+    }
+
+    /// Sends a request and returns its status code.
+    pub(crate) async fn send(&self, method: &str, path: &str, body: &Value) -> Result<u16> {
+        let body = if body.is_null() { Vec::new() } else { body.to_json() };
+        Ok(self.server.client.ask(method, path, body.into()).await.context(self.name)?.0)
+    }
+
+    /// Applies an object with server-side apply, which must succeed.
+    pub(crate) async fn apply(&self, path: &str, object: &Value) -> Result<()> {
+        let path = format!("{path}?fieldManager=test&force=true");
+        self.server.client.must("PATCH", &path, object.to_json().into()).await.context(self.name).map(drop)
+    }
+
+    /// Sends a write that may lose a race with a controller; the next poll repeats it if it is still needed.
+    pub(crate) async fn attempt(&self, method: &str, path: &str, body: &Value) -> Result<()> {
+        let (code, response) = self.server.client.ask(method, path, body.to_json().into()).await?;
+        let response = String::from_utf8_lossy(&response);
+        ensure!(code < 300 || code == 404 || code == 409, "{}: {method} {path}: {response}", self.name);
+        Ok(())
+    }
+
+    pub(crate) async fn list(&self, path: &str) -> Result<Vec<Value>> {
+        let list = self.server.client.must("GET", path, Default::default()).await.context(self.name)?;
+        Ok(Value::from_json(&list)?["items"].as_array().cloned().unwrap_or_default())
+    }
+}
