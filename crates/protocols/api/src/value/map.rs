@@ -53,6 +53,15 @@ impl Map {
         Map(Fields::Few(EcoVec::new()))
     }
 
+    /// Whether one map is a clone of the other, and neither has been changed since.
+    pub fn is_clone_of(&self, other: &Map) -> bool {
+        match (&self.0, &other.0) {
+            (Fields::Few(one), Fields::Few(other)) => std::ptr::eq(one.as_slice(), other.as_slice()),
+            (Fields::Many(one), Fields::Many(other)) => Arc::ptr_eq(one, other),
+            _ => false,
+        }
+    }
+
     /// Creates an empty map with capacity for `fields` fields.
     pub fn with_capacity(fields: usize) -> Map {
         Map(Fields::Few(EcoVec::with_capacity(fields.min(FEW_MAX))))

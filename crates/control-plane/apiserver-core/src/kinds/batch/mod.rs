@@ -7,7 +7,7 @@ mod status;
 mod validate;
 
 use isopod_api::object::child_mut;
-use isopod_api::{Map, Value, json};
+use isopod_api::{Value, json};
 
 use super::shared::{at, str_at};
 use super::{Absent, Context, Strategy, pod};
@@ -43,13 +43,17 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
 ];
 
 /// Generates the selector and pod labels from the Job's UID, unless `manualSelector` is set. A Job without labels gets
-/// those of its pods, which upstream fills in when it reads the Job.
+/// those of its pods, the generated ones included: upstream's defaulting makes the two the same map.
 fn prepare_job(job: &mut Value, _: &Context<'_>) {
     if at(job, "spec.manualSelector") == Some(&Value::Bool(true)) {
         return;
     }
     let uid = str_at(job, "metadata.uid").to_owned();
     let name = str_at(job, "metadata.name").to_owned();
+    let [own, of_pods] = ["metadata.labels", "spec.template.metadata.labels"]
+        .map(|path| at(job, path).and_then(Value::as_object));
+    let defaulted =
+        own.is_none_or(|own| own.is_empty() || of_pods.is_some_and(|of_pods| own.is_clone_of(of_pods)));
     let spec = child_mut(job, "spec");
     let template = spec.get_or_insert_with("template", || json!({}));
     let metadata = template.as_object_mut().map(|t| t.get_or_insert_with("metadata", || json!({})));
@@ -68,9 +72,8 @@ fn prepare_job(job: &mut Value, _: &Context<'_>) {
     let selector = spec.get_or_insert_with("selector", || json!({}));
     child_mut(selector, "matchLabels")
         .get_or_insert_with("batch.kubernetes.io/controller-uid", || uid.into());
-    let labels = at(job, "spec.template.metadata.labels").cloned();
-    let own = child_mut(job, "metadata").get_or_insert_with("labels", Value::default);
-    if own.as_object().is_none_or(Map::is_empty) {
-        *own = labels.unwrap_or_default();
+    if defaulted {
+        let labels = at(job, "spec.template.metadata.labels").cloned();
+        child_mut(job, "metadata").insert("labels", labels.unwrap_or_default());
     }
 }
