@@ -304,7 +304,17 @@ impl Inner {
                 .map(Sender::from_owned_fd)
                 .transpose()
                 .what(|| "set up the container's stdin".to_owned())?;
-            until_exit(replies, copy_in(streams.stdin, to_stdin), outputs, &exited).await?;
+            // As with containerd, the end of the client's input ends the session if the container's stdin stays open.
+            let detaches = to_stdin.is_some() && !container.config.read().stdin_once;
+            let detached = CancellationToken::new();
+            let input = async {
+                copy_in(streams.stdin, to_stdin).await;
+                if detaches {
+                    tokio::time::sleep(DRAIN_TIMEOUT).await;
+                    detached.cancel();
+                }
+            };
+            detached.run_until_cancelled(until_exit(replies, input, outputs, &exited)).await.transpose()?;
         }
         Ok(())
     }

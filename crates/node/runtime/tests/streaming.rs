@@ -106,6 +106,26 @@ async fn exec_and_attach() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_end_of_input_detaches_from_a_container_whose_stdin_stays_open() {
+    let node = Node::new().await;
+    let sandbox = node.run_sandbox(&node.sandbox("pod")).await;
+    let mut config = container("main", "cat");
+    config.stdin = true;
+    let id = node.create(&sandbox, config).await;
+    node.start(&id).await;
+    for _ in 0..2 {
+        let request =
+            AttachRequest { container_id: id.clone(), stdin: true, tty: false, stdout: true, stderr: true };
+        let url = node.runtime.attach(request).await.unwrap().url;
+        let mut ws = connect(&node, &url, "v5.channel.k8s.io").await;
+        ws.send(Message::binary(b"\0hello\n".to_vec())).await.unwrap();
+        assert_eq!(read(&mut ws, "hello\n").await[1], "hello\n");
+        ws.send(Message::binary(vec![255, 0])).await.unwrap();
+        assert!(read(&mut ws, "").await[3].contains("\"Success\""));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_container_with_a_terminal() {
     let node = Node::new().await;
     let sandbox = node.run_sandbox(&node.sandbox("pod")).await;
