@@ -124,9 +124,14 @@ struct Ranges {
 }
 
 impl Ranges {
-    /// The lowest range that is free.
-    fn free(&self) -> Option<Range> {
-        let firsts = (u64::from(self.space.first)..self.space.end()).step_by(self.per_pod as usize);
+    /// A free range. As upstream the search starts at a `random` one, so that a range is rarely used again soon, or on
+    /// two nodes. It starts below 2^31, because some programs treat IDs as signed.
+    fn free(&self, random: u64) -> Option<Range> {
+        let (first, step) = (u64::from(self.space.first), u64::from(self.per_pod));
+        let starts = self.space.end().min(1 << 31).saturating_sub(first) / step;
+        let start = first + random.checked_rem(starts).unwrap_or(0) * step;
+        let firsts = (start..self.space.end()).step_by(self.per_pod as usize);
+        let firsts = firsts.chain((first..start).step_by(self.per_pod as usize));
         let mut ranges = firsts.filter_map(|first| {
             let range = Range { first: u32::try_from(first).ok()?, count: self.per_pod };
             // The highest ID means "no ID" to the kernel.
@@ -250,7 +255,7 @@ impl UserRanges {
         if let Some(range) = ranges.taken.get(uid) {
             return Ok(*range);
         }
-        let range = ranges.free().ok_or(AllocateError::Exhausted)?;
+        let range = ranges.free(rand::random()).ok_or(AllocateError::Exhausted)?;
         let path = self.pods_dir.join(uid).join(FILE);
         write(&path, range).map_err(FsError::write(&path))?;
         ranges.taken.insert(uid.to_owned(), range);
@@ -310,24 +315,27 @@ mod tests {
     }
 
     #[test]
-    fn the_lowest_free_range() {
+    fn the_next_free_range() {
         let mut r = ranges(UNIT, 3);
+        r.taken.insert("last".to_owned(), Range { first: 3 * UNIT, count: UNIT });
+        assert_eq!([4, 5].map(|random| r.free(random).unwrap().first), [2 * UNIT, UNIT]);
+        r.taken.clear();
         for n in 1..=3 {
-            let range = r.free().unwrap();
+            let range = r.free(0).unwrap();
             assert_eq!(range, Range { first: n * UNIT, count: UNIT });
             r.taken.insert(n.to_string(), range);
         }
-        assert_eq!(r.free(), None);
+        assert_eq!(r.free(0), None);
         r.taken.remove("2");
-        assert_eq!(r.free().unwrap().first, 2 * UNIT);
+        assert_eq!(r.free(0).unwrap().first, 2 * UNIT);
         // A range allocated with twice the `idsPerPod` blocks two slots.
         r.taken = [("old".to_owned(), Range { first: UNIT, count: 2 * UNIT })].into();
-        assert_eq!(r.free().unwrap().first, 3 * UNIT);
+        assert_eq!(r.free(0).unwrap().first, 3 * UNIT);
         // The last range contains the invalid ID.
         let mut r = ranges(u32::MAX - 2 * UNIT + 1, 2);
-        assert_eq!(r.free().unwrap().first, u32::MAX - 2 * UNIT + 1);
-        r.taken.insert("a".to_owned(), r.free().unwrap());
-        assert_eq!(r.free(), None);
+        assert_eq!(r.free(0).unwrap().first, u32::MAX - 2 * UNIT + 1);
+        r.taken.insert("a".to_owned(), r.free(0).unwrap());
+        assert_eq!(r.free(0), None);
     }
 
     #[test]
