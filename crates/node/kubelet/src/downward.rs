@@ -106,8 +106,8 @@ fn quote(text: &str) -> String {
     out
 }
 
-/// The value of a container resource, divided by the selector's divisor and rounded up. An unset limit defaults to node
-/// allocatable.
+/// The value of a container resource, divided by the selector's divisor and rounded up. An unset limit defaults to the
+/// pod-level limit, and then to node allocatable.
 pub(crate) fn resource(
     selector: &ResourceFieldSelector,
     pod: &Pod,
@@ -121,7 +121,13 @@ pub(crate) fn resource(
         .split_once('.')
         .ok_or_else(|| Error::UnsupportedResource(selector.resource.clone()))?;
     let own = match kind {
-        "limits" => resources::limits(&c),
+        "limits" => {
+            let all = resources::inherited(
+                spec::of(pod).resources.as_ref(),
+                &c.resources.clone().unwrap_or_default(),
+            );
+            resources::amounts(all.limits.as_ref())
+        }
         "requests" => resources::requests(&c),
         _ => return Err(Error::UnsupportedResource(selector.resource.clone())),
     };
@@ -188,5 +194,14 @@ spec:
         assert_eq!(get("requests.cpu", "1m"), "250");
         assert_eq!(get("limits.memory", "1Mi"), "100");
         assert_eq!(get("limits.cpu", "0"), "2");
+    }
+
+    #[test]
+    fn pod_level_limits_come_before_the_nodes() {
+        let pod =
+            isopod_api::yaml::from_slice(b"spec: {resources: {limits: {cpu: '3'}}, containers: [{name: c}]}");
+        let selector =
+            ResourceFieldSelector { resource: "limits.cpu".into(), ..ResourceFieldSelector::default() };
+        assert_eq!(resource(&selector, &pod.unwrap(), "c", &Node::default()).unwrap(), "3");
     }
 }
