@@ -1,6 +1,7 @@
 //! Security settings of sandboxes and containers, from the pod's and the container's context to CRI.
 
 use std::path::Path;
+use std::sync::LazyLock;
 
 use isopod_cri::v1;
 use isopod_kubelet_core::ImageFacts;
@@ -20,10 +21,15 @@ pub(crate) enum NonRootError {
     NonNumericUser { user: String, pod: String, container: String },
     #[error("container has runAsNonRoot and image will run as root (pod: {pod:?}, container: {container})")]
     RootImage { pod: String, container: String },
+    #[error(
+        "container has runAsNonRoot and image has an invalid user id ({uid}). (Must be 1-(2147483647)): must be \
+         between 0 and 2147483647, inclusive (pod: {pod:?}, container: {container})"
+    )]
+    InvalidUid { uid: i64, pod: String, container: String },
 }
 
 /// Paths below /proc and /sys that containers may not see, as the runtimes have them.
-const MASKED: [&str; 11] = [
+const MASKED: [&str; 12] = [
     "/proc/asound",
     "/proc/acpi",
     "/proc/interrupts",
@@ -35,10 +41,22 @@ const MASKED: [&str; 11] = [
     "/proc/sched_debug",
     "/proc/scsi",
     "/sys/firmware",
+    "/sys/devices/virtual/powercap",
 ];
-const MASKED_MORE: [&str; 1] = ["/sys/devices/virtual/powercap"];
+/// The CPUs' throttling counters, which are a side channel between containers.
+static THERMAL: LazyLock<Vec<String>> =
+    LazyLock::new(|| thermal_throttle(Path::new("/sys/devices/system/cpu")));
 /// Paths that containers may only read.
 const READ_ONLY: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
+
+fn thermal_throttle(cpus: &Path) -> Vec<String> {
+    let paths = std::fs::read_dir(cpus)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|cpu| cpu.path().join("thermal_throttle"));
+    paths.filter(|path| path.exists()).map(|path| path.display().to_string()).collect()
+}
 
 fn int(value: Option<i64>) -> Option<v1::Int64Value> {
     value.map(|value| v1::Int64Value { value })
@@ -195,7 +213,7 @@ pub(crate) fn container(
         supplemental_groups,
         supplemental_groups_policy,
         no_new_privs: own.and_then(|s| s.allow_privilege_escalation) == Some(false),
-        masked_paths: [paths(&MASKED), paths(&MASKED_MORE)].concat(),
+        masked_paths: [paths(&MASKED), if unmasked { Vec::new() } else { THERMAL.clone() }].concat(),
         readonly_paths: paths(&READ_ONLY),
         seccomp: Some(seccomp(profile, privileged, seccomp_default)),
         apparmor: apparmor(pod, c),
@@ -225,6 +243,10 @@ pub(crate) fn verify_non_root(pod: &Pod, c: &Container, image: &ImageFacts) -> R
     }
     match image.uid {
         Some(0) | None => Err(NonRootError::RootImage { pod, container }),
+        // The runtime would truncate it, possibly to zero.
+        Some(uid) if !(1..=i64::from(i32::MAX)).contains(&uid) => {
+            Err(NonRootError::InvalidUid { uid, pod, container })
+        }
         Some(_) => Ok(()),
     }
 }
@@ -274,7 +296,17 @@ mod tests {
         assert!(verify_non_root(&pod, c, &image(Some(0), "")).is_err());
         assert!(verify_non_root(&pod, c, &image(None, "")).is_err());
         assert!(verify_non_root(&pod, c, &image(None, "nginx")).is_err());
+        assert!(verify_non_root(&pod, c, &image(Some(1 << 32), "")).is_err());
         assert!(verify_non_root(&pod, c, &image(Some(7), "")).is_ok());
         assert!(verify_non_root(&pod, &spec::main(&pod)[1], &image(Some(0), "")).is_ok());
+    }
+
+    #[test]
+    fn throttling_counters_are_masked_where_they_exist() {
+        let dir = tempfile::tempdir().unwrap();
+        let counters = dir.path().join("cpu0/thermal_throttle");
+        std::fs::create_dir_all(&counters).unwrap();
+        std::fs::create_dir(dir.path().join("cpu1")).unwrap();
+        assert_eq!(thermal_throttle(dir.path()), [counters.display().to_string()]);
     }
 }
