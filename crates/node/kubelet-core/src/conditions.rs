@@ -21,6 +21,17 @@ pub fn owned(type_: &str) -> bool {
 /// Conditions of a resize, which the kubelet writes and removes.
 pub const RESIZE: [&str; 2] = ["PodResizePending", "PodResizeInProgress"];
 
+/// The reason of a `DisruptionTarget` condition that the kubelet has set.
+pub const BY_KUBELET: &str = "TerminationByKubelet";
+
+/// Whether the kubelet may write this condition. Its copy of any other may be stale.
+#[must_use]
+pub fn is_kubelets(c: &PodCondition) -> bool {
+    owned(&c.type_)
+        || RESIZE.contains(&c.type_.as_str())
+        || (c.type_ == "DisruptionTarget" && c.reason.as_deref() == Some(BY_KUBELET))
+}
+
 /// A condition without its timestamps.
 struct Verdict {
     status: bool,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use isopod_api::object::value_of;
 use isopod_api::{Map, Value, json};
 use isopod_backoff::Backoff;
-use isopod_kubelet_core::conditions::RESIZE;
+use isopod_kubelet_core::conditions::{RESIZE, is_kubelets};
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodStatus};
 use kube::Api;
 use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
@@ -134,7 +134,9 @@ pub(crate) fn difference(from: &PodStatus, to: &PodStatus) -> Map {
             "podIPs" | "hostIPs" if old.contains_key(key) => replace(value),
             _ => value.clone(),
         };
-        out.insert(key.clone(), patch);
+        if key.as_str() != "conditions" || patch.as_array().is_some_and(|list| !list.is_empty()) {
+            out.insert(key.clone(), patch);
+        }
     }
     for key in old.keys().filter(|k| !new.contains_key(k)) {
         out.insert(key.clone(), Value::Null);
@@ -145,7 +147,7 @@ pub(crate) fn difference(from: &PodStatus, to: &PodStatus) -> Map {
 fn conditions(from: Option<&[PodCondition]>, to: Option<&[PodCondition]>) -> Value {
     let from = from.unwrap_or_default();
     let to = to.unwrap_or_default();
-    let changed = to.iter().filter(|c| !from.contains(c)).map(|c| {
+    let changed = to.iter().filter(|c| is_kubelets(c) && !from.contains(c)).map(|c| {
         let mut value = value_of(c);
         // Patches merge, so fields that the condition lost need an explicit `null`.
         if let (Some(old), Value::Object(map)) = (from.iter().find(|o| o.type_ == c.type_), &mut value) {
@@ -201,5 +203,20 @@ mod tests {
             })
         );
         assert!(difference(&to, &to).is_empty());
+    }
+
+    #[test]
+    fn conditions_of_other_writers_are_not_written_back() {
+        let with = |reason: &str| {
+            let gate = json!({"type": "example.com/gate", "status": "True"});
+            status(
+                json!({"conditions": [gate, {"type": "DisruptionTarget", "status": "True", "reason": reason}]}),
+            )
+        };
+        assert!(difference(&PodStatus::default(), &with("EvictionByEvictionAPI")).is_empty());
+        assert_eq!(
+            Value::Object(difference(&PodStatus::default(), &with("TerminationByKubelet"))),
+            json!({"conditions": [{"type": "DisruptionTarget", "status": "True", "reason": "TerminationByKubelet"}]})
+        );
     }
 }
