@@ -20,6 +20,13 @@ pub struct Sandbox {
     pub ips: Vec<String>,
 }
 
+impl Sandbox {
+    /// Puts the addresses of the node's primary IP family first, whatever order the network plugin chose.
+    pub fn prefer_family(&mut self, ipv6: bool) {
+        self.ips.sort_by_key(|ip| ip.contains(':') != ipv6);
+    }
+}
+
 /// State of a container in CRI's terms.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ContainerState {
@@ -151,5 +158,19 @@ impl Observed {
 
     fn named<'a, 'n>(&'a self, name: &'n str) -> impl Iterator<Item = &'a Container> + use<'a, 'n> {
         self.containers.iter().filter(move |c| c.name == name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_nodes_family_comes_first() {
+        let mut sandbox = Sandbox { ips: vec!["fd00::1".into(), "10.0.0.1".into()], ..Sandbox::default() };
+        sandbox.prefer_family(false);
+        assert_eq!(sandbox.ips, ["10.0.0.1", "fd00::1"]);
+        sandbox.prefer_family(true);
+        assert_eq!(sandbox.ips, ["fd00::1", "10.0.0.1"]);
     }
 }

@@ -12,7 +12,7 @@ use crate::kubelet::Kubelet;
 use crate::{container_config, labels};
 
 /// Longest termination message.
-const MESSAGE_MAX: usize = 4096;
+const MESSAGE_MAX: u64 = 4096;
 /// Longest message taken from a log, in bytes and lines.
 const FROM_LOG: (u64, usize) = (2048, 80);
 
@@ -85,13 +85,15 @@ async fn sandbox(kubelet: &Kubelet, s: v1::PodSandbox) -> Result<Option<Sandbox>
     let network = status.network.unwrap_or_default();
     let more = network.additional_ips.into_iter().map(|ip| ip.ip);
     let ips = std::iter::once(network.ip).chain(more).filter(|ip| !ip.is_empty()).collect();
-    Ok(Some(Sandbox {
+    let mut sandbox = Sandbox {
         id: s.id,
         attempt: s.metadata.unwrap_or_default().attempt,
         ready: status.state == v1::PodSandboxState::SandboxReady as i32,
         created_at: time(s.created_at).unwrap_or_default(),
         ips,
-    }))
+    };
+    sandbox.prefer_family(kubelet.config.node_ips.first().is_some_and(std::net::IpAddr::is_ipv6));
+    Ok(Some(sandbox))
 }
 
 fn convert(s: &v1::ContainerStatus, sandbox_id: &str) -> Container {
@@ -131,28 +133,39 @@ fn convert(s: &v1::ContainerStatus, sandbox_id: &str) -> Container {
     }
 }
 
-/// The termination message: the container's message file, the log tail on failure with `FallbackToLogsOnError`, or else
-/// the runtime's message.
+/// The termination message: the runtime's message, followed by the container's message file, or by the log tail on
+/// failure with `FallbackToLogsOnError`.
 fn message(kubelet: &Kubelet, uid: &str, c: &Container, status: &v1::ContainerStatus) -> String {
     let file = container_config::message_file(kubelet, uid, &c.name, c.attempt);
-    let mut text = clip(read_head(&file));
+    let mut text = read_tail(&file);
     let policy = status.annotations.get(labels::MESSAGE_POLICY).map(String::as_str);
     if text.is_empty() && policy == Some("FallbackToLogsOnError") && c.exit_code != 0 {
         let path = std::path::Path::new(&status.log_path);
         text = crate::logs::tail_text(path, FROM_LOG.0, FROM_LOG.1);
     }
-    if text.is_empty() { status.message.clone() } else { text }
+    let parts: Vec<&str> =
+        [status.message.as_str(), text.as_str()].into_iter().filter(|part| !part.is_empty()).collect();
+    parts.join(": ")
 }
 
-/// Reads only the beginning of a file, because the container controls its size.
-fn read_head(path: &std::path::Path) -> Vec<u8> {
-    let Ok(mut file) = fs::File::open(path) else { return Vec::new() };
+/// Reads only the end of a file, because the container controls its size.
+fn read_tail(path: &std::path::Path) -> String {
+    let Ok(mut file) = fs::File::open(path) else { return String::new() };
+    let length = file.metadata().map_or(0, |metadata| metadata.len());
     let mut out = Vec::new();
-    let _ = file.seek(SeekFrom::Start(0));
-    let _ = file.take(MESSAGE_MAX as u64).read_to_end(&mut out);
-    out
+    let _ = file.seek(SeekFrom::Start(length.saturating_sub(MESSAGE_MAX)));
+    let _ = file.take(MESSAGE_MAX).read_to_end(&mut out);
+    String::from_utf8_lossy(&out).into_owned()
 }
 
-fn clip(bytes: Vec<u8>) -> String {
-    String::from_utf8_lossy(&bytes).into_owned()
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_message_keeps_its_end() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(file.path(), "x".repeat(5000) + "end").unwrap();
+        assert_eq!(read_tail(file.path()), "x".repeat(4093) + "end");
+    }
 }
