@@ -38,8 +38,6 @@ enum InstanceError {
     NoPrevious(ContainerName),
     #[error("{0} is waiting to start: {1}")]
     Waiting(ContainerName, String),
-    #[error("{0} is waiting to start: trying and failing to pull image")]
-    PullFailing(ContainerName),
 }
 
 #[derive(Debug)]
@@ -131,11 +129,16 @@ fn instance(p: &PodShared, container: &str, previous: bool) -> Result<(String, u
     }
     match (latest, waiting) {
         (Some(l), _) => Ok((l.id.clone(), l.attempt)),
-        (None, Some(reason)) if matches!(reason.as_str(), "ContainerCreating" | "PodInitializing") => {
-            Err(InstanceError::Waiting(name(), reason))
-        }
-        (None, Some(_)) => Err(InstanceError::PullFailing(name())),
+        (None, Some(reason)) => Err(InstanceError::Waiting(name(), waiting_text(&reason).to_owned())),
         (None, None) => Err(InstanceError::NotAvailable(name())),
+    }
+}
+
+fn waiting_text(reason: &str) -> &str {
+    match reason {
+        "ErrImagePull" => "image can't be pulled",
+        "ImagePullBackOff" => "trying and failing to pull image",
+        other => other,
     }
 }
 
@@ -168,4 +171,15 @@ fn options(q: &Query, now: Timestamp) -> Result<Options, OptionError> {
         limit_bytes: number("limitBytes")?,
         stderr,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_pull_failures_are_called_so() {
+        assert_eq!(waiting_text("ErrImagePull"), "image can't be pulled");
+        assert_eq!(waiting_text("CreateContainerConfigError"), "CreateContainerConfigError");
+    }
 }
