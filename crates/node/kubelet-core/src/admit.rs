@@ -17,7 +17,21 @@ pub struct Refusal {
     pub message: String,
 }
 
-fn refuse(reason: impl Into<String>, message: impl std::fmt::Display) -> Refusal {
+impl Refusal {
+    /// Whether the node lacks a resource. For a critical pod this is only reported if nothing else is wrong.
+    #[must_use]
+    pub fn is_shortfall(&self) -> bool {
+        self.reason.starts_with("OutOf")
+    }
+
+    /// Whether the node's labels do not match, which may be because the kubelet's copy of them is stale.
+    #[must_use]
+    pub fn is_affinity(&self) -> bool {
+        self.reason == "NodeAffinity"
+    }
+}
+
+pub(crate) fn refuse(reason: impl Into<String>, message: impl std::fmt::Display) -> Refusal {
     Refusal { reason: reason.into(), message: format!("Pod was rejected: {message}") }
 }
 
@@ -44,16 +58,27 @@ pub fn admit<'a>(
     others: impl Iterator<Item = &'a Pod> + Clone,
     pressure: Pressure,
 ) -> Result<(), Refusal> {
-    let critical = is_static || spec::of(pod).priority.is_some_and(|p| p >= crate::cgroup::SYSTEM_CRITICAL);
+    let critical = is_critical(pod, is_static);
     under_pressure(pod, pressure, critical)?;
     os(pod)?;
-    sysctls(pod)?;
+    groups_policy(pod, node)?;
+    let fits = shortfalls(pod, node, others.clone()).first().map_or(Ok(()), |short| Err(short.refusal()));
+    // A critical pod can preempt others, which only helps if it passes the other checks.
+    if !critical {
+        fits.clone()?;
+    }
     affinity(pod, node)?;
+    ports(pod, others)?;
     if !is_static {
         tainted(pod, node)?;
     }
-    ports(pod, others.clone())?;
-    fits(pod, node, others)
+    fits
+}
+
+/// Whether a pod is static or has a system priority.
+#[must_use]
+pub fn is_critical(pod: &Pod, is_static: bool) -> bool {
+    is_static || spec::of(pod).priority.is_some_and(|p| p >= crate::cgroup::SYSTEM_CRITICAL)
 }
 
 fn under_pressure(pod: &Pod, p: Pressure, critical: bool) -> Result<(), Refusal> {
@@ -77,6 +102,10 @@ fn under_pressure(pod: &Pod, p: Pressure, critical: bool) -> Result<(), Refusal>
 }
 
 fn os(pod: &Pod) -> Result<(), Refusal> {
+    if pod.metadata.labels.as_ref().and_then(|l| l.get("kubernetes.io/os")).is_some_and(|os| os != "linux") {
+        let text = "Failed to admit pod as the `kubernetes.io/os` label doesn't match node label";
+        return Err(refuse("PodOSSelectorNodeLabelDoesNotMatch", text));
+    }
     match spec::of(pod).os.as_ref() {
         Some(os) if os.name != "linux" => {
             Err(refuse("PodOSNotSupported", "Failed to admit pod as the OS field doesn't match node OS"))
@@ -85,37 +114,14 @@ fn os(pod: &Pod) -> Result<(), Refusal> {
     }
 }
 
-/// The safe sysctls: each is namespaced and cannot affect other pods.
-const SAFE_SYSCTLS: &[&str] = &[
-    "kernel.shm_rmid_forced",
-    "net.ipv4.ip_local_port_range",
-    "net.ipv4.ip_local_reserved_ports",
-    "net.ipv4.ip_unprivileged_port_start",
-    "net.ipv4.ping_group_range",
-    "net.ipv4.tcp_fin_timeout",
-    "net.ipv4.tcp_keepalive_intvl",
-    "net.ipv4.tcp_keepalive_probes",
-    "net.ipv4.tcp_keepalive_time",
-    "net.ipv4.tcp_rmem",
-    "net.ipv4.tcp_syncookies",
-    "net.ipv4.tcp_wmem",
-];
-
-fn sysctls(pod: &Pod) -> Result<(), Refusal> {
-    let s = spec::of(pod);
-    for sysctl in s.security_context.iter().flat_map(|c| c.sysctls.iter().flatten()) {
-        // Slashes may separate the parts too.
-        let name = sysctl.name.replace('/', ".");
-        let why = if !SAFE_SYSCTLS.contains(&name.as_str()) {
-            "not allowlisted"
-        } else if name.starts_with("net.") && s.host_network == Some(true) {
-            "not allowed with host net enabled"
-        } else if name.starts_with("kernel.") && s.host_ipc == Some(true) {
-            "not allowed with host ipc enabled"
-        } else {
-            continue;
-        };
-        return Err(refuse("SysctlForbidden", format_args!("forbidden sysctl: {:?} {why}", sysctl.name)));
+/// A runtime that does not know the policy would silently add the image's groups.
+fn groups_policy(pod: &Pod, node: &Node) -> Result<(), Refusal> {
+    let policy =
+        spec::of(pod).security_context.as_ref().and_then(|c| c.supplemental_groups_policy.as_deref());
+    let supported = node.status.as_ref().and_then(|s| s.features.as_ref()?.supplemental_groups_policy);
+    if policy == Some("Strict") && supported != Some(true) {
+        let text = "SupplementalGroupsPolicy=Strict is not supported in this node";
+        return Err(refuse("SupplementalGroupsPolicyNotSupported", text));
     }
     Ok(())
 }
@@ -171,17 +177,11 @@ fn requirement(r: &NodeSelectorRequirement, value: Option<&str>) -> bool {
 
 fn tainted(pod: &Pod, node: &Node) -> Result<(), Refusal> {
     let list = node.spec.as_ref().and_then(|s| s.taints.as_deref()).unwrap_or_default();
-    match list.iter().find(|t| t.effect == "NoExecute" && !tolerates(pod, t)) {
-        Some(t) => Err(refuse(
-            "TaintToleration",
-            format_args!(
-                "Predicate TaintToleration failed: node(s) had taints that the pod didn't tolerate: {{{}: {}}}",
-                t.key,
-                t.value.as_deref().unwrap_or_default()
-            ),
-        )),
-        None => Ok(()),
+    if list.iter().any(|t| t.effect == "NoExecute" && !tolerates(pod, t)) {
+        let text = "Predicate TaintToleration failed: node(s) had taints that the pod didn't tolerate";
+        return Err(refuse("TaintToleration", text));
     }
+    Ok(())
 }
 
 fn taint(key: &str, value: &str, effect: &str) -> Taint {
@@ -225,9 +225,38 @@ fn ports<'a>(pod: &Pod, others: impl Iterator<Item = &'a Pod>) -> Result<(), Ref
     Ok(())
 }
 
-fn fits<'a>(pod: &Pod, node: &Node, others: impl Iterator<Item = &'a Pod>) -> Result<(), Refusal> {
+/// A resource of which the node has too little for a pod, in the units of [`Amounts`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Shortfall {
+    /// The resource's name, or `pods`.
+    pub resource: String,
+    requested: i64,
+    used: i64,
+    capacity: i64,
+}
+
+impl Shortfall {
+    /// How much must be freed.
+    #[must_use]
+    pub fn missing(&self) -> i64 {
+        self.requested + self.used - self.capacity
+    }
+
+    fn refusal(&self) -> Refusal {
+        let Self { resource, requested, used, capacity } = self;
+        refuse(
+            format!("OutOf{resource}"),
+            format_args!(
+                "Node didn't have enough resource: {resource}, requested: {requested}, used: {used}, capacity: {capacity}"
+            ),
+        )
+    }
+}
+
+/// The resources that the node lacks for a pod beside the others, in the order in which upstream reports them.
+pub fn shortfalls<'a>(pod: &Pod, node: &Node, others: impl Iterator<Item = &'a Pod>) -> Vec<Shortfall> {
     let list = node.status.as_ref().and_then(|s| s.allocatable.as_ref());
-    let Some(list) = list.filter(|l| !l.is_empty()) else { return Ok(()) };
+    let Some(list) = list.filter(|l| !l.is_empty()) else { return Vec::new() };
     let room: Amounts = list.iter().map(|(k, q)| (k.clone(), resources::amount(k, q))).collect();
     let mut used = Amounts::new();
     let mut count = 0;
@@ -241,33 +270,24 @@ fn fits<'a>(pod: &Pod, node: &Node, others: impl Iterator<Item = &'a Pod>) -> Re
     // These are backed by a ResourceClaim, so device plugin capacity does not apply.
     let claimed = extended_claim(pod).map(|made| made.request_mappings.as_slice()).unwrap_or_default();
     wanted.retain(|(name, _)| !claimed.iter().any(|mapping| mapping.resource_name == *name));
-    wanted.insert(0, ("pods".to_owned(), 1));
+    wanted.push(("pods".to_owned(), 1));
+    let first = ["pods", "cpu", "memory", "ephemeral-storage"];
+    wanted.sort_by_key(|(name, _)| first.iter().position(|known| known == name).unwrap_or(first.len()));
     used.insert("pods".to_owned(), count);
-    for (name, want) in wanted.into_iter().filter(|(_, v)| *v > 0) {
-        let have = used.get(&name).copied().unwrap_or(0);
-        // A resource that the node does not report may be managed by a scheduler extender, or just added by an
-        // operator. Missing devices are rejected at allocation.
-        let Some(capacity) = room.get(&name).copied() else { continue };
-        if have + want > capacity {
-            return Err(too_much(&name, want, have, capacity));
-        }
-    }
-    Ok(())
-}
-
-fn too_much(name: &str, want: i64, used: i64, capacity: i64) -> Refusal {
-    refuse(
-        format!("OutOf{name}"),
-        format_args!(
-            "Node didn't have enough resource: {name}, requested: {want}, used: {used}, capacity: {capacity}"
-        ),
-    )
+    let short = |(resource, requested): (String, i64)| {
+        // An extended resource that the node does not report may be managed by a scheduler extender, or just added by
+        // an operator. Missing devices are rejected at allocation.
+        let capacity = room.get(&resource).copied().or((!resource.contains('/')).then_some(0))?;
+        let used = used.get(&resource).copied().unwrap_or(0);
+        Some(Shortfall { resource, requested, used, capacity }).filter(|short| short.missing() > 0)
+    };
+    wanted.into_iter().filter(|(_, requested)| *requested > 0).filter_map(short).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use k8s_openapi::api::core::v1::{Container, ContainerPort, ResourceRequirements, Sysctl};
+    use k8s_openapi::api::core::v1::{Container, ContainerPort, ResourceRequirements};
     use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
     fn pod(cpu: &str, host_port: Option<i32>) -> Pod {
@@ -301,21 +321,29 @@ mod tests {
     }
 
     #[test]
-    fn kernel_parameters_of_others_are_refused() {
-        let set = |name: &str, host_network: bool| {
-            let mut pod = pod("0", None);
-            let spec = pod.spec.get_or_insert_default();
-            spec.host_network = Some(host_network);
-            let sysctl = Sysctl { name: name.into(), value: "1".into() };
-            spec.security_context.get_or_insert_default().sysctls = Some(vec![sysctl]);
-            admit(&pod, false, &node(), [].iter(), Pressure::default()).err().map(|r| r.message)
-        };
-        assert_eq!(set("net.ipv4.tcp_syncookies", false), None);
-        assert_eq!(set("kernel/shm_rmid_forced", false), None);
-        let refused = set("kernel.msgmax", false).unwrap();
-        assert_eq!(refused, "Pod was rejected: forbidden sysctl: \"kernel.msgmax\" not allowlisted");
-        assert!(set("vm.swappiness", false).is_some());
-        assert!(set("net.ipv4.tcp_syncookies", true).unwrap().ends_with("not allowed with host net enabled"));
+    fn the_first_reason_is_upstreams() {
+        for (yaml, want) in [
+            ("metadata: {labels: {kubernetes.io/os: windows}}", "PodOSSelectorNodeLabelDoesNotMatch"),
+            (
+                "spec: {securityContext: {supplementalGroupsPolicy: Strict}, containers: []}",
+                "SupplementalGroupsPolicyNotSupported",
+            ),
+            (
+                "spec: {containers: [{name: c, resources: {requests: {hugepages-2Mi: 2Mi}}}]}",
+                "OutOfhugepages-2Mi",
+            ),
+            ("spec: {containers: [{name: c, resources: {requests: {x.com/y: '1'}}}]}", "ok"),
+            (
+                "spec: {nodeSelector: {a: b}, containers: [{name: c, resources: {requests: {cpu: '2'}}}]}",
+                "OutOfcpu",
+            ),
+            (
+                "spec: {priority: 2000000000, nodeSelector: {a: b}, containers: [{name: c, resources: {requests: {cpu: '2'}}}]}",
+                "NodeAffinity",
+            ),
+        ] {
+            assert_eq!(check(&isopod_api::yaml::from_slice(yaml.as_bytes()).unwrap(), &node(), &[]), want);
+        }
     }
 
     #[test]

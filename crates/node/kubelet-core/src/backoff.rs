@@ -18,6 +18,8 @@ pub struct BackOff {
     /// Failures since the last reset.
     failures: u32,
     updated: Option<Timestamp>,
+    /// A maximum delay below [`MAX`].
+    longest: Option<SignedDuration>,
 }
 
 impl BackOff {
@@ -25,7 +27,12 @@ impl BackOff {
     #[must_use]
     pub fn delay(&self) -> SignedDuration {
         let Some(earlier) = self.failures.checked_sub(1) else { return SignedDuration::ZERO };
-        DELAYS.delay(earlier).try_into().unwrap_or(MAX)
+        DELAYS.delay(earlier).try_into().unwrap_or(MAX).min(self.longest.unwrap_or(MAX))
+    }
+
+    /// Lowers the maximum delay. The time after which failures are forgotten stays the same.
+    pub fn cap(&mut self, longest: Option<SignedDuration>) {
+        self.longest = longest;
     }
 
     /// When the operation that failed at `failed_at` may be retried, or `None` if it may be now.

@@ -147,7 +147,8 @@ pub fn swap_bytes(pod: &Pod, c: &Container, memory_capacity_bytes: i64, swap_byt
 /// request are killed first.
 #[must_use]
 pub fn oom_score_adj(pod: &Pod, c: &Container, memory_capacity_bytes: i64) -> i64 {
-    let critical = spec::of(pod).priority.is_some_and(|p| p >= SYSTEM_CRITICAL);
+    // By name, because a static pod has no priority value.
+    let critical = spec::of(pod).priority_class_name.as_deref() == Some("system-node-critical");
     match resources::qos_of(pod) {
         _ if critical => -997,
         "Guaranteed" => -997,
@@ -226,5 +227,16 @@ mod tests {
         let limits = |shares, quota_us, memory_bytes| Limits { shares, quota_us, memory_bytes };
         assert_eq!(limits(20, 3000, 45).widest(limits(10, 3500, 40)), limits(20, 3500, 45));
         assert_eq!(limits(2, -1, 0).widest(limits(10, 3500, 40)), limits(10, 0, 0));
+    }
+
+    #[test]
+    fn only_node_critical_pods_are_killed_last() {
+        let score = |fields: &str| {
+            let text = format!("spec: {{{fields}, containers: [{{name: c}}]}}");
+            let pod: Pod = isopod_api::yaml::from_slice(text.as_bytes()).unwrap();
+            oom_score_adj(&pod, &spec::main(&pod)[0], 1000)
+        };
+        assert_eq!(score("priorityClassName: system-node-critical"), -997);
+        assert_eq!(score("priorityClassName: system-cluster-critical, priority: 2000000000"), 1000);
     }
 }

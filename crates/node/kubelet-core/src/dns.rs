@@ -9,6 +9,11 @@ const MAX_SERVERS: usize = 3;
 /// The most search domains, and their maximum total length.
 const MAX_SEARCHES: (usize, usize) = (32, 2048);
 
+/// The longest search domain. Some resolvers abort on a longer one.
+const MAX_DOMAIN: usize = 253;
+/// The event reason of a pod that falls back to the node's resolver. It is also reported for the node.
+pub const MISSING_CLUSTER_DNS: &str = "MissingClusterDNS";
+
 /// A resolver configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Resolver {
@@ -18,6 +23,8 @@ pub struct Resolver {
     pub searches: Vec<String>,
     /// Options such as `ndots:5`.
     pub options: Vec<String>,
+    /// Where it differs from what the pod asks for, as the reasons and messages of events.
+    pub warnings: Vec<(&'static str, String)>,
 }
 
 impl Resolver {
@@ -30,9 +37,8 @@ impl Resolver {
             match words.next() {
                 Some("nameserver") => out.servers.extend(words.next().map(str::to_owned)),
                 Some("search") => {
-                    out.searches = words
-                        .map(|w| if w == "." { w } else { w.trim_end_matches('.') }.to_owned())
-                        .collect();
+                    out.searches =
+                        words.filter(|w| *w != ".").map(|w| w.trim_end_matches('.').to_owned()).collect();
                 }
                 Some("options") => {
                     for w in words {
@@ -46,10 +52,20 @@ impl Resolver {
     }
 
     fn clip(&mut self) {
+        let (servers, searches) = (self.servers.len(), self.searches.len());
         self.servers.truncate(MAX_SERVERS);
         self.searches.truncate(MAX_SEARCHES.0);
+        self.searches.retain(|domain| domain.len() <= MAX_DOMAIN);
         while self.searches.join(" ").len() > MAX_SEARCHES.1 {
             self.searches.pop();
+        }
+        if self.servers.len() < servers {
+            let text = "Nameserver limits were exceeded, some nameservers have been omitted, the applied nameserver line is";
+            self.warnings.push(("DNSConfigForming", format!("{text}: {}", self.servers.join(" "))));
+        }
+        if self.searches.len() < searches {
+            let text = "Search Line limits were exceeded, some search paths have been omitted, the applied search line is";
+            self.warnings.push(("DNSConfigForming", format!("{text}: {}", self.searches.join(" "))));
         }
     }
 }
@@ -60,12 +76,16 @@ pub fn resolver(pod: &Pod, host: &Resolver, cluster: &[String], domain: &str) ->
     let s = spec::of(pod);
     let policy = match s.dns_policy.as_deref().unwrap_or("ClusterFirst") {
         "ClusterFirst" if spec::host_network(pod) => "Default",
-        "ClusterFirst" | "ClusterFirstWithHostNet" if cluster.is_empty() => "Default",
         other => other,
     };
     let mut out = match policy {
         "None" => Resolver::default(),
         "Default" => host.clone(),
+        _ if cluster.is_empty() => {
+            let text = "kubelet does not have ClusterDNS IP configured and cannot create Pod using \"ClusterFirst\" \
+                        policy. Falling back to \"Default\" policy.";
+            Resolver { warnings: vec![(MISSING_CLUSTER_DNS, text.to_owned())], ..host.clone() }
+        }
         _ => cluster_first(pod, host, cluster, domain),
     };
     if let Some(own) = &s.dns_config {
@@ -83,10 +103,18 @@ pub fn resolver(pod: &Pod, host: &Resolver, cluster: &[String], domain: &str) ->
 
 fn cluster_first(pod: &Pod, host: &Resolver, cluster: &[String], domain: &str) -> Resolver {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let mut searches = vec![format!("{namespace}.svc.{domain}"), format!("svc.{domain}"), domain.to_owned()];
+    let mut searches = match domain {
+        "" => Vec::new(),
+        _ => vec![format!("{namespace}.svc.{domain}"), format!("svc.{domain}"), domain.to_owned()],
+    };
     extend(&mut searches, host.searches.iter());
     // The node's options suit its own servers, not the cluster's.
-    Resolver { servers: cluster.to_vec(), searches, options: vec!["ndots:5".to_owned()] }
+    Resolver {
+        servers: cluster.to_vec(),
+        searches,
+        options: vec!["ndots:5".to_owned()],
+        warnings: Vec::new(),
+    }
 }
 
 fn extend<'a>(list: &mut Vec<String>, more: impl Iterator<Item = &'a String>) {
@@ -144,5 +172,16 @@ mod tests {
                 "1.1.1.1|x.y|ndots:1 edns0",
             ]
         );
+    }
+
+    #[test]
+    fn what_cannot_be_applied_is_dropped_and_reported() {
+        let host =
+            Resolver::parse("nameserver 1\nnameserver 2\nnameserver 3\nnameserver 4\nsearch . a.example\n");
+        let own = resolver(&Pod::default(), &host, &["10.43.0.10".to_owned()], "");
+        assert_eq!((own.searches, own.warnings), (vec!["a.example".to_owned()], Vec::new()));
+        let warnings = resolver(&Pod::default(), &host, &[], "cluster.local").warnings;
+        let reasons: Vec<&str> = warnings.iter().map(|(reason, _)| *reason).collect();
+        assert_eq!(reasons, ["MissingClusterDNS", "DNSConfigForming"]);
     }
 }

@@ -5,6 +5,7 @@
 //! nor are static pods, which the caller leaves out.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use isopod_api::quantity::{Format, Quantity};
 use k8s_openapi::api::core::v1::{Container, Pod};
@@ -72,15 +73,10 @@ pub fn first<'c, 'a>(candidates: &'c [Candidate<'a>], r: Resource) -> Option<&'c
 }
 
 /// The grace period of an evicted pod, in seconds: one for a hard threshold, and for a soft one the pod's own, capped
-/// at `longest` unless that is zero.
+/// at `longest`.
 #[must_use]
 pub fn grace_seconds(pod: &Pod, hard: bool, longest: i64) -> i64 {
-    let own = spec::grace_seconds(pod);
-    match (hard, longest) {
-        (true, _) => 1,
-        (false, 0) => own,
-        (false, longest) => own.min(longest).max(1),
-    }
+    if hard { 1 } else { spec::grace_seconds(pod).min(longest).max(1) }
 }
 
 fn binary(value: i64) -> String {
@@ -103,20 +99,37 @@ pub fn message(r: Resource, threshold: i64, available: i64, c: &Candidate<'_>) -
         binary(threshold),
         binary(available)
     );
-    if !matches!(r, Resource::Memory | Resource::Disk) {
-        return out;
-    }
-    for (container, used) in &c.containers {
-        let mut all = spec::main(c.pod).iter().chain(spec::init(c.pod));
-        let Some(spec) = all.find(|spec| spec.name == *container) else { continue };
-        if *used > resources::requests(spec).get(name).copied().unwrap_or(0) {
-            let (used, request) = (binary(*used), asked(spec, name));
-            out.push_str(&format!(
-                "Container {container} was using {used}, request is {request}, has larger consumption of {name}. "
-            ));
-        }
+    for (spec, used) in offenders(r, c) {
+        let (container, used, request) = (&spec.name, binary(used), asked(spec, name));
+        out.push_str(&format!(
+            "Container {container} was using {used}, request is {request}, has larger consumption of {name}. "
+        ));
     }
     out
+}
+
+/// The annotations of the `Evicted` event.
+#[must_use]
+pub fn annotations(r: Resource, c: &Candidate<'_>) -> BTreeMap<String, String> {
+    let (names, usage): (Vec<&str>, Vec<String>) =
+        offenders(r, c).into_iter().map(|(spec, used)| (spec.name.as_str(), binary(used))).unzip();
+    BTreeMap::from([
+        ("offending_containers".to_owned(), names.join(",")),
+        ("offending_containers_usage".to_owned(), usage.join(",")),
+        ("starved_resource".to_owned(), r.name().to_owned()),
+    ])
+}
+
+/// The containers that use more than they request, with their usage.
+fn offenders<'a>(r: Resource, c: &Candidate<'a>) -> Vec<(&'a Container, i64)> {
+    if !matches!(r, Resource::Memory | Resource::Disk) {
+        return Vec::new();
+    }
+    let over = |(name, used): &(String, i64)| {
+        let spec = spec::main(c.pod).iter().chain(spec::init(c.pod)).find(|spec| spec.name == *name)?;
+        (*used > resources::requests(spec).get(r.name()).copied().unwrap_or(0)).then_some((spec, *used))
+    };
+    c.containers.iter().filter_map(over).collect()
 }
 
 #[cfg(test)]
@@ -167,6 +180,8 @@ mod tests {
         assert_eq!(text(1 << 20), low);
         let more = "Container c was using 3Mi, request is 1Mi, has larger consumption of memory. ";
         assert_eq!(text(3 << 20), format!("{low}{more}"));
+        let values: Vec<String> = annotations(Resource::Memory, &used(3 << 20)).into_values().collect();
+        assert_eq!(values, ["c", "3Mi", "memory"]);
         assert!(!message(Resource::Inodes, 5, 4, &used(9)).contains("Container"));
     }
 
@@ -176,6 +191,6 @@ mod tests {
         pod.spec.get_or_insert_default().termination_grace_period_seconds = Some(40);
         let grace = |hard, longest| grace_seconds(&pod, hard, longest);
         assert_eq!((grace(true, 0), grace(true, 60)), (1, 1));
-        assert_eq!((grace(false, 0), grace(false, 60), grace(false, 10)), (40, 40, 10));
+        assert_eq!((grace(false, 0), grace(false, 60), grace(false, 10)), (1, 40, 10));
     }
 }

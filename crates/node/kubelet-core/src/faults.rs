@@ -111,15 +111,8 @@ impl ContainerMemory {
 
     /// Records that the container could not be started.
     pub fn launch_failed(&mut self, fault: LaunchFault, message: String, now: Timestamp) {
-        let pause = match fault {
-            // A change of a referenced object ends the delay early.
-            LaunchFault::Config => SOON,
-            _ => {
-                self.crash.next(now, now);
-                self.crash.delay()
-            }
-        };
-        self.error = Some(LaunchError { fault, message, retry_at: after(now, pause) });
+        // An instance that was created and has exited is also subject to the crash loop back-off.
+        self.error = Some(LaunchError { fault, message, retry_at: after(now, SOON) });
     }
 }
 

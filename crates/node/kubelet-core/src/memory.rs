@@ -5,11 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::PodStatus;
 
 use crate::backoff::BackOff;
 use crate::faults::{ImageFailure, LaunchError};
+use crate::resources::Amounts;
 use crate::restart_all;
 
 /// A step in progress, identified by its target.
@@ -74,6 +75,8 @@ pub struct ImageFacts {
 pub struct ContainerMemory {
     /// Delay between restarts.
     pub crash: BackOff,
+    /// The requests and limits that `crash` refers to. It is reset when they change.
+    pub crash_resources: [Amounts; 2],
     /// Delay between pulls.
     pub pull: BackOff,
     /// Image of the next start.
@@ -116,6 +119,8 @@ pub struct Ending {
     pub grace_seconds: Option<i64>,
     /// The pod was rejected before anything started, so no container statuses are reported.
     pub rejected: bool,
+    /// The message of the `DisruptionTarget` condition; `None` if the pod itself is the cause.
+    pub disruption: Option<String>,
 }
 
 /// The kubelet's in-memory state for one pod.
@@ -151,6 +156,8 @@ pub struct Memory {
     pub purge: bool,
     /// The static pod's manifest was removed, or the pod was force-deleted: terminate it as if deleted.
     pub removed: bool,
+    /// The node's maximum crash loop back-off; `None` is the default.
+    pub crash_delay_max: Option<SignedDuration>,
 }
 
 impl Memory {
@@ -168,6 +175,15 @@ impl Memory {
             let last = u32::from(s.container_id.as_ref().is_some_and(|id| !id.is_empty()));
             self.container(&s.name).started = u32::try_from(s.restart_count).unwrap_or(0) + last;
         }
+    }
+
+    /// Terminates the pod. If that is already under way, the first reason stays, and only a shorter grace period counts.
+    pub fn terminate(&mut self, ending: Ending) {
+        let Some(known) = &mut self.ending else {
+            self.ending = Some(ending);
+            return;
+        };
+        known.grace_seconds = [known.grace_seconds, ending.grace_seconds].into_iter().flatten().min();
     }
 
     /// The memory of a container, made on first use.

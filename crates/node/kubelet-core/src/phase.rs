@@ -1,9 +1,9 @@
 //! The phase of a pod, from its container statuses.
 
-use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
+use k8s_openapi::api::core::v1::{Container, ContainerStateTerminated, ContainerStatus, Pod};
 
-use crate::restart::Policy;
-use crate::{restart_all, spec};
+use crate::spec::Role;
+use crate::{restart, restart_all, spec};
 
 #[derive(Default)]
 struct Count {
@@ -11,16 +11,18 @@ struct Count {
     running: usize,
     waiting: usize,
     stopped: usize,
+    /// Those of the stopped that start again.
+    restarting: usize,
     succeeded: usize,
 }
 
 /// The pod's phase. `terminal` means that none of its containers will run again.
 #[must_use]
 pub fn phase(pod: &Pod, statuses: &[ContainerStatus], initialized: bool, terminal: bool) -> &'static str {
-    let (pending_init, failed_init) = init(pod, statuses);
+    let (pending_init, failed_init) = init(pod, statuses, terminal);
     let (mut count, pending_sidecars) = sidecars(pod, statuses);
     mains(pod, statuses, &mut count);
-    if failed_init && (terminal || Policy::of_pod(pod) == Policy::Never) {
+    if failed_init {
         return "Failed";
     }
     if !terminal && (pending_init || (pending_sidecars && !initialized)) {
@@ -37,30 +39,26 @@ pub fn phase(pod: &Pod, statuses: &[ContainerStatus], initialized: bool, termina
         return if all && count.unknown == 0 && count.waiting == 0 { "Succeeded" } else { "Failed" };
     }
     if count.stopped > 0 && count.unknown == 0 {
-        return match Policy::of_pod(pod) {
-            Policy::Always => "Running",
+        return match count {
+            Count { restarting: 1.., .. } => "Running",
             _ if count.stopped == count.succeeded => "Succeeded",
-            Policy::Never if !own_policies(pod) => "Failed",
-            _ => "Running",
+            _ => "Failed",
         };
     }
     "Pending"
 }
 
-/// Whether a container's own restart policy or rules may restart it although the pod's policy is `Never`.
-fn own_policies(pod: &Pod) -> bool {
-    spec::main(pod).iter().any(|c| {
-        c.restart_policy.as_deref().is_some_and(|p| p != "Never")
-            || c.restart_policy_rules.as_ref().is_some_and(|r| !r.is_empty())
-    })
+/// Whether a container starts again after it has terminated so.
+fn restarts(pod: &Pod, role: Role, c: &Container, t: &ContainerStateTerminated) -> bool {
+    t.reason.as_deref() == Some(restart_all::REMOVED.0) || restart::again(pod, role, c, t.exit_code)
 }
 
 fn find<'a>(statuses: &'a [ContainerStatus], name: &str) -> Option<&'a ContainerStatus> {
     statuses.iter().find(|s| s.name == name)
 }
 
-/// Whether plain init containers are still to finish, and whether one failed.
-fn init(pod: &Pod, statuses: &[ContainerStatus]) -> (bool, bool) {
+/// Whether plain init containers are still to finish, and whether one failed and is not retried.
+fn init(pod: &Pod, statuses: &[ContainerStatus], terminal: bool) -> (bool, bool) {
     let (mut pending, mut failed) = (false, false);
     for c in spec::init(pod).iter().filter(|c| !spec::is_sidecar(c)) {
         let Some(s) = find(statuses, &c.name) else {
@@ -69,11 +67,12 @@ fn init(pod: &Pod, statuses: &[ContainerStatus]) -> (bool, bool) {
         };
         let state = s.state.as_ref();
         let last = s.last_state.as_ref().and_then(|l| l.terminated.as_ref());
+        let is_final = |code: i32| code != 0 && (terminal || !restart::again(pod, Role::Init, c, code));
         if let Some(t) = state.and_then(|s| s.terminated.as_ref()) {
-            failed |= t.exit_code != 0;
+            failed |= is_final(t.exit_code);
         } else if let (true, Some(t)) = (state.is_some_and(|s| s.waiting.is_some()), last) {
             // One that was removed in order to run again has not failed.
-            failed |= t.exit_code != 0 && t.reason.as_deref() != Some(restart_all::REMOVED.0);
+            failed |= is_final(t.exit_code) && t.reason.as_deref() != Some(restart_all::REMOVED.0);
             pending = true;
         } else {
             pending = true;
@@ -120,8 +119,10 @@ fn mains(pod: &Pod, statuses: &[ContainerStatus], count: &mut Count) {
         } else if let Some(t) = &state.terminated {
             count.stopped += 1;
             count.succeeded += usize::from(t.exit_code == 0);
-        } else if s.last_state.as_ref().is_some_and(|l| l.terminated.is_some()) {
+            count.restarting += usize::from(restarts(pod, Role::Main, c, t));
+        } else if let Some(t) = s.last_state.as_ref().and_then(|l| l.terminated.as_ref()) {
             count.stopped += 1;
+            count.restarting += usize::from(restarts(pod, Role::Main, c, t));
         } else {
             count.waiting += 1;
         }

@@ -210,8 +210,13 @@ impl Planner<'_, '_> {
         }
         let message = "Pod was active on the node longer than the specified deadline".to_owned();
         self.notice(false, "DeadlineExceeded", message.clone(), None);
-        self.memory.ending =
-            Some(Ending { reason: "DeadlineExceeded".into(), message, grace_seconds: None, rejected: false });
+        self.memory.ending = Some(Ending {
+            reason: "DeadlineExceeded".into(),
+            message,
+            grace_seconds: None,
+            rejected: false,
+            disruption: None,
+        });
     }
 
     /// Removes what neither the status nor `logs --previous` needs: all but the newest exited instance of each

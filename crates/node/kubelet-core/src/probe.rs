@@ -8,6 +8,9 @@
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Probe;
 
+/// How long after its start an unready container is probed every second, whatever its period.
+const EAGER: SignedDuration = SignedDuration::from_secs(2);
+
 /// The type of a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
@@ -98,6 +101,14 @@ impl Machine {
         self.period
     }
 
+    /// A shorter time until the next run, for a container of that age. Upstream probes an unready container at each of
+    /// the status updates that follow its start, so that it need not wait a whole period to become ready.
+    #[must_use]
+    pub fn early_retry(&self, age: SignedDuration) -> Option<SignedDuration> {
+        let is_eager = self.kind == Kind::Readiness && self.verdict != Some(true) && age.abs() < EAGER;
+        is_eager.then_some(SignedDuration::from_secs(1))
+    }
+
     /// The current verdict; `None` before the first.
     #[must_use]
     pub fn verdict(&self) -> Option<bool> {
@@ -161,5 +172,14 @@ mod tests {
         assert_eq!(verdicts(Kind::Readiness, 1, 2, "+-++-"), ".-.+-");
         assert_eq!(verdicts(Kind::Liveness, 3, 1, "---"), "..-");
         assert_eq!(verdicts(Kind::Liveness, 2, 1, "?-??-?"), "....-.");
+    }
+
+    #[test]
+    fn a_young_unready_container_is_probed_again_soon() {
+        let retries = |m: &Machine, age| m.early_retry(SignedDuration::from_secs(age)).is_some();
+        let mut m = Machine::new(Kind::Readiness, &Probe::default());
+        assert!(retries(&m, 0) && !retries(&m, 2));
+        m.record(&Outcome::Success(None));
+        assert!(!retries(&m, 0) && !retries(&Machine::new(Kind::Liveness, &Probe::default()), 0));
     }
 }

@@ -87,13 +87,20 @@ pub fn recalled(pod: &Pod, status: &PodStatus) -> Option<ResourceRequirements> {
 /// The pod-level resources to report in the status: the allocated amounts of the requested resources.
 #[must_use]
 pub fn told(pod: &Pod) -> ResourceRequirements {
-    let quantities = |amounts: Amounts| {
-        let list = amounts.into_iter().map(|(name, v)| (name.clone(), Quantity(reserve::text(&name, v))));
-        Some(list.collect::<BTreeMap<_, _>>()).filter(|list| !list.is_empty())
+    let level = spec::of(pod).resources.clone().unwrap_or_default();
+    let quantities = |amounts: Amounts, written: Option<BTreeMap<String, Quantity>>| {
+        let one = |(name, amount): (String, i64)| {
+            // An amount is rounded, and the spec may have a fraction of a byte.
+            let same =
+                written.as_ref().and_then(|l| l.get(&name)).filter(|q| resources::amount(&name, q) == amount);
+            let quantity = same.cloned().unwrap_or_else(|| Quantity(reserve::text(&name, amount)));
+            (name, quantity)
+        };
+        Some(amounts.into_iter().map(one).collect::<BTreeMap<_, _>>()).filter(|list| !list.is_empty())
     };
     ResourceRequirements {
-        requests: quantities(resources::pod_requests(pod)),
-        limits: quantities(resources::pod_limits(pod)),
+        requests: quantities(resources::pod_requests(pod), level.requests),
+        limits: quantities(resources::pod_limits(pod), level.limits),
         ..ResourceRequirements::default()
     }
 }
@@ -174,6 +181,20 @@ pub fn restarts(c: &Container, from: &ResourceRequirements, to: &ResourceRequire
     changed(from, to).any(|name| {
         let policy = c.resize_policy.iter().flatten().find(|p| p.resource_name == name);
         policy.is_some_and(|p| p.restart_policy == "RestartContainer")
+    })
+}
+
+/// Whether a resize changes in place the memory request of a container that `has_swap` before or after. Its swap limit
+/// follows from the request, and cannot be changed while it runs.
+pub fn changes_swap(allocated: &Pod, desired: &Pod, has_swap: impl Fn(&Pod, &Container) -> bool) -> bool {
+    spec::init(desired).iter().chain(spec::main(desired)).any(|new| {
+        let Some((_, old)) = spec::find(allocated, &new.name) else { return false };
+        let mut policies = old.resize_policy.iter().flatten();
+        let restarts =
+            policies.any(|p| p.resource_name == "memory" && p.restart_policy == "RestartContainer");
+        resources::requests(&old).get("memory") != resources::requests(new).get("memory")
+            && !restarts
+            && (has_swap(allocated, &old) || has_swap(desired, new))
     })
 }
 
@@ -291,5 +312,25 @@ mod tests {
             "{}",
             summary(&a, "")
         );
+    }
+
+    #[test]
+    fn pod_level_quantities_are_reported_as_written() {
+        let pod =
+            isopod_api::yaml::from_slice(b"spec: {resources: {requests: {memory: 10m}}, containers: []}");
+        assert_eq!(json!(told(&pod.unwrap())), json!({"requests": {"memory": "10m"}}));
+    }
+
+    #[test]
+    fn swap_is_not_resized_in_place() {
+        let in_place = |cpu: &str, memory: &str| {
+            let mut pod = pod(cpu, memory);
+            pod.spec.get_or_insert_default().containers[0].resize_policy = None;
+            pod
+        };
+        assert!(changes_swap(&in_place("1", "1Mi"), &in_place("1", "2Mi"), |_, _| true));
+        assert!(!changes_swap(&in_place("1", "1Mi"), &in_place("1", "2Mi"), |_, _| false));
+        assert!(!changes_swap(&in_place("1", "1Mi"), &in_place("2", "1Mi"), |_, _| true));
+        assert!(!changes_swap(&pod("1", "1Mi"), &pod("1", "2Mi"), |_, _| true));
     }
 }

@@ -46,6 +46,7 @@ pub fn ending(pod: &Pod, period: Period) -> Ending {
         message: MESSAGE.to_owned(),
         grace_seconds: Some(spec::grace_seconds(pod).min(period.grace_seconds)),
         rejected: false,
+        disruption: Some(MESSAGE.to_owned()),
     }
 }
 

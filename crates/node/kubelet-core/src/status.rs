@@ -18,7 +18,10 @@ use crate::observed::{Container, ContainerState};
 use crate::phase;
 use crate::plan::{Input, Plan, has_post_start, started, usable_sandbox};
 use crate::spec::{self, Role};
-use crate::{resources, restart_all, shutdown};
+use crate::{resources, restart_all};
+
+/// The most bytes of termination messages in a pod's status, shared equally by its containers.
+const MESSAGES_BYTES_MAX: usize = 12 << 10;
 
 /// The node information in a pod's status.
 #[derive(Clone, Copy, Debug)]
@@ -72,20 +75,58 @@ pub fn status(
         let phase = phase::phase(pod, &all, initialized, plan.stopped);
         // An exited container may still be restarted, and a sidecar may still run.
         let early = matches!(phase, "Succeeded" | "Failed") && !plan.stopped;
-        if early { "Running" } else { phase }
+        if early { before } else { phase }
     };
     let ready = usable_sandbox(pod, input.observed).is_some();
     let old = previous.conditions.as_deref().unwrap_or_default();
     let mut list = conditions::conditions(pod, &all, phase, ready, plan.restarting_all, old, input.now);
-    if let Some(ending) =
-        memory.ending.as_ref().filter(|e| ["Evicted", shutdown::REASON].contains(&e.reason.as_str()))
-    {
-        let (reason, message) = ("TerminationByKubelet", ending.message.as_str());
-        conditions::set(&mut list, pod, "DisruptionTarget", reason, message, input.now);
+    if let Some(message) = memory.ending.as_ref().and_then(|e| e.disruption.as_deref()) {
+        conditions::set(&mut list, pod, "DisruptionTarget", conditions::BY_KUBELET, message, input.now);
     }
+    if plan.stopped {
+        let initialized = list.iter().chain(old).any(|c| c.type_ == "Initialized" && c.status == "True");
+        end_waiting(&mut out, initialized);
+    }
+    normalize(&mut out, spec::names(pod).count());
     out.phase = Some(phase.to_owned());
     out.conditions = Some(list);
     out
+}
+
+/// In a pod that has stopped, the containers whose turn had come are reported as terminated, so that clients and the
+/// failure policies of Jobs find an exit code.
+fn end_waiting(status: &mut PodStatus, initialized: bool) {
+    let waits = |s: &ContainerStatus| s.state.as_ref().is_none_or(|state| state.waiting.is_some());
+    let ran =
+        |s: &ContainerStatus| !waits(s) || s.last_state.as_ref().is_some_and(|l| l.terminated.is_some());
+    let reached =
+        status.init_container_statuses.iter().flatten().rev().skip_while(|s| !ran(s)).count().max(1);
+    let init = status.init_container_statuses.iter_mut().flatten().take(reached);
+    let mains = status.container_statuses.iter_mut().flatten().filter(|_| initialized);
+    for s in init.chain(mains).filter(|s| waits(s)) {
+        s.state = Some(lost(""));
+    }
+}
+
+/// Sorts containers by name, except init containers, and limits their termination messages.
+fn normalize(status: &mut PodStatus, containers: usize) {
+    for list in
+        [&mut status.container_statuses, &mut status.ephemeral_container_statuses].into_iter().flatten()
+    {
+        list.sort_by(|a, b| a.name.cmp(&b.name));
+    }
+    let limit = MESSAGES_BYTES_MAX / containers.max(1);
+    let lists = [
+        &mut status.init_container_statuses,
+        &mut status.container_statuses,
+        &mut status.ephemeral_container_statuses,
+    ];
+    let states =
+        lists.into_iter().flatten().flatten().flat_map(|s| [&mut s.state, &mut s.last_state]).flatten();
+    for message in states.filter_map(|state| state.terminated.as_mut()?.message.as_mut()) {
+        let end = (0..=limit.min(message.len())).rev().find(|at| message.is_char_boundary(*at));
+        message.truncate(end.unwrap_or(0));
+    }
 }
 
 struct View<'a> {
@@ -119,8 +160,8 @@ fn fill_containers(out: &mut PodStatus, view: &View<'_>, previous: &PodStatus) {
 
 fn fill_addresses(out: &mut PodStatus, view: &View<'_>) {
     let pod = view.input.pod;
-    let Some(sandbox) = usable_sandbox(pod, view.input.observed) else { return };
-    let ips: &[String] = if spec::host_network(pod) { view.host.ips } else { &sandbox.ips };
+    let own = usable_sandbox(pod, view.input.observed).map(|s| s.ips.as_slice()).unwrap_or_default();
+    let ips = if spec::host_network(pod) { view.host.ips } else { own };
     if !ips.is_empty() {
         out.pod_ip = ips.first().cloned();
         out.pod_ips = Some(ips.iter().map(|ip| PodIP { ip: ip.clone() }).collect());
@@ -155,9 +196,10 @@ impl View<'_> {
         let last_state =
             last.or_else(|| old.and_then(|s| s.last_state.clone()).filter(|l| *l != State::default()));
         ContainerStatus {
-            allocated_resources: running
-                .then(|| c.resources.as_ref().and_then(|r| r.requests.clone()))
-                .flatten()
+            allocated_resources: c
+                .resources
+                .as_ref()
+                .and_then(|r| r.requests.clone())
                 .filter(|r: &BTreeMap<_, _>| !r.is_empty()),
             allocated_resources_status: None,
             container_id: Some(format!("{}://{}", self.host.runtime, o.id)),
@@ -166,12 +208,12 @@ impl View<'_> {
             last_state: Some(last_state.unwrap_or_default()),
             name: c.name.clone(),
             ready,
-            resources: running.then(|| c.resources.clone().unwrap_or_default()),
+            resources: Some(c.resources.clone().unwrap_or_default()),
             restart_count: i32::try_from(o.attempt).unwrap_or(i32::MAX),
-            started: Some(started && role != Role::Init),
+            started: Some(started),
             state: Some(state),
             stop_signal: o.stop_signal.clone(),
-            user: running.then(|| user(o)).flatten(),
+            user: user(o),
             volume_mounts: mounts(c, Some(o)),
         }
     }

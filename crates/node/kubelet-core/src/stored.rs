@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, Pod};
 
-use crate::{resources, spec};
+use crate::{reserve, resources, spec};
 
 const STORAGE: &str = "ephemeral-storage";
 
@@ -95,8 +95,11 @@ pub fn excess(pod: &Pod, stored: &StorageUsage) -> Option<Excess> {
             return Some(Excess { signal: "emptydirfs.limit", message });
         }
     }
-    let limit = resources::pod_limits(pod).get(STORAGE).copied().unwrap_or(0);
-    if limit > 0 && stored.total() > limit {
+    // Unlike for CPU and memory, a container without a limit does not lift the pod's.
+    let limit = resources::total(pod, resources::limits).get(STORAGE).copied().unwrap_or(0);
+    let overhead = resources::amounts(spec::of(pod).overhead.as_ref()).get(STORAGE).copied().unwrap_or(0);
+    if limit > 0 && stored.total() > limit + overhead {
+        let limit = reserve::text(STORAGE, limit + overhead);
         let message =
             format!("Pod ephemeral local storage usage exceeds the total limit of containers {limit}. ");
         return Some(Excess { signal: "ephemeralpodfs.limit", message });
@@ -122,7 +125,7 @@ mod tests {
     fn over_their_limits() {
         let pod: Pod = isopod_api::yaml::from_slice(
             b"spec: {volumes: [{name: v, emptyDir: {sizeLimit: 1Ki}}, {name: m, emptyDir: {medium: Memory, sizeLimit: '1'}}],
-              containers: [{name: a, resources: {limits: {ephemeral-storage: 1Ki}}}, {name: b, resources: {limits: {ephemeral-storage: 2Ki}}}]}",
+              containers: [{name: a, resources: {limits: {ephemeral-storage: 1Ki}}}, {name: b, resources: {limits: {ephemeral-storage: 2Ki}}}, {name: c}]}",
         )
         .unwrap();
         let check = |volume: i64, a: i64, b: i64| {
@@ -138,7 +141,7 @@ mod tests {
         assert_eq!(check(1025, 0, 0).unwrap(), "Usage of EmptyDir volume \"v\" exceeds the limit \"1Ki\". ");
         let text = "Container a exceeded its local ephemeral storage limit \"1Ki\". ";
         assert_eq!(check(0, 1025, 0).unwrap(), text);
-        assert!(check(1024, 1024, 1025).unwrap().starts_with("Pod ephemeral local storage usage exceeds"));
+        assert!(check(1024, 1024, 1025).unwrap().ends_with("exceeds the total limit of containers 3Ki. "));
     }
 
     #[test]

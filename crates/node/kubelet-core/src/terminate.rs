@@ -11,7 +11,7 @@ use crate::memory::Op;
 use crate::plan::{Action, Planner};
 use crate::{observed, spec};
 
-/// The minimum time between the stop signal and the kill, unless the deletion's grace period is zero.
+/// The minimum time between the stop signal and the kill, even if the grace period is zero.
 pub const MIN_GRACE_SECONDS: i64 = 2;
 
 pub(crate) fn plan(p: &mut Planner<'_, '_>) {
@@ -41,12 +41,13 @@ pub(crate) fn plan(p: &mut Planner<'_, '_>) {
     p.out.released = p.memory.released;
 }
 
+/// The shorter of a deletion's and the kubelet's grace period, or else the pod's own. As upstream it is at least one
+/// second, so that preStop hooks run.
 fn grace(p: &Planner<'_, '_>) -> i64 {
     let own = spec::grace_seconds(p.input.pod);
-    if p.input.pod.metadata.deletion_timestamp.is_some() {
-        return own;
-    }
-    p.memory.ending.as_ref().and_then(|e| e.grace_seconds).unwrap_or(own)
+    let deletion = p.input.pod.metadata.deletion_timestamp.as_ref().map(|_| own);
+    let ending = p.memory.ending.as_ref().and_then(|e| e.grace_seconds);
+    [deletion, ending].into_iter().flatten().min().unwrap_or(own).max(1)
 }
 
 fn stop_containers(p: &mut Planner<'_, '_>, grace: i64, since: Timestamp) {
@@ -66,7 +67,7 @@ fn stop_containers(p: &mut Planner<'_, '_>, grace: i64, since: Timestamp) {
         return;
     }
     let elapsed = p.input.now.duration_since(since).as_secs();
-    let left = if grace == 0 { 0 } else { (grace - elapsed).max(MIN_GRACE_SECONDS) };
+    let left = (grace - elapsed).max(MIN_GRACE_SECONDS);
     for name in sidecars.iter().rev().map(|c| &c.name) {
         let alive: Vec<_> = observed.alive().filter(|c| c.name == *name).collect();
         for c in &alive {
@@ -87,7 +88,7 @@ fn stop_containers(p: &mut Planner<'_, '_>, grace: i64, since: Timestamp) {
 fn pre_stop(p: &mut Planner<'_, '_>, sidecar: &Container, c: &observed::Container, grace_seconds: i64) {
     let has_hook = sidecar.lifecycle.as_ref().is_some_and(|l| l.pre_stop.is_some());
     let stopping = p.memory.busy(&Op::Stop(c.id.clone()));
-    if !has_hook || grace_seconds == 0 || stopping || !p.memory.hooked.insert(c.id.clone()) {
+    if !has_hook || stopping || !p.memory.hooked.insert(c.id.clone()) {
         return;
     }
     let message = format!("Stopping container {}", c.name);

@@ -91,10 +91,25 @@ impl World {
                 self.pod.metadata.deletion_timestamp = Some(Time(self.now));
                 self.pod.metadata.deletion_grace_period_seconds = Some(grace.parse().expect("seconds"));
             }
-            ["evict"] => {
-                let (reason, message) = ("Evicted".into(), "low on memory".into());
-                self.memory.ending =
-                    Some(Ending { reason, message, grace_seconds: Some(1), rejected: false });
+            ["evict", ref cause @ ..] => {
+                let (reason, message) = ("Evicted".into(), "low on memory".to_owned());
+                let disruption = cause.is_empty().then(|| message.clone());
+                self.memory.terminate(Ending {
+                    reason,
+                    message,
+                    grace_seconds: Some(1),
+                    rejected: false,
+                    disruption,
+                });
+            }
+            ["back-off-max", seconds] => {
+                self.memory.crash_delay_max =
+                    Some(SignedDuration::from_secs(seconds.parse().expect("seconds")));
+            }
+            ["resize-restart", name] => {
+                self.memory
+                    .resize_restarts
+                    .insert(self.observed.latest(name).expect("a container").id.clone());
             }
             ["purge"] => self.memory.purge = true,
             ["lose-sandbox"] => {
@@ -315,4 +330,22 @@ fn scripts() {
         count += 1;
     }
     assert!(count > 0);
+}
+
+#[test]
+fn exited_containers_keep_their_resources_and_share_the_message_limit() {
+    let mut world = World::default();
+    world.run(
+        "pod",
+        "spec: {restartPolicy: Never, containers: [{name: a, resources: {requests: {cpu: '1'}}}]}",
+    );
+    for line in ["ok prepare", "ok sandbox", "ok pull a", "ok launch a"] {
+        world.run(line, "");
+    }
+    world.observed.containers[0].message = "€".repeat(5000);
+    world.run("exit a 1", "");
+    let status = &world.status.container_statuses.as_ref().expect("statuses")[0];
+    assert!(status.allocated_resources.is_some() && status.resources.is_some());
+    let message = status.state.as_ref().and_then(|state| state.terminated.as_ref()?.message.as_ref());
+    assert_eq!(message.map(String::len), Some(12 << 10));
 }

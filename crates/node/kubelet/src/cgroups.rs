@@ -3,6 +3,7 @@
 //! The runtime manages container cgroups, with the pod's cgroup as their parent.
 
 mod gauges;
+mod pressure;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,15 +11,15 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use isopod_kubelet_core::cgroup::{self, Limits};
-use isopod_kubelet_core::reserve;
 use isopod_kubelet_core::resources::{self, Amounts};
+use isopod_kubelet_core::{huge_pages, reserve};
 use k8s_openapi::api::core::v1::Pod;
 
 pub(crate) use gauges::{CgroupUsage, Gauges};
 
 const ROOT: &str = "/sys/fs/cgroup";
 const SWAP: &str = "memory.swap.max";
-const V1: [&str; 4] = ["cpu", "memory", "pids", "cpuset"];
+const V1: [&str; 5] = ["cpu", "memory", "pids", "cpuset", "hugetlb"];
 
 /// The machine's cgroup version and mount points.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -109,7 +110,9 @@ impl Cgroups {
 
     /// Limits a cgroup that the kubelet does not own to these amounts.
     pub(crate) fn hold_other(&self, path: &str, amounts: &Amounts) -> io::Result<()> {
-        let dirs = self.paths(path);
+        let mut dirs = self.paths(path);
+        // systemd creates no cgroups in that hierarchy.
+        dirs.retain(|(controller, _)| *controller != "hugetlb");
         if dirs.iter().any(|(_, dir)| !dir.is_dir()) {
             return Err(io::Error::new(io::ErrorKind::NotFound, format!("{path:?} cgroup does not exist")));
         }
@@ -140,6 +143,11 @@ impl Cgroups {
         let usage = number(dir, usage)?;
         let stat = fs::read_to_string(dir.join("memory.stat")).ok()?;
         Some(usage.saturating_sub(field(&stat, inactive).unwrap_or(0)))
+    }
+
+    /// The working set of a pod, which includes its memory-backed volumes.
+    pub(crate) fn memory_of(&self, pod: &Pod) -> Option<u64> {
+        self.working_set(&self.memory(&self.name(pod))?)
     }
 
     /// How many processes and threads a pod has.
@@ -209,10 +217,27 @@ impl Cgroups {
         Ok(())
     }
 
+    /// Limits the huge pages that a pod may use and reserve.
+    pub(crate) fn limit_huge_pages(&self, pod: &Pod, limits: &[huge_pages::Limit]) -> io::Result<()> {
+        let suffix = if self.is_v2() { "max" } else { "limit_in_bytes" };
+        let dirs = self.dirs(&cgroup::of_pod(pod));
+        let Some((_, dir)) = dirs.iter().find(|(name, _)| ["hugetlb", "unified"].contains(name)) else {
+            return Ok(());
+        };
+        for (size, bytes) in limits {
+            for file in [format!("hugetlb.{size}.{suffix}"), format!("hugetlb.{size}.rsvd.{suffix}")] {
+                if dir.join(&file).exists() {
+                    put(dir, &file, &bytes.to_string())?;
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Changes the limits of a pod's cgroup. Refuses a memory limit below current usage, which would cause an OOM kill.
     pub(crate) fn resize(&self, pod: &Pod, limits: &Limits) -> io::Result<()> {
         let (name, limit) = (cgroup::of_pod(pod), limits.memory_bytes);
-        let used = self.memory(&self.name(pod)).and_then(|dir| self.working_set(&dir)).unwrap_or(0);
+        let used = self.memory_of(pod).unwrap_or(0);
         if limit > 0 && used > limit.unsigned_abs() {
             let text = format!("attempting to set pod memory limit ({limit}) below current usage ({used})");
             return Err(io::Error::new(io::ErrorKind::ResourceBusy, text));
@@ -414,6 +439,10 @@ mod tests {
         write("besteffort/pod1/memory.current", "4000");
         write("besteffort/pod1/memory.stat", "inactive_file 1000\n");
         groups.resize(&pod, &limits(3000)).unwrap();
+        assert_eq!(groups.memory_of(&pod), Some(3000));
+        write("besteffort/pod1/hugetlb.2MB.max", "max");
+        groups.limit_huge_pages(&pod, &[("2MB".to_owned(), 4 << 20), ("1GB".to_owned(), 0)]).unwrap();
+        assert_eq!(fs::read_to_string(own.join("besteffort/pod1/hugetlb.2MB.max")).unwrap(), "4194304");
         let refused = groups.resize(&pod, &limits(2999)).unwrap_err().to_string();
         assert_eq!(refused, "attempting to set pod memory limit (2999) below current usage (3000)");
         assert_eq!(fs::read_to_string(own.join("besteffort/pod1/memory.max")).unwrap(), "3000");

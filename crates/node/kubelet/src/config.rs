@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use isopod_kubelet_core::sysctl::Allowlist;
 use isopod_kubelet_core::thresholds::{self, Threshold};
 use isopod_pki::tls::{ClientTrust, ServingCertificate};
 use k8s_openapi::api::core::v1::Taint;
@@ -46,12 +47,31 @@ pub struct ImageGc {
     pub low_percent: u8,
     /// Images unused for a shorter time stay.
     pub minimum_age: Duration,
+    /// Images unused for longer are removed whatever the disk usage; zero disables that.
+    pub maximum_age: Duration,
 }
 
 impl Default for ImageGc {
     fn default() -> Self {
-        Self { high_percent: 85, low_percent: 80, minimum_age: Duration::from_secs(120) }
+        Self {
+            high_percent: 85,
+            low_percent: 80,
+            minimum_age: Duration::from_secs(120),
+            maximum_age: Duration::ZERO,
+        }
     }
+}
+
+/// What `/logs/` serves.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum SystemLogs {
+    /// Nothing (`enableSystemLogHandler: false`).
+    Disabled,
+    /// The files in `/var/log`.
+    #[default]
+    Files,
+    /// The files, and the logs of services (`enableSystemLogQuery`).
+    Query,
 }
 
 /// The kubelet's configuration.
@@ -89,6 +109,8 @@ pub struct Config {
     pub node_labels: BTreeMap<String, String>,
     /// The cloud provider's ID of the machine, which the node registers with.
     pub provider_id: Option<String>,
+    /// A cloud controller manager initializes the node and reports its addresses.
+    pub external_cloud_provider: bool,
     /// Taints that the node registers with.
     pub register_with_taints: Vec<Taint>,
     /// Eviction thresholds.
@@ -132,6 +154,14 @@ pub struct Config {
     pub node_status_update: Duration,
     /// How often an unchanged node status is reported.
     pub node_status_report: Duration,
+    /// The unsafe sysctls that pods may set.
+    pub unsafe_sysctls: Allowlist,
+    /// The longest crash loop back-off, from 1 s to 5 min.
+    pub max_container_restart_period: Duration,
+    /// The timeout of CRI calls, except pulls and streams; not zero.
+    pub runtime_request_timeout: Duration,
+    /// Access to the node's own logs.
+    pub system_logs: SystemLogs,
 }
 
 /// Upstream's kubelet root directory, which drivers and their manifests assume.
@@ -139,14 +169,14 @@ pub(crate) const WELL_KNOWN_DIR: &str = "/var/lib/kubelet";
 /// Upstream's subdirectories for pods and plugins.
 const SHARED_DIRS: [&str; 5] = ["device-plugins", "plugins", "plugins_registry", "pod-resources", "pods"];
 
-/// Maps a path below the well-known directory into `data_dir`. Other entries that exist in the well-known directory are
-/// not mapped, because pods may store their own data there.
+/// Maps a path below the well-known directory into `data_dir`. Other entries than upstream's are mapped only if they
+/// exist there alone, because pods may store their own data in the well-known directory and expect it on the host.
 fn located(path: &Path, data_dir: &Path, is_there: impl Fn(&Path) -> bool) -> PathBuf {
     let Ok(rest) = path.strip_prefix(WELL_KNOWN_DIR) else { return path.to_owned() };
     let Some(first) = rest.components().next() else { return data_dir.to_owned() };
     let is_shared = SHARED_DIRS.iter().any(|name| first.as_os_str() == *name);
     // Only the first component decides, so that a whole subtree maps the same way whether or not its files exist yet.
-    if !is_shared && is_there(&Path::new(WELL_KNOWN_DIR).join(first)) {
+    if !is_shared && (is_there(&Path::new(WELL_KNOWN_DIR).join(first)) || !is_there(&data_dir.join(first))) {
         return path.to_owned();
     }
     data_dir.join(rest)
@@ -184,6 +214,7 @@ impl Config {
             max_pods: 110,
             node_labels: BTreeMap::new(),
             provider_id: None,
+            external_cloud_provider: false,
             register_with_taints: Vec::new(),
             eviction: Eviction::default(),
             reserve: Reserve::default(),
@@ -205,6 +236,10 @@ impl Config {
             lease_renew: Duration::from_secs(10),
             node_status_update: Duration::from_secs(10),
             node_status_report: Duration::from_secs(300),
+            unsafe_sysctls: Allowlist::default(),
+            max_container_restart_period: Duration::from_secs(300),
+            runtime_request_timeout: Duration::from_secs(120),
+            system_logs: SystemLogs::default(),
         }
     }
 
@@ -228,6 +263,15 @@ impl Config {
             return bad(
                 "imageGCLowThresholdPercent must not exceed imageGCHighThresholdPercent, nor that 100",
             );
+        }
+        if !self.image_gc.maximum_age.is_zero() && self.image_gc.maximum_age <= self.image_gc.minimum_age {
+            return bad("imageMaximumGCAge must be greater than imageMinimumGCAge");
+        }
+        if !(Duration::from_secs(1)..=Duration::from_secs(300)).contains(&self.max_container_restart_period) {
+            return bad("crashLoopBackOff.maxContainerRestartPeriod must be set between 1s and 300s");
+        }
+        if self.runtime_request_timeout.is_zero() {
+            return bad("runtimeRequestTimeout must be positive");
         }
         if self.container_log_max_files < 2 {
             return bad("containerLogMaxFiles must be at least 2");
@@ -267,7 +311,8 @@ mod tests {
     #[test]
     fn the_well_known_directory_leads_to_the_kubelets_own() {
         let lead = |path: &str| {
-            let there = ["/var/lib/kubelet/mine", "/var/lib/kubelet/pods", "/var/lib/kubelet/plugins"];
+            let there =
+                ["/var/lib/kubelet/mine", "/var/lib/kubelet/pods", "/var/lib/kubelet/plugins", "/d/own"];
             let found =
                 located(Path::new(path), Path::new("/d"), |p| there.iter().any(|t| p == Path::new(t)));
             found.to_str().unwrap().to_owned()
@@ -281,7 +326,8 @@ mod tests {
             // Unrelated existing entries are not mapped.
             ("/var/lib/kubelet/mine", "/var/lib/kubelet/mine"),
             ("/var/lib/kubelet/mine/new", "/var/lib/kubelet/mine/new"),
-            ("/var/lib/kubelet/none/x", "/d/none/x"),
+            ("/var/lib/kubelet/none/x", "/var/lib/kubelet/none/x"),
+            ("/var/lib/kubelet/own/x", "/d/own/x"),
             ("/var/lib/kubelets", "/var/lib/kubelets"),
         ] {
             assert_eq!(lead(path), want, "{path}");

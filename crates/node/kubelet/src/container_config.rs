@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use isopod_cri::v1;
 use isopod_kubelet_core::env::{expand, missing};
 use isopod_kubelet_core::{ImageFacts, spec};
-use isopod_kubelet_core::{cgroup, hosts, resources};
+use isopod_kubelet_core::{cgroup, hosts, huge_pages, resources};
 use k8s_openapi::api::core::v1::{Container, Pod, VolumeMount};
 
 use crate::fs_error::FsError;
@@ -140,15 +140,26 @@ fn stop_signal(c: &Container) -> i32 {
     v1::Signal::from_str_name(name).map_or(0, |s| s as i32)
 }
 
+fn memory_capacity(kubelet: &Kubelet) -> i64 {
+    let node = kubelet.node();
+    let capacity = node.status.as_ref().and_then(|s| s.capacity.as_ref());
+    capacity.and_then(|l| l.get("memory")).map_or(0, |q| resources::amount("memory", q))
+}
+
+/// How much swap a container may use.
+pub(crate) fn swap_bytes(kubelet: &Kubelet, pod: &Pod, c: &Container) -> i64 {
+    if !kubelet.config.limited_swap || !kubelet.cgroups.is_v2() {
+        return 0;
+    }
+    let total = facts::meminfo("SwapTotal").and_then(|bytes| i64::try_from(bytes).ok()).unwrap_or(0);
+    cgroup::swap_bytes(pod, c, memory_capacity(kubelet), total)
+}
+
 /// Limits and weights of a container.
 pub(crate) fn limits(kubelet: &Kubelet, pod: &Pod, c: &Container) -> v1::LinuxContainerResources {
     let l = cgroup::container_limits(pod, c);
-    let node = kubelet.node();
-    let capacity = node.status.as_ref().and_then(|s| s.capacity.as_ref());
-    let memory = capacity.and_then(|l| l.get("memory")).map_or(0, |q| resources::amount("memory", q));
-    let total = || facts::meminfo("SwapTotal").and_then(|bytes| i64::try_from(bytes).ok()).unwrap_or(0);
-    let may_swap = kubelet.config.limited_swap && kubelet.cgroups.is_v2();
-    let swap = if may_swap { cgroup::swap_bytes(pod, c, memory, total()) } else { 0 };
+    let (memory, swap) = (memory_capacity(kubelet), swap_bytes(kubelet, pod, c));
+    let huge_pages = huge_pages::of_container(pod, c, &kubelet.node()).into_iter();
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let (cpuset_cpus, cpuset_mems) = kubelet.placement.sets(uid, &c.name);
     // Containers with exclusive CPUs get no CFS quota.
@@ -164,7 +175,9 @@ pub(crate) fn limits(kubelet: &Kubelet, pod: &Pod, c: &Container) -> v1::LinuxCo
         // No swap beyond the memory limit, except what `unified` grants on cgroup v2.
         memory_swap_limit_in_bytes: if swap > 0 { 0 } else { l.memory_bytes },
         unified: kubelet.cgroups.unified(kubelet.config.single_process_oom_kill, swap),
-        ..v1::LinuxContainerResources::default()
+        hugepage_limits: huge_pages
+            .map(|(page_size, limit)| v1::HugepageLimit { page_size, limit })
+            .collect(),
     }
 }
 

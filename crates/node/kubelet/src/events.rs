@@ -1,5 +1,6 @@
 //! Records events about pods, containers and the node.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use isopod_client::{EventRecorder, EventType, object_reference};
@@ -27,11 +28,20 @@ impl Events {
 
     /// Records an event about a pod or one of its containers. Events of a static pod refer to its mirror pod.
     pub(crate) fn pod(&self, pod: &Pod, container: Option<&str>, warning: bool, reason: &str, text: String) {
-        let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-        let mirror = self.pods.get(uid).and_then(|p| p.mirror());
-        let mut about = object_reference(mirror.as_deref().unwrap_or(pod));
+        let mut about = self.reference(pod);
         about.field_path = container.map(|name| field_path(pod, name));
         self.recorder.event(about, event_type(warning), reason, text);
+    }
+
+    /// Records the eviction of a pod.
+    pub(crate) fn evicted(&self, pod: &Pod, annotations: Option<BTreeMap<String, String>>, text: String) {
+        self.recorder.annotated(self.reference(pod), annotations, EventType::Warning, "Evicted", text, None);
+    }
+
+    fn reference(&self, pod: &Pod) -> ObjectReference {
+        let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+        let mirror = self.pods.get(uid).and_then(|p| p.mirror());
+        object_reference(mirror.as_deref().unwrap_or(pod))
     }
 
     /// Records an event about the node.

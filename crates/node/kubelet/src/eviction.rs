@@ -3,8 +3,9 @@
 
 pub(crate) mod limits;
 mod signals;
-mod stored;
+pub(crate) mod stored;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -102,30 +103,38 @@ async fn evict_one(kubelet: &Kubelet, limit: &Threshold, seen: &Observations, di
         evict::grace_seconds(chosen.pod, limit.is_hard(), kubelet.config.eviction.max_pod_grace_seconds);
     let uid = chosen.pod.metadata.uid.as_deref().unwrap_or_default();
     let Some(p) = kubelet.pods.get(uid) else { return false };
-    end(kubelet, &p, name, text, grace);
+    end(kubelet, &p, name, text, grace, Some(evict::annotations(resource, chosen)));
     kubelet.pods.wait_released(&[p], CLEANUP).await;
     true
 }
 
-/// Whether a pod may be evicted. Static pods are not, as upstream, because nothing would recreate them.
+/// Whether a pod may be evicted. Static pods are not, as upstream, because nothing would recreate them. A terminating
+/// pod still holds its resources, and eviction shortens its grace period.
 fn may_go(p: &PodShared) -> bool {
-    !p.is_static && !p.view().over && evict::evictable(&p.pod())
+    !p.is_static && !p.view().stopped && evict::evictable(&p.pod())
 }
 
-fn end(kubelet: &Kubelet, p: &PodShared, signal: &str, message: String, grace_seconds: i64) {
+/// Evicts a pod. `pressure` has the event's annotations if the node is the cause; exceeding a limit of the pod's own
+/// is no disruption.
+fn end(
+    kubelet: &Kubelet,
+    p: &PodShared,
+    signal: &str,
+    message: String,
+    grace_seconds: i64,
+    pressure: Option<BTreeMap<String, String>>,
+) {
     // It may have terminated while disk usage was measured.
-    if p.view().over {
+    if p.view().stopped {
         return;
     }
-    kubelet.event(&p.pod(), None, true, "Evicted", message.clone());
+    let disruption = pressure.is_some().then(|| message.clone());
+    kubelet.events.evicted(&p.pod(), pressure, message.clone());
     metrics::EVICTIONS.with_label_values(&[signal]).inc();
+    let grace_seconds = Some(grace_seconds);
     p.change(|d| {
-        d.ending = Some(Ending {
-            reason: "Evicted".into(),
-            message,
-            grace_seconds: Some(grace_seconds),
-            rejected: false,
-        });
+        d.ending =
+            Some(Ending { reason: "Evicted".into(), message, grace_seconds, rejected: false, disruption })
     });
 }
 
@@ -137,7 +146,7 @@ async fn container_stats(kubelet: &Kubelet) -> Vec<v1::ContainerStats> {
 /// A pod, its usage, and the usage of its containers by name.
 type PodUsage = (Arc<Pod>, i64, Vec<(String, i64)>);
 
-/// Usage per pod: memory from the runtime's stats, disk from all of the pod's local storage, PIDs from its cgroup.
+/// Usage per pod: memory and PIDs from its cgroup, disk from all of its local storage.
 async fn usage(kubelet: &Kubelet, signal: Signal, disks: Disks) -> Vec<PodUsage> {
     let stats = container_stats(kubelet).await;
     let mut out = Vec::new();
@@ -153,7 +162,9 @@ async fn usage(kubelet: &Kubelet, signal: Signal, disks: Disks) -> Vec<PodUsage>
         let (used, containers) = match signal.resource() {
             Resource::Memory => {
                 let each: Vec<_> = stats.iter().filter(own).filter_map(memory).collect();
-                (each.iter().map(|(_, bytes)| bytes).sum(), each)
+                let containers: i64 = each.iter().map(|(_, bytes)| bytes).sum();
+                let whole = kubelet.cgroups.memory_of(&p.pod()).and_then(|bytes| i64::try_from(bytes).ok());
+                (containers.max(whole.unwrap_or(0)), each)
             }
             Resource::Pids => (kubelet.cgroups.processes(&p.pod()), Vec::new()),
             resource => {

@@ -1,4 +1,5 @@
-//! Image garbage collection: removes unused images when the image filesystem fills up.
+//! Image garbage collection: removes unused images when the image filesystem fills up, or when they have been unused
+//! for `imageMaximumGCAge`. Their use is not remembered across a restart.
 
 use std::collections::{HashMap, HashSet};
 use std::path::Path;
@@ -66,8 +67,7 @@ async fn collect(
     only_free: Option<u64>,
 ) -> Result<(), Error> {
     let now = cx.clock.now();
-    let disk = usage(cx).await?;
-    let images = cx.service.list_images(v1::ListImagesRequest::default()).await?.images;
+    let mut images = cx.service.list_images(v1::ListImagesRequest::default()).await?.images;
     let ids: Vec<&str> = images.iter().map(|image| image.id.as_str()).collect();
     cx.access.keep(&ids, now);
     let used = in_use(cx).await?;
@@ -79,6 +79,11 @@ async fn collect(
     }
     seen.retain(|id, _| images.iter().any(|i| i.id == *id));
     let gc = cx.config.image_gc;
+    let old = expired(&images, seen, &used, now, gc.maximum_age);
+    remove(cx, &old, u64::MAX).await;
+    let old: HashSet<String> = old.into_iter().map(|image| image.id.clone()).collect();
+    images.retain(|image| !old.contains(&image.id));
+    let disk = usage(cx).await?;
     let percent = 100 - disk.available * 100 / disk.capacity;
     if only_free.is_none() && percent < u64::from(gc.high_percent) {
         return Ok(());
@@ -112,6 +117,21 @@ fn unused<'a>(
     candidates.into_iter().map(|(image, _)| image).collect()
 }
 
+/// Images that have been unused for longer than `maximum_age`, unless that is zero.
+fn expired<'a>(
+    images: &'a [v1::Image],
+    seen: &HashMap<String, ImageUsageRecord>,
+    used: &HashSet<String>,
+    now: Timestamp,
+    maximum_age: Duration,
+) -> Vec<&'a v1::Image> {
+    let is_old =
+        |record: &ImageUsageRecord| now.duration_since(record.last_used).unsigned_abs() > maximum_age;
+    let mut list = unused(images, seen, used, now, maximum_age);
+    list.retain(|image| !maximum_age.is_zero() && seen.get(&image.id).is_some_and(is_old));
+    list
+}
+
 async fn remove(cx: &Context, candidates: &[&v1::Image], wanted: u64) -> u64 {
     let mut freed = 0;
     for image in candidates {
@@ -131,7 +151,7 @@ async fn remove(cx: &Context, candidates: &[&v1::Image], wanted: u64) -> u64 {
     freed
 }
 
-/// Ids of the images that containers were made from.
+/// Ids of the images that containers were made from, or have as volumes.
 async fn in_use(cx: &Context) -> Result<HashSet<String>, Error> {
     let list = cx.runtime.list_containers(v1::ListContainersRequest { filter: None }).await;
     let list = list?.containers;
@@ -140,10 +160,20 @@ async fn in_use(cx: &Context) -> Result<HashSet<String>, Error> {
         if !c.image_id.is_empty() {
             out.insert(c.image_id.clone());
         }
-        // Some runtimes report only the image reference, so the ID is looked up.
-        match crate::images::look_up(&*cx.service, &c.image_ref).await {
-            Ok(Some(image)) => drop(out.insert(image.id)),
-            _ => drop(out.insert(c.image_ref)),
+        let request = v1::ContainerStatusRequest { container_id: c.id, verbose: false };
+        let mounts = match cx.runtime.container_status(request).await {
+            Ok(answer) => answer.status.map(|status| status.mounts).unwrap_or_default(),
+            Err(error) if error.is_not_found() => Vec::new(),
+            Err(error) => return Err(error.into()),
+        };
+        let volumes = mounts.into_iter().filter_map(|mount| mount.image).map(|spec| spec.image);
+        let references: Vec<String> = volumes.chain([c.image_ref]).collect();
+        for reference in references {
+            // Some runtimes report only the image reference, so the ID is looked up.
+            match crate::images::look_up(&*cx.service, &reference).await {
+                Ok(Some(image)) => drop(out.insert(image.id)),
+                _ => drop(out.insert(reference)),
+            }
         }
     }
     Ok(out)
@@ -190,5 +220,10 @@ mod tests {
         let found = unused(&images, &seen, &used, at(1000), Duration::from_secs(120));
         let ids: Vec<&str> = found.iter().map(|image| image.id.as_str()).collect();
         assert_eq!(ids, ["never", "long-ago", "lately"]);
+        let old = |seconds| {
+            let found = expired(&images, &seen, &used, at(1000), Duration::from_secs(seconds));
+            found.iter().map(|image| image.id.clone()).collect::<Vec<_>>().join(" ")
+        };
+        assert_eq!([old(0), old(500), old(900)], ["", "never long-ago", "never"]);
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use isopod_kubelet_core::probe::Kind;
+use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus, PodStatus};
 use prometheus::{
     Gauge, Histogram, HistogramVec, IntCounter, IntCounterVec, IntGauge, histogram_opts, register_gauge,
     register_histogram, register_histogram_vec, register_int_counter, register_int_counter_vec,
@@ -12,9 +12,20 @@ use prometheus::{
 
 const ONCE: &str = "registered once, by this static";
 
-static PROBES: LazyLock<IntCounterVec> = LazyLock::new(|| {
-    register_int_counter_vec!("prober_probe_total", "Probes by type and result", &["probe_type", "result"])
+/// Pods that were preempted at admission, by the first resource that was short.
+pub(crate) static PREEMPTIONS: LazyLock<IntCounterVec> = LazyLock::new(|| {
+    register_int_counter_vec!("kubelet_preemptions", "Pods preempted, by resource", &["preemption_signal"])
         .expect(ONCE)
+});
+
+static TERMINATED: LazyLock<IntCounterVec> = LazyLock::new(|| {
+    let labels = ["container_type", "exit_code", "reason"];
+    register_int_counter_vec!(
+        "kubelet_terminated_containers_total",
+        "Containers that have terminated",
+        &labels
+    )
+    .expect(ONCE)
 });
 
 /// Time from first sight of a pod to its first status with a running container.
@@ -79,10 +90,30 @@ pub(crate) fn user_namespaced_pod(started: bool) {
     }
 }
 
-/// Counts a probe run.
-pub(crate) fn probe(kind: Kind, passed: bool) {
-    let result = if passed { "successful" } else { "failed" };
-    PROBES.with_label_values(&[kind.name(), result]).inc();
+/// Counts the containers that have terminated between two statuses of a pod.
+pub(crate) fn terminated_containers(old: &PodStatus, new: &PodStatus) {
+    for (kind, old, new) in [
+        ("init_container", &old.init_container_statuses, &new.init_container_statuses),
+        ("container", &old.container_statuses, &new.container_statuses),
+        ("ephemeral_container", &old.ephemeral_container_statuses, &new.ephemeral_container_statuses),
+    ] {
+        for now in new.iter().flatten() {
+            let before = old.iter().flatten().find(|s| s.name == now.name);
+            // An instance that is restarted after a back-off goes straight to the last state.
+            for ended in terminations(now) {
+                let same = |known: &ContainerStateTerminated| known.container_id == ended.container_id;
+                if !before.into_iter().flat_map(terminations).any(same) {
+                    let (code, reason) =
+                        (ended.exit_code.to_string(), ended.reason.as_deref().unwrap_or_default());
+                    TERMINATED.with_label_values(&[kind, code.as_str(), reason]).inc();
+                }
+            }
+        }
+    }
+}
+
+fn terminations(status: &ContainerStatus) -> impl Iterator<Item = &ContainerStateTerminated> {
+    [&status.state, &status.last_state].into_iter().filter_map(|state| state.as_ref()?.terminated.as_ref())
 }
 
 static CSI_CALLS: LazyLock<HistogramVec> = LazyLock::new(|| {
@@ -114,5 +145,24 @@ pub(crate) fn credential_provider(name: &str, took: Duration, answered: bool) {
     PLUGIN_TIMES.with_label_values(&[name]).observe(took.as_secs_f64());
     if !answered {
         PLUGIN_ERRORS.with_label_values(&[name]).inc();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_termination_counts_once() {
+        let status = |field: &str| {
+            let mut container = isopod_api::json!({"name": "c", "image": "", "imageID": "", "ready": false, "restartCount": 0});
+            container[field] =
+                isopod_api::json!({"terminated": {"containerID": "1", "exitCode": 139, "reason": "Error"}});
+            isopod_api::object::typed::<PodStatus>(&isopod_api::json!({"containerStatuses": [container]}))
+                .unwrap()
+        };
+        terminated_containers(&PodStatus::default(), &status("state"));
+        terminated_containers(&status("state"), &status("lastState"));
+        assert_eq!(TERMINATED.with_label_values(&["container", "139", "Error"]).get(), 1);
     }
 }

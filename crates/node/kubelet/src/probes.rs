@@ -8,7 +8,7 @@ use isopod_cri::{Code, v1};
 use isopod_kubelet_core::env::expand_probe_command;
 use isopod_kubelet_core::probe::{Kind, Machine, Outcome};
 use isopod_kubelet_core::spec::{self, Role};
-use isopod_kubelet_core::{Memory, Observed, plan};
+use isopod_kubelet_core::{Memory, Observed, Op, plan};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, Probe};
 use tokio::sync::mpsc;
@@ -62,8 +62,9 @@ impl Prober {
             let Some(o) = observed.latest(name).filter(|o| o.running()) else { continue };
             let probed = memory.probed(&o.id);
             let started = plan::started(&c, o, memory);
+            let in_hook = plan::has_post_start(&c) && memory.busy(&Op::Launch(name.to_owned()));
             let list = [
-                (Kind::Startup, c.startup_probe.as_ref(), probed.startup.is_none() && !over),
+                (Kind::Startup, c.startup_probe.as_ref(), probed.startup.is_none() && !over && !in_hook),
                 (
                     Kind::Liveness,
                     c.liveness_probe.as_ref(),
@@ -148,12 +149,21 @@ impl ProbeTask {
             if machine.done() {
                 return;
             }
+            if let Some(pause) = machine.early_retry(self.kubelet.now().duration_since(started_at)) {
+                timer.reset_after(pause.unsigned_abs());
+            }
         }
     }
 
     fn report(&self, outcome: &Outcome) {
-        if let Some(passed) = outcome.passed() {
-            crate::metrics::probe(self.kind, passed);
+        if let Some(shared) = self.kubelet.pods.get(self.pod.metadata.uid.as_deref().unwrap_or_default()) {
+            let result =
+                outcome.passed().map_or("unknown", |passed| if passed { "successful" } else { "failed" });
+            *shared
+                .probe_counts
+                .lock()
+                .entry((self.container.name.clone(), self.kind, result))
+                .or_default() += 1;
         }
         let name = self.kind.name();
         let (reason, text) = match outcome {

@@ -1,5 +1,7 @@
 //! The CRI configuration of a pod's sandbox.
 
+use std::io::ErrorKind;
+
 use isopod_cri::v1;
 use isopod_kubelet_core::dns::{self, Resolver};
 use isopod_kubelet_core::{cgroup, hosts, resources, spec};
@@ -15,6 +17,8 @@ pub(crate) enum Error {
     Hostname(#[from] hosts::FqdnTooLong),
     #[error(transparent)]
     UserNamespace(#[from] userns::Error),
+    #[error("failed to read {}: {source}", path.display())]
+    ResolvConf { path: std::path::PathBuf, source: std::io::Error },
 }
 
 /// The directory of a pod's logs.
@@ -34,16 +38,9 @@ pub(crate) fn make(kubelet: &Kubelet, pod: &Pod, attempt: u32) -> Result<v1::Pod
     let m = &pod.metadata;
     let text = |o: &Option<String>| o.clone().unwrap_or_default();
     let config = &kubelet.config;
-    let host = std::fs::read_to_string(&config.resolv_conf).unwrap_or_default();
-    let cluster: Vec<String> = config.cluster_dns.iter().map(ToString::to_string).collect();
-    let r = dns::resolver(pod, &Resolver::parse(&host), &cluster, &config.cluster_domain);
+    let r = resolver(kubelet, pod)?;
     let sysctls = spec::of(pod).security_context.as_ref().and_then(|c| c.sysctls.clone());
-    let amounts = |l: &resources::Amounts| v1::LinuxContainerResources {
-        cpu_shares: cgroup::shares(l.get("cpu").copied().unwrap_or(0)),
-        memory_limit_in_bytes: l.get("memory").copied().unwrap_or(0),
-        ..v1::LinuxContainerResources::default()
-    };
-    let limits = cgroup::pod_limits(pod);
+    let (overhead, resources) = resources(pod);
     Ok(v1::PodSandboxConfig {
         metadata: Some(v1::PodSandboxMetadata {
             name: text(&m.name),
@@ -61,16 +58,62 @@ pub(crate) fn make(kubelet: &Kubelet, pod: &Pod, attempt: u32) -> Result<v1::Pod
             cgroup_parent: kubelet.cgroups.name(pod),
             security_context: Some(security::sandbox(pod, kubelet.user_ranges.of(pod)?)),
             sysctls: sysctls.into_iter().flatten().map(|s| (s.name, s.value)).collect(),
-            overhead: Some(v1::LinuxContainerResources::default()),
-            resources: Some(v1::LinuxContainerResources {
-                cpu_period: cgroup::QUOTA_PERIOD_US,
-                cpu_quota: limits.quota_us.max(0),
-                memory_limit_in_bytes: limits.memory_bytes,
-                ..amounts(&resources::pod_requests(pod))
-            }),
+            overhead: Some(overhead),
+            resources: Some(resources),
         }),
         ..v1::PodSandboxConfig::default()
     })
+}
+
+/// The overhead of a pod's sandbox, and the sum of its containers without that overhead.
+pub(crate) fn resources(pod: &Pod) -> (v1::LinuxContainerResources, v1::LinuxContainerResources) {
+    let convert = |requests: &resources::Amounts, limits: &resources::Amounts| {
+        let amount = |list: &resources::Amounts, name: &str| list.get(name).copied().unwrap_or(0);
+        v1::LinuxContainerResources {
+            cpu_shares: cgroup::shares(amount(requests, "cpu")),
+            cpu_period: cgroup::QUOTA_PERIOD_US,
+            cpu_quota: cgroup::quota_us(amount(limits, "cpu")).max(0),
+            memory_limit_in_bytes: amount(limits, "memory"),
+            ..v1::LinuxContainerResources::default()
+        }
+    };
+    let Some(overhead) = &spec::of(pod).overhead else {
+        let own = convert(&resources::pod_requests(pod), &resources::pod_limits(pod));
+        return (v1::LinuxContainerResources::default(), own);
+    };
+    let overhead = resources::amounts(Some(overhead));
+    let mut bare = pod.clone();
+    bare.spec.get_or_insert_default().overhead = None;
+    (convert(&overhead, &overhead), resources(&bare).1)
+}
+
+fn resolver(kubelet: &Kubelet, pod: &Pod) -> Result<Resolver, Error> {
+    let config = &kubelet.config;
+    let path = &config.resolv_conf;
+    let host = match std::fs::read(path) {
+        Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
+        // A machine need not have a resolver, but a file that was configured must exist.
+        Err(e)
+            if e.kind() == ErrorKind::NotFound && matches!(path.to_str(), Some("" | "/etc/resolv.conf")) =>
+        {
+            String::new()
+        }
+        Err(source) => return Err(Error::ResolvConf { path: path.clone(), source }),
+    };
+    let cluster: Vec<String> = config.cluster_dns.iter().map(ToString::to_string).collect();
+    Ok(dns::resolver(pod, &Resolver::parse(&host), &cluster, &config.cluster_domain))
+}
+
+/// Records events for the parts of a pod's DNS configuration that cannot be applied.
+pub(crate) fn warn_about_dns(kubelet: &Kubelet, pod: &Pod) -> Result<(), Error> {
+    for (reason, mut text) in resolver(kubelet, pod)?.warnings {
+        if reason == dns::MISSING_CLUSTER_DNS {
+            kubelet.node_event(true, reason, text.clone());
+            text = format!("pod: {:?}. {text}", spec::describe(pod));
+        }
+        kubelet.event(pod, None, true, reason, text);
+    }
+    Ok(())
 }
 
 fn port_mappings(pod: &Pod) -> Vec<v1::PortMapping> {
@@ -93,4 +136,17 @@ fn port_mappings(pod: &Pod) -> Vec<v1::PortMapping> {
             host_ip: p.host_ip.clone().unwrap_or_default(),
         })
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_overhead_is_passed_apart_from_the_containers() {
+        let text =
+            b"spec: {overhead: {memory: '5'}, containers: [{name: c, resources: {limits: {memory: '7'}}}]}";
+        let (overhead, own) = resources(&isopod_api::yaml::from_slice(text).unwrap());
+        assert_eq!((overhead.memory_limit_in_bytes, own.memory_limit_in_bytes), (5, 7));
+    }
 }

@@ -29,6 +29,7 @@ use crate::node::devices::DraDrivers;
 use crate::objects::{Objects, OnChange};
 use crate::plugins::{Registrar, Registrars};
 use crate::pods::{Pods, orphans, source, static_pods};
+use crate::runtime_timeouts::WithTimeout;
 use crate::tokens::Tokens;
 use crate::userns::UserRanges;
 use crate::{
@@ -71,6 +72,9 @@ pub fn run(
     Box::pin(async move {
         let Dependencies { client, runtime, images, streaming, clock, on_pod_cidr } = dependencies;
         config.validate()?;
+        let timeout = config.runtime_request_timeout;
+        let runtime: Arc<dyn RuntimeService> = Arc::new(WithTimeout { service: runtime, timeout });
+        let images: Arc<dyn ImageService> = Arc::new(WithTimeout { service: images, timeout });
         let address = SocketAddr::new(config.bind_address, config.port);
         let listener =
             TcpListener::bind(address).await.map_err(|source| Error::Listen { address, source })?;
@@ -314,6 +318,7 @@ fn background(
         let status = node::report::run(k.clone(), changed);
         let clean = async {
             pods.wait_synced().await;
+            k.pods.set_listed();
             orphans::clean(&k).await;
             csi::release_unused(&k.csi);
         };

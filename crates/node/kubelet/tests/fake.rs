@@ -2,6 +2,8 @@
 //! relisting. The runtime never finishes collecting container stats.
 #![allow(missing_docs, unreachable_pub, clippy::unwrap_used, reason = "a test")]
 
+#[path = "fake/admission.rs"]
+mod admission;
 #[path = "fake/credentials.rs"]
 mod credentials;
 #[path = "fake/logind.rs"]

@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 
 /// Names and chains that are not in the schema, grouped by where they come from.
 const ALLOWED: &[(&str, &str)] = &[
-    ("keys of resource lists and Secrets", "cpu memory expiration"),
-    ("custom metrics API, kubelet stats", "windowSeconds interfaces"),
+    ("keys of resource lists, Secrets and ConfigMaps", "cpu memory expiration kubeconfig since"),
+    ("custom metrics API, kubelet stats", "windowSeconds inodesUsed interfaces logs psi usedBytes"),
     (
         "Gateway API",
         "allowedRoutes backendRefs certificateRefs controllerName filters frontend frontendValidation gatewayClassName \
@@ -40,8 +40,15 @@ const ALLOWED: &[(&str, &str)] = &[
          rootfsPropagation seccomp selinuxLabel User",
     ),
     ("continue tokens, snapshot keys", "form rv v"),
-    ("query parameters, HTTP, environment", "cmd etag hash HTTP_PROXY HTTPS_PROXY ok pretty realm timeout"),
-    ("upstream's path in an error; a field that is meant to be absent", "persistentvolumesource none"),
+    (
+        "query parameters, HTTP, environment",
+        "cmd etag hash HTTP_PROXY HTTPS_PROXY ok pretty query realm timeout",
+    ),
+    (
+        "upstream's paths in errors",
+        "Controller initiatorname metadata.taints nodeSwapStatus persistentvolumesource PodController PodSignature \
+         targetportal Type",
+    ),
 ];
 
 /// Methods whose first argument is a field name or a path.

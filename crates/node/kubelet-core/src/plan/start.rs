@@ -7,7 +7,7 @@ use super::{Action, Planner, usable_sandbox};
 use crate::faults::{ImageFailure, ImageFault};
 use crate::memory::{Image, ImageFacts, Op};
 use crate::observed::Container;
-use crate::{hash, spec};
+use crate::{hash, resources, spec};
 
 /// How long a failed pull is shown as `ErrImagePull` before it is shown as `ImagePullBackOff`.
 const SHOW_PULL_ERROR: SignedDuration = SignedDuration::from_secs(3);
@@ -77,6 +77,17 @@ impl Planner<'_, '_> {
 
     /// True while the container waits for its restart back-off.
     fn crash_back_off(&mut self, c: &Spec) -> bool {
+        // A restart for a resize is no crash, and new resources may be what ends a crash loop.
+        let own = c.resources.clone().unwrap_or_default();
+        let all = resources::inherited(spec::of(self.input.pod).resources.as_ref(), &own);
+        let amounts = [&all.requests, &all.limits].map(|list| resources::amounts(list.as_ref()));
+        let longest = self.memory.crash_delay_max;
+        let m = self.memory.container(&c.name);
+        if m.crash_resources != amounts {
+            m.crash_resources = amounts;
+            m.crash.reset();
+        }
+        m.crash.cap(longest);
         let Some(failed_at) = self.ended_at(&c.name) else { return false };
         let changed = |o: &Container| o.hash != 0 && o.hash != hash::container(c);
         if self.input.observed.latest(&c.name).is_some_and(changed) {

@@ -70,6 +70,13 @@ impl Gauge {
     }
 }
 
+impl Cgroups {
+    /// Reads the usage of a cgroup once.
+    pub(crate) fn usage(&self, path: &str) -> Option<CgroupUsage> {
+        Gauge::open(self, path)?.read()
+    }
+}
+
 /// Stat files that stay open between scrapes.
 #[derive(Default)]
 pub(crate) struct Gauges {

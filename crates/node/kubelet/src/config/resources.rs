@@ -13,7 +13,7 @@ pub struct Eviction {
     pub thresholds: Vec<Threshold>,
     /// How long a condition stays after its cause went, so that it does not flap.
     pub pressure_transition: Duration,
-    /// Maximum termination grace period for soft evictions, in seconds; zero uses the pod's own.
+    /// Maximum termination grace period for soft evictions, in seconds; zero grants only the minimum.
     pub max_pod_grace_seconds: i64,
 }
 

@@ -27,7 +27,7 @@ pub(crate) async fn run(kubelet: Arc<Kubelet>) {
         for p in pods {
             let stored = kept::of(&kubelet, &p, &stats).await;
             if let Some(excess) = stored::excess(&p.pod(), &stored) {
-                end(&kubelet, &p, excess.signal, excess.message, GRACE_SECONDS);
+                end(&kubelet, &p, excess.signal, excess.message, GRACE_SECONDS, None);
             }
         }
     }

@@ -9,7 +9,7 @@ use crate::volumes::usage;
 use crate::{labels, sandbox_config};
 
 /// Measures a pod's local storage. `stats` covers all containers on the node.
-pub(super) async fn of(kubelet: &Kubelet, p: &PodShared, stats: &[v1::ContainerStats]) -> StorageUsage {
+pub(crate) async fn of(kubelet: &Kubelet, p: &PodShared, stats: &[v1::ContainerStats]) -> StorageUsage {
     let (pod, view) = (p.pod(), p.view());
     let mut out = StorageUsage::default();
     let own = |s: &&v1::ContainerStats| {

@@ -166,6 +166,16 @@ pub(crate) async fn present(cx: &Context, pod: &Pod, w: ImageRequest<'_>) -> Opt
 
 /// Ensures that an image is on the node, and returns its metadata so that no further lookup is needed.
 pub(crate) async fn ensure(cx: &Context, pod: &Pod, w: ImageRequest<'_>) -> Result<ImageFacts, PullError> {
+    ensure_for(cx, pod, w, &|| None).await
+}
+
+/// As [`ensure`], with the configuration of the pod's sandbox, from which a runtime may choose how to pull.
+pub(crate) async fn ensure_for(
+    cx: &Context,
+    pod: &Pod,
+    w: ImageRequest<'_>,
+    sandbox: &(dyn Fn() -> Option<v1::PodSandboxConfig> + Sync),
+) -> Result<ImageFacts, PullError> {
     let name = w.image;
     let event = |warning, reason: &str, text: String| {
         cx.events.pod(pod, w.container, warning, reason, text);
@@ -192,7 +202,7 @@ pub(crate) async fn ensure(cx: &Context, pod: &Pod, w: ImageRequest<'_>) -> Resu
         Some(credentials) => credentials,
         None => credentials_for(cx, pod, &named).await,
     };
-    pull(cx, pod, w, named, &reference, credentials).await
+    pull(cx, pod, w, named, &reference, credentials, sandbox()).await
 }
 
 fn not_inspected(
@@ -214,6 +224,7 @@ async fn pull(
     named: Reference,
     reference: &str,
     credentials: Vec<Credential>,
+    sandbox: Option<v1::PodSandboxConfig>,
 ) -> Result<ImageFacts, PullError> {
     let (asked, name) = (Instant::now(), w.image);
     let slot = cx.puller.slots.clone().acquire_owned().await;
@@ -228,7 +239,7 @@ async fn pull(
     for credential in attempts {
         let image = Some(v1::ImageSpec { image: reference.to_owned(), ..v1::ImageSpec::default() });
         let auth = credential.as_ref().map(|credential| credential.auth.clone());
-        let request = v1::PullImageRequest { image, auth, sandbox_config: None };
+        let request = v1::PullImageRequest { image, auth, sandbox_config: sandbox.clone() };
         match cx.service.pull_image(request).await {
             Ok(answer) => {
                 drop(slot);

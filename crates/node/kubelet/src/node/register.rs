@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use isopod_api::json;
 use isopod_backoff::Backoff;
-use k8s_openapi::api::core::v1::{Node, NodeSpec};
+use k8s_openapi::api::core::v1::{Node, NodeSpec, Taint};
 use kube::Api;
 use kube::api::{Patch, PatchParams, PostParams};
 
@@ -16,9 +16,12 @@ use crate::kubelet::Kubelet;
 const RETRY_MIN: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(7);
 
-/// Labels that the kubelet owns.
+/// The node's IP addresses, which a cloud controller manager checks and lists first.
+const PROVIDED_IPS: &str = "alpha.kubernetes.io/provided-node-ip";
+
+/// Labels that the kubelet owns. Configured labels are only set when the Node is created.
 fn labels(kubelet: &Kubelet) -> BTreeMap<String, String> {
-    let mut out = kubelet.config.node_labels.clone();
+    let mut out = BTreeMap::new();
     let own = [
         ("kubernetes.io/hostname", kubelet.config.node_name.as_str()),
         ("kubernetes.io/os", "linux"),
@@ -35,20 +38,30 @@ fn labels(kubelet: &Kubelet) -> BTreeMap<String, String> {
 /// Annotations that the kubelet owns.
 fn annotations(kubelet: &Kubelet) -> BTreeMap<String, String> {
     let volumes = kubelet.config.local_volumes().display().to_string();
-    BTreeMap::from([
+    let mut out = BTreeMap::from([
         ("volumes.kubernetes.io/controller-managed-attach-detach".to_owned(), "true".to_owned()),
         // For the provisioner of the class `local`.
         ("isopod.io/local-volumes".to_owned(), volumes),
-    ])
+    ]);
+    if kubelet.config.external_cloud_provider {
+        out.insert(PROVIDED_IPS.to_owned(), kubelet.host_ips().join(","));
+    }
+    out
 }
 
 /// The node as it registers, with its first status, so that it is Ready as early as it can be.
 pub(crate) async fn initial(kubelet: &Kubelet) -> Node {
     let mut node = Node::default();
     node.metadata.name = Some(kubelet.config.node_name.clone());
-    node.metadata.labels = Some(labels(kubelet));
+    node.metadata.labels =
+        Some(kubelet.config.node_labels.clone().into_iter().chain(labels(kubelet)).collect());
     node.metadata.annotations = Some(annotations(kubelet));
-    let taints = kubelet.config.register_with_taints.clone();
+    let mut taints = kubelet.config.register_with_taints.clone();
+    if kubelet.config.external_cloud_provider {
+        let key = "node.cloudprovider.kubernetes.io/uninitialized".to_owned();
+        taints.retain(|taint| taint.key != key);
+        taints.push(Taint { key, value: Some("true".into()), effect: "NoSchedule".into(), time_added: None });
+    }
     node.spec = Some(NodeSpec {
         taints: (!taints.is_empty()).then_some(taints),
         provider_id: kubelet.config.provider_id.clone(),
@@ -83,7 +96,8 @@ pub(crate) async fn register(kubelet: &Arc<Kubelet>) {
 async fn once(kubelet: &Kubelet, api: &Api<Node>) -> Result<Node, kube::Error> {
     let node = initial(kubelet).await;
     match api.create(&PostParams::default(), &node).await {
-        Err(kube::Error::Api(status)) if status.code == 409 => {}
+        // An administrator may have created the Node, and not allow the kubelet to.
+        Err(kube::Error::Api(status)) if matches!(status.code, 403 | 409) => {}
         result => return result,
     }
     let name = &kubelet.config.node_name;
@@ -94,9 +108,30 @@ async fn once(kubelet: &Kubelet, api: &Api<Node>) -> Result<Node, kube::Error> {
     };
     let labels = missing(labels(kubelet), &have.metadata.labels);
     let annotations = missing(annotations(kubelet), &have.metadata.annotations);
+    let mut annotations: BTreeMap<String, Option<String>> =
+        annotations.into_iter().map(|(k, v)| (k, Some(v))).collect();
+    if !kubelet.config.external_cloud_provider
+        && have.metadata.annotations.iter().any(|a| a.contains_key(PROVIDED_IPS))
+    {
+        annotations.insert(PROVIDED_IPS.to_owned(), None);
+    }
     if labels.is_empty() && annotations.is_empty() {
         return Ok(have);
     }
     let patch = json!({"metadata": {"labels": labels, "annotations": annotations}});
     api.patch(name, &PatchParams::default(), &Patch::Strategic(patch)).await
+}
+
+/// Restores the OS and architecture labels, on which the placement of pods relies.
+pub(crate) async fn restore_platform_labels(api: &Api<Node>, node: &Node) {
+    let wanted = BTreeMap::from([("kubernetes.io/os", "linux"), ("kubernetes.io/arch", facts::arch())]);
+    let label = |key: &str| node.metadata.labels.as_ref()?.get(key).map(String::as_str);
+    if wanted.iter().all(|(key, value)| label(key) == Some(*value)) {
+        return;
+    }
+    let name = node.metadata.name.as_deref().unwrap_or_default();
+    let patch = Patch::Strategic(json!({"metadata": {"labels": wanted}}));
+    if let Err(error) = api.patch(name, &PatchParams::default(), &patch).await {
+        tracing::debug!(error = &error as &dyn std::error::Error, "failed to restore node labels");
+    }
 }

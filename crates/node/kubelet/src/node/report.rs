@@ -28,6 +28,19 @@ const IMAGE_NAMES_MAX: usize = 5;
 /// A shorter update interval while the node is not ready, so that it becomes ready sooner.
 const UNREADY_INTERVAL: Duration = Duration::from_millis(250);
 
+/// The features that the node declares (KEP-5328), sorted. The scheduler and the API server's admission keep pods and
+/// resizes that need one from nodes that lack it.
+fn declared_features(runtime: &str) -> Vec<String> {
+    // The kubelet relays WebSocket streams to the runtime, and only the built-in one is known to speak all protocols.
+    let streams = (runtime == "isopod").then_some("ExtendWebSocketsToKubelet");
+    let always = [
+        "InPlacePodLevelResourcesVerticalScaling",
+        "InPlacePodVerticalScalingInitContainers",
+        restart_all::FEATURE,
+    ];
+    streams.into_iter().chain(always).map(str::to_owned).collect()
+}
+
 /// The runtime's status.
 struct Runtime {
     /// Why it is not ready, if so.
@@ -103,6 +116,12 @@ pub(crate) async fn status(kubelet: &Kubelet, old: &Node) -> NodeStatus {
         .map(|ip| NodeAddress { address: ip.to_string(), type_: "InternalIP".into() })
         .collect();
     addresses.push(NodeAddress { address: config.node_name.clone(), type_: "Hostname".into() });
+    if let Some(known) =
+        before.addresses.as_ref().filter(|list| config.external_cloud_provider && !list.is_empty())
+    {
+        // The cloud controller manager owns them.
+        addresses.clone_from(known);
+    }
     let known = (before.runtime_handlers.clone(), before.features.clone());
     let of_runtime = runtime.features.clone().map(|(handlers, features)| (Some(handlers), Some(features)));
     let (runtime_handlers, features) = of_runtime.unwrap_or(known);
@@ -112,8 +131,7 @@ pub(crate) async fn status(kubelet: &Kubelet, old: &Node) -> NodeStatus {
         capacity: Some(capacity),
         conditions: Some(conditions(kubelet, &runtime, &before, kubelet.now())),
         daemon_endpoints: Some(facts::endpoints(config.port)),
-        // Upstream's scheduler binds pods that need the feature only to nodes that declare it.
-        declared_features: Some(vec![restart_all::FEATURE.to_owned()]),
+        declared_features: Some(declared_features(&kubelet.runtime_version.0)),
         features,
         runtime_handlers,
         images: Some(images(kubelet).await),
@@ -215,6 +233,7 @@ async fn images(kubelet: &Kubelet) -> Vec<ContainerImage> {
 pub(crate) async fn run(kubelet: Arc<Kubelet>, changed: Arc<Notify>) {
     let api: Api<Node> = Api::all(kubelet.client.clone());
     let mut written_at: Option<Timestamp> = None;
+    let mut cordoned = false;
     loop {
         let node = kubelet.node();
         let new = status(&kubelet, &node).await;
@@ -223,7 +242,13 @@ pub(crate) async fn run(kubelet: Arc<Kubelet>, changed: Arc<Notify>) {
             SignedDuration::try_from(kubelet.config.node_status_report).unwrap_or(SignedDuration::MAX);
         let due = written_at.is_none_or(|at| now.duration_since(at) >= report);
         let ready = is_ready(&new);
-        let was_ready = node.status.as_ref().is_some_and(is_ready);
+        let name = &kubelet.config.node_name;
+        let unschedulable = node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true));
+        if std::mem::replace(&mut cordoned, unschedulable) != unschedulable {
+            let reason = if unschedulable { "NodeNotSchedulable" } else { "NodeSchedulable" };
+            kubelet.node_event(false, reason, format!("Node {name} status is now: {reason}"));
+        }
+        register::restore_platform_labels(&api, &node).await;
         if due || differs(node.status.as_ref(), &new) {
             match write(&api, &kubelet, &node, &new).await {
                 Ok(written) => {
@@ -237,11 +262,10 @@ pub(crate) async fn run(kubelet: Arc<Kubelet>, changed: Arc<Notify>) {
                         }
                         same
                     });
-                    if ready != was_ready {
-                        let (reason, text) =
-                            if ready { ("NodeReady", "NodeReady") } else { ("NodeNotReady", "NodeNotReady") };
-                        let text = format!("Node {} status is now: {text}", kubelet.config.node_name);
-                        kubelet.node_event(false, reason, text);
+                    for (warning, reason, text) in
+                        events(name, &node.status.clone().unwrap_or_default(), &new)
+                    {
+                        kubelet.node_event(warning, reason, text);
                     }
                 }
                 Err(kube::Error::Api(status)) if status.code == 404 => register::register(&kubelet).await,
@@ -258,6 +282,30 @@ pub(crate) async fn run(kubelet: Arc<Kubelet>, changed: Arc<Notify>) {
             () = kubelet.csi.registry.changed.notified() => {}
         }
     }
+}
+
+/// The events for a change of the status: whether each is a warning, its reason and its message.
+fn events(name: &str, old: &NodeStatus, new: &NodeStatus) -> Vec<(bool, &'static str, String)> {
+    let mut out = Vec::new();
+    let boot = |s: &NodeStatus| s.node_info.as_ref().map(|info| info.boot_id.clone()).unwrap_or_default();
+    if !boot(old).is_empty() && boot(old) != boot(new) {
+        out.push((true, "Rebooted", format!("Node {name} has been rebooted, boot id: {}", boot(new))));
+    }
+    for (type_, on, off) in [
+        ("MemoryPressure", "NodeHasInsufficientMemory", "NodeHasSufficientMemory"),
+        ("DiskPressure", "NodeHasDiskPressure", "NodeHasNoDiskPressure"),
+        ("PIDPressure", "NodeHasInsufficientPID", "NodeHasSufficientPID"),
+        ("Ready", "NodeReady", "NodeNotReady"),
+    ] {
+        let status = |s: &NodeStatus| {
+            s.conditions.iter().flatten().find(|c| c.type_ == type_).map(|c| c.status.clone())
+        };
+        if status(old) != status(new) {
+            let reason = if status(new).as_deref() == Some("True") { on } else { off };
+            out.push((false, reason, format!("Node {name} status is now: {reason}")));
+        }
+    }
+    out
 }
 
 fn is_ready(s: &NodeStatus) -> bool {
@@ -342,5 +390,31 @@ mod tests {
             Value::Object(difference(Some(&status(&["cpu", "example.com/foo"])), &status(&["cpu", "pods"]))),
             json!({"allocatable": {"example.com/foo": null, "pods": "2"}})
         );
+    }
+
+    #[test]
+    fn reboots_and_changes_of_conditions_are_events() {
+        let status = |boot_id: &str, disk: &str| {
+            let conditions =
+                json!([{"type": "DiskPressure", "status": disk}, {"type": "Ready", "status": "True"}]);
+            let mut status: NodeStatus =
+                isopod_api::object::typed(&json!({"conditions": conditions})).unwrap();
+            status.node_info.get_or_insert_default().boot_id = boot_id.to_owned();
+            status
+        };
+        let reasons = |new: NodeStatus| {
+            events("n", &status("1", "False"), &new)
+                .into_iter()
+                .map(|(_, reason, _)| reason)
+                .collect::<Vec<_>>()
+        };
+        assert!(reasons(status("1", "False")).is_empty());
+        assert_eq!(reasons(status("2", "True")), ["Rebooted", "NodeHasDiskPressure"]);
+    }
+
+    #[test]
+    fn declared_features_are_sorted_and_depend_on_the_runtime() {
+        assert!(declared_features("isopod").is_sorted());
+        assert_eq!(declared_features("containerd"), declared_features("isopod")[1..]);
     }
 }

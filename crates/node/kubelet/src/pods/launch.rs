@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 use crate::container_config::{self, Request};
 use crate::kubelet::Kubelet;
 use crate::node::devices;
+use crate::pods::steps;
 use crate::volumes::MountedVolumes;
 use crate::{hooks, sandbox_config, security};
 
@@ -131,7 +132,12 @@ async fn start(kubelet: &Kubelet, pod: &Pod, l: &Launch) -> Result<String, Launc
 const CREATED: &str = "Container created";
 const STARTED: &str = "Container started";
 
-async fn post_start(kubelet: &Kubelet, pod: &Pod, l: &Launch, id: &str) -> Result<(), LaunchFailure> {
+async fn post_start(
+    kubelet: &Arc<Kubelet>,
+    pod: &Arc<Pod>,
+    l: &Launch,
+    id: &str,
+) -> Result<(), LaunchFailure> {
     let Some((_, c)) = spec::find(pod, &l.container) else { return Ok(()) };
     let Some(hook) = c.lifecycle.as_ref().and_then(|x| x.post_start.as_ref()) else { return Ok(()) };
     let result = tokio::select! {
@@ -140,16 +146,14 @@ async fn post_start(kubelet: &Kubelet, pod: &Pod, l: &Launch, id: &str) -> Resul
     };
     let Err(error) = result else { return Ok(()) };
     kubelet.event(pod, Some(&l.container), true, "FailedPostStartHook", "PostStartHook failed".to_owned());
-    let text = "FailedPostStartHook".to_owned();
-    kubelet.event(pod, Some(&l.container), false, "Killing", text);
-    let request = v1::StopContainerRequest { container_id: id.to_owned(), timeout: spec::grace_seconds(pod) };
-    if let Err(error) = kubelet.runtime.stop_container(request).await {
-        tracing::warn!(
-            pod = super::name_of(pod),
-            container = l.container,
-            %error,
-            "failed to stop container after its postStart hook failed"
-        );
-    }
+    let stop = steps::Stop {
+        id: id.to_owned(),
+        container: l.container.clone(),
+        grace_seconds: spec::grace_seconds(pod),
+        message: "FailedPostStartHook".to_owned(),
+        pod_ip: l.pod_ip.clone(),
+        again: false,
+    };
+    steps::stop(kubelet.clone(), pod.clone(), stop).await;
     Err(LaunchFailure::PostStart(error))
 }

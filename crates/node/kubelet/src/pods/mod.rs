@@ -13,11 +13,15 @@ pub(crate) mod static_pods;
 pub(crate) mod steps;
 mod worker;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use isopod_kubelet_core::probe::Kind;
+use isopod_kubelet_core::stored::StorageUsage;
 use isopod_kubelet_core::{Ending, Observed, spec};
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, watch};
@@ -69,6 +73,10 @@ pub(crate) struct View {
     pub(crate) volumes: Arc<MountedVolumes>,
     /// It passed admission and counts against the node's resources.
     pub(crate) admitted: bool,
+    /// It was in the first list from the API server, and its admission is still to be decided.
+    pub(crate) queued: bool,
+    /// Since when its resize is deferred.
+    pub(crate) deferred_since: Option<Timestamp>,
 }
 
 /// The state of one pod, shared between its worker and other components.
@@ -78,6 +86,10 @@ pub(crate) struct PodShared {
     desired: Mutex<DesiredState>,
     wake: Notify,
     view: RwLock<View>,
+    /// Probe runs by container, probe type and result.
+    pub(crate) probe_counts: Mutex<BTreeMap<(String, Kind, &'static str), u32>>,
+    /// When its local storage was last measured for the summary API, and the result.
+    pub(crate) storage: Mutex<(Option<Timestamp>, Option<StorageUsage>)>,
 }
 
 impl PodShared {
@@ -95,6 +107,8 @@ impl PodShared {
             }),
             wake: Notify::new(),
             view: RwLock::default(),
+            probe_counts: Mutex::default(),
+            storage: Mutex::default(),
         }
     }
 
@@ -122,11 +136,23 @@ impl PodShared {
         self.wake.notify_one();
     }
 
+    /// The pod with its allocated resources.
+    fn allocated(&self) -> Arc<Pod> {
+        let given = self.view.read().given.clone();
+        given.unwrap_or_else(|| self.pod())
+    }
+
     /// Rejects an admitted pod before any of its containers run. Its resources are freed at once, because other pods
     /// may be scheduled here as soon as the failure is reported.
     pub(crate) fn refuse(&self, reason: &str, message: String) {
         self.view.write().admitted = false;
-        let ending = Ending { reason: reason.to_owned(), message, grace_seconds: Some(0), rejected: true };
+        let ending = Ending {
+            reason: reason.to_owned(),
+            message,
+            grace_seconds: Some(0),
+            rejected: true,
+            disruption: None,
+        };
         self.change(|desired| desired.ending = Some(ending));
     }
 }
@@ -138,11 +164,18 @@ pub(crate) struct Pods {
     admission: Mutex<()>,
     /// Counts changes of any pod's view.
     changed: watch::Sender<u64>,
+    /// The API server's first list of pods has arrived.
+    listed: AtomicBool,
 }
 
 impl Pods {
     pub(crate) fn new() -> Self {
-        Self { by_uid: RwLock::default(), admission: Mutex::new(()), changed: watch::channel(0).0 }
+        Self {
+            by_uid: RwLock::default(),
+            admission: Mutex::new(()),
+            changed: watch::channel(0).0,
+            listed: false.into(),
+        }
     }
 
     pub(crate) fn get(&self, uid: &str) -> Option<Arc<PodShared>> {
@@ -198,6 +231,24 @@ impl Pods {
         tokio::time::timeout(limit, all).await.is_ok()
     }
 
+    /// Records that all pods that were bound to the node at the kubelet's start are known.
+    pub(crate) fn set_listed(&self) {
+        self.listed.store(true, Ordering::SeqCst);
+        self.touch();
+    }
+
+    /// Whether a pod from the API server may be admitted now: the pods that already run are counted, and those that
+    /// were bound to the node while the kubelet was down are admitted in the order of their creation.
+    fn has_turn(&self, own: &PodShared) -> bool {
+        let order =
+            |p: &PodShared| (p.pod().metadata.creation_timestamp.as_ref().map(|t| t.0), p.uid.clone());
+        let is_ahead = |p: &Arc<PodShared>| {
+            let queued = p.view.read().queued;
+            queued && order(p) < order(own)
+        };
+        self.listed.load(Ordering::SeqCst) && !self.list().iter().any(is_ahead)
+    }
+
     fn touch(&self) {
         self.changed.send_modify(|n| *n += 1);
     }
@@ -220,7 +271,13 @@ impl Pods {
             });
             return None;
         }
+        let (started, terminal) = (has_started(&pod), is_terminal(&pod));
         let shared = Arc::new(PodShared::new(pod, is_static));
+        *shared.view.write() = View {
+            admitted: started && !terminal,
+            queued: !started && !is_static && !self.listed.load(Ordering::SeqCst),
+            ..View::default()
+        };
         self.by_uid.write().insert(uid, shared.clone());
         Some(shared)
     }
@@ -238,17 +295,28 @@ impl Pods {
     }
 
     /// The pods that hold node resources, except `but`.
-    pub(crate) fn active(&self, but: &str) -> Vec<Arc<Pod>> {
-        self.list()
-            .iter()
-            .filter(|p| p.uid != but)
-            .filter(|p| {
-                let view = p.view.read();
-                view.admitted && !(view.over && view.stopped)
-            })
-            .map(|p| p.view.read().given.clone().unwrap_or_else(|| p.pod()))
-            .collect()
+    fn holders(&self, but: &str) -> Vec<Arc<PodShared>> {
+        let mut list = self.list();
+        list.retain(|p| {
+            let view = p.view.read();
+            p.uid != but && view.admitted && !(view.over && view.stopped)
+        });
+        list
     }
+
+    /// The same pods, with their allocated resources.
+    pub(crate) fn active(&self, but: &str) -> Vec<Arc<Pod>> {
+        self.holders(but).iter().map(|p| p.allocated()).collect()
+    }
+}
+
+/// Whether a kubelet has taken the pod on before.
+fn has_started(pod: &Pod) -> bool {
+    pod.status.as_ref().is_some_and(|s| s.start_time.is_some())
+}
+
+fn is_terminal(pod: &Pod) -> bool {
+    matches!(pod.status.as_ref().and_then(|s| s.phase.as_deref()), Some("Succeeded" | "Failed"))
 }
 
 /// Whether an API pod is a mirror pod.
@@ -283,5 +351,25 @@ mod tests {
         shared.refuse("TopologyAffinityError", String::new());
         assert!(!shared.view().over, "its worker has not heard of it");
         assert!(pods.active("").is_empty());
+    }
+
+    #[test]
+    fn at_the_start_running_pods_count_first_and_the_oldest_is_admitted_next() {
+        let pods = Pods::new();
+        let add = |uid: &str, second: u8, status: &str| {
+            let text = format!(
+                "{{metadata: {{uid: {uid}, creationTimestamp: '2026-01-01T00:00:0{second}Z'}}, status: {{{status}}}}}"
+            );
+            pods.upsert(Arc::new(isopod_api::yaml::from_slice(text.as_bytes()).unwrap()), false).unwrap()
+        };
+        let (young, old) = (add("a", 2, ""), add("b", 1, ""));
+        add("c", 0, "startTime: '2026-01-01T00:00:00Z'");
+        add("d", 0, "startTime: '2026-01-01T00:00:00Z', phase: Failed");
+        assert_eq!(pods.active("").len(), 1);
+        assert!(!pods.has_turn(&old));
+        pods.set_listed();
+        assert!(pods.has_turn(&old) && !pods.has_turn(&young));
+        old.view.write().queued = false;
+        assert!(pods.has_turn(&young));
     }
 }

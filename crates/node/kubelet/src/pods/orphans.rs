@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use isopod_cri::v1;
+use isopod_kubelet_core::terminate::MIN_GRACE_SECONDS;
 
 use crate::kubelet::Kubelet;
 use crate::{csi, labels, volumes};
@@ -39,6 +40,16 @@ async fn runtime(kubelet: &Kubelet, uid: Option<&str>) -> Result<(), isopod_cri:
         }
         tracing::info!(uid = owner, sandbox = s.id, "removing an orphaned sandbox");
         let id = s.id;
+        let filter = v1::ContainerFilter { pod_sandbox_id: id.clone(), ..v1::ContainerFilter::default() };
+        let listed =
+            kubelet.runtime.list_containers(v1::ListContainersRequest { filter: Some(filter) }).await?;
+        let stops = listed.containers.into_iter().filter(|c| c.pod_sandbox_id == id).map(|c| {
+            kubelet
+                .runtime
+                .stop_container(v1::StopContainerRequest { container_id: c.id, timeout: MIN_GRACE_SECONDS })
+        });
+        // Stopping the sandbox kills those for which this fails.
+        futures::future::join_all(stops).await;
         kubelet.runtime.stop_pod_sandbox(v1::StopPodSandboxRequest { pod_sandbox_id: id.clone() }).await?;
         kubelet.runtime.remove_pod_sandbox(v1::RemovePodSandboxRequest { pod_sandbox_id: id }).await?;
     }

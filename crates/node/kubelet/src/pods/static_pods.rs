@@ -39,6 +39,8 @@ enum ManifestError {
     InvalidPodName { namespace: String, name: String, problem: String },
     #[error("spec.ephemeralContainers: a static pod may have none")]
     EphemeralContainers,
+    #[error("static pods may not reference {0}")]
+    ApiReference(&'static str),
     #[error("spec.{list}: name {name:?}: {problem}")]
     InvalidName { list: &'static str, name: String, problem: String },
     #[error("spec.{list}: name {name:?} is duplicated")]
@@ -209,6 +211,9 @@ fn pod(mut value: Value, manifest: &[u8], path: &Path, node: &str) -> Result<Pod
         return Err(ManifestError::InvalidPodName { namespace, name, problem: problem.to_string() });
     }
     check_names(&pod)?;
+    if let Some(resource) = isopod_kubelet_core::static_pod::api_reference(&pod) {
+        return Err(ManifestError::ApiReference(resource));
+    }
     pod.metadata.name = Some(name);
     pod.metadata.uid = Some(hash.clone());
     pod.metadata.generation = Some(1);
@@ -281,22 +286,24 @@ mod tests {
             pod("kind: Service\napiVersion: v1").unwrap_err().to_string().contains(r#""v1" and "Service""#)
         );
         assert!(pod(&MANIFEST.replace("web", "../x")).is_err());
+        let error = pod(&MANIFEST.replace("spec: {", "spec: {serviceAccountName: a, ")).unwrap_err();
+        assert_eq!(error.to_string(), "static pods may not reference serviceaccounts");
     }
 
     #[test]
     fn is_read_however_it_was_saved() {
         let text = "apiVersion: v1\nkind: Pod\nmetadata:\n  name: web\n  annotations:\n    place: Orléans\nspec:\n  \
                     shareProcessNamespace: yes\n  containers:\n  - name: c\n    image: x\n  volumes:\n  - name: s\n    \
-                    secret:\n      secretName: s\n      defaultMode: 0440\n";
+                    downwardAPI:\n      defaultMode: 0440\n";
         let read = |manifest: &[u8]| {
             let (pod, remarks) = parse(manifest, Path::new("/m/a.yaml"), "n1")?;
             let place = pod.metadata.annotations.and_then(|mut all| all.remove("place"));
             let spec = pod.spec.ok_or(ManifestError::NoSpec)?;
-            let secret = spec.volumes.and_then(|mut volumes| volumes.remove(0).secret);
+            let volume = spec.volumes.and_then(|mut volumes| volumes.remove(0).downward_api);
             Ok::<_, ManifestError>((
                 place,
                 spec.share_process_namespace,
-                secret.and_then(|secret| secret.default_mode),
+                volume.and_then(|volume| volume.default_mode),
                 remarks,
             ))
         };

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use isopod_cri::v1;
 use isopod_kubelet_core::cgroup::{self, Limits};
 use isopod_kubelet_core::terminate::MIN_GRACE_SECONDS;
-use isopod_kubelet_core::{ImageFacts, Op, resize, spec};
+use isopod_kubelet_core::{ImageFacts, Op, huge_pages, resize, spec};
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use k8s_openapi::api::node::v1::RuntimeClass;
 use tokio_util::sync::CancellationToken;
@@ -146,6 +146,21 @@ async fn change_limits(kubelet: &Kubelet, pod: &Pod, r: &Resize) -> Result<(), R
     kubelet.cgroups.resize(pod, &after).map_err(ResizeError::PodCgroup)
 }
 
+/// Tells the runtime the pod's new resources, for its plugins and for sandboxes that are virtual machines.
+pub(crate) async fn resize_sandbox(kubelet: Arc<Kubelet>, pod: Arc<Pod>, pod_sandbox_id: String) {
+    let (overhead, resources) = sandbox_config::resources(&pod);
+    let request = v1::UpdatePodSandboxResourcesRequest {
+        pod_sandbox_id,
+        overhead: Some(overhead),
+        resources: Some(resources),
+    };
+    if let Err(error) = kubelet.runtime.update_pod_sandbox_resources(request).await
+        && error.code != isopod_cri::Code::Unimplemented
+    {
+        tracing::warn!(pod = super::name_of(&pod), %error, "failed to update the resources of the sandbox");
+    }
+}
+
 /// Creates the pod's cgroup, log directory and sandbox.
 pub(crate) async fn create_sandbox(
     kubelet: Arc<Kubelet>,
@@ -200,6 +215,9 @@ async fn run_sandbox(
     std::fs::create_dir_all(&logs).map_err(FsError::create(&logs))?;
     let own_cpus = kubelet.placement.has_own_cpus(pod.metadata.uid.as_deref().unwrap_or_default());
     kubelet.cgroups.create(pod, own_cpus).map_err(CreateSandboxError::Cgroup)?;
+    let huge_pages = huge_pages::of_pod(pod, &kubelet.node());
+    kubelet.cgroups.limit_huge_pages(pod, &huge_pages).map_err(CreateSandboxError::Cgroup)?;
+    sandbox_config::warn_about_dns(kubelet, pod)?;
     let config = Some(sandbox_config::make(kubelet, pod, attempt)?);
     let request = v1::RunPodSandboxRequest { config, runtime_handler };
     kubelet.runtime.run_pod_sandbox(request).await?;
@@ -222,7 +240,9 @@ async fn runtime_handler(kubelet: &Kubelet, pod: &Pod) -> Result<String, CreateS
 pub(crate) async fn pull(kubelet: Arc<Kubelet>, pod: Arc<Pod>, container: String) -> StepResult {
     let (name, result) = match spec::find(&pod, &container) {
         Some((_, c)) => {
-            let result = images::ensure(&kubelet.images, &pod, ImageRequest::of(&c)).await;
+            // The sandbox may not exist yet, and reports an error in its configuration itself.
+            let sandbox = || sandbox_config::make(&kubelet, &pod, 0).ok();
+            let result = images::ensure_for(&kubelet.images, &pod, ImageRequest::of(&c), &sandbox).await;
             (c.image.clone().unwrap_or_default(), result)
         }
         None => (String::new(), Err(PullError::NotInSpec)),
@@ -266,7 +286,7 @@ async fn announce(kubelet: &Kubelet, pod: &Pod, s: &Stop) -> i64 {
         kubelet.event(pod, Some(&s.container), true, "FailedPreStopHook", text);
     }
     let elapsed = i64::try_from(began.elapsed().as_secs()).unwrap_or(i64::MAX);
-    (s.grace_seconds - elapsed).max(MIN_GRACE_SECONDS)
+    s.grace_seconds - elapsed
 }
 
 /// Runs the preStop hook of a container that is stopped later.
@@ -278,7 +298,8 @@ pub(crate) async fn pre_stop(kubelet: Arc<Kubelet>, pod: Arc<Pod>, s: Stop) -> S
 /// Runs the preStop hook and stops the container, both within the grace period.
 pub(crate) async fn stop(kubelet: Arc<Kubelet>, pod: Arc<Pod>, s: Stop) -> StepResult {
     let left = if s.again { s.grace_seconds } else { announce(&kubelet, &pod, &s).await };
-    let request = v1::StopContainerRequest { container_id: s.id.clone(), timeout: left };
+    let request =
+        v1::StopContainerRequest { container_id: s.id.clone(), timeout: left.max(MIN_GRACE_SECONDS) };
     if let Err(error) = kubelet.runtime.stop_container(request).await
         && !error.is_not_found()
     {

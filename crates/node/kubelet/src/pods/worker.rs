@@ -1,19 +1,18 @@
 //! The pod worker: compares desired and observed state, plans, runs steps concurrently, reports the status, and sleeps
 //! until the next change.
 
+mod admission;
 mod outcomes;
 mod resize;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use isopod_kubelet_core::probe::Kind;
 use isopod_kubelet_core::spec::Role;
 use isopod_kubelet_core::{
-    Action, Ending, Host, ImageFacts, Input, LaunchFault, Memory, Observed, Op, Plan, admit, apparmor,
-    conditions, plan, shutdown, status,
+    Action, Host, ImageFacts, Input, LaunchFault, Memory, Observed, Op, Plan, conditions, plan, status,
 };
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
@@ -49,7 +48,10 @@ async fn run(kubelet: Arc<Kubelet>, shared: Arc<PodShared>) {
     let (prober, verdicts) = Prober::new();
     let mut worker = Worker {
         pod: shared.pod(),
-        memory: Memory::default(),
+        memory: Memory {
+            crash_delay_max: kubelet.config.max_container_restart_period.try_into().ok(),
+            ..Memory::default()
+        },
         observed: Observed::default(),
         observer: Observer::default(),
         ops: JoinSet::new(),
@@ -166,8 +168,7 @@ impl Worker {
         }
         self.trust_readiness(&before);
         self.take_resources_over(&before);
-        let known = !self.observed.sandboxes.is_empty() || before.start_time.is_some();
-        self.admit(known);
+        self.admit().await;
     }
 
     /// A changed manifest yields a new static pod of the same name, which waits for the old one to terminate.
@@ -198,50 +199,14 @@ impl Worker {
         }
     }
 
-    fn admit(&mut self, known: bool) {
-        let pods = &self.kubelet.pods;
-        let _one_at_a_time = pods.admission.lock();
-        let phase = self.pod.status.as_ref().and_then(|s| s.phase.as_deref());
-        let over = matches!(phase, Some("Succeeded" | "Failed"));
-        if !known && !over && self.pod.metadata.deletion_timestamp.is_none() {
-            let others = pods.active(&self.shared.uid);
-            let pressure = *self.kubelet.pressure.read();
-            let node = self.kubelet.node();
-            let verdict = if self.kubelet.stops.load(Ordering::Relaxed) {
-                Err(shutdown::refusal())
-            } else {
-                let others = others.iter().map(AsRef::as_ref);
-                admit::admit(&self.pod, self.shared.is_static, &node, others, pressure)
-                    .and_then(|()| apparmor::admit(&self.pod, security::has_apparmor))
-            };
-            if let Err(refusal) = verdict {
-                let text = refusal.message.clone();
-                self.kubelet.event(&self.pod, None, true, &refusal.reason, text);
-                self.memory.ending = Some(Ending {
-                    reason: refusal.reason,
-                    message: refusal.message,
-                    grace_seconds: Some(0),
-                    rejected: true,
-                });
-                return;
-            }
-        }
-        self.shared.view.write().admitted = true;
-        if !over {
-            self.kubelet
-                .cgroups
-                .weigh(pods.active("").iter().map(AsRef::as_ref).collect::<Vec<_>>().into_iter());
-        }
-    }
-
     /// Takes the desired state. Returns true if the runtime must be queried again.
     fn take_desired(&mut self) -> bool {
         let mut desired = self.shared.desired.lock();
         self.pod = desired.pod.clone();
         self.memory.removed |= desired.removed;
         self.memory.purge |= desired.removed;
-        if let (Some(ending), None) = (desired.ending.take(), &self.memory.ending) {
-            self.memory.ending = Some(ending);
+        if let Some(ending) = desired.ending.take() {
+            self.memory.terminate(ending);
         }
         if std::mem::take(&mut desired.refresh) {
             self.refresh = true;
@@ -327,6 +292,7 @@ impl Worker {
                 metrics::POD_START.observe(took.as_secs_f64());
             }
         }
+        metrics::terminated_containers(&self.status, &status);
         self.status = status;
         let mut view = self.shared.view.write();
         view.observed = self.observed.clone();

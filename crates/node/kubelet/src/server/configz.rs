@@ -11,7 +11,7 @@ use isopod_kubelet_core::resources::Amounts;
 use isopod_kubelet_core::thresholds::Threshold;
 
 use super::{Body, json as answer};
-use crate::config::Config;
+use crate::config::{Config, SystemLogs};
 use crate::kubelet::Kubelet;
 
 /// Serves `/configz`.
@@ -41,7 +41,7 @@ pub(super) fn configz(kubelet: &Arc<Kubelet>) -> Response<Body> {
         "failSwapOn": c.fail_swap_on,
         "memorySwap": {"swapBehavior": if c.limited_swap { "LimitedSwap" } else { "NoSwap" }},
     });
-    for (name, part) in eviction(c).into_iter().chain(reserved(c)) {
+    for (name, part) in eviction(c).into_iter().chain(reserved(c)).chain(limits(c)) {
         value[name] = part;
     }
     answer(&json!({"kubeletconfig": value}))
@@ -50,6 +50,18 @@ pub(super) fn configz(kubelet: &Arc<Kubelet>) -> Response<Body> {
 /// Formats a duration in seconds or milliseconds, which Go can parse.
 fn time(time: Duration) -> String {
     if time.subsec_millis() == 0 { format!("{}s", time.as_secs()) } else { format!("{}ms", time.as_millis()) }
+}
+
+fn limits(config: &Config) -> Vec<(&'static str, Value)> {
+    vec![
+        ("allowedUnsafeSysctls", json!(config.unsafe_sysctls.patterns())),
+        ("crashLoopBackOff", json!({"maxContainerRestartPeriod": time(config.max_container_restart_period)})),
+        ("enableSystemLogHandler", json!(config.system_logs != SystemLogs::Disabled)),
+        ("enableSystemLogQuery", json!(config.system_logs == SystemLogs::Query)),
+        ("imageMaximumGCAge", json!(time(config.image_gc.maximum_age))),
+        ("imageMinimumGCAge", json!(time(config.image_gc.minimum_age))),
+        ("runtimeRequestTimeout", json!(time(config.runtime_request_timeout))),
+    ]
 }
 
 fn eviction(config: &Config) -> Vec<(&'static str, Value)> {

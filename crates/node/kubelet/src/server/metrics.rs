@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 use std::sync::Arc;
+use std::time::Duration;
 
 use http::{Response, StatusCode};
 use isopod_cri::v1;
@@ -91,9 +92,20 @@ pub(super) async fn cadvisor(kubelet: &Arc<Kubelet>) -> Response<Body> {
         ),
     ];
     let mut f: Vec<Family> = names.iter().map(|(n, k, h)| Family::new(n, k, h)).collect();
+    let mut pressures = Vec::new();
+    for resource in ["cpu", "memory", "io"] {
+        let family = |kind: &str, who: &str| {
+            let name = format!("container_pressure_{resource}_{kind}_seconds_total");
+            (
+                Family::new(&name, "counter", &format!("Time in which {who} tasks waited for {resource}.")),
+                name,
+            )
+        };
+        pressures.push((resource, [family("stalled", "all"), family("waiting", "some")]));
+    }
     for p in kubelet.pods.list() {
         let Some((_, containers)) = stats.get(&p.uid) else { continue };
-        let pod = p.pod();
+        let (pod, view) = (p.pod(), p.view());
         let name = pod.metadata.name.as_deref().unwrap_or_default();
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         for c in containers {
@@ -102,9 +114,20 @@ pub(super) async fn cadvisor(kubelet: &Arc<Kubelet>) -> Response<Body> {
             let labels = [
                 ("container", container.as_str()),
                 ("id", attributes.id.as_str()),
+                ("image", view.observed.by_id(&attributes.id).map_or("", |o| o.image.as_str())),
+                ("name", attributes.id.as_str()),
                 ("namespace", namespace),
                 ("pod", name),
             ];
+            let group = format!("{}/{}", kubelet.cgroups.name(&pod), attributes.id);
+            for (resource, families) in &mut pressures {
+                let psi = kubelet.cgroups.pressure(&group, resource).unwrap_or_default();
+                for ((family, name), data) in families.iter_mut().zip([psi.full, psi.some]) {
+                    if let Some(data) = data {
+                        family.sample(name, &labels, Duration::from_micros(data.total).as_secs_f64(), ms);
+                    }
+                }
+            }
             let memory = c.memory.as_ref();
             let values = [
                 c.cpu.as_ref().and_then(|c| seconds(c.usage_core_nano_seconds.as_ref())),
@@ -120,22 +143,36 @@ pub(super) async fn cadvisor(kubelet: &Arc<Kubelet>) -> Response<Body> {
             }
         }
     }
-    text(f.into_iter().map(|f| f.0).collect())
+    let pressures = pressures.into_iter().flat_map(|(_, families)| families).map(|(family, _)| family);
+    text(f.into_iter().chain(pressures).map(|f| f.0).collect())
 }
 
-/// `/metrics/probes`: what is ready and started, by container.
+/// `/metrics/probes`: the probe runs and the readiness of each container.
 pub(super) fn probes(kubelet: &Arc<Kubelet>) -> Response<Body> {
     let name = "prober_container_ready";
     let mut f =
         Family::new(name, "gauge", "1 if the container's readiness probe (or the lack of one) says ready");
+    let total = "prober_probe_total";
+    let mut counts = Family::new(total, "counter", "Probe runs of a container by type and result");
     for p in kubelet.pods.list().iter().filter(|p| runs(p)) {
         let (pod, view) = (p.pod(), p.view());
         let who = pod.metadata.name.as_deref().unwrap_or_default();
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+        for ((container, kind, result), count) in p.probe_counts.lock().iter() {
+            let labels = [
+                ("container", container.as_str()),
+                ("namespace", namespace),
+                ("pod", who),
+                ("pod_uid", p.uid.as_str()),
+                ("probe_type", kind.name()),
+                ("result", *result),
+            ];
+            counts.sample(total, &labels, f64::from(*count), None);
+        }
         for s in view.status.container_statuses.iter().flatten() {
             let labels = [("container", s.name.as_str()), ("namespace", namespace), ("pod", who)];
             f.sample(name, &labels, f64::from(u8::from(s.ready)), None);
         }
     }
-    text(f.0)
+    text(f.0 + &counts.0)
 }

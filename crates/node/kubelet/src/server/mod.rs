@@ -7,6 +7,7 @@ mod auth;
 mod checkpoint;
 mod configz;
 mod container_logs;
+mod log_query;
 mod metrics;
 mod pods;
 mod resource;
@@ -36,6 +37,7 @@ use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 
 use crate::Error;
+use crate::config::SystemLogs;
 use crate::kubelet::Kubelet;
 use crate::volumes::local;
 use auth::Authenticator;
@@ -107,9 +109,13 @@ async fn connection(
             .map(|c| c.clone().into_owned())
             .collect(),
     );
-    let service = service_fn(move |request| {
+    let service = service_fn(move |request: Request<Incoming>| {
         let (kubelet, auth, chain) = (kubelet.clone(), auth.clone(), chain.clone());
-        async move { Ok::<_, Infallible>(serve(&kubelet, &auth, &chain, request).await) }
+        async move {
+            let is_head = request.method() == Method::HEAD;
+            let response = serve(&kubelet, &auth, &chain, request).await;
+            Ok::<_, Infallible>(if is_head { without_body(response) } else { response })
+        }
     });
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http1().timer(TokioTimer::new()).header_read_timeout(HEAD);
@@ -117,6 +123,15 @@ async fn connection(
     if let Err(error) = builder.serve_connection_with_upgrades(TokioIo::new(stream), service).await {
         tracing::debug!(%peer, %error, "failed to serve connection");
     }
+}
+
+/// The response to a HEAD request. hyper drops the body only for HTTP/1, and in HTTP/2 it is a protocol error.
+fn without_body(response: Response<Body>) -> Response<Body> {
+    let (mut head, body) = response.into_parts();
+    if let Some(length) = hyper::body::Body::size_hint(&body).exact() {
+        head.headers.insert(http::header::CONTENT_LENGTH, length.into());
+    }
+    Response::from_parts(head, Body::default())
 }
 
 async fn serve(
@@ -148,7 +163,9 @@ async fn route(kubelet: &Arc<Kubelet>, path: &str, request: Request<Incoming>) -
         ["pods"] if get => pods::all(kubelet),
         ["runningpods"] if get => pods::running(kubelet),
         ["configz"] if get => configz::configz(kubelet),
-        ["stats", "summary"] => stats::summary(kubelet).await,
+        ["stats", "summary"] => {
+            stats::summary(kubelet, Query::of(&request).flag(&["only_cpu_and_memory"])).await
+        }
         ["metrics"] if get => metrics::own(kubelet).await,
         ["metrics", "resource"] if get => resource::serve(kubelet, &Query::of(&request).all("name[]")).await,
         ["metrics", "cadvisor"] if get => metrics::cadvisor(kubelet).await,
@@ -156,7 +173,11 @@ async fn route(kubelet: &Arc<Kubelet>, path: &str, request: Request<Incoming>) -
         ["containerLogs", namespace, pod, container] if get => {
             container_logs::serve(kubelet, namespace, pod, container, &Query::of(&request)).await
         }
-        ["logs", ..] if get => system_logs::serve(path).await,
+        ["logs", ..] if get => match kubelet.config.system_logs {
+            SystemLogs::Disabled => plain(StatusCode::METHOD_NOT_ALLOWED, "logs endpoint is disabled."),
+            SystemLogs::Files => system_logs::serve(path).await,
+            SystemLogs::Query => log_query::serve(path, &Query::of(&request)).await,
+        },
         ["exec" | "attach", namespace, pod, container] => {
             streaming::container(kubelet, parts[0], (namespace, pod, None), container, request).await
         }

@@ -1,26 +1,32 @@
-//! `/stats/summary`: use of CPU, memory, disk and network by node, pod and container.
+//! `/stats/summary`: use of CPU, memory, swap, disk and network by node, pod and container, and their PSI.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use http::Response;
 use isopod_api::{Map, Value, json};
 use isopod_cri::v1;
-use jiff::Timestamp;
+use isopod_kubelet_core::stored::StorageUsage;
+use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
 
 use super::Body;
 use crate::kubelet::Kubelet;
 use crate::node::facts;
-use crate::volumes;
-use crate::{image_gc, labels};
+use crate::pods::PodShared;
+use crate::{eviction, image_gc, labels, volumes};
 
 /// The last sample of the node's CPU time, for computing the usage rate.
 static LAST_CPU: Mutex<Option<(Timestamp, u64, u64)>> = Mutex::new(None);
 /// Shorter spans give no meaningful rate.
 const SPAN_MIN_MS: i128 = 1000;
+/// How long a pod's measured local storage is reused, as upstream's `volumeStatsAggPeriod`.
+const STORAGE_PERIOD: SignedDuration = SignedDuration::from_secs(60);
+/// How long a request waits for those measurements. One that takes longer appears in a later response.
+const STORAGE_WAIT: Duration = Duration::from_secs(1);
 
 /// CPU time and memory of the whole node.
 pub(super) struct NodeUse {
@@ -155,7 +161,109 @@ fn container(c: &v1::ContainerStats, started: Option<String>, now: Timestamp, fs
         "cpu": cpu(c.cpu.as_ref()),
         "memory": memory(c.memory.as_ref()),
         "rootfs": rootfs,
+        "swap": swap(now, std::slice::from_ref(c)),
     })
+}
+
+fn swap(now: Timestamp, containers: &[v1::ContainerStats]) -> Value {
+    let used = containers.iter().filter_map(|c| c.swap.as_ref()?.swap_usage_bytes).map(|bytes| bytes.value);
+    used.reduce(|a, b| a + b)
+        .map_or(Value::Null, |bytes| json!({"time": now.to_string(), "swapUsageBytes": bytes}))
+}
+
+/// Adds a cgroup's pressure stall information to the stats of a node, pod or container.
+fn add_pressure(kubelet: &Kubelet, group: &str, now: Timestamp, stats: &mut Value) {
+    let data = |d: Option<v1::PsiData>| {
+        let d = d.unwrap_or_default();
+        json!({"total": d.total, "avg10": d.avg10, "avg60": d.avg60, "avg300": d.avg300})
+    };
+    for resource in ["cpu", "memory", "io"] {
+        let Some(psi) = kubelet.cgroups.pressure(group, resource) else { continue };
+        if stats[resource].is_null() {
+            stats[resource] = json!({"time": now.to_string()});
+        }
+        stats[resource]["psi"] = json!({"full": data(psi.full), "some": data(psi.some)});
+    }
+}
+
+/// A part of the file system `fs`.
+fn share(now: Timestamp, fs: &facts::Disk, bytes: i64, inodes: Option<i64>) -> Value {
+    let mut out = disk(now, fs);
+    out["usedBytes"] = json!(bytes);
+    out["inodesUsed"] = json!(inodes);
+    out
+}
+
+/// Measures the local storage of the pods whose last measurement is old.
+async fn measure_storage(kubelet: &Arc<Kubelet>, stats: &BTreeMap<String, PodStats>, now: Timestamp) {
+    let mut due: Vec<(Arc<PodShared>, Vec<v1::ContainerStats>)> = Vec::new();
+    for p in kubelet.pods.list() {
+        let Some((_, containers)) = stats.get(&p.uid) else { continue };
+        let mut storage = p.storage.lock();
+        if storage.0.is_none_or(|at| now.duration_since(at) >= STORAGE_PERIOD) {
+            // No other measurement begins until this one has ended.
+            storage.0 = Some(Timestamp::MAX);
+            due.push((p.clone(), containers.clone()));
+        }
+    }
+    let kubelet = kubelet.clone();
+    let task = tokio::spawn(async move {
+        for (p, containers) in due {
+            let usage = eviction::stored::of(&kubelet, &p, &containers).await;
+            *p.storage.lock() = (Some(kubelet.now()), Some(usage));
+        }
+    });
+    let _ = tokio::time::timeout(STORAGE_WAIT, task).await;
+}
+
+/// The traffic of the node's interfaces in `/proc/net/dev`, except loopback and those of pods. `eth0` is the default.
+fn node_network(table: &str, now: Timestamp) -> Value {
+    let interface = |line: &str| {
+        let (name, counters) = line.split_once(':')?;
+        let counters: Vec<u64> = counters.split_whitespace().filter_map(|n| n.parse().ok()).collect();
+        let counter = |index: usize| counters.get(index).map(|value| v1::UInt64Value { value: *value });
+        let name = name.trim().to_owned();
+        let (rx_bytes, rx_errors, tx_bytes, tx_errors) = (counter(0), counter(2), counter(8), counter(10));
+        let is_own = name != "lo" && !name.starts_with("veth");
+        is_own.then_some(v1::NetworkInterfaceUsage { name, rx_bytes, rx_errors, tx_bytes, tx_errors })
+    };
+    let (default, interfaces): (Vec<_>, Vec<_>) =
+        table.lines().filter_map(interface).partition(|i| i.name == "eth0");
+    let timestamp = i64::try_from(now.as_nanosecond()).unwrap_or_default();
+    network(&v1::NetworkUsage { timestamp, default_interface: default.into_iter().next(), interfaces })
+}
+
+/// The `pods` system container: all pods together.
+fn all_pods(kubelet: &Kubelet, now: Timestamp) -> Value {
+    let group = kubelet.cgroups.of_pods();
+    let Some((nanos, working_set)) = kubelet.cgroups.usage(&group) else { return Value::Null };
+    let available = kubelet.cgroups.memory_of_pods().map(|(limit, used)| limit.saturating_sub(used));
+    let mut out = json!({
+        "name": "pods",
+        "startTime": boot_time(now),
+        "cpu": {"time": now.to_string(), "usageCoreNanoSeconds": nanos},
+        "memory": {"time": now.to_string(), "availableBytes": available, "workingSetBytes": working_set},
+    });
+    add_pressure(kubelet, &group, now, &mut out);
+    json!([without_nulls(out)])
+}
+
+/// Drops what `only_cpu_and_memory` leaves out.
+fn keep_cpu_and_memory(stats: &mut Value) {
+    for name in [
+        "rootfs",
+        "logs",
+        "network",
+        "volume",
+        "ephemeral-storage",
+        "process_stats",
+        "fs",
+        "runtime",
+        "rlimit",
+        "io",
+    ] {
+        stats[name] = Value::Null;
+    }
 }
 
 /// The stats of a pod's sandbox and containers.
@@ -188,40 +296,63 @@ pub(super) async fn by_pod(kubelet: &Kubelet) -> BTreeMap<String, PodStats> {
     out
 }
 
-pub(super) async fn summary(kubelet: &Arc<Kubelet>) -> Response<Body> {
+/// Serves the summary; a `brief` one has only CPU, memory and swap, and measures no volumes.
+pub(super) async fn summary(kubelet: &Arc<Kubelet>, brief: bool) -> Response<Body> {
     let now = kubelet.now();
-    let usage = node_use(now);
     let node_disk = facts::disk(&kubelet.config.data_dir);
     let image_disk = image_gc::usage(&kubelet.images).await.unwrap_or_default();
     let mut stats = by_pod(kubelet).await;
-    let claims = volumes::stats::of_claims(&kubelet.volume_stats, &kubelet.csi).await;
+    let mut claims = None;
+    if !brief {
+        measure_storage(kubelet, &stats, now).await;
+        claims = Some(volumes::stats::of_claims(&kubelet.volume_stats, &kubelet.csi).await);
+    }
+    let finish = |mut stats: Value, group: &str| {
+        add_pressure(kubelet, group, now, &mut stats);
+        if brief {
+            keep_cpu_and_memory(&mut stats);
+        }
+        without_nulls(stats)
+    };
     let mut pods = Vec::new();
     for p in kubelet.pods.list() {
         let Some((sandbox, containers)) = stats.remove(&p.uid) else { continue };
         let (pod, view) = (p.pod(), p.view());
+        let group = kubelet.cgroups.name(&pod);
+        let stored: Option<StorageUsage> = p.storage.lock().1.clone();
         let linux = sandbox.and_then(|s| s.linux).unwrap_or_default();
-        let started =
-            |name: &str| view.observed.latest(name).and_then(|c| c.started_at).map(|t| t.to_string());
-        let list: Vec<Value> = containers
-            .iter()
-            .map(|c| {
-                let name =
-                    c.attributes.as_ref().and_then(|a| a.metadata.as_ref()).map_or("", |m| m.name.as_str());
-                container(c, started(name), now, &image_disk)
-            })
-            .collect();
-        pods.push(json!({
+        let one = |c: &v1::ContainerStats| {
+            let attributes = c.attributes.clone().unwrap_or_default();
+            let name = attributes.metadata.unwrap_or_default().name;
+            let started = view.observed.latest(&name).and_then(|c| c.started_at).map(|t| t.to_string());
+            let mut out = container(c, started, now, &image_disk);
+            let logs = stored.as_ref().and_then(|s| Some(s.containers.get(&name)? - s.written.get(&name)?));
+            out["logs"] = logs.map_or(Value::Null, |bytes| share(now, &node_disk, bytes, None));
+            finish(out, &format!("{group}/{}", attributes.id))
+        };
+        let list: Vec<Value> = containers.iter().map(one).collect();
+        let volumes = claims.iter().flat_map(|claims| claims.iter()).filter(|v| v.pod == p.uid);
+        let out = json!({
             "podRef": {"name": pod.metadata.name, "namespace": pod.metadata.namespace, "uid": p.uid},
             "startTime": view.status.start_time.as_ref().map(|t| t.0.to_string()),
             "containers": list,
             "cpu": cpu(linux.cpu.as_ref()),
             "memory": memory(linux.memory.as_ref()),
+            "swap": swap(now, &containers),
             "network": linux.network.as_ref().map(network),
-            "volume": claims.iter().filter(|v| v.pod == p.uid).map(|v| v.summary(now)).collect::<Vec<_>>(),
+            "volume": volumes.map(|v| v.summary(now)).collect::<Vec<_>>(),
+            "ephemeral-storage": stored.as_ref().map(|s| share(now, &node_disk, s.total(), Some(s.files))),
             "process_stats": {"process_count": linux.process.as_ref().map(|p| number(p.process_count.as_ref()))},
-        }));
+        });
+        pods.push(finish(out, &group));
     }
-    let node = json!({
+    super::json(&json!({"node": finish(node(kubelet, now, &node_disk, &image_disk), "/"), "pods": pods}))
+}
+
+fn node(kubelet: &Kubelet, now: Timestamp, node_disk: &facts::Disk, image_disk: &facts::Disk) -> Value {
+    let usage = node_use(now);
+    let [swap_total, swap_free] = facts::meminfos(["SwapTotal", "SwapFree"]).map(Option::unwrap_or_default);
+    json!({
         "nodeName": kubelet.config.node_name,
         "startTime": boot_time(now),
         "cpu": {
@@ -235,19 +366,24 @@ pub(super) async fn summary(kubelet: &Arc<Kubelet>) -> Response<Body> {
             "usageBytes": usage.memory_usage,
             "workingSetBytes": usage.working_set,
         },
-        "fs": disk(now, &node_disk),
-        "runtime": {"imageFs": disk(now, &image_disk), "containerFs": disk(now, &image_disk)},
+        "swap": {
+            "time": now.to_string(),
+            "swapAvailableBytes": swap_free,
+            "swapUsageBytes": swap_total.saturating_sub(swap_free),
+        },
+        "systemContainers": all_pods(kubelet, now),
+        "network": node_network(&fs::read_to_string("/proc/net/dev").unwrap_or_default(), now),
+        "fs": disk(now, node_disk),
+        "runtime": {"imageFs": disk(now, image_disk), "containerFs": disk(now, image_disk)},
         "rlimit": {"time": now.to_string(), "maxpid": facts::pids_max(), "curproc": processes()},
-    });
-    let pods: Vec<Value> = pods.into_iter().map(without_nulls).collect();
-    super::json(&json!({"node": without_nulls(node), "pods": pods}))
+    })
 }
 
 fn boot_time(now: Timestamp) -> String {
     let uptime = fs::read_to_string("/proc/uptime").unwrap_or_default();
     let seconds: f64 = uptime.split_whitespace().next().and_then(|s| s.parse().ok()).unwrap_or(0.0);
     #[allow(clippy::cast_possible_truncation, reason = "uptimes are far below 2^63 seconds")]
-    let span = jiff::SignedDuration::from_secs(seconds as i64);
+    let span = SignedDuration::from_secs(seconds as i64);
     now.checked_sub(span).unwrap_or(now).to_string()
 }
 
@@ -260,4 +396,17 @@ fn processes() -> Option<u64> {
         .nth(1)?
         .parse()
         .ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_nodes_interfaces() {
+        let table = "face |bytes\n lo: 9 0 0 0 0 0 0 0 9 0 0\n eth0: 1 0 2 0 0 0 0 0 3 0 4\nveth1: 9 0 0 0 0 0 0 0 9 0 0\n";
+        let found = node_network(table, Timestamp::UNIX_EPOCH);
+        let eth0 = json!({"name": "eth0", "rxBytes": 1, "rxErrors": 2, "txBytes": 3, "txErrors": 4});
+        assert_eq!((&found["name"], &found["interfaces"]), (&json!("eth0"), &json!([eth0])));
+    }
 }

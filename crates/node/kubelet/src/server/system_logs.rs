@@ -21,7 +21,7 @@ use tokio_util::io::ReaderStream;
 use super::{Body, answer, percent_decode, plain};
 
 /// The directory that is served.
-const DIRECTORY: &str = "/var/log";
+pub(super) const DIRECTORY: &str = "/var/log";
 /// How many leading bytes are examined to detect a text file.
 const SAMPLE: usize = 512;
 /// Bytes that are percent-encoded in links: all but `/` and the unreserved characters of RFC 3986.
@@ -66,6 +66,14 @@ async fn serve_from(root: PathBuf, path: &str) -> Response<Body> {
             plain(StatusCode::FORBIDDEN, "403 Forbidden")
         }
         Err(_) => plain(StatusCode::NOT_FOUND, "404 page not found"),
+    }
+}
+
+/// Opens a regular file below `root`, and returns it with its length.
+pub(super) fn open(root: &Path, inner: &str) -> io::Result<(File, u64)> {
+    match find(root, inner.trim_matches('/'))? {
+        LogPath::File { file, length, .. } => Ok((file, length)),
+        LogPath::Directory(_) => Err(io::ErrorKind::NotFound.into()),
     }
 }
 

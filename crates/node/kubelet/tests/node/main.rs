@@ -499,6 +499,7 @@ async fn guarded(c: &mut Cluster) {
         let url = format!("https://127.0.0.1:{port}{path}");
         assert_eq!(get(&url, &[]), "401", "{path}");
         assert_eq!(get(&url, &forged), "401", "{path}");
+        assert_eq!(get(&url, &["--head", "--http2"]), "401", "{path}");
         assert_eq!(get(&url, &stranger), "403", "{path}");
         let allowed = get(&url, &administrator);
         assert!(allowed != "401" && allowed != "403" && allowed != "000", "{path}: {allowed}");

@@ -43,7 +43,13 @@ pub async fn users_of_its_own(c: &mut Cluster) {
     // Others follow, if this machine has them.
     assert!(status["runtimeHandlers"].as_array().unwrap().starts_with(&built_in), "{status}");
     assert_eq!(status["features"], json!({"supplementalGroupsPolicy": true}));
-    assert_eq!(status["declaredFeatures"], json!(["RestartAllContainersOnContainerExits"]));
+    let declared = [
+        "ExtendWebSocketsToKubelet",
+        "InPlacePodLevelResourcesVerticalScaling",
+        "InPlacePodVerticalScalingInitContainers",
+        "RestartAllContainersOnContainerExits",
+    ];
+    assert_eq!(status["declaredFeatures"], json!(declared));
 
     c.config_map("own-users", json!({"a": "one\n"})).await;
     c.secret("own-users", json!({"password": "hunter2\n"})).await;

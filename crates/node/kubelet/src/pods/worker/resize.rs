@@ -7,13 +7,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use isopod_kubelet_core::resize::{self, Allocation, Verdict};
+use isopod_kubelet_core::resize_queue::{self, Entry};
 use isopod_kubelet_core::resources::inherited;
 use isopod_kubelet_core::{Op, Plan, cgroup, conditions, spec};
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::{ContainerStatus, PodStatus, ResourceRequirements};
+use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod, PodStatus, ResourceRequirements};
 
 use super::Worker;
-use crate::pods::steps;
+use crate::container_config;
+use crate::pods::{PodShared, steps};
 
 /// The delay before a deferred or failed resize is retried.
 const RETRY: SignedDuration = SignedDuration::from_secs(5);
@@ -43,7 +45,7 @@ pub(super) struct Resources {
 }
 
 impl Worker {
-    /// Restores the resources of running containers from the pod status after a kubelet restart.
+    /// Restores the resources of containers from the pod status after a kubelet restart.
     pub(super) fn take_resources_over(&mut self, before: &PodStatus) {
         self.resources.given = resize::wanted(&self.pod);
         self.resources.applied_to_pod.clone_from(&self.resources.given.pod);
@@ -66,10 +68,10 @@ impl Worker {
             else {
                 continue;
             };
+            let mut given = has.clone();
+            given.requests.clone_from(&s.allocated_resources);
+            self.resources.given.containers.insert(s.name.clone(), given);
             if self.observed.by_id(id).is_some_and(|o| o.running()) {
-                let mut given = has.clone();
-                given.requests.clone_from(&s.allocated_resources);
-                self.resources.given.containers.insert(s.name.clone(), given);
                 self.resources.applied.insert(id.to_owned(), inherited(level.as_ref(), &has));
             }
         }
@@ -91,7 +93,28 @@ impl Worker {
         if self.resources.judged.is_some() {
             self.pod = Arc::new(resize::with(&self.pod, &self.resources.given));
         }
-        self.shared.view.write().given = Some(self.pod.clone());
+        let deferred = !over && matches!(self.resources.judged, Some((_, Verdict::Deferred(_))));
+        let mut view = self.shared.view.write();
+        view.given = Some(self.pod.clone());
+        view.deferred_since = deferred.then(|| view.deferred_since.unwrap_or_else(|| self.kubelet.now()));
+    }
+
+    /// Whether the resize fits beside the other pods, and after the deferred resizes that rank higher.
+    fn find_room(&self, allocated: &Pod, now: Timestamp) -> Verdict {
+        let since = |p: &PodShared| p.view.read().deferred_since;
+        let holders = self.kubelet.pods.holders(&self.shared.uid);
+        let others: Vec<_> = holders.iter().map(|p| (p.allocated(), p.pod(), since(p))).collect();
+        let mut entries = Vec::new();
+        for (allocated, desired, since) in &others {
+            entries.push(Entry { allocated, pending: since.map(|since| (&**desired, since)) });
+        }
+        resize_queue::judge(
+            allocated,
+            &self.pod,
+            since(&self.shared).unwrap_or(now),
+            &self.kubelet.node(),
+            &entries,
+        )
     }
 
     fn judge_resources(&mut self, wanted: Allocation) {
@@ -102,15 +125,17 @@ impl Worker {
             Some((known, _)) if *known == wanted && !due => return,
             _ => {}
         }
+        let allocated = resize::with(&self.pod, &self.resources.given);
+        let has_swap = |pod: &Pod, c: &Container| container_config::swap_bytes(&self.kubelet, pod, c) > 0;
         let verdict = if self.shared.is_static {
             Verdict::Infeasible("In-place resize of static-pods is not supported".into())
         } else if let Some(why) = self.kubelet.placement.refuses_resize(&self.pod) {
             Verdict::Infeasible(why)
+        } else if resize::changes_swap(&allocated, &self.pod, has_swap) {
+            Verdict::Infeasible("In-place resize of containers with swap is not supported.".into())
         } else {
-            let pods = &self.kubelet.pods;
-            let _one_at_a_time = pods.admission.lock();
-            let others = pods.active(&self.shared.uid);
-            let verdict = resize::judge(&self.pod, &self.kubelet.node(), others.iter().map(AsRef::as_ref));
+            let _one_at_a_time = self.kubelet.pods.admission.lock();
+            let verdict = self.find_room(&allocated, now);
             if verdict == Verdict::Fits {
                 self.resources.given.clone_from(&wanted);
                 // Before the next pod is admitted.
@@ -307,6 +332,13 @@ impl Worker {
             if std::mem::take(&mut self.resources.under_way) {
                 let text = format!("Pod resize completed: {}", resize::summary(&self.pod, ""));
                 self.kubelet.event(&self.pod, None, false, "ResizeCompleted", text);
+                if let Some(sandbox) = self.observed.active_sandbox() {
+                    tokio::spawn(steps::resize_sandbox(
+                        self.kubelet.clone(),
+                        self.pod.clone(),
+                        sandbox.id.clone(),
+                    ));
+                }
             }
         } else {
             let (reason, message) = self.resources.error.as_deref().map_or(("", ""), |e| ("Error", e));

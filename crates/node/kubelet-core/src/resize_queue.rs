@@ -1,0 +1,77 @@
+//! The order in which deferred resizes get room that becomes free (KEP-1287).
+//!
+//! Each pod's worker retries its own resize, and leaves aside the room that resizes ahead of it can take.
+
+use std::cmp::Reverse;
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Node, Pod};
+
+use crate::resize::{self, Verdict};
+use crate::{resources, spec};
+
+/// A pod that holds node resources.
+#[derive(Clone, Copy, Debug)]
+pub struct Entry<'a> {
+    /// The pod with its allocated resources.
+    pub allocated: &'a Pod,
+    /// The pod with the resources that it waits for, and since when it waits.
+    pub pending: Option<(&'a Pod, Timestamp)>,
+}
+
+/// Resizes that raise no request come first, then higher priority, Guaranteed pods, and the longest wait.
+fn rank(allocated: &Pod, desired: &Pod, since: Timestamp) -> (bool, Reverse<i32>, bool, Timestamp) {
+    let had = resources::pod_requests(allocated);
+    let grows =
+        resources::pod_requests(desired).iter().any(|(name, new)| *new > had.get(name).copied().unwrap_or(0));
+    (
+        grows,
+        Reverse(spec::of(desired).priority.unwrap_or(0)),
+        resources::qos_of(desired) != "Guaranteed",
+        since,
+    )
+}
+
+/// Whether the resize from `allocated` to `desired`, which waits since `since`, fits after those ahead of it.
+#[must_use]
+pub fn judge(allocated: &Pod, desired: &Pod, since: Timestamp, node: &Node, others: &[Entry<'_>]) -> Verdict {
+    let own = rank(allocated, desired, since);
+    let mut ahead = Vec::new();
+    for (index, other) in others.iter().enumerate() {
+        ahead.extend(other.pending.map(|(pod, since)| (rank(other.allocated, pod, since), index, pod)));
+    }
+    ahead.retain(|(rank, ..)| *rank < own);
+    ahead.sort_by_key(|(rank, ..)| *rank);
+    let mut pods: Vec<&Pod> = others.iter().map(|other| other.allocated).collect();
+    for (_, index, pod) in ahead {
+        let rest = pods.iter().enumerate().filter(|(i, _)| *i != index).map(|(_, pod)| *pod);
+        if resize::judge(pod, node, rest.chain([allocated])) == Verdict::Fits {
+            pods[index] = pod;
+        }
+    }
+    resize::judge(desired, node, pods.into_iter())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use isopod_api::{json, object::typed};
+
+    #[test]
+    fn room_goes_to_the_higher_priority_and_then_to_the_longer_wait() {
+        let pod = |cpu: &str, priority: i32| -> Pod {
+            let containers = json!([{"name": "c", "resources": {"requests": {"cpu": cpu}}}]);
+            typed(&json!({"spec": {"priority": priority, "containers": containers}})).unwrap()
+        };
+        let node: Node = typed(&json!({"status": {"allocatable": {"cpu": "3"}}})).unwrap();
+        let at = |second| Timestamp::from_second(second).unwrap();
+        let fits = |cpu: &str, priority: i32, since: i64| {
+            let (allocated, desired) = (pod("1", priority), pod(cpu, priority));
+            let other = Entry { allocated: &allocated, pending: Some((&desired, at(since))) };
+            judge(&pod("1", 0), &pod("2", 0), at(5), &node, &[other]) == Verdict::Fits
+        };
+        assert!(!fits("2", 1, 9) && !fits("2", 0, 1));
+        assert!(fits("2", 0, 9) && fits("2", -1, 1));
+        assert!(fits("3", 1, 1), "a resize that does not fit holds nothing back");
+    }
+}

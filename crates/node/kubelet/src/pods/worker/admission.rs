@@ -1,0 +1,110 @@
+//! Admits a pod to the node, and preempts others for a critical one.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use isopod_kubelet_core::admit::{self, Refusal};
+use isopod_kubelet_core::{Ending, apparmor, preempt, shutdown, spec};
+use k8s_openapi::api::core::v1::{Node, Pod};
+
+use super::Worker;
+use crate::pods::{PodShared, has_started, is_terminal};
+use crate::{metrics, security};
+
+/// How long admission waits for the API server or for a pod that is being killed.
+const WAIT: Duration = Duration::from_secs(10);
+
+impl Worker {
+    /// Admits or rejects the pod. One that was started before the kubelet restarted is not checked again.
+    pub(super) async fn admit(&mut self) {
+        let kubelet = self.kubelet.clone();
+        let known = !self.observed.sandboxes.is_empty() || has_started(&self.pod);
+        let terminal = is_terminal(&self.pod);
+        let verdict = if known || terminal || self.pod.metadata.deletion_timestamp.is_some() {
+            self.shared.view.write().admitted = !terminal;
+            Ok(Vec::new())
+        } else {
+            self.decide().await
+        };
+        self.shared.view.write().queued = false;
+        kubelet.pods.touch();
+        match verdict {
+            Ok(_) if terminal => {}
+            Ok(victims) => {
+                let grace = victims.iter().map(|p| spec::grace_seconds(&p.pod())).max().unwrap_or(0);
+                let limit = Duration::from_secs(grace.unsigned_abs()).saturating_add(WAIT);
+                // Released, so that their devices and exclusive CPUs are free too.
+                kubelet.pods.wait_released(&victims, limit).await;
+                kubelet.cgroups.weigh(kubelet.pods.active("").iter().map(AsRef::as_ref));
+            }
+            Err(Refusal { reason, message }) => {
+                kubelet.event(&self.pod, None, true, &reason, message.clone());
+                self.memory.ending = Some(Ending {
+                    reason,
+                    message,
+                    grace_seconds: Some(0),
+                    rejected: true,
+                    disruption: None,
+                });
+            }
+        }
+    }
+
+    /// Returns the pods that are preempted for this one.
+    async fn decide(&self) -> Result<Vec<Arc<PodShared>>, Refusal> {
+        let pods = &self.kubelet.pods;
+        let mut changed = pods.subscribe();
+        while !self.shared.is_static && !pods.has_turn(&self.shared) && changed.changed().await.is_ok() {}
+        // A force-deleted pod is gone for the scheduler, but runs for its minimum grace period.
+        let mut leaving = pods.holders(&self.shared.uid);
+        leaving.retain(|p| p.desired.lock().removed);
+        let refusal = match self.try_admit(&self.kubelet.node(), leaving.is_empty()) {
+            Err(refusal) => refusal,
+            admitted => return admitted,
+        };
+        pods.wait_released(&leaving, WAIT).await;
+        let mut node = self.kubelet.node();
+        if refusal.is_affinity() && !self.shared.is_static {
+            let nodes: kube::Api<Node> = kube::Api::all(self.kubelet.client.clone());
+            if let Ok(Ok(fresh)) = tokio::time::timeout(WAIT, nodes.get(&self.kubelet.config.node_name)).await
+            {
+                node = Arc::new(fresh);
+            }
+        }
+        self.try_admit(&node, true)
+    }
+
+    fn try_admit(&self, node: &Node, may_preempt: bool) -> Result<Vec<Arc<PodShared>>, Refusal> {
+        let (kubelet, pod, is_static) = (&self.kubelet, &*self.pod, self.shared.is_static);
+        if kubelet.stops.load(Ordering::Relaxed) {
+            return Err(shutdown::refusal());
+        }
+        kubelet.config.unsafe_sysctls.admit(pod)?;
+        apparmor::admit(pod, security::has_apparmor)?;
+        let _one_at_a_time = kubelet.pods.admission.lock();
+        let holders = kubelet.pods.holders(&self.shared.uid);
+        let allocated: Vec<Arc<Pod>> = holders.iter().map(|p| p.allocated()).collect();
+        let others = || allocated.iter().map(|other| &**other);
+        let pressure = *kubelet.pressure.read();
+        let mut victims = Vec::new();
+        match admit::admit(pod, is_static, node, others(), pressure) {
+            Err(refusal) if may_preempt && refusal.is_shortfall() && admit::is_critical(pod, is_static) => {
+                let short = admit::shortfalls(pod, node, others());
+                let candidates: Vec<(&Pod, bool)> =
+                    others().zip(holders.iter().map(|p| p.is_static)).collect();
+                for index in preempt::victims(pod, &candidates, &short)? {
+                    let ending = preempt::ending();
+                    kubelet.event(&allocated[index], None, true, &ending.reason, ending.message.clone());
+                    let resource = short.first().map_or("", |first| first.resource.as_str());
+                    metrics::PREEMPTIONS.with_label_values(&[resource]).inc();
+                    holders[index].change(|desired| desired.ending = Some(ending));
+                    victims.push(holders[index].clone());
+                }
+            }
+            verdict => verdict?,
+        }
+        self.shared.view.write().admitted = true;
+        Ok(victims)
+    }
+}
