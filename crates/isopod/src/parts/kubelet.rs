@@ -1,5 +1,6 @@
 //! `isopod kubelet`: the kubelet with the built-in runtime and pod network, or on another runtime.
 
+use super::kubelet_reload::TlsFiles;
 use super::kubelet_tuning::Tuning;
 use crate::agent::{CRI_SOCKET, start_on};
 use crate::flags::WorkerFlags;
@@ -51,14 +52,15 @@ pub(crate) struct Flags {
     /// Port to serve HTTPS on
     #[arg(long, default_value_t = 10250, value_name = "PORT", help_heading = "Serving and certificates")]
     port: u16,
-    /// Serving certificate [default: requested with a CertificateSigningRequest]
+    /// Serving certificate; reloaded when it changes if --rotate-server-certificates=false [default: requested
+    /// with a CertificateSigningRequest]
     #[arg(long, requires = "tls_private_key_file")]
     #[arg(value_name = "FILE", help_heading = "Serving and certificates")]
     tls_cert_file: Option<PathBuf>,
     /// Private key for --tls-cert-file
     #[arg(long, requires = "tls_cert_file", value_name = "FILE", help_heading = "Serving and certificates")]
     tls_private_key_file: Option<PathBuf>,
-    /// CA bundle that verifies client certificates
+    /// CA bundle that verifies client certificates; reloaded when it changes
     #[arg(long, value_name = "FILE", help_heading = "Serving and certificates")]
     client_ca_file: PathBuf,
     /// IP addresses of the cluster DNS service [default: the node's resolver]
@@ -129,6 +131,9 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
     let serving =
         given.as_ref().map_or_else(|| Ok(ServingCertificate::awaited()), ServingCertificate::new)?;
     let clients = ClientTrust::new(&super::read("client-ca-file", &flags.client_ca_file)?)?;
+    let serving_files = flags.tls_cert_file.clone().zip(flags.tls_private_key_file.clone());
+    let serving_files = serving_files.filter(|_| !flags.rotate_server_certificates);
+    let tls_files = TlsFiles::new(flags.client_ca_file.clone(), serving_files);
     let addresses = if flags.node_ip.is_empty() {
         crate::config::node_addresses(&flags.cluster_cidr)
     } else {
@@ -176,6 +181,11 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
             node.tls.serving = certificates::keep_serving(client, kept, &kubelet_files, stop)?;
         }
         let mut parts = JoinSet::new();
+        let (reload, stop) = (tls_files.follow(node.tls.clone()), shutdown.clone());
+        parts.spawn(async move {
+            stop.run_until_cancelled(reload).await;
+            Ok(())
+        });
         let own = format!("unix://{}", node.run_dir.join(CRI_SOCKET).display());
         let other =
             flags.container_runtime_endpoint.filter(|endpoint| !endpoint.is_empty() && *endpoint != own);

@@ -10,6 +10,7 @@ pub(crate) mod etcdutl;
 pub(crate) mod feature_gates;
 pub(crate) mod kubelet;
 mod kubelet_placing;
+mod kubelet_reload;
 mod kubelet_resources;
 mod kubelet_shutdown;
 pub(crate) mod kubelet_tuning;
