@@ -19,6 +19,7 @@ use anyhow::{Context, Result};
 use dns::{ClusterDns, Role};
 use ipnet::IpNet;
 use isopod_client::{Clock, EventRecorder, Informers, SystemClock};
+use isopod_kubelet::SystemLogs;
 use isopod_kubelet::thresholds::{Signal, Value};
 use isopod_netpolicy::Policies;
 use isopod_network::{routes, wireguard};
@@ -90,6 +91,10 @@ pub(crate) fn kubelet_config(node: &Node) -> Result<isopod_kubelet::Config> {
         single_process_oom_kill: node.flags.single_process_oom_kill,
         node_labels: node.labels.clone(),
         register_with_taints: node.taints.clone(),
+        unsafe_sysctls: node.flags.unsafe_sysctls()?,
+        external_cloud_provider: node.flags.cloud_provider.as_deref() == Some("external"),
+        provider_id: node.flags.provider_id.clone().filter(|id| !id.is_empty()),
+        system_logs: if node.flags.enable_system_log_query { SystemLogs::Query } else { SystemLogs::Files },
         ..isopod_kubelet::Config::new(&node.name, primary, node.data_dir.clone(), node.tls.clone())
     };
     for limit in &mut config.eviction.thresholds {

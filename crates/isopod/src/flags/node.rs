@@ -4,6 +4,7 @@ use super::Switch;
 use super::images::ImageFlags;
 use anyhow::{Context, Result, bail};
 use clap::Args;
+use isopod_kubelet::sysctl::Allowlist;
 use k8s_openapi::api::core::v1::Taint;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -19,6 +20,18 @@ pub(crate) struct NodeFlags {
     /// singleProcessOOMKill [default: false on cgroup v2]
     #[arg(long, optional_switch(), help_heading = "Node")]
     pub(crate) single_process_oom_kill: Option<bool>,
+    /// Unsafe sysctls that pods may set, as names or patterns ending in *
+    #[arg(long, value_delimiter = ',', value_name = "LIST", help_heading = "Node")]
+    allowed_unsafe_sysctls: Vec<String>,
+    /// Set to external to keep pods off the node until a cloud controller manager has initialized it
+    #[arg(long, value_parser = ["external", ""], value_name = "NAME", help_heading = "Node")]
+    pub(crate) cloud_provider: Option<String>,
+    /// ID of this machine at its cloud provider
+    #[arg(long, value_name = "ID", help_heading = "Node")]
+    pub(crate) provider_id: Option<String>,
+    /// Serve the logs of the node's services at /logs/?query=NAME; upstream's enableSystemLogQuery
+    #[arg(long, switch = false, help_heading = "Node")]
+    pub(crate) enable_system_log_query: bool,
     /// Directory with a CNI network configuration, e.g. /etc/cni/net.d [default: the built-in pod network]
     #[arg(long, value_name = "DIR", help_heading = "Networking")]
     pub(crate) cni_conf_dir: Option<PathBuf>,
@@ -38,8 +51,14 @@ pub(crate) struct NodeFlags {
 impl NodeFlags {
     /// Validates the settings that are only used once the node runs, so that errors are reported before startup.
     pub(crate) fn check(&self) -> Result<()> {
+        self.unsafe_sysctls()?;
         self.images.verification()?;
         self.images.credential_providers().map(drop)
+    }
+
+    /// The unsafe sysctls that pods may set.
+    pub(crate) fn unsafe_sysctls(&self) -> Result<Allowlist> {
+        Allowlist::new(&self.allowed_unsafe_sysctls).context("--allowed-unsafe-sysctls")
     }
 }
 

@@ -40,7 +40,7 @@ pub(crate) struct Resources {
     /// Grace periods for soft eviction thresholds, e.g. memory.available=1m30s
     #[arg(long, value_delimiter = ',', value_name = "LIST", help_heading = "Eviction")]
     eviction_soft_grace_period: Vec<String>,
-    /// Maximum termination grace period of a pod evicted by a soft threshold [default: the pod's own]
+    /// Maximum termination grace period of a pod evicted by a soft threshold [default: 0]
     #[arg(long, value_name = "SECONDS", help_heading = "Eviction")]
     eviction_max_pod_grace_period: Option<i64>,
     /// Amount to reclaim beyond the threshold before evictions stop, e.g. memory.available=500Mi

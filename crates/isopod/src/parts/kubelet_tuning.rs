@@ -6,8 +6,7 @@ use super::kubelet_shutdown::Shutdown;
 use anyhow::Result;
 use clap::Args;
 use isopod_api::quantity::Quantity;
-use isopod_kubelet::Config;
-use k8s_openapi::api::core::v1::Taint;
+use isopod_kubelet::{Config, SystemLogs};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -18,12 +17,16 @@ pub(crate) struct Tuning {
     /// Parent cgroup of the pod cgroups [default: the root cgroup]
     #[arg(long, value_name = "CGROUP", help_heading = "Container runtime")]
     cgroup_root: Option<String>,
-    /// Set to external to keep pods off the node until a cloud controller manager has initialized it
-    #[arg(long, value_parser = ["", "external"], value_name = "NAME", help_heading = "Node")]
-    cloud_provider: Option<String>,
-    /// ID of this machine at its cloud provider
-    #[arg(long, value_name = "ID", help_heading = "Node")]
-    provider_id: Option<String>,
+    /// Timeout of container runtime calls, except pulls and streams [default: 2m]
+    #[arg(long, value_parser = isopod_api::duration::parse, value_name = "DURATION", help_heading = "Container runtime")]
+    runtime_request_timeout: Option<Duration>,
+    /// Longest crash loop back-off, from 1s to 5m; upstream's crashLoopBackOff.maxContainerRestartPeriod [default: 5m]
+    #[arg(long, value_parser = isopod_api::duration::parse, value_name = "DURATION", help_heading = "Container runtime")]
+    max_container_restart_period: Option<Duration>,
+    /// Serve the node's logs at /logs/; upstream's enableSystemLogHandler [default: true]
+    #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
+    #[arg(value_name = "BOOL", help_heading = "Node")]
+    enable_system_log_handler: Option<bool>,
     /// Maximum number of log files per container [default: 5]
     #[arg(long, value_name = "N", help_heading = "Container runtime")]
     container_log_max_files: Option<usize>,
@@ -51,6 +54,10 @@ pub(crate) struct Tuning {
     #[arg(long, value_parser = isopod_api::duration::parse)]
     #[arg(value_name = "DURATION", help_heading = "Images and registries")]
     minimum_image_ttl_duration: Option<Duration>,
+    /// Time after which an unused image is garbage collected; upstream's imageMaximumGCAge [default: no limit]
+    #[arg(long, value_parser = isopod_api::duration::parse)]
+    #[arg(value_name = "DURATION", help_heading = "Images and registries")]
+    image_maximum_gc_age: Option<Duration>,
     /// Maximum number of parallel image pulls [default: 3]
     #[arg(long, value_name = "N", help_heading = "Images and registries")]
     max_parallel_image_pulls: Option<usize>,
@@ -103,6 +110,12 @@ impl Tuning {
         set(&mut config.image_gc.high_percent, &self.image_gc_high_threshold);
         set(&mut config.image_gc.low_percent, &self.image_gc_low_threshold);
         set(&mut config.image_gc.minimum_age, &self.minimum_image_ttl_duration);
+        set(&mut config.image_gc.maximum_age, &self.image_maximum_gc_age);
+        set(&mut config.max_container_restart_period, &self.max_container_restart_period);
+        set(
+            &mut config.runtime_request_timeout,
+            &self.runtime_request_timeout.filter(|timeout| !timeout.is_zero()),
+        );
         set(&mut config.parallel_image_pulls, &self.max_parallel_image_pulls);
         set(&mut config.node_status_update, &self.node_status_update_frequency);
         set(&mut config.node_status_report, &self.node_status_report_frequency);
@@ -112,18 +125,12 @@ impl Tuning {
         if self.serialize_image_pulls == Some(true) && self.max_parallel_image_pulls.is_none() {
             config.parallel_image_pulls = 1;
         }
-        config.provider_id = self.provider_id.clone().filter(|id| !id.is_empty());
+        if self.enable_system_log_handler == Some(false) {
+            config.system_logs = SystemLogs::Disabled;
+        }
         let port = self.healthz_port.filter(|port| *port != 0);
         let address = self.healthz_bind_address.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
         config.healthz = port.map(|port| SocketAddr::new(address, port));
-        if self.cloud_provider.as_deref() == Some("external") {
-            config.register_with_taints.push(Taint {
-                key: "node.cloudprovider.kubernetes.io/uninitialized".into(),
-                value: Some("true".into()),
-                effect: "NoSchedule".into(),
-                time_added: None,
-            });
-        }
         self.placing.apply(&mut config.placing)?;
         self.shutdown
             .apply(&mut config.shutdown, std::env::var("DBUS_SYSTEM_BUS_ADDRESS").ok().as_deref())?;

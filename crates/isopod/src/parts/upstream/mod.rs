@@ -291,6 +291,22 @@ mod tests {
 
     /// Errors found only at kubelet startup also name the file, or the last drop-in that sets the field.
     #[test]
+    fn kubelet_fields_that_upstream_has_no_flag_for_take_effect() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let text = "apiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\nimageMaximumGCAge: 1h\n\
+                    crashLoopBackOff: {maxContainerRestartPeriod: 5s}\nenableSystemLogQuery: true\n";
+        std::fs::write(file.path(), text).expect("written");
+        let (rest, notes) =
+            translated("kubelet", &[&format!("--config={}", file.path().display())]).expect("read");
+        let want = [
+            "--max-container-restart-period=5s",
+            "--enable-system-log-query=true",
+            "--image-maximum-gc-age=1h",
+        ];
+        assert!(rest[..3] == want && notes.is_empty(), "{rest:?} {notes:?}");
+    }
+
+    #[test]
     fn a_fault_names_the_file_that_has_it() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = |name: &str| directory.path().join(name);
