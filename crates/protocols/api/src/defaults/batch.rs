@@ -1,12 +1,13 @@
 //! Defaults of the batch group.
 
-use super::{Hook, is_empty, missing, object_or_new, objects, set, set_text};
+use super::{Hook, is_empty, missing, object_or_new, set, set_text};
 use crate::{Map, Value};
 
 pub(super) fn hook(name: &str) -> Option<Hook> {
     Some(match name {
         "Job" => job,
         "CronJob" => cron_job,
+        "PodFailurePolicyOnPodConditionsPattern" => |pattern| set_text(pattern, "status", "True"),
         _ => return None,
     })
 }
@@ -24,12 +25,6 @@ fn job(job: &mut Map) {
     let replacement = if missing(spec, "podFailurePolicy") { "TerminatingOrFailed" } else { "Failed" };
     set(spec, "podReplacementPolicy", replacement);
     set(spec, "manualSelector", false);
-    let policy = spec.get_mut("podFailurePolicy").and_then(Value::as_object_mut);
-    for rule in policy.into_iter().flat_map(|policy| objects(policy, "rules")) {
-        for condition in objects(rule, "onPodConditions") {
-            set_text(condition, "status", "True");
-        }
-    }
     let labels = spec.get("template").and_then(|template| template.pointer("/metadata/labels")).cloned();
     let metadata = object_or_new(job, "metadata");
     if let Some(labels) = labels.filter(Value::is_object)

@@ -21,16 +21,20 @@ pub(super) fn requests_from_limits(container: &mut Map) {
 /// Defaults the pod-level requests if pod-level limits are set: to the containers' total, or else to the limits.
 pub(super) fn pod_level(spec: &mut Map) {
     let Some(resources) = spec.get("resources").and_then(Value::as_object) else { return };
-    let limits = resources.get("limits").and_then(Value::as_object).cloned().unwrap_or_default();
+    if is_empty(resources, "limits") && is_empty(resources, "requests") {
+        return;
+    }
     let huge = aggregate(spec, "limits");
     let resources = object_or_new(spec, "resources");
     for (name, amount) in huge.iter().filter(|(name, _)| name.starts_with(HUGE_PAGES)) {
-        set(object_or_new(resources, "limits"), name, amount.to_string());
+        if resources.get("requests").is_none_or(|requests| requests.get(name.as_str()).is_none()) {
+            set(object_or_new(resources, "limits"), name, amount.to_string());
+        }
     }
+    let limits = resources.get("limits").and_then(Value::as_object).cloned().unwrap_or_default();
     if limits.is_empty() {
         return;
     }
-    let limits = resources.get("limits").and_then(Value::as_object).cloned().unwrap_or_default();
     let together = aggregate(spec, "requests");
     let requests = object_or_new(object_or_new(spec, "resources"), "requests");
     for (name, amount) in &together {
