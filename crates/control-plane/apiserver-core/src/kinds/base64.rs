@@ -29,6 +29,11 @@ pub(super) fn decode(text: &str) -> Option<Vec<u8>> {
     Some(out)
 }
 
+/// The number of bytes that padded base64 decodes to.
+pub(super) fn decoded_len(text: &str) -> usize {
+    text.trim_end_matches('=').len() * 3 / 4
+}
+
 fn digit(byte: u8) -> Option<u32> {
     let digit = match byte {
         b'A'..=b'Z' => byte - b'A',
@@ -49,6 +54,7 @@ mod tests {
     fn round() {
         for text in ["", "h", "hi", "hi!", "hi!!"] {
             assert_eq!(decode(&encode(text.as_bytes())).as_deref(), Some(text.as_bytes()));
+            assert_eq!(decoded_len(&encode(text.as_bytes())), text.len());
         }
         assert_eq!(encode(b"hello"), "aGVsbG8=");
         assert_eq!(decode("a b"), None);

@@ -1,4 +1,4 @@
-//! Validation of numbers, percentages, CIDRs and other formats that several kinds share.
+//! Validation of numbers, percentages and other formats that several kinds share.
 
 use std::net::IpAddr;
 
@@ -34,19 +34,10 @@ pub(super) fn amount(bound: &Cursor<'_>) -> i64 {
     bound.int().or_else(|| percent(bound)).unwrap_or(0)
 }
 
-/// Validates a CIDR.
-pub(super) fn cidr(text: &str) -> Vec<String> {
-    if text.parse::<ipnet::IpNet>().is_ok() {
-        return Vec::new();
-    }
-    vec!["must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)".to_owned()]
-}
-
 /// Validates an IP address that other hosts can reach: not loopback or link-local.
 pub(super) fn reachable_ip(text: &str) -> Vec<String> {
-    let Ok(ip) = text.parse::<IpAddr>() else { return super::podspec::ip_address(text) };
-    // `::ffff:127.0.0.1` is equivalent to 127.0.0.1.
-    let ip = ip.to_canonical();
+    let malformed = super::ip::ip_address(text);
+    let Some(ip) = text.parse::<IpAddr>().ok().filter(|_| malformed.is_empty()) else { return malformed };
     let (link_local, link_multicast) = match ip {
         IpAddr::V4(v4) => (v4.is_link_local(), v4.octets()[..3] == [224, 0, 0]),
         IpAddr::V6(v6) => (v6.segments()[0] & 0xffc0 == 0xfe80, v6.segments()[0] == 0xff02),
@@ -117,7 +108,6 @@ mod tests {
         ] {
             assert_eq!(reachable_ip(ip).len(), 1, "{ip}");
         }
-        assert!(cidr("10.0.0.0/8").is_empty() && !cidr("10.0.0.0").is_empty());
         assert!(domain_prefixed_path("a.b/c").is_empty() && !domain_prefixed_path("a.b").is_empty());
     }
 }

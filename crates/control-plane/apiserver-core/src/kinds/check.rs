@@ -271,6 +271,24 @@ impl<'v> Cursor<'v> {
             self.invalid(isopod_api::names::range_error(low, high));
         }
     }
+    /// The list or map must not have more than `max` items.
+    pub(super) fn at_most(&self, max: usize) {
+        if self.len() > max {
+            self.report(Error::too_many(&self.path(), self.len(), max));
+        }
+    }
+    /// The string must not be longer than `max` bytes.
+    pub(super) fn at_most_bytes(&self, max: usize) {
+        if self.str().len() > max {
+            self.report(Error::too_long(&self.path(), max));
+        }
+    }
+    /// The field must not be set.
+    pub(super) fn must_be_unset(&self, detail: &str) {
+        if self.is_set() {
+            self.forbidden(detail);
+        }
+    }
     /// The value is immutable.
     pub(super) fn unchanged(&self, old: &Cursor<'_>) {
         if self.value != old.value {

@@ -38,7 +38,9 @@ fn validate(object: &Value, _: &Context<'_>) -> ErrorList {
             if field == "data" && binary.is_some_and(|b| b.contains_key(key)) {
                 errors.push(Error::invalid(&path, key.as_str(), "duplicate of key present in binaryData"));
             }
-            size += value.as_str().map_or(0, |v| if field == "data" { v.len() } else { v.len() / 4 * 3 });
+            size += value
+                .as_str()
+                .map_or(0, |v| if field == "data" { v.len() } else { super::base64::decoded_len(v) });
         }
     }
     if size > DATA_BYTES_MAX {

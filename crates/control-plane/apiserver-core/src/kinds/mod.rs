@@ -9,10 +9,14 @@ mod base64;
 mod bounds;
 mod check;
 mod columns;
+mod conditions;
 pub mod gates;
 pub mod inert;
+mod ip;
 pub mod meta;
+mod pem;
 mod shared;
+pub mod stored;
 mod strategy;
 
 mod admissionregistration;
@@ -43,6 +47,7 @@ pub mod service;
 mod serviceaccount;
 mod storage;
 
+pub use certificates::date_conditions as date_csr_conditions;
 pub use columns::{AGE, Column, NAME, age, human_duration};
 pub use meta::NameRule;
 pub use pod::qos_class;
@@ -87,6 +92,9 @@ pub fn strategy(group: &str, kind: &str) -> &'static Strategy {
         .copied()
         .unwrap_or(&Strategy::DEFAULT)
 }
+
+#[cfg(test)]
+mod scripts;
 
 #[cfg(test)]
 mod tests {

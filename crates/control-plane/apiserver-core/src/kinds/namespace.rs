@@ -26,6 +26,7 @@ pub(super) const STRATEGIES: &[&Strategy] = &[&Strategy {
     keep_status_on_create: true,
     validate: |namespace, _| check(namespace, |namespace| finalizers(&namespace)),
     validate_update: |namespace, _, _| check(namespace, |namespace| finalizers(&namespace)),
+    validate_subresource: |namespace, _, _| check(namespace, |namespace| finalizers(&namespace)),
     validate_status_update: |new, old, _| check_update(new, old, |new, _| phase(&new)),
     selectable: &[("status.phase", "status.phase"), ("name", "metadata.name")],
     columns: &[Column::text("Status", "Phase of the namespace.")],
@@ -53,7 +54,10 @@ fn set_name_label(namespace: &mut Value) {
 
 fn finalizers(namespace: &Cursor<'_>) {
     for finalizer in namespace.field("spec.finalizers").items() {
-        if !finalizer.str().contains('/') && finalizer.str() != FINALIZER_KUBERNETES {
+        if !finalizer.str().contains('/')
+            && ![FINALIZER_KUBERNETES, meta::FINALIZER_ORPHAN, meta::FINALIZER_FOREGROUND]
+                .contains(&finalizer.str())
+        {
             finalizer.invalid("name is neither a standard finalizer name nor is it fully qualified");
         }
         finalizer.must_follow(isopod_api::names::is_qualified_name);

@@ -56,6 +56,7 @@ fn rules(budget: &Cursor<'_>) {
 }
 
 fn status(budget: &Cursor<'_>) {
+    super::conditions::conditions(&budget.field("status.conditions"));
     for count in ["disruptionsAllowed", "currentHealthy", "desiredHealthy", "expectedPods"] {
         budget.field("status").field(count).not_negative();
     }

@@ -15,7 +15,6 @@ pub(super) const STRATEGIES: &[&Strategy] = &[&PRIORITY_CLASS, &WORKLOAD, &POD_G
 const WORKLOAD: Strategy = Strategy {
     group: "scheduling.k8s.io",
     kind: "Workload",
-    generation: true,
     validate: |workload, _| check(workload, |workload| workload_rules(&workload)),
     validate_update: |new, old, _| {
         check_update(new, old, |new, old| new.field("spec").unchanged(&old.field("spec")))
@@ -26,7 +25,6 @@ const WORKLOAD: Strategy = Strategy {
 const POD_GROUP: Strategy = Strategy {
     group: "scheduling.k8s.io",
     kind: "PodGroup",
-    generation: true,
     validate: |group, _| check(group, |group| pod_group_rules(&group)),
     validate_update: |new, old, _| {
         check_update(new, old, |new, old| new.field("spec").unchanged(&old.field("spec")))

@@ -3,11 +3,10 @@
 use isopod_api::field::{Error, ErrorList, Path};
 use isopod_api::{Map, Value, names};
 
-use super::base64;
 use super::columns::Column;
 use super::configmap::{entries, immutable};
 use super::shared::{at, str_at};
-use super::{Context, Strategy};
+use super::{Context, Strategy, base64, pem};
 
 /// Maximum total size of all values, in bytes.
 const DATA_BYTES_MAX: usize = 1024 * 1024;
@@ -19,6 +18,7 @@ pub(super) const STRATEGIES: &[&Strategy] = &[&Strategy {
     prepare_for_update: |new, _, _| merge_string_data(new),
     validate,
     validate_update,
+    warnings: |secret, _| tls_warning(secret).into_iter().collect(),
     selectable: &[("type", "type")],
     columns: &[Column::text("Type", "Kind of the secret."), Column::text("Data", "Entries of the secret.")],
     row: |secret, _| vec![str_at(secret, "type").into(), entries(secret, "data").into()],
@@ -47,7 +47,7 @@ fn validate(secret: &Value, _: &Context<'_>) -> ErrorList {
         errors.extend(
             names::is_config_map_key(key).into_iter().map(|m| Error::invalid(&entry, key.as_str(), m)),
         );
-        size += value.as_str().map_or(0, |v| v.len() / 4 * 3);
+        size += value.as_str().map_or(0, base64::decoded_len);
     }
     if size > DATA_BYTES_MAX {
         errors.push(Error::too_long(&path, DATA_BYTES_MAX));
@@ -86,6 +86,23 @@ fn validate(secret: &Value, _: &Context<'_>) -> ErrorList {
         _ => {}
     }
     errors
+}
+
+/// Warns about a TLS Secret without a certificate or a private key in PEM.
+fn tls_warning(secret: &Value) -> Option<String> {
+    if secret["type"] != "kubernetes.io/tls" {
+        return None;
+    }
+    let inputs = [("tls.crt", "certificate", "CERTIFICATE"), ("tls.key", "key", "PRIVATE KEY")];
+    inputs.into_iter().find_map(|(key, input, wanted)| {
+        let text = pem::text_of(secret["data"][key].as_str().unwrap_or_default());
+        let blocks = pem::blocks(&text);
+        if blocks.is_empty() {
+            return Some(format!("tls: failed to find any PEM data in {input} input"));
+        }
+        let is_missing = !blocks.iter().any(|(kind, _)| kind.ends_with(wanted));
+        is_missing.then(|| format!("tls: failed to find {wanted:?} PEM block in {input} input"))
+    })
 }
 
 /// Replaces secret data in errors.
@@ -128,6 +145,14 @@ mod tests {
         let mut secret = json!({"data": {"a": "eA=="}, "stringData": {"a": "hello", "b": "hi"}});
         merge_string_data(&mut secret);
         assert_eq!(secret, json!({"data": {"a": "aGVsbG8=", "b": "aGk="}}));
+    }
+
+    #[test]
+    fn padding_does_not_count() {
+        let faults = |bytes: usize| {
+            validate(&json!({"data": {"a": base64::encode(&vec![0; bytes])}}), &Context::TEST).len()
+        };
+        assert_eq!([faults(DATA_BYTES_MAX), faults(DATA_BYTES_MAX + 1)], [0, 1]);
     }
 
     #[test]

@@ -4,13 +4,19 @@ use isopod_api::Value;
 
 use super::Strategy;
 use super::columns::Column;
-use super::shared::list_at;
+use super::shared::{annotation, list_at};
 
 pub(super) const STRATEGIES: &[&Strategy] = &[&Strategy {
     group: "",
     kind: "ServiceAccount",
     prepare_for_create: |new, _| name_secrets(new),
     prepare_for_update: |new, _, _| name_secrets(new),
+    warnings: |new, old| {
+        let key = "kubernetes.io/enforce-mountable-secrets";
+        let is_added = annotation(new, key).is_some() && old.and_then(|old| annotation(old, key)).is_none();
+        let advice = "deprecated in v1.32+; prefer separate namespaces to isolate access to mounted secrets";
+        Vec::from_iter(is_added.then(|| format!("metadata.annotations[{key}]: {advice}")))
+    },
     columns: &[Column::text("Secrets", "Secrets that pods of the account may use.")],
     row: |account, _| vec![list_at(account, "secrets").len().into()],
     ..Strategy::DEFAULT

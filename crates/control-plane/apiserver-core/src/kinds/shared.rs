@@ -67,3 +67,32 @@ pub(super) fn text_map(map: &Value) -> BTreeMap<String, String> {
     let entries = map.as_object().into_iter().flatten();
     entries.filter_map(|(key, value)| Some((key.into(), value.as_str()?.to_owned()))).collect()
 }
+
+/// The value of an annotation.
+pub(super) fn annotation<'v>(object: &'v Value, key: &str) -> Option<&'v str> {
+    at(object, "metadata.annotations")?.get(key)?.as_str()
+}
+
+/// The items of the list at a JSON pointer, none when absent.
+pub(super) fn items_mut<'v>(object: &'v mut Value, pointer: &str) -> std::slice::IterMut<'v, Value> {
+    object.pointer_mut(pointer).and_then(Value::as_array_mut).map(|list| list.iter_mut()).unwrap_or_default()
+}
+
+/// Removes a field of the object at a JSON pointer, if there is one.
+pub(super) fn remove(object: &mut Value, pointer: &str, field: &str) {
+    if object.pointer(pointer).is_some_and(|parent| parent.get(field).is_some())
+        && let Some(parent) = object.pointer_mut(pointer).and_then(Value::as_object_mut)
+    {
+        parent.remove(field);
+    }
+}
+
+/// Increments the generation if the value at a dotted path changed.
+pub(super) fn count_change(new: &mut Value, old: &Value, path: &str) {
+    let is_set = |value: &&Value| !value.is_null() && value.as_object().is_none_or(|map| !map.is_empty());
+    if at(new, path).filter(is_set) != at(old, path).filter(is_set)
+        && let Some(metadata) = new.get_mut("metadata").and_then(Value::as_object_mut)
+    {
+        metadata.insert("generation", (int_at(old, "metadata.generation") + 1).into());
+    }
+}

@@ -145,7 +145,7 @@ async fn stored_objects_are_followed() {
     assert_eq!(admin.delete(&path, &isopod_api::Value::Null).await.code, 200);
     let change = json!({"spec": {"matchingPrecedence": 9}});
     let exempt = format!("{base}/flowschemas/exempt");
-    assert_eq!(admin.patch(&exempt, "merge-patch+json", &change).await.code, 200);
+    assert_eq!(admin.patch(&exempt, "merge-patch+json", &change).await.code, 422);
     eventually("mandatory objects come back", async || {
         admin.get(&path).await.code == 200 && admin.get(&exempt).await.body["spec"]["matchingPrecedence"] == 1
     })

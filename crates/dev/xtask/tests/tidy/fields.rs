@@ -40,10 +40,7 @@ const ALLOWED: &[(&str, &str)] = &[
          rootfsPropagation seccomp selinuxLabel User",
     ),
     ("continue tokens, snapshot keys", "form rv v"),
-    (
-        "query parameters, HTTP, environment",
-        "cmd etag hash HTTP_PROXY HTTPS_PROXY ok pretty query realm timeout",
-    ),
+    ("query parameters, HTTP, environment", "cmd etag hash HTTP_PROXY HTTPS_PROXY ok pretty realm timeout"),
     (
         "upstream's paths in errors",
         "Controller initiatorname metadata.taints nodeSwapStatus persistentvolumesource PodController PodSignature \

@@ -7,12 +7,14 @@ mod validate;
 use isopod_api::Value;
 use isopod_api::object::child_mut;
 
-use super::shared::{at, keep};
+use super::shared::{at, count_change, keep};
 use super::{Absent, Strategy, meta, pod};
 
 pub(super) const STRATEGIES: &[&Strategy] = &[
     &Strategy {
         validate: validate::deployment,
+        // Its ReplicaSets inherit the annotations, so the controller must see a change.
+        prepare_for_update: |new, old, _| count_change(new, old, "metadata.annotations"),
         prepare_for_status_update: |new, old, _| keep(new, old, "labels"),
         validate_update: validate::deployment_update,
         validate_status_update: validate::deployment_status,
@@ -22,6 +24,7 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
     },
     &Strategy {
         validate: validate::daemon_set,
+        warnings: |new, old| pod::template_warnings(new, old, "spec.template"),
         validate_update: validate::daemon_set_update,
         validate_status_update: validate::daemon_set_status,
         prepare_for_create: |new, _| template_generation(new, 1),
@@ -82,7 +85,7 @@ const fn workload(kind: &'static str) -> Strategy {
         group: "apps",
         kind,
         generation: true,
-        warnings: |new, old| pod::template_warnings(new, old, "spec.template"),
+        warnings: |new, old| pod::workload_warnings(new, old, "spec.template"),
         ..Strategy::DEFAULT
     }
 }

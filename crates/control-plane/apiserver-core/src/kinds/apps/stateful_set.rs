@@ -3,7 +3,7 @@
 //! The pod template is validated as the controller will complete it: with a volume for each claim template, and with
 //! hostname and subdomain replaced. Invalid immutable fields of a stored object do not block updates.
 
-use isopod_api::field::ErrorList;
+use isopod_api::field::{ErrorList, Path};
 use isopod_api::object::child_mut;
 use isopod_api::{Map, Value, json, names};
 
@@ -122,6 +122,10 @@ fn strategy(strategy: &Cursor<'_>) {
 
 pub(super) fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
     let mut warnings = pod::template_warnings(new, old, "spec.template");
+    let claims = Path::new("spec.volumeClaimTemplates");
+    for (i, claim) in list_at(new, claims.as_str()).iter().enumerate().filter(|_| old.is_none()) {
+        warnings.extend(pod::claim_warnings(&claim["spec"], &claims.index(i).child("spec")));
+    }
     if int_at(new, "spec.revisionHistoryLimit") < 0 {
         let what = "a negative value retains all historical revisions; a value >= 0 is recommended";
         warnings.push(format!("spec.revisionHistoryLimit: {what}"));

@@ -219,17 +219,18 @@ pub(super) fn deployment_status(new: &Value, old: &Value, _: &Context<'_>) -> Er
         ("readyReplicas", &[OF_REPLICAS]),
         ("availableReplicas", &[OF_REPLICAS, OF_READY]),
         ("unavailableReplicas", &[]),
+        ("terminatingReplicas", &[]),
     ];
     status(new, old, COUNTS)
 }
 
 pub(super) fn replicas_status(new: &Value, old: &Value, _: &Context<'_>) -> ErrorList {
-    const ALL: (&str, &str) = ("replicas", "cannot be greater than replicas");
     const COUNTS: Counts = &[
         ("replicas", &[]),
-        ("fullyLabeledReplicas", &[ALL]),
-        ("readyReplicas", &[ALL]),
-        ("availableReplicas", &[ALL, OF_READY]),
+        ("fullyLabeledReplicas", &[OF_REPLICAS]),
+        ("readyReplicas", &[OF_REPLICAS]),
+        ("availableReplicas", &[OF_REPLICAS, OF_READY]),
+        ("terminatingReplicas", &[]),
     ];
     status(new, old, COUNTS)
 }

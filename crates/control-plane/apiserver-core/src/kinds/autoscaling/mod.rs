@@ -10,6 +10,7 @@ pub(super) const STRATEGIES: &[&Strategy] = &[&Strategy {
     kind: "HorizontalPodAutoscaler",
     validate: validate::autoscaler,
     validate_update: validate::autoscaler_update,
+    validate_status_update: validate::autoscaler_status,
     columns: columns::AUTOSCALER,
     row: columns::autoscaler,
     ..Strategy::DEFAULT

@@ -5,7 +5,7 @@ use isopod_api::{Value, names};
 
 use crate::kinds::Context;
 use crate::kinds::check::{Cursor, check};
-use crate::kinds::podspec::{known_resource, label_selector};
+use crate::kinds::podspec::container_resource_name;
 
 /// Maximum stabilization window, in seconds.
 const STABILIZATION_SECONDS_MAX: i64 = 3600;
@@ -42,6 +42,13 @@ pub(super) fn autoscaler_update(new: &Value, old: &Value, _: &Context<'_>) -> Er
     all(new, Grandfathered { target, described })
 }
 
+pub(super) fn autoscaler_status(new: &Value, _: &Value, _: &Context<'_>) -> ErrorList {
+    check(new, |autoscaler| {
+        autoscaler.field("status.currentReplicas").not_negative();
+        autoscaler.field("status.desiredReplicas").not_negative();
+    })
+}
+
 /// The group of an `apiVersion`: empty for the core group, `None` if it is malformed.
 fn group_of(version: &str) -> Option<&str> {
     match version.split_once('/') {
@@ -59,8 +66,10 @@ fn all(object: &Value, accepted: Grandfathered) -> ErrorList {
             min.invalid("must be greater than or equal to 1");
         }
         let most = max.int().unwrap_or(0);
-        if most < 1 {
-            max.invalid_as(most, "must be greater than 0");
+        if most == 0 {
+            max.required("must be set and greater than 0");
+        } else if most < 0 {
+            max.invalid("must be greater than or equal to 1");
         }
         if min.int().is_some_and(|m| most < m) {
             max.invalid_as(most, "must be greater than or equal to `minReplicas`");
@@ -123,7 +132,7 @@ fn metric_source(source: &Cursor<'_>, kind: &str, accepted: Grandfathered) {
             if name.is_empty() {
                 name.required("must specify a resource name");
             } else if kind == "ContainerResource" {
-                known_resource(name.str(), &name);
+                container_resource_name(name.str(), &name);
             }
             let container = source.field("container");
             if kind == "ContainerResource" && container.is_empty() {
@@ -175,7 +184,6 @@ fn metric_source(source: &Cursor<'_>, kind: &str, accepted: Grandfathered) {
     } else {
         name.must_follow(names::is_path_segment_name);
     }
-    label_selector(&source.field("metric.selector"));
 }
 
 fn metric_target(target: &Cursor<'_>) {

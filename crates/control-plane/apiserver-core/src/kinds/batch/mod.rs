@@ -2,6 +2,7 @@
 
 mod columns;
 mod indexes;
+mod policies;
 mod schedule;
 mod status;
 mod validate;
@@ -21,7 +22,7 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
         validate: validate::job,
         validate_update: validate::job_update,
         validate_status_update: status::job_status,
-        warnings: |new, old| pod::template_warnings(new, old, "spec.template"),
+        warnings: |new, old| pod::workload_warnings(new, old, "spec.template"),
         selectable: &[("status.successful", "status.succeeded")],
         selectable_absent: &[("status.successful", Absent::Text("0"))],
         orphan_by_default: true,
@@ -35,7 +36,7 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
         generation: true,
         validate: validate::cron_job,
         validate_update: validate::cron_job_update,
-        warnings: |new, old| pod::template_warnings(new, old, "spec.jobTemplate.spec.template"),
+        warnings: cron_job_warnings,
         columns: columns::CRON_JOB,
         row: columns::cron_job,
         ..Strategy::DEFAULT
@@ -76,4 +77,13 @@ fn prepare_job(job: &mut Value, _: &Context<'_>) {
         let labels = at(job, "spec.template.metadata.labels").cloned();
         child_mut(job, "metadata").insert("labels", labels.unwrap_or_default());
     }
+}
+
+fn cron_job_warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
+    let mut warnings = pod::workload_warnings(new, old, "spec.jobTemplate.spec.template");
+    // Only a stored schedule can have a time zone.
+    if str_at(new, "spec.schedule").contains("TZ") {
+        warnings.push("cannot use TZ or CRON_TZ in spec.schedule, use timeZone instead, see https://kubernetes.io/docs/concepts/workloads/controllers/cron-jobs/ for more details".to_owned());
+    }
+    warnings
 }

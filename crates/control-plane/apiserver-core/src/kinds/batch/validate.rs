@@ -1,20 +1,24 @@
 //! Validation of Jobs and CronJobs, worded as upstream's `pkg/apis/batch/validation`.
 
-use std::collections::BTreeSet;
-
-use isopod_api::field::{Error, ErrorList};
+use isopod_api::field::ErrorList;
 use isopod_api::selector::LabelSelector;
 use isopod_api::{Value, names};
 
-use super::{indexes, schedule};
+use super::policies::{failure_policy, success_policy};
+use super::schedule;
 use crate::kinds::Context;
 use crate::kinds::bounds::domain_prefixed_path;
-use crate::kinds::check::{Cursor, check, check_update};
+use crate::kinds::check::{Cursor, IMMUTABLE, check, check_update};
 use crate::kinds::podspec::{self, label_selector};
-use crate::kinds::shared::{bool_at, text_map};
+use crate::kinds::shared::{bool_at, int_at, list_at, text_map};
 
 /// Maximum parallelism of an Indexed Job.
 const INDEXED_PARALLELISM_MAX: i64 = 100_000;
+/// Maximum `maxFailedIndexes`, so that `status.failedIndexes` fits in an object.
+const FAILED_INDEXES_MAX: i64 = 100_000;
+/// Above this many completions, a Job with `backoffLimitPerIndex` has the lower limit that follows.
+const COMPLETIONS_SOFT_MAX: i64 = 100_000;
+const MANY_COMPLETIONS_INDEXES_MAX: i64 = 10_000;
 /// A CronJob's name must leave eleven bytes for the timestamp suffix of its Jobs.
 const CRON_NAME_BYTES_MAX: usize = 52;
 
@@ -49,12 +53,13 @@ fn generated_selector(job: &Cursor<'_>) {
     let (uid, name) = (job.field("metadata.uid"), job.field("metadata.name").str());
     uid.needs_text();
     let labels = job.field("spec.template.metadata.labels");
-    for (key, value) in [
+    let generated = [
         ("controller-uid", uid.str()),
         ("job-name", name),
         (UID_LABEL, uid.str()),
         ("batch.kubernetes.io/job-name", name),
-    ] {
+    ];
+    for (key, value) in generated {
         let label = labels.entry(key);
         if !label.is_set() {
             label.required(&format!("must be '{value}'"));
@@ -63,9 +68,11 @@ fn generated_selector(job: &Cursor<'_>) {
         }
     }
     let selector = job.field("spec.selector");
-    let generated = selector.field("matchLabels").entry(UID_LABEL).str() == uid.str()
-        || selector.field("matchLabels").entry("controller-uid").str() == uid.str();
-    if selector.is_set() && !generated {
+    let generated =
+        std::collections::BTreeMap::from(generated.map(|(key, value)| (key.to_owned(), value.to_owned())));
+    if selector.is_set()
+        && LabelSelector::from_value(selector.value()).is_ok_and(|parsed| !parsed.matches(&generated))
+    {
         selector.invalid("`selector` not auto-generated");
     }
 }
@@ -109,24 +116,24 @@ fn job_spec(spec: &Cursor<'_>) {
             parallelism
                 .invalid(format!("must be less than or equal to {max} when completion mode is Indexed"));
         }
-    } else if per_index.is_set() {
-        per_index.invalid("requires indexed completion mode");
+        failed_indexes(spec);
+    } else {
+        for field in [&per_index, &spec.field("maxFailedIndexes")].into_iter().filter(|field| field.is_set())
+        {
+            field.invalid("requires indexed completion mode");
+        }
     }
-    let failed = spec.field("maxFailedIndexes");
-    if failed.is_set() && !per_index.is_set() {
+    if spec.field("maxFailedIndexes").is_set() && !per_index.is_set() {
         per_index.required("when maxFailedIndexes is specified");
     }
-    if let (Some(most), Some(completions)) = (failed.int(), spec.field("completions").int())
-        && most > completions
-    {
-        failed.invalid("must be less than or equal to completions");
-    }
-    spec.field("podReplacementPolicy").one_of(&["Failed", "TerminatingOrFailed"]);
-    let managed = spec.field("managedBy");
-    managed.follows(domain_prefixed_path);
-    if managed.str().len() > 63 {
-        managed.report(Error::too_long(&managed.path(), 63));
-    }
+    let replacements: &[&str] = if spec.field("podFailurePolicy").is_set() {
+        &["Failed"]
+    } else {
+        &["Failed", "TerminatingOrFailed"]
+    };
+    spec.field("podReplacementPolicy").one_of(replacements);
+    spec.field("managedBy").follows_if_set(domain_prefixed_path);
+    spec.field("managedBy").at_most_bytes(63);
     failure_policy(spec);
     success_policy(spec);
     let template = spec.field("template");
@@ -139,114 +146,33 @@ fn job_spec(spec: &Cursor<'_>) {
     }
 }
 
-fn failure_policy(spec: &Cursor<'_>) {
-    let policy = spec.field("podFailurePolicy");
-    if !policy.is_set() {
+/// Limits the failed indexes that the status of an Indexed Job may have to list.
+fn failed_indexes(spec: &Cursor<'_>) {
+    let (failed, completions) = (spec.field("maxFailedIndexes"), spec.field("completions").int());
+    if failed.int().zip(completions).is_some_and(|(most, completions)| most > completions) {
+        failed.invalid("must be less than or equal to completions");
+    }
+    if failed.int().is_some_and(|most| most > FAILED_INDEXES_MAX) {
+        failed.invalid(format!("must be less than or equal to {FAILED_INDEXES_MAX}"));
+    }
+    if completions.is_none_or(|n| n <= COMPLETIONS_SOFT_MAX) || !spec.field("backoffLimitPerIndex").is_set() {
         return;
     }
-    if spec.field("template.spec.restartPolicy").str() != "Never" {
-        let at = spec.field("template.spec.restartPolicy");
-        at.invalid("only \"Never\" is supported when podFailurePolicy is specified");
+    if !failed.is_set() {
+        failed.required(&format!("must be specified when completions is above {COMPLETIONS_SOFT_MAX}"));
     }
-    let rules = policy.field("rules");
-    if rules.len() > 20 {
-        rules.report(Error::too_many(&rules.path(), rules.len(), 20));
-    }
-    for rule in rules.items() {
-        let action = rule.field("action");
-        action.needs_one_of(&["Count", "FailIndex", "FailJob", "Ignore"]);
-        let (codes, conditions) = (rule.field("onExitCodes"), rule.field("onPodConditions"));
-        match (codes.is_set(), !conditions.is_empty()) {
-            (true, true) => rule.invalid("specifying both OnExitCodes and OnPodConditions is not supported"),
-            (false, false) => rule.invalid("specifying one of OnExitCodes and OnPodConditions is required"),
-            _ => {}
-        }
-        if codes.is_set() {
-            exit_codes(&codes, spec);
-        }
-        for condition in conditions.items() {
-            condition.field("type").must_follow(names::is_qualified_name);
-            condition.field("status").needs_one_of(&["False", "True", "Unknown"]);
-        }
-    }
-}
-
-fn exit_codes(codes: &Cursor<'_>, spec: &Cursor<'_>) {
-    let (operator, values, container) =
-        (codes.field("operator"), codes.field("values"), codes.field("containerName"));
-    operator.needs_one_of(&["In", "NotIn"]);
-    if values.is_empty() {
-        values.invalid("at least one value is required");
-    }
-    if values.len() > 255 {
-        values.report(Error::too_many(&values.path(), values.len(), 255));
-    }
-    let mut seen = BTreeSet::new();
-    values.items().for_each(|value| value.unique(&mut seen));
-    if !values.list().is_sorted_by_key(|value| value.as_i64()) {
-        values.invalid("must be ordered");
-    }
-    if operator.str() == "In" {
-        for value in values.items().filter(|value| value.int() == Some(0)) {
-            value.invalid("must not be 0 for the In operator");
-        }
-    }
-    if container.is_set() {
-        let mut all = spec
-            .field("template.spec.containers")
-            .items()
-            .chain(spec.field("template.spec.initContainers").items());
-        if !all.any(|c| c.field("name").str() == container.str()) {
-            container.invalid("must be one of the container or initContainer names in the pod template");
-        }
-    }
-}
-
-fn success_policy(spec: &Cursor<'_>) {
-    let policy = spec.field("successPolicy");
-    if !policy.is_set() {
-        return;
-    }
-    if spec.field("completionMode").str() != "Indexed" {
-        policy.invalid("requires indexed completion mode");
-    }
-    let rules = policy.field("rules");
-    if rules.is_empty() {
-        rules.required("at least one rules must be specified when successPolicy is specified");
-    }
-    for rule in rules.items() {
-        let (count, named) = (rule.field("succeededCount"), rule.field("succeededIndexes"));
-        if !count.is_set() && !named.is_set() {
-            rule.required("at least one of succeededCount or succeededIndexes must be specified");
-        }
-        count.not_negative();
-        let completions = spec.field("completions").int().unwrap_or(0);
-        if count.int().is_some_and(|c| c > completions) {
+    for count in [spec.field("parallelism"), failed] {
+        if count.int().is_some_and(|n| n > MANY_COMPLETIONS_INDEXES_MAX) {
             count.invalid(format!(
-                "must be less than or equal to {completions} (the number of specified completions)"
+                "must be less than or equal to {MANY_COMPLETIONS_INDEXES_MAX} when completions are above {COMPLETIONS_SOFT_MAX} and used with backoff limit per index"
             ));
         }
-        if named.is_set() {
-            succeeded_indexes(&named, &count, completions);
-        }
-    }
-}
-
-fn succeeded_indexes(list: &Cursor<'_>, count: &Cursor<'_>, completions: i64) {
-    let parsed = indexes::parse(list.str(), completions);
-    if let Err(error) = &parsed {
-        list.invalid(format!("error parsing succeededIndexes: {error}"));
-    }
-    let named: i64 = parsed.unwrap_or_default().iter().map(|(first, last)| last - first + 1).sum();
-    if count.int().is_some_and(|count| count > named) {
-        count.invalid(format!(
-            "must be less than or equal to {named} (the number of indexes in the specified succeededIndexes field)"
-        ));
     }
 }
 
 pub(super) fn job_update(new: &Value, old: &Value, _: &Context<'_>) -> ErrorList {
     let mut errors = check(new, |job| {
+        generated_selector(&job);
         job_with_selector(&job.field("spec"));
         indexed_names(&job);
     });
@@ -277,15 +203,20 @@ fn completions(new: &Cursor<'_>, old: &Cursor<'_>) {
     }
 }
 
-/// The template is immutable, except for the scheduling directives and resources of a suspended Job that never started.
+/// The template is immutable, except for the scheduling directives and resources of a suspended Job without pods.
 fn template_update(new: &Cursor<'_>, old: &Cursor<'_>) {
     let (template, before) = (new.field("spec.template"), old.field("spec.template"));
     if template.value() == before.value() {
         return;
     }
-    let startable = bool_at(old.value(), "spec.suspend") && !old.field("status.startTime").is_set();
+    // The condition tells that the controller has seen the suspension, and so creates no more pods.
+    let is_stopped = |c: &Value| c["type"] == "Suspended" && c["status"] == "True";
+    let is_idle = bool_at(old.value(), "spec.suspend")
+        && int_at(old.value(), "status.active") == 0
+        && (!old.field("status.startTime").is_set()
+            || list_at(old.value(), "status.conditions").iter().any(is_stopped));
     let mut masked = template.value().clone();
-    if startable {
+    if is_idle {
         for field in ["labels", "annotations"] {
             take(&mut masked["metadata"], &before.value()["metadata"], field);
         }
@@ -300,7 +231,8 @@ fn template_update(new: &Cursor<'_>, old: &Cursor<'_>) {
         }
     }
     if masked != *before.value() {
-        template.unchanged(&before);
+        let changed = if is_idle { template.field("spec") } else { template };
+        changed.invalid(IMMUTABLE);
     }
 }
 
@@ -347,7 +279,7 @@ fn cron_spec(spec: &Cursor<'_>, old: Option<&Cursor<'_>>) {
             when.invalid("cannot use TZ or CRON_TZ in schedule, use timeZone field instead");
         } else if zoned && spec.field("timeZone").is_set() {
             when.invalid("cannot use both timeZone field and TZ or CRON_TZ in schedule");
-        } else if let Some(fault) = schedule::fault(when.str()).filter(|_| !zoned) {
+        } else if let Some(fault) = schedule::fault(without_zone(when.str())) {
             when.invalid(fault);
         }
     }
@@ -377,6 +309,14 @@ fn cron_spec(spec: &Cursor<'_>, old: Option<&Cursor<'_>>) {
     if job.field("manualSelector").is_true() {
         job.field("manualSelector").one_of(&["nil", "false"]);
     }
+}
+
+/// A schedule without its `TZ=` or `CRON_TZ=` prefix, if that names a time zone.
+fn without_zone(schedule: &str) -> &str {
+    let zoned = schedule.strip_prefix("CRON_").unwrap_or(schedule).strip_prefix("TZ=");
+    let parts =
+        zoned.and_then(|rest| rest.split_once(' ')).filter(|(zone, _)| *zone == "Local" || is_zone(zone));
+    parts.map_or(schedule, |(_, rest)| rest.trim())
 }
 
 /// Whether the time zone database has exactly this name.

@@ -7,6 +7,7 @@ use isopod_api::object::child_mut;
 use isopod_api::{Value, json};
 
 use super::check::check_update;
+use super::shared::{items_mut, list_at};
 use super::{Context, Strategy, meta};
 
 pub(super) const STRATEGIES: &[&Strategy] = &[&REQUEST, &TRUST_BUNDLE, &POD_REQUEST];
@@ -19,7 +20,10 @@ const REQUEST: Strategy = Strategy {
     prepare_for_update: |new, old, _| {
         new["spec"] = old["spec"].clone();
     },
-    prepare_for_status_update: |new, _, context| validate::date_conditions(new, context),
+    prepare_for_status_update: |new, old, context| {
+        keep_decisions(new, old);
+        date_conditions(new, old, context.now);
+    },
     validate: validate::request,
     validate_status_update: validate::request_status,
     validate_subresource: validate::request_approval,
@@ -76,5 +80,33 @@ fn record_requester(csr: &mut Value, context: &Context<'_>) {
         spec.remove("uid");
     } else {
         spec.insert("uid", context.user_uid.into());
+    }
+}
+
+/// A signer cannot reword an approval or a denial.
+fn keep_decisions(new: &mut Value, old: &Value) {
+    let is_decision =
+        |condition: &&mut Value| matches!(condition["type"].as_str(), Some("Approved" | "Denied"));
+    for condition in items_mut(new, "/status/conditions").filter(is_decision) {
+        if let Some(stored) =
+            list_at(old, "status.conditions").iter().find(|was| was["type"] == condition["type"])
+        {
+            *condition = stored.clone();
+        }
+    }
+}
+
+/// Sets the missing timestamps of a CSR's conditions. One whose status is unchanged keeps its transition time.
+pub fn date_conditions(new: &mut Value, old: &Value, now: jiff::Timestamp) {
+    let now = Value::from(format!("{now:.0}"));
+    for condition in items_mut(new, "/status/conditions") {
+        let is_same = |was: &&Value| was["type"] == condition["type"] && was["status"] == condition["status"];
+        let stored = list_at(old, "status.conditions").iter().find(is_same);
+        let since = stored.map(|was| &was["lastTransitionTime"]).filter(|time| time.is_string());
+        for (field, time) in [("lastUpdateTime", &now), ("lastTransitionTime", since.unwrap_or(&now))] {
+            if condition[field].is_null() {
+                condition[field] = time.clone();
+            }
+        }
     }
 }

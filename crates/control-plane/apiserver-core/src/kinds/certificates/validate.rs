@@ -8,6 +8,7 @@ use isopod_api::field::{Error, ErrorList};
 use isopod_api::{Value, names};
 
 use crate::kinds::check::{Cursor, check, check_update};
+use crate::kinds::pem::{chain_fault, text_of};
 use crate::kinds::{Context, base64};
 
 /// Minimum `expirationSeconds` of a CSR.
@@ -40,20 +41,6 @@ const USAGES: &[&str] = &[
     "signing",
     "timestamping",
 ];
-
-/// Sets missing timestamps of conditions.
-pub(super) fn date_conditions(request: &mut Value, context: &Context<'_>) {
-    let conditions =
-        request.get_mut("status").and_then(|s| s.get_mut("conditions")).and_then(Value::as_array_mut);
-    let now = format!("{:.0}", context.now);
-    for condition in conditions.into_iter().flatten().filter_map(Value::as_object_mut) {
-        for key in ["lastUpdateTime", "lastTransitionTime"] {
-            if condition.get(key).is_none_or(Value::is_null) {
-                condition.insert(key, now.as_str().into());
-            }
-        }
-    }
-}
 
 pub(super) fn request(object: &Value, _: &Context<'_>) -> ErrorList {
     check(object, |request| {
@@ -167,8 +154,11 @@ pub(super) fn request_status(new: &Value, old: &Value, _: &Context<'_>) -> Error
         let (certificate, before) = (new.field("status.certificate"), old.field("status.certificate"));
         if !before.is_empty() && certificate.value() != before.value() {
             certificate.forbidden("updates may not modify existing certificate content");
-        } else if !certificate.is_empty() {
-            pem(&certificate, "CERTIFICATE");
+        } else if before.is_empty()
+            && !certificate.is_empty()
+            && let Some(fault) = chain_fault(&text_of(certificate.str()))
+        {
+            certificate.invalid_as("<certificate data>", fault);
         }
     })
 }

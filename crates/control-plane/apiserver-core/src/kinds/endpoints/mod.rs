@@ -6,7 +6,7 @@ mod validate;
 use isopod_api::Value;
 
 use super::Strategy;
-use super::shared::{at, int_at};
+use super::shared::{count_change, items_mut, list_at, remove};
 
 pub(super) const STRATEGIES: &[&Strategy] = &[
     &Strategy {
@@ -23,7 +23,18 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
         group: "discovery.k8s.io",
         kind: "EndpointSlice",
         generation: true,
-        prepare_for_update: |new, old, _| count_labels(new, old),
+        prepare_for_create: |new, _| drop_topology(new, &Value::Null),
+        prepare_for_update: |new, old, _| {
+            drop_topology(new, old);
+            // Labels assign an EndpointSlice to its Service.
+            count_change(new, old, "metadata.labels");
+        },
+        warnings: |slice, _| {
+            let is_deprecated = slice["addressType"] == "FQDN";
+            Vec::from_iter(
+                is_deprecated.then(|| "spec.addressType: FQDN endpoints are deprecated".to_owned()),
+            )
+        },
         validate: validate::slice,
         validate_update: validate::slice_update,
         columns: columns::ENDPOINT_SLICE,
@@ -32,15 +43,24 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
     },
 ];
 
-/// Labels assign an EndpointSlice to its Service, so changing them increments the generation.
-fn count_labels(new: &mut Value, old: &Value) {
-    fn labels(slice: &Value) -> Option<&Value> {
-        at(slice, "metadata.labels").filter(|labels| !labels.is_null())
-    }
-    if labels(new) != labels(old)
-        && let Some(metadata) = new.get_mut("metadata").and_then(Value::as_object_mut)
+/// `deprecatedTopology` cannot be written, and lasts until the endpoints change. A node name in it moves to `nodeName`.
+fn drop_topology(new: &mut Value, old: &Value) {
+    const TOPOLOGY: &str = "deprecatedTopology";
+    const HOSTNAME: &str = "kubernetes.io/hostname";
+    if list_at(new, "endpoints").iter().all(|e| e.get(TOPOLOGY).is_none())
+        || new["endpoints"] == old["endpoints"]
     {
-        metadata.insert("generation", (int_at(old, "metadata.generation") + 1).into());
+        return;
+    }
+    for endpoint in items_mut(new, "/endpoints") {
+        let node = endpoint[TOPOLOGY][HOSTNAME].clone();
+        let is_known = list_at(old, "endpoints").iter().any(|was| was[TOPOLOGY][HOSTNAME] == node);
+        let is_name =
+            node.as_str().is_some_and(|name| isopod_api::names::is_dns1123_subdomain(name).is_empty());
+        if is_known && is_name && endpoint.get("nodeName").is_none() {
+            endpoint["nodeName"] = node;
+        }
+        remove(endpoint, "", TOPOLOGY);
     }
 }
 
@@ -55,7 +75,7 @@ mod tests {
         let old = slice(json!({"a": "b"}), "b");
         for (mut new, generation) in [(slice(json!({"a": "b"}), "c"), 3), (slice(json!({"a": "c"}), "b"), 4)]
         {
-            count_labels(&mut new, &old);
+            (STRATEGIES[1].prepare_for_update)(&mut new, &old, &crate::kinds::Context::TEST);
             assert_eq!(new["metadata"]["generation"], generation);
         }
     }

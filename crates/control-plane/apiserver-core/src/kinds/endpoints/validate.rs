@@ -1,7 +1,6 @@
 //! Validation of Endpoints and EndpointSlices.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 
 use isopod_api::field::{Error, ErrorList};
 use isopod_api::{Value, names};
@@ -9,7 +8,7 @@ use isopod_api::{Value, names};
 use crate::kinds::Context;
 use crate::kinds::bounds::reachable_ip;
 use crate::kinds::check::{Cursor, check, check_update};
-use crate::kinds::podspec::ip_address;
+use crate::kinds::ip::{canonical_ip, ip_address};
 
 const ENDPOINTS_MAX: usize = 1000;
 const ADDRESSES_MAX: usize = 100;
@@ -25,12 +24,7 @@ pub(super) fn endpoints(object: &Value, _: &Context<'_>) -> ErrorList {
                 subset.required("must specify `addresses` or `notReadyAddresses`");
             }
             for address in lists.iter().flat_map(|list| list.items()) {
-                let ip = address.field("ip");
-                if ip.is_empty() {
-                    ip.must_follow(ip_address)
-                } else {
-                    ip.must_follow(reachable_ip)
-                }
+                address.field("ip").must_follow(reachable_ip);
                 address.field("hostname").follows(names::is_dns1123_label);
                 address.field("nodeName").follows_if_set(names::is_dns1123_subdomain);
             }
@@ -73,17 +67,34 @@ fn one_endpoint(endpoint: &Cursor<'_>, kind: &str) {
         _ => {}
     }
     for address in addresses.items() {
-        match (kind, address.str().parse::<IpAddr>()) {
-            ("IPv4", Ok(IpAddr::V4(_))) | ("IPv6", Ok(IpAddr::V6(_))) => address.must_follow(reachable_ip),
-            ("IPv4", _) => address.invalid("must be a valid IPv4 address"),
-            ("IPv6", _) => address.invalid("must be a valid IPv6 address"),
-            _ => address.must_follow(names::is_dns1123_subdomain),
+        let format = if kind == "IPv6" { canonical_ip } else { ip_address };
+        match kind {
+            "FQDN" => address.needs(domain_name),
+            "IPv4" | "IPv6" if !format(address.str()).is_empty() => address.must_follow(format),
+            "IPv4" | "IPv6" if address.str().contains(':') == (kind == "IPv6") => {
+                address.must_follow(reachable_ip)
+            }
+            "IPv4" | "IPv6" => addresses.invalid_as(address.str(), format!("must be an {kind} address")),
+            _ => {}
         }
     }
     endpoint.field("nodeName").follows_if_set(names::is_dns1123_subdomain);
     endpoint.field("hostname").follows_if_set(names::is_dns1123_label);
     hints(&endpoint.field("hints.forZones"), names::is_label_value);
     hints(&endpoint.field("hints.forNodes"), names::is_dns1123_subdomain);
+}
+
+/// A fully qualified domain name, with or without the final dot.
+fn domain_name(text: &str) -> Vec<String> {
+    let name = text.strip_suffix('.').unwrap_or(text);
+    let faults = names::is_dns1123_subdomain(name);
+    if !faults.is_empty() {
+        faults
+    } else if name.contains('.') {
+        name.split('.').flat_map(names::is_dns1123_label).collect()
+    } else {
+        vec!["should be a domain with at least two segments separated by dots".to_owned()]
+    }
 }
 
 /// Validates the zone or node names in topology hints. The endpoint's own zone may be any string.
@@ -173,7 +184,7 @@ mod tests {
         assert_eq!(
             texts(&slice(&object, &context)),
             [
-                "endpoints[0].addresses[0]: Invalid value: \"::1\": must be a valid IPv4 address",
+                "endpoints[0].addresses: Invalid value: \"::1\": must be an IPv4 address",
                 "endpoints[1].addresses: Required value: must contain at least 1 address",
                 "ports[1].name: Duplicate value: \"\"",
             ]

@@ -32,6 +32,7 @@ const fn flow_control(kind: &'static str) -> Strategy {
         kind,
         generation: true,
         prepare_for_status_update: keep_metadata,
+        validate_status_update: validate::status,
         ..Strategy::DEFAULT
     }
 }

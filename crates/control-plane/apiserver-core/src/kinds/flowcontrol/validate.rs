@@ -3,11 +3,14 @@
 use isopod_api::field::{Error, ErrorList};
 use isopod_api::{Value, names};
 
+use crate::flowcontrol::bootstrap;
 use crate::kinds::Context;
 use crate::kinds::check::{Cursor, check};
 
 const PRECEDENCE_MAX: i64 = 10_000;
 const QUEUES_MAX: i64 = 10_000_000;
+/// The bits of a flow's hash, from which its hand of queues is dealt.
+const HASH_BITS: f64 = 60.0;
 const VERBS: &[&str] =
     &["create", "delete", "deletecollection", "get", "list", "patch", "proxy", "update", "watch"];
 
@@ -43,6 +46,27 @@ pub(super) fn flow_schema(object: &Value, _: &Context<'_>) -> ErrorList {
             }
             resources.items().for_each(|r| resource_rule(&r));
             urls.items().for_each(|r| url_rule(&r));
+        }
+        if bootstrap::MANDATORY.contains(&name.str()) {
+            fixed_spec(&spec, name.str(), &bootstrap::flow_schemas());
+        }
+    })
+}
+
+/// The spec of a mandatory object must be the built-in one.
+fn fixed_spec(spec: &Cursor<'_>, name: &str, built_in: &[Value]) {
+    if built_in.iter().any(|object| object["metadata"]["name"] == name && object["spec"] != *spec.value()) {
+        spec.invalid(format!("spec of '{name}' must equal the fixed value"));
+    }
+}
+
+/// Validates the status of either kind.
+pub(super) fn status(new: &Value, _: &Value, _: &Context<'_>) -> ErrorList {
+    check(new, |object| {
+        let mut seen = std::collections::BTreeSet::new();
+        for kind in object.field("status.conditions").items().map(|condition| condition.field("type")) {
+            kind.unique(&mut seen);
+            kind.needs_text();
         }
     })
 }
@@ -162,14 +186,20 @@ pub(super) fn priority_level(object: &Value, _: &Context<'_>) -> ErrorList {
     check(object, |level| {
         let spec = level.field("spec");
         let (kind, limited, exempt) = (spec.field("type"), spec.field("limited"), spec.field("exempt"));
+        let name = level.field("metadata.name").str();
+        if (name == "exempt") != (kind.str() == "Exempt") {
+            kind.invalid("must be 'Exempt' if and only if `name` is 'exempt'");
+        }
+        // The other mandatory level, `exempt`, may choose its shares.
+        if name == "catch-all" {
+            fixed_spec(&spec, name, &bootstrap::priority_levels());
+        }
         match kind.str() {
             "Exempt" => {
                 if limited.is_set() {
                     limited.forbidden("must be nil if the type is not Limited");
                 }
-                for field in ["nominalConcurrencyShares", "lendablePercent"] {
-                    exempt.field(field).not_negative();
-                }
+                shares(&exempt);
             }
             "Limited" => {
                 if exempt.is_set() {
@@ -186,12 +216,16 @@ pub(super) fn priority_level(object: &Value, _: &Context<'_>) -> ErrorList {
     })
 }
 
-fn limited_level(limited: &Cursor<'_>) {
-    let shares = limited.field("nominalConcurrencyShares");
+fn shares(level: &Cursor<'_>) {
+    let shares = level.field("nominalConcurrencyShares");
     if shares.int().is_some_and(|s| s < 0) {
         shares.invalid("must be a non-negative integer");
     }
-    limited.field("lendablePercent").within(0, 100);
+    level.field("lendablePercent").within(0, 100);
+}
+
+fn limited_level(limited: &Cursor<'_>) {
+    shares(limited);
     limited.field("borrowingLimitPercent").not_negative();
     let response = limited.field("limitResponse");
     let (kind, queuing) = (response.field("type"), response.field("queuing"));
@@ -218,10 +252,13 @@ fn queues(queuing: &Cursor<'_>) {
     if queues.int().is_some_and(|q| q > QUEUES_MAX) {
         queues.invalid(format!("must not be greater than {QUEUES_MAX}"));
     }
-    if let (Some(q), Some(h)) = (queues.int(), hand.int())
-        && h > q
-    {
+    let Some((q, h)) = queues.int().zip(hand.int()) else { return };
+    if h > q {
         hand.invalid(format!("should not be greater than queues ({q})"));
+    } else if (q as f64).log2() * h as f64 > HASH_BITS {
+        hand.invalid(format!(
+            "required entropy bits of deckSize {q} and handSize {h} should not be greater than {HASH_BITS}"
+        ));
     }
 }
 

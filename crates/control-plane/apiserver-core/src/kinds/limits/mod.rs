@@ -3,6 +3,7 @@
 mod validate;
 
 use isopod_api::Value;
+use isopod_api::quantity::Quantity;
 use jiff::Timestamp;
 
 use super::Strategy;
@@ -14,6 +15,7 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
         group: "",
         kind: "ResourceQuota",
         validate: validate::quota,
+        warnings: |quota, old| if old.is_none() { quota_warnings(quota) } else { Vec::new() },
         validate_update: validate::quota_update,
         validate_status_update: validate::quota_status,
         columns: &[
@@ -35,6 +37,22 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
         ..Strategy::DEFAULT
     },
 ];
+
+/// Warns about a quota on requests that is higher than the quota on limits.
+fn quota_warnings(quota: &Value) -> Vec<String> {
+    let hard = |name: String| {
+        let amount: Quantity = quota["spec"]["hard"][name.as_str()].as_str()?.parse().ok()?;
+        Some((name, amount))
+    };
+    let warning = |resource: &str| {
+        let short = || hard(resource.to_owned()).filter(|_| matches!(resource, "cpu" | "memory"));
+        let (requests, request) = hard(format!("requests.{resource}")).or_else(short)?;
+        let (limits, limit) = hard(format!("limits.{resource}"))?;
+        (request > limit)
+            .then(|| format!("ResourceQuota {requests} ({request}) should be less than {limits} ({limit})"))
+    };
+    ["cpu", "memory", "storage", "ephemeral-storage"].into_iter().filter_map(warning).collect()
+}
 
 fn quota_row(quota: &Value, _: Timestamp) -> Vec<Value> {
     let (mut requests, mut limits) = (Vec::new(), Vec::new());

@@ -8,7 +8,7 @@ use isopod_api::{Value, names};
 
 use crate::kinds::Context;
 use crate::kinds::check::{Cursor, check, check_update};
-use crate::kinds::podspec::{known_resource, resource_quantity};
+use crate::kinds::podspec::{container_resource_name, known_resource, overcommitted, resource_quantity};
 
 const QUOTA_RESOURCES: &[&str] = &[
     "cpu",
@@ -54,21 +54,47 @@ pub(super) fn quota(object: &Value, _: &Context<'_>) -> ErrorList {
 fn hard(hard: &Cursor<'_>) {
     for (name, amount) in hard.entries() {
         known_resource(name, &amount);
-        let huge = ["hugepages-", "requests.hugepages-"].iter().any(|prefix| name.starts_with(prefix));
-        if !name.contains('/') && !huge && !QUOTA_RESOURCES.contains(&name) {
+        if !name.contains('/') && !is_standard(name) {
             amount.invalid_as(name, "must be a standard resource for quota");
         }
         resource_quantity(name, &amount);
     }
 }
 
+fn is_standard(name: &str) -> bool {
+    QUOTA_RESOURCES.contains(&name)
+        || name.strip_prefix("requests.").unwrap_or(name).starts_with("hugepages-")
+}
+
+/// Whether a quota with this scope can track a standard resource.
+fn can_track(scope: &str, resource: &str) -> bool {
+    match scope {
+        "BestEffort" => resource == "pods",
+        "VolumeAttributesClass" => matches!(resource, "persistentvolumeclaims" | "requests.storage"),
+        _ => matches!(resource.rsplit('.').next(), Some("pods" | "cpu" | "memory")),
+    }
+}
+
+/// The scopes named in `list` must be able to track the quota's resources, and must not exclude each other.
+fn compatible(list: &Cursor<'_>, scopes: &[&str], hard: &Cursor<'_>) {
+    let tracks_all =
+        |scope: &&str| hard.entries().all(|(name, _)| !is_standard(name) || can_track(scope, name));
+    if !scopes.iter().filter(|scope| SCOPES.contains(scope)).all(tracks_all) {
+        list.invalid("unsupported scope applied to resource");
+    }
+    if CONFLICTS.iter().any(|(one, other)| scopes.contains(one) && scopes.contains(other)) {
+        list.invalid("conflicting scopes");
+    }
+}
+
 fn scopes(spec: &Cursor<'_>) {
     let scopes = spec.field("scopes");
-    let mut names: Vec<&str> = scopes.texts().collect();
-    for scope in names.iter().filter(|scope| !SCOPES.contains(scope)) {
-        scopes.invalid_as(*scope, "unsupported scope");
+    for scope in scopes.texts().filter(|scope| !SCOPES.contains(scope)) {
+        scopes.invalid_as(scope, "unsupported scope");
     }
+    compatible(&scopes, &scopes.texts().collect::<Vec<_>>(), &spec.field("hard"));
     let expressions = spec.field("scopeSelector.matchExpressions");
+    let mut names = Vec::new();
     for expression in expressions.items() {
         let (scope, operator) = (expression.field("scopeName"), expression.field("operator"));
         names.push(scope.str());
@@ -91,14 +117,10 @@ fn scopes(spec: &Cursor<'_>) {
             _ => operator.invalid("not a valid selector operator"),
         }
         if !matches!(scope.str(), "PriorityClass" | "VolumeAttributesClass") && operator.str() != "Exists" {
-            operator.invalid("must be 'Exist' when scope is any of ResourceQuotaScopeTerminating, ResourceQuotaScopeNotTerminating, ResourceQuotaScopeBestEffort, ResourceQuotaScopeNotBestEffort or ResourceQuotaScopeCrossNamespacePodAffinity");
+            operator.invalid("must be 'Exists' when scope is any of ResourceQuotaScopeTerminating, ResourceQuotaScopeNotTerminating, ResourceQuotaScopeBestEffort, ResourceQuotaScopeNotBestEffort or ResourceQuotaScopeCrossNamespacePodAffinity");
         }
     }
-    for (one, other) in CONFLICTS {
-        if names.contains(&one) && names.contains(&other) {
-            scopes.invalid("conflicting scopes");
-        }
-    }
+    compatible(&expressions, &names, &spec.field("hard"));
 }
 
 pub(super) fn quota_update(new: &Value, old: &Value, context: &Context<'_>) -> ErrorList {
@@ -160,7 +182,20 @@ fn one_limit(limit: &Cursor<'_>, kind: &str) {
     let fields = ["max", "min", "default", "defaultRequest", "maxLimitRequestRatio"];
     for field in fields {
         for (name, amount) in limit.field(field).entries() {
+            if matches!(kind, "Pod" | "Container") {
+                container_resource_name(name, &amount);
+            } else {
+                known_resource(name, &amount);
+            }
             resource_quantity(name, &amount);
+        }
+    }
+    for (name, request) in limit.field("defaultRequest").entries().filter(|(name, _)| !overcommitted(name)) {
+        if let Some((default, asked)) = bound("default", name).zip(request.quantity()).filter(|(a, b)| a != b)
+        {
+            request.invalid(format!(
+                "default value {default} must equal to defaultRequest value {asked} in {name}"
+            ));
         }
     }
     // Each must not be greater than the next where both are given.
@@ -222,6 +257,7 @@ mod tests {
                 "spec.hard[foo]: Invalid value: \"foo\": must be a standard resource type or fully qualified",
                 "spec.hard[foo]: Invalid value: \"foo\": must be a standard resource for quota",
                 "spec.hard[pods]: Invalid value: \"1500m\": must be an integer",
+                "spec.scopes: Invalid value: [\"BestEffort\",\"NotBestEffort\"]: unsupported scope applied to resource",
                 "spec.scopes: Invalid value: [\"BestEffort\",\"NotBestEffort\"]: conflicting scopes",
             ]
         );

@@ -4,20 +4,16 @@ mod columns;
 mod validate;
 
 use isopod_api::Value;
+use isopod_api::field::Path;
 
 use super::Strategy;
-use super::shared::{at, keep_metadata};
+use super::ip::{cidr_warning, list_warnings};
+use super::shared::{annotation, at, keep_metadata, list_at, str_at};
 
 pub(super) const STRATEGIES: &[&Strategy] = &[
     &Strategy {
         validate: validate::ingress,
-        warnings: |ingress, old| {
-            let class = "kubernetes.io/ingress.class";
-            let used = |o: &Value| at(o, "metadata.annotations").is_some_and(|a| a.get(class).is_some());
-            let warning =
-                format!("annotation {class:?} is deprecated, please use 'spec.ingressClassName' instead");
-            if old.is_none() && used(ingress) { vec![warning] } else { Vec::new() }
-        },
+        warnings: ingress_warnings,
         validate_update: validate::ingress_update,
         validate_status_update: validate::ingress_status,
         columns: columns::INGRESS,
@@ -34,6 +30,7 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
     &Strategy {
         validate: validate::network_policy,
         validate_update: |new, _, context| validate::network_policy(new, context),
+        warnings: |policy, _| policy_warnings(policy),
         columns: columns::NETWORK_POLICY,
         row: columns::network_policy,
         ..networking("NetworkPolicy", true)
@@ -54,7 +51,6 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
         ..networking("IPAddress", false)
     },
     &Strategy {
-        keep_status_on_create: true,
         prepare_for_status_update: keep_metadata,
         validate: validate::service_cidr,
         validate_update: validate::service_cidr_update,
@@ -66,4 +62,27 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
 
 const fn networking(kind: &'static str, generation: bool) -> Strategy {
     Strategy { group: "networking.k8s.io", kind, generation, ..Strategy::DEFAULT }
+}
+
+fn ingress_warnings(ingress: &Value, old: Option<&Value>) -> Vec<String> {
+    let class = validate::CLASS_ANNOTATION;
+    if old.is_some() || annotation(ingress, class).is_none() || at(ingress, "spec.ingressClassName").is_some()
+    {
+        return Vec::new();
+    }
+    vec![format!("annotation {class:?} is deprecated, please use 'spec.ingressClassName' instead")]
+}
+
+fn policy_warnings(policy: &Value) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (rules, peers) in [("spec.ingress", "from"), ("spec.egress", "to")] {
+        for (i, rule) in list_at(policy, rules).iter().enumerate() {
+            for (j, peer) in list_at(rule, peers).iter().enumerate() {
+                let block = Path::new(rules).index(i).child(peers).index(j).child("ipBlock");
+                warnings.extend(cidr_warning(&block.child("cidr"), str_at(peer, "ipBlock.cidr")));
+                warnings.extend(list_warnings(peer, "ipBlock.except", &block.child("except"), cidr_warning));
+            }
+        }
+    }
+    warnings
 }

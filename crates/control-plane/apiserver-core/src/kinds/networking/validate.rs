@@ -4,19 +4,23 @@ use isopod_api::field::{Error, ErrorList};
 use isopod_api::{Value, names};
 
 use crate::kinds::Context;
-use crate::kinds::bounds::{cidr, domain_prefixed_path};
+use crate::kinds::bounds::domain_prefixed_path;
 use crate::kinds::check::{Cursor, check, check_update};
-use crate::kinds::podspec::{ip_address, label_selector, port_or_name};
+use crate::kinds::ip::{canonical_ip, cidr};
+use crate::kinds::podspec::{label_selector, port_or_name};
 use crate::kinds::service::load_balancer_ingress;
 
-const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
+pub(super) const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
 
 pub(super) fn ingress(object: &Value, _: &Context<'_>) -> ErrorList {
     check(object, |ingress| {
         ingress_spec(&ingress.field("spec"));
         let annotation = ingress.field("metadata.annotations").entry(CLASS_ANNOTATION);
-        if annotation.is_set() && ingress.field("spec.ingressClassName").is_set() {
-            annotation.invalid("can not be set when the class field is also set");
+        let class = ingress.field("spec.ingressClassName");
+        if annotation.is_set() && class.is_set() && annotation.str() != class.str() {
+            // Upstream's error has this path.
+            let shown = ingress.field("annotations").field(CLASS_ANNOTATION);
+            shown.invalid_as(annotation.str(), "must match `ingressClassName` when both are specified");
         }
     })
 }
@@ -190,7 +194,7 @@ fn policy_port(port: &Cursor<'_>) {
     let Some(end) = last.int() else { return };
     match first.int() {
         None if first.is_set() => last.invalid("may not be specified when `port` is non-numeric"),
-        None => last.required("must be specified when `endPort` is specified"),
+        None => last.invalid("may not be specified when `port` is not specified"),
         Some(start) if end < start => last.invalid("must be greater than or equal to `port`"),
         Some(_) => last.within(1, 65535),
     }
@@ -226,11 +230,7 @@ fn ip_block(block: &Cursor<'_>) {
 }
 
 pub(super) fn ip_name(name: &str, _: bool) -> Vec<String> {
-    match name.parse::<std::net::IpAddr>() {
-        Err(_) => ip_address(name),
-        Ok(ip) if ip.to_string() != name => vec![format!("must be in canonical form ({:?})", ip.to_string())],
-        Ok(_) => Vec::new(),
-    }
+    canonical_ip(name)
 }
 
 pub(super) fn ip(object: &Value, _: &Context<'_>) -> ErrorList {
@@ -271,9 +271,10 @@ pub(super) fn service_cidr(object: &Value, _: &Context<'_>) -> ErrorList {
         for range in ranges.items() {
             range.must_follow(cidr);
             if let Ok(net) = range.str().parse::<ipnet::IpNet>()
-                && net.trunc().to_string() != range.str()
+                && cidr(range.str()).is_empty()
+                && net.to_string() != range.str()
             {
-                range.invalid(format!("must be in canonical form ({:?})", net.trunc().to_string()));
+                range.invalid(format!("must be in canonical form ({:?})", net.to_string()));
             }
         }
     })

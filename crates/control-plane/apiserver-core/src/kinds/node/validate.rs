@@ -3,32 +3,88 @@
 use std::collections::BTreeSet;
 
 use isopod_api::field::{Error, ErrorList};
-use isopod_api::{Value, names};
+use isopod_api::{Map, Value, names};
 
 use crate::kinds::Context;
-use crate::kinds::bounds::cidr;
 use crate::kinds::check::{Cursor, check, check_update};
-use crate::kinds::podspec::{container_resource, resource_quantity};
+use crate::kinds::ip::cidr;
+use crate::kinds::podspec::{container_resource, json_annotation, resource_quantity};
 use crate::kinds::{meta, podspec};
+
+const TAINTS: &str = "scheduler.alpha.kubernetes.io/taints";
+const AVOID_PODS: &str = "scheduler.alpha.kubernetes.io/preferAvoidPods";
+const FEATURE_BYTES_MAX: usize = 253;
 
 pub(super) fn node(object: &Value, _: &Context<'_>) -> ErrorList {
     check(object, |node| rules(&node))
 }
 
-fn rules(node: &Cursor<'_>) {
-    let spec = node.field("spec");
+fn taints(taints: &Cursor<'_>) {
     let mut seen = BTreeSet::new();
-    for (i, taint) in spec.field("taints").items().enumerate() {
+    for taint in taints.items() {
         let (key, effect) = (taint.field("key"), taint.field("effect"));
         key.must_follow(names::is_qualified_name);
         taint.field("value").follows(names::is_label_value);
         effect.needs_one_of(&["NoSchedule", "PreferNoSchedule", "NoExecute"]);
         if !seen.insert((key.str(), effect.str())) {
-            let duplicate = Error::duplicate(&spec.field("taints").path().index(i), taint.value().clone());
+            let duplicate = Error::duplicate(&taint.path(), taint.value().clone());
             let detail = "taints must be unique by key and effect pair".to_owned();
             taint.report(Error { detail, ..duplicate });
         }
     }
+}
+
+/// Validates the obsolete annotations that hold JSON.
+fn annotations(annotations: &Cursor<'_>) {
+    if let Some(list) = json_annotation::<Vec<Value>>(annotations, TAINTS) {
+        taints(&annotations.field(TAINTS).reading(&list.into()));
+    }
+    let Some(avoided) = json_annotation::<Map>(annotations, AVOID_PODS) else { return };
+    for entry in annotations.field(AVOID_PODS).reading(&avoided["preferAvoidPods"]).items() {
+        let owner = entry.field("podSignature.podController");
+        if !owner.is_set() {
+            entry.field("PodSignature").required("");
+        } else if !owner.field("controller").is_true() {
+            entry
+                .field("PodSignature.PodController.Controller")
+                .invalid_as(false, "must point to a controller");
+        }
+    }
+}
+
+/// The features must be sorted, distinct, and named as `MyFeature` or `MyFeature/mySubFeature`.
+fn declared_features(features: &Cursor<'_>) {
+    let is_segment = |text: &str| {
+        text.starts_with(|c: char| c.is_ascii_alphabetic())
+            && text.bytes().all(|byte| byte.is_ascii_alphanumeric())
+    };
+    let mut previous = None;
+    for feature in features.items() {
+        let name = feature.str();
+        if name.len() > FEATURE_BYTES_MAX {
+            feature.invalid(format!(
+                "invalid feature name {name:?}: must be no more than {FEATURE_BYTES_MAX} characters"
+            ));
+        } else if !name.starts_with(|c: char| c.is_ascii_uppercase()) || !name.split('/').all(is_segment) {
+            feature.invalid(format!("invalid feature name {name:?}: must start with an UpperCamelCase segment, with subsequent segments separated by '/' (e.g., MyFeature or MyFeature/mySubFeature), and contain only alphanumeric characters and slashes"));
+        }
+        match previous.replace(name) {
+            Some(before) if before == name => feature.duplicate(),
+            Some(before) if before > name => feature.invalid("list must be sorted alphabetically"),
+            _ => {}
+        }
+    }
+}
+
+fn rules(node: &Cursor<'_>) {
+    let spec = node.field("spec");
+    annotations(&node.field("metadata.annotations"));
+    // Upstream's errors have these two paths.
+    taints(&node.field("metadata.taints").reading(spec.field("taints").value()));
+    if let Some(swap) = node.field("status.nodeInfo.swap.capacity").int().filter(|bytes| *bytes <= 0) {
+        node.field("metadata.nodeSwapStatus.capacity").invalid_as(swap, "must be greater than zero");
+    }
+    declared_features(&node.field("status.declaredFeatures"));
     let ranges = spec.field("podCIDRs");
     ranges.items().for_each(|range| range.must_follow(cidr));
     let list: Vec<&str> = ranges.texts().collect();
@@ -62,6 +118,9 @@ pub(super) fn node_update(new: &Value, old: &Value, _: &Context<'_>) -> ErrorLis
     check_update(new, old, |new, old| {
         rules(&new);
         addresses(&new.field("status"));
+        if new.field("spec.externalID").str() != old.field("spec.externalID").str() {
+            new.field("spec.externalID").forbidden("may not be updated");
+        }
         for (field, name) in [("podCIDRs", "podCIDR"), ("providerID", "providerID")] {
             let (now, was) = (new.field("spec").field(field), old.field("spec").field(field));
             if !was.is_empty() && now.value() != was.value() {
@@ -73,6 +132,8 @@ pub(super) fn node_update(new: &Value, old: &Value, _: &Context<'_>) -> ErrorLis
 
 pub(super) fn node_status(new: &Value, _: &Value, _: &Context<'_>) -> ErrorList {
     check(new, |node| {
+        annotations(&node.field("metadata.annotations"));
+        declared_features(&node.field("status.declaredFeatures"));
         resources(&node.field("status"));
         addresses(&node.field("status"));
     })
@@ -122,8 +183,8 @@ mod tests {
         assert_eq!(
             texts(&node(&object, &Context::TEST)),
             [
-                "spec.taints[1]: Duplicate value: {\"effect\":\"NoSchedule\",\"key\":\"a\"}: taints must be unique by key and effect pair",
-                "spec.taints[2].effect: Unsupported value: \"X\": supported values: \"NoSchedule\", \"PreferNoSchedule\", \"NoExecute\"",
+                "metadata.taints[1]: Duplicate value: {\"effect\":\"NoSchedule\",\"key\":\"a\"}: taints must be unique by key and effect pair",
+                "metadata.taints[2].effect: Unsupported value: \"X\": supported values: \"NoSchedule\", \"PreferNoSchedule\", \"NoExecute\"",
                 "spec.podCIDRs: Invalid value: [\"10.0.0.0/24\",\"10.0.1.0/24\"]: may specify no more than one CIDR for each IP family",
                 "status.capacity[pods]: Invalid value: \"-1\": must be greater than or equal to 0",
             ]

@@ -1,41 +1,38 @@
-//! Pod annotations that the API server validates: mirror pod, deletion cost and legacy AppArmor profiles.
+//! Pod annotations that cannot change, and the move from AppArmor annotations to the field.
 
+use isopod_api::Value;
 use isopod_api::field::{Error, Path};
+use isopod_api::object::child_mut;
 
-use crate::kinds::check::Cursor;
-
-/// Marks the mirror pod of a static pod.
-pub(super) const MIRROR: &str = "kubernetes.io/config.mirror";
-/// The deletion cost: a ReplicaSet deletes the pod with the lowest first.
-const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
-/// The prefix of the deprecated AppArmor annotations.
-const APPARMOR_PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
+use crate::kinds::check::{Cursor, check};
+use crate::kinds::podspec::{self, APPARMOR_PREFIX, CONTAINER_LISTS, MIRROR, apparmor_field};
+use crate::kinds::shared::{at, items_mut, str_at};
 
 fn path(key: &str) -> Path {
     Path::new("metadata").child("annotations").key(key)
 }
 
-/// Validates the annotations of any pod.
-pub(super) fn rules(pod: &Cursor<'_>) {
-    let mirror = pod.field("metadata.annotations").entry(MIRROR);
-    if mirror.is_set() && pod.field("spec.nodeName").is_empty() {
-        mirror.invalid("must set spec.nodeName if mirror pod annotation is set");
+/// Copies AppArmor annotations to the containers' `appArmorProfile`, so that policies need to read only the field.
+pub(super) fn copy_apparmor(pod: &mut Value) {
+    const FIELD: &str = "securityContext.appArmorProfile";
+    let annotations = pod["metadata"]["annotations"].clone();
+    let any =
+        annotations.as_object().is_some_and(|all| all.keys().any(|key| key.starts_with(APPARMOR_PREFIX)));
+    if !any || str_at(pod, "spec.os.name") == "windows" {
+        return;
     }
-}
-
-/// The deletion cost must be an integer.
-pub(super) fn deletion_cost(pod: &Cursor<'_>) {
-    let cost = pod.field("metadata.annotations").entry(DELETION_COST);
-    if !is_cost(&cost) {
-        cost.invalid("must be a 32bit integer");
+    let inherited = at(&pod["spec"], FIELD).cloned();
+    for list in CONTAINER_LISTS {
+        for container in
+            items_mut(pod, &format!("/spec/{list}")).filter(|container| at(container, FIELD).is_none())
+        {
+            let key = format!("{APPARMOR_PREFIX}{}", str_at(container, "name"));
+            let profile = annotations[key.as_str()].as_str().and_then(apparmor_field);
+            if let Some(profile) = profile.filter(|profile| inherited.as_ref() != Some(profile)) {
+                child_mut(container, "securityContext").insert("appArmorProfile", profile);
+            }
+        }
     }
-}
-
-/// Whether the value is absent, or a 32-bit integer without a plus sign or leading zeros.
-fn is_cost(cost: &Cursor<'_>) -> bool {
-    let text = cost.str();
-    let canonical = text == "0" || text.starts_with(|c: char| c == '-' || ('1'..='9').contains(&c));
-    !cost.is_set() || (canonical && text.parse::<i32>().is_ok())
 }
 
 /// Validates annotation changes, for an update through any subresource.
@@ -61,7 +58,7 @@ pub(super) fn changes(new: &Cursor<'_>, old: &Cursor<'_>) {
         }
     }
     // An invalid value that is already stored is accepted.
-    if is_cost(&was.entry(DELETION_COST)) {
-        deletion_cost(new);
+    if check(was.value(), |was| podspec::deletion_cost(&was)).is_empty() {
+        podspec::deletion_cost(&now);
     }
 }

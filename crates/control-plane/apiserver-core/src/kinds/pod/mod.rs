@@ -2,7 +2,9 @@
 
 mod annotations;
 mod columns;
+mod container_status;
 mod labels;
+mod overlaps;
 mod qos;
 mod status;
 mod subresources;
@@ -19,7 +21,7 @@ use super::shared::{at, list_at, str_at};
 use super::{Absent, Context, Strategy};
 
 pub use qos::qos_class;
-pub(super) use warnings::template_warnings;
+pub(super) use warnings::{claim_warnings, template_warnings, workload_warnings};
 
 pub(super) const STRATEGIES: &[&Strategy] = &[&POD, &POD_TEMPLATE];
 
@@ -39,6 +41,7 @@ const POD: Strategy = Strategy {
     keep_status_on_create: true,
     selectable: &[
         ("spec.nodeName", "spec.nodeName"),
+        ("spec.host", "spec.nodeName"),
         ("spec.restartPolicy", "spec.restartPolicy"),
         ("spec.schedulerName", "spec.schedulerName"),
         ("spec.serviceAccountName", "spec.serviceAccountName"),
@@ -77,6 +80,7 @@ fn prepare_for_create(pod: &mut Value, _: &Context<'_>) {
     }
     shortest_grace(pod);
     labels::merge_match_label_keys(pod);
+    annotations::copy_apparmor(pod);
 }
 
 /// A negative grace period means the shortest one.
@@ -103,7 +107,7 @@ fn graceful_seconds(pod: &Value, asked: Option<i64>) -> Option<i64> {
 fn validate(pod: &Value, _: &Context<'_>) -> ErrorList {
     check(pod, |pod| {
         rules(&pod);
-        annotations::deletion_cost(&pod);
+        podspec::deletion_cost(&pod.field("metadata.annotations"));
         let spec = pod.field("spec");
         if !spec.field("ephemeralContainers").is_empty() {
             spec.field("ephemeralContainers").forbidden("cannot be set on create");
@@ -117,8 +121,12 @@ fn validate(pod: &Value, _: &Context<'_>) -> ErrorList {
 /// Validation common to create and update.
 fn rules(pod: &Cursor<'_>) {
     podspec::spec_rules(&pod.field("spec"), Owner::Pod);
-    annotations::rules(pod);
-    let spec = pod.field("spec");
+    let (annotations, spec) = (pod.field("metadata.annotations"), pod.field("spec"));
+    podspec::annotations(&annotations, &spec);
+    if annotations.entry(podspec::MIRROR).is_set() && !spec.field("resourceClaims").is_empty() {
+        spec.field("resourceClaims").forbidden("static pods do not support resource claims");
+    }
+    ephemeral_claims(pod);
     if !spec.field("serviceAccountName").is_empty() {
         return;
     }
@@ -126,6 +134,22 @@ fn rules(pod: &Cursor<'_>) {
         let token = source.field("serviceAccountToken");
         if token.is_set() {
             token.forbidden("must not be specified when serviceAccountName is not set");
+        }
+    }
+}
+
+/// The PVC of an ephemeral volume is named `POD-VOLUME`, which must be valid and belongs to that volume alone.
+fn ephemeral_claims(pod: &Cursor<'_>) {
+    let (volumes, name) = (pod.field("spec.volumes"), pod.field("metadata.name").str());
+    for volume in volumes.items().filter(|volume| volume.field("ephemeral").is_set() && !name.is_empty()) {
+        let claim = format!("{name}-{}", volume.field("name").str());
+        for why in isopod_api::names::is_dns1123_subdomain(&claim) {
+            volume.field("name").invalid(format!("PVC name {claim:?}: {why}"));
+        }
+        for other in volumes.items().map(|other| other.field("persistentVolumeClaim.claimName")) {
+            if other.str() == claim {
+                other.invalid("must not reference a PVC that gets created for an ephemeral volume");
+            }
         }
     }
 }

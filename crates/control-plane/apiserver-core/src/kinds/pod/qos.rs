@@ -27,7 +27,7 @@ pub fn qos_class(pod: &Value) -> &'static str {
         for resource in ["cpu", "memory"] {
             let (request, limit) = (amount("requests", resource), amount("limits", resource));
             any |= request.is_some() || limit.is_some();
-            guaranteed &= limit.is_some() && (request.is_none() || request == limit);
+            guaranteed &= limit.is_some() && request == limit;
         }
     }
     match (any, guaranteed) {
@@ -49,8 +49,10 @@ mod tests {
         assert_eq!(qos_class(&pod(json!({"requests": {"cpu": "1"}}))), "Burstable");
         let all = json!({"cpu": "1", "memory": "1Gi"});
         assert_eq!(qos_class(&pod(json!({"requests": all, "limits": all}))), "Guaranteed");
+        let zero = json!({"cpu": "0", "memory": "0"});
+        assert_eq!(qos_class(&pod(json!({"requests": zero, "limits": all}))), "Burstable");
         let mut whole = pod(json!({}));
-        whole["spec"]["resources"] = json!({"limits": all});
+        whole["spec"]["resources"] = json!({"requests": all, "limits": all});
         assert_eq!(qos_class(&whole), "Guaranteed");
     }
 }

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use isopod_api::field::{Error, ErrorList, Path};
+use isopod_api::field::ErrorList;
 use isopod_api::object::child_mut;
 use isopod_api::{Value, names};
 
 use crate::kinds::Context;
 use crate::kinds::check::{Cursor, check_update};
-use crate::kinds::podspec::ip_address;
-use crate::kinds::shared::{at, str_at};
+use crate::kinds::ip::ip_address;
+use crate::kinds::shared::{at, int_at, items_mut, list_at, str_at};
 
 /// A status update from a kubelet cannot change the owner references or the QoS class.
 pub(super) fn prepare(new: &mut Value, old: &Value, _: &Context<'_>) {
@@ -24,6 +24,33 @@ pub(super) fn prepare(new: &mut Value, old: &Value, _: &Context<'_>) {
     {
         child_mut(new, "status").insert("qosClass", class.clone());
     }
+    keep_observed_generations(new, old);
+}
+
+const OBSERVED: &str = "observedGeneration";
+
+/// A writer that does not know `observedGeneration` does not erase it, in the status or in a condition.
+fn keep_observed_generations(new: &mut Value, old: &Value) {
+    let keep = |now: &mut Value, was: &Value| {
+        if int_at(now, OBSERVED) == 0 && int_at(was, OBSERVED) != 0 {
+            now[OBSERVED] = was[OBSERVED].clone();
+        }
+    };
+    if let Some(status) = new.get_mut("status") {
+        keep(status, &old["status"]);
+    }
+    let mut stored: Vec<&Value> = list_at(old, "status.conditions").iter().collect();
+    for condition in items_mut(new, "/status/conditions") {
+        if let Some(at) = stored.iter().position(|was| was["type"] == condition["type"]) {
+            keep(condition, stored.remove(at));
+        }
+    }
+}
+
+fn observed_generation(owner: &Cursor<'_>) {
+    if owner.field(OBSERVED).int().is_some_and(|n| n < 0) {
+        owner.field(OBSERVED).invalid("must be a non-negative integer");
+    }
 }
 
 pub(super) fn validate(new: &Value, old: &Value, _: &Context<'_>) -> ErrorList {
@@ -36,39 +63,29 @@ pub(super) fn validate(new: &Value, old: &Value, _: &Context<'_>) -> ErrorList {
         if before.field("qosClass").is_set() {
             status.field("qosClass").unchanged(&before.field("qosClass"));
         }
-        status.field("nominatedNodeName").follows(names::is_dns1123_subdomain);
-        if new.field("spec.restartPolicy").str() != "Always" && !may_begin_anew(&new) {
-            let on_failure = new.field("spec.restartPolicy").str() == "OnFailure";
-            for (list, specs) in
-                [("containerStatuses", "spec.containers"), ("initContainerStatuses", "spec.initContainers")]
-            {
-                let sidecars = list == "initContainerStatuses";
-                stays_ended(
-                    &status.field(list),
-                    &before.field(list),
-                    &new.field(specs),
-                    on_failure,
-                    sidecars,
-                );
+        let nominated = status.field("nominatedNodeName");
+        if !nominated.is_empty() && nominated.str() != before.field("nominatedNodeName").str() {
+            nominated.must_follow(names::is_dns1123_subdomain);
+            if !old.field("spec.nodeName").is_empty() {
+                nominated.forbidden("may not be set on pods that are already bound to a node");
             }
         }
-        // Ephemeral containers are never restarted.
-        let list = "ephemeralContainerStatuses";
-        stays_ended(&status.field(list), &before.field(list), &new.field("spec.none"), false, false);
+        observed_generation(&status);
+        super::container_status::rules(&new, &old);
         addresses(&status);
     })
 }
 
 /// Custom condition types must be qualified names.
 fn conditions(status: &Cursor<'_>) {
-    for (i, condition) in status.field("conditions").items().enumerate() {
+    for condition in status.field("conditions").items() {
+        observed_generation(&condition);
         let kind = condition.field("type").str();
-        if matches!(kind, "PodScheduled" | "Ready" | "Initialized") {
-            continue;
-        }
-        let path = Path::new("metadata").child("conditions").index(i).child("Type");
-        for message in names::is_qualified_name(kind) {
-            status.report(Error::invalid(&path, kind, message));
+        if !matches!(kind, "PodScheduled" | "Ready" | "Initialized") {
+            // Upstream's errors use this spelling of the field.
+            names::is_qualified_name(kind)
+                .into_iter()
+                .for_each(|why| condition.field("Type").invalid_as(kind, why));
         }
     }
 }
@@ -116,34 +133,6 @@ fn extended_claim(pod: &Cursor<'_>) {
         }
     }
     claim.field("resourceClaimName").needs(names::is_dns1123_subdomain);
-}
-
-/// Whether one container's exit can restart all containers, including permanently terminated ones.
-fn may_begin_anew(pod: &Cursor<'_>) -> bool {
-    ["spec.initContainers", "spec.containers"].into_iter().any(|list| {
-        let restarts_all = |rule: Cursor<'_>| rule.field("action").str() == "RestartAllContainers";
-        pod.field(list).items().any(|c| c.field("restartPolicyRules").items().any(restarts_all))
-    })
-}
-
-/// A permanently terminated container must not run again.
-fn stays_ended(new: &Cursor<'_>, old: &Cursor<'_>, specs: &Cursor<'_>, on_failure: bool, init: bool) {
-    for before in old.items() {
-        let Some(code) = before.field("state.terminated.exitCode").int() else { continue };
-        let name = before.field("name").str();
-        let spec = specs.list().iter().find(|c| str_at(c, "name") == name);
-        // Failed init containers are retried; containers with a policy of their own follow that.
-        if (code != 0 && (on_failure || init)) || spec.is_some_and(|c| !str_at(c, "restartPolicy").is_empty())
-        {
-            continue;
-        }
-        for after in new.items().filter(|after| after.field("name").str() == name) {
-            let state = after.field("state");
-            if state.is_set() && !state.field("terminated").is_set() {
-                state.forbidden("may not be transitioned to non-terminated state");
-            }
-        }
-    }
 }
 
 fn addresses(status: &Cursor<'_>) {

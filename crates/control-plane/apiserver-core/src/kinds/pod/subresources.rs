@@ -7,7 +7,7 @@ use super::annotations;
 use super::qos::qos_class;
 use crate::kinds::Context;
 use crate::kinds::check::{Cursor, check_update};
-use crate::kinds::shared::str_at;
+use crate::kinds::podspec::MIRROR;
 
 /// Validates the pod that results from a subresource request.
 pub(super) fn validate(new: &Value, old: &Value, context: &Context<'_>) -> ErrorList {
@@ -15,7 +15,7 @@ pub(super) fn validate(new: &Value, old: &Value, context: &Context<'_>) -> Error
         "ephemeralcontainers" => {
             super::rules(&new);
             annotations::changes(&new, &old);
-            if old.field("metadata.annotations").entry(annotations::MIRROR).is_set() {
+            if old.field("metadata.annotations").entry(MIRROR).is_set() {
                 new.field("metadata").forbidden("static pods do not support ephemeral containers");
             }
         }
@@ -32,33 +32,45 @@ const CPU_AND_MEMORY: [&str; 2] = ["cpu", "memory"];
 
 fn resize(new: &Cursor<'_>, old: &Cursor<'_>) {
     let (spec, was) = (new.field("spec"), old.field("spec"));
-    let class = qos_class(new.value());
-    if old.field("status.qosClass").is_set() && str_at(old.value(), "status.qosClass") != class {
-        spec.invalid_as(class, "Pod QOS Class may not change as a result of resizing");
-    }
-    if old.field("metadata.annotations").entry(annotations::MIRROR).is_set() {
-        spec.forbidden("static pods cannot be resized");
+    if old.field("metadata.annotations").entry(MIRROR).is_set() {
+        return spec.forbidden("static pods cannot be resized");
     }
     if spec.field("os.name").str() == "windows" {
-        spec.forbidden("windows pods cannot be resized");
+        return spec.forbidden("windows pods cannot be resized");
     }
-    kept(&spec, &was);
+    // Both classes are computed, since the stored one may come from other rules.
+    let class = qos_class(new.value());
+    if qos_class(old.value()) != class {
+        spec.invalid_as(class, "Pod QOS Class may not change as a result of resizing");
+    }
+    // A kubelet that can resize reports the resources of running containers.
+    let running =
+        old.field("status.containerStatuses").items().find(|status| status.field("state.running").is_set());
+    if running.is_some_and(|status| !status.field("resources").is_set()) {
+        spec.forbidden("Pod running on node without support for resize");
+    }
+    if !old.field("status.nodeAllocatableResourceClaimStatuses").is_empty() {
+        spec.forbidden("pods with node allocatable resource claims cannot be resized");
+    }
+    kept(&spec, &was, "pod-level resource");
     if others_changed(&spec, &was) {
-        spec.forbidden("only cpu and memory resources are mutable");
+        spec.forbidden("only cpu and memory resources are mutable at pod-level");
     }
     for (container, before) in spec.field("initContainers").items().zip(was.field("initContainers").items()) {
-        if before.field("restartPolicy").str() == "Always" {
-            kept(&container, &before);
-            if others_changed(&container, &before) {
-                spec.forbidden("only cpu and memory resources for sidecar containers are mutable");
-            }
-        } else if ["resources", "resizePolicy"].iter().any(|f| changed(&container.field(f), &before.field(f)))
-        {
-            spec.forbidden("resources for non-sidecar init containers are immutable");
+        kept(&container, &before, "resource");
+        if others_changed(&container, &before) {
+            container.forbidden("only cpu and memory resources for init or sidecar containers are mutable");
+        }
+        let restarts =
+            container.field("resizePolicy").list().iter().any(|p| p["restartPolicy"] == "RestartContainer");
+        if restarts && before.field("restartPolicy").str() != "Always" && changed(&container, &before) {
+            container.forbidden(
+                "non-sidecar init containers with a resize policy of RestartContainer cannot be resized",
+            );
         }
     }
     for (container, before) in spec.field("containers").items().zip(was.field("containers").items()) {
-        kept(&container, &before);
+        kept(&container, &before, "resource");
         if others_changed(&container, &before) {
             spec.forbidden("only cpu and memory resources are mutable");
         }
@@ -66,11 +78,11 @@ fn resize(new: &Cursor<'_>, old: &Cursor<'_>) {
 }
 
 /// Requests and limits cannot be removed, from a container or from the pod.
-fn kept(container: &Cursor<'_>, before: &Cursor<'_>) {
+fn kept(container: &Cursor<'_>, before: &Cursor<'_>, what: &str) {
     for kind in ["requests", "limits"] {
         let (now, was) = (container.field("resources").field(kind), before.field("resources").field(kind));
         if was.entries().any(|(name, _)| !now.entry(name).is_set()) {
-            now.forbidden(format!("resource {kind} cannot be removed"));
+            now.forbidden(format!("{what} {kind} cannot be removed"));
         }
     }
 }
@@ -84,7 +96,10 @@ fn others_changed(container: &Cursor<'_>, before: &Cursor<'_>) -> bool {
             .filter(|name| !CPU_AND_MEMORY.contains(name))
             .any(|name| now.entry(name).quantity() != was.entry(name).quantity())
     });
-    amounts || changed(&container.field("resizePolicy"), &before.field("resizePolicy"))
+    amounts
+        || ["resizePolicy", "resources.claims"]
+            .into_iter()
+            .any(|f| changed(&container.field(f), &before.field(f)))
 }
 
 /// An absent value equals an empty object or list.

@@ -115,12 +115,13 @@ fn gated(new: &Cursor<'_>, old: &Cursor<'_>) {
         return terms.invalid("no additions/deletions to non-empty NodeSelectorTerms list are allowed");
     }
     for (term, before) in terms.items().zip(olds.items()) {
-        for list in ["matchExpressions", "matchFields"] {
-            let (now, was) = (term.field(list).list(), before.field(list).list());
-            if now.len() < was.len() || now[..was.len()] != *was {
-                let detail = "only NodeSelectorRequirements are allowed to be added to a non-empty NodeSelectorTerm (no mutations or deletions)";
-                term.invalid(detail);
-            }
+        let lists = ["matchExpressions", "matchFields"]
+            .map(|list| (term.field(list).list(), before.field(list).list()));
+        // An empty term matches no node, so a first requirement would loosen it.
+        let filled =
+            lists.iter().all(|(_, was)| was.is_empty()) && lists.iter().any(|(now, _)| !now.is_empty());
+        if filled || lists.iter().any(|(now, was)| !now.starts_with(was)) {
+            term.invalid("only additions are allowed (no mutations or deletions)");
         }
     }
 }

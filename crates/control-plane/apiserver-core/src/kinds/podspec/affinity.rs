@@ -1,5 +1,6 @@
 //! Validation of node affinity, pod affinity and their selectors.
 
+use isopod_api::field::Error;
 use isopod_api::names;
 
 use crate::kinds::check::Cursor;
@@ -20,7 +21,8 @@ pub(super) fn affinity(affinity: &Cursor<'_>) {
     }
     for term in node.field(PREFERRED).items() {
         weight(&term);
-        node_term(&term.field("preference"));
+        // An invalid label value in a preference only gets a warning.
+        node_term(&term.field("preference"), false);
     }
     for kind in ["podAffinity", "podAntiAffinity"] {
         let pod = affinity.field(kind);
@@ -45,10 +47,10 @@ pub(in crate::kinds) fn node_selector(selector: &Cursor<'_>) {
     if terms.is_empty() {
         terms.required("must have at least one node selector term");
     }
-    terms.items().for_each(|term| node_term(&term));
+    terms.items().for_each(|term| node_term(&term, true));
 }
 
-fn node_term(term: &Cursor<'_>) {
+fn node_term(term: &Cursor<'_>, check_values: bool) {
     for requirement in term.field("matchExpressions").items() {
         let values = requirement.field("values");
         match requirement.field("operator").str() {
@@ -61,7 +63,9 @@ fn node_term(term: &Cursor<'_>) {
             _ => requirement.field("operator").invalid(OPERATOR),
         }
         requirement.field("key").must_follow(names::is_qualified_name);
-        values.items().for_each(|value| value.must_follow(names::is_label_value));
+        if check_values {
+            values.items().for_each(|value| value.must_follow(names::is_label_value));
+        }
     }
     for requirement in term.field("matchFields").items() {
         let (key, values) = (requirement.field("key"), requirement.field("values"));
@@ -91,11 +95,28 @@ fn pod_term(term: &Cursor<'_>) {
         key.required("can not be empty");
     }
     key.must_follow(names::is_qualified_name);
+    label_keys(term);
+}
+
+/// Validates `matchLabelKeys` and `mismatchLabelKeys` of an affinity term or a topology spread constraint.
+pub(super) fn label_keys(term: &Cursor<'_>) {
     for keys in ["matchLabelKeys", "mismatchLabelKeys"].map(|k| term.field(k)) {
         if !keys.is_empty() && !term.field("labelSelector").is_set() {
             keys.forbidden("must not be specified when labelSelector is not set");
         }
         keys.items().for_each(|key| key.must_follow(names::is_qualified_name));
+    }
+    let selector = term.field("labelSelector");
+    for (i, key) in term.field("matchLabelKeys").items().enumerate() {
+        // In a pod, one expression for the key was generated from `matchLabelKeys`.
+        let expressions = selector.field("matchExpressions").list().iter().filter(|e| e["key"] == key.str());
+        if expressions.count() + usize::from(selector.field("matchLabels").entry(key.str()).is_set()) > 1 {
+            let detail = "exists in both matchLabelKeys and labelSelector";
+            term.report(Error::invalid(&term.path().index(i), key.str(), detail));
+        }
+        if term.field("mismatchLabelKeys").texts().any(|other| other == key.str()) {
+            key.invalid("exists in both matchLabelKeys and mismatchLabelKeys");
+        }
     }
 }
 

@@ -55,6 +55,12 @@ pub(super) fn init_containers(spec: &Cursor<'_>, volumes: &Volumes<'_>) {
                     field.forbidden(NO_RESTARTS);
                 }
             }
+            for policy in container.field("resizePolicy").items().map(|policy| policy.field("restartPolicy"))
+            {
+                if policy.str() == "RestartContainer" {
+                    policy.invalid("must not be set to 'RestartContainer' for non-sidecar initContainers");
+                }
+            }
         }
         restart_rules(&container);
         host_ports_of(&container, &mut BTreeSet::new());
@@ -144,13 +150,33 @@ fn lifecycle_and_probes(container: &Cursor<'_>, spec: &Cursor<'_>) {
             handler::handler(&hook, grace);
         }
     }
-    if lifecycle.field("stopSignal").is_set() && spec.field("os.name").is_empty() {
-        lifecycle.field("stopSignal").forbidden("may not be set for containers with empty `spec.os.name`");
-    }
+    stop_signal(&lifecycle.field("stopSignal"), spec);
     for kind in ["livenessProbe", "readinessProbe", "startupProbe"] {
         let probe = container.field(kind);
         if probe.is_set() {
             handler::probe(&probe, kind, grace);
+        }
+    }
+}
+
+/// The Linux signals other than those counted from `SIGRTMIN` and `SIGRTMAX`, without `SIG`.
+const SIGNALS: &str = "ABRT ALRM BUS CHLD CLD CONT FPE HUP ILL INT IO IOT KILL PIPE POLL PROF PWR QUIT RTMAX RTMIN \
+    SEGV STKFLT STOP SYS TERM TRAP TSTP TTIN TTOU URG USR1 USR2 VTALRM WINCH XCPU XFSZ";
+
+fn stop_signal(signal: &Cursor<'_>, spec: &Cursor<'_>) {
+    if !signal.is_set() {
+        return;
+    }
+    match spec.field("os.name").str() {
+        "" => signal.forbidden("may not be set for containers with empty `spec.os.name`"),
+        "windows" => signal.one_of(&["SIGKILL", "SIGTERM"]),
+        _ => {
+            let mut all: Vec<String> = SIGNALS.split(' ').map(|name| format!("SIG{name}")).collect();
+            all.extend(
+                (1..=15).map(|n| format!("SIGRTMIN+{n}")).chain((1..=14).map(|n| format!("SIGRTMAX-{n}"))),
+            );
+            all.sort();
+            signal.one_of(&all.iter().map(String::as_str).collect::<Vec<_>>());
         }
     }
 }
@@ -255,31 +281,42 @@ fn mounts(container: &Cursor<'_>, volumes: &Volumes<'_>) {
             path.invalid("must not already exist as a path in volumeDevices");
         }
         let (sub_path, expression) = (mount.field("subPath"), mount.field("subPathExpr"));
-        descending_path(&sub_path);
+        // Upstream's errors for these fields omit the index of the mount.
+        let unindexed = |field: &'static str| {
+            container.field("volumeMounts").field(field).reading(mount.field(field).value())
+        };
+        if !sub_path.is_empty() {
+            descending_path(&unindexed("subPath"));
+        }
         if !expression.is_empty() {
             if !sub_path.is_empty() {
                 expression.invalid("subPathExpr and subPath are mutually exclusive");
             }
-            descending_path(&expression);
+            descending_path(&unindexed("subPathExpr"));
         }
-        propagation(&mount, container);
+        if mount.field("mountPropagation").is_set() {
+            propagation(&unindexed("mountPropagation"), container);
+        }
+        recursive_read_only(&mount);
     }
 }
 
-fn propagation(mount: &Cursor<'_>, container: &Cursor<'_>) {
-    let propagation = mount.field("mountPropagation");
+fn propagation(propagation: &Cursor<'_>, container: &Cursor<'_>) {
     propagation.one_of(&["Bidirectional", "HostToContainer", "None"]);
     let privileged = container.field("securityContext.privileged").is_true();
     if propagation.str() == "Bidirectional" && !privileged {
         propagation.forbidden("Bidirectional mount propagation is available only to privileged containers");
     }
+}
+
+fn recursive_read_only(mount: &Cursor<'_>) {
     let recursive = mount.field("recursiveReadOnly");
     recursive.one_of(&["Disabled", "Enabled", "IfPossible"]);
     if matches!(recursive.str(), "Enabled" | "IfPossible") {
         if !mount.field("readOnly").is_true() {
             recursive.forbidden("may only be specified when readOnly is true");
         }
-        if !matches!(propagation.str(), "" | "None") {
+        if !matches!(mount.field("mountPropagation").str(), "" | "None") {
             recursive.forbidden("may only be specified when mountPropagation is None or not specified");
         }
     }
@@ -331,7 +368,7 @@ fn resize_policy(policies: &Cursor<'_>, pod_restarts: &str) {
         needs(name, &["cpu", "memory"]);
         needs(restarts, &["NotRequired", "RestartContainer"]);
         if pod_restarts == "Never" && restarts != "NotRequired" {
-            policies.invalid_as(restarts, "must be 'NotRequired' when `restartPolicy` is 'Never'");
+            policies.invalid_as(restarts, "must be 'NotRequired' when pod `restartPolicy` is 'Never'");
         }
     }
 }

@@ -3,18 +3,11 @@
 use isopod_api::names;
 
 use crate::kinds::check::Cursor;
+use crate::kinds::ip::ip_address;
 
 const NAMESERVERS_MAX: usize = 3;
 const SEARCHES_MAX: usize = 32;
 const SEARCH_BYTES_MAX: usize = 2048;
-
-/// A textual IP address.
-pub(in crate::kinds) fn ip_address(text: &str) -> Vec<String> {
-    if text.parse::<std::net::IpAddr>().is_ok() {
-        return Vec::new();
-    }
-    vec!["must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)".to_owned()]
-}
 
 /// Validates `dnsPolicy` and `dnsConfig`.
 pub(super) fn policy_and_config(spec: &Cursor<'_>) {

@@ -5,6 +5,7 @@ use isopod_api::names;
 
 use super::container::Volumes;
 use crate::kinds::check::Cursor;
+use crate::kinds::meta;
 
 const ENV_FIELDS: &[&str] = &[
     "metadata.name",
@@ -100,7 +101,8 @@ pub(super) fn sources(sources: &Cursor<'_>) {
         source.field("prefix").follows(names::is_env_var_name);
         let references = ["configMapRef", "secretRef"].map(|key| source.field(key));
         for reference in references.iter().filter(|r| r.is_set()) {
-            reference.field("name").needs(names::is_dns1123_subdomain);
+            // Upstream validates this name as a prefix, which may end in a dash.
+            reference.field("name").needs(|name| meta::subdomain(name, true));
         }
         match references.iter().filter(|r| r.is_set()).count() {
             0 => sources.invalid_as("", "must specify one of: `configMapRef` or `secretRef`"),
@@ -117,10 +119,13 @@ fn subscripted(path: &str) -> Option<(&str, &str)> {
 
 /// A reference to a field of the pod.
 fn field_selector(selector: &Cursor<'_>, allowed: &[&str]) {
-    selector.field("apiVersion").needs_text();
-    let path = selector.field("fieldPath");
-    if !path.needs_text() {
+    let (version, path) = (selector.field("apiVersion"), selector.field("fieldPath"));
+    if !version.needs_text() || !path.needs_text() {
         return;
+    }
+    if version.str() != "v1" {
+        return path
+            .invalid(format!("error converting fieldPath: unsupported pod version: {}", version.str()));
     }
     if let Some((field, subscript)) = subscripted(path.str()) {
         let key = match field {
@@ -132,10 +137,11 @@ fn field_selector(selector: &Cursor<'_>, allowed: &[&str]) {
         return;
     }
     let known = [ENV_FIELDS, VOLUME_FIELDS, OTHER_FIELDS].concat();
-    if !known.contains(&path.str()) {
-        path.invalid(format!("error converting fieldPath: field label not supported: {}", path.str()));
-    } else if !allowed.contains(&path.str()) {
-        path.report(Error::not_supported(&path.path(), path.str(), allowed));
+    let field = if path.str() == "spec.host" { "spec.nodeName" } else { path.str() };
+    if !known.contains(&field) {
+        path.invalid(format!("error converting fieldPath: field label not supported: {field}"));
+    } else if !allowed.contains(&field) {
+        path.report(Error::not_supported(&path.path(), field, allowed));
     }
 }
 

@@ -1,14 +1,17 @@
 //! Validation of pod specs, in Pods and in workload templates, worded as upstream's `pkg/apis/core/validation`.
 
 mod affinity;
+mod annotations;
 mod container;
 mod dns;
 mod env;
 mod handler;
+mod in_tree;
 mod resources;
 mod security;
 mod spread;
 mod volume;
+mod windows;
 
 use std::collections::BTreeSet;
 
@@ -19,14 +22,18 @@ use super::check::Cursor;
 use super::meta;
 
 pub(super) use affinity::{label_selector, node_selector};
-pub(super) use dns::ip_address;
+pub(super) use annotations::{
+    APPARMOR_PREFIX, MIRROR, SECCOMP_POD, SECCOMP_PREFIX, annotations, apparmor_field, deletion_cost,
+    json_annotation,
+};
 pub(super) use handler::port_or_name;
+pub(super) use in_tree::in_tree_source;
 pub(super) use resources::{
-    container_resource, is_extended as is_extended_resource, known_name as known_resource,
-    quantity as resource_quantity,
+    container_name as container_resource_name, container_resource, is_extended as is_extended_resource,
+    known_name as known_resource, overcommitted, quantity as resource_quantity,
 };
 pub(super) use spread::tolerations;
-pub(super) use volume::{access_modes, claim_spec, host_path};
+pub(super) use volume::{access_modes, claim_spec, host_path, template_metadata};
 
 /// The kind of object that contains a pod spec.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -37,6 +44,8 @@ pub(super) enum Owner {
     Template,
 }
 
+/// The lists of containers in a pod spec.
+pub(super) const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
 /// Highest value of a 32-bit number.
 pub(super) const INT32_MAX: i64 = i32::MAX as i64;
 
@@ -52,6 +61,11 @@ pub(super) fn template(template: &Cursor<'_>) {
         metadata.report_all(validate(Some(metadata.field(field).value()), &place));
     }
     let spec = template.field("spec");
+    // As above, the path omits `metadata`.
+    let place = template.field("annotations");
+    let annotated = place.reading(metadata.field("annotations").value());
+    annotations(&annotated, &spec);
+    deletion_cost(&annotated);
     spec_rules(&spec, Owner::Template);
     if !spec.field("ephemeralContainers").is_empty() {
         spec.field("ephemeralContainers").forbidden("ephemeral containers not allowed in pod template");
@@ -60,7 +74,7 @@ pub(super) fn template(template: &Cursor<'_>) {
 
 /// Validates a pod spec.
 pub(super) fn spec_rules(spec: &Cursor<'_>, owner: Owner) {
-    let volumes = volume::volumes(&spec.field("volumes"));
+    let volumes = volume::volumes(&spec.field("volumes"), owner);
     container::containers(spec, &volumes);
     container::init_containers(spec, &volumes);
     container::ephemeral_containers(spec, &volumes);
@@ -88,14 +102,27 @@ pub(super) fn spec_rules(spec: &Cursor<'_>, owner: Owner) {
     hostname_override(spec);
     dns::host_aliases(&spec.field("hostAliases"));
     spec.field("priorityClassName").follows(names::is_dns1123_subdomain);
-    spec.field("runtimeClassName").follows(names::is_dns1123_subdomain);
+    spec.field("runtimeClassName").follows_if_set(names::is_dns1123_subdomain);
     spec.field("preemptionPolicy").one_of(&["Never", "PreemptLowerPriority"]);
-    for (name, amount) in spec.field("overhead").entries() {
-        resources::container_resource(name, &amount);
-    }
+    resources::overhead(&spec.field("overhead"));
     resources::pod_level(spec);
     resource_claims(&spec.field("resourceClaims"));
+    scheduling_group(&spec.field("schedulingGroup"));
     security::os(spec);
+    windows::rules(spec);
+}
+
+/// The init, regular and ephemeral containers.
+pub(super) fn all_containers<'v>(spec: &Cursor<'v>) -> impl Iterator<Item = Cursor<'v>> + use<'v> {
+    CONTAINER_LISTS.map(|list| spec.field(list)).into_iter().flat_map(|list| list.items())
+}
+
+fn scheduling_group(group: &Cursor<'_>) {
+    let name = group.field("podGroupName");
+    if group.is_set() && !name.is_set() {
+        name.invalid("must specify one of: `podGroupName`");
+    }
+    name.follows_if_set(names::is_dns1123_subdomain);
 }
 
 fn scheduling_gates(gates: &Cursor<'_>) {
@@ -114,16 +141,11 @@ fn hostname_override(spec: &Cursor<'_>) {
     if !hostname.is_set() {
         return;
     }
+    for flag in ["setHostnameAsFQDN", "hostNetwork"].into_iter().filter(|flag| spec.field(flag).is_true()) {
+        hostname.forbidden(format!("may not be specified when {flag} is true"));
+    }
+    hostname.at_most_bytes(64);
     hostname.must_follow(names::is_dns1123_subdomain);
-    if hostname.str().len() > 64 {
-        hostname.invalid("must be no more than 64 characters");
-    }
-    if spec.field("setHostnameAsFQDN").is_true() {
-        spec.field("setHostnameAsFQDN").forbidden("may not be set when `hostnameOverride` is set");
-    }
-    if spec.field("hostNetwork").is_true() {
-        hostname.forbidden("may not be set when `hostNetwork` is true");
-    }
 }
 
 fn resource_claims(claims: &Cursor<'_>) {
@@ -140,6 +162,6 @@ fn resource_claims(claims: &Cursor<'_>) {
                 "at most one of `resourceClaimName` or `resourceClaimTemplateName` may be specified",
             ),
         }
-        sources.iter().for_each(|source| source.follows(names::is_dns1123_subdomain));
+        sources.iter().for_each(|source| source.follows_if_set(names::is_dns1123_subdomain));
     }
 }

@@ -1,7 +1,5 @@
 //! Requests and limits of resources.
 
-use std::collections::BTreeMap;
-
 use isopod_api::field::Error;
 use isopod_api::names;
 use isopod_api::quantity::Quantity;
@@ -47,7 +45,7 @@ pub(in crate::kinds) fn is_extended(name: &str) -> bool {
 }
 
 /// Whether the resource can be overcommitted.
-fn overcommitted(name: &str) -> bool {
+pub(in crate::kinds) fn overcommitted(name: &str) -> bool {
     is_native(name) && !name.starts_with(HUGE_PAGES)
 }
 
@@ -76,8 +74,8 @@ pub(in crate::kinds) fn known_name(name: &str, amount: &Cursor<'_>) {
     wrong.into_iter().for_each(|message| amount.invalid_as(name, message));
 }
 
-/// Validates the name and quantity of a container resource.
-pub(in crate::kinds) fn container_resource(name: &str, amount: &Cursor<'_>) {
+/// Validates the name of a container resource.
+pub(in crate::kinds) fn container_name(name: &str, amount: &Cursor<'_>) {
     known_name(name, amount);
     if !name.contains('/') {
         if !STANDARD.contains(&name) && !name.starts_with(HUGE_PAGES) {
@@ -86,6 +84,11 @@ pub(in crate::kinds) fn container_resource(name: &str, amount: &Cursor<'_>) {
     } else if !is_native(name) && !is_extended(name) {
         amount.invalid_as(name, "doesn't follow extended resource name standard");
     }
+}
+
+/// Validates the name and quantity of a container resource.
+pub(in crate::kinds) fn container_resource(name: &str, amount: &Cursor<'_>) {
+    container_name(name, amount);
     quantity(name, amount);
     let size = name.strip_prefix(HUGE_PAGES).and_then(|size| size.parse::<Quantity>().ok());
     if let (Some(size), Some(quantity)) = (size, amount.quantity())
@@ -103,17 +106,39 @@ pub(in crate::kinds) fn requirements(resources: &Cursor<'_>, pod_claims: &Cursor
         return;
     }
     bounds(resources);
-    let mut seen = std::collections::BTreeSet::new();
+    let mut seen: Vec<(&str, &str)> = Vec::new();
     for claim in resources.field("claims").items() {
-        let name = claim.field("name");
-        if name.needs_text() {
-            let key = format!("{}/{}", name.str(), claim.field("request").str());
-            if !seen.insert(key) {
-                claim.duplicate();
-            } else if !pod_claims.list().iter().any(|c| c.get("name") == Some(name.value())) {
-                name.not_found();
-            }
+        let (name, request) = (claim.field("name").str(), claim.field("request").str());
+        if name.is_empty() {
+            claim.required("");
+            continue;
         }
+        claim.field("request").follows(names::is_dns1123_label);
+        // A whole claim includes each of its requests.
+        if seen.iter().any(|(other, part)| *other == name && (part.is_empty() || request.is_empty())) {
+            claim.report(Error::duplicate(&claim.path(), name));
+        } else if seen.contains(&(name, request)) {
+            claim.report(Error::duplicate(&claim.path(), format!("{name}/{request}")));
+        }
+        seen.push((name, request));
+        let mut known: Vec<&str> = pod_claims.items().map(|claim| claim.field("name").str()).collect();
+        if !known.contains(&name) {
+            known.sort_unstable();
+            let list = if known.is_empty() {
+                " which is empty".to_owned()
+            } else {
+                format!(": {}", known.join(", "))
+            };
+            let detail = format!("must be one of the names in pod.spec.resourceClaims{list}");
+            claim.report(Error { detail, ..Error::not_found(&claim.path(), name) });
+        }
+    }
+}
+
+/// The overhead follows the rules of a container's limits.
+pub(super) fn overhead(overhead: &Cursor<'_>) {
+    if !overhead.is_empty() {
+        bounds(&overhead.reading(&isopod_api::json!({"limits": overhead.value()})));
     }
 }
 
@@ -151,6 +176,10 @@ pub(super) fn pod_level(spec: &Cursor<'_>) {
     if !resources.is_set() {
         return;
     }
+    if spec.field("os.name").str() == "windows" {
+        return resources.forbidden("may not be set for a windows pod");
+    }
+    resources.field("claims").must_be_unset("claims may not be set for Resources at pod-level");
     for (name, amount) in resources.field("limits").entries().chain(resources.field("requests").entries()) {
         if !matches!(name, "cpu" | "memory") && !name.starts_with(HUGE_PAGES) {
             let supported = ["cpu", "hugepages-", "memory"];
@@ -158,22 +187,46 @@ pub(super) fn pod_level(spec: &Cursor<'_>) {
         }
     }
     bounds(&resources);
-    for (name, sum) in requests_of_containers(spec) {
-        let request = resources.field("requests").entry(name);
-        if let Some(amount) = request.quantity().filter(|amount| *amount < sum) {
-            let detail = format!("must be greater than or equal to aggregate container requests of {sum}");
-            request.invalid_as(amount.to_string(), detail);
+    for kind in ["requests", "limits"] {
+        // Only huge pages cannot be overcommitted, so only their limits must add up.
+        for (name, amount) in resources.field(kind).entries() {
+            let sum = of_containers(spec, kind, name);
+            if (kind == "requests" || name.starts_with(HUGE_PAGES))
+                && amount.quantity().is_some_and(|own| own < sum)
+            {
+                amount
+                    .invalid(format!("must be greater than or equal to aggregate container {kind} of {sum}"));
+            }
+        }
+    }
+    for (i, container) in spec.field("containers").items().enumerate() {
+        for (name, limit) in container.field("resources.limits").entries() {
+            let of_pod = resources.field("limits").entry(name).quantity();
+            if let Some(most) = of_pod.filter(|most| limit.quantity().is_some_and(|own| own > *most)) {
+                let path = resources.path().child("containers").index(i).key(name).child("limits");
+                let detail = format!("must be less than or equal to pod limits of {most}");
+                limit.report(Error::invalid(&path, limit.str(), detail));
+            }
         }
     }
 }
 
-fn requests_of_containers<'v>(spec: &Cursor<'v>) -> BTreeMap<&'v str, Quantity> {
-    let mut sums: BTreeMap<&str, Quantity> = BTreeMap::new();
-    for container in spec.field("containers").items() {
-        for (name, amount) in container.field("resources.requests").entries() {
-            let sum = sums.entry(name).or_default();
-            *sum = sum.add(amount.quantity().unwrap_or_default());
+/// The most of a resource that the containers need at one time: all containers and sidecars, or one init container
+/// and the sidecars before it.
+fn of_containers(spec: &Cursor<'_>, kind: &str, name: &str) -> Quantity {
+    let amount = |container: &Cursor<'_>| -> Quantity {
+        container.value()["resources"][kind][name]
+            .as_str()
+            .and_then(|text| text.parse().ok())
+            .unwrap_or_default()
+    };
+    let (mut sidecars, mut peak) = (Quantity::default(), Quantity::default());
+    for container in spec.field("initContainers").items() {
+        let now = sidecars.add(amount(&container));
+        peak = peak.max(now);
+        if container.field("restartPolicy").str() == "Always" {
+            sidecars = now;
         }
     }
-    sums
+    peak.max(spec.field("containers").items().fold(sidecars, |sum, container| sum.add(amount(&container))))
 }

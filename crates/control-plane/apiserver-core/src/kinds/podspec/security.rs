@@ -7,6 +7,8 @@ use super::container::descending_path;
 use crate::kinds::check::Cursor;
 
 const USER_IDS: [&str; 2] = ["runAsUser", "runAsGroup"];
+/// Maximum length of the name of an AppArmor profile.
+pub(super) const APPARMOR_BYTES_MAX: usize = 4095;
 /// Maximum length of a sysctl name.
 const SYSCTL_BYTES_MAX: usize = 253;
 const SYSCTL_FORMAT: &str = r"^([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\./])*[a-z0-9]([-_a-z0-9]*[a-z0-9])?$";
@@ -29,7 +31,7 @@ pub(super) fn pod(spec: &Cursor<'_>, owner: Owner) {
     context.field("supplementalGroups").items().for_each(|group| id(&group));
     id(&context.field("fsGroup"));
     USER_IDS.iter().for_each(|field| id(&context.field(field)));
-    sysctls(&context.field("sysctls"));
+    sysctls(&context.field("sysctls"), spec);
     context.field("fsGroupChangePolicy").one_of(&["Always", "OnRootMismatch"]);
     context.field("supplementalGroupsPolicy").one_of(&["Merge", "Strict"]);
     context.field("seLinuxChangePolicy").one_of(&["MountOption", "Recursive"]);
@@ -77,7 +79,7 @@ fn host_network(spec: &Cursor<'_>, owner: Owner) {
     }
 }
 
-fn sysctls(sysctls: &Cursor<'_>) {
+fn sysctls(sysctls: &Cursor<'_>, spec: &Cursor<'_>) {
     let mut seen = std::collections::BTreeSet::new();
     for sysctl in sysctls.items() {
         let name = sysctl.field("name");
@@ -90,6 +92,21 @@ fn sysctls(sysctls: &Cursor<'_>) {
             ));
         }
         name.unique(&mut seen);
+        if let Some(flag) = host_flag(name.str()).filter(|flag| spec.field(flag).is_true()) {
+            name.invalid(format!("may not be specified when '{flag}' is true"));
+        }
+    }
+}
+
+/// The field with which a pod shares the kernel namespace of a sysctl with the host.
+fn host_flag(sysctl: &str) -> Option<&'static str> {
+    const IPC: [&str; 10] =
+        ["sem", "shm", "shmall", "shmmax", "shmmni", "shm_rmid_forced", "msg", "msgmax", "msgmnb", "msgmni"];
+    match sysctl.split(['.', '/']).collect::<Vec<_>>()[..] {
+        ["net", _, ..] => Some("hostNetwork"),
+        ["fs", "mqueue", _, ..] => Some("hostIPC"),
+        ["kernel", name] if IPC.contains(&name) => Some("hostIPC"),
+        _ => None,
     }
 }
 
@@ -119,9 +136,11 @@ fn profiles(context: &Cursor<'_>) {
         match (kind.str() == "Localhost", local.is_set()) {
             (true, false) => local.required(&format!("must be set when {name} type is Localhost")),
             (true, true) if field == "seccompProfile" => descending_path(&local),
-            (true, true) if local.str().trim() != local.str() || local.str().is_empty() => {
-                local.invalid("must not be padded with whitespace");
+            (true, true) if local.is_empty() => local.required("must be set when AppArmor type is Localhost"),
+            (true, true) if local.str().trim() != local.str() => {
+                local.invalid("must not be padded with whitespace")
             }
+            (true, true) => local.at_most_bytes(APPARMOR_BYTES_MAX),
             (false, true) => local.invalid_as(
                 profile.value().clone(),
                 format!("can only be set when {name} type is Localhost"),
@@ -156,13 +175,14 @@ pub(super) fn container(context: &Cursor<'_>, spec: &Cursor<'_>) {
     }
 }
 
-const NOT_ON_WINDOWS: [&str; 14] = [
+const NOT_ON_WINDOWS: [&str; 15] = [
     "hostPID",
     "hostIPC",
     "hostUsers",
     "shareProcessNamespace",
     "securityContext.appArmorProfile",
     "securityContext.seLinuxOptions",
+    "securityContext.seLinuxChangePolicy",
     "securityContext.seccompProfile",
     "securityContext.fsGroup",
     "securityContext.fsGroupChangePolicy",

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use isopod_api::field::Error;
 use isopod_api::names;
 
-use super::affinity::label_selector;
+use super::affinity::{label_keys, label_selector};
 use crate::kinds::check::Cursor;
 
 const EFFECTS: &[&str] = &["NoSchedule", "PreferNoSchedule", "NoExecute"];
@@ -69,13 +69,8 @@ pub(super) fn topology(constraints: &Cursor<'_>) {
         domains(&constraint, unsatisfiable.str());
         constraint.field("nodeAffinityPolicy").one_of(&["Honor", "Ignore"]);
         constraint.field("nodeTaintsPolicy").one_of(&["Honor", "Ignore"]);
-        let selector = constraint.field("labelSelector");
-        let keys = constraint.field("matchLabelKeys");
-        if !keys.is_empty() && !selector.is_set() {
-            keys.forbidden("must not be specified when labelSelector is not set");
-        }
-        keys.items().for_each(|key| key.must_follow(names::is_qualified_name));
-        label_selector(&selector);
+        label_keys(&constraint);
+        label_selector(&constraint.field("labelSelector"));
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use isopod_api::names;
 
 use super::container::{Volumes, descending_path, no_backsteps};
-use super::{affinity, env, resources};
+use super::{Owner, affinity, env, in_tree_source, resources};
 use crate::kinds::check::Cursor;
 use crate::kinds::meta;
 
@@ -21,16 +21,16 @@ const SOURCES: &[(&str, &[&str], SourceRule)] = &[
     ("emptyDir", &[], empty_dir),
     ("hostPath", &["path"], host_path),
     ("gitRepo", &["repository"], |git| descending_path(&git.field("directory"))),
-    ("gcePersistentDisk", &["pdName"], partition),
-    ("awsElasticBlockStore", &["volumeID"], partition),
+    ("gcePersistentDisk", &["pdName"], nothing),
+    ("awsElasticBlockStore", &["volumeID"], nothing),
     ("secret", &["secretName"], key_files),
     ("nfs", &["server", "path"], nfs),
-    ("iscsi", &["targetPortal", "iqn"], |iscsi| iscsi.field("lun").within(0, 255)),
+    ("iscsi", &["targetPortal", "iqn"], nothing),
     ("glusterfs", &["endpoints", "path"], nothing),
-    ("flocker", &[], flocker),
-    ("rbd", &["image"], monitors),
+    ("flocker", &[], nothing),
+    ("rbd", &["image"], nothing),
     ("cinder", &["volumeID"], nothing),
-    ("cephfs", &[], monitors),
+    ("cephfs", &[], nothing),
     ("quobyte", &["registry", "volume"], nothing),
     ("downwardAPI", &[], downward_api),
     ("fc", &[], nothing),
@@ -44,20 +44,24 @@ const SOURCES: &[(&str, &[&str], SourceRule)] = &[
     ("azureDisk", &["diskName", "diskURI"], nothing),
     ("storageos", &[], nothing),
     ("projected", &[], projected),
-    ("scaleIO", &["gateway", "system"], nothing),
+    ("scaleIO", &["gateway", "system", "volumeName"], nothing),
     ("csi", &["driver"], csi),
     ("ephemeral", &[], ephemeral),
-    ("image", &[], image),
+    ("image", &[], |image| image.field("pullPolicy").one_of(&["Always", "IfNotPresent", "Never"])),
 ];
 
 fn nothing(_: &Cursor<'_>) {}
 
 /// Validates `volumes` and returns them by name.
-pub(super) fn volumes<'v>(volumes: &Cursor<'v>) -> Volumes<'v> {
+pub(super) fn volumes<'v>(volumes: &Cursor<'v>, owner: Owner) -> Volumes<'v> {
     let mut by_name = BTreeMap::new();
     let mut seen = BTreeSet::new();
     for volume in volumes.items() {
         source(&volume);
+        // In a template, a controller may fill in the reference.
+        if owner == Owner::Pod && volume.field("image").is_set() {
+            volume.field("image.reference").needs_text();
+        }
         let name = volume.field("name");
         name.needs(names::is_dns1123_label);
         name.unique(&mut seen);
@@ -82,6 +86,7 @@ fn source(volume: &Cursor<'_>) {
             source.field(field).needs_text();
         }
         rule(&source);
+        in_tree_source(kind, &source, volume.field("name").str(), false);
     }
     if found == 0 {
         volume.required("must specify a volume type");
@@ -107,27 +112,10 @@ pub(in crate::kinds) fn host_path(source: &Cursor<'_>) {
     }
 }
 
-fn partition(source: &Cursor<'_>) {
-    source.field("partition").within(0, 255);
-}
-
 fn nfs(source: &Cursor<'_>) {
     let path = source.field("path");
     if !path.is_empty() && !path.str().starts_with('/') {
         path.invalid("must be an absolute path");
-    }
-}
-
-fn monitors(source: &Cursor<'_>) {
-    if source.field("monitors").is_empty() {
-        source.field("monitors").required("");
-    }
-}
-
-fn flocker(source: &Cursor<'_>) {
-    let (name, uuid) = (source.field("datasetName"), source.field("datasetUUID"));
-    if name.is_empty() == uuid.is_empty() {
-        source.required("one of datasetName and datasetUUID is required");
     }
 }
 
@@ -244,6 +232,8 @@ fn projected_paths<'v>(kind: &str, part: &Cursor<'v>, seen: &mut BTreeSet<&'v st
                 }
             }
         }
+        // As in upstream, a token that overlaps another source only gets a warning.
+        "serviceAccountToken" => {}
         _ => {
             for path in ["path", "credentialBundlePath", "keyPath", "certificateChainPath"] {
                 let path = part.field(path);
@@ -270,27 +260,27 @@ fn csi(source: &Cursor<'_>) {
     }
 }
 
-fn image(source: &Cursor<'_>) {
-    if source.field("reference").is_empty() {
-        source.field("reference").required("");
-    }
-    source.field("pullPolicy").one_of(&["Always", "IfNotPresent", "Never"]);
-}
-
 fn ephemeral(source: &Cursor<'_>) {
     let template = source.field("volumeClaimTemplate");
     if !template.is_set() {
         return template.required("");
     }
-    let metadata = template.field("metadata");
+    template_metadata(&template.field("metadata"));
+    claim_spec(&template.field("spec"));
+}
+
+/// The metadata in the template of a claim may hold only labels and annotations.
+pub(in crate::kinds) fn template_metadata(metadata: &Cursor<'_>) {
+    let (annotations, labels) = (metadata.field("annotations"), metadata.field("labels"));
+    metadata.report_all(meta::validate_annotations(Some(annotations.value()), &annotations.path()));
+    metadata.report_all(meta::validate_labels(Some(labels.value()), &labels.path()));
     for (key, value) in metadata.entries() {
-        if !matches!(key, "annotations" | "labels" | "creationTimestamp") && !value.is_empty() {
-            metadata.field(key).forbidden("may not be set for an ephemeral volume");
+        if !matches!(key, "annotations" | "labels")
+            && (!value.is_empty() || value.int().is_some_and(|n| n != 0))
+        {
+            metadata.field(key).forbidden("cannot be set");
         }
     }
-    let labels = metadata.field("labels");
-    metadata.report_all(meta::validate_labels(Some(labels.value()), &labels.path()));
-    claim_spec(&template.field("spec"));
 }
 
 const ACCESS_MODES: &[&str] = &["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
@@ -328,6 +318,16 @@ pub(in crate::kinds) fn claim_spec(spec: &Cursor<'_>) {
         if source.is_set() {
             data_source(&source);
         }
+    }
+    let (source, reference) = (spec.field("dataSource"), spec.field("dataSourceRef"));
+    if source.is_set() && reference.is_set() {
+        let differs = |field: &&'static str| source.field(field).str() != reference.field(field).str();
+        let fault = if !reference.field("namespace").is_empty() {
+            Some("may not be specified when dataSourceRef.namespace is specified")
+        } else {
+            ["apiGroup", "kind", "name"].iter().any(differs).then_some("must match dataSourceRef")
+        };
+        fault.into_iter().for_each(|fault| spec.invalid_as(source.path().as_str(), fault));
     }
 }
 

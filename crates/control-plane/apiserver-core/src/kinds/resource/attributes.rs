@@ -65,7 +65,8 @@ pub(super) fn fully_qualified(at: &Cursor<'_>) {
 fn qualified(at: &Cursor<'_>, name: &str) {
     let Some((domain, rest)) = name.split_once('/') else { return identifier(at, name) };
     if rest.contains('/') {
-        return at.invalid_as(name, "must not contain more than one slash");
+        // Upstream accepts such a name, though no selector can refer to it.
+        return;
     }
     if domain.is_empty() {
         at.required("the domain must not be empty");
@@ -113,11 +114,7 @@ mod tests {
             ("1a", text.clone(), "attributes[1a]: Invalid value: \"1a\": a valid C identifier"),
             ("/a", text.clone(), "attributes[/a]: Required value: the domain must not be empty"),
             ("a/", text.clone(), "attributes[a/]: Required value: the name must not be empty"),
-            (
-                "a/b/c",
-                text.clone(),
-                "attributes[a/b/c]: Invalid value: \"a/b/c\": must not contain more than one slash",
-            ),
+            ("a/b/c", text.clone(), ""),
             (
                 "a b/c",
                 text.clone(),

@@ -1,18 +1,23 @@
 //! Dynamic Resource Allocation (DRA): claims, claim templates, device classes, slices and device taints.
 
 mod attributes;
+mod capacity;
 mod columns;
+mod slices;
+mod status;
 mod validate;
 
 use isopod_api::Value;
 
-use super::shared::{at, keep_metadata, str_at};
+use super::shared::{at, items_mut, keep_metadata, str_at};
 use super::{Context, Strategy};
 
 pub(super) const STRATEGIES: &[&Strategy] = &[
     &Strategy {
         validate: validate::claim,
         validate_update: validate::spec_stays,
+        prepare_for_status_update: status::prepare,
+        validate_status_update: status::validate,
         columns: columns::CLAIM,
         row: columns::claim,
         ..resource("ResourceClaim")
@@ -30,8 +35,10 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
     },
     &Strategy {
         generation: true,
-        validate: validate::slice,
-        validate_update: validate::slice_update,
+        prepare_for_create: date_device_taints,
+        prepare_for_update: |new, _, context| date_device_taints(new, context),
+        validate: slices::slice,
+        validate_update: slices::slice_update,
         selectable: &[("spec.nodeName", "spec.nodeName"), ("spec.driver", "spec.driver")],
         columns: columns::SLICE,
         row: columns::slice,
@@ -41,8 +48,9 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
         generation: true,
         prepare_for_create: |new, context| date_taint(new, None, context),
         prepare_for_update: |new, old, context| date_taint(new, Some(old), context),
-        validate: validate::taint_rule,
-        validate_update: |new, _, context| validate::taint_rule(new, context),
+        validate: slices::taint_rule,
+        validate_update: |new, _, context| slices::taint_rule(new, context),
+        validate_status_update: slices::taint_rule_status,
         columns: columns::TAINT_RULE,
         row: columns::taint_rule,
         ..resource("DeviceTaintRule")
@@ -69,6 +77,14 @@ fn date_taint(rule: &mut Value, old: Option<&Value>, context: &Context<'_>) {
     if let Some(taint) = rule.pointer_mut("/spec/taint").and_then(Value::as_object_mut) {
         let now = || Value::from(format!("{:.0}", context.now));
         taint.insert("timeAdded", said.or(known).unwrap_or_else(now));
+    }
+}
+
+/// Sets the missing `timeAdded` of the taints in a ResourceSlice, from which toleration periods count.
+fn date_device_taints(slice: &mut Value, context: &Context<'_>) {
+    let taints = items_mut(slice, "/spec/devices").flat_map(|device| items_mut(device, "/taints"));
+    for taint in taints.filter(|taint| taint["timeAdded"].is_null()) {
+        taint["timeAdded"] = format!("{:.0}", context.now).into();
     }
 }
 

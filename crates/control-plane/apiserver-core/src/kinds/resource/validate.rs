@@ -1,4 +1,4 @@
-//! Validation of the Dynamic Resource Allocation (DRA) kinds.
+//! Validation of the specs of ResourceClaims, their templates and DeviceClasses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,12 +6,11 @@ use isopod_api::field::{Error, ErrorList};
 use isopod_api::{Value, names};
 use isopod_cel::device::Selector;
 
-use super::attributes::{self, fully_qualified};
+use super::attributes::fully_qualified;
 use crate::kinds::Context;
 use crate::kinds::bounds::driver_name;
 use crate::kinds::check::{Cursor, check, check_update};
-use crate::kinds::meta;
-use crate::kinds::podspec::{is_extended_resource, node_selector};
+use crate::kinds::podspec::{is_extended_resource, template_metadata};
 
 // Upstream's limits.
 const REQUESTS_MAX: usize = 32;
@@ -20,20 +19,13 @@ const SELECTORS_MAX: usize = 32;
 const CONSTRAINTS_MAX: usize = 32;
 const TOLERATIONS_MAX: usize = 16;
 const CONFIGS_MAX: usize = 32;
-const DEVICES_MAX: usize = 128;
 /// Maximum sizes of a pool name and of opaque driver parameters, in bytes.
 const POOL_BYTES_MAX: usize = 253;
 const PARAMETERS_BYTES_MAX: usize = 10 * 1024;
 /// The effects of device taints.
-const EFFECTS: &[&str] = &["NoExecute", "NoSchedule", "None"];
+pub(super) const EFFECTS: &[&str] = &["NoExecute", "NoSchedule", "None"];
 /// Maximum size of a selector's CEL expression, in bytes.
 const EXPRESSION_MAX: usize = 10 * 1024;
-
-fn at_most(list: &Cursor<'_>, max: usize) {
-    if list.len() > max {
-        list.report(Error::too_many(&list.path(), list.len(), max));
-    }
-}
 
 pub(super) fn claim(object: &Value, _: &Context<'_>) -> ErrorList {
     check(object, |claim| claim_spec(&claim.field("spec")))
@@ -41,10 +33,7 @@ pub(super) fn claim(object: &Value, _: &Context<'_>) -> ErrorList {
 
 pub(super) fn claim_template(object: &Value, _: &Context<'_>) -> ErrorList {
     check(object, |template| {
-        let (labels, annotations) =
-            (template.field("spec.metadata.labels"), template.field("spec.metadata.annotations"));
-        template.report_all(meta::validate_labels(Some(labels.value()), &labels.path()));
-        template.report_all(meta::validate_annotations(Some(annotations.value()), &annotations.path()));
+        template_metadata(&template.field("spec.metadata"));
         claim_spec(&template.field("spec.spec"));
     })
 }
@@ -56,7 +45,7 @@ pub(super) fn spec_stays(new: &Value, old: &Value, _: &Context<'_>) -> ErrorList
 
 fn claim_spec(spec: &Cursor<'_>) {
     let requests = spec.field("devices.requests");
-    at_most(&requests, REQUESTS_MAX);
+    requests.at_most(REQUESTS_MAX);
     let mut seen = BTreeSet::new();
     for request in requests.items() {
         let name = request.field("name");
@@ -70,7 +59,7 @@ fn claim_spec(spec: &Cursor<'_>) {
             ),
             (true, false) => device_request(&exactly),
             (false, true) => {
-                at_most(&first, ALTERNATIVES_MAX);
+                first.at_most(ALTERNATIVES_MAX);
                 let mut seen = BTreeSet::new();
                 first.items().for_each(|sub| {
                     sub.field("name").must_follow(names::is_dns1123_label);
@@ -80,14 +69,9 @@ fn claim_spec(spec: &Cursor<'_>) {
             }
         }
     }
-    let known: Requests<'_> = requests
-        .items()
-        .map(|request| {
-            (named(&request), request.field("firstAvailable").items().map(|sub| named(&sub)).collect())
-        })
-        .collect();
+    let known = request_names(spec);
     let constraints = spec.field("devices.constraints");
-    at_most(&constraints, CONSTRAINTS_MAX);
+    constraints.at_most(CONSTRAINTS_MAX);
     for constraint in constraints.items() {
         references(&constraint.field("requests"), &known);
         let attributes = ["matchAttribute", "distinctAttribute"].map(|field| constraint.field(field));
@@ -99,7 +83,7 @@ fn claim_spec(spec: &Cursor<'_>) {
         }
     }
     let configs = spec.field("devices.config");
-    at_most(&configs, CONFIGS_MAX);
+    configs.at_most(CONFIGS_MAX);
     for one in configs.items() {
         references(&one.field("requests"), &known);
         config(&one);
@@ -107,49 +91,61 @@ fn claim_spec(spec: &Cursor<'_>) {
 }
 
 /// The names of a claim's requests, each with those of its subrequests.
-type Requests<'v> = BTreeMap<&'v str, BTreeSet<&'v str>>;
+pub(super) type Requests<'v> = BTreeMap<&'v str, BTreeSet<&'v str>>;
+
+pub(super) fn request_names<'v>(spec: &Cursor<'v>) -> Requests<'v> {
+    let subrequests =
+        |request: &Cursor<'v>| request.field("firstAvailable").items().map(|sub| named(&sub)).collect();
+    spec.field("devices.requests").items().map(|request| (named(&request), subrequests(&request))).collect()
+}
 
 fn named<'v>(item: &Cursor<'v>) -> &'v str {
     item.field("name").str()
 }
 
-/// Validates references to requests: each unique, and either a request or `request/subrequest`.
-fn references(list: &Cursor<'_>, known: &Requests<'_>) {
-    let unknown = "must be the name of a request in the claim or the name of a request and a subrequest separated by '/'";
-    at_most(list, REQUESTS_MAX);
+/// Validates a list of distinct references to requests.
+pub(super) fn references(list: &Cursor<'_>, known: &Requests<'_>) {
+    list.at_most(REQUESTS_MAX);
     let mut seen = BTreeSet::new();
-    for reference in list.items() {
-        let (main, sub) = match reference.str().split_once('/') {
-            Some((main, sub)) => (main, Some(sub)),
-            None => (reference.str(), None),
-        };
-        if !sub.is_some_and(|sub| sub.contains('/')) {
-            for name in [Some(main), sub].into_iter().flatten() {
-                let faults = names::is_dns1123_label(name);
-                faults.into_iter().for_each(|why| reference.invalid_as(name, why));
-            }
+    for one in list.items() {
+        reference(&one, known);
+        one.unique(&mut seen);
+    }
+}
+
+/// A reference is either a request or `request/subrequest`.
+pub(super) fn reference(reference: &Cursor<'_>, known: &Requests<'_>) {
+    let unknown = "must be the name of a request in the claim or the name of a request and a subrequest separated by '/'";
+    let (main, sub) =
+        reference.str().split_once('/').map_or((reference.str(), None), |(main, sub)| (main, Some(sub)));
+    if !sub.is_some_and(|sub| sub.contains('/')) {
+        for name in [Some(main), sub].into_iter().flatten() {
+            names::is_dns1123_label(name).into_iter().for_each(|why| reference.invalid_as(name, why));
         }
-        if !known.get(main).is_some_and(|subs| sub.is_none_or(|sub| subs.contains(sub))) {
-            reference.invalid_as(reference.str(), unknown);
-        }
-        reference.unique(&mut seen);
+    }
+    if !known.get(main).is_some_and(|subs| sub.is_none_or(|sub| subs.contains(sub))) {
+        reference.invalid_as(reference.str(), unknown);
     }
 }
 
 /// Validates opaque driver configuration, of which only the format can be checked.
-fn config(config: &Cursor<'_>) {
+pub(super) fn config(config: &Cursor<'_>) {
     let opaque = config.field("opaque");
     if !opaque.is_set() {
         return opaque.required("");
     }
     driver_name(&opaque.field("driver"));
-    let parameters = opaque.field("parameters");
-    if !parameters.is_set() {
-        parameters.required("");
-    } else if !parameters.value().is_object() {
-        parameters.invalid_as("<value omitted>", "must be a valid JSON object");
-    } else if parameters.value().to_string().len() > PARAMETERS_BYTES_MAX {
-        parameters.report(Error::too_long(&parameters.path(), PARAMETERS_BYTES_MAX));
+    driver_data(&opaque.field("parameters"));
+}
+
+/// Validates data that only a driver understands.
+pub(super) fn driver_data(data: &Cursor<'_>) {
+    if !data.is_set() {
+        data.required("");
+    } else if !data.value().is_object() {
+        data.invalid_as("<value omitted>", "must be a valid JSON object");
+    } else if data.value().to_string().len() > PARAMETERS_BYTES_MAX {
+        data.report(Error::too_long(&data.path(), PARAMETERS_BYTES_MAX));
     }
 }
 
@@ -166,7 +162,7 @@ fn device_request(request: &Cursor<'_>) {
         _ => mode.one_of(&["All", "ExactCount"]),
     }
     selectors(&request.field("selectors"));
-    at_most(&request.field("tolerations"), TOLERATIONS_MAX);
+    request.field("tolerations").at_most(TOLERATIONS_MAX);
     request.field("tolerations").items().for_each(|one| toleration(&one));
 }
 
@@ -186,7 +182,7 @@ fn toleration(toleration: &Cursor<'_>) {
 }
 
 fn selectors(selectors: &Cursor<'_>) {
-    at_most(selectors, SELECTORS_MAX);
+    selectors.at_most(SELECTORS_MAX);
     for selector in selectors.items() {
         if selector.field("cel").is_set() {
             let expression = selector.field("cel.expression");
@@ -207,7 +203,7 @@ fn selectors(selectors: &Cursor<'_>) {
 pub(super) fn device_class(object: &Value, _: &Context<'_>) -> ErrorList {
     check(object, |class| {
         selectors(&class.field("spec.selectors"));
-        at_most(&class.field("spec.config"), CONFIGS_MAX);
+        class.field("spec.config").at_most(CONFIGS_MAX);
         class.field("spec.config").items().for_each(|one| config(&one));
         let resource = class.field("spec.extendedResourceName");
         if resource.is_set() && !is_extended_resource(resource.str()) {
@@ -221,26 +217,8 @@ pub(super) fn device_class_update(new: &Value, old: &Value, context: &Context<'_
     if new["spec"] == old["spec"] { Vec::new() } else { device_class(new, context) }
 }
 
-pub(super) fn slice(object: &Value, _: &Context<'_>) -> ErrorList {
-    check(object, |slice| {
-        let spec = slice.field("spec");
-        driver_name(&spec.field("driver"));
-        let pool = spec.field("pool");
-        pool_name(&pool.field("name"));
-        if pool.field("generation").int().is_some_and(|generation| generation < 0) {
-            pool.field("generation").invalid("must be greater than or equal to zero");
-        }
-        if pool.field("resourceSliceCount").int().unwrap_or(0) <= 0 {
-            let count = pool.field("resourceSliceCount");
-            count.invalid_as(count.int().unwrap_or(0), "must be greater than zero");
-        }
-        place(&spec);
-        devices(&spec.field("devices"));
-    })
-}
-
 /// A pool name is DNS subdomains separated by slashes.
-fn pool_name(name: &Cursor<'_>) {
+pub(super) fn pool_name(name: &Cursor<'_>) {
     if name.needs_text() {
         if name.str().len() > POOL_BYTES_MAX {
             name.report(Error::too_long(&name.path(), POOL_BYTES_MAX));
@@ -249,76 +227,6 @@ fn pool_name(name: &Cursor<'_>) {
             names::is_dns1123_subdomain(part).into_iter().for_each(|why| name.invalid_as(part, why));
         }
     }
-}
-
-/// Exactly one field must select the nodes of a ResourceSlice.
-fn place(spec: &Cursor<'_>) {
-    let (node, selector) = (spec.field("nodeName"), spec.field("nodeSelector"));
-    let mut said = Vec::new();
-    if !node.is_empty() {
-        said.push("`nodeName`");
-        node.must_follow(names::is_dns1123_subdomain);
-    } else if node.is_set() {
-        node.invalid("must be either unset or set to a non-empty string");
-    }
-    if selector.is_set() {
-        said.push("`nodeSelector`");
-        node_selector(&selector);
-        let terms = selector.field("nodeSelectorTerms");
-        if terms.len() != 1 {
-            terms.invalid("must have exactly one node selector term");
-        }
-    }
-    for (field, shown) in [("allNodes", "`allNodes`"), ("perDeviceNodeSelection", "`perDeviceNodeSelection`")]
-    {
-        let flag = spec.field(field);
-        if flag.is_true() {
-            said.push(shown);
-        } else if flag.is_set() {
-            flag.invalid("must be either unset or set to true");
-        }
-    }
-    let one = "exactly one of `nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection` is required";
-    match said.len() {
-        0 => spec.required(one),
-        1 => {}
-        _ => {
-            spec.invalid_as(format!("{{{}}}", said.join(", ")), format!("{one}, but multiple fields are set"))
-        }
-    }
-}
-
-fn devices(devices: &Cursor<'_>) {
-    at_most(devices, DEVICES_MAX);
-    let mut seen = BTreeSet::new();
-    for device in devices.items() {
-        device.field("name").must_follow(names::is_dns1123_label);
-        device.field("name").unique(&mut seen);
-        attributes::of_device(&device);
-    }
-}
-
-pub(super) fn slice_update(new: &Value, old: &Value, context: &Context<'_>) -> ErrorList {
-    let mut errors = slice(new, context);
-    errors.extend(check_update(new, old, |new, old| {
-        for field in ["spec.driver", "spec.pool.name", "spec.nodeName"] {
-            new.field(field).unchanged(&old.field(field));
-        }
-    }));
-    errors
-}
-
-pub(super) fn taint_rule(object: &Value, _: &Context<'_>) -> ErrorList {
-    check(object, |rule| {
-        let taint = rule.field("spec.taint");
-        taint.field("key").needs(names::is_qualified_name);
-        taint.field("value").follows(names::is_label_value);
-        taint.field("effect").needs_one_of(EFFECTS);
-        let selector = rule.field("spec.deviceSelector");
-        if selector.field("driver").is_set() {
-            driver_name(&selector.field("driver"));
-        }
-    })
 }
 
 /// Maximum number of pools in a response.
@@ -448,38 +356,5 @@ mod tests {
         let class = |label: &str| json!({"metadata": {"labels": {"a": label}}, "spec": {"selectors": many}});
         assert_eq!(device_class(&class("b"), &Context::TEST).len(), 1);
         assert_eq!(device_class_update(&class("b"), &class("c"), &Context::TEST), vec![]);
-    }
-
-    #[test]
-    fn slices_are_somewhere() {
-        let slice_of = |place: Value| {
-            let mut object =
-                json!({"spec": {"driver": "a.b", "pool": {"name": "p", "resourceSliceCount": 1}}});
-            isopod_api::patch::merge_patch(&mut object, &json!({"spec": place}));
-            object
-        };
-        assert_eq!(slice(&slice_of(json!({"nodeName": "n"})), &Context::TEST), vec![]);
-        assert_eq!(slice(&slice_of(json!({})), &Context::TEST).len(), 1);
-        for (change, want) in [
-            (json!({"allNodes": true, "driver": "A.example"}), ""),
-            (json!({"allNodes": true, "pool": {"name": "a/b"}}), ""),
-            (json!({"allNodes": true, "pool": {"name": "a/B"}}), "spec.pool.name: Invalid value: \"B\""),
-            (json!({"allNodes": true, "nodeName": ""}), "must be either unset or set to a non-empty string"),
-            (json!({"allNodes": false, "nodeName": "n"}), "spec.allNodes: Invalid value: false"),
-            (json!({"nodeName": "N"}), "spec.nodeName: Invalid value: \"N\""),
-            (json!({"nodeName": "n", "allNodes": true}), "spec: Invalid value: \"{`nodeName`, `allNodes`}\""),
-        ] {
-            let told = texts(&slice(&slice_of(change.clone()), &Context::TEST)).join("; ");
-            assert!(told.contains(want) && told.is_empty() == want.is_empty(), "{change}: {told}");
-        }
-        assert_eq!(
-            slice_update(
-                &slice_of(json!({"nodeName": "m"})),
-                &slice_of(json!({"nodeName": "n"})),
-                &Context::TEST
-            )
-            .len(),
-            1
-        );
     }
 }

@@ -2,6 +2,7 @@
 
 mod columns;
 mod validate;
+mod warnings;
 
 use std::collections::BTreeSet;
 
@@ -24,7 +25,7 @@ pub(super) const STRATEGIES: &[&Strategy] = &[&Strategy {
     validate: validate::service,
     validate_update: validate::service_update,
     validate_status_update: validate::service_status,
-    warnings,
+    warnings: |service, _| warnings::service(service),
     columns: columns::SERVICE,
     row: columns::service,
     selectable: &[("spec.clusterIP", "spec.clusterIP"), ("spec.type", "spec.type")],
@@ -89,9 +90,6 @@ fn prepare_for_update(new: &mut Value, old: &Value, _: &Context<'_>) {
     if health && spec.get("healthCheckNodePort").and_then(Value::as_i64).unwrap_or(0) == 0 {
         copy(spec, &old_spec, &["healthCheckNodePort"]);
     }
-    if !needs_health_check_port(new) {
-        child_mut(new, "spec").remove("healthCheckNodePort");
-    }
     drop_unused(new, old);
     if str_at(new, "spec.type") != "LoadBalancer" && !list_at(new, "status.loadBalancer.ingress").is_empty() {
         child_mut(new, "status").insert("loadBalancer", Value::Object(Map::new()));
@@ -133,10 +131,12 @@ fn drop_unused(new: &mut Value, old: &Value) {
     };
     let unbalanced = balanced(old) && !balanced(new);
     let internal = external(old) && !external(new);
+    let unchecked = needs_health_check_port(old) && !needs_health_check_port(new);
     let named = str_at(new, "spec.type") == "ExternalName";
     for (gone, field) in [
         (unbalanced, "allocateLoadBalancerNodePorts"),
         (unbalanced, "loadBalancerClass"),
+        (unchecked, "healthCheckNodePort"),
         (internal, "externalTrafficPolicy"),
         (named, "internalTrafficPolicy"),
     ] {
@@ -146,31 +146,6 @@ fn drop_unused(new: &mut Value, old: &Value) {
             spec.remove(field);
         }
     }
-}
-
-/// Warnings about settings that are valid but probably mistakes.
-fn warnings(service: &Value, _: Option<&Value>) -> Vec<String> {
-    let mut warnings = Vec::new();
-    if !str_at(service, "spec.externalName").is_empty() && str_at(service, "spec.type") != "ExternalName" {
-        warnings.push(format!("spec.externalName is ignored when spec.type is not {:?}", "ExternalName"));
-    }
-    if str_at(service, "spec.type") == "ExternalName" && !list_at(service, "spec.externalIPs").is_empty() {
-        warnings.push(format!("spec.externalIPs is ignored when spec.type is {:?}", "ExternalName"));
-    }
-    if list_at(service, "spec.clusterIPs").first().is_some_and(|ip| ip == "None") {
-        for (field, set) in [
-            ("loadBalancerIP", !str_at(service, "spec.loadBalancerIP").is_empty()),
-            ("externalIPs", !list_at(service, "spec.externalIPs").is_empty()),
-        ] {
-            if set {
-                warnings.push(format!("spec.{field} is ignored when spec.clusterIP is \"None\""));
-            }
-        }
-        if str_at(service, "spec.sessionAffinity") == "ClientIP" {
-            warnings.push("spec.SessionAffinity is ignored for headless services".to_owned());
-        }
-    }
-    warnings
 }
 
 fn node_ports(ports: &[Value]) -> BTreeSet<i64> {

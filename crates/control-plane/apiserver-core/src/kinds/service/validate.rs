@@ -8,22 +8,21 @@ use isopod_api::{Value, json, names};
 
 use super::needs_health_check_port;
 use crate::kinds::Context;
-use crate::kinds::bounds::{cidr, domain_prefixed_path, reachable_ip};
+use crate::kinds::bounds::reachable_ip;
 use crate::kinds::check::{Cursor, check, check_update};
+use crate::kinds::ip::{cidr, ip_address};
 use crate::kinds::meta;
-use crate::kinds::podspec::{ip_address, port_or_name};
+use crate::kinds::podspec::port_or_name;
 
 const ONCE_SET: &str = "may not change once set";
 const LOAD_BALANCER_ONLY: &str = "may only be used when `type` is 'LoadBalancer'";
 /// The annotation for topology-aware routing, under its current and its deprecated name.
-const TOPOLOGY_MODE: &str = "service.kubernetes.io/topology-mode";
-const TOPOLOGY_HINTS: &str = "service.kubernetes.io/topology-aware-hints";
+pub(super) const TOPOLOGY_MODE: &str = "service.kubernetes.io/topology-mode";
+pub(super) const TOPOLOGY_HINTS: &str = "service.kubernetes.io/topology-aware-hints";
 /// The legacy annotation for `loadBalancerSourceRanges`.
 const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 /// Maximum session affinity timeout, in seconds.
 const AFFINITY_SECONDS_MAX: i64 = 86_400;
-/// The kubelet's port, which must not be exposed by accident.
-const KUBELET_PORT: i64 = 10250;
 
 pub(super) fn service(object: &Value, _: &Context<'_>) -> ErrorList {
     check(object, |service| {
@@ -127,10 +126,6 @@ fn ports(spec: &Cursor<'_>, headless: bool) {
             port_or_name(&port.field("targetPort"));
         }
         port.field("appProtocol").follows_if_set(names::is_qualified_name);
-        if kind.str() == "LoadBalancer" && number == KUBELET_PORT {
-            let detail = format!("may not expose port {KUBELET_PORT} externally since it is used by kubelet");
-            port.invalid_as(number, detail);
-        }
         let node_port = port.field("nodePort");
         if let Some(n) = node_port.int().filter(|n| *n != 0) {
             if kind.str() == "ClusterIP" {
@@ -242,11 +237,7 @@ fn load_balancer_class(class: &Cursor<'_>, spec: &Cursor<'_>) {
         class.forbidden(LOAD_BALANCER_ONLY);
         return;
     }
-    if class.str().contains('/') {
-        class.must_follow(domain_prefixed_path);
-    } else {
-        class.must_follow(names::is_qualified_name);
-    }
+    class.must_follow(names::is_qualified_name);
 }
 
 fn traffic(spec: &Cursor<'_>) {
@@ -332,7 +323,7 @@ pub(super) fn service_status(new: &Value, old: &Value, _: &Context<'_>) -> Error
     check_update(new, old, |new, _| {
         let ingress = new.field("status.loadBalancer.ingress");
         if new.field("spec.type").str() != "LoadBalancer" && !ingress.is_empty() {
-            ingress.forbidden("may only be used when `spec.type` is \"LoadBalancer\"");
+            ingress.forbidden("may only be used when `spec.type` is 'LoadBalancer'");
         }
         load_balancer_ingress(&ingress);
     })
@@ -346,6 +337,9 @@ pub(in crate::kinds) fn load_balancer_ingress(ingress: &Cursor<'_>) {
         host.follows(names::is_dns1123_subdomain);
         if host.str().parse::<std::net::IpAddr>().is_ok() {
             host.invalid("must be a DNS name, not an IP address");
+        }
+        if point.field("ip").is_empty() {
+            point.field("ipMode").must_be_unset("may not be specified when `ip` is not set");
         }
         point.field("ipMode").one_of(&["Proxy", "VIP"]);
     }

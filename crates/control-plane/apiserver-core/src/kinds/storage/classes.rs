@@ -74,12 +74,9 @@ fn topologies(terms: &Cursor<'_>) {
 pub(super) fn storage_class_update(new: &Value, old: &Value, _: &Context<'_>) -> ErrorList {
     check_update(new, old, |new, old| {
         storage_class_rules(&new);
-        for field in ["parameters", "provisioner", "reclaimPolicy"] {
-            if new.field(field).value() != old.field(field).value() {
-                new.field(field).forbidden(format!("updates to {field} are forbidden."));
-            }
+        for field in ["parameters", "provisioner", "reclaimPolicy", "volumeBindingMode"] {
+            new.field(field).unchanged(&old.field(field));
         }
-        new.field("volumeBindingMode").unchanged(&old.field("volumeBindingMode"));
     })
 }
 
@@ -145,7 +142,7 @@ mod tests {
         assert_eq!(storage_class(&class("a/b"), &CONTEXT), vec![]);
         assert_eq!(
             texts(&storage_class_update(&class("b"), &class("a"), &CONTEXT)),
-            ["provisioner: Forbidden: updates to provisioner are forbidden."]
+            ["provisioner: Invalid value: \"b\": field is immutable"]
         );
     }
 

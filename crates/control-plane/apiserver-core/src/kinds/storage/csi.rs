@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use isopod_api::field::{Error, ErrorList};
 use isopod_api::{Value, names};
 
-use super::validate::without;
+use super::validate::{inline_volume, without};
 use crate::kinds::Context;
 use crate::kinds::bounds::driver_name;
 use crate::kinds::check::{Cursor, check, check_update};
@@ -53,6 +53,9 @@ pub(super) fn attachment(object: &Value, _: &Context<'_>) -> ErrorList {
         }
         if volume.is_set() && volume.str().is_empty() {
             volume.required("must specify non empty persistentVolumeName");
+        }
+        if inline.is_set() {
+            inline_volume(&inline);
         }
         volume.follows_if_set(names::is_dns1123_subdomain);
         spec.field("nodeName").must_follow(names::is_dns1123_subdomain);
@@ -149,6 +152,10 @@ pub(super) fn csi_driver(object: &Value, _: &Context<'_>) -> ErrorList {
             if seconds.int().is_some_and(|s| s > 1 << 32) {
                 seconds.invalid("may not specify a duration larger than 2^32 seconds");
             }
+        }
+        let in_secrets = spec.field("serviceAccountTokenInSecrets");
+        if in_secrets.is_set() && spec.field("tokenRequests").is_empty() {
+            in_secrets.invalid("serviceAccountTokenInSecrets is set but no tokenRequests are specified");
         }
         let period = spec.field("nodeAllocatableUpdatePeriodSeconds");
         if period.int().is_some_and(|s| s < 10) {

@@ -5,12 +5,12 @@ mod columns;
 mod csi;
 mod validate;
 
+use isopod_api::field::Path;
 use isopod_api::object::child_mut;
 use isopod_api::{Value, json};
 
-use super::Strategy;
-
-use super::shared::{at, keep_metadata, str_at};
+use super::shared::{annotation, at, count_change, keep_metadata, str_at};
+use super::{Context, Strategy, pod};
 
 pub(super) const STRATEGIES: &[&Strategy] = &[
     &Strategy {
@@ -23,6 +23,7 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
         },
         keep_status_on_create: true,
         validate: validate::volume,
+        prepare_for_status_update: date_phase,
         warnings: volume_warnings,
         validate_update: validate::volume_update,
         selectable: &[("spec.storageClassName", "spec.storageClassName"), ("name", "metadata.name")],
@@ -38,7 +39,19 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
             drop_unknown_data_source(new);
             mirror_data_source(new);
         },
-        prepare_for_update: |new, _, _| mirror_data_source(new),
+        prepare_for_update: |new, old, _| {
+            // The manifest of a claim whose source was dropped can be applied again.
+            if at(old, "spec.dataSource").or(at(old, "spec.dataSourceRef")).is_none() {
+                drop_unknown_data_source(new);
+            }
+            mirror_data_source(new);
+        },
+        warnings: |claim, _| {
+            class_warning(claim)
+                .into_iter()
+                .chain(pod::claim_warnings(&claim["spec"], &Path::new("spec")))
+                .collect()
+        },
         keep_status_on_create: true,
         validate: validate::claim,
         validate_update: validate::claim_update,
@@ -73,7 +86,8 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
         ..storage("CSINode")
     },
     &Strategy {
-        generation: true,
+        // As in upstream, the generation counts from 0.
+        prepare_for_update: |new, old, _| count_change(new, old, "spec"),
         validate: csi::csi_driver,
         validate_update: csi::csi_driver_update,
         columns: columns::CSI_DRIVER,
@@ -92,6 +106,7 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
         prepare_for_status_update: keep_metadata,
         validate: csi::attachment,
         validate_update: csi::attachment_update,
+        validate_status_update: csi::attachment_update,
         columns: columns::ATTACHMENT,
         row: columns::attachment,
         ..storage("VolumeAttachment")
@@ -107,7 +122,7 @@ fn drop_unknown_data_source(claim: &mut Value) {
     let spec = child_mut(claim, "spec");
     let named = spec.get("dataSource").map(|source| (str_at(source, "apiGroup"), str_at(source, "kind")));
     let known = [("", "PersistentVolumeClaim"), ("snapshot.storage.k8s.io", "VolumeSnapshot")];
-    if named.is_some_and(|named| !known.contains(&named)) {
+    if named.is_some_and(|named| !known.contains(&named)) && !spec.contains_key("dataSourceRef") {
         spec.remove("dataSource");
     }
 }
@@ -134,13 +149,28 @@ fn volume_warnings(volume: &Value, _: Option<&Value>) -> Vec<String> {
     if str_at(volume, "spec.persistentVolumeReclaimPolicy") == "Recycle" {
         warnings.push("spec.persistentVolumeReclaimPolicy: The Recycle reclaim policy is deprecated. Instead, the recommended approach is to use dynamic provisioning.".to_owned());
     }
-    let class = "volume.beta.kubernetes.io/storage-class";
-    if at(volume, "metadata.annotations").is_some_and(|a| a.get(class).is_some()) {
-        warnings.push(format!(
-            "metadata.annotations[{class}]: deprecated since v1.8; use \"storageClassName\" attribute instead"
-        ));
-    }
+    warnings.extend(class_warning(volume));
     warnings
+}
+
+fn class_warning(object: &Value) -> Option<String> {
+    let class = "volume.beta.kubernetes.io/storage-class";
+    annotation(object, class)?;
+    Some(format!(
+        "metadata.annotations[{class}]: deprecated since v1.8; use \"storageClassName\" attribute instead"
+    ))
+}
+
+/// Sets the time of a PV's last phase transition, unless the client chose a new one.
+fn date_phase(new: &mut Value, old: &Value, context: &Context<'_>) {
+    const TIME: &str = "lastPhaseTransitionTime";
+    let (sent, stored) = (&new["status"][TIME], &old["status"][TIME]);
+    let has_moved = new["status"]["phase"] != old["status"]["phase"];
+    if has_moved && (sent.is_null() || sent == stored) {
+        child_mut(new, "status").insert(TIME, format!("{:.0}", context.now).into());
+    } else if sent.is_null() && !stored.is_null() {
+        child_mut(new, "status").insert(TIME, stored.clone());
+    }
 }
 
 fn pending(object: &mut Value) {

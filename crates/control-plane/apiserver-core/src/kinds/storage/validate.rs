@@ -5,8 +5,11 @@ use isopod_api::{Map, Value, names};
 
 use super::csi::volume_source;
 use crate::kinds::Context;
-use crate::kinds::check::{Cursor, check, check_update};
-use crate::kinds::podspec::{access_modes, claim_spec, host_path, node_selector, resource_quantity};
+use crate::kinds::check::{Cursor, IMMUTABLE, check, check_update};
+use crate::kinds::podspec::{
+    access_modes, claim_spec, host_path, in_tree_source, node_selector, resource_quantity,
+};
+use crate::kinds::shared::{items_mut, str_at};
 
 /// The volume sources, each with its required string fields.
 const SOURCES: &[(&str, &[&str])] = &[
@@ -73,7 +76,7 @@ fn volume_rules(volume: &Cursor<'_>) {
             required.required("must specify required node constraints")
         }
     }
-    source(&spec);
+    source(&spec, volume.field("metadata.name").str());
     let host_path = spec.field("hostPath.path").str();
     if host_path.starts_with('/') && host_path.trim_matches('/').is_empty() && policy.str() == "Recycle" {
         policy.forbidden("may not be 'recycle' for a hostPath mount of '/'");
@@ -87,7 +90,30 @@ fn volume_rules(volume: &Cursor<'_>) {
     attributes.follows(names::is_dns1123_subdomain);
 }
 
-fn source(spec: &Cursor<'_>) {
+/// Validates the spec that stands for a pod's inline volume in a VolumeAttachment.
+pub(super) fn inline_volume(spec: &Cursor<'_>) {
+    const INLINE: &str = "in the context of inline volumes";
+    for field in ["claimRef", "capacity", "nodeAffinity", "storageClassName"].map(|field| spec.field(field)) {
+        if !field.is_empty() {
+            field.forbidden(format!("may not be specified {INLINE}"));
+        }
+    }
+    if !spec.field("csi").is_set() {
+        spec.field("csi").required(&format!("has to be specified {INLINE}"));
+    }
+    access_modes(&spec.field("accessModes"), "");
+    for (field, only, rule) in [
+        ("persistentVolumeReclaimPolicy", "Retain", "may only be"),
+        ("volumeMode", "Filesystem", "may not specify volumeMode other than"),
+    ] {
+        if !spec.field(field).is_empty() && spec.field(field).str() != only {
+            spec.field(field).forbidden(format!("{rule} {only} {INLINE}"));
+        }
+    }
+    source(spec, "");
+}
+
+fn source(spec: &Cursor<'_>, name: &str) {
     let mut found = 0;
     for (kind, needed) in SOURCES {
         let source = spec.field(kind);
@@ -108,9 +134,9 @@ fn source(spec: &Cursor<'_>) {
             "nfs" if !source.field("path").str().starts_with('/') => {
                 source.field("path").invalid_as(source.field("path").str(), "must be an absolute path");
             }
-            _ => {}
+            _ => in_tree_source(kind, &source, name, true),
         }
-        if *kind != "hostPath" && source.field("path").str().split('/').any(|step| step == "..") {
+        if *kind == "local" && source.field("path").str().split('/').any(|step| step == "..") {
             source.field("path").invalid("must not contain '..'");
         }
         if *kind == "local" && !spec.field("nodeAffinity").is_set() {
@@ -144,9 +170,14 @@ pub(super) fn volume_update(new: &Value, old: &Value, _: &Context<'_>) -> ErrorL
             spec.field("persistentvolumesource")
                 .forbidden("spec.persistentvolumesource is immutable after creation");
         }
-        spec.field("volumeMode").unchanged(&before.field("volumeMode"));
-        if before.field("nodeAffinity").is_set() {
-            spec.field("nodeAffinity").unchanged(&before.field("nodeAffinity"));
+        // Upstream's errors for these two fields omit `spec`.
+        if spec.field("volumeMode").value() != before.field("volumeMode").value() {
+            new.field("volumeMode").invalid_as(spec.field("volumeMode").value().clone(), IMMUTABLE);
+        }
+        let (affinity, stored) = (spec.field("nodeAffinity").value(), before.field("nodeAffinity").value());
+        if !stored.is_null() && with_ga_labels(stored, affinity) != *affinity {
+            let detail = format!("{IMMUTABLE}, except for updating from beta label to GA");
+            new.field("nodeAffinity").invalid_as(affinity.clone(), detail);
         }
         let attributes = spec.field("volumeAttributesClassName");
         if !before.field("volumeAttributesClassName").is_set() {
@@ -156,6 +187,29 @@ pub(super) fn volume_update(new: &Value, old: &Value, _: &Context<'_>) -> ErrorL
             attributes.forbidden("update from non-nil value to nil is forbidden");
         }
     })
+}
+
+/// Beta node labels and their successors.
+const GA_LABELS: [(&str, &str); 5] = [
+    ("beta.kubernetes.io/arch", "kubernetes.io/arch"),
+    ("beta.kubernetes.io/instance-type", "node.kubernetes.io/instance-type"),
+    ("beta.kubernetes.io/os", "kubernetes.io/os"),
+    ("failure-domain.beta.kubernetes.io/region", "topology.kubernetes.io/region"),
+    ("failure-domain.beta.kubernetes.io/zone", "topology.kubernetes.io/zone"),
+];
+
+/// The stored node affinity with those beta labels renamed that the new one renames.
+fn with_ga_labels(stored: &Value, new: &Value) -> Value {
+    let mut renamed = stored.clone();
+    for (i, term) in items_mut(&mut renamed, "/required/nodeSelectorTerms").enumerate() {
+        for (j, expression) in items_mut(term, "/matchExpressions").enumerate() {
+            let key = str_at(&new["required"]["nodeSelectorTerms"][i]["matchExpressions"][j], "key");
+            if GA_LABELS.contains(&(str_at(expression, "key"), key)) {
+                expression["key"] = key.into();
+            }
+        }
+    }
+    renamed
 }
 
 pub(super) fn claim(object: &Value, _: &Context<'_>) -> ErrorList {
@@ -258,9 +312,6 @@ fn shrink(new: &Cursor<'_>, old: &Cursor<'_>, stored: &Cursor<'_>) {
 pub(super) fn claim_status(new: &Value, _: &Value, _: &Context<'_>) -> ErrorList {
     check(new, |claim| {
         let status = claim.field("status");
-        if !status.field("accessModes").is_empty() {
-            access_modes(&status.field("accessModes"), "");
-        }
         for (name, amount) in status.field("capacity").entries() {
             resource_quantity(name, &amount);
         }

@@ -1,0 +1,124 @@
+//! Annotations of pods and pod templates that the API server validates: mirror pod, deletion cost, and the annotations
+//! that preceded the fields for tolerations, seccomp and AppArmor.
+
+use isopod_api::{Value, json};
+
+use super::container::descending_path;
+use super::{all_containers, spread};
+use crate::kinds::check::Cursor;
+
+/// Marks the mirror pod of a static pod.
+pub(in crate::kinds) const MIRROR: &str = "kubernetes.io/config.mirror";
+/// The prefix of the deprecated AppArmor annotations, followed by a container's name.
+pub(in crate::kinds) const APPARMOR_PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
+/// The obsolete annotation for the seccomp profile of a pod.
+pub(in crate::kinds) const SECCOMP_POD: &str = "seccomp.security.alpha.kubernetes.io/pod";
+/// The prefix of the obsolete seccomp annotations, followed by a container's name.
+pub(in crate::kinds) const SECCOMP_PREFIX: &str = "container.seccomp.security.alpha.kubernetes.io/";
+/// The deletion cost: a ReplicaSet deletes the pod with the lowest first.
+const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
+const TOLERATIONS: &str = "scheduler.alpha.kubernetes.io/tolerations";
+const LOCALHOST: &str = "localhost/";
+
+/// Validates annotations, and that they agree with the spec.
+pub(in crate::kinds) fn annotations(annotations: &Cursor<'_>, spec: &Cursor<'_>) {
+    for (key, value) in annotations.entries() {
+        if key == MIRROR && spec.field("nodeName").is_empty() {
+            value.invalid("must set spec.nodeName if mirror pod annotation is set");
+        } else if key == TOLERATIONS {
+            if let Some(list) = json_annotation::<Vec<Value>>(annotations, key) {
+                spread::tolerations(&annotations.field(key).reading(&list.into()));
+            }
+        } else if key == SECCOMP_POD || key.starts_with(SECCOMP_PREFIX) {
+            seccomp(&annotations.field(key).reading(value.value()), key.strip_prefix(SECCOMP_PREFIX), spec);
+        } else if let Some(container) = key.strip_prefix(APPARMOR_PREFIX) {
+            apparmor(&value, container, spec);
+        }
+    }
+}
+
+/// Parses an annotation that holds JSON, and reports it if it is malformed. `None` also if it is absent or empty.
+pub(in crate::kinds) fn json_annotation<T: serde::de::DeserializeOwned>(
+    annotations: &Cursor<'_>,
+    key: &str,
+) -> Option<T> {
+    let text = annotations.value().get(key)?.as_str().filter(|text| !text.is_empty())?;
+    let parsed = serde_json::from_str::<Option<T>>(text);
+    parsed.map_err(|error| annotations.invalid_as(key, error.to_string())).ok().flatten()
+}
+
+/// The deletion cost must be a 32-bit integer without a plus sign or leading zeros.
+pub(in crate::kinds) fn deletion_cost(annotations: &Cursor<'_>) {
+    let cost = annotations.entry(DELETION_COST);
+    let text = cost.str();
+    let canonical = text == "0" || text.starts_with(|c: char| c == '-' || ('1'..='9').contains(&c));
+    if cost.is_set() && !(canonical && text.parse::<i32>().is_ok()) {
+        cost.invalid("must be a 32bit integer");
+    }
+}
+
+fn container_named<'v>(spec: &Cursor<'v>, name: &str) -> Option<Cursor<'v>> {
+    all_containers(spec).find(|container| container.field("name").str() == name)
+}
+
+/// Validates the seccomp annotation of a container, or of the pod.
+fn seccomp(annotation: &Cursor<'_>, container: Option<&str>, spec: &Cursor<'_>) {
+    let text = if annotation.str() == "docker/default" { "runtime/default" } else { annotation.str() };
+    if let Some(path) = text.strip_prefix(LOCALHOST) {
+        descending_path(&annotation.reading(&path.into()));
+    } else if profile_type(text).is_none() {
+        annotation.invalid("must be a valid seccomp profile");
+    }
+    if let Some(owner) = container.map_or_else(|| Some(spec.clone()), |name| container_named(spec, name)) {
+        must_match(text, &owner.field("securityContext.seccompProfile"), "seccomp");
+    }
+}
+
+fn apparmor(annotation: &Cursor<'_>, name: &str, spec: &Cursor<'_>) {
+    let (text, container) = (annotation.str(), container_named(spec, name));
+    if container.is_none() {
+        annotation.invalid_as(name, "container not found");
+    }
+    if !text.is_empty() && profile_type(text).is_none() {
+        annotation.invalid(format!("invalid AppArmor profile name: {text:?}"));
+    }
+    if let Some(container) = container.filter(|_| spec.field("os.name").str() != "windows") {
+        const FIELD: &str = "securityContext.appArmorProfile";
+        let own = container.field(FIELD);
+        let effective = if own.is_set() { own.value() } else { spec.field(FIELD).value() };
+        must_match(text, &own.reading(effective), "apparmor");
+    }
+}
+
+/// The `type` of the profile field that an annotation stands for.
+fn profile_type(annotation: &str) -> Option<&'static str> {
+    match annotation {
+        "runtime/default" => Some("RuntimeDefault"),
+        "unconfined" => Some("Unconfined"),
+        _ => annotation.starts_with(LOCALHOST).then_some("Localhost"),
+    }
+}
+
+/// The `appArmorProfile` that an annotation stands for, if it is a valid one.
+pub(in crate::kinds) fn apparmor_field(annotation: &str) -> Option<Value> {
+    let mut field = json!({"type": profile_type(annotation)?});
+    if let Some(name) = annotation.strip_prefix(LOCALHOST) {
+        if name.is_empty() || name.trim() != name || name.len() > super::security::APPARMOR_BYTES_MAX {
+            return None;
+        }
+        field["localhostProfile"] = name.into();
+    }
+    Some(field)
+}
+
+fn must_match(annotation: &str, profile: &Cursor<'_>, what: &str) {
+    let (kind, local) = (profile.field("type"), profile.field("localhostProfile"));
+    if !matches!(kind.str(), "Localhost" | "RuntimeDefault" | "Unconfined") {
+        return;
+    }
+    if profile_type(annotation) != Some(kind.str()) {
+        kind.forbidden(format!("{what} type in annotation and field must match"));
+    } else if annotation.strip_prefix(LOCALHOST).is_some_and(|name| name != local.str()) {
+        local.forbidden(format!("{what} profile in annotation and field must match"));
+    }
+}

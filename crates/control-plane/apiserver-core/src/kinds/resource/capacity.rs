@@ -1,0 +1,95 @@
+//! Validation of the request policies of devices whose capacity several claims share.
+
+use std::collections::BTreeSet;
+
+use isopod_api::quantity::Quantity;
+
+use crate::kinds::check::Cursor;
+
+const VALID_VALUES_MAX: usize = 10;
+
+/// Validates the request policies of all capacities of a device.
+pub(super) fn request_policies(device: &Cursor<'_>) {
+    for (_, capacity) in device.field("capacity").entries() {
+        let policy = capacity.field("requestPolicy");
+        if device.field("allowMultipleAllocations").is_true() {
+            request_policy(&policy, capacity.field("value").quantity().unwrap_or_default());
+        } else {
+            policy.must_be_unset("allowMultipleAllocations must be true");
+        }
+    }
+}
+
+fn request_policy(policy: &Cursor<'_>, capacity: Quantity) {
+    let (values, range, default) =
+        (policy.field("validValues"), policy.field("validRange"), policy.field("default"));
+    match (!values.is_empty(), range.is_set(), default.quantity()) {
+        (false, false, _) => {}
+        (true, true, _) => policy.forbidden(
+            r#"exactly one policy can be specified, cannot specify "validValues" and "validRange" at the same time"#,
+        ),
+        (true, false, None) => default.required("required when validValues is defined"),
+        (false, true, None) => default.required("required when validRange is defined"),
+        (true, false, Some(default)) => valid_values(&values, default, capacity),
+        (false, true, Some(default)) => valid_range(&range, default, capacity),
+    }
+}
+
+fn valid_values(values: &Cursor<'_>, default: Quantity, capacity: Quantity) {
+    values.at_most(VALID_VALUES_MAX);
+    let (mut seen, mut previous) = (BTreeSet::new(), None);
+    for value in values.items() {
+        let amount = value.quantity().unwrap_or_default();
+        if previous.replace(amount) > Some(amount) {
+            value.invalid("values must be sorted in ascending order");
+        }
+        if amount > capacity {
+            value.invalid(format!("option is larger than capacity value: {capacity}"));
+        }
+        if !seen.insert(amount) {
+            value.duplicate();
+        }
+    }
+    if !seen.contains(&default) {
+        values.invalid_as(default.to_string(), "default value is not valid according to the requestPolicy");
+    }
+}
+
+fn valid_range(range: &Cursor<'_>, default: Quantity, capacity: Quantity) {
+    let Some(min) = range.field("min").quantity() else {
+        return range.field("min").required("required when validRange is defined");
+    };
+    let refuse = |wrong: bool, field: &'static str, shown: Quantity, detail: String| {
+        if wrong {
+            range.field(field).invalid_as(shown.to_string(), detail);
+        }
+    };
+    refuse(min > capacity, "min", min, format!("min is larger than capacity value: {capacity}"));
+    refuse(default < min, "min", default, format!("default is less than min: {min}"));
+    let max = range.field("max").quantity();
+    if let Some(max) = max {
+        refuse(min > max, "max", min, format!("min is larger than max: {max}"));
+        refuse(max > capacity, "max", max, format!("max is larger than capacity value: {capacity}"));
+        refuse(default > max, "max", default, format!("default is more than max: {max}"));
+    }
+    let Some(step) = range.field("step").quantity() else { return };
+    if step.value() <= 0 {
+        return refuse(true, "step", step, "must be greater than zero".to_owned());
+    }
+    let next = min.add(step);
+    refuse(
+        next > capacity,
+        "step",
+        step,
+        format!("one step {next} is larger than capacity value: {capacity}"),
+    );
+    for value in [Some(default), max].into_iter().flatten() {
+        let is_off = value.value().saturating_sub(min.value()) % step.value() != 0;
+        refuse(
+            is_off,
+            "step",
+            value,
+            format!("value is not a multiple of a given step ({step}) from ({min})"),
+        );
+    }
+}

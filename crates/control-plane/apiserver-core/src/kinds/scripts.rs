@@ -1,0 +1,125 @@
+//! Runs the cases in `testdata`: an object is defaulted, prepared and validated as the API server does.
+//!
+//! - `base OBJECT` sets the object that the following cases edit.
+//! - `create EDITS => EXPECTED` creates it with these edits.
+//! - `update STORED EDITS => EXPECTED` stores it with the first edits unvalidated, and then applies the second.
+//!   `status`, or the name of another subresource, may stand for `update`.
+//!
+//! Edits map dotted paths to values; null removes a field. EXPECTED is `ok`, a part of an error, `warns` and a part of a
+//! warning, `silent`, or a JSON pointer and the value stored there.
+
+use isopod_api::Value;
+
+use super::check::texts;
+use super::stored::{ratchet, respell_quantities};
+use super::{Context, strategy};
+
+fn edited(object: &Value, edits: &Value) -> Value {
+    let mut object = object.clone();
+    for (path, value) in edits.as_object().unwrap() {
+        let (parents, last) = path.as_str().rsplit_once('.').unwrap_or(("", path.as_str()));
+        let steps = parents.split('.').filter(|step| !step.is_empty());
+        let parent = steps.fold(&mut object, |at, step| match step.parse::<usize>() {
+            Ok(index) => &mut at[index],
+            Err(_) => &mut at[step],
+        });
+        parent[last] = value.clone();
+        parent.as_object_mut().unwrap().retain(|_, value| !value.is_null());
+    }
+    object
+}
+
+/// The object to store, the errors and the warnings.
+fn write(base: &Value, verb: &str, edits: &[Value]) -> (Value, Vec<String>, Vec<String>) {
+    let (api_version, kind) = (base["apiVersion"].as_str().unwrap(), base["kind"].as_str().unwrap());
+    let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
+    let rules = strategy(group, kind);
+    let context =
+        Context { subresource: if matches!(verb, "create" | "update") { "" } else { verb }, ..Context::TEST };
+    let defaulted = |mut object: Value| {
+        isopod_api::defaults::apply(group, version, kind, &mut object);
+        object
+    };
+    let mut old = defaulted(edited(base, &edits[0]));
+    if verb == "create" {
+        (rules.prepare_for_create)(&mut old, &context);
+        return (old.clone(), texts(&(rules.validate)(&old, &context)), (rules.warnings)(&old, None));
+    }
+    let mut new = defaulted(edited(&old, &edits[1]));
+    let schema = &isopod_api::facts::builtin().kind(group, version, kind).unwrap().schema;
+    let old = respell_quantities(schema.root(), &old, &new).unwrap_or(old);
+    let errors = match verb {
+        "update" => {
+            (rules.prepare_for_update)(&mut new, &old, &context);
+            (rules.validate_update)(&new, &old, &context)
+        }
+        "status" => {
+            (rules.prepare_for_status_update)(&mut new, &old, &context);
+            (rules.validate_status_update)(&new, &old, &context)
+        }
+        _ => (rules.validate_subresource)(&new, &old, &context),
+    };
+    let warnings = (rules.warnings)(&new, Some(&old));
+    (new, texts(&ratchet(rules, errors, &old, verb == "status", &context)), warnings)
+}
+
+fn run(script: &str) {
+    let (mut base, mut failures) = (Value::Null, Vec::new());
+    for line in script.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        let (request, expected) = line.split_once(" => ").unwrap_or((line, ""));
+        let (verb, values) = request.split_once(' ').unwrap();
+        let values = serde_json::Deserializer::from_str(values).into_iter::<Value>();
+        let mut values: Vec<Value> = values.map(|value| value.expect(line)).collect();
+        if verb == "base" {
+            base = values.remove(0);
+            continue;
+        }
+        let (object, errors, warnings) = write(&base, verb, &values);
+        let holds = match expected.split_once(' ').unwrap_or((expected, "")) {
+            ("ok", _) => errors.is_empty(),
+            ("silent", _) => errors.is_empty() && warnings.is_empty(),
+            ("warns", part) => errors.is_empty() && warnings.iter().any(|warning| warning.contains(part)),
+            (pointer, value) if pointer.starts_with('/') => {
+                errors.is_empty()
+                    && object.pointer(pointer).unwrap_or_default()
+                        == &serde_json::from_str::<Value>(value).unwrap()
+            }
+            _ => errors.iter().any(|error| error.contains(expected)),
+        };
+        if !holds {
+            failures
+                .push(format!("{line}\n  errors: {errors:?}\n  warnings: {warnings:?}\n  object: {object}"));
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[test]
+fn pods() {
+    run(include_str!("testdata/pods.txt"));
+}
+
+#[test]
+fn workloads() {
+    run(include_str!("testdata/workloads.txt"));
+}
+
+#[test]
+fn devices() {
+    run(include_str!("testdata/devices.txt"));
+}
+
+#[test]
+fn networking() {
+    run(include_str!("testdata/networking.txt"));
+}
+
+#[test]
+fn storage() {
+    run(include_str!("testdata/storage.txt"));
+}
+
+#[test]
+fn cluster() {
+    run(include_str!("testdata/cluster.txt"));
+}
