@@ -8,6 +8,7 @@ use isopod_api::object::child_mut;
 use isopod_api::status::Reason;
 use isopod_api::status::Status;
 use isopod_api::{Map, Text, Value};
+use isopod_apiserver_core::kinds::stored::{ratchet, respell_quantities};
 use isopod_apiserver_core::kinds::{gates, inert, meta};
 
 use super::Resource;
@@ -180,6 +181,10 @@ impl Write<'_> {
         let stored = &self.resource.stored;
         let strategy = stored.form.strategy;
         let rules = self.ctx.rules(&self.resource.facts.group, self.subresource);
+        let has_quantities = part != Part::Status && stored.form.definition().is_none();
+        let respelt =
+            has_quantities.then(|| respell_quantities(stored.form.schema.root(), old, new)).flatten();
+        let old = respelt.as_ref().unwrap_or(old);
         carry_metadata(new, old);
         match part {
             Part::Object => {
@@ -209,11 +214,12 @@ impl Write<'_> {
         let changes = meta::validate_update(new, old);
         errors.extend(changes.into_iter().filter(|e| !errors.contains(e)).collect::<Vec<_>>());
         errors.extend(gates::faults(self.kind(), new, Some(old), self.writer.config.gates));
-        errors.extend(match part {
+        let found = match part {
             Part::Object => (strategy.validate_update)(new, old, &rules),
             Part::Status => (strategy.validate_status_update)(new, old, &rules),
             Part::Subresource => (strategy.validate_subresource)(new, old, &rules),
-        });
+        };
+        errors.extend(ratchet(strategy, found, old, part == Part::Status, &rules));
         let written = match part {
             Part::Status => isopod_apiextensions::Part::Status,
             _ => isopod_apiextensions::Part::Object,
