@@ -59,9 +59,9 @@ pub(crate) async fn run(tools: Tools) -> Result<(), Status> {
         tokio::spawn(ensure_later(tools.clone()));
     }
     tokio::spawn(rbac::keep_aggregated(Arc::clone(&objects), shutdown.clone()));
+    tokio::spawn(services::repair::run(allocator, Arc::clone(&clock), shutdown.clone()));
     tokio::spawn(flow::configure::keep(flow, objects, clock, shutdown.clone()));
     tokio::spawn(kubernetes_service::keep(tools));
-    tokio::spawn(services::repair::run(allocator, shutdown.clone()));
     tokio::spawn(compact::run(registry, shutdown));
     Ok(())
 }

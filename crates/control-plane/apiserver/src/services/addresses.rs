@@ -69,7 +69,7 @@ fn to_ip(number: u128, is_ipv6: bool) -> IpAddr {
 fn bounds(range: IpNet) -> (u128, u128) {
     let (first, last) = (to_number(range.network()), to_number(range.broadcast()));
     let v4 = matches!(range, IpNet::V4(_));
-    (first + 1, if v4 { last - 1 } else { last })
+    (first.saturating_add(1), if v4 { last.saturating_sub(1) } else { last })
 }
 
 /// The first address of a range, which the `kubernetes` Service has.
@@ -82,25 +82,41 @@ fn static_part(size: u128) -> u128 {
     if size <= 16 { 0 } else { (size / 16).clamp(16, 256) }
 }
 
+/// The CIDRs of a ServiceCIDR.
+pub(super) fn cidrs_of(object: &Value) -> impl Iterator<Item = IpNet> {
+    object["spec"]["cidrs"].as_array().into_iter().flatten().filter_map(|cidr| cidr.as_str()?.parse().ok())
+}
+
+/// The ranges with addresses to give out: those of ServiceCIDRs that are neither unready nor being deleted, and the
+/// configured ones that no ServiceCIDR has yet. The configured ones come first.
+fn open_ranges(configured: &[IpNet], objects: &[Value]) -> Vec<IpNet> {
+    let is_open = |object: &&Value| {
+        let mut conditions = object["status"]["conditions"].as_array().into_iter().flatten();
+        !object["metadata"]["deletionTimestamp"].is_string()
+            && !conditions.any(|c| c["type"] == "Ready" && c["status"] != "True")
+    };
+    let open: Vec<IpNet> = objects.iter().filter(is_open).flat_map(cidrs_of).collect();
+    let mut ranges = Vec::new();
+    for range in configured.iter().chain(&open) {
+        let is_closed = !open.contains(range) && objects.iter().flat_map(cidrs_of).any(|cidr| cidr == *range);
+        let (first, last) = bounds(*range);
+        if !is_closed && first <= last && !ranges.contains(range) {
+            ranges.push(*range);
+        }
+    }
+    ranges
+}
+
 impl Allocator {
     /// The families of the cluster, primary first.
     pub(crate) fn families(&self) -> Vec<&'static str> {
         self.config.service_cidrs.iter().map(|c| families::name(matches!(c, IpNet::V6(_)))).collect()
     }
 
-    /// The Service CIDRs of an IP family: the configured ones, and ServiceCIDR objects that are not being deleted.
+    /// The Service CIDRs of an IP family from which addresses are allocated.
     async fn ranges(&self, is_ipv6: bool) -> Result<Vec<IpNet>, AllocationError> {
         let objects = self.objects.list(GROUP, "servicecidrs", "").await.map_err(AllocationError::Failed)?;
-        let mut ranges: Vec<IpNet> = self.config.service_cidrs.clone();
-        for object in objects.iter().filter(|o| !o["metadata"]["deletionTimestamp"].is_string()) {
-            for cidr in object["spec"]["cidrs"].as_array().into_iter().flatten() {
-                if let Some(cidr) = cidr.as_str().and_then(|c| c.parse().ok())
-                    && !ranges.contains(&cidr)
-                {
-                    ranges.push(cidr);
-                }
-            }
-        }
+        let mut ranges = open_ranges(&self.config.service_cidrs, &objects);
         ranges.retain(|r| matches!(r, IpNet::V6(_)) == is_ipv6);
         Ok(ranges)
     }
@@ -131,7 +147,12 @@ impl Allocator {
         self.create_address(ip, namespace, name).await
     }
 
-    async fn create_address(&self, ip: IpAddr, namespace: &str, name: &str) -> Result<(), AllocationError> {
+    pub(super) async fn create_address(
+        &self,
+        ip: IpAddr,
+        namespace: &str,
+        name: &str,
+    ) -> Result<(), AllocationError> {
         let object = json!({
             "metadata": {"name": ip.to_string(), "labels": {
                 LABEL_FAMILY: families::name(ip.is_ipv6()), LABEL_MANAGED_BY: MANAGER}},
@@ -194,12 +215,41 @@ impl Allocator {
 /// Whether an IPAddress is reserved for a Service.
 pub(crate) fn belongs(address: &Value, namespace: &str, name: &str) -> bool {
     let parent = &address["spec"]["parentRef"];
-    parent["resource"] == "services" && parent["namespace"] == namespace && parent["name"] == name
+    parent["group"].as_str().is_none_or(str::is_empty)
+        && parent["resource"] == "services"
+        && parent["namespace"] == namespace
+        && parent["name"] == name
+}
+
+/// Whether an IPAddress is labelled as this allocator's.
+pub(super) fn is_managed(address: &Value) -> bool {
+    address["metadata"]["labels"][LABEL_MANAGED_BY] == MANAGER
+}
+
+/// Whether an IPAddress has the labels that this allocator sets.
+pub(super) fn has_labels(address: &Value, ip: IpAddr) -> bool {
+    is_managed(address) && address["metadata"]["labels"][LABEL_FAMILY] == families::name(ip.is_ipv6())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_ready_ranges_with_addresses_are_used() {
+        let configured: [IpNet; 1] = ["10.43.0.0/16".parse().unwrap()];
+        let open = |objects: &[Value]| {
+            open_ranges(&configured, objects).iter().map(ToString::to_string).collect::<Vec<_>>()
+        };
+        let cidr = |cidr: &str| json!({"spec": {"cidrs": [cidr]}});
+        let (mut unready, mut deleted) = (cidr("10.2.0.0/24"), cidr("10.43.0.0/16"));
+        unready["status"] = json!({"conditions": [{"type": "Ready", "status": "False"}]});
+        deleted["metadata"] = json!({"deletionTimestamp": "2020-01-01T00:00:00Z"});
+        let tiny = ["10.3.0.0/31", "10.3.0.2/32", "0.0.0.0/32", "fd00::/128"].map(cidr);
+        assert_eq!(open(&tiny), ["10.43.0.0/16"]);
+        assert_eq!(open(&[cidr("10.1.0.0/24"), unready]), ["10.43.0.0/16", "10.1.0.0/24"]);
+        assert_eq!(open(&[cidr("10.1.0.0/24"), deleted]), ["10.1.0.0/24"]);
+    }
 
     #[test]
     fn bounds_of_ranges() {

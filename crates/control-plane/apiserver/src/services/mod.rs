@@ -49,6 +49,14 @@ fn node_ports(service: &Value) -> BTreeSet<u16> {
         .collect()
 }
 
+/// The health check node port, if it is also the node port of one of the Service's ports.
+fn doubly_used_port(service: &Value) -> Option<u16> {
+    let health = service["spec"]["healthCheckNodePort"].as_u64().filter(|port| *port != 0)?;
+    let is_used =
+        service["spec"]["ports"].as_array()?.iter().any(|port| port["nodePort"].as_u64() == Some(health));
+    u16::try_from(health).ok().filter(|_| is_used)
+}
+
 fn invalid(service: &Value, error: Error) -> Status {
     Status::invalid("", "Service", text(service, "name"), &[error])
 }
@@ -200,6 +208,18 @@ impl Allocator {
         rollbacks: &mut Rollbacks,
         dry_run: bool,
     ) -> Result<(), Status> {
+        if let Some(port) =
+            doubly_used_port(service).filter(|port| old.and_then(doubly_used_port) != Some(*port))
+        {
+            let taken = node_ports::AllocationError::Taken;
+            let was_health =
+                old.is_some_and(|old| old["spec"]["healthCheckNodePort"].as_u64() == Some(port.into()));
+            return Err(if was_health {
+                port_error(service, port, &taken)
+            } else {
+                health_port_error(port, &taken)
+            });
+        }
         let had = old.map(node_ports).unwrap_or_default();
         let wants_health = needs_health_check_port(service);
         let wanted = if takes_node_ports(service) { node_ports(service) } else { BTreeSet::new() };
@@ -263,25 +283,27 @@ fn fill_ports(
     taken: &mut Vec<u16>,
 ) -> Result<(), node_ports::AllocationError> {
     if open {
-        let mut given: Vec<(u64, String, u64)> = Vec::new();
+        let key = |port: &Value| {
+            let number = |field: &str| port[field].as_u64().unwrap_or(0);
+            (number("port"), port["protocol"].as_str().unwrap_or("TCP").to_owned(), number("nodePort"))
+        };
+        let ports = service["spec"]["ports"].as_array().into_iter().flatten();
+        let mut given: Vec<(u64, String, u64)> =
+            ports.map(key).filter(|(_, _, node_port)| *node_port != 0).collect();
         for port in service["spec"]["ports"].as_array_mut().into_iter().flatten() {
-            let number = port["port"].as_u64().unwrap_or(0);
-            let protocol = port["protocol"].as_str().unwrap_or("TCP").to_owned();
-            let mut node_port = port["nodePort"].as_u64().unwrap_or(0);
-            if node_port == 0 {
-                let shared = given.iter().find(|(n, _, np)| {
-                    *n == number && !given.iter().any(|(_, p, other)| other == np && *p == protocol)
-                });
-                node_port = match shared {
-                    Some((_, _, node_port)) => *node_port,
-                    None => {
-                        let got = bitmap.take_any()?;
-                        taken.push(got);
-                        u64::from(got)
-                    }
-                };
-                port["nodePort"] = node_port.into();
-            }
+            let (number, protocol, 0) = key(port) else { continue };
+            let shared = given.iter().find(|(n, _, np)| {
+                *n == number && !given.iter().any(|(_, p, other)| other == np && *p == protocol)
+            });
+            let node_port = match shared {
+                Some((_, _, node_port)) => *node_port,
+                None => {
+                    let got = bitmap.take_any()?;
+                    taken.push(got);
+                    u64::from(got)
+                }
+            };
+            port["nodePort"] = node_port.into();
             given.push((number, protocol, node_port));
         }
     }
@@ -301,8 +323,10 @@ fn port_error(service: &Value, port: u16, refused: &node_ports::AllocationError)
             let path = Path::new("spec").child("ports").index(at).child("nodePort");
             invalid(service, Error::invalid(&path, port, refused.to_string()))
         }
-        None => {
-            Status::internal(format!("failed to allocate requested HealthCheck NodePort {port}: {refused}"))
-        }
+        None => health_port_error(port, refused),
     }
+}
+
+fn health_port_error(port: u16, refused: &node_ports::AllocationError) -> Status {
+    Status::internal(format!("failed to allocate requested HealthCheck NodePort {port}: {refused}"))
 }

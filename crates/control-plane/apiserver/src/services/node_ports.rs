@@ -102,11 +102,13 @@ impl Bitmap {
         if std::mem::replace(&mut self.taken[at], true) { Err(AllocationError::Taken) } else { Ok(()) }
     }
 
-    /// Allocates any free port, searching from a random offset.
+    /// Allocates any free port, searching from a random offset. The lowest ports, which manifests name, come last: a
+    /// 32nd of the range, 16 to 128 ports.
     pub(crate) fn take_any(&mut self) -> Result<u16, AllocationError> {
-        let start = rand::rng().random_range(0..self.len);
-        let free =
-            (start..self.len).chain(0..start).find(|i| !self.taken[*i]).ok_or(AllocationError::Full)?;
+        let dynamic = if self.len <= 16 { 0 } else { (self.len / 32).clamp(16, 128) };
+        let start = rand::rng().random_range(dynamic..self.len);
+        let mut order = (start..self.len).chain(dynamic..start).chain(0..dynamic);
+        let free = order.find(|i| !self.taken[*i]).ok_or(AllocationError::Full)?;
         self.taken[free] = true;
         u16::try_from(usize::from(self.first) + free).map_err(|_| AllocationError::Full)
     }
@@ -128,7 +130,7 @@ impl Allocator {
     pub(crate) async fn read_node_ports(&self) -> Result<(Bitmap, i64), Status> {
         let range = &self.config.node_ports;
         Ok(match get_kv(&*self.registry.store, self.node_ports_key()).await? {
-            Some(kv) => (Bitmap::from_bytes(range, &stored_bits(&kv.value)?), kv.mod_revision),
+            Some(kv) => (stored_bitmap(&kv.value, range)?, kv.mod_revision),
             None => (Bitmap::new(range), 0),
         })
     }
@@ -163,18 +165,46 @@ impl Allocator {
     }
 }
 
-fn stored_bits(value: &[u8]) -> Result<Vec<u8>, Status> {
+/// Reads a `RangeAllocation`, which may have been written for another `--service-node-port-range`.
+fn stored_bitmap(value: &[u8], range: &std::ops::RangeInclusive<u16>) -> Result<Bitmap, Status> {
     let object = if value.starts_with(b"k8s\0") {
         proto::decode(value).map_err(Status::internal)?.value
     } else {
         serde_json::from_slice(value).map_err(Status::internal)?
     };
-    STANDARD.decode(object["data"].as_str().unwrap_or_default()).map_err(Status::internal)
+    let bytes = STANDARD.decode(object["data"].as_str().unwrap_or_default()).map_err(Status::internal)?;
+    let bounds = object["range"].as_str().and_then(|text| text.split_once('-'));
+    let stored =
+        bounds.and_then(|(first, last)| Some(first.parse::<u16>().ok()?..=last.parse::<u16>().ok()?));
+    let Some(stored) = stored.filter(|stored| stored != range && !stored.is_empty()) else {
+        return Ok(Bitmap::from_bytes(range, &bytes));
+    };
+    let mut bitmap = Bitmap::new(range);
+    for port in Bitmap::from_bytes(&stored, &bytes).ports() {
+        // One outside the new range stays with its Service; there is nothing to reserve.
+        let _ = bitmap.take(port);
+    }
+    Ok(bitmap)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn low_ports_are_taken_last() {
+        let mut bitmap = Bitmap::new(&(30_000..=32_767));
+        assert!((30_086..=32_767).all(|_| bitmap.take_any().unwrap() >= 30_086));
+        assert!(bitmap.take_any().unwrap() < 30_086);
+    }
+
+    #[test]
+    fn ports_stay_taken_when_the_range_changes() {
+        let stored = json!({"range": "30000-30099", "data": STANDARD.encode([0b10, 0b10])}).to_string();
+        let ports = |range| stored_bitmap(stored.as_bytes(), &range).unwrap().ports();
+        assert_eq!(ports(20_000..=32_767), [30_001, 30_009]);
+        assert_eq!(ports(30_005..=30_099), [30_009]);
+    }
 
     #[test]
     fn bits_are_a_big_endian_number() {

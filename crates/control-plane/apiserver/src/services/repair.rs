@@ -1,14 +1,21 @@
 //! Repairs allocations left inconsistent by a crash between two writes: leaked cluster IPs and node ports, and Services
-//! whose IP is not reserved.
+//! whose IP is not reserved for them. What it finds wrong with a Service is reported as an Event.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
-use isopod_api::Value;
-use isopod_api::status::Status;
+use ipnet::IpNet;
+use isopod_api::status::{Reason, Status};
+use isopod_api::{Value, json};
+use isopod_client::clock::Clock;
 use tokio_util::sync::CancellationToken;
 
-use super::{Allocator, cluster_ips, node_ports, text};
+use super::addresses::{AllocationError, belongs, cidrs_of, has_labels, is_managed};
+use super::{Allocator, cluster_ips, families, node_ports, text};
+
+const GROUP: &str = "networking.k8s.io";
 
 /// The interval between repair rounds.
 const INTERVAL: Duration = Duration::from_secs(180);
@@ -33,10 +40,10 @@ fn ripe<K: Ord + Clone>(suspects: &mut BTreeMap<K, u32>, unused: BTreeSet<K>) ->
 }
 
 /// Runs repair rounds until shutdown.
-pub(crate) async fn run(allocator: Allocator, shutdown: CancellationToken) {
+pub(crate) async fn run(allocator: Allocator, clock: Arc<dyn Clock>, shutdown: CancellationToken) {
     let mut suspects = LeakCounts::default();
     loop {
-        if let Err(error) = look(&allocator, &mut suspects).await {
+        if let Err(error) = look(&allocator, &mut suspects, clock.now()).await {
             tracing::warn!(%error, "failed to repair Service IP and node port allocations");
         }
         tokio::select! {
@@ -46,31 +53,114 @@ pub(crate) async fn run(allocator: Allocator, shutdown: CancellationToken) {
     }
 }
 
-async fn look(allocator: &Allocator, suspects: &mut LeakCounts) -> Result<(), Status> {
+/// What is wrong with the reservation of a Service's cluster IP.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ReservationFault {
+    OutOfRange,
+    Missing,
+    /// Another Service has the same IP.
+    Shared,
+    WrongParent,
+    WrongLabels,
+}
+
+fn diagnose(
+    service: &Value,
+    ip: IpAddr,
+    address: Option<&Value>,
+    services: &[Value],
+    ranges: &[IpNet],
+) -> Option<ReservationFault> {
+    if !ranges.iter().any(|range| range.contains(&ip)) {
+        return Some(ReservationFault::OutOfRange);
+    }
+    let Some(address) = address else { return Some(ReservationFault::Missing) };
+    let is_parent = |service: &Value| belongs(address, text(service, "namespace"), text(service, "name"));
+    if is_parent(service) {
+        (!has_labels(address, ip)).then_some(ReservationFault::WrongLabels)
+    } else if services.iter().any(|other| is_parent(other) && cluster_ips(other).contains(&ip.to_string())) {
+        Some(ReservationFault::Shared)
+    } else {
+        Some(ReservationFault::WrongParent)
+    }
+}
+
+async fn repair(
+    allocator: &Allocator,
+    service: &Value,
+    ip: IpAddr,
+    fault: ReservationFault,
+    now: jiff::Timestamp,
+) -> Result<(), Status> {
+    let (namespace, name) = (text(service, "namespace"), text(service, "name"));
+    // The lists come from caches: the Service may be gone, and its IP may be another's by now.
+    let latest = allocator.objects.get_latest("", "services", namespace, name).await?;
+    if latest.is_none_or(|latest| cluster_ips(&latest) != cluster_ips(service)) {
+        return Ok(());
+    }
+    if matches!(fault, ReservationFault::WrongParent | ReservationFault::WrongLabels) {
+        allocator.objects.delete(GROUP, "ipaddresses", "", &ip.to_string()).await?;
+    }
+    if !matches!(fault, ReservationFault::OutOfRange | ReservationFault::Shared) {
+        match allocator.create_address(ip, namespace, name).await {
+            Ok(()) => {}
+            Err(AllocationError::Failed(status)) => return Err(status),
+            Err(_) => return Ok(()),
+        }
+    }
+    let (reason, what) = match fault {
+        ReservationFault::OutOfRange => {
+            ("ClusterIPOutOfRange", "is not within any configured Service CIDR; please recreate service")
+        }
+        ReservationFault::Missing => ("ClusterIPNotAllocated", "is not allocated; repairing"),
+        ReservationFault::Shared => {
+            ("ClusterIPAlreadyAllocated", "was assigned to multiple services; please recreate service")
+        }
+        ReservationFault::WrongParent => ("ClusterIPNotAllocated", "has a wrong reference; repairing"),
+        ReservationFault::WrongLabels => return Ok(()),
+    };
+    let (family, uid) = (families::name(ip.is_ipv6()), text(service, "uid"));
+    let now = crate::context::timestamp(now);
+    // With a fixed name, a lasting fault has one Event at a time, however many servers and rounds find it.
+    let event = json!({"metadata": {"name": format!("{name}.{reason}.{family}.{uid}").to_lowercase()},
+        "involvedObject": {"apiVersion": "v1", "kind": "Service", "namespace": namespace, "name": name, "uid": uid},
+        "type": "Warning", "reason": reason, "action": "ClusterIPAllocation",
+        "message": format!("Cluster IP [{family}]: {ip} {what}"),
+        "source": {"component": "ipallocator-repair-controller"},
+        "count": 1, "firstTimestamp": now, "lastTimestamp": now});
+    match allocator.objects.create("", "events", namespace, event).await {
+        Err(status) if status.reason != Reason::AlreadyExists => Err(status),
+        _ => Ok(()),
+    }
+}
+
+async fn look(allocator: &Allocator, suspects: &mut LeakCounts, now: jiff::Timestamp) -> Result<(), Status> {
     let services = allocator.objects.list("", "services", "").await?;
-    let addresses = allocator.objects.list("networking.k8s.io", "ipaddresses", "").await?;
+    let addresses = allocator.objects.list(GROUP, "ipaddresses", "").await?;
+    let mut ranges = allocator.config.service_cidrs.clone();
+    ranges.extend(allocator.objects.list(GROUP, "servicecidrs", "").await?.iter().flat_map(cidrs_of));
     let used: BTreeSet<String> = services.iter().flat_map(cluster_ips).collect();
-    let reserved: BTreeSet<&str> = addresses.iter().map(|a| text(a, "name")).collect();
+    let reserved: BTreeMap<&str, &Value> = addresses.iter().map(|a| (text(a, "name"), a)).collect();
     for service in &services {
-        for ip in cluster_ips(service).iter().filter(|ip| !reserved.contains(ip.as_str())) {
-            if let Ok(address) = ip.parse()
-                && let Err(refused) =
-                    allocator.reserve(address, text(service, "namespace"), text(service, "name")).await
+        for name in cluster_ips(service) {
+            if let Ok(ip) = name.parse()
+                && let Some(fault) =
+                    diagnose(service, ip, reserved.get(name.as_str()).copied(), &services, &ranges)
+                && let Err(error) = repair(allocator, service, ip, fault, now).await
             {
-                tracing::warn!(ip, %refused, "failed to reserve Service cluster IP");
+                tracing::warn!(%ip, ?fault, %error, "failed to repair Service cluster IP");
             }
         }
     }
-    let of_services = |a: &&Value| a["spec"]["parentRef"]["resource"] == "services";
     let unused = addresses
         .iter()
-        .filter(of_services)
+        .filter(|address| is_managed(address))
         .map(|a| text(a, "name"))
         .filter(|ip| !used.contains(*ip))
         .map(str::to_owned)
         .collect();
     for ip in ripe(&mut suspects.addresses, unused) {
-        allocator.objects.delete("networking.k8s.io", "ipaddresses", "", &ip).await?;
+        allocator.objects.delete(GROUP, "ipaddresses", "", &ip).await?;
     }
     let used: BTreeSet<u16> = services.iter().flat_map(node_ports).collect();
     let taken = allocator.read_node_ports().await?.0.ports();
@@ -93,6 +183,29 @@ async fn look(allocator: &Allocator, suspects: &mut LeakCounts) -> Result<(), St
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn reservations() {
+        let service = |name: &str, ip: &str| json!({"metadata": {"namespace": "n", "name": name}, "spec": {"clusterIPs": [ip]}});
+        let services = [service("a", "10.0.0.1"), service("twin", "10.0.0.1"), service("b", "10.0.0.2")];
+        let address = |parent: &str, manager: &str| {
+            let labels = json!({"ipaddress.kubernetes.io/managed-by": manager, "ipaddress.kubernetes.io/ip-family": "IPv4"});
+            Some(json!({"metadata": {"labels": labels},
+                "spec": {"parentRef": {"resource": "services", "namespace": "n", "name": parent}}}))
+        };
+        let ours = "ipallocator.k8s.io";
+        for (address, range, want) in [
+            (address("a", ours), "10.0.0.0/24", None),
+            (address("a", ours), "10.1.0.0/24", Some(ReservationFault::OutOfRange)),
+            (None, "10.0.0.0/24", Some(ReservationFault::Missing)),
+            (address("twin", ours), "10.0.0.0/24", Some(ReservationFault::Shared)),
+            (address("b", ours), "10.0.0.0/24", Some(ReservationFault::WrongParent)),
+            (address("a", "example.com"), "10.0.0.0/24", Some(ReservationFault::WrongLabels)),
+        ] {
+            let (ip, ranges) = ("10.0.0.1".parse().unwrap(), [range.parse().unwrap()]);
+            assert_eq!(diagnose(&services[0], ip, address.as_ref(), &services, &ranges), want);
+        }
+    }
 
     #[test]
     fn only_what_stays_unused_is_released() {
