@@ -65,23 +65,20 @@ fn assigned(pod: &Value, binding: &Value, node: &str, ctx: &Ctx) -> Result<Value
             added.iter().for_each(|(k, v)| drop(all.insert(k.clone(), v.clone())));
         }
     }
-    let generation = new["metadata"]["generation"].clone();
     set_condition(
         &mut new,
         json!({"type": "PodScheduled", "status": "True", "lastProbeTime": null,
-            "observedGeneration": generation, "lastTransitionTime": timestamp(ctx.now)}),
+            "lastTransitionTime": timestamp(ctx.now)}),
     );
     Ok(new)
 }
 
-/// The pod of a Binding: the URL of `pods/binding` names it, that of `bindings` does not.
-fn pod_name<'a>(ctx: &'a Ctx, binding: &'a Value) -> &'a str {
-    if ctx.info.name.is_empty() { name_of(binding) } else { &ctx.info.name }
-}
-
-fn validate(write: &Write<'_>, binding: &Value) -> Result<(), Status> {
-    let name = pod_name(write.ctx, binding);
-    Write { name, ..*write }.check_named(name_of(binding))?;
+fn validate(ctx: &Ctx, binding: &Value) -> Result<(), Status> {
+    // The URL of `pods/binding` names the pod too, that of `bindings` does not.
+    let name = name_of(binding);
+    if !ctx.info.name.is_empty() && ctx.info.name != name {
+        return Err(Status::bad_request("name in URL does not match name in Binding object"));
+    }
     let target = &binding["target"];
     let mut errors = Vec::new();
     let at = Path::new("target");
@@ -111,8 +108,8 @@ pub(super) async fn serve(
     // As in upstream, `spec.nodeName` gets no field manager.
     let manager = Manager::nobody();
     let judged = server.write(ctx, resource, &options, &manager);
-    judged.admit_checked(Operation::Create, &mut binding, |binding| validate(&judged, binding)).await?;
-    let name = pod_name(ctx, &binding);
+    judged.admit_checked(Operation::Create, &mut binding, |binding| validate(ctx, binding)).await?;
+    let name = name_of(&binding);
     let node = binding["target"]["name"].as_str().unwrap_or_default();
     let pods = server.registry().resource("", "v1", "pods").ok_or_else(Status::no_such_resource)?;
     let write = server.write(ctx, &pods, &options, &manager);

@@ -33,21 +33,6 @@ pub(super) fn containers(sent: &Value, current: &Value, _: &Ctx) -> Result<Value
             Some(_) => {}
         }
     }
-    for (i, container) in new.iter().enumerate() {
-        let name = container["name"].as_str().unwrap_or_default();
-        let others = list(current, "containers").iter().chain(list(current, "initContainers"));
-        let twice = new[..i].iter().chain(others).any(|c| c["name"] == name);
-        if twice {
-            return Err(invalid(current, Error::duplicate(&path.index(i).child("name"), name)));
-        }
-        let target = container["targetContainerName"].as_str().unwrap_or_default();
-        if !target.is_empty() && !list(current, "containers").iter().any(|c| c["name"] == target) {
-            return Err(invalid(
-                current,
-                Error::not_found(&path.index(i).child("targetContainerName"), target),
-            ));
-        }
-    }
     let mut pod = current.clone();
     child_mut(&mut pod, "spec").insert(field, new.to_vec().into());
     Ok(pod)

@@ -23,6 +23,8 @@ use crate::server::ApiServer;
 
 /// Maximum `disruptedPods` of a PDB before the disruption controller must catch up.
 const DISRUPTED_PODS_MAX: usize = 2000;
+/// The condition of a PDB.
+const ALLOWED: &str = "DisruptionAllowed";
 const REFUSED: &str = "Cannot evict pod as it would violate the pod's disruption budget.";
 
 /// Serves a POST of an Eviction.
@@ -36,20 +38,15 @@ pub(super) async fn serve(
     let facts = isopod_api::facts::builtin().kind("policy", "v1", "Eviction");
     let schema = &facts.ok_or_else(|| Status::internal("no Eviction"))?.schema;
     let bytes = read_body(body).await?;
-    let mut eviction = decode_kind(
-        ctx,
-        &bytes,
-        media(ctx)?,
-        schema,
-        ("policy", "v1", "Eviction"),
-        options.field_validation,
-    )?;
-    let sent = eviction["metadata"]["name"].as_str().unwrap_or_default();
-    if !sent.is_empty() && sent != ctx.info.name {
-        return Err(Status::bad_request(format!(
-            "name in URL does not match name in Eviction object: {} != {sent}",
-            ctx.info.name
-        )));
+    let media = media(ctx)?;
+    // Drain tools still send the beta version, which has the same fields.
+    let is_beta =
+        isopod_api::codec::peek(&bytes, media).is_ok_and(|(version, _)| version == "policy/v1beta1");
+    let gvk = ("policy", if is_beta { "v1beta1" } else { "v1" }, "Eviction");
+    let mut eviction = decode_kind(ctx, &bytes, media, schema, gvk, options.field_validation)?;
+    eviction["apiVersion"] = "policy/v1".into();
+    if eviction["metadata"]["name"] != ctx.info.name.as_str() {
+        return Err(Status::bad_request("name in URL does not match name in Eviction object"));
     }
     let manager = Manager::nobody();
     server.write(ctx, resource, &options, &manager).admit_passing(Operation::Create, &mut eviction).await?;
@@ -182,10 +179,13 @@ async fn take(
             );
         }
         if allowed == 0 {
-            let cause = format!(
-                "The disruption budget {name} needs {desired} healthy pods and has {healthy} currently"
-            );
+            let cause = format!("The disruption budget {name} {}", why_exhausted(&budget["status"]));
             return Err(Status::too_many_requests(REFUSED, 0).cause("DisruptionBudget", &cause, ""));
+        }
+        if allowed == 1 {
+            let exhausted = json!({"type": ALLOWED, "status": "False", "reason": "InsufficientPods", "message": "",
+                "observedGeneration": number("observedGeneration"), "lastTransitionTime": timestamp(ctx.now)});
+            set_condition(&mut budget, exhausted);
         }
         let status = child_mut(&mut budget, "status");
         status.insert("disruptionsAllowed", (allowed - 1).into());
@@ -195,4 +195,41 @@ async fn take(
     };
     server.objects.update("policy", "poddisruptionbudgets", namespace, &name, &mut change).await?;
     Ok(needed)
+}
+
+/// Why a PDB with this status allows no disruption.
+fn why_exhausted(status: &Value) -> String {
+    const REFUSES: &str = "does not allow evicting pods currently";
+    let [healthy, desired] =
+        ["currentHealthy", "desiredHealthy"].map(|field| status[field].as_i64().unwrap_or(0));
+    let mut conditions = status["conditions"].as_array().into_iter().flatten();
+    let condition = conditions.find(|c| c["type"] == ALLOWED && c["status"] == "False");
+    let said = condition.and_then(|c| c["reason"].as_str().zip(c["message"].as_str()));
+    match said.filter(|(_, message)| !message.is_empty()) {
+        Some(("SyncFailed", message)) => format!("{REFUSES} because it failed sync: {message}"),
+        _ if healthy <= desired => format!("needs {desired} healthy pods and has {healthy} currently"),
+        Some((reason, message)) => format!("{REFUSES} ({reason}): {message}"),
+        None => REFUSES.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refusals_name_their_cause() {
+        for (healthy, reason, message, want) in [
+            (1, "SyncFailed", "no owner", "because it failed sync: no owner"),
+            (1, "InsufficientPods", "", "needs 2 healthy pods and has 1 currently"),
+            (3, "Other", "wait", "currently (Other): wait"),
+            (3, "InsufficientPods", "", "does not allow evicting pods currently"),
+        ] {
+            let condition = json!({"type": ALLOWED, "status": "False", "reason": reason, "message": message});
+            let why = why_exhausted(
+                &json!({"currentHealthy": healthy, "desiredHealthy": 2, "conditions": [condition]}),
+            );
+            assert!(why.ends_with(want), "{why}");
+        }
+    }
 }

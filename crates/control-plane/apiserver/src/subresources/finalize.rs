@@ -4,17 +4,20 @@
 use isopod_api::Value;
 use isopod_api::object::child_mut;
 use isopod_api::status::Status;
+use isopod_apiserver_core::kinds::date_csr_conditions;
 
-use crate::context::{Ctx, timestamp};
+use crate::context::Ctx;
 
-/// Takes `spec.finalizers`.
+/// Takes `spec.finalizers` and `metadata.finalizers`. Upstream takes all metadata, with which the right to finalize a
+/// namespace would be the right to change its Pod Security labels.
 pub(super) fn namespace(sent: &Value, current: &Value, _: &Ctx) -> Result<Value, Status> {
     let mut new = current.clone();
-    let spec = child_mut(&mut new, "spec");
-    match sent.get("spec").and_then(|s| s.get("finalizers")) {
-        Some(finalizers) => spec.insert("finalizers", finalizers.clone()),
-        None => spec.remove("finalizers"),
-    };
+    for parent in ["spec", "metadata"] {
+        match sent[parent].get("finalizers") {
+            Some(finalizers) => child_mut(&mut new, parent).insert("finalizers", finalizers.clone()),
+            None => child_mut(&mut new, parent).remove("finalizers"),
+        };
+    }
     Ok(new)
 }
 
@@ -24,15 +27,8 @@ pub(super) fn approval(sent: &Value, current: &Value, ctx: &Ctx) -> Result<Value
     if let (Some(map), Some(metadata)) = (new.as_object_mut(), sent.get("metadata")) {
         map.insert("metadata", metadata.clone());
     }
-    let mut conditions = sent["status"]["conditions"].as_array().cloned().unwrap_or_default();
-    for condition in &mut conditions {
-        let Some(map) = condition.as_object_mut() else { continue };
-        for key in ["lastUpdateTime", "lastTransitionTime"] {
-            if map.get(key).is_none_or(Value::is_null) {
-                map.insert(key, timestamp(ctx.now));
-            }
-        }
-    }
+    let conditions = sent["status"]["conditions"].as_array().cloned().unwrap_or_default();
     child_mut(&mut new, "status").insert("conditions", conditions.into());
+    date_csr_conditions(&mut new, current, ctx.now);
     Ok(new)
 }

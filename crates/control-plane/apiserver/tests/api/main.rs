@@ -35,6 +35,7 @@ mod quotas;
 mod ratcheting;
 mod rbac;
 mod refusals;
+mod registry;
 mod runtime_config;
 mod scale;
 mod services;

@@ -1,0 +1,94 @@
+//! Rules of built-in kinds that involve the server: subresources, allocation, and the comparison with stored objects.
+#![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
+
+use isopod_api::{Value, json};
+
+use crate::support::{ApiResponse, Caller, server};
+
+const CORE: &str = "/api/v1/namespaces/default";
+const MERGE: &str = "merge-patch+json";
+
+#[track_caller]
+fn body(answer: ApiResponse) -> Value {
+    assert!(answer.code < 300, "{}", answer.body);
+    answer.body
+}
+
+fn pod(name: &str) -> Value {
+    let resources = json!({"limits": {"memory": "1Gi"}});
+    json!({"metadata": {"name": name, "labels": {"a": "b"}}, "spec": {
+        "initContainers": [{"name": "sidecar", "image": "i", "restartPolicy": "Always"}],
+        "containers": [{"name": "c", "image": "i", "resources": resources}]}})
+}
+
+#[tokio::test]
+async fn pods_are_debugged_bound_and_evicted() {
+    let server = server().await;
+    let caller = Caller::new(&server);
+    let uri = format!("{CORE}/pods/p");
+    let mut stored = body(caller.post(&format!("{CORE}/pods"), &pod("p")).await);
+    // The same amount in another unit is no change.
+    stored["spec"]["containers"][0]["resources"]["limits"]["memory"] = "1073741824".into();
+    assert_eq!(body(caller.put(&uri, &stored).await)["metadata"]["generation"], 1);
+
+    let debug = |target: &str| json!({"spec": {"ephemeralContainers": [{"name": "e", "image": "i", "targetContainerName": target}]}});
+    let ephemeral = format!("{uri}/ephemeralcontainers");
+    assert_eq!(caller.patch(&ephemeral, MERGE, &debug("none")).await.code, 422);
+    body(caller.patch(&ephemeral, MERGE, &debug("sidecar")).await);
+
+    let binding = |name: &str| json!({"metadata": {"name": name}, "target": {"name": "n"}});
+    assert_eq!(caller.post(&format!("{uri}/binding"), &binding("")).await.code, 400);
+    body(caller.post(&format!("{uri}/binding"), &binding("p")).await);
+    let scheduled = &body(caller.get(&uri).await)["status"]["conditions"][0];
+    assert!(scheduled["type"] == "PodScheduled" && scheduled["observedGeneration"].is_null(), "{scheduled}");
+
+    let ready = json!({"status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}});
+    body(caller.patch(&format!("{uri}/status"), MERGE, &ready).await);
+    let budgets = "/apis/policy/v1/namespaces/default/poddisruptionbudgets";
+    body(caller.post(budgets, &json!({"metadata": {"name": "b"}, "spec": {"selector": {}}})).await);
+    let allowed = json!({"status": {"observedGeneration": 1, "disruptionsAllowed": 1}});
+    body(caller.patch(&format!("{budgets}/b/status"), MERGE, &allowed).await);
+    let eviction =
+        |name: &str| json!({"apiVersion": "policy/v1beta1", "kind": "Eviction", "metadata": {"name": name}});
+    assert_eq!(caller.post(&format!("{uri}/eviction"), &eviction("")).await.code, 400);
+    body(caller.post(&format!("{uri}/eviction"), &eviction("p")).await);
+    let budget = body(caller.get(&format!("{budgets}/b")).await);
+    assert_eq!(budget["status"]["conditions"][0]["reason"], "InsufficientPods", "{budget}");
+}
+
+#[tokio::test]
+async fn finalize_takes_finalizers_alone() {
+    let server = server().await;
+    let caller = Caller::new(&server);
+    let held = json!({"metadata": {"name": "n", "finalizers": ["example.com/hold"]}});
+    body(caller.post("/api/v1/namespaces", &held).await);
+    let sent = json!({"metadata": {"name": "n", "labels": {"a": "b"}}, "spec": {"finalizers": []}});
+    let metadata = &body(caller.put("/api/v1/namespaces/n/finalize", &sent).await)["metadata"];
+    assert!(metadata["finalizers"].is_null() && metadata["labels"]["a"].is_null(), "{metadata}");
+}
+
+#[tokio::test]
+async fn node_ports_are_shared_between_protocols_but_not_with_health_checks() {
+    let server = server().await;
+    let caller = Caller::new(&server);
+    let ports =
+        json!([{"name": "t", "port": 53}, {"name": "u", "port": 53, "protocol": "UDP", "nodePort": 30053}]);
+    let mut service = json!({"metadata": {"name": "s"}, "spec": {"type": "LoadBalancer", "ports": ports,
+        "externalTrafficPolicy": "Local", "healthCheckNodePort": 30053}});
+    let uri = format!("{CORE}/services");
+    assert_eq!(caller.post(&uri, &service).await.code, 500);
+    service["spec"]["healthCheckNodePort"] = 30054.into();
+    assert_eq!(body(caller.post(&uri, &service).await)["spec"]["ports"][0]["nodePort"], 30053);
+}
+
+#[tokio::test]
+async fn what_new_objects_start_with() {
+    let server = server().await;
+    let caller = Caller::new(&server);
+    let cidr = json!({"metadata": {"name": "c"}, "spec": {"cidrs": ["10.9.0.0/24"]},
+        "status": {"conditions": [{"type": "Ready", "status": "True"}]}});
+    let stored = body(caller.post("/apis/networking.k8s.io/v1/servicecidrs", &cidr).await);
+    assert!(stored["status"]["conditions"].is_null(), "{stored}");
+    let class = json!({"metadata": {"name": "c"}, "handler": "h"});
+    assert_eq!(caller.put("/apis/node.k8s.io/v1/runtimeclasses/c", &class).await.code, 201);
+}
