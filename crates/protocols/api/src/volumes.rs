@@ -13,8 +13,9 @@ use std::sync::Arc;
 pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 /// The legacy annotation for the StorageClass of a PVC or PV.
 const CLASS: &str = "volume.beta.kubernetes.io/storage-class";
-/// The annotation that marks a StorageClass as the default.
-const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
+/// The annotations that mark a StorageClass as the default.
+const DEFAULT_CLASS: [&str; 2] =
+    ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
 
 fn annotation<'a>(all: Option<&'a BTreeMap<String, String>>, name: &str) -> Option<&'a str> {
     all?.get(name).map(String::as_str)
@@ -38,7 +39,7 @@ fn class_of_volume(volume: &PersistentVolume) -> &str {
 #[must_use]
 pub fn default_class(classes: &[Arc<StorageClass>]) -> Option<&Arc<StorageClass>> {
     let marked = |class: &&Arc<StorageClass>| {
-        annotation(class.metadata.annotations.as_ref(), DEFAULT_CLASS) == Some("true")
+        DEFAULT_CLASS.iter().any(|name| annotation(class.metadata.annotations.as_ref(), name) == Some("true"))
     };
     classes.iter().filter(marked).max_by(|a, b| {
         let made = |class: &StorageClass| class.metadata.creation_timestamp.as_ref().map(|time| time.0);
@@ -184,5 +185,12 @@ mod tests {
         }
         assert_eq!(chosen(&claim("any", json!({})), false), "");
         assert_eq!(chosen(&claim("kept", json!({})), false), "kept");
+    }
+
+    #[test]
+    fn the_beta_annotation_marks_a_default_class() {
+        let marked = json!({"storageclass.beta.kubernetes.io/is-default-class": "true"});
+        let class = json!({"metadata": {"annotations": marked}, "provisioner": "p"});
+        assert!(default_class(&[Arc::new(crate::object::typed(&class).unwrap())]).is_some());
     }
 }
