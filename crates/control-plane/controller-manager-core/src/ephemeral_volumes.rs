@@ -21,15 +21,16 @@ pub fn reconcile(pod: &Pod, find: impl Fn(&str) -> Option<PersistentVolumeClaim>
         let failed = |why: String| Event::warning(reference(pod), "FailedBinding", why);
         if let Some(there) = find(&name) {
             if !there.controlled_by(pod.uid()) {
-                let why = format!(
-                    "ephemeral volume {:?}: PVC {}/{name} was not created for pod",
-                    volume.name,
-                    pod.namespace()
-                );
-                plan.note(failed(why));
+                let (volume, namespace, pod) = (&volume.name, pod.namespace(), pod.name());
+                plan.note(failed(format!(
+                    "ephemeral volume {volume}: PVC {namespace}/{name} was not created for pod {namespace}/{pod} \
+                     (pod is not owner)"
+                )));
+                plan.retry = true;
             }
             continue;
         }
+        let text = format!("ephemeral volume {}: create PVC {name}: ", volume.name);
         let given = template.metadata.clone().unwrap_or_default();
         let claim = PersistentVolumeClaim {
             metadata: ObjectMeta {
@@ -43,10 +44,10 @@ pub fn reconcile(pod: &Pod, find: impl Fn(&str) -> Option<PersistentVolumeClaim>
             spec: Some(template.spec.clone()),
             status: None,
         };
-        let text = format!("ephemeral volume {:?}: create PVC: ", volume.name);
+        // `AlreadyExists` is retried: the PVC may be that of an earlier pod of the same name.
         plan.push(
             Action::create(&claim)
-                .tolerating(Tolerate { already_exists: true, terminating: true, ..Tolerate::default() })
+                .tolerating(Tolerate { terminating: true, ..Tolerate::default() })
                 .err_event(failed(text).tail(Tail::Error)),
         );
     }
@@ -80,7 +81,8 @@ mod tests {
         assert_eq!(
             describe(&plan),
             "create persistentvolumeclaims/p-new\n\
-             event FailedBinding ephemeral volume \"taken\": PVC d/p-taken was not created for pod\n"
+             event FailedBinding ephemeral volume taken: PVC d/p-taken was not created for pod d/p (pod is not owner)\n\
+             retry\n"
         );
     }
 }

@@ -36,22 +36,37 @@ pub fn reconcile<K: Object + Clone>(object: &K, finalizer: &str, in_use: bool) -
     plan
 }
 
-/// The PVCs that a pod uses. An unscheduled pod uses none: no kubelet starts it once they are deleted.
+/// The names of the PVCs in a pod's volumes, including those of generic ephemeral volumes.
 pub fn claims_of(pod: &Pod) -> Vec<String> {
-    if pods::node(pod).is_empty() {
-        return Vec::new();
-    }
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     volumes
-        .filter_map(|volume| {
-            if let Some(claim) = &volume.persistent_volume_claim {
-                return Some(claim.claim_name.clone());
-            }
-            // The PVC of an ephemeral volume is released when the pod's last container terminates.
-            let ephemeral = volume.ephemeral.is_some() && !pods::is_terminal(pod);
-            ephemeral.then(|| format!("{}-{}", pod.name(), volume.name))
+        .filter_map(|volume| match &volume.persistent_volume_claim {
+            Some(claim) => Some(claim.claim_name.clone()),
+            None => volume.ephemeral.is_some().then(|| format!("{}-{}", pod.name(), volume.name)),
         })
         .collect()
+}
+
+/// Whether the pod's grace period has ended, so that it waits only for finalizers.
+pub fn is_shut_down(pod: &Pod) -> bool {
+    pod.deleting() && pod.metadata.deletion_grace_period_seconds == Some(0)
+}
+
+/// Whether a pod keeps a PVC of its namespace from being deleted. An unscheduled pod does not: no kubelet starts it
+/// once the PVC is deleted.
+pub fn uses(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
+    let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    !pods::node(pod).is_empty()
+        && volumes.any(|volume| match &volume.persistent_volume_claim {
+            Some(source) => source.claim_name == claim.name(),
+            // A pod that is deleted in the foreground waits for the PVCs that it owns, so they must not wait for it.
+            None => {
+                volume.ephemeral.is_some()
+                    && !is_shut_down(pod)
+                    && claim.controlled_by(pod.uid())
+                    && claim.name() == format!("{}-{}", pod.name(), volume.name)
+            }
+        })
 }
 
 /// Whether a claim is bound to the volume.
@@ -100,15 +115,26 @@ mod tests {
 
     #[test]
     fn pods_hold_claims_once_they_have_a_node() {
-        let pod = |node: &str, phase: &str| {
+        let held = |node: &str, uid: &str, grace: Option<i64>| {
             let volumes = json!([{"name": "a", "persistentVolumeClaim": {"claimName": "data"}},
                 {"name": "scratch", "ephemeral": {}}, {"name": "b", "emptyDir": {}}]);
-            let pod = json!({"metadata": {"name": "p"}, "status": {"phase": phase},
-                "spec": {"containers": [], "nodeName": node, "volumes": volumes}});
-            claims_of(&isopod_api::object::typed(&pod).unwrap())
+            let pod = json!({"metadata": {"name": "p", "uid": uid, "deletionGracePeriodSeconds": grace,
+                    "deletionTimestamp": grace.map(|_| "2026-01-01T00:00:00Z")},
+                "status": {"phase": "Succeeded"}, "spec": {"containers": [], "nodeName": node, "volumes": volumes}});
+            let pod: Pod = isopod_api::object::typed(&pod).unwrap();
+            let owner =
+                json!({"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": "u", "controller": true});
+            let mut names = claims_of(&pod);
+            names.retain(|name| {
+                let claim = json!({"metadata": {"name": name, "ownerReferences": [owner]}});
+                uses(&pod, &isopod_api::object::typed(&claim).unwrap())
+            });
+            names
         };
-        assert_eq!(pod("", "Pending"), Vec::<String>::new());
-        assert_eq!(pod("n", "Running"), ["data", "p-scratch"]);
-        assert_eq!(pod("n", "Succeeded"), ["data"]);
+        assert_eq!(held("", "u", None), Vec::<String>::new());
+        assert_eq!(held("n", "u", None), ["data", "p-scratch"]);
+        assert_eq!(held("n", "u", Some(30)), ["data", "p-scratch"]);
+        assert_eq!(held("n", "u", Some(0)), ["data"]);
+        assert_eq!(held("n", "successor", None), ["data"]);
     }
 }

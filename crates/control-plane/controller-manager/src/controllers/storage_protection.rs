@@ -8,7 +8,7 @@ use isopod_client::{Change, Informer, ObjectKey, Store, WorkQueue};
 use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::plan::{ApiError, Plan};
 use isopod_controller_manager_core::storage_protection::{
-    self as protection, claims_of, classes_of, is_bound,
+    self as protection, claims_of, classes_of, is_bound, is_shut_down, uses,
 };
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::VolumeAttributesClass;
@@ -18,7 +18,7 @@ use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running};
 use crate::request;
 
-/// Index of pods by the PVCs they use, `namespace/name`.
+/// Index of pods by the PVCs they name, `namespace/name`.
 pub(super) const BY_CLAIM: &str = "claim";
 /// Index of PVCs and PVs by their VolumeAttributesClasses.
 const BY_CLASS: &str = "volumeAttributesClass";
@@ -40,14 +40,11 @@ pub(crate) fn register_claims(context: &Context) -> Option<Running> {
     let mut control = ControlLoop::new(context, "pvcprotection", "pvc-protection-controller");
     control.of(&claims);
     control.on(&pods, move |queue, change| {
-        // A pod releases its PVCs when it finishes or is deleted; other updates do not matter.
+        // A pod releases its PVCs when it is shut down or deleted; other updates do not matter.
         let released = match change {
-            Change::Added(_) => Vec::new(),
             Change::Deleted(pod) => held(pod),
-            Change::Updated { old, new } => {
-                let still = held(new);
-                held(old).into_iter().filter(|claim| !still.contains(claim)).collect()
-            }
+            Change::Updated { old, new } if old.uid() != new.uid() || is_shut_down(new) => held(old),
+            _ => Vec::new(),
         };
         for claim in released {
             if let Some((namespace, name)) = claim.split_once('/') {
@@ -80,7 +77,7 @@ struct ClaimUsers {
 impl ClaimUsers {
     async fn reconcile(&self, key: &ObjectKey, client: &kube::Client) -> Result<Plan, ApiError> {
         let Some(claim) = self.claims.get(key) else { return Ok(Plan::nothing()) };
-        let in_use = !self.pods.by_index(BY_CLAIM, key.as_str()).is_empty();
+        let in_use = self.pods.by_index(BY_CLAIM, key.as_str()).iter().any(|pod| uses(pod, &claim));
         let plan = protection::reconcile(claim.as_ref(), protection::CLAIM, in_use);
         if claim.deleting() && !plan.is_idle() && !self.is_unused(&claim, client).await? {
             return Ok(Plan { requeue_after: Some(RECHECK), ..Plan::nothing() });
@@ -100,15 +97,15 @@ impl ClaimUsers {
         let mut others = self.claims.list_namespace(claim.namespace());
         others.retain(|other| other.deleting() && other.uid() != claim.uid());
         let pods: Vec<Pod> = request::list(client, claim.namespace(), &[]).await?;
-        let used: HashSet<String> = pods.iter().flat_map(claims_of).collect();
+        let is_used = |claim: &PersistentVolumeClaim| pods.iter().any(|pod| uses(pod, claim));
         let mut unused = self.unused.lock();
-        for other in others.iter().filter(|other| !used.contains(other.name())) {
+        for other in others.iter().filter(|other| !is_used(other)) {
             // Nothing would remove the entry of a PVC that has left the cache.
             if self.claims.find(other.namespace(), other.name()).is_some_and(|now| now.uid() == other.uid()) {
                 unused.insert(other.uid().to_owned());
             }
         }
-        Ok(!used.contains(claim.name()))
+        Ok(!is_used(claim))
     }
 }
 
