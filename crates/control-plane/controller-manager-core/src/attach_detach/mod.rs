@@ -60,12 +60,19 @@ pub struct Memory {
     nodes: BTreeMap<String, BTreeMap<String, AttachmentState>>,
     /// Attachments that were created but not yet observed, with their volume and creation time.
     made: BTreeMap<String, (String, Timestamp)>,
+    /// The last `status.volumesInUse` of deleted Nodes that may still have attachments.
+    last_in_use: BTreeMap<String, Vec<String>>,
 }
 
 impl Memory {
     /// Call when the named VolumeAttachment was observed, or could not be created.
     pub fn settled(&mut self, attachment: &str) {
         self.made.remove(attachment);
+    }
+
+    /// Call with the last state of a deleted Node, before reconciling it.
+    pub fn node_deleted(&mut self, node: &Node) {
+        self.last_in_use.insert(node.name().to_owned(), in_use(node).to_vec());
     }
 }
 
@@ -98,6 +105,10 @@ struct Changes {
     checked: bool,
 }
 
+fn in_use(node: &Node) -> &[String] {
+    node.status.as_ref().and_then(|status| status.volumes_in_use.as_deref()).unwrap_or_default()
+}
+
 fn tell(plan: &mut Plan, pods: &[Arc<Pod>], text: &str) {
     pods.iter().for_each(|pod| plan.note(Event::warning(reference(pod.as_ref()), FAILED, text)));
 }
@@ -105,6 +116,9 @@ fn tell(plan: &mut Plan, pods: &[Arc<Pod>], text: &str) {
 /// Reconciles the volumes of one node.
 pub fn reconcile(view: &View<'_>, memory: &mut Memory, now: Timestamp) -> Plan {
     let before = memory.nodes.remove(view.name).unwrap_or_default();
+    if view.node.is_some() || view.attachments.is_empty() {
+        memory.last_in_use.remove(view.name);
+    }
     if view.node.is_some_and(|node| !node.annotations().contains_key(MANAGED)) {
         return Plan::nothing();
     }
@@ -117,10 +131,13 @@ pub fn reconcile(view: &View<'_>, memory: &mut Memory, now: Timestamp) -> Plan {
             None => changes.attach(view, volume, pods, seen, memory, now),
         }
     }
+    let in_use = view.node.map(in_use).or_else(|| memory.last_in_use.get(view.name).map(Vec::as_slice));
     for (volume, there) in &view.attachments {
         if !changes.seen.contains_key(there.name()) {
             let seen = before.get(there.name()).cloned().unwrap_or_default();
-            changes.detach(view, volume, there, seen, now);
+            // If the Node was deleted before this process started, its mounts are unknown.
+            let mounted = in_use.is_none_or(|names| names.contains(&volume.in_status()));
+            changes.detach(view, volume, there, mounted, seen, now);
         }
     }
     let Changes { mut plan, seen, create, delete, usable, checked } = changes;
@@ -153,12 +170,10 @@ impl Changes {
         now: Timestamp,
     ) {
         seen.unneeded = None;
-        let status = there.status.clone().unwrap_or_default();
+        // An attachment that is being deleted is unusable, and is recreated once it is gone.
+        let status = there.status.clone().filter(|_| !there.deleting()).unwrap_or_default();
         let failed = |why: &str| format!("AttachVolume.Attach failed for volume {:?} : {why}", volume.name);
-        if there.deleting() {
-            // It is recreated once the deletion completes.
-            seen.attaching = None;
-        } else if status.attached {
+        if status.attached {
             let text = format!("AttachVolume.Attach succeeded for volume {:?} ", volume.name);
             let event =
                 |pod: &Arc<Pod>| Event::normal(reference(pod.as_ref()), "SuccessfulAttachVolume", &text);
@@ -175,9 +190,12 @@ impl Changes {
             let mut since = seen.attaching.unwrap_or(now);
             if until(now, since) >= ATTACHING_MAX {
                 let (driver, handle) = (&volume.driver, &volume.handle);
-                let why = format!(
-                    "timed out waiting for external-attacher of {driver} CSI driver to attach volume {handle}"
-                );
+                let why = match there.deleting() {
+                    true => "volume attachment is being deleted".to_owned(),
+                    false => format!(
+                        "timed out waiting for external-attacher of {driver} CSI driver to attach volume {handle}"
+                    ),
+                };
                 tell(&mut self.plan, pods, &failed(&why));
                 since = now;
             }
@@ -211,7 +229,10 @@ impl Changes {
             if under_way || others.is_some() {
                 // Warn only once, even if the pods on the other node change.
                 if !std::mem::replace(&mut seen.blocked, true) {
-                    tell(&mut self.plan, pods, &taken(volume, &others.unwrap_or_default()));
+                    for pod in pods {
+                        let text = taken(volume, pod.namespace(), others.as_deref().unwrap_or_default());
+                        self.plan.note(Event::warning(reference(pod.as_ref()), FAILED, text));
+                    }
                 }
                 self.plan.requeue(UNSEEN_MAX);
                 self.seen.insert(name, seen);
@@ -245,6 +266,7 @@ impl Changes {
         view: &View<'_>,
         volume: &Volume,
         there: &VolumeAttachment,
+        mounted: bool,
         mut seen: AttachmentState,
         now: Timestamp,
     ) {
@@ -253,10 +275,6 @@ impl Changes {
         }
         let since = *seen.unneeded.get_or_insert(now);
         let key = volume.in_status();
-        let status = view.node.and_then(|node| node.status.as_ref());
-        let in_use = status.and_then(|status| status.volumes_in_use.as_deref()).unwrap_or_default();
-        // The mounts of a deleted node are unknown, so the volume counts as in use.
-        let mounted = view.node.is_none() || in_use.contains(&key);
         let ready = view.node.is_some_and(|node| taints::condition_status(node, "Ready") == Some("True"));
         let left = PATIENCE.saturating_sub(until(now, since));
         let lost = !ready && left.is_zero() && view.force_detach;
@@ -276,14 +294,19 @@ impl Changes {
     }
 }
 
-/// The Multi-Attach error of an exclusive volume that is attached to another node.
-fn taken(volume: &Volume, pods: &[Arc<Pod>]) -> String {
-    let why = if pods.is_empty() {
-        "Volume is already exclusively attached to one node and can't be attached to another".to_owned()
-    } else {
-        // All pods that share a PVC are in its namespace.
-        let names: Vec<&str> = pods.iter().map(|pod| pod.name()).collect();
-        format!("Volume is already used by pod(s) {}", names.join(", "))
+/// The Multi-Attach error of an exclusive volume that is attached to another node. It names only pods of the namespace
+/// in which it is reported.
+fn taken(volume: &Volume, namespace: &str, pods: &[Arc<Pod>]) -> String {
+    let local = pods.iter().filter(|pod| pod.namespace() == namespace);
+    let names: Vec<&str> = local.map(|pod| pod.name()).collect();
+    let used = "Volume is already used by";
+    let why = match (names.join(", ").as_str(), pods.len() - names.len()) {
+        ("", 0) => {
+            "Volume is already exclusively attached to one node and can't be attached to another".to_owned()
+        }
+        ("", others) => format!("{used} {others} pod(s) in different namespaces"),
+        (names, 0) => format!("{used} pod(s) {names}"),
+        (names, others) => format!("{used} pod(s) {names} and {others} pod(s) in different namespaces"),
     };
     format!("Multi-Attach error for volume {:?} {why}", volume.name)
 }

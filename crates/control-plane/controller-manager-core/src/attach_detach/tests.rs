@@ -245,3 +245,53 @@ fn volumes_that_drivers_have_taken_over() {
     let there = isopod_api::object::typed(&body.value().clone()).unwrap();
     assert_eq!(attached(&there, None, None), Some(own));
 }
+
+#[test]
+fn sidecar_and_ephemeral_containers_need_volumes_too() {
+    for list in ["initContainerStatuses", "ephemeralContainerStatuses"] {
+        let mut pod = json!({"metadata": {"name": "p", "deletionTimestamp": "2026-01-01T00:00:00Z"},
+            "spec": {"containers": [], "nodeName": "n"}, "status": {"phase": "Running"}});
+        pod["status"][list] = json!([
+            {"name": "c", "image": "", "imageID": "", "ready": false, "restartCount": 0, "state": {"running": {}}}]);
+        assert!(needs_volumes(&isopod_api::object::typed(&pod).unwrap()), "{list}");
+    }
+}
+
+#[test]
+fn a_deleted_node_keeps_only_the_volumes_that_it_last_used() {
+    let mut case = Case::new(node(json!({})));
+    (case.node, case.wanted, case.attachment) = (None, false, Some(attachment(json!({"attached": true}))));
+    case.memory.node_deleted(&node(json!({"status": {"volumesInUse": [IN_USE]}})));
+    case.check(expect![[r#"
+        requeue 360s
+    "#]]);
+    case.memory.node_deleted(&node(json!({})));
+    case.check(expect![[r#"
+        all: delete volumeattachments/csi-X
+    "#]]);
+    case.attachment = None;
+    case.check(expect![""]);
+    assert!(case.memory.last_in_use.is_empty());
+}
+
+#[test]
+fn an_attachment_that_is_stuck_in_deletion_is_reported() {
+    let mut stuck = VolumeAttachment::clone(&attachment(json!({"attached": true})));
+    stuck.metadata.deletion_timestamp = Some(crate::meta::time(Timestamp::UNIX_EPOCH));
+    let mut case = Case::new(node(json!({})));
+    case.attachment = Some(Arc::new(stuck));
+    case.check(expect![[r#"
+        requeue 120s
+    "#]]);
+    case.seconds = 120;
+    case.check(expect![[r#"
+        event FailedAttachVolume AttachVolume.Attach failed for volume "pv" : volume attachment is being deleted
+        requeue 120s
+    "#]]);
+}
+
+#[test]
+fn pods_of_other_namespaces_are_only_counted() {
+    let text = taken(&volume("ReadWriteOnce"), "other", &[pod("a"), pod("b")]);
+    assert!(text.ends_with("Volume is already used by 2 pod(s) in different namespaces"), "{text}");
+}

@@ -123,11 +123,12 @@ pub fn attached(
 
 /// Whether a pod needs its volumes attached: from when it is scheduled until its last container terminates.
 pub fn needs_volumes(pod: &Pod) -> bool {
-    let status = pod.status.as_ref();
-    let containers = status.and_then(|status| status.container_statuses.as_deref()).unwrap_or_default();
+    let lists = pod.status.iter().flat_map(|status| {
+        [&status.init_container_statuses, &status.container_statuses, &status.ephemeral_container_statuses]
+    });
     let rests = |container: &ContainerStatus| {
         container.state.as_ref().is_some_and(|state| state.waiting.is_some() || state.terminated.is_some())
     };
-    let ended = pod.deleting() && containers.iter().all(rests);
+    let ended = pod.deleting() && lists.flatten().flatten().all(rests);
     !pods::node(pod).is_empty() && !pods::is_terminal(pod) && !ended
 }

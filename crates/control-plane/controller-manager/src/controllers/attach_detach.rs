@@ -21,6 +21,8 @@ use crate::control_loop::{ControlLoop, Running};
 
 /// Index of attachments by the volume they attach.
 const BY_VOLUME: &str = "persistentVolumeName";
+/// Index of PVs by driver and volume handle, which several PVs may share.
+const BY_HANDLE: &str = "volumeHandle";
 
 fn node_key(name: &str) -> ObjectKey {
     ObjectKey::new("", name)
@@ -105,8 +107,10 @@ impl VolumeCaches {
 
     /// The pods that need a volume on other nodes, if it is attached to one.
     fn elsewhere(&self, volume: &Volume, node: &str) -> Option<Vec<Arc<Pod>>> {
-        let name = if volume.inline.is_some() { "" } else { &volume.name };
-        let mut there = self.attachments.by_index(BY_VOLUME, name);
+        let volumes = self.volumes.by_index(BY_HANDLE, &volume.in_status());
+        // Attachments of inline volumes name no PV.
+        let names = volumes.iter().map(|volume| volume.name()).chain([""]);
+        let mut there: Vec<_> = names.flat_map(|name| self.attachments.by_index(BY_VOLUME, name)).collect();
         there.retain(|attachment| {
             attachment.spec.node_name != node
                 && volume.attachment(&attachment.spec.node_name) == attachment.name()
@@ -114,8 +118,7 @@ impl VolumeCaches {
         if there.is_empty() {
             return None;
         }
-        let mut users =
-            self.volumes.get(&node_key(&volume.name)).map(|volume| self.users(&volume)).unwrap_or_default();
+        let mut users: Vec<_> = volumes.iter().flat_map(|volume| self.users(volume)).collect();
         users.retain(|pod| there.iter().any(|attachment| attachment.spec.node_name == pods::node(pod)));
         Some(users)
     }
@@ -139,7 +142,7 @@ fn follow_pods(control: &mut ControlLoop, context: &Context) {
     control.on(&context.informers.get::<Pod>(), |queue, change| {
         let place = |pod: &Pod| needs_volumes(pod).then(|| pods::node(pod).to_owned());
         let pod = change.object();
-        if claims_of(pod).is_empty() && Volume::of_pod(pod).is_empty() {
+        if pods::node(pod).is_empty() || claims_of(pod).is_empty() && Volume::of_pod(pod).is_empty() {
             return;
         }
         if let Change::Updated { old, new } = change
@@ -160,6 +163,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
     storage_protection::index_pods_by_claim(&pods);
     attachments.add_index(BY_NODE, |attachment| vec![attachment.spec.node_name.clone()]);
     attachments.add_index(BY_VOLUME, |attachment| vec![volume_name(attachment).to_owned()]);
+    volumes.add_index(BY_HANDLE, |volume| Volume::of(volume).iter().map(Volume::in_status).collect());
     let known = VolumeCaches {
         pods: pods.store(),
         claims: claims.store(),
@@ -171,7 +175,12 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
 
     let mut control = ControlLoop::new(context, "attachdetach", "attachdetach-controller");
     follow_pods(&mut control, context);
-    control.on(&nodes, |queue, change| match change {
+    let last = memory.clone();
+    control.on(&nodes, move |queue, change| match change {
+        Change::Deleted(node) => {
+            last.lock().node_deleted(node);
+            queue.add(change.key());
+        }
         Change::Updated { old, new } if facts(old) == facts(new) => {}
         _ => queue.add(change.key()),
     });
@@ -182,8 +191,11 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
         queue.add(node_key(&attachment.spec.node_name));
         if matches!(change, Change::Deleted(_))
             && let Some(volume) = of.volumes.get(&node_key(volume_name(attachment)))
+            && let Some(volume) = Volume::of(&volume)
         {
-            of.wake(queue, &of.users(&volume));
+            for volume in of.volumes.by_index(BY_HANDLE, &volume.in_status()) {
+                of.wake(queue, &of.users(&volume));
+            }
         }
     });
     let of = known.clone();
