@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::plan::{Step, Write, describe};
+use isopod_api::volumes::SELECTED_NODE;
 use isopod_api::{Value, json};
 
 #[derive(Default)]
@@ -9,6 +10,7 @@ struct World {
     claims: Vec<Arc<PersistentVolumeClaim>>,
     volumes: Vec<Arc<PersistentVolume>>,
     classes: Vec<Arc<StorageClass>>,
+    pods: Vec<Arc<Pod>>,
     told: Vec<String>,
 }
 
@@ -40,7 +42,7 @@ impl World {
     /// Runs one round of reconciliation; returns whether anything changed.
     fn round(&mut self) -> bool {
         let mut plans: Vec<Plan> = Vec::new();
-        plans.extend(self.claims.iter().map(|it| claim(it, &self.volumes, &self.classes)));
+        plans.extend(self.claims.iter().map(|it| claim(it, &self.volumes, &self.classes, &self.pods)));
         plans.extend(self.volumes.iter().map(|it| {
             let held = it.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
             let claim = self.claims.iter().find(|claim| held.is_some_and(|h| h.name == claim.metadata.name));
@@ -194,7 +196,7 @@ fn provisioners_that_became_drivers() {
     let mut class = StorageClass::clone(&class_named("old", "Immediate", false));
     class.provisioner = "kubernetes.io/gce-pd".into();
     let waits = claim_of("c", json!({"storageClassName": "old"}));
-    let asked = claim(&waits, &[], &[Arc::new(class)]);
+    let asked = claim(&waits, &[], &[Arc::new(class)], &[]);
     let update = asked.actions().next().unwrap();
     let Write::Update { body, .. } = &update.write else { panic!("{}", describe(&asked)) };
     assert_eq!(body.value()["metadata"]["annotations"][PROVISIONER], "pd.csi.storage.gke.io");
@@ -215,7 +217,135 @@ fn provisioners_that_became_drivers() {
 fn a_claim_is_not_bound_to_a_volume_that_is_being_deleted() {
     let mut deleted = PersistentVolume::clone(&volume_of("v", json!({})));
     deleted.metadata.deletion_timestamp = Some(crate::meta::time(jiff::Timestamp::UNIX_EPOCH));
-    let plan = claim(&claim_of("c", json!({"volumeName": "v"})), &[Arc::new(deleted)], &[]);
+    let plan = claim(&claim_of("c", json!({"volumeName": "v"})), &[Arc::new(deleted)], &[], &[]);
     let want = "Cannot bind to requested volume \"v\": the volume is marked for deletion \"v\"";
-    assert_eq!(describe(&plan), format!("event VolumeMismatch {want}\n"));
+    assert_eq!(describe(&plan), format!("event VolumeMismatch {want}\nrequeue 15s\n"));
+}
+
+fn annotated<T: Object + Clone>(object: &Arc<T>, name: &str, value: &str) -> Arc<T> {
+    let mut object = T::clone(object);
+    set_annotation(object.metadata_mut(), name, value);
+    Arc::new(object)
+}
+
+#[test]
+fn the_choice_among_existing_volumes() {
+    let pre_bound = json!({"claimRef": {"namespace": "d", "name": "c"}, "storageClassName": "other"});
+    let mut too_small = pre_bound.clone();
+    too_small["capacity"] = json!({"storage": "1Mi"});
+    let shareable =
+        json!({"accessModes": ["ReadWriteOnce", "ReadWriteMany"], "capacity": {"storage": "1Gi"}});
+    for (other, want) in [(pre_bound, "other"), (too_small, "plain"), (shareable, "plain")] {
+        let volumes = vec![volume_of("other", other), volume_of("plain", json!({}))];
+        let mut world = World { volumes, ..World::default() };
+        world.settle();
+        // A default class does not keep a PVC without a class from such PVs.
+        world.classes.push(class_named("default", "Immediate", true));
+        world.claims.push(claim_of("c", json!({})));
+        world.settle();
+        assert_eq!(world.shown(), format!("c={want}(Bound,Bound)"));
+    }
+}
+
+#[test]
+fn released_volumes_fail_only_if_nothing_reclaims_them() {
+    let csi = json!({"driver": "d.example", "volumeHandle": "7"});
+    for (policy, csi, provisioner, want) in [
+        ("Delete", csi, "", "Released "),
+        ("Delete", json!(null), "kubernetes.io/gce-pd", "Released "),
+        ("Delete", json!(null), "kubernetes.io/glusterfs", "Failed VolumeFailedDelete"),
+        ("Recycle", json!(null), "", "Failed VolumeFailedRecycle"),
+    ] {
+        let spec = json!({"persistentVolumeReclaimPolicy": policy, "csi": csi,
+            "claimRef": {"namespace": "d", "name": "a", "uid": "u"}});
+        let volumes = vec![annotated(&volume_of("v", spec), PROVISIONED_BY, provisioner)];
+        let mut world = World { volumes, ..World::default() };
+        world.settle();
+        assert_eq!(format!("{} {}", phase_of(&world.volumes[0]), world.told.concat()), want);
+    }
+}
+
+#[test]
+fn a_pre_bound_volume_outlives_a_claim_that_was_bound_elsewhere() {
+    let held = json!({"claimRef": {"namespace": "d", "name": "c", "uid": "uid-c"}});
+    let mut world = World {
+        claims: vec![claim_of("c", json!({"volumeName": "w"}))],
+        volumes: vec![volume_of("v", held), volume_of("w", json!({}))],
+        ..World::default()
+    };
+    world.settle();
+    world.claims.clear();
+    world.settle();
+    let held = world.volumes[0].spec.clone().unwrap().claim_ref.unwrap();
+    assert_eq!((phase_of(&world.volumes[0]), held.name.as_deref(), held.uid), ("Available", Some("c"), None));
+}
+
+#[test]
+fn the_status_of_a_claim_follows_its_volume() {
+    let gold = json!({"volumeAttributesClassName": "gold"});
+    let mut world = World {
+        claims: vec![claim_of("c", gold.clone())],
+        volumes: vec![annotated(&volume_of("v", gold), PRE_RESIZE_CAPACITY, "1Gi")],
+        ..World::default()
+    };
+    let status = |world: &World| json!(world.claims[0].status);
+    world.settle();
+    let mut want = json!({"phase": "Bound", "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"},
+        "currentVolumeAttributesClassName": "gold"});
+    assert_eq!(status(&world), want);
+    let mut volume = PersistentVolume::clone(&world.volumes[0]);
+    volume.spec.get_or_insert_default().access_modes = Some(vec!["ReadWriteMany".into()]);
+    world.volumes[0] = Arc::new(volume.clone());
+    world.settle();
+    want["accessModes"] = json!(["ReadWriteMany"]);
+    assert_eq!(status(&world), want);
+    world.volumes.clear();
+    world.settle();
+    assert_eq!(status(&world), json!({"phase": "Lost"}));
+
+    volume.status = None;
+    world.volumes.push(Arc::new(volume));
+    assert!(claim(&world.claims[0], &world.volumes, &[], &[]).is_idle(), "the PV becomes Bound first");
+    world.settle();
+    assert_eq!(world.shown(), "c=v(Bound,Bound)");
+    assert!(status(&world)["currentVolumeAttributesClassName"].is_null());
+}
+
+#[test]
+fn pending_claims_keep_reporting_why() {
+    let waiting = claim_of("c", json!({"storageClassName": "s"}));
+    let check = |waiting: &PersistentVolumeClaim, mode: &str, provisioner: &str, pods: &[(&str, &str)]| {
+        let class =
+            StorageClass { provisioner: provisioner.into(), ..(*class_named("s", mode, false)).clone() };
+        let pod = |(name, node): &(&str, &str)| {
+            object(json!({"metadata": {"name": name}, "spec": {"containers": [], "nodeName": node}}))
+        };
+        let pods: Vec<Arc<Pod>> = pods.iter().map(pod).collect();
+        let text = describe(&claim(waiting, &[], &[Arc::new(class)], &pods));
+        text.strip_suffix("\nrequeue 15s\n").unwrap_or_else(|| panic!("{text}")).to_owned()
+    };
+    assert_eq!(
+        check(&waiting, "Immediate", "kubernetes.io/no-provisioner", &[]),
+        "event ProvisioningFailed no volume plugin matched name: kubernetes.io/no-provisioner"
+    );
+    assert_eq!(
+        check(&waiting, "WaitForFirstConsumer", "d.example", &[("b", ""), ("a", ""), ("placed", "n")]),
+        "event WaitForPodScheduled waiting for pods a,b to be scheduled"
+    );
+    let asked = annotated(&waiting, PROVISIONER, "d.example");
+    assert!(check(&asked, "Immediate", "d.example", &[]).starts_with("event ExternalProvisioning"));
+
+    let raw = json!({"volumeMode": "Block", "claimRef": {"namespace": "d", "name": "c", "uid": "uid-c"}});
+    let told = describe(&volume(&volume_of("v", raw), Some(&waiting)));
+    assert_eq!(told.matches("event VolumeMismatch").count(), 2, "{told}");
+}
+
+#[test]
+fn the_migration_annotation_follows_the_provisioner() {
+    let old = annotated(&claim_of("old", json!({})), PROVISIONER_BETA, "kubernetes.io/gce-pd");
+    let stale = annotated(&claim_of("stale", json!({})), PROVISIONER, "d.example");
+    let mut world = World { claims: vec![old, annotated(&stale, MIGRATED_TO, "x")], ..World::default() };
+    world.settle();
+    let drivers: Vec<_> = world.claims.iter().map(|it| it.annotations().get(MIGRATED_TO).cloned()).collect();
+    assert_eq!(drivers, [Some("pd.csi.storage.gke.io".to_owned()), None]);
 }

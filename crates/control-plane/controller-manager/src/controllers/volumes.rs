@@ -3,15 +3,19 @@
 use isopod_client::{Change, ObjectKey, WorkQueue};
 use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::plan::Plan;
+use isopod_controller_manager_core::volume_binding::recycle;
 use isopod_controller_manager_core::{ephemeral_volumes, volume_binding};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
 
+use super::storage_protection::{BY_CLAIM, index_pods_by_claim};
 use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running};
 
 /// Index of PVs by their `claimRef`, `namespace/name`.
 const BY_HOLDER: &str = "claimRef";
+/// Index of PVCs by their `volumeName`, which is empty for those that wait for any PV.
+const BY_VOLUME: &str = "volumeName";
 
 fn holder(volume: &PersistentVolume) -> Option<ObjectKey> {
     let held = volume.spec.as_ref()?.claim_ref.as_ref()?;
@@ -31,14 +35,25 @@ pub(crate) fn register_binder(context: &Context) -> Option<Running> {
     let volumes = context.informers.get::<PersistentVolume>();
     let classes = context.informers.get::<StorageClass>();
     volumes.add_index(BY_HOLDER, |volume| holder(volume).map(|key| key.to_string()).into_iter().collect());
+    claims.add_index(BY_VOLUME, |claim| vec![volume_name(claim).to_owned()]);
+    let pods = context.informers.get::<Pod>();
+    index_pods_by_claim(&pods);
     let mut control = ControlLoop::new(context, "claims_and_volumes", "persistent-volume-binder");
     control.component("persistentvolume-controller");
     let all = claims.store();
-    let unbound = move |queue: &WorkQueue<ObjectKey>| {
-        for claim in all.list().iter().filter(|claim| volume_name(claim).is_empty()) {
+    let wake_claims_of = move |queue: &WorkQueue<ObjectKey>, volume: &str| {
+        for claim in all.by_index(BY_VOLUME, volume) {
             queue.add(ObjectKey::of(claim.as_ref()));
         }
     };
+    control.on(&pods, |queue, change| {
+        let pod = change.object();
+        if let Some(volume) = pod.name().strip_prefix(recycle::PREFIX)
+            && pod.namespace() == recycle::NAMESPACE
+        {
+            queue.add(ObjectKey::new("", volume));
+        }
+    });
     control.of(&claims);
     control.of(&volumes);
     let held = volumes.store();
@@ -47,28 +62,42 @@ pub(crate) fn register_binder(context: &Context) -> Option<Running> {
         if !volume_name(claim).is_empty() {
             queue.add(ObjectKey::new("", volume_name(claim)));
         }
-        if matches!(change, Change::Deleted(_)) {
-            for volume in held.by_index(BY_HOLDER, &ObjectKey::of(claim.as_ref()).to_string()) {
-                queue.add(ObjectKey::of(volume.as_ref()));
-            }
+        for volume in held.by_index(BY_HOLDER, &ObjectKey::of(claim.as_ref()).to_string()) {
+            queue.add(ObjectKey::of(volume.as_ref()));
         }
     });
-    let wake = unbound.clone();
-    control.on(&volumes, move |queue, change| match holder(change.object()) {
-        Some(claim) => queue.add(claim),
-        None => wake(queue),
+    let wake = wake_claims_of.clone();
+    control.on(&volumes, move |queue, change| {
+        wake(queue, change.object().name());
+        match holder(change.object()) {
+            Some(claim) => queue.add(claim),
+            None => wake(queue, ""),
+        }
     });
-    control.on(&classes, move |queue, _| unbound(queue));
+    control.on(&classes, move |queue, _| wake_claims_of(queue, ""));
+    let pods = pods.store();
     let (claims, volumes, classes) = (claims.store(), volumes.store(), classes.store());
     Some(control.run(move |key, _| {
         if !key.namespace().is_empty() {
             let Some(claim) = claims.get(key) else { return Plan::nothing() };
-            return volume_binding::claim(&claim, &volumes.list(), &classes.list());
+            let users = pods.by_index(BY_CLAIM, key.as_str());
+            return volume_binding::claim(&claim, &volumes.list(), &classes.list(), &users);
         }
         let Some(volume) = volumes.get(key) else { return Plan::nothing() };
         let claim = holder(&volume).and_then(|key| claims.get(&key));
-        volume_binding::volume(&volume, claim.as_deref())
+        let plan = volume_binding::volume(&volume, claim.as_deref());
+        if !plan.is_idle() {
+            return plan;
+        }
+        let recycler = pods.find(recycle::NAMESPACE, &format!("{}{}", recycle::PREFIX, volume.name()));
+        let gone = holder(&volume).filter(|_| claim.is_none());
+        let users = gone.map(|key| pods.by_index(BY_CLAIM, key.as_str())).unwrap_or_default();
+        recycle::reconcile(&volume, recycler.as_deref(), &users)
     }))
+}
+
+fn has_ephemeral_volume(pod: &Pod) -> bool {
+    pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).any(|volume| volume.ephemeral.is_some())
 }
 
 pub(crate) fn register_ephemeral(context: &Context) -> Option<Running> {
@@ -76,12 +105,24 @@ pub(crate) fn register_ephemeral(context: &Context) -> Option<Running> {
     let claims = context.informers.get::<PersistentVolumeClaim>();
     let mut control = ControlLoop::new(context, "ephemeral_volume", "ephemeral-volume-controller");
     control.component("ephemeral_volume");
-    control.needs(&claims);
+    index_pods_by_claim(&pods);
     control.on(&pods, |queue, change| {
-        let volumes = change.object().spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-        if matches!(change, Change::Added(_)) && volumes.into_iter().any(|volume| volume.ephemeral.is_some())
-        {
+        let is_new = match change {
+            Change::Added(_) => true,
+            Change::Updated { old, new } => old.uid() != new.uid(),
+            Change::Deleted(_) => false,
+        };
+        if is_new && has_ephemeral_volume(change.object()) {
             queue.add(change.key());
+        }
+    });
+    let users = pods.store();
+    control.on(&claims, move |queue, change| {
+        if matches!(change, Change::Deleted(_)) {
+            let users = users.by_index(BY_CLAIM, change.key().as_str());
+            for pod in users.iter().filter(|pod| has_ephemeral_volume(pod)) {
+                queue.add(ObjectKey::of(pod.as_ref()));
+            }
         }
     });
     let (pods, claims) = (pods.store(), claims.store());

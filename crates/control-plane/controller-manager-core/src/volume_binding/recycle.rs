@@ -1,0 +1,138 @@
+//! The deprecated reclaim policy `Recycle`: a pod empties a released `nfs` or `hostPath` volume, which then becomes
+//! Available again.
+//!
+//! The pod is annotated with the UID of the PVC whose data it removes, so that its result counts for that release only.
+
+use std::sync::Arc;
+
+use isopod_api::json;
+use isopod_api::quantity::Quantity;
+use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
+
+use super::volume::{can_be_recycled, policy, set_phase, unbind};
+use super::{phase_of, told, write};
+use crate::meta::{Meta, reference};
+use crate::plan::{Action, Event, Outcome, Plan, Tail};
+use crate::pods;
+
+/// The namespace of recycler pods.
+pub const NAMESPACE: &str = "default";
+/// The name of a recycler pod, without the name of its PV.
+pub const PREFIX: &str = "recycler-for-";
+const RELEASED_BY: &str = "isopod.io/recycled-claim-uid";
+const IMAGE: &str = "registry.k8s.io/build-image/debian-base:bookworm-v1.0.6";
+const SCRIPT: &str = r#"find /scrub -mindepth 1 -delete && [ -z "$(ls -A /scrub)" ]"#;
+const FAILED: &str = "VolumeFailedRecycle";
+
+/// Reconciles the recycling of a PV whose phase is up to date. `users` are the pods that name its former PVC, if no new
+/// PVC has that name.
+pub fn reconcile(volume: &PersistentVolume, recycler: Option<&Pod>, users: &[Arc<Pod>]) -> Plan {
+    let is_due = phase_of(volume) == "Released" && policy(volume) == "Recycle" && can_be_recycled(volume);
+    let claim =
+        volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()?.uid.as_ref()).filter(|_| is_due);
+    let recycler = match (recycler, claim) {
+        (None, None) => return Plan::nothing(),
+        (None, Some(claim)) => return start(volume, claim, users),
+        (Some(pod), _) if pod.deleting() => return Plan::nothing(),
+        (Some(pod), _) if pod.annotations().get(RELEASED_BY) != claim => return write(Action::delete(pod)),
+        // Someone else's pod has that name.
+        (Some(_), None) => return Plan::nothing(),
+        (Some(pod), Some(_)) => pod,
+    };
+    let about = reference(volume);
+    match pods::phase(recycler) {
+        "Succeeded" => {
+            write(unbind(volume).ok_event(Event::normal(about, "VolumeRecycled", "Volume recycled")))
+        }
+        "Failed" => {
+            let message = recycler.status.as_ref().and_then(|status| status.message.as_deref());
+            let why = message.unwrap_or("pod failed, pod.Status.Message unknown");
+            let text = format!("Recycle failed: failed to recycle volume: {why}");
+            write(
+                set_phase(volume, "Failed", Some(text.clone())).ok_event(Event::warning(about, FAILED, text)),
+            )
+        }
+        _ => Plan::nothing(),
+    }
+}
+
+fn start(volume: &PersistentVolume, claim: &str, users: &[Arc<Pod>]) -> Plan {
+    let running = users.iter().filter(|pod| !pods::is_terminal(pod));
+    let names: Vec<String> = running.map(|pod| format!("{}/{}", pod.namespace(), pod.name())).collect();
+    if !names.is_empty() {
+        return told(volume, false, FAILED, format!("Volume is used by pods: {}", names.join(",")));
+    }
+    let failed = Event::warning(reference(volume), FAILED, "Recycle failed: ").tail(Tail::Error);
+    let create = Action::create(&recycler(volume, claim)).err_event(failed);
+    // This write changes nothing, but fails if the cached PV is stale and may hold someone's data again.
+    let mut plan = write(Action::update_status(volume));
+    plan.then = Some(Box::new(move |outcome: &Outcome| match outcome.failures.is_empty() {
+        true => write(create),
+        false => Plan::nothing(),
+    }));
+    plan
+}
+
+fn recycler(volume: &PersistentVolume, claim: &str) -> Pod {
+    let spec = volume.spec.clone().unwrap_or_default();
+    let size = spec.capacity.as_ref().and_then(|all| all.get("storage")?.0.parse::<Quantity>().ok());
+    let seconds_min = if spec.nfs.is_some() { 300 } else { 60 };
+    let seconds = (size.map_or(0, |size| size.value() >> 30) * 30).max(seconds_min);
+    let pod = json!({
+        "metadata": {"name": format!("{PREFIX}{}", volume.name()), "namespace": NAMESPACE,
+            "annotations": {RELEASED_BY: claim}},
+        "spec": {
+            "restartPolicy": "Never", "activeDeadlineSeconds": seconds,
+            "volumes": [{"name": "vol", "hostPath": spec.host_path,
+                "nfs": spec.nfs.map(|nfs| json!({"server": nfs.server, "path": nfs.path}))}],
+            "containers": [{"name": "pv-recycler", "image": IMAGE, "command": ["/bin/sh", "-c", SCRIPT],
+                "volumeMounts": [{"name": "vol", "mountPath": "/scrub"}]}],
+        },
+    });
+    isopod_api::object::typed(&pod).expect("a pod")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::plan::describe;
+    use isopod_api::object::typed;
+
+    fn volume(phase: &str) -> PersistentVolume {
+        let volume = json!({"metadata": {"name": "v"}, "status": {"phase": phase}, "spec": {
+            "persistentVolumeReclaimPolicy": "Recycle", "nfs": {"server": "files", "path": "/v"},
+            "capacity": {"storage": "20Gi"}, "claimRef": {"namespace": "d", "name": "c", "uid": "u"}}});
+        typed(&volume).unwrap()
+    }
+
+    fn pod(claim: &str, phase: &str) -> Pod {
+        Pod { status: typed(&json!({"phase": phase})).ok(), ..recycler(&volume("Released"), claim) }
+    }
+
+    #[test]
+    fn only_an_unused_released_volume_is_emptied() {
+        assert!(reconcile(&volume("Bound"), None, &[]).is_idle());
+        let used = reconcile(&volume("Released"), None, &[Arc::new(pod("", "Running"))]);
+        assert!(describe(&used).starts_with("event VolumeFailedRecycle Volume is used by pods: default/"));
+        let plan = reconcile(&volume("Released"), None, &[]);
+        assert_eq!(describe(&plan), "update persistentvolumes/v/status\n");
+        assert_eq!(describe(&plan.then.unwrap()(&Outcome::default())), "create pods/recycler-for-v\n");
+        assert_eq!(pod("u", "").spec.unwrap().active_deadline_seconds, Some(600));
+    }
+
+    #[test]
+    fn the_result_counts_for_one_release() {
+        let delete = "delete pods/recycler-for-v";
+        for (phase, recycler, want) in [
+            ("Released", pod("u", "Running"), ""),
+            ("Released", pod("u", "Succeeded"), "update persistentvolumes/v"),
+            ("Released", pod("u", "Failed"), "update persistentvolumes/v/status"),
+            ("Released", pod("earlier", "Succeeded"), delete),
+            ("Available", pod("u", "Succeeded"), delete),
+            ("Bound", pod("u", "Running"), delete),
+        ] {
+            let plan = describe(&reconcile(&volume(phase), Some(&recycler), &[]));
+            assert_eq!(plan.lines().next().unwrap_or_default(), want, "{phase}");
+        }
+    }
+}
