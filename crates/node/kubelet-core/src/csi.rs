@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
-use k8s_openapi::api::storage::v1::CSIDriver;
+use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 use crate::resources::amount;
 
@@ -34,6 +35,10 @@ pub enum LifecycleError {
 /// The default `fsGroupPolicy`, which changes ownership only where that cannot affect other pods.
 const BY_DEFAULT: &str = "ReadWriteOnceWithFSType";
 const STORAGE: &str = "storage";
+/// The PVC annotation by which a resizer says that nodes have nothing to expand.
+const NODE_EXPANSION_NOT_REQUIRED: &str = "volume.kubernetes.io/node-expansion-not-required";
+/// The gRPC status code.
+const RESOURCE_EXHAUSTED: i32 = 8;
 
 /// Whether the kubelet applies the pod's `fsGroup` to a volume. `modes` is `None` for an inline volume.
 #[must_use]
@@ -49,7 +54,8 @@ pub fn owns_files(
         "None" => false,
         "File" => true,
         _ => {
-            !fs_type.is_empty() && modes.is_none_or(|modes| modes.iter().any(|mode| mode == "ReadWriteOnce"))
+            let is_exclusive = |mode: &String| mode == "ReadWriteOnce" || mode == "ReadWriteOncePod";
+            !fs_type.is_empty() && modes.is_none_or(|modes| modes.iter().any(is_exclusive))
         }
     }
 }
@@ -58,6 +64,14 @@ pub fn owns_files(
 #[must_use]
 pub fn attaches(driver: Option<&CSIDriver>) -> bool {
     driver.is_none_or(|d| d.spec.attach_required != Some(false))
+}
+
+/// Whether an attachment failed because the node has no room for it, and the driver opted in to having such pods fail.
+#[must_use]
+pub fn exceeds_attach_limit(driver: Option<&CSIDriver>, attachment: &VolumeAttachment) -> bool {
+    let period = driver.and_then(|d| d.spec.node_allocatable_update_period_seconds);
+    let code = attachment.status.as_ref().and_then(|s| s.attach_error.as_ref()?.error_code);
+    period.is_some_and(|seconds| seconds > 0) && code == Some(RESOURCE_EXHAUSTED)
 }
 
 /// Checks that the driver supports a volume lifecycle mode.
@@ -114,26 +128,56 @@ pub fn size_known(claim: &PersistentVolumeClaim) -> i64 {
     capacity.and_then(|c| c.get(STORAGE)).map_or(0, |q| amount(STORAGE, q))
 }
 
+fn storage(list: Option<&BTreeMap<String, Quantity>>) -> Option<&Quantity> {
+    list?.get(STORAGE)
+}
+
+fn bytes(size: Option<&Quantity>) -> i64 {
+    size.map_or(0, |q| amount(STORAGE, q))
+}
+
+fn allocated(claim: &PersistentVolumeClaim) -> Option<&Quantity> {
+    storage(claim.status.as_ref()?.allocated_resources.as_ref())
+}
+
+fn capacity(volume: &PersistentVolume) -> Option<&Quantity> {
+    storage(volume.spec.as_ref()?.capacity.as_ref())
+}
+
+/// The size to expand a volume to. After a request was lowered, the resizer allocates less than the PV's capacity.
+#[must_use]
+pub fn target_size<'a>(
+    claim: &'a PersistentVolumeClaim,
+    volume: &'a PersistentVolume,
+) -> Option<&'a Quantity> {
+    allocated(claim).or_else(|| capacity(volume))
+}
+
+/// Whether the PVC no longer requests the size that the node is expanding it to. The resizer starts over only once
+/// the node gives up.
+#[must_use]
+pub fn is_superseded(claim: &PersistentVolumeClaim, growth: Growth) -> bool {
+    let requests = claim.spec.as_ref().and_then(|s| s.resources.as_ref()?.requests.as_ref());
+    bytes(storage(requests)) != growth.to_bytes
+}
+
 /// Whether the volume needs expansion on this node. `here` is its size at this node's last check.
 #[must_use]
 pub fn growth(claim: &PersistentVolumeClaim, volume: &PersistentVolume, here: i64) -> Option<Growth> {
-    let capacity = volume.spec.as_ref().and_then(|s| s.capacity.as_ref());
-    let to_bytes = capacity.and_then(|c| c.get(STORAGE)).map_or(0, |q| amount(STORAGE, q));
+    let (to_bytes, known) = (bytes(target_size(claim, volume)), size_known(claim));
+    let is_larger = bytes(capacity(volume)) > known;
     let statuses = claim.status.as_ref().and_then(|s| s.allocated_resource_statuses.as_ref());
-    let status = statuses.and_then(|s| s.get(STORAGE)).map_or("", String::as_str);
-    let allocated = claim.status.as_ref().and_then(|s| s.allocated_resources.as_ref());
-    let known = size_known(claim);
-    match status {
-        "NodeResizePending" | "NodeResizeInProgress" if to_bytes > known => {
-            Some(Growth { to_bytes, told: true })
-        }
+    let modes = claim.spec.as_ref().and_then(|s| s.access_modes.as_deref()).unwrap_or_default();
+    let on_every_node = modes.iter().any(|mode| mode == "ReadWriteMany")
+        && claim.metadata.annotations.as_ref().is_none_or(|a| !a.contains_key(NODE_EXPANSION_NOT_REQUIRED));
+    let told = match statuses.and_then(|s| s.get(STORAGE)).map_or("", String::as_str) {
+        "NodeResizePending" | "NodeResizeInProgress" if is_larger => true,
         // Older resizers do not record the resize status.
-        "" if to_bytes > known && allocated.is_none_or(|a| !a.contains_key(STORAGE)) => {
-            Some(Growth { to_bytes, told: true })
-        }
-        "" if to_bytes > here && known >= to_bytes => Some(Growth { to_bytes, told: false }),
-        _ => None,
-    }
+        "" if is_larger && allocated(claim).is_none() => true,
+        "" if on_every_node && to_bytes > here && known >= to_bytes => false,
+        _ => return None,
+    };
+    Some(Growth { to_bytes, told })
 }
 
 #[cfg(test)]
@@ -151,6 +195,7 @@ mod tests {
         let (once, many) = (vec!["ReadWriteOnce".to_owned()], vec!["ReadWriteMany".to_owned()]);
         let with = |policy: &str| driver(json!({"fsGroupPolicy": policy}));
         assert!(owns_files(None, "ext4", Some(&once), false));
+        assert!(owns_files(None, "ext4", Some(&["ReadWriteOncePod".to_owned()]), false));
         assert!(!owns_files(None, "ext4", Some(&many), false) && !owns_files(None, "", Some(&once), false));
         assert!(owns_files(None, "ext4", None, false) && !owns_files(None, "ext4", None, true));
         assert!(owns_files(Some(&with("File")), "", Some(&many), false));
@@ -174,7 +219,8 @@ mod tests {
     fn grown_volumes() {
         let check = |known: &str, status: &str, size: &str, here: i64| {
             let statuses = if status.is_empty() { json!({}) } else { json!({"storage": status}) };
-            let claim = typed(&json!({"metadata": {"name": "c"}, "status": {"capacity": {"storage": known},
+            let claim = typed(&json!({"metadata": {"name": "c"}, "spec": {"accessModes": ["ReadWriteMany"]},
+                "status": {"capacity": {"storage": known},
                 "allocatedResources": {"storage": size}, "allocatedResourceStatuses": statuses}}));
             let volume = typed(&json!({"metadata": {"name": "v"}, "spec": {"capacity": {"storage": size}}}));
             growth(&claim.unwrap(), &volume.unwrap(), here).map(|g| (g.to_bytes, g.told))
@@ -192,5 +238,42 @@ mod tests {
         // Another node has already updated the PVC.
         assert_eq!(check("2Gi", "", "2Gi", gi), Some((2 * gi, false)));
         assert_eq!(check("2Gi", "", "2Gi", 2 * gi), None);
+    }
+
+    #[test]
+    fn only_shared_volumes_are_expanded_on_every_node() {
+        let volume = typed(&json!({"metadata": {}, "spec": {"capacity": {"storage": "2Gi"}}})).unwrap();
+        let check = |mode: &str, annotations: Value| {
+            let claim = json!({"metadata": {"annotations": annotations}, "spec": {"accessModes": [mode]},
+                "status": {"capacity": {"storage": "2Gi"}, "allocatedResources": {"storage": "2Gi"}}});
+            growth(&typed(&claim).unwrap(), &volume, 1 << 30).is_some()
+        };
+        assert!(check("ReadWriteMany", json!({})) && !check("ReadWriteOnce", json!({})));
+        assert!(!check("ReadWriteMany", json!({NODE_EXPANSION_NOT_REQUIRED: "true"})));
+    }
+
+    #[test]
+    fn a_lowered_request_changes_the_target() {
+        let volume = typed(&json!({"metadata": {}, "spec": {"capacity": {"storage": "9Gi"}}})).unwrap();
+        let check = |allocated: &str| {
+            let claim = json!({"metadata": {}, "spec": {"resources": {"requests": {"storage": "5Gi"}}},
+                "status": {"capacity": {"storage": "1Gi"}, "allocatedResources": {"storage": allocated},
+                    "allocatedResourceStatuses": {"storage": "NodeResizePending"}}});
+            let claim = typed(&claim).unwrap();
+            let growth = growth(&claim, &volume, 1 << 30).unwrap();
+            (growth.to_bytes >> 30, is_superseded(&claim, growth))
+        };
+        assert_eq!([check("9Gi"), check("5Gi")], [(9, true), (5, false)]);
+    }
+
+    #[test]
+    fn attach_limits() {
+        let check = |period: Option<i64>, code: i32| {
+            let attachment = json!({"metadata": {}, "spec": {"attacher": "d", "nodeName": "n", "source": {}},
+                "status": {"attached": false, "attachError": {"errorCode": code}}});
+            let driver = driver(json!({"nodeAllocatableUpdatePeriodSeconds": period}));
+            exceeds_attach_limit(Some(&driver), &typed(&attachment).unwrap())
+        };
+        assert!(check(Some(10), 8) && !check(Some(10), 13) && !check(None, 8));
     }
 }

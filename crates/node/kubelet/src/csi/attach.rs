@@ -6,17 +6,21 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use isopod_kubelet_core::csi::exceeds_attach_limit;
 use k8s_openapi::api::core::v1::Node;
-use k8s_openapi::api::storage::v1::VolumeAttachment;
+use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment};
 use kube::Api;
 use tokio_util::sync::CancellationToken;
 
-use super::Context;
-use super::Error;
+use super::driver::Driver;
+use super::mount::MountRequest;
 use super::records::Record;
+use super::{Context, Error, node_info};
 
 /// How long to wait for the attachment before reporting a failure, as upstream.
 const WAIT: Duration = Duration::from_secs(123);
+/// The status reason of a pod whose volume does not fit on the node.
+const LIMIT_EXCEEDED: &str = "VolumeAttachmentLimitExceeded";
 
 fn shows(node: &Node, name: &str) -> bool {
     let Some(status) = &node.status else { return false };
@@ -62,4 +66,31 @@ pub(super) async fn attached(
         Some(message) => Error::AttachFailed { message },
         None => Error::NotAttached { handle: handle.clone(), id },
     })
+}
+
+/// Fails the pod if the driver has no room for its volume on this node, so that its controller replaces it. The volume
+/// limit in the CSINode is corrected first, to keep the replacement off the node.
+pub(super) async fn reject_if_at_limit(
+    cx: &Context,
+    wanted: &MountRequest<'_>,
+    record: &Record,
+    about: Option<&CSIDriver>,
+    driver: &Driver,
+) {
+    let api: Api<VolumeAttachment> = Api::all(cx.client.clone());
+    let attachment = api.get(&record.attachment(&cx.config.node_name)).await;
+    if !attachment.is_ok_and(|attachment| exceeds_attach_limit(about, &attachment)) {
+        return;
+    }
+    if let Err(error) = node_info::install(cx, driver).await {
+        tracing::warn!(driver = driver.name, %error, "failed to update the volume limit of CSI driver in CSINode");
+    }
+    let message = format!(
+        "Pod was rejected: Node has reached its volume attachment limit, rejecting pod. unattached volumes=[{}]",
+        wanted.volume
+    );
+    cx.events.pod(wanted.pod, None, true, LIMIT_EXCEEDED, message.clone());
+    if let Some(shared) = cx.pods.get(wanted.uid()) {
+        shared.refuse(LIMIT_EXCEEDED, message);
+    }
 }

@@ -56,6 +56,8 @@ pub(crate) enum Error {
     Unpublish { volume: String, source: Box<Self> },
     #[error("UnmountDevice failed for volume {volume:?} : {source}")]
     Unstage { volume: String, source: Box<Self> },
+    #[error("the device mount path {path:?} is still mounted by other references {references:?}")]
+    StillMounted { path: PathBuf, references: Vec<PathBuf> },
     #[error("failed to clean mount dir [{path}]: {source}")]
     CleanMountDirectory { path: PathBuf, source: io::Error },
     #[error(transparent)]

@@ -7,6 +7,7 @@
 //! Calls are serialized per volume: a hanging driver blocks only the pods that use that volume.
 
 mod attach;
+mod claim_status;
 mod driver;
 mod error;
 mod expand;
@@ -34,10 +35,11 @@ use crate::events::Events;
 use crate::pods::Pods;
 use crate::tokens::Tokens;
 
+pub(crate) use claim_status::ExpansionReport;
 pub(crate) use driver::Driver;
 use error::DriverNotFound;
 pub(crate) use error::{Error, RegistrationError};
-pub(crate) use mount::{LOOK_AGAIN, MountRequest, Source, set_up};
+pub(crate) use mount::{LOOK_AGAIN, MountRequest, PublishedVolume, Source, set_up};
 pub(crate) use node_info::ensure as ensure_node_info;
 pub(crate) use register::Drivers;
 pub(crate) use release::{RETRY, release, release_unused};
@@ -74,14 +76,26 @@ struct Entry {
 struct State {
     /// Staged by this process or, as far as is known, by the previous one.
     staged: bool,
-    /// Uids of pods that this process has published it to.
-    published: BTreeSet<String>,
+    /// Where it is staged, as the driver sees it; empty if the driver does not stage.
+    staging_path: String,
+    /// By UID, the pods that this process has published it to.
+    published: BTreeMap<String, Publication>,
     /// UIDs of pods to which it may be published, by this or an earlier process.
     holders: BTreeSet<String>,
     /// The SELinux context that it was staged with.
     context: Option<String>,
     /// Its size at the last check; zero before the first.
     size_bytes: i64,
+    /// Its last expansion ended with a final error.
+    expansion_failed: bool,
+}
+
+/// A volume in one pod. It serves all of the pod's PVs that have the same volume handle.
+struct Publication {
+    /// The name of the PV, or inline volume, under which it is published.
+    name: String,
+    /// Its files have SELinux labels that no mount option has set.
+    relabel: bool,
 }
 
 /// The node's registered CSI drivers and their volumes.

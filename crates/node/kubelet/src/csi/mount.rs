@@ -22,10 +22,10 @@ use tokio_util::sync::CancellationToken;
 use super::Context;
 use super::driver::{Capabilities, Driver};
 use super::records::{self, Record};
-use super::{Error, State, attach, expand, release, request, selinux};
+use super::{Error, Publication, State, attach, expand, release, request, selinux};
 use crate::fs_error::FsError;
-use crate::volumes::SetupError;
 use crate::volumes::ownership::{self, fs_group};
+use crate::volumes::{SetupError, mounts};
 
 /// How often volumes are republished (`requiresRepublish`) and PVCs are checked for expansion.
 pub(crate) const LOOK_AGAIN: SignedDuration = SignedDuration::from_secs(60);
@@ -53,6 +53,8 @@ pub(crate) struct PublishedVolume {
     pub(crate) path: PathBuf,
     /// When to republish it or check for expansion.
     pub(crate) look_again_at: Option<Timestamp>,
+    /// The runtime must give its files the pod's SELinux label.
+    pub(crate) relabel: bool,
 }
 
 impl<'a> MountRequest<'a> {
@@ -139,18 +141,25 @@ impl<'a> MountRequest<'a> {
             Source::Persistent(Some(claim), volume) => csi::growth(claim, volume, state.size_bytes).is_some(),
             _ => false,
         };
-        state.published.contains(self.uid()) && !grows
+        state.published.contains_key(self.uid()) && (self.read_only || !grows)
     }
 
-    fn ready(&self, cx: &Context, record: &Record) -> PublishedVolume {
+    fn ready(&self, cx: &Context, record: &Record, state: &State) -> PublishedVolume {
         let at = cx.clock.now().checked_add(LOOK_AGAIN).ok();
         let path = record.target(&cx.config.data_dir, self.uid()).1;
-        PublishedVolume { path, look_again_at: at.filter(|_| !record.ephemeral) }
+        let relabel = state.published.get(self.uid()).is_some_and(|it| it.relabel);
+        PublishedVolume { path, look_again_at: at.filter(|_| !record.ephemeral), relabel }
     }
 
-    /// An error of the step that has this name upstream.
+    /// An error of the step that has this name upstream for a file system volume.
     fn failed(&self, step: &'static str, error: impl Into<Error>) -> SetupError {
-        SetupError::Csi { step, volume: self.name().to_owned(), source: Box::new(error.into()) }
+        let step = match step {
+            _ if !self.is_block() => step,
+            "MountVolume.WaitForAttach" => "MapVolume.WaitForAttach",
+            "MountVolume.MountDevice" => "MapVolume.SetUpDevice",
+            _ => "MapVolume.MapPodDevice",
+        };
+        SetupError::step(step, self.name(), error.into())
     }
 }
 
@@ -186,8 +195,12 @@ pub(crate) async fn set_up(
     record.attached = !record.ephemeral && csi::attaches(about.as_ref());
     let state = cx.registry.enter(&record.unique_name(), wanted.uid(), record.attached);
     let again = about.as_ref().is_some_and(|d| d.spec.requires_republish == Some(true));
-    if !again && wanted.is_settled(&*state.lock().await) {
-        return Ok(wanted.ready(cx, &record));
+    {
+        let state = state.lock().await;
+        adopt_publication(&mut record, &state, wanted.uid());
+        if !again && wanted.is_settled(&state) {
+            return Ok(wanted.ready(cx, &record, &state));
+        }
     }
     let driver = cx.registry.driver(&record.driver).map_err(|e| match record.ephemeral {
         true => failed(Error::PublishClient(e)),
@@ -196,9 +209,13 @@ pub(crate) async fn set_up(
     let mut publish_context = BTreeMap::new();
     if record.attached {
         let found = attach::attached(cx, &record, ending).await;
+        if matches!(found, Err(Error::AttachTimeout { .. })) {
+            attach::reject_if_at_limit(cx, wanted, &record, about.as_ref(), &driver).await;
+        }
         publish_context = found.map_err(|e| wanted.failed("MountVolume.WaitForAttach", e))?;
     }
     let mut state = state.lock().await;
+    adopt_publication(&mut record, &state, wanted.uid());
     let context = selinux::file_context(Path::new("/")).and_then(|files| {
         let modes = wanted.access_modes().unwrap_or_default();
         mount_context(wanted.pod, wanted.volume, about.as_ref(), modes, &files).transpose()
@@ -221,40 +238,32 @@ pub(crate) async fn set_up(
     work.bring(&mut state).await
 }
 
+/// Makes the record refer to where the pod has the volume, which may be under the name of another PV.
+fn adopt_publication(record: &mut Record, state: &State, uid: &str) {
+    if let Some(publication) = state.published.get(uid) {
+        record.name.clone_from(&publication.name);
+    }
+}
+
 impl MountOperation<'_> {
     /// Publishes and expands the volume. Once published, it stays with the pod even if later driver calls fail.
     async fn bring(&self, state: &mut State) -> Result<PublishedVolume, SetupError> {
         let (wanted, uid) = (self.wanted, self.wanted.uid());
-        let has_it = state.published.contains(uid);
+        let has_it = state.published.contains_key(uid);
         let again = self.about.as_ref().is_some_and(|d| d.spec.requires_republish == Some(true));
+        let path = self.record.target(&self.cx.config.data_dir, uid).1;
         if !has_it || again {
-            let step = if wanted.is_block() { "MapVolume.MapPodDevice" } else { "MountVolume.SetUp" };
             // Even if the call fails, the driver may have carried it out.
             state.holders.insert(uid.to_owned());
-            self.publish().await.map_err(|e| wanted.failed(step, e))?;
-            state.published.insert(uid.to_owned());
+            self.publish(&state.staging_path).await.map_err(|e| wanted.failed("MountVolume.SetUp", e))?;
+            let relabel = self.context.is_none() && mounts::has_labels(&path);
+            state.published.insert(uid.to_owned(), Publication { name: self.record.name.clone(), relabel });
         }
-        if let Source::Persistent(Some(claim), volume) = wanted.source {
-            if state.size_bytes == 0 {
-                state.size_bytes = csi::size_known(claim);
-            }
-            if let Some(growth) = csi::growth(claim, volume, state.size_bytes)
-                && self.can.has(Capability::ExpandVolume)
-            {
-                let place =
-                    expand::ExpandTarget { record: &self.record, driver: &self.driver, can: &self.can };
-                let grown = expand::grow(self.cx, wanted, &place, growth).await;
-                grown.map_err(|e| {
-                    let (volume, source) = (wanted.name().to_owned(), Box::new(e));
-                    match has_it {
-                        true => SetupError::ExpandInUse { volume, source },
-                        false => SetupError::ExpandAtMount { volume, source },
-                    }
-                })?;
-                state.size_bytes = growth.to_bytes;
-            }
-        }
-        let mut ready = wanted.ready(self.cx, &self.record);
+        let (handle, driver, can) = (&self.record.handle, &self.driver, &self.can);
+        let place = expand::ExpandTarget { handle, path: &path, driver, can };
+        let grown = expand::grow(self.cx, wanted, &place, state, has_it).await;
+        grown.map_err(|e| SetupError::expansion(wanted.name(), has_it, e))?;
+        let mut ready = wanted.ready(self.cx, &self.record, state);
         if again {
             ready.look_again_at = self.cx.clock.now().checked_add(LOOK_AGAIN).ok();
         }
@@ -269,20 +278,21 @@ impl MountOperation<'_> {
             release::unstage(self.cx, &self.record.unique_name()).await?;
         }
         if !state.staged {
-            self.stage().await?;
+            state.staging_path = self.stage().await?;
             state.staged = true;
             state.context.clone_from(&self.context);
         }
         Ok(())
     }
 
-    async fn stage(&self) -> Result<(), Error> {
+    /// Returns the staging path, as the driver sees it.
+    async fn stage(&self) -> Result<String, Error> {
         let (cx, wanted) = (self.cx, self.wanted);
         let (directory, staging) = self.record.staging(&cx.config.data_dir);
         let fresh = !directory.exists();
         self.record.write(&directory, &cx.config.node_name).map_err(Error::SaveRecord)?;
         if !self.can.has(Capability::StageUnstageVolume) {
-            return Ok(());
+            return Ok(String::new());
         }
         let reference =
             wanted.spec().and_then(|s| s.csi.as_ref()).and_then(|c| c.node_stage_secret_ref.clone());
@@ -301,7 +311,7 @@ impl MountOperation<'_> {
         };
         std::fs::create_dir_all(&staging).map_err(FsError::create(&staging))?;
         let answer: Result<Empty, _> = self.driver.call(NODE_STAGE_VOLUME, &request).await;
-        answer.map(drop).map_err(|error| {
+        answer.map(|_| request.staging_target_path).map_err(|error| {
             // The call had no effect, so there is nothing to undo.
             if fresh && error.is_final() && records::remove_place(&staging).is_ok() {
                 let _ = records::remove(&directory);
@@ -310,13 +320,11 @@ impl MountOperation<'_> {
         })
     }
 
-    async fn publish(&self) -> Result<(), Error> {
+    async fn publish(&self, staging_path: &str) -> Result<(), Error> {
         let (cx, wanted) = (self.cx, self.wanted);
         let data_dir = &cx.config.data_dir;
         let (directory, target) = self.record.target(data_dir, wanted.uid());
         let fresh = !directory.exists();
-        let is_staged = !self.record.ephemeral && self.can.has(Capability::StageUnstageVolume);
-        let staging = self.record.staging(data_dir).1;
         let mut volume_context = wanted.attributes();
         volume_context.extend(csi::pod_info(self.about.as_ref(), wanted.pod, self.record.ephemeral));
         let mut secrets = request::secrets(cx, "NodePublishSecretRef", wanted.publish_secret()).await?;
@@ -328,7 +336,7 @@ impl MountOperation<'_> {
         let request = NodePublishVolumeRequest {
             volume_id: self.record.handle.clone(),
             publish_context: self.publish_context.clone(),
-            staging_target_path: if is_staged { self.driver.path(&staging) } else { String::new() },
+            staging_target_path: staging_path.to_owned(),
             target_path: self.driver.path(&target),
             volume_capability: Some(request::capability(wanted, &self.can, group, self.context.as_deref())),
             readonly: wanted.read_only,
@@ -354,7 +362,7 @@ impl MountOperation<'_> {
                 wanted.read_only,
             );
         let Some(group) = group.filter(|_| ours) else { return Ok(()) };
-        let given = ownership::give(wanted.pod, target, group).await;
+        let given = ownership::give(&cx.events, wanted.pod, target, group).await;
         given.map_err(|source| Error::ApplyFsGroup { handle: self.record.handle.clone(), source })
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use isopod_api::json;
-use isopod_plugin_api::csi::NodeGetInfoResponse;
+use isopod_plugin_api::csi::{Empty, NODE_GET_INFO, NodeGetInfoResponse};
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::storage::v1::{CSINode, CSINodeDriver, CSINodeSpec, VolumeNodeResources};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
@@ -13,7 +13,8 @@ use kube::Api;
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams};
 
 use super::Context;
-use super::RegistrationError;
+use super::driver::Driver;
+use super::{RETRY, RegistrationError};
 
 /// The annotation with a JSON map from driver names to node IDs.
 const NODE_IDS: &str = "csi.volume.kubernetes.io/nodeid";
@@ -38,11 +39,17 @@ async fn persist<'a>(mut change: impl FnMut() -> BoxFuture<'a, UpdateResult> + S
     change().await
 }
 
-/// Creates the CSINode, which exists on nodes without drivers too.
+/// Creates the CSINode, which exists on nodes without drivers too. Retries until that succeeds.
 pub(crate) async fn ensure(cx: &Context) {
-    let _one_at_a_time = cx.registry.telling.lock().await;
-    if let Err(error) = persist(|| Box::pin(async move { own(cx).await.map(drop) })).await {
+    let mut backoff = RETRY;
+    loop {
+        let one_at_a_time = cx.registry.telling.lock().await;
+        let Err(error) = persist(|| Box::pin(async move { own(cx).await.map(drop) })).await else { return };
+        drop(one_at_a_time);
         tracing::warn!(%error, "failed to create CSINode");
+        if cx.shutdown.run_until_cancelled(tokio::time::sleep(backoff.next_delay())).await.is_none() {
+            return;
+        }
     }
 }
 
@@ -82,11 +89,13 @@ async fn own(cx: &Context) -> Result<CSINode, RegistrationError> {
     api.create(&PostParams::default(), &new).await.map_err(RegistrationError::Api)
 }
 
-/// Records a driver in the Node and CSINode objects.
+/// Asks a driver for its node info, and records it in the Node and CSINode objects.
 ///
 /// # Errors
-/// The driver's node info is incomplete or conflicts with the node's labels.
-pub(super) async fn install(cx: &Context, driver: &str, info: &NodeGetInfoResponse) -> UpdateResult {
+/// The driver's node info is unavailable, incomplete or conflicts with the node's labels.
+pub(super) async fn install(cx: &Context, driver: &Driver) -> UpdateResult {
+    let info: NodeGetInfoResponse = driver.call(NODE_GET_INFO, &Empty {}).await?;
+    let driver = driver.name.as_str();
     if info.node_id.is_empty() {
         return Err(RegistrationError::EmptyNodeId);
     }

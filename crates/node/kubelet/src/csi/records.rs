@@ -85,13 +85,16 @@ impl Record {
         let bytes = fs::read(directory.join(DATA)).ok()?;
         let mut data: BTreeMap<String, String> = serde_json::from_slice(&bytes).ok()?;
         let mut take = |key: &str| data.remove(key).unwrap_or_default();
+        let ephemeral = take("volumeLifecycleMode") == "Ephemeral";
         let record = Self {
             driver: take("driverName"),
             handle: take("volumeHandle"),
             name: take("specVolID"),
-            ephemeral: take("volumeLifecycleMode") == "Ephemeral",
-            attached: take("attachRequired") == "true",
-            block: take("volumeMode") == "Block",
+            ephemeral,
+            // Upstream's kubelet writes neither of these keys.
+            attached: !ephemeral && take("attachRequired") != "false",
+            block: take("volumeMode") == "Block"
+                || directory.ancestors().nth(2).is_some_and(|above| above.ends_with("volumeDevices")),
         };
         (!record.driver.is_empty() && !record.handle.is_empty()).then_some(record)
     }
@@ -180,5 +183,16 @@ mod tests {
         remove_place(&target).unwrap();
         remove(&record.target(data, "uid").0).unwrap();
         assert_eq!(of_pod(data, "uid").len(), 2);
+    }
+
+    #[test]
+    fn upstream_records_count_as_attached() {
+        let tmp = tempfile::tempdir().unwrap();
+        let directory = plugin_dir(tmp.path()).join("volumeDevices/pv/data");
+        fs::create_dir_all(&directory).unwrap();
+        fs::write(directory.join(DATA), r#"{"driverName":"d.io","specVolID":"pv","volumeHandle":"h"}"#)
+            .unwrap();
+        let found = staged(tmp.path());
+        assert!(matches!(found[..], [Record { attached: true, block: true, .. }]), "{found:?}");
     }
 }

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use isopod_client::Watch;
-use isopod_plugin_api::csi::{Empty, NODE_GET_INFO, NodeGetInfoResponse};
 use k8s_openapi::api::storage::v1::CSIDriver;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -27,6 +26,14 @@ pub(crate) struct Drivers {
 impl Drivers {
     pub(crate) fn new(cx: Arc<Context>) -> Self {
         Self { cx, limits: Mutex::default() }
+    }
+
+    async fn remove(&self, name: &str) {
+        self.limits.lock().remove(name);
+        self.cx.registry.drivers.write().remove(name);
+        if let Err(error) = node_info::uninstall(&self.cx, name).await {
+            tracing::warn!(driver = name, %error, "failed to remove CSI driver from Node and CSINode");
+        }
     }
 }
 
@@ -53,9 +60,7 @@ async fn keep_limits(cx: Arc<Context>, driver: Driver) {
             }
             () = due => last = Instant::now(),
         }
-        let info: Result<NodeGetInfoResponse, _> = driver.call(NODE_GET_INFO, &Empty {}).await;
-        let Ok(info) = info else { continue };
-        if let Err(error) = node_info::install(&cx, &driver.name, &info).await {
+        if let Err(error) = node_info::install(&cx, &driver).await {
             tracing::warn!(driver = driver.name, %error, "failed to update the volume limit of CSI driver in CSINode");
         }
     }
@@ -91,8 +96,13 @@ impl Registrar for Drivers {
         }
         let socket = cx.config.locate(&plugin.endpoint);
         let driver = Driver::new(name, version, &plugin.endpoint, &socket, &cx.config.data_dir);
-        let info: Result<NodeGetInfoResponse, _> = driver.call(NODE_GET_INFO, &Empty {}).await;
-        node_info::install(cx, name, &info.map_err(RegistrationError::GetInfo)?).await?;
+        if let Err(error) = node_info::install(cx, &driver).await {
+            // The scheduler must not count on the entry of an earlier registration.
+            if !cx.registry.driver(name).is_ok_and(|other| other.endpoint != plugin.endpoint) {
+                self.remove(name).await;
+            }
+            return Err(error.into());
+        }
         let limits = tokio::spawn(keep_limits(cx.clone(), driver.clone()));
         self.limits.lock().insert(name.clone(), AbortOnDropHandle::new(limits));
         cx.registry.drivers.write().insert(name.clone(), driver);
@@ -115,13 +125,8 @@ impl Registrar for Drivers {
     async fn deregister(&self, plugin: &Plugin) {
         let (cx, name) = (&self.cx, &plugin.name);
         let is_ours = |driver: Driver| driver.endpoint == plugin.endpoint;
-        if !cx.registry.driver(name).is_ok_and(is_ours) {
-            return;
-        }
-        self.limits.lock().remove(name);
-        cx.registry.drivers.write().remove(name);
-        if let Err(error) = node_info::uninstall(cx, name).await {
-            tracing::warn!(driver = name, %error, "failed to remove CSI driver from Node and CSINode");
+        if cx.registry.driver(name).is_ok_and(is_ours) {
+            self.remove(name).await;
         }
     }
 }

@@ -82,12 +82,25 @@ async fn undone(answer: Result<Empty, isopod_plugin_api::Error>, place: &Path) -
     }
 }
 
+/// Refuses to unstage a volume that is still mounted elsewhere, because it would then be detached while in use. Mounts
+/// in the plugin directory are other volumes on the same file system, or other views of the kubelet's directory.
+fn check_unreferenced(staging: &Path) -> Result<(), Error> {
+    let mut references = mounts::references(staging);
+    references.retain(|path| !path.to_string_lossy().contains("/plugins/kubernetes.io/"));
+    if references.is_empty() {
+        Ok(())
+    } else {
+        Err(Error::StillMounted { path: staging.to_owned(), references })
+    }
+}
+
 pub(super) async fn unstage(cx: &Context, name: &str) -> Result<(), Error> {
     let data_dir = &cx.config.data_dir;
     for record in records::staged(data_dir).into_iter().filter(|record| record.unique_name() == name) {
         let failed = |e| Error::Unstage { volume: record.name.clone(), source: Box::new(e) };
         let driver = cx.registry.driver(&record.driver).map_err(|e| failed(e.into()))?;
         let (directory, staging) = record.staging(data_dir);
+        check_unreferenced(&staging).map_err(failed)?;
         let can = driver.capabilities().await.map_err(|e| failed(e.into()))?;
         if can.has(Capability::StageUnstageVolume) {
             let staging_target_path = driver.path(&staging);
@@ -125,5 +138,30 @@ async fn take_back(cx: Arc<Context>, name: String) {
 pub(crate) fn release_unused(cx: &Arc<Context>) {
     for name in cx.registry.unused() {
         tokio::spawn(take_back(cx.clone(), name));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Needs root, as the kubelet does.
+    #[test]
+    fn a_volume_that_is_mounted_elsewhere_stays_staged() {
+        let tmp = tempfile::tempdir().unwrap();
+        let (staging, other) =
+            (tmp.path().join("plugins/kubernetes.io/csi/globalmount"), tmp.path().join("other"));
+        for path in [&staging, &other] {
+            std::fs::create_dir_all(path).unwrap();
+        }
+        mounts::tmpfs(&staging, None).unwrap();
+        let alone = check_unreferenced(&staging);
+        mounts::bind(&staging, &other).unwrap();
+        let referenced = check_unreferenced(&staging);
+        mounts::unmount_within(tmp.path()).unwrap();
+        assert!(
+            alone.is_ok() && matches!(referenced, Err(Error::StillMounted { .. })),
+            "{alone:?} {referenced:?}"
+        );
     }
 }

@@ -46,9 +46,13 @@ pub(crate) type Payload = BTreeMap<String, File>;
 
 /// Makes `dir` hold exactly `payload`. Returns whether the payload changed.
 pub(crate) fn write(dir: &Path, payload: &Payload, gid: Option<u32>, now: Timestamp) -> io::Result<bool> {
-    for path in payload.keys() {
-        check(path)?;
+    let mut cleaned = BTreeMap::new();
+    for (path, file) in payload {
+        let path = clean(path);
+        check(&path)?;
+        cleaned.insert(path, file);
     }
+    let payload = &cleaned;
     let current = fs::read_link(dir.join(DATA)).ok();
     if let Some(target) = &current
         && same(&dir.join(target), payload)?
@@ -74,6 +78,12 @@ pub(crate) fn write(dir: &Path, payload: &Payload, gid: Option<u32>, now: Timest
         }
     }
     Ok(true)
+}
+
+/// The path without `.` components and redundant slashes.
+fn clean(path: &str) -> String {
+    let parts: PathBuf = Path::new(path).components().filter(|part| *part != Component::CurDir).collect();
+    parts.to_string_lossy().into_owned()
 }
 
 /// Refuses paths that could leave the directory, or that the layout needs for itself.
@@ -180,7 +190,11 @@ fn copy_in_place(key: &Path, file: &Path) -> io::Result<()> {
         chown(file, Some(found.uid()), Some(found.gid()))?;
         fs::set_permissions(file, found.permissions())?;
     }
-    if fs::read(file)? == data { Ok(()) } else { fs::write(file, data) }
+    if fs::read(file)? == data {
+        return Ok(());
+    }
+    // In a sticky directory, `fs.protected_regular` refuses `O_CREAT` on another user's file.
+    io::Write::write_all(&mut fs::OpenOptions::new().write(true).truncate(true).open(file)?, &data)
 }
 
 fn fresh_dir(dir: &Path, now: Timestamp) -> io::Result<(String, PathBuf)> {
@@ -201,7 +215,7 @@ fn fresh_dir(dir: &Path, now: Timestamp) -> io::Result<(String, PathBuf)> {
     Err(io::ErrorKind::AlreadyExists.into())
 }
 
-fn fill(root: &Path, payload: &Payload, gid: Option<u32>) -> io::Result<()> {
+fn fill(root: &Path, payload: &BTreeMap<String, &File>, gid: Option<u32>) -> io::Result<()> {
     if gid.is_some() {
         chown(root, None, gid)?;
         fs::set_permissions(root, fs::Permissions::from_mode(0o2775))?;
@@ -235,7 +249,7 @@ fn fill(root: &Path, payload: &Payload, gid: Option<u32>) -> io::Result<()> {
     Ok(())
 }
 
-fn same(root: &Path, payload: &Payload) -> io::Result<bool> {
+fn same(root: &Path, payload: &BTreeMap<String, &File>) -> io::Result<bool> {
     let mut found = 0;
     let mut stack = vec![root.to_path_buf()];
     while let Some(dir) = stack.pop() {
@@ -293,7 +307,7 @@ mod tests {
     #[test]
     fn refuses_to_leave() {
         let tmp = tempfile::tempdir().unwrap();
-        for path in ["../x", "/x", "a/../../x", "..data", ""] {
+        for path in ["../x", "/x", "a/../../x", "..data", "./..data", ".", ""] {
             assert!(
                 write(tmp.path(), &payload(&[(path, "")]), None, Timestamp::UNIX_EPOCH).is_err(),
                 "{path}"
@@ -328,5 +342,17 @@ mod tests {
         for path in ["../out", "..data/x", "a/below-a-file"] {
             assert!(create_mount_point(dir, Path::new(path), MountPoint::Directory).is_err(), "{path}");
         }
+    }
+
+    #[test]
+    fn paths_are_cleaned() {
+        let tmp = tempfile::tempdir().unwrap();
+        let files = payload(&[("./a", "1"), ("b/", "2"), ("d//./c", "3")]);
+        let changed = [(); 2].map(|()| write(tmp.path(), &files, None, Timestamp::UNIX_EPOCH).unwrap());
+        assert_eq!(changed, [true, false]);
+        assert_eq!(
+            ["a", "b", "d/c"].map(|path| fs::read_to_string(tmp.path().join(path)).unwrap()),
+            ["1", "2", "3"]
+        );
     }
 }

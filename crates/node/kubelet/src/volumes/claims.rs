@@ -1,16 +1,14 @@
 //! Sets up PVC-backed volumes: resolves the claim to its PersistentVolume, and that to a path on the node.
 
-use std::path::{Path, PathBuf};
-
-use isopod_kubelet_core::{resources, spec};
+use isopod_kubelet_core::{spec, volumes};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec, Pod};
 use kube::Api;
 use tokio_util::sync::CancellationToken;
 
 use super::Context;
-use super::{Error, Location, SetupError, Volume, host, local, nfs, ownership};
-use crate::fs_error::FsError;
-use crate::{blocking, csi};
+use super::local_mount::LocalMount;
+use super::{Error, Location, SetupError, Volume, host, nfs};
+use crate::csi;
 
 /// A pod's reference to a PVC.
 pub(super) struct Reference<'a> {
@@ -37,43 +35,49 @@ pub(super) async fn set_up(
     let spec = volume.spec.as_ref().unwrap_or(&nothing);
     let is_block = spec.volume_mode.as_deref() == Some("Block");
     check_use(pod, r.volume, is_block).map_err(failed)?;
-    let mut out = Volume { read_only: r.read_only, claim: Some(r.claim.clone()), ..Volume::default() };
+    let name = volume.metadata.name.as_deref().unwrap_or_default();
+    if !r.again && !volumes::is_accessible(&volume, &cx.node.borrow()) {
+        let step = if is_block { "MapVolume.NodeAffinity check" } else { "MountVolume.NodeAffinity check" };
+        return Err(SetupError::step(step, name, Error::NodeAffinity));
+    }
+    let mut out = Volume {
+        read_only: r.read_only,
+        claim: Some(r.claim.clone()),
+        group: volumes::supplemental_group(&volume),
+        ..Volume::default()
+    };
+    let read_only = r.read_only && is_only_read(pod, &r.claim);
     let path = if let Some(source) = &spec.csi {
         let source_of = csi::Source::Persistent(Some(&claim), &volume);
-        let read_only = r.read_only && is_only_read(pod, &r.claim);
         let wanted = csi::MountRequest { pod, volume: r.volume, read_only, source: source_of };
         let ready = csi::set_up(&cx.csi, &wanted, ending).await?;
         out.driver = Some((source.driver.clone(), source.volume_handle.clone()));
-        out.renew_at = ready.look_again_at;
+        (out.renew_at, out.keeps_labels) = (ready.look_again_at, !ready.relabel);
         ready.path
     } else if let Some(h) = &spec.host_path {
+        if !r.again && !volumes::mount_options(&volume).is_empty() {
+            let step = "MountVolume.MountOptionSupport check";
+            return Err(SetupError::step(step, name, Error::MountOptionsUnsupported));
+        }
         out.place = host(cx, &h.path, h.type_.as_deref(), ending).await.map_err(failed)?;
         return Ok(out);
-    } else if let Some(l) = &spec.local {
-        let path = PathBuf::from(&l.path);
-        let capacity = spec.capacity.as_ref().and_then(|c| c.get("storage"));
-        let bytes = capacity.map_or(0, |q| resources::amount("storage", q)).unsigned_abs();
-        if local_path(cx, &path, bytes).await.map_err(failed)? {
-            out.renew_at = cx.clock.now().checked_add(csi::LOOK_AGAIN).ok();
-        }
-        let is_kept = is_block || r.read_only || r.again;
-        if let Some(gid) = ownership::fs_group(pod).filter(|_| !is_kept) {
-            ownership::give(pod, path.clone(), gid).await.map_err(|e| failed(Error::ApplyFsGroup(e)))?;
-        }
+    } else if let Some(source) = &spec.local {
+        let (claim, volume, again) = (&claim, &volume, r.again);
+        let mount = LocalMount { cx, pod, claim, volume, source, read_only, is_block, again };
+        let (path, renew_at) = mount.set_up(ending).await?;
+        out.renew_at = renew_at;
+        out.read_only |= volumes::mount_options(volume).iter().any(|option| option == "ro");
         path
     } else if let Some(source) = &spec.nfs {
-        let name = volume.metadata.name.as_deref().unwrap_or_default();
         let dir = cx.config.pod_dir(pod.metadata.uid.as_deref().unwrap_or_default());
-        let options = spec.mount_options.as_deref().unwrap_or_default();
         let path = super::place(&dir, super::NFS, name);
-        nfs::mount(source, r.read_only && is_only_read(pod, &r.claim), options, &path, ending)
+        nfs::mount(source, read_only, &volumes::mount_options(&volume), &path, ending)
             .await
             .map_err(failed)?;
         out.place = Location::Host(path, String::new());
         return Ok(out);
     } else {
-        let name = volume.metadata.name.unwrap_or_default();
-        return Err(failed(Error::UnsupportedVolume(name)));
+        return Err(failed(Error::UnsupportedVolume(name.to_owned())));
     };
     out.place = if is_block { Location::Device(path) } else { Location::Path(path) };
     Ok(out)
@@ -86,7 +90,7 @@ fn is_only_read(pod: &Pod, claim: &str) -> bool {
     references.filter(|r| r.claim_name == claim).all(|r| r.read_only == Some(true))
 }
 
-/// Fetches the PVC, which must be bound, and its PersistentVolume.
+/// Fetches the PVC, and its PersistentVolume, which must be bound to each other.
 async fn find(
     cx: &Context,
     pod: &Pod,
@@ -114,6 +118,11 @@ async fn find(
         .get(volume)
         .await
         .map_err(|e| Error::GetVolume { name: volume.to_owned(), source: e.into() })?;
+    volumes::check_binding(&claim, &found).map_err(|source| Error::Binding {
+        namespace: namespace.to_owned(),
+        name: name.clone(),
+        source,
+    })?;
     let found = isopod_csi_translation::translated(&found)
         .map_err(|source| Error::TranslateVolume { name: volume.to_owned(), source })?
         .into_owned();
@@ -133,15 +142,4 @@ fn check_use(pod: &Pod, volume: &str, is_block: bool) -> Result<(), Error> {
         true => Err(Error::VolumeMode { volume: volume.to_owned(), mode, field }),
         false => Ok(()),
     }
-}
-
-/// Ensures that the path of a local volume exists. Returns whether a quota limits it to that size.
-async fn local_path(cx: &Context, path: &Path, bytes: u64) -> Result<bool, Error> {
-    let (root, path) = (cx.config.local_volumes(), path.to_owned());
-    blocking::run(move || match local::prepare(&root, &path, bytes) {
-        Err(source) => Err(FsError::Create { path, source }.into()),
-        Ok(_) if !path.exists() => Err(Error::LocalPathMissing(path)),
-        Ok(limited) => Ok(limited),
-    })
-    .await
 }

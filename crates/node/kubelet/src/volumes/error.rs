@@ -6,6 +6,7 @@ use std::process::ExitStatus;
 
 use isopod_csi_translation::Untranslatable;
 use isopod_kubelet_core::resources::HugePagesError;
+use isopod_kubelet_core::volumes::BindingError;
 
 use super::mounts::MountError;
 use crate::fs_error::FsError;
@@ -19,11 +20,11 @@ pub(crate) enum SetupError {
     #[error("MountVolume.SetUp failed for volume {volume:?} : {source}")]
     SetUp { volume: String, source: Box<Error> },
     #[error("{step} failed for volume {volume:?} : {source}")]
-    Csi { step: &'static str, volume: String, source: Box<csi::Error> },
+    Step { step: &'static str, volume: String, source: Box<Error> },
     #[error("MountVolume.Setup failed while expanding volume for volume {volume:?} : {source}")]
-    ExpandAtMount { volume: String, source: Box<csi::Error> },
+    ExpandAtMount { volume: String, source: Box<Error> },
     #[error("NodeExpandVolume.NodeExpandVolume failed for volume {volume:?} : {source}")]
-    ExpandInUse { volume: String, source: Box<csi::Error> },
+    ExpandInUse { volume: String, source: Box<Error> },
 }
 
 impl SetupError {
@@ -31,10 +32,22 @@ impl SetupError {
         Self::SetUp { volume: volume.to_owned(), source: Box::new(source) }
     }
 
+    /// An error of the step that has this name upstream.
+    pub(crate) fn step(step: &'static str, volume: &str, source: impl Into<Error>) -> Self {
+        Self::Step { step, volume: volume.to_owned(), source: Box::new(source.into()) }
+    }
+
+    /// A failed expansion of a volume that the pod is using already, or is waiting for.
+    pub(crate) fn expansion(volume: &str, in_use: bool, source: impl Into<Error>) -> Self {
+        let (volume, source) = (volume.to_owned(), Box::new(source.into()));
+        if in_use { Self::ExpandInUse { volume, source } } else { Self::ExpandAtMount { volume, source } }
+    }
+
     /// The reason of the pod event.
     pub(crate) fn reason(&self) -> &'static str {
         match self {
-            Self::SetUp { .. } | Self::Csi { .. } | Self::ExpandAtMount { .. } => "FailedMount",
+            Self::Step { step, .. } if step.starts_with("MapVolume.") => "FailedMapVolume",
+            Self::SetUp { .. } | Self::Step { .. } | Self::ExpandAtMount { .. } => "FailedMount",
             Self::ExpandInUse { .. } => "VolumeResizeFailed",
         }
     }
@@ -63,10 +76,28 @@ pub(crate) enum Error {
     UnsupportedVolume(String),
     #[error("volume {volume} has volumeMode {mode}, but is specified in {field}")]
     VolumeMode { volume: String, mode: &'static str, field: &'static str },
-    #[error("path {0} does not exist")]
+    #[error("error processing PVC {namespace}/{name}: {source}")]
+    Binding { namespace: String, name: String, source: BindingError },
+    #[error("no matching NodeSelectorTerms")]
+    NodeAffinity,
+    #[error("mount options are not supported for this volume type")]
+    MountOptionsUnsupported,
+    #[error("path {0:?} does not exist")]
     LocalPathMissing(PathBuf),
-    #[error("{kind} references non-existent config key: {key}")]
-    MissingKey { kind: &'static str, key: String },
+    #[error("only directory and block device are supported")]
+    LocalPathType,
+    #[error("cannot mount unformatted disk {0} as we are manipulating it in read-only mode")]
+    UnformattedReadOnly(String),
+    #[error("resize of format {format} is not supported for device {device}")]
+    ResizeUnsupported { format: String, device: String },
+    #[error("failed to run {program}: {source}")]
+    RunCommand { program: String, source: io::Error },
+    #[error("{command} failed: {status}: {output}")]
+    CommandExited { command: String, status: ExitStatus, output: String },
+    #[error("configmap references non-existent config key: {0}")]
+    MissingConfigKey(String),
+    #[error("references non-existent secret key: {0}")]
+    MissingSecretKey(String),
     #[error("downward API file {0:?} has no source")]
     NoDownwardSource(String),
     #[error("failed to fetch token: {0}")]
@@ -77,8 +108,8 @@ pub(crate) enum Error {
     InvalidHostPathType(String),
     #[error("hostPath type check failed: {path} is not {expected}")]
     HostPathTypeCheck { path: PathBuf, expected: &'static str },
-    #[error("failed to prepare subPath for {mount}: {source}")]
-    PrepareSubPath { mount: String, source: io::Error },
+    #[error("failed to prepare subPath for {0}")]
+    PrepareSubPath(String),
     #[error("subPath {0:?} must be relative and without \"..\"")]
     InvalidSubPath(String),
     #[error("unable to create nested volume mountpoint {path}: {source}")]

@@ -4,11 +4,14 @@
 //! tmpfs; a pod's directory is removed only when nothing is mounted below it.
 
 mod atomic;
+mod block_device;
 mod claims;
 mod error;
+mod files;
 pub(crate) mod host_path;
 pub(crate) mod inside;
 pub(crate) mod local;
+mod local_mount;
 mod mount_table;
 mod mounted;
 pub(crate) mod mounts;
@@ -28,11 +31,9 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use isopod_client::Clock;
-use isopod_kubelet_core::{resources, spec};
+use isopod_kubelet_core::spec;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{
-    ConfigMap, Container, EmptyDirVolumeSource, Node, Pod, Secret, Volume as Source,
-};
+use k8s_openapi::api::core::v1::{ConfigMap, Container, Node, Pod, Secret, Volume as Source};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -43,12 +44,10 @@ use crate::objects::Objects;
 use crate::pods::Pods;
 use crate::tokens::Tokens;
 use crate::{blocking, csi};
-use atomic::Payload;
 pub(crate) use atomic::payload_path;
 pub(crate) use error::{Error, SetupError};
+pub(crate) use local_mount::LocalLocks;
 pub(crate) use mounted::{ClaimVolume, MountedVolumes};
-use ownership::fs_group;
-use payload::{PayloadBuilder, ProjectedPayload};
 
 /// The dependencies of volume setup and teardown.
 pub(crate) struct Context {
@@ -62,6 +61,7 @@ pub(crate) struct Context {
     pub(crate) config: Arc<Config>,
     pub(crate) client: kube::Client,
     pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) local_locks: LocalLocks,
 }
 
 /// The plugin directory of `nfs` volumes.
@@ -69,6 +69,9 @@ const NFS: &str = "kubernetes.io~nfs";
 
 /// Sets up or refreshes all volumes of the pod concurrently. `ending` cancels steps that only wait. A refresh (`again`)
 /// skips image volumes and ownership changes.
+///
+/// # Errors
+/// The first volume that failed. Further failures are recorded as pod events.
 pub(crate) async fn set_up(
     cx: &Context,
     pod: &Pod,
@@ -82,6 +85,9 @@ pub(crate) async fn set_up(
     let is_wanted = |v: &&Source| is_used(pod, &v.name) && !(again && v.image.is_some());
     let used: Vec<&Source> = list.iter().filter(is_wanted).collect();
     let results = join_all(used.iter().map(|v| one(cx, pod, &dir, v, ending, again))).await;
+    for error in results.iter().filter_map(|r| r.as_ref().err()).skip(1).filter(|_| !ending.is_cancelled()) {
+        cx.csi.events.pod(pod, None, true, error.reason(), error.to_string());
+    }
     let mut out = MountedVolumes::default();
     for (v, result) in used.iter().zip(results) {
         let volume = result?;
@@ -89,7 +95,7 @@ pub(crate) async fn set_up(
         match volume.place {
             Location::Path(path) => {
                 out.paths.insert(name(), path);
-                if !volume.read_only {
+                if !volume.read_only && !volume.keeps_labels {
                     out.labelled.insert(name());
                 }
             }
@@ -105,6 +111,7 @@ pub(crate) async fn set_up(
         if volume.read_only {
             out.read_only.insert(name());
         }
+        out.groups.extend(volume.group);
         if let Some(claim) = volume.claim {
             out.claims.insert(name(), ClaimVolume { claim, driver: volume.driver });
         }
@@ -113,6 +120,12 @@ pub(crate) async fn set_up(
         }
     }
     Ok(out)
+}
+
+/// Whether an ephemeral container needs a volume that is not set up, because no other container uses it.
+pub(crate) fn lacks_volume(pod: &Pod, mounted: &MountedVolumes) -> bool {
+    let mut volumes = spec::of(pod).volumes.iter().flatten();
+    !spec::ephemeral(pod).is_empty() && volumes.any(|v| !mounted.contains(&v.name) && is_used(pod, &v.name))
 }
 
 /// Whether a container mounts the volume, or takes a variable from it; upstream sets up only those.
@@ -163,6 +176,18 @@ struct Volume {
     claim: Option<String>,
     driver: Option<(String, String)>,
     renew_at: Option<Timestamp>,
+    /// It has no SELinux labels, or got its label when it was mounted.
+    keeps_labels: bool,
+    /// A supplemental group for the pod's containers.
+    group: Option<i64>,
+}
+
+impl Volume {
+    /// An inline CSI volume.
+    fn published(ready: csi::PublishedVolume, read_only: bool) -> Self {
+        let (renew_at, keeps_labels) = (ready.look_again_at, !ready.relabel);
+        Self { place: Location::Path(ready.path), read_only, renew_at, keeps_labels, ..Self::default() }
+    }
 }
 
 async fn one(
@@ -193,7 +218,7 @@ async fn one(
         let wanted =
             csi::MountRequest { pod, volume: &v.name, read_only, source: csi::Source::Inline(source) };
         let ready = csi::set_up(&cx.csi, &wanted, ending).await?;
-        return Ok(Volume { read_only, renew_at: ready.look_again_at, ..at(Location::Path(ready.path)) });
+        return Ok(Volume::published(ready, read_only));
     }
     if let Some(found) =
         isopod_csi_translation::inline(v, pod.metadata.namespace.as_deref().unwrap_or("default"))
@@ -205,7 +230,7 @@ async fn one(
         let ready =
             csi::set_up(&cx.csi, &csi::MountRequest { pod, volume: &v.name, read_only, source }, ending)
                 .await?;
-        return Ok(Volume { read_only, renew_at: ready.look_again_at, ..at(Location::Path(ready.path)) });
+        return Ok(Volume::published(ready, read_only));
     }
     if let Some(source) = &v.nfs {
         let (path, read_only) = (place(dir, NFS, &v.name), source.read_only == Some(true));
@@ -222,7 +247,7 @@ async fn one(
         let name = format!("{}-{}", pod.metadata.name.as_deref().unwrap_or_default(), v.name);
         return claims::set_up(cx, pod, &reference(name, false, true), ending).await;
     }
-    let (path, renew_at) = files(cx, pod, dir, v).await.map_err(failed)?;
+    let (path, renew_at) = files::set_up(cx, pod, dir, v).await.map_err(failed)?;
     Ok(Volume { renew_at, ..at(Location::Path(path)) })
 }
 
@@ -242,115 +267,13 @@ async fn host(
     ending.run_until_cancelled(checked).await.unwrap_or(Err(Error::PodTerminating))
 }
 
-async fn files(
-    cx: &Context,
-    pod: &Pod,
-    dir: &Path,
-    v: &Source,
-) -> Result<(PathBuf, Option<Timestamp>), Error> {
-    let maker = PayloadBuilder { cx, pod };
-    let fs_group = fs_group(pod);
-    if let Some(e) = &v.empty_dir {
-        let path = place(dir, "kubernetes.io~empty-dir", &v.name);
-        let size = memory_size(cx, pod, e);
-        empty_dir(&path, e, size, pod)?;
-        return Ok((path, None));
-    }
-    let mut made = ProjectedPayload::default();
-    let (plugin, on_tmpfs) = if let Some(c) = &v.config_map {
-        let mode = payload::default_mode(c.default_mode);
-        made.payload = maker.config_map(&c.name, c.items.as_ref(), mode, c.optional == Some(true)).await?;
-        ("kubernetes.io~configmap", false)
-    } else if let Some(s) = &v.secret {
-        let mode = payload::default_mode(s.default_mode);
-        let name = s.secret_name.as_deref().unwrap_or_default();
-        made.payload = maker.secret(name, s.items.as_ref(), mode, s.optional == Some(true)).await?;
-        ("kubernetes.io~secret", true)
-    } else if let Some(d) = &v.downward_api {
-        let mode = payload::default_mode(d.default_mode);
-        made.payload = maker.downward(d.items.as_deref().unwrap_or_default(), mode)?;
-        ("kubernetes.io~downward-api", true)
-    } else if let Some(p) = &v.projected {
-        made = maker.projected(p).await?;
-        ("kubernetes.io~projected", true)
-    } else {
-        return Err(Error::NoPlugin(v.name.clone()));
-    };
-    let path = place(dir, plugin, &v.name);
-    write_payload(&path, on_tmpfs, &made.payload, fs_group, cx.clock.now()).await?;
-    Ok((path, made.renew_at))
-}
-
-async fn write_payload(
-    path: &Path,
-    on_tmpfs: bool,
-    payload: &Payload,
-    gid: Option<u32>,
-    now: Timestamp,
-) -> Result<(), Error> {
-    let context = FsError::prepare(path);
-    fs::create_dir_all(path).map_err(context)?;
-    if on_tmpfs {
-        mounts::tmpfs(path, None)?;
-    }
-    if let Some(gid) = gid {
-        std::os::unix::fs::chown(path, None, Some(gid)).map_err(context)?;
-        fs::set_permissions(path, fs::Permissions::from_mode(0o2775)).map_err(context)?;
-    } else {
-        fs::set_permissions(path, fs::Permissions::from_mode(0o755)).map_err(context)?;
-    }
-    atomic::write(path, payload, gid, now).map_err(context)?;
-    Ok(())
-}
-
-/// The size of a memory-backed emptyDir: the smallest of its `sizeLimit`, the pod's memory limit and node allocatable.
-fn memory_size(cx: &Context, pod: &Pod, e: &EmptyDirVolumeSource) -> Option<u64> {
-    let own = e.size_limit.as_ref().map(|q| resources::amount("memory", q));
-    let of_pod = resources::pod_limits(pod).get("memory").copied();
-    let node = cx.node.borrow().clone();
-    let of_node = node
-        .status
-        .as_ref()
-        .and_then(|s| s.allocatable.as_ref())
-        .and_then(|l| l.get("memory"))
-        .map(|q| resources::amount("memory", q));
-    [own, of_pod, of_node].into_iter().flatten().filter(|v| *v > 0).min().map(i64::unsigned_abs)
-}
-
-fn empty_dir(path: &Path, e: &EmptyDirVolumeSource, size: Option<u64>, pod: &Pod) -> Result<(), Error> {
-    let context = FsError::prepare(path);
-    let medium = e.medium.as_deref().unwrap_or_default();
-    // A memory-backed volume is empty after a reboot, although its directory exists.
-    let fresh = !path.exists() || !medium.is_empty() && !mounts::is_mount_point(path);
-    fs::create_dir_all(path).map_err(context)?;
-    match medium {
-        "" => {}
-        "Memory" => mounts::tmpfs(path, size)?,
-        other => match other.strip_prefix("HugePages") {
-            Some(size) => {
-                let bytes = resources::huge_page_bytes(pod, size.trim_start_matches('-'))?;
-                mounts::huge_pages(path, bytes)?;
-            }
-            None => return Err(Error::UnknownMedium(other.to_owned())),
-        },
-    }
-    if fresh {
-        // The root of a tmpfs is sticky unless one asks for something else, which upstream does not.
-        let mode = if medium == "Memory" { 0o1777 } else { 0o777 };
-        fs::set_permissions(path, fs::Permissions::from_mode(mode)).map_err(context)?;
-        if let Some(gid) = fs_group(pod) {
-            ownership::apply(path, gid, false, false).map_err(context)?;
-        }
-    }
-    Ok(())
-}
-
 /// Unmounts and removes a pod's volumes, including CSI volumes. Call it until it succeeds.
 pub(crate) async fn release(cx: &Context, uid: &str) -> Result<(), Error> {
     let dir = cx.config.pod_dir(uid);
     // `subPath` bind mounts would keep drivers from unmounting.
     let parts = dir.join("volume-subpaths");
     blocking::run(move || mounts::unmount_below(&parts).map_err(Error::Mount)).await?;
+    local_mount::release_devices(cx, &dir).await?;
     csi::release(&cx.csi, uid).await?;
     blocking::run(move || tear_down(&dir)).await
 }

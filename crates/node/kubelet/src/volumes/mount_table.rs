@@ -15,6 +15,12 @@ pub(super) struct Mount {
     pub(super) point: PathBuf,
     /// It propagates mounts to its peers.
     pub(super) shared: bool,
+    /// The device number of its file system.
+    device: Vec<u8>,
+    /// The directory of that file system that is mounted.
+    root: PathBuf,
+    /// Its files have SELinux labels.
+    pub(super) labelled: bool,
 }
 
 /// All mounts, in the kernel's order.
@@ -26,11 +32,28 @@ pub(super) fn read() -> Vec<Mount> {
 fn parse(table: &[u8]) -> Vec<Mount> {
     let mount = |line: &[u8]| {
         let mut fields = line.split(|byte| *byte == b' ');
-        let point = unescape(fields.nth(4)?);
-        let shared = fields.take_while(|field| *field != b"-").any(|field| field.starts_with(b"shared:"));
-        Some(Mount { point, shared })
+        let device = fields.nth(2)?.to_vec();
+        let (root, point) = (unescape(fields.next()?), unescape(fields.next()?));
+        let optional: Vec<&[u8]> = fields.by_ref().take_while(|field| *field != b"-").collect();
+        let shared = optional.iter().any(|field| field.starts_with(b"shared:"));
+        let labelled = fields.nth(2)?.split(|byte| *byte == b',').any(|option| option == b"seclabel");
+        Some(Mount { point, shared, device, root, labelled })
     };
     table.split(|byte| *byte == b'\n').filter_map(mount).collect()
+}
+
+/// The mount that contains a resolved path. Of stacked mounts, the last one is visible.
+pub(super) fn containing<'a>(table: &'a [Mount], path: &Path) -> Option<&'a Mount> {
+    let holders = table.iter().filter(|mount| path.starts_with(&mount.point));
+    holders.max_by_key(|mount| mount.point.components().count())
+}
+
+/// The other mount points that show the directory at a resolved path.
+pub(super) fn references(table: &[Mount], path: &Path) -> Vec<PathBuf> {
+    let Some(holder) = containing(table, path) else { return Vec::new() };
+    let root = holder.root.join(path.strip_prefix(&holder.point).unwrap_or(path));
+    let same = table.iter().filter(|mount| mount.device == holder.device && mount.root == root);
+    same.map(|mount| mount.point.clone()).filter(|point| point != path).collect()
 }
 
 fn unescape(mut field: &[u8]) -> PathBuf {
@@ -74,9 +97,21 @@ mod tests {
 
     #[test]
     fn parses_escapes_and_paths_that_are_not_utf8() {
-        let table = b"1 0 8:1 / /a\\040b\\134040 rw shared:1 - ext4 /dev/a rw\n\
+        let table = b"1 0 8:1 / /a\\040b\\134040 rw shared:1 - ext4 /dev/a rw,seclabel\n\
             2 1 0:5 / /caf\xe9 rw master:1 - tmpfs shared:x rw\n";
-        let mount = |point: &[u8], shared| Mount { point: OsStr::from_bytes(point).into(), shared };
-        assert_eq!(parse(table), [mount(b"/a b\\040", true), mount(b"/caf\xe9", false)]);
+        let found: Vec<_> = parse(table).into_iter().map(|m| (m.point, m.shared, m.labelled)).collect();
+        let path = |point: &[u8]| PathBuf::from(OsStr::from_bytes(point));
+        assert_eq!(found, [(path(b"/a b\\040"), true, true), (path(b"/caf\xe9"), false, false)]);
+    }
+
+    #[test]
+    fn references_share_device_and_root() {
+        let table = parse(
+            b"1 0 8:1 / / rw - ext4 a rw\n2 1 8:2 / /staged rw - ext4 b rw\n3 1 8:2 / /pod rw - ext4 b rw\n\
+            4 1 8:2 /sub /part rw - ext4 b rw\n5 1 8:1 /data /bound rw - ext4 a rw\n",
+        );
+        let check = |path: &str| references(&table, Path::new(path));
+        assert_eq!([check("/staged"), check("/data")], [[Path::new("/pod")], [Path::new("/bound")]]);
+        assert!(check("/other").is_empty());
     }
 }

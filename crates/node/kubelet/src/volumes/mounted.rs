@@ -20,10 +20,19 @@ pub(crate) struct MountedVolumes {
     pub(crate) read_only: BTreeSet<String>,
     /// Names of volumes that the runtime relabels with the pod's SELinux label.
     pub(crate) labelled: BTreeSet<String>,
+    /// Supplemental groups that the PVs ask for.
+    pub(crate) groups: BTreeSet<i64>,
     /// PVC-backed volumes by name.
     pub(crate) claims: BTreeMap<String, ClaimVolume>,
     /// When the volumes must be refreshed, to renew a token or to check for PVC expansion.
     pub(crate) renew_at: Option<Timestamp>,
+}
+
+impl MountedVolumes {
+    /// Whether the named volume is set up.
+    pub(super) fn contains(&self, name: &str) -> bool {
+        self.paths.contains_key(name) || self.images.contains_key(name) || self.devices.contains_key(name)
+    }
 }
 
 /// A PVC-backed volume.

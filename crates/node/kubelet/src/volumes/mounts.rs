@@ -4,8 +4,21 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::sys::statvfs::{FsFlags, statvfs};
 
 use super::mount_table::{self, resolve, resolve_parent};
+
+/// Mount options that a bind mount can have, with their flags for `mount` and `statvfs`, and the opposite option.
+const BIND_OPTIONS: [(&str, MsFlags, FsFlags, &str); 8] = [
+    ("ro", MsFlags::MS_RDONLY, FsFlags::ST_RDONLY, "rw"),
+    ("nosuid", MsFlags::MS_NOSUID, FsFlags::ST_NOSUID, "suid"),
+    ("nodev", MsFlags::MS_NODEV, FsFlags::ST_NODEV, "dev"),
+    ("noexec", MsFlags::MS_NOEXEC, FsFlags::ST_NOEXEC, "exec"),
+    ("noatime", MsFlags::MS_NOATIME, FsFlags::ST_NOATIME, "atime"),
+    ("nodiratime", MsFlags::MS_NODIRATIME, FsFlags::ST_NODIRATIME, "diratime"),
+    ("relatime", MsFlags::MS_RELATIME, FsFlags::ST_RELATIME, "norelatime"),
+    ("strictatime", MsFlags::MS_STRICTATIME, FsFlags::empty(), "nostrictatime"),
+];
 
 /// A failed mount or unmount.
 #[derive(Debug, thiserror::Error)]
@@ -21,7 +34,7 @@ fn fail(what: &'static str, path: &Path) -> impl FnOnce(nix::Error) -> MountErro
     move |e| MountError { what, path, source: e.into() }
 }
 
-/// Mounts a tmpfs, unless one is there already.
+/// Mounts a tmpfs that is never swapped to disk, unless one is there already.
 pub(crate) fn tmpfs(path: &Path, size_bytes: Option<u64>) -> Result<(), MountError> {
     if is_mount_point(path) {
         return Ok(());
@@ -30,9 +43,13 @@ pub(crate) fn tmpfs(path: &Path, size_bytes: Option<u64>) -> Result<(), MountErr
         Some(size) => format!("mode=0755,size={size}"),
         None => "mode=0755".to_owned(),
     };
-    let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
-    mount(Some("tmpfs"), path, Some("tmpfs"), flags, Some(options.as_str()))
-        .map_err(fail("mount tmpfs on", path))
+    let with = |options: &str| mount(Some("tmpfs"), path, Some("tmpfs"), MsFlags::empty(), Some(options));
+    match with(&format!("{options},noswap")) {
+        // The option needs Linux 6.4, and is refused in a user namespace.
+        Err(nix::Error::EINVAL) => with(&options),
+        result => result,
+    }
+    .map_err(fail("mount tmpfs on", path))
 }
 
 /// Mounts a hugetlbfs with that page size, unless something is mounted already.
@@ -40,15 +57,28 @@ pub(crate) fn huge_pages(path: &Path, page_bytes: i64) -> Result<(), MountError>
     if is_mount_point(path) {
         return Ok(());
     }
-    let (flags, options) = (MsFlags::MS_NOSUID | MsFlags::MS_NODEV, format!("pagesize={page_bytes}"));
-    mount(Some("nodev"), path, Some("hugetlbfs"), flags, Some(options.as_str()))
+    let options = format!("pagesize={page_bytes}");
+    mount(Some("nodev"), path, Some("hugetlbfs"), MsFlags::empty(), Some(options.as_str()))
         .map_err(fail("mount hugetlbfs on", path))
 }
 
-/// Bind-mounts `from` at `to`.
+/// Bind-mounts `from` at `to`, without the mounts below it.
 pub(crate) fn bind(from: &Path, to: &Path) -> Result<(), MountError> {
-    mount(Some(from), to, None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)
-        .map_err(fail("bind to", to))
+    mount(Some(from), to, None::<&str>, MsFlags::MS_BIND, None::<&str>).map_err(fail("bind to", to))
+}
+
+/// Adds mount options to a bind mount. As with `mount -o remount,bind`, those of the file system have no effect.
+pub(super) fn restrict(path: &Path, options: &[String]) -> Result<(), MountError> {
+    let is_set =
+        |on: &str, off: &str| options.iter().rfind(|o| *o == on || *o == off).is_some_and(|o| o == on);
+    if !BIND_OPTIONS.iter().any(|(on, _, _, off)| is_set(on, off)) {
+        return Ok(());
+    }
+    // A remount replaces all flags, so those of the source are repeated.
+    let inherited = statvfs(path).map_err(fail("read the mount options of", path))?.flags();
+    let set = BIND_OPTIONS.iter().filter(|(on, _, flag, off)| is_set(on, off) || inherited.intersects(*flag));
+    let flags = set.fold(MsFlags::MS_BIND | MsFlags::MS_REMOUNT, |all, (_, flag, _, _)| all | *flag);
+    mount(None::<&str>, path, None::<&str>, flags, None::<&str>).map_err(fail("remount", path))
 }
 
 /// Ensures that a directory has shared mount propagation. On most machines the root is already shared; otherwise the
@@ -73,9 +103,17 @@ pub(crate) fn share(root: &Path) -> Result<(), MountError> {
 
 /// Whether the mount that contains a resolved path has shared propagation.
 fn is_shared(path: &Path) -> bool {
-    let holders = mount_table::read().into_iter().filter(|mount| path.starts_with(&mount.point));
-    // Of stacked mounts, the last one is visible.
-    holders.max_by_key(|mount| mount.point.components().count()).is_some_and(|mount| mount.shared)
+    mount_table::containing(&mount_table::read(), path).is_some_and(|mount| mount.shared)
+}
+
+/// Whether the files at a mount point have SELinux labels.
+pub(crate) fn has_labels(path: &Path) -> bool {
+    mount_table::containing(&mount_table::read(), &resolve_parent(path)).is_some_and(|mount| mount.labelled)
+}
+
+/// The other mount points that show the directory or file system at a path, which is not followed if it is a symlink.
+pub(crate) fn references(path: &Path) -> Vec<PathBuf> {
+    mount_table::references(&mount_table::read(), &resolve_parent(path))
 }
 
 /// Whether something is mounted at exactly that path.
@@ -111,6 +149,18 @@ pub fn unmount_within(directory: &Path) -> Result<(), MountError> {
 }
 
 fn unmount(paths: &[PathBuf]) -> Result<(), MountError> {
+    // A bind mount is a peer of its source, so unmounting what is below it would unmount the originals too.
+    for path in
+        paths.iter().filter(|path| paths.iter().any(|other| other != *path && other.starts_with(path)))
+    {
+        if path.ancestors().skip(1).any(|above| paths.iter().any(|other| other == above)) {
+            continue;
+        }
+        match mount(None::<&str>, path, None::<&str>, MsFlags::MS_SLAVE | MsFlags::MS_REC, None::<&str>) {
+            Ok(()) | Err(nix::Error::EINVAL | nix::Error::ENOENT) => {}
+            Err(error) => return Err(fail("stop the propagation from", path)(error)),
+        }
+    }
     for path in paths {
         match umount2(path, MntFlags::UMOUNT_NOFOLLOW) {
             Ok(()) | Err(nix::Error::EINVAL | nix::Error::ENOENT) => {}
@@ -194,5 +244,50 @@ mod tests {
         }
         assert_eq!(below(&private.join("root")).len(), 1);
         assert!(is_shared(&resolve(&dir.at("root"))));
+    }
+
+    #[test]
+    fn unmounting_a_bind_mount_leaves_the_mounts_of_its_source() {
+        let dir = SymlinkedDir::new();
+        // A peer group of its own, whatever the propagation of the host's root is.
+        let host = dir.at("real/pod");
+        tmpfs(&host, None).unwrap();
+        for flags in [MsFlags::MS_PRIVATE, MsFlags::MS_SHARED] {
+            mount(None::<&str>, &host, None::<&str>, flags, None::<&str>).unwrap();
+        }
+        for path in ["source/early", "source/late", "target"] {
+            fs::create_dir_all(host.join(path)).unwrap();
+        }
+        tmpfs(&host.join("source/early"), None).unwrap();
+        bind(&host.join("source"), &host.join("target")).unwrap();
+        tmpfs(&host.join("source/late"), None).unwrap();
+        assert!(!is_mount_point(&host.join("target/early")) && is_mount_point(&host.join("target/late")));
+        unmount_below(&host.join("target")).unwrap();
+        assert_eq!((below(&host.join("target")).len(), below(&host.join("source")).len()), (0, 2));
+    }
+
+    #[test]
+    fn options_add_to_those_of_the_source() {
+        let dir = SymlinkedDir::new();
+        let (source, target) = (dir.at("real/pod/volume"), dir.at("real/target"));
+        fs::create_dir(&target).unwrap();
+        mount(Some("tmpfs"), &source, Some("tmpfs"), MsFlags::MS_NODEV, None::<&str>).unwrap();
+        bind(&source, &target).unwrap();
+        restrict(&target, &["ro", "noexec", "nosuid", "suid", "discard"].map(str::to_owned)).unwrap();
+        let flags = |path: &Path| statvfs(path).unwrap().flags() - FsFlags::ST_RELATIME;
+        assert_eq!(flags(&target), FsFlags::ST_RDONLY | FsFlags::ST_NOEXEC | FsFlags::ST_NODEV);
+        assert_eq!(flags(&source), FsFlags::ST_NODEV);
+    }
+
+    #[test]
+    fn a_tmpfs_is_not_swapped_where_the_kernel_can_prevent_it() {
+        let dir = SymlinkedDir::new();
+        let volume = resolve(&dir.at("real/pod/volume"));
+        let can = mount(Some("tmpfs"), &volume, Some("tmpfs"), MsFlags::empty(), Some("noswap")).is_ok();
+        unmount_below(&volume).unwrap();
+        tmpfs(&volume, None).unwrap();
+        let table = fs::read_to_string("/proc/self/mounts").unwrap();
+        let line = table.lines().find(|line| line.contains(volume.to_str().unwrap())).unwrap();
+        assert!(line.contains("noswap") == can && !line.contains("nosuid"), "{line}");
     }
 }

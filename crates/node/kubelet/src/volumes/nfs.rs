@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use super::{Error, mounts};
 use crate::fs_error::FsError;
 
-const MOUNT: &str = "mount";
+pub(super) const MOUNT: &str = "mount";
 
 /// Mounts an NFS export, unless it is mounted already.
 ///
@@ -41,7 +41,8 @@ fn arguments(source: &NFSVolumeSource, read_only: bool, options: &[String], at: 
     arguments
 }
 
-async fn mount_by(
+/// Runs a mount command, unless something is mounted at `at` already.
+pub(super) async fn mount_by(
     program: &str,
     arguments: &[String],
     at: &Path,

@@ -2,7 +2,7 @@
 //!
 //! Every file gets the group and group read-write (or read-only) permissions. Directories get the setgid bit, so that
 //! new files inherit the group. `OnRootMismatch` skips the walk if the root already matches; the root is changed last,
-//! so an interrupted walk is repeated.
+//! so an interrupted walk is repeated. A file that cannot be changed, as on NFS with root squash, is only logged.
 //!
 //! A container may write the volume during the walk, so nothing is changed by path. The walk uses file descriptors at
 //! any depth and makes each change through the descriptor that it examined. Entries replaced meanwhile are skipped.
@@ -14,6 +14,9 @@ use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use isopod_dir_tree::Walk;
 use isopod_kubelet_core::spec;
@@ -22,6 +25,10 @@ use nix::fcntl::{AtFlags, OFlag, OpenHow, ResolveFlag, open, openat, openat2};
 use nix::sys::stat::{FileStat, Mode, SFlag, fstat};
 use nix::unistd::{Gid, fchownat};
 
+use crate::events::Events;
+
+/// When a walk is first reported in an event, and how often after that.
+const PROGRESS: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(60));
 const RW: u32 = 0o660;
 const RO: u32 = 0o440;
 const EXEC_DIR: u32 = 0o110;
@@ -33,19 +40,43 @@ pub(crate) fn fs_group(pod: &Pod) -> Option<u32> {
     u32::try_from(context.fs_group?).ok()
 }
 
-/// Applies `fsGroup` to a volume according to the pod's `fsGroupChangePolicy`, on a blocking thread.
-pub(crate) async fn give(pod: &Pod, volume: PathBuf, gid: u32) -> io::Result<()> {
+/// Applies `fsGroup` to a volume according to the pod's `fsGroupChangePolicy`, on a blocking thread. A long walk is
+/// reported in pod events.
+pub(crate) async fn give(events: &Events, pod: &Pod, volume: PathBuf, gid: u32) -> io::Result<()> {
     let context = spec::of(pod).security_context.as_ref();
     let mismatch = context.and_then(|c| c.fs_group_change_policy.as_deref()) == Some("OnRootMismatch");
-    let given = tokio::task::spawn_blocking(move || apply(&volume, gid, false, mismatch)).await;
-    given.unwrap_or_else(|e| Err(io::Error::other(e)))
+    let subject = format!("Setting volume ownership for {}", volume.display());
+    let files = Arc::new(AtomicU64::new(0));
+    let counted = files.clone();
+    let mut walk = tokio::task::spawn_blocking(move || apply_counting(&volume, gid, RW, mismatch, &counted));
+    let mut wait = PROGRESS.0;
+    loop {
+        if let Ok(given) = tokio::time::timeout(wait, &mut walk).await {
+            return given.unwrap_or_else(|e| Err(io::Error::other(e)));
+        }
+        let text = match wait == PROGRESS.0 {
+            true => format!("{subject} is taking longer than expected, consider using OnRootMismatch"),
+            false => format!("{subject}, processed {} files.", files.load(Ordering::Relaxed)),
+        };
+        events.pod(pod, None, true, "VolumePermissionChangeInProgress", text);
+        wait = PROGRESS.1;
+    }
 }
 
 /// Recursively changes the group of `root` to `gid`. Symlinks in the path of `root` itself are followed, because the
 /// node or its administrator controls that path.
 pub(crate) fn apply(root: &Path, gid: u32, read_only: bool, on_root_mismatch: bool) -> io::Result<()> {
-    let mask = if read_only { RO } else { RW };
-    let root = open(root, OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty())?;
+    apply_counting(root, gid, if read_only { RO } else { RW }, on_root_mismatch, &AtomicU64::new(0))
+}
+
+fn apply_counting(
+    path: &Path,
+    gid: u32,
+    mask: u32,
+    on_root_mismatch: bool,
+    files: &AtomicU64,
+) -> io::Result<()> {
+    let root = open(path, OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty())?;
     let stat = fstat(&root)?;
     if on_root_mismatch {
         let want = mask | EXEC_DIR | SET_GID;
@@ -53,18 +84,28 @@ pub(crate) fn apply(root: &Path, gid: u32, read_only: bool, on_root_mismatch: bo
             return Ok(());
         }
     }
+    let mut logged = false;
+    let mut visit = |file: BorrowedFd<'_>| {
+        files.fetch_add(1, Ordering::Relaxed);
+        if let Err(error) = change(file, gid, mask)
+            && !std::mem::replace(&mut logged, true)
+        {
+            tracing::warn!(volume = %path.display(), %error, "failed to apply fsGroup to some files");
+        }
+    };
     if kind(&stat) == SFlag::S_IFDIR {
         let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
-        walk(Walk::new(openat(&root, ".", flags, Mode::empty())?)?, gid, mask)?;
+        walk(Walk::new(openat(&root, ".", flags, Mode::empty())?)?, &mut visit)?;
     }
-    change(root.as_fd(), gid, mask)
+    visit(root.as_fd());
+    Ok(())
 }
 
-fn walk(mut walk: Walk, gid: u32, mask: u32) -> io::Result<()> {
+fn walk(mut walk: Walk, visit: &mut impl FnMut(BorrowedFd<'_>)) -> io::Result<()> {
     while let Some(name) = walk.next() {
         let name = name?;
         let Some(found) = open_entry(walk.directory()?, &name)? else { continue };
-        change(found.as_fd(), gid, mask)?;
+        visit(found.as_fd());
         if kind(&fstat(&found)?) != SFlag::S_IFDIR {
             continue;
         }
@@ -99,16 +140,17 @@ fn open_entry(dir: BorrowedFd<'_>, name: &CStr) -> io::Result<Option<OwnedFd>> {
 /// Changes the group and mode of exactly the file that the descriptor refers to.
 fn change(file: BorrowedFd<'_>, gid: u32, mask: u32) -> io::Result<()> {
     let stat = fstat(file)?;
-    fchownat(file, "", None, Some(Gid::from_raw(gid)), AtFlags::AT_EMPTY_PATH)?;
+    let owned = fchownat(file, "", None, Some(Gid::from_raw(gid)), AtFlags::AT_EMPTY_PATH);
     let more = match kind(&stat) {
         // A symbolic link has no mode of its own.
-        SFlag::S_IFLNK => return Ok(()),
+        SFlag::S_IFLNK => return Ok(owned?),
         SFlag::S_IFDIR => SET_GID | EXEC_DIR,
         _ => 0,
     };
     // The file is not a symlink, so the magic link resolves no further.
     let by_fd = format!("/proc/self/fd/{}", file.as_raw_fd());
-    fs::set_permissions(by_fd, fs::Permissions::from_mode((stat.st_mode | mask | more) & 0o7777))
+    fs::set_permissions(by_fd, fs::Permissions::from_mode((stat.st_mode | mask | more) & 0o7777))?;
+    Ok(owned?)
 }
 
 fn kind(stat: &FileStat) -> SFlag {
@@ -119,7 +161,7 @@ fn kind(stat: &FileStat) -> SFlag {
 mod tests {
     use super::*;
     use std::os::unix::fs::{MetadataExt, symlink};
-    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::sync::atomic::AtomicBool;
 
     fn seen(path: &Path) -> (u32, u32) {
         let meta = fs::symlink_metadata(path).unwrap();
@@ -180,7 +222,7 @@ mod tests {
             }
         }
         symlink(&outside, volume.join("l")).unwrap();
-        let (done, swaps) = (AtomicBool::new(false), std::sync::atomic::AtomicU64::new(0));
+        let (done, swaps) = (AtomicBool::new(false), AtomicU64::new(0));
         std::thread::scope(|scope| {
             scope.spawn(|| {
                 let exchange = nix::fcntl::RenameFlags::RENAME_EXCHANGE;
@@ -204,5 +246,18 @@ mod tests {
         for i in 0..50 {
             assert_eq!(seen(&outside.join(i.to_string())), (0, 0o600), "{i}");
         }
+    }
+
+    #[test]
+    fn files_that_cannot_be_changed_do_not_fail_the_mount() {
+        use crate::volumes::mounts;
+        let tmp = tempfile::tempdir().unwrap();
+        fs::write(tmp.path().join("f"), "").unwrap();
+        mounts::bind(tmp.path(), tmp.path()).unwrap();
+        let restricted = mounts::restrict(tmp.path(), &["ro".to_owned()]);
+        let applied = apply(tmp.path(), 2000, false, false);
+        mounts::unmount_below(tmp.path()).unwrap();
+        assert!(restricted.is_ok() && applied.is_ok(), "{restricted:?} {applied:?}");
+        assert_eq!(seen(&tmp.path().join("f")).0, 0);
     }
 }

@@ -30,7 +30,7 @@ fn mode(m: Option<i32>) -> u32 {
 
 /// Picks files from an object's keys: all of them, or those listed.
 fn pick(
-    kind: &'static str,
+    missing: fn(String) -> Error,
     data: &BTreeMap<String, Vec<u8>>,
     items: Option<&Vec<KeyToPath>>,
     default_mode: u32,
@@ -48,7 +48,7 @@ fn pick(
                 out.insert(item.path.clone(), file(v, mode));
             }
             None if optional => {}
-            None => return Err(Error::MissingKey { kind, key: item.key.clone() }),
+            None => return Err(missing(item.key.clone())),
         }
     }
     Ok(out)
@@ -97,7 +97,7 @@ impl PayloadBuilder<'_> {
     ) -> Result<Payload, Error> {
         let found = self.cx.config_maps.get(self.uid(), self.namespace(), name).await;
         let data = optional(found, may_lack)?.map(|c| of_config_map(&c)).unwrap_or_default();
-        pick("configmap", &data, items, default_mode, may_lack)
+        pick(Error::MissingConfigKey, &data, items, default_mode, may_lack)
     }
 
     pub(crate) async fn secret(
@@ -109,7 +109,7 @@ impl PayloadBuilder<'_> {
     ) -> Result<Payload, Error> {
         let found = self.cx.secrets.get(self.uid(), self.namespace(), name).await;
         let data = optional(found, may_lack)?.map(|s| of_secret(&s)).unwrap_or_default();
-        pick("secret", &data, items, default_mode, may_lack)
+        pick(Error::MissingSecretKey, &data, items, default_mode, may_lack)
     }
 
     pub(crate) fn downward(

@@ -34,8 +34,11 @@ pub(crate) async fn bind_all(parts: Vec<SubPathMount>) -> Result<(), Error> {
     }
     blocking::run(move || {
         parts.iter().try_for_each(|p| {
-            bind(&p.volume, &p.sub_path, &p.target)
-                .map_err(|source| Error::PrepareSubPath { mount: p.mount.clone(), source })
+            bind(&p.volume, &p.sub_path, &p.target).map_err(|error| {
+                // The cause may reveal what exists on the host, so it is only logged.
+                tracing::warn!(target = %p.target.display(), %error, "failed to prepare subPath");
+                Error::PrepareSubPath(p.mount.clone())
+            })
         })
     })
     .await

@@ -1,0 +1,138 @@
+//! What the kubelet checks and reads in a PersistentVolume (PV) of any type before it mounts it.
+
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
+
+use crate::admit::requirement;
+
+/// The legacy PV annotation with comma-separated mount options. It overrides `spec.mountOptions`.
+const MOUNT_OPTIONS: &str = "volume.beta.kubernetes.io/mount-options";
+/// The PV annotation with the group that owns its files.
+const GID: &str = "pv.beta.kubernetes.io/gid";
+const CLAIM_PROTECTION: &str = "kubernetes.io/pvc-protection";
+
+/// The PV that a PVC names does not belong to it. Messages match upstream's.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum BindingError {
+    /// The PV has no `claimRef`.
+    #[error(
+        "found PV object {0} but it has a nil pv.Spec.ClaimRef indicating it is not yet bound to the claim"
+    )]
+    Unbound(String),
+    /// The PV is bound to another PVC.
+    #[error(
+        "found PV object {volume} but its pv.Spec.ClaimRef.UID {held} does not point to claim.UID {claim}"
+    )]
+    OtherClaim {
+        /// The name of the PV.
+        volume: String,
+        /// The UID in its `claimRef`.
+        held: String,
+        /// The UID of the PVC.
+        claim: String,
+    },
+    /// The PVC may disappear at any moment, and its volume with it.
+    #[error("PVC is being deleted")]
+    ClaimDeleted,
+}
+
+/// Checks that a PV belongs to a PVC, and will while a pod uses it.
+///
+/// # Errors
+/// The PV must not be mounted through this PVC.
+pub fn check_binding(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Result<(), BindingError> {
+    let is_protected = claim.metadata.finalizers.iter().flatten().any(|name| name == CLAIM_PROTECTION);
+    if claim.metadata.deletion_timestamp.is_some() && !is_protected {
+        return Err(BindingError::ClaimDeleted);
+    }
+    let text = |text: &Option<String>| text.clone().unwrap_or_default();
+    match volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()) {
+        None => Err(BindingError::Unbound(text(&volume.metadata.name))),
+        Some(held) if held.uid == claim.metadata.uid => Ok(()),
+        Some(held) => Err(BindingError::OtherClaim {
+            volume: text(&volume.metadata.name),
+            held: text(&held.uid),
+            claim: text(&claim.metadata.uid),
+        }),
+    }
+}
+
+/// Whether the node's labels satisfy the PV's `nodeAffinity`. As upstream, `matchFields` is not evaluated.
+#[must_use]
+pub fn is_accessible(volume: &PersistentVolume, node: &Node) -> bool {
+    let required = volume.spec.as_ref().and_then(|spec| spec.node_affinity.as_ref()?.required.as_ref());
+    let label = |key: &str| node.metadata.labels.as_ref()?.get(key).map(String::as_str);
+    required.is_none_or(|required| {
+        required.node_selector_terms.iter().any(|term| {
+            let expressions = term.match_expressions.as_deref().unwrap_or_default();
+            let is_empty = expressions.is_empty() && term.match_fields.as_ref().is_none_or(Vec::is_empty);
+            !is_empty && expressions.iter().all(|r| requirement(r, label(&r.key)))
+        })
+    })
+}
+
+fn annotation<'a>(volume: &'a PersistentVolume, name: &str) -> Option<&'a String> {
+    volume.metadata.annotations.as_ref()?.get(name)
+}
+
+/// The mount options of a PV that is not a CSI volume, one option each.
+#[must_use]
+pub fn mount_options(volume: &PersistentVolume) -> Vec<String> {
+    let in_spec = volume.spec.as_ref().and_then(|spec| spec.mount_options.as_deref()).unwrap_or_default();
+    let lists = annotation(volume, MOUNT_OPTIONS).map_or(in_spec, std::slice::from_ref);
+    let options = lists.iter().flat_map(|list| list.split(','));
+    options.filter(|option| !option.is_empty()).map(str::to_owned).collect()
+}
+
+/// The supplemental group that pods get for using the PV.
+#[must_use]
+pub fn supplemental_group(volume: &PersistentVolume) -> Option<i64> {
+    annotation(volume, GID)?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use isopod_api::object::typed;
+    use isopod_api::{Value, json};
+
+    fn volume(annotations: Value, spec: Value) -> PersistentVolume {
+        typed(&json!({"metadata": {"name": "v", "annotations": annotations}, "spec": spec})).unwrap()
+    }
+
+    #[test]
+    fn a_volume_is_mounted_only_through_its_own_claim() {
+        let check = |held: Value, deleted: bool, finalizers: &[&str]| {
+            let claim = json!({"metadata": {"uid": "u", "finalizers": finalizers,
+                "deletionTimestamp": deleted.then_some("2026-01-01T00:00:00Z")}});
+            check_binding(&typed(&claim).unwrap(), &volume(json!({}), json!({"claimRef": held})))
+        };
+        assert_eq!(check(json!({"uid": "u"}), true, &[CLAIM_PROTECTION]), Ok(()));
+        assert_eq!(check(json!({"uid": "u"}), true, &["other"]), Err(BindingError::ClaimDeleted));
+        assert_eq!(check(json!(null), false, &[]), Err(BindingError::Unbound("v".into())));
+        for held in [json!({"uid": "other"}), json!({"name": "c"})] {
+            assert!(matches!(check(held, false, &[]), Err(BindingError::OtherClaim { .. })));
+        }
+    }
+
+    #[test]
+    fn node_affinity() {
+        let node = typed(&json!({"metadata": {"labels": {"zone": "a"}}})).unwrap();
+        let zone =
+            |zone: &str| json!({"matchExpressions": [{"key": "zone", "operator": "In", "values": [zone]}]});
+        let check = |terms: Value| {
+            let spec = json!({"nodeAffinity": {"required": {"nodeSelectorTerms": terms}}});
+            is_accessible(&volume(json!({}), spec), &node)
+        };
+        assert!(is_accessible(&volume(json!({}), json!({})), &node) && check(json!([zone("b"), zone("a")])));
+        assert!(!check(json!([zone("b")])) && !check(json!([{}])));
+    }
+
+    #[test]
+    fn legacy_annotations() {
+        let spec = json!({"mountOptions": ["ro,nodev", "hard"]});
+        assert_eq!(mount_options(&volume(json!({}), spec.clone())), ["ro", "nodev", "hard"]);
+        let annotated = volume(json!({MOUNT_OPTIONS: "noexec,soft", GID: "1234"}), spec);
+        assert_eq!(mount_options(&annotated), ["noexec", "soft"]);
+        assert_eq!(supplemental_group(&annotated), Some(1234));
+    }
+}

@@ -1,0 +1,137 @@
+//! File systems on the block devices of `local` volumes, managed with the node's own tools, as upstream does.
+//!
+//! Invariant: a device is formatted only if `blkid` can read it and finds no signature of any kind.
+
+use std::path::Path;
+use std::process::{Output, Stdio};
+
+use tokio::process::Command;
+use tokio_util::sync::CancellationToken;
+
+use super::{Error, mounts, nfs};
+use crate::fs_error::FsError;
+
+/// The exit code of `blkid` when it identifies nothing.
+const BLKID_NOTHING: i32 = 2;
+/// The exit code of `fsck` when errors are left.
+const FSCK_UNCORRECTED: i32 = 4;
+
+/// Runs a program to its end, even if the pod is deleted meanwhile: it may be writing the device.
+async fn run(program: &str, arguments: &[&str]) -> Result<Output, Error> {
+    let output = Command::new(program).args(arguments).stdin(Stdio::null()).output().await;
+    output.map_err(|source| Error::RunCommand { program: program.to_owned(), source })
+}
+
+fn exited(program: &str, arguments: &[&str], output: &Output) -> Error {
+    let text = [output.stdout.as_slice(), &output.stderr].concat();
+    Error::CommandExited {
+        command: format!("{program} {}", arguments.join(" ")),
+        status: output.status,
+        output: String::from_utf8_lossy(&text).trim().to_owned(),
+    }
+}
+
+async fn run_checked(program: &str, arguments: &[&str]) -> Result<(), Error> {
+    let output = run(program, arguments).await?;
+    if output.status.success() { Ok(()) } else { Err(exited(program, arguments, &output)) }
+}
+
+/// The type of the device's file system: `None` if the device is blank, and empty if it holds something else, such as
+/// partitions.
+async fn probe(device: &str) -> Result<Option<String>, Error> {
+    // `blkid` reports a device that it cannot open as it does a blank one.
+    tokio::fs::File::open(device).await.map_err(FsError::prepare(Path::new(device)))?;
+    let arguments = ["-p", "-s", "TYPE", "-s", "PTTYPE", "-o", "export", device];
+    let output = run("blkid", &arguments).await?;
+    match output.status.code() {
+        Some(0) => {
+            let text = String::from_utf8_lossy(&output.stdout);
+            Ok(Some(text.lines().find_map(|line| line.strip_prefix("TYPE=")).unwrap_or_default().to_owned()))
+        }
+        Some(BLKID_NOTHING) => Ok(None),
+        _ => Err(exited("blkid", &arguments, &output)),
+    }
+}
+
+/// Formats a blank device, or repairs its file system.
+async fn prepare(device: &str, fs_type: &str, read_only: bool) -> Result<(), Error> {
+    match (probe(device).await?, read_only) {
+        (None, true) => Err(Error::UnformattedReadOnly(device.to_owned())),
+        (None, false) => {
+            let flags: &[&str] = match fs_type {
+                // No blocks are reserved for root.
+                "ext3" | "ext4" => &["-F", "-m0"],
+                "xfs" => &["-f"],
+                _ => &[],
+            };
+            run_checked(&format!("mkfs.{fs_type}"), &[flags, &[device]].concat()).await
+        }
+        (Some(found), false) if !found.is_empty() => match run("fsck", &["-a", device]).await {
+            Ok(output) if output.status.code() == Some(FSCK_UNCORRECTED) => {
+                Err(exited("fsck", &["-a", device], &output))
+            }
+            // Not every file system has a checker; `mount` refuses one that is unusable.
+            _ => Ok(()),
+        },
+        (Some(_), _) => Ok(()),
+    }
+}
+
+/// Mounts a device at `at`, unless it is mounted there already. A blank device is formatted first.
+pub(super) async fn format_and_mount(
+    device: &str,
+    fs_type: &str,
+    options: &[String],
+    at: &Path,
+    ending: &CancellationToken,
+) -> Result<(), Error> {
+    if mounts::is_mount_point(at) {
+        return Ok(());
+    }
+    prepare(device, fs_type, options.iter().any(|option| option == "ro")).await?;
+    let options: Vec<&str> = ["defaults"].into_iter().chain(options.iter().map(String::as_str)).collect();
+    let arguments =
+        ["-t", fs_type, "-o", &options.join(","), "--", device, &at.to_string_lossy()].map(str::to_owned);
+    nfs::mount_by(nfs::MOUNT, &arguments, at, ending).await
+}
+
+/// Grows the file system that is mounted at `at` to the size of its device.
+pub(super) async fn resize(device: &str, at: &Path) -> Result<(), Error> {
+    let at = at.to_string_lossy();
+    match probe(device).await?.as_deref() {
+        None => Ok(()),
+        Some("ext3" | "ext4") => run_checked("resize2fs", &[device]).await,
+        Some("xfs") => run_checked("xfs_growfs", &["-d", &at]).await,
+        Some("btrfs") => run_checked("btrfs", &["filesystem", "resize", "max", &at]).await,
+        Some(other) => Err(Error::ResizeUnsupported { format: other.to_owned(), device: device.to_owned() }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The tools accept a file in the place of a device.
+    #[tokio::test]
+    async fn only_a_blank_writable_device_is_formatted() {
+        let tmp = tempfile::tempdir().unwrap();
+        let path = tmp.path().join("disk");
+        let device = path.to_str().unwrap();
+        assert!(prepare(device, "ext4", false).await.is_err() && !path.exists());
+
+        let mut disk = vec![0; 4 << 20];
+        std::fs::write(&path, &disk).unwrap();
+        assert!(matches!(prepare(device, "ext4", true).await, Err(Error::UnformattedReadOnly(_))));
+        for fs_type in ["ext4", "ext2"] {
+            prepare(device, fs_type, false).await.unwrap();
+            assert_eq!(probe(device).await.unwrap().as_deref(), Some("ext4"));
+        }
+
+        // A DOS partition table with one partition.
+        disk[446..462].copy_from_slice(&[0, 0, 0, 0, 0x83, 0, 0, 0, 0, 8, 0, 0, 0, 8, 0, 0]);
+        disk[510..512].copy_from_slice(&[0x55, 0xaa]);
+        std::fs::write(&path, &disk).unwrap();
+        prepare(device, "ext4", false).await.unwrap();
+        assert!(std::fs::read(&path).unwrap() == disk);
+    }
+}

@@ -1,0 +1,120 @@
+//! Volumes whose files the kubelet keeps in the pod's directory: `emptyDir`, and those projected from API objects.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use isopod_kubelet_core::resources;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, Pod, Volume as Source};
+
+use super::atomic::{self, Payload};
+use super::ownership::{self, fs_group};
+use super::payload::{self, PayloadBuilder, ProjectedPayload};
+use super::{Context, Error, mounts, place};
+use crate::fs_error::FsError;
+
+/// Creates or updates the volume. Returns its path, and when a token in it is due for renewal.
+pub(super) async fn set_up(
+    cx: &Context,
+    pod: &Pod,
+    dir: &Path,
+    v: &Source,
+) -> Result<(PathBuf, Option<Timestamp>), Error> {
+    let maker = PayloadBuilder { cx, pod };
+    let fs_group = fs_group(pod);
+    if let Some(e) = &v.empty_dir {
+        let path = place(dir, "kubernetes.io~empty-dir", &v.name);
+        let size = memory_size(cx, pod, Some(e));
+        empty_dir(&path, e, size, pod)?;
+        return Ok((path, None));
+    }
+    let mut made = ProjectedPayload::default();
+    let (plugin, on_tmpfs) = if let Some(c) = &v.config_map {
+        let mode = payload::default_mode(c.default_mode);
+        made.payload = maker.config_map(&c.name, c.items.as_ref(), mode, c.optional == Some(true)).await?;
+        ("kubernetes.io~configmap", false)
+    } else if let Some(s) = &v.secret {
+        let mode = payload::default_mode(s.default_mode);
+        let name = s.secret_name.as_deref().unwrap_or_default();
+        made.payload = maker.secret(name, s.items.as_ref(), mode, s.optional == Some(true)).await?;
+        ("kubernetes.io~secret", true)
+    } else if let Some(d) = &v.downward_api {
+        let mode = payload::default_mode(d.default_mode);
+        made.payload = maker.downward(d.items.as_deref().unwrap_or_default(), mode)?;
+        ("kubernetes.io~downward-api", true)
+    } else if let Some(p) = &v.projected {
+        made = maker.projected(p).await?;
+        ("kubernetes.io~projected", true)
+    } else {
+        return Err(Error::NoPlugin(v.name.clone()));
+    };
+    let path = place(dir, plugin, &v.name);
+    fs::create_dir_all(&path).map_err(FsError::prepare(&path))?;
+    if on_tmpfs {
+        mounts::tmpfs(&path, memory_size(cx, pod, None))?;
+    }
+    write_payload(&path, on_tmpfs, &made.payload, fs_group, cx.clock.now())?;
+    Ok((path, made.renew_at))
+}
+
+fn write_payload(
+    path: &Path,
+    on_tmpfs: bool,
+    payload: &Payload,
+    gid: Option<u32>,
+    now: Timestamp,
+) -> Result<(), Error> {
+    let context = FsError::prepare(path);
+    // The mode of an `emptyDir` of the same medium, as upstream. Containers mount these volumes read-only.
+    let mut mode = if on_tmpfs { 0o1777 } else { 0o777 };
+    if gid.is_some() {
+        std::os::unix::fs::chown(path, None, gid).map_err(context)?;
+        mode |= 0o2000;
+    }
+    fs::set_permissions(path, fs::Permissions::from_mode(mode)).map_err(context)?;
+    atomic::write(path, payload, gid, now).map_err(context)?;
+    Ok(())
+}
+
+/// The size of a memory-backed volume: the smallest of its `sizeLimit`, the pod's memory limit and node allocatable.
+fn memory_size(cx: &Context, pod: &Pod, e: Option<&EmptyDirVolumeSource>) -> Option<u64> {
+    let own = e.and_then(|e| e.size_limit.as_ref()).map(|q| resources::amount("memory", q));
+    let of_pod = resources::pod_limits(pod).get("memory").copied();
+    let node = cx.node.borrow().clone();
+    let of_node = node
+        .status
+        .as_ref()
+        .and_then(|s| s.allocatable.as_ref())
+        .and_then(|l| l.get("memory"))
+        .map(|q| resources::amount("memory", q));
+    [own, of_pod, of_node].into_iter().flatten().filter(|v| *v > 0).min().map(i64::unsigned_abs)
+}
+
+fn empty_dir(path: &Path, e: &EmptyDirVolumeSource, size: Option<u64>, pod: &Pod) -> Result<(), Error> {
+    let context = FsError::prepare(path);
+    let medium = e.medium.as_deref().unwrap_or_default();
+    // A memory-backed volume is empty after a reboot, although its directory exists.
+    let fresh = !path.exists() || !medium.is_empty() && !mounts::is_mount_point(path);
+    fs::create_dir_all(path).map_err(context)?;
+    match medium {
+        "" => {}
+        "Memory" => mounts::tmpfs(path, size)?,
+        other => match other.strip_prefix("HugePages") {
+            Some(size) => {
+                let bytes = resources::huge_page_bytes(pod, size.trim_start_matches('-'))?;
+                mounts::huge_pages(path, bytes)?;
+            }
+            None => return Err(Error::UnknownMedium(other.to_owned())),
+        },
+    }
+    if fresh {
+        // The root of a tmpfs is sticky unless one asks for something else, which upstream does not.
+        let mode = if medium == "Memory" { 0o1777 } else { 0o777 };
+        fs::set_permissions(path, fs::Permissions::from_mode(mode)).map_err(context)?;
+        if let Some(gid) = fs_group(pod) {
+            ownership::apply(path, gid, false, false).map_err(context)?;
+        }
+    }
+    Ok(())
+}

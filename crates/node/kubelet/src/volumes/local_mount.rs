@@ -1,0 +1,221 @@
+//! Mounts `local` PersistentVolumes (PVs) as upstream's pkg/volume/local does.
+//!
+//! A directory is bind-mounted into each pod's directory, with the PV's mount options. A block device is first mounted
+//! once per node, and unmounted after its last pod. The mount table is the only record of who uses a volume; a pod's
+//! mount point is created before the device is mounted and removed after it is unmounted, so a crash leaks no mount.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
+
+use isopod_kubelet_core::csi::{growth, size_known};
+use isopod_kubelet_core::{resources, volumes};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{LocalVolumeSource, PersistentVolume, PersistentVolumeClaim, Pod};
+use parking_lot::Mutex;
+use tokio::sync::OwnedMutexGuard;
+use tokio_util::sync::CancellationToken;
+
+use super::{Context, Error, SetupError, block_device, local, mount_table, mounts, ownership};
+use crate::fs_error::FsError;
+use crate::{blocking, csi};
+
+/// The plugin directory of `local` volumes in a pod's directory.
+const PLUGIN: &str = "kubernetes.io~local-volume";
+/// Where block devices are mounted, below the kubelet's root directory.
+const DEVICE_MOUNTS: &str = "plugins/kubernetes.io/local-volume/mounts";
+
+/// Serializes the operations on each local volume.
+#[derive(Default)]
+pub(crate) struct LocalLocks(Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>);
+
+impl LocalLocks {
+    async fn lock(&self, volume: &str) -> OwnedMutexGuard<()> {
+        let lock = {
+            let mut locks = self.0.lock();
+            locks.retain(|_, lock| lock.strong_count() > 0);
+            let lock = locks.get(volume).and_then(Weak::upgrade).unwrap_or_default();
+            locks.insert(volume.to_owned(), Arc::downgrade(&lock));
+            lock
+        };
+        lock.lock_owned().await
+    }
+}
+
+/// A pod's request for a local volume.
+pub(super) struct LocalMount<'a> {
+    pub(super) cx: &'a Context,
+    pub(super) pod: &'a Pod,
+    pub(super) claim: &'a PersistentVolumeClaim,
+    pub(super) volume: &'a PersistentVolume,
+    pub(super) source: &'a LocalVolumeSource,
+    pub(super) read_only: bool,
+    /// A raw block volume, which is passed to containers as it is.
+    pub(super) is_block: bool,
+    /// The pod has the volume already.
+    pub(super) again: bool,
+}
+
+impl LocalMount<'_> {
+    fn name(&self) -> &str {
+        self.volume.metadata.name.as_deref().unwrap_or_default()
+    }
+
+    fn device_mount(&self) -> PathBuf {
+        self.cx.config.data_dir.join(DEVICE_MOUNTS).join(self.name())
+    }
+
+    /// Mounts or refreshes the volume. Returns its path for the pod, and when to check its size again.
+    pub(super) async fn set_up(
+        &self,
+        ending: &CancellationToken,
+    ) -> Result<(PathBuf, Option<Timestamp>), SetupError> {
+        let step =
+            if self.is_block { "MapVolume.SetUpDevice" } else { "MountVolume.NewMounter initialization" };
+        let (is_device, has_quota) =
+            self.inspect().await.map_err(|e| SetupError::step(step, self.name(), e))?;
+        let _one_at_a_time = self.cx.local_locks.lock(self.name()).await;
+        let path = match self.is_block {
+            true => PathBuf::from(&self.source.path),
+            false => self.mount(is_device, ending).await?,
+        };
+        // The controller manager expands the volumes of the built-in provisioner.
+        let is_static = !Path::new(&self.source.path).starts_with(self.cx.config.local_volumes());
+        if is_static {
+            self.expand(is_device).await.map_err(|e| SetupError::expansion(self.name(), self.again, e))?;
+        }
+        let renew_at = self.cx.clock.now().checked_add(csi::LOOK_AGAIN).ok();
+        Ok((path, renew_at.filter(|_| has_quota || is_static && !self.read_only)))
+    }
+
+    /// Creates the directory if it is the built-in provisioner's. Returns whether the path is a block device, and
+    /// whether a quota limits it.
+    async fn inspect(&self) -> Result<(bool, bool), Error> {
+        let capacity = self.volume.spec.as_ref().and_then(|spec| spec.capacity.as_ref()?.get("storage"));
+        let bytes = capacity.map_or(0, |q| resources::amount("storage", q)).unsigned_abs();
+        let (root, path, is_block) =
+            (self.cx.config.local_volumes(), PathBuf::from(&self.source.path), self.is_block);
+        blocking::run(move || {
+            let has_quota = local::prepare(&root, &path, bytes).map_err(FsError::create(&path))?;
+            match fs::metadata(&path).map(|found| found.file_type()) {
+                Ok(kind) if kind.is_block_device() || kind.is_dir() || is_block => {
+                    Ok((kind.is_block_device(), has_quota))
+                }
+                Ok(_) => Err(Error::LocalPathType),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Err(Error::LocalPathMissing(path)),
+                Err(source) => Err(FsError::Prepare { path, source }.into()),
+            }
+        })
+        .await
+    }
+
+    async fn mount(&self, is_device: bool, ending: &CancellationToken) -> Result<PathBuf, SetupError> {
+        let failed = |error| SetupError::of(self.name(), error);
+        let dir = self.cx.config.pod_dir(self.pod.metadata.uid.as_deref().unwrap_or_default());
+        let target = super::place(&dir, PLUGIN, self.name());
+        if self.again {
+            return Ok(target);
+        }
+        let mut options = volumes::mount_options(self.volume);
+        options.extend(self.read_only.then(|| "ro".to_owned()));
+        let mut source = None;
+        if !mounts::is_mount_point(&target) {
+            fs::create_dir_all(&target).map_err(|e| failed(FsError::create(&target)(e).into()))?;
+            let path = source.insert(PathBuf::from(&self.source.path));
+            if is_device {
+                *path = self.device_mount();
+                let fs_type =
+                    self.source.fs_type.as_deref().filter(|name| !name.is_empty()).unwrap_or("ext4");
+                let mounted =
+                    block_device::format_and_mount(&self.source.path, fs_type, &options, path, ending);
+                mounted.await.map_err(|e| SetupError::step("MountVolume.MountDevice", self.name(), e))?;
+            }
+            // This comes first, so that a mounted volume has its owner even after a crash.
+            if let Some(gid) = ownership::fs_group(self.pod).filter(|_| !options.iter().any(|o| o == "ro")) {
+                self.apply_fs_group(path, gid).await.map_err(failed)?;
+            }
+        }
+        let bound = blocking::run(move || {
+            if let Some(source) = source {
+                mounts::bind(&source, &target)?;
+            }
+            mounts::restrict(&target, &options)?;
+            Ok::<_, Error>(target)
+        });
+        bound.await.map_err(failed)
+    }
+
+    /// Gives the volume to the group, unless that would take it from another pod.
+    async fn apply_fs_group(&self, source: &Path, gid: u32) -> Result<(), Error> {
+        let (path, root, events) = (source.to_owned(), self.cx.config.data_dir.clone(), &self.cx.csi.events);
+        let in_use_by = blocking::run(move || {
+            let group = fs::metadata(&path).map_err(FsError::prepare(&path))?.gid();
+            Ok::<_, Error>(is_used_by_pods(&root, &path).then_some(group))
+        });
+        match in_use_by.await? {
+            None => ownership::give(events, self.pod, source.to_owned(), gid)
+                .await
+                .map_err(Error::ApplyFsGroup)?,
+            Some(group) if group != gid => {
+                let text = format!(
+                    "The requested fsGroup is {gid}, but the volume {} has GID {group}. The volume may not be shareable.",
+                    self.name()
+                );
+                events.pod(self.pod, None, true, "AlreadyMountedVolume", text);
+            }
+            Some(_) => {}
+        }
+        Ok(())
+    }
+
+    /// Finishes an expansion after an administrator has enlarged the storage and the PV.
+    async fn expand(&self, is_device: bool) -> Result<(), Error> {
+        let Some(growth) = growth(self.claim, self.volume, size_known(self.claim)) else { return Ok(()) };
+        let mut report = csi::ExpansionReport::new(&self.cx.csi, self.pod, self.claim, self.volume, growth);
+        if self.read_only {
+            if !self.again {
+                report.read_only();
+            }
+            return Ok(());
+        }
+        report.started().await?;
+        if is_device
+            && !self.is_block
+            && let Err(error) = block_device::resize(&self.source.path, &self.device_mount()).await
+        {
+            report.failed(error.to_string(), false).await?;
+            return Err(error);
+        }
+        Ok(report.succeeded().await?)
+    }
+}
+
+fn is_used_by_pods(root: &Path, source: &Path) -> bool {
+    let pods = mount_table::resolve(root).join("pods");
+    mounts::references(&mount_table::resolve(source)).iter().any(|point| point.starts_with(&pods))
+}
+
+/// Unmounts a pod's volumes that are on block devices, and the devices that no other pod uses.
+pub(super) async fn release_devices(cx: &Context, pod_dir: &Path) -> Result<(), Error> {
+    for entry in fs::read_dir(pod_dir.join("volumes").join(PLUGIN)).into_iter().flatten().flatten() {
+        let (root, name, target) = (cx.config.data_dir.clone(), entry.file_name(), entry.path());
+        let device_mount = root.join(DEVICE_MOUNTS).join(&name);
+        if !device_mount.exists() {
+            continue;
+        }
+        let _one_at_a_time = cx.local_locks.lock(&name.to_string_lossy()).await;
+        blocking::run(move || {
+            mounts::unmount_below(&target)?;
+            if device_mount.exists() && !is_used_by_pods(&root, &device_mount) {
+                mounts::unmount_below(&device_mount)?;
+                fs::remove_dir(&device_mount).map_err(FsError::remove(&device_mount))?;
+            }
+            Ok::<_, Error>(())
+        })
+        .await?;
+    }
+    Ok(())
+}
