@@ -156,7 +156,7 @@ fn term<'a>(t: &NodeSelectorTerm, label: &impl Fn(&str) -> Option<&'a str>, name
         && fields.iter().all(|r| requirement(r, (r.key == "metadata.name").then_some(name)))
 }
 
-fn requirement(r: &NodeSelectorRequirement, value: Option<&str>) -> bool {
+pub(crate) fn requirement(r: &NodeSelectorRequirement, value: Option<&str>) -> bool {
     let values = r.values.as_deref().unwrap_or_default();
     let listed = value.is_some_and(|v| values.iter().any(|x| x == v));
     let order = || {

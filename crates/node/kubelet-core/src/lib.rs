@@ -46,6 +46,7 @@ pub mod stored;
 pub mod sysctl;
 pub mod terminate;
 pub mod thresholds;
+pub mod volumes;
 
 pub use backoff::BackOff;
 pub use faults::{ImageFailure, ImageFault, LaunchError, LaunchFault};

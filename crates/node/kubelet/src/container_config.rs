@@ -102,6 +102,7 @@ pub(crate) async fn make(kubelet: &Kubelet, r: &Request<'_>) -> Result<v1::Conta
     fs::create_dir_all(&log_dir).map_err(FsError::create(&log_dir))?;
     let by_default = kubelet.config.seccomp_default;
     let mut context = security::container(pod, c, r.image, r.target_id.clone(), users, by_default);
+    context.supplemental_groups.extend(&r.volumes.groups);
     security::locate_seccomp(&mut context, &kubelet.config.data_dir, crate::config::WELL_KNOWN_DIR.as_ref());
     let user_image = c.image.clone().unwrap_or_default();
     // Set last, so that `$(HOSTNAME)` is not expanded, as in containers where the runtime sets it.

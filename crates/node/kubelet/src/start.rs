@@ -151,6 +151,7 @@ pub fn run(
                 config: config.clone(),
                 client: client.clone(),
                 clock: clock.clone(),
+                local_locks: volumes::LocalLocks::default(),
             };
             let devices = Arc::new(node::devices::Context {
                 registry: node::devices::Devices::open(&config.data_dir),

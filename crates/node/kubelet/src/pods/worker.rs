@@ -203,6 +203,7 @@ impl Worker {
     fn take_desired(&mut self) -> bool {
         let mut desired = self.shared.desired.lock();
         self.pod = desired.pod.clone();
+        self.memory.prepared &= !volumes::lacks_volume(&self.pod, &self.volumes);
         self.memory.removed |= desired.removed;
         self.memory.purge |= desired.removed;
         if let Some(ending) = desired.ending.take() {
@@ -381,6 +382,8 @@ impl Worker {
             Action::Remove { id } => {
                 self.spawn(Op::Remove(id.clone()), steps::remove_container(kubelet, id));
             }
+            // A refresh that is still running could mount a volume again. Its end triggers the next plan.
+            Action::Release if self.aborts.contains_key(&Op::Prepare) => self.memory.end(&Op::Release),
             Action::Release => self.spawn(Op::Release, steps::release(kubelet, pod)),
         }
     }

@@ -305,7 +305,7 @@ pub(super) async fn summary(kubelet: &Arc<Kubelet>, brief: bool) -> Response<Bod
     let mut claims = None;
     if !brief {
         measure_storage(kubelet, &stats, now).await;
-        claims = Some(volumes::stats::of_claims(&kubelet.volume_stats, &kubelet.csi).await);
+        claims = Some(volumes::stats::of_all(&kubelet.volume_stats, &kubelet.csi).await);
     }
     let finish = |mut stats: Value, group: &str| {
         add_pressure(kubelet, group, now, &mut stats);
