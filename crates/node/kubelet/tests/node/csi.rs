@@ -59,7 +59,22 @@ async fn volume(c: &Cluster, driver: &str, name: &str, mode: &str) {
     let claim = json!({"metadata": {"name": name}, "spec": {"accessModes": ["ReadWriteOnce"], "volumeMode": mode,
         "storageClassName": "", "volumeName": format!("pv-{name}"), "resources": {"requests": {"storage": "1Gi"}}}});
     create(claims, claim).await;
+    bind(c, name).await;
+}
+
+/// Completes the binding of a claim to the volume `pv-NAME`.
+pub(crate) async fn bind(c: &Cluster, name: &str) {
+    let claims: Api<PersistentVolumeClaim> = Api::namespaced(c.client.clone(), "default");
+    let uid = claims.get(name).await.unwrap().metadata.uid;
+    patch_volume(c, name, json!({"claimRef": {"namespace": "default", "name": name, "uid": uid}})).await;
     claim_status(c, name, json!({"phase": "Bound", "capacity": {"storage": "1Gi"}})).await;
+}
+
+/// Changes the spec of the volume `pv-NAME`.
+pub(crate) async fn patch_volume(c: &Cluster, name: &str, spec: Value) {
+    let (volumes, patch) =
+        (Api::<PersistentVolume>::all(c.client.clone()), Patch::Merge(json!({"spec": spec})));
+    volumes.patch(&format!("pv-{name}"), &PatchParams::default(), &patch).await.unwrap();
 }
 
 pub(crate) async fn claim_status(c: &Cluster, name: &str, status: Value) {
@@ -93,7 +108,7 @@ async fn attach(c: &Cluster, driver: &str, handle: &str) {
     nodes.patch_status(NODE, &PatchParams::default(), &Patch::Merge(status)).await.unwrap();
 }
 
-async fn told(c: &Cluster, reason: &str, text: &str) {
+pub(crate) async fn told(c: &Cluster, reason: &str, text: &str) {
     let api: Api<Event> = Api::namespaced(c.client.clone(), "default");
     c.eventually(&format!("{reason} {text}"), || async {
         let list = api.list(&ListParams::default()).await.unwrap().items;
@@ -135,7 +150,7 @@ pub(crate) async fn touch(c: &Cluster, pod: &str, value: &str) {
     c.pods().patch(pod, &PatchParams::default(), &patch).await.unwrap();
 }
 
-async fn read(c: &Cluster, path: &str) -> String {
+pub(crate) async fn read(c: &Cluster, path: &str) -> String {
     let request = http::Request::get(format!("/api/v1/nodes/{NODE}/proxy/{path}")).body(Vec::new()).unwrap();
     c.client.request_text(request).await.unwrap()
 }
@@ -314,9 +329,7 @@ pub async fn csi_volumes(c: &mut Cluster) {
 /// Expands a PVC: driver failures are reported, and a supported expansion is applied.
 async fn grows(c: &Cluster, driver: &Driver) {
     claim_status(c, "rows", json!({"allocatedResources": {"storage": "2Gi"}})).await;
-    let volumes: Api<PersistentVolume> = Api::all(c.client.clone());
-    let patch = Patch::Merge(json!({"spec": {"capacity": {"storage": "2Gi"}}}));
-    volumes.patch("pv-rows", &PatchParams::default(), &patch).await.unwrap();
+    patch_volume(c, "rows", json!({"capacity": {"storage": "2Gi"}})).await;
     let pending = json!({"allocatedResourceStatuses": {"storage": "NodeResizePending"}});
     let claims: Api<PersistentVolumeClaim> = Api::namespaced(c.client.clone(), "default");
     let until = async |what: &str, check: fn(&Value) -> bool| {

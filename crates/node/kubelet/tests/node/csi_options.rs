@@ -7,7 +7,7 @@ use k8s_openapi::api::storage::v1::{CSIDriver, CSINode};
 use kube::Api;
 use serde_json::{Value, json};
 
-use crate::csi::{Process, calls_of, claim_status, count, create, last, touch};
+use crate::csi::{Process, bind, calls_of, count, create, last, touch};
 use crate::support::{Cluster, NODE};
 
 const NAME: &str = "ebs.csi.aws.com";
@@ -36,7 +36,7 @@ async fn objects(c: &Cluster) {
     let claim = json!({"metadata": {"name": "old"}, "spec": {"accessModes": ["ReadWriteOncePod"],
         "storageClassName": "", "volumeName": "pv-old", "resources": {"requests": {"storage": "1Gi"}}}});
     create(claims, claim).await;
-    claim_status(c, "old", json!({"phase": "Bound", "capacity": {"storage": "1Gi"}})).await;
+    bind(c, "old").await;
 }
 
 pub async fn csi_options(c: &mut Cluster) {

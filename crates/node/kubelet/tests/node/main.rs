@@ -4,9 +4,12 @@
 //! tests by name.
 #![allow(missing_docs, unreachable_pub, clippy::unwrap_used, reason = "a test")]
 
+mod claims;
 mod csi;
 mod csi_options;
+mod csi_recovery;
 mod hanging;
+mod local_volumes;
 mod mounts;
 mod resize;
 mod storage;
@@ -20,10 +23,12 @@ use std::time::Instant;
 
 use csi::{csi_driver_in_a_pod, csi_volumes};
 use csi_options::csi_options;
+use csi_recovery::csi_recovery;
 use hanging::file_server_that_hangs;
 use k8s_openapi::api::core::v1::{Event, Node};
 use kube::Api;
 use kube::api::{DeleteParams, ListParams, LogParams};
+use local_volumes::{local_block_devices, local_directories, volume_of_an_ephemeral_container};
 use mounts::{nested_mounts_survive_updates, recursive_read_only_mounts};
 use resize::{resizes, resizes_whole_pods};
 use serde_json::json;
@@ -62,6 +67,10 @@ tests![
     csi_volumes,
     csi_driver_in_a_pod,
     csi_options,
+    csi_recovery,
+    local_directories,
+    local_block_devices,
+    volume_of_an_ephemeral_container,
     evicts_who_stores_too_much,
     file_server_that_hangs,
     volumes_conform,

@@ -1,0 +1,57 @@
+//! Tests PVs that share a CSI volume, and the recovery from failed expansions and registrations.
+
+use isopod_testkit::csi::Driver;
+use k8s_openapi::api::storage::v1::{CSIDriver, CSINode};
+use kube::Api;
+use serde_json::json;
+
+use crate::claims::{bound_claim, output, status_is, user_of};
+use crate::csi::{Process, calls_of, claim_status, count, create, patch_volume, touch};
+use crate::support::{Cluster, NODE};
+
+const NAME: &str = "twins.example.com";
+
+pub async fn csi_recovery(c: &mut Cluster) {
+    let driver = Driver {
+        name: NAME.into(),
+        state: c.dir.path().join("twins"),
+        kubelet: c.dir.path().join("kubelet"),
+    };
+    let mut process = Process::start(&driver);
+    let about = json!({"metadata": {"name": NAME}, "spec": {"attachRequired": false}});
+    create(Api::<CSIDriver>::all(c.client.clone()), about).await;
+    for name in ["left", "right"] {
+        bound_claim(c, name, json!({}), json!({"csi": {"driver": NAME, "volumeHandle": "shared"}})).await;
+    }
+    c.pod("twins", user_of(&["left", "right"])).await;
+    assert_eq!(output(c, "twins", "echo a > /left/a; echo b > /right/b; cat /right/a /left/b").await, "a\nb");
+    assert_eq!(count(&driver, "NodePublishVolume"), 1);
+
+    // The node gives up on a size that is no longer requested, and the resizer then allocates less.
+    let allocate = |size: &str| json!({"allocatedResources": {"storage": size}, "allocatedResourceStatuses": {"storage": "NodeResizePending"}});
+    driver.fail("NodeExpandVolume", Some("13 no luck"));
+    claim_status(c, "left", allocate("9Gi")).await;
+    patch_volume(c, "left", json!({"capacity": {"storage": "9Gi"}})).await;
+    touch(c, "twins", "1").await;
+    status_is(c, "left", "/conditions/0/type", "NodeResizeError").await;
+    touch(c, "twins", "2").await;
+    status_is(c, "left", "/allocatedResourceStatuses/storage", "NodeResizeInfeasible").await;
+    driver.fail("NodeExpandVolume", None);
+    claim_status(c, "left", allocate("5Gi")).await;
+    touch(c, "twins", "3").await;
+    status_is(c, "left", "/capacity/storage", "5Gi").await;
+    c.delete("twins", 1).await;
+    calls_of(c, &driver, "NodeUnstageVolume", "shared", 1).await;
+
+    // A driver that fails to register with a new kubelet loses its entry.
+    c.stop_kubelet().await;
+    driver.fail("NodeGetInfo", Some("13 no luck"));
+    c.start_kubelet().await;
+    c.eventually("the driver is gone from the CSINode", || async {
+        let found = Api::<CSINode>::all(c.client.clone()).get(NODE).await.map_err(|e| e.to_string())?;
+        if found.spec.drivers.iter().all(|d| d.name != NAME) { Ok(()) } else { Err(format!("{found:?}")) }
+    })
+    .await;
+    process.stop();
+    std::fs::remove_file(driver.kubelet.join(format!("plugins_registry/{NAME}-reg.sock"))).unwrap();
+}
