@@ -1,7 +1,8 @@
 //! The result of a reconciliation: writes, events and when to requeue.
 //!
 //! A [`Plan`] is a value. Its steps run in order. A failed action that is not tolerated aborts the plan, but a
-//! [`Step::Status`] and the continuation (`then`) still run, so a failure never suppresses the status update.
+//! [`Step::Regardless`], a [`Step::Status`] and the continuation (`then`) still run, so a failure never suppresses the
+//! status update.
 
 use isopod_api::status::Reason;
 use std::time::Duration;
@@ -420,6 +421,8 @@ pub enum Step {
     /// Batches of 1, 2, 4, … actions, stopping after the first batch with a failure, so that an exceeded quota or a
     /// broken admission webhook does not cause thousands of futile requests.
     SlowStart(Vec<Action>),
+    /// Concurrent actions that depend on no earlier step, and so run even if one failed.
+    Regardless(Vec<Action>),
     /// The status update of the object that is reconciled; it runs even if an earlier step failed. A status that
     /// depends on what the steps achieved belongs in the continuation.
     Status(Action),
@@ -506,7 +509,7 @@ impl Plan {
     pub fn actions(&self) -> impl Iterator<Item = &Action> {
         self.steps.iter().flat_map(|step| match step {
             Step::One(action) | Step::Status(action) => std::slice::from_ref(action),
-            Step::All(actions) | Step::SlowStart(actions) => actions.as_slice(),
+            Step::All(actions) | Step::SlowStart(actions) | Step::Regardless(actions) => actions.as_slice(),
             Step::Note(_) => &[],
         })
     }
@@ -521,6 +524,7 @@ pub fn describe(plan: &Plan) -> String {
             Step::One(action) | Step::Status(action) => ("", std::slice::from_ref(action)),
             Step::All(actions) => ("all: ", actions.as_slice()),
             Step::SlowStart(actions) => ("slow: ", actions.as_slice()),
+            Step::Regardless(actions) => ("regardless: ", actions.as_slice()),
             Step::Note(event) => {
                 let _ = writeln!(out, "event {} {}", event.reason, event.message);
                 continue;

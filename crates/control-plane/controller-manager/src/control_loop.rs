@@ -1,24 +1,29 @@
 //! A control loop: informers fill a queue of keys, workers reconcile them, the executor applies the plans.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use isopod_api::Value;
+use isopod_backoff::Exponential;
 use isopod_client::{Change, Expectations, Informer, ObjectKey, WorkQueue};
 use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::plan::{ApiError, Object, Plan, Resource, Write};
+use parking_lot::Mutex;
 use tracing::{debug, error};
 
 use crate::context::Context;
 use crate::executor::{Executor, Observer, SyncResult};
 use crate::metrics;
-use crate::own_writes::OwnWrites;
+use crate::own_writes::{self, OwnWrites};
+
+/// When a key that waits for its cache is reconciled anyway: just after the wait has timed out.
+const UNSETTLED_RECHECK: Duration = own_writes::TIMEOUT.saturating_add(Duration::from_secs(1));
 
 type Wait = Pin<Box<dyn Future<Output = ()> + Send>>;
 /// A loop that runs until shutdown.
@@ -36,7 +41,8 @@ pub(crate) struct ControlLoop {
     context: Context,
     workers: usize,
     on_write: Option<OnWrite>,
-    own_writes: Option<OwnWrites>,
+    own_writes: OwnWrites,
+    retry: Option<Exponential>,
 }
 
 /// Called before each write is sent (`true`), and when it failed (`false`).
@@ -57,7 +63,8 @@ impl ControlLoop {
             workers: context.config.concurrent_syncs,
             context: context.clone(),
             on_write: None,
-            own_writes: None,
+            own_writes: OwnWrites::default(),
+            retry: None,
         }
     }
 
@@ -68,6 +75,11 @@ impl ControlLoop {
 
     pub(crate) fn workers(&mut self, workers: usize) {
         self.workers = workers;
+    }
+
+    /// Replaces the work queue's back-off after a failed pass.
+    pub(crate) fn retry(&mut self, backoff: Exponential) {
+        self.retry = Some(backoff);
     }
 
     /// Sets a hook with which the controller tracks its own writes.
@@ -104,13 +116,28 @@ impl ControlLoop {
     where
         K: kube::Resource + Object + Send + Sync + 'static,
     {
+        self.of_delaying(informer, |_, _| Duration::ZERO);
+    }
+
+    /// Like [`Self::of`]; `delay` says how long to wait after an update, given the old and the new object.
+    pub(crate) fn of_delaying<K>(
+        &mut self,
+        informer: &Informer<K>,
+        delay: impl Fn(&K, &K) -> Duration + Send + Sync + 'static,
+    ) where
+        K: kube::Resource + Object + Send + Sync + 'static,
+    {
         let expectations = self.expectations.clone();
         self.on(informer, move |queue, change| {
             let key = change.key();
-            if matches!(change, Change::Deleted(_)) {
-                expectations.forget(&key);
+            match change {
+                Change::Added(_) => queue.add(key),
+                Change::Updated { old, new } => queue.add_after(key, delay(old, new)),
+                Change::Deleted(_) => {
+                    expectations.forget(&key);
+                    queue.add(key);
+                }
             }
-            queue.add(key);
         });
     }
 
@@ -121,9 +148,18 @@ impl ControlLoop {
         K: kube::Resource + Object + Send + Sync + 'static,
     {
         self.of(informer);
+        self.remembers(informer);
+    }
+
+    /// A key counts as settled only once this cache reflects the updates and patches of the key's earlier passes. A
+    /// change of a written object must queue the key.
+    pub(crate) fn remembers<K>(&mut self, informer: &Informer<K>)
+    where
+        K: kube::Resource + Object + Send + Sync + 'static,
+    {
         let store = informer.store();
         let version = move |key: &ObjectKey| store.get(key)?.metadata().resource_version.clone();
-        self.own_writes = Some(OwnWrites::new(Resource::of::<K>(), version));
+        self.own_writes.track(Resource::of::<K>(), version);
     }
 
     /// Reconciles the owner (of kind `O`) of objects of this kind. The owner counts as settled once the cache reflects
@@ -149,15 +185,17 @@ impl ControlLoop {
                 }
             }
             let Some(key) = owner_key::<O, K>(object) else {
-                if object.controller().is_none() && !matches!(change, Change::Deleted(_)) {
+                // A deletion counts too: an owner whose adoption came too late waits for an event.
+                if object.controller().is_none() {
                     orphan(queue, object);
                 }
                 return;
             };
-            match change {
-                Change::Added(_) if !object.deleting() => expectations.creation_observed(&key),
-                Change::Updated { .. } if !object.deleting() => {}
-                _ => expectations.deletion_observed(&key, object.uid()),
+            if matches!(change, Change::Added(_)) {
+                expectations.creation_observed(&key);
+            }
+            if object.deleting() || matches!(change, Change::Deleted(_)) {
+                expectations.deletion_observed(&key, object.uid());
             }
             queue.add(key);
         });
@@ -200,6 +238,8 @@ impl ControlLoop {
             owned: self.owned,
             on_write: self.on_write,
             own_writes: self.own_writes,
+            retry: self.retry,
+            failures: Mutex::default(),
             executor,
             work,
         });
@@ -245,7 +285,10 @@ struct Worker {
     expectations: Arc<Expectations<ObjectKey>>,
     owned: HashSet<Resource>,
     on_write: Option<OnWrite>,
-    own_writes: Option<OwnWrites>,
+    own_writes: OwnWrites,
+    retry: Option<Exponential>,
+    /// Consecutive failures of each key, if the loop has its own back-off.
+    failures: Mutex<HashMap<ObjectKey, u32>>,
     executor: Arc<Executor>,
     work: Work,
 }
@@ -259,12 +302,33 @@ impl Worker {
             match failure {
                 Some(failure) => {
                     debug!(controller = self.name, %key, failure, "failed to reconcile, retrying");
-                    self.queue.add_rate_limited(key.clone());
+                    self.retry(&key);
                 }
-                None => self.queue.forget(&key),
+                None => {
+                    self.queue.forget(&key);
+                    if self.retry.is_some() {
+                        self.failures.lock().remove(&key);
+                    }
+                }
+            }
+            if !self.is_settled(&key) {
+                // The event that would end the wait may never come.
+                self.queue.add_after(key.clone(), UNSETTLED_RECHECK);
             }
             self.queue.done(&key);
         }
+    }
+
+    fn retry(&self, key: &ObjectKey) {
+        let Some(backoff) = self.retry else { return self.queue.add_rate_limited(key.clone()) };
+        let mut failures = self.failures.lock();
+        let count = failures.entry(key.clone()).or_default();
+        self.queue.add_after(key.clone(), backoff.delay(*count));
+        *count = count.saturating_add(1);
+    }
+
+    fn is_settled(&self, key: &ObjectKey) -> bool {
+        self.own_writes.seen(key) && self.expectations.satisfied(key)
     }
 
     async fn process(&self, key: &ObjectKey) -> Option<String> {
@@ -280,8 +344,7 @@ impl Worker {
     }
 
     async fn finish(&self, key: &ObjectKey) -> SyncResult {
-        let settled =
-            self.own_writes.as_ref().is_none_or(|own| own.seen(key)) && self.expectations.satisfied(key);
+        let settled = self.is_settled(key);
         let plan = match &self.work {
             Work::Pure(reconcile) => reconcile(key, settled),
             Work::Reading(reconcile) => {
@@ -321,9 +384,7 @@ impl Observer for Ledger<'_> {
     }
 
     fn went_through(&self, write: &Write, made: &Value) {
-        if let Some(own) = &self.worker.own_writes {
-            own.wrote(self.key, write, made);
-        }
+        self.worker.own_writes.wrote(self.key, write, made);
     }
 
     fn fell_through(&self, write: &Write) {
@@ -340,5 +401,51 @@ impl Observer for Ledger<'_> {
             }
             _ => {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The seconds, within the first ten minutes, at which a loop reconciles a key that is queued once.
+    async fn passes(retry: Option<Exponential>, creations: usize, fails: bool) -> Vec<u64> {
+        let service = tower::service_fn(|_: http::Request<kube::client::Body>| async {
+            Err::<http::Response<kube::client::Body>, tower::BoxError>("no API server".into())
+        });
+        let (start, seen) = (tokio::time::Instant::now(), Arc::new(Mutex::new(Vec::new())));
+        let log = seen.clone();
+        let worker = Arc::new(Worker {
+            name: "test",
+            queue: WorkQueue::new("test"),
+            expectations: Arc::default(),
+            owned: HashSet::new(),
+            on_write: None,
+            own_writes: OwnWrites::default(),
+            retry,
+            failures: Mutex::default(),
+            executor: Arc::new(Executor::new(kube::Client::new(service, "d"), "test")),
+            work: Work::Pure(Box::new(move |_, _| {
+                log.lock().push(start.elapsed().as_secs());
+                Plan { retry: fails, ..Plan::nothing() }
+            })),
+        });
+        let key = ObjectKey::new("d", "a");
+        worker.expectations.expect(key.clone(), creations, []);
+        worker.queue.add(key);
+        let _ = tokio::time::timeout(Duration::from_secs(600), worker.run()).await;
+        seen.lock().clone()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_expectation_that_is_never_met_ends_with_a_pass() {
+        assert_eq!(passes(None, 0, false).await, [0]);
+        assert_eq!(passes(None, 1, false).await, [0, 301]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_loop_can_have_its_own_back_off() {
+        let backoff = Exponential::new(Duration::from_secs(1), Duration::from_secs(60));
+        assert_eq!(passes(Some(backoff), 0, true).await[..9], [0, 1, 3, 7, 15, 31, 63, 123, 183]);
     }
 }

@@ -75,7 +75,7 @@ impl Executor {
             let steps = std::mem::take(&mut plan.steps);
             let mut failed = false;
             for step in steps {
-                if failed && !matches!(step, Step::Status(_)) {
+                if failed && !matches!(step, Step::Status(_) | Step::Regardless(_)) {
                     Self::skip(&step, observer);
                     continue;
                 }
@@ -100,7 +100,7 @@ impl Executor {
     fn skip(step: &Step, observer: &dyn Observer) {
         match step {
             Step::One(action) | Step::Status(action) => observer.fell_through(&action.write),
-            Step::All(actions) | Step::SlowStart(actions) => {
+            Step::All(actions) | Step::SlowStart(actions) | Step::Regardless(actions) => {
                 actions.iter().for_each(|action| observer.fell_through(&action.write));
             }
             Step::Note(_) => {}
@@ -117,7 +117,7 @@ impl Executor {
             Step::One(action) | Step::Status(action) => {
                 self.batch(std::slice::from_ref(&action), outcome, observer).await
             }
-            Step::All(actions) => self.batch(&actions, outcome, observer).await,
+            Step::All(actions) | Step::Regardless(actions) => self.batch(&actions, outcome, observer).await,
             Step::SlowStart(actions) => {
                 let (mut rest, mut size) = (actions.as_slice(), 1);
                 while !rest.is_empty() {

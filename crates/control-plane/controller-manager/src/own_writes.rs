@@ -1,7 +1,7 @@
-//! Tracks the version of an object that its controller last wrote.
+//! Tracks the versions that a controller's writes produced, for an object and its dependents.
 //!
 //! Until a write reaches the cache, the controller would read stale state: a Job that it has already recorded would
-//! look as if someone else had created it.
+//! look as if someone else had created it. This is upstream's `StaleControllerConsistency*` feature.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -13,42 +13,60 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// The same timeout as for other expectations: a store that was restored from a snapshot may never reach the version.
-const TIMEOUT: Duration = Duration::from_secs(5 * 60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(5 * 60);
 
 /// Returns the resource version of an object in the cache.
 type CachedVersionFn = Box<dyn Fn(&ObjectKey) -> Option<String> + Send + Sync>;
 
-pub(crate) struct OwnWrites {
+/// A write that the cache may not show yet.
+struct PendingWrite {
     resource: Resource,
-    cached: CachedVersionFn,
-    written: Mutex<HashMap<ObjectKey, (u64, Instant)>>,
+    object: ObjectKey,
+    version: u64,
+    since: Instant,
+}
+
+#[derive(Default)]
+pub(crate) struct OwnWrites {
+    caches: HashMap<Resource, CachedVersionFn>,
+    /// By the key whose pass wrote them.
+    written: Mutex<HashMap<ObjectKey, Vec<PendingWrite>>>,
 }
 
 impl OwnWrites {
-    pub(crate) fn new(
+    /// Tracks the writes to a resource.
+    pub(crate) fn track(
+        &mut self,
         resource: Resource,
         cached: impl Fn(&ObjectKey) -> Option<String> + Send + Sync + 'static,
-    ) -> Self {
-        Self { resource, cached: Box::new(cached), written: Mutex::default() }
+    ) {
+        self.caches.insert(resource, Box::new(cached));
     }
 
-    /// Records the resource version that a write returned, if it was to the object itself.
+    /// Records the resource version that an update or a patch returned. Expectations cover creations and deletions.
     pub(crate) fn wrote(&self, key: &ObjectKey, write: &Write, made: &Value) {
-        let target = write.target();
-        let place = target.namespace.as_deref().unwrap_or_default();
-        let is_itself = target.resource == self.resource && ObjectKey::new(place, &target.name) == *key;
-        let version = made.pointer("/metadata/resourceVersion").and_then(Value::as_str);
-        if let Some(version) = version.and_then(|version| version.parse().ok()).filter(|_| is_itself) {
-            self.written.lock().insert(key.clone(), (version, Instant::now()));
+        let (Write::Update { target, .. } | Write::Patch { target, .. }) = write else { return };
+        if !self.caches.contains_key(&target.resource) {
+            return;
         }
+        let version = made.pointer("/metadata/resourceVersion").and_then(Value::as_str);
+        let Some(version) = version.and_then(|version| version.parse().ok()) else { return };
+        let object = ObjectKey::new(target.namespace.as_deref().unwrap_or_default(), &target.name);
+        let write =
+            PendingWrite { resource: target.resource.clone(), object, version, since: Instant::now() };
+        self.written.lock().entry(key.clone()).or_default().push(write);
     }
 
-    /// Whether the cache reflects all recorded writes, or never will.
+    /// Whether the caches reflect all recorded writes, or never will.
     pub(crate) fn seen(&self, key: &ObjectKey) -> bool {
         let mut written = self.written.lock();
-        let Some((version, since)) = written.get(key) else { return true };
-        let cached = (self.cached)(key).and_then(|cached| cached.parse::<u64>().ok());
-        let seen = cached.is_none_or(|cached| cached >= *version) || since.elapsed() > TIMEOUT;
+        let Some(pending) = written.get_mut(key) else { return true };
+        pending.retain(|write| {
+            let cached = self.caches.get(&write.resource).and_then(|cached| cached(&write.object));
+            let cached = cached.and_then(|cached| cached.parse::<u64>().ok());
+            cached.is_some_and(|cached| cached < write.version) && write.since.elapsed() <= TIMEOUT
+        });
+        let seen = pending.is_empty();
         if seen {
             written.remove(key);
         }
@@ -68,7 +86,8 @@ mod tests {
     async fn a_cache_is_behind_until_it_has_the_version() {
         let cache = Arc::new(Mutex::new("7"));
         let shown = cache.clone();
-        let own = OwnWrites::new(Resource::of::<CronJob>(), move |_| Some((*shown.lock()).to_owned()));
+        let mut own = OwnWrites::default();
+        own.track(Resource::of::<CronJob>(), move |_| Some((*shown.lock()).to_owned()));
         let key = ObjectKey::new("d", "c");
         let meta = json!({"metadata": {"name": "c", "namespace": "d"}});
         let job: Job = isopod_api::object::typed(&meta.clone()).unwrap();
@@ -88,5 +107,17 @@ mod tests {
         assert!(!own.seen(&key));
         tokio::time::advance(TIMEOUT + Duration::from_secs(1)).await;
         assert!(own.seen(&key));
+    }
+
+    #[tokio::test]
+    async fn a_write_to_a_dependent_holds_back_only_its_owner() {
+        let mut own = OwnWrites::default();
+        own.track(Resource::of::<Job>(), |_| Some("7".to_owned()));
+        let job: Job =
+            isopod_api::object::typed(&json!({"metadata": {"name": "j", "namespace": "d"}})).unwrap();
+        let owner = ObjectKey::new("d", "c");
+        own.wrote(&owner, &Action::update(&job).write, &json!({"metadata": {"resourceVersion": "10"}}));
+        assert!(!own.seen(&owner));
+        assert!(own.seen(&ObjectKey::new("d", "j")));
     }
 }
