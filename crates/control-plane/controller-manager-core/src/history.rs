@@ -12,7 +12,7 @@ use k8s_openapi::apimachinery::pkg::runtime::RawExtension;
 
 use crate::meta::{Meta, controller_ref};
 use crate::plan::{Action, Object};
-use crate::template::{fnv32a, safe_encode, semantically_equal};
+use crate::template::{equal, fnv32a, safe_encode};
 
 /// Label of pods with the hash or name of their revision.
 pub const REVISION_HASH: &str = "controller-revision-hash";
@@ -44,7 +44,21 @@ pub fn template(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
 
 /// Whether a revision stores these data.
 pub fn holds(revision: &ControllerRevision, data: &Value) -> bool {
-    revision.data.as_ref().map(value_of).is_some_and(|have| have == *data || semantically_equal(&have, data))
+    let template = |data: &Value| data["spec"]["template"].clone();
+    revision
+        .data
+        .as_ref()
+        .map(value_of)
+        .is_some_and(|have| have == *data || equal(template(&have), template(data)))
+}
+
+/// Whether a StatefulSet's revision stores this template, apart from defaults that a later version has added.
+pub fn holds_after_defaulting(revision: &ControllerRevision, wanted: &PodTemplateSpec) -> bool {
+    template(revision).is_some_and(|stored| {
+        let mut set = json!({ "spec": { "template": value_of(&stored) } });
+        isopod_api::defaults::apply("apps", "v1", "StatefulSet", &mut set);
+        equal(set["spec"]["template"].clone(), value_of(wanted))
+    })
 }
 
 /// The next revision number.
@@ -89,5 +103,7 @@ pub fn truncate(
     let mut idle: Vec<_> = revisions.iter().filter(|revision| !is_live(revision)).collect();
     idle.sort_by_key(|revision| revision.revision);
     let surplus = idle.len().saturating_sub(usize::try_from(limit).unwrap_or(usize::MAX));
-    idle.into_iter().take(surplus).map(|revision| Action::delete(revision.as_ref())).collect()
+    // Deleting an object again yields no event, so the owner would wait for one in vain.
+    let surplus = idle.into_iter().take(surplus).filter(|revision| !revision.deleting());
+    surplus.map(|revision| Action::delete(revision.as_ref())).collect()
 }

@@ -5,6 +5,7 @@
 
 use isopod_api::Value;
 use isopod_api::object::value_of;
+use isopod_api::schema::Node;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use serde::Serialize;
 
@@ -32,8 +33,7 @@ pub fn hash<T: Serialize>(value: &T, collisions: Option<i32>) -> String {
     safe_encode(&fnv32a(&bytes).to_string())
 }
 
-/// Whether two templates are equal apart from the hash label. Absent and empty are equal, as in upstream's semantic
-/// equality.
+/// Whether two templates are equal apart from the hash label.
 pub fn equal_ignoring_hash(a: &PodTemplateSpec, b: &PodTemplateSpec) -> bool {
     let strip = |template: &PodTemplateSpec| {
         let mut copy = template.clone();
@@ -43,29 +43,44 @@ pub fn equal_ignoring_hash(a: &PodTemplateSpec, b: &PodTemplateSpec) -> bool {
         copy
     };
     let (a, b) = (strip(a), strip(b));
-    a == b || semantically_equal(&a, &b)
+    a == b || equal(value_of(&a), value_of(&b))
+}
+
+/// Upstream's semantic equality of two templates. An empty list or map equals an absent one, but an empty optional
+/// object does not: `namespaceSelector: {}` selects all namespaces.
+pub fn equal(mut a: Value, mut b: Value) -> bool {
+    let kind = isopod_api::facts::builtin().kind("", "v1", "PodTemplate");
+    let schema = kind.and_then(|kind| kind.schema.field("template")).map(|field| field.node());
+    prune(&mut a, schema);
+    prune(&mut b, schema);
+    a == b
 }
 
 /// Equality in which absent, null and empty are the same.
 pub fn semantically_equal<T: Serialize>(a: &T, b: &T) -> bool {
     let normal = |value: &T| {
         let mut value = value_of(value);
-        prune(&mut value);
+        prune(&mut value, None);
         value
     };
     normal(a) == normal(b)
 }
 
-fn prune(value: &mut Value) -> bool {
+/// Removes what is null or empty, except objects that are pointers in `schema`. Returns whether nothing is left.
+fn prune(value: &mut Value, schema: Option<Node<'_>>) -> bool {
     match value {
         Value::Null => true,
         Value::Object(map) => {
-            map.retain(|_, inner| !prune(inner));
+            map.retain(|name, inner| {
+                let field = schema.and_then(|schema| schema.field(name));
+                let empty = prune(inner, field.map(|field| field.node()));
+                !empty || (matches!(inner, Value::Object(_)) && field.is_some_and(|field| field.is_pointer()))
+            });
             map.is_empty()
         }
         Value::Array(items) => {
             for item in items.iter_mut() {
-                prune(item);
+                prune(item, schema.and_then(Node::element));
             }
             items.is_empty()
         }
@@ -101,5 +116,19 @@ mod tests {
         assert_eq!(hash(&a, None), hash(&a.clone(), None));
         assert_ne!(hash(&a, None), hash(&a, Some(1)));
         assert!(hash(&a, None).bytes().all(|byte| ALPHABET.contains(&byte)));
+    }
+
+    #[test]
+    fn an_empty_optional_object_differs_from_an_absent_one() {
+        let with = |term: Value| {
+            template(json!({"spec": {"containers": [],
+                "affinity": {"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}}}))
+        };
+        let all = with(json!({"topologyKey": "k", "namespaceSelector": {}}));
+        assert!(!equal_ignoring_hash(&all, &with(json!({"topologyKey": "k"}))));
+        let spelt_out = with(json!({"topologyKey": "k", "namespaceSelector": {"matchLabels": {}}}));
+        assert!(equal_ignoring_hash(&all, &spelt_out));
+        let from_go = json!({"metadata": {"creationTimestamp": null}, "spec": {"containers": [{"name": "c", "resources": {}}]}});
+        assert!(equal(from_go, json!({"spec": {"containers": [{"name": "c"}]}})));
     }
 }
