@@ -440,23 +440,6 @@ pub struct Outcome {
     pub results: Vec<Result<Value, ApiError>>,
 }
 
-impl Outcome {
-    /// The failures joined as upstream's aggregate error prints them.
-    pub fn error(&self) -> Option<String> {
-        let mut seen: Vec<&str> = Vec::new();
-        for failure in &self.failures {
-            if !seen.contains(&failure.message.as_str()) {
-                seen.push(&failure.message);
-            }
-        }
-        match seen.len() {
-            0 => None,
-            1 => Some(seen[0].to_owned()),
-            _ => Some(format!("[{}]", seen.join(", "))),
-        }
-    }
-}
-
 /// The continuation of a plan: pure, like the reconcile function that made it.
 pub type Continuation = Box<dyn FnOnce(&Outcome) -> Plan + Send>;
 

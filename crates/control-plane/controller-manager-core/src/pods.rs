@@ -1,12 +1,12 @@
 //! Pod logic shared by controllers: readiness, availability, deletion order and creation from a template.
 
-use std::cmp::Ordering;
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Pod, PodCondition, PodTemplateSpec};
+use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use crate::meta::{Meta, controller_ref, plus_seconds, reference, until};
@@ -91,54 +91,55 @@ fn deletion_cost(pod: &Pod) -> i32 {
     pod.annotations().get(POD_DELETION_COST).and_then(|cost| cost.parse().ok()).unwrap_or(0)
 }
 
-fn restarts(pod: &Pod) -> i32 {
-    let status = pod.status.as_ref();
-    let containers = status.and_then(|s| s.container_statuses.as_deref()).unwrap_or_default();
-    containers.iter().map(|container| container.restart_count).max().unwrap_or(0)
+/// The statuses of the pod's regular containers.
+pub fn container_statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
+    pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten())
 }
 
-/// Order of times on a logarithmic scale of age, so that pods of about the same age are chosen evenly and not
-/// always the youngest.
-fn age_order(a: Option<Timestamp>, b: Option<Timestamp>, now: Timestamp) -> Option<Ordering> {
-    match (a, b) {
-        (None, None) => None,
-        (None, Some(_)) => Some(Ordering::Less),
-        (Some(_), None) => Some(Ordering::Greater),
-        (Some(a), Some(b)) if a == b => None,
-        (Some(a), Some(b)) => {
-            let bucket = |at: Timestamp| {
-                let age = now.duration_since(at).as_nanos();
-                if age > 0 { i64::from(age.ilog2()) } else { -1 }
-            };
-            Some(bucket(a).cmp(&bucket(b)))
-        }
-    }
+/// The statuses of the pod's sidecars: init containers with `restartPolicy: Always`.
+pub fn sidecar_statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
+    let all = pod.status.iter().flat_map(|status| status.init_container_statuses.iter().flatten());
+    all.filter(move |status| {
+        let mut containers = pod.spec.iter().flat_map(|spec| spec.init_containers.iter().flatten());
+        containers.any(|c| c.name == status.name && c.restart_policy.as_deref() == Some("Always"))
+    })
 }
 
-/// Sorts pods in deletion order. `rank` is the number of related pods on the pod's node.
+/// The most restarts of a regular container, and of a sidecar.
+fn restarts(pod: &Pod) -> (i32, i32) {
+    let regular = container_statuses(pod).map(|status| status.restart_count).max();
+    let sidecar = sidecar_statuses(pod).map(|status| status.restart_count).max();
+    (regular.unwrap_or(0), sidecar.unwrap_or(0))
+}
+
+/// How far a pod has come: scheduled, running, ready.
+fn progress(pod: &Pod) -> (bool, u8, bool) {
+    (!node(pod).is_empty(), phase_rank(pod), is_ready(pod))
+}
+
+/// Sorts a ReplicaSet's pods in deletion order. `rank` is the number of related pods on the pod's node.
+///
+/// Ages are compared on a logarithmic scale, so that pods of about the same age are chosen evenly and not always the
+/// youngest. Unlike upstream's comparison, the key is a total order, which Rust's sort requires.
 pub fn sort_for_deletion(pods: &mut [Arc<Pod>], rank: &BTreeMap<&str, usize>, now: Timestamp) {
-    let rank_of = |pod: &Pod| rank.get(node(pod)).copied().unwrap_or(0);
-    pods.sort_by(|a, b| {
-        let assigned = |pod: &Pod| !node(pod).is_empty();
-        let mut order = assigned(a)
-            .cmp(&assigned(b))
-            .then_with(|| phase_rank(a).cmp(&phase_rank(b)))
-            .then_with(|| is_ready(a).cmp(&is_ready(b)))
-            .then_with(|| deletion_cost(a).cmp(&deletion_cost(b)))
-            .then_with(|| rank_of(b).cmp(&rank_of(a)));
-        if order.is_eq()
-            && is_ready(a)
-            && let Some(by_age) = age_order(ready_since(a), ready_since(b), now)
-        {
-            order = by_age.then_with(|| a.uid().cmp(b.uid()));
-        }
-        order = order.then_with(|| restarts(b).cmp(&restarts(a)));
-        if order.is_eq()
-            && let Some(by_age) = age_order(a.created(), b.created(), now)
-        {
-            order = by_age.then_with(|| a.uid().cmp(b.uid()));
-        }
-        order
+    let bucket = |at: Timestamp| now.duration_since(at).as_nanos().checked_ilog2();
+    pods.sort_by_cached_key(|pod| {
+        (
+            progress(pod),
+            deletion_cost(pod),
+            Reverse(rank.get(node(pod)).copied().unwrap_or(0)),
+            ready_since(pod).map(bucket),
+            Reverse(restarts(pod)),
+            pod.created().map(bucket),
+            pod.uid().to_owned(),
+        )
+    });
+}
+
+/// Sorts a Job's pods in deletion order: the one that has done the least work comes first.
+pub fn sort_by_least_work(pods: &mut [Arc<Pod>]) {
+    pods.sort_by_cached_key(|pod| {
+        (progress(pod), ready_since(pod).map(Reverse), Reverse(restarts(pod)), pod.created().map(Reverse))
     });
 }
 
@@ -227,5 +228,41 @@ mod tests {
         assert!(is_available(&ready, 5, now));
         assert!(!is_available(&ready, 6, now));
         assert_eq!(next_availability(&[ready], 8, now), Some(Duration::from_secs(3)));
+    }
+
+    #[test]
+    fn the_deletion_order_does_not_depend_on_the_input_order() {
+        let now: Timestamp = "2026-01-02T00:00:00Z".parse().unwrap();
+        let make = |index: usize| {
+            let ready = format!("2026-01-01T00:00:0{}Z", index % 3);
+            pod(&format!("{:02}", index * 7 % 50), "n", "Running", Some(&ready), json!(null))
+        };
+        let mut pods: Vec<_> = (0..50).map(make).collect();
+        sort_for_deletion(&mut pods, &BTreeMap::new(), now);
+        assert!(pods.is_sorted_by_key(|pod| pod.uid().to_owned()));
+    }
+
+    #[test]
+    fn restarts_of_sidecars_break_ties() {
+        let make = |name: &str, policy: Option<&str>, restarts: i32| {
+            let status =
+                json!({"name": "s", "ready": true, "restartCount": restarts, "image": "", "imageID": ""});
+            let value = json!({"metadata": {"name": name, "uid": name}, "status": {"initContainerStatuses": [status]},
+                "spec": {"containers": [], "initContainers": [{"name": "s", "restartPolicy": policy}]}});
+            Arc::new(isopod_api::object::typed::<Pod>(&value).unwrap())
+        };
+        let mut pods = [make("a", None, 5), make("b", Some("Always"), 1)];
+        sort_for_deletion(&mut pods, &BTreeMap::new(), Timestamp::UNIX_EPOCH);
+        assert_eq!(pods[0].name(), "b");
+    }
+
+    #[test]
+    fn a_job_keeps_the_pod_that_has_run_longest() {
+        let mut pods = [
+            pod("a", "n", "Running", Some("2026-01-01T00:00:00Z"), json!({POD_DELETION_COST: "-1"})),
+            pod("b", "n", "Running", Some("2026-01-01T00:00:01Z"), json!(null)),
+        ];
+        sort_by_least_work(&mut pods);
+        assert_eq!(pods[0].name(), "b");
     }
 }

@@ -140,8 +140,12 @@ pub struct View {
 /// Reconciles one ReplicaSet or ReplicationController.
 pub fn reconcile<O: Replicated>(owner: &Arc<O>, view: View, now: Timestamp) -> Plan {
     let mut plan = Plan::nothing();
-    let live: Vec<_> = view.pods.into_iter().filter(|pod| !pods::is_terminal(pod)).collect();
+    // A terminating pod is counted while it matches, but never released.
+    let counts =
+        |pod: &Pod| pods::is_active(pod) || (pods::is_terminating(pod) && owner.selects(pod.labels()));
+    let live: Vec<_> = view.pods.into_iter().filter(|pod| counts(pod)).collect();
     let mut claimed = claim(owner.as_ref(), &live, |pod| owner.selects(pod.labels()), None);
+    let claims = claimed.actions.len();
     plan.steps.extend(claimed.step());
     let (active, terminating): (Vec<_>, Vec<_>) = claimed.owned.into_iter().partition(|pod| !pod.deleting());
 
@@ -156,7 +160,11 @@ pub fn reconcile<O: Replicated>(owner: &Arc<O>, view: View, now: Timestamp) -> P
     let owner = owner.clone();
     let surplus = active.len() > wanted;
     plan.then = Some(Box::new(move |outcome| {
-        let error = outcome.error();
+        let error = outcome.failures.first().map(|error| error.message.clone());
+        if error.is_some() && outcome.results.len() <= claims {
+            // An adoption or a release failed, so the counts are wrong.
+            return Plan::nothing();
+        }
         let failure = error.map(|message| (if surplus { "FailedDelete" } else { "FailedCreate" }, message));
         let mut next = Plan::nothing();
         next.steps.extend(report(owner.as_ref(), &active, terminating.len(), failure, now).map(Step::One));
@@ -234,7 +242,7 @@ fn report<O: Replicated>(
         && same(old.fully_labeled_replicas, new.fully_labeled_replicas)
         && same(old.ready_replicas, new.ready_replicas)
         && same(old.available_replicas, new.available_replicas)
-        && same(old.terminating_replicas, new.terminating_replicas)
+        && old.terminating_replicas == new.terminating_replicas
         && old.conditions.clone().unwrap_or_default() == new.conditions.clone().unwrap_or_default()
         && old.observed_generation.unwrap_or(0) == owner.generation();
     (!unchanged).then(|| Action::update_status(&owner.with_status(new)))
@@ -348,18 +356,38 @@ mod tests {
     fn reports_failure_once() {
         let now = "2026-01-01T01:00:00Z".parse().unwrap();
         let plan = reconcile(&set(1), View { settled: true, ..View::default() }, now);
-        let failed = Outcome {
-            failures: vec![ApiError {
-                code: 403,
-                reason: "Forbidden".into(),
-                message: "exceeded quota".into(),
-                namespace_terminating: false,
-            }],
-            results: vec![],
-        };
+        let failed = refused(&["exceeded quota", "another"]);
         let after = plan.then.unwrap()(&failed);
         let Some(Write::Update { body, .. }) = after.actions().next().map(|a| &a.write) else { panic!() };
         expect![[r#"[{"lastTransitionTime":"2026-01-01T01:00:00Z","message":"exceeded quota","reason":"FailedCreate","status":"True","type":"ReplicaFailure"}]"#]]
             .assert_eq(&body.value()["status"]["conditions"].to_string());
+    }
+
+    fn refused(messages: &[&str]) -> Outcome {
+        let error = |message: &&str| ApiError {
+            code: 403,
+            reason: "Forbidden".into(),
+            message: (*message).to_owned(),
+            namespace_terminating: false,
+        };
+        Outcome {
+            failures: messages.iter().map(error).collect(),
+            results: messages.iter().map(error).map(Err).collect(),
+        }
+    }
+
+    #[test]
+    fn a_failed_adoption_is_not_a_replica_failure() {
+        let view = View { pods: vec![pod("orphan", None, "web", true)], settled: true, ..View::default() };
+        let plan = reconcile(&set(2), view, Timestamp::UNIX_EPOCH);
+        assert!(plan.then.unwrap()(&refused(&["denied"])).is_idle());
+    }
+
+    #[test]
+    fn a_terminating_pod_is_not_released() {
+        let mut stray = pod("stray", Some("u1"), "other", true);
+        Arc::make_mut(&mut stray).metadata.deletion_timestamp = Some(time(Timestamp::UNIX_EPOCH));
+        let view = View { pods: vec![stray], settled: true, ..View::default() };
+        assert_eq!(describe(&reconcile(&set(0), view, Timestamp::UNIX_EPOCH)), "");
     }
 }

@@ -61,7 +61,8 @@ where
     let pods = context.informers.get::<Pod>();
     index_owners(&pods);
     let mut control = ControlLoop::new(context, queue, account);
-    control.of(owners);
+    control.of_remembering(owners);
+    control.remembers(&pods);
     let all = owners.store();
     control.owns::<O, Pod>(&pods, move |queue, orphan| {
         for owner in all.list_namespace(orphan.namespace()) {
@@ -77,8 +78,8 @@ where
         let mut related = Vec::new();
         let shrinking = mine.len() > usize::try_from(owner.replicas()).unwrap_or(0);
         if settled && shrinking {
-            related.extend(mine.iter().filter(|pod| pod.controlled_by(owner.uid())).cloned());
-            for sibling in siblings(&owner).iter().filter(|sibling| sibling.uid() != owner.uid()) {
+            // An owner without a controller has no siblings, not even itself, and so does not rank its pods by node.
+            for sibling in siblings(&owner) {
                 related.extend(pods.by_index(BY_CONTROLLER_UID, sibling.uid()));
             }
         }
