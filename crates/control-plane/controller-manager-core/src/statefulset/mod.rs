@@ -4,7 +4,10 @@
 //! Matches upstream's pkg/controller/statefulset.
 
 pub mod pod;
+mod revisions;
 mod rollout;
+mod scaling;
+mod storage;
 #[cfg(test)]
 mod tests;
 
@@ -13,20 +16,18 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet, StatefulSetSpec, StatefulSetStatus};
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodTemplateSpec};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 
 use crate::claim::claim;
 use crate::history::{self, REVISION_HASH};
 use crate::labels;
-use crate::meta::{Meta, alive, plus_seconds, reference, until};
-use crate::plan::{Action, Event, Plan, Step, Tail, Tolerate};
+use crate::meta::{Meta, reference};
+use crate::plan::{Action, ApiError, Event, Plan, Step, Tail};
 use crate::pods;
+use pod::revision_of;
+use revisions::Revision;
 
-/// The minimum age of a finished pod before it is replaced. Otherwise a pod that its node keeps rejecting would be
-/// recreated in a tight loop.
-const REPLACED_AFTER_SECONDS: i64 = 2;
-/// Label of revisions with their hash.
-const HASH_LABEL: &str = "controller.kubernetes.io/hash";
+pub use storage::{claim_names, uses_claim};
 
 /// The cluster state that one StatefulSet is reconciled against.
 #[derive(Debug, Default)]
@@ -44,11 +45,6 @@ pub struct View {
     pub max_unavailable: bool,
 }
 
-struct Revision {
-    name: String,
-    template: PodTemplateSpec,
-}
-
 struct Pass<'a> {
     set: &'a StatefulSet,
     spec: &'a StatefulSetSpec,
@@ -61,19 +57,6 @@ struct Pass<'a> {
     condemned: Vec<Arc<Pod>>,
     status: StatefulSetStatus,
     now: Timestamp,
-}
-
-/// Names of the claims that pods of the set may use; what the caller looks up for the view.
-pub fn claim_names(set: &StatefulSet, pods: &[Arc<Pod>]) -> BTreeSet<String> {
-    let Some(spec) = &set.spec else { return BTreeSet::new() };
-    let start = spec.ordinals.as_ref().and_then(|ordinals| ordinals.start).unwrap_or(0);
-    let wanted = start..start.saturating_add(spec.replicas.unwrap_or(1));
-    let present = pods.iter().filter_map(|pod| pod::ordinal(set, pod));
-    let templates = spec.volume_claim_templates.as_deref().unwrap_or_default();
-    wanted
-        .chain(present)
-        .flat_map(|ordinal| templates.iter().map(move |template| pod::claim_name(set, template, ordinal)))
-        .collect()
 }
 
 /// Reconciles one StatefulSet.
@@ -100,15 +83,15 @@ pub fn reconcile(set: &Arc<StatefulSet>, view: View, now: Timestamp) -> Plan {
         return plan;
     }
     let history = history.owned;
-    let Some((current, update)) = revisions(set, spec, &history, &claimed.owned, &mut plan) else {
+    let Some((current, update)) = revisions::find(set, spec, &history, &claimed.owned, &mut plan) else {
         return plan;
     };
     let mut pass = Pass::new(set, spec, &view.claims, current, update, claimed.owned, now);
+    pass.complete_rollout();
     let observed = pass.report();
-    if !set.deleting() && pass.act(&mut plan) {
+    if !set.deleting() && pass.scale(&mut plan) {
         pass.update_pods(view.max_unavailable, &mut plan);
     }
-    pass.complete_rollout();
     let live: BTreeSet<&str> = pass
         .pods()
         .filter_map(|pod| pod.labels().get(REVISION_HASH).map(String::as_str))
@@ -125,7 +108,10 @@ pub fn reconcile(set: &Arc<StatefulSet>, view: View, now: Timestamp) -> Plan {
         plan.then = Some(Box::new(move |outcome| {
             let skipped = !outcome.failures.is_empty() && outcome.results.len() <= writes;
             let steps = observed.filter(|_| skipped).map(Step::Status).into_iter().collect();
-            Plan { steps, ..Plan::nothing() }
+            // A name that is taken is not worth an event, but its release may not wake the set.
+            let retry =
+                outcome.results.iter().any(|result| result.as_ref().is_err_and(ApiError::is_already_exists));
+            Plan { steps, retry, ..Plan::nothing() }
         }));
     }
     let all: Vec<_> = pass.pods().cloned().collect();
@@ -133,65 +119,6 @@ pub fn reconcile(set: &Arc<StatefulSet>, view: View, now: Timestamp) -> Plan {
         plan.requeue(after);
     }
     plan
-}
-
-/// The current and the update revision; `None` while the update revision has yet to be created.
-fn revisions(
-    set: &Arc<StatefulSet>,
-    spec: &StatefulSetSpec,
-    all: &[Arc<ControllerRevision>],
-    pods: &[Arc<Pod>],
-    plan: &mut Plan,
-) -> Option<(Revision, Revision)> {
-    let data = history::data(&spec.template);
-    let highest = history::next_number(all) - 1;
-    // An adopted revision can have the same template as one in use; switching between them would restart every pod.
-    let reported = set.status.as_ref().and_then(|status| status.update_revision.as_deref());
-    let equal = all.iter().filter(|revision| history::holds(revision, &data)).max_by_key(|revision| {
-        let in_use = pods.iter().any(|pod| revision_of(pod) == revision.name());
-        (reported == Some(revision.name()), in_use, revision.revision)
-    });
-    let Some(update) = equal else {
-        if set.deleting() {
-            // Its revisions are being orphaned or deleted; a new one would be left behind.
-            return None;
-        }
-        let collisions = set.status.as_ref().and_then(|status| status.collision_count);
-        let new = history::make(set.as_ref(), &spec.template, highest + 1, collisions, HASH_LABEL);
-        let tolerate = Tolerate { terminating: true, already_exists: true, ..Tolerate::default() };
-        plan.push(Action::create(&new).tolerating(tolerate));
-        let set = set.clone();
-        plan.then = Some(Box::new(move |outcome| {
-            let mut next = Plan::nothing();
-            if matches!(outcome.results.last(), Some(Err(error)) if error.is_already_exists()) {
-                let mut copy = set.as_ref().clone();
-                let status = copy.status.get_or_insert_default();
-                status.collision_count = Some(status.collision_count.unwrap_or(0) + 1);
-                next.push(Action::update_status(&copy));
-                next.retry = true;
-            }
-            next
-        }));
-        return None;
-    };
-    if update.revision < highest {
-        // A rollback to an old template makes its revision the newest.
-        let mut copy = update.as_ref().clone();
-        copy.revision = highest + 1;
-        plan.push(Action::update(&copy));
-    }
-    let update = Revision { name: update.name().to_owned(), template: spec.template.clone() };
-    let named = set.status.as_ref().and_then(|status| status.current_revision.clone()).unwrap_or_default();
-    let current = all
-        .iter()
-        .find(|revision| revision.name() == named)
-        .and_then(|revision| Some(Revision { name: named.clone(), template: history::template(revision)? }))
-        .unwrap_or_else(|| Revision { name: update.name.clone(), template: update.template.clone() });
-    Some((current, update))
-}
-
-fn revision_of(pod: &Pod) -> &str {
-    pod.labels().get(REVISION_HASH).map_or("", String::as_str)
 }
 
 fn is_running_and_ready(pod: &Pod) -> bool {
@@ -301,162 +228,28 @@ impl<'a> Pass<'a> {
         if self.is_rolling() && kept { &self.current } else { &self.update }
     }
 
-    /// Scales the set. Returns whether the pass may go on to update pods.
-    fn act(&mut self, plan: &mut Plan) -> bool {
-        for place in 0..self.replicas.len() {
-            if self.bring_up(place, plan) && self.is_ordered() {
-                return false;
-            }
-        }
-        self.repair_claims(plan);
-        !self.shrink(plan) && self.is_rolling()
+    /// Available, and not being deleted.
+    fn serves(&self, pod: &Pod) -> bool {
+        !pod.deleting() && self.is_available(pod)
     }
 
-    /// Reconciles one replica. Returns whether the `OrderedReady` policy must wait for it.
-    fn bring_up(&mut self, place: usize, plan: &mut Plan) -> bool {
-        let ordinal = self.start() + i32::try_from(place).unwrap_or(i32::MAX);
-        let Some(pod) = self.replicas[place].clone() else {
-            self.create(place, ordinal, plan);
-            return true;
-        };
-        if pods::is_terminal(&pod) {
-            let due = pod.created().map(|at| until(plus_seconds(at, REPLACED_AFTER_SECONDS), self.now));
-            if let Some(pause) = due.filter(|pause| !pause.is_zero() && !pod.deleting()) {
-                plan.requeue(pause);
-            } else if !pod.deleting() {
-                let name = format!("{}/{}", self.set.namespace(), self.set.name());
-                let about = reference(self.set);
-                plan.note(if pods::phase(&pod) == "Failed" {
-                    let text = format!("StatefulSet {name} is recreating failed Pod {}", pod.name());
-                    Event::warning(about, "RecreatingFailedPod", text)
-                } else {
-                    let text = format!("StatefulSet {name} is recreating terminated Pod {}", pod.name());
-                    Event::normal(about, "RecreatingTerminatedPod", text)
-                });
-                plan.push(self.delete(&pod));
-            }
-            return true;
-        }
-        if pods::phase(&pod) == "Pending" && !pod.deleting() {
-            self.create_claims(&pod, ordinal, plan);
-        }
-        if pod.deleting() || !is_running_and_ready(&pod) || !self.is_available(&pod) {
-            return true;
-        }
-        if let Some(repaired) = pod::repaired(&pod, ordinal) {
-            plan.push(Action::update(&repaired));
-        }
-        false
+    /// The event for a successful write to a pod; `verb` is `Create`, `Update` or `Delete`.
+    fn succeeded(&self, verb: &str, reason: &'static str, pod: &Pod) -> Event {
+        let text = format!("{verb} Pod {} in StatefulSet {} successful", pod.name(), self.set.name());
+        Event::normal(reference(self.set), reason, text)
     }
 
-    fn create(&mut self, place: usize, ordinal: i32, plan: &mut Plan) {
-        let revision = self.revision_for(place);
-        let pod = pod::make(self.set, &revision.template, &revision.name, ordinal);
-        let (is_current, is_update) = (revision.name == self.current.name, revision.name == self.update.name);
-        self.create_claims(&pod, ordinal, plan);
-        let about = reference(self.set);
-        let place_of = format!("Pod {} in StatefulSet {}", pod.name(), self.set.name());
-        let ok = Event::normal(about.clone(), "SuccessfulCreate", format!("create {place_of} successful"));
-        let failed = Event::warning(about, "FailedCreate", format!("create {place_of} failed error: "));
-        let tolerate = Tolerate { terminating: true, ..Tolerate::default() };
-        plan.push(Action::create(&pod).ok_event(ok).err_event(failed.tail(Tail::Error)).tolerating(tolerate));
-        let add = |count: &mut Option<i32>, by: bool| *count = Some(count.unwrap_or(0) + i32::from(by));
-        self.status.replicas += 1;
-        add(&mut self.status.current_replicas, is_current);
-        add(&mut self.status.updated_replicas, is_update);
-    }
-
-    fn create_claims(&self, pod: &Pod, ordinal: i32, plan: &mut Plan) {
-        for mut claim in pod::claims(self.set, ordinal) {
-            if self.claims.contains_key(claim.name()) {
-                continue;
-            }
-            if let Some(owned) = pod::owned_claim(self.set, None, false, &claim) {
-                claim = owned;
-            }
-            let about = reference(self.set);
-            let what = format!(
-                "create Claim {} Pod {} in StatefulSet {}",
-                claim.name(),
-                pod.name(),
-                self.set.name()
-            );
-            let ok = Event::normal(about.clone(), "SuccessfulCreate", format!("{what} success"));
-            let failed = Event::warning(about, "FailedCreate", format!("{what} failed error: "));
-            plan.push(
-                Action::create(&claim)
-                    .ok_event(ok)
-                    .err_event(failed.tail(Tail::Error))
-                    .tolerating(Tolerate { already_exists: true, ..Tolerate::default() }),
-            );
-        }
+    /// The event for a failed write to a pod. The API server's error follows `cause`.
+    fn failed(&self, verb: &str, reason: &'static str, pod: &Pod, cause: &str) -> Event {
+        let text =
+            format!("{verb} Pod {} in StatefulSet {} failed error: {cause}", pod.name(), self.set.name());
+        Event::warning(reference(self.set), reason, text).tail(Tail::Error)
     }
 
     fn delete(&self, pod: &Pod) -> Action {
-        let about = reference(self.set);
-        let what = format!("delete Pod {} in StatefulSet {}", pod.name(), self.set.name());
-        let failed = Event::warning(about.clone(), "FailedDelete", format!("{what} failed error: "));
         Action::delete(pod)
-            .ok_event(Event::normal(about, "SuccessfulDelete", format!("{what} successful")))
-            .err_event(failed.tail(Tail::Error))
-    }
-
-    /// Updates the owners of PVCs to match the retention policy.
-    fn repair_claims(&self, plan: &mut Plan) {
-        let living = self.replicas.iter().flatten().map(|pod| (pod, false));
-        let all = living.chain(self.condemned.iter().map(|pod| (pod, true)));
-        for (pod, condemned) in all {
-            let Some(ordinal) = pod::ordinal(self.set, pod) else { continue };
-            for wanted in pod::claims(self.set, ordinal) {
-                let Some(claim) = self.claims.get(wanted.name()) else { continue };
-                if let Some(owned) = pod::owned_claim(self.set, Some(pod), condemned, claim) {
-                    // If the cache is stale and the set is being deleted with orphaning, it must not adopt its PVCs
-                    // again and have them deleted with it.
-                    plan.push(Action::update(&owned).guarded(alive(self.set)));
-                }
-            }
-        }
-    }
-
-    /// Removes condemned pods. True if the pass ends here.
-    fn shrink(&mut self, plan: &mut Plan) -> bool {
-        let ordered = self.is_ordered();
-        let unhealthy = |pod: &&Arc<Pod>| !is_running_and_ready(pod) || pod.deleting();
-        let first_unhealthy = self
-            .replicas
-            .iter()
-            .flatten()
-            .find(unhealthy)
-            .or_else(|| self.condemned.iter().rev().find(unhealthy))
-            .map(|pod| pod.name().to_owned());
-        for pod in self.condemned.clone() {
-            if pod.deleting() {
-                if ordered {
-                    return true;
-                }
-                continue;
-            }
-            let is_first = first_unhealthy.as_deref() == Some(pod.name());
-            if ordered && !is_first && (!is_running_and_ready(&pod) || !self.is_available(&pod)) {
-                return true;
-            }
-            plan.push(self.delete(&pod));
-            self.uncount(&pod);
-            if ordered {
-                return true;
-            }
-        }
-        false
-    }
-
-    fn uncount(&mut self, pod: &Pod) {
-        let less = |count: &mut Option<i32>| *count = Some(count.unwrap_or(0) - 1);
-        if revision_of(pod) == self.current.name {
-            less(&mut self.status.current_replicas);
-        }
-        if revision_of(pod) == self.update.name {
-            less(&mut self.status.updated_replicas);
-        }
+            .ok_event(self.succeeded("Delete", "SuccessfulDelete", pod))
+            .err_event(self.failed("Delete", "FailedDelete", pod, ""))
     }
 
     /// When all pods are of the update revision and ready, that is the current one.

@@ -6,10 +6,9 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{
     PersistentVolumeClaim, PersistentVolumeClaimVolumeSource, Pod, PodTemplateSpec, Volume,
 };
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
 use crate::history::REVISION_HASH;
-use crate::meta::{Meta, controller_ref, set_label};
+use crate::meta::{Meta, set_label};
 use crate::pods;
 
 /// Label with the pod's own name.
@@ -23,14 +22,19 @@ pub fn ordinal(set: &StatefulSet, pod: &Pod) -> Option<i32> {
     (parent == set.name()).then(|| number.parse().ok()).flatten().filter(|number| *number >= 0)
 }
 
+/// The name of the revision that a pod was made from.
+pub(super) fn revision_of(pod: &Pod) -> &str {
+    pod.labels().get(REVISION_HASH).map_or("", String::as_str)
+}
+
 /// The pod of an ordinal.
 pub(super) fn make(set: &StatefulSet, template: &PodTemplateSpec, revision: &str, ordinal: i32) -> Pod {
     let mut pod = pods::from_template(template, set);
     let name = format!("{}-{ordinal}", set.name());
-    pod.metadata.generate_name = None;
     pod.metadata.name = Some(name.clone());
     set_label(&mut pod.metadata, REVISION_HASH, revision);
-    identify(set, &mut pod, &name, ordinal);
+    identify(&mut pod, ordinal);
+    attach_claims(set, &mut pod, ordinal);
     if let Some(spec) = &mut pod.spec {
         spec.hostname = Some(name);
         spec.subdomain =
@@ -39,11 +43,29 @@ pub(super) fn make(set: &StatefulSet, template: &PodTemplateSpec, revision: &str
     pod
 }
 
-fn identify(set: &StatefulSet, pod: &mut Pod, name: &str, ordinal: i32) {
+fn identify(pod: &mut Pod, ordinal: i32) {
+    let name = pod.name().to_owned();
     set_label(&mut pod.metadata, POD_NAME, name);
     set_label(&mut pod.metadata, POD_INDEX, ordinal.to_string());
-    let templates =
-        set.spec.as_ref().and_then(|spec| spec.volume_claim_templates.as_deref()).unwrap_or_default();
+}
+
+/// The set's volume claim templates.
+pub(super) fn claim_templates(set: &StatefulSet) -> &[PersistentVolumeClaim] {
+    set.spec.as_ref().and_then(|spec| spec.volume_claim_templates.as_deref()).unwrap_or_default()
+}
+
+/// Whether the pod has a volume for each of its claims.
+pub(super) fn has_claims(set: &StatefulSet, pod: &Pod, ordinal: i32) -> bool {
+    claim_templates(set).iter().all(|template| {
+        let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+        let volume = volumes.find(|volume| volume.name == template.name());
+        let source = volume.and_then(|volume| volume.persistent_volume_claim.as_ref());
+        source.is_some_and(|source| source.claim_name == claim_name(set, template, ordinal))
+    })
+}
+
+fn attach_claims(set: &StatefulSet, pod: &mut Pod, ordinal: i32) {
+    let templates = claim_templates(set);
     let Some(spec) = &mut pod.spec else { return };
     let named = |volume: &Volume| templates.iter().any(|template| template.name() == volume.name);
     let mut volumes: Vec<Volume> = templates
@@ -61,16 +83,19 @@ fn identify(set: &StatefulSet, pod: &mut Pod, name: &str, ordinal: i32) {
     spec.volumes = (!volumes.is_empty()).then_some(volumes);
 }
 
-/// The pod with its missing labels added; `None` if it has them all.
-pub(super) fn repaired(pod: &Pod, ordinal: i32) -> Option<Pod> {
-    let right = pod.labels().get(POD_NAME).is_some_and(|name| name == pod.name())
-        && pod.labels().get(POD_INDEX).is_some_and(|index| *index == ordinal.to_string());
-    if right {
+/// The pod with its identity labels and its claims; `None` if it has them. The API server refuses new volumes, and
+/// that failure tells the user to delete the pod.
+pub(super) fn repaired(set: &StatefulSet, pod: &Pod, ordinal: i32) -> Option<Pod> {
+    let named = pod.labels().get(POD_NAME).is_some_and(|name| name == pod.name());
+    let attached = has_claims(set, pod, ordinal);
+    if named && attached {
         return None;
     }
     let mut copy = pod.clone();
-    set_label(&mut copy.metadata, POD_NAME, pod.name());
-    set_label(&mut copy.metadata, POD_INDEX, ordinal.to_string());
+    identify(&mut copy, ordinal);
+    if !attached {
+        attach_claims(set, &mut copy, ordinal);
+    }
     Some(copy)
 }
 
@@ -95,41 +120,4 @@ pub(super) fn claims(set: &StatefulSet, ordinal: i32) -> Vec<PersistentVolumeCla
             claim
         })
         .collect()
-}
-
-/// Whether PVCs are deleted with the set, and with their pod on scale-down.
-pub(super) fn retention(set: &StatefulSet) -> (bool, bool) {
-    let policy = set.spec.as_ref().and_then(|spec| spec.persistent_volume_claim_retention_policy.as_ref());
-    let deletes = |value: Option<&String>| value.is_some_and(|value| value == "Delete");
-    (
-        deletes(policy.and_then(|policy| policy.when_deleted.as_ref())),
-        deletes(policy.and_then(|policy| policy.when_scaled.as_ref())),
-    )
-}
-
-/// The claim with the owners that the retention policy asks for, or `None` if it has them.
-pub(super) fn owned_claim(
-    set: &StatefulSet,
-    pod: Option<&Pod>,
-    condemned: bool,
-    claim: &PersistentVolumeClaim,
-) -> Option<PersistentVolumeClaim> {
-    let (when_deleted, when_scaled) = retention(set);
-    let mut owners: Vec<OwnerReference> = claim.owners().to_vec();
-    let is_pod = |owner: &OwnerReference| owner.kind == "Pod" && owner.api_version == "v1";
-    owners.retain(|owner| owner.uid != set.uid() && !is_pod(owner));
-    if owners.iter().any(|owner| owner.controller == Some(true)) {
-        // Another controller, or an earlier set of this name, decides when the PVC is deleted.
-    } else if condemned && when_scaled {
-        if let Some(pod) = pod {
-            owners.push(controller_ref(pod));
-        }
-    } else if when_deleted {
-        owners.push(controller_ref(set));
-    }
-    (owners != claim.owners()).then(|| {
-        let mut copy = claim.clone();
-        copy.metadata.owner_references = (!owners.is_empty()).then_some(owners);
-        copy
-    })
 }

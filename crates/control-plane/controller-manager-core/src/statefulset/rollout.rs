@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
 
-use super::{Pass, is_running_and_ready, revision_of};
+use super::Pass;
+use super::pod::revision_of;
 use crate::int_or_percent::scaled;
 use crate::meta::Meta as _;
 use crate::plan::Plan;
@@ -18,16 +19,15 @@ impl Pass<'_> {
             if several { self.outdated(lowest) } else { self.next_outdated(lowest).into_iter().collect() };
         for pod in next {
             plan.push(self.delete(&pod));
-            self.uncount(&pod);
+            // Without a partition, this count decides from which revision the pod is created again.
+            if revision_of(&pod) == self.current.name {
+                self.status.current_replicas = self.status.current_replicas.map(|count| count - 1);
+            }
         }
     }
 
     fn is_outdated(&self, pod: &Pod) -> bool {
         revision_of(pod) != self.update.name && !pod.deleting()
-    }
-
-    fn serves(&self, pod: &Pod) -> bool {
-        is_running_and_ready(pod) && !pod.deleting() && self.is_available(pod)
     }
 
     /// The highest outdated pod, once all pods above it are available.
@@ -49,7 +49,7 @@ impl Pass<'_> {
         let rolling = self.spec.update_strategy.as_ref().and_then(|s| s.rolling_update.as_ref());
         let most = rolling.and_then(|rolling| rolling.max_unavailable.as_ref());
         let total = i32::try_from(self.replicas.len()).unwrap_or(i32::MAX);
-        let most = usize::try_from(scaled(most, "1", total, true)).unwrap_or(0).max(1);
+        let most = usize::try_from(scaled(most, "1", total, false)).unwrap_or(0).max(1);
         let away =
             self.replicas.iter().filter(|pod| !pod.as_ref().is_some_and(|pod| self.serves(pod))).count();
         let room = most.saturating_sub(away);

@@ -1,9 +1,12 @@
 //! StatefulSet tests against a simulated cluster in which pods become ready one pass after creation.
 
+mod edge_cases;
+
 use expect_test::{Expect, expect};
 use isopod_api::{Value, json};
 
 use super::*;
+use crate::meta::plus_seconds;
 use crate::plan::Write;
 
 struct World {
@@ -127,11 +130,11 @@ fn in_order_up_updated_from_the_end_and_down() {
     let mut w = world(json!({}));
     w.check(expect![[r#"
         create db-0 v1
-        status replicas=1 ready=null current=1 updated=1 done
+        status replicas=0 ready=null current=null updated=null done
         create db-1 v1
-        status replicas=2 ready=1 current=2 updated=2 done
+        status replicas=1 ready=1 current=1 updated=1 done
         create db-2 v1
-        status replicas=3 ready=2 current=3 updated=3 done
+        status replicas=2 ready=2 current=2 updated=2 done
         status replicas=3 ready=3 current=3 updated=3 done
     "#]]);
     w.update("v2");
@@ -139,23 +142,22 @@ fn in_order_up_updated_from_the_end_and_down() {
         delete db-2
         status replicas=3 ready=3 current=2 updated=null rolling
         create db-2 v2
-        status replicas=3 ready=2 current=2 updated=1 rolling
+        status replicas=2 ready=2 current=2 updated=null rolling
         delete db-1
         status replicas=3 ready=3 current=1 updated=1 rolling
         create db-1 v2
-        status replicas=3 ready=2 current=1 updated=2 rolling
+        status replicas=2 ready=2 current=1 updated=1 rolling
         delete db-0
         status replicas=3 ready=3 current=null updated=2 rolling
         create db-0 v2
-        status replicas=3 ready=2 current=null updated=3 rolling
+        status replicas=2 ready=2 current=null updated=2 rolling
         status replicas=3 ready=3 current=3 updated=3 done
     "#]]);
     w.set.spec.as_mut().unwrap().replicas = Some(1);
     w.check(expect![[r#"
         delete db-2
-        status replicas=3 ready=3 current=2 updated=2 done
         delete db-1
-        status replicas=2 ready=2 current=1 updated=1 done
+        status replicas=2 ready=2 current=2 updated=2 done
         status replicas=1 ready=1 current=1 updated=1 done
     "#]]);
 }
@@ -168,7 +170,7 @@ fn a_partition_keeps_the_lower_ones_and_parallel_does_not_wait() {
         create db-0 v1
         create db-1 v1
         create db-2 v1
-        status replicas=3 ready=null current=3 updated=3 done
+        status replicas=0 ready=null current=null updated=null done
         status replicas=3 ready=3 current=3 updated=3 done
     "#]]);
     w.update("v2");
@@ -176,13 +178,13 @@ fn a_partition_keeps_the_lower_ones_and_parallel_does_not_wait() {
         delete db-2
         status replicas=3 ready=3 current=2 updated=null rolling
         create db-2 v2
-        status replicas=3 ready=2 current=2 updated=1 rolling
+        status replicas=2 ready=2 current=2 updated=null rolling
         status replicas=3 ready=3 current=2 updated=1 rolling
     "#]]);
     w.pods.remove("db-0");
     w.check(expect![[r#"
         create db-0 v1
-        status replicas=3 ready=2 current=2 updated=1 rolling
+        status replicas=2 ready=2 current=1 updated=1 rolling
         status replicas=3 ready=3 current=2 updated=1 rolling
     "#]]);
 }
@@ -194,9 +196,9 @@ fn a_partition_counts_from_the_first_ordinal() {
     let mut w = world(json!({"replicas": 2, "ordinals": {"start": 5}, "updateStrategy": strategy}));
     w.check(expect![[r#"
         create db-5 v1
-        status replicas=1 ready=null current=1 updated=1 done
+        status replicas=0 ready=null current=null updated=null done
         create db-6 v1
-        status replicas=2 ready=1 current=2 updated=2 done
+        status replicas=1 ready=1 current=1 updated=1 done
         status replicas=2 ready=2 current=2 updated=2 done
     "#]]);
     w.update("v2");
@@ -204,13 +206,13 @@ fn a_partition_counts_from_the_first_ordinal() {
         delete db-6
         status replicas=2 ready=2 current=1 updated=null rolling
         create db-6 v2
-        status replicas=2 ready=1 current=1 updated=1 rolling
+        status replicas=1 ready=1 current=1 updated=null rolling
         status replicas=2 ready=2 current=1 updated=1 rolling
     "#]]);
     w.pods.remove("db-5");
     w.check(expect![[r#"
         create db-5 v1
-        status replicas=2 ready=1 current=1 updated=1 rolling
+        status replicas=1 ready=1 current=null updated=1 rolling
         status replicas=2 ready=2 current=1 updated=1 rolling
     "#]]);
 }
@@ -226,15 +228,15 @@ fn max_unavailable_counts_only_when_switched_on() {
         delete db-2
         status replicas=3 ready=3 current=2 updated=null rolling
         create db-2 v2
-        status replicas=3 ready=2 current=2 updated=1 rolling
+        status replicas=2 ready=2 current=2 updated=null rolling
         delete db-1
         status replicas=3 ready=3 current=1 updated=1 rolling
         create db-1 v2
-        status replicas=3 ready=2 current=1 updated=2 rolling
+        status replicas=2 ready=2 current=1 updated=1 rolling
         delete db-0
         status replicas=3 ready=3 current=null updated=2 rolling
         create db-0 v2
-        status replicas=3 ready=2 current=null updated=3 rolling
+        status replicas=2 ready=2 current=null updated=2 rolling
         status replicas=3 ready=3 current=3 updated=3 done
     "#]]);
     w.max_unavailable = true;
@@ -245,11 +247,11 @@ fn max_unavailable_counts_only_when_switched_on() {
         status replicas=3 ready=3 current=1 updated=null rolling
         create db-1 v3
         create db-2 v3
-        status replicas=3 ready=1 current=1 updated=2 rolling
+        status replicas=1 ready=1 current=1 updated=null rolling
         delete db-0
         status replicas=3 ready=3 current=null updated=2 rolling
         create db-0 v3
-        status replicas=3 ready=2 current=null updated=3 rolling
+        status replicas=2 ready=2 current=null updated=2 rolling
         status replicas=3 ready=3 current=3 updated=3 done
     "#]]);
 }
@@ -262,10 +264,10 @@ fn claims_are_made_and_go_as_the_policy_says() {
     w.check(expect![[r#"
         claim data-db-0
         create db-0 v1
-        status replicas=1 ready=null current=1 updated=1 done
+        status replicas=0 ready=null current=null updated=null done
         claim data-db-1
         create db-1 v1
-        status replicas=2 ready=1 current=2 updated=2 done
+        status replicas=1 ready=1 current=1 updated=1 done
         status replicas=2 ready=2 current=2 updated=2 done
     "#]]);
     let volumes = w.pods["db-1"].spec.as_ref().unwrap().volumes.as_ref().unwrap();
@@ -274,7 +276,6 @@ fn claims_are_made_and_go_as_the_policy_says() {
     w.check(expect![[r#"
         claim data-db-1 owned by "db-1"
         delete db-1
-        status replicas=2 ready=2 current=1 updated=1 done
         status replicas=1 ready=1 current=1 updated=1 done
     "#]]);
 }
@@ -314,5 +315,5 @@ fn a_pvc_with_another_controller_is_left_alone() {
     let w = world(json!({"persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Delete"}}));
     let owner = json!({"apiVersion": "a/v1", "kind": "Backup", "name": "b", "uid": "b", "controller": true});
     let claim = isopod_api::object::typed(&json!({"metadata": {"ownerReferences": [owner]}})).unwrap();
-    assert_eq!(pod::owned_claim(&w.set, None, false, &claim), None);
+    assert_eq!(storage::owned_claim(&w.set, &Pod::default(), false, &claim), None);
 }

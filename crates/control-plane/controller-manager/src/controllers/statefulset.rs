@@ -6,7 +6,7 @@ use isopod_client::{ObjectKey, Store, WorkQueue};
 use isopod_controller_manager_core::labels;
 use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::plan::Plan;
-use isopod_controller_manager_core::statefulset::{View, claim_names, reconcile};
+use isopod_controller_manager_core::statefulset::{View, claim_names, reconcile, uses_claim};
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 
@@ -39,7 +39,15 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
     control.of_remembering(&sets);
     control.owns::<StatefulSet, Pod>(&pods, wake_adopters(sets.store()));
     control.owns::<StatefulSet, ControllerRevision>(&revisions, wake_adopters(sets.store()));
-    control.needs(&claims);
+    control.remembers(&pods);
+    control.remembers(&claims);
+    let all = sets.store();
+    control.on(&claims, move |queue, change| {
+        let claim = change.object();
+        for set in all.list_namespace(claim.namespace()).iter().filter(|set| uses_claim(set, claim.name())) {
+            queue.add(ObjectKey::of(set.as_ref()));
+        }
+    });
     let (sets, pods, claims) = (sets.store(), pods.store(), claims.store());
     let (revisions, context) = (revisions.store(), context.clone());
     Some(control.run_with_reads(move |key, settled, client| {

@@ -1,0 +1,78 @@
+//! The ControllerRevisions of a StatefulSet: the one that its pods have, and the one that they are updated to.
+
+use std::sync::Arc;
+
+use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet, StatefulSetSpec};
+use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
+
+use super::pod::revision_of;
+use crate::history;
+use crate::meta::Meta;
+use crate::plan::{Action, Plan, Tolerate};
+
+/// Label of revisions with their hash.
+const HASH_LABEL: &str = "controller.kubernetes.io/hash";
+
+pub(super) struct Revision {
+    pub(super) name: String,
+    pub(super) template: PodTemplateSpec,
+}
+
+/// The current and the update revision; `None` while the update revision has yet to be created.
+pub(super) fn find(
+    set: &Arc<StatefulSet>,
+    spec: &StatefulSetSpec,
+    all: &[Arc<ControllerRevision>],
+    pods: &[Arc<Pod>],
+    plan: &mut Plan,
+) -> Option<(Revision, Revision)> {
+    let data = history::data(&spec.template);
+    let highest = history::next_number(all) - 1;
+    // An adopted revision can have the same template as one in use; switching between them would restart every pod.
+    let reported = set.status.as_ref().and_then(|status| status.update_revision.as_deref());
+    let equal = all.iter().filter(|revision| history::holds(revision, &data)).max_by_key(|revision| {
+        let in_use = pods.iter().any(|pod| revision_of(pod) == revision.name());
+        (reported == Some(revision.name()), in_use, revision.revision)
+    });
+    let equal = equal.or_else(|| {
+        let latest = all.iter().max_by_key(|revision| revision.revision);
+        latest.filter(|latest| history::holds_after_defaulting(latest, &spec.template))
+    });
+    let Some(update) = equal else {
+        if set.deleting() {
+            // Its revisions are being orphaned or deleted; a new one would be left behind.
+            return None;
+        }
+        let collisions = set.status.as_ref().and_then(|status| status.collision_count);
+        let new = history::make(set.as_ref(), &spec.template, highest + 1, collisions, HASH_LABEL);
+        let tolerate = Tolerate { terminating: true, already_exists: true, ..Tolerate::default() };
+        plan.push(Action::create(&new).tolerating(tolerate));
+        let set = set.clone();
+        plan.then = Some(Box::new(move |outcome| {
+            let mut next = Plan::nothing();
+            if matches!(outcome.results.last(), Some(Err(error)) if error.is_already_exists()) {
+                let mut copy = set.as_ref().clone();
+                let status = copy.status.get_or_insert_default();
+                status.collision_count = Some(status.collision_count.unwrap_or(0) + 1);
+                next.push(Action::update_status(&copy));
+                next.retry = true;
+            }
+            next
+        }));
+        return None;
+    };
+    if update.revision < highest {
+        // A rollback to an old template makes its revision the newest.
+        let mut copy = update.as_ref().clone();
+        copy.revision = highest + 1;
+        plan.push(Action::update(&copy));
+    }
+    let update = Revision { name: update.name().to_owned(), template: spec.template.clone() };
+    let named = set.status.as_ref().and_then(|status| status.current_revision.clone()).unwrap_or_default();
+    let current = all
+        .iter()
+        .find(|revision| revision.name() == named)
+        .and_then(|revision| Some(Revision { name: named.clone(), template: history::template(revision)? }))
+        .unwrap_or_else(|| Revision { name: update.name.clone(), template: update.template.clone() });
+    Some((current, update))
+}

@@ -1,0 +1,176 @@
+//! Creates, repairs and removes the pods of a StatefulSet: one at a time, or under `Parallel` in growing batches.
+
+use k8s_openapi::api::core::v1::Pod;
+
+use super::{Pass, pod};
+use crate::meta::{Meta, plus_seconds, until};
+use crate::plan::{Action, Event, Plan, Step, Tail, Tolerate};
+use crate::pods;
+
+/// The minimum age of a finished pod before it is replaced. Otherwise a pod that its node keeps rejecting would be
+/// recreated in a tight loop.
+const REPLACED_AFTER_SECONDS: i64 = 2;
+/// The most replicas in one batch.
+const BATCH_MAX: usize = 500;
+
+/// The writes for replicas that are reconciled concurrently.
+#[derive(Default)]
+struct Batch {
+    events: Vec<Event>,
+    first: Vec<Action>,
+    /// Writes to pods that need the writes to their claims in `first`.
+    second: Vec<Action>,
+}
+
+impl Batch {
+    /// Adds a write to a pod. If it needs none to its claims, another pod's refused claim does not hold it up.
+    fn push(&mut self, claims: Vec<Action>, pod: Action) {
+        let stage = if claims.is_empty() { &mut self.first } else { &mut self.second };
+        stage.push(pod);
+        self.first.extend(claims);
+    }
+
+    fn add_to(self, plan: &mut Plan) {
+        plan.steps.extend(self.events.into_iter().map(Step::Note));
+        plan.steps.extend([self.first, self.second].into_iter().filter(|all| !all.is_empty()).map(Step::All));
+    }
+}
+
+impl Pass<'_> {
+    /// Scales the set. Returns whether the pass may go on to update pods.
+    pub(super) fn scale(&self, plan: &mut Plan) -> bool {
+        let (mut next, mut size) = (0, 1);
+        while next < self.replicas.len() {
+            let end = (next + size).min(self.replicas.len());
+            let (mut batch, mut waits) = (Batch::default(), false);
+            for place in next..end {
+                waits |= self.bring_up(place, &mut batch, plan);
+            }
+            batch.add_to(plan);
+            if !self.is_ordered() {
+                size = (2 * size).min(BATCH_MAX);
+            } else if waits {
+                self.release_from(next, plan);
+                return false;
+            }
+            next = end;
+        }
+        let mut batch = Batch::default();
+        for pod in &self.condemned {
+            let repairs = self.repair_claims(pod, true);
+            if !repairs.is_empty() {
+                batch.events.extend(self.conflicts(pod));
+                batch.first.extend(repairs);
+            }
+        }
+        batch.add_to(plan);
+        !self.shrink(plan) && self.is_rolling()
+    }
+
+    /// Unlike upstream, a replica that is waited for does not keep owners on its own and later claims that the policy
+    /// no longer asks for: the claims would be deleted with those owners.
+    fn release_from(&self, waiting: usize, plan: &mut Plan) {
+        // The claims of a pending pod were repaired already.
+        let done = self.replicas[waiting].as_ref().is_some_and(|pod| pods::phase(pod) == "Pending");
+        let mut all = Vec::new();
+        for pod in self.replicas.iter().skip(waiting + usize::from(done)).flatten() {
+            let mut releases = self.release_claims(pod);
+            if let Some(last) = releases.last_mut() {
+                last.on_ok.push(self.succeeded("Update", "SuccessfulUpdate", pod));
+            }
+            all.extend(releases);
+        }
+        if !all.is_empty() {
+            plan.steps.push(Step::Regardless(all));
+        }
+    }
+
+    /// Reconciles one replica. Returns whether the `OrderedReady` policy must wait for it.
+    fn bring_up(&self, place: usize, batch: &mut Batch, plan: &mut Plan) -> bool {
+        let ordinal = self.start() + i32::try_from(place).unwrap_or(i32::MAX);
+        let Some(pod) = &self.replicas[place] else {
+            self.create(place, ordinal, batch);
+            return true;
+        };
+        if pods::is_terminal(pod) {
+            let due = pod.created().map(|at| until(plus_seconds(at, REPLACED_AFTER_SECONDS), self.now));
+            if let Some(pause) = due.filter(|pause| !pause.is_zero() && !pod.deleting()) {
+                plan.requeue(pause);
+            } else if !pod.deleting() {
+                batch.first.push(self.delete(pod));
+            }
+            return true;
+        }
+        let pending = pods::phase(pod) == "Pending";
+        if pending {
+            if !pod.deleting() {
+                batch.first.extend(self.create_claims(pod, ordinal));
+            }
+            batch.events.extend(self.conflicts(pod));
+            batch.first.extend(self.repair_claims(pod, false));
+        }
+        if self.is_ordered() && !self.serves(pod) {
+            return true;
+        }
+        let mut claims = if pending { Vec::new() } else { self.repair_claims(pod, false) };
+        if !claims.is_empty() {
+            batch.events.extend(self.conflicts(pod));
+        }
+        if !pending && !pod::has_claims(self.set, pod, ordinal) {
+            claims.extend(self.create_claims(pod, ordinal));
+        }
+        let updated = || self.succeeded("Update", "SuccessfulUpdate", pod);
+        if let Some(repaired) = pod::repaired(self.set, pod, ordinal) {
+            let failed = self.failed("Update", "FailedUpdate", pod, "");
+            batch.push(claims, Action::update(&repaired).ok_event(updated()).err_event(failed));
+        } else if let Some(last) = claims.last_mut() {
+            last.on_ok.push(updated());
+            batch.first.extend(claims);
+        }
+        false
+    }
+
+    /// Creates a pod after its claims. It waits for a claim that is going away, whose deletion wakes the set.
+    fn create(&self, place: usize, ordinal: i32, batch: &mut Batch) {
+        let revision = self.revision_for(place);
+        let pod = pod::make(self.set, &revision.template, &revision.name, ordinal);
+        if self.has_stale_claim(&pod) {
+            return;
+        }
+        let failed = |cause: &str| self.failed("Create", "FailedCreate", &pod, cause);
+        let mut claims = self.create_claims(&pod, ordinal);
+        for claim in &mut claims {
+            let cause = format!("failed to create PVC {}: ", claim.write.target().name);
+            claim.on_err.push(failed(&cause));
+        }
+        if let Some(name) = self.deleting_claim(&pod) {
+            batch.events.push(failed(&format!("pvc {name} is being deleted")).tail(Tail::None));
+            batch.first.extend(claims);
+            return;
+        }
+        batch.events.extend(self.conflicts(&pod));
+        claims.extend(self.repair_claims(&pod, false));
+        let create = Action::create(&pod)
+            .ok_event(self.succeeded("Create", "SuccessfulCreate", &pod))
+            .err_event(failed(""))
+            .tolerating(Tolerate { terminating: true, already_exists: true, ..Tolerate::default() });
+        batch.push(claims, create);
+    }
+
+    /// Removes condemned pods. True if the pass ends here.
+    fn shrink(&self, plan: &mut Plan) -> bool {
+        if !self.is_ordered() {
+            let all: Vec<_> =
+                self.condemned.iter().filter(|pod| !pod.deleting()).map(|pod| self.delete(pod)).collect();
+            plan.steps.extend((!all.is_empty()).then_some(Step::SlowStart(all)));
+            return false;
+        }
+        let Some((highest, lower)) = self.condemned.split_first() else { return false };
+        let highest: &Pod = highest;
+        // An unavailable pod goes only if it is the only one.
+        if !highest.deleting() && (self.serves(highest) || lower.iter().all(|pod| self.serves(pod))) {
+            plan.push(self.delete(highest));
+        }
+        true
+    }
+}

@@ -1,0 +1,175 @@
+//! The PVCs of a StatefulSet: their creation, and the owner references that implement the retention policy.
+//!
+//! Only references to the set and to the claim's own pod are ever changed. A claim that refers to an earlier set or pod
+//! of the same name is left to the garbage collector.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+
+use super::{Pass, pod};
+use crate::meta::{Meta, alive, controller_ref, reference};
+use crate::plan::{Action, Event, Object, Tail, Tolerate};
+
+/// Names of the claims that pods of the set may use; what the caller looks up for the view.
+pub fn claim_names(set: &StatefulSet, pods: &[Arc<Pod>]) -> BTreeSet<String> {
+    let Some(spec) = &set.spec else { return BTreeSet::new() };
+    let start = spec.ordinals.as_ref().and_then(|ordinals| ordinals.start).unwrap_or(0);
+    let wanted = start..start.saturating_add(spec.replicas.unwrap_or(1));
+    let present = pods.iter().filter_map(|pod| pod::ordinal(set, pod));
+    let templates = spec.volume_claim_templates.as_deref().unwrap_or_default();
+    wanted
+        .chain(present)
+        .flat_map(|ordinal| templates.iter().map(move |template| pod::claim_name(set, template, ordinal)))
+        .collect()
+}
+
+/// Whether a claim has the name of one of the set's claims.
+pub fn uses_claim(set: &StatefulSet, claim: &str) -> bool {
+    let ordinal = claim.rsplit_once('-').and_then(|(_, ordinal)| ordinal.parse::<i32>().ok());
+    ordinal.is_some_and(|ordinal| {
+        pod::claim_templates(set).iter().any(|template| pod::claim_name(set, template, ordinal) == claim)
+    })
+}
+
+/// Whether PVCs are deleted with the set, and with their pod on scale-down.
+fn retention(set: &StatefulSet) -> (bool, bool) {
+    let policy = set.spec.as_ref().and_then(|spec| spec.persistent_volume_claim_retention_policy.as_ref());
+    let deletes = |value: Option<&String>| value.is_some_and(|value| value == "Delete");
+    (
+        deletes(policy.and_then(|policy| policy.when_deleted.as_ref())),
+        deletes(policy.and_then(|policy| policy.when_scaled.as_ref())),
+    )
+}
+
+/// Whether the reference has the object's kind and name, whatever its UID.
+fn names<K: Object>(owner: &OwnerReference, object: &K) -> bool {
+    owner.api_version == K::API_VERSION && owner.kind == K::KIND && owner.name == object.name()
+}
+
+/// Whether the claim refers to an earlier object of the same name.
+fn has_stale_owner<K: Object>(claim: &PersistentVolumeClaim, object: &K) -> bool {
+    claim.owners().iter().any(|owner| names(owner, object) && owner.uid != object.uid())
+}
+
+/// Whether something else decides when the claim is deleted, although the policy asks the set to.
+fn has_conflict(set: &StatefulSet, pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
+    let foreign = claim.controller().is_some_and(|owner| !names(owner, set) && !names(owner, pod));
+    retention(set) != (false, false)
+        && (foreign || has_stale_owner(claim, set) || has_stale_owner(claim, pod))
+}
+
+/// The claim with the owners that the retention policy asks for, or `None` if it needs no change.
+pub(super) fn owned_claim(
+    set: &StatefulSet,
+    pod: &Pod,
+    condemned: bool,
+    claim: &PersistentVolumeClaim,
+) -> Option<PersistentVolumeClaim> {
+    if has_stale_owner(claim, set) || has_stale_owner(claim, pod) {
+        return None;
+    }
+    let wanted = match retention(set) {
+        _ if has_conflict(set, pod, claim) => None,
+        (_, true) if condemned => Some(controller_ref(pod)),
+        (true, _) => Some(controller_ref(set)),
+        _ => None,
+    };
+    let (own, mut owners): (Vec<_>, Vec<_>) =
+        claim.owners().iter().cloned().partition(|owner| names(owner, set) || names(owner, pod));
+    let role = |owner: &OwnerReference| (owner.uid.clone(), owner.controller);
+    if own.iter().map(role).eq(wanted.iter().map(role)) {
+        return None;
+    }
+    owners.extend(wanted);
+    let mut copy = claim.clone();
+    copy.metadata.owner_references = (!owners.is_empty()).then_some(owners);
+    Some(copy)
+}
+
+impl Pass<'_> {
+    /// The claims of a pod that exist.
+    fn claims_of(&self, pod: &Pod) -> Vec<&PersistentVolumeClaim> {
+        let Some(ordinal) = pod::ordinal(self.set, pod) else { return Vec::new() };
+        let names =
+            pod::claim_templates(self.set).iter().map(|claim| pod::claim_name(self.set, claim, ordinal));
+        names.filter_map(|name| self.claims.get(&name)).map(Arc::as_ref).collect()
+    }
+
+    /// Whether a claim of a pod that is about to be created still belongs to its scaled-down predecessor.
+    pub(super) fn has_stale_claim(&self, pod: &Pod) -> bool {
+        retention(self.set).1 && self.claims_of(pod).into_iter().any(|claim| has_stale_owner(claim, pod))
+    }
+
+    /// The name of a claim of the pod that is being deleted.
+    pub(super) fn deleting_claim(&self, pod: &Pod) -> Option<&str> {
+        self.claims_of(pod).into_iter().find(|claim| claim.deleting()).map(Meta::name)
+    }
+
+    /// Creations of the pod's missing claims.
+    pub(super) fn create_claims(&self, pod: &Pod, ordinal: i32) -> Vec<Action> {
+        let missing = pod::claims(self.set, ordinal)
+            .into_iter()
+            .filter(|claim| !self.claims.contains_key(claim.name()));
+        let create = |claim: PersistentVolumeClaim| {
+            let claim = owned_claim(self.set, pod, false, &claim).unwrap_or(claim);
+            let (name, place) =
+                (claim.name(), format!("Pod {} in StatefulSet {}", pod.name(), self.set.name()));
+            let (ok, failed) = (
+                format!("Create Claim {name} {place} success"),
+                format!("Create Claim {name} for {place} failed error: "),
+            );
+            Action::create(&claim)
+                .ok_event(Event::normal(reference(self.set), "SuccessfulCreate", ok))
+                .err_event(Event::warning(reference(self.set), "FailedCreate", failed).tail(Tail::Error))
+                .tolerating(Tolerate { already_exists: true, ..Tolerate::default() })
+        };
+        missing.map(create).collect()
+    }
+
+    /// Updates of the pod's claims whose owners do not match the retention policy.
+    pub(super) fn repair_claims(&self, pod: &Pod, condemned: bool) -> Vec<Action> {
+        let repaired =
+            self.claims_of(pod).into_iter().filter_map(|claim| owned_claim(self.set, pod, condemned, claim));
+        repaired.map(|claim| self.update_claim(pod, &claim)).collect()
+    }
+
+    /// Those of a replica's repairs that remove an owner, and so may save a claim from deletion.
+    pub(super) fn release_claims(&self, pod: &Pod) -> Vec<Action> {
+        let release = |claim: &PersistentVolumeClaim| {
+            let new = owned_claim(self.set, pod, false, claim)?;
+            let removes =
+                claim.owners().iter().any(|old| new.owners().iter().all(|owner| owner.uid != old.uid));
+            removes.then(|| self.update_claim(pod, &new))
+        };
+        self.claims_of(pod).into_iter().filter_map(release).collect()
+    }
+
+    fn update_claim(&self, pod: &Pod, claim: &PersistentVolumeClaim) -> Action {
+        let cause = format!("could not update claim {} for delete policy ownerRefs: ", claim.name());
+        // If the cache is stale and the set is being deleted with orphaning, it must not adopt its PVCs again and have
+        // them deleted with it.
+        Action::update(claim).guarded(alive(self.set)).err_event(self.failed(
+            "Update",
+            "FailedUpdate",
+            pod,
+            &cause,
+        ))
+    }
+
+    /// Warnings about the pod's claims for which the retention policy is ignored.
+    pub(super) fn conflicts(&self, pod: &Pod) -> Vec<Event> {
+        let warn = |claim: &PersistentVolumeClaim| {
+            let text = format!(
+                "PersistentVolumeClaim {} has a conflicting OwnerReference that acts as a manging controller, the \
+                 retention policy is ignored for this claim",
+                claim.name()
+            );
+            Event::warning(reference(self.set), "ConflictingController", text)
+        };
+        self.claims_of(pod).into_iter().filter(|claim| has_conflict(self.set, pod, claim)).map(warn).collect()
+    }
+}

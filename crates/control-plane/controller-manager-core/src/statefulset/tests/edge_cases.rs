@@ -1,0 +1,164 @@
+//! The retention policy, claims that are going away, events, and revisions from older versions.
+
+use isopod_api::object::{typed, value_of};
+
+use super::*;
+use crate::meta::{controller_ref, time};
+use crate::plan::describe;
+
+/// A settled set of three pods with one claim each.
+fn with_claims(when_deleted: &str, when_scaled: &str) -> World {
+    let mut w = world(json!({"volumeClaimTemplates": [{"metadata": {"name": "data"}}]}));
+    w.set_policy(when_deleted, when_scaled);
+    w.settle();
+    w
+}
+
+impl World {
+    fn set_policy(&mut self, when_deleted: &str, when_scaled: &str) {
+        let policy = json!({"whenDeleted": when_deleted, "whenScaled": when_scaled});
+        self.set.spec.as_mut().unwrap().persistent_volume_claim_retention_policy = typed(&policy).unwrap();
+    }
+
+    fn claim(&mut self, name: &str) -> &mut PersistentVolumeClaim {
+        Arc::make_mut(self.claims.get_mut(name).unwrap())
+    }
+
+    fn make_unready(&mut self, name: &str) {
+        self.pods.get_mut(name).unwrap().status.as_mut().unwrap().conditions = None;
+    }
+
+    fn plan(&self) -> Plan {
+        let pods = self.pods.values().cloned().map(Arc::new).collect();
+        let (claims, revisions) = (self.claims.clone(), self.revisions.clone());
+        let view = View { pods, claims, revisions, settled: true, max_unavailable: self.max_unavailable };
+        reconcile(&Arc::new(self.set.clone()), view, "2026-01-01T01:00:00Z".parse().unwrap())
+    }
+
+    /// The next pass, without its status update.
+    fn next(&self) -> String {
+        describe(&self.plan()).replace("update statefulsets/db/status\n", "")
+    }
+}
+
+#[test]
+fn claims_are_released_while_a_pod_is_unready() {
+    let mut w = with_claims("Delete", "Retain");
+    w.make_unready("db-1");
+    w.set_policy("Retain", "Retain");
+    expect![[r#"
+        all: update persistentvolumeclaims/data-db-0
+          ok: SuccessfulUpdate Update Pod db-0 in StatefulSet db successful
+        regardless: update persistentvolumeclaims/data-db-1
+          ok: SuccessfulUpdate Update Pod db-1 in StatefulSet db successful
+        regardless: update persistentvolumeclaims/data-db-2
+          ok: SuccessfulUpdate Update Pod db-2 in StatefulSet db successful
+    "#]]
+    .assert_eq(&w.next());
+}
+
+#[test]
+fn claims_get_an_owner_only_up_to_an_unready_pod() {
+    let mut w = with_claims("Retain", "Retain");
+    w.make_unready("db-1");
+    w.set_policy("Delete", "Retain");
+    assert_eq!(w.next().matches("update persistentvolumeclaims/").count(), 1);
+}
+
+#[test]
+fn a_pod_waits_for_its_old_claim_to_go() {
+    let mut w = with_claims("Retain", "Delete");
+    let old = w.pods.remove("db-2").unwrap();
+    w.claim("data-db-2").metadata.owner_references = Some(vec![controller_ref(&old)]);
+    assert_eq!(w.next(), "");
+    w.claim("data-db-2").metadata.owner_references = None;
+    w.claim("data-db-2").metadata.deletion_timestamp = Some(time(Timestamp::UNIX_EPOCH));
+    let want =
+        "event FailedCreate Create Pod db-2 in StatefulSet db failed error: pvc data-db-2 is being deleted\n";
+    assert_eq!(w.next(), want);
+    w.claims.remove("data-db-2");
+    expect![[r#"
+        all: create persistentvolumeclaims/data-db-2
+          ok: SuccessfulCreate Create Claim data-db-2 Pod db-2 in StatefulSet db success
+        all: create pods/db-2
+          ok: SuccessfulCreate Create Pod db-2 in StatefulSet db successful
+    "#]]
+    .assert_eq(&w.next());
+    assert!(uses_claim(&w.set, "data-db-2") && !uses_claim(&w.set, "data-db-x-2"));
+}
+
+#[test]
+fn another_pod_stays_an_owner() {
+    let mut w = with_claims("Retain", "Retain");
+    w.claim("data-db-0").metadata.owner_references = Some(vec![controller_ref(&w.pods["db-1"])]);
+    assert_eq!(w.next(), "");
+    w.set_policy("Retain", "Delete");
+    w.pods.remove("db-0");
+    assert!(w.next().starts_with("event ConflictingController "));
+}
+
+#[test]
+fn a_pod_without_its_label_or_its_volume_is_updated_even_if_unready() {
+    let changes: [fn(&mut Pod); 2] = [
+        |pod| drop(pod.metadata.labels.as_mut().unwrap().remove(pod::POD_NAME)),
+        |pod| pod.spec.as_mut().unwrap().volumes = None,
+    ];
+    for change in changes {
+        let mut w = with_claims("Retain", "Retain");
+        w.set.spec.as_mut().unwrap().pod_management_policy = Some("Parallel".into());
+        assert_eq!(w.pods["db-1"].metadata.generate_name.as_deref(), Some("db-"));
+        w.make_unready("db-1");
+        change(w.pods.get_mut("db-1").unwrap());
+        assert!(w.next().starts_with("all: update pods/db-1\n  ok: SuccessfulUpdate "));
+    }
+}
+
+#[test]
+fn parallel_creates_in_growing_batches() {
+    let mut w = world(json!({"podManagementPolicy": "Parallel", "replicas": 0}));
+    w.settle();
+    w.set.spec.as_mut().unwrap().replicas = Some(9);
+    let size = |step: &Step| if let Step::All(all) = step { Some(all.len()) } else { None };
+    assert_eq!(w.plan().steps.iter().filter_map(size).collect::<Vec<_>>(), [1, 2, 4, 2]);
+}
+
+#[test]
+fn scaling_down_waits_for_a_lower_pod_to_be_available() {
+    let mut w = world(json!({"minReadySeconds": 60}));
+    w.settle();
+    w.set.spec.as_mut().unwrap().replicas = Some(1);
+    w.make_unready("db-2");
+    assert!(w.next().starts_with("delete pods/db-2"));
+    let ready = json!([{"type": "Ready", "status": "True", "lastTransitionTime": "2026-01-01T00:59:30Z"}]);
+    w.pods.get_mut("db-1").unwrap().status.as_mut().unwrap().conditions = typed(&ready).unwrap();
+    assert_eq!(w.next(), "requeue 30s\n");
+}
+
+#[test]
+fn a_percentage_of_unavailable_pods_rounds_down() {
+    let mut w = world(json!({"updateStrategy": {"rollingUpdate": {"maxUnavailable": "50%"}}}));
+    w.max_unavailable = true;
+    w.settle();
+    w.update("v2");
+    w.plan().actions().for_each(|action| w.write(&action.write));
+    assert_eq!(w.next().matches("delete pods/").count(), 1);
+}
+
+#[test]
+fn new_defaults_in_the_template_restart_nothing() {
+    let mut w = world(json!({}));
+    w.settle();
+    let mut set = value_of(&w.set);
+    isopod_api::defaults::apply("apps", "v1", "StatefulSet", &mut set);
+    w.set = typed(&set).unwrap();
+    assert_eq!(w.next(), "");
+}
+
+#[test]
+fn a_revision_that_is_being_deleted_is_not_deleted_again() {
+    let mut w = world(json!({}));
+    w.settle();
+    assert_eq!(history::truncate(&w.revisions, |_| false, 0).len(), 1);
+    Arc::make_mut(&mut w.revisions[0]).metadata.deletion_timestamp = Some(time(Timestamp::UNIX_EPOCH));
+    assert!(history::truncate(&w.revisions, |_| false, 0).is_empty());
+}
