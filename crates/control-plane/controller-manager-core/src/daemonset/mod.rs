@@ -3,6 +3,7 @@
 //! The scheduler binds the pods; each has a node affinity for the name of its node.
 //! Matches upstream's pkg/controller/daemon.
 
+mod pod;
 mod revisions;
 mod rollout;
 #[cfg(test)]
@@ -15,24 +16,21 @@ use std::time::Duration;
 use isopod_backoff::Exponential;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, DaemonSetSpec};
-use k8s_openapi::api::core::v1::{
-    Affinity, Node, NodeAffinity, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec,
-    Toleration,
-};
+use k8s_openapi::api::core::v1::{Node, Pod};
 
 use crate::claim::claim;
 use crate::history::REVISION_HASH;
 use crate::labels;
-use crate::meta::{Meta, reference, set_label, until};
+use crate::meta::{Meta, reference, until};
 use crate::node_match::{affinity, untolerated};
 use crate::plan::{Action, Event, Plan, Step};
 use crate::pods;
+use pod::{target_node, tolerations};
 
 /// The most pods created or deleted in one pass.
 const BURST: usize = 250;
 const FAILURE_PAUSE_MIN: Duration = Duration::from_secs(1);
 const FAILURE_PAUSE_MAX: Duration = Duration::from_secs(15 * 60);
-const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
 
 /// The cluster state that one DaemonSet is reconciled against.
 #[derive(Debug, Default)]
@@ -74,7 +72,7 @@ struct Pass<'a> {
     set: &'a DaemonSet,
     spec: &'a DaemonSetSpec,
     nodes: Vec<Arc<Node>>,
-    /// Pods by their assigned or target node.
+    /// Pods by their assigned or target node, without those that have finished and are being deleted.
     by_node: BTreeMap<String, Vec<Arc<Pod>>>,
     hash: String,
     /// Hashes of other revisions with the same template.
@@ -103,7 +101,10 @@ pub fn reconcile(set: &Arc<DaemonSet>, view: View, failures: &mut Failures, now:
     let history = history.owned;
     let mut claimed =
         claim(set.as_ref(), &view.pods, |pod| labels::matches(&spec.selector, pod.labels()), None);
-    plan.steps.extend(claimed.step());
+    if let Some(step) = claimed.step() {
+        plan.steps.push(step);
+        return plan;
+    }
     let current = match revisions::current(set, spec, &history) {
         Ok(current) => current,
         // Pods need the new revision's hash; the informer requeues the set when it arrives.
@@ -115,9 +116,12 @@ pub fn reconcile(set: &Arc<DaemonSet>, view: View, failures: &mut Failures, now:
     };
     plan.steps.extend(current.update.map(Step::One));
     let mut by_node: BTreeMap<String, Vec<Arc<Pod>>> = BTreeMap::new();
-    for pod in claimed.owned {
-        by_node.entry(target_node(&pod)).or_default().push(pod);
+    for pod in claimed.owned.iter().filter(|pod| !(pod.deleting() && pods::is_terminal(pod))) {
+        if let Some(node) = target_node(pod) {
+            by_node.entry(node.to_owned()).or_default().push(pod.clone());
+        }
     }
+    by_node.values_mut().for_each(|pods| pods.sort_by(|a, b| seniority(a).cmp(&seniority(b))));
     let pass = Pass { set, spec, nodes: view.nodes, by_node, hash: current.hash, twins: current.twins, now };
     plan.steps.extend(pass.relabelled());
     if view.settled {
@@ -126,15 +130,11 @@ pub fn reconcile(set: &Arc<DaemonSet>, view: View, failures: &mut Failures, now:
             (create, delete) = pass.roll();
         }
         plan.steps.extend(pass.steps(&create, &delete));
-        let live = |revision: &ControllerRevision| {
-            let hash = revision.labels().get(REVISION_HASH);
-            hash == Some(&pass.hash)
-                || pass.by_node.values().flatten().any(|pod| pod.labels().get(REVISION_HASH) == hash)
-        };
-        let limit = spec.revision_history_limit.unwrap_or(10);
-        plan.steps.extend(crate::history::truncate(&history, live, limit).into_iter().map(Step::One));
+        plan.steps.extend(
+            revisions::truncate(spec, &history, &pass.hash, &claimed.owned).into_iter().map(Step::One),
+        );
     }
-    plan.steps.extend(pass.report().map(Step::Status));
+    plan.steps.extend(pass.report(view.settled).map(Step::Status));
     let all: Vec<_> = pass.by_node.values().flatten().cloned().collect();
     if let Some(after) = pods::next_availability(&all, pass.min_ready(), now) {
         plan.requeue(after);
@@ -142,50 +142,9 @@ pub fn reconcile(set: &Arc<DaemonSet>, view: View, failures: &mut Failures, now:
     plan
 }
 
-/// The node that a pod is on, or that its affinity names.
-fn target_node(pod: &Pod) -> String {
-    let node = pods::node(pod);
-    if !node.is_empty() {
-        return node.to_owned();
-    }
-    let terms = pod
-        .spec
-        .as_ref()
-        .and_then(|spec| spec.affinity.as_ref()?.node_affinity.as_ref())
-        .and_then(|affinity| affinity.required_during_scheduling_ignored_during_execution.as_ref())
-        .map(|selector| selector.node_selector_terms.as_slice())
-        .unwrap_or_default();
-    terms
-        .iter()
-        .flat_map(|term| term.match_fields.iter().flatten())
-        .filter(|field| field.key == "metadata.name" && field.operator == "In")
-        .find_map(|field| field.values.as_ref()?.first().cloned())
-        .unwrap_or_default()
-}
-
-fn tolerations(spec: &PodSpec) -> Vec<Toleration> {
-    let mut all = spec.tolerations.clone().unwrap_or_default();
-    let mut add = |key: &str, effect: &str| {
-        let toleration = Toleration {
-            key: Some(key.to_owned()),
-            operator: Some("Exists".to_owned()),
-            effect: Some(effect.to_owned()),
-            ..Toleration::default()
-        };
-        if !all.contains(&toleration) {
-            all.push(toleration);
-        }
-    };
-    add("node.kubernetes.io/not-ready", "NoExecute");
-    add("node.kubernetes.io/unreachable", "NoExecute");
-    add("node.kubernetes.io/disk-pressure", "NoSchedule");
-    add("node.kubernetes.io/memory-pressure", "NoSchedule");
-    add("node.kubernetes.io/pid-pressure", "NoSchedule");
-    add("node.kubernetes.io/unschedulable", "NoSchedule");
-    if spec.host_network == Some(true) {
-        add("node.kubernetes.io/network-unavailable", "NoSchedule");
-    }
-    all
+/// Orders the pods of one node; the first is the one to keep and to report.
+fn seniority(pod: &Pod) -> (bool, Option<Timestamp>, &str) {
+    (pods::node(pod).is_empty(), pod.created(), pod.name())
 }
 
 impl Pass<'_> {
@@ -210,6 +169,7 @@ impl Pass<'_> {
 
     fn is_updated(&self, pod: &Pod) -> bool {
         pod.labels().get(REVISION_HASH).is_some_and(|hash| *hash == self.hash || self.twins.contains(hash))
+            || pod::has_template_generation(self.set, pod)
     }
 
     /// Relabels the pods of duplicate revisions with the current revision.
@@ -286,21 +246,16 @@ impl Pass<'_> {
                 _ => running.push(pod.clone()),
             }
         }
-        running.sort_by(|a, b| {
-            let unbound = |pod: &Pod| pods::node(pod).is_empty();
-            unbound(a)
-                .cmp(&unbound(b))
-                .then_with(|| a.created().cmp(&b.created()))
-                .then_with(|| a.uid().cmp(b.uid()))
-        });
         if self.max_surge_set() {
-            if running.is_empty() && should_run && present.iter().all(|pod| pod.deleting()) {
+            if running.is_empty() && should_run {
                 create.push(node.name().to_owned());
             }
-            // The oldest of the new pods and the oldest of the old ones stay, until the new one is available.
+            // The oldest of the new pods and the oldest of the old ones stay, until the new one is available
+            // or the old one is not ready.
             let (new, old): (Vec<_>, Vec<_>) = running.into_iter().partition(|pod| self.is_updated(pod));
             delete.extend(new.iter().skip(1).cloned());
-            let replaced = new.first().is_some_and(|pod| self.is_available(pod));
+            let broken = old.first().is_some_and(|pod| !pods::is_ready(pod));
+            let replaced = new.first().is_some_and(|pod| broken || self.is_available(pod));
             delete.extend(old.into_iter().skip(usize::from(!replaced)));
         } else {
             delete.extend(running.into_iter().skip(1));
@@ -310,59 +265,33 @@ impl Pass<'_> {
     fn steps(&self, create: &[String], delete: &[Arc<Pod>]) -> Vec<Step> {
         let mut steps = Vec::new();
         if !create.is_empty() {
-            let each = create.iter().take(BURST).map(|node| pods::create(self.set, &self.pod(node)));
+            let each = create
+                .iter()
+                .take(BURST)
+                .map(|node| pods::create(self.set, &pod::make(self.set, self.spec, &self.hash, node)));
             steps.push(Step::SlowStart(each.collect()));
         }
         if !delete.is_empty() {
             let each = delete.iter().take(BURST).map(|pod| pods::delete(self.set, pod.as_ref()));
-            steps.push(Step::All(each.collect()));
+            // A full quota refuses the creations until the deletions have freed it.
+            steps.push(Step::Regardless(each.collect()));
         }
         steps
     }
 
-    fn pod(&self, node: &str) -> Pod {
-        let mut pod = pods::from_template(&self.spec.template, self.set);
-        set_label(&mut pod.metadata, REVISION_HASH, self.hash.clone());
-        if let Some(generation) = self.set.annotations().get(TEMPLATE_GENERATION) {
-            set_label(&mut pod.metadata, "pod-template-generation", generation.clone());
-        }
-        if let Some(spec) = &mut pod.spec {
-            spec.tolerations = Some(tolerations(spec));
-            let affinity: &mut Affinity = spec.affinity.get_or_insert_default();
-            let on_node: &mut NodeAffinity = affinity.node_affinity.get_or_insert_default();
-            on_node.required_during_scheduling_ignored_during_execution = Some(NodeSelector {
-                node_selector_terms: vec![NodeSelectorTerm {
-                    match_expressions: None,
-                    match_fields: Some(vec![NodeSelectorRequirement {
-                        key: "metadata.name".to_owned(),
-                        operator: "In".to_owned(),
-                        values: Some(vec![node.to_owned()]),
-                    }]),
-                }],
-            });
-        }
-        pod
-    }
-
-    fn report(&self) -> Option<Action> {
+    /// The status update. The generation counts as observed only in a pass that `acted` on it.
+    fn report(&self, acted: bool) -> Option<Action> {
         let mut status = self.set.status.clone().unwrap_or_default();
         let (mut desired, mut current, mut misscheduled) = (0, 0, 0);
         let (mut ready, mut available, mut updated) = (0, 0, 0);
         for node in &self.nodes {
             let (should_run, _) = self.wants(node);
-            let mut present: Vec<&Arc<Pod>> = self
-                .by_node
-                .get(node.name())
-                .into_iter()
-                .flatten()
-                .filter(|pod| !(pod.deleting() && pods::is_terminal(pod)))
-                .collect();
+            let present = self.by_node.get(node.name()).map(Vec::as_slice).unwrap_or_default();
             if !should_run {
                 misscheduled += i32::from(!present.is_empty());
                 continue;
             }
             desired += 1;
-            present.sort_by_key(|pod| pod.created());
             let Some(pod) = present.first() else { continue };
             current += 1;
             ready += i32::from(pods::is_ready(pod));
@@ -377,7 +306,9 @@ impl Pass<'_> {
         status.updated_number_scheduled = some(updated);
         status.number_available = some(available);
         status.number_unavailable = some(desired - available);
-        status.observed_generation = Some(self.set.generation());
+        if acted {
+            status.observed_generation = Some(self.set.generation());
+        }
         let old = self.set.status.clone().unwrap_or_default();
         (status != old).then(|| {
             let mut copy = self.set.clone();

@@ -76,6 +76,27 @@ pub(super) fn relabel(pod: &Pod, hash: &str) -> Action {
     Action::patch(Target::of(pod), PatchKind::Merge, body).tolerating(tolerate)
 }
 
+/// Deletions of old revisions beyond the limit. One that a pod uses stays, but counts towards the limit.
+pub(super) fn truncate(
+    spec: &DaemonSetSpec,
+    revisions: &[Arc<ControllerRevision>],
+    current: &str,
+    pods: &[Arc<Pod>],
+) -> Vec<Action> {
+    let used: BTreeSet<&str> =
+        pods.iter().filter_map(|pod| pod.labels().get(REVISION_HASH)).map(String::as_str).collect();
+    let is_current = |revision: &ControllerRevision| {
+        revision.labels().get(REVISION_HASH).is_some_and(|hash| hash == current)
+    };
+    let is_used = |revision: &ControllerRevision| {
+        revision.labels().get(REVISION_HASH).is_some_and(|hash| used.contains(hash.as_str()))
+    };
+    let kept = revisions.iter().filter(|revision| is_used(revision) && !is_current(revision)).count();
+    let limit =
+        spec.revision_history_limit.unwrap_or(10).saturating_sub(i32::try_from(kept).unwrap_or(i32::MAX));
+    history::truncate(revisions, |revision| is_current(revision) || is_used(revision), limit.max(0))
+}
+
 /// Plans the creation of a revision. A name that is taken is a collision: the next hash avoids it.
 pub(super) fn create(plan: &mut Plan, set: &Arc<DaemonSet>, create: Action) {
     plan.push(create);

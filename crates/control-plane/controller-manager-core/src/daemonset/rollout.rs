@@ -1,6 +1,6 @@
 //! DaemonSet rolling updates: replace pods within `maxUnavailable`, or surge next to the old pod.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
@@ -8,6 +8,9 @@ use k8s_openapi::api::core::v1::Pod;
 use super::Pass;
 use crate::int_or_percent::scaled;
 use crate::meta::Meta;
+
+/// The pods of each node that has or should have one.
+type PodsByNode<'a> = BTreeMap<&'a str, &'a [Arc<Pod>]>;
 
 /// The new and the old pod of a node; `None` if there are more than one of either.
 struct Pair {
@@ -49,29 +52,34 @@ impl Pass<'_> {
 
     /// Nodes to surge onto and old pods to delete.
     pub(super) fn roll(&self) -> (Vec<String>, Vec<Arc<Pod>>) {
-        let mut by_node: BTreeMap<&str, &[Arc<Pod>]> = BTreeMap::new();
-        for node in self.nodes.iter().filter(|node| self.wants(node).0) {
-            let pods = self.by_node.get(node.name()).map(Vec::as_slice).unwrap_or_default();
-            by_node.insert(node.name(), pods);
+        let wanted: BTreeSet<&str> =
+            self.nodes.iter().filter(|node| self.wants(node).0).map(|node| node.name()).collect();
+        let mut by_node: PodsByNode<'_> =
+            self.by_node.iter().map(|(node, pods)| (node.as_str(), pods.as_slice())).collect();
+        for node in &wanted {
+            by_node.entry(*node).or_default();
         }
-        let desired = i32::try_from(by_node.len()).unwrap_or(i32::MAX);
+        let desired = i32::try_from(wanted.len()).unwrap_or(i32::MAX);
         let (surge, unavailable) = self.limits(desired);
         if surge == 0 {
             (Vec::new(), self.replace(&by_node, unavailable))
         } else {
-            self.surge(&by_node, surge)
+            self.surge(&by_node, &wanted, surge)
         }
     }
 
-    fn replace(&self, by_node: &BTreeMap<&str, &[Arc<Pod>]>, limit: i32) -> Vec<Arc<Pod>> {
+    fn replace(&self, by_node: &PodsByNode<'_>, limit: i32) -> Vec<Arc<Pod>> {
         let (mut unavailable, mut at_once, mut candidates) = (0, Vec::new(), Vec::new());
         for pods in by_node.values() {
             match self.pair(pods) {
                 Some(Pair { new: Some(new), old: None }) => {
                     unavailable += i32::from(!self.is_available(&new));
                 }
-                // An unavailable old pod costs nothing to replace.
-                Some(Pair { new: None, old: Some(old) }) if !self.is_available(&old) => at_once.push(old),
+                // An unavailable old pod costs nothing to replace, but uses up the budget.
+                Some(Pair { new: None, old: Some(old) }) if !self.is_available(&old) => {
+                    unavailable += 1;
+                    at_once.push(old);
+                }
                 Some(Pair { new: None, old: Some(old) }) => candidates.push(old),
                 _ => unavailable += 1,
             }
@@ -81,25 +89,32 @@ impl Pass<'_> {
         at_once
     }
 
-    fn surge(&self, by_node: &BTreeMap<&str, &[Arc<Pod>]>, limit: i32) -> (Vec<String>, Vec<Arc<Pod>>) {
+    fn surge(
+        &self,
+        by_node: &PodsByNode<'_>,
+        wanted: &BTreeSet<&str>,
+        limit: i32,
+    ) -> (Vec<String>, Vec<Arc<Pod>>) {
         let (mut surging, mut create, mut candidates, mut delete) = (0, Vec::new(), Vec::new(), Vec::new());
+        // Available old pods on nodes that get no new one.
+        let (mut available, mut leaving) = (0, Vec::new());
         for (node, pods) in by_node {
-            match self.pair(pods) {
-                None => surging += 1,
-                Some(Pair { old: None, .. }) => {}
-                Some(Pair { new: None, old: Some(old) }) => {
-                    let list = if self.is_available(&old) { &mut candidates } else { &mut create };
-                    list.push((*node).to_owned());
-                }
-                Some(Pair { new: Some(new), old: Some(old) }) => {
-                    if !self.is_available(&old) || self.is_available(&new) {
-                        delete.push(old);
-                    } else {
-                        surging += 1;
-                    }
-                }
+            let Some(Pair { new, old }) = self.pair(pods) else {
+                surging += 1;
+                continue;
+            };
+            let serves = old.as_ref().or(new.as_ref()).is_some_and(|pod| self.is_available(pod));
+            available += usize::from(serves);
+            let Some(old) = old else { continue };
+            match (new, wanted.contains(node), serves) {
+                (Some(new), ..) if !self.is_available(&new) => surging += 1,
+                (Some(_), ..) | (None, false, false) => delete.push(old),
+                (None, false, true) => leaving.push(old),
+                (None, true, false) => create.push((*node).to_owned()),
+                (None, true, true) => candidates.push((*node).to_owned()),
             }
         }
+        delete.extend(leaving.into_iter().take(available.saturating_sub(wanted.len())));
         let room = usize::try_from(limit - surging).unwrap_or(0);
         create.extend(candidates.into_iter().take(room));
         (create, delete)

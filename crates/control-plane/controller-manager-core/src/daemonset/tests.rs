@@ -1,9 +1,12 @@
 //! DaemonSet tests against a simulated cluster in which pods run as soon as they are created.
 
+mod edge_cases;
+
 use expect_test::{Expect, expect};
 use isopod_api::{Value, json};
 
 use super::*;
+use crate::meta::set_label;
 use crate::plan::Write;
 
 struct World {
@@ -67,7 +70,7 @@ impl World {
         match write {
             Write::Create { body, target } if target.resource.plural == "pods" => {
                 let mut pod: Pod = isopod_api::object::typed(&body.value()).unwrap();
-                let on = target_node(&pod);
+                let on = target_node(&pod).unwrap().to_owned();
                 let name = format!("ds-{}", self.made);
                 self.made += 1;
                 let image = pod.spec.as_ref().unwrap().containers[0].image.clone().unwrap();

@@ -44,7 +44,8 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
 
     let mut control = ControlLoop::new(context, "daemonset", "daemon-set-controller");
     control.component("daemonset-controller");
-    control.of(&sets);
+    control.of_remembering(&sets);
+    control.remembers(&pods);
     control.owns::<DaemonSet, Pod>(&pods, wake_adopters(sets.store()));
     control.owns::<DaemonSet, ControllerRevision>(&revisions, wake_adopters(sets.store()));
     let all = sets.store();

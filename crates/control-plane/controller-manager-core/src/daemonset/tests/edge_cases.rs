@@ -1,0 +1,134 @@
+//! Broken, stuck and misplaced daemon pods, and lost revisions.
+
+use super::*;
+use crate::meta::{set_annotation, time};
+
+fn settled(rolling: Value) -> World {
+    let mut w = world(json!({"type": "RollingUpdate", "rollingUpdate": rolling}));
+    set_annotation(&mut w.set.metadata, "deprecated.daemonset.template.generation", "1");
+    w.settle();
+    w.log.clear();
+    w
+}
+
+impl World {
+    fn pod(&mut self, index: usize) -> &mut Pod {
+        Arc::make_mut(&mut self.pods[index])
+    }
+
+    fn set_phase(&mut self, index: usize, phase: &str) {
+        self.pod(index).status = isopod_api::object::typed(&json!({"phase": phase})).unwrap();
+    }
+
+    fn plan(&self, settled: bool) -> Plan {
+        let (nodes, pods, revisions) = (self.nodes.clone(), self.pods.clone(), self.revisions.clone());
+        let view = View { nodes, pods, revisions, settled };
+        reconcile(
+            &Arc::new(self.set.clone()),
+            view,
+            &mut Failures::default(),
+            "2026-01-01T01:00:00Z".parse().unwrap(),
+        )
+    }
+
+    /// The pod writes of the next pass.
+    fn pod_writes(&self) -> Vec<String> {
+        let text = crate::plan::describe(&self.plan(true));
+        text.lines().filter(|line| line.contains(" pods/")).map(str::to_owned).collect()
+    }
+
+    /// Changes the template and creates its revision.
+    fn begin_update(&mut self, image: &str) {
+        self.update(image);
+        set_annotation(&mut self.set.metadata, "deprecated.daemonset.template.generation", image);
+        self.plan(true).actions().for_each(|action| self.write(&action.write));
+    }
+}
+
+#[test]
+fn a_broken_old_pod_uses_up_the_budget() {
+    let mut w = settled(json!({"maxUnavailable": 1}));
+    w.set_phase(1, "Running");
+    w.begin_update("v2");
+    assert_eq!(w.pod_writes(), ["regardless: delete pods/ds-1"]);
+}
+
+#[test]
+fn a_finished_pod_that_is_stuck_deleting_is_replaced() {
+    let mut w = settled(json!({}));
+    w.set_phase(0, "Failed");
+    w.pod(0).metadata.deletion_timestamp = Some(time(Timestamp::UNIX_EPOCH));
+    assert_eq!(w.pod_writes(), ["slow: create pods/"]);
+}
+
+#[test]
+fn with_surge_a_failed_pod_is_replaced_at_once_and_deleted_even_if_that_fails() {
+    let mut w = settled(json!({"maxSurge": 1, "maxUnavailable": 0}));
+    w.set_phase(0, "Failed");
+    assert_eq!(w.pod_writes(), ["slow: create pods/", "regardless: delete pods/ds-0"]);
+}
+
+#[test]
+fn an_update_removes_old_pods_from_tainted_nodes() {
+    for rolling in [json!({"maxUnavailable": 1}), json!({"maxSurge": 1, "maxUnavailable": 0})] {
+        let mut w = settled(rolling);
+        w.nodes[0] = node("n1", json!({"taints": [{"key": "x", "effect": "NoSchedule"}]}));
+        w.settle();
+        assert_eq!(w.pods.len(), 3);
+        w.begin_update("v2");
+        w.settle();
+        assert_eq!(w.pods.iter().map(|pod| pods::node(pod)).collect::<Vec<_>>(), ["down", "n2"]);
+    }
+}
+
+#[test]
+fn pods_of_the_current_template_generation_survive_another_hash() {
+    let mut w = settled(json!({}));
+    set_label(&mut w.pod(0).metadata, REVISION_HASH, "upstream");
+    assert!(w.plan(true).is_idle());
+}
+
+#[test]
+fn an_unbound_pod_without_a_target_is_ignored() {
+    let mut w = settled(json!({}));
+    w.pods.push(w.pods[0].clone());
+    w.pod(3).spec = None;
+    assert!(w.plan(true).is_idle());
+}
+
+#[test]
+fn of_equally_old_duplicates_the_first_name_stays() {
+    let mut w = settled(json!({}));
+    w.pods.push(w.pods[0].clone());
+    (w.pod(3).metadata.name, w.pod(3).metadata.uid) = (Some("a".into()), Some("z".into()));
+    assert_eq!(w.pod_writes(), ["regardless: delete pods/ds-0"]);
+}
+
+#[test]
+fn an_unsettled_pass_does_not_observe_the_generation() {
+    let mut w = settled(json!({}));
+    w.set.metadata.generation = Some(2);
+    assert!(w.plan(false).is_idle());
+    assert!(!w.plan(true).is_idle());
+}
+
+#[test]
+fn a_revision_in_use_counts_towards_the_limit() {
+    let mut w = world(json!({"type": "OnDelete"}));
+    w.set.spec.as_mut().unwrap().revision_history_limit = Some(1);
+    for image in ["v1", "v2", "v3"] {
+        w.update(image);
+        w.settle();
+    }
+    assert_eq!(w.revisions.iter().map(|revision| revision.revision).collect::<Vec<_>>(), [1, 3]);
+}
+
+#[test]
+fn a_time_limited_toleration_is_replaced() {
+    let limited = json!({"key": "node.kubernetes.io/unreachable", "operator": "Exists", "effect": "NoExecute",
+        "tolerationSeconds": 5});
+    let all = tolerations(
+        &isopod_api::object::typed(&json!({"containers": [], "tolerations": [limited]})).unwrap(),
+    );
+    assert_eq!((all.len(), all[0].toleration_seconds), (6, None));
+}
