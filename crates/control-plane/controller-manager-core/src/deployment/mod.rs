@@ -6,6 +6,7 @@
 
 mod conditions;
 mod revisions;
+mod rollback;
 mod rollout;
 mod scaling;
 mod status;
@@ -20,9 +21,9 @@ use k8s_openapi::api::core::v1::Pod;
 use crate::claim::claim;
 use crate::labels;
 use crate::meta::{Meta, reference};
-use crate::plan::{Action, Event, Plan, Step};
+use crate::plan::{Action, Event, Plan};
 
-pub use revisions::{REVISION, REVISION_HISTORY};
+pub use revisions::{REVISION, REVISION_HISTORY, replica_set_name};
 pub use scaling::{max_surge, max_unavailable};
 
 /// The cluster state that one Deployment is reconciled against.
@@ -32,6 +33,8 @@ pub struct View {
     pub replica_sets: Vec<Arc<ReplicaSet>>,
     /// Pods by the uid of the ReplicaSet that controls them; asked for only by the Recreate strategy.
     pub pods: BTreeMap<String, Vec<Arc<Pod>>>,
+    /// The cache has a ReplicaSet called [`replica_set_name`], whoever controls it.
+    pub name_taken: bool,
 }
 
 /// A ReplicaSet during a pass.
@@ -67,6 +70,8 @@ struct Pass {
     /// A ReplicaSet to create, with its wanted revision.
     creation: Option<ReplicaSet>,
     deletions: Vec<Action>,
+    /// The update of the Deployment that ends a rollback.
+    rollback: Option<Action>,
     pods: BTreeMap<String, Vec<Arc<Pod>>>,
     now: Timestamp,
     requeue: Option<std::time::Duration>,
@@ -103,13 +108,14 @@ pub fn reconcile(deployment: &Arc<Deployment>, view: View, now: Timestamp) -> Pl
         sets,
         creation: None,
         deletions: Vec::new(),
+        rollback: None,
         pods: view.pods,
         now,
         requeue: None,
     };
     pass.new = pass.find_new();
     pass.decide();
-    pass.finish()
+    pass.finish(view.name_taken)
 }
 
 fn selecting_all(deployment: &Arc<Deployment>) -> Plan {
@@ -147,6 +153,7 @@ impl Pass {
 
     fn decide(&mut self) {
         if self.deployment.deleting() {
+            self.sync_revision(false);
             self.sync_status();
             return;
         }
@@ -154,8 +161,14 @@ impl Pass {
         if self.spec().paused == Some(true) {
             self.sync_revision(false);
             self.scale();
-            self.clean_up();
+            if self.rollback_to().is_none() {
+                self.clean_up();
+            }
             self.sync_status();
+            return;
+        }
+        if let Some(revision) = self.rollback_to() {
+            self.roll_back(revision);
             return;
         }
         self.sync_revision(false);
@@ -168,7 +181,7 @@ impl Pass {
     }
 
     /// Turns what changed into writes.
-    fn finish(self) -> Plan {
+    fn finish(self, name_taken: bool) -> Plan {
         let mut plan = Plan::nothing();
         plan.requeue_after = self.requeue;
         for set in self.sets {
@@ -181,10 +194,17 @@ impl Pass {
         for deletion in self.deletions {
             plan.push(deletion);
         }
+        if let Some(rollback) = self.rollback {
+            plan.push(rollback);
+            return plan;
+        }
         let changed = self.deployment != *self.original;
         match self.creation {
-            Some(set) => revisions::create(&mut plan, &self.original, self.deployment, set, self.now),
-            None if changed => plan.steps.push(Step::Status(Action::update_status(&self.deployment))),
+            Some(set) => {
+                revisions::create(&mut plan, &self.original, self.deployment, set, name_taken, self.now)
+            }
+            // Not after a failed write: `observedGeneration` says that the ReplicaSets follow the spec.
+            None if changed => plan.push(Action::update_status(&self.deployment)),
             None => {}
         }
         plan

@@ -19,16 +19,31 @@ pub const REVISION_HISTORY: &str = "deployment.kubernetes.io/revision-history";
 /// Characters of history kept.
 const HISTORY_CHARS_MAX: usize = 2000;
 /// Annotations of a Deployment that its ReplicaSets do not inherit.
-const NOT_INHERITED: [&str; 6] = [
+pub(super) const NOT_INHERITED: [&str; 6] = [
     "kubectl.kubernetes.io/last-applied-configuration",
     REVISION,
     REVISION_HISTORY,
     DESIRED,
     MAX,
-    "deprecated.deployment.rollback.to",
+    ROLLBACK_TO,
 ];
+/// Annotation that asks for a rollback to a revision; 0 is the previous one.
+pub(super) const ROLLBACK_TO: &str = "deprecated.deployment.rollback.to";
+/// The longest name of a ReplicaSet.
+const NAME_MAX: usize = 253;
 
-fn revision(set: &ReplicaSet) -> i64 {
+fn template_hash(deployment: &Deployment) -> String {
+    let collisions = deployment.status.as_ref().and_then(|status| status.collision_count);
+    deployment.spec.as_ref().map(|spec| hash(&spec.template, collisions)).unwrap_or_default()
+}
+
+/// The name that a new ReplicaSet of the Deployment would get.
+pub fn replica_set_name(deployment: &Deployment) -> String {
+    let suffix = format!("-{}", template_hash(deployment));
+    deployment.name().chars().take(NAME_MAX - suffix.len()).chain(suffix.chars()).collect()
+}
+
+pub(super) fn revision(set: &ReplicaSet) -> i64 {
     set.annotations().get(REVISION).and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
@@ -133,8 +148,7 @@ impl Pass {
 
     fn make_set(&self, number: i64) -> ReplicaSet {
         let spec = self.spec();
-        let collisions = self.deployment.status.as_ref().and_then(|status| status.collision_count);
-        let hash = hash(&spec.template, collisions);
+        let hash = template_hash(&self.deployment);
         let mut template = spec.template.clone();
         let labels = template.metadata.get_or_insert_default().labels.get_or_insert_default();
         labels.insert(POD_TEMPLATE_HASH.to_owned(), hash.clone());
@@ -144,7 +158,7 @@ impl Pass {
         let replicas = self.new_set_size(0);
         let mut set = ReplicaSet {
             metadata: ObjectMeta {
-                name: Some(format!("{}-{hash}", self.deployment.name())),
+                name: Some(replica_set_name(&self.deployment)),
                 namespace: self.deployment.metadata.namespace.clone(),
                 owner_references: Some(vec![controller_ref(&self.deployment)]),
                 labels: Some(labels),
@@ -190,6 +204,7 @@ pub(super) fn create(
     original: &Arc<Deployment>,
     deployment: Deployment,
     set: ReplicaSet,
+    name_taken: bool,
     now: Timestamp,
 ) {
     let replicas = set.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(0);
@@ -208,22 +223,23 @@ pub(super) fn create(
         let text = format!("Scaled up replica set {} from 0 to {replicas}", set.name());
         action = action.ok_event(Event::normal(about, "ScalingReplicaSet", text));
     }
+    let position = plan.actions().count();
     plan.push(action);
     let original = original.clone();
     plan.then = Some(Box::new(move |outcome: &Outcome| {
         let mut next = Plan::nothing();
-        match outcome.results.last() {
+        match outcome.results.get(position) {
             Some(Ok(_)) if deployment != *original => next.push(Action::update_status(&deployment)),
+            // It may be ours, from a request whose response was lost; the cache will tell.
+            Some(Err(error)) if error.is_already_exists() && !name_taken => next.retry = true,
             Some(Err(error)) if error.is_already_exists() => {
-                // A set that we created earlier appears in the cache soon; a foreign one is a hash collision, which the
-                // next hash avoids. A collision is counted only once the cache had time to show ours.
+                // The set is foreign or has another template: a hash collision, which the next hash avoids.
                 let mut copy = original.as_ref().clone();
                 let status = copy.status.get_or_insert_default();
                 status.collision_count = Some(status.collision_count.unwrap_or(0) + 1);
                 next.push(Action::update_status(&copy));
                 next.retry = true;
             }
-            // A conflict comes from an earlier update that used a stale cache; the pass is retried.
             Some(Err(error)) if !error.namespace_terminating && !error.is_conflict() => {
                 next.steps.extend(report_failure(&original, &set, error, now).map(crate::plan::Step::One));
             }

@@ -32,7 +32,7 @@ impl Pass {
             return self.scale_set(new, wanted);
         }
         let target = self.new_set_size(size);
-        self.scale_set(new, target)
+        target != size && self.scale_set(new, target)
     }
 
     /// Size that the new set may have now.
@@ -69,7 +69,11 @@ impl Pass {
             }
             let set = &self.sets[*index];
             let unhealthy = set.replicas() - set.available();
-            if set.replicas() == 0 || unhealthy <= 0 {
+            if unhealthy < 0 {
+                // The status still counts pods that are going away.
+                return down > 0;
+            }
+            if unhealthy == 0 {
                 continue;
             }
             let count = unhealthy.min(max_down - down);
@@ -77,7 +81,7 @@ impl Pass {
             self.scale_set(*index, size);
             down += count;
         }
-        let available: i32 = self.sets.iter().map(super::Replica::available).sum();
+        let available: i32 = self.sets.iter().map(|set| set.available().min(set.replicas())).sum();
         let mut budget = available - min_available;
         for index in olds {
             if budget <= 0 {

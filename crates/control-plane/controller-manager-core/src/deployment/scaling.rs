@@ -83,7 +83,10 @@ impl Pass {
     pub(super) fn scale(&mut self) {
         let wanted = self.wanted();
         if let Some(index) = self.active_or_latest() {
-            self.scale_set(index, wanted);
+            // Upstream also leaves an outdated `desired-replicas` annotation, which stalls the rollout.
+            if self.sets[index].replicas() != wanted || self.is_scaling() {
+                self.scale_set(index, wanted);
+            }
             return;
         }
         if self.is_saturated() {

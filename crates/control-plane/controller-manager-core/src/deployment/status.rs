@@ -17,11 +17,13 @@ impl Pass {
         let total = self.total_replicas() + coming;
         let sum = |of: fn(&super::Replica) -> i32| self.sets.iter().map(of).sum::<i32>();
         let available = sum(super::Replica::available);
-        let terminating: Vec<i32> = self
-            .sets
-            .iter()
-            .filter_map(|set| set.now.status.as_ref().and_then(|status| status.terminating_replicas))
-            .collect();
+        // A set that was never synced has no pods. If another set has no count, the sum is unknown.
+        let statuses = self.sets.iter().filter_map(|set| set.now.status.as_ref());
+        let terminating: Option<i32> = statuses
+            .map(|status| {
+                status.terminating_replicas.or((status.observed_generation.unwrap_or(0) == 0).then_some(0))
+            })
+            .sum();
         let updated = self.new.map_or(0, |new| self.sets[new].status_replicas());
         let mut status = DeploymentStatus {
             observed_generation: Some(self.deployment.generation()),
@@ -30,7 +32,7 @@ impl Pass {
             ready_replicas: some(sum(super::Replica::ready)),
             available_replicas: some(available),
             unavailable_replicas: some((total - available).max(0)),
-            terminating_replicas: (!terminating.is_empty()).then(|| terminating.iter().sum()),
+            terminating_replicas: terminating,
             collision_count: old.collision_count,
             conditions: old.conditions,
         };

@@ -1,5 +1,7 @@
 //! Tests of complete rollouts against a simulated ReplicaSet controller that converges immediately.
 
+mod edge_cases;
+
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
@@ -101,6 +103,9 @@ impl World {
                 assert_eq!(*subresource, None);
                 self.sets.insert(target.name.clone(), isopod_api::object::typed(&body.value()).unwrap());
             }
+            Write::Update { subresource: None, body, .. } => {
+                self.deployment = isopod_api::object::typed(&body.value()).unwrap();
+            }
             Write::Update { subresource, body, .. } => {
                 assert_eq!(*subresource, Some("status"));
                 self.deployment = isopod_api::object::typed(&body.value()).unwrap();
@@ -130,7 +135,7 @@ impl World {
     }
 
     fn view(&self) -> View {
-        View { replica_sets: self.sets.values().cloned().map(Arc::new).collect(), pods: BTreeMap::new() }
+        View { replica_sets: self.sets.values().cloned().map(Arc::new).collect(), ..View::default() }
     }
 
     /// Simulates the ReplicaSet controller; returns whether anything changed.
@@ -303,9 +308,12 @@ fn foreign_set_with_the_name_is_a_collision() {
     foreign.metadata.labels = None;
     foreign.spec.as_mut().unwrap().template = None;
     w.sets = BTreeMap::from([(foreign.name().to_owned(), foreign.clone())]);
-    let plan = reconcile(&Arc::new(w.deployment.clone()), View::default(), w.now);
-    w.apply(plan);
-    assert_eq!(w.deployment.status.as_ref().unwrap().collision_count, Some(1));
+    // While the cache lacks the set, it may be the Deployment's own.
+    for (name_taken, collisions) in [(false, None), (true, Some(1))] {
+        let plan = reconcile(&Arc::new(w.deployment.clone()), View { name_taken, ..View::default() }, w.now);
+        w.apply(plan);
+        assert_eq!(w.deployment.status.as_ref().unwrap().collision_count, collisions);
+    }
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use isopod_client::store::{BY_CONTROLLER_UID, controller_uid};
 use isopod_client::{Change, ObjectKey};
-use isopod_controller_manager_core::deployment::{View, reconcile};
+use isopod_controller_manager_core::deployment::{View, reconcile, replica_set_name};
 use isopod_controller_manager_core::labels;
 use isopod_controller_manager_core::meta::{Meta, key};
 use isopod_controller_manager_core::plan::Plan;
@@ -56,6 +56,8 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
             // The informer requeues the key when it reports the new ReplicaSet.
             return Plan::nothing();
         }
+        // Read first: a set of this Deployment that arrives meanwhile must not look like a collision.
+        let name_taken = sets.find(deployment.namespace(), &replica_set_name(&deployment)).is_some();
         let replica_sets = candidates(&sets, deployment.as_ref());
         let mut by_set = BTreeMap::new();
         if recreates(&deployment) {
@@ -65,6 +67,6 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
                 }
             }
         }
-        reconcile(&deployment, View { replica_sets, pods: by_set }, context.now())
+        reconcile(&deployment, View { replica_sets, pods: by_set, name_taken }, context.now())
     }))
 }

@@ -1,0 +1,78 @@
+//! Lagging ReplicaSets, long names, failed writes and the rollback annotation.
+
+use super::*;
+use crate::meta::set_annotation;
+use crate::plan::Step;
+
+fn pass(w: &World) -> Plan {
+    reconcile(&Arc::new(w.deployment.clone()), w.view(), w.now)
+}
+
+#[test]
+fn a_lagging_status_does_not_enlarge_the_budget() {
+    let mut w =
+        world(10, json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 3, "maxUnavailable": 2}}));
+    w.settle();
+    w.broken = vec!["v2"];
+    w.set_image("v2");
+    w.settle();
+    for set in w.sets.values_mut() {
+        let (replicas, available) = if image(set) == "v1" { (7, 8) } else { (6, 2) };
+        set.spec.as_mut().unwrap().replicas = Some(replicas);
+        set.status.as_mut().unwrap().available_replicas = Some(available);
+    }
+    assert!(pass(&w).actions().all(|action| action.write.target().resource.plural == "deployments"));
+}
+
+#[test]
+fn a_long_name_is_shortened() {
+    let mut w = world(1, json!({"type": "RollingUpdate"}));
+    w.deployment.metadata.name = Some("d".repeat(253));
+    w.settle();
+    assert_eq!(w.sets.keys().map(String::len).collect::<Vec<_>>(), [253]);
+}
+
+#[test]
+fn the_status_is_not_written_after_a_failed_update() {
+    let mut w = world(1, json!({"type": "RollingUpdate"}));
+    w.settle();
+    w.set_replicas(2);
+    assert!(matches!(pass(&w).steps[..], [Step::One(_), Step::One(_)]));
+}
+
+#[test]
+fn terminating_replicas_are_unknown_only_if_a_synced_set_lacks_them() {
+    let mut w = world(1, json!({"type": "RollingUpdate"}));
+    for (observed, count, want) in [(None, None, Some(0)), (Some(1), None, None), (Some(1), Some(2), Some(2))]
+    {
+        for status in w.sets.values_mut().filter_map(|set| set.status.as_mut()) {
+            (status.observed_generation, status.terminating_replicas) = (observed, count);
+        }
+        w.settle();
+        assert_eq!(w.deployment.status.as_ref().unwrap().terminating_replicas, want);
+    }
+}
+
+#[test]
+fn the_annotation_rolls_back() {
+    let mut w = world(1, json!({"type": "RollingUpdate"}));
+    for version in ["v1", "v2"] {
+        w.set_image(version);
+        set_annotation(&mut w.deployment.metadata, "cause", version);
+        w.settle();
+    }
+    for (revision, reason, version) in [
+        ("7", "DeploymentRollbackRevisionNotFound", "v2"),
+        ("2", "DeploymentRollbackTemplateUnchanged", "v2"),
+        ("0", "DeploymentRollback", "v1"),
+    ] {
+        w.log.clear();
+        set_annotation(&mut w.deployment.metadata, revisions::ROLLBACK_TO, revision);
+        w.settle();
+        assert_eq!(w.log.split(' ').next(), Some(reason), "{}", w.log);
+        let running = w.sets.values().filter(|set| set.spec.as_ref().unwrap().replicas == Some(1));
+        assert_eq!(running.map(image).collect::<Vec<_>>(), [version]);
+        assert_eq!(w.deployment.annotations()["cause"], version);
+        assert!(!w.deployment.annotations().contains_key(revisions::ROLLBACK_TO));
+    }
+}
