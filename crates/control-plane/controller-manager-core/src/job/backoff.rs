@@ -59,9 +59,9 @@ pub(super) fn remaining(last: Timestamp, earlier: u32, now: Timestamp) -> Durati
     until(end, now)
 }
 
-/// When a pod ended: its last container, or else the end of its readiness, the request to delete it, or its creation.
+/// When a pod ended: its last container or sidecar, or else the end of its readiness, the request to delete it, or its creation.
 pub(super) fn ended_at(pod: &Pod) -> Option<Timestamp> {
-    let statuses = pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten());
+    let statuses = pods::container_statuses(pod).chain(pods::sidecar_statuses(pod));
     let ends: Option<Vec<Timestamp>> =
         statuses.map(|c| Some(c.state.as_ref()?.terminated.as_ref()?.finished_at.as_ref()?.0)).collect();
     let unready = pods::condition(pod, "Ready").filter(|ready| ready.status == "False");
@@ -70,4 +70,22 @@ pub(super) fn ended_at(pod: &Pod) -> Option<Timestamp> {
         .or_else(|| Some(unready?.last_transition_time.as_ref()?.0))
         .or_else(|| Some(plus_seconds(pod.metadata.deletion_timestamp.as_ref()?.0, -grace_seconds)))
         .or_else(|| pod.created())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use isopod_api::json;
+
+    #[test]
+    fn a_pod_ends_with_its_last_sidecar() {
+        let ended = |name: &str, at: &str| {
+            json!([{"name": name, "ready": false, "restartCount": 0, "image": "", "imageID": "",
+                "state": {"terminated": {"exitCode": 1, "finishedAt": at}}}])
+        };
+        let pod = json!({"spec": {"containers": [], "initContainers": [{"name": "s", "restartPolicy": "Always"}]},
+            "status": {"containerStatuses": ended("c", "1970-01-01T00:00:10Z"),
+                "initContainerStatuses": ended("s", "1970-01-01T00:00:40Z")}});
+        assert_eq!(ended_at(&isopod_api::object::typed(&pod).unwrap()).unwrap().as_second(), 40);
+    }
 }

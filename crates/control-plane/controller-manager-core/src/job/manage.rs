@@ -1,6 +1,6 @@
 //! Decides which pods of a Job to create and delete.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +16,8 @@ use crate::pods;
 
 /// The most pods created or deleted in one pass.
 const BURST: usize = 500;
+/// The API server cuts a longer `generateName`.
+const GENERATE_NAME_MAX: usize = 58;
 
 fn count_of(pod: &Pod, annotation: &str) -> i32 {
     pod.annotations().get(annotation).and_then(|text| text.parse().ok()).unwrap_or(0)
@@ -147,7 +149,7 @@ impl Pass {
         let mut left = self.active.clone();
         let mut out = Vec::new();
         if self.is_indexed() {
-            pods::sort_for_deletion(&mut left, &BTreeMap::new(), self.now);
+            pods::sort_by_least_work(&mut left);
             // Of several pods with one index, keep the one that would be deleted last.
             let mut kept = BTreeSet::new();
             let mut stay = Vec::new();
@@ -163,7 +165,7 @@ impl Pass {
             left = stay;
         }
         if out.len() < at_least {
-            pods::sort_for_deletion(&mut left, &BTreeMap::new(), self.now);
+            pods::sort_by_least_work(&mut left);
             out.extend(left.into_iter().take(at_least - out.len()));
         }
         out
@@ -222,7 +224,7 @@ impl Pass {
         }
         let Some(index) = index else { return pod };
         let name = format!("{}-{index}", self.job.name());
-        pod.metadata.generate_name = Some(format!("{name}-"));
+        pod.metadata.generate_name = Some(generate_name(self.job.name(), index));
         set_annotation(&mut pod.metadata, COMPLETION_INDEX, index.to_string());
         set_label(&mut pod.metadata, COMPLETION_INDEX, index.to_string());
         if self.limit_per_index().is_some() {
@@ -251,6 +253,12 @@ impl Pass {
         }
         pod
     }
+}
+
+/// `NAME-INDEX-`, with the Job's name shortened so that the index survives.
+fn generate_name(job: &str, index: i32) -> String {
+    let suffix = format!("-{index}-");
+    job.chars().take(GENERATE_NAME_MAX - suffix.len()).chain(suffix.chars()).collect()
 }
 
 fn index_variable() -> EnvVar {

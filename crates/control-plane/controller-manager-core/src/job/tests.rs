@@ -399,3 +399,22 @@ fn a_pod_is_released_only_if_the_api_server_lacks_its_job_too() {
         plan.actions().next().unwrap().guard.as_ref().is_some_and(|guard| guard.gone && guard.uid == "ju")
     );
 }
+
+#[test]
+fn a_long_name_leaves_room_for_the_index() {
+    let mut w = world(json!({"completionMode": "Indexed"}));
+    w.job.metadata.name = Some("j".repeat(60));
+    w.settle();
+    assert_eq!(w.pods[0].metadata.generate_name, Some("j".repeat(55) + "-0-"));
+}
+
+#[test]
+fn surplus_successes_are_reported() {
+    let mut w = world(json!({"parallelism": 2, "completions": 2}));
+    w.settle();
+    w.job.spec.as_mut().unwrap().completions = Some(1);
+    w.end("j-0", "Succeeded", 0);
+    w.end("j-1", "Succeeded", 0);
+    w.settle();
+    assert!(w.log.contains("event TooManySucceededPods"), "{}", w.log);
+}

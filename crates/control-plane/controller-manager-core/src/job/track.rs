@@ -220,12 +220,13 @@ fn last_write(
     let before = job.clone();
     let about = reference(&job);
     let has_work = job.spec.as_ref().is_some_and(|spec| spec.completions != Some(0));
+    let completions = job.spec.as_ref().and_then(|spec| spec.completions);
     let status = job.status.get_or_insert_default();
     settle(status, left);
     let lists = uncounted(status);
     let counted = lists.succeeded.is_none() && lists.failed.is_none();
     let quiet = status.terminating.unwrap_or(0) == 0 && active == 0;
-    let mut event = None;
+    let mut events = Vec::new();
     if let Some(finish) = finish.filter(|_| counted && quiet) {
         if has_work {
             // Suspension clears the start time, and a finished Job without one is invalid.
@@ -233,17 +234,21 @@ fn last_write(
         }
         if finish.type_ == "Complete" {
             status.completion_time = Some(crate::meta::time(now));
-            event = Some(Event::normal(about, "Completed", "Job completed"));
+            if completions.is_some_and(|wanted| status.succeeded.unwrap_or(0) > wanted) {
+                let text = "Too many succeeded pods running after completion count reached";
+                events.push(Event::warning(about.clone(), "TooManySucceededPods", text));
+            }
+            events.push(Event::normal(about, "Completed", "Job completed"));
         } else {
             let message = finish.message.clone().unwrap_or_default();
             let reason = fixed_reason(finish.reason.as_deref().unwrap_or_default());
-            event = Some(Event::warning(about, reason, message));
+            events.push(Event::warning(about, reason, message));
         }
         status.conditions.get_or_insert_default().push(finish);
     }
     if job != before {
         let mut action = Action::update_status(&job);
-        action.on_ok.extend(event);
+        action.on_ok = events;
         plan.push(action);
     }
     plan

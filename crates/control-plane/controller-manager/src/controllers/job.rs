@@ -2,7 +2,9 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
+use std::time::Duration;
 
+use isopod_backoff::Exponential;
 use isopod_client::store::BY_CONTROLLER_UID;
 use isopod_client::{Change, ObjectKey};
 use isopod_controller_manager_core::job::{
@@ -18,6 +20,9 @@ use parking_lot::Mutex;
 use super::replicaset::{candidates, index_owners};
 use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running, owner_key};
+
+/// Upstream's back-off after a failed request, so that a Job resumes soon after a quota or a webhook lets it.
+const API_BACKOFF: Exponential = Exponential::new(Duration::from_secs(1), Duration::from_secs(60));
 
 /// The pod whose tracking finalizer a write removes.
 fn released_pod(write: &Write) -> Option<String> {
@@ -37,6 +42,8 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
     let mut control = ControlLoop::new(context, "job", "job-controller");
     // With a stale status and pods that have lost their finalizer, completions would run again.
     control.of_remembering(&jobs);
+    control.remembers(&pods);
+    control.retry(API_BACKOFF);
     let all = jobs.store();
     control.owns::<Job, Pod>(&pods, move |queue, orphan| {
         for job in all.list_namespace(orphan.namespace()) {
@@ -96,6 +103,7 @@ fn register_orphans(context: &Context) -> Running {
     let pods = context.informers.get::<Pod>();
     let mut control = ControlLoop::new(context, "job_orphan_pod", "job-controller");
     control.workers(1);
+    control.retry(API_BACKOFF);
     let known = jobs.store();
     let decide = move |pod: &Pod| {
         let job = owner_key::<Job, Pod>(pod).and_then(|key| known.get(&key));
