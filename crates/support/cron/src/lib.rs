@@ -2,7 +2,7 @@
 //!
 //! Syntax and semantics follow robfig/cron, the library that upstream uses. If both day of month and day of week are
 //! restricted, either may match. A local time that a daylight saving change skips never fires; one that occurs twice
-//! fires once. The caller supplies the time; only a `TZ=` or `CRON_TZ=` prefix consults the time zone database.
+//! fires twice. The caller supplies the time; only a `TZ=` or `CRON_TZ=` prefix consults the time zone database.
 
 #![warn(missing_docs)]
 
@@ -62,8 +62,7 @@ impl Schedule {
                 let mut date = start.date();
                 for _ in 0..SEARCH_DAYS {
                     if fields.on(date) {
-                        let hit =
-                            fields.times(date).find_map(|at| resolve(at, zone).filter(|at| *at > after));
+                        let hit = fields.instants(date, zone).filter(|at| *at > after).min();
                         if hit.is_some() {
                             return hit;
                         }
@@ -90,12 +89,10 @@ impl Schedule {
                 let mut date = zone.to_datetime(now).date();
                 let first = zone.to_datetime(earliest).date();
                 while date >= first {
-                    if fields.on(date) {
-                        let all: Vec<Timestamp> =
-                            fields.times(date).filter_map(|at| resolve(at, zone)).collect();
-                        if let Some(at) = all.into_iter().rev().find(|at| *at <= now) {
-                            return (at > earliest).then_some(at);
-                        }
+                    if fields.on(date)
+                        && let Some(at) = fields.instants(date, zone).filter(|at| *at <= now).max()
+                    {
+                        return (at > earliest).then_some(at);
                     }
                     date = date.checked_sub(1.day()).ok()?;
                 }
@@ -105,12 +102,14 @@ impl Schedule {
     }
 }
 
-fn resolve(at: DateTime, zone: &TimeZone) -> Option<Timestamp> {
-    match zone.to_ambiguous_timestamp(at).offset() {
-        AmbiguousOffset::Unambiguous { offset } => offset.to_timestamp(at).ok(),
-        AmbiguousOffset::Fold { before, .. } => before.to_timestamp(at).ok(),
-        AmbiguousOffset::Gap { .. } => None,
-    }
+/// The instants at which the clocks of a zone show this time: none, one or two.
+fn resolve(at: DateTime, zone: &TimeZone) -> impl Iterator<Item = Timestamp> + use<> {
+    let offsets = match zone.to_ambiguous_timestamp(at).offset() {
+        AmbiguousOffset::Unambiguous { offset } => [Some(offset), None],
+        AmbiguousOffset::Fold { before, after } => [Some(before), Some(after)],
+        AmbiguousOffset::Gap { .. } => [None, None],
+    };
+    offsets.into_iter().flatten().filter_map(move |offset| offset.to_timestamp(at).ok())
 }
 
 impl Fields {
@@ -122,6 +121,11 @@ impl Fields {
         let day = bit(self.day, date.day());
         let weekday = bit(self.weekday, date.weekday().to_sunday_zero_offset());
         if self.either_day { day || weekday } else { day && weekday }
+    }
+
+    /// The scheduled instants of a day; not in order if the clocks go back.
+    fn instants(&self, date: Date, zone: &TimeZone) -> impl Iterator<Item = Timestamp> {
+        self.times(date).flat_map(move |at| resolve(at, zone))
     }
 
     fn times(&self, date: Date) -> impl Iterator<Item = DateTime> + '_ {
@@ -166,7 +170,13 @@ mod tests {
         // 02:30 does not exist on 2026-03-29 and exists twice on 2026-10-25.
         assert_eq!(next("30 2 * * *", "2026-03-28T12:00:00Z", &zone), "2026-03-30T00:30:00Z");
         assert_eq!(next("30 2 * * *", "2026-10-24T12:00:00Z", &zone), "2026-10-25T00:30:00Z");
-        assert_eq!(next("30 2 * * *", "2026-10-25T00:30:00Z", &zone), "2026-10-26T01:30:00Z");
+        assert_eq!(next("30 2 * * *", "2026-10-25T00:30:00Z", &zone), "2026-10-25T01:30:00Z");
+        assert_eq!(next("30 2 * * *", "2026-10-25T01:30:00Z", &zone), "2026-10-26T01:30:00Z");
+        assert_eq!(next("*/5 * * * *", "2026-10-25T00:00:00Z", &zone), "2026-10-25T00:05:00Z");
+        assert_eq!(next("*/5 * * * *", "2026-10-25T00:55:00Z", &zone), "2026-10-25T01:00:00Z");
+        let now = "2026-10-25T01:07:00Z".parse().unwrap();
+        let latest = Schedule::parse("*/5 * * * *").unwrap().latest(Timestamp::UNIX_EPOCH, now, &zone);
+        assert_eq!(latest.unwrap().to_string(), "2026-10-25T01:05:00Z");
     }
 
     #[test]
