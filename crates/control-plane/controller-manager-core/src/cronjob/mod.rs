@@ -8,6 +8,7 @@
 mod tests;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use isopod_cron::Schedule;
 use jiff::Timestamp;
@@ -23,22 +24,54 @@ use crate::plan::{Action, Event, Plan, Propagation, Step, Tail, Tolerate, Write}
 /// Annotation of a Job with the time it was scheduled for.
 pub const SCHEDULED_AT: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
 /// The number of missed start times that triggers a warning.
-const MISSED_MAX: usize = 100;
+const MISSED_MAX: i64 = 100;
+/// How long after a scheduled time the CronJob is reconciled, so that the time has certainly passed.
+const MARGIN: Duration = Duration::from_millis(100);
 
 /// Reconciles one CronJob. `jobs` are those it controls; `zone` is its time zone, or `None` if the name is unknown.
 pub fn reconcile(cron: &Arc<CronJob>, jobs: &[Arc<Job>], zone: Option<&TimeZone>, now: Timestamp) -> Plan {
     let mut plan = Plan::nothing();
     let spec = &cron.spec;
     let mut status = cron.status.clone().unwrap_or_default();
+    let expired = expired(spec, jobs);
+    if let Some(active) = &mut status.active {
+        active.retain(|entry| expired.iter().all(|job| entry.uid.as_deref() != Some(job.uid())));
+    }
     follow(cron, jobs, &mut status, &mut plan);
-    tidy(cron, spec, jobs, &mut plan);
-    if !cron.deleting() && spec.suspend != Some(true) {
+    if !cron.deleting() {
         schedule_next(cron, spec, jobs, &mut status, zone, now, &mut plan);
+    }
+    if !expired.is_empty() {
+        // Last, so that a Job that cannot be deleted does not stop the schedule.
+        plan.steps.push(Step::Regardless(expired.into_iter().map(|job| delete(cron, job)).collect()));
     }
     if plan.then.is_none() && status != cron.status.clone().unwrap_or_default() {
         plan.steps.push(Step::Status(with_status(cron, status)));
     }
     plan
+}
+
+/// How long to wait before reconciling an updated CronJob. A new schedule or time zone takes effect at its next time,
+/// so that the edit itself starts no Job.
+pub fn delay_after_update(old: &CronJob, new: &CronJob, zone: Option<&TimeZone>, now: Timestamp) -> Duration {
+    if (&old.spec.schedule, &old.spec.time_zone) == (&new.spec.schedule, &new.spec.time_zone) {
+        return Duration::ZERO;
+    }
+    let schedule = Schedule::parse(&new.spec.schedule).ok();
+    schedule.zip(zone).and_then(|(schedule, zone)| until_next(new, &schedule, zone, now)).unwrap_or_default()
+}
+
+/// The last scheduled time, or else the creation.
+fn origin(cron: &CronJob, now: Timestamp) -> Timestamp {
+    let last = cron.status.as_ref().and_then(|status| status.last_schedule_time.as_ref());
+    last.map(|time| time.0).or_else(|| cron.created()).unwrap_or(now)
+}
+
+/// The time until just after the next scheduled time. An `@every` schedule counts from its origin, not from now.
+fn until_next(cron: &CronJob, schedule: &Schedule, zone: &TimeZone, now: Timestamp) -> Option<Duration> {
+    let origin = origin(cron, now);
+    let next = schedule.next(schedule.latest(origin, now, zone).unwrap_or(origin), zone)?;
+    Some(until(next, now) + MARGIN)
 }
 
 fn with_status(cron: &CronJob, status: CronJobStatus) -> Action {
@@ -84,19 +117,20 @@ fn follow(cron: &CronJob, jobs: &[Arc<Job>], status: &mut CronJobStatus, plan: &
     status.active = (!active.is_empty()).then_some(active);
 }
 
-/// Deletes finished Jobs beyond the limits, oldest first.
-fn tidy(cron: &CronJob, spec: &CronJobSpec, jobs: &[Arc<Job>], plan: &mut Plan) {
+/// The finished Jobs beyond the history limits, oldest first.
+fn expired<'a>(spec: &CronJobSpec, jobs: &'a [Arc<Job>]) -> Vec<&'a Arc<Job>> {
+    let mut expired = Vec::new();
     for (kind, limit) in [
         ("Complete", spec.successful_jobs_history_limit.unwrap_or(3)),
         ("Failed", spec.failed_jobs_history_limit.unwrap_or(1)),
     ] {
-        let mut ended: Vec<&Arc<Job>> =
-            jobs.iter().filter(|job| condition(job, kind).is_some() && !job.deleting()).collect();
+        let mut ended: Vec<&Arc<Job>> = jobs.iter().filter(|job| condition(job, kind).is_some()).collect();
         let surplus = ended.len().saturating_sub(usize::try_from(limit).unwrap_or(0));
         let start = |job: &Job| job.status.as_ref().and_then(|s| s.start_time.as_ref()).map(|time| time.0);
-        ended.sort_by(|a, b| start(a).cmp(&start(b)).then_with(|| a.name().cmp(b.name())));
-        plan.steps.extend(ended.into_iter().take(surplus).map(|job| Step::One(delete(cron, job))));
+        ended.sort_by_cached_key(|job| (start(job).is_none(), start(job), job.name().to_owned()));
+        expired.extend(ended.into_iter().take(surplus).filter(|job| !job.deleting()));
     }
+    expired
 }
 
 fn delete(cron: &CronJob, job: &Job) -> Action {
@@ -123,27 +157,45 @@ fn schedule_next(
         plan.note(Event::warning(about(), "UnknownTimeZone", text));
         return;
     };
+    if spec.suspend == Some(true) {
+        return;
+    }
+    if spec.schedule.contains("TZ") {
+        let text = format!(
+            "CRON_TZ or TZ used in schedule {:?} is not officially supported, see \
+             https://kubernetes.io/docs/concepts/workloads/controllers/cron-jobs/ for more details",
+            spec.schedule
+        );
+        plan.note(Event::warning(about(), "UnsupportedSchedule", text));
+    }
     let schedule = match Schedule::parse(&spec.schedule) {
         Ok(schedule) => schedule,
         Err(error) => {
             let text = format!("unparseable schedule: \"{}\" : {error}", spec.schedule);
-            plan.note(Event::warning(about(), "UnparseableCronJobSchedule", text));
+            plan.note(Event::warning(about(), "UnparseableSchedule", text));
             return;
         }
     };
-    if let Some(next) = schedule.next(now, zone) {
-        // Requeue slightly later, so that the scheduled time has certainly passed.
-        plan.requeue(until(next, now) + std::time::Duration::from_millis(100));
-    }
+    let Some(pause) = until_next(cron, &schedule, zone, now) else {
+        // Upstream's text for a schedule that never fires.
+        let text = format!(
+            "invalid schedule: {} : time difference between two schedules is less than 1 second",
+            spec.schedule
+        );
+        plan.note(Event::warning(about(), "InvalidSchedule", text));
+        return;
+    };
+    plan.requeue(pause);
     let last = status.last_schedule_time.as_ref().map(|time| time.0);
-    let mut earliest = last.or_else(|| cron.created()).unwrap_or(now);
+    let mut earliest = origin(cron, now);
     if let Some(deadline) = spec.starting_deadline_seconds {
         earliest = earliest.max(plus_seconds(now, -deadline));
     }
     let Some(at) = schedule.latest(earliest, now, zone) else { return };
     warn_of_missed(cron, &schedule, earliest, now, zone, plan);
     if spec.starting_deadline_seconds.is_some_and(|deadline| plus_seconds(at, deadline) < now) {
-        let text = format!("Missed scheduled time to start a job: {at}");
+        let text =
+            format!("Missed scheduled time to start a job: {}", at.strftime("%a, %d %b %Y %H:%M:%S +0000"));
         plan.note(Event::warning(about(), "MissSchedule", text));
         return;
     }
@@ -167,7 +219,9 @@ fn schedule_next(
             return;
         }
         Some("Replace") => {
-            for job in jobs.iter().filter(|job| active.iter().any(|e| e.uid.as_deref() == Some(job.uid()))) {
+            // Deleting a Job again yields no event, so the CronJob would wait for one in vain.
+            let living = jobs.iter().filter(|job| !job.deleting());
+            for job in living.filter(|job| active.iter().any(|e| e.uid.as_deref() == Some(job.uid()))) {
                 plan.push(delete(cron, job));
             }
         }
@@ -184,15 +238,14 @@ fn warn_of_missed(
     zone: &TimeZone,
     plan: &mut Plan,
 ) {
-    let (mut count, mut at) = (0, earliest);
-    while let Some(next) = schedule.next(at, zone).filter(|next| *next <= now) {
-        count += 1;
-        at = next;
-        if count > MISSED_MAX {
-            let text = "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew";
-            plan.note(Event::warning(reference(cron), "TooManyMissedTimes", text));
-            return;
-        }
+    // Estimated from the first interval, as upstream does.
+    let Some(first) = schedule.next(earliest, zone) else { return };
+    let Some(second) = schedule.next(first, zone) else { return };
+    let interval = (second.as_second() - first.as_second()).max(1);
+    if (now.as_second() - first.as_second()) / interval >= MISSED_MAX {
+        let text =
+            "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew";
+        plan.note(Event::warning(reference(cron), "TooManyMissedTimes", text));
     }
 }
 
@@ -240,23 +293,19 @@ fn start(
         if replaces && created.is_some() {
             status.active = None;
         }
-        match created {
-            Some(Ok(made)) => {
-                let text = |path: &str| made.pointer(path).and_then(|v| v.as_str()).map(str::to_owned);
-                status.active.get_or_insert_default().push(ObjectReference {
-                    api_version: Some("batch/v1".to_owned()),
-                    kind: Some("Job".to_owned()),
-                    name: text("/metadata/name"),
-                    namespace: text("/metadata/namespace"),
-                    uid: text("/metadata/uid"),
-                    resource_version: text("/metadata/resourceVersion"),
-                    field_path: None,
-                });
-                status.last_schedule_time = Some(time(at));
-            }
-            // Another actor created it.
-            Some(Err(error)) if error.is_already_exists() => status.last_schedule_time = Some(time(at)),
-            _ => {}
+        // If the Job already exists and is ours, the pass that sees it in the cache records it.
+        if let Some(Ok(made)) = created {
+            let text = |path: &str| made.pointer(path).and_then(|v| v.as_str()).map(str::to_owned);
+            status.active.get_or_insert_default().push(ObjectReference {
+                api_version: Some("batch/v1".to_owned()),
+                kind: Some("Job".to_owned()),
+                name: text("/metadata/name"),
+                namespace: text("/metadata/namespace"),
+                uid: text("/metadata/uid"),
+                resource_version: text("/metadata/resourceVersion"),
+                field_path: None,
+            });
+            status.last_schedule_time = Some(time(at));
         }
         if status != cron.status.clone().unwrap_or_default() {
             next.push(with_status(&cron, status));
@@ -267,7 +316,7 @@ fn start(
 
 /// RFC 3339 in the CronJob's own zone, or UTC.
 fn local_time(at: Timestamp, spec: &CronJobSpec, zone: &TimeZone) -> String {
-    if spec.time_zone.is_none() {
+    if spec.time_zone.is_none() || zone.to_offset(at).is_zero() {
         return time(at).0.to_string();
     }
     let zoned = at.to_zoned(zone.clone());

@@ -113,14 +113,14 @@ fn policies_and_deadline() {
         &[],
         "2026-01-01T00:10:01Z",
         expect![[r#"
-        event UnparseableCronJobSchedule unparseable schedule: "x" : expected exactly 5 fields, found 1: [x]
+        event UnparseableSchedule unparseable schedule: "x" : expected exactly 5 fields, found 1: [x]
     "#]],
     );
 }
 
 #[test]
 fn finished_jobs_leave_the_list_and_old_ones_go() {
-    let active = json!({"active": [{"name": "a", "uid": "a"}, {"name": "lost", "uid": "lost"}]});
+    let active = json!({"active": [{"name": "a", "uid": "a"}, {"name": "b", "uid": "b"}, {"name": "lost", "uid": "lost"}]});
     let spec = json!({"suspend": true, "successfulJobsHistoryLimit": 1});
     let jobs = [job("a", Some("Complete")), job("b", Some("Complete")), job("f", Some("Failed"))];
     check(
@@ -128,9 +128,9 @@ fn finished_jobs_leave_the_list_and_old_ones_go() {
         &jobs,
         "2026-01-01T00:10:01Z",
         expect![[r#"
-        event SawCompletedJob Saw completed job: a, condition: Complete
+        event SawCompletedJob Saw completed job: b, condition: Complete
         event MissingJob Active job went missing: lost
-        delete jobs/a Background
+        regardless: delete jobs/a Background
           ok: SuccessfulDelete Deleted job a
         update cronjobs/c/status
     "#]],
@@ -167,4 +167,76 @@ fn a_job_that_could_not_be_replaced_stays_active() {
     };
     let outcome = Outcome { failures: vec![refused.clone()], results: vec![Err(refused)] };
     assert!(plan.then.unwrap()(&outcome).is_idle());
+}
+
+fn plan_at(cron: &Arc<CronJob>, jobs: &[Arc<Job>], now: &str) -> Plan {
+    reconcile(cron, jobs, Some(&TimeZone::UTC), now.parse().unwrap())
+}
+
+#[test]
+fn history_is_deleted_after_the_start_and_jobs_without_a_start_time_go_last() {
+    let mut unstarted = job("a", Some("Failed"));
+    Arc::make_mut(&mut unstarted).status.as_mut().unwrap().start_time = None;
+    let plan =
+        plan_at(&cron(json!({}), json!({})), &[unstarted, job("b", Some("Failed"))], "2026-01-01T00:10:01Z");
+    let names: Vec<_> = plan.actions().map(|action| action.write.target().name.as_str()).collect();
+    assert_eq!(names, ["c-29453770", "b"]);
+}
+
+#[test]
+fn a_job_that_is_being_deleted_is_not_deleted_again() {
+    let replace =
+        cron(json!({"concurrencyPolicy": "Replace"}), json!({"active": [{"name": "old", "uid": "old"}]}));
+    let mut old = job("old", None);
+    Arc::make_mut(&mut old).metadata.deletion_timestamp = Some(time(Timestamp::UNIX_EPOCH));
+    assert!(describe(&plan_at(&replace, &[old], "2026-01-01T00:10:01Z")).starts_with("create "));
+}
+
+#[test]
+fn a_name_that_is_taken_does_not_count_as_scheduled() {
+    let plan = plan_at(&cron(json!({}), json!({})), &[], "2026-01-01T00:10:01Z");
+    let taken = ApiError {
+        code: 409,
+        reason: "AlreadyExists".into(),
+        message: String::new(),
+        namespace_terminating: false,
+    };
+    assert!(plan.then.unwrap()(&Outcome { results: vec![Err(taken)], ..Outcome::default() }).is_idle());
+}
+
+#[test]
+fn a_new_schedule_waits_for_its_next_time() {
+    let old = cron(json!({}), json!({}));
+    let now = "2026-01-01T00:07:00Z".parse().unwrap();
+    for (schedule, millis) in [("*/10 * * * *", 0), ("*/5 * * * *", 180_100), ("@every 4m", 60_100)] {
+        let new = cron(json!({"schedule": schedule}), json!({}));
+        assert_eq!(
+            delay_after_update(&old, &new, Some(&TimeZone::UTC), now).as_millis(),
+            millis,
+            "{schedule}"
+        );
+    }
+}
+
+#[test]
+fn warnings_about_the_schedule() {
+    for (schedule, now, reason) in [
+        ("0 0 31 2 *", "2026-01-01T00:01:00Z", "InvalidSchedule"),
+        ("TZ=UTC 0 0 * * *", "2026-01-01T00:01:00Z", "UnsupportedSchedule"),
+        ("* * * * *", "2026-01-01T01:41:00Z", "TooManyMissedTimes"),
+    ] {
+        let text = describe(&plan_at(&cron(json!({"schedule": schedule}), json!({})), &[], now));
+        assert!(text.starts_with(&format!("event {reason} ")), "{text}");
+    }
+    let suspended = cron(json!({"suspend": true, "timeZone": "No/Where"}), json!({}));
+    assert!(
+        describe(&reconcile(&suspended, &[], None, Timestamp::UNIX_EPOCH))
+            .starts_with("event UnknownTimeZone ")
+    );
+}
+
+#[test]
+fn a_zero_offset_is_written_as_z() {
+    let cron = cron(json!({"timeZone": "Etc/UTC"}), json!({}));
+    assert_eq!(local_time(Timestamp::UNIX_EPOCH, &cron.spec, &TimeZone::UTC), "1970-01-01T00:00:00Z");
 }

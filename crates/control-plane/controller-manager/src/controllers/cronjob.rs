@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use isopod_client::store::{BY_CONTROLLER_UID, controller_uid};
-use isopod_controller_manager_core::cronjob::reconcile;
+use isopod_controller_manager_core::cronjob::{delay_after_update, reconcile};
 use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::plan::{ApiError, Plan};
 use jiff::tz::TimeZone;
@@ -18,7 +18,10 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
     let jobs = context.informers.get::<Job>();
     jobs.add_index(BY_CONTROLLER_UID, controller_uid);
     let mut control = ControlLoop::new(context, "cronjob", "cronjob-controller");
-    control.of_remembering(&crons);
+    let clock = context.clock.clone();
+    control
+        .of_delaying(&crons, move |old, new| delay_after_update(old, new, zone(new).as_ref(), clock.now()));
+    control.remembers(&crons);
     control.owns::<CronJob, Job>(&jobs, |_, _| {});
     let (crons, jobs, context) = (crons.store(), jobs.store(), context.clone());
     Some(control.run_with_reads(move |key, settled, client| {
@@ -27,13 +30,15 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
             let Some(cron) = crons.get(&key).filter(|_| settled) else { return Ok(Plan::nothing()) };
             let mut mine = jobs.by_index(BY_CONTROLLER_UID, cron.uid());
             add_uncached(&cron, &mut mine, &client).await?;
-            let zone = match &cron.spec.time_zone {
-                None => Some(TimeZone::UTC),
-                Some(name) => TimeZone::get(name).ok(),
-            };
-            Ok(reconcile(&cron, &mine, zone.as_ref(), context.now()))
+            Ok(reconcile(&cron, &mine, zone(&cron).as_ref(), context.now()))
         }
     }))
+}
+
+/// The CronJob's time zone; `None` if its name is unknown. Unlike upstream, the default is UTC and not the machine's
+/// zone, so that a schedule does not depend on which server is the leader.
+fn zone(cron: &CronJob) -> Option<TimeZone> {
+    cron.spec.time_zone.as_deref().map_or(Some(TimeZone::UTC), |name| TimeZone::get(name).ok())
 }
 
 /// Adds the active Jobs that the cache lacks. Treating them as deleted would defeat the concurrency policy.
