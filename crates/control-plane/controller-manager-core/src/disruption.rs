@@ -3,6 +3,8 @@
 //! On eviction the API server decrements the allowed disruptions and records the pod. This controller allows more only
 //! once those pods are terminating. Matches upstream's pkg/controller/disruption.
 
+mod pod;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +19,8 @@ use crate::int_or_percent::scaled;
 use crate::meta::{Meta, plus_seconds, reference, time, until};
 use crate::plan::{Action, ApiError, Event, Plan, Tolerate};
 use crate::pods;
+
+pub use pod::{check_pod, stale_at};
 
 /// Seconds within which an evicted pod is expected to be deleted.
 const DELETION_TIMEOUT_SECONDS: i64 = 120;
@@ -106,15 +110,19 @@ pub fn reconcile(
             plan.note(Event::warning(about(), "CalculateExpectedPodCountFailed", text));
             let mut status = old.clone();
             status.disruptions_allowed = Some(0);
-            set_condition(&mut status, budget.generation(), "False", "SyncFailed", &error.to_string(), now);
+            set_condition(&mut status, "False", "SyncFailed", &error.to_string(), now);
             write(&mut plan, budget, &old, status);
             plan.retry = true;
             return plan;
         }
     };
     if needs_workloads(budget) && selected.iter().any(|pod| pod.controller().is_none()) {
-        let text = "Some selected pods have no controller, so the number of expected pods is too low; \
-                    set spec.minAvailable to an integer to include them";
+        let text = format!(
+            "Pods selected by this PodDisruptionBudget (selector: {}) were found to be unmanaged. As a result, the \
+             status of the PDB cannot be calculated correctly, which may result in undefined behavior. To account \
+             for these pods please set \".spec.minAvailable\" field of the PDB to an integer value.",
+            go_selector(budget)
+        );
         plan.note(Event::warning(about(), "UnmanagedPods", text));
     }
     let healthy = selected
@@ -127,9 +135,27 @@ pub fn reconcile(
     status.observed_generation = Some(budget.generation());
     let (value, reason) =
         if allowed > 0 { ("True", "SufficientPods") } else { ("False", "InsufficientPods") };
-    set_condition(&mut status, budget.generation(), value, reason, "", now);
+    set_condition(&mut status, value, reason, "", now);
     write(&mut plan, budget, &old, status);
     plan
+}
+
+/// The PDB's selector as Go prints it.
+fn go_selector(budget: &PodDisruptionBudget) -> String {
+    let Some(selector) = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref()) else {
+        return "nil".to_owned();
+    };
+    let labels: Vec<_> =
+        selector.match_labels.iter().flatten().map(|(key, value)| format!("{key}: {value},")).collect();
+    let expressions = selector.match_expressions.iter().flatten().map(|term| {
+        let values = term.values.as_deref().unwrap_or_default().join(" ");
+        format!("LabelSelectorRequirement{{Key:{},Operator:{},Values:[{values}],}},", term.key, term.operator)
+    });
+    format!(
+        "&LabelSelector{{MatchLabels:map[string]string{{{}}},MatchExpressions:[]LabelSelectorRequirement{{{}}},}}",
+        labels.concat(),
+        expressions.collect::<String>()
+    )
 }
 
 struct PodCounts {
@@ -187,7 +213,6 @@ fn status(
 
 fn set_condition(
     status: &mut PodDisruptionBudgetStatus,
-    generation: i64,
     value: &str,
     reason: &str,
     message: &str,
@@ -203,7 +228,7 @@ fn set_condition(
         reason: reason.to_owned(),
         message: message.to_owned(),
         last_transition_time: since.unwrap_or_else(|| time(now)),
-        observed_generation: Some(generation),
+        observed_generation: status.observed_generation.filter(|generation| *generation != 0),
     };
     match old {
         Some(index) => list[index] = condition,
@@ -271,5 +296,17 @@ mod tests {
         assert_eq!(run(json!({"maxUnavailable": 1}), none), (3, 3, 0, "InsufficientPods".into()));
         let evicted = json!({"a": "1970-01-01T00:00:30Z"});
         assert_eq!(run(json!({"minAvailable": 2}), evicted), (2, 2, 0, "InsufficientPods".into()));
+    }
+
+    #[test]
+    fn a_failed_sync_does_not_observe_the_generation() {
+        let budget = isopod_api::object::typed(&json!({"metadata": {"generation": 3},
+            "spec": {"maxUnavailable": 1, "selector": {"matchLabels": {"a": "b"}}}, "status": {"observedGeneration": 2}}))
+        .unwrap();
+        let plan = reconcile(&budget, &[], &Err(ScaleError::NoController("p".into())), Timestamp::UNIX_EPOCH);
+        let Some(Write::Update { body, .. }) = plan.actions().next().map(|a| &a.write) else { panic!() };
+        assert_eq!(body.value()["status"]["conditions"][0]["observedGeneration"], 2);
+        let want = "&LabelSelector{MatchLabels:map[string]string{a: b,},MatchExpressions:[]LabelSelectorRequirement{},}";
+        assert_eq!(go_selector(&budget), want);
     }
 }

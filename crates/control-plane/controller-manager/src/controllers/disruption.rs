@@ -7,7 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use isopod_client::{Change, ObjectKey, Store};
-use isopod_controller_manager_core::disruption::{ScaleError, Workload, needs_workloads, reconcile};
+use isopod_controller_manager_core::disruption::{
+    ScaleError, Workload, check_pod, needs_workloads, reconcile, stale_at,
+};
 use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::plan::{Plan, Target};
 use isopod_controller_manager_core::{labels, pods as podview};
@@ -189,13 +191,14 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
         mapper: Mapper::default(),
     });
     let (budgets, pods, context) = (budgets.store(), pods.store(), context.clone());
-    Some(control.run_with_reads(move |key, _, client| {
+    let pod_checks = register_pod_checks(&context);
+    let main = control.run_with_reads(move |key, _, client| {
         let (budgets, pods, finder, context) =
             (budgets.clone(), pods.clone(), finder.clone(), context.clone());
         async move {
             let Some(budget) = budgets.get(&key) else { return Ok(Plan::nothing()) };
             let mut selected = pods.list_namespace(budget.namespace());
-            selected.retain(|pod| selects(&budget, pod) && !podview::is_terminal(pod));
+            selected.retain(|pod| selects(&budget, pod));
             let sized = if needs_workloads(&budget) { selected.as_slice() } else { &[] };
             let found = finder.workloads(sized, &client).await;
             let resync = !matches!(found, Ok((_, false)));
@@ -206,5 +209,34 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
             }
             Ok(plan)
         }
+    });
+    Some(Box::pin(async move {
+        tokio::join!(main, pod_checks);
     }))
+}
+
+/// Resets stale `DisruptionTarget` conditions, and warns of pods that several PDBs select.
+fn register_pod_checks(context: &Context) -> Running {
+    let (budgets, pods) = (context.informers.get::<PodDisruptionBudget>(), context.informers.get::<Pod>());
+    let mut control = ControlLoop::new(context, "stale_pod_disruption", "disruption-controller");
+    control.component("controllermanager");
+    control.workers(1);
+    control.needs(&budgets);
+    let budgets = budgets.store();
+    let selecting = move |pod: &Pod| {
+        let mut all = budgets.list_namespace(pod.namespace());
+        all.retain(|budget| selects(budget, pod));
+        all
+    };
+    let of = selecting.clone();
+    control.on(&pods, move |queue, change| {
+        let pod: &Pod = change.object();
+        if stale_at(pod).is_some() || of(pod).len() > 1 {
+            queue.add(change.key());
+        }
+    });
+    let (pods, context) = (pods.store(), context.clone());
+    control.run(move |key, _| {
+        pods.get(key).map_or_else(Plan::nothing, |pod| check_pod(&pod, &selecting(&pod), context.now()))
+    })
 }

@@ -55,3 +55,26 @@ async fn the_scale_subresource_gives_the_expected_pods() {
     }
     cluster.end().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn finished_pods_are_expected_and_a_stale_disruption_is_reset() {
+    let cluster = Cluster::start(|_| {}).await;
+    cluster.account("default").await;
+    let pods = cluster.api("v1", "Pod", "pods", Some("default"));
+    let stale =
+        json!({"type": "DisruptionTarget", "status": "True", "lastTransitionTime": "2020-01-01T00:00:00Z"});
+    for (name, status) in
+        [("done", json!({"phase": "Succeeded"})), ("spared", json!({"conditions": [stale]}))]
+    {
+        cluster.create("pods", object("v1", "Pod", name, template("a"))).await;
+        pods.patch_status(name, &PatchParams::default(), &Patch::Merge(json!({"status": status})))
+            .await
+            .unwrap();
+    }
+    wait_for(&pods, "spared", |pod| pod["status"]["conditions"][0]["status"] == "False").await;
+    let spec = json!({"spec": {"minAvailable": 1, "selector": {"matchLabels": {"app": "a"}}}});
+    cluster.create("poddisruptionbudgets", object("policy/v1", "PodDisruptionBudget", "a", spec)).await;
+    let budgets = cluster.api("policy/v1", "PodDisruptionBudget", "poddisruptionbudgets", Some("default"));
+    wait_for(&budgets, "a", |budget| budget["status"]["expectedPods"] == 2).await;
+    cluster.end().await;
+}
