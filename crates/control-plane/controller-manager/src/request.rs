@@ -14,6 +14,15 @@ fn push_segment(path: &mut String, segment: &str) {
     path.extend(utf8_percent_encode(segment, ESCAPED));
 }
 
+/// Escapes each segment of a path, except the wildcard `*`.
+pub(crate) fn escape_segments(path: &str) -> String {
+    let escape = |segment: &str| match segment {
+        "*" => segment.to_owned(),
+        _ => utf8_percent_encode(segment, ESCAPED).to_string(),
+    };
+    path.split('/').map(escape).collect::<Vec<_>>().join("/")
+}
+
 /// The URL path of an object or, without a name, of its collection.
 pub(crate) fn path(target: &Target, subresource: Option<&str>) -> String {
     let resource = &target.resource;
@@ -248,6 +257,11 @@ mod tests {
             let list: ListOfMeta = serde_json::from_str(text).expect("a list");
             assert!(list.items.is_none_or(|items| items.is_empty()), "{text}");
         }
+    }
+
+    #[test]
+    fn metric_names_are_escaped() {
+        assert_eq!(escape_segments("namespaces/d/pods/*/a b<c>?#"), "namespaces/d/pods/*/a%20b%3Cc%3E%3F%23");
     }
 
     #[test]

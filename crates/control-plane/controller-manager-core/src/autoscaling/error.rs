@@ -69,8 +69,8 @@ pub enum ScaleSelectorError {
 pub(super) enum ComputeError {
     #[error(transparent)]
     Selector(ScaleSelectorError),
-    #[error("pods by selector {selector} are controlled by more than one HPA (e.g. [{this} {other}])")]
-    AmbiguousSelector { selector: String, this: String, other: String },
+    #[error("pods by selector {selector} are controlled by multiple HPAs: [{}]", .autoscalers.join(" "))]
+    AmbiguousSelector { selector: String, autoscalers: Vec<String> },
     #[error("invalid metrics ({failed} invalid out of {total}), first error is: {first}")]
     InvalidMetrics { failed: usize, total: usize, first: String },
 }

@@ -155,12 +155,12 @@ impl Decision {
     }
 
     fn fill(&mut self, current: i32, desired: i32, metrics: Vec<MetricStatus>) {
-        let generation = self.autoscaler.metadata.generation;
         let status = self.status();
         status.current_replicas = Some(current);
         status.desired_replicas = desired;
         status.current_metrics = (!metrics.is_empty()).then_some(metrics);
-        status.observed_generation = generation;
+        // Upstream never sets it, and a value that is left behind would look outdated.
+        status.observed_generation = None;
     }
 
     /// The plan for an HPA whose target's scale could not be read.
@@ -284,14 +284,13 @@ impl Decision {
             }
             return Err(ComputeError::Selector(error));
         }
-        if let Some(other) = seen.rivals.first() {
+        if !seen.rivals.is_empty() {
             let selector =
                 scale.status.as_ref().and_then(|status| status.selector.as_deref()).unwrap_or_default();
-            let error = ComputeError::AmbiguousSelector {
-                selector: selector.to_owned(),
-                this: crate::meta::key(&self.autoscaler),
-                other: other.clone(),
-            };
+            let mut autoscalers = seen.rivals.clone();
+            autoscalers.push(crate::meta::key(&self.autoscaler));
+            autoscalers.sort_unstable();
+            let error = ComputeError::AmbiguousSelector { selector: selector.to_owned(), autoscalers };
             self.warn("AmbiguousSelector", error.to_string());
             self.condition("ScalingActive", false, "AmbiguousSelector", error.to_string());
             return Err(error);

@@ -199,11 +199,11 @@ fn faults_are_told() {
         &scale(3, "app=web"),
         &rival,
         expect![[r#"
-        event AmbiguousSelector pods by selector app=web are controlled by more than one HPA (e.g. [d/web d/other])
-        event FailedComputeMetricsReplicas pods by selector app=web are controlled by more than one HPA (e.g. [d/web d/other])
+        event AmbiguousSelector pods by selector app=web are controlled by multiple HPAs: [d/other d/web]
+        event FailedComputeMetricsReplicas pods by selector app=web are controlled by multiple HPAs: [d/other d/web]
         update horizontalpodautoscalers/web/status
         AbleToScale True SucceededGetScale: the HPA controller was able to get the target's current scale
-        ScalingActive False AmbiguousSelector: pods by selector app=web are controlled by more than one HPA (e.g. [d/web d/other])
+        ScalingActive False AmbiguousSelector: pods by selector app=web are controlled by multiple HPAs: [d/other d/web]
         3 of 0 null
     "#]],
     );
@@ -286,4 +286,13 @@ fn metrics_of_adapters_are_named() {
         event FailedComputeMetricsReplicas invalid metrics (1 invalid out of 1), first error is: failed to get queue external metric value: failed to get external metric queue: unable to get external metric d/queue/&LabelSelector{MatchLabels:map[string]string{q: mail,},MatchExpressions:[]LabelSelectorRequirement{},}: away
         event FailedGetPodsMetric unable to get metric rate: away
         event FailedComputeMetricsReplicas invalid metrics (1 invalid out of 1), first error is: failed to get pods metric value: unable to get metric rate: away"#]].assert_eq(&answers.join("\n"));
+}
+
+#[test]
+fn the_generation_is_not_reported() {
+    let mut autoscaler = autoscaler(json!({}));
+    autoscaler.metadata.generation = Some(2);
+    let (scale, seen, settings) = (scale(3, "app=web"), busy(3, 500), Settings::default());
+    let mut decision = Decision::new(&autoscaler, &scale, &seen, &mut Memory::default(), &settings, now());
+    assert_eq!(decision.status().observed_generation, None);
 }

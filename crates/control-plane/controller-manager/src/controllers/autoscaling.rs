@@ -211,6 +211,7 @@ impl HpaController {
             })
         };
         let (path, query) = question.path(namespace, pods, plural)?;
+        let path = request::escape_segments(&path);
         let group = question.group();
         let mut first: Option<ApiError> = None;
         for version in question.versions() {
