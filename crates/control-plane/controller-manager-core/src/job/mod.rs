@@ -286,7 +286,8 @@ impl Pass {
 
     fn last_failures(&self, failed: &Indexes) -> BTreeMap<i32, Arc<Pod>> {
         let mut last: BTreeMap<i32, Arc<Pod>> = BTreeMap::new();
-        let attempt = |pod: &Pod| manage::failure_count(pod) + manage::ignored_count(pod);
+        let attempt =
+            |pod: &Pod| (manage::failure_count(pod) + manage::ignored_count(pod), backoff::ended_at(pod));
         let running: BTreeSet<i32> = self.active.iter().filter_map(|pod| self.valid_index(pod)).collect();
         let held = |pod: &Pod| self.is_failed(pod) && is_tracked(pod) && !self.released.contains(pod.uid());
         for pod in self.pods.iter().filter(|pod| held(pod)) {

@@ -418,3 +418,17 @@ fn surplus_successes_are_reported() {
     w.settle();
     assert!(w.log.contains("event TooManySucceededPods"), "{}", w.log);
 }
+
+#[test]
+fn the_later_of_two_failures_of_an_index_sets_its_back_off() {
+    let mut w = world(json!({"completionMode": "Indexed", "backoffLimitPerIndex": 3}));
+    w.settle();
+    let mut twin = w.pods[0].clone();
+    (twin.metadata.name, twin.metadata.uid) = (Some("twin".into()), Some("twin".into()));
+    w.pods.push(twin);
+    w.end("twin", "Failed", 1);
+    w.pass(60);
+    w.end("j-0-0", "Failed", 1);
+    w.settle();
+    assert_eq!(w.made, 1, "{}", w.log);
+}
