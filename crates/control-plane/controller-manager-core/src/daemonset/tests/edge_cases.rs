@@ -132,3 +132,20 @@ fn a_time_limited_toleration_is_replaced() {
     );
     assert_eq!((all.len(), all[0].toleration_seconds), (6, None));
 }
+
+#[test]
+fn with_surge_a_ready_old_pod_stays_until_the_new_one_is_available() {
+    let mut w = settled(json!({"maxSurge": 1, "maxUnavailable": 0}));
+    w.begin_update("v2");
+    w.plan(true).actions().for_each(|action| w.write(&action.write));
+    w.set.spec.as_mut().unwrap().min_ready_seconds = Some(7200);
+    assert!(w.pod_writes().iter().all(|write| !write.contains("delete")));
+}
+
+#[test]
+fn nothing_else_happens_until_an_orphan_is_adopted() {
+    let mut w = settled(json!({}));
+    w.set_phase(0, "Failed");
+    w.pod(0).metadata.owner_references = None;
+    assert_eq!(w.plan(true).actions().count(), 1);
+}

@@ -76,3 +76,17 @@ fn the_annotation_rolls_back() {
         assert!(!w.deployment.annotations().contains_key(revisions::ROLLBACK_TO));
     }
 }
+
+#[test]
+fn a_set_of_the_right_size_keeps_its_annotations() {
+    let mut w = world(1, json!({"type": "RollingUpdate"}));
+    w.settle();
+    let before = w.sets.clone();
+    let spec = w.deployment.spec.as_mut().unwrap();
+    spec.paused = Some(true);
+    spec.strategy =
+        isopod_api::object::typed(&json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 5}}))
+            .unwrap();
+    w.settle();
+    assert_eq!(w.sets, before);
+}
