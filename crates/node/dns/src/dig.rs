@@ -77,12 +77,15 @@ impl Server {
         let put = |name: &str, kind: Kind| {
             zone.set_service("ns", name, Some(Service { namespace: "ns".into(), name: name.into(), kind }));
         };
-        put("web", Kind::Cluster(vec![[10, 43, 0, 80].into()], vec![]));
+        put("web", Kind::Cluster(vec![[10, 43, 0, 80].into()], vec![], vec![]));
         put("away", Kind::External("example.org".into()));
         put("inside", Kind::External("web.ns.svc.cluster.local".into()));
         put("loop", Kind::External("loop.ns.svc.cluster.local".into()));
-        let endpoint =
-            |n: u8| Endpoint { hostname: format!("pod-{n}"), ip: [10, 42, 0, n].into(), ports: vec![] };
+        let endpoint = |n: u8| Endpoint {
+            hostname: format!("pod-{n}"),
+            ip: [10, 42, 0, n].into(),
+            ports: Arc::default(),
+        };
         put("many", Kind::Headless((1..=200).map(endpoint).collect()));
         let asked = Arc::new(AtomicUsize::new(0));
         let forwarder = Forwarder::to(&[upstream(asked.clone()).await]);

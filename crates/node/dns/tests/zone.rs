@@ -22,12 +22,14 @@ fn zone() -> Zone {
         zone.set_service("shop", name, Some(Service { namespace: "shop".into(), name: name.into(), kind }));
     };
     let ports = vec![port("http", "tcp", 80), port("", "tcp", 81), port("dns", "udp", 53)];
-    put("web", Kind::Cluster(vec![[10, 43, 0, 80].into(), "fd43::80".parse().unwrap()], ports));
     let endpoint = |hostname: &str, last: u8| Endpoint {
         hostname: hostname.into(),
         ip: [10, 42, 0, last].into(),
-        ports: vec![port("peer", "tcp", 7000)],
+        ports: [port("peer", "tcp", 7000)].into(),
     };
+    let ips = vec![[10, 43, 0, 80].into(), "fd43::80".parse().unwrap()];
+    put("web", Kind::Cluster(ips, ports, vec![endpoint("10-42-0-8", 8)]));
+    put("numeric", Kind::External("192.0.2.7".into()));
     put("db", Kind::Headless(vec![endpoint("db-0", 5), endpoint("db-1", 6), endpoint("10-42-0-7", 7)]));
     put("empty", Kind::Headless(vec![]));
     put("away", Kind::External("example.org".into()));
@@ -95,7 +97,7 @@ fn services_with_cluster_ips() {
               + web.shop.svc.cluster.local. 5 IN A 10.43.0.80
               + web.shop.svc.cluster.local. 5 IN AAAA fd43::80
             _http._tcp.web.shop.svc.cluster.local A
-              no data
+              _http._tcp.web.shop.svc.cluster.local. 5 IN A 10.43.0.80
             _http._udp.web.shop.svc.cluster.local SRV
               no such name
             _tcp.web.shop.svc.cluster.local A
@@ -112,6 +114,30 @@ fn services_with_cluster_ips() {
               80.0.43.10.in-addr.arpa. 5 IN PTR web.shop.svc.cluster.local.
             80.0.43.10.in-addr.arpa A
               no data
+        "#]],
+    );
+}
+
+#[test]
+fn endpoints_of_services_with_cluster_ips() {
+    check(
+        "10-42-0-8.web.shop.svc.cluster.local A
+        10-42-0-8.web.shop.svc.cluster.local SRV
+        8.0.42.10.in-addr.arpa PTR
+        http.tcp.web.shop.svc.cluster.local A
+        numeric.shop.svc.cluster.local A",
+        expect![[r#"
+            10-42-0-8.web.shop.svc.cluster.local A
+              10-42-0-8.web.shop.svc.cluster.local. 5 IN A 10.42.0.8
+            10-42-0-8.web.shop.svc.cluster.local SRV
+              10-42-0-8.web.shop.svc.cluster.local. 5 IN SRV 0 100 7000 10-42-0-8.web.shop.svc.cluster.local.
+              + 10-42-0-8.web.shop.svc.cluster.local. 5 IN A 10.42.0.8
+            8.0.42.10.in-addr.arpa PTR
+              8.0.42.10.in-addr.arpa. 5 IN PTR 10-42-0-8.web.shop.svc.cluster.local.
+            http.tcp.web.shop.svc.cluster.local A
+              http.tcp.web.shop.svc.cluster.local. 5 IN A 10.43.0.80
+            numeric.shop.svc.cluster.local A
+              no such name
         "#]],
     );
 }
@@ -185,7 +211,7 @@ fn everything_else() {
         0.8.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.3.4.d.f.ip6.arpa PTR",
         expect![[r#"
             cluster.local SOA
-              cluster.local. 5 IN SOA ns.dns.cluster.local. hostmaster.cluster.local. 5 7200 1800 86400 5
+              cluster.local. 5 IN SOA ns.dns.cluster.local. hostmaster.cluster.local. 6 7200 1800 86400 5
             cluster.local NS
               cluster.local. 5 IN NS ns.dns.cluster.local.
               + ns.dns.cluster.local. 5 IN A 10.43.0.10

@@ -32,6 +32,9 @@ pub enum Lookup {
     Alias(Record, Name),
 }
 
+/// The port, the name relative to the zone, and the addresses of an SRV record's target.
+type SrvTarget = (u16, String, Vec<IpAddr>);
+
 struct ZoneQuery<'a> {
     zone: &'a Zone,
     index: &'a Index,
@@ -116,61 +119,57 @@ impl ZoneQuery<'_> {
     fn service(&self, service: &Service, rest: &[&str]) -> Lookup {
         match (&service.kind, rest) {
             (Kind::Headless(endpoints), _) if endpoints.is_empty() => Lookup::NoName,
+            // An address is not a name that a CNAME could point to.
+            (Kind::External(target), []) if target.parse::<IpAddr>().is_ok() => Lookup::NoName,
             (Kind::External(target), []) => self.alias(target),
             (Kind::External(_), _) => Lookup::NoName,
-            (_, []) if self.wanted == RecordType::SRV => self.srv(service, |_| true),
-            (Kind::Cluster(ips, _), []) => self.addresses(ips.iter().copied()),
-            (Kind::Headless(endpoints), []) => self.addresses(endpoints.iter().map(|e| e.ip)),
+            (_, []) => self.ports_of(service, |_| true),
             (kind, [word]) => match word.strip_prefix('_') {
                 Some(protocol) if ports(kind).any(|p| p.protocol == protocol && !p.name.is_empty()) => {
                     Lookup::NoData
                 }
                 Some(_) => Lookup::NoName,
-                None => self.endpoint(kind, word),
+                None => self.endpoint(service, word),
             },
             (kind, [port, protocol]) => {
-                let (Some(port), Some(protocol)) = (port.strip_prefix('_'), protocol.strip_prefix('_'))
-                else {
-                    return Lookup::NoName;
-                };
+                // As in CoreDNS, the underscores are optional.
+                let [port, protocol] = [*port, *protocol].map(|word| word.strip_prefix('_').unwrap_or(word));
                 let matches = |p: &Port| p.protocol == protocol && p.name == port && !p.name.is_empty();
-                match ports(kind).any(matches) {
-                    false => Lookup::NoName,
-                    true if self.wanted == RecordType::SRV => self.srv(service, matches),
-                    true => Lookup::NoData,
-                }
+                if ports(kind).any(matches) { self.ports_of(service, matches) } else { Lookup::NoName }
             }
             _ => Lookup::NoName,
         }
     }
 
-    fn endpoint(&self, kind: &Kind, hostname: &str) -> Lookup {
-        let Kind::Headless(endpoints) = kind else { return Lookup::NoName };
-        let mut found = endpoints.iter().filter(|e| e.hostname == hostname).map(|e| e.ip).peekable();
-        if found.peek().is_none() {
-            return Lookup::NoName;
+    /// The records of a Service's name, narrowed to some of its ports.
+    fn ports_of(&self, service: &Service, matches: impl Fn(&Port) -> bool) -> Lookup {
+        let is_srv = self.wanted == RecordType::SRV;
+        match &service.kind {
+            Kind::Cluster(ips, ports, _) if is_srv => {
+                let target = |p: &Port| (p.port, service.relative_name(), ips.clone());
+                self.srv(ports.iter().filter(|p| matches(p)).map(target).collect())
+            }
+            Kind::Cluster(ips, ..) => self.addresses(ips.iter().copied()),
+            kind if is_srv => self.srv(endpoint_targets(service, kind.endpoints().iter(), matches)),
+            kind => {
+                let serves = |e: &&Endpoint| e.ports.is_empty() || e.ports.iter().any(&matches);
+                self.addresses(kind.endpoints().iter().filter(serves).map(|e| e.ip))
+            }
         }
-        self.addresses(found)
     }
 
-    fn srv(&self, service: &Service, matches: impl Fn(&Port) -> bool) -> Lookup {
-        let own = format!("{}.{}.svc", service.name, service.namespace);
-        let mut targets: Vec<(u16, String, Vec<IpAddr>)> = Vec::new();
-        match &service.kind {
-            Kind::Cluster(ips, ports) => {
-                targets
-                    .extend(ports.iter().filter(|p| matches(p)).map(|p| (p.port, own.clone(), ips.clone())));
-            }
-            Kind::Headless(endpoints) => {
-                for Endpoint { hostname, ip, ports } in endpoints {
-                    let target = format!("{hostname}.{own}");
-                    targets.extend(
-                        ports.iter().filter(|p| matches(p)).map(|p| (p.port, target.clone(), vec![*ip])),
-                    );
-                }
-            }
-            Kind::External(_) => {}
+    fn endpoint(&self, service: &Service, hostname: &str) -> Lookup {
+        let mut found = service.kind.endpoints().iter().filter(|e| e.hostname == hostname).peekable();
+        if found.peek().is_none() {
+            Lookup::NoName
+        } else if self.wanted == RecordType::SRV {
+            self.srv(endpoint_targets(service, found, |_| true))
+        } else {
+            self.addresses(found.map(|e| e.ip))
         }
+    }
+
+    fn srv(&self, mut targets: Vec<SrvTarget>) -> Lookup {
         // A dual-stack endpoint is one target with two addresses.
         targets.sort();
         targets.dedup_by(|next, kept| {
@@ -283,13 +282,27 @@ impl ZoneQuery<'_> {
     }
 }
 
+fn endpoint_targets<'a>(
+    service: &Service,
+    endpoints: impl Iterator<Item = &'a Endpoint>,
+    matches: impl Fn(&Port) -> bool,
+) -> Vec<SrvTarget> {
+    let own = service.relative_name();
+    let mut targets = Vec::new();
+    for Endpoint { hostname, ip, ports } in endpoints {
+        let target = |p: &Port| (p.port, format!("{hostname}.{own}"), vec![*ip]);
+        targets.extend(ports.iter().filter(|p| matches(p)).map(target));
+    }
+    targets
+}
+
 fn ports(kind: &Kind) -> impl Iterator<Item = &Port> {
     let (own, endpoints): (&[Port], &[Endpoint]) = match kind {
-        Kind::Cluster(_, ports) => (ports, &[]),
+        Kind::Cluster(_, ports, _) => (ports, &[]),
         Kind::Headless(endpoints) => (&[], endpoints),
         Kind::External(_) => (&[], &[]),
     };
-    own.iter().chain(endpoints.iter().flat_map(|e| &e.ports))
+    own.iter().chain(endpoints.iter().flat_map(|e| e.ports.iter()))
 }
 
 fn rotate<T>(list: &mut [T], turn: usize) {

@@ -1,6 +1,6 @@
 //! The index: Services by name, namespaces, and names by address.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -15,26 +15,39 @@ pub struct Port {
     pub port: u16,
 }
 
-/// A ready endpoint of a headless Service.
+/// A ready endpoint of a Service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Endpoint {
     /// Its host name, or its address with dashes when it has none.
     pub hostname: String,
     /// Address.
     pub ip: IpAddr,
-    /// Ports.
-    pub ports: Vec<Port>,
+    /// Ports, shared by the endpoints of an EndpointSlice.
+    pub ports: Arc<[Port]>,
 }
 
 /// What a Service's name resolves to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Kind {
-    /// Cluster IPs.
-    Cluster(Vec<IpAddr>, Vec<Port>),
+    /// Cluster IPs. The endpoints have names below the Service's.
+    Cluster(Vec<IpAddr>, Vec<Port>, Vec<Endpoint>),
     /// The endpoints themselves.
     Headless(Vec<Endpoint>),
     /// Another name.
     External(String),
+}
+
+impl Kind {
+    pub(crate) fn endpoints(&self) -> &[Endpoint] {
+        match self {
+            Self::Cluster(_, _, endpoints) | Self::Headless(endpoints) => endpoints,
+            Self::External(_) => &[],
+        }
+    }
+
+    fn cluster_ips(&self) -> &[IpAddr] {
+        if let Self::Cluster(ips, ..) = self { ips } else { &[] }
+    }
 }
 
 /// A Service.
@@ -49,16 +62,14 @@ pub struct Service {
 }
 
 impl Service {
-    /// The IPs that have PTR records for this Service, each with its name relative to the zone.
-    fn reverse_names(&self) -> Vec<(IpAddr, String)> {
-        let own = format!("{}.{}.svc", self.name, self.namespace);
-        match &self.kind {
-            Kind::Cluster(ips, _) => ips.iter().map(|ip| (*ip, own.clone())).collect(),
-            Kind::Headless(endpoints) => {
-                endpoints.iter().map(|e| (e.ip, format!("{}.{own}", e.hostname))).collect()
-            }
-            Kind::External(_) => Vec::new(),
-        }
+    /// The IPs that have PTR records for this Service.
+    fn addresses(&self) -> impl Iterator<Item = IpAddr> {
+        self.kind.cluster_ips().iter().copied().chain(self.kind.endpoints().iter().map(|e| e.ip))
+    }
+
+    /// The name relative to the zone.
+    pub(super) fn relative_name(&self) -> String {
+        format!("{}.{}.svc", self.name, self.namespace)
     }
 }
 
@@ -68,7 +79,8 @@ pub(super) struct Index {
     /// By namespace, then by name, so that lookups need no allocation.
     services: HashMap<String, HashMap<String, Arc<Service>>>,
     namespaces: BTreeSet<String>,
-    reverse: BTreeMap<IpAddr, BTreeSet<String>>,
+    /// The Services that have an address as a cluster IP or an endpoint. Names are built per query to save memory.
+    reverse: HashMap<IpAddr, Vec<Arc<Service>>>,
     generation: u32,
 }
 
@@ -87,6 +99,9 @@ impl Index {
     }
 
     pub(super) fn set_service(&mut self, namespace: &str, name: &str, service: Option<Service>) {
+        if self.service(namespace, name) == service.as_ref() {
+            return;
+        }
         let of_namespace = self.services.entry(namespace.to_owned()).or_default();
         let new = service.map(Arc::new);
         let old = match &new {
@@ -96,20 +111,20 @@ impl Index {
         if of_namespace.is_empty() {
             self.services.remove(namespace);
         }
-        if old == new {
-            return;
-        }
         self.generation = self.generation.wrapping_add(1);
-        for (ip, name) in old.iter().flat_map(|s| s.reverse_names()) {
-            if let Some(names) = self.reverse.get_mut(&ip) {
-                names.remove(&name);
-                if names.is_empty() {
+        if let Some(old) = old {
+            for ip in old.addresses() {
+                let Some(services) = self.reverse.get_mut(&ip) else { continue };
+                services.retain(|service| !Arc::ptr_eq(service, &old));
+                if services.is_empty() {
                     self.reverse.remove(&ip);
                 }
             }
         }
-        for (ip, name) in new.iter().flat_map(|s| s.reverse_names()) {
-            self.reverse.entry(ip).or_default().insert(name);
+        if let Some(new) = new {
+            for ip in new.addresses() {
+                self.reverse.entry(ip).or_insert_with(|| Vec::with_capacity(1)).push(new.clone());
+            }
         }
     }
 
@@ -121,7 +136,16 @@ impl Index {
         self.namespaces.contains(name) || self.services.contains_key(name)
     }
 
-    pub(super) fn names_of(&self, ip: &IpAddr) -> Option<&BTreeSet<String>> {
-        self.reverse.get(ip)
+    /// The names of an address, relative to the zone. A cluster IP has only its Service's name.
+    pub(super) fn names_of(&self, ip: &IpAddr) -> Option<BTreeSet<String>> {
+        let services = self.reverse.get(ip)?;
+        if let Some(service) = services.iter().find(|service| service.kind.cluster_ips().contains(ip)) {
+            return Some([service.relative_name()].into());
+        }
+        let names = services.iter().flat_map(|service| {
+            let endpoints = service.kind.endpoints().iter().filter(|e| e.ip == *ip);
+            endpoints.map(|e| format!("{}.{}", e.hostname, service.relative_name()))
+        });
+        Some(names.collect())
     }
 }
