@@ -74,6 +74,7 @@ impl Network {
         }
         let ports: String = ips.iter().map(|ip| rules::host_ports("add", *ip, lease)).collect();
         self.change_rules(&ports).await?;
+        self.loopback.open(lease, ips);
         if udp::has_ports(lease) {
             self.end_stale_udp().await;
         }

@@ -1,4 +1,4 @@
-//! Userspace forwarding of host ports, for nodes without nftables.
+//! Userspace forwarding of host ports, for nodes without nftables and for [loopback](crate::loopback).
 //!
 //! Differences from NAT rules: the pod sees the node's IP instead of the client's; the port is also reachable on
 //! loopback; a port that a host process listens on is unavailable; a restart closes connections; and SCTP needs kernel
@@ -48,7 +48,7 @@ impl HostPorts {
             }
         }
         if !openings.is_empty() {
-            self.by_sandbox().insert(lease.sandbox_id.clone(), openings);
+            self.by_sandbox().entry(lease.sandbox_id.clone()).or_default().append(&mut openings);
         }
         failures
     }

@@ -25,6 +25,7 @@ mod error;
 mod forward;
 pub mod host_ports;
 mod links;
+mod loopback;
 pub mod netns;
 mod network;
 mod overlay;

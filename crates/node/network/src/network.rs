@@ -1,6 +1,7 @@
 //! The pod network of this node: startup, pod CIDR, leases and rules.
 
 use crate::addresses::{Addresses, Lease, gateway};
+use crate::loopback::LoopbackPorts;
 use crate::ruleless::UserspaceFallback;
 use crate::{BRIDGE, Error, host_ports, links, rules, sources, sysctl, udp};
 use futures::future::BoxFuture;
@@ -42,6 +43,8 @@ pub struct Network {
     ranges: watch::Sender<Vec<IpNet>>,
     /// The fallback for nodes without nftables.
     pub(crate) ruleless: Option<UserspaceFallback>,
+    /// The host ports on loopback, which nftables cannot serve.
+    pub(crate) loopback: LoopbackPorts,
     /// Held while rules are written, so that full and incremental updates stay in order.
     rules: tokio::sync::Mutex<()>,
     /// Whether the kernel enforces pods' source addresses (anti-spoofing).
@@ -83,6 +86,7 @@ impl Network {
             tokio::spawn(connection);
             let network = Arc::new(Self {
                 ruleless: UserspaceFallback::find(&config.state_dir).await?,
+                loopback: LoopbackPorts::new(&config.state_dir),
                 addresses: Mutex::new(addresses),
                 ranges: watch::channel(Vec::new()).0,
                 rules: tokio::sync::Mutex::default(),
@@ -97,6 +101,8 @@ impl Network {
             network.write_rules().await?;
             if let Some(ruleless) = &network.ruleless {
                 ruleless.forward_again(network.addresses().leases(), network.config.recorder.as_ref());
+            } else {
+                network.loopback.restore(network.addresses().leases());
             }
             if let Some(ranges) = network.saved_ranges() {
                 network.set_pod_cidrs(&ranges).await?;
@@ -228,6 +234,7 @@ impl Network {
 
     /// Stops the userspace forwarding of a sandbox's host ports.
     pub(crate) fn close_host_ports(&self, sandbox_id: &str) {
+        self.loopback.close(sandbox_id);
         if let Some(ruleless) = &self.ruleless {
             ruleless.host_ports.close(sandbox_id);
         }

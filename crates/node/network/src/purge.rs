@@ -18,6 +18,8 @@ pub fn purge(state_dir: &Path) -> BoxFuture<'_, Result<(), Error>> {
         for file in [wireguard::KEY_FILE, wireguard::PLACES_FILE] {
             failures.extend(removed(std::fs::remove_file(state_dir.join(file)), state_dir).err());
         }
+        let records = crate::loopback::records(state_dir);
+        failures.extend(removed(std::fs::remove_dir_all(&records), &records).err());
         failures.extend(removed(ruleless::forget(state_dir), state_dir).err());
         // Succeeds only if the directory is empty.
         let _ = std::fs::remove_dir(state_dir);

@@ -1,7 +1,7 @@
 //! Renders the pod network's nftables tables: masquerading of cluster egress, host ports and loopback protection. Pure.
 //!
-//! `route_localnet` is deliberately left off. A host port on 127.0.0.1 is reachable from the node's other addresses but
-//! not from 127.0.0.1 itself, and services bound to loopback are unreachable from outside (see CVE-2020-8558).
+//! `route_localnet` is deliberately left off, so that services bound to loopback are unreachable from outside (see
+//! CVE-2020-8558). Connections from 127.0.0.1 to host ports are [forwarded in userspace](crate::loopback) instead.
 
 use crate::addresses::Lease;
 use crate::overlay::PORT;

@@ -147,7 +147,8 @@ fn host_ports_lead_to_the_pod() {
             outside.ask_tcp("192.0.2.1:8080"),
             ProbeResult::From("a".into(), "192.0.2.9".parse().unwrap())
         );
-        assert_eq!(ask_tcp("127.0.0.1:8080"), ProbeResult::Refused);
+        assert_eq!(ask_tcp("127.0.0.1:8080").server(), Some("a"));
+        assert_eq!(ask_tcp("127.0.0.1:8081"), ProbeResult::Refused);
         // From another of the node's addresses loopback leads there, as the conformance tests want it.
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind("192.0.2.1:0".parse().unwrap()).unwrap();
@@ -164,6 +165,29 @@ fn host_ports_lead_to_the_pod() {
         network.detach(wanted).await.unwrap();
         assert_eq!(outside.ask_tcp("192.0.2.1:8080"), ProbeResult::Refused);
         network.attach(clashing).await.unwrap();
+    });
+}
+
+#[test]
+fn host_ports_on_loopback_yield_to_host_processes_and_survive_a_restart() {
+    on_a_node(|| async {
+        let dir = tempfile::tempdir().unwrap();
+        let taken = std::net::TcpListener::bind("0.0.0.0:8082").unwrap();
+        let network = started(dir.path()).await;
+        let a = Netns::new();
+        let mut wanted = request(&a, "a");
+        wanted.host_ports =
+            vec![host_port(8080, Some("127.0.0.1")), host_port(8081, None), host_port(8082, None)];
+        network.attach(wanted.clone()).await.unwrap();
+        a.serve_tcp("10.42.0.2:80".parse().unwrap(), "a");
+        drop((network, taken));
+
+        let network = started(dir.path()).await;
+        assert_eq!(ask_tcp("127.0.0.1:8080").server(), Some("a"));
+        assert_eq!(ask_tcp("127.0.0.1:8081").server(), Some("a"));
+        assert_eq!(ask_tcp("127.0.0.1:8082"), ProbeResult::Refused, "it stays free for the host process");
+        network.detach(wanted).await.unwrap();
+        assert_eq!(ask_tcp("127.0.0.1:8080"), ProbeResult::Refused);
     });
 }
 
