@@ -164,18 +164,19 @@ impl Chain {
     /// The rules of the chain, in order.
     #[must_use]
     pub fn rules(&self, view: &NodeView) -> Vec<String> {
-        let ip = self.family.word();
-        let pods = cidr_set(view, self.family);
+        let pods = pod_traffic(view, self.family);
         let mut out = Vec::new();
         match self.front {
             FrontendKind::ClusterIp if view.masquerade_all => out.push("jump mark-masquerade".into()),
             FrontendKind::ClusterIp => {
-                if let Some(pods) = &pods {
-                    out.push(format!("{ip} saddr != {pods} jump mark-masquerade"));
+                if let Some((key, pods)) = &pods {
+                    out.push(format!("{key} != {pods} jump mark-masquerade"));
                 }
             }
             FrontendKind::External | FrontendKind::NodePort => out.push("jump mark-masquerade".into()),
-            FrontendKind::ExternalLocal | FrontendKind::NodePortLocal => {}
+            FrontendKind::ExternalLocal | FrontendKind::NodePortLocal => {
+                out.push("fib saddr type local jump mark-masquerade".into());
+            }
         }
         if self.affinity {
             out.push(self.remembered());
@@ -184,10 +185,9 @@ impl Chain {
             // Pods and the node itself reach an external IP as if it were the cluster IP: no external load balancer
             // chose this node, so local endpoints need not be preferred.
             let any = self.draw(true);
-            if let Some(pods) = &pods {
-                out.push(format!("{ip} saddr {pods} jump {any}"));
+            if let Some((key, pods)) = &pods {
+                out.push(format!("{key} {pods} jump {any}"));
             }
-            out.push("fib saddr type local jump mark-masquerade".into());
             out.push(format!("fib saddr type local jump {any}"));
         }
         out.push(format!("goto {}", self.draw(false)));
@@ -240,14 +240,18 @@ impl AffinityChain {
     }
 }
 
-fn cidr_set(view: &NodeView, family: Family) -> Option<String> {
+/// The expression and the value that match packets from pods.
+fn pod_traffic(view: &NodeView, family: Family) -> Option<(String, String)> {
+    if let Some(interface) = &view.pod_interface {
+        return Some(("iifname".into(), format!("\"{interface}\"")));
+    }
     let list: Vec<String> = view
         .cluster_cidrs
         .iter()
         .filter(|n| Family::of(n.addr()) == family)
         .map(ToString::to_string)
         .collect();
-    (!list.is_empty()).then(|| format!("{{ {} }}", list.join(", ")))
+    (!list.is_empty()).then(|| (format!("{} saddr", family.word()), format!("{{ {} }}", list.join(", "))))
 }
 
 #[cfg(test)]
@@ -285,5 +289,17 @@ mod tests {
                 assert!((share / fair - 1.0).abs() < 1.0 / 256.0, "{share} instead of {fair}");
             }
         }
+    }
+
+    #[test]
+    fn traffic_of_the_node_is_marked_before_affinity_and_pods_are_found_by_interface() {
+        let (family, protocol, front) = (Family::V4, Protocol::Tcp, FrontendKind::ExternalLocal);
+        let chain = Chain { family, front, protocol, affinity: true, first: 4, second: 4 };
+        let view = NodeView { pod_interface: Some("cali*".into()), ..NodeView::default() };
+        let rules = chain.rules(&view);
+        assert_eq!(rules[..2], ["fib saddr type local jump mark-masquerade".to_owned(), chain.remembered()]);
+        assert_eq!(rules[2], "iifname \"cali*\" jump draw-any-tcp-4");
+        let cluster = Chain { front: FrontendKind::ClusterIp, ..chain };
+        assert_eq!(cluster.rules(&view)[0], "iifname != \"cali*\" jump mark-masquerade");
     }
 }

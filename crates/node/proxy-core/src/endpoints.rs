@@ -65,20 +65,16 @@ fn addresses<'a>(endpoints: impl Iterator<Item = &'a Endpoint>) -> Vec<SocketAdd
     out
 }
 
-/// Number of endpoints on this node which a health check node port reports: the distinct local addresses that are
-/// ready, or serving while they terminate when none is ready.
+/// The number of endpoints that a health check node port reports: the distinct ready addresses on this node.
+/// Terminating endpoints do not count, so that a load balancer drains the node while they still serve.
 #[must_use]
 pub fn local_endpoint_count(endpoints: &[Endpoint]) -> usize {
-    let count = |wanted: fn(&Endpoint) -> bool| {
-        let mut ips: Vec<_> = endpoints.iter().filter(|e| e.local && wanted(e)).map(|e| e.address).collect();
-        ips.sort_unstable();
-        ips.dedup();
-        ips.len()
-    };
-    match count(|e| e.ready) {
-        0 => count(|e| e.serving && e.terminating),
-        n => n,
-    }
+    let mut ips: Vec<_> = endpoints.iter().filter(|e| e.local && e.ready).map(|e| e.address).collect();
+    ips.sort_unstable();
+    ips.dedup();
+    // The endpoints of a dual-stack Service have an address in each family.
+    let ipv4 = ips.iter().filter(|ip| ip.is_ipv4()).count();
+    ipv4.max(ips.len() - ipv4)
 }
 
 #[cfg(test)]
@@ -145,7 +141,9 @@ mod tests {
     #[test]
     fn health_counts_addresses() {
         assert_eq!(local_endpoint_count(&[endpoint(1, "rl"), endpoint(1, "rl"), endpoint(2, "r")]), 1);
-        assert_eq!(local_endpoint_count(&[endpoint(1, "stl")]), 1);
+        assert_eq!(local_endpoint_count(&[endpoint(1, "stl")]), 0);
+        let ipv6 = Endpoint { address: [0xfd00; 8].into(), ..endpoint(1, "rl") };
+        assert_eq!(local_endpoint_count(&[endpoint(1, "rl"), ipv6]), 1);
         assert_eq!(local_endpoint_count(&[endpoint(1, "l")]), 0);
     }
 }

@@ -73,7 +73,7 @@ pub fn offers(service: &Service, endpoints: &[Endpoint], view: &NodeView) -> Vec
             let rule = PortRule::new(service, port, family, select(endpoints, port, family));
             let cluster = service.cluster_ips.iter().filter(of_family).map(|ip| rule.cluster_ip(*ip));
             let external = service.external_ips.iter().chain(&service.load_balancer_ips);
-            let external = external.filter(of_family).map(|ip| rule.external_ip(*ip));
+            let external = external.filter(of_family).map(|ip| rule.external_ip(*ip, view));
             let node_port = port.node_port.map(|number| rule.node_port(number));
             out.extend(cluster.chain(external).chain(node_port).filter(|offer| seen.insert(offer.at)));
         }
@@ -134,12 +134,12 @@ impl<'a> PortRule<'a> {
         self.offer(self.at(ip), FrontendKind::ClusterIp)
     }
 
-    fn external_ip(&self, ip: IpAddr) -> FrontendConfig {
+    fn external_ip(&self, ip: IpAddr, view: &NodeView) -> FrontendConfig {
         let front =
             if self.service.external_local { FrontendKind::ExternalLocal } else { FrontendKind::External };
         let restricted =
             !self.service.source_ranges.is_empty() && self.service.load_balancer_ips.contains(&ip);
-        FrontendConfig { sources: restricted.then(|| self.sources()), ..self.offer(self.at(ip), front) }
+        FrontendConfig { sources: restricted.then(|| self.sources(view)), ..self.offer(self.at(ip), front) }
     }
 
     fn node_port(&self, number: u16) -> FrontendConfig {
@@ -149,10 +149,41 @@ impl<'a> PortRule<'a> {
         self.offer(Frontend::NodePort(port), front)
     }
 
-    fn sources(&self) -> Vec<IpNet> {
+    fn sources(&self, view: &NodeView) -> Vec<IpNet> {
         let ranges = self.service.source_ranges.iter().map(IpNet::trunc);
-        let ranges: Vec<IpNet> = ranges.filter(|range| Family::of(range.addr()) == self.family).collect();
+        let mut ranges: Vec<IpNet> = ranges.filter(|range| Family::of(range.addr()) == self.family).collect();
+        if view.node_ips.iter().any(|ip| ranges.iter().any(|range| range.contains(ip))) {
+            // A node to which a load balancer IP is assigned uses it as the source of its own connections.
+            let own = self.service.load_balancer_ips.iter().filter(|ip| Family::of(**ip) == self.family);
+            ranges.extend(own.map(|ip| IpNet::from(*ip)));
+        }
         // nftables rejects an interval that another one contains.
         IpNet::aggregate(&ranges)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_allowed_node_may_use_the_load_balancer_ip_as_its_source() {
+        let service = Service {
+            load_balancer_ips: vec![[203, 0, 113, 7].into()],
+            source_ranges: vec!["192.0.2.0/24".parse().expect("a CIDR")],
+            ports: vec![ServicePort {
+                name: String::new(),
+                protocol: Protocol::Tcp,
+                port: 80,
+                node_port: None,
+            }],
+            ..Service::default()
+        };
+        let sources = |node: [u8; 4]| {
+            let view = NodeView { node_ips: vec![node.into()], ..NodeView::default() };
+            format!("{:?}", offers(&service, &[], &view)[0].sources)
+        };
+        assert_eq!(sources([192, 0, 2, 1]), "Some([192.0.2.0/24, 203.0.113.7/32])");
+        assert_eq!(sources([198, 51, 100, 1]), "Some([192.0.2.0/24])");
     }
 }

@@ -134,7 +134,7 @@ pub struct Endpoint {
     pub port: u16,
     /// Condition `ready` (absent counts as true).
     pub ready: bool,
-    /// Condition `serving` (absent counts as `ready`).
+    /// Condition `serving` (absent counts as true).
     pub serving: bool,
     /// Condition `terminating`.
     pub terminating: bool,
@@ -162,6 +162,11 @@ pub struct NodeView {
     pub families: Vec<Family>,
     /// Pod CIDRs. Traffic to a cluster IP from other sources is masqueraded; if empty, none is.
     pub cluster_cidrs: Vec<IpNet>,
+    /// If set, pod traffic is detected by its input interface instead of `cluster_cidrs`. A final `*` matches any
+    /// suffix.
+    pub pod_interface: Option<String>,
+    /// The addresses in the Node object.
+    pub node_ips: Vec<IpAddr>,
     /// Service CIDRs. Packets to an unallocated cluster IP are dropped instead of leaving the node. May be empty.
     pub service_cidrs: Vec<IpNet>,
     /// Masquerade all traffic to cluster IPs.
@@ -177,6 +182,8 @@ impl Default for NodeView {
         Self {
             families: vec![Family::V4],
             cluster_cidrs: Vec::new(),
+            pod_interface: None,
+            node_ips: Vec::new(),
             service_cidrs: Vec::new(),
             masquerade_all: false,
             masquerade_bit: 14,

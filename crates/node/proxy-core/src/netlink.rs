@@ -17,11 +17,14 @@ const BATCH_BEGIN: u16 = 0x10;
 const BATCH_END: u16 = 0x11;
 const SUBSYSTEM: u16 = 10;
 const GET_CHAIN: u16 = SUBSYSTEM << 8 | 4;
+const GET_RULE: u16 = SUBSYSTEM << 8 | 7;
 const NEW_ELEMENT: u16 = SUBSYSTEM << 8 | 12;
 const GET_ELEMENT: u16 = SUBSYSTEM << 8 | 13;
 const DELETE_ELEMENT: u16 = SUBSYSTEM << 8 | 14;
 const CHAIN_TABLE: u16 = 1;
 const CHAIN_NAME: u16 = 3;
+const RULE_TABLE: u16 = 1;
+const RULE_CHAIN: u16 = 2;
 const LIST_TABLE: u16 = 1;
 const LIST_SET: u16 = 2;
 const LIST_ELEMENTS: u16 = 3;
@@ -73,6 +76,17 @@ pub fn get_chain(of: Family, name: &str) -> Vec<u8> {
     wire::message(&mut out, (GET_CHAIN, 0, 0), (family(of), 0), |out| {
         text(out, CHAIN_TABLE, TABLE);
         text(out, CHAIN_NAME, name);
+    });
+    out
+}
+
+/// A dump request for the rules of one of the proxy's chains. The response has one message per rule.
+#[must_use]
+pub fn get_rules(of: Family, chain: &str) -> Vec<u8> {
+    let mut out = Vec::new();
+    wire::message(&mut out, (GET_RULE, DUMP, 0), (family(of), 0), |out| {
+        text(out, RULE_TABLE, TABLE);
+        text(out, RULE_CHAIN, chain);
     });
     out
 }

@@ -1,6 +1,6 @@
 //! kube-proxy's configuration.
 
-use crate::{Error, LocalDns, Mode};
+use crate::{Conntrack, Error, LocalDns, Mode};
 use ipnet::IpNet;
 use isopod_proxy_core::input::Family;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -16,6 +16,31 @@ pub enum NodePortAddresses {
     All,
 }
 
+/// How traffic from pods is detected (`detectLocalMode`).
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub enum DetectLocal {
+    /// Its source is in the cluster's pod CIDRs.
+    #[default]
+    ClusterCidr,
+    /// Its source is in this node's pod CIDRs.
+    NodeCidr,
+    /// It arrives on this interface. Not available in userspace mode.
+    BridgeInterface(String),
+    /// It arrives on an interface with this prefix. Not available in userspace mode.
+    InterfaceNamePrefix(String),
+}
+
+impl DetectLocal {
+    /// The interface name or pattern, in the modes that have one.
+    pub(crate) fn interface(&self) -> Option<String> {
+        match self {
+            Self::ClusterCidr | Self::NodeCidr => None,
+            Self::BridgeInterface(name) => Some(name.clone()),
+            Self::InterfaceNamePrefix(prefix) => Some(format!("{prefix}*")),
+        }
+    }
+}
+
 /// Configuration of kube-proxy; the fields are upstream's where upstream has them.
 #[derive(Debug, Clone)]
 pub struct Config {
@@ -26,7 +51,11 @@ pub struct Config {
     /// Pod CIDRs (`clusterCIDR`). Traffic to a cluster IP from elsewhere is masqueraded. Together with the Service
     /// CIDRs they determine the IP families.
     pub cluster_cidrs: Vec<IpNet>,
-    /// Service CIDRs. Packets to an unallocated cluster IP are dropped. If empty, they leave the node.
+    /// How traffic from pods is detected.
+    pub detect_local: DetectLocal,
+    /// The kernel's conntrack settings, in nftables mode.
+    pub conntrack: Conntrack,
+    /// Service CIDRs, in addition to those of ServiceCIDR objects. Packets to an unallocated cluster IP are dropped.
     pub service_cidrs: Vec<IpNet>,
     /// Masquerade all traffic to cluster IPs.
     pub masquerade_all: bool,
@@ -55,6 +84,8 @@ impl Config {
             node_name: node_name.into(),
             mode: None,
             cluster_cidrs: Vec::new(),
+            detect_local: DetectLocal::default(),
+            conntrack: Conntrack::default(),
             service_cidrs: Vec::new(),
             masquerade_all: false,
             masquerade_bit: 14,
@@ -85,6 +116,14 @@ impl Config {
     pub fn validate(&self) -> Result<(), Error> {
         if self.node_name.is_empty() {
             return Err(Error::Config("nodeName: must not be empty".into()));
+        }
+        if let DetectLocal::BridgeInterface(name) | DetectLocal::InterfaceNamePrefix(name) =
+            &self.detect_local
+        {
+            let is_plain = name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b));
+            if !is_plain || !(1..=15).contains(&name.len()) {
+                return Err(Error::Config(format!("detectLocal: {name:?} is not an interface name")));
+            }
         }
         if self.masquerade_bit > 31 {
             return Err(Error::Config(format!(

@@ -1,6 +1,7 @@
 //! Converts API objects to the input types of the rules. Pure.
 
-use crate::config::{Config, NodePortAddresses};
+use crate::config::{Config, DetectLocal, NodePortAddresses};
+use ipnet::IpNet;
 use isopod_proxy_core::input::{self, Endpoint, Family, NodeView, Protocol, Service, ServicePort};
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -27,12 +28,14 @@ fn has(labels: &Labels, name: &str) -> bool {
     labels.as_ref().is_some_and(|labels| labels.contains_key(name))
 }
 
-/// The relevant fields of this node's Node object.
+/// The relevant fields of this node's Node object, and the ranges of the cluster's ServiceCIDRs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct NodeInfo {
     pub(crate) addresses: Vec<IpAddr>,
     pub(crate) zone: Option<String>,
     pub(crate) eligible: bool,
+    pub(crate) pod_cidrs: Vec<IpNet>,
+    pub(crate) service_cidrs: Vec<IpNet>,
 }
 
 impl NodeInfo {
@@ -48,8 +51,11 @@ impl NodeInfo {
         }
         let taints = node.spec.as_ref().and_then(|s| s.taints.as_ref());
         let leaving = taints.into_iter().flatten().any(|t| t.key == TO_BE_DELETED);
+        let pod_cidrs = node.spec.iter().flat_map(|spec| spec.pod_cidrs.iter().flatten());
         Self {
             addresses,
+            pod_cidrs: pod_cidrs.filter_map(|cidr| cidr.parse().ok()).collect(),
+            service_cidrs: Vec::new(),
             zone: node.metadata.labels.as_ref().and_then(|l| l.get(ZONE)).cloned(),
             eligible: !leaving && node.metadata.deletion_timestamp.is_none(),
         }
@@ -66,10 +72,19 @@ impl NodeInfo {
     }
 
     pub(crate) fn view(&self, config: &Config) -> NodeView {
+        let families = self.families(config);
+        let service_cidrs = config.service_cidrs.iter().chain(&self.service_cidrs).copied();
+        let service_cidrs =
+            service_cidrs.filter(|cidr| families.contains(&Family::of(cidr.addr()))).collect();
         NodeView {
-            families: self.families(config),
-            cluster_cidrs: config.cluster_cidrs.clone(),
-            service_cidrs: config.service_cidrs.clone(),
+            families,
+            cluster_cidrs: match config.detect_local {
+                DetectLocal::NodeCidr => self.pod_cidrs.clone(),
+                _ => config.cluster_cidrs.clone(),
+            },
+            pod_interface: config.detect_local.interface(),
+            node_ips: self.addresses.clone(),
+            service_cidrs: IpNet::aggregate(&service_cidrs),
             masquerade_all: config.masquerade_all,
             masquerade_bit: config.masquerade_bit,
             node_port_addresses: match config.node_port_addresses {
@@ -184,7 +199,7 @@ pub(crate) fn endpoints(slice: &EndpointSlice, node_name: &str, node: &NodeInfo,
                 address,
                 port: number,
                 ready,
-                serving: conditions.and_then(|c| c.serving).unwrap_or(ready),
+                serving: conditions.and_then(|c| c.serving).unwrap_or(true),
                 terminating: conditions.and_then(|c| c.terminating).unwrap_or(false),
                 local: endpoint.node_name.as_deref() == Some(node_name),
                 node_hint: nodes.map(|nodes| nodes.iter().any(|n| n.name == node_name)),
@@ -243,7 +258,7 @@ mod tests {
             "ports": [{"name": "", "port": 80}, {"name": "all"}],
             "endpoints": [
                 {"addresses": ["10.42.0.5"], "nodeName": "me", "hints": {"forZones": [{"name": "a"}]}},
-                {"addresses": ["10.42.1.5"], "conditions": {"ready": false, "serving": true, "terminating": true},
+                {"addresses": ["10.42.1.5"], "conditions": {"ready": false, "terminating": true},
                     "hints": {"forNodes": [{"name": "other"}]}},
                 {"addresses": []},
             ],
@@ -261,5 +276,18 @@ mod tests {
             summary,
             [(true, true, false, true, None, Some(true)), (false, true, true, false, Some(false), None)]
         );
+    }
+
+    #[test]
+    fn the_view_has_the_ranges_of_objects() {
+        let cidrs = |list: &[&str]| list.iter().map(|cidr| cidr.parse().unwrap()).collect::<Vec<IpNet>>();
+        let service_cidrs = cidrs(&["10.43.0.0/16"]);
+        let config = Config { service_cidrs, detect_local: DetectLocal::NodeCidr, ..Config::new("n") };
+        let node = json!({"metadata": {}, "spec": {"podCIDRs": ["10.42.1.0/24"]}});
+        let mut node = NodeInfo::of(&serde_json::from_value(node).unwrap());
+        node.service_cidrs = cidrs(&["10.50.0.0/24", "10.43.0.0/16", "fd43::/112"]);
+        let view = node.view(&config);
+        assert_eq!(view.service_cidrs, cidrs(&["10.43.0.0/16", "10.50.0.0/24"]));
+        assert_eq!(view.cluster_cidrs, cidrs(&["10.42.1.0/24"]));
     }
 }

@@ -7,6 +7,7 @@ use crate::backend::Mode;
 use crate::config::Config;
 use isopod_client::{Clock, EventRecorder, EventType, SystemClock};
 use isopod_component_server::plain::{self, Handler, PlainResponse, answer};
+use isopod_proxy_core::input::Family;
 use k8s_openapi::api::core::v1::ObjectReference;
 use parking_lot::Mutex;
 use prometheus::Encoder;
@@ -40,6 +41,8 @@ pub(crate) struct Health {
     recorder: Option<EventRecorder>,
     /// The address on which health check NodePorts are served.
     everywhere: Option<SocketAddr>,
+    /// The configured IP families; empty means IPv4.
+    families: Vec<Family>,
 }
 
 /// A health check node port.
@@ -56,7 +59,12 @@ impl Health {
     /// `recorder` gets events about ports that cannot be opened.
     pub(crate) fn new(config: &Config, recorder: EventRecorder) -> Self {
         let everywhere = config.listen((Ipv4Addr::UNSPECIFIED, 0).into());
-        Self { recorder: Some(recorder), everywhere: Some(everywhere), ..Self::default() }
+        Self {
+            recorder: Some(recorder),
+            everywhere: Some(everywhere),
+            families: config.families(),
+            ..Self::default()
+        }
     }
 
     /// Records that changes are pending.
@@ -131,13 +139,23 @@ impl Health {
     /// Serves `/healthz` (readiness for traffic) and `/livez` (liveness).
     fn answer(&self, live_only: bool) -> PlainResponse {
         let state = self.state.lock();
-        let healthy = Self::alive(&state) && (live_only || state.node_eligible);
+        let alive = Self::alive(&state);
+        let healthy = alive && (live_only || state.node_eligible);
         let now = SystemClock.now();
-        let body = serde_json::json!({
-            "lastUpdated": state.last_updated.unwrap_or(now).to_string(),
+        let updated = state.last_updated.unwrap_or(now).to_string();
+        let mut body = serde_json::json!({
+            "lastUpdated": if healthy { now.to_string() } else { updated.clone() },
             "currentTime": now.to_string(),
-            "nodeEligible": state.node_eligible,
+            "healthy": alive,
         });
+        let families: &[Family] = if self.families.is_empty() { &[Family::V4] } else { &self.families };
+        for family in families {
+            let name = if *family == Family::V4 { "IPv4" } else { "IPv6" };
+            body["status"][name] = serde_json::json!({"lastUpdated": updated, "healthy": alive});
+        }
+        if !live_only {
+            body["nodeEligible"] = state.node_eligible.into();
+        }
         answer(if healthy { 200 } else { 503 }, JSON, body.to_string())
     }
 

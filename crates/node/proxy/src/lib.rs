@@ -1,12 +1,13 @@
 //! kube-proxy: makes Services reachable from this node.
 //!
-//! The IO shell of `isopod-proxy-core`. It watches Services, EndpointSlices and the local Node, and passes changes to a
-//! backend: `nftables` programs NAT in the kernel, and `userspace` forwards connections itself where nftables is
-//! unavailable. Every change marks Services as dirty. Only desired state is kept, so a failed sync is followed by a
-//! full resync.
+//! The IO shell of `isopod-proxy-core`. It watches Services, EndpointSlices, ServiceCIDRs and the local Node, and
+//! passes changes to a backend: `nftables` programs NAT in the kernel, and `userspace` forwards connections itself
+//! where nftables is unavailable. Every change marks Services as dirty. Only desired state is kept, so a failed sync is
+//! followed by a full resync.
 
 mod backend;
 mod config;
+mod conntrack;
 mod convert;
 mod health;
 mod listeners;
@@ -22,7 +23,8 @@ mod watch;
 mod packets;
 
 pub use backend::Mode;
-pub use config::{Config, NodePortAddresses};
+pub use config::{Config, DetectLocal, NodePortAddresses};
+pub use conntrack::Conntrack;
 pub use isopod_netfilter::nft::NftError;
 pub use local_dns::LocalDns;
 pub use nftables::Kernel;
@@ -72,6 +74,9 @@ pub fn run_shared(
     Box::pin(async move {
         config.validate()?;
         let mode = backend::choose(&config).await?;
+        if mode == Mode::Userspace && config.detect_local.interface().is_some() {
+            return Err(Error::Config("detectLocalMode: userspace mode cannot match interfaces".into()));
+        }
         let recorder = EventRecorder::new(client, "kube-proxy", &config.node_name);
         let health = Arc::new(health::Health::new(&config, recorder.clone()));
         let servers = health::serve(&config, mode, health.clone(), shutdown.clone());

@@ -11,6 +11,7 @@ use isopod_proxy_core::endpoints;
 use isopod_proxy_core::input::Endpoint;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
@@ -23,6 +24,8 @@ pub(crate) struct Proxier<'a> {
     pub(crate) dns_listening: Vec<SocketAddr>,
     pub(crate) backend: Box<dyn Backend>,
     health: Arc<Health>,
+    /// Health check changes by Service, which are published once their rules are applied.
+    checks: BTreeMap<String, Option<Check>>,
     shutdown: CancellationToken,
 }
 
@@ -34,16 +37,18 @@ impl<'a> Proxier<'a> {
         health: Arc<Health>,
         shutdown: CancellationToken,
     ) -> Self {
-        Self { config, node: NodeInfo::default(), dns_listening: Vec::new(), backend, health, shutdown }
+        let (node, checks) = (NodeInfo::default(), BTreeMap::new());
+        Self { config, node, dns_listening: Vec::new(), backend, health, checks, shutdown }
     }
 
     /// Updates the node. Returns true if the change affects every Service.
     pub(crate) fn set_node(&mut self, node: NodeInfo) -> bool {
         self.health.set_node_eligible(node.eligible);
-        let same = node.addresses == self.node.addresses && node.zone == self.node.zone;
+        let view = node.view(self.config);
+        let same = view == self.node.view(self.config) && node.zone == self.node.zone;
         self.node = node;
         if !same {
-            self.backend.set_node(self.node.view(self.config));
+            self.backend.set_node(view);
         }
         !same
     }
@@ -58,7 +63,7 @@ impl<'a> Proxier<'a> {
         let Some((object, service)) = service.and_then(|object| Some((object, convert::service(object)?)))
         else {
             self.backend.remove_service(name);
-            self.health.set_service(name, None, &self.shutdown);
+            self.checks.insert(name.to_owned(), None);
             return;
         };
         let mut all: Vec<Endpoint> = Vec::new();
@@ -75,7 +80,7 @@ impl<'a> Proxier<'a> {
             endpoints: endpoints::local_endpoint_count(&all),
             service: object_reference(object),
         });
-        self.health.set_service(name, check, &self.shutdown);
+        self.checks.insert(name.to_owned(), check);
     }
 
     /// Applies pending changes and returns the ports that cannot be served. After an error, the next call does a full
@@ -90,6 +95,9 @@ impl<'a> Proxier<'a> {
                 return Err(error);
             }
         };
+        for (name, check) in std::mem::take(&mut self.checks) {
+            self.health.set_service(&name, check, &self.shutdown);
+        }
         if synced.changes == 0 {
             timer.stop_and_discard();
         } else {

@@ -14,6 +14,7 @@ use isopod_client::{
 };
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::networking::v1::ServiceCIDR;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -56,6 +57,8 @@ struct Sources {
     services: Informer<Service>,
     slices: Informer<EndpointSlice>,
     nodes: Informer<Node>,
+    /// Not waited for: Services work without them.
+    service_cidrs: Informer<ServiceCIDR>,
     dirty: Arc<DirtyKeys>,
 }
 
@@ -95,24 +98,32 @@ impl Sources {
             });
         }
         slices.on_change(move |change| {
-            if !convert::is_ours(change.object()) {
-                return;
-            }
-            METRICS.endpoint_changes.inc();
             let old = match change {
-                Change::Updated { old, .. } => convert::service_of(old),
+                Change::Updated { old, .. } => Some(old),
                 _ => None,
             };
-            mark(&mut old.into_iter().chain(convert::service_of(change.object())));
+            // A slice that gains the label of another proxy loses its rules.
+            let mut ours =
+                old.into_iter().chain([change.object()]).filter(|slice| convert::is_ours(slice)).peekable();
+            if ours.peek().is_some() {
+                METRICS.endpoint_changes.inc();
+                mark(&mut ours.filter_map(|slice| convert::service_of(slice)));
+            }
         });
-        nodes.on_change({
+        let mark_node = {
             let dirty = dirty.clone();
-            move |_| {
+            move || {
                 *dirty.node.lock() = true;
                 dirty.wake.notify_one();
             }
+        };
+        let service_cidrs = informers.get::<ServiceCIDR>();
+        service_cidrs.on_change({
+            let mark_node = mark_node.clone();
+            move |_| mark_node()
         });
-        Self { services, slices, nodes, dirty }
+        nodes.on_change(move |_| mark_node());
+        Self { services, slices, nodes, service_cidrs, dirty }
     }
 
     async fn wait_synced(&self) {
@@ -126,7 +137,11 @@ impl Sources {
         let mut names = std::mem::take(&mut *self.dirty.services.lock());
         if std::mem::take(&mut *self.dirty.node.lock()) {
             let node = self.nodes.store().find("", &config.node_name);
-            let info = node.as_deref().map(NodeInfo::of).unwrap_or_default();
+            let mut info = node.as_deref().map(NodeInfo::of).unwrap_or_default();
+            for object in self.service_cidrs.store().list() {
+                let cidrs = object.spec.iter().flat_map(|spec| spec.cidrs.iter().flatten());
+                info.service_cidrs.extend(cidrs.filter_map(|cidr| cidr.parse::<ipnet::IpNet>().ok()));
+            }
             if proxier.set_node(info) {
                 names.extend(self.services.store().keys().iter().map(ToString::to_string));
                 names.extend(config.local_dns.as_ref().map(|_| local_dns::SERVICE.to_owned()));
@@ -192,6 +207,7 @@ pub(crate) async fn run(
         () = sources.wait_synced() => {}
     }
     let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
+    let mut conntrack = (mode == Mode::Nftables).then_some(&config.conntrack);
     let mut checked = Instant::now();
     let mut dns = config.local_dns.as_ref().map(|dns| dns.listening.clone());
     if let Some(dns) = &mut dns {
@@ -203,6 +219,9 @@ pub(crate) async fn run(
         let mut next_try = None;
         match proxier.sync().await {
             Ok(obstacles) => {
+                if let Some(conntrack) = conntrack.take() {
+                    conntrack.apply();
+                }
                 sources.report(obstacles, recorder);
                 health.synced();
                 backoff.reset();

@@ -37,12 +37,16 @@ fn put_service(api: &FakeApi, policy: &str) {
 }
 
 fn put_slice(api: &FakeApi, addresses: &[&str]) {
+    put_labelled_slice(api, addresses, "example.com/plain");
+}
+
+fn put_labelled_slice(api: &FakeApi, addresses: &[&str], label: &str) {
     let endpoints: Vec<_> =
         addresses.iter().map(|a| json!({"addresses": [a], "nodeName": "node-1"})).collect();
     api.put(
         SLICES,
         json!({"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice",
-        "metadata": {"name": "web-1", "namespace": "ns", "labels": {"kubernetes.io/service-name": "web"}},
+        "metadata": {"name": "web-1", "namespace": "ns", "labels": {"kubernetes.io/service-name": "web", label: ""}},
         "addressType": "IPv4", "ports": [{"name": "http", "port": 8080, "protocol": "TCP"},
             {"name": "dns", "port": 5353, "protocol": "UDP"}],
         "endpoints": endpoints}),
@@ -138,6 +142,14 @@ async fn follows_the_api(node: Node, mode: &str) {
 
     let health = get("127.0.0.1:10256", "/healthz");
     assert!(health.starts_with("HTTP/1.1 200") && health.contains("\"nodeEligible\":true"), "{health}");
+    let live = get("127.0.0.1:10256", "/livez");
+    assert!(
+        live.contains("\"healthy\":true") && live.contains("IPv4") && !live.contains("nodeEligible"),
+        "{live}"
+    );
+    if mode == "nftables" {
+        assert_eq!(run("sysctl -n net.netfilter.nf_conntrack_tcp_timeout_close_wait").trim(), "3600");
+    }
     assert!(get("127.0.0.1:10249", "/proxyMode").ends_with(&format!("\r\n\r\n{mode}")));
     OTHER_PART.inc();
     let metrics = get("127.0.0.1:10249", "/metrics");
@@ -148,7 +160,19 @@ async fn follows_the_api(node: Node, mode: &str) {
 
     put_slice(api, &[]);
     becomes("the refusal", || ask_tcp("10.43.0.80:80") == ProbeResult::Refused).await;
-    assert!(get("127.0.0.1:31000", "/").starts_with("HTTP/1.1 503"));
+    becomes("the failed health check", || get("127.0.0.1:31000", "/").starts_with("HTTP/1.1 503")).await;
+    put_slice(api, &["10.42.0.2"]);
+    becomes("the endpoint", || ask_tcp("10.43.0.80:80").server().is_some()).await;
+    put_labelled_slice(api, &["10.42.0.2"], "service.kubernetes.io/headless");
+    becomes("the refusal of a headless slice", || ask_tcp("10.43.0.80:80") == ProbeResult::Refused).await;
+    api.put(
+        "apis/networking.k8s.io/v1/servicecidrs",
+        json!({"apiVersion": "networking.k8s.io/v1", "kind": "ServiceCIDR", "metadata": {"name": "more"},
+        "spec": {"cidrs": ["10.50.0.0/24"]}}),
+    );
+    if mode == "nftables" {
+        becomes("the added range", || run("nft list ruleset").contains("10.50.0.0/24")).await;
+    }
     put_slice(api, &["10.42.0.2", "10.42.0.3"]);
     becomes("both endpoints", || ask_tcp("10.43.0.80:80").server().is_some()).await;
     put_service(api, "Cluster");

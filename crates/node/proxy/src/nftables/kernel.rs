@@ -89,6 +89,19 @@ impl Kernel {
         }
     }
 
+    /// Whether the rules that all Service traffic passes exist. `nft flush table` leaves the chains but empties them.
+    pub(crate) async fn has_rules(&mut self, family: Family) -> Result<bool, NetlinkError> {
+        for chain in ["nat-prerouting", "nat-output", "nat-postrouting", "services"] {
+            let request = netlink::get_rules(family, chain);
+            match self.netlink.with(move |channel| channel.list(&request, |_| Some(()))).await {
+                Ok(rules) if !rules.is_empty() => {}
+                Err(error) if !error.is_not_found() => return Err(error),
+                _ => return Ok(false),
+            }
+        }
+        Ok(true)
+    }
+
     /// Deletes the affinity entries of removed endpoints.
     pub(crate) async fn forget_stale(
         &mut self,

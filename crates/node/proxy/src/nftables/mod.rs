@@ -112,7 +112,7 @@ impl Backend for Nftables {
         Box::pin(async move {
             let mut there = true;
             for family in self.rules.view().families.clone() {
-                there &= self.kernel.has_table(family).await?;
+                there &= self.kernel.has_rules(family).await?;
             }
             self.needs_full |= !there;
             for (name, service, endpoints) in self.own_ports.look() {

@@ -281,7 +281,7 @@ async fn a_node_that_gets_another_address(world: World, proxier: &mut Proxier<'s
     proxier.sync().await.unwrap();
     run("ip address add 192.0.2.2/24 dev up0");
     let addresses = vec![ip("192.0.2.2")];
-    assert!(proxier.set_node(NodeInfo { addresses, zone: None, eligible: true }));
+    assert!(proxier.set_node(NodeInfo { addresses, zone: None, eligible: true, ..NodeInfo::default() }));
     put(proxier, json!({}), "TCP", 8080, &[2]);
     proxier.sync().await.unwrap();
     assert_eq!(world.outside.ask_tcp("192.0.2.2:30080").server(), Some("pod2"));
@@ -300,6 +300,18 @@ async fn what_vanishes_is_made_again(world: World, proxier: &mut Proxier<'static
     proxier.sync().await.unwrap();
     assert!(proxier.backend.check().await.unwrap());
     assert_eq!(world.pods[0].ask_tcp("10.43.0.80:80").server(), Some("pod2"));
+}
+
+#[test]
+fn flushed_rules_are_restored() {
+    check(Mode::Nftables, Family::V4, async |world, proxier| {
+        put(proxier, json!({}), "TCP", 8080, &[2]);
+        proxier.sync().await.unwrap();
+        run("nft flush table ip isopod-proxy");
+        assert!(!proxier.backend.check().await.unwrap());
+        proxier.sync().await.unwrap();
+        assert_eq!(world.pods[0].ask_tcp("10.43.0.80:80").server(), Some("pod2"));
+    });
 }
 
 #[test]

@@ -206,7 +206,7 @@ pub(super) fn check(mode: Mode, family: Family, test: impl AsyncFnOnce(World, &m
             let (health, shutdown) = (Arc::new(Health::default()), CancellationToken::new());
             let mut proxier = Proxier::new(config, backend, health, shutdown);
             let addresses = vec![ip("192.0.2.1")];
-            proxier.set_node(NodeInfo { addresses, zone: None, eligible: true });
+            proxier.set_node(NodeInfo { addresses, zone: None, eligible: true, ..NodeInfo::default() });
             test(world, &mut proxier).await;
             assert!(!proxier.backend.fell_back(), "what netlink refused was left to nft");
         });
