@@ -103,8 +103,15 @@ impl NodeAffinity {
     pub fn names(&self) -> Option<Vec<&str>> {
         let mut out = Vec::new();
         for term in self.required.as_ref()? {
-            out.extend(term.names()?.iter().map(String::as_str));
+            let allowed = |name: &&String| {
+                term.name_fields
+                    .iter()
+                    .all(|r| !matches!(&r.operator, Operator::In(names) if !names.contains(*name)))
+            };
+            out.extend(term.names()?.iter().filter(allowed).map(String::as_str));
         }
+        out.sort_unstable();
+        out.dedup();
         Some(out)
     }
 }

@@ -63,7 +63,8 @@ impl Budgets {
         pods.map(|pod| {
             let mut over = false;
             for (name, budget) in self.by_namespace.get(pod.namespace()).into_iter().flatten() {
-                let counts = !budget.selector.is_everything()
+                let counts = !pod.labels().is_empty()
+                    && !budget.selector.is_everything()
                     && budget.selector.matches(pod.labels())
                     && !budget.going.iter().any(|name| name == pod.name());
                 if counts {

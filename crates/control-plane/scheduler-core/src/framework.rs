@@ -6,6 +6,7 @@ use crate::preemption::Candidates;
 use crate::{Cache, NodeInfo, PodInfo};
 use std::borrow::Cow;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The highest score that one plugin can give a node.
 pub const SCORE_MAX: i64 = 100;
@@ -39,16 +40,18 @@ pub struct Rejection {
     pub reasons: Reasons,
     /// Whether taking other pods off the node could not help (upstream's `UnschedulableAndUnresolvable`).
     pub unresolvable: bool,
+    /// Whether another attempt may succeed although nothing changes, so that the pod must not wait for an event.
+    pub transient: bool,
 }
 
 impl Rejection {
     /// A rejection that preemption could resolve.
     pub fn new(plugin: &'static str, reason: impl Into<Cow<'static, str>>) -> Self {
-        Rejection { plugin, reasons: Reasons::One(reason.into()), unresolvable: false }
+        Rejection { plugin, reasons: Reasons::One(reason.into()), unresolvable: false, transient: false }
     }
     /// A rejection that preemption cannot resolve.
     pub fn unresolvable(plugin: &'static str, reason: impl Into<Cow<'static, str>>) -> Self {
-        Rejection { plugin, reasons: Reasons::One(reason.into()), unresolvable: true }
+        Rejection { plugin, reasons: Reasons::One(reason.into()), unresolvable: true, transient: false }
     }
 }
 
@@ -57,9 +60,11 @@ impl Rejection {
 pub enum ClusterEvent<'a> {
     /// A node was added.
     NodeAdded(&'a NodeInfo),
-    /// Allocatable, labels, taints or `unschedulable` of a node changed.
+    /// Allocatable, labels, taints, declared features or `unschedulable` of a node changed.
     NodeChanged(&'a NodeInfo),
-    /// A pod left its node, lowered its requests or changed its labels. Carries the old state.
+    /// A node was deleted.
+    NodeRemoved,
+    /// A pod left its node or its nominated node, lowered its requests or changed its labels. Carries the old state.
     PodRemoved(&'a PodInfo),
     /// A pod was assigned to a node or changed its labels. Carries the new state.
     PodAssigned(&'a PodInfo),
@@ -181,6 +186,12 @@ pub struct Profile {
     pub plugins: Vec<ProfilePlugin>,
     /// Preemption settings; `None` disables preemption.
     pub preemption: Option<Candidates>,
+    /// Whether the idle ResourceClaims of unschedulable pods are deallocated (PostFilter of DynamicResources).
+    pub deallocates: bool,
+    /// How long PreBind waits for volumes.
+    pub volume_timeout: Duration,
+    /// How long allocated devices may take to meet their binding conditions.
+    pub device_timeout: Duration,
     /// `percentageOfNodesToScore`; zero chooses by the number of nodes.
     pub percentage_of_nodes_to_score: u32,
     /// Receives plugin latencies, if set.

@@ -20,6 +20,8 @@ pub struct NodeInfo {
     pub taints: Arc<Vec<Taint>>,
     /// `spec.unschedulable`.
     pub unschedulable: bool,
+    /// `status.declaredFeatures`.
+    pub declared_features: Arc<Vec<String>>,
     /// Allocatable resources.
     pub allocatable: Resources,
     /// The maximum number of pods.
@@ -48,6 +50,8 @@ impl NodeInfo {
         self.taints = Arc::new(spec.and_then(|s| s.taints.clone()).unwrap_or_default());
         self.unschedulable = spec.and_then(|s| s.unschedulable).unwrap_or(false);
         let status = node.status.as_ref();
+        self.declared_features =
+            Arc::new(status.and_then(|s| s.declared_features.clone()).unwrap_or_default());
         let allocatable = status.and_then(|s| s.allocatable.as_ref());
         self.allocatable = Resources::from_list(allocatable);
         self.pods_max = allocatable.and_then(|a| a.get("pods")).map_or(0, value);

@@ -258,6 +258,10 @@ pub fn spread(
         let stated = || LabelSelector::of(constraint.label_selector.as_ref());
         let mut selector = usual.map_or_else(stated, |usual| usual.selector.clone());
         add_own(&mut selector, labels, constraint.match_label_keys.as_ref(), Operator::In);
+        if selector.is_everything() {
+            // As upstream, an empty selector counts no pods.
+            selector = LabelSelector::of(None);
+        }
         let honoured = |policy: &Option<String>, default| policy.as_deref().map_or(default, |p| p == "Honor");
         let lenient = usual.is_some_and(|usual| usual.lenient);
         // A node that lacks any of the topology keys is ignored by all constraints.

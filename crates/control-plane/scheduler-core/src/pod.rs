@@ -36,24 +36,17 @@ fn gates(pod: &Pod, spec: &PodSpec) -> Vec<String> {
     gates.chain(awaited.map(|claim| &claim.name)).cloned().collect()
 }
 
-/// A pod's requests. During an in-place resize they include what the node still has allocated to it (KEP-1287).
-fn requests(pod: &Pod, spec: &PodSpec) -> Resources {
-    let mut wanted = pod_requests(spec, false);
-    let Some(status) = &pod.status else { return wanted };
-    let resize =
-        |kind: &str| status.conditions.iter().flatten().find(|c| c.type_ == kind && c.status == "True");
-    let pending = resize("PodResizePending");
-    if pending.or_else(|| resize("PodResizeInProgress")).is_none() {
-        return wanted;
-    }
-    let mut held = Resources::from_list(status.allocated_resources.as_ref());
-    held.max(&Resources::from_list(status.resources.as_ref().and_then(|r| r.requests.as_ref())));
-    let never = pending.is_some_and(|c| c.reason.as_deref() == Some("Infeasible"));
-    if never && held != Resources::default() {
-        return held;
-    }
-    wanted.max(&held);
-    wanted
+/// The features that a node must declare to run the pod.
+fn features(spec: &PodSpec) -> Vec<&'static str> {
+    let containers = spec.init_containers.iter().flatten().chain(&spec.containers);
+    let mut rules = containers.flat_map(|container| container.restart_policy_rules.iter().flatten());
+    let restarts_all = rules.any(|rule| rule.action == "RestartAllContainers");
+    let isolates_users_only = spec.host_network == Some(true) && spec.host_users == Some(false);
+    let needed = [
+        restarts_all.then_some("RestartAllContainersOnContainerExits"),
+        isolates_users_only.then_some("UserNamespacesHostNetworkSupport"),
+    ];
+    needed.into_iter().flatten().collect()
 }
 
 /// A pod as plugins see it.
@@ -77,6 +70,10 @@ pub struct PodInfo {
     pub tolerations: Vec<Toleration>,
     /// Images of its containers.
     pub images: Vec<String>,
+    /// Images of its image volumes.
+    pub volume_images: Vec<String>,
+    /// The features that its node must declare.
+    pub features: Vec<&'static str>,
     /// What blocks scheduling: scheduling gates (KEP-3521), and ResourceClaims that have not been created yet.
     pub gates: Vec<String>,
     /// Persistent volume claims that it mounts.
@@ -109,12 +106,19 @@ impl PodInfo {
         PodInfo {
             uid: pod.metadata.uid.clone().unwrap_or_default(),
             priority: spec.priority.unwrap_or(0),
-            requests: requests(&pod, spec),
-            nonzero_requests: pod_requests(spec, true),
+            requests: pod_requests(spec, pod.status.as_ref(), false),
+            nonzero_requests: pod_requests(spec, pod.status.as_ref(), true),
             host_ports,
             affinity: NodeAffinity::new(spec),
             tolerations: spec.tolerations.clone().unwrap_or_default(),
             images: init.chain(&spec.containers).filter_map(|c| c.image.clone()).collect(),
+            volume_images: spec
+                .volumes
+                .iter()
+                .flatten()
+                .filter_map(|v| v.image.as_ref()?.reference.clone())
+                .collect(),
+            features: features(spec),
             claims: claim::of_pod(pod.metadata.name.as_deref().unwrap_or_default(), spec),
             gates: gates(&pod, spec),
             relations: Relations::new(&pod, spec),
@@ -130,6 +134,16 @@ impl PodInfo {
     pub fn is_ending(&self) -> bool {
         self.pod.metadata.deletion_timestamp.is_some()
     }
+    /// Whether the pod is terminating because a scheduler preempted it.
+    pub fn is_preempted(&self) -> bool {
+        let mut conditions = self.pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+        self.is_ending()
+            && conditions.any(|c| {
+                c.type_ == "DisruptionTarget"
+                    && c.status == "True"
+                    && c.reason.as_deref() == Some("PreemptionByScheduler")
+            })
+    }
     /// Whether both versions affect other pods equally. Most pod updates change only the status.
     pub fn counts_as(&self, other: &PodInfo) -> bool {
         let same_terms = match (&self.relations, &other.relations) {
@@ -144,6 +158,8 @@ impl PodInfo {
         self.requests == other.requests
             && self.nonzero_requests == other.nonzero_requests
             && self.images == other.images
+            && self.volume_images == other.volume_images
+            && self.features == other.features
             && self.tolerations == other.tolerations
             && self.affinity == other.affinity
             && self.host_ports == other.host_ports
@@ -174,18 +190,26 @@ mod tests {
 
     #[test]
     fn a_pod_that_is_being_resized_holds_what_it_had() {
-        let asks = |kind: &str, reason: &str, wanted: &str| {
-            let container = json!({"name": "c", "resources": {"requests": {"cpu": wanted}}});
-            let conditions = json!([{"type": kind, "status": "True", "reason": reason}]);
-            let status = json!({"conditions": conditions, "allocatedResources": {"cpu": "1"},
-                "resources": {"requests": {"cpu": "2"}}});
-            let pod = json!({"metadata": {}, "spec": {"containers": [container]}, "status": status});
-            let pod: Pod = isopod_api::object::typed(&pod).expect("a pod");
-            PodInfo::new(Arc::new(pod)).requests.milli_cpu
+        let asks = |reason: &str, wanted: &str, pod_level: bool| {
+            let resources = json!({"requests": {"cpu": wanted}});
+            let held = json!({"name": "c", "allocatedResources": {"cpu": "1"}, "resources": {"requests": {"cpu": "2"}}});
+            let mut pod = match pod_level {
+                true => json!({"spec": {"containers": [], "resources": resources}, "status": held}),
+                false => json!({"spec": {"containers": [{"name": "c", "resources": resources}]},
+                    "status": {"containerStatuses": [held]}}),
+            };
+            if !reason.is_empty() {
+                pod["status"]["conditions"] =
+                    json!([{"type": "PodResizePending", "status": "True", "reason": reason}]);
+            }
+            let info = PodInfo::new(Arc::new(isopod_api::object::typed(&pod).expect("a pod")));
+            assert_eq!(info.requests.milli_cpu, info.nonzero_requests.milli_cpu);
+            info.requests.milli_cpu
         };
-        assert_eq!(asks("PodResizeInProgress", "", "1"), 2000);
-        assert_eq!(asks("PodResizePending", "Deferred", "4"), 4000);
-        assert_eq!(asks("PodResizePending", "Infeasible", "4"), 2000);
-        assert_eq!(asks("Ready", "", "1"), 1000);
+        for pod_level in [false, true] {
+            assert_eq!(asks("", "500m", pod_level), 2000);
+            assert_eq!(asks("Deferred", "4", pod_level), 4000);
+            assert_eq!(asks("Infeasible", "4", pod_level), 2000);
+        }
     }
 }

@@ -43,8 +43,8 @@ pub struct Preemption {
 pub struct PreemptionFailure {
     /// The text appended to the scheduling failure in events.
     pub text: String,
-    /// Whether earlier victims of this pod are still terminating, in which case it keeps its nominated node.
-    pub awaited: bool,
+    /// Whether the pod keeps its nominated node, because it was not eligible to look for another.
+    pub keeps_nomination: bool,
 }
 
 /// A pod's start time; a pod that has not started sorts last.
@@ -124,17 +124,25 @@ impl CandidateCache {
 }
 
 /// Why the pod may not preempt, if it may not.
-fn barred(cache: &Cache, pod: &PodInfo) -> Option<PreemptionFailure> {
-    let no = |why: &str, awaited| {
-        Some(PreemptionFailure { text: format!("preemption: not eligible due to {why}."), awaited })
+fn barred(cache: &Cache, pod: &PodInfo, unfit: &FitError) -> Option<PreemptionFailure> {
+    let no = |why: &str| {
+        Some(PreemptionFailure {
+            text: format!("preemption: not eligible due to {why}."),
+            keeps_nomination: true,
+        })
     };
     let policy = pod.pod.spec.as_ref().and_then(|spec| spec.preemption_policy.as_deref());
     if policy == Some("Never") {
-        return no("preemptionPolicy=Never", false);
+        return no("preemptionPolicy=Never");
     }
     let node = cache.nominated_node(&pod.uid).and_then(|name| cache.node(name))?;
-    let leaving = node.pods.iter().any(|other| other.priority < pod.priority && other.is_ending());
-    if leaving { no("a terminating pod on the nominated node", true) } else { None }
+    let leaving = node.pods.iter().any(|other| other.priority < pod.priority && other.is_preempted());
+    // Victims on a node that has since died may never finish, and their room would not help.
+    if leaving && unfit.resolvable.contains(&node.place) {
+        no("a terminating pod on the nominated node")
+    } else {
+        None
+    }
 }
 
 /// The victims on one node, or why there are none.
@@ -202,9 +210,9 @@ pub fn preemptions(
     random: &mut dyn FnMut(usize) -> usize,
 ) -> Result<Vec<(PreemptionCost, Arc<Preemption>)>, PreemptionFailure> {
     let Some(candidates) = &profile.preemption else {
-        return Err(PreemptionFailure { text: String::new(), awaited: false });
+        return Err(PreemptionFailure { text: String::new(), keeps_nomination: false });
     };
-    if let Some(reason) = barred(cache, pod) {
+    if let Some(reason) = barred(cache, pod, unfit) {
         return Err(reason);
     }
     let completed = profile.complete(pod, cache);
@@ -236,7 +244,7 @@ fn find(
         if others > 0 {
             *reasons.entry("Preemption is not helpful for scheduling".into()).or_default() += others;
         }
-        PreemptionFailure { text: format!("preemption: {}", summary(all, &reasons)), awaited: false }
+        PreemptionFailure { text: format!("preemption: {}", summary(all, &reasons)), keeps_nomination: false }
     };
     let Ok(mut checks) = Checks::new(profile, cache, pod) else { return Err(hopeless(BTreeMap::new())) };
     if nodes.is_empty() {

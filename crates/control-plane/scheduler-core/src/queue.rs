@@ -1,7 +1,8 @@
 //! The scheduling queue: active pods by priority, pods in backoff, and unschedulable pods waiting for an event.
 //!
 //! As upstream, a rejected pod waits for an event that matches a queueing hint of a rejecting plugin, or for at most
-//! five minutes, and then for its backoff (1 s, doubling up to 10 s). Time is passed in as a value.
+//! five minutes, and then for its backoff (1 s, doubling up to 10 s). While no pod is active, pods in backoff are
+//! taken early, except after an error or a preemption. Time is passed in as a value.
 
 use crate::PodInfo;
 use crate::framework::{ClusterEvent, Profile};
@@ -36,13 +37,28 @@ enum SubQueue {
 struct Entry {
     info: Arc<PodInfo>,
     place: SubQueue,
-    /// Orders pods of equal priority: when the pod was first seen.
+    /// Orders pods of equal priority: when the pod was last queued.
     order: u64,
     attempts: u32,
+    /// The number of attempts that ended in a rejection.
+    rejections: u32,
+    /// The number of errors since the last rejection.
+    errors: u32,
+    /// Whether it has just preempted pods, whose deletion must be observed before it is tried again.
+    has_preempted: bool,
     refused_by: Vec<&'static str>,
-    /// The event count when it was last popped.
-    events: u64,
+    /// The event count when it was last popped; `None` if the pod itself has changed since.
+    events: Option<u64>,
     since: Instant,
+}
+
+impl Entry {
+    /// Its key in [`Queue::early`], if it belongs there.
+    fn early_key(&self) -> Option<(u64, i64, u64, String)> {
+        let SubQueue::Backoff(at) = self.place else { return None };
+        let key = || (at.as_secs(), -i64::from(self.info.priority), self.order, self.info.uid.clone());
+        (self.errors == 0 && !self.has_preempted).then(key)
+    }
 }
 
 /// The backoff before a rejected pod is retried, which doubles with each rejection.
@@ -75,6 +91,8 @@ pub struct Queue {
     entries: HashMap<String, Entry>,
     /// Priority (negated), order, uid.
     active: BTreeSet<(i64, u64, String)>,
+    /// Pods in backoff that may be taken early: the second in which it ends, priority (negated), order, uid.
+    early: BTreeSet<(u64, i64, u64, String)>,
     timers: BTreeMap<(Instant, String), ()>,
     /// Pods that an event may help, by uid.
     waiting: HashSet<String>,
@@ -133,6 +151,9 @@ impl Queue {
 
     fn take_out(&mut self, uid: &str) -> Option<Entry> {
         let entry = self.entries.remove(uid)?;
+        if let Some(key) = entry.early_key() {
+            self.early.remove(&key);
+        }
         match entry.place {
             SubQueue::Active => {
                 self.active.remove(&(-i64::from(entry.info.priority), entry.order, uid.to_owned()));
@@ -149,6 +170,7 @@ impl Queue {
     }
     fn put(&mut self, entry: Entry) {
         let uid = entry.info.uid.clone();
+        self.early.extend(entry.early_key());
         match entry.place {
             SubQueue::Active => {
                 self.active.insert((-i64::from(entry.info.priority), entry.order, uid.clone()));
@@ -178,15 +200,18 @@ impl Queue {
                     place,
                     order: self.counter,
                     attempts: 0,
+                    rejections: 0,
+                    errors: 0,
+                    has_preempted: false,
                     refused_by: Vec::new(),
-                    events: 0,
+                    events: None,
                     since: now,
                 }
             }
             Some(mut entry) => {
                 entry.info = info;
                 match entry.place {
-                    SubQueue::InFlight => {}
+                    SubQueue::InFlight => entry.events = entry.events.filter(|_| !meaningful),
                     _ if gated => entry.place = SubQueue::Gated,
                     SubQueue::Gated => entry.place = SubQueue::Active,
                     SubQueue::Waiting(_) if meaningful => entry.place = SubQueue::Active,
@@ -238,14 +263,16 @@ impl Queue {
     }
     /// The next pod to schedule: highest priority first, then longest queued.
     pub fn pop(&mut self) -> Option<Arc<PodInfo>> {
-        let (_, _, uid) = self.active.first()?.clone();
+        let active = self.active.first().map(|(_, _, uid)| uid);
+        let uid = active.or_else(|| self.early.first().map(|(_, _, _, uid)| uid))?.clone();
         self.fly(&uid)
     }
     fn fly(&mut self, uid: &str) -> Option<Arc<PodInfo>> {
         let mut entry = self.take_out(uid)?;
         entry.place = SubQueue::InFlight;
         entry.attempts += 1;
-        entry.events = self.events;
+        entry.events = Some(self.events);
+        entry.has_preempted = false;
         let info = entry.info.clone();
         self.put(entry);
         Some(info)
@@ -254,14 +281,31 @@ impl Queue {
     /// that occurred during the attempt are taken into account.
     pub fn refused(&mut self, uid: &str, plugins: Vec<&'static str>, now: Instant) {
         let Some(mut entry) = self.take_out(uid) else { return };
-        let soon = plugins.is_empty() || entry.events != self.events;
+        let soon = plugins.is_empty() || entry.events != Some(self.events);
+        if plugins.is_empty() {
+            entry.errors += 1;
+        } else {
+            entry.errors = 0;
+            entry.rejections += 1;
+        }
+        self.counter += 1;
+        entry.order = self.counter;
         entry.refused_by = plugins;
         entry.place = if soon {
-            SubQueue::Backoff(now + self.backoff.after(entry.attempts))
+            let failures = if entry.errors > 0 { entry.errors } else { entry.rejections };
+            SubQueue::Backoff(now + self.backoff.after(failures))
         } else {
             SubQueue::Waiting(now + UNSCHEDULABLE_MAX)
         };
         self.put(entry);
+    }
+    /// Like [`Queue::refused`], for a pod whose victims have just been deleted.
+    pub fn preempted(&mut self, uid: &str, plugins: Vec<&'static str>, now: Instant) {
+        if let Some(mut entry) = self.take_out(uid) {
+            entry.has_preempted = true;
+            self.put(entry);
+        }
+        self.refused(uid, plugins, now);
     }
     /// Moves pods whose wait has expired, and returns when the next one expires.
     pub fn tick(&mut self, now: Instant) -> Option<Instant> {
@@ -295,7 +339,7 @@ impl Queue {
             let Some(mut entry) = self.take_out(&uid) else { continue };
             let SubQueue::Waiting(until) = entry.place else { continue };
             let refused_at = until.saturating_sub(UNSCHEDULABLE_MAX);
-            let ready = refused_at + self.backoff.after(entry.attempts);
+            let ready = refused_at + self.backoff.after(entry.rejections);
             entry.place = if ready <= now { SubQueue::Active } else { SubQueue::Backoff(ready) };
             self.put(entry);
         }
@@ -344,12 +388,40 @@ mod tests {
         assert_eq!(popped(&mut queue), None, "an assigned pod frees nothing");
         queue.event(&ClusterEvent::PodRemoved(&other), &profiles, at(20));
         assert_eq!(popped(&mut queue).as_deref(), Some("a"));
-        queue.refused("a", vec!["NodeResourcesFit"], at(20));
+        queue.preempted("a", vec!["NodeResourcesFit"], at(20));
         queue.event(&ClusterEvent::PodRemoved(&other), &profiles, at(21));
         assert_eq!(popped(&mut queue), None, "the second back-off is two seconds");
         assert_eq!(queue.tick(at(21)), Some(at(22)));
         assert_eq!(queue.tick(at(22)), None);
         assert_eq!(popped(&mut queue).as_deref(), Some("a"));
+    }
+
+    #[test]
+    fn an_idle_scheduler_skips_the_back_off_except_after_errors() {
+        let mut queue = Queue::new(Backoff::default());
+        for _ in 0..3 {
+            queue.set(pod("a", 0, &[]), true, at(0));
+            assert_eq!(popped(&mut queue).as_deref(), Some("a"));
+            // A change during the attempt counts as an event.
+            queue.set(pod("a", 0, &[]), true, at(0));
+            queue.refused("a", vec!["TaintToleration"], at(0));
+            assert_eq!(queue.backing_off_len(), 1);
+        }
+        queue.set(pod("b", -1, &[]), true, at(0));
+        assert_eq!([popped(&mut queue), popped(&mut queue)], [Some("b".into()), Some("a".into())]);
+        queue.refused("a", Vec::new(), at(0));
+        assert_eq!((popped(&mut queue), queue.tick(at(0))), (None, Some(at(1))), "errors are counted apart");
+    }
+
+    #[test]
+    fn a_retried_pod_goes_behind_its_equals() {
+        let mut queue = Queue::new(Backoff::default());
+        queue.set(pod("a", 0, &[]), true, at(0));
+        queue.set(pod("b", 0, &[]), true, at(0));
+        queue.pop();
+        queue.refused("a", Vec::new(), at(0));
+        queue.tick(at(1));
+        assert_eq!(popped(&mut queue).as_deref(), Some("b"));
     }
 
     #[test]

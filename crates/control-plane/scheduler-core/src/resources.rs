@@ -1,8 +1,9 @@
 //! Resource quantities: pod requests and node allocatable.
 
 use isopod_api::quantity::Quantity;
-use k8s_openapi::api::core::v1::{Container, PodSpec};
+use k8s_openapi::api::core::v1::{Container, PodSpec, PodStatus, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 /// Assumed CPU request, in thousandths of a core, of a container that states none; for scores only.
@@ -91,14 +92,47 @@ impl Resources {
     }
 }
 
-fn requests(container: &Container) -> Option<&List> {
-    container.resources.as_ref()?.requests.as_ref()
+/// The requests of a container or pod during an in-place resize (KEP-1287): the largest of what its spec asks for, what
+/// it runs with and what the node has allocated. A resize that the node cannot fit never takes effect.
+fn effective<'a>(
+    spec: Option<&'a List>,
+    actuated: Option<&ResourceRequirements>,
+    allocated: Option<&List>,
+    status: Option<&PodStatus>,
+) -> Option<Cow<'a, List>> {
+    let Some(actuated) =
+        actuated.map(|r| r.requests.as_ref()).filter(|list| *list != spec || allocated != spec)
+    else {
+        return spec.map(Cow::Borrowed);
+    };
+    let mut conditions = status.into_iter().flat_map(|status| status.conditions.iter().flatten());
+    let infeasible =
+        conditions.any(|c| c.type_ == "PodResizePending" && c.reason.as_deref() == Some("Infeasible"));
+    let mut out = List::new();
+    for (name, quantity) in
+        [spec.filter(|_| !infeasible), actuated, allocated].into_iter().flatten().flatten()
+    {
+        let amount: fn(&ApiQuantity) -> i64 = if name == "cpu" { milli } else { value };
+        if out.get(name).is_none_or(|had| amount(had) < amount(quantity)) {
+            out.insert(name.clone(), quantity.clone());
+        }
+    }
+    Some(Cow::Owned(out))
 }
 
-fn container_request(container: &Container, assume_defaults: bool) -> Resources {
-    let mut out = Resources::from_list(requests(container));
+fn container_request(container: &Container, status: Option<&PodStatus>, assume_defaults: bool) -> Resources {
+    let lists =
+        status.into_iter().flat_map(|s| s.container_statuses.iter().chain(&s.init_container_statuses));
+    let own = lists.flatten().find(|own| own.name == container.name);
+    let requests = effective(
+        container.resources.as_ref().and_then(|r| r.requests.as_ref()),
+        own.and_then(|own| own.resources.as_ref()),
+        own.and_then(|own| own.allocated_resources.as_ref()),
+        status,
+    );
+    let mut out = Resources::from_list(requests.as_deref());
     if assume_defaults {
-        let stated = |name| requests(container).is_some_and(|r| r.contains_key(name));
+        let stated = |name: &str| requests.as_ref().is_some_and(|r| r.contains_key(name));
         if !stated("cpu") {
             out.milli_cpu = DEFAULT_MILLI_CPU;
         }
@@ -112,16 +146,17 @@ fn container_request(container: &Container, assume_defaults: bool) -> Resources 
 /// A pod's requests: the larger of its running containers' sum (sidecars included) and of any init container together
 /// with the sidecars started before it, plus overhead (KEP-753). Pod-level requests, if set, replace the sum
 /// (KEP-2837).
-pub fn pod_requests(spec: &PodSpec, assume_defaults: bool) -> Resources {
+pub fn pod_requests(spec: &PodSpec, status: Option<&PodStatus>, assume_defaults: bool) -> Resources {
     let mut running = Resources::default();
     for container in &spec.containers {
-        running.add(&container_request(container, assume_defaults));
+        running.add(&container_request(container, status, assume_defaults));
     }
     let mut sidecars = Resources::default();
     let mut init_peak = Resources::default();
     for container in spec.init_containers.iter().flatten() {
-        let request = container_request(container, assume_defaults);
-        if container.restart_policy.as_deref() == Some("Always") {
+        let is_sidecar = container.restart_policy.as_deref() == Some("Always");
+        let request = container_request(container, status.filter(|_| is_sidecar), assume_defaults);
+        if is_sidecar {
             running.add(&request);
             sidecars.add(&request);
             init_peak.max(&sidecars);
@@ -133,7 +168,9 @@ pub fn pod_requests(spec: &PodSpec, assume_defaults: bool) -> Resources {
     }
     running.max(&init_peak);
     if let Some(list) = spec.resources.as_ref().and_then(|r| r.requests.as_ref()) {
-        let pod_level = Resources::from_list(Some(list));
+        let actuated = status.and_then(|status| status.resources.as_ref());
+        let allocated = status.and_then(|status| status.allocated_resources.as_ref());
+        let pod_level = Resources::from_list(effective(Some(list), actuated, allocated, status).as_deref());
         for name in list.keys() {
             match name.as_str() {
                 "cpu" => running.milli_cpu = pod_level.milli_cpu,
@@ -166,13 +203,13 @@ mod tests {
         let s = spec(
             isopod_api::json!({"containers": [c("200m"), c("300m")], "initContainers": [sidecar, c("1")]}),
         );
-        assert_eq!(pod_requests(&s, false).milli_cpu, 1100);
+        assert_eq!(pod_requests(&s, None, false).milli_cpu, 1100);
         let s = spec(
             isopod_api::json!({"containers": [c("200m")], "initContainers": [c("100m")], "overhead": {"cpu": "5m"}}),
         );
-        assert_eq!(pod_requests(&s, false).milli_cpu, 205);
+        assert_eq!(pod_requests(&s, None, false).milli_cpu, 205);
         let s = spec(isopod_api::json!({"containers": [{"name": "c"}]}));
-        assert_eq!(pod_requests(&s, false), Resources::default());
-        assert_eq!(pod_requests(&s, true).memory, DEFAULT_MEMORY);
+        assert_eq!(pod_requests(&s, None, false), Resources::default());
+        assert_eq!(pod_requests(&s, None, true).memory, DEFAULT_MEMORY);
     }
 }

@@ -30,6 +30,8 @@ pub struct FitError {
     pub plugins: Vec<&'static str>,
     /// Indexes in [`Cache::nodes`] of the nodes where preemption might help.
     pub resolvable: Vec<usize>,
+    /// Whether a rejection was [transient](Rejection::transient).
+    pub transient: bool,
 }
 
 /// The filters of all plugins for one pod.
@@ -272,7 +274,7 @@ fn unfit_everywhere(cache: &Cache, rejection: &Rejection) -> FitError {
     }
     let reasons: Vec<&str> = rejection.reasons.iter().collect();
     let message = format!("0/{all} nodes are available: {}.", reasons.join(", "));
-    FitError { message, plugins: vec![rejection.plugin], resolvable: Vec::new() }
+    FitError { message, plugins: vec![rejection.plugin], ..FitError::default() }
 }
 
 const NO_NODES: &str = "no nodes available to schedule pods";
@@ -291,6 +293,8 @@ struct Refusals {
     /// The node's index, and the index of the cached rejection.
     remembered: Vec<(usize, u32)>,
     others: Vec<(usize, Rejection)>,
+    /// The number of nodes that were skipped because the pod names others.
+    unnamed: usize,
 }
 
 impl Refusals {
@@ -301,6 +305,7 @@ impl Refusals {
             for reason in rejection.reasons.iter() {
                 *reasons.entry(reason.to_owned()).or_default() += nodes;
             }
+            unfit.transient |= rejection.transient;
             if !unfit.plugins.contains(&rejection.plugin) {
                 unfit.plugins.push(rejection.plugin);
             }
@@ -324,6 +329,10 @@ impl Refusals {
                 resolvable.push(*at);
             }
         }
+        if self.unnamed > 0 {
+            let reason = "node(s) didn't satisfy plugin(s) [NodeAffinity]";
+            note(&Rejection::unresolvable("NodeAffinity", reason), self.unnamed);
+        }
         unfit.resolvable = resolvable;
         unfit.message = match cache.known() {
             0 => NO_NODES.into(),
@@ -336,6 +345,7 @@ impl Refusals {
 /// The feasible nodes among those named.
 fn among(cache: &Cache, names: &[String], checks: &mut Checks<'_>, refused: &mut Refusals) -> Vec<usize> {
     let places = names.iter().filter_map(|name| cache.place(name)).filter(|at| cache.nodes()[*at].known);
+    refused.unnamed = cache.known().saturating_sub(places.clone().count());
     let fits = |at: &usize| match checks.node_with_nominated(&cache.nodes()[*at]) {
         Ok(()) => true,
         Err(rejection) => {

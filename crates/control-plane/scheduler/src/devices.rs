@@ -1,6 +1,8 @@
 //! PreBind for ResourceClaims: writes allocations and reservations before the kubelet can see the pod.
 
 use crate::Scheduler;
+use crate::binding_conditions::{BindingFailed, has_failed, is_ready, waited};
+use crate::state::{Cancelled, State};
 use isopod_api::devices::{PROTECTION, allocation, claims_of, is_reserved_for};
 use isopod_api::json;
 use isopod_client::{Clock, EventType, SystemClock, object_reference};
@@ -9,31 +11,21 @@ use isopod_scheduler_core::devices::Grant;
 use k8s_openapi::api::resource::v1::{
     AllocationResult, ResourceClaim, ResourceClaimConsumerReference, ResourceClaimStatus,
 };
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams};
 use std::sync::Arc;
-use std::time::Duration;
 use tracing::warn;
 
-/// How long devices may take to be ready (upstream's `BindingTimeoutDefaultSeconds`).
-const PATIENCE: Duration = Duration::from_secs(600);
 /// Maximum attempts to update a claim that is modified concurrently.
 const TRIES: u32 = 5;
-
-/// A device reports one of its binding failure conditions.
-#[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("claim {claim} binding failed: reason={reason}, message={message:?}")]
-pub(crate) struct BindingFailed {
-    claim: String,
-    reason: String,
-    message: String,
-}
 
 /// Why the PreBind step of DynamicResources failed. The message goes into the pod's event and condition.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DeviceError {
     #[error(transparent)]
     Binding(#[from] BindingFailed),
+    #[error(transparent)]
+    Cancelled(#[from] Cancelled),
     #[error("device binding timeout")]
     Timeout,
     #[error("create claim for extended resources of {pod}: {error}")]
@@ -48,6 +40,8 @@ pub(crate) enum DeviceError {
     Deleted { claim: String },
     #[error("claim {claim} got allocated elsewhere in the meantime")]
     AllocatedElsewhere { claim: String },
+    #[error("claim {claim} got deallocated elsewhere in the meantime")]
+    DeallocatedElsewhere { claim: String },
 }
 
 /// `NAMESPACE/NAME` of an object in the pod's namespace.
@@ -57,55 +51,6 @@ fn key(pod: &PodInfo, name: &str) -> String {
 
 fn is_conflict(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if status.code == 409)
-}
-
-/// Whether a claim's devices are ready, according to their binding conditions.
-///
-/// # Errors
-/// When a device reports a binding failure condition.
-fn is_ready(claim: &ResourceClaim) -> Result<bool, BindingFailed> {
-    let devices = allocation(claim).and_then(|allocation| allocation.devices.as_ref());
-    for result in devices.into_iter().flat_map(|devices| devices.results.iter().flatten()) {
-        let wanted = result.binding_conditions.as_deref().unwrap_or_default();
-        if wanted.is_empty() {
-            continue;
-        }
-        let mut known = claim.status.iter().flat_map(|status| status.devices.iter().flatten());
-        let device = known.find(|device| {
-            (&device.driver, &device.pool, &device.device) == (&result.driver, &result.pool, &result.device)
-        });
-        let conditions = device.and_then(|device| device.conditions.as_deref()).unwrap_or_default();
-        let holds = |name: &String| -> Option<&Condition> {
-            conditions.iter().find(|condition| condition.type_ == *name && condition.status == "True")
-        };
-        if let Some(failed) = result.binding_failure_conditions.iter().flatten().find_map(holds) {
-            let claim = claim.metadata.name.clone().unwrap_or_default();
-            return Err(BindingFailed {
-                claim,
-                reason: failed.reason.clone(),
-                message: failed.message.clone(),
-            });
-        }
-        if !wanted.iter().all(|name| holds(name).is_some()) {
-            return Ok(false);
-        }
-    }
-    Ok(true)
-}
-
-/// Whether the claim's devices will never become ready.
-fn has_failed(claim: &ResourceClaim) -> bool {
-    let since = allocation(claim).and_then(|allocation| allocation.allocation_timestamp.as_ref());
-    let is_late = || {
-        let waited =
-            since.and_then(|since| Duration::try_from(SystemClock.now().duration_since(since.0)).ok());
-        waited.is_some_and(|waited| waited > PATIENCE)
-    };
-    match is_ready(claim) {
-        Ok(true) => false,
-        Ok(false) => is_late(),
-        Err(_) => true,
-    }
 }
 
 impl Scheduler {
@@ -137,39 +82,39 @@ impl Scheduler {
                 self.make_claim(&api, pod, grant).await?;
             }
         }
-        let ready = || {
-            let devices = &self.state.lock().cache.devices;
+        let ready = |state: &State| {
+            let devices = &state.cache.devices;
             if has_special && devices.special(&pod.uid).is_none() {
                 return Ok(false);
             }
             let claims = devices.claims(pod);
             claims.iter().try_fold(true, |all, claim| {
                 // The informer may not have seen the write yet.
-                Ok::<_, BindingFailed>(all && is_reserved_for(claim, &pod.uid) && is_ready(claim)?)
+                Ok::<_, DeviceError>(all && is_reserved_for(claim, &pod.uid) && is_ready(claim)?)
             })
         };
-        if ready()? {
-            return Ok(());
-        }
-        let waits =
-            self.state.lock().cache.devices.claims(pod).iter().any(|claim| is_ready(claim) == Ok(false));
-        if waits {
+        let (waited, timeout) = {
+            let state = self.state.lock();
+            if ready(&state)? {
+                return Ok(());
+            }
+            let claims = state.cache.devices.claims(pod);
+            let waiting = claims.iter().filter(|claim| is_ready(claim) == Ok(false));
+            (waiting.map(|claim| waited(claim)).max(), state.profile_of(pod).device_timeout)
+        };
+        if waited.is_some() {
             let text = format!("waiting for binding conditions for device on node {node}");
             let object = object_reference(pod.pod.as_ref());
-            self.recorder.action(object, EventType::Normal, "BindingConditionsPending", "Scheduling", text);
+            self.recorder(pod).action(
+                object,
+                EventType::Normal,
+                "BindingConditionsPending",
+                "Scheduling",
+                text,
+            );
         }
-        let all_ready = async {
-            loop {
-                let changed = self.storage_changed.notified();
-                tokio::pin!(changed);
-                changed.as_mut().enable();
-                if ready()? {
-                    return Ok(());
-                }
-                changed.await;
-            }
-        };
-        tokio::time::timeout(PATIENCE, all_ready).await.map_err(|_| DeviceError::Timeout)?
+        let left = timeout.saturating_sub(waited.unwrap_or_default());
+        tokio::time::timeout(left, self.wait_until(pod, ready)).await.map_err(|_| DeviceError::Timeout)?
     }
 
     /// Creates the claim for a pod's extended resources, and records it in the pod's status for the kubelet.
@@ -261,14 +206,18 @@ impl Scheduler {
         if !self.has_claims(pod) {
             return;
         }
-        let special = self.state.lock().cache.devices.special(&pod.uid);
+        let (special, idle) = {
+            let mut state = self.state.lock();
+            let profile = state.profile_of(pod);
+            let (deallocates, timeout) = (profile.deallocates, profile.device_timeout);
+            // Other pods have been scheduled since this one.
+            state.cache.devices.find_failed(pod, |claim| has_failed(claim, timeout));
+            let devices = &state.cache.devices;
+            (devices.special(&pod.uid), devices.idle(pod, state.cache.nodes()).filter(|_| deallocates))
+        };
         if let Some(claim) = special {
             return self.delete_claim(pod, &claim).await;
         }
-        let idle = {
-            let state = self.state.lock();
-            state.cache.devices.idle(pod, state.cache.nodes(), has_failed)
-        };
         let Some(claim) = idle else { return };
         let mut claim = claim.as_ref().clone();
         claim.status = Some(ResourceClaimStatus::default());
@@ -291,6 +240,9 @@ async fn grant_claim(api: &Api<ResourceClaim>, pod: &PodInfo, grant: Grant) -> R
     for n in 1.. {
         if claim.metadata.deletion_timestamp.is_some() {
             return Err(DeviceError::Deleted { claim: key(pod, &name) });
+        }
+        if grant.allocation.is_none() && allocation(&claim).is_none() {
+            return Err(DeviceError::DeallocatedElsewhere { claim: key(pod, &name) });
         }
         let written = write(api, &name, claim, pod, grant.allocation.as_ref(), &params).await;
         match written {
@@ -364,37 +316,4 @@ async fn write(
     });
     api.replace_status(name, params, &claim).await?;
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn claim(conditions: isopod_api::Value) -> ResourceClaim {
-        let at = json!({"driver": "d", "pool": "p", "device": "v"});
-        let mut result = at.clone();
-        let mut device = at;
-        result["request"] = json!("r");
-        result["bindingConditions"] = json!(["attached"]);
-        result["bindingFailureConditions"] = json!(["failed"]);
-        device["conditions"] = conditions;
-        isopod_api::object::typed(&json!({"metadata": {"name": "c"}, "spec": {}, "status": {
-            "allocation": {"allocationTimestamp": "2020-01-01T00:00:00Z", "devices": {"results": [result]}},
-            "devices": [device]}}))
-        .expect("a claim")
-    }
-
-    #[test]
-    fn devices_are_ready_when_their_conditions_say_so() {
-        let condition = |name: &str, status: &str| json!({"type": name, "status": status, "reason": "R", "message": "m", "lastTransitionTime": "2020-01-01T00:00:00Z"});
-        let waiting = claim(json!([condition("attached", "False")]));
-        assert_eq!((is_ready(&waiting), has_failed(&waiting)), (Ok(false), true), "since 2020");
-        let ready = claim(json!([condition("attached", "True")]));
-        assert_eq!((is_ready(&ready), has_failed(&ready)), (Ok(true), false));
-        let failed = claim(json!([condition("failed", "True")]));
-        assert_eq!(
-            is_ready(&failed).unwrap_err().to_string(),
-            "claim c binding failed: reason=R, message=\"m\""
-        );
-    }
 }

@@ -88,8 +88,7 @@ impl State {
         if placed >= least {
             return Ok(());
         }
-        let reserved =
-            decided.iter().filter(|(pod, _)| self.cache.nominated_node(&pod.uid).is_some()).count();
+        let reserved = gang.pods().iter().filter(|uid| self.cache.nominated_node(uid).is_some()).count();
         let room_is_made = placed + reserved >= least;
         let why = if room_is_made { AWAITS_ROOM } else { UNSCHEDULABLE };
         for (pod, decision) in decided {
@@ -110,6 +109,7 @@ impl State {
                         nominated,
                         victims: Vec::new(),
                         outranked: Vec::new(),
+                        is_held: false,
                     };
                 }
                 Decision::Wait { nominated, victims, .. } if !room_is_made => {

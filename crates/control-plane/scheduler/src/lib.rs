@@ -3,13 +3,16 @@
 //! One loop schedules pods sequentially; bindings and evictions run concurrently with it. A scheduled pod counts
 //! against its node immediately (it is "assumed") and is removed again if its binding fails.
 
+mod binding_conditions;
 mod config;
 mod csi;
+mod decisions;
 mod devices;
 mod extenders;
 mod gangs;
 mod metrics;
 mod plugin_metrics;
+mod pre_bind;
 mod preemption;
 mod report;
 mod state;
@@ -31,6 +34,7 @@ use k8s_openapi::api::scheduling::v1alpha2::PodGroup;
 use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment};
 use parking_lot::Mutex;
 use state::{Decision, State};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
@@ -46,10 +50,11 @@ const SIZES_EVERY: usize = 64;
 
 struct Scheduler {
     client: kube::Client,
-    recorder: EventRecorder,
+    /// By `schedulerName`.
+    recorders: HashMap<String, EventRecorder>,
     state: Mutex<State>,
     wake: Notify,
-    /// Notified of every change to a PVC or ResourceClaim.
+    /// Notified of every change to a PV, PVC or ResourceClaim, and when a PreBind step is cancelled.
     storage_changed: Notify,
     bindings: Arc<Semaphore>,
     extenders: Vec<Extender>,
@@ -99,8 +104,9 @@ async fn lead(
     let extenders = config.extenders.into_iter().map(Extender::new).collect::<Result<_, _>>();
     let (nodes, pods) = (informers.get::<Node>(), informers.get::<Pod>());
     let pod_groups = config.gang_scheduling.then(|| informers.get::<PodGroup>());
+    let recorder = |name: &String| (name.clone(), EventRecorder::new(client.clone(), name, ""));
     let scheduler = Arc::new(Scheduler {
-        recorder: EventRecorder::new(client.clone(), "default-scheduler", ""),
+        recorders: profiles.iter().map(|profile| recorder(&profile.scheduler_name)).collect(),
         client,
         state: Mutex::new(State::new(profiles, config.backoff, config.gang_scheduling)),
         wake: Notify::new(),
@@ -152,6 +158,7 @@ async fn lead(
     scheduler.follow(&attachments, State::attachment_changed);
     scheduler.follow(&volumes, State::volume_changed);
     scheduler.follow(&claims, State::claim_changed);
+    scheduler.tell_waiting(&volumes);
     scheduler.tell_waiting(&claims);
     scheduler.follow(&device_classes, State::device_class_changed);
     scheduler.follow(&slices, State::slice_changed);
@@ -188,7 +195,7 @@ impl Scheduler {
         });
     }
 
-    /// Wakes the bindings that wait for a claim whenever one changes.
+    /// Wakes the bindings that wait for a claim or volume whenever one changes.
     fn tell_waiting<K: kube::Resource + Send + Sync + 'static>(self: &Arc<Self>, claims: &Informer<K>) {
         let weak = Arc::downgrade(self);
         claims.on_change(move |_| {
@@ -198,9 +205,21 @@ impl Scheduler {
         });
     }
 
-    fn observe(&self, change: impl FnOnce(&mut State, Duration)) {
-        change(&mut self.state.lock(), self.now());
+    fn observe<T>(&self, change: impl FnOnce(&mut State, Duration) -> T) -> T {
+        let mut state = self.state.lock();
+        let result = change(&mut state, self.now());
+        let has_cancelled = std::mem::take(&mut state.has_cancelled);
+        drop(state);
+        if has_cancelled {
+            self.storage_changed.notify_waiters();
+        }
         self.wake.notify_one();
+        result
+    }
+
+    /// The event recorder of a pod that was popped from the queue.
+    fn recorder(&self, pod: &PodInfo) -> &EventRecorder {
+        &self.recorders[pod.scheduler_name()]
     }
 
     /// Schedules the next pod and the rest of its gang. If no pod is ready, returns when one will be.
@@ -297,33 +316,17 @@ impl Scheduler {
         began: Instant,
         permit: OwnedSemaphorePermit,
     ) {
-        let (message, nominated, victims, outranked) = match decision {
+        let (message, nominated, victims, outranked, is_held) = match decision {
             Decision::Bind { node, volumes } => {
                 // Provisioning may take minutes, and must not block other bindings.
                 drop(permit);
-                let asked = Instant::now();
-                let obtained = match self.obtain(&pod, &node, &volumes).await {
-                    Ok(()) => self
-                        .obtain_devices(&pod, &node)
-                        .await
-                        .map_err(|e| ("DynamicResources", e.to_string())),
-                    Err(error) => Err(("VolumeBinding", error.to_string())),
-                };
-                let plugin = if volumes.is_empty() { "DynamicResources" } else { "VolumeBinding" };
-                let (profile, failed) = (pod.scheduler_name(), obtained.is_err());
-                plugin_metrics::ran(plugin, "PreBind", profile, failed, asked.elapsed());
-                return match obtained {
-                    Ok(()) => self.bind(pod, node, began).await,
-                    Err((plugin, error)) => {
-                        self.give_up(&pod, &format!("running PreBind plugin \"{plugin}\": {error}")).await
-                    }
-                };
+                return self.prepare_and_bind(pod, node, volumes, began).await;
             }
             Decision::Failed { message } => {
                 return self.report_waiting(&pod, "SchedulerError", &message, None).await;
             }
-            Decision::Wait { message, nominated, victims, outranked } => {
-                (message, nominated, victims, outranked)
+            Decision::Wait { message, nominated, victims, outranked, is_held } => {
+                (message, nominated, victims, outranked, is_held)
             }
         };
         // Write the nomination before evicting victims, so that it survives a scheduler restart.
@@ -332,8 +335,9 @@ impl Scheduler {
         for other in &outranked {
             self.clear_nomination(other).await;
         }
-        for victim in &victims {
-            self.evict(victim, &pod, nominated.as_deref().unwrap_or_default()).await;
+        let evicted = self.evict_all(&victims, &pod, nominated.as_deref().unwrap_or_default()).await;
+        if is_held {
+            self.observe(|state, now| state.evicted_for(&pod.uid, evicted, now));
         }
     }
 }

@@ -1,17 +1,51 @@
 //! Evicts preemption victims.
 
 use crate::Scheduler;
+use crate::state::Cancelled;
 use isopod_api::json;
 use isopod_client::{Clock, EventType, SystemClock, object_reference};
 use isopod_scheduler_core::PodInfo;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{Api, DeleteParams, Preconditions};
+use std::sync::Arc;
 use tracing::warn;
 
 impl Scheduler {
-    /// Deletes a victim of `preemptor`. Its status gives the reason, for Jobs whose pod failure policy ignores
-    /// disruptions.
-    pub(crate) async fn evict(&self, victim: &PodInfo, preemptor: &PodInfo, node: &str) {
+    /// Evicts the victims of `preemptor` concurrently. Returns whether all of them are leaving.
+    pub(crate) async fn evict_all(&self, victims: &[Arc<PodInfo>], preemptor: &PodInfo, node: &str) -> bool {
+        let mut evictions = Vec::new();
+        for victim in victims {
+            evictions.push(self.evict(victim, preemptor, node));
+        }
+        !futures::future::join_all(evictions).await.contains(&false)
+    }
+
+    async fn evict(&self, victim: &PodInfo, preemptor: &PodInfo, node: &str) -> bool {
+        if victim.is_ending() {
+            return true;
+        }
+        let mut text = format!("Preempted by pod {} on node {node}", preemptor.uid);
+        // A pod that only waits for its volumes or devices goes back to the queue.
+        if self.observe(|state, _| state.cancel(&victim.uid, Cancelled::Preempted)) {
+            text.push_str(" (in kube-scheduler memory).");
+        } else {
+            match self.delete_victim(victim, preemptor).await {
+                Ok(()) => {}
+                Err(kube::Error::Api(status)) if status.code == 404 => return true,
+                Err(error) => {
+                    let (namespace, name) = (victim.namespace(), victim.name());
+                    warn!(namespace, name, node, %error, "failed to evict preemption victim");
+                    return false;
+                }
+            }
+        }
+        let object = object_reference(victim.pod.as_ref());
+        self.recorder(preemptor).action(object, EventType::Normal, "Preempted", "Preempting", text);
+        true
+    }
+
+    /// The victim's status gives the reason first, for Jobs whose pod failure policy ignores disruptions.
+    async fn delete_victim(&self, victim: &PodInfo, preemptor: &PodInfo) -> kube::Result<()> {
         let now = SystemClock.now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
         let message =
             format!("{}: preempting to accommodate a higher priority pod", preemptor.scheduler_name());
@@ -19,21 +53,12 @@ impl Scheduler {
             "type": "DisruptionTarget", "status": "True", "reason": "PreemptionByScheduler", "message": message,
             "observedGeneration": victim.pod.metadata.generation, "lastProbeTime": null, "lastTransitionTime": now,
         });
-        self.patch_status(victim, json!({"conditions": [condition]})).await;
+        self.write_status(victim, json!({"conditions": [condition]})).await?;
         let (namespace, name) = (victim.namespace(), victim.name());
         let same = Preconditions { uid: Some(victim.uid.clone()), resource_version: None };
         let params = DeleteParams { preconditions: Some(same), ..DeleteParams::default() };
         let api: Api<Pod> = Api::namespaced(self.client.clone(), namespace);
-        match api.delete(name, &params).await {
-            Ok(_) => {
-                let text = format!("Preempted by pod {} on node {node}", preemptor.uid);
-                let object = object_reference(victim.pod.as_ref());
-                self.recorder.action(object, EventType::Normal, "Preempted", "Preempting", text);
-            }
-            Err(kube::Error::Api(status)) if status.code == 404 => {}
-            // The victim keeps running; the preemptor will retry.
-            Err(error) => warn!(namespace, name, node, %error, "failed to delete preemption victim"),
-        }
+        api.delete(name, &params).await.map(drop)
     }
 
     /// Clears the nomination of a pod whose node goes to another pod.

@@ -37,7 +37,7 @@ impl Scheduler {
                 metrics::bound(pod.scheduler_name(), began.elapsed(), attempts, waited);
                 let message = format!("Successfully assigned {namespace}/{name} to {node}");
                 let object = object_reference(pod.pod.as_ref());
-                self.recorder.action(object, EventType::Normal, "Scheduled", "Binding", message);
+                self.recorder(&pod).action(object, EventType::Normal, "Scheduled", "Binding", message);
             }
             Err(error) => {
                 warn!(namespace, name, node, %error, "failed to bind pod");
@@ -71,11 +71,11 @@ impl Scheduler {
         }
     }
 
-    /// Unassumes the pod and requeues it.
+    /// Unassumes the pod, requeues it and clears its nominated node.
     pub(crate) async fn give_up(&self, pod: &PodInfo, message: &str) {
         self.return_devices(pod).await;
         self.observe(|state, now| state.unassume(&pod.uid, now));
-        self.report_waiting(pod, "SchedulerError", message, None).await;
+        self.report_waiting(pod, "SchedulerError", message, Some("")).await;
     }
 
     /// Reports why a pod is unscheduled. `nominated` is its new nominated node; empty clears it.
@@ -99,7 +99,7 @@ impl Scheduler {
         }
         // Emit the event last: clients that wait for it read the condition next.
         let object = object_reference(pod.pod.as_ref());
-        self.recorder.action(object, EventType::Warning, "FailedScheduling", "Scheduling", message);
+        self.recorder(pod).action(object, EventType::Warning, "FailedScheduling", "Scheduling", message);
     }
 
     /// Patches the pod's status, guarded by its UID against a new pod with the same name.
@@ -123,7 +123,10 @@ fn scheduled_condition(pod: &Pod) -> Option<&k8s_openapi::api::core::v1::PodCond
 
 fn has_condition(pod: &Pod, reason: &str, message: &str) -> bool {
     scheduled_condition(pod).is_some_and(|c| {
-        c.status == "False" && c.reason.as_deref() == Some(reason) && c.message.as_deref() == Some(message)
+        c.status == "False"
+            && c.reason.as_deref() == Some(reason)
+            && c.message.as_deref() == Some(message)
+            && c.observed_generation == pod.metadata.generation
     })
 }
 
@@ -133,4 +136,20 @@ fn transition(pod: &Pod) -> String {
         scheduled_condition(pod).filter(|c| c.status == "False").and_then(|c| c.last_transition_time.clone());
     let at = kept.map_or_else(|| SystemClock.now(), |t| t.0);
     at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_condition_of_an_older_generation_is_written_again() {
+        let is_current = |generation: i64| {
+            let condition = json!({"type": "PodScheduled", "status": "False", "reason": "r", "message": "m",
+                "observedGeneration": 1});
+            let pod = json!({"metadata": {"generation": generation}, "status": {"conditions": [condition]}});
+            has_condition(&isopod_api::object::typed(&pod).expect("a pod"), "r", "m")
+        };
+        assert!(is_current(1) && !is_current(2));
+    }
 }

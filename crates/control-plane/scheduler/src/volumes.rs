@@ -1,27 +1,45 @@
 //! PreBind for volumes: binds or provisions PVCs with the `WaitForFirstConsumer` binding mode.
 
 use crate::Scheduler;
+use crate::state::{Cancelled, State};
 use isopod_api::json;
-use isopod_api::volumes::SELECTED_NODE;
+use isopod_api::volumes::{SELECTED_NODE, is_reserved_for};
 use isopod_client::object_reference;
 use isopod_scheduler_core::PodInfo;
-use isopod_scheduler_core::storage::VolumeAssignment;
+use isopod_scheduler_core::storage::{BindingError, VolumeAssignment};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::api::{Api, Patch, PatchParams, PostParams};
-use std::time::Duration;
 
-/// How long provisioning may take (upstream's `bindTimeoutSeconds`).
-const PATIENCE: Duration = Duration::from_secs(600);
+/// Maximum attempts to annotate a claim that is modified concurrently.
+const TRIES: u32 = 5;
 
 /// Why the PreBind step of VolumeBinding failed. The message goes into the pod's event and condition.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum VolumeError {
     #[error("binding volumes: {0}")]
     Write(Box<kube::Error>),
-    #[error("binding volumes: provisioning failed for PVC {claim:?}")]
-    Provisioning { claim: String },
-    #[error("binding volumes: timed out")]
+    #[error("binding volumes: {0}")]
+    Binding(#[from] BindingError),
+    #[error("binding volumes: {0}")]
+    Cancelled(#[from] Cancelled),
+    #[error("binding volumes: context deadline exceeded")]
     Timeout,
+}
+
+fn is_conflict(error: &kube::Error) -> bool {
+    matches!(error, kube::Error::Api(status) if status.code == 409)
+}
+
+/// The PV reserved for the claim. A reservation that an administrator made must outlast the claim, so it is not marked
+/// as the controller's.
+fn reserved(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> PersistentVolume {
+    let mut changed = volume.clone();
+    if !is_reserved_for(volume, claim) {
+        let annotations = changed.metadata.annotations.get_or_insert_default();
+        annotations.insert("pv.kubernetes.io/bound-by-controller".into(), "yes".into());
+    }
+    changed.spec.get_or_insert_default().claim_ref = Some(object_reference(claim));
+    changed
 }
 
 impl Scheduler {
@@ -32,6 +50,9 @@ impl Scheduler {
         node: &str,
         takings: &[VolumeAssignment],
     ) -> Result<(), VolumeError> {
+        if takings.is_empty() {
+            return Ok(());
+        }
         for taking in takings {
             match taking {
                 VolumeAssignment::Volume(volume, claim) => self.reserve(volume, claim).await,
@@ -39,48 +60,72 @@ impl Scheduler {
             }
             .map_err(|error| VolumeError::Write(Box::new(error)))?;
         }
-        let mut asked = Vec::new();
-        let bound = async {
-            loop {
-                let changed = self.storage_changed.notified();
-                tokio::pin!(changed);
-                changed.as_mut().enable();
-                {
-                    let state = self.state.lock();
-                    if state.cache.storage.has_all(pod) {
-                        return Ok(());
-                    }
-                    if let Some(claim) = state.cache.storage.given_up(takings, node, &mut asked) {
-                        return Err(VolumeError::Provisioning { claim });
-                    }
-                }
-                changed.await;
-            }
+        let are_bound = |state: &State| {
+            let node = state.cache.node(node).filter(|node| node.known).ok_or(Cancelled::NodeGone)?;
+            Ok::<_, VolumeError>(state.cache.storage.are_bound(takings, node)?)
         };
-        tokio::time::timeout(PATIENCE, bound).await.map_err(|_| VolumeError::Timeout)?
+        let timeout = self.state.lock().profile_of(pod).volume_timeout;
+        tokio::time::timeout(timeout, self.wait_until(pod, are_bound))
+            .await
+            .map_err(|_| VolumeError::Timeout)?
     }
 
-    /// Pre-binds a PV to a PVC; the PV controller completes the binding. Fails on a conflicting update.
+    /// Pre-binds a PV to a PVC; the PV controller completes the binding. Fails on a conflicting update, unless that was
+    /// for another pod with the same claim.
     async fn reserve(
         &self,
         volume: &PersistentVolume,
         claim: &PersistentVolumeClaim,
     ) -> Result<(), kube::Error> {
-        let mut changed = volume.clone();
-        let annotations = changed.metadata.annotations.get_or_insert_default();
-        annotations.insert("pv.kubernetes.io/bound-by-controller".into(), "yes".into());
-        changed.spec.get_or_insert_default().claim_ref = Some(object_reference(claim));
         let name = volume.metadata.name.as_deref().unwrap_or_default();
         let api: Api<PersistentVolume> = Api::all(self.client.clone());
-        api.replace(name, &PostParams::default(), &changed).await.map(drop)
+        let Err(error) = api.replace(name, &PostParams::default(), &reserved(volume, claim)).await else {
+            return Ok(());
+        };
+        if !is_conflict(&error) {
+            return Err(error);
+        }
+        let holder = api.get(name).await?.spec.and_then(|spec| spec.claim_ref?.uid);
+        if holder == claim.metadata.uid { Ok(()) } else { Err(error) }
     }
 
+    /// Sets the claim's selected node, unless it has another one.
     async fn choose_node(&self, claim: &PersistentVolumeClaim, node: &str) -> Result<(), kube::Error> {
         let meta = &claim.metadata;
-        let patch = json!({"metadata": {"uid": meta.uid, "annotations": {SELECTED_NODE: node}}});
         let namespace = meta.namespace.as_deref().unwrap_or_default();
         let api: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), namespace);
         let name = meta.name.as_deref().unwrap_or_default();
-        api.patch(name, &PatchParams::default(), &Patch::Merge(patch)).await.map(drop)
+        let (mut version, mut tries) = (meta.resource_version.clone(), 0);
+        loop {
+            tries += 1;
+            let patch = json!({"metadata": {"uid": meta.uid, "resourceVersion": version,
+                "annotations": {SELECTED_NODE: node}}});
+            let error = match api.patch(name, &PatchParams::default(), &Patch::Merge(patch)).await {
+                Err(error) if is_conflict(&error) && tries < TRIES => error,
+                other => return other.map(drop),
+            };
+            let current = api.get(name).await?.metadata;
+            let selected = current.annotations.as_ref().and_then(|all| all.get(SELECTED_NODE));
+            if selected.is_some_and(|selected| selected != node) {
+                return Err(error);
+            }
+            version = current.resource_version;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use isopod_api::object::typed;
+
+    #[test]
+    fn only_the_schedulers_own_reservation_is_marked() {
+        let name = json!({"name": "c", "namespace": "d"});
+        let claim = typed(&json!({"metadata": name})).expect("a claim");
+        let is_marked = |spec: isopod_api::Value| {
+            reserved(&typed(&json!({"spec": spec})).expect("a volume"), &claim).metadata.annotations.is_some()
+        };
+        assert!(is_marked(json!({})) && !is_marked(json!({"claimRef": name})));
     }
 }

@@ -110,6 +110,9 @@ pub enum DeviceRequestError {
     /// Mode `All` needs every device of this pool, which is invalid.
     #[error("asks for all devices, but resource pool {0} is currently invalid")]
     InvalidPool(String),
+    /// Mode `All` needs this device (`driver/pool/name`), which a constraint rules out.
+    #[error("cannot add device {0} because a claim constraint would not be satisfied")]
+    Constraint(String),
 }
 
 /// Why a device selector cannot be evaluated.

@@ -29,7 +29,9 @@ use isopod_api::devices::{
 use isopod_api::quantity::Quantity;
 use isopod_cel::Budget;
 use k8s_openapi::api::core::v1::ContainerExtendedResourceRequest;
-use k8s_openapi::api::resource::v1::{AllocationResult, DeviceClass, ResourceClaim, ResourceSlice};
+use k8s_openapi::api::resource::v1::{
+    AllocationResult, DeviceClass, DeviceRequest, ResourceClaim, ResourceSlice,
+};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use selectors::Selectors;
 use slice::Slice;
@@ -39,6 +41,9 @@ use std::sync::Arc;
 
 /// The maximum number of devices per claim.
 const RESULTS_MAX: usize = 32;
+
+/// The maximum number of alternatives in a prioritized list.
+const ALTERNATIVES_MAX: i64 = 8;
 
 /// Driver and name.
 type PoolId = (String, String);
@@ -88,6 +93,8 @@ pub struct Devices {
     promised: HashMap<String, (String, AllocationResult)>,
     /// Claims for pods that are about to be bound, by the pod's uid.
     grants: HashMap<String, Vec<Grant>>,
+    /// The claims of the pod being scheduled whose devices will never meet their binding conditions, by UID.
+    failed: HashSet<String>,
     selectors: Selectors,
 }
 
@@ -202,7 +209,9 @@ impl Devices {
             if let Some(allocation) = allocated(claim) {
                 let selector = allocation.node_selector.as_ref();
                 let terms = selector.map(|s| s.node_selector_terms.iter().map(Term::new).collect());
-                needs.bound.push((claim, terms));
+                // Without terms it reaches no node, which gets it deallocated.
+                let has_failed = claim.metadata.uid.as_ref().is_some_and(|uid| self.failed.contains(uid));
+                needs.bound.push((claim, if has_failed { Some(Vec::new()) } else { terms }));
                 continue;
             }
             if self.promised.contains_key(claim.metadata.uid.as_deref().unwrap_or_default()) {
@@ -214,8 +223,7 @@ impl Devices {
         Ok(needs)
     }
     fn check_classes(&self, claim: &ResourceClaim) -> Result<(), ClaimError> {
-        let requests = claim.spec.devices.iter().flat_map(|devices| devices.requests.iter().flatten());
-        for request in requests {
+        for request in requests(claim) {
             let exactly = request.exactly.iter().map(|of| (request.name.clone(), &of.device_class_name));
             let first = request.first_available.iter().flatten();
             let first = first.map(|sub| (format!("{}/{}", request.name, sub.name), &sub.device_class_name));
@@ -226,6 +234,14 @@ impl Devices {
             }
         }
         Ok(())
+    }
+
+    /// Records, before a pod is scheduled, which of its claims have allocations that will never become ready.
+    pub fn find_failed(&mut self, pod: &PodInfo, failed: impl Fn(&ResourceClaim) -> bool) {
+        if !claims_of(&pod.pod).is_empty() {
+            let claims = self.claims(pod).into_iter().filter(|claim| failed(claim));
+            self.failed = claims.filter_map(|claim| claim.metadata.uid.clone()).collect();
+        }
     }
 
     /// Whether a pod needs any ResourceClaims.
@@ -290,19 +306,13 @@ impl Devices {
         self.claims.get(self.special.get(pod)?).cloned()
     }
     /// A claim to deallocate: no other pod uses it, and its devices keep an unschedulable pod off some nodes.
-    /// `failed` reports whether a claim's current allocation will never become ready.
-    pub fn idle(
-        &self,
-        pod: &PodInfo,
-        nodes: &[NodeInfo],
-        failed: impl Fn(&ResourceClaim) -> bool,
-    ) -> Option<Arc<ResourceClaim>> {
+    pub fn idle(&self, pod: &PodInfo, nodes: &[NodeInfo]) -> Option<Arc<ResourceClaim>> {
         let needs = self.needs(pod).ok()?;
         let mut bound = needs.bound.iter();
         let hinders = |(claim, terms): &&(&Arc<ResourceClaim>, Option<Vec<Term>>)| {
             let users = claim.status.iter().flat_map(|status| status.reserved_for.iter().flatten());
             users.into_iter().all(|user| user.uid == pod.uid)
-                && (failed(claim) || nodes.iter().any(|node| node.known && !reaches(terms.as_deref(), node)))
+                && nodes.iter().any(|node| node.known && !reaches(terms.as_deref(), node))
         };
         bound.find(hinders).map(|(claim, _)| (*claim).clone())
     }
@@ -313,6 +323,22 @@ fn pod_of_special(claim: &ResourceClaim) -> Option<&str> {
     claim.metadata.annotations.as_ref()?.get(EXTENDED).filter(|value| *value == "true")?;
     let mut owners = claim.metadata.owner_references.iter().flatten();
     owners.find(|owner| owner.controller == Some(true)).map(|owner| owner.uid.as_str())
+}
+
+fn requests(claim: &ResourceClaim) -> impl Iterator<Item = &DeviceRequest> {
+    claim.spec.devices.iter().flat_map(|devices| devices.requests.iter().flatten())
+}
+
+/// Counts [`ALTERNATIVES_MAX`] for each request that got its first alternative, and one less for each later one.
+fn preference(claim: &ResourceClaim, allocation: &AllocationResult) -> i64 {
+    let results = || allocation.devices.iter().flat_map(|devices| devices.results.iter().flatten());
+    let of_request = |request: &DeviceRequest| {
+        let is_chosen =
+            |name: &str| results().any(|r| r.request.split_once('/') == Some((request.name.as_str(), name)));
+        let mut ranked = request.first_available.iter().flatten().zip((1..=ALTERNATIVES_MAX).rev());
+        ranked.find(|(alternative, _)| is_chosen(&alternative.name)).map_or(0, |(_, rank)| rank)
+    };
+    requests(claim).map(of_request).sum()
 }
 
 fn reaches(terms: Option<&[Term]>, node: &NodeInfo) -> bool {
@@ -346,6 +372,18 @@ impl DeviceRequirements<'_> {
     /// Whether every node satisfies them.
     pub fn is_empty(&self) -> bool {
         self.open.is_empty() && self.extended.is_none() && self.bound.iter().all(|(_, terms)| terms.is_none())
+    }
+    /// Whether an unallocated claim has a prioritized list, so that nodes may differ in their scores.
+    pub fn has_alternatives(&self) -> bool {
+        self.open.iter().flat_map(|claim| requests(claim)).any(|request| request.first_available.is_some())
+    }
+    /// The sum over all prioritized lists of how early the alternative comes that the pod gets on a node.
+    pub fn score(&self, node: &NodeInfo) -> i64 {
+        let grants = self.on(node).unwrap_or_default();
+        let new =
+            grants.iter().filter_map(|grant| Some(preference(&grant.claim, grant.allocation.as_ref()?)));
+        let old = self.bound.iter().filter_map(|(claim, _)| Some(preference(claim, allocated(claim)?)));
+        new.chain(old).sum()
     }
     /// Allocates the unallocated claims on a node.
     ///

@@ -48,6 +48,7 @@ struct Search<'a, 'n> {
     devices: &'a Devices,
     node: &'n NodeInfo,
     pools: Vec<Pool<'a>>,
+    objects: &'n [&'a ResourceClaim],
     claims: Vec<Solution<'a>>,
     constraints: Vec<Vec<Constraint<'a>>>,
     /// The devices tentatively allocated to this pod, with the claims that use them.
@@ -93,6 +94,7 @@ pub(super) fn search<'a>(
         devices,
         node,
         pools,
+        objects: claims,
         claims: solutions,
         constraints,
         held: HashMap::new(),
@@ -197,7 +199,7 @@ impl<'a> Search<'a, '_> {
         if self.steps > STEPS_MAX {
             return Err(AllocatorError::TimedOut);
         }
-        if !self.take(claim, request, place) {
+        if !self.take(claim, request, place)? {
             return Ok(End::Nothing);
         }
         let end = self.device(claim, request, number + 1, next)?;
@@ -207,7 +209,7 @@ impl<'a> Search<'a, '_> {
         Ok(end)
     }
 
-    fn take(&mut self, claim: usize, request: usize, place: DeviceRef<'a>) -> bool {
+    fn take(&mut self, claim: usize, request: usize, place: DeviceRef<'a>) -> Result<bool, AllocatorError> {
         let way = self.claims[claim].chosen[request];
         let want = &self.claims[claim].wants[request][way];
         let (id, device) = (&place.slice.ids[place.device], place.object());
@@ -218,28 +220,38 @@ impl<'a> Search<'a, '_> {
             false => self.devices.taken.has(id) || holders.is_some_and(|holders| !holders.is_empty()),
         };
         if in_use || want.is_kept_off(device) {
-            return false;
+            return Ok(false);
         }
         let used = |name: &str| {
             let here = self.shared.get(id).into_iter().flatten().filter_map(|amounts| amounts.get(name));
             here.fold(self.devices.taken.capacity(id, name), |sum, more| sum.add(*more))
         };
-        let asker = want.asker;
-        let Some(takes) = capacity::request(device, want.capacity, used) else { return false };
+        let (asker, wants_all) = (want.asker, want.all.is_some());
+        let Some(takes) = capacity::request(device, want.capacity, used) else { return Ok(false) };
         // A shared device consumes counters once, however many shares it has.
         let counts = !(is_shared && (self.devices.taken.is_shared(id) || self.shared.contains_key(id)));
         if counts && !self.count(place) {
-            return false;
+            return Ok(false);
         }
         let constraints = &mut self.constraints[claim];
         if let Some(refusing) =
             constraints.iter_mut().position(|constraint| !constraint.add(asker, device, id))
         {
+            if wants_all {
+                return Err(AllocatorError::Request {
+                    claim: named(self.objects[claim]),
+                    request: asker.name(),
+                    source: super::DeviceRequestError::Constraint(format!(
+                        "{}/{}/{}",
+                        id.driver, id.pool, id.device
+                    )),
+                });
+            }
             constraints[..refusing].iter_mut().for_each(|constraint| constraint.remove(asker));
             if counts {
                 self.uncount(place);
             }
-            return false;
+            return Ok(false);
         }
         if is_shared {
             self.shared.entry(id).or_default().push(takes.clone());
@@ -248,7 +260,7 @@ impl<'a> Search<'a, '_> {
         }
         let share = is_shared.then_some(takes);
         self.claims[claim].found.push(AllocatedDevice { request, alternative: way, place, share });
-        true
+        Ok(true)
     }
 
     /// Releases the claim's last device.

@@ -202,6 +202,13 @@ fn attributes_select_and_bind_devices_together() {
     assert_eq!(world.allocate(&[claim("c", bound("matchAttribute", 2))]), "req-0=d2 req-0=d3");
     assert_eq!(world.allocate(&[claim("c", bound("distinctAttribute", 2))]), "req-0=d1 req-0=d2");
     assert_eq!(world.allocate(&[claim("c", bound("distinctAttribute", 3))]), "nothing");
+    let mut all = asks(json!({"allocationMode": "All"}));
+    all["constraints"] = json!([{"matchAttribute": "driver-a/numa"}]);
+    assert_eq!(
+        world.allocate(&[claim("c", all)]),
+        "claim default/c, request req-0: cannot add device driver-a/pool-1/d2 because a claim constraint would not be \
+         satisfied"
+    );
 }
 
 #[test]

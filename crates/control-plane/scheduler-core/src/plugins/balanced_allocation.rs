@@ -1,4 +1,4 @@
-//! NodeResourcesBalancedAllocation: prefers nodes whose resources would be evenly utilized.
+//! NodeResourcesBalancedAllocation: prefers nodes whose resources the pod would make more evenly utilized.
 
 use super::resource_score::{Resource, ScoringArgsError, checked, usual};
 use crate::framework::{ClusterEvent, Plugin, SCORE_MAX, Score};
@@ -33,12 +33,19 @@ impl Default for BalancedAllocation {
 }
 
 impl BalancedAllocation {
-    fn score(&self, pod: &PodInfo, node: &NodeInfo) -> i64 {
+    /// From 50 to 100, by how much the pod improves the node's balance; 75 if it changes nothing.
+    pub(super) fn score(&self, pod: &PodInfo, node: &NodeInfo) -> i64 {
+        let gain = self.balance(pod, node, true) - self.balance(pod, node, false);
+        SCORE_MAX / 2 + (SCORE_MAX / 2 + gain) / 2
+    }
+
+    fn balance(&self, pod: &PodInfo, node: &NodeInfo, with_pod: bool) -> i64 {
         let part = |resource: &Resource| {
             let (have, used) = (node.allocatable.get(&resource.name), node.requested.get(&resource.name));
             let asked = pod.requests.get(&resource.name);
+            let used = if with_pod { used + asked } else { used };
             let common = matches!(resource.name.as_str(), "cpu" | "memory" | "ephemeral-storage");
-            (have > 0 && (common || asked > 0)).then(|| ((used + asked) as f64 / have as f64).min(1.0))
+            (have > 0 && (common || asked > 0)).then(|| (used as f64 / have as f64).min(1.0))
         };
         let parts: Vec<f64> = self.resources.iter().filter_map(part).collect();
         let mean = parts.iter().sum::<f64>() / parts.len().max(1) as f64;

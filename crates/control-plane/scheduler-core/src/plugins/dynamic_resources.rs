@@ -1,10 +1,32 @@
 //! DynamicResources: places a pod on a node that can provide the devices of its ResourceClaims.
+//! Nodes that have the earlier alternatives of prioritized lists score higher.
 //!
 //! Upstream aborts the scheduling attempt when a selector fails; here the node is rejected with the same message.
 
-use crate::devices::ClaimError;
-use crate::framework::{ClusterEvent, Demand, Plugin, Rejection};
-use crate::{Cache, PodInfo};
+use crate::devices::{AllocatorError, ClaimError};
+use crate::framework::{ClusterEvent, Demand, Plugin, Rejection, Score, normalize_to_max};
+use crate::{Cache, NodeInfo, PodInfo};
+use serde::{Deserialize, Deserializer, de};
+use std::time::Duration;
+
+/// The plugin's arguments. The allocator has a cost budget in place of `filterTimeout`.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct DynamicResourcesArgs {
+    #[serde(deserialize_with = "go_duration")]
+    binding_timeout: Option<Duration>,
+}
+
+fn go_duration<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Error> {
+    let text = Option::<String>::deserialize(from)?;
+    text.as_deref().map(isopod_api::duration::parse).transpose().map_err(de::Error::custom)
+}
+
+impl DynamicResourcesArgs {
+    pub(super) fn timeout(&self) -> Duration {
+        self.binding_timeout.unwrap_or(Duration::from_secs(600))
+    }
+}
 
 /// The plugin.
 pub struct DynamicResources;
@@ -17,12 +39,26 @@ impl Plugin for DynamicResources {
         if !cache.devices.concerns(pod) {
             return Ok(Demand::nothing());
         }
-        let reject = move |error: ClaimError| Rejection::unresolvable(self.name(), error.to_string());
+        let reject = move |error: ClaimError| Rejection {
+            // Selector results are cached, so the next attempt gets further.
+            transient: matches!(error, ClaimError::Allocator(AllocatorError::TimedOut)),
+            ..Rejection::unresolvable(self.name(), error.to_string())
+        };
         let needs = cache.devices.needs(pod).map_err(reject)?;
         if needs.is_empty() {
             return Ok(Demand::nothing());
         }
         Ok(Demand::each(move |node| needs.on(node).map(drop).map_err(reject)))
+    }
+    fn pre_score<'a>(&'a self, pod: &'a PodInfo, cache: &'a Cache, _: &[&NodeInfo]) -> Option<Score<'a>> {
+        if isopod_api::devices::claims_of(&pod.pod).is_empty() {
+            return None;
+        }
+        let needs = cache.devices.needs(pod).ok().filter(|needs| needs.has_alternatives())?;
+        Some(Box::new(move |node| needs.score(node)))
+    }
+    fn normalize(&self, scores: &mut [i64]) {
+        normalize_to_max(scores, false);
     }
     fn hint(&self, event: &ClusterEvent<'_>, _pod: &PodInfo) -> bool {
         matches!(

@@ -29,6 +29,7 @@ impl Plugin for ImageLocality {
         let images: Vec<(String, i64)> = pod
             .images
             .iter()
+            .chain(&pod.volume_images)
             .map(|image| normalized(image))
             .filter_map(|image| {
                 let holders = i64::try_from(cache.image_holders(&image)).unwrap_or(i64::MAX);
@@ -39,7 +40,7 @@ impl Plugin for ImageLocality {
             return None;
         }
         let all = cache.known().max(1) as i64;
-        let max = MAX_PER_CONTAINER * pod.images.len() as i64;
+        let max = MAX_PER_CONTAINER * pod.images.len().max(1) as i64;
         Some(Box::new(move |node| {
             let held = |(image, holders): &(String, i64)| Some(node.images.get(image)? * holders / all);
             let sum: i64 = images.iter().filter_map(held).sum();

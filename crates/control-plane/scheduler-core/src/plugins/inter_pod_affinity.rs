@@ -130,7 +130,8 @@ impl Plugin for InterPodAffinity {
             let Some(answer) = cache.answer(query).filter(|answer| answer.tally.pods() > 0) else { continue };
             liked.push((*weight, answer.places, Box::new(move |domain| answer.tally.pods_in(domain).into())));
         }
-        if pod.relations.is_some() || !self.ignore_preferred_terms_of_existing_pods {
+        let prefers = pod.relations.as_ref().is_some_and(|relations| !relations.preferred.is_empty());
+        if prefers || !self.ignore_preferred_terms_of_existing_pods {
             for (holders, places) in cache.held() {
                 let weight = match holders.term.bond {
                     TermEffect::Repels => 0,
@@ -174,7 +175,7 @@ impl Plugin for InterPodAffinity {
                 relations.is_some_and(|r| asks(&r.apart, other))
                     || other.relations.iter().flat_map(|r| &r.held).any(repels)
             }
-            ClusterEvent::StorageChanged | ClusterEvent::ClassChanged => false,
+            ClusterEvent::StorageChanged | ClusterEvent::ClassChanged | ClusterEvent::NodeRemoved => false,
         }
     }
 }

@@ -6,6 +6,7 @@ mod gang_scheduling;
 mod image_locality;
 mod inter_pod_affinity;
 mod node_affinity;
+mod node_declared_features;
 mod node_name;
 mod node_ports;
 mod node_resources_fit;
@@ -24,6 +25,7 @@ pub use gang_scheduling::GangScheduling;
 pub use image_locality::ImageLocality;
 pub use inter_pod_affinity::InterPodAffinity;
 pub use node_affinity::NodeAffinity;
+pub use node_declared_features::NodeDeclaredFeatures;
 pub use node_name::NodeName;
 pub use node_ports::NodePorts;
 pub use node_resources_fit::NodeResourcesFit;
@@ -42,8 +44,8 @@ use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Upstream plugins that are built in or not implemented. Profiles may name them, to no effect.
-const ELSEWHERE: &[&str] = &["DefaultBinder", "NodeDeclaredFeatures", "PrioritySort", "SchedulingGates"];
+/// Upstream plugins that are built in. Profiles may name them, to no effect.
+const ELSEWHERE: &[&str] = &["DefaultBinder", "PrioritySort", "SchedulingGates"];
 /// Preemption is not a plugin here, but it has arguments and can be disabled.
 const PREEMPTION: &str = "DefaultPreemption";
 
@@ -54,6 +56,8 @@ pub struct Switch {
     pub plugin: String,
     /// Enables or disables its filter, if specified.
     pub filters: Option<bool>,
+    /// Enables or disables its PostFilter step, if specified.
+    pub post_filters: Option<bool>,
     /// Enables or disables its score, if specified.
     pub scores: Option<Weight>,
 }
@@ -61,8 +65,8 @@ pub struct Switch {
 /// The weight of a score.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Weight {
-    /// The weight in the default profile.
-    Usual,
+    /// Enabled without a weight: 1, whatever the default profile gives it.
+    Unstated,
     /// An explicit weight; zero disables scoring.
     Is(i64),
 }
@@ -115,7 +119,7 @@ impl ProfileOptions {
     }
 }
 
-/// Builds a profile from upstream's default plugins and weights, with the cheapest filters first.
+/// Builds a profile from upstream's default plugins and weights, in upstream's order.
 ///
 /// # Errors
 /// A plugin is unknown, or its arguments are invalid.
@@ -123,19 +127,20 @@ pub fn profile(options: &ProfileOptions) -> Result<Profile, ProfileError> {
     let plugins: Vec<(Box<dyn Plugin>, i64)> = vec![
         (Box::new(NodeUnschedulable), 0),
         (Box::new(NodeName), 0),
-        (Box::new(VolumeBinding), 0),
-        (Box::new(DynamicResources), 0),
         (Box::new(TaintToleration), 3),
         (Box::new(options.with_args::<NodeAffinity>("NodeAffinity")?), 2),
         (Box::new(NodePorts), 0),
         (Box::new(options.with_args::<NodeResourcesFit>("NodeResourcesFit")?), 1),
         (Box::new(VolumeRestrictions), 0),
         (Box::new(NodeVolumeLimits), 0),
+        (Box::new(VolumeBinding), 0),
         (Box::new(VolumeZone), 0),
         (Box::new(options.with_args::<PodTopologySpread>("PodTopologySpread")?), 2),
         (Box::new(options.with_args::<InterPodAffinity>("InterPodAffinity")?), 2),
+        (Box::new(DynamicResources), 2),
         (Box::new(options.with_args::<BalancedAllocation>("NodeResourcesBalancedAllocation")?), 1),
         (Box::new(ImageLocality), 1),
+        (Box::new(NodeDeclaredFeatures), 0),
         (Box::new(GangScheduling), 0),
     ];
     let known = |name: &str| {
@@ -157,19 +162,25 @@ pub fn profile(options: &ProfileOptions) -> Result<Profile, ProfileError> {
             part.filters = switch.filters.unwrap_or(part.filters);
             part.weight = match switch.scores {
                 None => part.weight,
-                Some(Weight::Usual) => usual,
+                Some(Weight::Unstated) => usual.min(1),
                 Some(Weight::Is(weight)) => weight,
             };
         }
         part
     };
-    let preempts = applies(PREEMPTION).filter_map(|switch| switch.filters).next_back().unwrap_or(true);
+    let post_filters =
+        |name: &str| applies(name).filter_map(|switch| switch.post_filters).next_back().unwrap_or(true);
+    let volumes: volume_binding::VolumeBindingArgs = options.with_args("VolumeBinding")?;
+    let devices: dynamic_resources::DynamicResourcesArgs = options.with_args("DynamicResources")?;
     let candidates: Candidates = options.with_args(PREEMPTION)?;
     Ok(Profile {
         identity: Arc::default(),
         scheduler_name: options.scheduler_name.clone(),
         percentage_of_nodes_to_score: options.percentage_of_nodes_to_score,
-        preemption: preempts.then_some(candidates),
+        preemption: post_filters(PREEMPTION).then_some(candidates),
+        deallocates: post_filters("DynamicResources"),
+        volume_timeout: volumes.timeout(),
+        device_timeout: devices.timeout(),
         meter: None,
         plugins: plugins.into_iter().map(part).filter(|part| part.filters || part.weight > 0).collect(),
     })

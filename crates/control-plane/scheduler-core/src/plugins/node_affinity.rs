@@ -51,7 +51,11 @@ impl Plugin for NodeAffinity {
         if pod.affinity.requires_nothing() && self.added.requires_nothing() {
             return Ok(Demand::nothing());
         }
-        let only = pod.affinity.names().map(|names| names.into_iter().map(str::to_owned).collect());
+        let names = pod.affinity.names();
+        if names.as_ref().is_some_and(Vec::is_empty) {
+            return Err(Rejection::unresolvable(self.name(), "pod affinity terms conflict"));
+        }
+        let only = names.map(|names| names.into_iter().map(str::to_owned).collect());
         let each = Demand::each(|node| match self.refusal(pod, node) {
             None => Ok(()),
             Some(why) => Err(Rejection::unresolvable(self.name(), why)),
@@ -78,7 +82,8 @@ impl Plugin for NodeAffinity {
             ClusterEvent::PodRemoved(_)
             | ClusterEvent::PodAssigned(_)
             | ClusterEvent::StorageChanged
-            | ClusterEvent::ClassChanged => false,
+            | ClusterEvent::ClassChanged
+            | ClusterEvent::NodeRemoved => false,
         }
     }
 }

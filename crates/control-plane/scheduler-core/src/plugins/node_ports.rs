@@ -36,7 +36,8 @@ impl Plugin for NodePorts {
             ClusterEvent::NodeChanged(_)
             | ClusterEvent::PodAssigned(_)
             | ClusterEvent::StorageChanged
-            | ClusterEvent::ClassChanged => false,
+            | ClusterEvent::ClassChanged
+            | ClusterEvent::NodeRemoved => false,
         }
     }
 }

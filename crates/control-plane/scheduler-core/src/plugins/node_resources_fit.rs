@@ -19,18 +19,16 @@ pub struct NodeResourcesFit {
 
 impl NodeResourcesFit {
     fn ignores(&self, name: &str) -> bool {
-        let group = name.split_once('/').map_or("", |(group, _)| group);
+        // Only extended resources can be ignored.
+        let Some((group, _)) = name.split_once('/').filter(|_| !name.contains("kubernetes.io/")) else {
+            return false;
+        };
         self.ignored_resources.iter().any(|ignored| ignored == name)
             || self.ignored_resource_groups.iter().any(|ignored| ignored == group)
     }
-    /// The insufficient resources, as event messages. `given` are extended resources that DRA provides.
-    fn lacking(&self, pod: &PodInfo, node: &NodeInfo, given: impl Fn(&str) -> bool) -> Vec<String> {
-        let mut reasons = lacking(pod, node, given);
-        reasons.retain(|reason| !reason.strip_prefix("Insufficient ").is_some_and(|name| self.ignores(name)));
-        reasons
-    }
 }
 
+/// The insufficient resources, as event messages. `given` are extended resources that the node need not have.
 fn lacking(pod: &PodInfo, node: &NodeInfo, given: impl Fn(&str) -> bool) -> Vec<String> {
     let mut out = Vec::new();
     if node.pods.len() as i64 + 1 > node.pods_max {
@@ -69,13 +67,18 @@ impl Plugin for NodeResourcesFit {
     }
     fn pre_filter<'a>(&'a self, pod: &'a PodInfo, cache: &'a Cache) -> Result<Demand<'a>, Rejection> {
         Ok(Demand::each(|node| {
-            let given = |name: &str| cache.devices.gives(node, name);
-            let reasons = self.lacking(pod, node, given);
+            let given = |name: &str| self.ignores(name) || cache.devices.gives(node, name);
+            let reasons = lacking(pod, node, given);
             if reasons.is_empty() {
                 return Ok(());
             }
             let reasons = Reasons::Some(reasons);
-            Err(Rejection { plugin: self.name(), reasons, unresolvable: hopeless(pod, node, given) })
+            Err(Rejection {
+                plugin: self.name(),
+                reasons,
+                unresolvable: hopeless(pod, node, given),
+                transient: false,
+            })
         }))
     }
     fn pre_score<'a>(&'a self, pod: &'a PodInfo, _: &'a Cache, _: &[&NodeInfo]) -> Option<Score<'a>> {
@@ -84,12 +87,14 @@ impl Plugin for NodeResourcesFit {
     fn hint(&self, event: &ClusterEvent<'_>, pod: &PodInfo) -> bool {
         match event {
             // A DeviceClass may provide a resource that the node lacks.
-            ClusterEvent::NodeAdded(node) | ClusterEvent::NodeChanged(node) => self
-                .lacking(pod, node, |name| name.contains('/') && node.allocatable.get(name) == 0)
-                .is_empty(),
+            ClusterEvent::NodeAdded(node) | ClusterEvent::NodeChanged(node) => {
+                let given =
+                    |name: &str| self.ignores(name) || name.contains('/') && node.allocatable.get(name) == 0;
+                lacking(pod, node, given).is_empty()
+            }
             ClusterEvent::PodRemoved(_) => true,
             ClusterEvent::ClassChanged => pod.requests.scalar.keys().any(|name| name.contains('/')),
-            ClusterEvent::PodAssigned(_) | ClusterEvent::StorageChanged => false,
+            ClusterEvent::PodAssigned(_) | ClusterEvent::StorageChanged | ClusterEvent::NodeRemoved => false,
         }
     }
 }

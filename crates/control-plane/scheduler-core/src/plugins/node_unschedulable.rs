@@ -45,7 +45,8 @@ impl Plugin for NodeUnschedulable {
             ClusterEvent::PodRemoved(_)
             | ClusterEvent::PodAssigned(_)
             | ClusterEvent::StorageChanged
-            | ClusterEvent::ClassChanged => false,
+            | ClusterEvent::ClassChanged
+            | ClusterEvent::NodeRemoved => false,
         }
     }
 }

@@ -47,8 +47,17 @@ impl Plugin for NodeVolumeLimits {
     fn hint(&self, event: &ClusterEvent<'_>, _pod: &PodInfo) -> bool {
         match event {
             ClusterEvent::StorageChanged | ClusterEvent::NodeAdded(_) => true,
-            ClusterEvent::PodRemoved(gone) => !gone.claims.is_empty(),
-            ClusterEvent::NodeChanged(_) | ClusterEvent::PodAssigned(_) | ClusterEvent::ClassChanged => false,
+            ClusterEvent::PodRemoved(gone) => {
+                gone.pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).any(|volume| {
+                    volume.persistent_volume_claim.is_some()
+                        || volume.ephemeral.is_some()
+                        || isopod_csi_translation::inline(volume, "").is_some()
+                })
+            }
+            ClusterEvent::NodeChanged(_)
+            | ClusterEvent::PodAssigned(_)
+            | ClusterEvent::ClassChanged
+            | ClusterEvent::NodeRemoved => false,
         }
     }
 }

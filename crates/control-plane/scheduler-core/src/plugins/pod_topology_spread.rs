@@ -231,7 +231,9 @@ impl Plugin for PodTopologySpread {
         }
         let mut required = constraints(pod, true);
         match event {
-            ClusterEvent::NodeAdded(node) | ClusterEvent::NodeChanged(node) => {
+            // A domain that loses its last node no longer holds the minimum down.
+            ClusterEvent::NodeChanged(_) | ClusterEvent::NodeRemoved => true,
+            ClusterEvent::NodeAdded(node) => {
                 required.all(|spread| node.labels.contains_key(&spread.query.key))
             }
             // Removing a pod from a full domain helps, as does adding one to the emptiest.

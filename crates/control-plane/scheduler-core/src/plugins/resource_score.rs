@@ -153,7 +153,11 @@ impl Strategy {
                 weights += weight;
             }
         }
-        if weights == 0 { 0 } else { sum / weights }
+        match self.kind {
+            _ if weights == 0 => 0,
+            Kind::RequestedToCapacityRatio => (2 * sum + weights) / (2 * weights),
+            Kind::LeastAllocated | Kind::MostAllocated => sum / weights,
+        }
     }
 }
 
@@ -167,5 +171,19 @@ mod tests {
             serde_json::from_str(r#"[{"utilization": 20, "score": 0}, {"utilization": 60, "score": 10}]"#)
                 .unwrap();
         assert_eq!([0, 20, 40, 60, 100].map(|part| on_shape(&shape, part)), [0, 0, 50, 100, 100]);
+    }
+
+    #[test]
+    fn the_mean_of_a_shape_is_rounded() {
+        use crate::resources::Resources;
+        let shape = vec![Point { utilization: 0, score: 0 }, Point { utilization: 100, score: 10 }];
+        let strategy = Strategy { kind: Kind::RequestedToCapacityRatio, resources: usual(), shape };
+        let amounts = |milli_cpu, memory| Resources { milli_cpu, memory, ..Resources::default() };
+        let node = NodeInfo {
+            allocatable: amounts(100, 100),
+            nonzero_requested: amounts(10, 11),
+            ..NodeInfo::default()
+        };
+        assert_eq!(strategy.score(&PodInfo::new(std::sync::Arc::default()), &node), 11);
     }
 }

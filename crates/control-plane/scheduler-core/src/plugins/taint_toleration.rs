@@ -41,7 +41,8 @@ impl Plugin for TaintToleration {
             ClusterEvent::PodRemoved(_)
             | ClusterEvent::PodAssigned(_)
             | ClusterEvent::StorageChanged
-            | ClusterEvent::ClassChanged => false,
+            | ClusterEvent::ClassChanged
+            | ClusterEvent::NodeRemoved => false,
         }
     }
 }

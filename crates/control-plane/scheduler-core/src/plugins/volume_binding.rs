@@ -4,6 +4,21 @@
 
 use crate::framework::{ClusterEvent, Demand, Plugin, Rejection};
 use crate::{Cache, PodInfo};
+use serde::Deserialize;
+use std::time::Duration;
+
+/// The plugin's arguments.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct VolumeBindingArgs {
+    bind_timeout_seconds: Option<u32>,
+}
+
+impl VolumeBindingArgs {
+    pub(super) fn timeout(&self) -> Duration {
+        Duration::from_secs(self.bind_timeout_seconds.unwrap_or(600).into())
+    }
+}
 
 /// The plugin.
 pub struct VolumeBinding;
@@ -25,7 +40,9 @@ impl Plugin for VolumeBinding {
         }
         Ok(Demand::each(move |node| match needs.on(node) {
             Ok(_) => Ok(()),
-            Err(reason) => Err(Rejection::unresolvable(self.name(), reason)),
+            Err(reasons) => {
+                Err(Rejection { plugin: self.name(), reasons, unresolvable: true, transient: false })
+            }
         }))
     }
     fn hint(&self, event: &ClusterEvent<'_>, _pod: &PodInfo) -> bool {

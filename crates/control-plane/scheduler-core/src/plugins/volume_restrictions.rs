@@ -114,7 +114,10 @@ impl Plugin for VolumeRestrictions {
                 gone.namespace() == pod.namespace() && pod.claims.iter().any(shares)
                     || volumes(pod).any(|disk| volumes(gone).any(|theirs| clash(disk, theirs)))
             }
-            ClusterEvent::NodeChanged(_) | ClusterEvent::PodAssigned(_) | ClusterEvent::ClassChanged => false,
+            ClusterEvent::NodeChanged(_)
+            | ClusterEvent::PodAssigned(_)
+            | ClusterEvent::ClassChanged
+            | ClusterEvent::NodeRemoved => false,
         }
     }
 }

@@ -247,8 +247,10 @@ impl Scheduler {
             }
         }
         let least = found.into_iter().min_by_key(Preemption::loss);
-        let none =
-            || isopod_scheduler_core::preemption::PreemptionFailure { text: String::new(), awaited: false };
+        let none = || isopod_scheduler_core::preemption::PreemptionFailure {
+            text: String::new(),
+            keeps_nomination: false,
+        };
         self.state.lock().refuse(pod, unfit, least.ok_or_else(none), self.now())
     }
 

@@ -4,6 +4,7 @@
 mod extenders;
 mod gangs;
 mod metrics;
+mod volumes;
 
 use isopod_api::identity::UserInfo;
 use isopod_apiserver::ApiServer;

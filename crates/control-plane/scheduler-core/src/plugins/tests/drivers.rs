@@ -152,19 +152,18 @@ fn volumes_are_made_where_there_is_room() {
 }
 
 #[test]
-fn a_provisioner_takes_back_the_choice_of_a_node() {
-    let mut cache = Cache::new();
-    let chosen = |node: Option<&str>| {
-        let annotations = json!({isopod_api::volumes::SELECTED_NODE: node});
-        object(claim("c", json!({"metadata": {"annotations": annotations}})))
+fn migrated_inline_disks_count_against_the_limit() {
+    let mut cache = cluster(&[node("a", json!({}))]);
+    let drivers = json!([{"name": "ebs.csi.aws.com", "nodeID": "a", "allocatable": {"count": 1}}]);
+    cache.storage.csi.set_node(
+        &isopod_api::object::typed(&json!({"metadata": {"name": "a"}, "spec": {"drivers": drivers}}))
+            .expect("a CSINode"),
+    );
+    let with = |uid: &str| {
+        let volumes = json!([{"name": "v", "awsElasticBlockStore": {"volumeID": format!("vol-{uid}")}}]);
+        pod(json!({"uid": uid, "containers": [], "volumes": volumes}))
     };
-    let takings = [crate::storage::VolumeAssignment::Made(chosen(None))];
-    let mut asked = Vec::new();
-    let mut after = |node: Option<&str>| {
-        cache.storage.set_claim(chosen(node));
-        cache.storage.given_up(&takings, "a", &mut asked)
-    };
-    assert_eq!(after(None), None, "the choice was not seen yet");
-    assert_eq!(after(Some("a")), None);
-    assert_eq!(after(None), Some("c".to_owned()));
+    cache.set_pod("a", Arc::new(with("1")));
+    let full = "0/1 nodes are available: 1 node(s) exceed max volume count.";
+    assert_eq!(decide(&mut cache, &with("2")), Err(full.into()));
 }

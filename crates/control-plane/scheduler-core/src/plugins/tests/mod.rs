@@ -1,8 +1,10 @@
 //! The default profile against small clusters.
 
+mod devices;
 mod drivers;
 mod measure;
 mod memory;
+mod nodes;
 mod peers;
 mod preemption;
 mod storage;

@@ -159,3 +159,36 @@ fn successors_of_victims_do_not_come_back_before_the_urgent() {
     assert_eq!(victims(&mut cache, &successor), nobody, "the room that was made is not for it");
     assert_eq!(decide(&mut cache, &urgent), Ok("a".into()));
 }
+
+#[test]
+fn a_preemptor_waits_only_for_victims_on_a_usable_node() {
+    let waits = "preemption: not eligible due to a terminating pod on the nominated node.";
+    let tainted = json!({"spec": {"taints": [{"key": "k", "effect": "NoSchedule"}]}});
+    for (reason, state, want) in [
+        ("PreemptionByScheduler", json!({}), waits),
+        ("EvictionByEvictionAPI", json!({}), "b: other"),
+        ("PreemptionByScheduler", tainted, "b: other"),
+    ] {
+        let mut cache = cluster(&[node("a", state), node("b", json!({}))]);
+        let mut ending = asking("ending", "2", 5, json!({})).pod.as_ref().clone();
+        ending.metadata.deletion_timestamp =
+            Some(isopod_api::object::typed(&json!("2026-01-01T00:00:00Z")).expect("a time"));
+        let status =
+            json!({"conditions": [{"type": "DisruptionTarget", "status": "True", "reason": reason}]});
+        ending.status = Some(isopod_api::object::typed(&status).expect("a status"));
+        cache.set_pod("a", Arc::new(PodInfo::new(Arc::new(ending))));
+        cache.set_pod("b", Arc::new(asking("other", "2", 1, json!({}))));
+        let new = Arc::new(asking("new", "1", 9, json!({})));
+        cache.nominations.set("a", new.clone());
+        assert_eq!(victims(&mut cache, &new), want, "{reason}");
+    }
+}
+
+#[test]
+fn a_pod_without_labels_is_in_no_budget() {
+    let mut cache = Cache::new();
+    let budget = json!({"metadata": {"name": "b", "namespace": "d"},
+        "spec": {"selector": {"matchExpressions": [{"key": "app", "operator": "DoesNotExist"}]}}});
+    cache.budgets.set(&isopod_api::object::typed(&budget).expect("a budget"));
+    assert_eq!(cache.budgets.overdrawn([&asking("plain", "1", 1, json!({}))].into_iter()), [false]);
+}

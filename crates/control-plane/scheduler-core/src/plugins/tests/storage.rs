@@ -1,7 +1,7 @@
 //! Pods with persistent volume claims.
 
 use super::*;
-use crate::storage::VolumeAssignment;
+use crate::storage::{BindingError, VolumeAssignment};
 
 pub(super) fn object<T: serde::de::DeserializeOwned>(value: Value) -> Arc<T> {
     Arc::new(isopod_api::object::typed(&value).expect("an object"))
@@ -101,7 +101,7 @@ fn pods_go_where_their_volumes_are_or_can_be() {
         (vec!["disk", "disk-2"], Ok("b".into())),
         (vec!["disk", "disk-2", "disk-3"], nowhere(0, 3)),
         (vec!["made"], Ok("c".into())),
-        (vec!["there", "disk"], nowhere(2, 1)),
+        (vec!["there", "disk"], nowhere(2, 2)),
     ] {
         assert_eq!(decide(&mut cache, &mounting(&names)), want, "{names:?}");
     }
@@ -110,8 +110,78 @@ fn pods_go_where_their_volumes_are_or_can_be() {
     let takings =
         cache.storage.needs(&first).ok().and_then(|needs| needs.on(cache.node("b")?).ok()).expect("volumes");
     assert!(matches!(takings.as_slice(), [VolumeAssignment::Volume(..), VolumeAssignment::Volume(..)]));
-    cache.storage.promise(&first, &takings);
+    cache.storage.promise(&first, "b", &takings);
     assert_eq!(decide(&mut cache, &mounting(&["disk-3"])), nowhere(0, 3));
     cache.storage.break_promises("new");
     assert_eq!(decide(&mut cache, &mounting(&["disk-3"])), Ok("b".into()));
+}
+
+/// Nodes `a` and `b` with a PV each, and the claims `disk`, for such a PV, and `made`, for a provisioner.
+fn two_nodes_with_disks() -> Cache {
+    let mut cache = cluster(&[node("a", json!({})), node("b", json!({}))]);
+    for (name, provisioner) in [("disk", "kubernetes.io/no-provisioner"), ("made", "example.com/made")] {
+        cache.storage.set_class(object(json!({"metadata": {"name": name}, "provisioner": provisioner,
+            "volumeBindingMode": "WaitForFirstConsumer"})));
+        cache.storage.set_claim(object(claim(name, json!({"spec": {"storageClassName": name}}))));
+    }
+    for node in ["a", "b"] {
+        cache.storage.set_volume(object(volume(&format!("on-{node}"), "1Gi", Some(node), "disk")));
+    }
+    cache
+}
+
+fn promise_on_b(cache: &mut Cache, claim: &str) -> Vec<VolumeAssignment> {
+    let pod = mounting(&[claim]);
+    let takings =
+        cache.storage.needs(&pod).expect("claims").on(cache.node("b").expect("b")).expect("volumes");
+    cache.storage.promise(&pod, "b", &takings);
+    takings
+}
+
+#[test]
+fn pods_that_share_an_unbound_claim_share_its_node() {
+    for name in ["disk", "made"] {
+        let mut cache = two_nodes_with_disks();
+        promise_on_b(&mut cache, name);
+        assert_eq!(decide(&mut cache, &mounting(&[name])), Ok("b".into()), "{name}");
+        cache.storage.break_promises("new");
+        assert_eq!(decide(&mut cache, &mounting(&[name])), Ok("a".into()), "{name}");
+    }
+}
+
+#[test]
+fn a_pre_bound_volume_rules_out_the_others() {
+    let mut cache = two_nodes_with_disks();
+    let mut kept = volume("on-b", "1Gi", Some("b"), "disk");
+    kept["spec"]["claimRef"] = json!({"namespace": "d", "name": "disk"});
+    cache.storage.set_volume(object(kept));
+    assert_eq!(decide(&mut cache, &mounting(&["disk"])), Ok("b".into()));
+}
+
+#[test]
+fn a_binding_ends_as_soon_as_its_outcome_is_known() {
+    let selected = json!({"metadata": {"annotations": {"volume.kubernetes.io/selected-node": "b"}}});
+    let bound = |volume: &str| json!({"metadata": {"annotations": {"pv.kubernetes.io/bind-completed": "yes"}}, "spec": {"volumeName": volume}});
+    let unreachable = BindingError::Unreachable { volume: "on-a".into(), node: "b".into() };
+    for (updates, want) in [
+        (vec![json!({})], Ok(false)),
+        (vec![selected.clone()], Ok(false)),
+        (vec![selected, json!({})], Err(BindingError::Provisioning("made".into()))),
+        (vec![bound("unseen")], Ok(false)),
+        (vec![bound("on-b")], Ok(true)),
+        (vec![bound("on-a")], Err(unreachable)),
+        (vec![json!({"metadata": {"uid": "other"}})], Err(BindingError::ClaimGone("made".into()))),
+    ] {
+        let mut cache = two_nodes_with_disks();
+        let takings = promise_on_b(&mut cache, "made");
+        for update in updates {
+            cache.storage.set_claim(object(claim("made", update)));
+        }
+        assert_eq!(cache.storage.are_bound(&takings, cache.node("b").expect("b")), want);
+    }
+    let mut cache = two_nodes_with_disks();
+    let takings = promise_on_b(&mut cache, "disk");
+    cache.storage.remove_volume("on-b");
+    let reset = Err(BindingError::Reset("on-b".into()));
+    assert_eq!(cache.storage.are_bound(&takings, cache.node("b").expect("b")), reset);
 }

@@ -1,10 +1,16 @@
 //! The PVCs, PVs and StorageClasses that affect scheduling: a pod goes where its volumes exist or can be provisioned.
 
+mod binding;
+
+pub use binding::BindingError;
+
 use crate::affinity::Term;
 use crate::claim::PodClaim;
 use crate::csi::Csi;
+use crate::framework::Reasons;
 use crate::{NodeInfo, PodInfo};
-use isopod_api::volumes::{SELECTED_NODE, choose, class_of, waits_for_pod};
+use binding::Promises;
+use isopod_api::volumes::{SELECTED_NODE, choose, class_of, is_reserved_for, waits_for_pod};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
@@ -36,14 +42,14 @@ pub struct Storage {
     claims: HashMap<(String, String), Arc<PersistentVolumeClaim>>,
     volumes: HashMap<String, Volume>,
     classes: HashMap<String, Arc<StorageClass>>,
-    /// PVs reserved for pods that are being bound, with the pod's UID.
-    promised: HashMap<String, String>,
+    promises: Promises,
     /// The state of CSI drivers.
     pub csi: Csi,
 }
 
 /// Why a node has no volume for a claim.
 const NO_VOLUME: &str = "node(s) didn't find available persistent volumes to bind";
+const TOO_FAR: &str = "node(s) didn't match PersistentVolume's node affinity";
 const NO_ROOM: &str = "node(s) did not have enough free storage";
 
 /// Why a pod's PersistentVolumeClaims rule out all nodes. The messages match upstream's, and appear in events.
@@ -110,28 +116,43 @@ impl VolumeRequirements<'_> {
     ///
     /// # Errors
     /// When the node cannot satisfy the claims.
-    pub fn on(&self, node: &NodeInfo) -> Result<Vec<VolumeAssignment>, &'static str> {
-        if !self.bound.iter().all(|volume| volume.reaches(node)) {
-            return Err("node(s) didn't match PersistentVolume's node affinity");
+    pub fn on(&self, node: &NodeInfo) -> Result<Vec<VolumeAssignment>, Reasons> {
+        match (self.bound.iter().all(|volume| volume.reaches(node)), self.assign(node)) {
+            (true, assigned) => assigned.map_err(|reason| Reasons::One(reason.into())),
+            (false, Ok(_)) => Err(Reasons::One(TOO_FAR.into())),
+            (false, Err(reason)) => Err(Reasons::Some(vec![TOO_FAR.into(), reason.into()])),
         }
+    }
+
+    fn assign(&self, node: &NodeInfo) -> Result<Vec<VolumeAssignment>, &'static str> {
+        let storage = self.storage;
         let mut out: Vec<VolumeAssignment> = Vec::new();
         let mut taken: Vec<&Arc<PersistentVolume>> = Vec::new();
         for claim in &self.waiting {
-            let storage = self.storage;
-            let chosen = selected_node(claim);
+            if let Some(name) = storage.promises.volume_for(claim) {
+                let volume =
+                    storage.volumes.get(name).filter(|volume| volume.reaches(node)).ok_or(NO_VOLUME)?;
+                out.push(VolumeAssignment::Volume(volume.object.clone(), (*claim).clone()));
+                continue;
+            }
+            let chosen = selected_node(claim).or_else(|| storage.promises.node_for(claim));
             if chosen.is_some_and(|chosen| chosen != node.name) {
                 // Its volume is being provisioned on another node. If that fails, the provisioner removes the selected
                 // node.
                 return Err(NO_VOLUME);
             }
-            let free = storage.volumes.values().filter(|volume| {
-                let name = volume.object.metadata.name.as_deref().unwrap_or_default();
+            // A PV that is pre-bound to the claim rules out all others, also where it is unreachable.
+            let free = storage.volumes.iter().filter(|(name, volume)| {
                 chosen.is_none()
-                    && !storage.promised.contains_key(name)
+                    && (volume.reaches(node) || is_reserved_for(&volume.object, claim))
+                    && !storage.promises.has_volume(name)
                     && !taken.iter().any(|taken| Arc::ptr_eq(taken, &volume.object))
-                    && volume.reaches(node)
             });
-            if let Some(volume) = choose(free.map(|volume| &volume.object), claim, true, |_| true) {
+            let reachable = |volume: &PersistentVolume| {
+                let name = volume.metadata.name.as_deref().unwrap_or_default();
+                storage.volumes.get(name).is_some_and(|volume| volume.reaches(node))
+            };
+            if let Some(volume) = choose(free.map(|(_, volume)| &volume.object), claim, true, reachable) {
                 taken.push(volume);
                 out.push(VolumeAssignment::Volume(volume.clone(), (*claim).clone()));
             } else {
@@ -158,17 +179,27 @@ fn selected_node(claim: &PersistentVolumeClaim) -> Option<&str> {
 }
 
 fn is_bound(claim: &PersistentVolumeClaim) -> bool {
+    let is_completed = |all: &BTreeMap<String, String>| all.contains_key("pv.kubernetes.io/bind-completed");
+    // The phase is written last.
     claim.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Bound")
+        || claim.metadata.annotations.as_ref().is_some_and(is_completed)
+            && claim
+                .spec
+                .as_ref()
+                .and_then(|spec| spec.volume_name.as_deref())
+                .is_some_and(|name| !name.is_empty())
 }
 
 impl Storage {
     /// Adds or changes a claim.
     pub fn set_claim(&mut self, claim: Arc<PersistentVolumeClaim>) {
         let key = key(claim.metadata.namespace.as_ref(), claim.metadata.name.as_ref());
+        self.promises.observe_claim(&claim);
         self.claims.insert(key, claim);
     }
     /// Removes a claim.
     pub fn remove_claim(&mut self, claim: &PersistentVolumeClaim) {
+        self.promises.forget_claim(claim);
         self.claims.remove(&key(claim.metadata.namespace.as_ref(), claim.metadata.name.as_ref()));
     }
     /// Adds or changes a volume.
@@ -177,15 +208,15 @@ impl Storage {
         let required = spec.and_then(|spec| spec.node_affinity.as_ref()?.required.as_ref());
         let reach = required.map(|required| required.node_selector_terms.iter().map(Term::new).collect());
         let name = object.metadata.name.clone().unwrap_or_default();
-        if spec.is_some_and(|spec| spec.claim_ref.is_some()) {
-            self.promised.remove(&name);
+        if binding::is_claimed(&object) {
+            self.promises.forget_volume(&name);
         }
         self.volumes.insert(name, Volume { object, reach });
     }
     /// Removes a volume.
     pub fn remove_volume(&mut self, name: &str) {
         self.volumes.remove(name);
-        self.promised.remove(name);
+        self.promises.forget_volume(name);
     }
     /// Adds or changes a class.
     pub fn set_class(&mut self, class: Arc<StorageClass>) {
@@ -242,36 +273,17 @@ impl Storage {
                 Some((format!("{driver}/{namespace}/{name}"), driver))
             }
         };
-        self.claims_of(pod).filter_map(|(_, claim)| volume(claim)).collect()
+        let inline = pod.pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+        let migrated =
+            inline.filter_map(|own| driver_volume(&isopod_csi_translation::inline(own, pod.namespace())?));
+        self.claims_of(pod).filter_map(|(_, claim)| volume(claim)).chain(migrated).collect()
     }
     /// Volumes of CSI drivers that are attached to a node, each with its driver.
     pub fn attached_volumes(&self, node: &str) -> BTreeMap<String, String> {
         let volumes = self.csi.attached(node).filter_map(|name| self.volumes.get(name));
         volumes.filter_map(|volume| driver_volume(&volume.object)).collect()
     }
-    /// A claim whose provisioner removed the selected node. `asked` lists the claims that were seen with one.
-    pub fn given_up(
-        &self,
-        takings: &[VolumeAssignment],
-        node: &str,
-        asked: &mut Vec<String>,
-    ) -> Option<String> {
-        takings.iter().find_map(|taking| {
-            let VolumeAssignment::Made(claim) = taking else { return None };
-            let (namespace, name) = key(claim.metadata.namespace.as_ref(), claim.metadata.name.as_ref());
-            let claim = self.claims.get(&(namespace, name.clone()))?;
-            if selected_node(claim) == Some(node) {
-                asked.push(name);
-                return None;
-            }
-            (asked.contains(&name) && !is_bound(claim)).then_some(name)
-        })
-    }
 
-    /// Whether every claim of a pod has its volume.
-    pub fn has_all(&self, pod: &PodInfo) -> bool {
-        pod.claims.iter().all(|wanted| self.claim(pod, wanted).is_some_and(|claim| is_bound(claim)))
-    }
     /// The requirements that a pod's claims place on its node.
     ///
     /// # Errors
@@ -321,17 +333,5 @@ impl Storage {
         };
         needs.waiting.sort_by_key(|claim| size(claim));
         Ok(needs)
-    }
-    /// Reserves PVs for a pod, until their bindings are observed.
-    pub fn promise(&mut self, pod: &PodInfo, takings: &[VolumeAssignment]) {
-        for taking in takings {
-            if let VolumeAssignment::Volume(volume, _) = taking {
-                self.promised.insert(volume.metadata.name.clone().unwrap_or_default(), pod.uid.clone());
-            }
-        }
-    }
-    /// Releases everything that was reserved for the pod.
-    pub fn break_promises(&mut self, uid: &str) {
-        self.promised.retain(|_, to| to != uid);
     }
 }

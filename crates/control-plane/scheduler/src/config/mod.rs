@@ -216,34 +216,34 @@ const POINTS: [&str; 15] = [
     "placementScore",
 ];
 
-/// Converts the extension points that enable or disable filters and scores. Other points have no effect.
+/// Converts the extension points that enable or disable filters, post-filters and scores. Other points have no effect:
+/// a plugin prepares for a step whenever that step is enabled.
 fn switches(plugins: &BTreeMap<String, Point>) -> Vec<Switch> {
     let mut out = Vec::new();
-    let mut add = |name: &str, filters: bool, scores: bool| {
+    let mut add = |name: &str, filters: bool, post_filters: bool, scores: bool| {
         let Some(point) = plugins.get(name) else { return };
         out.extend(point.disabled.iter().map(|plugin| Switch {
             plugin: plugin.name.clone(),
             filters: filters.then_some(false),
+            post_filters: post_filters.then_some(false),
             scores: scores.then_some(Weight::Is(0)),
         }));
         out.extend(point.enabled.iter().map(|plugin| Switch {
             plugin: plugin.name.clone(),
             filters: filters.then_some(true),
+            post_filters: post_filters.then_some(true),
             scores: scores.then_some(if plugin.weight == 0 {
-                Weight::Usual
+                Weight::Unstated
             } else {
                 Weight::Is(plugin.weight)
             }),
         }));
     };
     // A specific extension point overrides `multiPoint`.
-    add("multiPoint", true, true);
-    for point in ["preFilter", "filter", "postFilter"] {
-        add(point, true, false);
-    }
-    for point in ["preScore", "score"] {
-        add(point, false, true);
-    }
+    add("multiPoint", true, true, true);
+    add("filter", true, false, false);
+    add("postFilter", false, true, false);
+    add("score", false, false, true);
     out
 }
 
@@ -371,95 +371,4 @@ impl Config {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn read(profile: &str) -> Result<Config, Error> {
-        let head = "apiVersion: kubescheduler.config.k8s.io/v1\nkind: KubeSchedulerConfiguration\n";
-        Config::from_yaml(&format!("{head}percentageOfNodesToScore: 30\nprofiles:\n- {profile}"))
-    }
-
-    #[test]
-    fn plugins_are_switched_at_every_point() {
-        let config = read(
-            "{schedulerName: packer, plugins: {\
-             multiPoint: {disabled: [{name: '*'}], enabled: [{name: NodeResourcesFit}, {name: TaintToleration, weight: 7}]}, \
-             filter: {enabled: [{name: NodePorts}]}, score: {disabled: [{name: NodeResourcesFit}]}}, \
-             pluginConfig: [{name: NodeResourcesFit, args: {apiVersion: kubescheduler.config.k8s.io/v1, \
-             kind: NodeResourcesFitArgs, scoringStrategy: {type: MostAllocated}}}]}",
-        )
-        .expect("valid");
-        let profile = config.profiles().expect("valid").remove(0);
-        assert_eq!((profile.scheduler_name.as_str(), profile.percentage_of_nodes_to_score), ("packer", 30));
-        assert!(profile.preemption.is_none());
-        let parts: Vec<_> = profile.plugins.iter().map(|p| (p.plugin.name(), p.filters, p.weight)).collect();
-        assert_eq!(
-            parts,
-            [("TaintToleration", true, 7), ("NodePorts", true, 0), ("NodeResourcesFit", true, 0)]
-        );
-    }
-
-    #[test]
-    fn what_has_no_meaning_is_refused() {
-        for (profile, why) in [
-            ("{schedulerName: ''}", "schedulerName must not be empty"),
-            ("{percentageOfNodesToScore: 101}", "at most 100"),
-            ("{plugins: {filter: {enabled: [{name: Nope}]}}}", "\"Nope\" does not exist"),
-            (
-                "{pluginConfig: [{name: InterPodAffinity, args: {hardPodAffinityWeight: -1}}]}",
-                "InterPodAffinity",
-            ),
-            ("{nope: 1}", "nope"),
-        ] {
-            let error = read(profile).expect_err(profile).to_string();
-            assert!(error.contains(why), "{profile}: {error}");
-        }
-        assert!(Config::from_yaml("kind: X\napiVersion: v1").is_err());
-    }
-
-    #[test]
-    fn extenders_and_back_off_are_read_and_checked() {
-        let head = "apiVersion: kubescheduler.config.k8s.io/v1\nkind: KubeSchedulerConfiguration\n";
-        let read = |rest: &str| Config::from_yaml(&format!("{head}{rest}"));
-        let extender = "urlPrefix: 'http://127.0.0.1:1/s', filterVerb: filter, nodeCacheCapable: true, httpTimeout: 2s, \
-            managedResources: [{name: example.com/gpu, ignoredByScheduler: true}]";
-        let config =
-            read(&format!("podInitialBackoffSeconds: 2\nextenders: [{{{extender}}}]")).expect("valid");
-        assert_eq!(config.backoff.initial, Duration::from_secs(2));
-        assert_eq!(config.extenders[0].ignored_resources().collect::<Vec<_>>(), ["example.com/gpu"]);
-        for (wrong, why) in [
-            ("podInitialBackoffSeconds: 0", "greater than 0"),
-            ("podMaxBackoffSeconds: 0", "podMaxBackoffSeconds"),
-            ("extenders: [{urlPrefix: 'http://a', prioritizeVerb: p}]", "positive weight"),
-            ("extenders: [{urlPrefix: nowhere, nope: 1}]", "nope"),
-            (
-                "extenders: [{urlPrefix: 'http://a', bindVerb: b}, {urlPrefix: 'http://b', bindVerb: b}]",
-                "only one extender",
-            ),
-            ("extenders: [{urlPrefix: 'http://a', managedResources: [{name: cpu}]}]", "extended resource"),
-            ("profiles: [{plugins: {filtre: {}}}]", "filtre"),
-            (
-                "profiles: [{pluginConfig: [{name: PodTopologySpread, args: {defaultingType: List, defaultConstraints: \
-              [{maxSkew: 0, topologyKey: z, whenUnsatisfiable: DoNotSchedule}]}}]}]",
-                "maxSkew",
-            ),
-        ] {
-            let error = read(wrong).expect_err(wrong).to_string();
-            assert!(error.contains(why), "{wrong}: {error}");
-        }
-    }
-
-    #[test]
-    fn the_election_is_as_the_file_says() {
-        let head = "apiVersion: kubescheduler.config.k8s.io/v1\nkind: KubeSchedulerConfiguration\n";
-        let read = |election: &str| Config::from_yaml(&format!("{head}leaderElection: {election}"));
-        let config =
-            read("{leaderElect: false, resourceName: second, leaseDuration: 1m0s, resourceLock: leases}");
-        let election = config.expect("valid").election;
-        assert_eq!((election.leader_elect, election.name.as_deref()), (Some(false), Some("second")));
-        assert_eq!(election.lease_duration.map(|time| time.as_secs()), Some(60));
-        for wrong in ["{leaseDuration: soon}", "{resourceLock: endpoints}", "{nope: 1}"] {
-            assert!(read(wrong).is_err(), "{wrong}");
-        }
-    }
-}
+mod tests;

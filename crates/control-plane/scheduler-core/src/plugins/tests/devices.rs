@@ -1,0 +1,41 @@
+//! Pods with ResourceClaims.
+
+use super::storage::object;
+use super::*;
+
+/// Node `a` has a device of class `small` and `b` one of class `large`. The pod uses the one claim.
+fn with_claim(spec: Value, status: Value) -> (Cache, PodInfo) {
+    let mut cache = cluster(&[node("a", json!({})), node("b", json!({}))]);
+    for (node, class) in [("a", "small"), ("b", "large")] {
+        let selectors = json!([{"cel": {"expression": format!("device.driver == '{class}'")}}]);
+        cache
+            .set_device_class(object(json!({"metadata": {"name": class}, "spec": {"selectors": selectors}})));
+        cache.devices.set_slice(object(
+            json!({"metadata": {"name": node}, "spec": {"driver": class, "nodeName": node,
+            "pool": {"name": node, "generation": 1, "resourceSliceCount": 1}, "devices": [{"name": "d"}]}}),
+        ));
+    }
+    let metadata = json!({"name": "c", "namespace": "d", "uid": "c"});
+    cache.devices.set_claim(object(json!({"metadata": metadata, "spec": spec, "status": status})));
+    (cache, pod(json!({"containers": [], "resourceClaims": [{"name": "c", "resourceClaimName": "c"}]})))
+}
+
+#[test]
+fn the_node_with_the_first_alternative_wins() {
+    for (classes, want) in [(["large", "small"], "b"), (["small", "large"], "a")] {
+        let alternatives = classes.map(|class| json!({"name": class, "deviceClassName": class})).to_vec();
+        let spec = json!({"devices": {"requests": [{"name": "r", "firstAvailable": alternatives}]}});
+        let (mut cache, pod) = with_claim(spec, json!({}));
+        assert_eq!(decide(&mut cache, &pod), Ok(want.into()));
+    }
+}
+
+#[test]
+fn an_allocation_that_failed_to_bind_is_given_up() {
+    let (mut cache, pod) = with_claim(json!({}), json!({"allocation": {}}));
+    assert!(decide(&mut cache, &pod).is_ok() && cache.devices.idle(&pod, cache.nodes()).is_none());
+    cache.devices.find_failed(&pod, |_| true);
+    let why = "0/2 nodes are available: 2 resourceclaim not available on the node.";
+    assert_eq!(decide(&mut cache, &pod), Err(why.into()));
+    assert!(cache.devices.idle(&pod, cache.nodes()).is_some());
+}

@@ -1,0 +1,86 @@
+//! Filters and scores that depend on a node's features, name, resources and images.
+
+use super::*;
+use crate::framework::ClusterEvent;
+
+#[test]
+fn a_pod_needs_a_node_that_declares_its_features() {
+    let rules = json!([{"action": "RestartAllContainers"}]);
+    let restarting = pod(json!({"containers": [{"name": "c", "restartPolicyRules": rules}]}));
+    let mut cache = cluster(&[node("a", json!({}))]);
+    assert_eq!(decide(&mut cache, &pod(json!({"containers": [{"name": "c"}]}))), Ok("a".into()));
+    let why = "0/1 nodes are available: 1 node(s) didn't match Pod's required features.";
+    assert_eq!(decide(&mut cache, &restarting), Err(why.into()));
+    let declaring =
+        node("a", json!({"status": {"declaredFeatures": ["RestartAllContainersOnContainerExits"]}}));
+    cache.set_node(&isopod_api::object::typed(&declaring).expect("a node"));
+    assert_eq!(decide(&mut cache, &restarting), Ok("a".into()));
+}
+
+#[test]
+fn nodes_that_a_pod_does_not_name_are_counted() {
+    let mut cache = cluster(&[node("a", json!({"spec": {"unschedulable": true}})), node("b", json!({}))]);
+    let others = "node(s) didn't satisfy plugin(s) [NodeAffinity]";
+    for (names, why) in [
+        (vec!["a"], format!("1 {others}, 1 node(s) were unschedulable")),
+        (vec!["gone"], format!("2 {others}")),
+        (vec!["a", "b"], "pod affinity terms conflict".into()),
+    ] {
+        let field = |name: &&str| json!({"key": "metadata.name", "operator": "In", "values": [name]});
+        let terms = json!([{"matchFields": names.iter().map(field).collect::<Vec<_>>()}]);
+        let affinity =
+            json!({"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}});
+        let pod = pod(json!({"containers": [], "affinity": {"nodeAffinity": affinity}}));
+        assert_eq!(decide(&mut cache, &pod), Err(format!("0/2 nodes are available: {why}.")));
+    }
+}
+
+#[test]
+fn balance_scores_the_change() {
+    let mut cache = cluster(&[node("a", json!({}))]);
+    let mut busy = asks("1", "0");
+    busy["uid"] = "busy".into();
+    cache.set_pod("a", Arc::new(pod(busy)));
+    let node = cache.node("a").expect("a");
+    let score = |(cpu, memory)| BalancedAllocation::default().score(&pod(asks(cpu, memory)), node);
+    assert_eq!([("0", "2Gi"), ("500m", "1Gi"), ("1", "0")].map(score), [87, 75, 62]);
+}
+
+#[test]
+fn only_extended_resources_are_ignored_and_they_do_not_prevent_preemption() {
+    let args =
+        [("NodeResourcesFit".to_owned(), json!({"ignoredResources": ["cpu", "example.com/gpu"]}))].into();
+    let profile = profile(&ProfileOptions { args, ..ProfileOptions::default() }).expect("a profile");
+    let mut cache = cluster(&[node("a", json!({}))]);
+    let mut spec = asks("2", "1Gi");
+    spec["uid"] = "busy".into();
+    cache.set_pod("a", Arc::new(pod(spec)));
+    let requests = json!({"cpu": "1", "example.com/gpu": "1"});
+    let new = pod(json!({"containers": [{"name": "c", "resources": {"requests": requests}}]}));
+    let Outcome::Unschedulable(unfit) = schedule(&profile, &mut cache, &new, &mut 0, &mut |_| 0) else {
+        panic!("the node has no CPU left")
+    };
+    assert_eq!(
+        (unfit.message.as_str(), unfit.resolvable),
+        ("0/1 nodes are available: 1 Insufficient cpu.", vec![0])
+    );
+}
+
+#[test]
+fn image_volumes_draw_a_pod() {
+    let images = json!({"status": {"images": [{"names": ["model:1"], "sizeBytes": 1_000_000_000}]}});
+    let mut cache = cluster(&[node("a", json!({})), node("b", images)]);
+    let mut spec = asks("1", "1Gi");
+    spec["volumes"] = json!([{"name": "v", "image": {"reference": "model:1"}}]);
+    assert_eq!(decide(&mut cache, &pod(spec)), Ok("b".into()));
+}
+
+#[test]
+fn an_empty_spread_selector_counts_no_pods() {
+    let mut cache = cluster(&[node("a", json!({})), node("b", json!({"spec": {"unschedulable": true}}))]);
+    cache.set_pod("a", Arc::new(pod(json!({"uid": "there", "containers": []}))));
+    let even = json!([{"maxSkew": 1, "topologyKey": "name", "whenUnsatisfiable": "DoNotSchedule", "labelSelector": {}}]);
+    let new = pod(json!({"containers": [], "topologySpreadConstraints": even}));
+    assert_eq!(decide(&mut cache, &new), Ok("a".into()));
+    assert!(PodTopologySpread::default().hint(&ClusterEvent::NodeRemoved, &new));
+}

@@ -1,0 +1,102 @@
+//! Device binding conditions (KEP-5007): whether the devices of an allocated ResourceClaim are ready for its pod.
+
+use isopod_api::devices::allocation;
+use isopod_client::{Clock, SystemClock};
+use k8s_openapi::api::resource::v1::ResourceClaim;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use std::time::Duration;
+
+/// A device reports one of its binding failure conditions.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("claim {claim} binding failed: reason={reason}, message={message:?}")]
+pub(crate) struct BindingFailed {
+    claim: String,
+    reason: String,
+    message: String,
+}
+
+/// Whether a claim's devices are ready, according to their binding conditions.
+///
+/// # Errors
+/// When a device reports a binding failure condition.
+pub(crate) fn is_ready(claim: &ResourceClaim) -> Result<bool, BindingFailed> {
+    let devices = allocation(claim).and_then(|allocation| allocation.devices.as_ref());
+    for result in devices.into_iter().flat_map(|devices| devices.results.iter().flatten()) {
+        let wanted = result.binding_conditions.as_deref().unwrap_or_default();
+        if wanted.is_empty() {
+            continue;
+        }
+        let mut known = claim.status.iter().flat_map(|status| status.devices.iter().flatten());
+        let device = known.find(|device| {
+            (&device.driver, &device.pool, &device.device) == (&result.driver, &result.pool, &result.device)
+        });
+        let conditions = device.and_then(|device| device.conditions.as_deref()).unwrap_or_default();
+        let holds = |name: &String| -> Option<&Condition> {
+            conditions.iter().find(|condition| condition.type_ == *name && condition.status == "True")
+        };
+        if let Some(failed) = result.binding_failure_conditions.iter().flatten().find_map(holds) {
+            let claim = claim.metadata.name.clone().unwrap_or_default();
+            return Err(BindingFailed {
+                claim,
+                reason: failed.reason.clone(),
+                message: failed.message.clone(),
+            });
+        }
+        if !wanted.iter().all(|name| holds(name).is_some()) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// The time since the claim was allocated.
+pub(crate) fn waited(claim: &ResourceClaim) -> Duration {
+    let since = allocation(claim).and_then(|allocation| allocation.allocation_timestamp.as_ref());
+    since
+        .and_then(|since| Duration::try_from(SystemClock.now().duration_since(since.0)).ok())
+        .unwrap_or_default()
+}
+
+/// Whether the claim's devices will never become ready.
+pub(crate) fn has_failed(claim: &ResourceClaim, timeout: Duration) -> bool {
+    match is_ready(claim) {
+        Ok(is_ready) => !is_ready && waited(claim) > timeout,
+        Err(_) => true,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use isopod_api::json;
+
+    const TIMEOUT: Duration = Duration::from_secs(600);
+
+    fn claim(conditions: isopod_api::Value) -> ResourceClaim {
+        let at = json!({"driver": "d", "pool": "p", "device": "v"});
+        let mut result = at.clone();
+        let mut device = at;
+        result["request"] = json!("r");
+        result["bindingConditions"] = json!(["attached"]);
+        result["bindingFailureConditions"] = json!(["failed"]);
+        device["conditions"] = conditions;
+        isopod_api::object::typed(&json!({"metadata": {"name": "c"}, "spec": {}, "status": {
+            "allocation": {"allocationTimestamp": "2020-01-01T00:00:00Z", "devices": {"results": [result]}},
+            "devices": [device]}}))
+        .expect("a claim")
+    }
+
+    #[test]
+    fn devices_are_ready_when_their_conditions_say_so() {
+        let condition = |name: &str, status: &str| json!({"type": name, "status": status, "reason": "R", "message": "m", "lastTransitionTime": "2020-01-01T00:00:00Z"});
+        let waiting = claim(json!([condition("attached", "False")]));
+        assert_eq!((is_ready(&waiting), has_failed(&waiting, TIMEOUT)), (Ok(false), true), "since 2020");
+        let ready = claim(json!([condition("attached", "True")]));
+        assert_eq!((is_ready(&ready), has_failed(&ready, TIMEOUT)), (Ok(true), false));
+        let failed = claim(json!([condition("failed", "True")]));
+        assert_eq!(
+            is_ready(&failed).unwrap_err().to_string(),
+            "claim c binding failed: reason=R, message=\"m\""
+        );
+    }
+}
