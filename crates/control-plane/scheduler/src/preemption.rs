@@ -3,7 +3,7 @@
 use crate::Scheduler;
 use crate::state::Cancelled;
 use isopod_api::json;
-use isopod_client::{Clock, EventType, SystemClock, object_reference};
+use isopod_client::{Clock, SystemClock, object_reference};
 use isopod_scheduler_core::PodInfo;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{Api, DeleteParams, Preconditions};
@@ -40,7 +40,8 @@ impl Scheduler {
             }
         }
         let object = object_reference(victim.pod.as_ref());
-        self.recorder(preemptor).action(object, EventType::Normal, "Preempted", "Preempting", text);
+        let related = object_reference(preemptor.pod.as_ref());
+        self.recorder(preemptor).related(object, related, "Preempted", "Preempting", text);
         true
     }
 

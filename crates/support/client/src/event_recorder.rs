@@ -112,6 +112,22 @@ impl EventRecorder {
         self.annotated(object, None, type_, reason, message, Some(action));
     }
 
+    /// A `Normal` event like [`Self::action`], with a second object that is involved.
+    pub fn related(
+        &self,
+        object: ObjectReference,
+        related: ObjectReference,
+        reason: &str,
+        action: &str,
+        message: String,
+    ) {
+        let event =
+            self.make(object, None, EventType::Normal, reason, message, Some(action), SystemClock.now());
+        if self.queue.try_send(Event { related: Some(related), ..event }).is_err() {
+            DROPPED.inc();
+        }
+    }
+
     /// As [`Self::event`], with annotations and an action.
     pub fn annotated(
         &self,

@@ -39,6 +39,8 @@ async fn a_pod_that_waits_for_its_volume_is_nominated_and_preempted_without_dele
     let events: Api<Event> = Api::namespaced(cluster.client.clone(), "default");
     let events = events.list(&ListParams::default()).await.unwrap().items;
     assert!(events.iter().any(|event| event.reporting_component.as_deref() == Some("second")));
+    let preemptor = events.iter().find_map(|event| event.related.as_ref()?.name.as_deref());
+    assert_eq!(preemptor, Some("first"));
     stop.cancel();
     cluster.server.stop();
 }
