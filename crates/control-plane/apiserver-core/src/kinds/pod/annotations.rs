@@ -57,6 +57,7 @@ pub(super) fn changes(new: &Cursor<'_>, old: &Cursor<'_>) {
             new.report(Error::forbidden(&path(key), "may not add mirror pod annotation"));
         }
     }
+    podspec::annotations(&now, &new.field("spec"), false);
     // An invalid value that is already stored is accepted.
     if check(was.value(), |was| podspec::deletion_cost(&was)).is_empty() {
         podspec::deletion_cost(&now);

@@ -107,6 +107,7 @@ fn graceful_seconds(pod: &Value, asked: Option<i64>) -> Option<i64> {
 fn validate(pod: &Value, _: &Context<'_>) -> ErrorList {
     check(pod, |pod| {
         rules(&pod);
+        podspec::annotations(&pod.field("metadata.annotations"), &pod.field("spec"), true);
         podspec::deletion_cost(&pod.field("metadata.annotations"));
         let spec = pod.field("spec");
         if !spec.field("ephemeralContainers").is_empty() {
@@ -122,7 +123,6 @@ fn validate(pod: &Value, _: &Context<'_>) -> ErrorList {
 fn rules(pod: &Cursor<'_>) {
     podspec::spec_rules(&pod.field("spec"), Owner::Pod);
     let (annotations, spec) = (pod.field("metadata.annotations"), pod.field("spec"));
-    podspec::annotations(&annotations, &spec);
     if annotations.entry(podspec::MIRROR).is_set() && !spec.field("resourceClaims").is_empty() {
         spec.field("resourceClaims").forbidden("static pods do not support resource claims");
     }

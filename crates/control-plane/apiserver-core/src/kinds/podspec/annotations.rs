@@ -20,8 +20,8 @@ const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 const TOLERATIONS: &str = "scheduler.alpha.kubernetes.io/tolerations";
 const LOCALHOST: &str = "localhost/";
 
-/// Validates annotations, and that they agree with the spec.
-pub(in crate::kinds) fn annotations(annotations: &Cursor<'_>, spec: &Cursor<'_>) {
+/// Validates annotations. In a new pod and in a template, the security profiles `must_agree` with their fields.
+pub(in crate::kinds) fn annotations(annotations: &Cursor<'_>, spec: &Cursor<'_>, must_agree: bool) {
     for (key, value) in annotations.entries() {
         if key == MIRROR && spec.field("nodeName").is_empty() {
             value.invalid("must set spec.nodeName if mirror pod annotation is set");
@@ -30,9 +30,13 @@ pub(in crate::kinds) fn annotations(annotations: &Cursor<'_>, spec: &Cursor<'_>)
                 spread::tolerations(&annotations.field(key).reading(&list.into()));
             }
         } else if key == SECCOMP_POD || key.starts_with(SECCOMP_PREFIX) {
-            seccomp(&annotations.field(key).reading(value.value()), key.strip_prefix(SECCOMP_PREFIX), spec);
+            let owner = match key.strip_prefix(SECCOMP_PREFIX) {
+                Some(name) => container_named(spec, name),
+                None => Some(spec.clone()),
+            };
+            seccomp(&annotations.field(key).reading(value.value()), owner.filter(|_| must_agree));
         } else if let Some(container) = key.strip_prefix(APPARMOR_PREFIX) {
-            apparmor(&value, container, spec);
+            apparmor(&value, container, spec, must_agree);
         }
     }
 }
@@ -61,20 +65,20 @@ fn container_named<'v>(spec: &Cursor<'v>, name: &str) -> Option<Cursor<'v>> {
     all_containers(spec).find(|container| container.field("name").str() == name)
 }
 
-/// Validates the seccomp annotation of a container, or of the pod.
-fn seccomp(annotation: &Cursor<'_>, container: Option<&str>, spec: &Cursor<'_>) {
+/// Validates a seccomp annotation, and compares it with the field of `owner`: a container or the pod's spec.
+fn seccomp(annotation: &Cursor<'_>, owner: Option<Cursor<'_>>) {
     let text = if annotation.str() == "docker/default" { "runtime/default" } else { annotation.str() };
     if let Some(path) = text.strip_prefix(LOCALHOST) {
         descending_path(&annotation.reading(&path.into()));
     } else if profile_type(text).is_none() {
         annotation.invalid("must be a valid seccomp profile");
     }
-    if let Some(owner) = container.map_or_else(|| Some(spec.clone()), |name| container_named(spec, name)) {
+    if let Some(owner) = owner {
         must_match(text, &owner.field("securityContext.seccompProfile"), "seccomp");
     }
 }
 
-fn apparmor(annotation: &Cursor<'_>, name: &str, spec: &Cursor<'_>) {
+fn apparmor(annotation: &Cursor<'_>, name: &str, spec: &Cursor<'_>, must_agree: bool) {
     let (text, container) = (annotation.str(), container_named(spec, name));
     if container.is_none() {
         annotation.invalid_as(name, "container not found");
@@ -82,7 +86,7 @@ fn apparmor(annotation: &Cursor<'_>, name: &str, spec: &Cursor<'_>) {
     if !text.is_empty() && profile_type(text).is_none() {
         annotation.invalid(format!("invalid AppArmor profile name: {text:?}"));
     }
-    if let Some(container) = container.filter(|_| spec.field("os.name").str() != "windows") {
+    if let Some(container) = container.filter(|_| must_agree && spec.field("os.name").str() != "windows") {
         const FIELD: &str = "securityContext.appArmorProfile";
         let own = container.field(FIELD);
         let effective = if own.is_set() { own.value() } else { spec.field(FIELD).value() };

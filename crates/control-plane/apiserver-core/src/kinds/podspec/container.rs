@@ -94,6 +94,7 @@ pub(in crate::kinds) fn ephemeral_containers(spec: &Cursor<'_>, volumes: &Volume
             "resizePolicy",
             "resources",
             "restartPolicy",
+            "restartPolicyRules",
             "startupProbe",
         ] {
             let field = container.field(field);

@@ -64,7 +64,7 @@ pub(super) fn template(template: &Cursor<'_>) {
     // As above, the path omits `metadata`.
     let place = template.field("annotations");
     let annotated = place.reading(metadata.field("annotations").value());
-    annotations(&annotated, &spec);
+    annotations(&annotated, &spec, true);
     deletion_cost(&annotated);
     spec_rules(&spec, Owner::Template);
     if !spec.field("ephemeralContainers").is_empty() {

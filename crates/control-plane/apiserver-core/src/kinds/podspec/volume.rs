@@ -169,7 +169,7 @@ fn projected(projected: &Cursor<'_>) {
             }
             found += 1;
             if found > 1 {
-                source.forbidden(ONE_SOURCE);
+                source.forbidden(format!("{ONE_SOURCE} per source"));
                 continue;
             }
             projected_source(kind, &part);
@@ -202,6 +202,11 @@ fn projected_source(kind: &str, part: &Cursor<'_>) {
                 (false, false) => part.required("either name or signerName must be specified"),
                 _ => {}
             }
+            let selector = part.field("labelSelector");
+            if name.is_set() && selector.is_set() {
+                selector.invalid("labelSelector must be unset if name is specified");
+            }
+            affinity::label_selector(&selector);
             file(&part.field("path"));
         }
         _ => {
@@ -209,6 +214,11 @@ fn projected_source(kind: &str, part: &Cursor<'_>) {
             let keys = ["ECDSAP256", "ECDSAP384", "ECDSAP521", "ED25519", "RSA3072", "RSA4096"];
             part.field("keyType").needs_one_of(&keys);
             let paths = ["credentialBundlePath", "keyPath", "certificateChainPath"].map(|p| part.field(p));
+            if paths.iter().all(Cursor::is_empty) {
+                part.required(
+                    "specify at least one of credentialBundlePath, keyPath, and certificateChainPath",
+                );
+            }
             paths.iter().filter(|path| !path.is_empty()).for_each(file_path);
         }
     }
@@ -340,4 +350,5 @@ fn data_source(source: &Cursor<'_>) {
             .invalid_as(kind.str(), "must be 'PersistentVolumeClaim' when referencing the default apiGroup");
     }
     group.follows(names::is_dns1123_subdomain);
+    source.field("namespace").follows(names::is_dns1123_label);
 }
