@@ -124,6 +124,21 @@ pub(super) fn list_warnings(
         .collect()
 }
 
+/// The warnings about the `ip` field of each item of the list at a dotted path, which is shown as `shown`.
+pub(super) fn item_warnings(object: &Value, list: &str, shown: &Path) -> Vec<String> {
+    let items = list_at(object, list).iter().enumerate();
+    // Nearly all addresses are canonical, and need no path.
+    let unusual = items
+        .filter_map(|(i, item)| Some((i, item["ip"].as_str().filter(|ip| !canonical_ip(ip).is_empty())?)));
+    unusual.filter_map(|(i, ip)| ip_warning(&shown.index(i).child("ip"), ip)).collect()
+}
+
+/// The warnings about the load balancer's addresses in the status of a Service or an Ingress.
+pub(super) fn load_balancer_warnings(object: &Value) -> Vec<String> {
+    let list = "status.loadBalancer.ingress";
+    item_warnings(object, list, &Path::new(list))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -59,7 +59,8 @@ fn write(base: &Value, verb: &str, edits: &[Value]) -> (Value, Vec<String>, Vec<
         }
         _ => (rules.validate_subresource)(&new, &old, &context),
     };
-    let warnings = (rules.warnings)(&new, Some(&old));
+    let warnings =
+        if verb == "status" { (rules.status_warnings)(&new) } else { (rules.warnings)(&new, Some(&old)) };
     (new, texts(&ratchet(rules, errors, &old, verb == "status", &context)), warnings)
 }
 

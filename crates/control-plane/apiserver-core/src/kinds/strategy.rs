@@ -89,6 +89,8 @@ pub struct Strategy {
     pub validate_subresource: fn(&Value, &Value, &Context<'_>) -> ErrorList,
     /// Warnings for the client that writes `new` over `old`.
     pub warnings: fn(&Value, Option<&Value>) -> Vec<String>,
+    /// Warnings for the client that writes this object's status.
+    pub status_warnings: fn(&Value) -> Vec<String>,
     /// Whether a new object keeps the status that the client sent (few kinds).
     pub keep_status_on_create: bool,
     /// Fields besides `metadata.name` and `metadata.namespace` that field selectors may name: label and
@@ -136,6 +138,7 @@ impl Strategy {
         validate_status_update: |_, _, _| Vec::new(),
         validate_subresource: |_, _, _| Vec::new(),
         warnings: |_, _| Vec::new(),
+        status_warnings: |_| Vec::new(),
         keep_status_on_create: false,
         selectable: &[],
         selectable_as: &[],

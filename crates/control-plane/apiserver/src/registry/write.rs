@@ -230,6 +230,8 @@ impl Write<'_> {
         }
         if part == Part::Object {
             self.warn(new, Some(old));
+        } else if part == Part::Status {
+            (strategy.status_warnings)(new).into_iter().for_each(|warning| self.ctx.warn(warning));
         }
         Ok(())
     }

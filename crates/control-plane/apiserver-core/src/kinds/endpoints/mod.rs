@@ -4,8 +4,10 @@ mod columns;
 mod validate;
 
 use isopod_api::Value;
+use isopod_api::field::Path;
 
 use super::Strategy;
+use super::ip::item_warnings;
 use super::shared::{count_change, items_mut, list_at, remove};
 
 pub(super) const STRATEGIES: &[&Strategy] = &[
@@ -15,6 +17,7 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
         create_on_update: true,
         validate: validate::endpoints,
         validate_update: |new, _, context| validate::endpoints(new, context),
+        warnings: |endpoints, _| address_warnings(endpoints),
         columns: columns::ENDPOINTS,
         row: columns::endpoints,
         ..Strategy::DEFAULT
@@ -62,6 +65,16 @@ fn drop_topology(new: &mut Value, old: &Value) {
         }
         remove(endpoint, "", TOPOLOGY);
     }
+}
+
+fn address_warnings(endpoints: &Value) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (i, subset) in list_at(endpoints, "subsets").iter().enumerate() {
+        for list in ["addresses", "notReadyAddresses"] {
+            warnings.extend(item_warnings(subset, list, &Path::new("subsets").index(i).child(list)));
+        }
+    }
+    warnings
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
         warnings: ingress_warnings,
         validate_update: validate::ingress_update,
         validate_status_update: validate::ingress_status,
+        status_warnings: super::ip::load_balancer_warnings,
         columns: columns::INGRESS,
         row: columns::ingress,
         ..networking("Ingress", true)

@@ -38,6 +38,7 @@ const POD: Strategy = Strategy {
     validate_status_update: status::validate,
     validate_subresource: subresources::validate,
     warnings: warnings::pod,
+    status_warnings: warnings::status,
     keep_status_on_create: true,
     selectable: &[
         ("spec.nodeName", "spec.nodeName"),

@@ -7,7 +7,7 @@ use isopod_api::quantity::Quantity;
 use isopod_api::{Value, names};
 
 use super::overlaps;
-use crate::kinds::ip::ip_warning;
+use crate::kinds::ip::{ip_warning, item_warnings};
 use crate::kinds::podspec::{APPARMOR_PREFIX, CONTAINER_LISTS, SECCOMP_POD, SECCOMP_PREFIX, apparmor_field};
 use crate::kinds::shared::{annotation, at, int_at, list_at, str_at};
 
@@ -67,6 +67,14 @@ pub(super) fn pod(pod: &Value, old: Option<&Value>) -> Vec<String> {
     let mut warnings = Vec::from_iter(name_warning(pod, "the Pod's hostname"));
     of_spec(pod, &Path::root(), &mut warnings);
     warnings
+}
+
+/// Warnings about the addresses in a pod's status.
+pub(super) fn status(pod: &Value) -> Vec<String> {
+    ["status.podIPs", "status.hostIPs"]
+        .into_iter()
+        .flat_map(|list| item_warnings(pod, list, &Path::new(list)))
+        .collect()
 }
 
 /// Warnings about the template at a path of a workload, and about the workload's name, which its pods inherit.

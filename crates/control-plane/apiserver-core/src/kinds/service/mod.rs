@@ -26,6 +26,7 @@ pub(super) const STRATEGIES: &[&Strategy] = &[&Strategy {
     validate_update: validate::service_update,
     validate_status_update: validate::service_status,
     warnings: |service, _| warnings::service(service),
+    status_warnings: super::ip::load_balancer_warnings,
     columns: columns::SERVICE,
     row: columns::service,
     selectable: &[("spec.clusterIP", "spec.clusterIP"), ("spec.type", "spec.type")],
