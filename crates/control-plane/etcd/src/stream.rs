@@ -51,9 +51,9 @@ pub(crate) async fn handshake(
     }
 }
 
-/// The common name (CN) of a certificate's subject.
+/// The common name (CN) of a certificate's subject: the last of several, as in Go.
 fn common_name(certificate: &[u8]) -> Option<String> {
     let (_, certificate) = x509_parser::parse_x509_certificate(certificate).ok()?;
-    let name = certificate.subject().iter_common_name().next()?.as_str().ok()?.to_owned();
+    let name = certificate.subject().iter_common_name().last()?.as_str().ok()?.to_owned();
     (!name.is_empty()).then_some(name)
 }

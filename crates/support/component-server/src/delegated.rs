@@ -227,7 +227,7 @@ impl Delegated {
 fn subject(certificate: &CertificateDer<'_>) -> Option<UserInfo> {
     let (_, parsed) = X509Certificate::from_der(certificate.as_ref()).ok()?;
     let subject = parsed.subject();
-    let name = subject.iter_common_name().next()?.as_str().ok().filter(|name| !name.is_empty())?;
+    let name = subject.iter_common_name().last()?.as_str().ok().filter(|name| !name.is_empty())?;
     let organisations = subject.iter_organization().filter_map(|organisation| organisation.as_str().ok());
     let groups = organisations.chain([GROUP_AUTHENTICATED]).map(str::to_owned).collect();
     Some(UserInfo { name: name.to_owned(), groups, ..UserInfo::default() })

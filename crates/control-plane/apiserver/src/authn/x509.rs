@@ -86,12 +86,18 @@ fn subject_of(chain: &[CertificateDer<'static>]) -> Result<(Subject, i64), Authe
     let (_, certificate) = X509Certificate::from_der(leaf).map_err(|_| unreadable())?;
     let name = certificate.subject();
     let text = |value: &x509_parser::x509::AttributeTypeAndValue<'_>| value.as_str().ok().map(str::to_owned);
-    let uid = name.iter_attributes().find(|attribute| attribute.attr_type().to_id_string() == UID_OID);
+    let uids = name.iter_attributes().filter(|attribute| attribute.attr_type().to_id_string() == UID_OID);
+    let uid = match uids.map(text).collect::<Vec<_>>().as_slice() {
+        [] => String::new(),
+        [Some(uid)] if !uid.is_empty() => uid.clone(),
+        _ => return Err(AuthenticationError("x509: expected one UID that is a non-empty string".into())),
+    };
     let hex: String = Sha256::digest(leaf).iter().map(|byte| format!("{byte:02x}")).collect();
     let subject = Subject {
-        common_name: name.iter_common_name().next().and_then(text).unwrap_or_default(),
+        // Go keeps the last of several, so that is the one that approvers and signers have checked.
+        common_name: name.iter_common_name().last().and_then(text).unwrap_or_default(),
         organizations: name.iter_organization().filter_map(text).collect(),
-        uid: uid.and_then(text).unwrap_or_default(),
+        uid,
         fingerprint: hex,
     };
     Ok((subject, certificate.validity().not_after.timestamp()))
@@ -184,6 +190,23 @@ mod tests {
         assert!(authenticator.authenticate_now(&foreign).await.is_err(), "another authority");
         let none = authenticator.authenticate_now(&PeerCertificates::default()).await;
         assert!(none.expect("no error").is_none());
+    }
+
+    #[test]
+    fn the_last_common_name_counts_and_a_uid_is_not_empty() {
+        let subject = |oid: &[u64], value: &str| {
+            let mut params = rcgen::CertificateParams::default();
+            params.distinguished_name.push(rcgen::DnType::CommonName, "first");
+            params.distinguished_name.push(rcgen::DnType::CustomDnType(oid.to_vec()), value);
+            let certificate = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
+            subject_of(&[certificate.der().clone()])
+                .ok()
+                .map(|(subject, _)| (subject.common_name, subject.uid))
+        };
+        let uid = [1, 3, 6, 1, 4, 1, 57683, 2];
+        assert_eq!(subject(&[2, 5, 4, 3], "last"), Some(("last".into(), String::new())));
+        assert_eq!(subject(&uid, "7"), Some(("first".into(), "7".into())));
+        assert_eq!(subject(&uid, ""), None);
     }
 
     impl ClientCertificate {
