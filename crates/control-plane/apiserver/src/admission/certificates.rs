@@ -40,7 +40,7 @@ fn subject(object: &Value) -> Option<(String, Vec<String>)> {
     let (_, request) = X509CertificationRequest::from_der(&pem.contents).ok()?;
     let name = &request.certification_request_info.subject;
     let text = |value: &x509_parser::x509::AttributeTypeAndValue<'_>| value.as_str().ok().map(str::to_owned);
-    let common_name = name.iter_common_name().next().and_then(text).unwrap_or_default();
+    let common_name = name.iter_common_name().last().and_then(text).unwrap_or_default();
     Some((common_name, name.iter_organization().filter_map(text).collect()))
 }
 
