@@ -21,6 +21,7 @@ mod request;
 pub mod rotation;
 pub mod shared;
 pub mod tls;
+mod tls_options;
 
 pub use authority::{Authority, RequestedUsage};
 pub use error::Error;
@@ -29,3 +30,4 @@ pub use kubeconfig::{Credentials, kubeconfig};
 pub use layout::{Config, Pki, apiserver_identity, ensure, leaf_stems};
 pub use leaf::{Identity, Leaf};
 pub use request::{RequestedNames, certificate_request, requested_names};
+pub use tls_options::{TlsOptions, TlsOptionsError};

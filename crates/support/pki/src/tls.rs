@@ -17,6 +17,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 
 use crate::error::Error;
 use crate::leaf::Leaf;
+use crate::tls_options::TlsOptions;
 
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
@@ -126,8 +127,21 @@ pub fn server_config(
     clients: &Clients,
     protocols: &[&str],
 ) -> Result<Arc<ServerConfig>, Error> {
-    let builder = ServerConfig::builder_with_provider(provider())
-        .with_safe_default_protocol_versions()
+    server_config_with(certificate, clients, protocols, &TlsOptions::default())
+}
+
+/// Like [`server_config`], with restricted TLS versions and cipher suites.
+///
+/// # Errors
+/// When a bundle cannot be used.
+pub fn server_config_with(
+    certificate: Arc<ServingCertificate>,
+    clients: &Clients,
+    protocols: &[&str],
+    options: &TlsOptions,
+) -> Result<Arc<ServerConfig>, Error> {
+    let builder = ServerConfig::builder_with_provider(Arc::new(options.provider()))
+        .with_protocol_versions(options.versions())
         .map_err(|error| unusable("provider")(&error))?;
     let builder = match clients {
         Clients::Anonymous => builder.with_no_client_auth(),
