@@ -6,7 +6,7 @@
 
 use isopod_api::Value;
 use isopod_api::object::child_mut;
-use isopod_api::status::Status;
+use isopod_api::status::{Reason, Status};
 use isopod_apiserver_core::admission::AdmissionPhase;
 use isopod_apiserver_core::verb::Verb;
 use rand::Rng as _;
@@ -124,6 +124,10 @@ impl Write<'_> {
                 None => Created::Done(WrittenObject::Value(object)),
                 current => Created::Exists { name, current },
             });
+        }
+        if object["metadata"]["resourceVersion"].is_string() {
+            let message = "resourceVersion should not be set on objects to be created";
+            return Err(Status::failure(500, Reason::Unknown, message));
         }
         let lease = self.writer.lease(stored).await?;
         Ok(match stored.put(store, object, 0, lease, self.wanted).await? {

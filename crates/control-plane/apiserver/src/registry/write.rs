@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use isopod_api::field::ErrorList;
 use isopod_api::object::child_mut;
-use isopod_api::status::Reason;
 use isopod_api::status::Status;
 use isopod_api::{Map, Text, Value};
 use isopod_apiserver_core::kinds::stored::{ratchet, respell_quantities};
@@ -81,15 +80,11 @@ impl Write<'_> {
     /// Clears the metadata that clients may not set on a new object, and sets its namespace from the path.
     pub fn clean_metadata(&self, object: &mut Value) -> Result<(), Status> {
         let meta = child_mut(object, "metadata");
-        if meta.get("resourceVersion").and_then(Value::as_str).is_some_and(|v| !v.is_empty() && v != "0") {
-            return Err(Status::failure(
-                500,
-                Reason::Unknown,
-                "resourceVersion should not be set on objects to be created",
-            ));
+        // Any other resourceVersion is refused only after admission, as in upstream.
+        if meta.get("resourceVersion").and_then(Value::as_str).is_none_or(|v| v.is_empty() || v == "0") {
+            meta.remove("resourceVersion");
         }
         for key in [
-            "resourceVersion",
             "selfLink",
             "uid",
             "creationTimestamp",
