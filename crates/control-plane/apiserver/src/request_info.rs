@@ -137,9 +137,9 @@ fn verb_of(method: &http::Method) -> Verb {
     }
 }
 
-/// Go's `strconv.ParseBool` as used for query booleans: anything that is not a known false is true.
+/// A boolean option that is present in a query. As in upstream, all but `0` and `false` is true, even no value.
 pub fn parse_bool(value: &str) -> bool {
-    !matches!(value, "0" | "f" | "F" | "false" | "False" | "FALSE" | "")
+    value != "0" && !value.eq_ignore_ascii_case("false")
 }
 
 /// The name a selector pins with `metadata.name=NAME`, if it does.
@@ -201,6 +201,9 @@ mod tests {
                 "list /v1 ns= pods/ sub= rest=",
             ),
             ("GET", "/api/v1/pods?watch=0&watch=1", "list /v1 ns= pods/ sub= rest="),
+            ("GET", "/api/v1/pods?watch", "watch /v1 ns= pods/ sub= rest="),
+            ("GET", "/api/v1/pods?watch=f", "watch /v1 ns= pods/ sub= rest="),
+            ("GET", "/api/v1/pods?watch=fAlse", "list /v1 ns= pods/ sub= rest="),
             ("DELETE", "/api/v1/namespaces/x/pods", "deletecollection /v1 ns=x pods/ sub= rest="),
             ("POST", "/api/v1/namespaces/x/pods/p/exec", "create /v1 ns=x pods/p sub=exec rest="),
             ("GET", "/api/v1/nodes/n/proxy/a/b", "get /v1 ns= nodes/n sub=proxy rest=a/b"),

@@ -30,7 +30,8 @@ impl DeleteOptions {
     pub fn parse(body: Option<&Value>, query: &Query) -> Result<DeleteOptions, Status> {
         let field = |key: &str| body.and_then(|b| b.get(key)).filter(|v| !v.is_null());
         let text = |v: &Value| v.as_str().map(str::to_owned);
-        let orphan = field("orphanDependents").and_then(Value::as_bool);
+        let in_query = || query.has("orphanDependents").then(|| query.flag("orphanDependents"));
+        let orphan = field("orphanDependents").and_then(Value::as_bool).or_else(in_query);
         let mut propagation = field("propagationPolicy").and_then(text);
         if propagation.is_none() && !query.get("propagationPolicy").is_empty() {
             propagation = Some(query.get("propagationPolicy").to_owned());
