@@ -1,8 +1,10 @@
 //! API server configuration.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ipnet::IpNet;
 use isopod_api::stored::IpFamily;
@@ -55,6 +57,20 @@ pub struct Config {
     pub controllers: Controllers,
     /// Whether the web console is served under `/console/`.
     pub console: bool,
+    /// The `host:port` that discovery publishes; `None` is the advertised address and port.
+    pub external_address: Option<String>,
+    /// The host name that this server's identity Lease is named after; `None` maintains no Lease.
+    pub hostname: Option<String>,
+    /// The longest time that a request may take, unless it is long-running.
+    pub request_timeout: Duration,
+    /// A watch that names no timeout ends after a random time between this and twice this.
+    pub watch_timeout_min: Duration,
+    /// How long [`ApiServer::drain`](crate::ApiServer::drain) keeps serving after readiness fails.
+    pub shutdown_delay: Duration,
+    /// The probability that an HTTP/2 request makes its client reconnect; zero never does.
+    pub goaway_chance: f64,
+    /// The flags that `/flagz` shows, without secrets.
+    pub flags: BTreeMap<String, String>,
 }
 
 /// Where the scheduler and the controller manager run.
@@ -115,7 +131,20 @@ impl Config {
             gates: Gates::DEFAULT,
             controllers: Controllers::Here,
             console: true,
+            external_address: None,
+            hostname: None,
+            request_timeout: crate::limits::REQUEST_TIMEOUT,
+            watch_timeout_min: crate::limits::WATCH_TIMEOUT_MIN,
+            shutdown_delay: Duration::ZERO,
+            goaway_chance: 0.0,
+            flags: BTreeMap::new(),
         }
+    }
+
+    /// The `host:port` at which clients outside the cluster reach this server.
+    pub fn external_address(&self) -> String {
+        let advertised = || SocketAddr::new(self.advertise_address, self.advertise_port).to_string();
+        self.external_address.clone().unwrap_or_else(advertised)
     }
 
     /// The settings that determine how objects are stored.

@@ -153,7 +153,8 @@ impl ApiServer {
     async fn serve_watch(self: &Arc<Self>, ctx: &Arc<Ctx>, resource: &Arc<Resource>) -> HandlerResult {
         let options = ListOptions::parse(&ctx.query, true)?;
         let filter = filter(ctx, resource, &options)?;
-        self.registry.watch(Arc::clone(ctx), resource, filter, options, self.shutdown.clone()).await
+        let (timeout_min, shutdown) = (self.config.watch_timeout_min, self.shutdown.clone());
+        self.registry.watch(Arc::clone(ctx), resource, filter, options, timeout_min, shutdown).await
     }
 
     async fn serve_create(
@@ -389,9 +390,13 @@ pub(crate) fn filter(ctx: &Ctx, resource: &Resource, options: &ListOptions) -> R
         let known = resource.form.selectable_label(&resource.facts.group, label).map(Cow::into_owned);
         *label = known.ok_or_else(|| Status::bad_request(format!("field label not supported: {label}")))?;
     }
-    if ctx.info.named_by_path {
-        fields = isopod_api::selector::FieldSelector::parse(&format!("metadata.name={}", ctx.info.name))
-            .map_err(|error| Status::bad_request(error.to_string()))?;
+    // The request was authorized for this name, so it must select no other object.
+    if !ctx.info.name.is_empty() {
+        if fields.is_everything() {
+            fields.requirements.push(("metadata.name".to_owned(), ctx.info.name.clone(), true));
+        } else if fields.exact("metadata.name") != Some(ctx.info.name.as_str()) {
+            return Err(Status::bad_request("fieldSelector metadata.name doesn't match requested name"));
+        }
     }
     // The path of a Namespace names it as the namespace too.
     let namespace = if resource.facts.namespaced { ctx.info.namespace.clone() } else { String::new() };

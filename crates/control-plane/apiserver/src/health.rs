@@ -52,6 +52,7 @@ const CHECKS: &[(&str, Check)] = &[
     ("poststarthook/start-cluster-authentication-info-controller", Check::Bootstrapped),
     ("poststarthook/start-kube-apiserver-identity-lease-controller", Check::Running),
     ("poststarthook/start-kube-apiserver-identity-lease-garbage-collector", Check::Running),
+    ("poststarthook/storage-readiness", Check::CacheSynced),
     ("poststarthook/start-legacy-token-tracking-controller", Check::Running),
     ("poststarthook/start-service-ip-repair-controllers", Check::Running),
     ("poststarthook/rbac/bootstrap-roles", Check::Bootstrapped),
@@ -71,7 +72,7 @@ const CHECKS: &[(&str, Check)] = &[
     (PLUGINS, Check::Kms),
     ("shutdown", Check::Shutdown),
 ];
-/// Present only if KMS plugins are configured.
+/// Present only if KMS plugins are or may become configured. Not in `livez`: a restart would lose the cached keys.
 const PLUGINS: &str = "kms-providers";
 /// Not in [`CHECKS`]: it fails only when it is asked for by name.
 const SPACE: &str = "etcd-space";
@@ -104,8 +105,15 @@ pub(crate) async fn store(server: &ApiServer) -> Result<(), CheckError> {
     }
 }
 
+/// Runs a check and records its result for `/metrics/slis`.
+async fn observed(server: &ApiServer, endpoint: &str, name: &str, what: Check) -> Result<(), CheckError> {
+    let result = check(server, what).await;
+    crate::metrics::slis::observe(name, endpoint, result.is_ok());
+    result
+}
+
 async fn check(server: &ApiServer, what: Check) -> Result<(), CheckError> {
-    let stops = server.shutdown().is_cancelled();
+    let stops = server.draining.is_cancelled();
     match what {
         Check::Store => store(server).await,
         Check::Kms => match &server.config.encryption {
@@ -122,7 +130,9 @@ async fn check(server: &ApiServer, what: Check) -> Result<(), CheckError> {
 /// Serves `/readyz`, `/readyz/NAME`, and so on.
 pub(crate) async fn serve(server: &ApiServer, ctx: &Ctx, segments: &[&str]) -> Response<Body> {
     let endpoint = segments[0];
-    let has_plugins = server.config.encryption.as_ref().is_some_and(|encryption| encryption.has_plugins());
+    let encryption = server.config.encryption.as_ref().filter(|_| endpoint != "livez");
+    let has_plugins =
+        encryption.is_some_and(|encryption| encryption.has_plugins() || encryption.can_change());
     let is_there = move |name: &str| {
         (endpoint == "readyz" || !READY_ONLY.contains(&name)) && (has_plugins || name != PLUGINS)
     };
@@ -142,7 +152,7 @@ pub(crate) async fn serve(server: &ApiServer, ctx: &Ctx, segments: &[&str]) -> R
         let Some((_, what)) = checks().find(|(known, _)| *known == name) else {
             return respond::text(404, "404 page not found\n");
         };
-        return match check(server, *what).await {
+        return match observed(server, endpoint, &name, *what).await {
             Ok(()) => respond::text(200, "ok"),
             Err(why) => respond::text(500, format!("internal server error: {why}\n")),
         };
@@ -155,7 +165,7 @@ pub(crate) async fn serve(server: &ApiServer, ctx: &Ctx, segments: &[&str]) -> R
             lines.push_str(&format!("[+]{name} excluded: ok\n"));
             continue;
         }
-        match check(server, *what).await {
+        match observed(server, endpoint, name, *what).await {
             Ok(()) => lines.push_str(&format!("[+]{name} ok\n")),
             Err(why) => {
                 if matches!(what, Check::Store | Check::Kms) {

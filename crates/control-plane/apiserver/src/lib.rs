@@ -25,6 +25,7 @@ mod expressions;
 mod flow;
 mod handlers;
 mod health;
+mod impersonation;
 pub mod layers;
 mod leases;
 pub mod limits;
@@ -51,6 +52,7 @@ mod tunnel;
 mod usage;
 mod version;
 mod webhook;
+mod zpages;
 
 pub use authz::attributes::forbidden;
 pub use body::{Body, BoxError, RequestBody};

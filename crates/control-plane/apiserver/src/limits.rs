@@ -20,7 +20,7 @@ pub const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 pub const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(32);
 /// A client must finish sending a body within this time, so a slow sender cannot hold a seat for ever.
 pub const BODY_READ_TIMEOUT: Duration = Duration::from_secs(34);
-/// Longest a non-long-running request may take (upstream's `--request-timeout`).
+/// Longest a non-long-running request may take, by default (upstream's `--request-timeout`).
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The default limit of read-only requests in flight (upstream's `--max-requests-inflight`). Added to the mutating
 /// limit, it gives the seats that the priority levels share.

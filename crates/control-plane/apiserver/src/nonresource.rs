@@ -1,4 +1,4 @@
-//! Non-resource endpoints: health, version, metrics, discovery and OpenAPI.
+//! Non-resource endpoints: health, version, metrics, flags, status, discovery and OpenAPI.
 
 use std::sync::Arc;
 
@@ -6,11 +6,12 @@ use isopod_api::json;
 use isopod_api::status::Status;
 use isopod_apiserver_core::verb::Verb;
 
+use crate::body::Body;
 use crate::context::Ctx;
 use crate::respond::{self, HandlerResult};
 use crate::server::ApiServer;
 use crate::version::GIT_VERSION;
-use crate::{console, discovery, health, metrics, openapi, tunnel};
+use crate::{console, discovery, health, metrics, openapi, tunnel, zpages};
 
 /// Serves a non-resource request.
 pub(crate) async fn serve(server: &Arc<ApiServer>, ctx: &Arc<Ctx>) -> HandlerResult {
@@ -27,29 +28,36 @@ pub(crate) async fn serve(server: &Arc<ApiServer>, ctx: &Arc<Ctx>) -> HandlerRes
     let segments: Vec<&str> = path.split('/').skip(1).collect();
     match segments[..] {
         ["version"] => Ok(respond::json_value(200, &version())),
-        ["metrics"] => {
-            let mut response = respond::text(200, metrics::render(server));
-            let kind = http::HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
-            response.headers_mut().insert(http::header::CONTENT_TYPE, kind);
-            Ok(response)
-        }
+        ["metrics"] => Ok(exposition(metrics::render(server))),
+        ["metrics", "slis"] => Ok(exposition(metrics::slis::render(server.started))),
+        ["flagz"] => zpages::flagz(server, ctx),
+        ["statusz"] => zpages::statusz(server, ctx),
         ["healthz" | "livez" | "readyz", ..] => Ok(health::serve(server, ctx, &segments).await),
         ["openapi", ..] => openapi::remote::serve(server, ctx, &segments).await,
         [] | ["" | "api" | "apis", ..] => discovery::serve(server, ctx, &segments),
         [".well-known", "openid-configuration"] | ["openid", "v1", "jwks"] => {
-            let Some(tokens) = &server.config.authentication.service_accounts else {
-                return Err(Status::no_such_resource());
+            let tokens = server.config.authentication.service_accounts.as_ref();
+            let tokens =
+                tokens.filter(|tokens| tokens.is_discoverable()).ok_or_else(Status::no_such_resource)?;
+            let (kind, document) = match segments[0] {
+                "openid" => ("application/jwk-set+json", tokens.key_set()),
+                _ => ("application/json", tokens.discovery_document()),
             };
-            if segments[0] == "openid" {
-                let mut response = respond::json_value(200, &tokens.key_set());
-                let kind = http::HeaderValue::from_static("application/jwk-set+json");
-                response.headers_mut().insert(http::header::CONTENT_TYPE, kind);
-                return Ok(response);
-            }
-            Ok(respond::json_value(200, &tokens.discovery_document()))
+            let mut response = respond::with_body(200, kind, Body::full(document.to_json()));
+            let cached = http::HeaderValue::from_static("public, max-age=3600");
+            response.headers_mut().insert(http::header::CACHE_CONTROL, cached);
+            Ok(response)
         }
         _ => Ok(respond::text(404, "404 page not found\n")),
     }
+}
+
+/// Metrics in Prometheus's text format.
+fn exposition(text: String) -> http::Response<Body> {
+    let mut response = respond::text(200, text);
+    let kind = http::HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
+    response.headers_mut().insert(http::header::CONTENT_TYPE, kind);
+    response
 }
 
 fn version() -> isopod_api::Value {

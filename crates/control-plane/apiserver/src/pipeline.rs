@@ -3,11 +3,12 @@
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _};
 use http::{HeaderValue, Request, Response};
+use isopod_api::duration;
 use isopod_api::identity::{GROUP_MASTERS, UserInfo};
 use isopod_api::status::Status;
 use isopod_apiserver_core::verb::Verb;
@@ -20,18 +21,29 @@ use crate::body::{Body, RequestBody};
 use crate::console;
 use crate::context::Ctx;
 use crate::flow::{self, Kind, Schema, Seat};
-use crate::layers::{Attributes, Authenticated, Decision, PeerCertificates};
-use crate::request_info::RequestInfo;
+use crate::layers::{Authenticated, Decision, PeerCertificates};
+use crate::request_info::{RequestInfo, query_pairs};
 use crate::respond::{self, HandlerResult};
 use crate::server::ApiServer;
-use crate::{aggregator, limits};
+use crate::{aggregator, impersonation};
 
-/// Paths that need no credentials: health and version.
-const ANONYMOUS: &[&str] = &["/healthz", "/livez", "/readyz", "/version", CLUSTER_INFO];
+/// Paths that need no credentials: health, version and issuer discovery. Authorization still applies.
+const ANONYMOUS: &[&str] = &[
+    "/healthz",
+    "/livez",
+    "/readyz",
+    "/version",
+    "/.well-known/openid-configuration",
+    "/openid/v1/jwks",
+    CLUSTER_INFO,
+];
 
 /// The ConfigMap that joining nodes read before they trust the cluster, if RBAC allows anonymous access, as kubeadm
 /// sets up.
 const CLUSTER_INFO: &str = "/api/v1/namespaces/kube-public/configmaps/cluster-info";
+
+/// How long a request runs past its deadline, so that a write that has timed out can release what it reserved.
+const ROLLBACK_TIME: Duration = Duration::from_millis(500);
 
 /// The audit record and FlowSchema of a request, which are needed whatever its outcome.
 #[derive(Default)]
@@ -87,12 +99,23 @@ impl ApiServer {
         let mut noted = RequestTrace::default();
         let long = info.is_long_running();
         let label = crate::metrics::Label::of(&self.registry, &info);
-        let outcome = {
-            let layers = pin!(Arc::clone(&self).serve_layers(parts, body, info, &audit_id, &mut noted));
-            let serve = AssertUnwindSafe(layers).catch_unwind();
-            match long {
-                true => Ok(serve.await),
-                false => tokio::time::timeout(limits::REQUEST_TIMEOUT, serve).await,
+        let allowed = (!long).then(|| time_allowed(parts.uri.query(), self.config.request_timeout));
+        let outcome = match allowed.transpose() {
+            Ok(allowed) => {
+                let layers = pin!(Arc::clone(&self).serve_layers(parts, body, info, &audit_id, &mut noted));
+                let serve = AssertUnwindSafe(layers).catch_unwind();
+                match allowed {
+                    None => Ok(serve.await),
+                    Some(allowed) => tokio::time::timeout(allowed + ROLLBACK_TIME, serve).await,
+                }
+            }
+            Err(status) => {
+                if let Some(record) =
+                    self.audit.as_ref().and_then(|a| a.begin(&audit_id, &parts, &info, None))
+                {
+                    record.refused(&status);
+                }
+                Ok(Ok(Err(status)))
             }
         };
         let outcome = outcome.unwrap_or_else(|_| {
@@ -153,7 +176,6 @@ impl ApiServer {
         if let Some(record) = &noted.record {
             annotations.into_iter().for_each(|(name, value)| record.annotate(name, value));
         }
-        let user = self.impersonate(user, &parts.headers, noted.record.as_deref()).await?;
         let remote = self.aggregator.remote(&info);
         if remote.is_some()
             && let Ok(id) = HeaderValue::from_str(audit_id)
@@ -163,6 +185,10 @@ impl ApiServer {
         }
         let mut ctx = Ctx::new(user, info, parts, self.clock.now());
         ctx.audit.clone_from(&noted.record);
+        ctx.deadline = ctx.deadline.min(Instant::now() + self.config.request_timeout);
+        if let Some(wanted) = impersonation::wanted_user(&ctx.parts.headers)? {
+            Box::pin(self.impersonate(&mut ctx, wanted)).await?;
+        }
         let _seat = self.queue(&mut ctx, noted, remote.is_some()).await?;
         self.authorize(&ctx).await?;
         let ctx = Arc::new(ctx);
@@ -280,43 +306,14 @@ impl ApiServer {
         }
     }
 
-    /// Applies the impersonation headers, if the user is authorized to.
-    async fn impersonate(
-        &self,
-        user: UserInfo,
-        headers: &http::HeaderMap,
-        record: Option<&Record>,
-    ) -> Result<UserInfo, Status> {
-        let mut wanted = impersonated_user(headers)?;
-        if wanted.name.is_empty() {
-            if wanted != UserInfo::default() {
-                return Err(Status::bad_request("impersonation of groups, uid or extra requires a user"));
-            }
-            return Ok(user);
+    /// Replaces the request's user with `wanted`, if the user is authorized to impersonate it.
+    async fn impersonate(&self, ctx: &mut Ctx, wanted: UserInfo) -> Result<(), Status> {
+        let permitted = impersonation::authorize(self.layers(), &ctx.user, wanted, &attributes(ctx)).await?;
+        if let Some(record) = &ctx.audit {
+            record.impersonated(&permitted.user, permitted.constraint);
         }
-        for attributes in impersonation_questions(&wanted) {
-            if let Decision::Deny(reason) | Decision::NoOpinion(reason) =
-                self.layers().authorize(&user, &attributes).await
-            {
-                return Err(forbidden(&user, &attributes, &reason));
-            }
-        }
-        if let Some((namespace, name)) = wanted.as_service_account()
-            && wanted.groups.is_empty()
-        {
-            wanted.groups = UserInfo::service_account(namespace, name, "").groups;
-        }
-        let (all, none) =
-            (isopod_api::identity::GROUP_AUTHENTICATED, isopod_api::identity::GROUP_UNAUTHENTICATED);
-        let anonymous = wanted.name == isopod_api::identity::USER_ANONYMOUS;
-        let group = if anonymous { none } else { all };
-        if !wanted.in_group(group) {
-            wanted.groups.push(group.to_owned());
-        }
-        if let Some(record) = record {
-            record.impersonated(&wanted);
-        }
-        Ok(wanted)
+        ctx.user = permitted.user;
+        Ok(())
     }
 }
 
@@ -336,35 +333,6 @@ fn recorded(response: Response<Body>, record: Arc<Record>, long: bool) -> Respon
     })
 }
 
-/// The authorization checks that impersonating a user requires.
-fn impersonation_questions(wanted: &UserInfo) -> Vec<Attributes> {
-    let ask = |group: &str, resource: &str, namespace: &str, name: &str, sub: &str| Attributes {
-        verb: Verb::from("impersonate"),
-        group: group.to_owned(),
-        version: "v1".to_owned(),
-        resource: resource.to_owned(),
-        subresource: sub.to_owned(),
-        namespace: namespace.to_owned(),
-        name: name.to_owned(),
-        is_resource: true,
-        ..Attributes::default()
-    };
-    let mut questions = Vec::new();
-    match wanted.as_service_account() {
-        Some((namespace, name)) => questions.push(ask("", "serviceaccounts", namespace, name, "")),
-        None => questions.push(ask("", "users", "", &wanted.name, "")),
-    }
-    questions.extend(wanted.groups.iter().map(|g| ask("", "groups", "", g, "")));
-    let authentication = "authentication.k8s.io";
-    if !wanted.uid.is_empty() {
-        questions.push(ask(authentication, "uids", "", &wanted.uid, ""));
-    }
-    for (key, values) in &wanted.extra {
-        questions.extend(values.iter().map(|v| ask(authentication, "userextras", "", v, key)));
-    }
-    questions
-}
-
 fn panic_text(panic: &(dyn std::any::Any + Send)) -> &str {
     panic
         .downcast_ref::<&str>()
@@ -373,39 +341,36 @@ fn panic_text(panic: &(dyn std::any::Any + Send)) -> &str {
         .unwrap_or("of unknown content")
 }
 
-/// The user in a request's `Impersonate-*` headers; the default if it has none.
-fn impersonated_user(headers: &http::HeaderMap) -> Result<UserInfo, Status> {
-    let mut user = UserInfo::default();
-    for (name, value) in headers {
-        let Some(field) = name.as_str().strip_prefix("impersonate-") else { continue };
-        // Skipping a header would run the request with the caller's own permissions.
-        let value = String::from_utf8(value.as_bytes().to_vec())
-            .map_err(|_| Status::bad_request(format!("header {name} is not valid UTF-8")))?;
-        match field {
-            "user" if user.name.is_empty() => user.name = value,
-            "uid" if user.uid.is_empty() => user.uid = value,
-            "group" => user.groups.push(value),
-            _ => {
-                if let Some(key) = field.strip_prefix("extra-") {
-                    user.extra.entry(crate::request_info::percent_decode(key)).or_default().push(value);
-                }
-            }
-        }
-    }
-    Ok(user)
+/// The time that a request may take: its `timeout` parameter if that is positive, and at most `max`.
+fn time_allowed(query: Option<&str>, max: Duration) -> Result<Duration, Status> {
+    let mut pairs = query_pairs(query.filter(|query| query.contains("timeout=")).unwrap_or_default());
+    let asked = pairs.find(|(key, _)| key == "timeout").filter(|(_, text)| !text.is_empty());
+    let Some((_, text)) = asked else { return Ok(max) };
+    let nanos = duration::parse_nanos(&text).map_err(|_| {
+        let why = if text.parse::<i64>().is_ok() { "missing unit in duration" } else { "invalid duration" };
+        Status::bad_request(format!("invalid timeout specified in the request URL - time: {why} {text:?}"))
+    })?;
+    Ok(u64::try_from(nanos).ok().filter(|nanos| *nanos > 0).map_or(max, Duration::from_nanos).min(max))
 }
 
 #[cfg(test)]
 mod tests {
+    use super::*;
+
     #[test]
-    fn impersonation_headers_are_utf8() {
-        let user = |name: &[u8]| {
-            let name = http::HeaderValue::from_bytes(name).unwrap();
-            let headers =
-                http::HeaderMap::from_iter([(http::HeaderName::from_static("impersonate-user"), name)]);
-            super::impersonated_user(&headers).map(|user| user.name).map_err(|status| status.code)
-        };
-        assert_eq!(user("jörg".as_bytes()), Ok("jörg".to_owned()));
-        assert_eq!(user(b"j\xf6rg"), Err(400));
+    fn a_client_can_only_shorten_the_timeout() {
+        let allowed = |query| time_allowed(Some(query), Duration::from_secs(60));
+        for (query, seconds) in [
+            ("", 60),
+            ("timeout=", 60),
+            ("timeout=0s", 60),
+            ("timeout=-1s", 60),
+            ("timeout=3m", 60),
+            ("a&timeout=5s", 5),
+        ] {
+            assert_eq!(allowed(query).unwrap().as_secs(), seconds, "{query}");
+        }
+        let message = "invalid timeout specified in the request URL - time: missing unit in duration \"5\"";
+        assert_eq!(allowed("timeout=5").unwrap_err().message, message);
     }
 }

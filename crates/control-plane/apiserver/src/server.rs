@@ -60,6 +60,9 @@ pub struct ApiServer {
     pub(crate) tunnels: crate::tunnel::reverse::Tunnels,
     allocator: Allocator,
     pub(crate) shutdown: CancellationToken,
+    /// Cancelled when shutdown begins, which may be before the server stops.
+    pub(crate) draining: CancellationToken,
+    pub(crate) started: jiff::Timestamp,
     ready: AtomicBool,
 }
 
@@ -85,7 +88,6 @@ impl ApiServer {
         Box::pin(async move {
             config.validate()?;
             let clock: Arc<dyn Clock> = Arc::new(SystemClock);
-            let audit = config.audit.as_ref().map(|c| Audit::new(c, Arc::clone(&clock))).transpose()?;
             if let Some(encryption) = &config.encryption {
                 encryption.start().await;
             }
@@ -98,6 +100,8 @@ impl ApiServer {
             let hooks: Vec<Arc<dyn Hook>> = vec![Arc::new(allocator.clone()), Arc::new(events)];
             let writer = Arc::new(Writer::new(&config, &registry, &clock, hooks));
             let objects: Arc<dyn Objects> = Arc::clone(&writer) as Arc<dyn Objects>;
+            let audit =
+                config.audit.as_ref().map(|c| Audit::new(c, Arc::clone(&clock), &objects)).transpose()?;
             let authorization = authz::authorization(&config.authorization, &objects);
             let admission = crate::admission::layers(&config.admission, &objects, &authorization);
             let mut virtual_resources =
@@ -120,6 +124,8 @@ impl ApiServer {
                 usage: crate::usage::Spans::default(),
                 scraper: crate::tunnel::scrape::Scraper::default(),
                 tunnels: crate::tunnel::reverse::Tunnels::default(),
+                draining: shutdown.child_token(),
+                started: clock.now(),
                 shutdown,
                 ready: AtomicBool::new(false),
                 objects: writer,
@@ -148,6 +154,7 @@ impl ApiServer {
                 allocator: self.allocator.clone(),
                 flow: Arc::clone(&self.flow),
                 shutdown: self.shutdown.clone(),
+                draining: self.draining.clone(),
             };
             let followed =
                 Definitions::start(&self.registry, &self.objects, &self.clock, &self.shutdown).await;
@@ -165,6 +172,17 @@ impl ApiServer {
         self.ready.load(Ordering::Acquire) && !self.shutdown.is_cancelled()
     }
 
+    /// Fails `/readyz` and leaves the `kubernetes` Service, then waits for the shutdown delay while requests are still
+    /// served, so that load balancers stop sending clients before the listener closes.
+    pub async fn drain(&self) {
+        self.draining.cancel();
+        let delay = self.config.shutdown_delay;
+        if !delay.is_zero() {
+            tracing::info!(?delay, "failing readiness checks before shutdown");
+            tokio::time::sleep(delay).await;
+        }
+    }
+
     /// Stops watches and background tasks, and closes connections once their requests finish.
     pub fn stop(&self) {
         self.shutdown.cancel();
@@ -174,6 +192,14 @@ impl ApiServer {
     pub fn flush_audit(&self) {
         if let Some(audit) = &self.audit {
             audit.flush();
+        }
+    }
+
+    /// Like [`ApiServer::flush_audit`], and also sends the events that wait for the audit webhook.
+    pub async fn finish_audit(&self) {
+        self.flush_audit();
+        if let Some(audit) = &self.audit {
+            audit.flush_webhook().await;
         }
     }
 

@@ -31,6 +31,13 @@ impl From<&UserInfo> for User {
     }
 }
 
+/// How the request's user was established.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct AuthenticationMetadata {
+    pub impersonation_constraint: String,
+}
+
 /// The object a request is about.
 #[derive(Debug, Clone, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -69,6 +76,8 @@ pub(super) struct Event<'a> {
     pub user: &'a User,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub impersonated_user: Option<&'a User>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub authentication_metadata: Option<&'a AuthenticationMetadata>,
     #[serde(rename = "sourceIPs", skip_serializing_if = "<[String]>::is_empty")]
     pub source_ips: &'a [String],
     #[serde(skip_serializing_if = "str::is_empty")]
@@ -155,6 +164,7 @@ mod tests {
             verb: "list",
             user: &user,
             impersonated_user: None,
+            authentication_metadata: None,
             source_ips: &["10.0.0.1".to_owned()],
             user_agent: "kubectl",
             object_ref: Some(&object),

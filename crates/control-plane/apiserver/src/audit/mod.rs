@@ -1,13 +1,15 @@
 //! Audit logging.
 //!
 //! A request gets a [`Record`] if the audit policy selects it. At each stage an event is built from the record and
-//! queued for the [`log`] writer, which never blocks a request. The `ResponseComplete` event of a watch, a stream or an
-//! abandoned request is emitted when the last reference to the record is dropped. The server's internal writes are not
-//! audited; upstream records them as `system:apiserver`.
+//! queued for the [`log`] and the [`webhook`], which never block a request. The `ResponseComplete` event of a watch, a
+//! stream or an abandoned request is emitted when the last reference to the record is dropped. The server's internal
+//! writes are not audited; upstream records them as `system:apiserver`.
 
+mod backends;
 mod event;
 pub mod log;
 mod record;
+pub mod webhook;
 
 use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};
@@ -18,8 +20,10 @@ use isopod_apiserver_core::audit::{Level, Policy, PolicyError, Stage, Subject};
 use isopod_client::Clock;
 use prometheus::{IntCounter, IntCounterVec, opts};
 
+use backends::Backends;
 pub(crate) use record::Record;
 
+use crate::objects::Objects;
 use crate::request_info::RequestInfo;
 
 /// Maximum length of a client-supplied `Audit-ID`, as in upstream.
@@ -32,8 +36,10 @@ const USER_AGENT_BYTES_MAX: usize = 1024;
 pub struct Config {
     /// The audit policy.
     pub policy: Policy,
-    /// The log file backend.
-    pub log: log::Config,
+    /// The log file backend, if any.
+    pub log: Option<log::Config>,
+    /// The webhook backend, if any.
+    pub webhook: Option<webhook::Config>,
 }
 
 /// Why auditing cannot start.
@@ -101,17 +107,24 @@ pub(crate) struct PeerAddress(pub SocketAddr);
 /// Auditing of one server.
 pub(crate) struct Audit {
     policy: Policy,
-    writer: Arc<log::Writer>,
+    backends: Arc<Backends>,
     clock: Arc<dyn Clock>,
 }
 
 impl Audit {
-    /// Opens the log.
-    pub(crate) fn new(config: &Config, clock: Arc<dyn Clock>) -> Result<Audit, Error> {
-        let writer = Arc::new(log::Writer::open(&config.log, Arc::clone(&clock))?);
+    /// Starts the backends.
+    pub(crate) fn new(
+        config: &Config,
+        clock: Arc<dyn Clock>,
+        objects: &Arc<dyn Objects>,
+    ) -> Result<Audit, Error> {
+        let backends = Arc::new(Backends {
+            log: config.log.as_ref().map(|log| log::Writer::open(log, Arc::clone(&clock))).transpose()?,
+            webhook: config.webhook.as_ref().map(|webhook| webhook::Queue::start(webhook, objects)),
+        });
         // Export the counter from the start, even while it is zero.
         lost(0);
-        Ok(Audit { policy: config.policy.clone(), writer, clock })
+        Ok(Audit { policy: config.policy.clone(), backends, clock })
     }
 
     /// Starts the record of a request and emits `RequestReceived`, if the policy audits it. `user` is `None` when
@@ -139,14 +152,23 @@ impl Audit {
         if judgement.level == Level::None {
             return None;
         }
-        let record = Record::new(judgement, id, parts, info, user, &self.writer, &self.clock);
+        let record = Record::new(judgement, id, parts, info, user, &self.backends, &self.clock);
         record.event(Stage::RequestReceived);
         Some(record)
     }
 
     /// Waits until what was recorded so far is written.
     pub(crate) fn flush(&self) {
-        self.writer.flush();
+        if let Some(log) = &self.backends.log {
+            log.flush();
+        }
+    }
+
+    /// Waits until what was recorded so far is sent to the webhook.
+    pub(crate) async fn flush_webhook(&self) {
+        if let Some(webhook) = &self.backends.webhook {
+            webhook.flush().await;
+        }
     }
 }
 

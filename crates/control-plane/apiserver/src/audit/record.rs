@@ -13,8 +13,8 @@ use isopod_apiserver_core::verb::Verb;
 use isopod_client::Clock;
 use parking_lot::Mutex;
 
-use super::event::{Event, ObjectReference, User, micro_time};
-use super::log::{Format, Writer};
+use super::backends::Backends;
+use super::event::{AuthenticationMetadata, Event, ObjectReference, User, micro_time};
 use crate::request_info::RequestInfo;
 
 /// The status code recorded when the client disconnects before the response, as in nginx.
@@ -34,7 +34,7 @@ pub(crate) struct Record {
     source_ips: Vec<String>,
     user_agent: String,
     received: jiff::Timestamp,
-    writer: Arc<Writer>,
+    backends: Arc<Backends>,
     clock: Arc<dyn Clock>,
     state: Mutex<State>,
 }
@@ -42,6 +42,7 @@ pub(crate) struct Record {
 #[derive(Default)]
 struct State {
     impersonated: Option<User>,
+    authentication: Option<AuthenticationMetadata>,
     object: Option<ObjectReference>,
     request: Option<Value>,
     response: Option<Value>,
@@ -64,7 +65,7 @@ impl Record {
         parts: &http::request::Parts,
         info: &RequestInfo,
         user: Option<&UserInfo>,
-        writer: &Arc<Writer>,
+        backends: &Arc<Backends>,
         clock: &Arc<dyn Clock>,
     ) -> Arc<Record> {
         let object = info.is_resource.then(|| ObjectReference {
@@ -88,7 +89,7 @@ impl Record {
             source_ips: super::source_addresses(parts),
             user_agent: super::user_agent(&parts.headers),
             received: clock.now(),
-            writer: Arc::clone(writer),
+            backends: Arc::clone(backends),
             clock: Arc::clone(clock),
             state: Mutex::new(State { object, ..State::default() }),
         })
@@ -98,9 +99,12 @@ impl Record {
         self.judgement.level >= level && !self.confidential
     }
 
-    /// Records the impersonated user.
-    pub(crate) fn impersonated(&self, user: &UserInfo) {
-        self.state.lock().impersonated = Some(User::from(user));
+    /// Records the impersonated user, and the verb of the constrained mode that permitted it.
+    pub(crate) fn impersonated(&self, user: &UserInfo, constraint: Option<String>) {
+        let mut state = self.state.lock();
+        state.impersonated = Some(User::from(user));
+        state.authentication =
+            constraint.map(|verb| AuthenticationMetadata { impersonation_constraint: verb });
     }
 
     /// Adds an annotation; the first value of a key wins.
@@ -189,6 +193,7 @@ impl Record {
             verb: self.verb.as_str(),
             user: &self.user,
             impersonated_user: state.impersonated.as_ref(),
+            authentication_metadata: state.authentication.as_ref(),
             source_ips: &self.source_ips,
             user_agent: &self.user_agent,
             object_ref: state.object.as_ref(),
@@ -202,10 +207,7 @@ impl Record {
             request_received_timestamp: received,
             annotations: &state.annotations,
         };
-        self.writer.write(match self.writer.format() {
-            Format::Json => event.json(),
-            Format::Legacy => event.legacy(),
-        });
+        self.backends.emit(&event);
     }
 
     /// Records the response code, unless a more detailed error status is already recorded.

@@ -1,8 +1,8 @@
 //! Authentication.
 //!
 //! Authenticators run in upstream's order: front-proxy headers, client certificate, bearer token (service account, web
-//! console, bootstrap, OIDC or webhook). A request without credentials is anonymous and may access only the health and
-//! version endpoints.
+//! console, bootstrap, OIDC or webhook). A request without credentials is anonymous and may access only the health,
+//! version and issuer discovery endpoints.
 
 mod bearer;
 mod bootstrap_token;
@@ -51,7 +51,7 @@ pub struct Config {
     pub strict_token_expiration: bool,
     /// Whether bootstrap tokens (Secrets in `kube-system`) authenticate.
     pub bootstrap_tokens: bool,
-    /// The health and version paths that allow anonymous requests; `None` allows all of them.
+    /// The health, version and issuer discovery paths that allow anonymous requests; `None` allows all of them.
     pub anonymous: Option<Vec<String>>,
     /// The OIDC issuers.
     pub issuers: Option<Arc<oidc::Issuers>>,

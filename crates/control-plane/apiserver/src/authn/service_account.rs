@@ -32,6 +32,8 @@ pub struct ServiceAccountTokens {
     verifying: Vec<VerifyingKey>,
     /// The maximum token lifetime in seconds. Longer requests are shortened to it.
     pub max_seconds: i64,
+    /// The URL of the public keys in the discovery document; `None` is `/openid/v1/jwks` under the issuer's URL.
+    pub jwks_uri: Option<String>,
     /// Digests of tokens with a valid signature, until they expire. Bound objects are still checked on every use.
     good: Mutex<HashSet<[u8; 32]>>,
 }
@@ -97,6 +99,7 @@ impl ServiceAccountTokens {
                 .map(|pem| VerifyingKey::from_pem(pem))
                 .collect::<Result<_, _>>()?,
             max_seconds: i64::from(u32::MAX),
+            jwks_uri: None,
             good: Mutex::default(),
         })
     }
@@ -117,14 +120,20 @@ impl ServiceAccountTokens {
         &self.audiences
     }
 
+    /// Whether OpenID Connect discovery applies: the issuer is an HTTPS URL without a query or fragment.
+    pub fn is_discoverable(&self) -> bool {
+        self.issuer.starts_with("https://") && !self.issuer.contains(['?', '#'])
+    }
+
     /// The OpenID Connect discovery document, served at `/.well-known/openid-configuration`.
     pub fn discovery_document(&self) -> Value {
         let mut algorithms: Vec<&str> = self.keys().map(|key| key.algorithm.name()).collect();
         algorithms.sort_unstable();
         algorithms.dedup();
+        let below_issuer = || format!("{}/openid/v1/jwks", self.issuer.trim_end_matches('/'));
         json!({
             "issuer": self.issuer,
-            "jwks_uri": format!("{}/openid/v1/jwks", self.issuer.trim_end_matches('/')),
+            "jwks_uri": self.jwks_uri.clone().unwrap_or_else(below_issuer),
             "response_types_supported": ["id_token"],
             "subject_types_supported": ["public"],
             "id_token_signing_alg_values_supported": algorithms,

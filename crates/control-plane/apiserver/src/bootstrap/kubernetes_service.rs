@@ -65,7 +65,7 @@ fn gains_a_family(stored: &Value, configured: &Value) -> bool {
     }
 }
 
-/// Reconciles the Endpoints until shutdown, then removes this server from them.
+/// Reconciles the Endpoints until shutdown begins, then removes this server from them.
 pub(super) async fn keep(tools: Tools) {
     let mut lease = 0;
     loop {
@@ -74,18 +74,35 @@ pub(super) async fn keep(tools: Tools) {
             lease = 0;
         }
         tokio::select! {
-            () = tools.shutdown.cancelled() => break,
+            () = tools.draining.cancelled() => break,
             () = tokio::time::sleep(INTERVAL) => {}
         }
     }
-    if lease != 0 {
-        let _ = tools.registry.store.lease_revoke(lease).await;
+    if lease != 0
+        && let Err(error) = leave(&tools, lease).await
+    {
+        tracing::debug!(%error, "failed to leave the endpoints of the kubernetes Service");
     }
+}
+
+/// Gives up this server's key. The last server stays listed, since its clients have no other.
+async fn leave(tools: &Tools, lease: i64) -> Result<(), Status> {
+    tools.registry.store.lease_revoke(lease).await.map_err(|e| store_error(&e))?;
+    // Once the watch cache has stopped, the other servers update the endpoints.
+    if tools.shutdown.is_cancelled() {
+        return Ok(());
+    }
+    let others = live_addresses(tools).await?;
+    if others.is_empty() { Ok(()) } else { reconcile(tools, &others).await }
+}
+
+fn key_prefix(tools: &Tools) -> String {
+    format!("/{}/masterleases/", tools.config.storage_prefix)
 }
 
 async fn sign_of_life(tools: &Tools, lease: &mut i64) -> Result<(), Status> {
     let store = &*tools.registry.store;
-    let prefix = format!("/{}/masterleases/", tools.config.storage_prefix);
+    let prefix = key_prefix(tools);
     let failed = |e: isopod_kv::Error| store_error(&e);
     if *lease != 0 && store.lease_keep_alive(*lease).await.is_err() {
         *lease = 0;
@@ -102,15 +119,20 @@ async fn sign_of_life(tools: &Tools, lease: &mut i64) -> Result<(), Status> {
         };
         store.put(put).await.map_err(failed)?;
     }
+    reconcile(tools, &live_addresses(tools).await?).await
+}
+
+/// The addresses of the servers that hold a key.
+async fn live_addresses(tools: &Tools) -> Result<BTreeSet<String>, Status> {
+    let prefix = key_prefix(tools);
     let mut request = RangeRequest::prefix(prefix.clone());
     request.keys_only = true;
-    let found = store.range(request).await.map_err(failed)?;
-    let ips: BTreeSet<String> = found
+    let found = tools.registry.store.range(request).await.map_err(|e| store_error(&e))?;
+    Ok(found
         .kvs
         .iter()
         .filter_map(|kv| std::str::from_utf8(&kv.key).ok()?.strip_prefix(&prefix).map(str::to_owned))
-        .collect();
-    reconcile(tools, &ips).await
+        .collect())
 }
 
 async fn reconcile(tools: &Tools, ips: &BTreeSet<String>) -> Result<(), Status> {

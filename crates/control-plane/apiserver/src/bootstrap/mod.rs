@@ -1,10 +1,11 @@
 //! Creates and reconciles the built-in objects: namespaces, roles, priority classes, flow schemas, the `kubernetes`
-//! Service and the authentication ConfigMap.
+//! Service, the authentication ConfigMap and this server's identity Lease.
 //!
 //! Several API servers can do this concurrently.
 
 mod authentication_config;
 mod compact;
+mod identity_lease;
 mod kubernetes_service;
 mod priority_classes;
 mod rbac;
@@ -43,6 +44,8 @@ pub(crate) struct Tools {
     pub(crate) allocator: Allocator,
     pub(crate) flow: Arc<Flow>,
     pub(crate) shutdown: CancellationToken,
+    /// Cancelled when shutdown begins.
+    pub(crate) draining: CancellationToken,
 }
 
 /// Creates and reconciles the built-in objects, then starts the background tasks that run until shutdown.
@@ -61,6 +64,7 @@ pub(crate) async fn run(tools: Tools) -> Result<(), Status> {
     tokio::spawn(rbac::keep_aggregated(Arc::clone(&objects), shutdown.clone()));
     tokio::spawn(services::repair::run(allocator, Arc::clone(&clock), shutdown.clone()));
     tokio::spawn(flow::configure::keep(flow, objects, clock, shutdown.clone()));
+    tokio::spawn(identity_lease::keep(tools.clone()));
     tokio::spawn(kubernetes_service::keep(tools));
     tokio::spawn(compact::run(registry, shutdown));
     Ok(())

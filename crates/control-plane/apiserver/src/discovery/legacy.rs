@@ -47,8 +47,7 @@ pub(super) fn root(server: &ApiServer) -> Value {
 
 /// `/api`.
 pub(super) fn api(server: &ApiServer) -> Value {
-    let address =
-        std::net::SocketAddr::new(server.config.advertise_address, server.config.advertise_port).to_string();
+    let address = server.config.external_address();
     let served = server.registry().served();
     let versions = served.group("").map_or(&[][..], |core| &core.versions);
     json!({"kind": "APIVersions", "versions": versions,

@@ -2,6 +2,7 @@
 
 mod endpoint;
 mod requests;
+pub(crate) mod slis;
 
 pub(crate) use endpoint::render;
 pub(crate) use requests::{Label, observe};

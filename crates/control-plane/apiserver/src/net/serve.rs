@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 
+use http_body::Body as _;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -24,7 +25,7 @@ use tokio_util::task::TaskTracker;
 
 use super::linger::{self, Lingering, TrackedBody};
 use crate::audit::PeerAddress;
-use crate::body::BoxError;
+use crate::body::{Body, BoxError};
 use crate::layers::PeerCertificates;
 use crate::limits;
 use crate::server::ApiServer;
@@ -107,7 +108,18 @@ impl ApiServer {
     {
         let left = linger::UnreadFlag::default();
         let stream = BufferedStream::new(Lingering::new(stream, Arc::clone(&left)));
+        let closing = shutdown.child_token();
+        let close = closing.clone();
         let service = service_fn(move |mut request: http::Request<Incoming>| {
+            let is_http2 = request.version() == http::Version::HTTP_2;
+            let is_head = request.method() == http::Method::HEAD;
+            // The client reconnects after a GOAWAY, which lets a load balancer choose another server.
+            if is_http2
+                && self.config.goaway_chance > 0.0
+                && rand::random::<f64>() < self.config.goaway_chance
+            {
+                close.cancel();
+            }
             let (server, left) = (Arc::clone(&self), Arc::clone(&left));
             request.extensions_mut().insert(peer.clone());
             if let Some(from) = from {
@@ -118,7 +130,12 @@ impl ApiServer {
                     let body = TrackedBody { body, left, has_ended: false };
                     body.map_err(|e| -> BoxError { e.into() }).boxed_unsync()
                 });
-                Ok::<_, std::convert::Infallible>(server.handle_beside(request).await)
+                let response = server.handle_beside(request).await;
+                Ok::<_, std::convert::Infallible>(if is_http2 && is_head {
+                    without_body(response)
+                } else {
+                    response
+                })
             }
         });
         let requests = Requests::default();
@@ -128,7 +145,7 @@ impl ApiServer {
             tokio::select! {
                 biased;
                 result = connection.as_mut() => result,
-                () = shutdown.cancelled() => {
+                () = closing.cancelled() => {
                     connection.as_mut().graceful_shutdown();
                     connection.await
                 }
@@ -138,6 +155,14 @@ impl ApiServer {
             tracing::debug!(%error, "client connection failed");
         }
     }
+}
+
+/// The response to a HEAD request. hyper omits the body only in HTTP/1, and in HTTP/2 a body is a protocol error.
+fn without_body(mut response: http::Response<Body>) -> http::Response<Body> {
+    if let Some(length) = response.body().size_hint().exact() {
+        response.headers_mut().entry(http::header::CONTENT_LENGTH).or_insert(length.into());
+    }
+    response.map(|_| Body::empty())
 }
 
 /// Waits for the TLS handshake and the first byte, since hyper's header timeout only starts with that byte.

@@ -1,5 +1,6 @@
 //! Watches: initial events, changes, bookmarks, and their encodings.
 
+use std::cell::Cell;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,13 +31,15 @@ const INITIAL_EVENTS_END: &str = "k8s.io/initial-events-end";
 const LAST_BOOKMARK: Duration = Duration::from_secs(2);
 
 impl Registry {
-    /// Serves a watch, until `shutdown` at the latest.
+    /// Serves a watch, until `shutdown` at the latest. Unless the client names a timeout, it lasts between
+    /// `timeout_min` and twice that.
     pub async fn watch(
         &self,
         ctx: Arc<Ctx>,
         resource: &Arc<Resource>,
         filter: Filter,
         options: ListOptions,
+        timeout_min: Duration,
         shutdown: CancellationToken,
     ) -> HandlerResult {
         let mut accept = respond::accept_of(&ctx, resource)?;
@@ -44,8 +47,13 @@ impl Registry {
             accept.media = Media::Json;
         }
         let cache = &resource.stored.cache;
-        let encoder =
-            Encoder { ctx, resource: Arc::clone(resource), accept, envelope: respond::envelope(resource) };
+        let encoder = Encoder {
+            ctx,
+            resource: Arc::clone(resource),
+            accept,
+            envelope: respond::envelope(resource),
+            has_sent_columns: Cell::new(false),
+        };
         let (mut initial, mut start) = (Vec::new(), Vec::new());
         let from_scratch =
             options.send_initial_events.unwrap_or(options.resource_version.is_none_or(|v| v == 0));
@@ -95,7 +103,7 @@ impl Registry {
             seen = event.revision;
         }
         let life = options.timeout_seconds.map_or_else(
-            || limits::WATCH_TIMEOUT_MIN.mul_f64(1.0 + rand::rng().random_range(0.0..1.0)),
+            || timeout_min.mul_f64(1.0 + rand::rng().random_range(0.0..1.0)),
             Duration::from_secs,
         );
         let stream = Stream {
@@ -211,6 +219,8 @@ struct Encoder {
     resource: Arc<Resource>,
     accept: Accept,
     envelope: Envelope,
+    /// Only the first Table of a watch has column definitions.
+    has_sent_columns: Cell<bool>,
 }
 
 impl Encoder {
@@ -267,10 +277,18 @@ impl Encoder {
             Target::Table(version) => {
                 let revision = object["metadata"]["resourceVersion"].clone();
                 let row = table::row(&self.ctx, &self.resource, object, version);
-                table::table(&self.resource, vec![row], json!({"resourceVersion": revision}), version)
+                self.table(row, json!({"resourceVersion": revision}), version)
             }
         };
         self.frame(out, name, &shown);
+    }
+
+    fn table(&self, row: Value, metadata: Value, version: &str) -> Value {
+        let mut table = table::table(&self.resource, vec![row], metadata, version);
+        if self.has_sent_columns.replace(true) {
+            table["columnDefinitions"] = Value::Null;
+        }
+        table
     }
 
     fn frame(&self, out: &mut Vec<u8>, name: &str, object: &Value) {
@@ -294,12 +312,7 @@ impl Encoder {
             Target::Table(version) => {
                 let row = json!({"cells": [], "object": {"kind": "PartialObjectMetadata",
                     "apiVersion": isopod_api::object::api_version("meta.k8s.io", version), "metadata": metadata}});
-                table::table(
-                    &self.resource,
-                    vec![row],
-                    json!({"resourceVersion": revision.to_string()}),
-                    version,
-                )
+                self.table(row, json!({"resourceVersion": revision.to_string()}), version)
             }
             Target::Object => json!({"kind": self.resource.facts.kind,
                 "apiVersion": self.resource.api_version(), "metadata": metadata}),

@@ -1,4 +1,4 @@
-//! The HTTPS client for admission, conversion, authentication and authorization webhooks.
+//! The HTTPS client for admission, conversion, authentication, authorization and audit webhooks.
 //!
 //! ```ignore
 //! // Create one per `clientConfig` and keep it, since it pools connections.
@@ -114,6 +114,19 @@ impl Endpoint {
         deadline: Instant,
         answer_bytes_max: usize,
     ) -> Result<Value, Failure> {
+        let body = self.exchange(objects, body, deadline, answer_bytes_max).await?;
+        serde_json::from_slice(&body)
+            .map_err(|why| Failure::new(format!("couldn't get version/kind; json parse error: {why}")))
+    }
+
+    /// Posts a JSON document and returns the body of a successful response.
+    pub(crate) async fn exchange(
+        &self,
+        objects: &dyn Objects,
+        body: Bytes,
+        deadline: Instant,
+        answer_bytes_max: usize,
+    ) -> Result<Bytes, Failure> {
         let left = deadline.saturating_duration_since(Instant::now());
         // The timeout is sent in whole seconds, rounded up.
         let seconds = left.as_secs() + u64::from(left.subsec_nanos() > 0);
@@ -146,8 +159,7 @@ impl Endpoint {
             let passes = says_when || matches!(status.as_u16(), 429 | 500..=502 | 504..);
             return Err(Failure { passes, ..refusal(status, &body) });
         }
-        serde_json::from_slice(&body)
-            .map_err(|why| Failure::new(format!("couldn't get version/kind; json parse error: {why}")))
+        Ok(body)
     }
 
     async fn send(

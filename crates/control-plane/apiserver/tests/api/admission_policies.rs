@@ -288,7 +288,7 @@ async fn warnings_and_notes_in_the_audit_log() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("audit.log");
     let log = audit::log::Config { path: path.clone(), ..audit::log::Config::default() };
-    let audit = audit::Config { policy: Default::default(), log };
+    let audit = audit::Config { policy: Default::default(), log: Some(log), webhook: None };
     let server = guarded_server_with(|config| config.audit = Some(audit)).await;
     let caller = Caller::new(&server);
     namespaces(&caller).await;

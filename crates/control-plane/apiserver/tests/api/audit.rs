@@ -25,7 +25,7 @@ async fn server(
     let policy = policy.map_or_else(Default::default, |text| audit::parse_policy(text).unwrap());
     let mut config = config();
     let log = audit::log::Config { path: path(&directory), ..audit::log::Config::default() };
-    config.audit = Some(audit::Config { policy, log });
+    config.audit = Some(audit::Config { policy, log: Some(log), webhook: None });
     (server_of(config, MemoryStore::new(), change).await, directory)
 }
 
@@ -168,6 +168,7 @@ async fn refusals_and_impersonation() {
     assert_eq!((&refused["user"], &refused["responseStatus"]["code"]), (&json!({}), &json!(401)));
     assert_eq!(refused["stage"], "ResponseStarted");
     assert_eq!(impersonated["user"]["username"], "admin");
+    assert_eq!(impersonated["authenticationMetadata"]["impersonationConstraint"], "impersonate:user-info");
     assert_eq!(
         impersonated["impersonatedUser"],
         json!({"username": "bob", "groups": ["dev", "system:authenticated"]})

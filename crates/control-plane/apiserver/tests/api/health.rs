@@ -23,6 +23,7 @@ async fn checks_have_the_names_of_upstream() {
         "poststarthook/crd-informer-synced",
         "poststarthook/rbac/bootstrap-roles",
         "poststarthook/scheduling/bootstrap-system-priority-classes",
+        "poststarthook/storage-readiness",
         "autoregister-completion",
     ] {
         assert!(live.iter().any(|known| known == name), "{name}");
@@ -40,4 +41,19 @@ async fn checks_can_be_left_out() {
     let text = String::from_utf8(answer.bytes).unwrap();
     assert!(text.contains("[+]etcd excluded: ok\n"), "{text}");
     assert!(text.contains("warn: some health checks cannot be excluded: no matches for \"x\"\n"), "{text}");
+}
+
+#[tokio::test]
+async fn results_are_published_as_slis() {
+    let server = server().await;
+    let caller = Caller::new(&server);
+    assert_eq!(caller.get("/livez").await.code, 200);
+    let text = String::from_utf8(caller.get("/metrics/slis").await.bytes).unwrap();
+    for line in [
+        "kubernetes_healthcheck{name=\"ping\",type=\"livez\"} 1\n",
+        "kubernetes_healthchecks_total{name=\"ping\",status=\"success\",type=\"livez\"} ",
+        "\nprocess_start_time_seconds ",
+    ] {
+        assert!(text.contains(line), "{line} in {text}");
+    }
 }

@@ -120,6 +120,7 @@ async fn one_that_fails_costs_only_those_who_need_it() {
     assert_eq!(create(&caller, "t").await, 201);
     later(61).await;
     settles(&caller, "/readyz/kms-providers", 500).await;
+    assert_eq!((caller.get("/healthz").await.code, caller.get("/livez").await.code), (500, 200));
     assert_eq!((create(&caller, "u").await, caller.get(&format!("{SECRETS}/s")).await.code), (201, 200));
     later(180).await;
     assert_eq!((create(&caller, "v").await, caller.get(&format!("{SECRETS}/s")).await.code), (500, 200));

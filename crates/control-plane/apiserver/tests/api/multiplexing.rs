@@ -182,3 +182,27 @@ async fn a_watch_begins_with_what_there_was_however_slowly_it_is_read() {
     assert_eq!(told, expected);
     server.stop();
 }
+
+#[tokio::test]
+async fn a_head_request_gets_the_length_and_no_body() {
+    let server = server_with(|layers| layers.authenticators = vec![Arc::new(AdminAuthenticator)]).await;
+    let mut client = Client::of(&server).await;
+    let request = http::Request::head("http://server/livez").body(Full::default()).unwrap();
+    let response = client.0.send_request(request).await.unwrap();
+    assert_eq!(response.headers()["content-length"], "2");
+    assert_eq!(response.into_body().collect().await.unwrap().to_bytes(), "");
+}
+
+#[tokio::test]
+async fn a_goaway_ends_the_connection_after_its_requests() {
+    let config = isopod_apiserver::Config { goaway_chance: 1.0, ..crate::support::config() };
+    let server =
+        crate::support::server_of(config, crate::support::memory_store::MemoryStore::new(), |_| {}).await;
+    let (near, far) = tokio::io::duplex(1024);
+    let serving = tokio::spawn(server.connection(far, PeerCertificates::default(), CancellationToken::new()));
+    let (sender, connection) = handshake(TokioExecutor::new(), TokioIo::new(near)).await.unwrap();
+    tokio::spawn(connection);
+    let client = Client(sender);
+    assert_eq!(client.bytes(http::Request::get("http://server/livez")).await, "ok");
+    serving.await.unwrap();
+}

@@ -39,8 +39,6 @@ async fn strangers_reach_health_and_version_alone() {
         "/openapi/v2",
         "/openapi/v3",
         "/metrics",
-        "/.well-known/openid-configuration",
-        "/openid/v1/jwks",
         "/logs",
         "/debug/pprof/",
         "/healthzz",
@@ -53,6 +51,10 @@ async fn strangers_reach_health_and_version_alone() {
         assert_eq!(code(&server, method, "/api/v1/namespaces/default/pods", "").await, 401, "{method}");
         // Anonymous clients may only read health endpoints.
         assert_eq!(code(&server, method, "/healthz", "").await, 403, "{method}");
+    }
+    // Issuer discovery is left to RBAC, which by default allows only service accounts.
+    for path in ["/.well-known/openid-configuration", "/openid/v1/jwks"] {
+        assert_eq!(code(&server, "GET", path, "").await, 403, "{path}");
     }
     // Individual checks need authentication and authorization.
     assert_eq!(code(&server, "GET", "/livez/ping", "").await, 403);

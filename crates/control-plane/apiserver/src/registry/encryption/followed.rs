@@ -67,7 +67,7 @@ impl Encryption {
     }
 
     /// Whether automatic reload is enabled.
-    pub(super) fn can_change(&self) -> bool {
+    pub(crate) fn can_change(&self) -> bool {
         self.file.is_some()
     }
 

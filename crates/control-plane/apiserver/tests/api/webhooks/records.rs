@@ -26,7 +26,10 @@ async fn who_has_changed_what_and_who_was_away() {
         let policy = format!("apiVersion: audit.k8s.io/v1\nkind: Policy\nrules: [{{level: {level}}}]\n");
         let log = audit::log::Config { path: path.clone(), ..audit::log::Config::default() };
         let policy = audit::parse_policy(&policy).unwrap();
-        let server = guarded_server_with(|config| config.audit = Some(audit::Config { policy, log })).await;
+        let server = guarded_server_with(|config| {
+            config.audit = Some(audit::Config { policy, log: Some(log), webhook: None })
+        })
+        .await;
         let caller = Caller::new(&server);
         let maps = rule(&["CREATE"], "/configmaps");
         let webhooks = json!([
@@ -68,7 +71,7 @@ async fn what_is_said_of_a_secret_is_not_noted() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("audit.log");
     let log = audit::log::Config { path: path.clone(), ..audit::log::Config::default() };
-    let config = audit::Config { policy: Default::default(), log };
+    let config = audit::Config { policy: Default::default(), log: Some(log), webhook: None };
     let server = guarded_server_with(|server| server.audit = Some(config)).await;
     let caller = Caller::new(&server);
     let secrets = rule(&["CREATE"], "/secrets");

@@ -1,0 +1,78 @@
+//! How a server announces itself and leaves: its identity Lease and the shutdown delay.
+#![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
+
+use std::time::Duration;
+
+use isopod_api::{Value, json};
+use isopod_apiserver::Config;
+
+use crate::support::memory_store::MemoryStore;
+use crate::support::{Caller, config, server_of};
+
+const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
+
+/// Polls until the response is as wanted.
+async fn until(caller: &Caller, path: &str, is_wanted: impl Fn(&Value) -> bool) -> Value {
+    for _ in 0..2000 {
+        let body = caller.get(path).await.body;
+        if is_wanted(&body) {
+            return body;
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    panic!("{path}: {}", caller.get(path).await.body);
+}
+
+#[tokio::test]
+async fn a_restarted_server_takes_its_lease_over_and_deletes_expired_ones() {
+    let store = MemoryStore::new();
+    let named = || Config { hostname: Some("node-1".to_owned()), ..config() };
+    let has_one = |list: &Value| list["items"].as_array().is_some_and(|items| items.len() == 1);
+    let first = server_of(named(), store.clone(), |_| {}).await;
+    let caller = Caller::new(&first);
+    let before = until(&caller, LEASES, has_one).await["items"][0].clone();
+    let labels =
+        json!({"apiserver.kubernetes.io/identity": "kube-apiserver", "kubernetes.io/hostname": "node-1"});
+    assert_eq!(
+        (&before["metadata"]["labels"], &before["spec"]["leaseDurationSeconds"]),
+        (&labels, &json!(3600))
+    );
+    assert_eq!(caller.post(LEASES, &json!({"metadata": {"name": "gone", "labels": labels}})).await.code, 201);
+    first.stop();
+    let second = server_of(named(), store, |_| {}).await;
+    let is_taken = |list: &Value| {
+        has_one(list) && list["items"][0]["spec"]["holderIdentity"] != before["spec"]["holderIdentity"]
+    };
+    let after = until(&Caller::new(&second), LEASES, is_taken).await;
+    assert_eq!(after["items"][0]["metadata"]["uid"], before["metadata"]["uid"]);
+    second.stop();
+}
+
+#[tokio::test]
+async fn a_draining_server_is_not_ready_but_serves() {
+    // The in-memory store does not revoke leases.
+    let directory = tempfile::tempdir().unwrap();
+    let settings = isopod_etcd::Config { fsync: false, ..isopod_etcd::Config::new(directory.path()) };
+    let store = isopod_etcd::open(settings).unwrap();
+    let endpoints = "/api/v1/namespaces/default/endpoints/kubernetes";
+    let lists = |ips: &'static [&'static str]| {
+        let addresses: Vec<Value> = ips.iter().map(|ip| json!({"ip": ip})).collect();
+        move |endpoints: &Value| endpoints["subsets"][0]["addresses"] == json!(addresses)
+    };
+    let at = |ip: &str| Config {
+        advertise_address: ip.parse().unwrap(),
+        shutdown_delay: Duration::from_secs(3600),
+        ..config()
+    };
+    let staying = server_of(at("10.0.0.1"), store.clone(), |_| {}).await;
+    let leaving = server_of(at("10.0.0.2"), store, |_| {}).await;
+    let caller = Caller::new(&leaving);
+    until(&caller, endpoints, lists(&["10.0.0.1", "10.0.0.2"])).await;
+    tokio::select! {
+        () = leaving.drain() => panic!("the delay was skipped"),
+        _ = until(&caller, endpoints, lists(&["10.0.0.1"])) => {}
+    }
+    assert_eq!((caller.get("/readyz").await.code, caller.get("/livez").await.code), (500, 200));
+    leaving.stop();
+    staying.stop();
+}

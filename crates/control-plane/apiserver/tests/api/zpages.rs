@@ -1,0 +1,30 @@
+//! `/flagz` and `/statusz`.
+#![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
+
+use isopod_api::json;
+
+use crate::support::{Caller, guarded_server_with};
+
+#[tokio::test]
+async fn text_by_default_and_objects_on_request() {
+    let server = guarded_server_with(|config| config.flags = [("v".into(), "2".into())].into()).await;
+    let caller = Caller::new(&server);
+    let get =
+        async |path: &str, accept: &str| caller.send("GET", path, &[("accept", accept)], Vec::new()).await;
+    assert!(caller.get("/flagz").await.bytes.ends_with(b"\nv=2\n"));
+    assert!(get("/statusz", "application/json, */*").await.bytes.starts_with(b"\napiserver statusz\n"));
+    let flags = get("/flagz", "application/json;v=v1beta1;g=config.k8s.io;as=Flagz").await;
+    let want = json!({"kind": "Flagz", "apiVersion": "config.k8s.io/v1beta1", "metadata": {"name": "apiserver"},
+        "flags": {"v": "2"}});
+    assert_eq!((flags.body, flags.headers.contains_key("warning")), (want, false));
+    let status = get("/statusz", "application/json;v=v1alpha1;g=config.k8s.io;as=Statusz").await;
+    assert_eq!(
+        (&status.body["emulationVersion"], status.headers.contains_key("warning")),
+        (&json!("1.36"), true)
+    );
+    for accept in ["application/json", "application/json;v=v1beta1;g=config.k8s.io;as=Flagz"] {
+        assert_eq!(get("/statusz", accept).await.code, 406, "{accept}");
+    }
+    assert_eq!(Caller::of(&server, "jane", &[]).get("/flagz").await.code, 403);
+    server.stop();
+}
