@@ -13,19 +13,28 @@ const SERVED: [&str; 5] = [
     "StorageVersionMigrator",
 ];
 
-/// Gates that cannot be toggled, grouped by their upstream default.
+/// Gates that cannot be toggled, grouped by their [`Support`].
 const OTHERS: &str = include_str!("upstream/gates.txt");
 
-/// The upstream default of a gate that cannot be toggled here; `None` for an unknown gate.
-fn default_of(name: &str) -> Option<bool> {
-    let mut on = true;
+/// How much of a feature isopod has, with the reason for what it lacks.
+#[derive(Debug, Clone, Copy)]
+enum Support {
+    Implemented,
+    Partial(&'static str),
+    Missing(&'static str),
+    Inapplicable(&'static str),
+}
+
+/// The support for a gate that cannot be toggled here; `None` for an unknown gate.
+fn support_of(name: &str) -> Option<Support> {
+    let mut support = None;
     for line in OTHERS.lines() {
-        match line {
-            "on" => on = true,
-            "off" => on = false,
-            _ if line.starts_with("  ") && line.split_whitespace().any(|gate| gate == name) => {
-                return Some(on);
-            }
+        match line.split_once(' ').unwrap_or((line, "")) {
+            ("implemented", _) => support = Some(Support::Implemented),
+            ("partial", why) => support = Some(Support::Partial(why)),
+            ("missing", why) => support = Some(Support::Missing(why)),
+            ("inapplicable", why) => support = Some(Support::Inapplicable(why)),
+            ("", gates) if gates.split_whitespace().any(|gate| gate == name) => return support,
             _ => {}
         }
     }
@@ -35,11 +44,11 @@ fn default_of(name: &str) -> Option<bool> {
 /// Reads the flag.
 pub(crate) fn parse(pairs: &[String]) -> Result<Gates> {
     let mut gates = Gates::DEFAULT;
-    for pair in pairs {
+    for pair in pairs.iter().filter(|pair| !pair.is_empty()) {
         let (name, on) = switch(pair)?;
         match Gate::named(name) {
             Some(gate) => gates = gates.with(gate, on),
-            None if SERVED.contains(&name) || default_of(name).is_some() => {}
+            None if SERVED.contains(&name) || support_of(name).is_some() => {}
             None => bail!("--feature-gates: unrecognized feature gate: {name}"),
         }
     }
@@ -51,16 +60,24 @@ pub(crate) fn parse(pairs: &[String]) -> Result<Gates> {
     Ok(gates)
 }
 
-/// A warning for each gate setting that has no effect.
+/// A warning for each gate setting that does not have its full effect.
 pub(super) fn notes<'a>(place: &str, pairs: impl IntoIterator<Item = &'a str>) -> Vec<String> {
     let note = |pair: &str| {
         let (name, on) = switch(pair).ok()?;
-        let why = match default_of(name) {
-            Some(default) if default == on => return None,
-            Some(true) => "the feature is always enabled in isopod",
-            Some(false) => "isopod does not implement the feature",
-            None if Gate::named(name).is_some() || SERVED.contains(&name) => return None,
-            None => "unknown feature gate",
+        if Gate::named(name).is_some() || SERVED.contains(&name) {
+            return None;
+        }
+        let why = match (support_of(name), on) {
+            (Some(Support::Implemented), true) | (Some(Support::Missing(_)), false) => return None,
+            (Some(Support::Partial(why)), true) => {
+                return Some(format!("{place}: {name} is only partly implemented: {why}"));
+            }
+            (Some(Support::Implemented | Support::Partial(_)), false) => {
+                "the feature is always enabled in isopod".to_owned()
+            }
+            (Some(Support::Missing(why)), true) => format!("isopod does not implement the feature: {why}"),
+            (Some(Support::Inapplicable(why)), _) => why.to_owned(),
+            (None, _) => "unknown feature gate".to_owned(),
         };
         Some(format!("{place}: {pair} has no effect: {why}"))
     };
@@ -79,10 +96,10 @@ pub(super) fn switch(pair: &str) -> Result<(&str, bool)> {
     let (gate, value) =
         pair.split_once('=').with_context(|| format!("--feature-gates: {pair:?} is not NAME=true"))?;
     // Upstream allows a component prefix; `kube` is the only component.
-    let gate = gate.strip_prefix("kube:").unwrap_or(gate);
-    match value {
-        "true" => Ok((gate, true)),
-        "false" => Ok((gate, false)),
+    let gate = gate.trim().trim_start_matches("kube:");
+    match value.trim() {
+        "1" | "t" | "T" | "true" | "True" | "TRUE" => Ok((gate, true)),
+        "0" | "f" | "F" | "false" | "False" | "FALSE" => Ok((gate, false)),
         _ => bail!("--feature-gates: {pair:?} must be true or false"),
     }
 }
@@ -95,7 +112,8 @@ mod tests {
     fn the_last_word_counts_and_faults_are_named() {
         let parse = |pairs: &[&str]| parse(&pairs.iter().map(|p| (*p).to_owned()).collect::<Vec<_>>());
         assert_eq!(
-            parse(&["StorageVersionMigrator=true", "kube:NodeSwap=true"]).expect("so anyway"),
+            parse(&["StorageVersionMigrator=true", "kube:NodeSwap=true", " SidecarContainers = True", ""])
+                .expect("so anyway"),
             Gates::DEFAULT
         );
         let (on, off) = ("MaxUnavailableStatefulSet=true", "MaxUnavailableStatefulSet=false");
@@ -104,7 +122,7 @@ mod tests {
             ("Nonsense=true", "unrecognized feature gate: Nonsense"),
             ("GenericWorkload=false,GangScheduling=true", "depends on"),
             ("x", "not NAME=true"),
-            ("x=1", "must be true or false"),
+            ("x=yes", "must be true or false"),
         ] {
             let pairs: Vec<&str> = pair.split(',').collect();
             let error = parse(&pairs).expect_err(pair).to_string();
@@ -121,12 +139,20 @@ mod tests {
             "KMSv1=true",
             "GangScheduling=true",
             "X=true",
+            "APIServerTracing=true",
+            "APIServerTracing=false",
+            "AnonymousAuthConfigurableEndpoints=true",
+            "WinDSR=true",
         ];
         let told = notes("x.yaml", pairs);
         let want = [
             "x.yaml: NodeSwap=false has no effect: the feature is always enabled in isopod",
-            "x.yaml: KMSv1=true has no effect: isopod does not implement the feature",
+            "x.yaml: KMSv1=true has no effect: isopod does not implement the feature: only KMS v2 plugins are supported",
             "x.yaml: X=true has no effect: unknown feature gate",
+            "x.yaml: APIServerTracing=true has no effect: isopod does not implement the feature: traces are not exported",
+            "x.yaml: AnonymousAuthConfigurableEndpoints is only partly implemented: anonymous access can be restricted, \
+             but not extended to other paths",
+            "x.yaml: WinDSR=true has no effect: it applies to Windows nodes",
         ];
         assert_eq!(told, want);
     }
@@ -138,10 +164,18 @@ mod tests {
             .filter_map(|line| line.strip_prefix("  "))
             .flat_map(str::split_whitespace)
             .collect();
-        assert!(all.len() > 150);
+        assert!(all.len() > 200);
         for (at, name) in all.iter().enumerate() {
             let own = Gate::named(name).is_some() || SERVED.contains(name);
             assert!(!own && !all[at + 1..].contains(name), "{name}");
+        }
+        // A misspelt state would put its gates into the group before it.
+        for head in OTHERS.lines().filter(|line| line.starts_with(char::is_alphabetic)) {
+            let state = head.split_once(' ').map(|(state, _)| state);
+            assert!(
+                head == "implemented" || matches!(state, Some("partial" | "missing" | "inapplicable")),
+                "{head}"
+            );
         }
     }
 }
