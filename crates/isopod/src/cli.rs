@@ -51,7 +51,7 @@ pub(crate) enum Command {
     /// Inspect and restore etcd snapshots, from isopod or upstream etcd
     Etcdutl(crate::parts::etcdutl::Flags),
     /// Run kube-apiserver as a standalone component
-    KubeApiserver(crate::parts::apiserver::Flags),
+    KubeApiserver(ParsedFlags<crate::parts::apiserver::Flags>),
     /// Run kube-scheduler as a standalone component
     KubeScheduler(crate::parts::scheduler::Flags),
     /// Run kube-controller-manager as a standalone component

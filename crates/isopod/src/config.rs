@@ -10,6 +10,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use ipnet::IpNet;
 use isopod_api::duration;
 use isopod_membership::Join;
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -24,6 +25,8 @@ pub(crate) use quota::Quota;
 pub(crate) struct Config {
     /// The flags, merged with the configuration file and the defaults.
     pub(crate) flags: ServerArgs,
+    /// The same as text, without secrets.
+    pub(crate) published_flags: BTreeMap<String, String>,
     pub(crate) data_dir: PathBuf,
     pub(crate) bind_address: IpAddr,
     pub(crate) node_name: String,
@@ -79,11 +82,14 @@ pub(crate) fn hostname() -> Result<String> {
 impl Config {
     /// Reads the flags and the configuration file. An error names the flag or field that caused it.
     pub(crate) fn load(flags: ParsedFlags<ServerArgs>) -> Result<Self> {
-        let ParsedFlags { args, locations, .. } = config_file::merge(flags)?;
-        Self::new(args).map_err(|error| anyhow!(locations.annotate(crate::output::format_error(&error))))
+        let flags = config_file::merge(flags)?;
+        let published = flags.published();
+        let ParsedFlags { args, locations, .. } = flags;
+        Self::new(args, published)
+            .map_err(|error| anyhow!(locations.annotate(crate::output::format_error(&error))))
     }
 
-    fn new(flags: ServerArgs) -> Result<Self> {
+    fn new(flags: ServerArgs, published_flags: BTreeMap<String, String>) -> Result<Self> {
         let data_dir = flags.directories.data_dir.clone();
         let node_name = flags.node_name.clone().map_or_else(hostname, Ok)?;
         let etcd = (!flags.etcd_servers.is_empty()).then(|| ExternalEtcd {
@@ -120,6 +126,7 @@ impl Config {
                 .context("--node-monitor-grace-period")?,
             node_name,
             data_dir,
+            published_flags,
             flags,
         };
         config.validate()?;

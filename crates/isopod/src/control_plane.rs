@@ -20,7 +20,7 @@ use isopod_client::{Clock, Informers, SystemClock};
 use isopod_kv::Store;
 use isopod_membership::{Member, NodeSettings, Services};
 use isopod_pki::Pki;
-use isopod_pki::tls::{Clients, ServingCertificate};
+use isopod_pki::tls::{Clients, ServingCertificate, server_config_with};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -110,13 +110,8 @@ async fn external_store(etcd: &ExternalEtcd) -> Result<Arc<dyn Store>> {
 
 fn tokens(config: &Config, pki: &Pki) -> Result<ServiceAccountTokens> {
     let issuer = format!("https://kubernetes.default.svc.{}", config.flags.cluster_domain);
-    ServiceAccountTokens::new(
-        &issuer,
-        &[],
-        &pki.service_account_key_pem,
-        std::slice::from_ref(&pki.service_account_public_key_pem),
-    )
-    .context("failed to load the service account keys")
+    let verifying = std::slice::from_ref(&pki.service_account_public_key_pem);
+    config.flags.api.service_accounts.tokens(Some(&issuer), &pki.service_account_key_pem, verifying)
 }
 
 fn api_config(config: &Config, pki: &Pki, served: &ServedCertificates) -> Result<isopod_apiserver::Config> {
@@ -124,6 +119,8 @@ fn api_config(config: &Config, pki: &Pki, served: &ServedCertificates) -> Result
     let mut api =
         isopod_apiserver::Config::new(config.node_ip(), config.flags.https_port, config.service_cidrs[0]);
     api.service_cidrs.clone_from(&config.service_cidrs);
+    api.hostname = Some(config.node_name.clone());
+    api.flags.clone_from(&config.published_flags);
     api.kubelet_tls = Some(served.to_kubelets.clone());
     api.proxy_client = Some(served.proxy_client.clone());
     api.authentication.client_ca_pem = pki.client_ca.certificate_pem().to_owned();
@@ -199,7 +196,8 @@ impl ControlPlane {
         let api = ApiServer::new(api_config, store).await.context("failed to start the API server")?;
         let hint = format!("{}{}", pki.client_ca.certificate_pem(), pki.front_proxy_ca.certificate_pem());
         let clients = Clients::Optional { hint_pem: hint };
-        let tls = isopod_pki::tls::server_config(served.apiserver.clone(), &clients, &["h2", "http/1.1"])?;
+        let options = config.flags.api.tls.options()?;
+        let tls = server_config_with(served.apiserver.clone(), &clients, &["h2", "http/1.1"], &options)?;
 
         let (server, stop) = (api.clone(), shutdown.clone());
         parts.spawn(async move {

@@ -54,6 +54,12 @@ pub(crate) async fn run(flags: ParsedFlags<ServerArgs>) -> Result<()> {
         signal = &mut stop => {
             signal?;
             info!("stopping");
+            // Everything keeps running during the shutdown delay, which a second signal cuts short.
+            tokio::select! {
+                biased;
+                () = plane.api.drain() => {}
+                _ = stop_signal() => {}
+            }
             None
         }
         ended = plane.parts.join_next() => Some(ended),
@@ -70,7 +76,7 @@ pub(crate) async fn run(flags: ParsedFlags<ServerArgs>) -> Result<()> {
         warn!("some components did not stop within {STOP_TIME_MAX:?}");
     }
     plane.api.stop();
-    plane.api.flush_audit();
+    plane.api.finish_audit().await;
     process::remove_pid_file(&config.data_dir);
     match failed {
         None => Ok(()),

@@ -1,7 +1,11 @@
 //! Flags of the API server that `isopod server` and `isopod kube-apiserver` share, under upstream's names.
 
 use super::Switch;
+use super::audit_webhook::AuditWebhookFlags;
 use super::identity::IdentityFlags;
+use super::requests::RequestFlags;
+use super::service_accounts::ServiceAccountFlags;
+use super::tls::TlsFlags;
 use crate::flag_file;
 use crate::parts::feature_gates;
 use anyhow::{Context, Result, bail};
@@ -34,6 +38,8 @@ pub(crate) struct ApiFlags {
     /// reads and leases]
     #[arg(long, value_name = "FILE", help_heading = "Audit logging")]
     pub(crate) audit_policy_file: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) audit_webhook: AuditWebhookFlags,
     /// EncryptionConfiguration file (apiserver.config.k8s.io/v1) [default: <data-dir>/pki/encryption-config.yaml for
     /// `isopod server`, none for kube-apiserver]
     #[arg(long, value_name = "FILE", help_heading = "Encryption at rest")]
@@ -69,18 +75,28 @@ pub(crate) struct ApiFlags {
     /// Serve the web console at /console/
     #[arg(long, switch = true, help_heading = "API server")]
     pub(crate) console: bool,
+    #[command(flatten)]
+    pub(crate) requests: RequestFlags,
+    #[command(flatten)]
+    pub(crate) service_accounts: ServiceAccountFlags,
+    #[command(flatten)]
+    pub(crate) tls: TlsFlags,
 }
 
 impl ApiFlags {
-    /// Applies the flags. `audit_log` is the default path of the audit log; without it or the flag, auditing is off.
+    /// Applies the flags. `audit_log` is the default path of the audit log; without it or the flag, none is written.
     pub(crate) fn apply(
         &self,
         config: &mut isopod_apiserver::Config,
         audit_log: Option<&Path>,
     ) -> Result<()> {
-        if let Some(path) = self.audit_log_path.as_deref().or(audit_log) {
-            config.audit = Some(self.audit(path)?);
+        let (log, webhook) = (self.audit_log_path.as_deref().or(audit_log), self.audit_webhook.config()?);
+        if log.is_some() || webhook.is_some() {
+            config.audit = Some(audit::Config { webhook, ..self.audit(log)? });
         }
+        self.requests.apply(config)?;
+        self.service_accounts.check()?;
+        self.tls.parse()?;
         if let Some(path) = &self.encryption_provider_config {
             let parsed = encryption::parse(&flag_file::text("encryption-provider-config", path)?);
             let parsed =
@@ -123,7 +139,7 @@ impl ApiFlags {
         Ok(())
     }
 
-    fn audit(&self, path: &Path) -> Result<audit::Config> {
+    fn audit(&self, log: Option<&Path>) -> Result<audit::Config> {
         let policy = match &self.audit_policy_file {
             Some(path) => audit::parse_policy(&flag_file::text("audit-policy-file", path)?)
                 .with_context(|| format!("--audit-policy-file: {}", path.display()))?,
@@ -136,13 +152,14 @@ impl ApiFlags {
         };
         Ok(audit::Config {
             policy,
-            log: audit::log::Config {
+            webhook: None,
+            log: log.map(|path| audit::log::Config {
                 path: path.to_owned(),
                 max_age_days: self.audit_log_maxage,
                 max_backups: self.audit_log_maxbackup,
                 max_size_mib: self.audit_log_maxsize,
                 format,
-            },
+            }),
         })
     }
 }
@@ -154,6 +171,40 @@ mod tests {
 
     fn defaults() -> ApiFlags {
         parse::<ApiFlags>(&[""; 0]).args
+    }
+
+    #[test]
+    fn serving_flags_reach_the_configuration() {
+        let applied = |flags: &[&str]| {
+            let mut config =
+                isopod_apiserver::Config::new([127, 0, 0, 1].into(), 6443, "10.0.0.0/24".parse()?);
+            parse::<ApiFlags>(flags).args.apply(&mut config, None).map(|()| config)
+        };
+        let kubeconfig = tempfile::NamedTempFile::new().expect("a file");
+        let text = "current-context: c\ncontexts: [{name: c, context: {cluster: a}}]\n\
+                    clusters: [{name: a, cluster: {server: 'https://hook.example', insecure-skip-tls-verify: true}}]\n";
+        std::fs::write(&kubeconfig, text).expect("written");
+        let webhook = format!("--audit-webhook-config-file={}", kubeconfig.path().display());
+        let flags = [
+            webhook.as_str(),
+            "--shutdown-delay-duration=5s",
+            "--request-timeout=2m",
+            "--min-request-timeout=9",
+        ];
+        let config = applied(&flags).expect("valid");
+        let times = [config.shutdown_delay, config.request_timeout, config.watch_timeout_min];
+        assert_eq!(times.map(|time| time.as_secs()), [5, 120, 9]);
+        assert!(config.audit.is_some_and(|audit| audit.log.is_none() && audit.webhook.is_some()));
+        for flag in [
+            "--audit-webhook-mode=blocking-strict",
+            "--audit-webhook-batch-max-size=0",
+            "--goaway-chance=0.5",
+            "--tls-min-version=1.3",
+            "--tls-cipher-suites=AES",
+        ] {
+            let error = applied(&[webhook.as_str(), flag]).expect_err(flag).to_string();
+            assert!(error.starts_with(flag.split('=').next().expect("a name")), "{error}");
+        }
     }
 
     #[test]

@@ -9,6 +9,7 @@
 //! |---|---|
 //! | [`ServerArgs`] | `server`, `up`, `check` |
 //! | [`ApiFlags`] | those and `kube-apiserver` |
+//! | [`TlsFlags`] | those, `kube-scheduler` and `kube-controller-manager` |
 //! | [`NodeFlags`] | `server`, `up`, `check`, `agent`, `kubelet` |
 //! | [`NodeNetworkFlags`], [`LogFlags`] | `server`, `up`, `check`, `agent` |
 //! | [`WorkerFlags`] | `agent`, `kubelet` |
@@ -21,15 +22,19 @@
 //! - A constant default is a `default_value`. A computed one is an `Option` whose help ends in `[default: …]`.
 
 mod api;
+mod audit_webhook;
 pub(crate) mod config_file;
 mod directories;
 mod identity;
 mod images;
 mod node;
 mod node_network;
+mod requests;
 mod server;
+mod service_accounts;
 #[cfg(test)]
 pub(crate) mod tests;
+mod tls;
 mod values;
 
 use clap::{Arg, ArgAction, Args};
@@ -39,6 +44,7 @@ pub(crate) use directories::{DATA_DIR, Directories, RUN_DIR};
 pub(crate) use node::{NodeFlags, WorkerFlags};
 pub(crate) use node_network::{NodeNetworkFlags, Overlay, proxy_mode};
 pub(crate) use server::ServerArgs;
+pub(crate) use tls::TlsFlags;
 pub(crate) use values::{FlagValues, ParsedFlags};
 
 /// Declares boolean flags in Go's syntax: `--flag` or `--flag=false`, never `--flag false`.

@@ -202,3 +202,11 @@ fn an_empty_path_is_unset_and_a_listed_path_is_not_split() -> Result<()> {
     assert_eq!(flags.node.cni_bin_dir, [Path::new("/opt/a"), Path::new("/opt/b")]);
     Ok(())
 }
+
+#[test]
+fn published_flags_have_defaults_and_no_secrets() {
+    let flags =
+        parse::<ServerArgs>(&["--server=https://a:b@c", "--token=s3cret", "--tls-san=a,b"]).published();
+    let values = ["server", "token", "tls-san", "https-port", "node-name"].map(|name| flags[name].as_str());
+    assert_eq!(values, ["CLASSIFIED", "CLASSIFIED", "a,b", "6443", ""]);
+}

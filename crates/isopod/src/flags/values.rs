@@ -66,6 +66,21 @@ impl<A: Args> ParsedFlags<A> {
         matches.and_then(|matches| Self::from_arg_matches(&matches)).map_err(|error| one_line(&error))
     }
 
+    /// Every flag with its explicit or default value, for `/flagz`. The join token and URLs with credentials are hidden.
+    pub(crate) fn published(&self) -> BTreeMap<String, String> {
+        let shown = |flag: &Arg| {
+            let name = flag.get_long()?;
+            let values: Vec<_> = match self.values.0.get(name) {
+                Some(values) => values.iter().map(|value| value.to_string_lossy()).collect(),
+                None => flag.get_default_values().iter().map(|value| value.to_string_lossy()).collect(),
+            };
+            let text = values.join(",");
+            let is_secret = name == "token" && !text.is_empty() || text.contains('@');
+            Some((name.to_owned(), if is_secret { "CLASSIFIED".to_owned() } else { text }))
+        };
+        declarations::<A>().get_arguments().filter_map(shown).collect()
+    }
+
     /// The explicit values with absolute paths, for a process that has another working directory.
     pub(crate) fn absolute_values(&self) -> Result<FlagValues> {
         let mut values = self.values.clone();

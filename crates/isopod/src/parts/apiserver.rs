@@ -1,16 +1,18 @@
 //! `isopod kube-apiserver`.
 
+use crate::flags::ParsedFlags;
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use isopod_apiserver::authn::{IdentityHeaders, ServiceAccountTokens};
 use isopod_apiserver::egress::Egress;
 use isopod_apiserver::trust::ShownCertificate;
 use isopod_apiserver::{ApiServer, Controllers};
-use isopod_pki::tls::{ClientTls, Clients, ServingCertificate};
+use isopod_pki::tls::{ClientTls, Clients, ServingCertificate, server_config_with};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::net::TcpListener;
+use tokio_util::sync::CancellationToken;
 
 /// Upstream's flags that are supported.
 #[derive(Args, Debug, Clone)]
@@ -40,6 +42,9 @@ pub(crate) struct Flags {
     /// IP address at which the cluster reaches this API server [default: --bind-address, else the node's address]
     #[arg(long, value_name = "IP", help_heading = "Serving")]
     advertise_address: Option<IpAddr>,
+    /// Host name in the URLs that discovery publishes [default: --advertise-address]
+    #[arg(long, value_name = "HOST", help_heading = "Serving")]
+    external_hostname: Option<String>,
     /// Serving certificate
     #[arg(long, value_name = "FILE", help_heading = "Serving")]
     tls_cert_file: PathBuf,
@@ -91,10 +96,7 @@ pub(crate) struct Flags {
     #[arg(default_value_t = true, action = clap::ArgAction::Set)]
     #[arg(value_name = "BOOL", help_heading = "Aggregation layer")]
     enable_aggregator_routing: bool,
-    /// Issuer of service account tokens; the first issues tokens, and tokens of all are accepted
-    #[arg(long, value_delimiter = ',', required = true, value_name = "URL", help_heading = "Authentication")]
-    service_account_issuer: Vec<String>,
-    /// Allow anonymous requests to the health and version endpoints [default: true]
+    /// Allow anonymous requests to the health, version and issuer discovery endpoints [default: true]
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
     #[arg(value_name = "BOOL", help_heading = "Authentication")]
     anonymous_auth: Option<bool>,
@@ -104,9 +106,6 @@ pub(crate) struct Flags {
     /// Additional keys that verify service account tokens
     #[arg(long, value_delimiter = ',', value_name = "FILE", help_heading = "Authentication")]
     service_account_key_file: Vec<PathBuf>,
-    /// Token audiences that this API server accepts [default: the values of --service-account-issuer]
-    #[arg(long, value_delimiter = ',', value_name = "LIST", help_heading = "Authentication")]
-    api_audiences: Vec<String>,
     /// Service CIDR, or an IPv4 and an IPv6 CIDR for dual-stack
     #[arg(long, value_delimiter = ',', default_value = "10.0.0.0/24")]
     #[arg(value_name = "CIDR", help_heading = "Networking")]
@@ -147,24 +146,35 @@ fn port_range(text: &str) -> Result<std::ops::RangeInclusive<u16>> {
     if low > high { Err(bad()) } else { Ok(low..=high) }
 }
 
-fn tokens(flags: &Flags) -> Result<ServiceAccountTokens> {
+fn tokens(flags: &Flags, external_address: &str) -> Result<ServiceAccountTokens> {
     let signing = super::read("service-account-signing-key-file", &flags.service_account_signing_key_file)?;
     let verifying: Vec<String> = flags
         .service_account_key_file
         .iter()
         .map(|p| super::read("service-account-key-file", p))
         .collect::<Result<_>>()?;
-    let issuers = &flags.service_account_issuer;
-    let (issuer, former) = issuers.split_first().context("--service-account-issuer is empty")?;
-    let audiences = if flags.api_audiences.is_empty() { issuers } else { &flags.api_audiences };
-    let tokens = ServiceAccountTokens::new(issuer, audiences, &signing, &verifying);
-    Ok(tokens.context("failed to load the service account keys")?.also_of(former))
+    let mut tokens = flags.api.service_accounts.tokens(None, &signing, &verifying)?;
+    tokens.jwks_uri.get_or_insert_with(|| format!("https://{external_address}/openid/v1/jwks"));
+    Ok(tokens)
+}
+
+/// Adds `port` to a host name or IP address, unless it has a port.
+fn with_port(host: &str, port: u16) -> String {
+    match host.parse::<IpAddr>() {
+        Ok(address) => SocketAddr::new(address, port).to_string(),
+        Err(_) if host.contains(':') => host.to_owned(),
+        Err(_) => format!("{host}:{port}"),
+    }
 }
 
 fn config(flags: &Flags, address: IpAddr) -> Result<isopod_apiserver::Config> {
     let first = *flags.service_cluster_ip_range.first().context("--service-cluster-ip-range is empty")?;
     let mut config = isopod_apiserver::Config::new(address, flags.secure_port, first);
     config.service_cidrs.clone_from(&flags.service_cluster_ip_range);
+    let external = flags.external_hostname.as_deref().filter(|host| !host.is_empty());
+    config.external_address = external.map(|host| with_port(host, flags.secure_port));
+    let hostname = nix::unistd::gethostname().context("failed to read the hostname")?;
+    config.hostname = Some(hostname.to_string_lossy().into_owned());
     config.node_ports = flags.service_node_port_range.clone();
     config.storage_prefix = flags.etcd_prefix.trim_matches('/').to_owned();
     config.event_ttl_seconds = u32::try_from(flags.event_ttl.as_secs()).context("--event-ttl")?;
@@ -185,7 +195,8 @@ fn config(flags: &Flags, address: IpAddr) -> Result<isopod_apiserver::Config> {
         let leaf = super::leaf("proxy-client-cert-file", cert, "proxy-client-key-file", key)?;
         config.proxy_client = Some(ShownCertificate::new(&leaf)?);
     }
-    config.authentication.service_accounts = Some(Arc::new(tokens(flags)?));
+    let tokens = Arc::new(tokens(flags, &config.external_address())?);
+    config.authentication.service_accounts = Some(Arc::clone(&tokens));
     config.authentication.bootstrap_tokens = true;
     if let (Some(cert), Some(key)) = (&flags.kubelet_client_certificate, &flags.kubelet_client_key) {
         let leaf = super::leaf("kubelet-client-certificate", cert, "kubelet-client-key", key)?;
@@ -206,7 +217,7 @@ fn config(flags: &Flags, address: IpAddr) -> Result<isopod_apiserver::Config> {
         scheduler: here(super::scheduler::PORT),
         controller_manager: here(super::controller_manager::PORT),
     };
-    if let Some(issuers) = flags.oidc.issuers(&flags.service_account_issuer[0])? {
+    if let Some(issuers) = flags.oidc.issuers(tokens.issuer())? {
         if flags.api.identity.authentication_config.is_some() {
             bail!("authentication-config file and oidc-* flags are mutually exclusive");
         }
@@ -225,7 +236,8 @@ fn config(flags: &Flags, address: IpAddr) -> Result<isopod_apiserver::Config> {
 }
 
 /// Runs the component.
-pub(crate) async fn run(flags: Flags) -> Result<()> {
+pub(crate) async fn run(flags: ParsedFlags<Flags>) -> Result<()> {
+    let (published, flags) = (flags.published(), flags.args);
     if !flags.allow_privileged {
         tracing::warn!("--allow-privileged=false has no effect: label namespaces for Pod Security instead");
     }
@@ -240,7 +252,7 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
             flags.bind_address
         }
     });
-    let config = config(&flags, advertised)?;
+    let config = isopod_apiserver::Config { flags: published, ..config(&flags, advertised)? };
     let leaf = super::leaf(
         "tls-cert-file",
         &flags.tls_cert_file,
@@ -249,7 +261,8 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
     )?;
     let hint = format!("{}{}", config.authentication.client_ca_pem, config.authentication.front_proxy_ca_pem);
     let clients = if hint.is_empty() { Clients::Anonymous } else { Clients::Optional { hint_pem: hint } };
-    let tls = isopod_pki::tls::server_config(ServingCertificate::new(&leaf)?, &clients, &["h2", "http/1.1"])?;
+    let options = flags.api.tls.options()?;
+    let tls = server_config_with(ServingCertificate::new(&leaf)?, &clients, &["h2", "http/1.1"], &options)?;
     let store = super::etcd_client(
         &flags.etcd_servers,
         flags.etcd_cafile.as_deref(),
@@ -259,15 +272,34 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
     .await?;
     let api = ApiServer::new(config, store).await.context("failed to start the API server")?;
     crate::shutdown::until_signal(async |shutdown| {
-        let serving = tokio::spawn(api.clone().serve(listener, tls, shutdown.clone()));
+        let closing = CancellationToken::new();
+        let mut serving = tokio::spawn(api.clone().serve(listener, tls, closing.clone()));
         tokio::select! {
             started = api.start() => started.context("failed to start the API server")?,
             () = shutdown.cancelled() => {}
         }
-        serving.await.context("failed to serve the API")?;
+        let served = tokio::select! {
+            served = &mut serving => served,
+            () = shutdown.cancelled() => {
+                api.drain().await;
+                closing.cancel();
+                serving.await
+            }
+        };
+        served.context("failed to serve the API")?;
         api.stop();
-        api.flush_audit();
+        api.finish_audit().await;
         Ok(())
     })
     .await
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn an_external_hostname_gets_the_port() {
+        let addresses =
+            ["api.example", "api.example:443", "fd00::1"].map(|host| super::with_port(host, 6443));
+        assert_eq!(addresses, ["api.example:6443", "api.example:443", "[fd00::1]:6443"]);
+    }
 }

@@ -4,7 +4,7 @@ use anyhow::{Context, Result};
 use clap::Args;
 use isopod_client::{Clock, SystemClock};
 use isopod_component_server::{Delegated, Memory};
-use isopod_pki::tls::{ClientTrust, Clients, ServingCertificate};
+use isopod_pki::tls::{ClientTrust, Clients, ServingCertificate, server_config_with};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -36,6 +36,8 @@ pub(crate) struct ServingFlags {
     /// CA bundle that verifies client certificates [default: the API server's client CA]
     #[arg(long, value_name = "FILE", help_heading = "Health and metrics")]
     client_ca_file: Option<PathBuf>,
+    #[command(flatten)]
+    tls: crate::flags::TlsFlags,
 }
 
 /// Starts serving; invalid flags fail immediately.
@@ -61,7 +63,8 @@ pub(crate) async fn start(
     let trust = ca.map(|pem| ClientTrust::new(&pem)).transpose().context("--client-ca-file")?;
     let delegated = Delegated::new(client, trust.map(Arc::new), Memory::default());
     let clients = Clients::Optional { hint_pem: String::new() };
-    let tls = isopod_pki::tls::server_config(ServingCertificate::new(&leaf)?, &clients, &["http/1.1"])?;
+    let tls =
+        server_config_with(ServingCertificate::new(&leaf)?, &clients, &["http/1.1"], &flags.tls.options()?)?;
     let address = SocketAddr::new(flags.bind_address, port);
     let listener = TcpListener::bind(address)
         .await

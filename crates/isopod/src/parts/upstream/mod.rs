@@ -236,8 +236,8 @@ mod tests {
                 "--authorization-policy-file: \"/policy\" is not supported: ",
             ),
             (
-                &["--tls-min-version", "VersionTLS13"],
-                "--tls-min-version: \"VersionTLS13\" is not supported: TLS 1.2 and 1.3",
+                &["--storage-backend", "etcd2"],
+                "--storage-backend: \"etcd2\" is not supported: objects are always stored",
             ),
             (&["--token-auth-file"], "--token-auth-file needs a value"),
         ] {

@@ -1,0 +1,59 @@
+//! The flags of the audit webhook, under upstream's names.
+
+use anyhow::{Context, Result, bail};
+use clap::Args;
+use isopod_api::duration;
+use isopod_apiserver::audit::webhook::Config;
+use std::num::NonZeroUsize;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// The audit webhook backend.
+#[derive(Args, Debug, Clone)]
+pub(crate) struct AuditWebhookFlags {
+    /// Kubeconfig of a webhook that receives audit events [default: none]
+    #[arg(long, value_name = "FILE", help_heading = "Audit logging")]
+    audit_webhook_config_file: Option<PathBuf>,
+    /// batch, or blocking to send events without waiting for more; requests never wait for the webhook
+    #[arg(long, default_value = "batch", value_name = "MODE", help_heading = "Audit logging")]
+    audit_webhook_mode: String,
+    /// Number of events that may wait for the webhook before new ones are dropped
+    #[arg(long, default_value_t = Config::BUFFER_SIZE.get(), value_name = "N", help_heading = "Audit logging")]
+    audit_webhook_batch_buffer_size: usize,
+    /// Maximum number of events in one request to the webhook
+    #[arg(long, default_value_t = Config::BATCH_SIZE_MAX.get(), value_name = "N", help_heading = "Audit logging")]
+    audit_webhook_batch_max_size: usize,
+    /// How long to wait before sending a batch that is not full
+    #[arg(long, default_value = "30s", value_parser = duration::parse)]
+    #[arg(value_name = "DURATION", help_heading = "Audit logging")]
+    audit_webhook_batch_max_wait: Duration,
+    /// How long to wait before the first retry of a failed request to the webhook
+    #[arg(long, default_value = "10s", value_parser = duration::parse)]
+    #[arg(value_name = "DURATION", help_heading = "Audit logging")]
+    audit_webhook_initial_backoff: Duration,
+}
+
+impl AuditWebhookFlags {
+    /// The webhook, if there is one.
+    pub(super) fn config(&self) -> Result<Option<Config>> {
+        let Some(path) = &self.audit_webhook_config_file else { return Ok(None) };
+        let batch_wait_max = match self.audit_webhook_mode.as_str() {
+            "batch" => self.audit_webhook_batch_max_wait,
+            "blocking" => {
+                tracing::warn!(
+                    "--audit-webhook-mode=blocking: events are sent at once, but requests do not wait"
+                );
+                Duration::ZERO
+            }
+            other => bail!("--audit-webhook-mode: {other:?} must be batch or blocking"),
+        };
+        let mut config = Config::new(path).context("--audit-webhook-config-file")?;
+        config.buffer_size = NonZeroUsize::new(self.audit_webhook_batch_buffer_size)
+            .context("--audit-webhook-batch-buffer-size must be positive")?;
+        config.batch_size_max = NonZeroUsize::new(self.audit_webhook_batch_max_size)
+            .context("--audit-webhook-batch-max-size must be positive")?;
+        config.batch_wait_max = batch_wait_max;
+        config.initial_backoff = self.audit_webhook_initial_backoff;
+        Ok(Some(config))
+    }
+}

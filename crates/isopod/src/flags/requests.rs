@@ -1,0 +1,49 @@
+//! API server flags for timeouts, connections and shutdown, under upstream's names.
+
+use anyhow::{Result, ensure};
+use clap::Args;
+use isopod_api::duration;
+use isopod_apiserver::limits;
+use std::time::Duration;
+
+/// Upstream's limit for `--goaway-chance`.
+const GOAWAY_CHANCE_MAX: f64 = 0.02;
+
+/// How long requests and connections last.
+#[derive(Args, Debug, Clone)]
+pub(crate) struct RequestFlags {
+    /// Time limit of a request, other than a watch, exec or similar stream; 0 selects the default
+    #[arg(long, default_value = "1m", value_parser = duration::parse)]
+    #[arg(value_name = "DURATION", help_heading = "API server")]
+    request_timeout: Duration,
+    /// A watch that sets no timeout ends after a random time between this and twice this; 0 selects the default
+    #[arg(long, default_value_t = 1800, value_name = "SECONDS", help_heading = "API server")]
+    min_request_timeout: u32,
+    /// How long to keep serving after SIGTERM while /readyz fails, so that load balancers can remove this server
+    #[arg(long, default_value = "0s", value_parser = duration::parse)]
+    #[arg(value_name = "DURATION", help_heading = "API server")]
+    shutdown_delay_duration: Duration,
+    /// Probability that an HTTP/2 request makes its client reconnect, which spreads clients over the servers behind a
+    /// load balancer; at most 0.02
+    #[arg(long, default_value_t = 0.0, value_name = "FRACTION", help_heading = "API server")]
+    goaway_chance: f64,
+}
+
+impl RequestFlags {
+    /// Applies the flags.
+    pub(super) fn apply(&self, config: &mut isopod_apiserver::Config) -> Result<()> {
+        ensure!(
+            (0.0..=GOAWAY_CHANCE_MAX).contains(&self.goaway_chance),
+            "--goaway-chance must be between 0 and {GOAWAY_CHANCE_MAX}"
+        );
+        config.request_timeout =
+            if self.request_timeout.is_zero() { limits::REQUEST_TIMEOUT } else { self.request_timeout };
+        config.watch_timeout_min = match self.min_request_timeout {
+            0 => limits::WATCH_TIMEOUT_MIN,
+            seconds => Duration::from_secs(seconds.into()),
+        };
+        config.shutdown_delay = self.shutdown_delay_duration;
+        config.goaway_chance = self.goaway_chance;
+        Ok(())
+    }
+}
