@@ -70,6 +70,8 @@ pub enum PatchKind {
     Merge,
     /// Kubernetes' strategic merge.
     Strategic,
+    /// Forced server-side apply, as this field manager.
+    Apply(&'static str),
 }
 
 /// What happens to the dependents of a deleted object.

@@ -192,11 +192,17 @@ pub(crate) fn of(write: &Write) -> Request<Vec<u8>> {
             request(Method::PUT, path(target, *subresource), JSON, body.bytes())
         }
         Write::Patch { target, subresource, kind, body } => {
+            let mut path = path(target, *subresource);
             let content_type = match kind {
                 PatchKind::Merge => "application/merge-patch+json",
                 PatchKind::Strategic => "application/strategic-merge-patch+json",
+                PatchKind::Apply(manager) => {
+                    path.push_str("?force=true&fieldManager=");
+                    push_segment(&mut path, manager);
+                    "application/apply-patch+yaml"
+                }
             };
-            request(Method::PATCH, path(target, *subresource), content_type, body.bytes())
+            request(Method::PATCH, path, content_type, body.bytes())
         }
         Write::Delete { target, uid, resource_version, propagation, grace_seconds } => {
             let mut options = json!({ "apiVersion": "v1", "kind": "DeleteOptions" });
