@@ -38,6 +38,8 @@ pub(crate) struct ControlLoop {
     expectations: Arc<Expectations<ObjectKey>>,
     owned: HashSet<Resource>,
     synced: Vec<Wait>,
+    /// Informers refer to these weakly, because they outlive a loop that loses the leader election.
+    handlers: Vec<Arc<dyn Send + Sync>>,
     context: Context,
     workers: usize,
     on_write: Option<OnWrite>,
@@ -60,6 +62,7 @@ impl ControlLoop {
             expectations: Arc::default(),
             owned: HashSet::new(),
             synced: Vec::new(),
+            handlers: Vec::new(),
             workers: context.config.concurrent_syncs,
             context: context.clone(),
             on_write: None,
@@ -107,8 +110,22 @@ impl ControlLoop {
         K: kube::Resource + Send + Sync + 'static,
     {
         self.needs(informer);
+        self.follow(informer, react);
+    }
+
+    /// Like [`Self::on`], without delaying the loop until the informer has synced.
+    pub(crate) fn follow<K>(
+        &mut self,
+        informer: &Informer<K>,
+        react: impl Fn(&WorkQueue<ObjectKey>, &Change<K>) + Send + Sync + 'static,
+    ) where
+        K: kube::Resource + Send + Sync + 'static,
+    {
         let queue = self.queue.clone();
-        informer.on_change(move |change| react(&queue, change));
+        let handler = Arc::new(move |change: &Change<K>| react(&queue, change));
+        let weak = Arc::downgrade(&handler);
+        self.handlers.push(handler);
+        informer.on_change(move |change| weak.upgrade().into_iter().for_each(|handler| handler(change)));
     }
 
     /// Reconciles the objects of this kind.
@@ -245,6 +262,7 @@ impl ControlLoop {
         });
         let (shutdown, workers) = (self.context.shutdown.clone(), self.workers);
         Box::pin(async move {
+            let _handlers = self.handlers;
             let ready = futures::future::join_all(self.synced);
             tokio::select! {
                 () = shutdown.cancelled() => return,
