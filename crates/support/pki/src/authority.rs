@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use rcgen::{
-    BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,
-    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SerialNumber,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose,
+    PublicKeyData, SerialNumber,
 };
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
@@ -19,25 +19,16 @@ use crate::leaf::{Identity, Leaf, Validity};
 /// Validity period of a CA.
 const CA_LIFE: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 /// Certificates are backdated to tolerate clock skew.
-const BACKDATE: Duration = Duration::from_secs(5 * 60);
-
-/// The permitted usages of a requested certificate.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RequestedUsage {
-    /// As a client.
-    Client,
-    /// As a server.
-    Server,
-}
+pub(crate) const BACKDATE: Duration = Duration::from_secs(5 * 60);
 
 /// A certificate authority.
 pub struct Authority {
-    name: String,
+    pub(crate) name: String,
     /// Its own certificate, followed by those of other trusted CAs.
     bundle_pem: String,
     /// Its subject key identifier, which the certificates it signs refer to.
     key_id: Vec<u8>,
-    issuer: Issuer<'static, KeyPair>,
+    pub(crate) issuer: Issuer<'static, KeyPair>,
 }
 
 impl Authority {
@@ -118,38 +109,6 @@ impl Authority {
         Ok(Leaf { certificate_pem: certificate.pem(), key_pem: key.serialize_pem() })
     }
 
-    /// Signs a CSR (PEM, PKCS#10) that the caller has approved. The subject and alternative names are copied from it;
-    /// the usages are exactly those given. Returns the certificate in PEM.
-    ///
-    /// # Errors
-    /// The CSR cannot be parsed, its subject is ambiguous, or its signature is invalid.
-    pub fn sign_request(
-        &self,
-        request_pem: &str,
-        usages: &[RequestedUsage],
-        life: Duration,
-        now: Timestamp,
-    ) -> Result<String, Error> {
-        let (der, _) = crate::request::parse(request_pem.as_bytes())?;
-        let mut request = CertificateSigningRequestParams::from_der(&der.into())
-            .map_err(|error| Error::Request(error.to_string()))?;
-        let params = &mut request.params;
-        params.is_ca = IsCa::NoCa;
-        params.custom_extensions.clear();
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
-        params.extended_key_usages = usages
-            .iter()
-            .map(|usage| match usage {
-                RequestedUsage::Client => ExtendedKeyUsagePurpose::ClientAuth,
-                RequestedUsage::Server => ExtendedKeyUsagePurpose::ServerAuth,
-            })
-            .collect();
-        self.set_common(params, life, now);
-        let certificate =
-            request.signed_by(&self.issuer).map_err(|error| Error::Request(error.to_string()))?;
-        Ok(certificate.pem())
-    }
-
     fn set_common(&self, params: &mut CertificateParams, life: Duration, now: Timestamp) {
         set_life(params, life, now);
         params.serial_number = Some(random_serial());
@@ -226,7 +185,7 @@ pub(crate) fn set_life(params: &mut CertificateParams, life: Duration, now: Time
 }
 
 /// Sixteen random bytes, positive and never zero, as RFC 5280 asks.
-fn random_serial() -> SerialNumber {
+pub(crate) fn random_serial() -> SerialNumber {
     let mut bytes: [u8; 16] = rand::random();
     bytes[0] = (bytes[0] & 0x7f) | 0x40;
     SerialNumber::from_slice(&bytes)

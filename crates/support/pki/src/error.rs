@@ -45,6 +45,9 @@ pub enum Error {
     /// A certificate request is not well formed or badly signed.
     #[error("invalid certificate request: {0}")]
     Request(String),
+    /// A CA can no longer sign.
+    #[error("the signer {0} has expired")]
+    Expired(String),
     /// A TLS configuration could not be made.
     #[error("{what} cannot be used for TLS: {reason}")]
     Tls {

@@ -20,14 +20,16 @@ mod leaf;
 mod request;
 pub mod rotation;
 pub mod shared;
+mod signing;
 pub mod tls;
 mod tls_options;
 
-pub use authority::{Authority, RequestedUsage};
+pub use authority::Authority;
 pub use error::Error;
 pub use files::{make_directory, write_private};
 pub use kubeconfig::{Credentials, kubeconfig};
 pub use layout::{Config, Pki, apiserver_identity, ensure, leaf_stems};
 pub use leaf::{Identity, Leaf};
 pub use request::{RequestedNames, certificate_request, requested_names};
+pub use signing::{RequestedUsage, not_after};
 pub use tls_options::{TlsOptions, TlsOptionsError};

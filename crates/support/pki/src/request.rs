@@ -22,8 +22,10 @@ pub struct RequestedNames {
     pub dns_names: Vec<String>,
     /// Addresses among them.
     pub addresses: Vec<IpAddr>,
-    /// The number of alternative names of other types.
-    pub other_names: usize,
+    /// Email addresses among them.
+    pub emails: Vec<String>,
+    /// URIs among them. Alternative names of yet other types are never signed.
+    pub uris: Vec<String>,
 }
 
 /// Parses a CSR in PEM.
@@ -62,7 +64,9 @@ pub(crate) fn parse(pem: &[u8]) -> Result<(Vec<u8>, RequestedNames), Error> {
                     Some(address) => names.addresses.push(address),
                     None => return Err(wrong("invalid IP address in the subject alternative names")),
                 },
-                _ => names.other_names += 1,
+                GeneralName::RFC822Name(email) => names.emails.push((*email).to_owned()),
+                GeneralName::URI(uri) => names.uris.push((*uri).to_owned()),
+                _ => {}
             }
         }
     }
@@ -100,7 +104,7 @@ mod tests {
         params.distinguished_name.push(DnType::OrganizationName, "system:nodes");
         let pem = params.serialize_request(&key).expect("request").pem().expect("pem");
         let names = requested_names(pem.as_bytes()).expect("a request");
-        assert_eq!((names.common_name.as_str(), names.other_names), ("system:node:a", 1));
+        assert_eq!((names.common_name.as_str(), names.emails.len()), ("system:node:a", 1));
         assert_eq!(
             (names.dns_names, names.addresses),
             (vec!["a.example".into()], vec![[192, 0, 2, 1].into()])
