@@ -8,7 +8,7 @@ use std::time::Duration;
 use isopod_api::json;
 use isopod_api::taints::tolerates;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Node, Pod, Toleration};
+use k8s_openapi::api::core::v1::{Node, Pod};
 
 use super::taints;
 use crate::meta::{Meta, plus_seconds, reference, time, until};
@@ -30,20 +30,18 @@ pub fn due(pod: &Pod, node: &Node, seen: Timestamp, now: Timestamp) -> EvictionT
     let tolerations = pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default();
     let mut at: Option<Timestamp> = None;
     for taint in taints::of(node).iter().filter(|taint| taint.effect == "NoExecute") {
-        let matching: Vec<&Toleration> =
-            tolerations.iter().filter(|toleration| tolerates(toleration, taint)).collect();
-        if matching.is_empty() {
+        // Only the first matching toleration counts.
+        let Some(toleration) = tolerations.iter().find(|toleration| tolerates(toleration, taint)) else {
             return EvictionTime::At(now);
-        }
-        let limit = matching.iter().filter_map(|toleration| toleration.toleration_seconds).min();
-        if let Some(seconds) = limit {
-            let since = taint.time_added.as_ref().map_or(seen, |time| time.0);
-            // A pod that started after the taint was added gets its full toleration period.
-            let start = pod
-                .status
-                .as_ref()
-                .and_then(|status| status.start_time.as_ref())
-                .map_or(since, |started| started.0.max(since));
+        };
+        if let Some(seconds) = toleration.toleration_seconds {
+            let mut since = taint.time_added.as_ref().map_or(seen, |time| time.0);
+            if [taints::NOT_READY, taints::UNREACHABLE].contains(&taint.key.as_str()) {
+                // These two replace each other, which must not postpone the eviction from a flapping node.
+                since = since.min(seen);
+            }
+            // A pod that arrived after the taint was added gets its full toleration period.
+            let start = bound_at(pod).map_or(since, |bound| bound.max(since));
             let end = plus_seconds(start, seconds.max(0));
             at = Some(at.map_or(end, |old| old.min(end)));
         }
@@ -51,10 +49,16 @@ pub fn due(pod: &Pod, node: &Node, seen: Timestamp, now: Timestamp) -> EvictionT
     at.map_or(EvictionTime::Never, EvictionTime::At)
 }
 
+/// When the pod was bound to its node.
+fn bound_at(pod: &Pod) -> Option<Timestamp> {
+    let scheduled = pods::condition(pod, "PodScheduled").and_then(|c| c.last_transition_time.as_ref());
+    scheduled.map(|time| time.0).max(pod.created())
+}
+
 /// Reconciles one pod; `scheduled` is when its eviction was scheduled, if it was.
 pub fn reconcile(pod: &Pod, node: &Node, scheduled: Option<Timestamp>, now: Timestamp) -> Plan {
     let mut plan = Plan::nothing();
-    if pod.deleting() || pods::is_terminal(pod) {
+    if pod.deleting() {
         return plan;
     }
     let at = match due(pod, node, scheduled.unwrap_or(now), now) {
@@ -152,5 +156,25 @@ mod tests {
         assert_eq!(show(None, 0), "requeue 5s\n");
         assert_eq!(show(Some(seen), 3), "requeue 2s\n");
         assert!(show(Some(seen), 5).contains("delete pods/p"));
+    }
+
+    #[test]
+    fn eviction_times() {
+        let at = |seconds| plus_seconds(Timestamp::UNIX_EPOCH, seconds);
+        let limited = json!({"key": taints::UNREACHABLE, "operator": "Exists", "tolerationSeconds": 300});
+        let first_counts = pod(json!([{"operator": "Exists"}, limited]));
+        assert_eq!(due(&first_counts, &node(), at(900), at(900)), EvictionTime::Never);
+
+        let mut newcomer = pod(json!([limited]));
+        newcomer.metadata.creation_timestamp = Some(time(at(800)));
+        assert_eq!(due(&newcomer, &node(), at(900), at(900)), EvictionTime::At(at(1100)));
+
+        let mut swapped = node();
+        swapped.spec.as_mut().unwrap().taints.as_mut().unwrap()[0].time_added = Some(time(at(200)));
+        assert_eq!(due(&pod(json!([limited])), &swapped, at(10), at(200)), EvictionTime::At(at(310)));
+
+        let mut finished = pod(json!([]));
+        finished.status.as_mut().unwrap().phase = Some("Succeeded".to_owned());
+        assert!(crate::plan::describe(&reconcile(&finished, &node(), None, at(1))).contains("delete pods/p"));
     }
 }

@@ -16,8 +16,11 @@ use crate::plan::{Action, Event, Outcome, PatchKind, Plan, Step, Target, Tolerat
 use crate::pods;
 
 const WATCHED: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
-const ZONE: &str = "topology.kubernetes.io/zone";
-const REGION: &str = "topology.kubernetes.io/region";
+/// The labels with a node's zone and region; the deprecated one takes precedence.
+const ZONE: [&str; 2] = ["failure-domain.beta.kubernetes.io/zone", "topology.kubernetes.io/zone"];
+const REGION: [&str; 2] = ["failure-domain.beta.kubernetes.io/region", "topology.kubernetes.io/region"];
+/// The label of nodes that do not count towards the health of their zone.
+const EXCLUDE_DISRUPTION: &str = "node.kubernetes.io/exclude-disruption";
 
 /// The monitor's grace periods and eviction rates.
 #[derive(Clone, Copy, Debug)]
@@ -52,6 +55,9 @@ struct Health {
     pending: Option<&'static str>,
     /// The rate limiter has allowed it; a failed write is retried without another token.
     granted: bool,
+    /// The UIDs of the pods that were marked unready since the node was last ready. Each is marked once, because a
+    /// kubelet that still runs has the last word on its pods.
+    marked: BTreeSet<String>,
 }
 
 /// The monitor's inputs besides the nodes.
@@ -82,7 +88,8 @@ fn renewed(lease: &Lease) -> Option<Timestamp> {
 }
 
 fn zone(node: &Node) -> String {
-    let label = |key| node.labels().get(key).map_or("", String::as_str);
+    let label =
+        |keys: [&str; 2]| keys.iter().find_map(|key| node.labels().get(*key)).map_or("", String::as_str);
     format!("{}:\0:{}", label(REGION), label(ZONE))
 }
 
@@ -104,10 +111,8 @@ impl Monitor {
         for node in nodes {
             let (plan, ready) = self.look(node, sources, now);
             let count = counts.entry(zone(node)).or_default();
-            if ready == "True" {
-                count.0 += 1
-            } else {
-                count.1 += 1
+            if !node.labels().contains_key(EXCLUDE_DISRUPTION) {
+                if ready == "True" { count.0 += 1 } else { count.1 += 1 }
             }
             if !plan.is_idle() {
                 plans.push((node.name().to_owned(), plan));
@@ -118,6 +123,13 @@ impl Monitor {
             self.taint(nodes, &mut plans, now);
         }
         plans
+    }
+
+    /// Records that a plan for this node failed, so that the next pass marks its pods again.
+    pub fn failed(&mut self, node: &str) {
+        if let Some(health) = self.nodes.get_mut(node) {
+            health.marked.clear();
+        }
     }
 
     fn arrivals_and_departures(&mut self, nodes: &[Arc<Node>], now: Timestamp) -> Vec<(String, Plan)> {
@@ -155,6 +167,7 @@ impl Monitor {
                     ready: None,
                     pending: None,
                     granted: false,
+                    marked: BTreeSet::new(),
                 },
             );
             let text = format!("Node {0} event: Registered Node {0} in Controller", node.name());
@@ -181,24 +194,35 @@ impl Monitor {
         }
         let never = condition_status(node, "Ready").is_none();
         let grace = if never { settings.startup_grace } else { settings.grace };
-        let mut plan = Plan::nothing();
-        let mut ready = condition_status(node, "Ready").unwrap_or("Unknown").to_owned();
-        if now.duration_since(health.seen) > grace {
-            if let Some(action) = unknown(node, now) {
-                plan.push(action);
-            }
-            ready = "Unknown".to_owned();
-        }
+        let reported = condition_status(node, "Ready").unwrap_or("Unknown");
+        let is_silent = now.duration_since(health.seen) > grace;
+        let ready = if is_silent { "Unknown" } else { reported }.to_owned();
+        let update = is_silent.then(|| unknown(node, now)).flatten();
         let before = health.ready.replace(ready.clone());
-        if ready != "True" && before.as_deref() == Some("True") {
+        let was_ready = if update.is_some() { reported == "True" } else { before.as_deref() == Some("True") };
+        let mut plan = Plan::nothing();
+        if ready != "True" && was_ready {
             let text = format!("Node {} status is now: NodeNotReady", node.name());
             plan.note(Event::normal(reference(node.as_ref()), "NodeNotReady", text));
         }
-        // Also on the first pass, since this process may have started after the node went down.
-        if ready != "True" && before.as_deref() != Some(ready.as_str()) && !never {
-            for pod in (sources.pods)(node.name()) {
-                plan.steps.extend(mark_unready(&pod, now).map(Step::One));
-            }
+        if ready == "True" || update.is_some() {
+            health.marked.clear();
+        }
+        if ready != "True" && !never {
+            let pods = (sources.pods)(node.name());
+            let new = pods.iter().filter(|pod| !health.marked.contains(pod.uid()));
+            let actions: Vec<Action> = new.filter_map(|pod| mark_unready(pod, now)).collect();
+            plan.steps.extend((!actions.is_empty()).then_some(Step::All(actions)));
+            health.marked = pods.iter().map(|pod| pod.uid().to_owned()).collect();
+        }
+        if let Some(update) = update {
+            // A conflict means that the kubelet may just have reported, so the rest waits for the write to succeed.
+            let rest = std::mem::take(&mut plan);
+            plan.push(update);
+            plan.then = Some(Box::new(move |outcome| match outcome.results.first() {
+                Some(Ok(_)) => rest,
+                _ => Plan::nothing(),
+            }));
         }
         let wanted = match ready.as_str() {
             "True" => None,
@@ -226,10 +250,10 @@ impl Monitor {
         now: Timestamp,
     ) {
         let settings = self.settings;
-        let mut all_down = !counts.is_empty();
+        let mut all_down = counts.values().any(|(_, unready)| *unready > 0);
         for (zone, (ready, unready)) in counts {
             let state = state(*ready, *unready, settings.unhealthy_threshold);
-            all_down &= state == ZoneState::Full;
+            all_down &= *ready == 0;
             let rate = match state {
                 ZoneState::Normal | ZoneState::Full => settings.eviction_rate,
                 ZoneState::Partial if ready + unready > settings.large_zone => {
@@ -240,7 +264,6 @@ impl Monitor {
             self.zones.entry(zone.clone()).or_insert_with(|| Limiter::new(rate, now)).set_rate(rate, now);
         }
         self.zones.retain(|zone, _| counts.contains_key(zone));
-        let entered = all_down && !self.all_down;
         if self.all_down && !all_down {
             // After a full outage the grace periods restart, since no heartbeats could arrive during it.
             for health in self.nodes.values_mut() {
@@ -248,7 +271,9 @@ impl Monitor {
             }
         }
         self.all_down = all_down;
-        if entered {
+        if all_down {
+            self.nodes.values_mut().for_each(|health| health.granted = false);
+            // At every pass, since a write may have failed.
             for node in nodes {
                 if let Some(action) = taints::clear_no_execute(node) {
                     let mut plan = Plan::nothing();
@@ -279,7 +304,13 @@ impl Monitor {
             };
             if let Some((_, plan)) = plans.iter_mut().find(writes_node) {
                 // The taint patch is based on the node that the status update returns.
-                plan.then = Some(Box::new(move |outcome| then_taint(outcome, key, now)));
+                let first = plan.then.take();
+                plan.then = Some(Box::new(move |outcome| {
+                    let taint = then_taint(outcome, key, now);
+                    let mut next = first.map_or_else(Plan::nothing, |first| first(outcome));
+                    next.then = Some(Box::new(move |_| taint));
+                    next
+                }));
             } else if let Some(action) = taints::set_no_execute(node, key, now) {
                 let mut plan = Plan::nothing();
                 plan.push(action);
@@ -321,7 +352,7 @@ fn unknown(node: &Node, now: Timestamp) -> Option<Action> {
         }
     }
     (copy != *node).then(|| {
-        let tolerate = Tolerate { not_found: true, conflict: true, ..Tolerate::default() };
+        let tolerate = Tolerate { not_found: true, ..Tolerate::default() };
         Action::update_status(&copy).tolerating(tolerate)
     })
 }
@@ -329,7 +360,7 @@ fn unknown(node: &Node, now: Timestamp) -> Option<Action> {
 /// Marks a pod on an unready node as not ready, so that it gets no traffic.
 fn mark_unready(pod: &Pod, now: Timestamp) -> Option<Action> {
     let condition = pods::condition(pod, "Ready")?;
-    if condition.status != "True" {
+    if condition.status == "False" {
         return None;
     }
     let next = PodCondition {
@@ -347,180 +378,4 @@ fn mark_unready(pod: &Pod, now: Timestamp) -> Option<Action> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::meta::plus_seconds;
-    use crate::plan::{Write, describe};
-    use expect_test::{Expect, expect};
-
-    const START: Timestamp = Timestamp::UNIX_EPOCH;
-
-    fn settings() -> Settings {
-        Settings {
-            grace: SignedDuration::from_secs(50),
-            startup_grace: SignedDuration::from_secs(60),
-            eviction_rate: 0.1,
-            secondary_eviction_rate: 0.01,
-            large_zone: 50,
-            unhealthy_threshold: 0.55,
-        }
-    }
-
-    fn node(name: &str, ready: &str) -> Arc<Node> {
-        let conditions: Vec<_> = WATCHED
-            .iter()
-            .map(|kind| {
-                let status = if *kind == "Ready" { ready } else { "False" };
-                json!({"type": kind, "status": status, "lastHeartbeatTime": "1970-01-01T00:00:00Z"})
-            })
-            .collect();
-        Arc::new(
-            isopod_api::object::typed(&json!({
-                "metadata": {"name": name, "uid": name, "resourceVersion": "1"},
-                "status": {"conditions": conditions},
-            }))
-            .unwrap(),
-        )
-    }
-
-    fn pod() -> Arc<Pod> {
-        Arc::new(
-            isopod_api::object::typed(&json!({
-                "metadata": {"name": "p", "namespace": "d", "uid": "p"},
-                "status": {"conditions": [{"type": "Ready", "status": "True"}]},
-            }))
-            .unwrap(),
-        )
-    }
-
-    /// Applies what the plans say to the nodes.
-    fn apply(nodes: &mut [Arc<Node>], plans: Vec<(String, Plan)>) -> String {
-        let mut text = String::new();
-        for (_, mut plan) in plans {
-            loop {
-                text += &describe(&plan);
-                let mut outcome = Outcome::default();
-                for action in plan.actions() {
-                    outcome.results.push(Ok(write(nodes, &action.write)));
-                }
-                match plan.then.take() {
-                    Some(then) => plan = then(&outcome),
-                    None => break,
-                }
-            }
-        }
-        text
-    }
-
-    fn write(nodes: &mut [Arc<Node>], write: &Write) -> isopod_api::Value {
-        let Some(node) = nodes.iter_mut().find(|node| node.name() == write.target().name) else {
-            return json!(null);
-        };
-        match write {
-            Write::Update { body, .. } => *node = Arc::new(isopod_api::object::typed(&body.value()).unwrap()),
-            Write::Patch { body, .. } => {
-                let mut copy = node.as_ref().clone();
-                copy.spec.get_or_insert_default().taints =
-                    isopod_api::object::typed(&body.value()["spec"]["taints"].clone()).unwrap();
-                *node = Arc::new(copy);
-            }
-            other => panic!("{other:?}"),
-        }
-        isopod_api::object::value_of(node.as_ref())
-    }
-
-    fn check(silent: &[&str], seconds: &[i64], want: Expect) {
-        let mut monitor = Monitor::new(settings());
-        let mut nodes = vec![node("a", "True"), node("b", "True"), node("c", "True"), node("d", "True")];
-        let mut text = String::new();
-        for second in seconds {
-            let now = plus_seconds(START, *second);
-            let lease = |name: &str| {
-                let at = if silent.contains(&name) { START } else { now };
-                let lease: Lease =
-                    isopod_api::object::typed(&json!({"spec": {"renewTime": format!("{at:.6}")}})).unwrap();
-                Some(Arc::new(lease))
-            };
-            let pods = |name: &str| if name == "a" { vec![pod()] } else { vec![] };
-            let plans = monitor.pass(&nodes, &Sources { lease: &lease, pods: &pods }, now);
-            text += &format!("at {second}s\n{}", apply(&mut nodes, plans));
-        }
-        want.assert_eq(&text);
-    }
-
-    #[test]
-    fn a_silent_node_is_unknown_and_tainted() {
-        check(
-            &["a"],
-            &[0, 50, 55, 60],
-            expect![[r#"
-            at 0s
-            event RegisteredNode Node a event: Registered Node a in Controller
-            event RegisteredNode Node b event: Registered Node b in Controller
-            event RegisteredNode Node c event: Registered Node c in Controller
-            event RegisteredNode Node d event: Registered Node d in Controller
-            at 50s
-            at 55s
-            update nodes/a/status
-            event NodeNotReady Node a status is now: NodeNotReady
-            patch pods/p/status {"metadata":{"uid":"p"},"status":{"conditions":[{"lastTransitionTime":"1970-01-01T00:00:55Z","status":"False","type":"Ready"}]}}
-              ok: NodeNotReady Node is not ready
-            patch nodes/a {"metadata":{"resourceVersion":"1"},"spec":{"taints":[{"effect":"NoExecute","key":"node.kubernetes.io/unreachable","timeAdded":"1970-01-01T00:00:55Z"}]}}
-            at 60s
-        "#]],
-        );
-    }
-
-    #[test]
-    fn total_silence_evicts_nobody() {
-        check(
-            &["a", "b", "c", "d"],
-            &[0, 55, 60],
-            expect![[r#"
-            at 0s
-            event RegisteredNode Node a event: Registered Node a in Controller
-            event RegisteredNode Node b event: Registered Node b in Controller
-            event RegisteredNode Node c event: Registered Node c in Controller
-            event RegisteredNode Node d event: Registered Node d in Controller
-            at 55s
-            update nodes/a/status
-            event NodeNotReady Node a status is now: NodeNotReady
-            patch pods/p/status {"metadata":{"uid":"p"},"status":{"conditions":[{"lastTransitionTime":"1970-01-01T00:00:55Z","status":"False","type":"Ready"}]}}
-              ok: NodeNotReady Node is not ready
-            update nodes/b/status
-            event NodeNotReady Node b status is now: NodeNotReady
-            update nodes/c/status
-            event NodeNotReady Node c status is now: NodeNotReady
-            update nodes/d/status
-            event NodeNotReady Node d status is now: NodeNotReady
-            at 60s
-        "#]],
-        );
-    }
-
-    #[test]
-    fn taints_are_rate_limited() {
-        check(
-            &["a", "b"],
-            &[0, 55, 60, 65],
-            expect![[r#"
-                at 0s
-                event RegisteredNode Node a event: Registered Node a in Controller
-                event RegisteredNode Node b event: Registered Node b in Controller
-                event RegisteredNode Node c event: Registered Node c in Controller
-                event RegisteredNode Node d event: Registered Node d in Controller
-                at 55s
-                update nodes/a/status
-                event NodeNotReady Node a status is now: NodeNotReady
-                patch pods/p/status {"metadata":{"uid":"p"},"status":{"conditions":[{"lastTransitionTime":"1970-01-01T00:00:55Z","status":"False","type":"Ready"}]}}
-                  ok: NodeNotReady Node is not ready
-                patch nodes/a {"metadata":{"resourceVersion":"1"},"spec":{"taints":[{"effect":"NoExecute","key":"node.kubernetes.io/unreachable","timeAdded":"1970-01-01T00:00:55Z"}]}}
-                update nodes/b/status
-                event NodeNotReady Node b status is now: NodeNotReady
-                at 60s
-                at 65s
-                patch nodes/b {"metadata":{"resourceVersion":"1"},"spec":{"taints":[{"effect":"NoExecute","key":"node.kubernetes.io/unreachable","timeAdded":"1970-01-01T00:01:05Z"}]}}
-            "#]],
-        );
-    }
-}
+mod tests;

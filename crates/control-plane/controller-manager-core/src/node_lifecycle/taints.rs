@@ -1,4 +1,6 @@
-//! Taints derived from node conditions.
+//! Taints derived from node conditions, and the deprecated labels derived from the stable ones.
+
+use std::collections::BTreeMap;
 
 use isopod_api::json;
 use jiff::Timestamp;
@@ -53,9 +55,6 @@ fn wanted_no_schedule(node: &Node) -> Vec<&'static str> {
 /// Keeps the NoSchedule taints equal to the conditions, and takes NoExecute taints off a ready node.
 pub fn reconcile(node: &Node, now: Timestamp) -> Plan {
     let mut plan = Plan::nothing();
-    if node.deleting() {
-        return plan;
-    }
     let wanted = wanted_no_schedule(node);
     let managed =
         |key: &str| key == UNSCHEDULABLE || BY_CONDITION.iter().any(|(_, _, managed)| *managed == key);
@@ -74,8 +73,21 @@ pub fn reconcile(node: &Node, now: Timestamp) -> Plan {
             next.push(taint(key, "NoSchedule", now));
         }
     }
-    plan.steps.extend(write(node, &next).map(crate::plan::Step::One));
+    plan.steps.extend(write(node, &next).into_iter().chain(beta_labels(node)).map(crate::plan::Step::One));
     plan
+}
+
+/// Copies `kubernetes.io/os` and `kubernetes.io/arch` to their deprecated names.
+fn beta_labels(node: &Node) -> Option<Action> {
+    let differing = ["kubernetes.io/os", "kubernetes.io/arch"].into_iter().filter_map(|stable| {
+        let (beta, value) = (format!("beta.{stable}"), node.labels().get(stable)?);
+        (node.labels().get(&beta) != Some(value)).then(|| (beta, value.clone()))
+    });
+    let labels: BTreeMap<String, String> = differing.collect();
+    (!labels.is_empty()).then(|| {
+        Action::patch(Target::of(node), PatchKind::Merge, json!({ "metadata": { "labels": labels } }))
+            .tolerating(Tolerate { not_found: true, ..Tolerate::default() })
+    })
 }
 
 /// Replaces one of the two NoExecute taints by the other, or adds it; `None` if it is there already.
@@ -144,5 +156,19 @@ mod tests {
         expect![[r#"
             patch nodes/n {"metadata":{"resourceVersion":"7"},"spec":{"taints":[{"effect":"NoSchedule","key":"node.kubernetes.io/unschedulable"}]}}
         "#]].assert_eq(&describe(&reconcile(&node("True", stale), now)));
+    }
+
+    #[test]
+    fn beta_labels_and_taints_are_kept_on_a_terminating_node_too() {
+        let mut node = node("True", json!([]));
+        node.metadata.deletion_timestamp = Some(time(Timestamp::UNIX_EPOCH));
+        let labels = json!({"kubernetes.io/os": "linux", "beta.kubernetes.io/os": "other", "kubernetes.io/arch": "arm64"});
+        node.metadata.labels = isopod_api::object::typed(&labels).ok();
+        let text = describe(&reconcile(&node, Timestamp::UNIX_EPOCH));
+        assert!(text.contains(UNSCHEDULABLE), "{text}");
+        assert!(
+            text.contains(r#"{"beta.kubernetes.io/arch":"arm64","beta.kubernetes.io/os":"linux"}"#),
+            "{text}"
+        );
     }
 }

@@ -1,0 +1,254 @@
+//! Scripts of heartbeats and their consequences.
+
+use super::*;
+use crate::meta::plus_seconds;
+use crate::plan::{Write, describe};
+use expect_test::{Expect, expect};
+
+const START: Timestamp = Timestamp::UNIX_EPOCH;
+
+fn settings() -> Settings {
+    Settings {
+        grace: SignedDuration::from_secs(50),
+        startup_grace: SignedDuration::from_secs(60),
+        eviction_rate: 0.1,
+        secondary_eviction_rate: 0.01,
+        large_zone: 50,
+        unhealthy_threshold: 0.55,
+    }
+}
+
+fn node(name: &str, ready: &str) -> Arc<Node> {
+    let conditions: Vec<_> = WATCHED
+        .iter()
+        .map(|kind| {
+            let status = if *kind == "Ready" { ready } else { "False" };
+            json!({"type": kind, "status": status, "lastHeartbeatTime": "1970-01-01T00:00:00Z"})
+        })
+        .collect();
+    Arc::new(
+        isopod_api::object::typed(&json!({
+            "metadata": {"name": name, "uid": name, "resourceVersion": "1"},
+            "status": {"conditions": conditions},
+        }))
+        .unwrap(),
+    )
+}
+
+fn pod() -> Arc<Pod> {
+    Arc::new(
+        isopod_api::object::typed(&json!({
+            "metadata": {"name": "p", "namespace": "d", "uid": "p"},
+            "status": {"conditions": [{"type": "Ready", "status": "True"}]},
+        }))
+        .unwrap(),
+    )
+}
+
+/// Applies what the plans say to the nodes.
+fn apply(nodes: &mut [Arc<Node>], plans: Vec<(String, Plan)>) -> String {
+    let mut text = String::new();
+    for (_, mut plan) in plans {
+        loop {
+            text += &describe(&plan);
+            let mut outcome = Outcome::default();
+            for action in plan.actions() {
+                outcome.results.push(Ok(write(nodes, &action.write)));
+            }
+            match plan.then.take() {
+                Some(then) => plan = then(&outcome),
+                None => break,
+            }
+        }
+    }
+    text
+}
+
+fn write(nodes: &mut [Arc<Node>], write: &Write) -> isopod_api::Value {
+    let Some(node) = nodes.iter_mut().find(|node| node.name() == write.target().name) else {
+        return json!(null);
+    };
+    match write {
+        Write::Update { body, .. } => *node = Arc::new(isopod_api::object::typed(&body.value()).unwrap()),
+        Write::Patch { body, .. } => {
+            let mut copy = node.as_ref().clone();
+            copy.spec.get_or_insert_default().taints =
+                isopod_api::object::typed(&body.value()["spec"]["taints"].clone()).unwrap();
+            *node = Arc::new(copy);
+        }
+        other => panic!("{other:?}"),
+    }
+    isopod_api::object::value_of(node.as_ref())
+}
+
+fn check(silent: &[&str], seconds: &[i64], want: Expect) {
+    let mut monitor = Monitor::new(settings());
+    let mut nodes = vec![node("a", "True"), node("b", "True"), node("c", "True"), node("d", "True")];
+    let mut text = String::new();
+    for second in seconds {
+        let now = plus_seconds(START, *second);
+        let lease = |name: &str| {
+            let at = if silent.contains(&name) { START } else { now };
+            let lease: Lease =
+                isopod_api::object::typed(&json!({"spec": {"renewTime": format!("{at:.6}")}})).unwrap();
+            Some(Arc::new(lease))
+        };
+        let pods = |name: &str| if name == "a" { vec![pod()] } else { vec![] };
+        let plans = monitor.pass(&nodes, &Sources { lease: &lease, pods: &pods }, now);
+        text += &format!("at {second}s\n{}", apply(&mut nodes, plans));
+    }
+    want.assert_eq(&text);
+}
+
+#[test]
+fn a_silent_node_is_unknown_and_tainted() {
+    check(
+        &["a"],
+        &[0, 50, 55, 60],
+        expect![[r#"
+        at 0s
+        event RegisteredNode Node a event: Registered Node a in Controller
+        event RegisteredNode Node b event: Registered Node b in Controller
+        event RegisteredNode Node c event: Registered Node c in Controller
+        event RegisteredNode Node d event: Registered Node d in Controller
+        at 50s
+        at 55s
+        update nodes/a/status
+        event NodeNotReady Node a status is now: NodeNotReady
+        all: patch pods/p/status {"metadata":{"uid":"p"},"status":{"conditions":[{"lastTransitionTime":"1970-01-01T00:00:55Z","status":"False","type":"Ready"}]}}
+          ok: NodeNotReady Node is not ready
+        patch nodes/a {"metadata":{"resourceVersion":"1"},"spec":{"taints":[{"effect":"NoExecute","key":"node.kubernetes.io/unreachable","timeAdded":"1970-01-01T00:00:55Z"}]}}
+        at 60s
+    "#]],
+    );
+}
+
+#[test]
+fn total_silence_evicts_nobody() {
+    check(
+        &["a", "b", "c", "d"],
+        &[0, 55, 60],
+        expect![[r#"
+        at 0s
+        event RegisteredNode Node a event: Registered Node a in Controller
+        event RegisteredNode Node b event: Registered Node b in Controller
+        event RegisteredNode Node c event: Registered Node c in Controller
+        event RegisteredNode Node d event: Registered Node d in Controller
+        at 55s
+        update nodes/a/status
+        event NodeNotReady Node a status is now: NodeNotReady
+        all: patch pods/p/status {"metadata":{"uid":"p"},"status":{"conditions":[{"lastTransitionTime":"1970-01-01T00:00:55Z","status":"False","type":"Ready"}]}}
+          ok: NodeNotReady Node is not ready
+        update nodes/b/status
+        event NodeNotReady Node b status is now: NodeNotReady
+        update nodes/c/status
+        event NodeNotReady Node c status is now: NodeNotReady
+        update nodes/d/status
+        event NodeNotReady Node d status is now: NodeNotReady
+        at 60s
+    "#]],
+    );
+}
+
+#[test]
+fn taints_are_rate_limited() {
+    check(
+        &["a", "b"],
+        &[0, 55, 60, 65],
+        expect![[r#"
+            at 0s
+            event RegisteredNode Node a event: Registered Node a in Controller
+            event RegisteredNode Node b event: Registered Node b in Controller
+            event RegisteredNode Node c event: Registered Node c in Controller
+            event RegisteredNode Node d event: Registered Node d in Controller
+            at 55s
+            update nodes/a/status
+            event NodeNotReady Node a status is now: NodeNotReady
+            all: patch pods/p/status {"metadata":{"uid":"p"},"status":{"conditions":[{"lastTransitionTime":"1970-01-01T00:00:55Z","status":"False","type":"Ready"}]}}
+              ok: NodeNotReady Node is not ready
+            patch nodes/a {"metadata":{"resourceVersion":"1"},"spec":{"taints":[{"effect":"NoExecute","key":"node.kubernetes.io/unreachable","timeAdded":"1970-01-01T00:00:55Z"}]}}
+            update nodes/b/status
+            event NodeNotReady Node b status is now: NodeNotReady
+            at 60s
+            at 65s
+            patch nodes/b {"metadata":{"resourceVersion":"1"},"spec":{"taints":[{"effect":"NoExecute","key":"node.kubernetes.io/unreachable","timeAdded":"1970-01-01T00:01:05Z"}]}}
+        "#]],
+    );
+}
+
+/// One pass in which the Leases of all nodes but `silent` are renewed, and node `a` has `pods`.
+fn pass(
+    monitor: &mut Monitor,
+    nodes: &[Arc<Node>],
+    silent: &str,
+    pods: &[Arc<Pod>],
+    second: i64,
+) -> Vec<(String, Plan)> {
+    let now = plus_seconds(START, second);
+    let lease = |name: &str| {
+        let lease: Lease = typed(&json!({"spec": {"renewTime": format!("{now:.6}")}})).unwrap();
+        (name != silent).then(|| Arc::new(lease))
+    };
+    let pods = |name: &str| if name == "a" { pods.to_vec() } else { vec![] };
+    monitor.pass(nodes, &Sources { lease: &lease, pods: &pods }, now)
+}
+
+fn count(plans: &[(String, Plan)], text: &str) -> usize {
+    plans.iter().map(|(_, plan)| describe(plan).matches(text).count()).sum()
+}
+
+#[test]
+fn pods_are_marked_once_unless_that_fails() {
+    let mut monitor = Monitor::new(settings());
+    let nodes = [node("a", "False"), node("b", "True")];
+    assert_eq!(count(&pass(&mut monitor, &nodes, "", &[pod()], 0), "patch pods"), 1);
+    assert_eq!(count(&pass(&mut monitor, &nodes, "", &[pod()], 5), "patch pods"), 0);
+    monitor.failed("a");
+    assert_eq!(count(&pass(&mut monitor, &nodes, "", &[pod()], 10), "patch pods"), 1);
+    let late = json!({"metadata": {"name": "late", "uid": "late"},
+        "status": {"conditions": [{"type": "Ready", "status": "Unknown"}]}});
+    let plans = pass(&mut monitor, &nodes, "", &[pod(), Arc::new(typed(&late).unwrap())], 15);
+    assert_eq!((count(&plans, "patch pods"), count(&plans, "patch pods/late")), (1, 1));
+}
+
+#[test]
+fn pods_stay_ready_if_the_node_cannot_be_marked_unknown() {
+    let mut monitor = Monitor::new(settings());
+    let mut nodes = [node("a", "True"), node("b", "True")];
+    pass(&mut monitor, &nodes, "a", &[pod()], 0);
+    let (_, plan) = pass(&mut monitor, &nodes, "a", &[pod()], 55).remove(0);
+    assert_eq!(describe(&plan), "update nodes/a/status\n");
+    let conflict = crate::plan::ApiError {
+        code: 409,
+        reason: "Conflict".into(),
+        message: String::new(),
+        namespace_terminating: false,
+    };
+    let outcome = Outcome { results: vec![Err(conflict)], ..Outcome::default() };
+    assert_eq!(describe(&plan.then.unwrap()(&outcome)), "");
+    monitor.failed("a");
+    let plans = pass(&mut monitor, &nodes, "a", &[pod()], 60);
+    let text = apply(&mut nodes, plans);
+    assert!(text.contains("status is now: NodeNotReady") && text.contains("patch pods/p/status"), "{text}");
+}
+
+#[test]
+fn taints_are_removed_at_every_pass_while_all_counted_nodes_are_down() {
+    let mut worker = node("a", "False").as_ref().clone();
+    worker.spec = typed(&json!({"taints": [{"key": NOT_READY, "effect": "NoExecute"}]})).ok();
+    let mut excluded = node("b", "True").as_ref().clone();
+    crate::meta::set_label(&mut excluded.metadata, EXCLUDE_DISRUPTION, "");
+    let nodes = [Arc::new(worker), Arc::new(excluded)];
+    let mut monitor = Monitor::new(settings());
+    for second in [0, 5] {
+        assert_eq!(count(&pass(&mut monitor, &nodes, "", &[], second), r#""taints":[]"#), 1);
+    }
+}
+
+#[test]
+fn the_deprecated_zone_label_takes_precedence() {
+    let node: Node = typed(&json!({"metadata": {"labels": {
+        "failure-domain.beta.kubernetes.io/zone": "old", "topology.kubernetes.io/zone": "new"}}}))
+    .unwrap();
+    assert_eq!(zone(&node), ":\0:old");
+}
