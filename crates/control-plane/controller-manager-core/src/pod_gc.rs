@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 
 use crate::meta::{Meta, time, until};
 use crate::node_lifecycle::taints;
-use crate::plan::{Action, PatchKind, Plan, Step, Target, Tolerate};
+use crate::plan::{Action, PatchKind, Plan, Target, Tolerate};
 use crate::pods;
 
 /// Time a node must be missing before its pods count as orphaned: the cache may show a pod before its node.
@@ -24,8 +24,8 @@ pub struct MissingNodes(BTreeMap<String, Timestamp>);
 /// What one pass found.
 #[derive(Debug, Default)]
 pub struct GcResult {
-    /// Deletions that need no further check.
-    pub plan: Plan,
+    /// Deletions that need no further check: one plan for each pod, so that one failure does not hold up the others.
+    pub plans: Vec<Plan>,
     /// Nodes whose pods are deleted if a live read confirms that the node does not exist.
     pub suspects: BTreeSet<String>,
 }
@@ -39,23 +39,21 @@ pub fn pass(
     now: Timestamp,
 ) -> GcResult {
     let mut found = GcResult::default();
-    let mut actions = Vec::new();
     if threshold > 0 {
-        actions.extend(finished(pods, usize::try_from(threshold).unwrap_or(usize::MAX)));
+        found.plans.extend(finished(pods, usize::try_from(threshold).unwrap_or(usize::MAX), now));
     }
     let mut absent = BTreeSet::new();
     for pod in pods {
         let node = pods::node(pod);
         if node.is_empty() {
             if pod.deleting() {
-                actions.extend(fail_and_delete(pod, None, now));
+                found.plans.push(fail_and_delete(pod, None, now));
             }
         } else if let Some(node) = nodes.get(node) {
             let down = taints::condition_status(node, "Ready") != Some("True")
                 && taints::of(node).iter().any(|taint| taint.key == OUT_OF_SERVICE);
             if pod.deleting() && down {
-                let why = "PodGC: node is out-of-service".to_owned();
-                actions.extend(fail_and_delete(pod, Some(why), now));
+                found.plans.push(fail_and_delete(pod, None, now));
             }
         } else {
             absent.insert(node.to_owned());
@@ -68,21 +66,16 @@ pub fn pass(
             found.suspects.insert(node);
         }
     }
-    found.plan.steps.extend(actions.into_iter().map(Step::One));
     found
 }
 
 /// Deletes the pods of a node that is confirmed not to exist.
-pub fn orphaned(pods: &[Arc<Pod>], node: &str, now: Timestamp) -> Plan {
-    let mut plan = Plan::nothing();
-    for pod in pods.iter().filter(|pod| pods::node(pod) == node) {
-        let why = "PodGC: node no longer exists".to_owned();
-        plan.steps.extend(fail_and_delete(pod, Some(why), now).into_iter().map(Step::One));
-    }
-    plan
+pub fn orphaned(pods: &[Arc<Pod>], node: &str, now: Timestamp) -> Vec<Plan> {
+    let orphans = pods.iter().filter(|pod| pods::node(pod) == node);
+    orphans.map(|pod| fail_and_delete(pod, Some("PodGC: node no longer exists"), now)).collect()
 }
 
-fn finished(pods: &[Arc<Pod>], keep: usize) -> Vec<Action> {
+fn finished(pods: &[Arc<Pod>], keep: usize, now: Timestamp) -> Vec<Plan> {
     let mut ended: Vec<&Arc<Pod>> = pods.iter().filter(|pod| pods::is_terminal(pod)).collect();
     let surplus = ended.len().saturating_sub(keep);
     if surplus == 0 {
@@ -96,43 +89,47 @@ fn finished(pods: &[Arc<Pod>], keep: usize) -> Vec<Action> {
             .then_with(|| a.created().cmp(&b.created()))
             .then_with(|| a.name().cmp(b.name()))
     });
-    ended.into_iter().take(surplus).map(|pod| remove(pod)).collect()
-}
-
-fn remove(pod: &Pod) -> Action {
-    Action::delete(pod).grace(0).tolerating(Tolerate { not_found: true, ..Tolerate::default() })
+    ended.into_iter().take(surplus).map(|pod| fail_and_delete(pod, None, now)).collect()
 }
 
 /// The owner may still count a pod that ran, so it is marked Failed before it is deleted.
-fn fail_and_delete(pod: &Pod, why: Option<String>, now: Timestamp) -> Vec<Action> {
-    let mut actions = Vec::new();
+fn fail_and_delete(pod: &Pod, why: Option<&str>, now: Timestamp) -> Plan {
+    let mut plan = Plan::nothing();
     if !pods::is_terminal(pod) {
         let mut status = json!({ "phase": "Failed" });
         if let Some(message) = why {
-            status["conditions"] = json!([{
+            let mut condition = json!({
                 "type": "DisruptionTarget", "status": "True", "reason": "DeletionByPodGC",
                 "message": message, "lastTransitionTime": time(now),
-            }]);
+            });
+            if let Some(generation) = pod.metadata.generation {
+                condition["observedGeneration"] = json!(generation);
+            }
+            status["conditions"] = json!([condition]);
+        }
+        if let Some(generation) = pod.metadata.generation {
+            status["observedGeneration"] = json!(generation);
         }
         let body = json!({ "metadata": { "uid": pod.uid() }, "status": status });
-        actions.push(
-            Action::patch_status(Target::of(pod), PatchKind::Strategic, body).tolerating(Tolerate {
-                not_found: true,
-                conflict: true,
-                ..Tolerate::default()
-            }),
-        );
+        plan.push(Action::patch_status(Target::of(pod), PatchKind::Strategic, body).tolerating(Tolerate {
+            not_found: true,
+            conflict: true,
+            ..Tolerate::default()
+        }));
     }
-    actions.push(remove(pod));
-    actions
+    plan.push(Action::delete(pod).grace(0));
+    plan
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::meta::plus_seconds;
-    use crate::plan::describe;
     use expect_test::expect;
+
+    fn describe(plans: &[Plan]) -> String {
+        plans.iter().map(crate::plan::describe).collect()
+    }
 
     fn pod(name: &str, node: &str, phase: &str, deleting: bool) -> Arc<Pod> {
         let mut value = json!({
@@ -163,12 +160,27 @@ mod tests {
             patch pods/unplaced/status {"metadata":{"uid":"unplaced"},"status":{"phase":"Failed"}}
             delete pods/unplaced grace=0
         "#]]
-        .assert_eq(&describe(&first.plan));
+        .assert_eq(&describe(&first.plans));
+        assert_eq!(first.plans.len(), 2, "one for each pod");
         let later = pass(&pods, &nodes, 0, &mut missing, plus_seconds(start, 41));
         assert_eq!(later.suspects, BTreeSet::from(["gone".to_owned()]));
         expect![[r#"
             patch pods/lost/status {"metadata":{"uid":"lost"},"status":{"conditions":[{"lastTransitionTime":"1970-01-01T00:00:00Z","message":"PodGC: node no longer exists","reason":"DeletionByPodGC","status":"True","type":"DisruptionTarget"}],"phase":"Failed"}}
             delete pods/lost grace=0
         "#]].assert_eq(&describe(&orphaned(&pods, "gone", start)));
+    }
+
+    #[test]
+    fn a_pod_of_an_out_of_service_node_is_no_disruption_target() {
+        let node =
+            json!({"metadata": {}, "spec": {"taints": [{"key": OUT_OF_SERVICE, "effect": "NoExecute"}]}});
+        let nodes = BTreeMap::from([("n".to_owned(), Arc::new(isopod_api::object::typed(&node).unwrap()))]);
+        let mut stuck = pod("stuck", "n", "Running", true).as_ref().clone();
+        stuck.metadata.generation = Some(3);
+        let found = pass(&[Arc::new(stuck)], &nodes, 0, &mut MissingNodes::default(), Timestamp::UNIX_EPOCH);
+        expect![[r#"
+            patch pods/stuck/status {"metadata":{"uid":"stuck"},"status":{"observedGeneration":3,"phase":"Failed"}}
+            delete pods/stuck grace=0
+        "#]].assert_eq(&describe(&found.plans));
     }
 }

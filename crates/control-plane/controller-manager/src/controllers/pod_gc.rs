@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures::{FutureExt, StreamExt, stream};
 use isopod_controller_manager_core::meta::Meta;
-use isopod_controller_manager_core::plan::{Resource, Target};
+use isopod_controller_manager_core::plan::{Plan, Resource, Target};
 use isopod_controller_manager_core::pod_gc::{MissingNodes, orphaned, pass};
 use k8s_openapi::api::core::v1::{Node, Pod};
 
@@ -14,6 +15,8 @@ use crate::executor::{Executor, Unobserved};
 use crate::request;
 
 const PERIOD: Duration = Duration::from_secs(20);
+/// The most pods that are deleted concurrently.
+const PODS_IN_FLIGHT: usize = 16;
 
 pub(crate) fn register(context: &Context) -> Option<Running> {
     let context = context.clone();
@@ -42,13 +45,18 @@ async fn run(context: Context) {
             nodes.list().into_iter().map(|node| (node.name().to_owned(), node)).collect();
         let threshold = context.config.terminated_pod_gc_threshold;
         let found = pass(&all, &by_name, threshold, &mut missing, context.now());
-        executor.run(found.plan, &Unobserved).await;
+        run_all(&executor, found.plans).await;
         for name in found.suspects {
             let target = Target { resource: Resource::of::<Node>(), namespace: None, name: name.clone() };
             let absent = request::metadata(executor.client(), &target).await;
             if absent.is_err_and(|error| error.is_not_found()) {
-                executor.run(orphaned(&all, &name, context.now()), &Unobserved).await;
+                run_all(&executor, orphaned(&all, &name, context.now())).await;
             }
         }
     }
+}
+
+async fn run_all(executor: &Executor, plans: Vec<Plan>) {
+    let runs: Vec<_> = plans.into_iter().map(|plan| executor.run(plan, &Unobserved).boxed()).collect();
+    stream::iter(runs).buffer_unordered(PODS_IN_FLIGHT).count().await;
 }
