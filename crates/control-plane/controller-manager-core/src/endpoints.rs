@@ -25,6 +25,8 @@ pub const MAX_ADDRESSES: usize = 1000;
 const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
 const MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
 const CONTROLLER: &str = "endpoint-controller";
+/// The annotation of Endpoints that serve as a lock for leader election.
+pub(crate) const LEADER: &str = "control-plane.alpha.kubernetes.io/leader";
 
 /// Reconciles the Endpoints of one Service; `service` is `None` once it is deleted.
 pub fn reconcile(service: Option<&Service>, pods: &[Arc<Pod>], current: Option<&Endpoints>) -> Plan {
@@ -36,7 +38,7 @@ pub fn reconcile(service: Option<&Service>, pods: &[Arc<Pod>], current: Option<&
         }
         return plan;
     };
-    if selector(service).is_none() || service.deleting() {
+    if selector(service).is_none() {
         return plan;
     }
     let mut subsets = subsets(service, pods);
@@ -70,7 +72,7 @@ pub fn reconcile(service: Option<&Service>, pods: &[Arc<Pod>], current: Option<&
     }
     let failed = |reason, text: &str| {
         Event::warning(
-            reference(service),
+            reference(&wanted),
             reason,
             format!("{text} {}/{}: ", service.namespace(), service.name()),
         )
@@ -81,8 +83,18 @@ pub fn reconcile(service: Option<&Service>, pods: &[Arc<Pod>], current: Option<&
     } else {
         Action::create(&wanted)
             .err_event(failed("FailedToCreateEndpoint", "Failed to create endpoint for service"))
-            .tolerating(Tolerate { terminating: true, ..Tolerate::default() })
+            // If they exist, the cache is behind, and its update triggers another pass.
+            .tolerating(Tolerate { terminating: true, already_exists: true, ..Tolerate::default() })
     });
+    plan
+}
+
+/// Deletes Endpoints that existed when the controller started and have no Service, unless they are a leader lock.
+pub fn delete_leftover(endpoints: &Endpoints) -> Plan {
+    let mut plan = Plan::nothing();
+    if !endpoints.annotations().contains_key(LEADER) {
+        plan.push(Action::delete(endpoints));
+    }
     plan
 }
 
@@ -152,6 +164,34 @@ struct PortKey {
 /// Identifies a set of addresses: the IP, pod and readiness of each.
 type AddressSet = Vec<(String, String, Ready)>;
 
+/// Brings subsets into the form that [`pack`] produces. An address that is listed as ready and as not ready is not.
+pub(crate) fn repack(subsets: &[EndpointSubset]) -> Vec<EndpointSubset> {
+    let mut by_port: BTreeMap<Option<PortKey>, Addresses> = BTreeMap::new();
+    for subset in subsets {
+        let key = |port: &EndpointPort| PortKey {
+            port: port.port,
+            protocol: port.protocol.clone().unwrap_or_else(|| "TCP".to_owned()),
+            name: port.name.clone(),
+            app_protocol: port.app_protocol.clone(),
+        };
+        let mut ports: Vec<_> = subset.ports.iter().flatten().map(key).map(Some).collect();
+        if ports.is_empty() {
+            ports.push(None);
+        }
+        for port in ports {
+            let ready = subset.addresses.iter().flatten().map(|address| (address, true));
+            let unready = subset.not_ready_addresses.iter().flatten().map(|address| (address, false));
+            for (address, ready) in ready.chain(unready) {
+                let uid =
+                    address.target_ref.as_ref().and_then(|target| target.uid.clone()).unwrap_or_default();
+                let known = by_port.entry(port.clone()).or_default().entry((address.ip.clone(), uid));
+                known.or_insert_with(|| (ready, address.clone())).0 &= ready;
+            }
+        }
+    }
+    pack(by_port)
+}
+
 /// Joins the ports that have the same addresses into one subset.
 fn pack(by_port: BTreeMap<Option<PortKey>, Addresses>) -> Vec<EndpointSubset> {
     let mut groups: BTreeMap<AddressSet, (BTreeSet<PortKey>, Addresses)> = BTreeMap::new();
@@ -204,7 +244,7 @@ fn cut<'a>(lists: impl Iterator<Item = &'a mut Option<Vec<EndpointAddress>>>, to
     let mut left = limit;
     for list in lists {
         let Some(addresses) = list else { continue };
-        let share = (addresses.len() * limit / total).min(left);
+        let share = (addresses.len() * limit).div_ceil(total).min(left);
         addresses.truncate(share);
         left -= share;
         if addresses.is_empty() {
@@ -260,5 +300,32 @@ mod tests {
         let subset = &found.subsets.unwrap()[0];
         assert_eq!(subset.addresses.as_ref().unwrap().len(), 600);
         assert_eq!(subset.not_ready_addresses.as_ref().unwrap().len(), 400);
+    }
+
+    #[test]
+    fn a_terminating_service_keeps_current_endpoints() {
+        let mut service = service();
+        service.metadata.deletion_timestamp = Some(crate::meta::time(jiff::Timestamp::UNIX_EPOCH));
+        let plan = reconcile(Some(&service), &[], Some(&wanted(&[pod(1, true)])));
+        assert_eq!(plan.actions().next().unwrap().on_err[0].regarding.kind.as_deref(), Some("Endpoints"));
+    }
+
+    #[test]
+    fn truncation_leaves_a_small_subset_an_address() {
+        let subset = |count| EndpointSubset {
+            addresses: Some(vec![EndpointAddress::default(); count]),
+            ..EndpointSubset::default()
+        };
+        let mut subsets = [subset(1), subset(2000)];
+        assert!(truncate(&mut subsets));
+        assert_eq!(subsets, [subset(1), subset(999)]);
+    }
+
+    #[test]
+    fn a_leader_lock_is_no_leftover() {
+        let mut endpoints = Endpoints::default();
+        assert!(!delete_leftover(&endpoints).is_idle());
+        set_annotation(&mut endpoints.metadata, LEADER, "{}");
+        assert!(delete_leftover(&endpoints).is_idle());
     }
 }

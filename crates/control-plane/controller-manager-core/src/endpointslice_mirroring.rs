@@ -8,8 +8,9 @@ use k8s_openapi::api::core::v1::{EndpointAddress, Endpoints, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
+use crate::endpoints::{LEADER, repack};
 use crate::endpointslice::diff::{self, DesiredEndpoints, Template, Writes};
-use crate::endpointslice::{MANAGED_BY, SERVICE_NAME};
+use crate::endpointslice::{MANAGED_BY, SERVICE_NAME, TRIGGER_TIME};
 use crate::meta::{Meta, controller_ref, reference};
 use crate::plan::{Event, Plan};
 
@@ -19,13 +20,12 @@ pub const CONTROLLER: &str = "endpointslicemirroring-controller.k8s.io";
 pub const SKIP_MIRROR: &str = "endpointslice.kubernetes.io/skip-mirror";
 /// The most addresses mirrored per subset.
 const MAX_ENDPOINTS_PER_SUBSET: usize = 1000;
-const NOT_MIRRORED: [&str; 2] =
-    ["kubectl.kubernetes.io/last-applied-configuration", "control-plane.alpha.kubernetes.io/leader"];
+const NOT_MIRRORED: [&str; 2] = ["kubectl.kubernetes.io/last-applied-configuration", TRIGGER_TIME];
 
 /// Whether these Endpoints are to be mirrored.
 pub fn should_mirror(endpoints: &Endpoints, service: Option<&Service>) -> bool {
     let skip = endpoints.labels().get(SKIP_MIRROR).is_some_and(|value| value == "true");
-    let leader = endpoints.annotations().contains_key("control-plane.alpha.kubernetes.io/leader");
+    let leader = endpoints.annotations().contains_key(LEADER);
     let selectorless = service
         .and_then(|service| service.spec.as_ref())
         .is_some_and(|spec| spec.selector.as_ref().is_none_or(BTreeMap::is_empty));
@@ -39,7 +39,7 @@ pub fn reconcile(
     slices: &[Arc<EndpointSlice>],
 ) -> Plan {
     let mut plan = Plan::nothing();
-    let mirrored = endpoints.filter(|endpoints| should_mirror(endpoints, service) && !endpoints.deleting());
+    let mirrored = endpoints.filter(|endpoints| should_mirror(endpoints, service));
     let Some(endpoints) = mirrored else {
         let writes = Writes { deletes: slices.to_vec(), ..Writes::default() };
         let about = slices.first().map(|slice| reference(slice.as_ref())).unwrap_or_default();
@@ -47,7 +47,8 @@ pub fn reconcile(
         return plan;
     };
     let mut desired: BTreeMap<&str, DesiredEndpoints> = BTreeMap::new();
-    for subset in endpoints.subsets.iter().flatten() {
+    let (mut invalid, mut surplus) = (0, 0);
+    for subset in &repack(endpoints.subsets.as_deref().unwrap_or_default()) {
         let ports: Vec<EndpointPort> = subset
             .ports
             .iter()
@@ -61,16 +62,32 @@ pub fn reconcile(
             .collect();
         let ready = subset.addresses.iter().flatten().map(|address| (address, true));
         let unready = subset.not_ready_addresses.iter().flatten().map(|address| (address, false));
-        for (address, ready) in ready.chain(unready).take(MAX_ENDPOINTS_PER_SUBSET) {
-            let family = match address.ip.parse() {
-                Ok(IpAddr::V4(_)) => "IPv4",
-                Ok(IpAddr::V6(_)) => "IPv6",
-                Err(_) => continue,
-            };
-            desired.entry(family).or_default().add(ports.clone(), endpoint(address, ready));
+        let mut added = 0;
+        for (address, ready) in ready.chain(unready) {
+            match address.ip.parse::<IpAddr>().map(|ip| ip.to_canonical()) {
+                _ if added == MAX_ENDPOINTS_PER_SUBSET => surplus += 1,
+                Err(_) => invalid += 1,
+                Ok(ip) => {
+                    let family = if ip.is_ipv6() { "IPv6" } else { "IPv4" };
+                    desired.entry(family).or_default().add(ports.clone(), endpoint(ip, address, ready));
+                    added += 1;
+                }
+            }
         }
     }
-    let mut writes = Writes::default();
+    if invalid > 0 {
+        let text = format!("Skipped {invalid} invalid IP addresses when mirroring to EndpointSlices");
+        plan.note(Event::warning(reference(endpoints), "InvalidIPAddress", text));
+    }
+    if surplus > 0 {
+        let text = format!(
+            "A max of {MAX_ENDPOINTS_PER_SUBSET} addresses can be mirrored to EndpointSlices per Endpoints subset. \
+             {} addresses were skipped",
+            surplus + invalid
+        );
+        plan.note(Event::warning(reference(endpoints), "TooManyAddressesToMirror", text));
+    }
+    let mut writes = Writes { is_owner_deleted: endpoints.deleting(), ..Writes::default() };
     for family in ["IPv4", "IPv6"] {
         let existing: Vec<_> = slices.iter().filter(|slice| slice.address_type == family).cloned().collect();
         match desired.remove(family) {
@@ -91,9 +108,9 @@ pub fn reconcile(
     plan
 }
 
-fn endpoint(address: &EndpointAddress, ready: bool) -> Endpoint {
+fn endpoint(ip: IpAddr, address: &EndpointAddress, ready: bool) -> Endpoint {
     Endpoint {
-        addresses: vec![address.ip.clone()],
+        addresses: vec![ip.to_string()],
         conditions: Some(EndpointConditions { ready: Some(ready), ..EndpointConditions::default() }),
         hostname: address.hostname.clone(),
         node_name: address.node_name.clone(),
@@ -125,7 +142,7 @@ fn template(endpoints: &Endpoints, family: &str) -> Template {
         endpoints: Some(Vec::new()),
         ..EndpointSlice::default()
     };
-    Template { slice, own_annotations: true }
+    Template { slice, own_annotations: true, capacity: MAX_ENDPOINTS_PER_SUBSET }
 }
 
 #[cfg(test)]
@@ -149,9 +166,35 @@ mod tests {
             .unwrap()
         };
         let plan = reconcile(Some(&endpoints), Some(&service(json!(null))), &[]);
-        assert_eq!(describe(&plan), "all: create endpointslices/\nall: create endpointslices/\n");
+        assert_eq!(
+            describe(&plan),
+            "event InvalidIPAddress Skipped 1 invalid IP addresses when mirroring to EndpointSlices\n\
+             all: create endpointslices/\nall: create endpointslices/\n"
+        );
         let selected = service(json!({"app": "db"}));
         assert!(reconcile(Some(&endpoints), Some(&selected), &[]).is_idle());
         assert!(reconcile(Some(&endpoints), None, &[]).is_idle());
+    }
+
+    #[test]
+    fn subsets_with_the_same_addresses_become_one_slice_of_at_most_1000() {
+        let addresses: Vec<_> = (0..1002).map(|n| json!({"ip": format!("FD00::{n}")})).collect();
+        let subset = |port: i32| json!({"addresses": addresses, "ports": [{"port": port}]});
+        let mut endpoints: Endpoints = isopod_api::object::typed(&json!({
+            "metadata": {"name": "db", "annotations": {TRIGGER_TIME: "x"}}, "subsets": [subset(1), subset(2)]}))
+        .unwrap();
+        let service = Service { spec: Some(Default::default()), ..Service::default() };
+        let plan = reconcile(Some(&endpoints), Some(&service), &[]);
+        assert!(describe(&plan).ends_with("2 addresses were skipped\nall: create endpointslices/\n"));
+        let crate::plan::Write::Create { body, .. } = &plan.actions().next().unwrap().write else { panic!() };
+        let slice: EndpointSlice = isopod_api::object::typed(&body.value()).unwrap();
+        let mirrored = slice.endpoints.as_ref().unwrap();
+        assert_eq!((mirrored.len(), slice.ports.as_ref().unwrap().len()), (1000, 2));
+        assert!(mirrored.iter().any(|one| one.addresses == ["fd00::"]) && slice.annotations().is_empty());
+
+        endpoints.metadata.deletion_timestamp = Some(crate::meta::time(jiff::Timestamp::UNIX_EPOCH));
+        for slices in [vec![], vec![Arc::new(slice)]] {
+            assert_eq!(reconcile(Some(&endpoints), Some(&service), &slices).actions().count(), 0);
+        }
     }
 }

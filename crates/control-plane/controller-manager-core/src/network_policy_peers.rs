@@ -143,7 +143,7 @@ fn template(namespace: &Namespace, (family, labels): (String, String)) -> Templa
         endpoints: Some(Vec::new()),
         ..EndpointSlice::default()
     };
-    Template { slice, own_annotations: true }
+    Template { slice, own_annotations: true, capacity: diff::MAX_ENDPOINTS_PER_SLICE }
 }
 
 #[cfg(test)]

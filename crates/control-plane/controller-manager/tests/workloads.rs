@@ -157,7 +157,8 @@ async fn a_namespace_gets_its_defaults_and_goes_with_its_content() {
         .create(
             "services",
             json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web", "namespace": "shop"},
-                "spec": {"selector": {"app": "web"}, "ports": [{"port": 80}]}}),
+                // Otherwise pods without a node, as these are, have no endpoints.
+                "spec": {"selector": {"app": "web"}, "ports": [{"port": 80}], "publishNotReadyAddresses": true}}),
         )
         .await;
     rolled_out(&cluster, 2, "v1").await;

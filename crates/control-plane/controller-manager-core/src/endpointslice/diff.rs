@@ -6,7 +6,7 @@ use std::sync::Arc;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointPort, EndpointSlice};
 
 use crate::meta::Meta;
-use crate::plan::{Action, Event, Step, Tail, Tolerate};
+use crate::plan::{Action, Event, Step, Tail, Target, Tolerate};
 use crate::template::semantically_equal;
 
 /// The maximum number of endpoints in one slice.
@@ -19,6 +19,8 @@ pub struct Template {
     pub slice: EndpointSlice,
     /// Whether the annotations are part of the desired state, and not only a record of the last change.
     pub own_annotations: bool,
+    /// The most endpoints in one slice.
+    pub capacity: usize,
 }
 
 /// Endpoints by their ports.
@@ -69,6 +71,11 @@ pub struct Writes {
     pub updates: Vec<EndpointSlice>,
     /// Slices to delete.
     pub deletes: Vec<Arc<EndpointSlice>>,
+    /// Slices of another owner, such as an earlier Service of the same name. They are deleted and never reused, since
+    /// the garbage collector may be about to delete them.
+    pub foreign: Vec<Arc<EndpointSlice>>,
+    /// The owner is being deleted, so no slice is created: it would race with the garbage collector.
+    pub is_owner_deleted: bool,
 }
 
 impl Writes {
@@ -92,6 +99,7 @@ impl Writes {
                     slice.metadata.resource_version = old.metadata.resource_version.clone();
                     self.updates.push(slice);
                 }
+                None if self.is_owner_deleted => {}
                 None => kept.push(slice),
             }
         }
@@ -101,6 +109,11 @@ impl Writes {
         actions.extend(kept.iter().map(|slice| Action::create(slice).tolerating(terminating)));
         actions.extend(self.updates.iter().map(Action::update));
         actions.extend(self.deletes.iter().map(|slice| Action::delete(slice.as_ref())));
+        // By version and not by UID, because the deletion of what the owner does not control is not awaited.
+        actions.extend(self.foreign.iter().filter(|slice| !slice.deleting()).map(|slice| {
+            Action::delete_at(Target::of(slice.as_ref()), None)
+                .at_version(slice.metadata.resource_version.clone())
+        }));
         let actions: Vec<_> = actions.into_iter().map(|action| action.err_event(failed.clone())).collect();
         (!actions.is_empty()).then_some(Step::All(actions))
     }
@@ -187,15 +200,15 @@ fn one_port_set(
     }
     let mut rest = wanted.into_values().collect::<Vec<_>>();
     for slice in &mut changed {
-        let room = MAX_ENDPOINTS_PER_SLICE.saturating_sub(count(slice)).min(rest.len());
+        let room = template.capacity.saturating_sub(count(slice)).min(rest.len());
         slice.endpoints.get_or_insert_default().extend(rest.drain(..room));
     }
-    while rest.len() >= MAX_ENDPOINTS_PER_SLICE {
-        writes.creates.push(filled(template, ports, rest.drain(..MAX_ENDPOINTS_PER_SLICE).collect()));
+    while rest.len() >= template.capacity {
+        writes.creates.push(filled(template, ports, rest.drain(..template.capacity).collect()));
     }
     if !rest.is_empty() {
         // Use the fullest slice with room for all remaining endpoints, or else a new slice.
-        let fits = |slice: &EndpointSlice| count(slice) + rest.len() <= MAX_ENDPOINTS_PER_SLICE;
+        let fits = |slice: &EndpointSlice| count(slice) + rest.len() <= template.capacity;
         let best = (0..unchanged.len())
             .filter(|index| fits(&unchanged[*index]))
             .max_by_key(|index| count(&unchanged[*index]));

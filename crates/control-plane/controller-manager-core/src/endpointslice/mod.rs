@@ -8,6 +8,7 @@ pub mod diff;
 pub mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use jiff::Timestamp;
@@ -45,6 +46,8 @@ pub struct View {
     pub slices: Vec<Arc<EndpointSlice>>,
     /// Each zone's share of CPU, for Services with [Topology Aware Routing](zones::wanted).
     pub shares: zones::Shares,
+    /// Topology Aware Routing was switched off since the last pass.
+    pub was_topology_aware: bool,
 }
 
 /// Whether the Service has no cluster IP.
@@ -64,12 +67,15 @@ pub fn selector(service: &Service) -> Option<&BTreeMap<String, String>> {
 /// Reconciles the EndpointSlices of one Service.
 pub fn reconcile(service: &Service, view: &View) -> Plan {
     let mut plan = Plan::nothing();
-    if selector(service).is_none() || service.deleting() {
+    if selector(service).is_none() {
         return plan;
     }
     let families = address_types(service);
-    let mut writes = diff::Writes::default();
-    for slice in &view.slices {
+    let (own, foreign): (Vec<_>, Vec<_>) =
+        view.slices.iter().cloned().partition(|slice| slice.controlled_by(service.uid()));
+    let mut writes =
+        diff::Writes { foreign, is_owner_deleted: service.deleting(), ..diff::Writes::default() };
+    for slice in &own {
         if !families.contains(&slice.address_type.as_str()) {
             writes.deletes.push(slice.clone());
         }
@@ -87,13 +93,18 @@ pub fn reconcile(service: &Service, view: &View) -> Plan {
                 plan.retry = true;
                 continue;
             };
-            desired.add(ports(service, pod), endpoint(service, pod, family, zone));
+            desired.add(
+                ports(service, pod),
+                endpoint(service, pod, family, zone.filter(|zone| !zone.is_empty())),
+            );
         }
-        let existing: Vec<_> =
-            view.slices.iter().filter(|slice| slice.address_type == family).cloned().collect();
+        let existing: Vec<_> = own.iter().filter(|slice| slice.address_type == family).cloned().collect();
         if zones::wanted(service) {
             let told = share_out(service, family, &mut desired, &existing, &view.shares);
             told.into_iter().for_each(|event| plan.note(event));
+        } else if view.was_topology_aware && has_hints(&existing) {
+            let text = format!("Topology Aware Hints has been disabled, addressType: {family}");
+            plan.note(Event::warning(reference(service), "TopologyAwareHintsDisabled", text));
         }
         let template = template(service, family, trigger);
         writes.extend(diff::slices(&template, desired, &existing));
@@ -115,9 +126,8 @@ fn share_out(
     existing: &[Arc<EndpointSlice>],
     shares: &zones::Shares,
 ) -> Option<Event> {
-    let mut before = existing.iter().flat_map(|slice| slice.endpoints.iter().flatten());
     match zones::spread(&mut desired.endpoints(), existing, shares) {
-        Ok(()) if before.any(|endpoint| zones::hinted(endpoint).is_some()) => None,
+        Ok(()) if has_hints(existing) => None,
         Ok(()) => {
             let text = format!("Topology Aware Hints has been enabled, addressType: {family}");
             Some(Event::normal(reference(service), "TopologyAwareHintsEnabled", text))
@@ -127,6 +137,11 @@ fn share_out(
             Some(Event::warning(reference(service), "TopologyAwareHintsDisabled", text))
         }
     }
+}
+
+fn has_hints(slices: &[Arc<EndpointSlice>]) -> bool {
+    let mut endpoints = slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
+    endpoints.any(|endpoint| zones::hinted(endpoint).is_some())
 }
 
 fn publishes_unready(service: &Service) -> bool {
@@ -149,7 +164,7 @@ fn address_types(service: &Service) -> BTreeSet<&'static str> {
     found
 }
 
-/// The pod's addresses of one family.
+/// The pod's addresses of one family, in canonical form.
 pub(crate) fn addresses(pod: &Pod, family: &str) -> Vec<String> {
     let Some(status) = &pod.status else { return Vec::new() };
     let listed = status.pod_ips.iter().flatten().map(|address| address.ip.as_str());
@@ -159,8 +174,8 @@ pub(crate) fn addresses(pod: &Pod, family: &str) -> Vec<String> {
         _ => vec![],
     };
     all.into_iter()
+        .map(|ip| ip.parse::<IpAddr>().map_or_else(|_| ip.to_owned(), |ip| ip.to_canonical().to_string()))
         .filter(|ip| !ip.is_empty() && ip.contains(':') == (family == "IPv6"))
-        .map(str::to_owned)
         .collect()
 }
 
@@ -285,7 +300,7 @@ fn template(service: &Service, family: &str, trigger: Option<Timestamp>) -> Temp
         endpoints: Some(Vec::new()),
         ..EndpointSlice::default()
     };
-    Template { slice, own_annotations: false }
+    Template { slice, own_annotations: false, capacity: diff::MAX_ENDPOINTS_PER_SLICE }
 }
 
 /// The latest change that the endpoints show: a pod that became ready or unready, or the Service itself.

@@ -128,3 +128,48 @@ fn unready_pods_can_be_published_and_traffic_kept_near() {
         "#]],
     );
 }
+
+fn verbs(writes: Vec<(String, EndpointSlice)>) -> Vec<String> {
+    writes.into_iter().map(|(verb, _)| verb).collect()
+}
+
+#[test]
+fn a_terminating_service_has_its_slices_updated_but_gets_no_new_ones() {
+    let mut service = service(json!({}));
+    let slices = stored(run(&service, vec![pod(1, true, false)], vec![]));
+    service.metadata.deletion_timestamp = Some(crate::meta::time(Timestamp::UNIX_EPOCH));
+    assert_eq!(verbs(run(&service, vec![pod(1, false, false)], slices)), ["update"]);
+    assert!(run(&service, vec![pod(1, true, false)], vec![]).is_empty());
+}
+
+#[test]
+fn the_slices_of_an_earlier_service_are_replaced() {
+    let mut service = service(json!({}));
+    let slices = stored(run(&service, vec![pod(1, true, false)], vec![]));
+    service.metadata.uid = Some("new".to_owned());
+    assert_eq!(verbs(run(&service, vec![pod(1, true, false)], slices)), ["create", "delete web-0"]);
+}
+
+#[test]
+fn addresses_are_canonical_and_an_empty_zone_is_none() {
+    let mut pod = pod(1, true, false).as_ref().clone();
+    pod.status.as_mut().unwrap().pod_ips.as_mut().unwrap()[0].ip = "FD00:0::01".to_owned();
+    let zones = BTreeMap::from([("n".to_owned(), Some(String::new()))]);
+    let service = service(json!({"ipFamilies": ["IPv6"], "trafficDistribution": "PreferSameZone"}));
+    let plan = reconcile(&service, &View { pods: vec![Arc::new(pod)], zones, ..View::default() });
+    let Write::Create { body, .. } = &plan.actions().next().unwrap().write else { panic!() };
+    let endpoint = &body.value()["endpoints"][0];
+    assert_eq!(endpoint["addresses"], json!(["fd00::1"]));
+    assert!(endpoint["zone"].is_null() && endpoint["hints"].is_null(), "{endpoint}");
+}
+
+#[test]
+fn switching_topology_aware_routing_off_is_an_event() {
+    let hinted = service(json!({"trafficDistribution": "PreferSameZone"}));
+    let slices = stored(run(&hinted, vec![pod(1, true, false)], vec![]));
+    for was_topology_aware in [false, true] {
+        let view = View { slices: slices.clone(), was_topology_aware, ..View::default() };
+        let text = crate::plan::describe(&reconcile(&service(json!({})), &view));
+        assert_eq!(text.contains("TopologyAwareHintsDisabled"), was_topology_aware);
+    }
+}

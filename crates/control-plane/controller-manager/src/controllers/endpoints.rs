@@ -1,7 +1,7 @@
 //! EndpointSlices, Endpoints and mirrored EndpointSlices.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, HashSet};
+use std::sync::{Arc, OnceLock};
 
 use isopod_client::{Change, Informer, ObjectKey, Store};
 use isopod_controller_manager_core::endpointslice::zones::{self, ZONE};
@@ -13,6 +13,7 @@ use isopod_controller_manager_core::{
 };
 use k8s_openapi::api::core::v1::{Endpoints, Node, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use parking_lot::Mutex;
 
 use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running};
@@ -138,6 +139,18 @@ fn slices_of(slices: &Store<EndpointSlice>, key: &ObjectKey, manager: &str) -> V
     found
 }
 
+/// Queues the Service that a slice is labelled with, since the slice may have lost its owner.
+fn queue_by_label(control: &mut ControlLoop, slices: &Informer<EndpointSlice>, manager: &'static str) {
+    control.on(slices, move |queue, change| {
+        let slice = change.object();
+        if slice.labels().get(MANAGED_BY).is_some_and(|by| by == manager)
+            && let Some(service) = slice.labels().get(SERVICE_NAME)
+        {
+            queue.add(ObjectKey::new(slice.namespace(), service));
+        }
+    });
+}
+
 pub(crate) fn register_slices(context: &Context) -> Option<Running> {
     let mut control = ControlLoop::new(context, "endpoint_slice", "endpointslice-controller");
     control.component("endpoint-slice-controller");
@@ -145,6 +158,7 @@ pub(crate) fn register_slices(context: &Context) -> Option<Running> {
     let slices = context.informers.get::<EndpointSlice>();
     index_slices(&slices);
     control.owns::<Service, EndpointSlice>(&slices, |_, _| {});
+    queue_by_label(&mut control, &slices, endpointslice::CONTROLLER);
     let nodes = context.informers.get::<Node>();
     let (by_node, all_services) = (pods.clone(), services.clone());
     super::index_pods_by_node(&context.informers.get::<Pod>());
@@ -168,26 +182,34 @@ pub(crate) fn register_slices(context: &Context) -> Option<Running> {
         }
     });
     let (slices, nodes) = (slices.store(), nodes.store());
+    // The Services that had Topology Aware Routing at their last pass.
+    let topology_aware: Mutex<HashSet<ObjectKey>> = Mutex::default();
     Some(control.run(move |key, settled| {
-        let Some(service) = services.get(key).filter(|_| settled) else { return Plan::nothing() };
+        let Some(service) = services.get(key) else {
+            topology_aware.lock().remove(key);
+            return Plan::nothing();
+        };
+        if !settled {
+            return Plan::nothing();
+        }
         let pods = selected_pods(&pods, &service);
         let mut zones = BTreeMap::new();
         for pod in &pods {
             let name = podview::node(pod);
-            if name.is_empty() {
-                zones.insert(String::new(), None);
-            } else if !zones.contains_key(name)
+            if !zones.contains_key(name)
                 && let Some(node) = nodes.find("", name)
             {
                 zones.insert(name.to_owned(), node.labels().get(ZONE).cloned());
             }
         }
         let slices = slices_of(&slices, key, endpointslice::CONTROLLER);
-        let shares = match zones::wanted(&service) {
-            true => zones::shares(&nodes.list()),
-            false => zones::Shares::new(),
+        let (shares, was_topology_aware) = if zones::wanted(&service) {
+            topology_aware.lock().insert(key.clone());
+            (zones::shares(&nodes.list()), false)
+        } else {
+            (zones::Shares::new(), topology_aware.lock().remove(key))
         };
-        endpointslice::reconcile(&service, &View { pods, zones, slices, shares })
+        endpointslice::reconcile(&service, &View { pods, zones, slices, shares, was_topology_aware })
     }))
 }
 
@@ -195,12 +217,20 @@ pub(crate) fn register_endpoints(context: &Context) -> Option<Running> {
     let mut control = ControlLoop::new(context, "endpoint", "endpoint-controller");
     let (services, pods) = feed_pods(&mut control, context);
     let endpoints = context.informers.get::<Endpoints>();
-    control.on(&endpoints, |queue, change| queue.add(change.key()));
+    control.of_remembering(&endpoints);
     let endpoints = endpoints.store();
-    Some(control.run(move |key, _| {
-        let service = services.get(key);
-        let pods = service.as_ref().map(|service| selected_pods(&pods, service)).unwrap_or_default();
-        endpoints::reconcile(service.as_deref(), &pods, endpoints.get(key).as_deref())
+    // The UIDs of the Endpoints that existed at the start, whose Services may have been deleted unnoticed.
+    let at_start: OnceLock<HashSet<String>> = OnceLock::new();
+    Some(control.run(move |key, settled| {
+        let at_start = at_start.get_or_init(|| endpoints.list().iter().map(|e| e.uid().to_owned()).collect());
+        match (services.get(key), endpoints.get(key)) {
+            _ if !settled => Plan::nothing(),
+            (None, Some(current)) if at_start.contains(current.uid()) => endpoints::delete_leftover(&current),
+            (service, current) => {
+                let pods = service.as_ref().map(|service| selected_pods(&pods, service)).unwrap_or_default();
+                endpoints::reconcile(service.as_deref(), &pods, current.as_deref())
+            }
+        }
     }))
 }
 
@@ -215,6 +245,7 @@ pub(crate) fn register_mirroring(context: &Context) -> Option<Running> {
     control.of(&endpoints);
     control.on(&services, |queue, change| queue.add(change.key()));
     control.owns::<Endpoints, EndpointSlice>(&slices, |_, _| {});
+    queue_by_label(&mut control, &slices, mirroring::CONTROLLER);
     let (services, endpoints, slices) = (services.store(), endpoints.store(), slices.store());
     Some(control.run(move |key, settled| {
         if !settled {
