@@ -10,16 +10,23 @@ use std::time::Duration;
 use isopod_api::object::typed;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Namespace, NamespaceCondition};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-use crate::meta::{Meta, time};
-use crate::plan::{Action, Plan, Resource};
+use crate::meta::{Meta, plus_seconds, time, until};
+use crate::plan::{Action, Plan, Propagation, Resource, Step, Target};
 
 /// This controller's finalizer in `spec.finalizers`.
 pub const FINALIZER: &str = "kubernetes";
+/// How long after a deletion an API server that has not seen it yet may still admit objects into the namespace.
+const ADMISSION_LAG_SECONDS: i64 = 5;
+/// The longest back-off, so that a namespace goes soon after whatever held it up.
+const RETRY_MAX: Duration = Duration::from_secs(60);
 
 /// What the passes over the namespace's resources found.
 #[derive(Debug, Default, Clone)]
 pub struct Report {
+    /// Why discovery failed altogether.
+    pub discovery_error: Option<String>,
     /// Groups whose discovery failed, with the error.
     pub discovery_failures: Vec<String>,
     /// Failures to list or delete.
@@ -35,7 +42,10 @@ pub struct Report {
 impl Report {
     /// Whether nothing is left and nothing went wrong.
     pub fn is_empty(&self) -> bool {
-        self.discovery_failures.is_empty() && self.content_failures.is_empty() && self.remaining.is_empty()
+        self.discovery_error.is_none()
+            && self.discovery_failures.is_empty()
+            && self.content_failures.is_empty()
+            && self.remaining.is_empty()
     }
 }
 
@@ -67,7 +77,7 @@ pub fn order(resources: Vec<Resource>) -> (Option<Resource>, Vec<Resource>) {
     (pods.into_iter().next(), rest)
 }
 
-/// The writes that follow a pass over the namespace's content.
+/// The writes that follow a pass over the namespace's content, which began at `now`.
 pub fn conclude(namespace: &Namespace, report: &Report, now: Timestamp) -> Plan {
     let mut plan = Plan::nothing();
     let mut copy = namespace.clone();
@@ -80,6 +90,13 @@ pub fn conclude(namespace: &Namespace, report: &Report, now: Timestamp) -> Plan 
     if report.is_empty() {
         if changed {
             plan.push(Action::update_status(&copy));
+        }
+        let deleted = namespace.metadata.deletion_timestamp.as_ref().map_or(now, |time| time.0);
+        let early = until(plus_seconds(deleted, ADMISSION_LAG_SECONDS), now);
+        if !early.is_zero() {
+            // An object that is admitted after this pass would outlive the namespace.
+            plan.requeue(early);
+            return plan;
         }
         let namespace = copy;
         plan.then = Some(Box::new(move |outcome| {
@@ -101,7 +118,28 @@ pub fn conclude(namespace: &Namespace, report: &Report, now: Timestamp) -> Plan 
         plan.requeue(Duration::from_secs(after));
     } else {
         plan.retry = true;
+        plan.requeue(RETRY_MAX);
     }
+    plan
+}
+
+/// Deletes `items`, the objects of one resource: all at once if `has_collection`, and else one by one.
+pub fn delete_content(collection: &Target, items: &[ObjectMeta], has_collection: bool) -> Plan {
+    let each = items.iter().filter(|meta| meta.deletion_timestamp.is_none()).map(|meta| {
+        let one = Target { name: meta.name.clone().unwrap_or_default(), ..collection.clone() };
+        Action::delete_at(one, meta.uid.clone()).propagation(Propagation::Background)
+    });
+    let one_by_one = Plan { steps: vec![Step::All(each.collect())], ..Plan::nothing() };
+    if !has_collection {
+        return one_by_one;
+    }
+    let mut plan = Plan::nothing();
+    plan.push(Action::delete_collection(collection.clone()));
+    // An extension API server may advertise the verb without serving it.
+    plan.then = Some(Box::new(move |outcome| match outcome.failures.first() {
+        Some(error) if error.is_not_found() || error.code == 405 => one_by_one,
+        _ => Plan::nothing(),
+    }));
     plan
 }
 
@@ -128,21 +166,22 @@ fn finding(bad: Option<(&'static str, String)>, good: (&'static str, &str)) -> F
     }
 }
 
+fn sorted(mut parts: Vec<String>) -> String {
+    parts.sort_unstable();
+    parts.join(", ")
+}
+
 fn findings(report: &Report) -> [(&'static str, Finding); 5] {
-    let list = |errors: &[String]| format!("[{}]", errors.join(", "));
-    let aggregate = |errors: &[String]| if errors.len() == 1 { errors[0].clone() } else { list(errors) };
     let discovery = (!report.discovery_failures.is_empty()).then(|| {
-        let errors = aggregate(&report.discovery_failures);
-        (
-            "DiscoveryFailed",
-            format!(
-                "Discovery failed for some groups, {} failing: {errors}",
-                report.discovery_failures.len()
-            ),
+        format!(
+            "Discovery failed for some groups, {} failing: unable to retrieve the complete list of server APIs: {}",
+            report.discovery_failures.len(),
+            sorted(report.discovery_failures.clone())
         )
     });
+    let discovery = report.discovery_error.clone().or(discovery).map(|message| ("DiscoveryFailed", message));
     let content = (!report.content_failures.is_empty()).then(|| {
-        let errors = aggregate(&report.content_failures);
+        let errors = sorted(report.content_failures.clone());
         let count = report.content_failures.len();
         ("ContentDeletionFailed", format!("Failed to delete all resource types, {count} remaining: {errors}"))
     });
@@ -154,7 +193,7 @@ fn findings(report: &Report) -> [(&'static str, Finding); 5] {
                 format!("{}.{} has {count} resource instances", resource.plural, resource.group)
             })
             .collect();
-        ("SomeResourcesRemain", format!("Some resources are remaining: {}", parts.join(", ")))
+        ("SomeResourcesRemain", format!("Some resources are remaining: {}", sorted(parts)))
     });
     let finalizers = (!report.finalizers.is_empty()).then(|| {
         let parts: Vec<_> = report
@@ -164,7 +203,7 @@ fn findings(report: &Report) -> [(&'static str, Finding); 5] {
             .collect();
         (
             "SomeFinalizersRemain",
-            format!("Some content in the namespace has finalizers remaining: {}", parts.join(", ")),
+            format!("Some content in the namespace has finalizers remaining: {}", sorted(parts)),
         )
     });
     [
@@ -265,10 +304,48 @@ mod tests {
 
     #[test]
     fn an_empty_namespace_is_finalized() {
-        let plan = conclude(&namespace(), &Report::default(), Timestamp::UNIX_EPOCH);
+        let at = |time: &str| conclude(&namespace(), &Report::default(), time.parse().unwrap());
+        let early = at("2026-01-01T00:00:02Z");
+        assert!(early.then.is_none() && early.requeue_after == Some(Duration::from_secs(3)));
+        let plan = at("2026-01-01T00:00:05Z");
         let next = plan.then.unwrap()(&Outcome::default());
         assert_eq!(describe(&next), "update namespaces/a/finalize\n");
         let Some(Write::Update { body, .. }) = next.actions().next().map(|a| &a.write) else { panic!() };
         assert_eq!(body.value()["spec"]["finalizers"], json!([]));
+    }
+
+    #[test]
+    fn failures_are_reported_and_retried_within_a_minute() {
+        let two = vec!["b".to_owned(), "a".to_owned()];
+        for (report, want) in [
+            (Report { content_failures: two.clone(), ..Report::default() }, "types, 2 remaining: a, b"),
+            (Report { discovery_failures: two, ..Report::default() }, "list of server APIs: a, b"),
+            (Report { discovery_error: Some("timed out".to_owned()), ..Report::default() }, "timed out"),
+        ] {
+            assert!(
+                findings(&report).iter().any(|(_, finding)| finding.bad && finding.message.ends_with(want))
+            );
+            let plan = conclude(&namespace(), &report, Timestamp::UNIX_EPOCH);
+            assert_eq!(describe(&plan), "update namespaces/a/status\nrequeue 60s\nretry\n");
+        }
+    }
+
+    #[test]
+    fn objects_are_deleted_one_by_one_if_the_collection_cannot_be() {
+        let items =
+            [namespace().metadata, ObjectMeta { name: Some("b".to_owned()), ..ObjectMeta::default() }];
+        for (code, want) in [(405, "all: delete namespaces/b Background\n"), (500, "")] {
+            let error = crate::plan::ApiError {
+                code,
+                reason: "".into(),
+                message: String::new(),
+                namespace_terminating: false,
+            };
+            let plan = delete_content(&Target::of(&namespace()), &items, true);
+            assert_eq!(
+                describe(&plan.then.unwrap()(&Outcome { failures: vec![error], ..Outcome::default() })),
+                want
+            );
+        }
     }
 }

@@ -8,9 +8,9 @@ use futures::stream;
 use isopod_client::{Change, ObjectKey};
 use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::namespace::{
-    Report, conclude, is_finalized, mark_terminating, order, wants_work,
+    Report, conclude, delete_content, is_finalized, mark_terminating, order, wants_work,
 };
-use isopod_controller_manager_core::plan::{Action, Plan, Resource, Step, Target};
+use isopod_controller_manager_core::plan::{Action, Plan, Resource, Target};
 use k8s_openapi::api::core::v1::{Namespace, Pod};
 
 use crate::context::Context;
@@ -72,11 +72,11 @@ async fn empty(key: &ObjectKey, executor: &Executor, context: &Context) -> SyncR
     if is_finalized(&namespace) {
         return SyncResult::default();
     }
-    let report = match content(key.name(), executor, context).await {
-        Ok(report) => report,
-        Err(error) => return SyncResult::failed(error),
-    };
-    executor.run(conclude(&namespace, &report, context.now()), &Unobserved).await
+    let started = context.now();
+    let report = content(key.name(), executor, context).await;
+    let report = report
+        .unwrap_or_else(|error| Report { discovery_error: Some(error.to_string()), ..Report::default() });
+    executor.run(conclude(&namespace, &report, started), &Unobserved).await
 }
 
 async fn run(executor: &Executor, action: Action) -> SyncResult {
@@ -152,10 +152,8 @@ async fn clear(
     if before.is_empty() {
         return cleared;
     }
-    let plan = deletion(&target, served, &before);
-    if let Some(failure) = executor.run(plan, &Unobserved).await.failure {
-        cleared.failure = Some(failure);
-    }
+    let plan = delete_content(&target, &before, served.can("deletecollection"));
+    let failure = executor.run(plan, &Unobserved).await.failure;
     let left = match request::metadata_list(client, &target).await {
         Ok(items) => items,
         Err(error) if error.is_not_found() => return cleared,
@@ -164,6 +162,8 @@ async fn clear(
     if left.is_empty() {
         return cleared;
     }
+    // A failure does not matter if the objects were deleted some other way.
+    cleared.failure = failure.filter(|_| left.iter().any(|meta| meta.deletion_timestamp.is_none()));
     for meta in &left {
         let names: BTreeSet<String> = meta.finalizers.iter().flatten().cloned().collect();
         cleared.finalizers.extend(names);
@@ -178,24 +178,12 @@ async fn clear(
         // Objects with finalizers take as long as their controllers need; upstream assumes 15 seconds.
         cleared.estimate_seconds = 15;
     }
+    if cleared.estimate_seconds == 0 && cleared.failure.is_none() {
+        let Resource { group, version, plural } = &served.resource;
+        cleared.failure = Some(format!(
+            "unexpected items still remain in namespace: {name} for gvr: {group}/{version}, Resource={plural}"
+        ));
+    }
     cleared.remaining = Some((served.resource.clone(), left.len()));
     cleared
-}
-
-fn deletion(
-    target: &Target,
-    served: &ServedResource,
-    items: &[k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta],
-) -> Plan {
-    let mut plan = Plan::nothing();
-    if served.can("deletecollection") {
-        plan.push(Action::delete_collection(target.clone()));
-    } else {
-        let each = items.iter().filter(|meta| meta.deletion_timestamp.is_none()).map(|meta| {
-            let one = Target { name: meta.name.clone().unwrap_or_default(), ..target.clone() };
-            Action::delete_at(one, meta.uid.clone())
-        });
-        plan.steps.push(Step::All(each.collect()));
-    }
-    plan
 }
