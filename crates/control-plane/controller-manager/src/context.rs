@@ -37,6 +37,11 @@ impl Deletions {
     pub(crate) fn listen(&self, listener: impl Fn(&Resource, &str) + Send + Sync + 'static) {
         self.0.write().push(Box::new(listener));
     }
+    /// A handle that does not keep the listeners alive.
+    pub(crate) fn downgrade(&self) -> impl Fn() -> Option<Self> + Send + Sync + use<> {
+        let weak = Arc::downgrade(&self.0);
+        move || weak.upgrade().map(Self)
+    }
     pub(crate) fn tell(&self, resource: &Resource, namespace: &str) {
         self.0.read().iter().for_each(|listener| listener(resource, namespace));
     }

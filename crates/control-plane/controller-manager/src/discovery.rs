@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use isopod_controller_manager_core::plan::Resource;
+use kube::core::ApiResource;
 use kube::core::discovery::v2::{APIGroupDiscovery, APIGroupDiscoveryList};
 use parking_lot::Mutex;
 use tracing::debug;
@@ -27,6 +28,15 @@ impl ServedResource {
             format!("{}/{}", self.resource.group, self.resource.version)
         }
     }
+    pub(crate) fn api_resource(&self) -> ApiResource {
+        ApiResource {
+            group: self.resource.group.clone(),
+            version: self.resource.version.clone(),
+            api_version: self.api_version(),
+            kind: self.kind.clone(),
+            plural: self.resource.plural.clone(),
+        }
+    }
     pub(crate) fn can(&self, verb: &str) -> bool {
         self.verbs.iter().any(|have| have == verb)
     }
@@ -43,6 +53,11 @@ pub(crate) struct DiscoveryResult {
 }
 
 impl DiscoveryResult {
+    /// Whether discovery of any version of a group failed.
+    pub(crate) fn has_failed(&self, group: &str) -> bool {
+        self.failed.iter().any(|(failed, _)| failed == group)
+    }
+
     /// Whether discovery of the resource's group version failed, so that it may exist without being listed.
     pub(crate) fn is_unknown(&self, resource: &Resource) -> bool {
         self.failed.contains(&(resource.group.clone(), resource.version.clone()))

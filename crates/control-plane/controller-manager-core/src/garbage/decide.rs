@@ -4,7 +4,7 @@ use isopod_api::{Value, json};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 
 use super::{FOREGROUND, ORPHAN};
-use crate::plan::{Action, PatchKind, Propagation, Target, Tolerate};
+use crate::plan::{Action, PatchKind, Propagation, Target, Tolerate, Write};
 
 /// An object from a live read.
 #[derive(Clone, Debug)]
@@ -96,7 +96,9 @@ pub fn decide(latest: &LiveObject, owners: &[OwnerState], dependents: usize) -> 
 }
 
 /// Breaks a cycle of objects that wait for each other, by making this one stop blocking its owners.
-pub fn break_circle(latest: &LiveObject) -> Action {
+/// `None` if it blocks none.
+pub fn break_circle(latest: &LiveObject) -> Option<Action> {
+    latest.meta.owner_references.iter().flatten().find(|owner| owner.block_owner_deletion == Some(true))?;
     let open: Vec<OwnerReference> = latest
         .meta
         .owner_references
@@ -104,7 +106,27 @@ pub fn break_circle(latest: &LiveObject) -> Action {
         .flatten()
         .map(|owner| OwnerReference { block_owner_deletion: Some(false), ..owner.clone() })
         .collect();
-    patch(latest, "ownerReferences", json!(open))
+    Some(patch(latest, "ownerReferences", json!(open)))
+}
+
+/// A deletion or a removal of owner references, without its `resourceVersion` precondition, so that an object that is
+/// updated often cannot escape. `None` unless the object changed from `before` to `now` and kept its owners.
+pub fn regardless_of_version(failed: &Action, before: &ObjectMeta, now: &ObjectMeta) -> Option<Action> {
+    if before.resource_version == now.resource_version || before.owner_references != now.owner_references {
+        return None;
+    }
+    let Write::Patch { target, body, .. } = &failed.write else {
+        return Some(failed.clone().at_version(None));
+    };
+    let body = body.value();
+    let kept = body.pointer("/metadata/ownerReferences")?.as_array()?;
+    let is_kept =
+        |owner: &OwnerReference| kept.iter().any(|kept| kept["uid"].as_str() == Some(owner.uid.as_str()));
+    let removed = before.owner_references.iter().flatten().filter(|owner| !is_kept(owner));
+    let removed: Vec<Value> = removed.map(|owner| json!({ "$patch": "delete", "uid": owner.uid })).collect();
+    let patch = json!({ "metadata": { "uid": before.uid, "ownerReferences": removed } });
+    (!removed.is_empty())
+        .then(|| Action::patch(target.clone(), PatchKind::Strategic, patch).tolerating(gone()))
 }
 
 /// Removes the foreground finalizer from an owner whose blocking dependents are gone.
@@ -242,5 +264,55 @@ mod tests {
             assert_eq!(show(decide(&object, &owners, dependents)), want, "{owners:?}");
         }
         assert!(show(decide(&object, &[Solid, Absent], 0)).contains(r#""name":"a""#));
+    }
+
+    #[test]
+    fn an_update_that_keeps_the_owners_does_not_save_an_object() {
+        use OwnerState::{Absent, Solid};
+        let owners = [("a", false), ("b", false)];
+        let object = latest(meta("child", &owners, json!({})));
+        let again = |states: &[OwnerState], owners: &[(&str, bool)], version: &str| {
+            let now = meta("child", owners, json!({"resourceVersion": version}));
+            regardless_of_version(&decide(&object, states, 0).unwrap(), &object.meta, &now)
+        };
+        let write = again(&[Absent, Absent], &owners, "6").unwrap().write;
+        assert!(matches!(write, Write::Delete { uid: Some(_), resource_version: None, .. }));
+        assert!(show(again(&[Solid, Absent], &owners, "6")).contains(r#"[{"$patch":"delete","uid":"b"}]"#));
+        assert_eq!(again(&[Absent, Absent], &[("adopter", false)], "6"), None);
+        assert_eq!(again(&[Absent, Absent], &owners, "5"), None);
+    }
+
+    #[test]
+    fn only_a_blocking_reference_can_close_a_cycle() {
+        assert!(break_circle(&latest(meta("child", &[("a", true)], json!({})))).is_some());
+        assert!(break_circle(&latest(meta("child", &[("a", false)], json!({})))).is_none());
+    }
+
+    #[test]
+    fn an_owner_in_another_namespace_is_reported_in_either_order() {
+        let owner = meta("parent", &[], json!({}));
+        let child = meta("child", &[("parent", false)], json!({"namespace": "e"}));
+        for order in [[&owner, &child], [&child, &owner]] {
+            let mut graph = Graph::default();
+            observe(&mut graph, order[0]);
+            let wants =
+                graph.observe(&ObservedObject { api_version: "v1", kind: "ConfigMap", meta: order[1] });
+            assert_eq!(
+                wants.events().map(|event| event.message).collect::<Vec<_>>(),
+                [
+                    r#"ownerRef [v1/ConfigMap, namespace: e, name: parent, uid: parent] does not exist in namespace "e""#
+                ]
+            );
+        }
+    }
+
+    #[test]
+    fn a_cluster_scoped_dependent_does_not_hide_an_absent_owner() {
+        let mut graph = Graph::default();
+        observe(&mut graph, &meta("global", &[("parent", false)], json!({"namespace": null})));
+        assert_eq!(
+            observe(&mut graph, &meta("child", &[("parent", false)], json!({}))).0,
+            ["child", "parent"]
+        );
     }
 }

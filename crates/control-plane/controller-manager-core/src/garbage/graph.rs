@@ -2,9 +2,11 @@
 
 use std::collections::{BTreeSet, HashMap};
 
+use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 
 use super::{FOREGROUND, ORPHAN};
+use crate::plan::Event;
 
 /// An object's UID, kind, namespace and name, taken from the object or from an owner reference.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -46,12 +48,36 @@ impl ObservedObject<'_> {
 }
 
 /// The UIDs to enqueue.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq)]
 pub struct WorkItems {
     /// Objects to check for deletion.
     pub delete: BTreeSet<String>,
     /// Owners whose dependents must be orphaned.
     pub orphan: BTreeSet<String>,
+    /// Dependents that name an owner in another namespace, each with that reference.
+    pub invalid_namespace: Vec<(Id, OwnerReference)>,
+}
+
+impl WorkItems {
+    /// The warnings about references to an owner in another namespace.
+    pub fn events(&self) -> impl Iterator<Item = Event> {
+        self.invalid_namespace.iter().map(|(dependent, owner)| {
+            let regarding = ObjectReference {
+                api_version: Some(dependent.api_version.clone()),
+                kind: Some(dependent.kind.clone()),
+                namespace: Some(dependent.namespace.clone()).filter(|namespace| !namespace.is_empty()),
+                name: Some(dependent.name.clone()),
+                uid: Some(dependent.uid.clone()),
+                ..ObjectReference::default()
+            };
+            let (OwnerReference { api_version, kind, name, uid, .. }, namespace) = (owner, &dependent.namespace);
+            let text = format!(
+                "ownerRef [{api_version}/{kind}, namespace: {namespace}, name: {name}, uid: {uid}] does not exist in \
+                 namespace {namespace:?}"
+            );
+            Event::warning(regarding, "OwnerRefInvalidNamespace", text)
+        })
+    }
 }
 
 #[derive(Debug)]
@@ -87,6 +113,16 @@ impl Graph {
         let foreground = deleting && has_finalizer(meta, FOREGROUND);
         let orphaning = deleting && has_finalizer(meta, ORPHAN);
 
+        if let Some(node) = self.nodes.get(&uid).filter(|node| node.is_virtual && !id.namespace.is_empty()) {
+            for dependent in node.dependents.iter().filter_map(|dependent| self.nodes.get(dependent)) {
+                if dependent.id.namespace != id.namespace
+                    && let Some(owner) = dependent.owners.iter().find(|owner| owner.uid == uid)
+                {
+                    wants.delete.insert(dependent.id.uid.clone());
+                    wants.invalid_namespace.push((dependent.id.clone(), owner.clone()));
+                }
+            }
+        }
         let node = self.nodes.entry(uid.clone()).or_insert_with(|| Node {
             id: id.clone(),
             owners: Vec::new(),
@@ -133,7 +169,8 @@ impl Graph {
                 }
             }
         }
-        let namespace = self.nodes.get(uid).map(|node| node.id.namespace.clone()).unwrap_or_default();
+        let Some(dependent) = self.nodes.get(uid).map(|node| node.id.clone()) else { return };
+        let namespace = &dependent.namespace;
         for owner in new.iter().filter(|owner| find(old, &owner.uid).is_none()) {
             let node = self.nodes.entry(owner.uid.clone()).or_insert_with(|| Node {
                 id: Id {
@@ -154,7 +191,12 @@ impl Graph {
                 // No informer has reported this owner: check it with the API server.
                 wants.delete.insert(owner.uid.clone());
             }
-            let elsewhere = !node.id.namespace.is_empty() && node.id.namespace != namespace;
+            // The namespace of a virtual node is that of its first dependent, which may be the wrong one.
+            let elsewhere =
+                (node.is_virtual || !node.id.namespace.is_empty()) && node.id.namespace != *namespace;
+            if elsewhere && !node.is_virtual {
+                wants.invalid_namespace.push((dependent.clone(), owner.clone()));
+            }
             let other = node.id.name != owner.name || node.id.kind != owner.kind;
             if node.deleting_dependents || elsewhere || other {
                 wants.delete.insert(uid.to_owned());

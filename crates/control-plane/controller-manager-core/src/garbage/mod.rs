@@ -7,7 +7,7 @@
 mod decide;
 mod graph;
 
-pub use decide::{LiveObject, OwnerState, break_circle, decide, orphan, unblock};
+pub use decide::{LiveObject, OwnerState, break_circle, decide, orphan, regardless_of_version, unblock};
 pub use graph::{Graph, Id, ObservedObject, WorkItems};
 
 /// The finalizer of foreground deletion, in which dependents are deleted first.

@@ -4,44 +4,38 @@
 //! graph, which is why workers wait at the [`Barrier`].
 
 mod barrier;
+mod watches;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
-use std::fmt::Debug;
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
-use std::time::Duration;
 
-use isopod_backoff::Backoff;
-use isopod_client::{Change, Informer, Scope, WorkQueue};
+use futures::{FutureExt, StreamExt, stream};
+use isopod_client::WorkQueue;
 use isopod_controller_manager_core::garbage::{
-    Graph, Id, LiveObject, ObservedObject, OwnerState, WorkItems, break_circle, decide, orphan, unblock,
+    Graph, Id, LiveObject, OwnerState, WorkItems, break_circle, decide, orphan, regardless_of_version,
+    unblock,
 };
-use isopod_controller_manager_core::plan::{Action, ApiError, Plan, Resource, Step, Target};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
-use kube::core::ApiResource;
+use isopod_controller_manager_core::plan::{Action, ApiError, Event, Plan, Step, Target};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use parking_lot::{Mutex, RwLock};
-use serde::de::DeserializeOwned;
+use tokio::sync::mpsc;
 use tracing::{debug, warn};
 
 use crate::context::{Context, Deletions};
 use crate::control_loop::Running;
-use crate::discovery::{DiscoveryResult, ServedResource, discover};
+use crate::discovery::ServedResource;
 use crate::executor::{Executor, Unobserved};
 use crate::request;
-use barrier::{Barrier, SyncedFuture};
+use barrier::Barrier;
+use watches::follow_discovery;
 
 const NAME: &str = "generic-garbage-collector";
-/// How often discovery is repeated even if no CRD changed.
-const REDISCOVER: Duration = Duration::from_secs(300);
-/// How often discovery is repeated while a group version is unavailable; upstream's period.
-const REDISCOVER_PARTIAL: Duration = Duration::from_secs(30);
-/// CRDs are often created in batches; wait for the last one.
-const SETTLE: Duration = Duration::from_secs(1);
-/// The first backoff after failed discovery at startup, when the API server is about to be ready.
-const RETRY_AT_STARTUP: Duration = Duration::from_millis(100);
-/// The longest backoff after failed discovery.
-const RETRY_MAX: Duration = Duration::from_secs(10);
 /// The size of the cache of absent owners.
 const ABSENT_MAX: usize = 500;
+/// Warnings that wait to be recorded; as in the event recorder, more are dropped.
+const WARNINGS_MAX: usize = 1000;
+/// The most dependents of one owner that are orphaned concurrently.
+const ORPHANS_IN_FLIGHT: usize = 64;
 
 /// Keyed by the whole reference, since one with the right UID and a wrong name proves nothing about the real owner.
 #[derive(Default)]
@@ -90,11 +84,16 @@ struct Collector {
     executor: Executor,
     barrier: Barrier,
     deletions: Deletions,
+    /// The UIDs of the APIServices of extension API servers, whose resources can change without notice.
+    extension_apis: Mutex<BTreeSet<String>>,
+    /// Warnings for the recorder, which informers' handlers must not wait for.
+    warnings: mpsc::Sender<Event>,
 }
 
 pub(crate) fn register(context: &Context) -> Option<Running> {
     let context = context.clone();
     Some(Box::pin(async move {
+        let (warnings, mut warned) = mpsc::channel(WARNINGS_MAX);
         let collector = Arc::new(Collector {
             graph: Mutex::default(),
             delete: WorkQueue::new("garbage_collector_attempt_to_delete"),
@@ -104,9 +103,20 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
             executor: Executor::new(context.client(NAME), NAME),
             barrier: Barrier::new(),
             deletions: context.deletions.clone(),
+            extension_apis: Mutex::default(),
+            warnings,
         });
         let mut tasks = tokio::task::JoinSet::new();
         tasks.spawn(follow_discovery(collector.clone(), context.clone()));
+        let recorder = collector.clone();
+        tasks.spawn(async move {
+            while let Some(event) = warned.recv().await {
+                recorder
+                    .executor
+                    .run(Plan { steps: vec![Step::Note(event)], ..Plan::nothing() }, &Unobserved)
+                    .await;
+            }
+        });
         for _ in 0..context.config.concurrent_gc_syncs {
             tasks.spawn(collector.clone().delete_worker());
             tasks.spawn(collector.clone().orphan_worker());
@@ -118,170 +128,11 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
     }))
 }
 
-/// Starts and stops watches as resources come and go.
-async fn follow_discovery(collector: Arc<Collector>, context: Context) {
-    let mut watched: BTreeMap<Resource, ServedResource> = BTreeMap::new();
-    let mut backoff = Backoff::new(RETRY_AT_STARTUP, RETRY_MAX);
-    loop {
-        let round = collector.barrier.begin();
-        let pause = match discover(collector.executor.client()).await {
-            Ok(found) => {
-                backoff = Backoff::new(SETTLE, RETRY_MAX);
-                let started = update_watches(&collector, &context, &found, &mut watched);
-                collector.barrier.complete(round, started, context.config.gc_sync_timeout).await;
-                if found.failures.is_empty() { REDISCOVER } else { REDISCOVER_PARTIAL }
-            }
-            Err(error) => {
-                debug!(%error, "failed to discover resources for garbage collection");
-                backoff.next_delay()
-            }
-        };
-        tokio::select! {
-            () = tokio::time::sleep(pause) => {}
-            () = collector.barrier.requested() => tokio::time::sleep(SETTLE).await,
-        }
-    }
-}
-
-/// Returns the informers that were started. What is known of a group version whose discovery failed is kept.
-fn update_watches(
-    collector: &Arc<Collector>,
-    context: &Context,
-    found: &DiscoveryResult,
-    watched: &mut BTreeMap<Resource, ServedResource>,
-) -> BTreeMap<Resource, SyncedFuture> {
-    let wanted: BTreeMap<Resource, ServedResource> = found
-        .resources
-        .iter()
-        .filter(|served| served.can("delete") && served.can("list") && served.can("watch"))
-        // Events own nothing and are owned by nothing.
-        .filter(|served| !is_event(&served.resource))
-        .map(|served| (served.resource.clone(), served.clone()))
-        .collect();
-    {
-        let mut kinds = collector.kinds.write();
-        // A version that is no longer served answers 404, which would make every owner of its kind look absent.
-        kinds.retain(|_, served| found.is_unknown(&served.resource));
-        for served in &found.resources {
-            kinds.insert((served.api_version(), served.kind.clone()), served.clone());
-        }
-    }
-    watched.retain(|resource, served| {
-        let keep = wanted.contains_key(resource) || found.is_unknown(resource);
-        if !keep {
-            context.informers.stop_metadata(&api_resource(served), &Scope::default());
-        }
-        keep
-    });
-    let mut started = BTreeMap::new();
-    for (resource, served) in wanted {
-        watched.entry(resource.clone()).or_insert_with(|| {
-            started.insert(resource, watch(collector, context, &served));
-            served
-        });
-    }
-    started
-}
-
-fn is_event(resource: &Resource) -> bool {
-    resource.plural == "events" && matches!(resource.group.as_str(), "" | "events.k8s.io")
-}
-
-fn api_resource(served: &ServedResource) -> ApiResource {
-    ApiResource {
-        group: served.resource.group.clone(),
-        version: served.resource.version.clone(),
-        api_version: served.api_version(),
-        kind: served.kind.clone(),
-        plural: served.resource.plural.clone(),
-    }
-}
-
-/// Reuses the informers of kinds that other loops cache in full; for all others, only metadata is cached.
-fn watch(collector: &Arc<Collector>, context: &Context, served: &ServedResource) -> SyncedFuture {
-    use k8s_openapi::api::{apps::v1 as apps, batch::v1 as batch, coordination::v1 as coordination};
-    use k8s_openapi::api::{
-        core::v1 as core, discovery::v1 as discovery, policy::v1 as policy, rbac::v1 as rbac,
-    };
-    macro_rules! typed {
-        ($($kind:ty),* $(,)?) => {$(
-            if served.resource == Resource::of::<$kind>() {
-                return feed(collector, &context.informers.get::<$kind>(), served);
-            }
-        )*};
-    }
-    typed!(
-        core::Pod,
-        core::Service,
-        core::Endpoints,
-        core::Node,
-        core::Namespace,
-        core::ServiceAccount,
-        core::ReplicationController,
-        core::PersistentVolumeClaim,
-        core::ResourceQuota,
-        rbac::ClusterRole,
-        apps::ReplicaSet,
-        apps::Deployment,
-        apps::DaemonSet,
-        apps::StatefulSet,
-        apps::ControllerRevision,
-        batch::Job,
-        batch::CronJob,
-        coordination::Lease,
-        discovery::EndpointSlice,
-        policy::PodDisruptionBudget,
-    );
-    let informer = context.informers.metadata(&api_resource(served), Scope::default());
-    if matches!(served.resource.plural.as_str(), "customresourcedefinitions" | "apiservices") {
-        let weak = Arc::downgrade(collector);
-        informer.on_change(move |_| {
-            if let Some(collector) = weak.upgrade() {
-                collector.barrier.request();
-            }
-        });
-    }
-    feed(collector, &informer, served)
-}
-
-fn feed<K>(collector: &Arc<Collector>, informer: &Informer<K>, served: &ServedResource) -> SyncedFuture
-where
-    K: kube::Resource + Clone + Debug + DeserializeOwned + Send + Sync + 'static,
-{
-    let (weak, api_version, kind) = (Arc::downgrade(collector), served.api_version(), served.kind.clone());
-    let resource = served.resource.clone();
-    informer.on_change(move |change| {
-        let Some(collector) = weak.upgrade() else { return };
-        let meta = change.object().meta();
-        let seen = ObservedObject { api_version: &api_version, kind: &kind, meta };
-        let deleted = |meta: &ObjectMeta| {
-            collector.deletions.tell(&resource, meta.namespace.as_deref().unwrap_or_default());
-            collector.deleted(ObservedObject { meta, ..seen }.id());
-        };
-        match change {
-            Change::Deleted(_) => return deleted(meta),
-            Change::Updated { old, .. } if same(old.meta(), meta) => return,
-            // A new list shows a deletion and a creation under the same name as one update.
-            Change::Updated { old, .. } if old.meta().uid != meta.uid => deleted(old.meta()),
-            _ => {}
-        }
-        let wants = collector.graph.lock().observe(&seen);
-        collector.enqueue(wants);
-    });
-    let informer = informer.clone();
-    Box::pin(async move { informer.wait_synced().await })
-}
-
-/// Whether a change does not affect the graph.
-fn same(old: &ObjectMeta, new: &ObjectMeta) -> bool {
-    old.owner_references == new.owner_references
-        && old.finalizers == new.finalizers
-        && old.deletion_timestamp == new.deletion_timestamp
-        && old.uid == new.uid
-}
-
 impl Collector {
     fn enqueue(&self, wants: WorkItems) {
+        for event in wants.events() {
+            let _ = self.warnings.try_send(event);
+        }
         wants.delete.into_iter().for_each(|uid| self.delete.add(uid));
         wants.orphan.into_iter().for_each(|uid| self.orphan.add(uid));
     }
@@ -309,7 +160,8 @@ impl Collector {
 
     fn settle(&self, queue: &WorkQueue<String>, uid: &String, result: Result<(), Retry>) {
         match result {
-            Ok(()) => queue.forget(uid),
+            // A reference that can never be resolved is checked again only when it changes.
+            Ok(()) | Err(Retry::NamespacedOwner { .. }) => queue.forget(uid),
             Err(error) => {
                 debug!(uid, %error, "failed to garbage collect object, retrying");
                 queue.add_rate_limited(uid.clone());
@@ -363,6 +215,16 @@ impl Collector {
         self.executor.run(plan, &Unobserved).await.failure.map(Retry::Write).map_or(Ok(()), Err)
     }
 
+    /// Runs a deletion or a removal of owner references, and repeats it if an unrelated update made it fail.
+    async fn run_on(&self, object: &LiveObject, action: Action) -> Result<(), Retry> {
+        let Err(failure) = self.run(action.clone()).await else { return Ok(()) };
+        match request::metadata(self.executor.client(), &object.target).await {
+            Ok(now) if now.uid != object.meta.uid => Ok(()),
+            Ok(now) => self.run(regardless_of_version(&action, &object.meta, &now).ok_or(failure)?).await,
+            Err(_) => Err(failure),
+        }
+    }
+
     async fn attempt_delete(&self, uid: &str) -> Result<(), Retry> {
         let known = {
             let graph = self.graph.lock();
@@ -388,13 +250,14 @@ impl Collector {
         }
         let dependents = self.graph.lock().dependents(uid);
         let circle = owners.contains(&OwnerState::Waiting)
+            && !owners.contains(&OwnerState::Solid)
             && dependents.iter().any(|dependent| self.graph.lock().deletes_dependents(&dependent.uid));
-        if circle {
-            self.run(break_circle(&latest)).await?;
+        if circle && let Some(action) = break_circle(&latest) {
+            self.run(action).await?;
             return Err(Retry::OwnerCycle);
         }
         if let Some(action) = decide(&latest, &owners, dependents.len()) {
-            return self.run(action).await;
+            return self.run_on(&latest, action).await;
         }
         if is_virtual {
             // It exists, but no informer has reported it. Retry, or the virtual node would stay forever.
@@ -457,24 +320,24 @@ impl Collector {
         loop {
             let mut dependents = self.graph.lock().dependents(uid);
             dependents.retain(|dependent| done.insert(dependent.uid.clone()));
-            let mut latest = Vec::new();
-            for dependent in &dependents {
-                latest.extend(self.read(dependent).await?);
-            }
-            let (cut, release) = orphan(&owner, &latest);
-            let mut plan = Plan::nothing();
             if dependents.is_empty() {
-                plan.steps.extend(release.map(Step::One));
-            } else {
-                plan.steps.push(Step::All(cut));
+                let Some(release) = orphan(&owner, &[]).1 else { return Ok(()) };
+                return self.run(release).await;
             }
-            if let Some(failure) = self.executor.run(plan, &Unobserved).await.failure {
-                warn!(uid, failure, "failed to orphan dependents");
-                return Err(Retry::Write(failure));
-            }
-            if dependents.is_empty() {
-                return Ok(());
+            let cuts: Vec<_> =
+                dependents.iter().map(|dependent| self.cut(&owner, dependent).boxed()).collect();
+            let results: Vec<_> = stream::iter(cuts).buffer_unordered(ORPHANS_IN_FLIGHT).collect().await;
+            if let Some(error) = results.into_iter().find_map(Result::err) {
+                warn!(uid, %error, "failed to orphan dependents");
+                return Err(error);
             }
         }
+    }
+
+    /// Removes one dependent's reference to `owner`.
+    async fn cut(&self, owner: &LiveObject, dependent: &Id) -> Result<(), Retry> {
+        let Some(latest) = self.read(dependent).await? else { return Ok(()) };
+        let Some(action) = orphan(owner, std::slice::from_ref(&latest)).0.pop() else { return Ok(()) };
+        self.run_on(&latest, action).await
     }
 }

@@ -4,7 +4,7 @@
 //! deleted, and every five minutes. Creations also trigger a delayed, batched recalculation, because objects created
 //! before a quota's first calculation are not in its status yet.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,22 +12,26 @@ use futures::FutureExt;
 use isopod_api::object::{typed, value_of};
 use isopod_api::{Value, json};
 use isopod_apiserver_core::quota::{self, Devices, Evaluator, RESOURCE_CLAIMS};
-use isopod_client::{Change, Informer, ObjectKey, WorkQueue};
+use isopod_client::{Change, Informer, ObjectKey, Scope, WorkQueue};
 use isopod_controller_manager_core::meta::Meta;
-use isopod_controller_manager_core::plan::{Action, Plan, Resource, Target};
+use isopod_controller_manager_core::plan::{Action, Plan, Target};
 use isopod_controller_manager_core::pods as podview;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ResourceQuota, Service};
 use k8s_openapi::api::resource::v1::{DeviceClass, ResourceClaim};
+use kube::core::ApiResource;
+use parking_lot::Mutex;
 
 use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running};
-use crate::discovery::discover;
+use crate::discovery::{ServedResource, discover};
 use crate::executor::{Executor, SyncResult, Unobserved};
 use crate::request;
 
 const RESYNC: Duration = Duration::from_secs(300);
 /// Creations within this period share one recount.
 const GATHER: Duration = Duration::from_secs(1);
+/// How long a recount waits for a new informer; what is deleted before it syncs is noticed at the next recount.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) fn register(context: &Context) -> Option<Running> {
     let quotas = context.informers.get::<ResourceQuota>();
@@ -80,15 +84,15 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
     });
     // The loop does not wait for these two informers: an API server may have their group switched off.
     let device_claims = context.informers.get::<ResourceClaim>();
-    let (wake_devices, queue) = (wake.clone(), control.queue());
-    device_claims.on_change(move |change| {
+    let wake_devices = wake.clone();
+    control.follow(&device_claims, move |queue, change| {
         if !matches!(change, Change::Updated { .. }) {
-            wake_devices(&queue, change.object().namespace(), matches!(change, Change::Added(_)));
+            wake_devices(queue, change.object().namespace(), matches!(change, Change::Added(_)));
         }
     });
     let device_classes = context.informers.get::<DeviceClass>();
-    let (store, queue) = (quotas.store(), control.queue());
-    device_classes.on_change(move |_| {
+    let store = quotas.store();
+    control.follow(&device_classes, move |queue, _| {
         for quota in store.list().iter().filter(|quota| counts(quota, RESOURCE_CLAIMS)) {
             queue.add(ObjectKey::of(quota.as_ref()));
         }
@@ -113,6 +117,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
         claims,
         device_claims,
         device_classes,
+        watched: Mutex::default(),
     });
     Some(control.run_async(move |key, executor| {
         let sources = sources.clone();
@@ -163,6 +168,8 @@ struct Sources {
     claims: Informer<PersistentVolumeClaim>,
     device_claims: Informer<ResourceClaim>,
     device_classes: Informer<DeviceClass>,
+    /// The resources, by group and plural, that are watched here because the garbage collector does not run.
+    watched: Mutex<BTreeMap<(String, String), ApiResource>>,
 }
 
 impl Sources {
@@ -240,11 +247,42 @@ impl Sources {
     }
 
     /// A resource in the version that the API server prefers; `None` if it is not served.
-    async fn served(&self, group: &str, plural: &str) -> Result<Option<Resource>, CountError> {
+    async fn served(&self, group: &str, plural: &str) -> Result<Option<ServedResource>, CountError> {
         let found = discover(&self.context.informers.client()).await;
         let found = found.map_err(|error| CountError::Discovery(error.to_string()))?;
-        let mut resources = found.resources.into_iter().map(|served| served.resource);
-        Ok(resources.find(|resource| resource.group == group && resource.plural == plural))
+        let mut resources = found.resources.iter();
+        match resources.find(|served| served.resource.group == group && served.resource.plural == plural) {
+            None if found.has_failed(group) => Err(CountError::Discovery(found.failures.join(", "))),
+            served => Ok(served.cloned()),
+        }
+    }
+
+    /// Reports the deletions of a counted resource for as long as it is served, unless the garbage collector does.
+    async fn watch_deletions(&self, group: &str, plural: &str, served: Option<&ServedResource>) {
+        if self.context.config.enables("garbage-collector-controller") {
+            return;
+        }
+        let (key, informers) = ((group.to_owned(), plural.to_owned()), &self.context.informers);
+        let current = served.map(ServedResource::api_resource);
+        let before = match current.clone() {
+            Some(current) => self.watched.lock().insert(key, current),
+            None => self.watched.lock().remove(&key),
+        };
+        if before == current {
+            return;
+        }
+        if let Some(before) = before {
+            informers.stop_metadata(&before, &Scope::default());
+        }
+        let Some(served) = served else { return };
+        let informer = informers.metadata(&served.api_resource(), Scope::default());
+        let (deletions, resource) = (self.context.deletions.downgrade(), served.resource.clone());
+        informer.on_change(move |change| {
+            if let (Change::Deleted(object), Some(deletions)) = (change, deletions()) {
+                deletions.tell(&resource, object.metadata.namespace.as_deref().unwrap_or_default());
+            }
+        });
+        let _ = tokio::time::timeout(SYNC_TIMEOUT, informer.wait_synced()).await;
     }
 
     /// The namespace's objects of one resource, or empty placeholders if only their number matters.
@@ -256,7 +294,9 @@ impl Sources {
             _ => {
                 // Read with the identity that may list everything, as the informers do.
                 let client = self.context.informers.client();
-                let Some(resource) = self.served(group, resource).await? else { return Ok(Vec::new()) };
+                let served = self.served(group, resource).await?;
+                self.watch_deletions(group, resource, served.as_ref()).await;
+                let Some(ServedResource { resource, .. }) = served else { return Ok(Vec::new()) };
                 let target = Target { resource, namespace: Some(namespace.to_owned()), name: String::new() };
                 let items = request::metadata_list(&client, &target)
                     .await
