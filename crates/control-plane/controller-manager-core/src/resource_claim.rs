@@ -8,7 +8,7 @@ use isopod_api::devices::{PROTECTION, allocation, claim_name, claims_of, is_made
 use isopod_api::{Value, json};
 use k8s_openapi::api::core::v1::{Pod, PodResourceClaim};
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimConsumerReference, ResourceClaimTemplate};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 
 use crate::meta::{Meta, alive, controller_ref, reference, set_annotation};
 use crate::plan::{Action, Event, Guard, Outcome, PatchKind, Plan, Resource, Tail, Target};
@@ -18,6 +18,8 @@ use crate::pods;
 const ENTRY: &str = "resource.kubernetes.io/pod-claim-name";
 /// The maximum length of a generated name before its random suffix.
 const BASE_MAX: usize = 57;
+/// The most consumers that a claim can be reserved for.
+const RESERVED_FOR_MAX: usize = 256;
 
 /// Looks up claims and templates by name in the pod's namespace.
 pub struct ClaimLookup<'a> {
@@ -46,7 +48,7 @@ fn made_from(template: &ResourceClaimTemplate, pod: &Pod, entry: &str) -> Resour
         namespace: pod.metadata.namespace.clone(),
         labels: given.labels,
         annotations: given.annotations,
-        owner_references: Some(vec![controller_ref(pod)]),
+        owner_references: Some(vec![OwnerReference { block_owner_deletion: None, ..controller_ref(pod) }]),
         ..ObjectMeta::default()
     };
     set_annotation(&mut metadata, ENTRY, entry);
@@ -56,9 +58,13 @@ fn made_from(template: &ResourceClaimTemplate, pod: &Pod, entry: &str) -> Resour
 /// Records the generated claims in the pod's status.
 fn tell(pod: &Pod, names: &[(String, String)]) -> Action {
     let made = names.iter().map(|(entry, claim)| json!({"name": entry, "resourceClaimName": claim}));
-    let status = json!({"resourceClaimStatuses": made.collect::<Vec<_>>()});
-    let body = json!({"metadata": {"uid": pod.uid()}, "status": status});
-    Action::patch_status(Target::of(pod), PatchKind::Strategic, body)
+    // An apply removes the entries that it leaves out.
+    let recorded = pod.status.iter().flat_map(|status| status.resource_claim_statuses.iter().flatten());
+    let kept = recorded.filter(|old| names.iter().all(|(entry, _)| *entry != old.name)).map(|old| json!(old));
+    let body = json!({"apiVersion": "v1", "kind": "Pod",
+        "metadata": {"name": pod.name(), "resourceVersion": pod.metadata.resource_version},
+        "status": {"resourceClaimStatuses": kept.chain(made).collect::<Vec<_>>()}});
+    Action::patch_status(Target::of(pod), PatchKind::Apply("ResourceClaimController"), body)
 }
 
 /// Whether an entry of a pod has its claim.
@@ -134,6 +140,9 @@ fn reserve(pod: &Pod, found: &ClaimLookup<'_>, plan: &mut Plan) {
         }
         let mut claim = claim.as_ref().clone();
         let users = claim.status.get_or_insert_default().reserved_for.get_or_insert_default();
+        if users.len() >= RESERVED_FOR_MAX {
+            continue;
+        }
         users.push(ResourceClaimConsumerReference {
             api_group: None,
             name: pod.name().to_owned(),
@@ -204,7 +213,8 @@ pub fn for_claim(claim: &ResourceClaim, pod: impl Fn(&str) -> Option<Arc<Pod>>) 
 fn release(claim: &ResourceClaim, users: Vec<ResourceClaimConsumerReference>, guard: Option<Guard>) -> Plan {
     let mut changed = claim.clone();
     let status = changed.status.get_or_insert_default();
-    if users.is_empty() {
+    // Without the finalizer, it was not the scheduler that allocated the claim.
+    if users.is_empty() && claim.finalizers().iter().any(|finalizer| finalizer == PROTECTION) {
         (status.allocation, status.devices) = (None, None);
     }
     status.reserved_for = Some(users).filter(|users| !users.is_empty());
@@ -244,7 +254,8 @@ mod tests {
     use expect_test::{Expect, expect};
 
     fn pod(more: Value) -> Pod {
-        let mut pod = json!({"metadata": {"name": "p", "namespace": "d", "uid": "u"}, "spec": {"containers": [],
+        let mut pod = json!({"metadata": {"name": "p", "namespace": "d", "uid": "u", "resourceVersion": "1"},
+            "spec": {"containers": [],
             "resourceClaims": [{"name": "gpu", "resourceClaimTemplateName": "t"}]}});
         isopod_api::patch::merge_patch(&mut pod, &more);
         isopod_api::object::typed(&pod).unwrap()
@@ -293,6 +304,8 @@ mod tests {
             &json!({"metadata": {"name": "t", "namespace": "d"}, "spec": {"spec": {}}}),
         )
         .unwrap();
+        let made = made_from(&template, &pod(json!({})), "gpu");
+        assert_eq!(made.controller().map(|owner| owner.block_owner_deletion), Some(None));
         let template = Arc::new(template);
         let plan = |pod: &Pod, templates: bool, own: Vec<Arc<ResourceClaim>>| {
             let by_name = own.clone();
@@ -305,7 +318,7 @@ mod tests {
             expect![[r#"
                 create resourceclaims/
                 then
-                patch pods/p/status {"metadata":{"uid":"u"},"status":{"resourceClaimStatuses":[{"name":"gpu","resourceClaimName":"p-gpu-x"}]}}
+                patch pods/p/status {"apiVersion":"v1","kind":"Pod","metadata":{"name":"p","resourceVersion":"1"},"status":{"resourceClaimStatuses":[{"name":"gpu","resourceClaimName":"p-gpu-x"}]}}
             "#]],
         );
         check(
@@ -319,7 +332,7 @@ mod tests {
             plan(&pod(json!({})), true, vec![claim(owned())]),
             expect![[r#"
                 then
-                patch pods/p/status {"metadata":{"uid":"u"},"status":{"resourceClaimStatuses":[{"name":"gpu","resourceClaimName":"c"}]}}
+                patch pods/p/status {"apiVersion":"v1","kind":"Pod","metadata":{"name":"p","resourceVersion":"1"},"status":{"resourceClaimStatuses":[{"name":"gpu","resourceClaimName":"c"}]}}
             "#]],
         );
         let told = json!({"status": {"resourceClaimStatuses": [{"name": "gpu", "resourceClaimName": "c"}]}});
@@ -374,5 +387,25 @@ mod tests {
             "#]],
         );
         check(for_claim(&claim(owned()), live), expect![""]);
+    }
+
+    #[test]
+    fn a_claim_that_someone_else_allocated_stays_allocated() {
+        let foreign = claim(json!({"status": {"allocation": {},
+            "reservedFor": [{"resource": "pods", "name": "p", "uid": "u"}]}}));
+        let plan = for_claim(&foreign, |_| Some(Arc::new(pod(json!({"status": {"phase": "Failed"}})))));
+        let crate::plan::Write::Update { body, .. } = &plan.actions().next().unwrap().write else { panic!() };
+        assert_eq!(body.value()["status"], json!({"allocation": {}}));
+    }
+
+    #[test]
+    fn a_full_claim_is_not_reserved() {
+        let users = vec![json!({"resource": "pods", "name": "x", "uid": "x"}); RESERVED_FOR_MAX];
+        let full = claim(json!({"status": {"allocation": {}, "reservedFor": users}}));
+        let pod = pod(
+            json!({"spec": {"nodeName": "n", "resourceClaims": [{"name": "gpu", "resourceClaimName": "c"}]}}),
+        );
+        let found = ClaimLookup { claim: &|_| Some(full.clone()), template: &|_| None, own: Vec::new() };
+        assert!(for_pod(&pod, &found).is_idle());
     }
 }

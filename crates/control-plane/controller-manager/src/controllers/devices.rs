@@ -9,7 +9,7 @@ use isopod_client::{Change, Informer, ObjectKey, WorkQueue};
 use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::plan::Plan;
 use isopod_controller_manager_core::resource_claim::ClaimLookup;
-use isopod_controller_manager_core::{device_taints, resource_claim};
+use isopod_controller_manager_core::{device_taints, pods as podview, resource_claim};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimTemplate, ResourceSlice};
@@ -20,6 +20,8 @@ use crate::control_loop::{ControlLoop, Running};
 
 /// Index of pods by the names of their claims, `namespace/name`.
 const BY_CLAIM: &str = "resourceClaim";
+/// Index of pods by the names of their claim templates, `namespace/name`.
+const BY_TEMPLATE: &str = "resourceClaimTemplate";
 /// Index of claims and slices by `driver/pool`.
 const BY_POOL: &str = "pool";
 
@@ -46,7 +48,16 @@ fn for_pods(context: &Context) -> Running {
     index_pods(&pods);
     let mut control = ControlLoop::new(context, "resource_claim", "resource-claim-controller");
     control.component("resource_claim");
-    control.needs(&templates);
+    pods.add_index(BY_TEMPLATE, |pod: &Pod| {
+        let names = claims_of(pod).iter().filter_map(|entry| entry.resource_claim_template_name.as_ref());
+        names.map(|name| format!("{}/{name}", pod.namespace())).collect()
+    });
+    let waiting = pods.store();
+    control.on(&templates, move |queue, change| {
+        for pod in waiting.by_index(BY_TEMPLATE, change.key().as_str()) {
+            queue.add(ObjectKey::of(pod.as_ref()));
+        }
+    });
     control.on(&pods, |queue, change| {
         if !claims_of(change.object()).is_empty() && !matches!(change, Change::Deleted(_)) {
             queue.add(change.key());
@@ -79,7 +90,7 @@ fn for_claims(context: &Context) -> Running {
         // A pod that goes on running changes nothing for its claims.
         let pod = change.object();
         let is_over = matches!(change, Change::Deleted(_)) || pod.deleting();
-        if is_over || isopod_controller_manager_core::pods::is_terminal(pod) {
+        if is_over || podview::is_terminal(pod) {
             claims(pod).into_iter().for_each(|claim| queue.add(claim));
         }
     });
@@ -117,7 +128,14 @@ pub(crate) fn register_taints(context: &Context) -> Option<Running> {
     all.add_index(BY_POOL, pools_of);
     slices.add_index(BY_POOL, |slice| vec![pool_of(slice)]);
     let mut control = ControlLoop::new(context, "device_taint_eviction", "device-taint-eviction-controller");
-    control.needs(&pods);
+    // A claim is reserved before its pod is bound, so no change of the claim follows the binding.
+    control.on(&pods, |queue, change| {
+        let is_same = matches!(change, Change::Updated { old, new }
+            if podview::node(old) == podview::node(new) && claim_names(old).eq(claim_names(new)));
+        if !is_same && claim_names(change.object()).next().is_some() {
+            queue.add(change.key());
+        }
+    });
     control.on(&all, |queue, change| add_users(queue, change.object()));
     let users = all.store();
     control.on(&slices, move |queue, change| {
