@@ -10,8 +10,9 @@ use crate::plan::{Action, Plan, Tolerate};
 pub const ROOT_CA_NAME: &str = "kube-root-ca.crt";
 const ROOT_CA_KEY: &str = "ca.crt";
 const DESCRIPTION: &str = "kubernetes.io/description";
-const DESCRIPTION_TEXT: &str =
-    "CA certificates by which clients inside the cluster verify the API server; good for nothing else.";
+const DESCRIPTION_TEXT: &str = "Contains a CA bundle that can be used to verify the kube-apiserver when using internal \
+    endpoints such as the internal service IP or kubernetes.default.svc. No other usage is guaranteed across \
+    distributions of Kubernetes clusters.";
 
 fn is_active(namespace: &Namespace) -> bool {
     let phase = namespace.status.as_ref().and_then(|status| status.phase.as_deref());

@@ -33,6 +33,25 @@ pub fn is_issued_for(secret: &Secret, account: &ServiceAccount) -> bool {
     secret.annotations().get(ACCOUNT_UID).is_some_and(|uid| uid == account.uid())
 }
 
+/// Whether the Secret names this ServiceAccount, and not an earlier one of the same name.
+pub fn belongs_to(secret: &Secret, account: &ServiceAccount) -> bool {
+    account_name(secret) == Some(account.name())
+        && secret.annotations().get(ACCOUNT_UID).is_none_or(|uid| uid.is_empty() || uid == account.uid())
+}
+
+/// Removes a deleted Secret from the `secrets` of its ServiceAccount.
+pub fn remove_reference(deleted: &Secret, account: &ServiceAccount) -> Plan {
+    let mut plan = Plan::nothing();
+    let mut copy = account.clone();
+    if let Some(secrets) = &mut copy.secrets {
+        secrets.retain(|listed| listed.name.as_deref() != Some(deleted.name()));
+    }
+    if belongs_to(deleted, account) && copy != *account {
+        plan.push(Action::update(&copy).tolerating(Tolerate { not_found: true, ..Tolerate::default() }));
+    }
+    plan
+}
+
 /// Reconciles one Secret. `account` is its ServiceAccount, if that exists. `token` signs a token, and is called only
 /// if the Secret [`needs_token`].
 pub fn reconcile<E>(
@@ -45,10 +64,7 @@ pub fn reconcile<E>(
     if account_name(secret).is_none() || secret.deleting() {
         return Ok(plan);
     }
-    let stale = |account: &ServiceAccount| {
-        secret.annotations().get(ACCOUNT_UID).is_some_and(|uid| !uid.is_empty() && uid != account.uid())
-    };
-    let Some(account) = account.filter(|account| !stale(account)) else {
+    let Some(account) = account.filter(|account| belongs_to(secret, account)) else {
         plan.push(Action::delete(secret));
         return Ok(plan);
     };
@@ -60,7 +76,9 @@ pub fn reconcile<E>(
     if let Some(root_ca) = root_ca {
         data.insert("ca.crt".to_owned(), ByteString(root_ca.as_bytes().to_vec()));
     }
-    data.entry("namespace".to_owned()).or_insert_with(|| ByteString(secret.namespace().as_bytes().to_vec()));
+    if data.get("namespace").is_none_or(|namespace| namespace.0.is_empty()) {
+        data.insert("namespace".to_owned(), ByteString(secret.namespace().as_bytes().to_vec()));
+    }
     if missing {
         data.insert("token".to_owned(), ByteString(token(account)?.into_bytes()));
     }
@@ -80,6 +98,7 @@ mod tests {
     fn filled_once_and_deleted_with_the_account() {
         let secret: Secret = isopod_api::object::typed(&json!({
             "metadata": {"name": "t", "namespace": "d", "annotations": {ACCOUNT_NAME: "bot"}}, "type": TYPE,
+            "data": {"namespace": ""},
         }))
         .unwrap();
         let account: ServiceAccount =
@@ -93,7 +112,24 @@ mod tests {
         let crate::plan::Write::Update { body, .. } = &plan.actions().next().unwrap().write else { panic!() };
         let filled: Secret = isopod_api::object::typed(&body.value()).unwrap();
         assert_eq!(filled.data.as_ref().unwrap()["token"].0, b"jwt");
+        assert_eq!(filled.data.as_ref().unwrap()["namespace"].0, b"d");
         assert_eq!(describe(&run(&filled, Some(&account))), "");
         assert_eq!(describe(&run(&filled, None)), "delete secrets/t\n");
+    }
+
+    #[test]
+    fn a_deleted_secret_leaves_its_own_account_only() {
+        let annotations = json!({ACCOUNT_NAME: "bot", ACCOUNT_UID: "u"});
+        let secret = json!({"metadata": {"name": "t", "annotations": annotations}, "type": TYPE});
+        let secret: Secret = isopod_api::object::typed(&secret).unwrap();
+        for (uid, listed, want) in
+            [("u", "t", "update serviceaccounts/bot\n"), ("new", "t", ""), ("u", "x", "")]
+        {
+            let account = json!({"metadata": {"name": "bot", "uid": uid}, "secrets": [{"name": listed}]});
+            assert_eq!(
+                describe(&remove_reference(&secret, &isopod_api::object::typed(&account).unwrap())),
+                want
+            );
+        }
     }
 }

@@ -11,10 +11,12 @@ use k8s_openapi::api::rbac::v1::ClusterRole;
 use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running};
 
+/// The service account, and the field manager of aggregated rules.
+const ACCOUNT: &str = "clusterrole-aggregation-controller";
+
 pub(crate) fn register(context: &Context) -> Option<Running> {
     let roles = context.informers.get::<ClusterRole>();
-    let mut control =
-        ControlLoop::new(context, "ClusterRoleAggregator", "clusterrole-aggregation-controller");
+    let mut control = ControlLoop::new(context, "ClusterRoleAggregator", ACCOUNT);
     control.workers(1);
     let all = roles.store();
     control.on(&roles, move |queue, _| {
@@ -31,9 +33,9 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
         let Some(role) = roles.get(key).filter(|role| !role.deleting()) else { return plan };
         let all: Vec<Value> = roles.list().iter().map(|role| value_of(role.as_ref())).collect();
         if let Some(rules) = aggregated_rules(&value_of(role.as_ref()), &all) {
-            let body =
-                json!({ "metadata": { "resourceVersion": role.metadata.resource_version }, "rules": rules });
-            plan.push(Action::patch(Target::of(role.as_ref()), PatchKind::Merge, body));
+            let body = json!({ "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole", "rules": rules,
+                "metadata": { "name": role.name(), "resourceVersion": role.metadata.resource_version } });
+            plan.push(Action::patch(Target::of(role.as_ref()), PatchKind::Apply(ACCOUNT), body));
         }
         plan
     }))

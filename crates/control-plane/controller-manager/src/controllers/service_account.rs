@@ -1,13 +1,15 @@
 //! Runs the controllers for default ServiceAccounts, each namespace's root CA, and token Secrets.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
-use isopod_client::{Change, ObjectKey, Scope};
+use isopod_client::{Change, Informer, ObjectKey, Scope};
 use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::plan::Plan;
 use isopod_controller_manager_core::service_account::{ROOT_CA_NAME, default_account, root_ca};
 use isopod_controller_manager_core::token_secret;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Secret, ServiceAccount};
+use parking_lot::Mutex;
 use tracing::warn;
 
 use crate::context::Context;
@@ -73,8 +75,9 @@ pub(crate) fn register_token_secrets(context: &Context) -> Option<Running> {
             queue.add(ObjectKey::of(secret.as_ref()));
         }
     });
+    let references = remove_references(context, &secrets);
     let (accounts, secrets) = (accounts.store(), secrets.store());
-    Some(control.run_with_reads(move |key, _, client| {
+    let tokens = control.run_with_reads(move |key, _, client| {
         let (accounts, secrets, signer, root) =
             (accounts.clone(), secrets.clone(), signer.clone(), root.clone());
         async move {
@@ -94,5 +97,44 @@ pub(crate) fn register_token_secrets(context: &Context) -> Option<Running> {
                 Plan { retry: true, ..Plan::nothing() }
             }))
         }
+    });
+    Some(Box::pin(async move {
+        futures::join!(tokens, references);
     }))
+}
+
+/// Removes deleted token Secrets from the `secrets` of their ServiceAccounts.
+fn remove_references(context: &Context, secrets: &Informer<Secret>) -> Running {
+    let mut control = ControlLoop::new(context, "serviceaccount_tokens_service", crate::SELF);
+    control.workers(1);
+    // The last state of each deleted Secret, until its reference is gone.
+    let deleted: Arc<Mutex<HashMap<ObjectKey, Arc<Secret>>>> = Arc::default();
+    let pending = deleted.clone();
+    control.on(secrets, move |queue, change| {
+        if let Change::Deleted(secret) = change {
+            pending.lock().insert(change.key(), secret.clone());
+            queue.add(change.key());
+        } else {
+            pending.lock().remove(&change.key());
+        }
+    });
+    control.run_with_reads(move |key, _, client| {
+        let deleted = deleted.clone();
+        async move {
+            let Some(secret) = deleted.lock().get(&key).cloned() else { return Ok(Plan::nothing()) };
+            let account = match token_secret::account_name(&secret) {
+                Some(name) => request::find::<ServiceAccount>(&client, secret.namespace(), name).await?,
+                None => None,
+            };
+            let mut plan = account
+                .map_or_else(Plan::nothing, |account| token_secret::remove_reference(&secret, &account));
+            plan.then = Some(Box::new(move |outcome| {
+                if outcome.failures.is_empty() {
+                    deleted.lock().remove(&key);
+                }
+                Plan::nothing()
+            }));
+            Ok(plan)
+        }
+    })
 }
