@@ -35,23 +35,10 @@ pub struct Subject {
     pub dns_names: Vec<String>,
     /// IP addresses.
     pub addresses: Vec<IpAddr>,
-    /// The number of other SANs: email addresses and URIs.
-    pub other_names: usize,
-}
-
-impl Subject {
-    fn names_hosts(&self) -> bool {
-        !self.dns_names.is_empty() || !self.addresses.is_empty()
-    }
-}
-
-/// What a certificate may be used for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Usage {
-    /// Client authentication.
-    Client,
-    /// Server authentication.
-    Server,
+    /// Email addresses.
+    pub emails: Vec<String>,
+    /// URIs.
+    pub uris: Vec<String>,
 }
 
 /// A kind of CSR that can be auto-approved, and the permission that its requester needs.
@@ -155,15 +142,9 @@ fn with_condition(
     request
 }
 
-fn usages(request: &CertificateSigningRequest) -> &[String] {
+/// The key usages that a CSR asks for.
+pub fn usages(request: &CertificateSigningRequest) -> &[String] {
     request.spec.usages.as_deref().unwrap_or_default()
-}
-
-/// Whether the usages consist of the purpose and permitted key usages.
-fn usages_are(usages: &[String], purpose: &str, signature_needed: bool) -> bool {
-    let has = |usage: &str| usages.iter().any(|u| u == usage);
-    let known = |usage: &String| [purpose, "digital signature", "key encipherment"].contains(&usage.as_str());
-    has(purpose) && (!signature_needed || has("digital signature")) && usages.iter().all(known)
 }
 
 /// A signer's rule that a CSR violates. The message goes into the CSR's `Failed` condition.
@@ -175,66 +156,71 @@ pub enum SignerViolation {
     /// The common name is not a node user name.
     #[error("subject common name does not begin with system:node:")]
     CommonName,
-    /// A kubelet certificate has an email or URI SAN.
-    #[error("email and URI subjectAltNames are not allowed")]
-    EmailOrUriSan,
-    /// A kubelet client certificate has a DNS or IP SAN.
-    #[error("DNS and IP subjectAltNames are not allowed")]
-    HostSan,
+    /// A kubelet certificate has a SAN of this type.
+    #[error("{0} subjectAltNames are not allowed")]
+    ForbiddenSan(&'static str),
     /// A kubelet serving certificate has no DNS or IP SAN.
-    #[error("a DNS or IP subjectAltName is required")]
+    #[error("DNS or IP subjectAltName is required")]
     MissingHostSan,
     /// Wrong key usages for the kubelet client signer.
-    #[error("usages did not match those of a kubelet's client certificate")]
+    #[error("usages did not match [client auth digital signature key encipherment]")]
     KubeletClientUsages,
     /// Wrong key usages for the kubelet serving signer.
-    #[error("usages did not match those of a kubelet's serving certificate")]
+    #[error("usages did not match [digital signature key encipherment server auth]")]
     KubeletServingUsages,
-    /// Wrong key usages for the API server client signer.
-    #[error("usages did not match those of a client certificate")]
-    ClientUsages,
+    /// A usage that the API server client signer does not grant.
+    #[error("invalid usage for client certificate: {0}")]
+    InvalidClientUsage(String),
+    /// The API server client signer was not asked for client authentication.
+    #[error("missing required usage for client certificate: client auth")]
+    MissingClientUsage,
 }
 
-fn kubelet(subject: &Subject) -> Result<(), SignerViolation> {
-    if subject.organizations != ["system:nodes"] {
-        return Err(SignerViolation::Organization);
-    }
-    if !subject.common_name.starts_with("system:node:") {
-        return Err(SignerViolation::CommonName);
-    }
-    if subject.other_names > 0 {
-        return Err(SignerViolation::EmailOrUriSan);
-    }
-    Ok(())
+fn require(holds: bool, violation: SignerViolation) -> Result<(), SignerViolation> {
+    if holds { Ok(()) } else { Err(violation) }
+}
+
+/// The first usage that is neither the purpose nor a permitted key usage.
+fn other_usage<'a>(usages: &'a [String], purpose: &str) -> Option<&'a String> {
+    usages.iter().find(|usage| ![purpose, "digital signature", "key encipherment"].contains(&usage.as_str()))
+}
+
+fn are_kubelet_usages(usages: &[String], purpose: &str) -> bool {
+    let has = |usage: &str| usages.iter().any(|u| u == usage);
+    has(purpose) && has("digital signature") && other_usage(usages, purpose).is_none()
 }
 
 fn kubelet_client(subject: &Subject, usages: &[String]) -> Result<(), SignerViolation> {
-    kubelet(subject)?;
-    if subject.names_hosts() {
-        return Err(SignerViolation::HostSan);
-    }
-    if !usages_are(usages, "client auth", true) {
-        return Err(SignerViolation::KubeletClientUsages);
-    }
-    Ok(())
+    require(subject.organizations == ["system:nodes"], SignerViolation::Organization)?;
+    require(subject.dns_names.is_empty(), SignerViolation::ForbiddenSan("DNS"))?;
+    require(subject.emails.is_empty(), SignerViolation::ForbiddenSan("Email"))?;
+    require(subject.addresses.is_empty(), SignerViolation::ForbiddenSan("IP"))?;
+    require(subject.uris.is_empty(), SignerViolation::ForbiddenSan("URI"))?;
+    require(subject.common_name.starts_with("system:node:"), SignerViolation::CommonName)?;
+    require(are_kubelet_usages(usages, "client auth"), SignerViolation::KubeletClientUsages)
 }
 
-/// Validates a CSR against its signer's rules and returns the usage; `None` if the signer is not built in.
-pub fn judge(
-    request: &CertificateSigningRequest,
-    subject: &Subject,
-) -> Option<Result<Usage, SignerViolation>> {
+fn kubelet_serving(subject: &Subject, usages: &[String]) -> Result<(), SignerViolation> {
+    require(subject.organizations == ["system:nodes"], SignerViolation::Organization)?;
+    require(!subject.dns_names.is_empty() || !subject.addresses.is_empty(), SignerViolation::MissingHostSan)?;
+    require(subject.emails.is_empty(), SignerViolation::ForbiddenSan("Email"))?;
+    require(subject.uris.is_empty(), SignerViolation::ForbiddenSan("URI"))?;
+    require(are_kubelet_usages(usages, "server auth"), SignerViolation::KubeletServingUsages)?;
+    require(subject.common_name.starts_with("system:node:"), SignerViolation::CommonName)
+}
+
+/// Validates a CSR against its signer's rules; `None` if the signer is not built in.
+pub fn judge(request: &CertificateSigningRequest, subject: &Subject) -> Option<Result<(), SignerViolation>> {
     let usages = usages(request);
     match request.spec.signer_name.as_str() {
-        KUBELET_CLIENT => Some(kubelet_client(subject, usages).map(|()| Usage::Client)),
-        KUBELET_SERVING => Some(kubelet(subject).and_then(|()| match subject.names_hosts() {
-            false => Err(SignerViolation::MissingHostSan),
-            true if usages_are(usages, "server auth", true) => Ok(Usage::Server),
-            true => Err(SignerViolation::KubeletServingUsages),
-        })),
-        CLIENT => Some(match usages_are(usages, "client auth", false) {
-            true => Ok(Usage::Client),
-            false => Err(SignerViolation::ClientUsages),
+        KUBELET_CLIENT => Some(kubelet_client(subject, usages)),
+        KUBELET_SERVING => Some(kubelet_serving(subject, usages)),
+        CLIENT => Some(match other_usage(usages, "client auth") {
+            Some(usage) => Err(SignerViolation::InvalidClientUsage(usage.clone())),
+            None => require(
+                usages.iter().any(|usage| usage == "client auth"),
+                SignerViolation::MissingClientUsage,
+            ),
         }),
         _ => None,
     }
@@ -246,8 +232,16 @@ pub fn life(request: &CertificateSigningRequest, max: Duration) -> Duration {
     asked.map_or(max, |seconds| Duration::from_secs(seconds).max(LIFE_MIN).min(max))
 }
 
-/// The time after which a request is deleted.
-pub fn kept_until(request: &CertificateSigningRequest) -> Option<Timestamp> {
+/// The time after which a request is deleted. `expiry` tells when a certificate in PEM expires.
+pub fn kept_until(
+    request: &CertificateSigningRequest,
+    expiry: impl Fn(&[u8]) -> Option<Timestamp>,
+) -> Option<Timestamp> {
+    let certificate = request.status.as_ref().and_then(|status| status.certificate.as_ref());
+    certificate.and_then(|pem| expiry(&pem.0)).into_iter().chain(retained_until(request)).min()
+}
+
+fn retained_until(request: &CertificateSigningRequest) -> Option<Timestamp> {
     let conditions = request.status.as_ref().and_then(|s| s.conditions.as_ref());
     let decided =
         conditions.into_iter().flatten().filter_map(|c| c.last_update_time.as_ref().map(|t| t.0)).max();
@@ -276,9 +270,8 @@ mod tests {
         Subject {
             common_name: "system:node:a".into(),
             organizations: vec!["system:nodes".into()],
-            dns_names: Vec::new(),
             addresses: (0..hosts).map(|n| [192, 0, 2, n].into()).collect(),
-            other_names: 0,
+            ..Subject::default()
         }
     }
 
@@ -324,28 +317,28 @@ mod tests {
             subject,
         ) {
             None => "not ours".to_owned(),
-            Some(Ok(usage)) => format!("{usage:?}"),
+            Some(Ok(())) => "signed".to_owned(),
             Some(Err(why)) => why.to_string(),
         };
-        assert_eq!(verdict(KUBELET_CLIENT, &KEYS, &node(0)), "Client");
+        assert_eq!(verdict(KUBELET_CLIENT, &KEYS, &node(0)), "signed");
         assert_eq!(
             verdict(KUBELET_CLIENT, &["client auth"], &node(0)),
-            "usages did not match those of a kubelet's client certificate"
+            "usages did not match [client auth digital signature key encipherment]"
         );
         assert_eq!(
             verdict(KUBELET_CLIENT, &[&KEYS[..], &["server auth"]].concat(), &node(0)),
-            "usages did not match those of a kubelet's client certificate"
+            "usages did not match [client auth digital signature key encipherment]"
         );
-        assert_eq!(verdict(KUBELET_SERVING, &SERVE, &node(2)), "Server");
-        assert_eq!(verdict(KUBELET_SERVING, &SERVE, &node(0)), "a DNS or IP subjectAltName is required");
+        assert_eq!(verdict(KUBELET_SERVING, &SERVE, &node(2)), "signed");
+        assert_eq!(verdict(KUBELET_SERVING, &SERVE, &node(0)), "DNS or IP subjectAltName is required");
         assert_eq!(
-            verdict(KUBELET_SERVING, &SERVE, &Subject { other_names: 1, ..node(1) }),
-            "email and URI subjectAltNames are not allowed"
+            verdict(KUBELET_SERVING, &SERVE, &Subject { uris: vec!["a:b".into()], ..node(1) }),
+            "URI subjectAltNames are not allowed"
         );
-        assert_eq!(verdict(CLIENT, &["client auth"], &Subject::default()), "Client");
+        assert_eq!(verdict(CLIENT, &["client auth"], &Subject::default()), "signed");
         assert_eq!(
             verdict(CLIENT, &["server auth"], &Subject::default()),
-            "usages did not match those of a client certificate"
+            "invalid usage for client certificate: server auth"
         );
         assert_eq!(verdict("example.com/mine", &KEYS, &node(0)), "not ours");
     }
@@ -359,7 +352,7 @@ mod tests {
         assert_eq!(life(&request, year), LIFE_MIN);
         request.spec.expiration_seconds = Some(3600);
         assert_eq!(life(&request, year).as_secs(), 3600);
-        let until = |request: &CertificateSigningRequest| kept_until(request).unwrap().to_string();
+        let until = |request: &CertificateSigningRequest| kept_until(request, |_| None).unwrap().to_string();
         assert!(is_pending(&request) && !wants_signature(&request));
         assert_eq!(until(&request), "2026-01-02T00:00:00Z");
         let at: Timestamp = "2026-01-01T02:00:00Z".parse().unwrap();
@@ -369,6 +362,7 @@ mod tests {
         assert_eq!(until(&request), "2026-01-02T02:00:00Z");
         request.status.as_mut().unwrap().certificate = Some(k8s_openapi::ByteString(b"PEM".to_vec()));
         assert_eq!(until(&request), "2026-01-01T03:00:00Z");
+        assert_eq!(kept_until(&request, |_| Some(at)), Some(at), "its certificate expires earlier");
         let failed = failed(&self::request(CLIENT, "u", &KEYS), "why", at);
         assert!(!wants_signature(&failed) && !is_pending(&failed));
     }

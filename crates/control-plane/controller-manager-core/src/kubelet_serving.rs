@@ -3,7 +3,8 @@
 //! Upstream approves none, because nodes report their own addresses. Here a CSR is approved if the node itself made it,
 //! it asks only for the node's name and the addresses in its Node object, and nothing else uses those. The last check
 //! matters most: the same CA signs API server certificates, so a node with a certificate for an API server's address
-//! could impersonate it. A control plane node may share an API server's address, and NodeRestriction keeps kubelets
+//! could impersonate it. A control plane node may share an API server's name and address,
+//! and NodeRestriction keeps kubelets
 //! from labelling themselves as one. Any other CSR awaits manual approval, as upstream.
 //!
 //! A separate CA for kubelets would isolate them better, at the cost of another CA in every bundle and a CA rotation in
@@ -37,6 +38,12 @@ pub fn is_control_plane(node: &Node) -> bool {
     node.labels().contains_key("node-role.kubernetes.io/control-plane")
 }
 
+/// Whether a DNS name is one that API servers have in every cluster, whatever its domain.
+fn is_api_server_name(name: &str) -> bool {
+    ["localhost", "kubernetes", "kubernetes.default", "kubernetes.default.svc"].contains(&name)
+        || name.starts_with("kubernetes.default.svc.")
+}
+
 /// Why a kubelet serving CSR is not approved automatically.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotApproved {
@@ -64,7 +71,7 @@ pub enum NotApproved {
     #[error("{0} is not an address of the node")]
     OtherAddress(IpAddr),
     /// An IP SAN cannot identify a single node.
-    #[error("{0} is a loopback, unspecified or multicast address")]
+    #[error("{0} is a loopback, unspecified, multicast or IPv4-mapped address")]
     SpecialAddress(IpAddr),
     /// Another node, named here, reports the same address.
     #[error("{0} is an address of node {1:?} too")]
@@ -76,7 +83,7 @@ pub enum NotApproved {
 
 /// Checks whether a kubelet serving CSR can be approved automatically.
 ///
-/// `reserved` holds the names and addresses of API servers.
+/// `reserved` holds the names and addresses of API servers, in lower case. Their standard names are always reserved.
 ///
 /// # Errors
 /// Why the CSR must wait for the node or for manual approval.
@@ -87,7 +94,7 @@ pub fn judge_names<'a>(
     reserved: &BTreeSet<String>,
 ) -> Result<(), NotApproved> {
     match judge(request, subject) {
-        Some(Ok(_)) if is_one(request) => {}
+        Some(Ok(())) if is_one(request) => {}
         Some(Err(why)) => return Err(why.into()),
         _ => return Err(NotApproved::OtherSigner),
     }
@@ -110,16 +117,21 @@ pub fn judge_names<'a>(
         if !own.contains(address) {
             return Err(NotApproved::OtherAddress(*address));
         }
-        if address.is_loopback() || address.is_unspecified() || address.is_multicast() {
+        // Clients match an IPv4-mapped address as the IPv4 address, which the other checks would miss.
+        let is_mapped = address.to_canonical() != *address;
+        if is_mapped || address.is_loopback() || address.is_unspecified() || address.is_multicast() {
             return Err(NotApproved::SpecialAddress(*address));
         }
         if let Some(other) = others.iter().find(|other| addresses(other).contains(address)) {
             return Err(NotApproved::SharedAddress(*address, other.name().to_owned()));
         }
     }
-    let addresses = subject.addresses.iter().filter(|_| !is_control_plane(node)).map(IpAddr::to_string);
-    let asked = subject.dns_names.iter().cloned().chain(addresses);
-    match asked.into_iter().find(|asked| reserved.contains(asked)) {
+    let is_reserved = |asked: &String| {
+        let wildcard = asked.split_once('.').map(|(_, domain)| format!("*.{domain}"));
+        reserved.contains(asked) || wildcard.is_some_and(|wildcard| reserved.contains(&wildcard))
+    };
+    let mut asked = subject.dns_names.iter().cloned().chain(subject.addresses.iter().map(IpAddr::to_string));
+    match asked.find(|asked| is_api_server_name(asked) || !is_control_plane(node) && is_reserved(asked)) {
         Some(taken) => Err(NotApproved::Reserved(taken)),
         None => Ok(()),
     }
@@ -147,10 +159,13 @@ mod tests {
             organizations: vec!["system:nodes".into()],
             dns_names: dns.iter().map(|name| (*name).to_owned()).collect(),
             addresses: addresses.iter().map(|a| a.parse().unwrap()).collect(),
-            other_names: 0,
+            ..Subject::default()
         };
         let nodes = [
-            node("a", &["a", "192.0.2.1", "192.0.2.9", "192.0.2.3", "127.0.0.1", "2001:db8::1"]),
+            node(
+                "a",
+                &["a", "192.0.2.1", "192.0.2.9", "192.0.2.3", "127.0.0.1", "2001:db8::1", "::ffff:192.0.2.9"],
+            ),
             node("b", &["192.0.2.3"]),
         ];
         let reserved = ["192.0.2.9".to_owned(), "kubernetes".to_owned()].into();
@@ -167,9 +182,20 @@ mod tests {
             (own, &["a"], &["192.0.2.2"], "192.0.2.2 is not an address of the node"),
             (own, &["a"], &["192.0.2.3"], "192.0.2.3 is an address of node \"b\" too"),
             (own, &["a"], &["192.0.2.9"], "an API server answers at 192.0.2.9"),
-            (own, &["a"], &["127.0.0.1"], "127.0.0.1 is a loopback, unspecified or multicast address"),
+            (
+                own,
+                &["a"],
+                &["127.0.0.1"],
+                "127.0.0.1 is a loopback, unspecified, multicast or IPv4-mapped address",
+            ),
+            (
+                own,
+                &[],
+                &["::ffff:192.0.2.9"],
+                "::ffff:192.0.2.9 is a loopback, unspecified, multicast or IPv4-mapped address",
+            ),
             (own, &["a", "b"], &["192.0.2.1"], "\"b\" is not the name of the node"),
-            (own, &[], &[], "a DNS or IP subjectAltName is required"),
+            (own, &[], &[], "DNS or IP subjectAltName is required"),
             (
                 "system:node:b",
                 &["a"],
@@ -214,9 +240,35 @@ mod tests {
             dns_names: vec!["kubernetes".into()],
             ..Subject::default()
         };
-        let judge =
-            |nodes: &[Node]| judge_names(&request, &subject, nodes, &["kubernetes".to_owned()].into());
+        let judge = |nodes: &[Node]| judge_names(&request, &subject, nodes, &BTreeSet::new());
         assert_eq!(judge(&[node("kubernetes", &[])]), Err(NotApproved::Reserved("kubernetes".to_owned())));
         assert_eq!(judge(&[]), Err(NotApproved::NodeNotRegistered));
+        assert!(
+            is_api_server_name("kubernetes.default.svc.example.org") && !is_api_server_name("kubernetes-1")
+        );
+    }
+
+    #[test]
+    fn a_name_in_the_api_servers_certificate_is_for_control_plane_nodes_only() {
+        let request = isopod_api::object::typed(&json!({"metadata": {}, "spec": {"request": "",
+            "signerName": KUBELET_SERVING, "username": "system:node:a.example", "groups": ["system:nodes"],
+            "usages": ["digital signature", "server auth"]}}))
+        .unwrap();
+        let subject = Subject {
+            common_name: "system:node:a.example".into(),
+            organizations: vec!["system:nodes".into()],
+            dns_names: vec!["a.example".into()],
+            ..Subject::default()
+        };
+        let mut node = node("a.example", &[]);
+        let is_approved = |node: &Node, name: &str| {
+            judge_names(&request, &subject, [node], &[name.to_owned()].into()).is_ok()
+        };
+        assert_eq!(
+            ["a.example", "*.example", "b.example"].map(|name| is_approved(&node, name)),
+            [false, false, true]
+        );
+        crate::meta::set_label(&mut node.metadata, "node-role.kubernetes.io/control-plane", "");
+        assert!(is_approved(&node, "a.example"));
     }
 }

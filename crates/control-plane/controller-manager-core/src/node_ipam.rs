@@ -1,7 +1,8 @@
 //! Node IPAM: allocates pod CIDRs to nodes.
 //!
 //! Invariant: pod CIDRs overlap neither each other nor a Service CIDR. A CIDR is reserved in memory before it is
-//! written, and released if the write fails or the node is deleted.
+//! written, and released if the write is refused or the node is deleted. After a write that may have been applied,
+//! such as one that timed out, the same CIDR is written again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -10,7 +11,7 @@ use isopod_api::json;
 use k8s_openapi::api::core::v1::Node;
 
 use crate::meta::{Meta, reference};
-use crate::plan::{Action, Event, PatchKind, Plan, Target};
+use crate::plan::{Action, ApiError, Event, PatchKind, Plan, Target};
 
 /// A CIDR: its first address as a number, and its prefix length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,6 +40,17 @@ impl Range {
         let prefix: u8 = prefix.parse().ok()?;
         let max = if address.is_ipv6() { 128 } else { 32 };
         (prefix <= max).then(|| Self::new(address, prefix))
+    }
+
+    /// Whether all of `other` is within this CIDR.
+    pub(crate) fn covers(self, other: Self) -> bool {
+        self.v6 == other.v6 && self.prefix <= other.prefix && Self::new(other.address(), self.prefix) == self
+    }
+
+    /// Whether an address is within this CIDR, and neither its network address nor its IPv4 broadcast address.
+    pub(crate) fn has_host(self, address: IpAddr) -> bool {
+        let host = Self::new(address, if address.is_ipv6() { 128 } else { 32 });
+        self.covers(host) && host.base != self.base && (self.v6 || host.base - self.base != self.size() - 1)
     }
 
     fn bits(self) -> u8 {
@@ -124,7 +136,17 @@ pub struct Allocator {
     /// CIDRs that are never allocated to a node.
     reserved: Vec<Range>,
     /// CIDRs that are being written, by node UID; the cache does not show them yet.
-    under_way: BTreeMap<String, Vec<Range>>,
+    under_way: BTreeMap<String, Reservation>,
+}
+
+/// The CIDRs that are set aside for one node.
+#[derive(Debug, Default)]
+struct Reservation {
+    ranges: Vec<Range>,
+    /// The last write failed, and is to be repeated.
+    is_due: bool,
+    /// A write failed in a way that leaves open whether it was applied.
+    may_be_written: bool,
 }
 
 impl Allocator {
@@ -166,7 +188,7 @@ impl Allocator {
 
     /// Releases the pod CIDRs of a deleted node.
     pub fn release(&mut self, node: &Node) {
-        let unseen = self.under_way.remove(node.uid()).unwrap_or_default();
+        let unseen = self.under_way.remove(node.uid()).unwrap_or_default().ranges;
         for range in self.counted(node).into_iter().chain(unseen) {
             self.mark(range, false);
         }
@@ -175,18 +197,21 @@ impl Allocator {
         }
     }
 
-    /// Allocates pod CIDRs to a node that has none. If the write fails, [`Self::give_back`] must be called.
+    /// Allocates pod CIDRs to a node that has none. If the write fails, [`Self::failed`] must be called.
     pub fn reconcile(&mut self, node: &Node) -> Plan {
         let mut plan = Plan::nothing();
         if node.deleting() {
             return plan;
         }
         if !ranges(node).is_empty() {
-            self.under_way.remove(node.uid());
+            self.give_back(node.uid());
             self.occupy(node);
             return plan;
         }
-        if self.under_way.contains_key(node.uid()) {
+        if let Some(reservation) = self.under_way.get_mut(node.uid()) {
+            if std::mem::take(&mut reservation.is_due) {
+                plan.push(assign(node, &reservation.ranges));
+            }
             return plan;
         }
         let mut taken = Vec::new();
@@ -204,19 +229,37 @@ impl Allocator {
                 }
             }
         }
-        let texts: Vec<String> = taken.iter().map(Range::to_string).collect();
-        let patch = json!({ "spec": { "podCIDR": texts[0], "podCIDRs": texts } });
-        plan.push(Action::patch(Target::of(node), PatchKind::Strategic, patch));
-        self.under_way.insert(node.uid().to_owned(), taken);
+        plan.push(assign(node, &taken));
+        self.under_way.insert(node.uid().to_owned(), Reservation { ranges: taken, ..Reservation::default() });
         plan
     }
 
-    /// Releases the pod CIDRs of the node with this UID after a failed write.
-    pub fn give_back(&mut self, uid: &str) {
-        for range in self.under_way.remove(uid).unwrap_or_default() {
+    /// Records a failed write to the node with this UID. Its CIDRs are released only if no write can have set them.
+    pub fn failed(&mut self, uid: &str, error: &ApiError) {
+        let Some(reservation) = self.under_way.get_mut(uid) else { return };
+        reservation.is_due = true;
+        reservation.may_be_written |= !(400..500).contains(&error.code);
+        if !reservation.may_be_written {
+            self.give_back(uid);
+        }
+    }
+
+    fn give_back(&mut self, uid: &str) {
+        for range in self.under_way.remove(uid).unwrap_or_default().ranges {
             self.mark(range, false);
         }
     }
+}
+
+fn assign(node: &Node, ranges: &[Range]) -> Action {
+    let texts: Vec<String> = ranges.iter().map(Range::to_string).collect();
+    let patch = json!({ "spec": { "podCIDR": texts[0], "podCIDRs": texts } });
+    let text = format!("Node {} status is now: CIDRAssignmentFailed", node.name());
+    Action::patch(Target::of(node), PatchKind::Strategic, patch).err_event(Event::normal(
+        reference(node),
+        "CIDRAssignmentFailed",
+        text,
+    ))
 }
 
 fn ranges(node: &Node) -> Vec<Range> {
@@ -242,6 +285,10 @@ mod tests {
         .unwrap()
     }
 
+    fn error(code: u16) -> ApiError {
+        ApiError { code, reason: "".into(), message: String::new(), namespace_terminating: false }
+    }
+
     fn range(text: &str) -> Range {
         Range::parse(text).unwrap()
     }
@@ -263,7 +310,7 @@ mod tests {
         all.release(&node("old", Some("10.42.0.0/24")));
         assert!(describe(&all.reconcile(&node("c", None))).contains("10.42.0.0/24"));
         assert!(all.reconcile(&node("c", None)).is_idle(), "the write is under way");
-        all.give_back("c");
+        all.failed("c", &error(403));
         assert!(describe(&all.reconcile(&node("d", None))).contains("10.42.0.0/24"));
     }
 
@@ -287,5 +334,18 @@ mod tests {
         let first = describe(&all.reconcile(&node("a", None)));
         assert!(first.contains(r#""podCIDRs":["10.42.0.0/24","fd00::/64"]"#), "{first}");
         assert!(describe(&all.reconcile(&node("b", None))).contains(r#""fd00:0:0:1::/64""#));
+    }
+
+    #[test]
+    fn a_cidr_that_may_have_been_written_goes_to_no_other_node() {
+        let mut all = Allocator::new(&[(range("10.42.0.0/24"), 24)], &[]);
+        let first = describe(&all.reconcile(&node("a", None)));
+        for code in [504, 429] {
+            all.failed("a", &error(code));
+            assert!(describe(&all.reconcile(&node("b", None))).contains("CIDRNotAvailable"));
+            assert_eq!(describe(&all.reconcile(&node("a", None))), first);
+        }
+        assert!(all.reconcile(&node("a", Some("10.42.0.0/24"))).is_idle());
+        assert!(describe(&all.reconcile(&node("b", None))).contains("CIDRNotAvailable"));
     }
 }

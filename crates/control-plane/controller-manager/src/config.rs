@@ -3,13 +3,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use ipnet::IpNet;
 use isopod_client::LeaderElectionConfig;
-use isopod_controller_manager_core::certificate::{Subject, Usage};
+use isopod_controller_manager_core::certificate::Subject;
 use jiff::Timestamp;
+
+use crate::names;
 
 /// The error of a [`TokenSigner`] or [`CertificateSigner`]; its type depends on the implementation.
 pub type SignerError = Box<dyn std::error::Error + Send + Sync>;
+
+/// Returns the DNS names, which may be wildcards, and the IP addresses in the API server's certificate.
+pub type HostLookup = Arc<dyn Fn() -> BoxFuture<'static, Result<Vec<String>, SignerError>> + Send + Sync>;
 
 /// Signs the token of a Secret of type `kubernetes.io/service-account-token`.
 pub trait TokenSigner: Send + Sync + 'static {
@@ -23,20 +29,23 @@ pub trait TokenSigner: Send + Sync + 'static {
     ) -> Result<String, SignerError>;
 }
 
-/// The CAs that sign CertificateSigningRequests.
+/// Parses CertificateSigningRequests, and signs them with the CAs that this process has, which may be none.
 pub trait CertificateSigner: Send + Sync + 'static {
     /// The subject and SANs of a request (PEM, PKCS#10).
     fn subject(&self, request: &[u8]) -> Result<Subject, SignerError>;
-    /// Signs a validated request and returns the certificate (PEM); `None` if this process does not have the signer's
-    /// CA.
+    /// When a certificate (PEM) expires; `None` if it cannot be parsed.
+    fn expiry(&self, certificate: &[u8]) -> Option<Timestamp>;
+    /// Whether this process has the CA of a signer.
+    fn has_ca(&self, signer: &str) -> bool;
+    /// Signs a validated request and returns the certificate (PEM). `usages` are those of the CSR's spec.
     fn sign(
         &self,
         signer: &str,
         request: &[u8],
-        usage: Usage,
+        usages: &[String],
         life: Duration,
         now: Timestamp,
-    ) -> Result<Option<String>, SignerError>;
+    ) -> Result<String, SignerError>;
 }
 
 /// Leader election with upstream's Lease and timings. `identity` must be unique among the candidates.
@@ -47,8 +56,11 @@ pub fn leader_election(identity: &str) -> LeaderElectionConfig {
 /// Controller manager configuration. Defaults are upstream's and are given in parentheses.
 #[derive(Clone)]
 pub struct Config {
-    /// Controllers to run, by upstream's names: `*` for all, `-name` to leave one out.
+    /// Controllers to run, by upstream's names or their aliases: `*` for all, `-name` to leave one out.
     pub controllers: Vec<String>,
+    /// The process runs apart from the API server (false). `*` then leaves out the bootstrap token controllers, as
+    /// upstream does.
+    pub standalone: bool,
     /// Leader election settings; `None` starts without an election.
     pub leader_elect: Option<LeaderElectionConfig>,
     /// Allocate pod CIDRs to nodes from `cluster_cidrs`.
@@ -90,8 +102,13 @@ pub struct Config {
     /// API server names and addresses besides those of the `kubernetes` Service. A kubelet serving CSR that includes
     /// one is not approved automatically.
     pub api_server_hosts: Vec<String>,
+    /// Finds more of them, before each approval, for a process that does not configure the API server itself.
+    pub api_server_lookup: Option<HostLookup>,
     /// Maximum lifetime of a signed certificate (one year).
     pub certificate_life: Duration,
+    /// How long a generated token Secret may be unused before it is invalidated, and then before it is deleted (one
+    /// year).
+    pub legacy_token_clean_up_period: Duration,
     /// Number of workers for each of the busy controllers (5).
     pub concurrent_syncs: usize,
     /// Workers of the garbage collector (20).
@@ -109,6 +126,7 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             controllers: vec!["*".to_owned()],
+            standalone: false,
             leader_elect: None,
             allocate_node_cidrs: false,
             local_volumes: false,
@@ -129,7 +147,9 @@ impl Default for Config {
             token_signer: None,
             certificate_signer: None,
             api_server_hosts: Vec::new(),
+            api_server_lookup: None,
             certificate_life: Duration::from_secs(365 * 24 * 60 * 60),
+            legacy_token_clean_up_period: Duration::from_secs(365 * 24 * 60 * 60),
             concurrent_syncs: 5,
             concurrent_gc_syncs: 20,
             gc_sync_timeout: Duration::from_secs(30),
@@ -154,6 +174,7 @@ impl Config {
     /// Validates the configuration.
     pub fn validate(&self) -> Result<(), Error> {
         let fail = |text: String| Err(Error::Config(text));
+        names::check_controllers(&self.controllers).map_err(|error| Error::Config(error.to_string()))?;
         if self.allocate_node_cidrs && self.cluster_cidrs.is_empty() {
             return fail("node CIDRs cannot be allocated without a cluster CIDR".to_owned());
         }
@@ -180,17 +201,9 @@ impl Config {
 
     /// Whether the controller of this name is to run.
     pub fn enables(&self, name: &str) -> bool {
-        let mut all = false;
-        for entry in &self.controllers {
-            if entry == name {
-                return true;
-            }
-            if entry.strip_prefix('-') == Some(name) {
-                return false;
-            }
-            all |= entry == "*";
-        }
-        all
+        let by_default = !(self.standalone && names::OFF_WHEN_STANDALONE.contains(&name));
+        names::selection(&self.controllers, name)
+            .unwrap_or_else(|| by_default && self.controllers.iter().any(|entry| entry == "*"))
     }
 }
 
@@ -208,6 +221,16 @@ mod tests {
         assert!(!with(&["*", "-job-controller"]).enables("job-controller"));
         assert!(with(&["job-controller"]).enables("job-controller"));
         assert!(!with(&["job-controller"]).enables("cronjob-controller"));
+        assert!(!with(&["*", "-job"]).enables("job-controller"));
+        let standalone = |list: &[&str]| Config { standalone: true, ..with(list) };
+        for name in names::OFF_WHEN_STANDALONE {
+            assert!(with(&["*"]).enables(name) && !standalone(&["*"]).enables(name));
+        }
+        assert!(standalone(&["*", "bootstrapsigner", "tokencleaner"]).enables("bootstrap-signer-controller"));
+        assert_eq!(
+            with(&["*", "-jobs"]).validate().unwrap_err().to_string(),
+            r#"invalid configuration: "jobs" is not in the list of known controllers"#
+        );
     }
 
     #[test]

@@ -12,6 +12,7 @@ mod controllers;
 mod discovery;
 mod executor;
 mod metrics;
+mod names;
 mod own_writes;
 mod request;
 
@@ -21,13 +22,14 @@ use std::sync::Arc;
 use isopod_client::leader_election::ElectionOutcome;
 use isopod_client::{Informers, LeaderElector, SystemClock};
 use tokio_util::sync::CancellationToken;
-use tracing::info;
+use tracing::{info, warn};
 
 pub use accounts::{Accounts, without_credentials};
-pub use config::{CertificateSigner, Config, Error, SignerError, TokenSigner, leader_election};
+pub use config::{CertificateSigner, Config, Error, HostLookup, SignerError, TokenSigner, leader_election};
 pub use context::Clients;
 pub use isopod_controller_manager_core::autoscaling::Settings as Autoscaling;
 pub use isopod_controller_manager_core::certificate;
+pub use names::{UnknownController, check_controllers};
 
 use context::{Context, Deletions};
 
@@ -71,6 +73,11 @@ pub fn run(
 }
 
 async fn run_loops(context: Context) {
+    for name in context.config.controllers.iter().filter_map(|entry| names::canonical(entry)) {
+        if !controllers::ALL.iter().any(|(known, _)| *known == name) {
+            warn!(controller = name, "not starting controller: isopod does not implement it");
+        }
+    }
     let mut tasks = tokio::task::JoinSet::new();
     for (name, register) in controllers::ALL {
         if context.config.enables(name)

@@ -134,24 +134,35 @@ pub(crate) fn register_serving_approving(context: &Context) -> Option<Running> {
     });
     let (requests, nodes) = (requests.store(), nodes.store());
     let (services, slices, context) = (services.store(), slices.store(), context.clone());
-    Some(control.run(move |key, _| {
+    Some(control.run_async(move |key, executor| {
         let wanted = |r: &Arc<_>| kubelet_serving::is_one(r) && certificate::is_pending(r);
-        let Some(request) = requests.get(key).filter(wanted) else { return Plan::nothing() };
-        let Ok(subject) = signer.subject(&request.spec.request.0) else { return Plan::nothing() };
+        let found = requests.get(&key).filter(wanted);
         let mut reserved = api_servers(&services, &slices);
-        reserved.extend(context.config.api_server_hosts.iter().cloned());
-        let nodes = nodes.list();
-        let nodes = nodes.iter().map(AsRef::as_ref);
-        match kubelet_serving::judge_names(&request, &subject, nodes, &reserved) {
-            Ok(()) => {
-                info!(%key, node = subject.common_name, "approving a kubelet's serving certificate");
-                update(&approved(&request, kubelet_serving::MESSAGE, context.now()), "approval")
+        let (signer, nodes, context) = (Arc::clone(&signer), nodes.clone(), context.clone());
+        async move {
+            let Some(request) = found else { return SyncResult::default() };
+            let Ok(subject) = signer.subject(&request.spec.request.0) else { return SyncResult::default() };
+            let mut hosts = context.config.api_server_hosts.clone();
+            if let Some(lookup) = &context.config.api_server_lookup {
+                match lookup().await {
+                    Ok(more) => hosts.extend(more),
+                    Err(error) => {
+                        warn!(%key, %error, "failed to read the API server's certificate, not approving CSR yet");
+                        return SyncResult::failed(error);
+                    }
+                }
             }
-            Err(why) => {
+            reserved.extend(hosts.iter().map(|host| host.to_ascii_lowercase()));
+            let nodes = nodes.list();
+            if let Err(why) = kubelet_serving::judge_names(&request, &subject, nodes.iter().map(Arc::as_ref), &reserved) {
                 info!(%key, node = subject.common_name, %why, "not approving a kubelet's serving certificate");
-                Plan::nothing()
+                return SyncResult::default();
             }
+            info!(%key, node = subject.common_name, "approving a kubelet's serving certificate");
+            let plan = update(&approved(&request, kubelet_serving::MESSAGE, context.now()), "approval");
+            executor.run(plan, &Unobserved).await
         }
+        .boxed()
     }))
 }
 
@@ -173,25 +184,26 @@ pub(crate) fn register_signing(context: &Context) -> Option<Running> {
     control.of(&requests);
     let (requests, context) = (requests.store(), context.clone());
     Some(control.run(move |key, _| {
-        let Some(request) = requests.get(key).filter(|request| wants_signature(request)) else {
-            return Plan::nothing();
+        // Another process may have this signer's CA.
+        let is_due = |request: &Arc<CertificateSigningRequest>| {
+            wants_signature(request) && signer.has_ca(&request.spec.signer_name)
         };
+        let Some(request) = requests.get(key).filter(is_due) else { return Plan::nothing() };
         let pem = &request.spec.request.0;
         let refused = |why: &str| update(&failed(&request, why, context.now()), "status");
         let subject = match signer.subject(pem) {
             Ok(subject) => subject,
             Err(why) => return refused(&why.to_string()),
         };
-        let usage = match judge(&request, &subject) {
+        match judge(&request, &subject) {
             None => return Plan::nothing(),
             Some(Err(why)) => return refused(&why.to_string()),
-            Some(Ok(usage)) => usage,
-        };
+            Some(Ok(())) => {}
+        }
         let life = life(&request, context.config.certificate_life);
-        match signer.sign(&request.spec.signer_name, pem, usage, life, context.now()) {
-            // Another process has this signer's CA.
-            Ok(None) => Plan::nothing(),
-            Ok(Some(certificate)) => {
+        match signer.sign(&request.spec.signer_name, pem, certificate::usages(&request), life, context.now())
+        {
+            Ok(certificate) => {
                 let mut signed = (*request).clone();
                 signed.status.get_or_insert_default().certificate =
                     Some(ByteString(certificate.into_bytes()));
@@ -214,7 +226,8 @@ pub(crate) fn register_cleaner(context: &Context) -> Option<Running> {
     Some(control.run(move |key: &ObjectKey, _| {
         let mut plan = Plan::nothing();
         let Some(request) = requests.get(key) else { return plan };
-        let Some(until) = kept_until(&request) else { return plan };
+        let expiry = |pem: &[u8]| context.config.certificate_signer.as_ref()?.expiry(pem);
+        let Some(until) = kept_until(&request, expiry) else { return plan };
         match Duration::try_from(until.duration_since(context.now())) {
             Ok(left) if !left.is_zero() => plan.requeue_after = Some(left),
             _ => plan.push(Action::delete(request.as_ref())),

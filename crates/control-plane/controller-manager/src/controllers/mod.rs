@@ -2,6 +2,7 @@
 
 mod attach_detach;
 mod autoscaling;
+mod bootstrap_signer;
 mod certificates;
 mod cluster_role;
 mod cronjob;
@@ -12,6 +13,7 @@ mod disruption;
 mod endpoints;
 mod garbage;
 mod job;
+mod legacy_token;
 mod local_volumes;
 mod namespace;
 mod network_policy;
@@ -21,6 +23,7 @@ mod replicaset;
 mod resource_quota;
 mod revisions;
 mod service_account;
+mod service_cidr;
 mod service_lb;
 mod statefulset;
 mod storage_protection;
@@ -52,11 +55,14 @@ pub(crate) const ALL: &[(&str, Register)] = &[
     ("endpoints-controller", endpoints::register_endpoints),
     ("endpointslice-mirroring-controller", endpoints::register_mirroring),
     ("service-lb-controller", service_lb::register),
+    ("service-cidr-controller", service_cidr::register),
     ("namespace-controller", namespace::register),
     ("serviceaccount-controller", service_account::register_default_accounts),
     ("serviceaccount-token-controller", service_account::register_token_secrets),
+    ("legacy-serviceaccount-token-cleaner-controller", legacy_token::register),
     ("root-ca-certificate-publisher-controller", service_account::register_root_ca),
     ("node-ipam-controller", node::register_ipam),
+    ("ttl-controller", node::register_ttl),
     ("node-lifecycle-controller", node::register_lifecycle),
     ("taint-eviction-controller", node::register_eviction),
     ("job-controller", job::register),
@@ -71,6 +77,7 @@ pub(crate) const ALL: &[(&str, Register)] = &[
     ("kubelet-serving-approving-controller", certificates::register_serving_approving),
     ("certificatesigningrequest-signing-controller", certificates::register_signing),
     ("certificatesigningrequest-cleaner-controller", certificates::register_cleaner),
+    ("bootstrap-signer-controller", bootstrap_signer::register),
     ("token-cleaner-controller", token_cleaner::register),
     ("persistentvolume-binder-controller", volumes::register_binder),
     ("persistentvolume-attach-detach-controller", attach_detach::register),
@@ -106,7 +113,7 @@ mod tests {
     use futures::FutureExt;
     use isopod_api::identity::UserInfo;
     use isopod_client::{Informers, SystemClock};
-    use isopod_controller_manager_core::certificate::{Subject, Usage};
+    use isopod_controller_manager_core::certificate::Subject;
     use jiff::Timestamp;
     use parking_lot::Mutex;
     use tokio_util::sync::CancellationToken;
@@ -129,15 +136,23 @@ mod tests {
             Err("no subject".into())
         }
 
+        fn expiry(&self, _: &[u8]) -> Option<Timestamp> {
+            None
+        }
+
+        fn has_ca(&self, _: &str) -> bool {
+            false
+        }
+
         fn sign(
             &self,
             _: &str,
             _: &[u8],
-            _: Usage,
+            _: &[String],
             _: Duration,
             _: Timestamp,
-        ) -> Result<Option<String>, SignerError> {
-            Ok(None)
+        ) -> Result<String, SignerError> {
+            Err("no CA".into())
         }
     }
 
@@ -177,6 +192,7 @@ mod tests {
             .filter_map(|role| role.pointer("/metadata/name")?.as_str())
             .collect();
         for (name, register) in ALL {
+            assert_eq!(crate::names::canonical(name), Some(*name), "--controllers does not accept it");
             asked.lock().clear();
             let running = register(&context);
             assert!(running.is_some(), "{name} does not run");
@@ -191,6 +207,12 @@ mod tests {
                 assert!(roles.contains(role.as_str()), "{name} acts as {account}, which has no role {role}");
             }
         }
+        let state = Arc::new(());
+        let (mut control, held) =
+            (crate::control_loop::ControlLoop::new(&context, "test", "test"), state.clone());
+        control.on(&context.informers.get::<Pod>(), move |_, _| drop(held.clone()));
+        drop(control);
+        assert_eq!(Arc::strong_count(&state), 1, "an informer keeps the handler of a loop that has ended");
         shutdown.cancel();
     }
 }

@@ -1,4 +1,4 @@
-//! Runs the node controllers: pod CIDR allocation, health monitoring, taints and eviction.
+//! Runs the node controllers: pod CIDR allocation, health monitoring, taints, eviction and the cache TTL.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,6 +10,7 @@ use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::node_ipam::{Allocator, Range};
 use isopod_controller_manager_core::node_lifecycle::health::Sources;
 use isopod_controller_manager_core::node_lifecycle::{Monitor, Settings, eviction, taints};
+use isopod_controller_manager_core::node_ttl::CacheTtl;
 use isopod_controller_manager_core::plan::Plan;
 use isopod_controller_manager_core::pods as podview;
 use jiff::Timestamp;
@@ -63,6 +64,12 @@ pub(crate) fn register_ipam(context: &Context) -> Option<Running> {
         match change {
             Change::Added(node) => known.lock().occupy(node),
             Change::Deleted(node) => known.lock().release(node),
+            // A new list shows a deletion and a creation under the same name as one update.
+            Change::Updated { old, new } if old.uid() != new.uid() => {
+                let mut known = known.lock();
+                known.release(old);
+                known.occupy(new);
+            }
             Change::Updated { .. } => {}
         }
         queue.add(change.key());
@@ -74,13 +81,25 @@ pub(crate) fn register_ipam(context: &Context) -> Option<Running> {
         if plan.actions().next().is_some() {
             let ranges = ranges.clone();
             plan.then = Some(Box::new(move |outcome| {
-                if !outcome.failures.is_empty() {
-                    ranges.lock().give_back(node.uid());
+                if let Some(error) = outcome.failures.first() {
+                    ranges.lock().failed(node.uid(), error);
                 }
                 Plan::nothing()
             }));
         }
         plan
+    }))
+}
+
+pub(crate) fn register_ttl(context: &Context) -> Option<Running> {
+    let nodes = context.informers.get::<Node>();
+    let mut control = ControlLoop::new(context, "ttlcontroller", "ttl-controller");
+    control.workers(1);
+    control.of(&nodes);
+    let (nodes, ttl) = (nodes.store(), Mutex::new(CacheTtl::default()));
+    Some(control.run(move |key, _| match nodes.get(key) {
+        Some(node) => ttl.lock().reconcile(&node, nodes.len()),
+        None => Plan::nothing(),
     }))
 }
 
@@ -139,12 +158,12 @@ async fn monitor(context: Context) {
         for batch in chunks(plans, NODES_IN_FLIGHT) {
             let runs: Vec<_> = batch
                 .into_iter()
-                .map(|(_, plan)| {
+                .map(|(name, plan)| {
                     let executor = &executor;
-                    async move { executor.run(plan, &Unobserved).await }.boxed()
+                    async move { executor.run(plan, &Unobserved).await.failure.map(|_| name) }.boxed()
                 })
                 .collect();
-            futures::future::join_all(runs).await;
+            futures::future::join_all(runs).await.iter().flatten().for_each(|name| state.failed(name));
         }
     }
 }

@@ -10,6 +10,7 @@ mod garbage;
 mod jobs;
 mod live_reads;
 mod status;
+mod triggers;
 mod workloads;
 
 use kube::Api;

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 /// Names and chains that are not in the schema, grouped by where they come from.
 const ALLOWED: &[(&str, &str)] = &[
     ("keys of resource lists, Secrets and ConfigMaps", "cpu memory expiration kubeconfig since"),
-    ("custom metrics API, kubelet stats", "windowSeconds inodesUsed interfaces logs psi usedBytes"),
+    ("custom metrics API, kubelet stats", "windowSeconds interfaces"),
     (
         "Gateway API",
         "allowedRoutes backendRefs certificateRefs controllerName filters frontend frontendValidation gatewayClassName \
