@@ -1,6 +1,6 @@
 //! The CAs behind the controller manager's CertificateSigningRequest signers.
 
-use isopod_controller_manager::certificate::{CLIENT, KUBELET_CLIENT, KUBELET_SERVING, Subject, Usage};
+use isopod_controller_manager::certificate::{CLIENT, KUBELET_CLIENT, KUBELET_SERVING, Subject};
 use isopod_controller_manager::{CertificateSigner, SignerError};
 use isopod_pki::{Authority, RequestedUsage};
 use jiff::Timestamp;
@@ -18,6 +18,17 @@ pub(crate) struct SigningCas {
     pub(crate) kubelet_serving: Option<Arc<Authority>>,
 }
 
+impl SigningCas {
+    fn of(&self, signer: &str) -> Option<&Authority> {
+        match signer {
+            CLIENT => self.client.as_deref(),
+            KUBELET_CLIENT => self.kubelet_client.as_deref(),
+            KUBELET_SERVING => self.kubelet_serving.as_deref(),
+            _ => None,
+        }
+    }
+}
+
 impl CertificateSigner for SigningCas {
     fn subject(&self, request: &[u8]) -> Result<Subject, SignerError> {
         let names = isopod_pki::requested_names(request)?;
@@ -26,30 +37,37 @@ impl CertificateSigner for SigningCas {
             organizations: names.organizations,
             dns_names: names.dns_names,
             addresses: names.addresses,
-            other_names: names.other_names,
+            emails: names.emails,
+            uris: names.uris,
         })
+    }
+
+    fn expiry(&self, certificate: &[u8]) -> Option<Timestamp> {
+        isopod_pki::not_after(certificate)
+    }
+
+    fn has_ca(&self, signer: &str) -> bool {
+        self.of(signer).is_some()
     }
 
     fn sign(
         &self,
         signer: &str,
         request: &[u8],
-        usage: Usage,
+        usages: &[String],
         life: Duration,
         now: Timestamp,
-    ) -> Result<Option<String>, SignerError> {
-        let authority = match signer {
-            CLIENT => &self.client,
-            KUBELET_CLIENT => &self.kubelet_client,
-            KUBELET_SERVING => &self.kubelet_serving,
-            _ => &None,
-        };
-        let Some(authority) = authority else { return Ok(None) };
-        let usage = match usage {
-            Usage::Client => RequestedUsage::Client,
-            Usage::Server => RequestedUsage::Server,
-        };
+    ) -> Result<String, SignerError> {
+        let authority = self.of(signer).ok_or("this process does not have the signer's CA")?;
+        let usages = usages.iter().map(|usage| match usage.as_str() {
+            "digital signature" => Ok(RequestedUsage::DigitalSignature),
+            "key encipherment" => Ok(RequestedUsage::KeyEncipherment),
+            "client auth" => Ok(RequestedUsage::Client),
+            "server auth" => Ok(RequestedUsage::Server),
+            other => Err(SignerError::from(format!("unsupported usage {other:?}"))),
+        });
+        let usages = usages.collect::<Result<Vec<_>, _>>()?;
         let request = std::str::from_utf8(request).map_err(|_| "the request is not PEM")?;
-        authority.sign_request(request, &[usage], life, now).map(Some).map_err(Into::into)
+        Ok(authority.sign_request(request, &usages, life, now)?)
     }
 }

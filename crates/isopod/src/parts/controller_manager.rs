@@ -26,7 +26,8 @@ pub(crate) struct Flags {
     /// Kubeconfig for connecting to the API server
     #[arg(long, value_name = "FILE")]
     kubeconfig: PathBuf,
-    /// Controllers to run, by their upstream names: * for all, NAME to enable one, -NAME to disable one
+    /// Controllers to run, by their upstream names or aliases: * for those that are on by default, NAME to enable one,
+    /// -NAME to disable one
     #[arg(long, value_delimiter = ',', default_value = "*", allow_hyphen_values = true, value_name = "LIST")]
     controllers: Vec<String>,
     /// Allocate a pod CIDR to each node
@@ -56,8 +57,8 @@ pub(crate) struct Flags {
     /// are not populated
     #[arg(long, value_name = "FILE", help_heading = "Service accounts")]
     service_account_private_key_file: Option<PathBuf>,
-    /// CA certificate that signs CertificateSigningRequests (CSRs); without any signing CA, CSRs are neither approved
-    /// nor signed
+    /// CA certificate that signs CertificateSigningRequests (CSRs); without any signing CA, CSRs are approved but left
+    /// to an external signer
     #[arg(long, value_name = "FILE", help_heading = "Certificate signing")]
     cluster_signing_cert_file: Option<PathBuf>,
     /// Private key for --cluster-signing-cert-file
@@ -95,6 +96,30 @@ pub(crate) struct Flags {
     #[arg(long, default_value = "5s", value_parser = isopod_api::duration::parse)]
     #[arg(value_name = "DURATION", help_heading = "Node lifecycle")]
     node_monitor_period: std::time::Duration,
+    /// How long a new node may go without a first heartbeat before it is marked Unknown
+    #[arg(long, default_value = "1m", value_parser = isopod_api::duration::parse)]
+    #[arg(value_name = "DURATION", help_heading = "Node lifecycle")]
+    node_startup_grace_period: std::time::Duration,
+    /// Failed nodes per second from which pods are evicted while their zone is healthy
+    #[arg(long, default_value_t = 0.1, value_name = "RATE", help_heading = "Node lifecycle")]
+    node_eviction_rate: f64,
+    /// Failed nodes per second from which pods are evicted while their zone is large and unhealthy
+    #[arg(long, default_value_t = 0.01, value_name = "RATE", help_heading = "Node lifecycle")]
+    secondary_node_eviction_rate: f64,
+    /// Number of nodes above which a zone is large; nothing is evicted from a smaller zone that is unhealthy
+    #[arg(long, default_value_t = 50, value_name = "N", help_heading = "Node lifecycle")]
+    large_cluster_size_threshold: usize,
+    /// Fraction of nodes, and at least three, that must be not ready for a zone to be unhealthy
+    #[arg(long, default_value_t = 0.55, value_name = "RATIO", help_heading = "Node lifecycle")]
+    unhealthy_zone_threshold: f64,
+    /// How long a generated token Secret may be unused before it is invalidated, and then before it is deleted
+    #[arg(long, default_value = "8760h", value_parser = isopod_api::duration::parse)]
+    #[arg(value_name = "DURATION", help_heading = "Service accounts")]
+    legacy_service_account_token_clean_up_period: std::time::Duration,
+    /// Run the garbage collector, which deletes objects whose owners are gone
+    #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
+    #[arg(default_value_t = true, action = clap::ArgAction::Set, value_name = "BOOL")]
+    enable_garbage_collector: bool,
     /// Interval between evaluations of an HPA's metrics
     #[arg(long, default_value = "15s", value_parser = isopod_api::duration::parse)]
     #[arg(value_name = "DURATION", help_heading = "Horizontal Pod Autoscaler (HPA)")]
@@ -135,8 +160,8 @@ pub(crate) struct Flags {
     serving: ServingFlags,
 }
 
-/// The signing CAs given by the flags, if any.
-fn signing_cas(flags: &Flags) -> Result<Option<SigningCas>> {
+/// The signing CAs given by the flags.
+fn signing_cas(flags: &Flags) -> Result<SigningCas> {
     let load = |flag: &str, cert: &Option<PathBuf>, key: &Option<PathBuf>| match (cert, key) {
         (None, None) => Ok(None),
         (Some(cert), Some(key)) => Authority::from_files(cert, key)
@@ -149,7 +174,7 @@ fn signing_cas(flags: &Flags) -> Result<Option<SigningCas>> {
     let of = |signer: &str, cert, key| {
         Ok::<_, anyhow::Error>(load(&format!("cluster-signing-{signer}"), cert, key)?.or_else(|| all.clone()))
     };
-    let signing_cas = SigningCas {
+    Ok(SigningCas {
         client: of(
             "kube-apiserver-client",
             &f.cluster_signing_kube_apiserver_client_cert_file,
@@ -165,9 +190,7 @@ fn signing_cas(flags: &Flags) -> Result<Option<SigningCas>> {
             &f.cluster_signing_kubelet_serving_cert_file,
             &f.cluster_signing_kubelet_serving_key_file,
         )?,
-    };
-    let any = [&signing_cas.client, &signing_cas.kubelet_client, &signing_cas.kubelet_serving];
-    Ok(any.iter().any(|a| a.is_some()).then_some(signing_cas))
+    })
 }
 
 /// The IPv4 and IPv6 node CIDR mask sizes. Upstream exits if a single size is given for a dual-stack cluster; here it
@@ -200,11 +223,15 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
         }
         None => None,
     };
-    let signing_cas = signing_cas(&flags)?;
-    let certificate_signer = signing_cas.map(|a| Arc::new(a) as Arc<dyn CertificateSigner>);
+    let certificate_signer = Some(Arc::new(signing_cas(&flags)?) as Arc<dyn CertificateSigner>);
     let (node_cidr_mask_size_ipv4, node_cidr_mask_size_ipv6) = masks(&flags);
+    // The first entry that names a controller decides.
+    let without_collector =
+        (!flags.enable_garbage_collector).then(|| "-garbage-collector-controller".to_owned());
     let config = Config {
-        controllers: flags.controllers,
+        controllers: without_collector.into_iter().chain(flags.controllers).collect(),
+        standalone: true,
+        api_server_lookup: Some(super::api_server_names::lookup(flags.kubeconfig.clone())),
         leader_elect: flags.election.config(ElectionSettings::default(), leader_election)?,
         allocate_node_cidrs: flags.allocate_node_cidrs,
         cluster_cidrs: flags.cluster_cidr,
@@ -213,6 +240,12 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
         service_cidrs: flags.service_cluster_ip_range,
         node_monitor_period: flags.node_monitor_period,
         node_monitor_grace_period: flags.node_monitor_grace_period,
+        node_startup_grace_period: flags.node_startup_grace_period,
+        node_eviction_rate: flags.node_eviction_rate,
+        secondary_node_eviction_rate: flags.secondary_node_eviction_rate,
+        large_cluster_size_threshold: flags.large_cluster_size_threshold,
+        unhealthy_zone_threshold: flags.unhealthy_zone_threshold,
+        legacy_token_clean_up_period: flags.legacy_service_account_token_clean_up_period,
         terminated_pod_gc_threshold: flags.terminated_pod_gc_threshold,
         force_detach_on_timeout: !flags.disable_force_detach_on_timeout,
         root_ca,

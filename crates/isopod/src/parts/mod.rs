@@ -1,5 +1,6 @@
 //! Standalone components, each in its own process and with upstream's flag names.
 
+mod api_server_names;
 pub(crate) mod apiserver;
 pub(crate) mod certificate_signer;
 pub(crate) mod controller_manager;

@@ -1,0 +1,92 @@
+//! Reads the names in the API server's certificate, for a standalone controller manager.
+//!
+//! No node may get a serving certificate for one of them, since clients would take it for the API server.
+
+use anyhow::{Context, Result};
+use isopod_controller_manager::{HostLookup, SignerError};
+use kube::client::ConfigExt;
+use kube::config::KubeConfigOptions;
+use rustls::pki_types::ServerName;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use x509_parser::extensions::GeneralName;
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Connects at each call, so that a renewed certificate counts.
+pub(super) fn lookup(kubeconfig: PathBuf) -> HostLookup {
+    Arc::new(move || {
+        let kubeconfig = kubeconfig.clone();
+        Box::pin(async move {
+            let names = tokio::time::timeout(TIMEOUT, names(&kubeconfig)).await?;
+            names.map_err(|error| SignerError::from(format!("{error:#}")))
+        })
+    })
+}
+
+/// The host of the kubeconfig's server, and the DNS names and IP addresses in its certificate.
+async fn names(kubeconfig: &Path) -> Result<Vec<String>> {
+    let file = isopod_client::read_kubeconfig(kubeconfig)?;
+    let config = kube::Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await?;
+    let url = &config.cluster_url;
+    let host = url.host().context("the server's URL has no host")?.trim_matches(['[', ']']);
+    let stream = TcpStream::connect((host, url.port_u16().unwrap_or(443))).await;
+    let stream = stream.with_context(|| format!("failed to connect to {url}"))?;
+    let name = ServerName::try_from(config.tls_server_name.as_deref().unwrap_or(host).to_owned())?;
+    let connector = TlsConnector::from(Arc::new(config.rustls_client_config()?));
+    let stream = connector.connect(name, stream).await.context("the TLS handshake failed")?;
+    let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).context("no certificate")?;
+    let (_, certificate) = x509_parser::parse_x509_certificate(leaf)?;
+    let extension = certificate.subject_alternative_name()?;
+    let alternative = extension.iter().flat_map(|extension| &extension.value.general_names);
+    Ok(alternative.filter_map(text).chain([host.to_owned()]).collect())
+}
+
+fn text(name: &GeneralName<'_>) -> Option<String> {
+    match name {
+        GeneralName::DNSName(name) => Some((*name).to_owned()),
+        GeneralName::IPAddress(octets) => {
+            let v4 = <[u8; 4]>::try_from(*octets).map(IpAddr::from);
+            let address = v4.or_else(|_| <[u8; 16]>::try_from(*octets).map(IpAddr::from)).ok()?;
+            Some(address.to_canonical().to_string())
+        }
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use isopod_client::{Clock, SystemClock};
+    use isopod_pki::tls::{Clients, ServingCertificate, server_config};
+    use isopod_pki::{Credentials, Identity, Leaf};
+
+    #[tokio::test]
+    async fn the_names_are_those_of_the_certificate_that_the_server_presents() -> Result<()> {
+        let addresses = ["127.0.0.1".parse()?, "2001:db8::1".parse()?];
+        let identity = Identity::server("kube-apiserver", ["api.example".to_owned()], addresses);
+        let leaf = Leaf::self_signed(&identity, Duration::from_secs(3600), SystemClock.now())?;
+        let tls = server_config(ServingCertificate::new(&leaf)?, &Clients::Anonymous, &[])?;
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
+        let directory = tempfile::tempdir()?;
+        let (path, url) =
+            (directory.path().join("kubeconfig"), format!("https://{}", listener.local_addr()?));
+        std::fs::write(
+            &path,
+            isopod_pki::kubeconfig("c", &url, &leaf.certificate_pem, "u", &Credentials::Token("t")),
+        )?;
+        let server = tokio::spawn(async move {
+            tokio_rustls::TlsAcceptor::from(tls).accept(listener.accept().await?.0).await
+        });
+        let mut found = names(&path).await?;
+        found.sort();
+        found.dedup();
+        assert_eq!(found, ["127.0.0.1", "2001:db8::1", "api.example"]);
+        server.abort();
+        Ok(())
+    }
+}
