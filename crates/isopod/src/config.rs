@@ -134,6 +134,7 @@ impl Config {
     }
 
     fn validate(&self) -> Result<()> {
+        isopod_controller_manager::check_controllers(&self.flags.controllers).context("--controllers")?;
         let faults = isopod_api::names::is_dns1123_subdomain(&self.node_name);
         if !faults.is_empty() {
             bail!("--node-name {:?}: {}", self.node_name, faults.join("; "));

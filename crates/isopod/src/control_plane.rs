@@ -220,6 +220,9 @@ impl ControlPlane {
         plane.parts.spawn(served.keep(config.clone(), shutdown.clone()));
         let told = node_settings(config, &plane.pki).publish(plane.admin_client(), shutdown.clone());
         plane.parts.spawn(async move { Ok(told.await?) });
+        let endpoint = SocketAddr::new(config.node_ip(), config.flags.https_port);
+        let info = crate::cluster_info::kubeconfig(endpoint, plane.pki.serving_ca.certificate_pem());
+        plane.parts.spawn(crate::cluster_info::publish(plane.admin_client(), info, shutdown.clone()));
         let (informers, client) = (plane.informers.clone(), plane.admin_client());
         let expiry = isopod_membership::expire_lost_endpoints(informers, client, shutdown.clone());
         plane.parts.spawn(async move {

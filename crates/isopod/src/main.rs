@@ -14,6 +14,7 @@ mod certificates;
 mod check;
 mod cli;
 mod cluster;
+mod cluster_info;
 mod config;
 mod console;
 mod control_plane;
