@@ -67,24 +67,23 @@ pub(crate) fn make(kubelet: &Kubelet, pod: &Pod, attempt: u32) -> Result<v1::Pod
 
 /// The overhead of a pod's sandbox, and the sum of its containers without that overhead.
 pub(crate) fn resources(pod: &Pod) -> (v1::LinuxContainerResources, v1::LinuxContainerResources) {
-    let convert = |requests: &resources::Amounts, limits: &resources::Amounts| {
-        let amount = |list: &resources::Amounts, name: &str| list.get(name).copied().unwrap_or(0);
-        v1::LinuxContainerResources {
-            cpu_shares: cgroup::shares(amount(requests, "cpu")),
-            cpu_period: cgroup::QUOTA_PERIOD_US,
-            cpu_quota: cgroup::quota_us(amount(limits, "cpu")).max(0),
-            memory_limit_in_bytes: amount(limits, "memory"),
-            ..v1::LinuxContainerResources::default()
-        }
+    let convert = |limits: cgroup::Limits| v1::LinuxContainerResources {
+        cpu_shares: limits.shares,
+        cpu_period: cgroup::QUOTA_PERIOD_US,
+        cpu_quota: limits.quota_us.max(0),
+        memory_limit_in_bytes: limits.memory_bytes,
+        ..v1::LinuxContainerResources::default()
     };
     let Some(overhead) = &spec::of(pod).overhead else {
-        let own = convert(&resources::pod_requests(pod), &resources::pod_limits(pod));
-        return (v1::LinuxContainerResources::default(), own);
+        return (v1::LinuxContainerResources::default(), convert(cgroup::pod_limits(pod)));
     };
     let overhead = resources::amounts(Some(overhead));
+    let [milli, memory_bytes] = ["cpu", "memory"].map(|name| overhead.get(name).copied().unwrap_or(0));
+    let overhead =
+        cgroup::Limits { shares: cgroup::shares(milli), quota_us: cgroup::quota_us(milli), memory_bytes };
     let mut bare = pod.clone();
     bare.spec.get_or_insert_default().overhead = None;
-    (convert(&overhead, &overhead), resources(&bare).1)
+    (convert(overhead), convert(cgroup::pod_limits(&bare)))
 }
 
 fn resolver(kubelet: &Kubelet, pod: &Pod) -> Result<Resolver, Error> {
