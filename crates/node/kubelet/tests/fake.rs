@@ -291,6 +291,21 @@ async fn a_runtime_that_fails() {
     node.end().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failed_post_start_hook_is_followed_by_the_pre_stop_hook() {
+    let node = Node::start().await;
+    node.fake.fail("exec_sync", 2);
+    let hook = json!({"exec": {"command": ["true"]}});
+    let container =
+        json!({"name": "a", "image": "public:1", "lifecycle": {"postStart": hook, "preStop": hook}});
+    node.pod("hooked", json!({"restartPolicy": "Never", "containers": [container]})).await;
+    node.eventually("the preStop hook has run", || async {
+        if node.events("FailedPreStopHook").await.is_empty() { Err("no event".to_owned()) } else { Ok(()) }
+    })
+    .await;
+    node.end().await;
+}
+
 /// A slow disk usage measurement does not delay other evictions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_count_without_end() {

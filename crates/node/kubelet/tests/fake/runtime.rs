@@ -236,7 +236,8 @@ impl RuntimeService for Fake {
         unsupported()
     }
 
-    async fn exec_sync(&self, _: ExecSyncRequest) -> Result<ExecSyncResponse, Error> {
+    async fn exec_sync(&self, r: ExecSyncRequest) -> Result<ExecSyncResponse, Error> {
+        drop(self.call("exec_sync", &r.cmd.join(" "))?);
         Ok(ExecSyncResponse::default())
     }
 

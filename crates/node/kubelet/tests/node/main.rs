@@ -10,6 +10,7 @@ mod csi_options;
 mod csi_recovery;
 mod hanging;
 mod local_volumes;
+mod monitoring;
 mod mounts;
 mod resize;
 mod storage;
@@ -29,6 +30,7 @@ use k8s_openapi::api::core::v1::{Event, Node};
 use kube::Api;
 use kube::api::{DeleteParams, ListParams, LogParams};
 use local_volumes::{local_block_devices, local_directories, volume_of_an_ephemeral_container};
+use monitoring::reports_usage_and_probes;
 use mounts::{nested_mounts_survive_updates, recursive_read_only_mounts};
 use resize::{resizes, resizes_whole_pods};
 use serde_json::json;
@@ -60,6 +62,7 @@ tests![
     survives_a_restart,
     registers_again,
     guarded,
+    reports_usage_and_probes,
     processes_are_limited,
     resizes,
     resizes_whole_pods,
