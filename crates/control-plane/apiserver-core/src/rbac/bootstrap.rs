@@ -319,11 +319,20 @@ pub fn reconcile_role(existing: &Value, expected: &Value) -> Option<Value> {
     match expected.get("aggregationRule") {
         // The rules of an aggregated role are left to the aggregation controller.
         Some(rule) => {
-            if existing.get("aggregationRule").is_none() {
-                role["aggregationRule"] = rule.clone();
+            let own = existing["aggregationRule"]["clusterRoleSelectors"].as_array();
+            let mut selectors = own.cloned().unwrap_or_default();
+            for selector in rule["clusterRoleSelectors"].as_array().into_iter().flatten() {
+                if !selectors.contains(selector) {
+                    selectors.push(selector.clone());
+                }
             }
+            role["aggregationRule"]["clusterRoleSelectors"] = Value::Array(selectors);
         }
         None => {
+            // The aggregation controller would overwrite the default rules.
+            if let Some(fields) = role.as_object_mut() {
+                fields.remove("aggregationRule");
+            }
             let missing = escalation::missing(&Rule::of_role(existing), &Rule::of_role(expected));
             if !missing.is_empty() {
                 if !role["rules"].is_array() {
@@ -448,6 +457,9 @@ mod tests {
             ("system:aggregate-to-edit", "create", "", "endpoints", false),
             ("system:aggregate-to-edit", "update", "coordination.k8s.io", "leases", true),
             ("system:aggregate-to-view", "get", "", "secrets", false),
+            ("system:aggregate-to-view", "list", "events.k8s.io", "events", true),
+            ("system:aggregate-to-edit", "create", "events.k8s.io", "events", true),
+            ("system:kube-scheduler", "create", "coordination.k8s.io", "leasecandidates", true),
             ("system:kube-scheduler", "delete", "", "pods", true),
             ("system:kube-scheduler", "create", "resource.k8s.io", "resourceclaims", true),
         ] {
@@ -461,7 +473,9 @@ mod tests {
             rules_of(role).iter().any(|rule| rule.allows(&request))
         };
         assert!(sub("system:kube-scheduler", "watch", "resource.k8s.io", "resourceclaims", "status"));
-        assert!(sub("system:kube-scheduler", "patch", "", "pods", "finalizers"));
+        assert!(sub("system:kube-scheduler", "update", "", "pods", "finalizers"));
+        assert!(!sub("system:kube-scheduler", "patch", "", "pods", "finalizers"));
+        assert!(sub("system:monitoring", "get", "", "nodes", "metrics"));
         assert!(sub("system:kubelet-api-admin", "create", "", "nodes", "configz"));
         for path in ["/.well-known/openid-configuration", "/openid/v1/jwks", "/openid/v1/jwks/"] {
             let request = Request { verb: "get", path, ..Request::default() };
@@ -484,6 +498,22 @@ mod tests {
         assert_eq!(reconciled["metadata"]["labels"]["mine"], "1");
         changed["metadata"]["annotations"][AUTOUPDATE] = json!("false");
         assert_eq!(reconcile_role(&changed, expected), None);
+    }
+
+    #[test]
+    fn aggregation_rules_are_repaired() {
+        let policy = policy();
+        let own = json!({"matchLabels": {"mine": "true"}});
+        let repaired = |name: &str| {
+            let expected = find(&policy.cluster_roles, name);
+            assert_eq!(reconcile_role(expected, expected), None);
+            let mut changed = expected.clone();
+            changed["aggregationRule"] = json!({"clusterRoleSelectors": [own]});
+            reconcile_role(&changed, expected).expect("a difference")["aggregationRule"].clone()
+        };
+        let default = json!({"matchLabels": {"rbac.authorization.k8s.io/aggregate-to-view": "true"}});
+        assert_eq!(repaired("view"), json!({"clusterRoleSelectors": [own, default]}));
+        assert_eq!(repaired("system:discovery"), Value::Null);
     }
 
     #[test]
