@@ -3,11 +3,29 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use isopod_api::Value;
 use isopod_api::status::Reason;
 use isopod_api::status::Status;
+use isopod_api::{Map, Value};
 
 use crate::egress::Egress;
+
+/// Criteria for [`Objects::search`], which the watch cache can check without decoding an object.
+#[derive(Debug)]
+pub struct Search<'a> {
+    /// API group.
+    pub group: &'a str,
+    /// Plural resource.
+    pub resource: &'a str,
+    /// The namespace, or empty for all.
+    pub namespace: &'a str,
+    /// The required `spec.nodeName`, for a kind that has this field selector.
+    pub node: Option<&'a str>,
+    /// Text that the object's JSON must contain.
+    pub text: &'a str,
+}
+
+/// The objects that a [`Search`] found, each decoded when the iterator reaches it.
+pub type Candidates = Box<dyn Iterator<Item = Value> + Send>;
 
 /// Internal access to stored objects: from the watch cache, in the storage version, without authentication,
 /// authorization or admission. Implemented by [`Writer`](crate::registry::writer::Writer).
@@ -51,6 +69,30 @@ pub trait Objects: Send + Sync {
         namespace: &str,
     ) -> Result<Vec<Arc<Value>>, Status> {
         Ok(self.list(group, resource, namespace).await?.into_iter().map(Arc::new).collect())
+    }
+    /// The labels of an object.
+    async fn labels(
+        &self,
+        group: &str,
+        resource: &str,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Option<Map>, Status> {
+        let object = self.get(group, resource, namespace, name).await?;
+        Ok(object.map(|object| object["metadata"]["labels"].as_object().cloned().unwrap_or_default()))
+    }
+    /// The objects that meet the criteria.
+    async fn search(&self, search: &Search<'_>) -> Result<Candidates, Status> {
+        let mut objects = self.list(search.group, search.resource, search.namespace).await?;
+        objects.retain(|object| {
+            search.node.is_none_or(|node| object["spec"]["nodeName"] == node)
+                && object.to_string().contains(search.text)
+        });
+        Ok(Box::new(objects.into_iter()))
+    }
+    /// The plural of a kind that this server serves, and whether it is namespaced.
+    fn resource_of_kind(&self, _group: &str, _version: &str, _kind: &str) -> Option<(String, bool)> {
+        None
     }
     /// The revision of the newest cached change to the resource. Callers rebuild data derived from [`Objects::list`],
     /// such as the RBAC index, when it advances.

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use async_trait::async_trait;
-use isopod_api::Value;
 use isopod_api::identity::{GROUP_MASTERS, UserInfo};
 use isopod_api::status::Status;
+use isopod_api::{Map, Value};
 use isopod_client::clock::Clock;
 
 use super::contention::Queues;
@@ -22,7 +22,7 @@ use crate::config::Config;
 use crate::context::Ctx;
 use crate::egress::Egress;
 use crate::limits;
-use crate::objects::Objects;
+use crate::objects::{Candidates, Objects, Search};
 use crate::options::WriteOptions;
 use crate::request_info::RequestInfo;
 
@@ -186,6 +186,43 @@ impl Objects for Writer {
         let prefix = if namespace.is_empty() { String::new() } else { format!("{namespace}/") };
         let snapshot = self.registry.cached(&*self.registry.stored(group, resource)?).await?;
         Ok(snapshot.list(&prefix)?.map(|entry| self.recent.value(entry)).collect())
+    }
+
+    async fn labels(
+        &self,
+        group: &str,
+        resource: &str,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Option<Map>, Status> {
+        let stored = self.registry.stored(group, resource)?;
+        let snapshot = self.registry.cached(&stored).await?;
+        Ok(snapshot.get(&stored.key(namespace, name))?.map(|entry| entry.labels.clone()))
+    }
+
+    async fn search(&self, search: &Search<'_>) -> Result<Candidates, Status> {
+        let prefix =
+            if search.namespace.is_empty() { String::new() } else { format!("{}/", search.namespace) };
+        let stored = self.registry.stored(search.group, search.resource)?;
+        let snapshot = self.registry.cached(&stored).await?;
+        let text = memchr::memmem::Finder::new(search.text);
+        // An object that cannot be decoded does not hide the others.
+        let entries: Vec<_> = snapshot
+            .objects
+            .with_prefix(&prefix)
+            .filter(|entry| search.node.is_none_or(|node| entry.field(&stored.form, "spec.nodeName") == node))
+            .filter(|entry| text.find(entry.json.bytes()).is_some())
+            .cloned()
+            .collect();
+        Ok(Box::new(entries.into_iter().map(|entry| entry.object())))
+    }
+
+    fn resource_of_kind(&self, group: &str, version: &str, kind: &str) -> Option<(String, bool)> {
+        let served = self.registry.served();
+        let mut all = served.resources().iter().map(|resource| &resource.facts);
+        let facts =
+            all.find(|facts| facts.group == group && facts.version == version && facts.kind == kind)?;
+        Some((facts.plural.to_string(), facts.namespaced))
     }
 
     async fn list_latest(&self, group: &str, resource: &str) -> Result<Vec<Value>, Status> {
