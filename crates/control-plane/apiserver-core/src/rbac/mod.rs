@@ -6,13 +6,14 @@
 //! - [`escalation`]: privilege escalation prevention;
 //! - [`aggregate`]: ClusterRole aggregation;
 //! - [`bootstrap`]: the default roles and bindings, and their reconciliation;
-//! - [`node`]: the Node authorizer.
+//! - [`node`]: the Node authorizer, with the [`references`] that it follows.
 
 pub mod aggregate;
 pub mod bootstrap;
 pub mod escalation;
 pub mod index;
 pub mod node;
+pub mod references;
 pub mod rule;
 
 /// API group of roles and bindings.

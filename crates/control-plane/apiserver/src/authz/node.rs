@@ -1,84 +1,103 @@
-//! The Node authorizer, backed by stored objects.
+//! The Node authorizer, backed by the watch cache.
 //!
-//! The graph is refreshed only when it does not already allow a request, and only as far as that request needs, such as
-//! the pods of one namespace. A kubelet fetches a pod's dependencies once per pod, so this is cheap, and free when no
-//! kubelet sends requests.
+//! It keeps no state, so a node loses access as soon as its pod is gone. Only the pods of the requesting node that
+//! mention the object are decoded, up to the first that references it.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use isopod_api::Value;
 use isopod_api::identity::UserInfo;
 use isopod_api::status::Status;
-use isopod_apiserver_core::rbac::node::{NodeGraph, authorize};
+use isopod_apiserver_core::rbac::node::{NodeDenial, Relation, required_relation};
+use isopod_apiserver_core::rbac::references::{
+    Referent, claim_of_volume, is_mirror, of_pod, secrets_of_volume,
+};
 use isopod_apiserver_core::rbac::{Request, Rule, bootstrap};
 use isopod_apiserver_core::verb::Verb;
-use parking_lot::RwLock;
 
 use super::rbac::request;
 use crate::layers::{Attributes, Authorizer, Decision, Objects};
+use crate::objects::{Candidates, Search};
 use crate::tunnel;
 
 /// The Node authorizer.
 pub(super) struct Node {
     objects: Arc<dyn Objects>,
-    graph: RwLock<NodeGraph>,
     rules: Vec<Rule>,
 }
 
 impl Node {
     pub(super) fn new(objects: Arc<dyn Objects>) -> Self {
-        Self { objects, graph: RwLock::new(NodeGraph::new()), rules: bootstrap::rules_of("system:node") }
+        Self { objects, rules: bootstrap::rules_of("system:node") }
     }
 
-    fn decide(&self, node: &str, request: &Request<'_>) -> Result<(), String> {
-        authorize(&self.graph.read(), &self.rules, node, request).map_err(|denial| denial.to_string())
-    }
-
-    /// Refreshes the part of the graph that this request needs. Returns false if the graph is irrelevant to it.
-    async fn refresh(&self, request: &Request<'_>) -> Result<bool, Status> {
-        match (request.group, request.resource) {
-            ("", "persistentvolumes") => {
-                let volume = self.volume(request.name).await?;
-                let claim = volume.as_ref().and_then(|v| v.pointer("/spec/claimRef/namespace")?.as_str());
-                if let Some(namespace) = claim {
-                    self.pods(namespace).await?;
-                }
+    async fn is_related(
+        &self,
+        node: &str,
+        relation: Relation,
+        request: &Request<'_>,
+    ) -> Result<bool, Status> {
+        let Request { group, resource, namespace, name, .. } = *request;
+        match relation {
+            Relation::Unconditional => Ok(true),
+            Relation::OnNode => {
+                let object = self.objects.get(group, resource, namespace, name).await?;
+                Ok(object.is_some_and(|object| object["spec"]["nodeName"] == node))
             }
-            ("storage.k8s.io", "volumeattachments") => {
-                let found = self.objects.get(request.group, request.resource, "", request.name).await?;
-                self.graph.write().set_attachment(request.name, found.as_ref());
+            Relation::ThroughPod(referent) => Ok(self.has_user(node, referent, namespace, name).await?
+                || (referent == Referent::Secret
+                    && self.has_volume_with_secret(node, namespace, name).await?)),
+            Relation::ThroughClaim => {
+                let volume = self.objects.get(group, resource, "", name).await?.unwrap_or_default();
+                let Some((namespace, claim)) = claim_of_volume(&volume) else { return Ok(false) };
+                self.has_user(node, Referent::Claim, namespace, claim).await
             }
-            ("", "secrets") => {
-                self.pods(request.namespace).await?;
-                // A secret may also be one that a volume's driver needs.
-                for volume in self.objects.list("", "persistentvolumes", "").await? {
-                    let name =
-                        volume.pointer("/metadata/name").and_then(Value::as_str).unwrap_or("").to_owned();
-                    self.graph.write().set_volume(&name, Some(&volume));
-                }
-            }
-            ("", "configmaps" | "persistentvolumeclaims" | "serviceaccounts" | "pods")
-            | ("resource.k8s.io", "resourceclaims")
-                if !request.namespace.is_empty() && !request.name.is_empty() =>
-            {
-                self.pods(request.namespace).await?;
-            }
-            _ => return Ok(false),
         }
-        Ok(true)
     }
 
-    async fn pods(&self, namespace: &str) -> Result<(), Status> {
-        let pods = self.objects.list("", "pods", namespace).await?;
-        self.graph.write().set_pods_of(namespace, &pods);
-        Ok(())
+    /// The node's pods that contain `text`. The kubelet creates mirror pods itself, so their references grant nothing.
+    async fn pods(&self, node: &str, namespace: &str, text: &str) -> Result<Candidates, Status> {
+        let search = Search { group: "", resource: "pods", namespace, node: Some(node), text };
+        Ok(Box::new(self.objects.search(&search).await?.filter(|pod| !is_mirror(pod))))
     }
 
-    async fn volume(&self, name: &str) -> Result<Option<Value>, Status> {
-        let volume = self.objects.get("", "persistentvolumes", "", name).await?;
-        self.graph.write().set_volume(name, volume.as_ref());
-        Ok(volume)
+    /// Whether a pod on the node references the object.
+    async fn has_user(
+        &self,
+        node: &str,
+        referent: Referent,
+        namespace: &str,
+        name: &str,
+    ) -> Result<bool, Status> {
+        if namespace.is_empty() {
+            return Ok(false);
+        }
+        // The PVC of an ephemeral volume is named `POD-VOLUME`, which is not in the pod as a whole.
+        let text = if referent == Referent::Claim { name.rsplit('-').next().unwrap_or(name) } else { name };
+        let mut pods = self.pods(node, namespace, text).await?;
+        Ok(pods.any(|pod| of_pod(&pod, referent).iter().any(|referenced| referenced == name)))
+    }
+
+    /// Whether a pod on the node uses a PersistentVolume whose driver needs the Secret.
+    async fn has_volume_with_secret(&self, node: &str, namespace: &str, name: &str) -> Result<bool, Status> {
+        let search =
+            Search { group: "", resource: "persistentvolumes", namespace: "", node: None, text: name };
+        let volumes = self.objects.search(&search).await?;
+        let mut volumes =
+            volumes.filter(|volume| secrets_of_volume(volume).contains(&(namespace, name))).peekable();
+        if volumes.peek().is_none() {
+            return Ok(false);
+        }
+        let mut claims = HashSet::new();
+        for pod in self.pods(node, "", "").await? {
+            let namespace = pod["metadata"]["namespace"].as_str().unwrap_or_default();
+            claims.extend(of_pod(&pod, Referent::Claim).iter().map(|claim| format!("{namespace}/{claim}")));
+        }
+        Ok(volumes.any(|volume| {
+            claim_of_volume(&volume)
+                .is_some_and(|(namespace, claim)| claims.contains(&format!("{namespace}/{claim}")))
+        }))
     }
 }
 
@@ -94,13 +113,13 @@ impl Authorizer for Node {
             return Decision::Allow("a node has a tunnel to its own kubelet alone".to_owned());
         }
         let request = request(attributes);
-        let Err(reason) = self.decide(node, &request) else { return Decision::Allow(String::new()) };
-        match self.refresh(&request).await {
-            Ok(false) => Decision::NoOpinion(reason),
-            Ok(true) => match self.decide(node, &request) {
-                Ok(()) => Decision::Allow(String::new()),
-                Err(reason) => Decision::NoOpinion(reason),
-            },
+        let relation = match required_relation(&self.rules, node, &request) {
+            Ok(relation) => relation,
+            Err(denial) => return Decision::NoOpinion(denial.to_string()),
+        };
+        match self.is_related(node, relation, &request).await {
+            Ok(true) => Decision::Allow(String::new()),
+            Ok(false) => Decision::NoOpinion(NodeDenial::Unrelated(node.to_owned()).to_string()),
             Err(status) => Decision::NoOpinion(status.message),
         }
     }
