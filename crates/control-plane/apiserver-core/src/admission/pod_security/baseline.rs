@@ -239,8 +239,9 @@ fn seccomp_profile(subject: &Subject<'_>) -> Option<Violation> {
         .into_iter()
         .flatten()
         .filter(|(key, _)| {
+            let container = key.strip_prefix("container.seccomp.security.alpha.kubernetes.io/");
             *key == "seccomp.security.alpha.kubernetes.io/pod"
-                || key.starts_with("container.seccomp.security.alpha.kubernetes.io/")
+                || container.is_some_and(|name| subject.containers().any(|own| own["name"] == name))
         })
         .filter_map(|(key, value)| Some((key, value.as_str()?)))
         .filter(|(_, value)| {
