@@ -5,6 +5,7 @@
 mod check;
 mod claims;
 mod devices;
+mod limited;
 pub mod pods;
 mod scopes;
 mod services;
@@ -17,6 +18,7 @@ use jiff::Timestamp;
 
 pub use check::{Change, Refusal, Reservation, unreserve};
 pub use devices::{Devices, RESOURCE_CLAIMS, extended_resource_owner};
+pub use limited::{LimitedResource, ScopeRequirement, Uncovered};
 pub use pods::UnspecifiedResources;
 pub use scopes::matches_scopes;
 
