@@ -1,32 +1,25 @@
-//! DefaultTolerationSeconds: by default, a pod tolerates a not-ready or unreachable node for five minutes.
+//! DefaultTolerationSeconds: a pod tolerates a not-ready or unreachable node for a while, five minutes by default.
 
 use isopod_api::status::Status;
 use isopod_api::{Value, json};
 
+use super::plugin::writes_pod;
 use super::value::{items, push, text};
-use super::{Operation, Plugin, Request, View};
+use super::{Plugin, Request, View};
 
-const SECONDS: i64 = 300;
 const TAINTS: [&str; 2] = ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"];
 
-pub(super) static PLUGIN: Plugin = Plugin {
-    name: "DefaultTolerationSeconds",
-    handles: |operation, group, resource, subresource| {
-        group.is_empty()
-            && resource == "pods"
-            && subresource.is_empty()
-            && matches!(operation, Operation::Create | Operation::Update)
-    },
-    admit: Some(admit),
-    ..Plugin::NONE
-};
+pub(super) static PLUGIN: Plugin =
+    Plugin { name: "DefaultTolerationSeconds", handles: writes_pod, admit: Some(admit), ..Plugin::NONE };
 
-fn admit(request: &mut Request<'_>, _view: &View) -> Result<(), Status> {
+fn admit(request: &mut Request<'_>, view: &View) -> Result<(), Status> {
     let Some(spec) = request.object.get_mut("spec") else { return Ok(()) };
-    for taint in TAINTS {
+    let settings = view.settings();
+    let seconds = [settings.not_ready_toleration_seconds, settings.unreachable_toleration_seconds];
+    for (taint, seconds) in TAINTS.into_iter().zip(seconds) {
         if !items(spec, "tolerations").iter().any(|toleration| tolerates(toleration, taint)) {
             let toleration = json!({
-                "key": taint, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": SECONDS,
+                "key": taint, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds,
             });
             push(spec, "tolerations", toleration);
         }
@@ -55,5 +48,14 @@ mod tests {
         assert_eq!(count(json!([{"operator": "Exists"}])), 1);
         assert_eq!(count(json!([{"key": TAINTS[0], "operator": "Exists", "effect": "NoExecute"}])), 2);
         assert_eq!(count(json!([{"key": TAINTS[0], "operator": "Exists", "effect": "NoSchedule"}])), 3);
+    }
+
+    #[test]
+    fn each_taint_has_its_setting() {
+        let mut change = Change::create("pods", json!({"spec": {}}));
+        change.settings.unreachable_toleration_seconds = 20;
+        assert_eq!(change.verdict(&PLUGIN), "ok");
+        let seconds = [0, 1].map(|at| change.object["spec"]["tolerations"][at]["tolerationSeconds"].as_i64());
+        assert_eq!(seconds, [Some(300), Some(20)]);
     }
 }

@@ -22,20 +22,23 @@ pub(super) static PLUGIN: Plugin = Plugin {
             && matches!(operation, Operation::Create | Operation::Update);
         group.is_empty() && (pod || claim)
     },
-    needs: |request| vec![Query::list("", "limitranges", request.namespace)],
+    needs,
     admit: Some(admit),
     validate: Some(validate),
 };
 
-fn limits(view: &View) -> impl Iterator<Item = &Value> {
-    view.list("limitranges").flat_map(|range| list(range, "/spec/limits"))
+/// An object that is being deleted is exempt, so that a later LimitRange cannot block the removal of its finalizers.
+fn needs(request: &Request<'_>) -> Vec<Query> {
+    let is_deleted = request.old["metadata"]["deletionTimestamp"].is_string();
+    if is_deleted { Vec::new() } else { vec![Query::list("", "limitranges", request.namespace)] }
 }
 
 fn admit(request: &mut Request<'_>, view: &View) -> Result<(), Status> {
-    if request.resource != "pods" || !request.subresource.is_empty() {
+    if request.resource != "pods" {
         return Ok(());
     }
-    for limit in limits(view).filter(|limit| text(limit, "/type") == "Container") {
+    let limits = view.list("limitranges").flat_map(|range| list(range, "/spec/limits"));
+    for limit in limits.filter(|limit| text(limit, "/type") == "Container") {
         let mut notes = Vec::new();
         for (field, word) in [("containers", "container"), ("initContainers", "init container")] {
             let containers = request.object["spec"].get_mut(field).and_then(Value::as_array_mut);
@@ -76,9 +79,25 @@ fn set_defaults(container: &mut Value, defaults: &Value, field: &str) -> Vec<Str
 }
 
 fn validate(request: &mut Request<'_>, view: &View) -> Result<(), Status> {
+    view.list("limitranges").try_for_each(|range| validate_range(request, range))
+}
+
+/// A pod's requests and limits without its overhead, and with only CPU and memory from the pod level.
+fn pod_amounts(pod: &Value) -> (Amounts, Amounts) {
+    let mut pod = json!({"spec": pod["spec"]});
+    pod["spec"]["overhead"] = Value::Null;
+    for kind in ["requests", "limits"] {
+        if let Some(amounts) = pod["spec"]["resources"][kind].as_object_mut() {
+            amounts.retain(|name, _| matches!(name.as_str(), "cpu" | "memory"));
+        }
+    }
+    (pod_requests(&pod), pod_limits(&pod))
+}
+
+fn validate_range(request: &Request<'_>, range: &Value) -> Result<(), Status> {
     let object = &*request.object;
     let mut errors = Vec::new();
-    for limit in limits(view) {
+    for limit in list(range, "/spec/limits") {
         match (request.resource, text(limit, "/type")) {
             ("pods", "Container") => {
                 let spec = &object["spec"];
@@ -93,7 +112,10 @@ fn validate(request: &mut Request<'_>, view: &View) -> Result<(), Status> {
                     );
                 }
             }
-            ("pods", "Pod") => check(limit, "Pod", &pod_requests(object), &pod_limits(object), &mut errors),
+            ("pods", "Pod") => {
+                let (requests, limits) = pod_amounts(object);
+                check(limit, "Pod", &requests, &limits, &mut errors);
+            }
             ("persistentvolumeclaims", kind @ "PersistentVolumeClaim") => {
                 let requests = amounts(&object["spec"]["resources"]["requests"]);
                 for (resource, bound) in amounts(&limit["min"]) {
@@ -106,6 +128,8 @@ fn validate(request: &mut Request<'_>, view: &View) -> Result<(), Status> {
             _ => {}
         }
     }
+    let mut seen = std::collections::BTreeSet::new();
+    errors.retain(|error| seen.insert(error.clone()));
     match errors.as_slice() {
         [] => Ok(()),
         [one] => Err(request.forbidden(one)),
@@ -240,5 +264,44 @@ mod tests {
                 "cpu max limit to request ratio per Container is 2, but provided ratio is 3.000000"
             )
         );
+    }
+
+    #[test]
+    fn overhead_does_not_count_and_messages_are_not_repeated() {
+        let mut change =
+            change(json!([{"type": "Pod", "max": {"cpu": "1"}}]), json!({"limits": {"cpu": "1"}}));
+        change.object["spec"]["overhead"] = json!({"cpu": "1"});
+        assert_eq!(change.verdict(&PLUGIN), "ok");
+        let range = |cpu: &str| json!({"spec": {"limits": [{"type": "Container", "max": {"cpu": cpu}}]}});
+        let mut change = Change::create("pods", json!({"spec": {"containers": [{}, {}]}}))
+            .stored("limitranges", vec![range("1"), range("2")]);
+        let verdict = change.verdict(&PLUGIN);
+        assert!(
+            verdict.ends_with(": maximum cpu usage per Container is 1.  No limit is specified"),
+            "{verdict}"
+        );
+    }
+
+    #[test]
+    fn a_resize_gets_defaults() {
+        let change = change(json!([{"type": "Container", "default": {"cpu": "1"}}]), json!({}));
+        let mut change = Change { operation: Operation::Update, subresource: "resize", ..change };
+        assert_eq!(change.verdict(&PLUGIN), "ok");
+        assert_eq!(change.object["spec"]["containers"][0]["resources"]["limits"]["cpu"], "1");
+    }
+
+    #[test]
+    fn a_deleted_claim_is_exempt() {
+        let verdict = |metadata: Value| {
+            let claim =
+                json!({"metadata": metadata, "spec": {"resources": {"requests": {"storage": "2Gi"}}}});
+            let range =
+                json!({"spec": {"limits": [{"type": "PersistentVolumeClaim", "max": {"storage": "1Gi"}}]}});
+            Change::update("persistentvolumeclaims", claim.clone(), claim)
+                .stored("limitranges", vec![range])
+                .verdict(&PLUGIN)
+        };
+        assert_ne!(verdict(json!({})), "ok");
+        assert_eq!(verdict(json!({"deletionTimestamp": "2026-01-01T00:00:00Z"})), "ok");
     }
 }

@@ -1,7 +1,10 @@
 //! NamespaceLifecycle: rejects creation in a missing or terminating namespace, and deletion of system namespaces.
+//!
+//! NamespaceExists, which upstream has deprecated in its favour, only rejects writes in a missing namespace.
 
 use isopod_api::status::Status;
 
+use super::plugin::needs_namespace;
 use super::value::text;
 use super::{Operation, Plugin, Query, Request, View};
 
@@ -14,6 +17,18 @@ pub(super) static PLUGIN: Plugin = Plugin {
     // Runs in the mutating phase, so that a missing namespace is reported before any other error.
     admit: Some(admit),
     validate: None,
+};
+
+pub(super) static EXISTS: Plugin = Plugin {
+    name: "NamespaceExists",
+    handles: |operation, group, resource, _| {
+        operation != Operation::Connect && (group, resource) != ("", "namespaces")
+    },
+    needs: |request| if request.namespace.is_empty() { Vec::new() } else { needs_namespace(request) },
+    admit: None,
+    validate: Some(
+        |request, view| if request.namespace.is_empty() { Ok(()) } else { view.namespace(request).map(drop) },
+    ),
 };
 
 fn is_namespace(request: &Request<'_>) -> bool {
@@ -74,6 +89,8 @@ mod tests {
         assert_eq!(refused.causes[0].reason, "NamespaceTerminating");
         let mut lost = Change::create("pods", json!({}));
         assert_eq!(lost.verdict(&PLUGIN), "namespaces \"ns\" not found");
+        assert_eq!(lost.verdict(&EXISTS), "namespaces \"ns\" not found");
+        assert_eq!(create("Terminating").verdict(&EXISTS), "ok");
         let delete =
             |name| Change { operation: Operation::Delete, name, ..Change::create("namespaces", json!(null)) };
         let refused = "namespaces \"kube-system\" is forbidden: this namespace may not be deleted";

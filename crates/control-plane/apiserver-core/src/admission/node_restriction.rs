@@ -1,10 +1,12 @@
 //! NodeRestriction: a kubelet may modify only its own Node, its pods and their related objects, so that a compromised
 //! node cannot take over the cluster (CVE-2025-5187 and CVE-2025-4563, among others).
+//!
+//! Unlike upstream, it runs in the validating phase, so it ignores the fields that a subresource drops.
 
 use std::collections::BTreeSet;
 
 use isopod_api::Value;
-use isopod_api::identity::GROUP_NODES;
+use isopod_api::identity::{GROUP_NODES, NODE_PREFIX, UserInfo};
 use isopod_api::status::Status;
 
 use super::node_restriction_pods::{pods, pods_needs};
@@ -29,27 +31,26 @@ pub(super) static PLUGIN: Plugin = Plugin {
 };
 
 fn needs(request: &Request<'_>) -> Vec<Query> {
-    match (node_of(request), request.resource) {
-        (Some(Ok(node)), "pods") => pods_needs(request, node),
+    match (node_of(request.user), request.resource) {
+        (Some(node), "pods") if !node.is_empty() => pods_needs(request, node),
         _ => Vec::new(),
     }
 }
 
-/// The node name of a kubelet; `None` for other users, and an error for a kubelet without a node name.
-fn node_of<'a>(request: &Request<'a>) -> Option<Result<&'a str, ()>> {
-    let user = request.user;
-    user.in_group(GROUP_NODES).then(|| user.node_name().filter(|name| !name.is_empty()).ok_or(()))
+/// The node name of a kubelet, which may be empty. Other users are left to RBAC, even in the group `system:nodes`.
+pub fn node_of(user: &UserInfo) -> Option<&str> {
+    user.name.strip_prefix(NODE_PREFIX).filter(|_| user.in_group(GROUP_NODES))
 }
 
 fn validate(request: &mut Request<'_>, view: &View) -> Result<(), Status> {
     let request = &*request;
-    let node = match node_of(request) {
+    let node = match node_of(request.user) {
         None => return Ok(()),
-        Some(Err(())) => {
+        Some("") => {
             let user = &request.user.name;
             return Err(request.forbidden(format!("could not determine node from user {user:?}")));
         }
-        Some(Ok(node)) => node,
+        Some(node) => node,
     };
     match request.resource {
         "pods" => pods(request, node, view),
@@ -101,7 +102,10 @@ fn nodes(request: &Request<'_>, node: &str) -> Result<(), Status> {
     }
     let config_source = |value: &Value| value["spec"]["configSource"].clone();
     if !config_source(new).is_null() && config_source(new) != config_source(old) {
-        return refused("create pods with a non-nil configSource".into());
+        return refused(match request.operation {
+            Operation::Create => "create pods with a non-nil configSource".into(),
+            _ => "update configSource to a new non-nil configSource".into(),
+        });
     }
     Ok(())
 }
@@ -135,11 +139,8 @@ const ALLOWED: &[&str] = &[
     "beta.kubernetes.io/os",
     "failure-domain.beta.kubernetes.io/region",
     "failure-domain.beta.kubernetes.io/zone",
-    "failure-domain.kubernetes.io/region",
-    "failure-domain.kubernetes.io/zone",
     "kubernetes.io/arch",
     "kubernetes.io/hostname",
-    "kubernetes.io/instance-type",
     "kubernetes.io/os",
     "node.kubernetes.io/instance-type",
     "node.kubernetes.io/windows-build",
@@ -205,9 +206,9 @@ fn resource_slice(request: &Request<'_>, node: &str) -> Result<(), Status> {
     if text(slice, "/spec/nodeName") == node {
         return Ok(());
     }
-    Err(request.forbidden(
-        "can only create, update or delete ResourceSlices with the same NodeName as the requesting node",
-    ))
+    let verb = request.operation.name().to_lowercase();
+    Err(request
+        .forbidden(format!("can only {verb} ResourceSlice with the same NodeName as the requesting node")))
 }
 
 /// Why a node may not request a service account token, with upstream's messages.
@@ -275,7 +276,6 @@ pub fn token<'a>(
 
 #[cfg(test)]
 mod tests {
-    use isopod_api::identity::UserInfo;
     use isopod_api::json;
 
     use super::super::tests_support::Change;
@@ -302,9 +302,13 @@ mod tests {
             "ok"
         );
         assert!(create(node("n2", json!({}), json!({}))).contains("is not allowed to modify node \"n2\""));
-        for label in
-            ["node-restriction.kubernetes.io/pci", "node-role.kubernetes.io/control-plane", "foo.k8s.io/x"]
-        {
+        for label in [
+            "node-restriction.kubernetes.io/pci",
+            "node-role.kubernetes.io/control-plane",
+            "foo.k8s.io/x",
+            "failure-domain.kubernetes.io/zone",
+            "kubernetes.io/instance-type",
+        ] {
             assert!(create(node("n1", json!({label: "1"}), json!({}))).contains(label), "{label}");
         }
         assert_eq!(
@@ -366,7 +370,9 @@ mod tests {
         assert!(lease("kube-system", "n1").contains("system namespace"));
         let mut nameless = Change::create("nodes", json!({}));
         nameless.user = UserInfo::authenticated("kubelet", &[GROUP_NODES]);
-        assert!(nameless.verdict(&PLUGIN).contains("could not determine node from user \"kubelet\""));
+        assert_eq!(nameless.verdict(&PLUGIN), "ok", "not a node");
+        nameless.user.name = NODE_PREFIX.to_owned();
+        assert!(nameless.verdict(&PLUGIN).contains("could not determine node from user \"system:node:\""));
     }
 
     #[test]

@@ -4,8 +4,9 @@
 use isopod_api::Value;
 use isopod_api::status::Status;
 
-use super::value::{annotation, containers, items, list, text};
+use super::value::{annotation, has, items, list, text};
 use super::{Operation, Query, Request, View};
+use crate::rbac::references::{Referent, of_pod};
 
 const MIRROR: &str = "kubernetes.io/config.mirror";
 
@@ -86,45 +87,66 @@ fn create(request: &Request<'_>, node: &str, view: &View) -> Result<(), Status> 
     }
 }
 
-/// The first kind of API object that the pod references. A mirror pod would make the Node authorizer grant access to
-/// it.
+/// The volume types that need no API object, apart from a Secret.
+const SELF_CONTAINED_VOLUMES: &[&str] = &[
+    "awsElasticBlockStore",
+    "azureDisk",
+    "cephfs",
+    "cinder",
+    "downwardAPI",
+    "emptyDir",
+    "fc",
+    "flexVolume",
+    "flocker",
+    "gcePersistentDisk",
+    "gitRepo",
+    "hostPath",
+    "image",
+    "iscsi",
+    "nfs",
+    "photonPersistentDisk",
+    "portworxVolume",
+    "quobyte",
+    "rbd",
+    "scaleIO",
+    "storageos",
+    "vsphereVolume",
+];
+
+/// Volume types and sources of projected volumes, with the API objects that they need.
+const REFERENCING_SOURCES: &[(&str, &str)] = &[
+    ("csi", "csidrivers (via CSI volumes)"),
+    ("glusterfs", "endpoints (via glusterFS volumes)"),
+    ("persistentVolumeClaim", "persistentvolumeclaims"),
+    ("ephemeral", "persistentvolumeclaims (via ephemeral volumes)"),
+    ("serviceAccountToken", "serviceaccounts (via projected volumes)"),
+    ("clusterTrustBundle", "clustertrustbundles"),
+    ("podCertificate", "podcertificates"),
+];
+
+/// The first kind of API object that the pod references. A static pod must work without the API server, and a node
+/// must not gain access to objects through a pod of its own making.
 fn reference(pod: &Value) -> Option<&'static str> {
-    let spec = &pod["spec"];
-    let any =
-        |value: &Value, pointers: &[&str]| pointers.iter().any(|pointer| !text(value, pointer).is_empty());
-    if any(spec, &["/serviceAccountName"]) {
-        return Some("a service account");
+    let referents = [
+        (Referent::ServiceAccount, "serviceaccounts"),
+        (Referent::Secret, "secrets"),
+        (Referent::ConfigMap, "configmaps"),
+    ];
+    if let Some((_, resource)) =
+        referents.into_iter().find(|(referent, _)| !of_pod(pod, *referent).is_empty())
+    {
+        return Some(resource);
     }
-    let volumes = items(spec, "volumes");
-    let sources = || volumes.iter().flat_map(|volume| list(volume, "/projected/sources"));
-    let variables = || containers(spec).flat_map(|container| items(container, "env"));
-    let bundles = || containers(spec).flat_map(|container| items(container, "envFrom"));
-    let secret = volumes.iter().any(|volume| {
-        any(volume, &["/secret/secretName", "/azureFile/secretName", "/csi/nodePublishSecretRef/name"])
-            || ["cephfs", "cinder", "flexVolume", "iscsi", "rbd", "scaleIO", "storageos"]
-                .iter()
-                .any(|driver| any(&volume[*driver], &["/secretRef/name"]))
-    }) || sources().any(|source| any(source, &["/secret/name"]))
-        || variables().any(|variable| any(variable, &["/valueFrom/secretKeyRef/name"]))
-        || bundles().any(|bundle| any(bundle, &["/secretRef/name"]))
-        || !items(spec, "imagePullSecrets").is_empty();
-    if secret {
-        return Some("secrets");
+    if !items(&pod["spec"], "resourceClaims").is_empty() {
+        return Some("resourceclaims");
     }
-    let config_map = volumes.iter().any(|volume| any(volume, &["/configMap/name"]))
-        || sources().any(|source| any(source, &["/configMap/name"]))
-        || variables().any(|variable| any(variable, &["/valueFrom/configMapKeyRef/name"]))
-        || bundles().any(|bundle| any(bundle, &["/configMapRef/name"]));
-    if config_map {
-        return Some("configmaps");
-    }
-    if sources().any(|source| source.get("clusterTrustBundle").is_some()) {
-        return Some("clustertrustbundles");
-    }
-    if volumes.iter().any(|v| v.get("persistentVolumeClaim").is_some() || v.get("ephemeral").is_some()) {
-        return Some("persistentvolumeclaims");
-    }
-    (!items(spec, "resourceClaims").is_empty()).then_some("resourceclaims")
+    let mut sources = list(pod, "/spec/volumes").iter().flat_map(|volume| match has(volume, "projected") {
+        true => list(volume, "/projected/sources"),
+        false => std::slice::from_ref(volume),
+    });
+    let source = sources.find(|source| !SELF_CONTAINED_VOLUMES.iter().any(|field| has(source, field)))?;
+    let known = REFERENCING_SOURCES.iter().find(|(field, _)| has(source, field));
+    Some(known.map_or("objects (via an unknown volume type)", |(_, resource)| resource))
 }
 
 fn status(request: &Request<'_>, node: &str) -> Result<(), Status> {
@@ -212,7 +234,19 @@ mod tests {
         assert!(as_node(Change::create("pods", pod)).contains("reference persistentvolumeclaims"));
         let mut pod = mirror();
         pod["spec"]["serviceAccountName"] = json!("default");
-        assert!(as_node(Change::create("pods", pod)).contains("reference a service account"));
+        assert!(as_node(Change::create("pods", pod)).contains("reference serviceaccounts"));
+        for (volume, why) in [
+            (json!({"hostPath": {}}), "ok"),
+            (json!({"projected": {"sources": [{"downwardAPI": {}}]}}), "ok"),
+            (json!({"csi": {"driver": "d"}}), "csidrivers (via CSI volumes)"),
+            (json!({"glusterfs": {}}), "endpoints (via glusterFS volumes)"),
+            (json!({"projected": {"sources": [{"podCertificate": {}}]}}), "podcertificates"),
+            (json!({"projected": {"sources": [{}]}}), "unknown volume type)"),
+        ] {
+            let mut pod = mirror();
+            pod["spec"]["volumes"] = json!([volume]);
+            assert!(as_node(Change::create("pods", pod)).ends_with(why), "{why}");
+        }
     }
 
     #[test]

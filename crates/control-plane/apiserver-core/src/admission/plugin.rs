@@ -5,7 +5,18 @@ use std::sync::Arc;
 use isopod_api::Value;
 use isopod_api::status::Status;
 
-use super::{Operation, Request};
+use super::{Operation, Request, Settings};
+
+/// How the API server looks for one object.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Lookup {
+    /// In the watch cache, and then in the store, since it may be new.
+    Latest,
+    /// The same, and then it waits briefly, since a controller is about to create it.
+    Expected,
+    /// Only in the watch cache, and only `metadata.labels`, which avoids decoding a large object.
+    Labels,
+}
 
 /// Stored objects a plugin needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,6 +31,8 @@ pub enum Query {
         namespace: String,
         /// Name.
         name: String,
+        /// How to look for it.
+        lookup: Lookup,
     },
     /// All objects of a namespace, or of the cluster when that is empty.
     List {
@@ -34,7 +47,17 @@ pub enum Query {
 
 impl Query {
     pub(super) fn get(group: &'static str, resource: &'static str, namespace: &str, name: &str) -> Self {
-        Self::Get { group, resource, namespace: namespace.to_owned(), name: name.to_owned() }
+        Self::one(Lookup::Latest, group, resource, namespace, name)
+    }
+
+    pub(super) fn one(
+        lookup: Lookup,
+        group: &'static str,
+        resource: &'static str,
+        namespace: &str,
+        name: &str,
+    ) -> Self {
+        Self::Get { group, resource, namespace: namespace.to_owned(), name: name.to_owned(), lookup }
     }
 
     pub(super) fn list(group: &'static str, resource: &'static str, namespace: &str) -> Self {
@@ -42,22 +65,37 @@ impl Query {
     }
 }
 
-/// The objects that a plugin queried, by resource. A plugin queries either one object of a resource or all.
-#[derive(Debug, Clone, Default)]
-pub struct View(Vec<(&'static str, Vec<Arc<Value>>)>);
+/// The settings, and the objects that a plugin queried. A plugin queries either one object of a resource or all.
+#[derive(Debug, Clone)]
+pub struct View {
+    settings: Arc<Settings>,
+    objects: Vec<(&'static str, Vec<Arc<Value>>)>,
+}
 
 impl View {
     /// Builds a view from a plugin's queries and their results.
-    pub fn new(answers: impl IntoIterator<Item = (Query, Vec<Arc<Value>>)>) -> Self {
+    pub fn new(settings: Arc<Settings>, answers: impl IntoIterator<Item = (Query, Vec<Arc<Value>>)>) -> Self {
         let resource = |query: &Query| match query {
             Query::Get { resource, .. } | Query::List { resource, .. } => *resource,
         };
-        Self(answers.into_iter().map(|(query, objects)| (resource(&query), objects)).collect())
+        Self {
+            settings,
+            objects: answers.into_iter().map(|(query, objects)| (resource(&query), objects)).collect(),
+        }
+    }
+
+    pub(super) fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
+    /// The namespace that [`needs_namespace`] queried.
+    pub(super) fn namespace(&self, request: &Request<'_>) -> Result<&Value, Status> {
+        self.one("namespaces").ok_or_else(|| Status::not_found("", "namespaces", request.namespace))
     }
 
     /// All objects of a resource.
     pub fn list(&self, resource: &str) -> impl Iterator<Item = &Value> {
-        let found = self.0.iter().find(|(of, _)| *of == resource);
+        let found = self.objects.iter().find(|(of, _)| *of == resource);
         found.into_iter().flat_map(|(_, objects)| objects.iter().map(AsRef::as_ref))
     }
 
@@ -88,4 +126,22 @@ pub struct Plugin {
 impl Plugin {
     pub(super) const NONE: Plugin =
         Plugin { name: "", handles: |_, _, _, _| false, needs: |_| Vec::new(), admit: None, validate: None };
+}
+
+/// [`Plugin::handles`] for the creation of a pod.
+pub(super) fn creates_pod(operation: Operation, group: &str, resource: &str, subresource: &str) -> bool {
+    operation == Operation::Create && writes_pod(operation, group, resource, subresource)
+}
+
+/// [`Plugin::handles`] for the creation or update of a pod, but not of a subresource.
+pub(super) fn writes_pod(operation: Operation, group: &str, resource: &str, subresource: &str) -> bool {
+    matches!(
+        (operation, group, resource, subresource),
+        (Operation::Create | Operation::Update, "", "pods", "")
+    )
+}
+
+/// [`Plugin::needs`] for the request's namespace.
+pub(super) fn needs_namespace(request: &Request<'_>) -> Vec<Query> {
+    vec![Query::get("", "namespaces", "", request.namespace)]
 }

@@ -101,3 +101,8 @@ impl Request<'_> {
         )
     }
 }
+
+/// The status that upstream responds with when a plugin returns a plain error: 500, with the bare message.
+pub fn unclassified(why: impl std::fmt::Display) -> Status {
+    Status { code: 500, message: why.to_string(), ..Status::default() }
+}

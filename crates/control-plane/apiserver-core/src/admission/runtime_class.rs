@@ -1,17 +1,19 @@
 //! RuntimeClass: a pod gets its class's overhead, node selector and tolerations.
 
+use isopod_api::Value;
 use isopod_api::status::Status;
-use isopod_api::{Value, json};
 
-use super::value::{has, items, list, push, text};
-use super::{Operation, Plugin, Query, Request, View};
+use super::plugin::creates_pod;
+use super::tolerations::{Toleration, merge_into};
+use super::value::{has, text};
+use super::{Plugin, Query, Request, View};
 use crate::quota::amounts;
+
+const MISMATCH: &str = "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead";
 
 pub(super) static PLUGIN: Plugin = Plugin {
     name: "RuntimeClass",
-    handles: |operation, group, resource, subresource| {
-        operation == Operation::Create && group.is_empty() && resource == "pods" && subresource.is_empty()
-    },
+    handles: creates_pod,
     needs: |request| match text(request.object, "/spec/runtimeClassName") {
         "" => vec![],
         name => vec![Query::get("node.k8s.io", "runtimeclasses", "", name)],
@@ -32,16 +34,12 @@ fn class<'a>(request: &Request<'_>, view: &'a View) -> Result<Option<&'a Value>,
 
 fn admit(request: &mut Request<'_>, view: &View) -> Result<(), Status> {
     let Some(class) = class(request, view)? else { return Ok(()) };
-    let overhead = class.pointer("/overhead/podFixed").cloned().unwrap_or_default();
-    let given = &request.object["spec"]["overhead"];
-    if given.as_object().is_none_or(|given| given.is_empty()) {
-        if !overhead.is_null() {
-            request.object["spec"]["overhead"] = overhead;
+    if has(&class["overhead"], "podFixed") {
+        let (defined, given) = (&class["overhead"]["podFixed"], amounts(&request.object["spec"]["overhead"]));
+        if !given.is_empty() && given != amounts(defined) {
+            return Err(request.forbidden(MISMATCH));
         }
-    } else if amounts(given) != amounts(&overhead) {
-        return Err(
-            request.forbidden("pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead")
-        );
+        request.object["spec"]["overhead"] = defined.clone();
     }
     let selector = class.pointer("/scheduling/nodeSelector").and_then(Value::as_object);
     for (key, value) in selector.into_iter().flatten() {
@@ -60,28 +58,26 @@ fn admit(request: &mut Request<'_>, view: &View) -> Result<(), Status> {
     {
         spec.remove("nodeSelector");
     }
-    for toleration in list(class, "/scheduling/tolerations") {
-        if !items(&request.object["spec"], "tolerations").contains(toleration) {
-            push(&mut request.object["spec"], "tolerations", toleration.clone());
-        }
+    if has(class, "scheduling") {
+        merge_into(request.object, Toleration::all_of(&class["scheduling"]));
     }
     Ok(())
 }
 
 fn validate(request: &mut Request<'_>, view: &View) -> Result<(), Status> {
-    let class = class(request, view)?;
-    let overhead =
-        has(&request.object["spec"], "overhead") && request.object["spec"]["overhead"] != json!({});
-    let defined = class.and_then(|class| class.pointer("/overhead/podFixed")).is_some_and(|o| !o.is_null());
-    if overhead && !defined {
-        let why = "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead";
-        return Err(request.forbidden(why));
+    let given = amounts(&request.object["spec"]["overhead"]);
+    match class(request, view)?.filter(|class| has(class, "overhead")) {
+        Some(class) if given != amounts(&class["overhead"]["podFixed"]) => Err(request.forbidden(MISMATCH)),
+        None if !given.is_empty() => Err(request
+            .forbidden("pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead")),
+        _ => Ok(()),
     }
-    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
+    use isopod_api::json;
+
     use super::super::tests_support::Change;
     use super::*;
 
@@ -111,6 +107,11 @@ mod tests {
         for (spec, why) in cases {
             assert!(pod(spec).verdict(&PLUGIN).contains(why), "{why}");
         }
+        let removed = pod(json!({"runtimeClassName": "kata"})).verdict(&Plugin { admit: None, ..PLUGIN });
+        assert!(removed.ends_with(MISMATCH), "{removed}");
+        let mut tolerant = pod(json!({"runtimeClassName": "kata", "tolerations": [{"operator": "Exists"}]}));
+        assert_eq!(tolerant.verdict(&PLUGIN), "ok");
+        assert_eq!(tolerant.object["spec"]["tolerations"], json!([{"operator": "Exists"}]));
         let mut plain = pod(json!({"containers": []}));
         assert_eq!(plain.verdict(&PLUGIN), "ok");
         assert_eq!(plain.object["spec"], json!({"containers": []}));

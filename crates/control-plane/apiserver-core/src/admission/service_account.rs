@@ -3,20 +3,24 @@
 use isopod_api::status::Status;
 use isopod_api::{Value, json};
 
-use super::value::{annotation, at, containers, items, list, push, text};
-use super::{Operation, Plugin, Query, Request, View};
+use super::value::{annotation, at, items, list, push, text};
+use super::{Lookup, Operation, Plugin, Query, Request, View};
+use crate::rbac::references::{Referent, is_mirror, of_pod};
 
 const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const VOLUME_PREFIX: &str = "kube-api-access-";
 /// One hour, plus the seven seconds by which upstream recognizes these tokens.
 const TOKEN_SECONDS: i64 = 3607;
-const MIRROR: &str = "kubernetes.io/config.mirror";
 const ENFORCE_MOUNTABLE: &str = "kubernetes.io/enforce-mountable-secrets";
 
 pub(super) static PLUGIN: Plugin = Plugin {
     name: "ServiceAccount",
     handles: |operation, group, resource, subresource| {
-        group.is_empty() && resource == "pods" && subresource.is_empty() && operation == Operation::Create
+        (group, resource) == ("", "pods")
+            && matches!(
+                (operation, subresource),
+                (Operation::Create, "") | (Operation::Update, "ephemeralcontainers")
+            )
     },
     needs,
     admit: Some(admit),
@@ -33,15 +37,14 @@ fn account_name(pod: &Value) -> &str {
     }
 }
 
-fn is_mirror(pod: &Value) -> bool {
-    annotation(pod, MIRROR).is_some()
-}
-
 fn needs(request: &Request<'_>) -> Vec<Query> {
     if is_mirror(request.object) {
         return Vec::new();
     }
-    vec![Query::get("", "serviceaccounts", request.namespace, account_name(request.object))]
+    let name = account_name(request.object);
+    // A pod may be created right after its namespace.
+    let lookup = if name == "default" { Lookup::Expected } else { Lookup::Latest };
+    vec![Query::one(lookup, "", "serviceaccounts", request.namespace, name)]
 }
 
 fn account<'a>(request: &Request<'_>, view: &'a View) -> Result<&'a Value, Status> {
@@ -55,7 +58,7 @@ fn account<'a>(request: &Request<'_>, view: &'a View) -> Result<&'a Value, Statu
 }
 
 fn admit(request: &mut Request<'_>, view: &View) -> Result<(), Status> {
-    if is_mirror(request.object) {
+    if is_mirror(request.object) || request.operation != Operation::Create {
         return Ok(());
     }
     let name = account_name(request.object).to_owned();
@@ -120,9 +123,20 @@ fn validate(request: &mut Request<'_>, view: &View) -> Result<(), Status> {
         return validate_mirror(request);
     }
     let account = account(request, view)?;
-    let enforced =
-        annotation(account, ENFORCE_MOUNTABLE).is_some_and(|value| value.eq_ignore_ascii_case("true"));
-    if enforced { only_mountable_secrets(request, account) } else { Ok(()) }
+    // The true values of Go's `ParseBool`.
+    if !matches!(annotation(account, ENFORCE_MOUNTABLE), Some("1" | "t" | "T" | "true" | "True" | "TRUE")) {
+        return Ok(());
+    }
+    let spec = &request.object["spec"];
+    let unlisted = match request.operation {
+        Operation::Create => unlisted_in_pod(spec, account),
+        _ => unlisted_in_containers(spec, "ephemeralContainers", "ephemeral container", account),
+    };
+    let Some((usage, what)) = unlisted else { return Ok(()) };
+    let name = text(account, "/metadata/name");
+    Err(request.forbidden(format!(
+        "{usage} is not allowed because service account {name} does not reference that {what}"
+    )))
 }
 
 /// Mirror pods come from static pod manifests, and may not reference API objects.
@@ -131,7 +145,7 @@ fn validate_mirror(request: &Request<'_>) -> Result<(), Status> {
     if !text(pod, "/spec/serviceAccountName").is_empty() {
         return Err(request.forbidden("a mirror pod may not reference service accounts"));
     }
-    if secrets_of(pod).next().is_some() {
+    if !of_pod(pod, Referent::Secret).is_empty() {
         return Err(request.forbidden("a mirror pod may not reference secrets"));
     }
     let sources = list(pod, "/spec/volumes").iter().flat_map(|volume| list(volume, "/projected/sources"));
@@ -141,39 +155,47 @@ fn validate_mirror(request: &Request<'_>) -> Result<(), Status> {
     Ok(())
 }
 
-fn secrets_of(pod: &Value) -> impl Iterator<Item = &str> {
-    let spec = &pod["spec"];
-    let volumes = items(spec, "volumes").iter().map(|volume| text(volume, "/secret/secretName"));
-    let projected = items(spec, "volumes")
-        .iter()
-        .flat_map(|volume| list(volume, "/projected/sources"))
-        .map(|source| text(source, "/secret/name"));
-    let variables = containers(spec)
-        .flat_map(|container| items(container, "env"))
-        .map(|variable| text(variable, "/valueFrom/secretKeyRef/name"));
-    let sources = containers(spec)
-        .flat_map(|container| items(container, "envFrom"))
-        .map(|source| text(source, "/secretRef/name"));
-    let pull = items(spec, "imagePullSecrets").iter().map(|secret| text(secret, "/name"));
-    volumes.chain(projected).chain(variables).chain(sources).chain(pull).filter(|name| !name.is_empty())
+/// The use of a Secret that the service account does not list, and the name for such a Secret in the message.
+type UnlistedSecret = (String, &'static str);
+
+/// The name of the Secret, unless it is in this list of the account.
+fn unlisted<'a>(name: &'a Value, account: &Value, field: &str) -> Option<&'a str> {
+    name.as_str().filter(|name| !items(account, field).iter().any(|listed| text(listed, "/name") == *name))
 }
 
-fn only_mountable_secrets(request: &Request<'_>, account: &Value) -> Result<(), Status> {
-    let name = text(account, "/metadata/name");
-    let listed =
-        |field: &str, secret: &str| items(account, field).iter().any(|item| text(item, "/name") == secret);
-    let pulls = |secret: &str| {
-        list(request.object, "/spec/imagePullSecrets").iter().any(|item| text(item, "/name") == secret)
+/// As in upstream, projected volumes and the Secrets of storage drivers are not checked.
+fn unlisted_in_pod(spec: &Value, account: &Value) -> Option<UnlistedSecret> {
+    let volume = items(spec, "volumes").iter().find_map(|volume| {
+        let name = unlisted(&volume["secret"]["secretName"], account, "secrets")?;
+        Some((format!("volume with secret.secretName={name:?}"), "secret"))
+    });
+    let pull = || {
+        items(spec, "imagePullSecrets").iter().enumerate().find_map(|(at, secret)| {
+            let name = unlisted(&secret["name"], account, "imagePullSecrets")?;
+            Some((format!("imagePullSecrets[{at}].name={name:?}"), "imagePullSecret"))
+        })
     };
-    for secret in secrets_of(request.object) {
-        let allowed = listed("secrets", secret) || (pulls(secret) && listed("imagePullSecrets", secret));
-        if !allowed {
-            return Err(request.forbidden(format!(
-                "secret {secret:?} may not be used: it is not referenced by service account {name}"
-            )));
-        }
-    }
-    Ok(())
+    volume
+        .or_else(|| unlisted_in_containers(spec, "initContainers", "init container", account))
+        .or_else(|| unlisted_in_containers(spec, "containers", "container", account))
+        .or_else(pull)
+}
+
+fn unlisted_in_containers(spec: &Value, field: &str, noun: &str, account: &Value) -> Option<UnlistedSecret> {
+    items(spec, field).iter().find_map(|container| {
+        let variable = items(container, "env").iter().find_map(|variable| {
+            let name = unlisted(&variable["valueFrom"]["secretKeyRef"]["name"], account, "secrets")?;
+            Some((format!("envVar {}", text(variable, "/name")), name))
+        });
+        let (source, name) = variable.or_else(|| {
+            let mut sources = items(container, "envFrom").iter();
+            let name =
+                sources.find_map(|source| unlisted(&source["secretRef"]["name"], account, "secrets"))?;
+            Some(("envFrom".to_owned(), name))
+        })?;
+        let container = text(container, "/name");
+        Some((format!("{noun} {container} with {source} referencing secret.secretName={name:?}"), "secret"))
+    })
 }
 
 #[cfg(test)]
@@ -226,7 +248,40 @@ mod tests {
         let lost = "pods \"p\" is forbidden: error looking up service account ns/lost: serviceaccount \"lost\" not found";
         assert_eq!(pod(json!({"serviceAccountName": "lost"})).verdict(&PLUGIN), lost);
         let mut mirror = pod(json!({"volumes": [{"secret": {"secretName": "s"}}]}));
-        mirror.object["metadata"]["annotations"] = json!({MIRROR: "x"});
+        mirror.object["metadata"]["annotations"] = json!({"kubernetes.io/config.mirror": "x"});
         assert!(mirror.verdict(&PLUGIN).ends_with("a mirror pod may not reference secrets"));
+    }
+
+    #[test]
+    fn each_use_of_a_secret_needs_its_own_list() {
+        let verdict = |operation, subresource, spec: Value| {
+            let account = json!({"metadata": {"name": "default", "annotations": {ENFORCE_MOUNTABLE: "1"}},
+                "secrets": [{"name": "data"}], "imagePullSecrets": [{"name": "pull"}]});
+            let change = Change { operation, subresource, ..Change::create("pods", json!({"spec": spec})) };
+            change.stored("serviceaccounts", vec![account]).verdict(&PLUGIN)
+        };
+        let volume = |name: &str| json!({"volumes": [{"secret": {"secretName": name}}]});
+        let variable = |name: &str| json!([{"name": "c", "env": [{"name": "V", "valueFrom": {"secretKeyRef": {"name": name}}}]}]);
+        let source = |name: &str| json!([{"name": "c", "envFrom": [{"secretRef": {"name": name}}]}]);
+        for (spec, why) in [
+            (volume("data"), "ok"),
+            (json!({"volumes": [{"projected": {"sources": [{"secret": {"name": "other"}}]}}]}), "ok"),
+            (
+                volume("pull"),
+                "volume with secret.secretName=\"pull\" is not allowed because service account default",
+            ),
+            (json!({"imagePullSecrets": [{"name": "data"}]}), "does not reference that imagePullSecret"),
+            (json!({"initContainers": variable("other")}), "init container c with envVar V referencing"),
+            (json!({"containers": source("other")}), ": container c with envFrom referencing"),
+        ] {
+            let verdict = verdict(Operation::Create, "", spec);
+            assert!(verdict.contains(why), "{verdict}");
+        }
+        let debug = |containers: Value| {
+            verdict(Operation::Update, "ephemeralcontainers", json!({"ephemeralContainers": containers}))
+        };
+        assert_eq!(debug(variable("data")), "ok");
+        assert!(debug(variable("other")).contains("ephemeral container c with envVar V"));
+        assert!(debug(source("other")).contains("ephemeral container c with envFrom"));
     }
 }

@@ -7,7 +7,7 @@ use isopod_api::facts::Name;
 use isopod_api::identity::UserInfo;
 use isopod_api::status::Status;
 
-use super::{Operation, Plugin, Query, Request, RequestDetails, Target, View};
+use super::{Operation, Plugin, Query, Request, RequestDetails, Settings, Target, View};
 
 /// Request details without options or equivalent resources.
 #[derive(Debug)]
@@ -35,6 +35,7 @@ pub(crate) struct Change<'a> {
     pub(crate) object: Value,
     pub(crate) old: Value,
     pub(crate) stored: Vec<(&'static str, Vec<Value>)>,
+    pub(crate) settings: Settings,
     pub(crate) warnings: Vec<String>,
     pub(crate) annotations: Vec<(Name, String)>,
 }
@@ -52,6 +53,7 @@ impl<'a> Change<'a> {
             object,
             old: Value::Null,
             stored: Vec::new(),
+            settings: Settings::default(),
             warnings: Vec::new(),
             annotations: Vec::new(),
         }
@@ -63,6 +65,11 @@ impl<'a> Change<'a> {
 
     pub(crate) fn stored(mut self, resource: &'static str, objects: Vec<Value>) -> Self {
         self.stored.push((resource, objects));
+        self
+    }
+
+    pub(crate) fn configured(mut self, plugin: &Plugin, document: &Value) -> Self {
+        self.settings.configure(plugin.name, document).expect("a valid configuration");
         self
     }
 
@@ -94,7 +101,7 @@ impl<'a> Change<'a> {
             return Ok(());
         }
         for phase in [plugin.admit, plugin.validate].into_iter().flatten() {
-            let stored = self.stored.clone();
+            let (stored, settings) = (self.stored.clone(), Arc::new(self.settings.clone()));
             let mut request = self.request();
             let answer = |query: Query| {
                 let (resource, name) = match &query {
@@ -108,7 +115,7 @@ impl<'a> Change<'a> {
                 };
                 (query, all.into_iter().filter(wanted).map(Arc::new).collect())
             };
-            let view = View::new((plugin.needs)(&request).into_iter().map(answer));
+            let view = View::new(settings, (plugin.needs)(&request).into_iter().map(answer));
             phase(&mut request, &view)?;
         }
         Ok(())

@@ -6,10 +6,12 @@
 //! - [`escalation`]: privilege escalation prevention;
 //! - [`aggregate`]: ClusterRole aggregation;
 //! - [`bootstrap`]: the default roles and bindings, and their reconciliation;
+//! - [`claim_status`]: the additional permissions for the status of a ResourceClaim;
 //! - [`node`]: the Node authorizer, with the [`references`] that it follows.
 
 pub mod aggregate;
 pub mod bootstrap;
+pub mod claim_status;
 pub mod escalation;
 pub mod index;
 pub mod node;

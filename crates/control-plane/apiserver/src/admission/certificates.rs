@@ -8,10 +8,10 @@ use async_trait::async_trait;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use isopod_api::Value;
-use isopod_api::identity::{GROUP_MASTERS, GROUP_NODES};
+use isopod_api::identity::GROUP_MASTERS;
 use isopod_api::status::Status;
-use x509_parser::certification_request::X509CertificationRequest;
-use x509_parser::prelude::FromDer;
+use isopod_apiserver_core::admission::node_of;
+use isopod_pki::{RequestedNames, requested_names};
 
 use super::escalation::is_housekeeping;
 use crate::layers::{
@@ -33,15 +33,11 @@ fn refused(request: &AdmissionRequest<'_>, why: &str) -> Status {
     Status::forbidden(GROUP, request.resource, name, why)
 }
 
-/// Common name and organizations of the request; `None` when it cannot be parsed, which validation reports.
-fn subject(object: &Value) -> Option<(String, Vec<String>)> {
-    let pem = STANDARD.decode(object.pointer("/spec/request")?.as_str()?).ok()?;
-    let (_, pem) = x509_parser::pem::parse_x509_pem(&pem).ok()?;
-    let (_, request) = X509CertificationRequest::from_der(&pem.contents).ok()?;
-    let name = &request.certification_request_info.subject;
-    let text = |value: &x509_parser::x509::AttributeTypeAndValue<'_>| value.as_str().ok().map(str::to_owned);
-    let common_name = name.iter_common_name().last().and_then(text).unwrap_or_default();
-    Some((common_name, name.iter_organization().filter_map(text).collect()))
+/// The names in the CSR, as the signer reads them. A CSR whose names cannot be checked is rejected.
+fn names(request: &AdmissionRequest<'_>) -> Result<RequestedNames, Status> {
+    let pem =
+        STANDARD.decode(request.object["spec"]["request"].as_str().unwrap_or_default()).unwrap_or_default();
+    requested_names(&pem).map_err(|why| refused(request, &format!("failed to parse CSR: {why}")))
 }
 
 /// A verb on the `signers` resource.
@@ -168,8 +164,9 @@ impl Admission for SubjectRestriction {
         request: &mut AdmissionRequest<'_>,
         _rollbacks: &mut Rollbacks,
     ) -> Result<(), Status> {
-        let groups = subject(request.object).map(|(_, groups)| groups).unwrap_or_default();
-        if signer(request.object) == CLIENT_SIGNER && groups.iter().any(|group| group == GROUP_MASTERS) {
+        if signer(request.object) == CLIENT_SIGNER
+            && names(request)?.organizations.iter().any(|group| group == GROUP_MASTERS)
+        {
             let why = format!("use of {CLIENT_SIGNER} signer with {GROUP_MASTERS} group is not allowed");
             return Err(refused(request, &why));
         }
@@ -195,12 +192,11 @@ impl Admission for NodeRequests {
         request: &mut AdmissionRequest<'_>,
         _rollbacks: &mut Rollbacks,
     ) -> Result<(), Status> {
-        if !request.user.in_group(GROUP_NODES) || !NODE_SIGNERS.contains(&signer(request.object)) {
+        if node_of(request.user).is_none() || !NODE_SIGNERS.contains(&signer(request.object)) {
             return Ok(());
         }
         let own = &request.user.name;
-        let name = subject(request.object).map(|(name, _)| name);
-        if request.user.node_name().is_some() && name.as_ref() == Some(own) {
+        if request.user.node_name().is_some() && names(request)?.common_name == *own {
             return Ok(());
         }
         Err(refused(request, &format!("can only create a node CSR with CN={own}")))

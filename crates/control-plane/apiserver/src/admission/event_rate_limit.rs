@@ -1,55 +1,78 @@
-//! The EventRateLimit admission plugin: keeps one namespace's events from filling the store or starving others.
+//! The EventRateLimit admission plugin: keeps one namespace, user or source from filling the store with events.
 
 use std::collections::HashMap;
 use std::time::Instant;
 
 use async_trait::async_trait;
 use isopod_api::status::Status;
+use isopod_apiserver_core::admission::{EventLimit, EventScope, Request};
 use parking_lot::Mutex;
 
 use crate::layers::{Admission, AdmissionRequest, Operation, Rollbacks};
 
-/// Sustained events per second per namespace, far above what a busy namespace records.
-const PER_SECOND: f64 = 200.0;
-/// Burst size: a few events for each of a thousand pods that start together.
-const BURST: f64 = 5000.0;
-/// Maximum number of tracked namespaces; beyond it, those with a full bucket are evicted.
-const NAMESPACES_MAX: usize = 4096;
+/// The default for `cacheSize`, the maximum number of buckets of a limit.
+const BUCKETS_MAX: usize = 4096;
 
+#[derive(Clone, Copy)]
 struct Bucket {
     tokens: f64,
-    filled: Instant,
+    used: Instant,
 }
 
-impl Bucket {
-    fn fill(&mut self, now: Instant) {
-        self.tokens = (self.tokens + (now - self.filled).as_secs_f64() * PER_SECOND).min(BURST);
-        self.filled = now;
-    }
-}
-
-/// Limits events by namespace.
-#[derive(Default)]
-pub(super) struct EventRateLimit {
+/// The token buckets of one limit.
+struct Limiter {
+    limit: EventLimit,
     buckets: Mutex<HashMap<String, Bucket>>,
 }
 
-impl EventRateLimit {
-    fn take(&self, namespace: &str, now: Instant) -> bool {
+impl Limiter {
+    fn new(limit: &EventLimit) -> Self {
+        Self { limit: *limit, buckets: Mutex::default() }
+    }
+
+    fn key(&self, request: &Request<'_>) -> String {
+        match self.limit.scope {
+            EventScope::Server => String::new(),
+            EventScope::Namespace => request.namespace.to_owned(),
+            EventScope::User => request.user.name.clone(),
+            EventScope::SourceAndObject => {
+                let source = ["component", "host"].map(|field| &request.object["source"][field]);
+                let object = ["kind", "namespace", "name", "uid", "apiVersion"]
+                    .map(|field| &request.object["involvedObject"][field]);
+                source.into_iter().chain(object).filter_map(|part| part.as_str()).collect()
+            }
+        }
+    }
+
+    fn take(&self, key: &str, now: Instant) -> bool {
+        let (qps, burst) = (f64::from(self.limit.qps), f64::from(self.limit.burst));
+        let tokens = |bucket: &Bucket| (bucket.tokens + (now - bucket.used).as_secs_f64() * qps).min(burst);
+        let size = if self.limit.cache_size == 0 { BUCKETS_MAX } else { self.limit.cache_size };
         let mut buckets = self.buckets.lock();
-        if buckets.len() >= NAMESPACES_MAX && !buckets.contains_key(namespace) {
-            buckets.retain(|_, bucket| {
-                bucket.fill(now);
-                bucket.tokens < BURST
-            });
+        if buckets.len() >= size && !buckets.contains_key(key) {
+            // A full bucket is the same as none. Failing that, the least recently used one goes.
+            buckets.retain(|_, bucket| tokens(bucket) < burst);
+            let oldest = buckets.iter().min_by_key(|(_, bucket)| bucket.used).map(|(key, _)| key.clone());
+            if let Some(oldest) = oldest.filter(|_| buckets.len() >= size) {
+                buckets.remove(&oldest);
+            }
         }
-        let bucket = buckets.entry(namespace.to_owned()).or_insert(Bucket { tokens: BURST, filled: now });
-        bucket.fill(now);
-        if bucket.tokens < 1.0 {
-            return false;
-        }
-        bucket.tokens -= 1.0;
-        true
+        let bucket = buckets.entry(key.to_owned()).or_insert(Bucket { tokens: burst, used: now });
+        let left = tokens(bucket);
+        let passes = left >= 1.0;
+        *bucket = Bucket { tokens: if passes { left - 1.0 } else { left }, used: now.max(bucket.used) };
+        passes
+    }
+}
+
+/// Limits the rate of events.
+pub(super) struct EventRateLimit {
+    limiters: Vec<Limiter>,
+}
+
+impl EventRateLimit {
+    pub(super) fn new(limits: &[EventLimit]) -> Self {
+        Self { limiters: limits.iter().map(Limiter::new).collect() }
     }
 }
 
@@ -70,11 +93,22 @@ impl Admission for EventRateLimit {
         request: &mut AdmissionRequest<'_>,
         _rollbacks: &mut Rollbacks,
     ) -> Result<(), Status> {
-        if self.take(request.namespace, Instant::now()) {
+        if request.dry_run {
             return Ok(());
         }
-        let text = format!("limit reached on type Namespace for key {}", request.namespace);
-        Err(Status::too_many_requests(text, 1))
+        let now = Instant::now();
+        let mut reached = Vec::new();
+        for limiter in &self.limiters {
+            let key = limiter.key(request);
+            if !limiter.take(&key, now) {
+                reached.push(format!("limit reached on type {:?} for key {key}", limiter.limit.scope));
+            }
+        }
+        match reached.as_slice() {
+            [] => Ok(()),
+            [one] => Err(Status::too_many_requests(one, 1)),
+            many => Err(Status::too_many_requests(format!("[{}]", many.join(", ")), 1)),
+        }
     }
 }
 
@@ -82,16 +116,28 @@ impl Admission for EventRateLimit {
 mod tests {
     use std::time::Duration;
 
+    use isopod_apiserver_core::admission::Settings;
+
     use super::*;
 
     #[test]
     fn each_namespace_has_its_own_limit() {
-        let limit = EventRateLimit::default();
+        let limit = Limiter::new(&Settings::default().event_limits[0]);
         let now = Instant::now();
         let taken = (0..10_000).filter(|_| limit.take("a", now)).count();
         assert_eq!(taken, 5000);
         assert!(limit.take("b", now));
         assert!(!limit.take("a", now));
         assert!(limit.take("a", now + Duration::from_millis(10)));
+    }
+
+    #[test]
+    fn the_least_recently_used_bucket_is_evicted() {
+        let limit = Limiter::new(&EventLimit { scope: EventScope::User, qps: 1, burst: 1, cache_size: 2 });
+        let start = Instant::now();
+        let keys = ["a", "b", "a", "c", "a", "b"].into_iter().zip(0..);
+        let passed: Vec<bool> =
+            keys.map(|(key, at)| limit.take(key, start + Duration::from_millis(at))).collect();
+        assert_eq!(passed, [true, true, false, true, false, true]);
     }
 }

@@ -4,9 +4,13 @@
 //! implements the few plugins that call the authorizers or write objects.
 
 mod certificates;
+mod claim_status;
+mod config;
 mod escalation;
 mod event_rate_limit;
 mod mutating_policy;
+mod namespace_auto_provision;
+mod owner_references;
 mod policies;
 mod pure;
 mod resource_quota;
@@ -15,38 +19,12 @@ mod webhooks;
 
 use std::sync::Arc;
 
-use isopod_apiserver_core::admission::{DEVICE_ADMIN_ACCESS, Shells, in_order};
+pub use config::{Config, ConfigError};
+pub use isopod_apiserver_core::admission::TOLERATION_SECONDS;
+use isopod_apiserver_core::admission::{DEVICE_ADMIN_ACCESS, Plugin, Shells, in_order};
 
 use crate::authz::Authorization;
 use crate::layers::{Admission, Objects};
-
-/// Configuration of admission.
-#[derive(Clone, Debug, Default)]
-pub struct Config {
-    /// Disabled plugins, by upstream's names. The RBAC escalation check and the device admin access check are not
-    /// plugins and cannot be disabled.
-    pub disabled: Vec<String>,
-}
-
-/// Returns the names of all plugins. All are enabled by default.
-pub fn names() -> Vec<&'static str> {
-    let shells = Shells {
-        node_requests: "NodeRestriction",
-        event_rate_limit: "EventRateLimit",
-        certificate_approval: "CertificateApproval",
-        certificate_signing: "CertificateSigning",
-        cluster_trust_bundle_attest: "ClusterTrustBundleAttest",
-        certificate_subject_restriction: "CertificateSubjectRestriction",
-        mutating_policy: "MutatingAdmissionPolicy",
-        mutating_webhook: "MutatingAdmissionWebhook",
-        validating_policy: "ValidatingAdmissionPolicy",
-        validating_webhook: "ValidatingAdmissionWebhook",
-        resource_quota: "ResourceQuota",
-    };
-    let mut names = in_order(|plugin| plugin.name, shells);
-    names.dedup();
-    names
-}
 
 /// Builds the admission chain, in order.
 pub fn layers(
@@ -55,37 +33,35 @@ pub fn layers(
     authorization: &Authorization,
 ) -> Vec<Arc<dyn Admission>> {
     let authorizers = &authorization.authorizers;
+    let settings = Arc::new(config.settings.clone());
     let shells: Shells<Arc<dyn Admission>> = Shells {
+        namespace_auto_provision: Arc::new(namespace_auto_provision::NamespaceAutoProvision::new(objects)),
         node_requests: Arc::new(certificates::NodeRequests),
-        event_rate_limit: Arc::new(event_rate_limit::EventRateLimit::default()),
+        event_rate_limit: Arc::new(event_rate_limit::EventRateLimit::new(&settings.event_limits)),
+        owner_references: Arc::new(owner_references::OwnerReferences::new(objects, authorizers)),
         certificate_approval: Arc::new(certificates::SignerRight::approval(authorizers)),
         certificate_signing: Arc::new(certificates::SignerRight::signing(authorizers)),
         cluster_trust_bundle_attest: Arc::new(certificates::SignerRight::attestation(authorizers)),
         certificate_subject_restriction: Arc::new(certificates::SubjectRestriction),
         mutating_policy: Arc::new(mutating_policy::MutatingPolicy::new(objects, authorizers)),
-        mutating_webhook: Arc::new(webhooks::Mutating::new(objects, authorizers)),
+        mutating_webhook: Arc::new(webhooks::Mutating::new(objects, authorizers, &config.mutating_users)),
         validating_policy: Arc::new(validating_policy::ValidatingPolicy::new(objects, authorizers)),
-        validating_webhook: Arc::new(webhooks::Validating::new(objects, authorizers)),
-        resource_quota: Arc::new(resource_quota::ResourceQuota::new(objects.clone())),
+        validating_webhook: Arc::new(webhooks::Validating::new(
+            objects,
+            authorizers,
+            &config.validating_users,
+        )),
+        resource_quota: Arc::new(resource_quota::ResourceQuota::new(objects, &settings.limited_resources)),
     };
-    let mut plugins = in_order(|plugin| Arc::new(pure::Pure::new(plugin, objects.clone())), shells);
-    plugins.retain(|plugin| !config.disabled.iter().any(|name| name == plugin.name()));
-    // Upstream has these two in the registry, so they precede all validating admission.
-    plugins.insert(0, Arc::new(pure::Pure::new(&DEVICE_ADMIN_ACCESS, objects.clone())));
-    plugins.insert(0, Arc::new(escalation::Escalation::new(authorization)));
+    let pure = |plugin: &'static Plugin| -> Arc<dyn Admission> {
+        Arc::new(pure::Pure::new(plugin, objects.clone(), settings.clone()))
+    };
+    // Upstream has these in the registry, so they precede all validating admission and cannot be disabled.
+    let mut plugins: Vec<Arc<dyn Admission>> = vec![
+        Arc::new(escalation::Escalation::new(authorization)),
+        pure(&DEVICE_ADMIN_ACCESS),
+        Arc::new(claim_status::ClaimStatus::new(authorizers)),
+    ];
+    plugins.extend(in_order(pure, shells).into_iter().filter(|plugin| config.is_enabled(plugin.name())));
     plugins
-}
-
-#[cfg(test)]
-mod tests {
-    use super::names;
-
-    #[test]
-    fn each_plugin_has_one_name() {
-        let mut names = names();
-        let all = names.len();
-        names.sort_unstable();
-        names.dedup();
-        assert_eq!((names.len(), names.contains(&"NodeRestriction")), (all, true));
-    }
 }

@@ -1,29 +1,66 @@
 //! The ResourceQuota admission plugin: reserves a request's usage in the status of every matching quota, or denies it.
 //!
 //! A reservation is one conditional write to the quota, so two requests cannot both take the last unit. If the request
-//! then fails, the reservation is rolled back; the quota controller's recalculation corrects any missed rollback.
+//! then fails, the reservation is rolled back, unless someone else has written the usage since: the quota controller may
+//! have dropped the reservation already. The controller's next recalculation corrects a missed rollback.
 
-use std::sync::Arc;
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
 
 use async_trait::async_trait;
 use isopod_api::Value;
 use isopod_api::status::Status;
+use isopod_apiserver_core::admission::unclassified;
 use isopod_apiserver_core::quota::{
-    Amounts, Change, Devices, Evaluator, RESOURCE_CLAIMS, Reservation, extended_resource_owner, unreserve,
+    Amounts, Change, Devices, Evaluator, LimitedResource, RESOURCE_CLAIMS, Reservation, Uncovered,
+    extended_resource_owner, unreserve,
 };
 
 use crate::layers::{Admission, AdmissionRequest, Objects, Operation, Rollback, Rollbacks};
 
 const RESOURCE: &str = "resourcequotas";
 
+/// What this server has written to a quota while it holds reservations in it.
+#[derive(Default)]
+struct Ledger {
+    /// `status.used` after this server's last write.
+    used: Value,
+    /// Incremented whenever someone else has written `status.used`.
+    epoch: u64,
+}
+
+impl Ledger {
+    /// The epoch of the stored quota.
+    fn epoch_of(&self, quota: &Value) -> u64 {
+        self.epoch + u64::from(quota["status"]["used"] != self.used)
+    }
+}
+
+/// Locked for the duration of a write.
+type SharedLedger = tokio::sync::Mutex<Ledger>;
+
 /// The ResourceQuota plugin: reserves quota for a request.
 pub(super) struct ResourceQuota {
     objects: Arc<dyn Objects>,
+    limited: Vec<LimitedResource>,
+    /// By namespace and name. Only requests in flight keep a ledger alive.
+    ledgers: parking_lot::Mutex<HashMap<(String, String), Weak<SharedLedger>>>,
 }
 
 impl ResourceQuota {
-    pub(super) fn new(objects: Arc<dyn Objects>) -> Self {
-        Self { objects }
+    pub(super) fn new(objects: &Arc<dyn Objects>, limited: &[LimitedResource]) -> Self {
+        Self { objects: objects.clone(), limited: limited.to_vec(), ledgers: parking_lot::Mutex::default() }
+    }
+
+    fn ledger(&self, namespace: &str, quota: &str) -> Arc<SharedLedger> {
+        let key = (namespace.to_owned(), quota.to_owned());
+        let mut ledgers = self.ledgers.lock();
+        ledgers.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
+            ledgers.retain(|_, ledger| ledger.strong_count() > 0);
+            let ledger = Arc::new(SharedLedger::default());
+            ledgers.insert(key, Arc::downgrade(&ledger));
+            ledger
+        })
     }
 
     /// What the usage of a ResourceClaim depends on.
@@ -46,40 +83,59 @@ impl ResourceQuota {
         reserve: &(dyn Fn(&Value) -> Result<Option<Reservation>, Status> + Sync),
         rollbacks: &mut Rollbacks,
     ) -> Result<(), Status> {
-        let mut charged = None;
+        let shared = self.ledger(namespace, quota);
+        let mut ledger = shared.lock().await;
+        let mut reserved = None;
         let mut change = |mut current: Value| {
-            charged = None;
+            reserved = None;
             let Some(reservation) = reserve(&current)? else { return Ok(None) };
+            reserved = Some((reservation.charged, ledger.epoch_of(&current)));
             current["status"] = reservation.status;
-            charged = Some(reservation.charged);
             Ok(Some(current))
         };
-        match self.objects.update("", RESOURCE, namespace, quota, &mut change).await {
+        let written = match self.objects.update("", RESOURCE, namespace, quota, &mut change).await {
             // A quota that was deleted in the meantime limits nothing.
             Err(status) if status.code == 404 => return Ok(()),
             result => result?,
         };
-        rollbacks.0.extend(charged.map(|charged| self.rollback(namespace, quota, charged)));
+        if let Some((charged, epoch)) = reserved {
+            *ledger = Ledger { used: written["status"]["used"].clone(), epoch };
+            rollbacks.0.push(self.rollback(namespace, quota, charged, shared.clone(), epoch));
+        }
         Ok(())
     }
 
-    fn rollback(&self, namespace: &str, quota: &str, charged: Amounts) -> Rollback {
+    fn rollback(
+        &self,
+        namespace: &str,
+        quota: &str,
+        charged: Amounts,
+        ledger: Arc<SharedLedger>,
+        epoch: u64,
+    ) -> Rollback {
         let (objects, namespace, quota) = (self.objects.clone(), namespace.to_owned(), quota.to_owned());
         Rollback(Box::new(move || {
             Box::pin(async move {
+                let mut ledger = ledger.lock().await;
+                let mut is_held = false;
                 let mut change = |mut current: Value| {
-                    Ok(unreserve(&current, &charged).map(|status| {
+                    is_held = ledger.epoch_of(&current) == epoch;
+                    Ok(unreserve(&current, &charged).filter(|_| is_held).map(|status| {
                         current["status"] = status;
                         current
                     }))
                 };
-                if let Err(status) = objects.update("", RESOURCE, &namespace, &quota, &mut change).await {
-                    tracing::debug!(
-                        namespace,
-                        quota,
-                        error = status.message,
-                        "failed to release reserved quota"
-                    );
+                match objects.update("", RESOURCE, &namespace, &quota, &mut change).await {
+                    Ok(written) if is_held => ledger.used = written["status"]["used"].clone(),
+                    Ok(_) => {}
+                    Err(status) => {
+                        tracing::debug!(
+                            namespace,
+                            quota,
+                            error = status.message,
+                            "failed to release reserved quota"
+                        );
+                    }
                 }
             })
         }))
@@ -122,11 +178,16 @@ impl Admission for ResourceQuota {
             return Ok(());
         }
         let quotas = self.objects.shared_list("", RESOURCE, namespace).await?;
-        if (group, resource) == RESOURCE_CLAIMS && !quotas.is_empty() {
+        if (group, resource) == RESOURCE_CLAIMS && !(quotas.is_empty() && self.limited.is_empty()) {
             devices = self.devices(namespace, change.new).await?;
         }
         let evaluator = Evaluator { resource: (group, resource), now, devices: &devices };
         let name = name_of(change.new, request.name);
+        let all: Vec<&Value> = quotas.iter().map(Arc::as_ref).collect();
+        evaluator.check_covered(&self.limited, &all, &change).map_err(|why| match why {
+            Uncovered::Resources(_) => Status::forbidden(group, resource, name, &why.to_string()),
+            Uncovered::Scopes(_) => unclassified(why),
+        })?;
         let reserve = |quota: &Value| {
             evaluator
                 .reserve(quota, &change)

@@ -103,11 +103,13 @@ pub fn layers(
     Ok(layers)
 }
 
-/// Builds the TokenRequest, TokenReview and SelfSubjectReview endpoints.
+/// Builds the TokenRequest, TokenReview and SelfSubjectReview endpoints. `restricts_nodes` is whether NodeRestriction is
+/// enabled.
 pub fn virtual_resources(
     config: &Config,
     objects: &Arc<dyn Objects>,
     authorizers: &[Arc<dyn Authorizer>],
+    restricts_nodes: bool,
 ) -> Vec<Arc<dyn VirtualResource>> {
     let mut resources: Vec<Arc<dyn VirtualResource>> = vec![
         Arc::new(token_review::TokenReview::new(BearerTokens::new(config, objects))),
@@ -120,6 +122,7 @@ pub fn virtual_resources(
             config.clock(),
             authorizers,
             !config.strict_token_expiration,
+            restricts_nodes,
         )));
     }
     resources

@@ -5,11 +5,10 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use isopod_api::field::{Error, Path};
-use isopod_api::identity::GROUP_NODES;
 use isopod_api::json;
 use isopod_api::status::Status;
 use isopod_api::{Value, object::split_api_version};
-use isopod_apiserver_core::admission::node_may_request_token;
+use isopod_apiserver_core::admission::{node_may_request_token, node_of};
 use isopod_client::Clock;
 use jiff::Timestamp;
 
@@ -32,6 +31,8 @@ pub(super) struct TokenRequest {
     layers: Layers,
     /// Whether pod tokens are extended beyond the requested lifetime.
     extends: bool,
+    /// Whether the NodeRestriction admission plugin is enabled.
+    restricts_nodes: bool,
 }
 
 impl TokenRequest {
@@ -41,9 +42,10 @@ impl TokenRequest {
         clock: Arc<dyn Clock>,
         authorizers: &[Arc<dyn Authorizer>],
         extends: bool,
+        restricts_nodes: bool,
     ) -> Self {
         let layers = Layers { authorizers: authorizers.to_vec(), ..Layers::default() };
-        Self { tokens, objects, clock, layers, extends }
+        Self { tokens, objects, clock, layers, extends, restricts_nodes }
     }
 
     async fn must_get(&self, resource: &str, namespace: &str, name: &str) -> Result<Value, Status> {
@@ -54,10 +56,7 @@ impl TokenRequest {
     /// NodeRestriction: a kubelet gets tokens only for pods on its node, and only for audiences that their volumes need
     /// or that it is authorized for.
     async fn check_node(&self, request: &VirtualRequest<'_>, object: &Value) -> Result<(), Status> {
-        if !request.user.in_group(GROUP_NODES) {
-            return Ok(());
-        }
-        let node = request.user.node_name().unwrap_or("");
+        let Some(node) = node_of(request.user).filter(|_| self.restricts_nodes) else { return Ok(()) };
         let pod = match object.pointer("/spec/boundObjectRef/name").and_then(Value::as_str) {
             Some(name) => self.objects.get_latest("", "pods", request.namespace, name).await?,
             None => None,
@@ -67,6 +66,9 @@ impl TokenRequest {
             None => BTreeSet::new(),
         };
         let refused = |why: String| Status::forbidden("", "serviceaccounts", request.name, &why);
+        if node.is_empty() {
+            return Err(refused(format!("could not determine node from user {:?}", request.user.name)));
+        }
         let further = node_may_request_token(node, object, pod.as_ref(), &for_drivers)
             .map_err(|denial| refused(denial.to_string()))?;
         let Some(audience) = further else { return Ok(()) };
@@ -83,7 +85,9 @@ impl TokenRequest {
             return Ok(());
         }
         let user = &request.user.name;
-        Err(refused(format!("{user} is not authorized to request tokens for audience {audience:?}")))
+        Err(refused(format!(
+            "audience {audience:?} not found in pod spec volume, {user} is not authorized to request tokens for this audience"
+        )))
     }
 
     /// The audiences in the token requests of the CSI drivers of a pod's volumes.
@@ -201,16 +205,26 @@ impl VirtualResource for TokenRequest {
     }
 
     async fn create(&self, request: &VirtualRequest<'_>, mut object: Value) -> Result<Value, Status> {
-        let account = self.must_get("serviceaccounts", request.namespace, request.name).await?;
         for (field, own) in [("name", request.name), ("namespace", request.namespace)] {
             let given = object["metadata"].get(field).and_then(Value::as_str).unwrap_or("").to_owned();
             if !given.is_empty() && given != own {
-                return Err(Status::bad_request(format!(
-                    "the {field} of the provided object does not match the {field} sent on the request"
-                )));
+                let why = format!("must match the service account {field} if specified");
+                let error = Error::invalid(&Path::new("metadata").child(field), given, why);
+                return Err(Status::invalid(GROUP, "TokenRequest", request.name, &[error]));
             }
             object["metadata"][field] = json!(own);
         }
+        let account = self.must_get("serviceaccounts", request.namespace, request.name).await?;
+        let uid = uid_of(&account);
+        if let Some(given) =
+            object["metadata"]["uid"].as_str().filter(|given| !given.is_empty() && *given != uid)
+        {
+            let why = format!(
+                "the UID in the token request ({given}) does not match the UID of the service account ({uid})"
+            );
+            return Err(Status::conflict(GROUP, "TokenRequest", request.name, &why));
+        }
+        object["metadata"]["uid"] = json!(uid);
         let asked = object.get("spec").cloned().unwrap_or_default();
         self.check_node(request, &object).await?;
         let errors = validate(&asked);
@@ -226,7 +240,7 @@ impl VirtualResource for TokenRequest {
             .unwrap_or_default();
         let mut spec = TokenSpec {
             namespace: request.namespace.to_owned(),
-            account: Bound { name: request.name.to_owned(), uid: uid_of(&account) },
+            account: Bound { name: request.name.to_owned(), uid },
             audiences: if audiences.is_empty() { self.tokens.audiences().to_vec() } else { audiences },
             seconds,
             extended: false,

@@ -14,6 +14,8 @@ pub(crate) enum ClientConfigError {
     CaBundle(#[from] base64::DecodeError),
     #[error(transparent)]
     Trust(#[from] TrustError),
+    #[error("kubeConfigFile: {field}: {why}")]
+    Credentials { field: &'static str, why: String },
     #[error("webhook configuration must have either service or URL")]
     NoAddress,
     #[error("Unparsable URL: {0}")]

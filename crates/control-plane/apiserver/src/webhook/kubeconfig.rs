@@ -72,6 +72,11 @@ impl Credentials {
         }
     }
 
+    /// The client certificate, if any.
+    pub(super) fn certificate(&self) -> Option<Arc<ShownCertificate>> {
+        self.certificate.clone()
+    }
+
     /// Reloads the client certificate; if that fails, the previous one stays in use.
     pub(super) fn renew(&self) {
         let (Some(shown), Some((certificate, key))) = (&self.certificate, &self.certificate_files) else {
@@ -132,7 +137,7 @@ fn pem(
     given(file).map(|path| text_of(Path::new(&path)).map_err(|why| (file, why.to_string()))).transpose()
 }
 
-fn credentials(user: &Value) -> Result<Credentials, (&'static str, String)> {
+pub(super) fn credentials(user: &Value) -> Result<Credentials, (&'static str, String)> {
     for field in ["exec", "auth-provider"] {
         if !user[field].is_null() {
             return Err((field, "only a client certificate, a token or a password is supported".to_owned()));

@@ -20,6 +20,7 @@ mod error;
 mod kubeconfig;
 mod review;
 pub(crate) mod trust;
+mod users;
 
 use std::time::Instant;
 
@@ -42,6 +43,7 @@ use error::SendError;
 use kubeconfig::Credentials;
 pub use kubeconfig::KubeconfigError;
 pub(crate) use review::Reviewer;
+pub(crate) use users::WebhookUsers;
 
 /// The maximum length of a failure message that is returned to the client.
 const FAILURE_CHARS_MAX: usize = 1024;
@@ -89,9 +91,7 @@ impl Endpoint {
     /// # Errors
     /// If the address or the CA bundle is invalid.
     pub(crate) fn new(config: &Value) -> Result<Endpoint, ClientConfigError> {
-        let bundle = config["caBundle"].as_str().filter(|bundle| !bundle.is_empty());
-        let bundle = bundle.map(|bundle| STANDARD.decode(bundle)).transpose()?;
-        let trust = trust::config(bundle.as_deref())?;
+        let trust = trust::config(ca_bundle(config)?.as_deref())?;
         let (address, path) = Address::new(config)?;
         let name = ServerName::try_from(address.host())?;
         let authority = address.authority();
@@ -193,6 +193,12 @@ impl Endpoint {
         let answer = connection.send(request()?).await?;
         Ok((connection, answer))
     }
+}
+
+/// The decoded `caBundle` of a `clientConfig`.
+fn ca_bundle(config: &Value) -> Result<Option<Vec<u8>>, base64::DecodeError> {
+    let bundle = config["caBundle"].as_str().filter(|bundle| !bundle.is_empty());
+    bundle.map(|bundle| STANDARD.decode(bundle)).transpose()
 }
 
 /// An error with its causes, in one line.

@@ -3,6 +3,7 @@
 //! They form one binary, since each binary would link the whole server.
 
 mod added_kinds;
+mod admission_plugins;
 mod admission_policies;
 mod aggregation;
 mod any_store;
@@ -33,6 +34,7 @@ mod leniency;
 mod lifecycle;
 mod multiplexing;
 mod names;
+mod node_authorizer;
 mod node_tunnel;
 mod other_stores;
 mod quotas;

@@ -1,143 +1,40 @@
 //! PodSecurity: enforces the Pod Security Standards according to namespace labels.
 //!
-//! There are three modes (`enforce`, `audit`, `warn`), each with a level and a version; without labels everything is
-//! allowed. Levels, checks, versions and messages match upstream v1.36. Exemptions are not supported.
+//! There are three modes (`enforce`, `audit`, `warn`), each with a level and a version; without labels the cluster's
+//! defaults apply, which allow everything unless configured. Levels, checks, exemptions and messages match upstream.
 //! The enforced policy and violations of the `audit` level are recorded as audit annotations.
 
 mod baseline;
+pub(super) mod config;
 mod evaluate;
+mod policy;
 mod restricted;
 mod subject;
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use isopod_api::Value;
-use isopod_api::field::{Error, Path};
+use isopod_api::field::aggregate;
 use isopod_api::status::Status;
 
+use config::PodSecurityConfig;
 pub use evaluate::{Violation, evaluate};
+pub use policy::{LATEST_MINOR, Level, LevelVersion, Policy};
 
 use super::value::{items, list, text};
 use super::{Operation, Plugin, Query, Request, View};
 
-/// The version of the checks that `latest` means.
-pub const LATEST_MINOR: u32 = 36;
 /// Audit annotations: the enforced level, and the violations of the audit level.
 const ENFORCED: &str = "pod-security.kubernetes.io/enforce-policy";
 const VIOLATED: &str = "pod-security.kubernetes.io/audit-violations";
+/// Audit annotations: why nothing was checked, and what went wrong.
+const EXEMPT: &str = "pod-security.kubernetes.io/exempt";
+const ERROR: &str = "pod-security.kubernetes.io/error";
 /// Maximum number of existing pods that are checked when a namespace's level is raised.
 const PODS_CHECKED_MAX: usize = 3000;
 
 pub(super) static PLUGIN: Plugin =
     Plugin { name: "PodSecurity", handles, needs, admit: None, validate: Some(validate) };
-
-/// A Pod Security Standards level.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Level {
-    /// Unrestricted.
-    Privileged,
-    /// Prevents known privilege escalations.
-    Baseline,
-    /// Enforces pod hardening best practices.
-    Restricted,
-}
-
-/// A level at a version; `None` is the latest.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct LevelVersion {
-    /// The level.
-    pub level: Level,
-    /// The Kubernetes minor version whose checks apply.
-    pub minor: Option<u32>,
-}
-
-const PRIVILEGED: LevelVersion = LevelVersion { level: Level::Privileged, minor: None };
-
-impl fmt::Display for LevelVersion {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let level = match self.level {
-            Level::Privileged => "privileged",
-            Level::Baseline => "baseline",
-            Level::Restricted => "restricted",
-        };
-        match self.minor {
-            None => write!(f, "{level}:latest"),
-            Some(minor) => write!(f, "{level}:v1.{minor}"),
-        }
-    }
-}
-
-/// The Pod Security policy in a namespace's labels.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Policy {
-    /// The level whose violations are rejected.
-    pub enforce: LevelVersion,
-    /// The level whose violations are audited.
-    pub audit: LevelVersion,
-    /// The level whose violations return a warning.
-    pub warn: LevelVersion,
-}
-
-impl Policy {
-    /// Parses a namespace's labels, and returns any errors. An invalid level counts as `restricted` for `enforce`, so
-    /// that a typo fails closed, and as `privileged` for the other modes.
-    pub fn of(namespace: &Value) -> (Policy, Vec<Error>) {
-        let labels = &namespace["metadata"]["labels"];
-        let path = Path::new("metadata").child("labels");
-        let mut errors = Vec::new();
-        let mut policy = Policy { enforce: PRIVILEGED, audit: PRIVILEGED, warn: PRIVILEGED };
-        let modes =
-            [("enforce", &mut policy.enforce), ("audit", &mut policy.audit), ("warn", &mut policy.warn)];
-        for (mode, found) in modes {
-            let key = format!("pod-security.kubernetes.io/{mode}");
-            if let Some(value) = labels[&key].as_str() {
-                found.level = parse_level(value).unwrap_or_else(|| {
-                    let detail = "must be one of privileged, baseline, restricted";
-                    errors.push(Error::invalid(&path.key(&key), value, detail));
-                    if mode == "enforce" { Level::Restricted } else { Level::Privileged }
-                });
-            }
-            let key = format!("{key}-version");
-            if let Some(value) = labels[&key].as_str() {
-                found.minor = parse_version(value).unwrap_or_else(|| {
-                    errors.push(Error::invalid(&path.key(&key), value, "must be \"latest\" or \"v1.x\""));
-                    None
-                });
-            }
-        }
-        // Without a `warn` label, the enforced level is also used for warnings about pod templates.
-        let says = |mode: &str| labels[format!("pod-security.kubernetes.io/{mode}")].as_str();
-        let enforced = says("enforce").and_then(parse_level).is_some_and(|level| level > policy.warn.level);
-        if enforced && says("warn").is_none() {
-            policy.warn.level = policy.enforce.level;
-            if says("warn-version").is_none() {
-                policy.warn.minor = policy.enforce.minor;
-            }
-        }
-        (policy, errors)
-    }
-}
-
-fn parse_level(text: &str) -> Option<Level> {
-    match text {
-        "privileged" => Some(Level::Privileged),
-        "baseline" => Some(Level::Baseline),
-        "restricted" => Some(Level::Restricted),
-        _ => None,
-    }
-}
-
-fn parse_version(text: &str) -> Option<Option<u32>> {
-    if text == "latest" {
-        return Some(None);
-    }
-    let minor = text.strip_prefix("v1.")?;
-    let plain = !minor.is_empty()
-        && minor.bytes().all(|b| b.is_ascii_digit())
-        && (minor == "0" || !minor.starts_with('0'));
-    plain.then(|| minor.parse().ok()).flatten().map(Some)
-}
 
 /// The JSON pointer of the pod template, for kinds that have one.
 fn template_pointer(group: &str, resource: &str) -> Option<&'static str> {
@@ -169,50 +66,81 @@ fn needs(request: &Request<'_>) -> Vec<Query> {
     if (request.group, request.resource) != ("", "namespaces") {
         return vec![Query::get("", "namespaces", "", request.namespace)];
     }
-    let rises = request.operation == Operation::Update && rises(request.old, request.object);
-    if rises { vec![Query::list("", "pods", text(request.object, "/metadata/name"))] } else { Vec::new() }
+    // Whether the level rises also depends on the defaults, so any change of these labels needs the pods.
+    let differs =
+        |key: &str| request.old["metadata"]["labels"][key] != request.object["metadata"]["labels"][key];
+    let changes = request.operation == Operation::Update
+        && (differs("pod-security.kubernetes.io/enforce")
+            || differs("pod-security.kubernetes.io/enforce-version"));
+    if changes { vec![Query::list("", "pods", text(request.object, "/metadata/name"))] } else { Vec::new() }
 }
 
 /// Whether existing pods may violate the namespace's new level.
-fn rises(old: &Value, new: &Value) -> bool {
-    let (old, new) = (Policy::of(old).0.enforce, Policy::of(new).0.enforce);
-    new != old && new.level != Level::Privileged && !(new.minor == old.minor && new.level <= old.level)
+fn rises(old: LevelVersion, new: LevelVersion) -> bool {
+    new.level != Level::Privileged && !(new.minor == old.minor && new.level <= old.level)
+}
+
+fn exempt(request: &mut Request<'_>, why: &str) {
+    request.annotations.push((EXEMPT.into(), why.to_owned()));
 }
 
 fn validate(request: &mut Request<'_>, view: &View) -> Result<(), Status> {
+    let config = &view.settings().pod_security;
     if (request.group, request.resource) == ("", "namespaces") {
-        return validate_namespace(request, view);
+        return validate_namespace(request, view, config);
     }
+    if config.exempts_namespace(request.namespace) {
+        exempt(request, "namespace");
+        return Ok(());
+    }
+    if config.exempts_user(&request.user.name) {
+        exempt(request, "user");
+        return Ok(());
+    }
+    let template = template_pointer(request.group, request.resource);
     let Some(namespace) = view.one("namespaces") else {
-        return Err(Status::internal(format!("failed to lookup namespace {:?}", request.namespace)));
+        let why = format!("failed to lookup namespace {:?}", request.namespace);
+        request.annotations.push((ERROR.into(), why.clone()));
+        return if template.is_some() { Ok(()) } else { Err(Status::internal(why)) };
     };
-    let (policy, _) = Policy::of(namespace);
-    if (request.group, request.resource) == ("", "pods") {
-        if request.operation == Operation::Update && !significant(request.object, request.old) {
-            return Ok(());
-        }
-        request.annotations.push((ENFORCED.into(), policy.enforce.to_string()));
-        record(request, policy.audit, None);
-        let violations = evaluate(policy.enforce, request.object);
-        if !violations.is_empty() {
-            let why = format!("violates PodSecurity \"{}\": {}", policy.enforce, describe(&violations));
-            return Err(request.forbidden(why));
-        }
-        warn(request, policy.warn, None);
-    } else if let Some(pointer) = template_pointer(request.group, request.resource) {
-        record(request, policy.audit, Some(pointer));
-        warn(request, policy.warn, Some(pointer));
+    if template.is_none()
+        && request.operation == Operation::Update
+        && !significant(request.object, request.old)
+    {
+        return Ok(());
     }
+    if subject(request, template).is_some_and(|pod| config.exempts_runtime_class(pod)) {
+        exempt(request, "runtimeClass");
+        return Ok(());
+    }
+    let (policy, errors) = Policy::of(namespace, config.defaults);
+    if !errors.is_empty() {
+        request.annotations.push((ERROR.into(), format!("Failed to parse policy: {}", aggregate(&errors))));
+    }
+    if template.is_none() {
+        request.annotations.push((ENFORCED.into(), policy.enforce.to_string()));
+    }
+    record(request, policy.audit, template);
+    let violations = if template.is_none() { evaluate(policy.enforce, request.object) } else { Vec::new() };
+    if !violations.is_empty() {
+        let why = format!("violates PodSecurity \"{}\": {}", policy.enforce, describe(&violations));
+        return Err(request.forbidden(why));
+    }
+    warn(request, policy.warn, template);
     Ok(())
+}
+
+/// The pod, or the pod template at this pointer.
+fn subject<'a>(request: &'a Request<'_>, template: Option<&str>) -> Option<&'a Value> {
+    match template {
+        None => Some(&*request.object),
+        Some(pointer) => request.object.pointer(pointer).filter(|template| !template.is_null()),
+    }
 }
 
 /// The violation message for a pod or pod template; `None` if it complies.
 fn complaint(request: &Request<'_>, policy: LevelVersion, template: Option<&str>) -> Option<String> {
-    let subject = match template {
-        None => Some(&*request.object),
-        Some(pointer) => request.object.pointer(pointer).filter(|template| !template.is_null()),
-    };
-    let violations = subject.map(|pod| evaluate(policy, pod)).unwrap_or_default();
+    let violations = subject(request, template).map(|pod| evaluate(policy, pod)).unwrap_or_default();
     let told = || format!("would violate PodSecurity \"{policy}\": {}", describe(&violations));
     (!violations.is_empty()).then(told)
 }
@@ -248,18 +176,49 @@ fn significant(new: &Value, old: &Value) -> bool {
     })
 }
 
-fn validate_namespace(request: &mut Request<'_>, view: &View) -> Result<(), Status> {
+fn validate_namespace(
+    request: &mut Request<'_>,
+    view: &View,
+    config: &PodSecurityConfig,
+) -> Result<(), Status> {
     let name = text(request.object, "/metadata/name").to_owned();
-    let (new, errors) = Policy::of(request.object);
-    let (_, old_errors) = Policy::of(request.old);
+    let (new, errors) = Policy::of(request.object, config.defaults);
+    let (old, old_errors) = Policy::of(request.old, config.defaults);
     let tolerated = request.operation == Operation::Update && !old_errors.is_empty() && errors == old_errors;
     if !errors.is_empty() && !tolerated {
         return Err(Status::invalid("", "Namespace", &name, &errors));
     }
-    if request.operation == Operation::Update && rises(request.old, request.object) {
-        request.warnings.extend(existing_pods(&name, new.enforce, view.list("pods")));
+    let rises = request.operation == Operation::Update && rises(old.enforce, new.enforce);
+    if !config.exempts_namespace(&name) {
+        if rises {
+            let pods = view.list("pods").filter(|pod| !config.exempts_runtime_class(pod));
+            request.warnings.extend(existing_pods(&name, new.enforce, pods));
+        }
+    } else if (rises || request.operation == Operation::Create)
+        && !new.is_equivalent(Policy::default())
+        && !new.is_equivalent(config.defaults)
+    {
+        request.warnings.push(ignored_policy(request.object, new));
     }
     Ok(())
+}
+
+/// The warning about the labels of an exempt namespace.
+fn ignored_policy(namespace: &Value, policy: Policy) -> String {
+    let labels = &namespace["metadata"]["labels"];
+    let is_labelled = |mode: &str| {
+        ["", "-version"]
+            .iter()
+            .any(|suffix| labels[format!("pod-security.kubernetes.io/{mode}{suffix}")].is_string())
+    };
+    let modes =
+        policy.modes().into_iter().filter(|(mode, at)| at.level != Level::Privileged && is_labelled(mode));
+    let modes: Vec<String> = modes.map(|(mode, at)| format!("{mode}={at}")).collect();
+    let name = text(namespace, "/metadata/name");
+    format!(
+        "namespace {name:?} is exempt from Pod Security, and the policy ({}) will be ignored",
+        modes.join(", ")
+    )
 }
 
 /// Warnings about existing pods: one per set of violations, naming the first pod. One pod of each controller is checked

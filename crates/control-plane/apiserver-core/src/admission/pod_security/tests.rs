@@ -234,3 +234,59 @@ fn namespaces() {
     ];
     assert_eq!(rise.warnings, expected);
 }
+
+#[test]
+fn cluster_defaults_and_exemptions() {
+    const ENFORCE: &str = "pod-security.kubernetes.io/enforce";
+    let config = json!({"apiVersion": "pod-security.admission.config.k8s.io/v1", "kind": "PodSecurityConfiguration",
+        "defaults": {"enforce": "baseline", "enforce-version": "v1.30"},
+        "exemptions": {"namespaces": ["system"], "usernames": ["root"], "runtimeClasses": ["vm"]}});
+    let namespace = |name: &str, labels: Value| json!({"metadata": {"name": name, "labels": labels}});
+    let on_host =
+        |class: &str| pod(&[("/spec/hostPID", json!(true)), ("/spec/runtimeClassName", json!(class))]);
+    let create = |name: &'static str, labels: Value, user: &str, class: &str| {
+        let change = Change { namespace: name, ..Change::create("pods", on_host(class)) };
+        let mut change =
+            change.stored("namespaces", vec![namespace(name, labels)]).configured(&PLUGIN, &config);
+        change.user.name = user.to_owned();
+        let verdict = change.verdict(&PLUGIN);
+        change.annotations.into_iter().find(|(name, _)| **name == *EXEMPT).map_or(verdict, |(_, why)| why)
+    };
+    assert!(create("ns", json!({}), "jane", "").contains("violates PodSecurity \"baseline:v1.30\""));
+    assert_eq!(create("ns", json!({ENFORCE: "privileged"}), "jane", ""), "ok");
+    assert_eq!(create("system", json!({}), "jane", ""), "namespace");
+    assert_eq!(create("ns", json!({}), "root", ""), "user");
+    assert_eq!(create("ns", json!({}), "jane", "vm"), "runtimeClass");
+
+    let warnings = |name: &str, old: Value, new: Value, class: &str| {
+        let change = Change::update("namespaces", namespace(name, old), namespace(name, new));
+        let mut change = change.stored("pods", vec![on_host(class)]).configured(&PLUGIN, &config);
+        assert_eq!(change.verdict(&PLUGIN), "ok");
+        change.warnings
+    };
+    assert_eq!(warnings("ns", json!({ENFORCE: "privileged"}), json!({}), "").len(), 2);
+    assert!(warnings("ns", json!({ENFORCE: "privileged"}), json!({}), "vm").is_empty());
+    let ignored = "namespace \"system\" is exempt from Pod Security, and the policy (enforce=restricted:v1.30) will be ignored";
+    assert_eq!(warnings("system", json!({}), json!({ENFORCE: "restricted"}), ""), [ignored]);
+}
+
+#[test]
+fn lookup_and_label_errors_are_audited() {
+    let mut template = Change::create("podtemplates", json!({"template": pod(&[])}));
+    assert_eq!(template.verdict(&PLUGIN), "ok");
+    assert_eq!(template.annotations[0].1, "failed to lookup namespace \"ns\"");
+    let namespace =
+        json!({"metadata": {"name": "ns", "labels": {"pod-security.kubernetes.io/warn": "typo"}}});
+    let mut change = Change::create("pods", pod(&[])).stored("namespaces", vec![namespace]);
+    assert_eq!(change.verdict(&PLUGIN), "ok");
+    assert!(change.annotations[0].1.starts_with("Failed to parse policy: "));
+}
+
+#[test]
+fn seccomp_annotations_count_only_for_existing_containers() {
+    for (container, violates) in [("a", true), ("other", false)] {
+        let key = format!("container.seccomp.security.alpha.kubernetes.io/{container}");
+        let pod = pod(&[("/metadata/annotations", json!({key: "unconfined"}))]);
+        assert_eq!(!verdict(Level::Baseline, Some(18), &pod).is_empty(), violates);
+    }
+}

@@ -11,6 +11,7 @@ use isopod_api::status::Status;
 
 use super::hook::Hook;
 use crate::objects::Objects;
+use crate::webhook::WebhookUsers;
 
 const GROUP: &str = "admissionregistration.k8s.io";
 
@@ -18,6 +19,7 @@ const GROUP: &str = "admissionregistration.k8s.io";
 pub(super) struct HookSource {
     objects: Arc<dyn Objects>,
     resource: &'static str,
+    users: WebhookUsers,
     known: ArcSwap<CompiledHooks>,
     turn: tokio::sync::Mutex<()>,
 }
@@ -34,9 +36,19 @@ struct CompiledHooks {
 
 impl HookSource {
     /// `resource` is the plural of the webhook configurations.
-    pub(super) fn new(objects: &Arc<dyn Objects>, resource: &'static str) -> HookSource {
+    pub(super) fn new(
+        objects: &Arc<dyn Objects>,
+        resource: &'static str,
+        users: &WebhookUsers,
+    ) -> HookSource {
         let known = ArcSwap::from_pointee(CompiledHooks { revision: -1, ..CompiledHooks::default() });
-        HookSource { objects: Arc::clone(objects), resource, known, turn: tokio::sync::Mutex::default() }
+        HookSource {
+            objects: Arc::clone(objects),
+            resource,
+            users: users.clone(),
+            known,
+            turn: tokio::sync::Mutex::default(),
+        }
     }
 
     /// The current webhooks.
@@ -59,7 +71,7 @@ impl HookSource {
             let key = (text("name"), text("resourceVersion"));
             let hooks = match before.by_configuration.get(&key) {
                 Some(hooks) => hooks.clone(),
-                None => Hook::all(&configuration),
+                None => Hook::all(&configuration, &self.users),
             };
             all.extend(hooks.iter().cloned());
             known.by_configuration.insert(key, hooks);

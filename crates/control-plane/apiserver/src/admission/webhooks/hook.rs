@@ -11,7 +11,7 @@ use isopod_apiserver_core::admission::{Criteria, Target};
 
 use crate::admission::policies::{AuthzChecks, Subjects};
 use crate::layers::{AdmissionRequest, Layers, Objects};
-use crate::webhook::{ClientConfigError, Endpoint};
+use crate::webhook::{ClientConfigError, Endpoint, WebhookUsers};
 
 /// The default for `timeoutSeconds`.
 const TIMEOUT_SECONDS: u64 = 10;
@@ -45,13 +45,13 @@ pub(super) struct Hook {
 
 impl Hook {
     /// The webhooks of a configuration.
-    pub(super) fn all(configuration: &Value) -> Vec<Arc<Hook>> {
+    pub(super) fn all(configuration: &Value, users: &WebhookUsers) -> Vec<Arc<Hook>> {
         let name = configuration["metadata"]["name"].as_str().unwrap_or_default();
         let webhooks = configuration["webhooks"].as_array().into_iter().flatten();
-        webhooks.enumerate().map(|(at, webhook)| Arc::new(Hook::new(name, at, webhook))).collect()
+        webhooks.enumerate().map(|(at, webhook)| Arc::new(Hook::new(name, at, webhook, users))).collect()
     }
 
-    fn new(configuration: &str, at: usize, webhook: &Value) -> Hook {
+    fn new(configuration: &str, at: usize, webhook: &Value, users: &WebhookUsers) -> Hook {
         let text = |key: &str| webhook[key].as_str().unwrap_or_default();
         let versions = webhook["admissionReviewVersions"].as_array().into_iter().flatten();
         let known = |version: &Value| REVIEWS.into_iter().find(|known| version == known);
@@ -65,7 +65,7 @@ impl Hook {
             is_reinvoked: text("reinvocationPolicy") == "IfNeeded",
             review: versions.filter_map(known).next(),
             timeout: Duration::from_secs(webhook["timeoutSeconds"].as_u64().unwrap_or(TIMEOUT_SECONDS)),
-            endpoint: Endpoint::new(client),
+            endpoint: users.endpoint(client),
             criteria: Criteria::of_webhook(webhook).map_err(|error| error.to_string()),
             conditions: Conditions::of_webhook(webhook),
             service_namespace: client["service"]["namespace"].as_str().map(str::to_owned),

@@ -15,6 +15,7 @@ use crate::admission::policies::AuthzChecks;
 use crate::layers::{
     Admission, AdmissionPhase, AdmissionRequest, Authorizer, Layers, Objects, Operation, Rollbacks,
 };
+use crate::webhook::WebhookUsers;
 
 /// Calls the webhooks of MutatingWebhookConfigurations.
 pub(in crate::admission) struct Mutating {
@@ -24,8 +25,12 @@ pub(in crate::admission) struct Mutating {
 }
 
 impl Mutating {
-    pub(in crate::admission) fn new(objects: &Arc<dyn Objects>, authorizers: &[Arc<dyn Authorizer>]) -> Self {
-        let configured = HookSource::new(objects, "mutatingwebhookconfigurations");
+    pub(in crate::admission) fn new(
+        objects: &Arc<dyn Objects>,
+        authorizers: &[Arc<dyn Authorizer>],
+        users: &WebhookUsers,
+    ) -> Self {
+        let configured = HookSource::new(objects, "mutatingwebhookconfigurations", users);
         Self { objects: Arc::clone(objects), configured, layers: AuthzChecks::layers(authorizers) }
     }
 

@@ -12,6 +12,7 @@ use crate::admission::policies::AuthzChecks;
 use crate::layers::{
     Admission, AdmissionPhase, AdmissionRequest, Authorizer, Layers, Objects, Operation, Rollbacks,
 };
+use crate::webhook::WebhookUsers;
 
 /// Calls the webhooks of ValidatingWebhookConfigurations.
 pub(in crate::admission) struct Validating {
@@ -21,8 +22,12 @@ pub(in crate::admission) struct Validating {
 }
 
 impl Validating {
-    pub(in crate::admission) fn new(objects: &Arc<dyn Objects>, authorizers: &[Arc<dyn Authorizer>]) -> Self {
-        let configured = HookSource::new(objects, "validatingwebhookconfigurations");
+    pub(in crate::admission) fn new(
+        objects: &Arc<dyn Objects>,
+        authorizers: &[Arc<dyn Authorizer>],
+        users: &WebhookUsers,
+    ) -> Self {
+        let configured = HookSource::new(objects, "validatingwebhookconfigurations", users);
         Self { objects: Arc::clone(objects), configured, layers: AuthzChecks::layers(authorizers) }
     }
 }

@@ -255,7 +255,7 @@ async fn a_kubelet_sees_its_pods_alone() {
     let mut further = token.clone();
     further["spec"]["audiences"] = json!(["registry"]);
     let refused = kubelet.post(uri, &further).await;
-    let why = "system:node:n1 is not authorized to request tokens for audience \"registry\"";
+    let why = "system:node:n1 is not authorized to request tokens for this audience";
     assert!(
         refused.code == 403 && refused.body["message"].as_str().unwrap().ends_with(why),
         "{}",

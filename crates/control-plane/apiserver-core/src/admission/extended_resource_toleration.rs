@@ -1,0 +1,55 @@
+//! ExtendedResourceToleration: a pod that requests an extended resource, such as a GPU, tolerates the taint of that name.
+
+use std::collections::BTreeSet;
+
+use isopod_api::Value;
+use isopod_api::object::value_of;
+use isopod_api::status::Status;
+
+use super::plugin::writes_pod;
+use super::tolerations::Toleration;
+use super::value::{items, push};
+use super::{Plugin, Request, View};
+
+pub(super) static PLUGIN: Plugin =
+    Plugin { name: "ExtendedResourceToleration", handles: writes_pod, admit: Some(admit), ..Plugin::NONE };
+
+fn is_extended(name: &str) -> bool {
+    name.contains('/') && !name.contains("kubernetes.io/") && !name.starts_with("requests.")
+}
+
+fn admit(request: &mut Request<'_>, _view: &View) -> Result<(), Status> {
+    let Some(spec) = request.object.get_mut("spec") else { return Ok(()) };
+    let containers = items(spec, "containers").iter().chain(items(spec, "initContainers"));
+    let requests =
+        containers.map(|container| &container["resources"]["requests"]).filter_map(Value::as_object);
+    let names = requests.flat_map(|requests| requests.keys()).map(|name| name.as_str());
+    let extended: BTreeSet<String> = names.filter(|name| is_extended(name)).map(str::to_owned).collect();
+    for toleration in extended.iter().map(|name| Toleration::no_schedule(name)) {
+        if !Toleration::all_of(spec).contains(&toleration) {
+            push(spec, "tolerations", value_of(&toleration));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use isopod_api::json;
+
+    use super::super::tests_support::Change;
+    use super::*;
+
+    #[test]
+    fn one_toleration_for_each_extended_resource() {
+        let requests = |requests: Value| json!([{"resources": {"requests": requests}}]);
+        let toleration = |key: &str| json!({"key": key, "operator": "Exists", "effect": "NoSchedule"});
+        let pod = json!({"spec": {"tolerations": [toleration("c.example/own")],
+            "containers": requests(json!({"cpu": "1", "b.example/gpu": "1", "c.example/own": "1", "kubernetes.io/x": "1"})),
+            "initContainers": requests(json!({"a.example/nic": "1", "b.example/gpu": "1"}))}});
+        let mut change = Change::create("pods", pod);
+        assert_eq!(change.verdict(&PLUGIN), "ok");
+        let expected = ["c.example/own", "a.example/nic", "b.example/gpu"].map(toleration);
+        assert_eq!(items(&change.object["spec"], "tolerations"), expected);
+    }
+}

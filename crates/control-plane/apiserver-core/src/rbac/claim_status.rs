@@ -1,0 +1,94 @@
+//! The permissions that a write to `resourceclaims/status` needs in addition to the one for the subresource.
+//!
+//! As in upstream (`DRAResourceClaimGranularStatusAuthorization`), only schedulers may allocate and reserve, and a
+//! driver may report only on its own devices.
+
+use std::collections::BTreeSet;
+
+use isopod_api::Value;
+use isopod_api::identity::UserInfo;
+
+/// The user's extra field that names the node to which a service account token is bound.
+const NODE_NAME: &str = "authentication.kubernetes.io/node-name";
+
+fn items<'a>(claim: &'a Value, field: &str) -> &'a [Value] {
+    claim["status"][field].as_array().map(Vec::as_slice).unwrap_or_default()
+}
+
+/// Whether the write needs its verb on `resourceclaims/binding`, cluster-wide.
+pub fn changes_binding(new: &Value, old: &Value) -> bool {
+    new["status"]["allocation"] != old["status"]["allocation"]
+        || items(new, "reservedFor") != items(old, "reservedFor")
+}
+
+/// The drivers for which the write needs one of [`driver_verbs`] on `resourceclaims/driver`. Deallocation drops the
+/// status of all devices, and needs none.
+pub fn changed_drivers<'a>(new: &'a Value, old: &'a Value) -> BTreeSet<&'a str> {
+    if new["status"]["allocation"].is_null() {
+        return BTreeSet::new();
+    }
+    let (new, old) = (items(new, "devices"), items(old, "devices"));
+    let changed = new.iter().chain(old).filter(|device| !new.contains(device) || !old.contains(device));
+    changed.map(|device| device["driver"].as_str().unwrap_or_default()).collect()
+}
+
+/// The verbs of which one permits a change of device status by a request with `verb`.
+pub fn driver_verbs(user: &UserInfo, verb: &str, claim: &Value) -> Vec<String> {
+    let own_node = match user.extra.get(NODE_NAME).map(Vec::as_slice) {
+        Some([node]) if user.as_service_account().is_some() => Some(node.as_str()),
+        _ => None,
+    };
+    let is_associated = own_node.is_some() && own_node == allocated_node(claim);
+    let prefixes = is_associated.then_some("associated-node").into_iter().chain(["arbitrary-node"]);
+    prefixes.map(|prefix| format!("{prefix}:{verb}")).collect()
+}
+
+/// The node of an allocation whose selector names exactly one.
+fn allocated_node(claim: &Value) -> Option<&str> {
+    fn only(list: &Value) -> Option<&Value> {
+        list.as_array().filter(|list| list.len() == 1)?.first()
+    }
+    let term = only(&claim["status"]["allocation"]["nodeSelector"]["nodeSelectorTerms"])?;
+    let field = only(&term["matchFields"])?;
+    let by_name =
+        term["matchExpressions"][0].is_null() && field["key"] == "metadata.name" && field["operator"] == "In";
+    only(&field["values"])?.as_str().filter(|_| by_name)
+}
+
+#[cfg(test)]
+mod tests {
+    use isopod_api::json;
+
+    use super::*;
+
+    fn claim(devices: Value) -> Value {
+        let term = json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["n1"]}]});
+        json!({"status": {"allocation": {"nodeSelector": {"nodeSelectorTerms": [term]}}, "devices": devices}})
+    }
+
+    #[test]
+    fn what_changes() {
+        let device = |driver: &str, data: i64| json!({"driver": driver, "device": "d", "data": data});
+        let old = claim(json!([device("same", 1), device("edited", 1), device("removed", 1)]));
+        let new = claim(json!([device("added", 1), device("edited", 2), device("same", 1)]));
+        assert_eq!(Vec::from_iter(changed_drivers(&new, &old)), ["added", "edited", "removed"]);
+        assert!(!changes_binding(&new, &old));
+        let deallocated = json!({"status": {}});
+        assert!(changes_binding(&deallocated, &old) && changed_drivers(&deallocated, &old).is_empty());
+        let mut reserved = old.clone();
+        reserved["status"]["reservedFor"] = json!([{"name": "p"}]);
+        assert!(changes_binding(&reserved, &old));
+    }
+
+    #[test]
+    fn only_a_service_account_on_the_allocated_node_is_associated() {
+        let verbs = |name: &str, node: &str| {
+            let mut user = UserInfo::authenticated(name, &[]);
+            user.extra.insert(NODE_NAME.to_owned(), vec![node.to_owned()]);
+            driver_verbs(&user, "patch", &claim(Value::Null)).join(" ")
+        };
+        assert_eq!(verbs("system:serviceaccount:a:b", "n1"), "associated-node:patch arbitrary-node:patch");
+        assert_eq!(verbs("system:serviceaccount:a:b", "n2"), "arbitrary-node:patch");
+        assert_eq!(verbs("jane", "n1"), "arbitrary-node:patch");
+    }
+}

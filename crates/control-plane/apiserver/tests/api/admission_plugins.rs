@@ -1,0 +1,208 @@
+//! The built-in admission plugins that depend on the server: its cache, its authorizers or its write path.
+#![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use isopod_api::status::Status;
+use isopod_api::{Value, json};
+use isopod_apiserver::ApiServer;
+use isopod_apiserver::layers::{Admission, AdmissionRequest, Layers, Operation, Rollbacks};
+use tokio::sync::Notify;
+
+use crate::support::{ApiResponse, Caller, config, guarded_server, guarded_server_with, swaps};
+
+const DEFAULT: &str = "/api/v1/namespaces/default";
+const MERGE: &str = "merge-patch+json";
+
+async fn create(caller: &Caller, uri: &str, object: Value) -> Value {
+    let answer = caller.post(uri, &object).await;
+    assert_eq!(answer.code, 201, "{uri}: {}", answer.body);
+    answer.body
+}
+
+fn named(name: &str) -> Value {
+    json!({"metadata": {"name": name}})
+}
+
+fn pod(cpu: &str) -> Value {
+    let container = json!({"name": "c", "image": "i", "resources": {"requests": {"cpu": cpu}}});
+    json!({"metadata": {"name": "p"}, "spec": {"containers": [container]}})
+}
+
+/// Lets the user `jane` do something cluster-wide, for the objects with these names or all.
+async fn grant(admin: &Caller, verb: &str, resource: &str, names: Value) {
+    const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
+    let metadata = json!({"generateName": "jane-"});
+    let rule = json!({"verbs": [verb], "apiGroups": ["*"], "resources": [resource], "resourceNames": names});
+    let role =
+        create(admin, &format!("{RBAC}/clusterroles"), json!({"metadata": metadata, "rules": [rule]})).await;
+    let binding = json!({"metadata": metadata, "subjects": [{"kind": "User", "name": "jane"}],
+        "roleRef": {"kind": "ClusterRole", "name": role["metadata"]["name"]}});
+    create(admin, &format!("{RBAC}/clusterrolebindings"), binding).await;
+    // A consistent list waits for the watch cache, from which the authorizer reads.
+    assert_eq!(admin.get(&format!("{RBAC}/clusterrolebindings")).await.code, 200);
+}
+
+#[track_caller]
+fn assert_refused(answer: &ApiResponse, code: u16, why: &str) {
+    let message = answer.body["message"].as_str().unwrap_or_default();
+    assert!(answer.code == code && message.contains(why), "{}", answer.body);
+}
+
+#[tokio::test]
+async fn a_scheduled_pod_gets_its_zone_and_cannot_outgrow_its_node() {
+    let server = guarded_server().await;
+    let admin = Caller::new(&server);
+    let zone = json!({"topology.kubernetes.io/zone": "z"});
+    let node = json!({"metadata": {"name": "n1", "labels": zone}, "status": {"allocatable": {"cpu": "2"}}});
+    create(&admin, "/api/v1/nodes", node).await;
+    // The pod's request starts first, and waits for the service account.
+    let (pods, accounts) = (format!("{DEFAULT}/pods"), format!("{DEFAULT}/serviceaccounts"));
+    tokio::join!(create(&admin, &pods, pod("1")), async {
+        admin.get(&accounts).await;
+        create(&admin, &accounts, named("default")).await
+    });
+    let binding = json!({"metadata": {"name": "p"}, "target": {"kind": "Node", "name": "n1"}});
+    create(&admin, &format!("{pods}/p/binding"), binding).await;
+    assert_eq!(admin.get(&format!("{pods}/p")).await.body["metadata"]["labels"], zone);
+    let (resize, strategic) = (format!("{pods}/p/resize"), "strategic-merge-patch+json");
+    assert_eq!(admin.patch(&resize, strategic, &pod("2")).await.code, 200);
+    let refused = admin.patch(&resize, strategic, &pod("3")).await;
+    assert_refused(&refused, 403, "cpu, requested: 3000, allocatable: 2000");
+    assert_eq!(refused.body["details"]["causes"][0]["reason"], "NodeCapacity");
+    server.stop();
+}
+
+#[tokio::test]
+async fn owner_references_need_permissions() {
+    let enabled = vec!["OwnerReferencesPermissionEnforcement".to_owned()];
+    let server = guarded_server_with(|config| config.admission.enabled = enabled).await;
+    let (admin, jane) = (Caller::new(&server), Caller::of(&server, "jane", &[]));
+    create(&admin, &format!("{DEFAULT}/configmaps"), named("c")).await;
+    let own = async |kind: &str, blocks: bool| {
+        let owner = json!({"apiVersion": "apps/v1", "kind": kind, "name": "d", "uid": "1", "blockOwnerDeletion": blocks});
+        jane.patch(
+            &format!("{DEFAULT}/configmaps/c"),
+            MERGE,
+            &json!({"metadata": {"ownerReferences": [owner]}}),
+        )
+        .await
+    };
+    grant(&admin, "patch", "configmaps", Value::Null).await;
+    assert_refused(&own("Deployment", false).await, 403, "a resource you can't delete");
+    grant(&admin, "delete", "configmaps", Value::Null).await;
+    assert_eq!(own("Deployment", false).await.code, 200);
+    assert_refused(&own("Deployment", true).await, 403, "you can't set finalizers on");
+    grant(&admin, "update", "deployments/finalizers", json!(["d"])).await;
+    assert_refused(&own("Unknown", true).await, 403, "cannot find RESTMapping");
+    assert_eq!(own("Deployment", true).await.code, 200);
+    server.stop();
+}
+
+#[tokio::test]
+async fn the_parts_of_a_claims_status_need_their_own_permissions() {
+    const CLAIMS: &str = "/apis/resource.k8s.io/v1/namespaces/default/resourceclaims";
+    let server = guarded_server().await;
+    let (admin, jane) = (Caller::new(&server), Caller::of(&server, "jane", &[]));
+    let request = json!({"name": "r", "exactly": {"deviceClassName": "gpu"}});
+    create(&admin, CLAIMS, json!({"metadata": {"name": "c"}, "spec": {"devices": {"requests": [request]}}}))
+        .await;
+    let write = async |status: &Value| {
+        jane.patch(&format!("{CLAIMS}/c/status"), MERGE, &json!({"status": status})).await
+    };
+    let result = json!({"request": "r", "driver": "gpu.example", "pool": "p", "device": "d"});
+    let allocation = json!({"allocation": {"devices": {"results": [result]}}});
+    let devices = json!({"devices": [{"driver": "gpu.example", "pool": "p", "device": "d"}]});
+    grant(&admin, "patch", "resourceclaims/status", Value::Null).await;
+    assert_refused(
+        &write(&allocation).await,
+        422,
+        r#"requires resource="resourceclaims/binding", verb="patch""#,
+    );
+    grant(&admin, "patch", "resourceclaims/binding", Value::Null).await;
+    assert_eq!(write(&allocation).await.code, 200);
+    grant(&admin, "arbitrary-node:patch", "resourceclaims/driver", json!(["nic.example"])).await;
+    assert_refused(
+        &write(&devices).await,
+        422,
+        r#"resource="resourceclaims/driver", verb="[arbitrary-node:patch]""#,
+    );
+    grant(&admin, "arbitrary-node:patch", "resourceclaims/driver", json!(["gpu.example"])).await;
+    assert_eq!(write(&devices).await.code, 200);
+    server.stop();
+}
+
+#[tokio::test]
+async fn optional_plugins_are_enabled_and_configured() {
+    let server = guarded_server_with(|config| {
+        config.admission.enabled = vec!["NamespaceAutoProvision".to_owned()];
+        let limited = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "ResourceQuotaConfiguration",
+            "limitedResources": [{"resource": "secrets", "matchContains": ["count/"]}]});
+        config.admission.settings.configure("ResourceQuota", &limited).unwrap();
+    })
+    .await;
+    let admin = Caller::new(&server);
+    create(&admin, "/api/v1/namespaces/new/configmaps", named("c")).await;
+    assert_eq!(admin.get("/api/v1/namespaces/new").await.code, 200);
+    let secret = admin.post("/api/v1/namespaces/new/secrets", &named("s")).await;
+    assert_refused(&secret, 403, "insufficient quota to consume: count/secrets");
+    server.stop();
+}
+
+/// Holds a Secret after its quota is reserved, and then rejects it.
+#[derive(Default)]
+struct LateDenial {
+    reserved: Notify,
+    proceed: Notify,
+}
+
+#[async_trait]
+impl Admission for LateDenial {
+    fn name(&self) -> &'static str {
+        "LateDenial"
+    }
+
+    fn handles(&self, _: Operation, _: &str, resource: &str, _: &str) -> bool {
+        resource == "secrets"
+    }
+
+    async fn validate(&self, request: &mut AdmissionRequest<'_>, _: &mut Rollbacks) -> Result<(), Status> {
+        self.reserved.notify_one();
+        self.proceed.notified().await;
+        Err(request.forbidden("denied"))
+    }
+}
+
+#[tokio::test]
+async fn a_reservation_that_a_recount_dropped_is_not_released_again() {
+    let (denial, mut config) = (Arc::new(LateDenial::default()), config());
+    let (plugin, store) = (denial.clone(), swaps::fresh_store(&mut config).await);
+    let append = Box::new(move |mut layers: Layers| {
+        layers.admission.push(plugin);
+        layers
+    });
+    let server = ApiServer::with_layers(config, store, append).await.unwrap();
+    server.start().await.unwrap();
+    let (admin, quotas, hard) =
+        (Caller::new(&server), format!("{DEFAULT}/resourcequotas"), json!({"secrets": "5"}));
+    create(&admin, &quotas, json!({"metadata": {"name": "q"}, "spec": {"hard": hard}})).await;
+    let recount = async || {
+        let status = json!({"status": {"hard": hard, "used": {"secrets": "2"}}});
+        assert_eq!(admin.patch(&format!("{quotas}/q/status"), MERGE, &status).await.code, 200);
+    };
+    recount().await;
+    let (secrets, secret) = (format!("{DEFAULT}/secrets"), named("s"));
+    for recounts in [false, true] {
+        let (answer, ()) = tokio::join!(admin.post(&secrets, &secret), async {
+            denial.reserved.notified().await;
+            if recounts {
+                recount().await;
+            }
+            denial.proceed.notify_one();
+        });
+        assert_refused(&answer, 403, "denied");
+        assert_eq!(admin.get(&format!("{quotas}/q")).await.body["status"]["used"]["secrets"], "2");
+    }
+    server.stop();
+}
