@@ -104,8 +104,12 @@ impl ApiServer {
                 config.audit.as_ref().map(|c| Audit::new(c, Arc::clone(&clock), &objects)).transpose()?;
             let authorization = authz::authorization(&config.authorization, &objects);
             let admission = crate::admission::layers(&config.admission, &objects, &authorization);
-            let mut virtual_resources =
-                authn::virtual_resources(&config.authentication, &objects, &authorization.authorizers);
+            let mut virtual_resources = authn::virtual_resources(
+                &config.authentication,
+                &objects,
+                &authorization.authorizers,
+                config.admission.is_enabled("NodeRestriction"),
+            );
             virtual_resources.extend(authorization.virtual_resources);
             let layers = Layers {
                 authenticators: authn::layers(&config.authentication, &objects)?,
