@@ -49,12 +49,21 @@ pub(crate) struct ApiFlags {
     pub(crate) encryption_provider_config_automatic_reload: bool,
     #[command(flatten)]
     pub(crate) identity: IdentityFlags,
-    /// Admission plugins to enable, by their upstream names; all are already enabled by default
+    /// Admission plugins to enable, by their upstream names, in addition to the default ones, e.g. AlwaysPullImages
     #[arg(long, value_delimiter = ',', value_name = "LIST", help_heading = "Admission")]
     pub(crate) enable_admission_plugins: Vec<String>,
     /// Admission plugins to disable, by their upstream names, e.g. DenyServiceExternalIPs to allow external IPs
     #[arg(long, value_delimiter = ',', value_name = "LIST", help_heading = "Admission")]
     pub(crate) disable_admission_plugins: Vec<String>,
+    /// AdmissionConfiguration file (apiserver.config.k8s.io/v1), e.g. with cluster-wide Pod Security defaults
+    #[arg(long, value_name = "FILE", help_heading = "Admission")]
+    pub(crate) admission_control_config_file: Option<PathBuf>,
+    /// How long a pod without its own toleration stays on a node that is not ready, in seconds
+    #[arg(long, default_value_t = admission::TOLERATION_SECONDS, value_name = "N", help_heading = "Admission")]
+    pub(crate) default_not_ready_toleration_seconds: i64,
+    /// How long a pod without its own toleration stays on an unreachable node, in seconds
+    #[arg(long, default_value_t = admission::TOLERATION_SECONDS, value_name = "N", help_heading = "Admission")]
+    pub(crate) default_unreachable_toleration_seconds: i64,
     /// Extend the lifetime of pods' service account tokens to one year, for clients that never reload their token
     #[arg(long, switch = true, help_heading = "Authentication")]
     pub(crate) service_account_extend_token_expiration: bool,
@@ -106,8 +115,7 @@ impl ApiFlags {
         self.identity.apply(config)?;
         config.seats = self.max_requests_inflight.saturating_add(self.max_mutating_requests_inflight);
         config.console = self.console;
-        self.check_plugins()?;
-        config.admission.disabled.clone_from(&self.disable_admission_plugins);
+        self.apply_admission(&mut config.admission)?;
         config.authentication.strict_token_expiration = !self.service_account_extend_token_expiration;
         config.gates = feature_gates::parse(&self.feature_gates)?;
         feature_gates::warn_about_ignored(&self.feature_gates);
@@ -120,21 +128,14 @@ impl ApiFlags {
         if self.encryption_provider_config_automatic_reload { encryption.following(file) } else { encryption }
     }
 
-    fn check_plugins(&self) -> Result<()> {
-        let lists = [
-            ("enable-admission-plugins", &self.enable_admission_plugins),
-            ("disable-admission-plugins", &self.disable_admission_plugins),
-        ];
-        for (flag, list) in lists {
-            if let Some(unknown) = list.iter().find(|name| !admission::names().contains(&name.as_str())) {
-                let known = admission::names();
-                bail!("--{flag}: unknown plugin {unknown:?}; known plugins: {}", known.join(", "));
-            }
-        }
-        if let Some(both) =
-            self.enable_admission_plugins.iter().find(|p| self.disable_admission_plugins.contains(p))
-        {
-            bail!("--enable-admission-plugins and --disable-admission-plugins both contain {both}");
+    fn apply_admission(&self, config: &mut admission::Config) -> Result<()> {
+        config.enabled.clone_from(&self.enable_admission_plugins);
+        config.disabled.clone_from(&self.disable_admission_plugins);
+        config.validate()?;
+        config.settings.not_ready_toleration_seconds = self.default_not_ready_toleration_seconds;
+        config.settings.unreachable_toleration_seconds = self.default_unreachable_toleration_seconds;
+        if let Some(path) = &self.admission_control_config_file {
+            config.read_file(path).context("--admission-control-config-file")?;
         }
         Ok(())
     }
@@ -231,7 +232,7 @@ mod tests {
         let flags = ApiFlags { enable_admission_plugins: plugins(&off), ..flags };
         let error = flags.apply(&mut config, None).expect_err("on and off");
         assert!(error.to_string().contains("both contain DenyServiceExternalIPs"), "{error}");
-        let flags = ApiFlags { disable_admission_plugins: plugins(&["AlwaysDeny"]), ..defaults() };
+        let flags = ApiFlags { disable_admission_plugins: plugins(&["PodSecurityPolicy"]), ..defaults() };
         let error = flags.apply(&mut config, None).expect_err("unknown");
         assert!(error.to_string().contains("--disable-admission-plugins"), "{error}");
     }
