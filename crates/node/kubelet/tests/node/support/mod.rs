@@ -401,6 +401,8 @@ fn api_config(pki: &isopod_pki::Pki, address: IpAddr, port: u16) -> isopod_apise
     api.kubelet_tls = Some(isopod_pki::tls::ClientTls::new(tls.unwrap()));
     api.authentication.client_ca_pem = pki.client_ca.certificate_pem().to_owned();
     api.authentication.service_accounts = Some(Arc::new(tokens));
+    // An infeasible resize must reach the kubelet.
+    api.admission.disabled = vec!["PodResizeValidator".to_owned()];
     api
 }
 
