@@ -10,6 +10,7 @@ use isopod_apiserver::ApiServer;
 use isopod_apiserver::layers::{Admission, AdmissionRequest, Layers, Operation, Rollbacks};
 use tokio::sync::Notify;
 
+use crate::support::reviewer::Reviewer;
 use crate::support::{ApiResponse, Caller, config, guarded_server, guarded_server_with, swaps};
 
 const DEFAULT: &str = "/api/v1/namespaces/default";
@@ -147,6 +148,38 @@ async fn optional_plugins_are_enabled_and_configured() {
     assert_eq!(admin.get("/api/v1/namespaces/new").await.code, 200);
     let secret = admin.post("/api/v1/namespaces/new/secrets", &named("s")).await;
     assert_refused(&secret, 403, "insufficient quota to consume: count/secrets");
+    server.stop();
+}
+
+#[tokio::test]
+async fn the_server_authenticates_to_webhooks() {
+    // The mock records only requests that have the token of its kubeconfig, and admits none.
+    let webhook = Reviewer::start(|_| Value::Null).await;
+    let kubeconfig = webhook.kubeconfig();
+    let version = "apiserver.config.k8s.io/v1";
+    let section =
+        json!({"apiVersion": version, "kind": "WebhookAdmissionConfiguration", "kubeConfigFile": kubeconfig});
+    let document = json!({"apiVersion": version, "kind": "AdmissionConfiguration",
+        "plugins": [{"name": "ValidatingAdmissionWebhook", "configuration": section}]});
+    let file = kubeconfig.with_file_name("admission.json");
+    std::fs::write(&file, document.to_string()).unwrap();
+    let server = guarded_server_with(|config| config.admission.read_file(&file).unwrap()).await;
+    let admin = Caller::new(&server);
+    let kubeconfig = Value::from_json(&std::fs::read(kubeconfig).unwrap()).unwrap();
+    let cluster = &kubeconfig["clusters"][0]["cluster"];
+    let rule =
+        json!({"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["secrets"]});
+    let hook = json!({"name": "a.example.com", "rules": [rule], "admissionReviewVersions": ["v1"], "sideEffects": "None",
+        "clientConfig": {"url": cluster["server"], "caBundle": cluster["certificate-authority-data"]}});
+    let uri = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
+    create(&admin, uri, json!({"metadata": {"name": "a"}, "webhooks": [hook]})).await;
+    assert_eq!(admin.get(uri).await.code, 200);
+    assert_refused(
+        &admin.post(&format!("{DEFAULT}/secrets"), &named("s")).await,
+        500,
+        "webhook response was absent",
+    );
+    assert_eq!(webhook.asked(), 1);
     server.stop();
 }
 
