@@ -211,7 +211,9 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
     });
     let of = known.clone();
     control.on(&volumes, move |queue, change| {
-        if !matches!(change, Change::Updated { .. }) {
+        // A pod may be on its node before the PV that its PVC names is bound.
+        let holder = |volume: &PersistentVolume| volume.spec.as_ref()?.claim_ref.as_ref()?.uid.clone();
+        if !matches!(change, Change::Updated { old, new } if holder(old) == holder(new)) {
             of.wake(queue, &of.users(change.object()));
         }
     });
