@@ -17,7 +17,7 @@ pub(crate) struct Tuning {
     /// Parent cgroup of the pod cgroups [default: the root cgroup]
     #[arg(long, value_name = "CGROUP", help_heading = "Container runtime")]
     cgroup_root: Option<String>,
-    /// Timeout of container runtime calls, except pulls and streams [default: 2m]
+    /// Timeout of container runtime calls, except pulls, streams and container creation [default: 2m]
     #[arg(long, value_parser = isopod_api::duration::parse, value_name = "DURATION", help_heading = "Container runtime")]
     runtime_request_timeout: Option<Duration>,
     /// Longest crash loop back-off, from 1s to 5m; upstream's crashLoopBackOff.maxContainerRestartPeriod [default: 5m]

@@ -158,7 +158,7 @@ pub struct Config {
     pub unsafe_sysctls: Allowlist,
     /// The longest crash loop back-off, from 1 s to 5 min.
     pub max_container_restart_period: Duration,
-    /// The timeout of CRI calls, except pulls and streams; not zero.
+    /// The timeout of CRI calls, except pulls, streams and container creation; not zero.
     pub runtime_request_timeout: Duration,
     /// Access to the node's own logs.
     pub system_logs: SystemLogs,

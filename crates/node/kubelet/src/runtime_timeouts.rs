@@ -2,6 +2,9 @@
 //! of blocking the kubelet.
 //!
 //! As upstream, pulls, the event stream and commands without a timeout of their own may take any time.
+//!
+//! Unlike upstream, so may the creation of a container: it relabels volumes and copies those of the image, and the
+//! built-in runtime leaks the mounts of a call that is dropped.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -79,7 +82,7 @@ forward! {
     remove_pod_sandbox(RemovePodSandboxRequest) -> RemovePodSandboxResponse, usual;
     pod_sandbox_status(PodSandboxStatusRequest) -> PodSandboxStatusResponse, usual;
     list_pod_sandbox(ListPodSandboxRequest) -> ListPodSandboxResponse, usual;
-    create_container(CreateContainerRequest) -> CreateContainerResponse, usual;
+    create_container(CreateContainerRequest) -> CreateContainerResponse, unlimited;
     start_container(StartContainerRequest) -> StartContainerResponse, usual;
     remove_container(RemoveContainerRequest) -> RemoveContainerResponse, usual;
     list_containers(ListContainersRequest) -> ListContainersResponse, usual;
