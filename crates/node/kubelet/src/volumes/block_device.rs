@@ -2,17 +2,22 @@
 //!
 //! Invariant: a device is formatted only if `blkid` can read it and finds no signature of any kind.
 
-use std::path::Path;
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom};
+use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
 
 use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
 
 use super::{Error, mounts, nfs};
+use crate::blocking;
 use crate::fs_error::FsError;
 
 /// The exit code of `blkid` when it identifies nothing.
 const BLKID_NOTHING: i32 = 2;
+/// How much of each end of a device may hold signatures.
+const SIGNATURE_BYTES: u64 = 1 << 20;
 /// The exit code of `fsck` when errors are left.
 const FSCK_UNCORRECTED: i32 = 4;
 
@@ -36,19 +41,41 @@ async fn run_checked(program: &str, arguments: &[&str]) -> Result<(), Error> {
     if output.status.success() { Ok(()) } else { Err(exited(program, arguments, &output)) }
 }
 
+/// Opens a device and reads both of its ends. They stay in the page cache while it is open.
+fn read_ends(device: &Path) -> io::Result<File> {
+    let mut file = File::open(device)?;
+    let size = file.seek(SeekFrom::End(0))?;
+    for start in [0, size.saturating_sub(SIGNATURE_BYTES)] {
+        file.seek(SeekFrom::Start(start))?;
+        (&file).take(SIGNATURE_BYTES).read_to_end(&mut Vec::new())?;
+    }
+    Ok(file)
+}
+
+/// Interprets the output of a successful `blkid`. Of a blank partition, it lists only the partition table's entry.
+fn content(listed: &str) -> Option<String> {
+    let mut tags = listed.lines().filter(|line| !line.starts_with("DEVNAME=")).peekable();
+    if tags.peek().is_some() && tags.all(|tag| tag.starts_with("PART_ENTRY_")) {
+        return None;
+    }
+    Some(listed.lines().find_map(|line| line.strip_prefix("TYPE=")).unwrap_or_default().to_owned())
+}
+
 /// The type of the device's file system: `None` if the device is blank, and empty if it holds something else, such as
 /// partitions.
 async fn probe(device: &str) -> Result<Option<String>, Error> {
-    // `blkid` reports a device that it cannot open as it does a blank one.
-    tokio::fs::File::open(device).await.map_err(FsError::prepare(Path::new(device)))?;
-    let arguments = ["-p", "-s", "TYPE", "-s", "PTTYPE", "-o", "export", device];
+    // `blkid` reports a device that it cannot open or read as it does a blank one.
+    let path = PathBuf::from(device);
+    let _open = blocking::run(move || {
+        let file = read_ends(&path).map_err(FsError::prepare(&path))?;
+        Ok::<_, Error>(file)
+    })
+    .await?;
+    let arguments = ["-p", "-o", "export", device];
     let output = run("blkid", &arguments).await?;
     match output.status.code() {
-        Some(0) => {
-            let text = String::from_utf8_lossy(&output.stdout);
-            Ok(Some(text.lines().find_map(|line| line.strip_prefix("TYPE=")).unwrap_or_default().to_owned()))
-        }
-        Some(BLKID_NOTHING) => Ok(None),
+        Some(0) => Ok(content(&String::from_utf8_lossy(&output.stdout))),
+        Some(BLKID_NOTHING) if output.stderr.is_empty() => Ok(None),
         _ => Err(exited("blkid", &arguments, &output)),
     }
 }
@@ -110,6 +137,23 @@ pub(super) async fn resize(device: &str, at: &Path) -> Result<(), Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_partition_is_blank_if_only_its_entry_is_listed() {
+        let entry = "DEVNAME=/dev/sdb1\nPART_ENTRY_SCHEME=dos\nPART_ENTRY_TYPE=0x83\n";
+        assert_eq!(content(entry), None);
+        assert_eq!(content(&format!("{entry}TYPE=xfs\n")).as_deref(), Some("xfs"));
+        assert_eq!(content(&format!("{entry}PTTYPE=dos\n")).as_deref(), Some(""));
+        // BusyBox's `blkid` always succeeds, and may print nothing.
+        assert_eq!(content("").as_deref(), Some(""));
+    }
+
+    /// A directory can be opened, but not read.
+    #[tokio::test]
+    async fn an_unreadable_device_is_not_blank() {
+        let tmp = tempfile::tempdir().unwrap();
+        assert!(probe(tmp.path().to_str().unwrap()).await.is_err());
+    }
 
     /// The tools accept a file in the place of a device.
     #[tokio::test]
