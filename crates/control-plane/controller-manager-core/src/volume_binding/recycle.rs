@@ -9,7 +9,7 @@ use isopod_api::json;
 use isopod_api::quantity::Quantity;
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 
-use super::volume::{can_be_recycled, policy, set_phase, unbind};
+use super::volume::{can_be_recycled, claim_is_gone, policy, set_phase, unbind};
 use super::{phase_of, told, write};
 use crate::meta::{Meta, reference};
 use crate::plan::{Action, Event, Outcome, Plan, Tail};
@@ -65,7 +65,10 @@ fn start(volume: &PersistentVolume, claim: &str, users: &[Arc<Pod>]) -> Plan {
     let failed = Event::warning(reference(volume), FAILED, "Recycle failed: ").tail(Tail::Error);
     let create = Action::create(&recycler(volume, claim)).err_event(failed);
     // This write changes nothing, but fails if the cached PV is stale and may hold someone's data again.
-    let mut plan = write(Action::update_status(volume));
+    let mut check = Action::update_status(volume);
+    // The phase is still Released while the PV is being bound to a new PVC.
+    check.guard = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()).map(claim_is_gone);
+    let mut plan = write(check);
     plan.then = Some(Box::new(move |outcome: &Outcome| match outcome.failures.is_empty() {
         true => write(create),
         false => Plan::nothing(),
@@ -78,11 +81,15 @@ fn recycler(volume: &PersistentVolume, claim: &str) -> Pod {
     let size = spec.capacity.as_ref().and_then(|all| all.get("storage")?.0.parse::<Quantity>().ok());
     let seconds_min = if spec.nfs.is_some() { 300 } else { 60 };
     let seconds = (size.map_or(0, |size| size.value() >> 30) * 30).max(seconds_min);
+    // On another node, the same host path holds other data.
+    let nodes = spec.node_affinity.and_then(|affinity| affinity.required);
+    let affinity =
+        nodes.map(|nodes| json!({"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": nodes}}));
     let pod = json!({
         "metadata": {"name": format!("{PREFIX}{}", volume.name()), "namespace": NAMESPACE,
             "annotations": {RELEASED_BY: claim}},
         "spec": {
-            "restartPolicy": "Never", "activeDeadlineSeconds": seconds,
+            "restartPolicy": "Never", "activeDeadlineSeconds": seconds, "affinity": affinity,
             "volumes": [{"name": "vol", "hostPath": spec.host_path,
                 "nfs": spec.nfs.map(|nfs| json!({"server": nfs.server, "path": nfs.path}))}],
             "containers": [{"name": "pv-recycler", "image": IMAGE, "command": ["/bin/sh", "-c", SCRIPT],
@@ -118,6 +125,16 @@ mod tests {
         assert_eq!(describe(&plan), "update persistentvolumes/v/status\n");
         assert_eq!(describe(&plan.then.unwrap()(&Outcome::default())), "create pods/recycler-for-v\n");
         assert_eq!(pod("u", "").spec.unwrap().active_deadline_seconds, Some(600));
+    }
+
+    #[test]
+    fn the_recycler_runs_where_the_volume_is() {
+        let nodes = json!({"nodeSelectorTerms": [
+            {"matchExpressions": [{"key": "disk", "operator": "Exists"}]}]});
+        let mut volume = volume("Released");
+        volume.spec.as_mut().unwrap().node_affinity = typed(&json!({"required": nodes})).ok();
+        let affinity = recycler(&volume, "u").spec.unwrap().affinity.unwrap().node_affinity.unwrap();
+        assert_eq!(json!(affinity.required_during_scheduling_ignored_during_execution), nodes);
     }
 
     #[test]

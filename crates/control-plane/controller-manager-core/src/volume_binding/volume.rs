@@ -3,7 +3,7 @@
 //! A released PV is deleted by its provisioner or CSI driver. Unlike upstream, the controller manager does not delete
 //! `hostPath` directories on its own machine: such a PV becomes Failed.
 
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume, PersistentVolumeClaim};
 
 use super::{BY_CONTROLLER, IN_TREE, MIGRATED_TO, PROVISIONED_BY, hand_over, has, phase_of, told, write};
 use crate::meta::{Meta, reference};
@@ -19,17 +19,8 @@ pub fn volume(volume: &PersistentVolume, claim: Option<&PersistentVolumeClaim>) 
         return phase(volume, "Available");
     };
     let Some(claim) = claim.filter(|claim| Some(claim.uid()) == held.uid.as_deref()) else {
-        // The PVC's deletion is confirmed with a live read: a stale cache would otherwise cause data loss.
-        let gone = Guard {
-            target: Target {
-                namespace: held.namespace.clone(),
-                name: held.name.clone().unwrap_or_default(),
-                resource: Resource::of::<PersistentVolumeClaim>(),
-            },
-            uid: held.uid.clone().unwrap_or_default(),
-            gone: true,
-        };
-        return release(volume).map_or_else(Plan::nothing, |action| write(action.guarded(gone)));
+        return release(volume)
+            .map_or_else(Plan::nothing, |action| write(action.guarded(claim_is_gone(held))));
     };
     match claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref()).unwrap_or_default() {
         "" => check_volume_mode(volume, claim),
@@ -38,6 +29,19 @@ pub fn volume(volume: &PersistentVolume, claim: Option<&PersistentVolumeClaim>) 
             release(volume).map_or_else(Plan::nothing, write)
         }
         _ => write(unbind(volume)),
+    }
+}
+
+/// Confirms the deletion of the PVC in a `claimRef` with a live read: a stale cache would otherwise cause data loss.
+pub(super) fn claim_is_gone(held: &ObjectReference) -> Guard {
+    Guard {
+        target: Target {
+            namespace: held.namespace.clone(),
+            name: held.name.clone().unwrap_or_default(),
+            resource: Resource::of::<PersistentVolumeClaim>(),
+        },
+        uid: held.uid.clone().unwrap_or_default(),
+        gone: true,
     }
 }
 
