@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use isopod_api::Value;
 
 use crate::kinds::check::Cursor;
-use crate::kinds::shared::{list_at, str_at};
+use crate::kinds::shared::{int_at, list_at, str_at};
 
 const HEALTH_MESSAGE_BYTES_MAX: usize = 1024;
 /// The highest ID that a process can have. Upstream stops at 2^31 - 1, as for `runAsUser`, but an image may name a
@@ -25,11 +25,18 @@ pub(super) fn rules(new: &Cursor<'_>, old: &Cursor<'_>) {
         for status in new.field(list).items() {
             let is_named = |other: &&Value| str_at(other, "name") == str_at(status.value(), "name");
             let container = list_at(spec, containers).iter().find(is_named);
-            let ended =
-                old.field(list).list().iter().find(is_named).and_then(|was| was["state"].get("terminated"));
+            let was = old.field(list).list().iter().find(is_named);
+            let ended = was.and_then(|was| was["state"].get("terminated"));
             if let Some(ended) = ended.filter(|_| !status.field("state.terminated").is_set()) {
                 let code = ended["exitCode"].as_i64().unwrap_or(0);
-                if is_ephemeral || !(restarts_all || container.is_some_and(|c| restarts(c, spec, code))) {
+                // Unlike upstream's, the kubelet reports the exit of a container that it replaces, as for a new image.
+                let is_replaced = container.is_some_and(|c| !str_at(c, "restartPolicy").is_empty())
+                    && was.is_some_and(|was| {
+                        int_at(status.value(), "restartCount") > int_at(was, "restartCount")
+                    });
+                if is_ephemeral
+                    || !(restarts_all || is_replaced || container.is_some_and(|c| restarts(c, spec, code)))
+                {
                     status.field("state").forbidden("may not be transitioned to non-terminated state");
                 }
             }
