@@ -195,7 +195,7 @@ async fn a_job_completes_and_its_pods_are_counted() {
         .create(
             "jobs",
             json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "j", "namespace": "shop"},
-                "spec": {"completions": 2, "parallelism": 2, "ttlSecondsAfterFinished": 1, "template": {"spec":
+                "spec": {"completions": 2, "parallelism": 2, "template": {"spec":
                     {"restartPolicy": "Never", "containers": [{"name": "c", "image": "v1"}]}}}}),
         )
         .await;
@@ -216,6 +216,8 @@ async fn a_job_completes_and_its_pods_are_counted() {
         let left = list(&jobs).await;
         if left.first().is_some_and(|job| job["status"]["succeeded"] == 2) {
             completed.store(true, Ordering::Relaxed);
+            let expire = json!({"spec": {"ttlSecondsAfterFinished": 1}});
+            let _ = jobs.patch("j", &PatchParams::default(), &Patch::Merge(expire)).await;
         }
         let pods = list(&pods).await.len();
         if left.is_empty() && pods == 0 { Ok(()) } else { Err(format!("{left:?} {pods} pods")) }
