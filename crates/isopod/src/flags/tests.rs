@@ -206,7 +206,8 @@ fn an_empty_path_is_unset_and_a_listed_path_is_not_split() -> Result<()> {
 #[test]
 fn published_flags_have_defaults_and_no_secrets() {
     let flags =
-        parse::<ServerArgs>(&["--server=https://a:b@c", "--token=s3cret", "--tls-san=a,b"]).published();
-    let values = ["server", "token", "tls-san", "https-port", "node-name"].map(|name| flags[name].as_str());
+        parse::<ServerArgs>(&["--server=https://a:b@c", "--token=s3cret", "--api-audiences=a,b"]).published();
+    let values =
+        ["server", "token", "api-audiences", "https-port", "node-name"].map(|name| flags[name].as_str());
     assert_eq!(values, ["CLASSIFIED", "CLASSIFIED", "a,b", "6443", ""]);
 }
