@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 /// Names and chains that are not in the schema, grouped by where they come from.
 const ALLOWED: &[(&str, &str)] = &[
     ("keys of resource lists, Secrets and ConfigMaps", "cpu memory expiration kubeconfig since"),
-    ("custom metrics API, kubelet stats", "windowSeconds interfaces"),
+    ("custom metrics API, kubelet stats", "windowSeconds inodesUsed interfaces logs psi usedBytes"),
     (
         "Gateway API",
         "allowedRoutes backendRefs certificateRefs controllerName filters frontend frontendValidation gatewayClassName \
@@ -40,7 +40,10 @@ const ALLOWED: &[(&str, &str)] = &[
          rootfsPropagation seccomp selinuxLabel User",
     ),
     ("continue tokens, snapshot keys", "form rv v"),
-    ("query parameters, HTTP, environment", "cmd etag hash HTTP_PROXY HTTPS_PROXY ok pretty realm timeout"),
+    (
+        "query parameters, HTTP, environment",
+        "cmd etag hash HTTP_PROXY HTTPS_PROXY ok pretty query realm timeout",
+    ),
     (
         "upstream's paths in errors",
         "Controller initiatorname metadata.taints nodeSwapStatus persistentvolumesource PodController PodSignature \
