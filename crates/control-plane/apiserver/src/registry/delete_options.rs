@@ -1,8 +1,8 @@
 //! Parses and validates `metav1.DeleteOptions`.
 
-use isopod_api::Value;
 use isopod_api::field::{Error, Path};
 use isopod_api::status::Status;
+use isopod_api::{Value, json};
 
 use crate::options::Query;
 
@@ -48,14 +48,19 @@ impl DeleteOptions {
                 errors.push(Error::not_supported(&at, policy.as_str(), &known));
             }
         }
+        // A mistyped dry run must not delete. Upstream ignores the query beside a body, so an empty value passes there.
+        let in_body = field("dryRun").and_then(Value::as_array).into_iter().flatten();
+        let mut dry_run: Vec<&str> = in_body.map(|v| v.as_str().unwrap_or_default()).collect();
+        dry_run.extend(query.all("dryRun").filter(|v| body.is_none() || !v.is_empty()));
+        if dry_run.iter().any(|v| *v != "All") {
+            errors.push(Error::not_supported(&Path::new("dryRun"), json!(dry_run), &["All"]));
+        }
         if !errors.is_empty() {
             return Err(Status::invalid("meta.k8s.io", "DeleteOptions", "", &errors));
         }
         let propagation = propagation.or(orphan.map(|o| if o { "Orphan" } else { "Background" }.to_owned()));
         let preconditions = field("preconditions");
         let precondition = |key: &str| preconditions.and_then(|p| p.get(key)).and_then(text);
-        let dry_run = query.all("dryRun").any(|v| v == "All")
-            || field("dryRun").and_then(Value::as_array).is_some_and(|l| l.iter().any(|v| v == "All"));
         Ok(DeleteOptions {
             grace_seconds: match field("gracePeriodSeconds").and_then(Value::as_i64) {
                 Some(seconds) => Some(seconds),
@@ -64,10 +69,31 @@ impl DeleteOptions {
             propagation,
             uid: precondition("uid"),
             resource_version: precondition("resourceVersion"),
-            dry_run,
+            dry_run: !dry_run.is_empty(),
             ignore_read_error: field(IGNORE_READ_ERROR)
                 .and_then(Value::as_bool)
                 .unwrap_or_else(|| query.get(IGNORE_READ_ERROR) == "true"),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mistyped_dry_run_is_refused() {
+        let dry_run = |body: Option<Value>, query: &str| {
+            DeleteOptions::parse(body.as_ref(), &Query::parse(Some(query))).ok().map(|o| o.dry_run)
+        };
+        assert_eq!(dry_run(None, ""), Some(false));
+        assert_eq!(dry_run(None, "dryRun=All"), Some(true));
+        assert_eq!(dry_run(Some(json!({"dryRun": ["All"]})), ""), Some(true));
+        assert_eq!(dry_run(Some(json!({"dryRun": []})), "dryRun="), Some(false));
+        for query in ["dryRun=true", "dryRun=all", "dryRun=", "dryRun=All&dryRun=server"] {
+            assert_eq!(dry_run(None, query), None, "{query}");
+        }
+        assert_eq!(dry_run(Some(json!({"dryRun": ["all"]})), ""), None);
+        assert_eq!(dry_run(Some(json!({})), "dryRun=true"), None);
     }
 }
