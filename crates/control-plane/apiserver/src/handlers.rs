@@ -256,7 +256,7 @@ impl ApiServer {
         resource: &Arc<Resource>,
         body: RequestBody,
     ) -> HandlerResult {
-        let options = delete_options(ctx, body).await?;
+        let options = delete_options(ctx, body, false).await?;
         let write_options = WriteOptions { dry_run: options.dry_run, ..WriteOptions::none() };
         let manager = Manager::nobody();
         let write = self.write(ctx, resource, &write_options, &manager);
@@ -287,7 +287,7 @@ impl ApiServer {
         resource: &Arc<Resource>,
         body: RequestBody,
     ) -> HandlerResult {
-        let options = delete_options(ctx, body).await?;
+        let options = delete_options(ctx, body, true).await?;
         let list_options = ListOptions::parse(&ctx.query, false)?;
         let filter = filter(ctx, resource, &list_options)?;
         let write_options = WriteOptions { dry_run: options.dry_run, ..WriteOptions::none() };
@@ -368,10 +368,14 @@ fn returns_object(form: &Form) -> bool {
 }
 
 /// Reads DeleteOptions from the body and the query.
-pub(crate) async fn delete_options(ctx: &Ctx, body: RequestBody) -> Result<DeleteOptions, Status> {
+pub(crate) async fn delete_options(
+    ctx: &Ctx,
+    body: RequestBody,
+    is_collection: bool,
+) -> Result<DeleteOptions, Status> {
     let bytes = read_body(body).await?;
     if bytes.is_empty() {
-        return DeleteOptions::parse(None, &ctx.query);
+        return DeleteOptions::of_query(&ctx.query, is_collection);
     }
     let media = media(ctx)?;
     if media == codec::MediaType::Json {

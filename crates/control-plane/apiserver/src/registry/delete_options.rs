@@ -26,6 +26,14 @@ pub struct DeleteOptions {
 }
 
 impl DeleteOptions {
+    /// Reads the options of a DELETE without a body, whose query may have preconditions.
+    /// The `resourceVersion` of a collection is that of its list, and no precondition.
+    pub(crate) fn of_query(query: &Query, is_collection: bool) -> Result<DeleteOptions, Status> {
+        let given = |key: &str| Some(query.get(key).to_owned()).filter(|value| !value.is_empty());
+        let resource_version = if is_collection { None } else { given("resourceVersion") };
+        Ok(DeleteOptions { uid: given("uid"), resource_version, ..DeleteOptions::parse(None, query)? })
+    }
+
     /// Reads options from a decoded body (which wins) and the query.
     pub fn parse(body: Option<&Value>, query: &Query) -> Result<DeleteOptions, Status> {
         let field = |key: &str| body.and_then(|b| b.get(key)).filter(|v| !v.is_null());
@@ -80,6 +88,17 @@ impl DeleteOptions {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_query_has_preconditions() {
+        let preconditions = |query: &str, is_collection: bool| {
+            let options = DeleteOptions::of_query(&Query::parse(Some(query)), is_collection).unwrap();
+            (options.uid, options.resource_version)
+        };
+        assert_eq!(preconditions("uid=a&resourceVersion=7", false), (Some("a".into()), Some("7".into())));
+        assert_eq!(preconditions("uid=&resourceVersion=", false), (None, None));
+        assert_eq!(preconditions("resourceVersion=0", true), (None, None));
+    }
 
     #[test]
     fn a_mistyped_dry_run_is_refused() {
