@@ -90,6 +90,14 @@ impl Webhook {
     }
 
     async fn ask(&self, objects: &dyn Objects, spec: &Value) -> Result<SubjectAccessReviewStatus, Failure> {
+        let mut spec = spec.clone();
+        // In v1beta1, the list of groups is named `group`.
+        if self.version == "v1beta1"
+            && let Value::Object(fields) = &mut spec
+            && let Some(groups) = fields.remove("groups")
+        {
+            fields.insert("group", groups);
+        }
         let review = json!({"kind": "SubjectAccessReview", "apiVersion": format!("authorization.k8s.io/{}", self.version),
             "metadata": {}, "spec": spec, "status": {"allowed": false}});
         let end = Instant::now() + REQUEST_TIMEOUT;

@@ -51,7 +51,7 @@ async fn may_ask(caller: &Caller) -> bool {
 #[tokio::test]
 async fn a_webhook_permits_refuses_or_leaves_it_to_roles() {
     let webhook = Reviewer::start(judge).await;
-    for version in ["v1", "v1beta1"] {
+    for (version, groups) in [("v1", "groups"), ("v1beta1", "group")] {
         let server = server(&webhook, json!({"subjectAccessReviewVersion": version})).await;
         let [jane, eve, bob] = ["jane", "eve", "bob"].map(|name| Caller::of(&server, name, &[]));
         let selected = format!("{MAPS}?labelSelector=a%20in%20(b,c)&fieldSelector=metadata.name%3Dx");
@@ -61,7 +61,7 @@ async fn a_webhook_permits_refuses_or_leaves_it_to_roles() {
         let asked = webhook.take();
         assert_eq!(asked.len(), 1, "answers count for a while: {asked:?}");
         assert_eq!(asked[0]["apiVersion"], format!("authorization.k8s.io/{version}"));
-        let want = json!({"user": "jane", "groups": ["system:authenticated"], "resourceAttributes": {
+        let want = json!({"user": "jane", (groups): ["system:authenticated"], "resourceAttributes": {
             "verb": "list", "namespace": "default", "version": "v1", "resource": "configmaps", "name": "x",
             "fieldSelector": {"requirements": [{"key": "metadata.name", "operator": "In", "values": ["x"]}]},
             "labelSelector": {"requirements": [{"key": "a", "operator": "In", "values": ["b", "c"]}]}}});
