@@ -6,6 +6,8 @@ use isopod_api::identity::{GROUP_AUTHENTICATED, UserInfo};
 use isopod_api::{Value, json};
 use isopod_cel::{Budget, Program, Variables, limits};
 
+use crate::authn::x509::CREDENTIAL;
+
 /// The source of a user attribute.
 pub(super) enum Source {
     /// A claim, with a prefix for its value.
@@ -146,6 +148,10 @@ impl Mapping {
                 uid.as_str().ok_or(ClaimError::UidExpression(ExpressionError::NotString))?.to_owned()
             }
         };
+        // User validation rules revoke tokens by this ID.
+        if let Some(id) = claims["jti"].as_str().filter(|id| !id.is_empty()) {
+            user.extra.insert(CREDENTIAL.to_owned(), vec![format!("JTI={id}")]);
+        }
         for (key, program) in &self.extra {
             let values = evaluate(program, &binding, &mut budget).and_then(|value| strings(&value));
             let values = values.map_err(|error| ClaimError::ExtraExpression { key: key.clone(), error })?;

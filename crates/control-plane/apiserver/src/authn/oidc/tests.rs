@@ -108,6 +108,22 @@ fn token(key: &SigningKey, url: &str, more: &Value) -> String {
 }
 
 #[tokio::test]
+async fn a_rule_revokes_a_token_by_its_id() {
+    const ID: &str = "authentication.kubernetes.io/credential-id";
+    let key = key();
+    let server = server(set(&[&key])).await;
+    let mut configuration = by_claims(&server);
+    let expression = format!("!('{ID}' in user.extra) || user.extra['{ID}'][0] != 'JTI=revoked'");
+    configuration["jwt"][0]["userValidationRules"] = json!([{"expression": expression, "message": "no"}]);
+    let issuers = issuers(&configuration);
+    let [good, revoked, none] =
+        ["good", "revoked", ""].map(|id| token(&key, &server.url, &json!({"jti": id})));
+    assert_eq!(issuers.authenticate(&good, now()).await.unwrap().unwrap().extra[ID], ["JTI=good"]);
+    assert!(issuers.authenticate(&revoked, now()).await.is_err());
+    assert!(issuers.authenticate(&none, now()).await.unwrap().unwrap().extra.is_empty());
+}
+
+#[tokio::test]
 async fn whom_a_token_stands_for() {
     let (ours, other) = (key(), key());
     let server = server(set(&[&ours])).await;
