@@ -39,6 +39,18 @@ pub(crate) fn check_address(ip: IpAddr) -> Result<(), Status> {
     Ok(())
 }
 
+/// A ready endpoint of a Service port.
+struct ReadyEndpoint {
+    ip: IpAddr,
+    port: u16,
+    /// The name in its `targetRef`, if that is in the Service's namespace.
+    target: Option<String>,
+}
+
+fn no_endpoints(service: &str) -> Status {
+    Status::service_unavailable(format!("no endpoints available for service {service:?}"))
+}
+
 /// Picks a ready endpoint of a Service port, given by name. A Service's only port may be unnamed.
 pub(crate) async fn endpoint(
     objects: &dyn Objects,
@@ -46,6 +58,38 @@ pub(crate) async fn endpoint(
     service: &str,
     port: &str,
 ) -> Result<(IpAddr, u16), Status> {
+    let candidates = ready_endpoints(objects, namespace, service, port).await?;
+    candidates.first().map(|first| (first.ip, first.port)).ok_or_else(|| no_endpoints(service))
+}
+
+/// Like [`endpoint`], but only one that is a pod of the namespace, as upstream's `isValidAddress` requires.
+/// Otherwise, a user who may write endpoints could reach any host through `services/proxy`.
+pub(crate) async fn pod_endpoint(
+    objects: &dyn Objects,
+    namespace: &str,
+    service: &str,
+    port: &str,
+) -> Result<(IpAddr, u16), Status> {
+    for candidate in ready_endpoints(objects, namespace, service, port).await? {
+        let Some(name) = &candidate.target else { continue };
+        let Ok(Some(pod)) = objects.get_latest("", "pods", namespace, name).await else { continue };
+        let status = &pod["status"];
+        let listed = status["podIPs"].as_array().into_iter().flatten().map(|entry| &entry["ip"]);
+        let mut ips = listed.chain([&status["podIP"]]).filter_map(|ip| ip.as_str()?.parse::<IpAddr>().ok());
+        if ips.any(|ip| ip == candidate.ip) {
+            return Ok((candidate.ip, candidate.port));
+        }
+    }
+    Err(no_endpoints(service))
+}
+
+/// The ready endpoints of a Service port, starting at a random one.
+async fn ready_endpoints(
+    objects: &dyn Objects,
+    namespace: &str,
+    service: &str,
+    port: &str,
+) -> Result<Vec<ReadyEndpoint>, Status> {
     let slices = objects.list("discovery.k8s.io", "endpointslices", namespace).await?;
     let of_service = |slice: &&Value| slice["metadata"]["labels"]["kubernetes.io/service-name"] == service;
     let mut candidates = Vec::new();
@@ -58,14 +102,17 @@ pub(crate) async fn endpoint(
             let ready = endpoint["conditions"]["ready"] != Value::Bool(false);
             let ip = endpoint["addresses"][0].as_str().and_then(|ip| ip.parse::<IpAddr>().ok());
             if let (true, Some(ip)) = (ready, ip) {
-                candidates.push((ip, number));
+                let target = &endpoint["targetRef"];
+                let name = target["name"].as_str().filter(|_| target["namespace"] == namespace);
+                candidates.push(ReadyEndpoint { ip, port: number, target: name.map(str::to_owned) });
             }
         }
     }
-    if candidates.is_empty() {
-        return Err(Status::service_unavailable(format!("no endpoints available for service {service:?}")));
+    if !candidates.is_empty() {
+        let start = rand::random_range(0..candidates.len());
+        candidates.rotate_left(start);
     }
-    Ok(candidates[rand::random_range(0..candidates.len())])
+    Ok(candidates)
 }
 
 /// Resolves an ExternalName Service to the addresses that may be dialed; there is at least one.
@@ -75,4 +122,30 @@ pub(crate) async fn external(service: &Value, port: u16) -> Result<Vec<SocketAdd
     let found = found.map_err(|error| ResolveError::Lookup { name: name.to_owned(), error })?;
     let allowed: Vec<SocketAddr> = found.filter(|address| check_address(address.ip()).is_ok()).collect();
     if allowed.is_empty() { Err(ResolveError::AddressNotAllowed) } else { Ok(allowed) }
+}
+
+#[cfg(test)]
+mod tests {
+    use isopod_api::json;
+
+    use super::*;
+    use crate::authn::tests_support::Fixed;
+
+    #[tokio::test]
+    async fn the_proxy_reaches_only_pods_of_the_namespace() {
+        let pod = json!({"status": {"podIPs": [{"ip": "192.0.2.1"}]}});
+        for (ip, target, is_pod) in [
+            ("192.0.2.1", json!({"namespace": "ns", "name": "p"}), true),
+            ("192.0.2.2", json!({"namespace": "ns", "name": "p"}), false),
+            ("192.0.2.1", json!({"namespace": "other", "name": "p"}), false),
+            ("192.0.2.1", json!({"namespace": "ns", "name": "absent"}), false),
+            ("192.0.2.1", Value::Null, false),
+        ] {
+            let slice = json!({"metadata": {"labels": {"kubernetes.io/service-name": "s"}},
+                "ports": [{"port": 80}], "endpoints": [{"addresses": [ip], "targetRef": target}]});
+            let objects = Fixed::new(&[("endpointslices", "ns", "s", slice), ("pods", "ns", "p", pod.clone())]);
+            assert_eq!(pod_endpoint(&objects, "ns", "s", "").await.is_ok(), is_pod, "{ip}");
+            assert!(endpoint(&objects, "ns", "s", "").await.is_ok(), "a webhook may be at any address");
+        }
+    }
 }

@@ -18,7 +18,7 @@ use super::{Backend, connect, dial_error, forwarded_headers, upgrade, wants_upgr
 use crate::audit::PeerAddress;
 use crate::body::{Body, RequestBody};
 use crate::context::Ctx;
-use crate::egress::addresses::{check_address, endpoint};
+use crate::egress::addresses::{check_address, pod_endpoint};
 use crate::objects::Objects;
 use crate::registry::Resource;
 use crate::respond::HandlerResult;
@@ -191,7 +191,7 @@ async fn service(server: &ApiServer, namespace: &str, target: &Target<'_>) -> Re
         }
     };
     let wanted = wanted.as_str().unwrap_or_default();
-    let (ip, port) = endpoint(&*server.objects, namespace, target.name, wanted).await?;
+    let (ip, port) = pod_endpoint(&*server.objects, namespace, target.name, wanted).await?;
     check_address(ip)?;
     backend(server, target.scheme, ip, port.into())
 }
