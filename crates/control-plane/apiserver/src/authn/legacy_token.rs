@@ -68,8 +68,13 @@ impl ServiceAccountTokens {
             return Err(refused("subject and service account differ"));
         }
         let kept = holds(objects, namespace, secret, token).await?;
-        alive(objects, "serviceaccounts", namespace, account, uid, now).await?;
+        // Unlike a bound token, this one has no grace period after the deletion of its account.
+        alive(objects, "serviceaccounts", namespace, account, uid, Timestamp::MAX).await?;
+        // A refused use counts too, so that the cleaner keeps a Secret that is still needed.
         note_use(objects, &kept, now).await;
+        if is_invalidated(&kept) {
+            return Err(refused(&format!("its secret has the label {INVALID_SINCE}")));
+        }
         let ours: Vec<String> = audiences.iter().filter(|a| self.audiences().contains(a)).cloned().collect();
         if ours.is_empty() {
             return Err(refused("token audiences are not ours"));
@@ -102,6 +107,10 @@ async fn note_use(objects: &dyn Objects, secret: &Value, now: Timestamp) {
     }
 }
 
+fn is_invalidated(secret: &Value) -> bool {
+    secret["metadata"]["labels"][INVALID_SINCE].as_str().is_some_and(|day| !day.is_empty())
+}
+
 /// The Secret exists and holds the token.
 async fn holds(
     objects: &dyn Objects,
@@ -112,13 +121,11 @@ async fn holds(
     let fits = |object: &Value| {
         let encoded = object["data"]["token"].as_str().unwrap_or_default();
         let kept = base64::engine::general_purpose::STANDARD.decode(encoded).unwrap_or_default();
-        object["metadata"]["deletionTimestamp"].is_null()
-            && object["metadata"]["labels"][INVALID_SINCE].is_null()
-            && kept == token.as_bytes()
+        object["metadata"]["deletionTimestamp"].is_null() && kept == token.as_bytes()
     };
     let failed = |_| refused("its secret cannot be looked up");
     let cached = objects.get("", "secrets", namespace, secret).await.map_err(failed)?;
-    if let Some(cached) = cached.filter(fits) {
+    if let Some(cached) = cached.filter(|cached| fits(cached) && !is_invalidated(cached)) {
         return Ok(cached);
     }
     // The token may be too new to be in the cache.
@@ -164,8 +171,14 @@ mod tests {
         }
         let mut unused = secret.clone();
         unused["metadata"]["labels"] = json!({INVALID_SINCE: "2026-01-01"});
+        objects.set("secrets", "ns", "s", Some(unused.clone()));
+        assert_eq!(verdict(&token, ours, &objects).await, format!("its secret has the label {INVALID_SINCE}"));
+        unused["metadata"]["labels"] = json!({INVALID_SINCE: ""});
         objects.set("secrets", "ns", "s", Some(unused));
-        assert_eq!(verdict(&token, ours, &objects).await, "its secret does not hold it");
+        assert_eq!(verdict(&token, ours, &objects).await, "system:serviceaccount:ns:bot for https://issuer");
+        let deleted = json!({"metadata": {"uid": "1", "deletionTimestamp": now.to_string()}});
+        objects.set("serviceaccounts", "ns", "bot", Some(deleted));
+        assert_eq!(verdict(&token, ours, &objects).await, "serviceaccounts \"bot\" is gone or another");
         objects.set("secrets", "ns", "s", None);
         assert_eq!(verdict(&token, ours, &objects).await, "its secret does not hold it");
         objects.set("secrets", "ns", "s", Some(secret));
