@@ -58,6 +58,24 @@ impl VerifyingKey {
         Self::from_spki(spki.as_ref())
     }
 
+    /// Loads the public and private keys of a PEM text. It must have one that can be used; others are skipped.
+    pub(super) fn all_from_pem(pem: &str) -> Result<Vec<Self>, KeyError> {
+        const BEGIN: &str = "-----BEGIN ";
+        let mut keys = Vec::new();
+        for section in pem.split(BEGIN).skip(1) {
+            let section = format!("{BEGIN}{section}");
+            let key = match Self::from_pem(&section) {
+                Err(KeyError::NoPublicKey(_)) => SigningKey::from_pem(&section).map(|key| key.public),
+                other => other,
+            };
+            match key {
+                Ok(key) => keys.push(key),
+                Err(error) => tracing::warn!(%error, "failed to load a section of a service account key file"),
+            }
+        }
+        if keys.is_empty() { Self::from_pem(pem).map(|key| vec![key]) } else { Ok(keys) }
+    }
+
     fn from_spki(spki: &[u8]) -> Result<Self, KeyError> {
         let key = isopod_jwt::VerifyingKey::from_spki(spki).map_err(|error| match error {
             isopod_jwt::KeyError::UnsupportedCurve => KeyError::UnsupportedCurve,
@@ -106,5 +124,19 @@ impl SigningKey {
 
     pub(super) fn sign(&self, header: &str, claims: &str) -> Result<String, KeyError> {
         isopod_jwt::sign(&self.private, header, claims).map_err(KeyError::Sign)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_key_of_a_file_is_loaded() {
+        let pairs = [(); 3].map(|()| rcgen::KeyPair::generate().unwrap());
+        let file = [pairs[0].public_key_pem(), pairs[1].public_key_pem(), pairs[2].serialize_pem()].concat();
+        let loaded: Vec<String> = VerifyingKey::all_from_pem(&file).unwrap().into_iter().map(|k| k.id).collect();
+        assert_eq!(loaded, pairs.map(|pair| SigningKey::from_pem(&pair.serialize_pem()).unwrap().public.id));
+        assert!(VerifyingKey::all_from_pem("no key").is_err());
     }
 }

@@ -96,8 +96,11 @@ impl ServiceAccountTokens {
             signing: SigningKey::from_pem(signing_key_pem)?,
             verifying: verifying_keys_pem
                 .iter()
-                .map(|pem| VerifyingKey::from_pem(pem))
-                .collect::<Result<_, _>>()?,
+                .map(|pem| VerifyingKey::all_from_pem(pem))
+                .collect::<Result<Vec<_>, _>>()?
+                .into_iter()
+                .flatten()
+                .collect(),
             max_seconds: i64::from(u32::MAX),
             jwks_uri: None,
             good: Mutex::default(),
