@@ -70,7 +70,9 @@ impl VerifyingKey {
             };
             match key {
                 Ok(key) => keys.push(key),
-                Err(error) => tracing::warn!(%error, "failed to load a section of a service account key file"),
+                Err(error) => {
+                    tracing::warn!(%error, "failed to load a section of a service account key file")
+                }
             }
         }
         if keys.is_empty() { Self::from_pem(pem).map(|key| vec![key]) } else { Ok(keys) }
@@ -135,7 +137,8 @@ mod tests {
     fn every_key_of_a_file_is_loaded() {
         let pairs = [(); 3].map(|()| rcgen::KeyPair::generate().unwrap());
         let file = [pairs[0].public_key_pem(), pairs[1].public_key_pem(), pairs[2].serialize_pem()].concat();
-        let loaded: Vec<String> = VerifyingKey::all_from_pem(&file).unwrap().into_iter().map(|k| k.id).collect();
+        let loaded: Vec<String> =
+            VerifyingKey::all_from_pem(&file).unwrap().into_iter().map(|k| k.id).collect();
         assert_eq!(loaded, pairs.map(|pair| SigningKey::from_pem(&pair.serialize_pem()).unwrap().public.id));
         assert!(VerifyingKey::all_from_pem("no key").is_err());
     }

@@ -172,7 +172,10 @@ mod tests {
         let mut unused = secret.clone();
         unused["metadata"]["labels"] = json!({INVALID_SINCE: "2026-01-01"});
         objects.set("secrets", "ns", "s", Some(unused.clone()));
-        assert_eq!(verdict(&token, ours, &objects).await, format!("its secret has the label {INVALID_SINCE}"));
+        assert_eq!(
+            verdict(&token, ours, &objects).await,
+            format!("its secret has the label {INVALID_SINCE}")
+        );
         unused["metadata"]["labels"] = json!({INVALID_SINCE: ""});
         objects.set("secrets", "ns", "s", Some(unused));
         assert_eq!(verdict(&token, ours, &objects).await, "system:serviceaccount:ns:bot for https://issuer");

@@ -143,7 +143,8 @@ mod tests {
         ] {
             let slice = json!({"metadata": {"labels": {"kubernetes.io/service-name": "s"}},
                 "ports": [{"port": 80}], "endpoints": [{"addresses": [ip], "targetRef": target}]});
-            let objects = Fixed::new(&[("endpointslices", "ns", "s", slice), ("pods", "ns", "p", pod.clone())]);
+            let objects =
+                Fixed::new(&[("endpointslices", "ns", "s", slice), ("pods", "ns", "p", pod.clone())]);
             assert_eq!(pod_endpoint(&objects, "ns", "s", "").await.is_ok(), is_pod, "{ip}");
             assert!(endpoint(&objects, "ns", "s", "").await.is_ok(), "a webhook may be at any address");
         }
