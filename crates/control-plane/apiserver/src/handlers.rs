@@ -10,6 +10,7 @@ use isopod_api::status::Status;
 use isopod_api::{Value, codec, json};
 use isopod_apiserver_core::verb::Verb;
 
+use crate::authn::token_request::issued_credential_id;
 use crate::body::RequestBody;
 use crate::cache::Filter;
 use crate::context::Ctx;
@@ -132,6 +133,9 @@ impl ApiServer {
         };
         let accept = respond::accept_without_tables(ctx)?;
         let answer = handler.create(&request, object).await?;
+        if let (Some(record), Some(id)) = (&ctx.audit, issued_credential_id(&answer)) {
+            record.annotate("authentication.kubernetes.io/issued-credential-id", id);
+        }
         ctx.audit_response(&answer);
         Ok(respond::value_response(201, &answer, &accept, resource))
     }

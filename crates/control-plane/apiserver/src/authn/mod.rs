@@ -15,7 +15,7 @@ mod legacy_token;
 pub mod oidc;
 mod request_header;
 mod service_account;
-mod token_request;
+pub(crate) mod token_request;
 mod token_review;
 pub mod webhook;
 pub(crate) mod x509;

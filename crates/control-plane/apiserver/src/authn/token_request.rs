@@ -175,6 +175,12 @@ impl TokenRequest {
     }
 }
 
+/// The credential ID of the token in an answered TokenRequest. It links the token's uses to who requested it.
+pub(crate) fn issued_credential_id(answer: &Value) -> Option<String> {
+    let claims = super::jwt::unverified_claims(answer["status"]["token"].as_str()?)?;
+    Some(format!("JTI={}", claims["jti"].as_str()?))
+}
+
 fn uid_of(object: &Value) -> String {
     object.pointer("/metadata/uid").and_then(Value::as_str).unwrap_or("").to_owned()
 }

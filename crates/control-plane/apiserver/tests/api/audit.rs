@@ -41,6 +41,26 @@ fn read(server: &ApiServer, path: &Path) -> (String, Vec<Value>) {
 }
 
 #[tokio::test]
+async fn an_issued_token_is_recorded_by_its_id() {
+    let directory = tempfile::tempdir().unwrap();
+    let log = audit::log::Config { path: path(&directory), ..audit::log::Config::default() };
+    let policy = "apiVersion: audit.k8s.io/v1\nkind: Policy\nrules: [{level: Metadata}]";
+    let audit = audit::Config { policy: audit::parse_policy(policy).unwrap(), log: Some(log), webhook: None };
+    let server = crate::support::guarded_server_with(|config| config.audit = Some(audit)).await;
+    let caller = Caller::new(&server);
+    let accounts = "/api/v1/namespaces/default/serviceaccounts";
+    assert_eq!(caller.post(accounts, &json!({"metadata": {"name": "bot"}})).await.code, 201);
+    let issued = caller.post(&format!("{accounts}/bot/token"), &json!({"spec": {}})).await.body;
+    let review = json!({"spec": {"token": issued["status"]["token"]}});
+    let review = caller.post("/apis/authentication.k8s.io/v1/tokenreviews", &review).await.body;
+    let id = &review["status"]["user"]["extra"]["authentication.kubernetes.io/credential-id"][0];
+    let (text, events) = read(&server, &path(&directory));
+    let key = "authentication.kubernetes.io/issued-credential-id";
+    assert!(!id.is_null() && events.iter().any(|event| event["annotations"][key] == *id), "{text}");
+    server.stop();
+}
+
+#[tokio::test]
 async fn by_default_who_did_what_and_nothing_secret() {
     let (server, directory) = server(None, |_| {}).await;
     let caller = Caller::of(&server, "jane", &["ops"]);
