@@ -357,18 +357,21 @@ fn projected(project: Option<Project>, sent: Value, current: &Value, ctx: &Ctx) 
 
 /// Kinds whose delete answers with the object and not with a status.
 fn returns_object(form: &Form) -> bool {
-    let of_core = form.group.is_empty();
-    let kinds = matches!(
-        &*form.kind,
-        "Pod"
-            | "Service"
-            | "ServiceAccount"
-            | "PersistentVolume"
-            | "PersistentVolumeClaim"
-            | "PodTemplate"
-            | "ResourceQuota"
-    );
-    of_core && kinds
+    match &*form.group {
+        "" => matches!(
+            &*form.kind,
+            "Pod"
+                | "Service"
+                | "ServiceAccount"
+                | "PersistentVolume"
+                | "PersistentVolumeClaim"
+                | "PodTemplate"
+                | "ResourceQuota"
+        ),
+        "storage.k8s.io" => &*form.kind != "CSIStorageCapacity",
+        "resource.k8s.io" => true,
+        _ => false,
+    }
 }
 
 /// Reads DeleteOptions from the body and the query.

@@ -220,3 +220,19 @@ async fn certificate_requests_are_held_to_their_authors() {
     assert_eq!((answer.code, &answer.body["metadata"]["annotations"]["why"]), (200, &json!("known")));
     server.stop();
 }
+
+#[tokio::test]
+async fn a_refused_delete_keeps_the_object() {
+    let server = crate::support::server().await;
+    let caller = Caller::new(&server);
+    let classes = "/apis/storage.k8s.io/v1/storageclasses";
+    let class = json!({"metadata": {"name": "c"}, "provisioner": "example.com/p"});
+    assert_eq!(caller.post(classes, &class).await.code, 201);
+    for (query, code) in [("dryRun=true", 422), ("uid=other", 409), ("resourceVersion=999999", 409)] {
+        let answer = caller.send("DELETE", &format!("{classes}/c?{query}"), &[], Vec::new()).await;
+        assert_eq!(answer.code, code, "{query}");
+    }
+    let gone = caller.delete(&format!("{classes}/c"), &json!({})).await;
+    assert_eq!((gone.code, &gone.body["kind"]), (200, &json!("StorageClass")));
+    server.stop();
+}
