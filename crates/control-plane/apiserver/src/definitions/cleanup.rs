@@ -13,6 +13,7 @@ use isopod_apiextensions::names::set_condition;
 use isopod_client::clock::Clock;
 
 use super::DEFINITIONS;
+use super::kind::overlaps_built_in;
 use crate::context::timestamp;
 use crate::layers::Objects as _;
 use crate::registry::Registry;
@@ -39,7 +40,9 @@ pub(super) async fn run(
     let part =
         |pointer: &str| definition.pointer(pointer).and_then(Value::as_str).unwrap_or_default().to_owned();
     let (name, group, plural) = (part("/metadata/name"), part("/spec/group"), part("/spec/names/plural"));
-    let (reason, message) = if is_condition_true(&definition, "Established") {
+    let (reason, message) = if overlaps_built_in(&registry, &definition) {
+        ("OverlappingBuiltInResource", "instances overlap with built-in resources in storage")
+    } else if is_condition_true(&definition, "Established") {
         while let Err(error) = empty(&registry, &objects, &group, &plural).await {
             tracing::warn!(%error, name, "failed to delete the custom resources of a deleted CRD");
             tokio::time::sleep(LOOK_AGAIN).await;

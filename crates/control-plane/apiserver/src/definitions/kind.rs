@@ -41,6 +41,17 @@ impl SpecFingerprint {
     }
 }
 
+/// Whether a CRD has the name of a built-in resource that this server stores. The registry finds storage by group and
+/// plural, so serving or cleaning up such a CRD would act on the built-in objects.
+pub(super) fn overlaps_built_in(registry: &Registry, definition: &Value) -> bool {
+    let group = definition["spec"]["group"].as_str().unwrap_or_default();
+    let plurals = [&definition["spec"]["names"]["plural"], &definition["status"]["acceptedNames"]["plural"]];
+    plurals
+        .into_iter()
+        .filter_map(Value::as_str)
+        .any(|plural| registry.stored(group, plural).is_ok_and(|stored| stored.form.definition().is_none()))
+}
+
 fn digest(definition: &Value) -> String {
     let text = format!("{} {}", definition["metadata"]["uid"], definition["spec"]);
     sha2::Sha256::digest(text).iter().map(|byte| format!("{byte:02x}")).collect()

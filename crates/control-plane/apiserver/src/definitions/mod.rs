@@ -172,7 +172,7 @@ impl Definitions {
         let settled = settle(&definition, &taken, &now);
         let current = settled.as_ref().unwrap_or(&definition);
         self.remember(current);
-        if is_condition_true(current, "Established") {
+        if is_condition_true(current, "Established") && !kind::overlaps_built_in(&self.registry, current) {
             self.serve(&name, current);
         }
         if let Some(settled) = settled {
@@ -238,6 +238,7 @@ pub(crate) async fn awaited(registry: &Registry, info: &RequestInfo) -> Option<A
     let definition = stored.cache.get(&format!("{}.{}", info.resource, info.group))?.object();
     let mut versions = definition["spec"]["versions"].as_array()?.iter();
     if !is_condition_true(&definition, "Established")
+        || kind::overlaps_built_in(registry, &definition)
         || !versions.any(|version| version["name"] == *info.version && version["served"] == true)
     {
         return None;

@@ -283,3 +283,30 @@ async fn fields_are_validated_by_the_server() {
     }
     server.stop();
 }
+
+#[tokio::test]
+async fn one_with_the_name_of_a_built_in_resource_leaves_its_objects_alone() {
+    let server = server().await;
+    let caller = Caller::new(&server);
+    let policies = "/apis/networking.k8s.io/v1/namespaces/default/networkpolicies";
+    let policy = json!({"metadata": {"name": "one"}, "spec": {"podSelector": {}}});
+    assert_eq!(caller.post(policies, &policy).await.code, 201);
+    let things = define(&caller, &definition(&["v1"], json!({}))).await;
+    for (group, plural, object) in [
+        ("networking.k8s.io", "networkpolicies", format!("{policies}/one")),
+        ("apiextensions.k8s.io", "customresourcedefinitions", things),
+    ] {
+        let mut twin = definition(&["v1", "v9"], json!({}));
+        twin["metadata"] = json!({"name": format!("{plural}.{group}"),
+            "annotations": {"api-approved.kubernetes.io": "unapproved"}});
+        twin["spec"]["group"] = group.into();
+        twin["spec"]["names"] = json!({"plural": plural, "kind": "Twin"});
+        let uri = define(&caller, &twin).await;
+        assert_eq!(caller.get(&format!("/apis/{group}/v9/{plural}")).await.code, 404);
+        assert_eq!(caller.delete(&uri, &Value::Null).await.code, 200);
+        becomes(&caller, &uri, |body| body["code"] == 404).await;
+        let left = caller.get(&object).await;
+        assert!(left.code == 200 && left.body["metadata"]["deletionTimestamp"].is_null(), "{}", left.body);
+    }
+    server.stop();
+}
