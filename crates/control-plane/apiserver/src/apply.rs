@@ -106,6 +106,12 @@ pub(crate) fn applied(
     };
     let result = request.over(&live).map_err(|conflicts| conflict_status(&conflicts))?;
     let mut object = result.object;
+    // The resourceVersion is a precondition even where the request cannot set metadata.
+    if !write.may_set(part, "metadata")
+        && let Some(revision) = config["metadata"]["resourceVersion"].as_str().filter(|text| !text.is_empty())
+    {
+        child_mut(&mut object, "metadata").insert("resourceVersion", revision.into());
+    }
     if let Some(map) = object.as_object_mut() {
         map.insert("apiVersion", api_version.as_str().into());
         map.insert("kind", form.kind.as_ref().into());

@@ -310,3 +310,24 @@ async fn one_with_the_name_of_a_built_in_resource_leaves_its_objects_alone() {
     }
     server.stop();
 }
+
+#[tokio::test]
+async fn a_stale_apply_to_the_status_conflicts() {
+    let server = server().await;
+    let caller = Caller::new(&server);
+    let status = json!({"type": "object", "properties": {"phase": {"type": "string"}}});
+    let mut things = definition(&["v1"], json!({"status": status}));
+    things["spec"]["versions"][0]["subresources"] = json!({"status": {}});
+    define(&caller, &things).await;
+    let created = caller.post(THINGS, &thing("one")).await.body;
+    let mut config = thing("one");
+    config["metadata"]["resourceVersion"] = created["metadata"]["resourceVersion"].clone();
+    let uri = format!("{THINGS}/one/status");
+    for (phase, code) in [("first", 200), ("stale", 409)] {
+        config["status"] = json!({"phase": phase});
+        let answer = caller.apply(&uri, "m", &config).await;
+        assert_eq!(answer.code, code, "{}", answer.body);
+    }
+    assert_eq!(caller.get(&uri).await.body["status"]["phase"], "first");
+    server.stop();
+}
