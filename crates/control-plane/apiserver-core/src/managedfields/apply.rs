@@ -6,7 +6,7 @@ use isopod_api::codec::{self, FieldValidation};
 use isopod_api::object::child_mut;
 use isopod_api::schema::Schema;
 use isopod_api::status::{Cause, Status};
-use isopod_api::{Map, Value};
+use isopod_api::{Map, Value, json};
 
 use super::last_applied;
 use super::managers::{ManagerEntry, ManagerIdentity, Managers, strip};
@@ -173,9 +173,15 @@ fn pruned(
     let (Some(schema), Some(full)) = (versions.schema(version), versions.convert(&object, version)) else {
         return object;
     };
-    let kept = owned.remove(version).unwrap_or_default();
-    let mut out = full.clone();
-    removed(&mut out, shape_of_node(schema.root()), &last.fields.difference(&kept), &kept);
+    // No manager owns the name, which must keep `metadata` from being removed as a whole.
+    let name = fields_of(&json!({"metadata": {"name": ""}}), schema.root());
+    let without_last = |kept: &FieldSet| {
+        let (mut out, kept) = (full.clone(), kept.union(&name));
+        removed(&mut out, shape_of_node(schema.root()), &last.fields.difference(&kept), &kept);
+        out
+    };
+    let mut out = without_last(&owned.remove(version).unwrap_or_default());
+    let has_other_versions = !owned.is_empty();
     // Restores the fields that other managers own in other versions.
     for (version, kept) in owned {
         let [all, left] = [&full, &out].map(|object| versions.convert(object, version));
@@ -186,6 +192,11 @@ fn pruned(
         let gone = fields_of(&all, schema.root()).difference(&kept);
         removed(&mut all, shape_of_node(schema.root()), &gone, &kept);
         out = all;
+    }
+    // Restores the fields without an owner in the structs that were restored.
+    if has_other_versions {
+        let Some(left) = versions.convert(&out, version) else { return object };
+        out = without_last(&fields_of(&left, schema.root()));
     }
     versions.convert(&out, api_version).unwrap_or(object)
 }
@@ -249,7 +260,6 @@ pub fn conflict_status(conflicts: &[Conflict]) -> Status {
 mod tests {
     use super::super::versions::tests_support::BuiltIn;
     use super::*;
-    use isopod_api::json;
 
     fn who(manager: &str) -> ManagerIdentity<'_> {
         ManagerIdentity {
@@ -330,6 +340,41 @@ mod tests {
     }
 
     #[test]
+    fn a_struct_is_removed_with_its_defaults() {
+        let with = |container: Value, labels: Value| {
+            let mut object = deployment(None, &[], Value::Null);
+            object["metadata"] = labels;
+            object["spec"]["template"]["spec"]["containers"] = json!([container]);
+            object
+        };
+        let first = json!({"name": "a", "livenessProbe": {"httpGet": {"port": 80}}, "securityContext": {"runAsUser": 1}});
+        let first = with(first, json!({"name": "d", "labels": {"x": "1"}}));
+        let mut live = apply(&Value::Null, &first, "one", false).unwrap().object;
+        live["metadata"]["uid"] = "u".into();
+        let containers = live["spec"]["template"]["spec"]["containers"].as_array_mut().unwrap();
+        containers[0]["livenessProbe"]["timeoutSeconds"] = 1.into();
+        let less = with(json!({"name": "a", "securityContext": {}}), json!({"name": "d"}));
+        let live = apply(&live, &less, "one", false).unwrap().object;
+        let container = &live["spec"]["template"]["spec"]["containers"][0];
+        assert_eq!(container.get("livenessProbe"), None);
+        assert_eq!(container["securityContext"], json!({}));
+        assert_eq!((&live["metadata"]["uid"], live["metadata"].get("labels")), (&json!("u"), None));
+    }
+
+    #[test]
+    fn an_item_is_removed_although_another_manager_owns_a_field_of_it() {
+        let both = deployment(None, &[("a", "1"), ("b", "1")], json!({"x": "1"}));
+        let old = apply(&Value::Null, &both, "one", false).unwrap().object;
+        let mut live = old.clone();
+        live["spec"]["template"]["spec"]["containers"].as_array_mut().unwrap()[1]["image"] = "2".into();
+        let updater = ManagerIdentity { apply: false, ..who("kubectl-set") };
+        super::super::record_update(&mut live, &old, &BuiltIn("Deployment"), &updater, |_| true);
+        let less = deployment(None, &[("a", "1")], json!({"x": "1"}));
+        let live = apply(&live, &less, "one", false).unwrap().object;
+        assert_eq!(live["spec"]["template"]["spec"]["containers"].as_array().unwrap().len(), 1);
+    }
+
+    #[test]
     fn kubectl_goes_on_from_its_annotation() {
         let key = "kubectl.kubernetes.io/last-applied-configuration";
         let first = deployment(Some(3), &[("a", "1")], json!({"x": "1"}));
@@ -365,11 +410,13 @@ mod tests {
                 "target": {"type": "Utilization", "averageUtilization": percent}}}]})
         };
         let old = config("autoscaling/v1", json!({"maxReplicas": 3, "targetCPUUtilizationPercentage": 50}));
-        let live = apply(&Value::Null, "one", &old).unwrap().object;
+        let mut live = apply(&Value::Null, "one", &old).unwrap().object;
         let conflicts = apply(&live, "two", &config("autoscaling/v2", cpu(60))).unwrap_err();
         assert_eq!(conflicts[0].path, ".spec.targetCPUUtilizationPercentage");
         // The same manager applies in another version, and the fields that it omits are removed.
+        live["spec"]["minReplicas"] = 2.into();
         let live = apply(&live, "one", &config("autoscaling/v2", cpu(60))).unwrap().object;
+        assert_eq!(live["spec"]["minReplicas"], 2, "a field without an owner stays");
         assert_eq!(live["metadata"]["managedFields"].as_array().unwrap().len(), 1);
         let less = config("autoscaling/v1", json!({"maxReplicas": 3}));
         let live = apply(&live, "one", &less).unwrap().object;

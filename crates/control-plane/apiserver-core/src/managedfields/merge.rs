@@ -84,10 +84,14 @@ fn merged_items(live: &[Value], config: &[Value], key: impl Fn(&Value) -> Text, 
     out.into()
 }
 
-/// Removes from a value the paths in `gone`; items and maps below which `kept` has something stay.
+/// Removes from a value the paths in `gone`, as structured-merge-diff's `prune` does.
+///
+/// A list item or map entry stays only if `kept` has the item itself. A struct field counts as part of a set that has
+/// anything below it (`EnsureNamedFieldsAreMembers`), so it is removed with its defaults once `kept` has nothing in it.
 pub(super) fn removed(value: &mut Value, shape: Shape<'_>, gone: &FieldSet, kept: &FieldSet) {
     match (shape, value) {
         (Shape::Struct(_) | Shape::Map(_), Value::Object(map)) => {
+            let is_struct = matches!(shape, Shape::Struct(_));
             let keys: Vec<_> = map.keys().cloned().collect();
             for key in keys {
                 let shape = match shape {
@@ -98,7 +102,8 @@ pub(super) fn removed(value: &mut Value, shape: Shape<'_>, gone: &FieldSet, kept
                 let element = field_element(&key);
                 let Some(below) = gone.below(&element) else { continue };
                 let keeps = kept.below(&element).unwrap_or_default();
-                if gone.has(&element) && keeps.is_empty() && !kept.has(&element) {
+                let is_gone = if is_struct { keeps.is_empty() } else { gone.has(&element) };
+                if is_gone && !kept.has(&element) {
                     map.remove(&key);
                     continue;
                 }
@@ -109,7 +114,9 @@ pub(super) fn removed(value: &mut Value, shape: Shape<'_>, gone: &FieldSet, kept
                     Value::Array(list) => list.is_empty(),
                     _ => false,
                 };
-                if empty && !below.is_empty() {
+                // A struct that is applied as `{}` is owned, and may be required.
+                let is_owned = matches!(shape, Shape::Struct(_)) && kept.has(&element);
+                if empty && !below.is_empty() && !is_owned {
                     map.remove(&key);
                 }
             }
@@ -122,7 +129,7 @@ pub(super) fn removed(value: &mut Value, shape: Shape<'_>, gone: &FieldSet, kept
                 let name = item_element(field, element, item);
                 let Some(below) = gone.below(&name) else { return true };
                 let keeps = kept.below(&name).unwrap_or_default();
-                if gone.has(&name) && keeps.is_empty() && !kept.has(&name) {
+                if gone.has(&name) && !kept.has(&name) {
                     return false;
                 }
                 removed(item, shape_of_node(element), &below, &keeps);
