@@ -229,7 +229,7 @@ impl WriteOptions {
     pub fn parse(query: &Query, kind: &str, apply: bool) -> Result<WriteOptions, Status> {
         let mut errors = ErrorList::new();
         for value in query.all("dryRun") {
-            if !matches!(value, "" | "All") {
+            if value != "All" {
                 errors.push(Error::not_supported(&Path::new("dryRun"), value, &["All"]));
             }
         }

@@ -222,11 +222,12 @@ async fn certificate_requests_are_held_to_their_authors() {
 }
 
 #[tokio::test]
-async fn a_refused_delete_keeps_the_object() {
+async fn a_write_with_refused_options_changes_nothing() {
     let server = crate::support::server().await;
     let caller = Caller::new(&server);
     let classes = "/apis/storage.k8s.io/v1/storageclasses";
     let class = json!({"metadata": {"name": "c"}, "provisioner": "example.com/p"});
+    assert_eq!(caller.post(&format!("{classes}?dryRun"), &class).await.code, 422);
     assert_eq!(caller.post(classes, &class).await.code, 201);
     for (query, code) in [("dryRun=true", 422), ("uid=other", 409), ("resourceVersion=999999", 409)] {
         let answer = caller.send("DELETE", &format!("{classes}/c?{query}"), &[], Vec::new()).await;
