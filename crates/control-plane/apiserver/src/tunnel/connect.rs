@@ -7,7 +7,7 @@ use isopod_api::{Value, json};
 
 use crate::context::Ctx;
 use crate::layers::Operation;
-use crate::options::WriteOptions;
+use crate::options::{Query, WriteOptions};
 use crate::registry::Resource;
 use crate::registry::write::Manager;
 use crate::server::ApiServer;
@@ -41,12 +41,26 @@ fn connection(ctx: &Ctx, resource: &Resource) -> Value {
     if query.has("container") {
         options["container"] = query.get("container").into();
     }
-    let ports = query.all("ports").filter_map(|port| port.parse::<u16>().ok());
-    let lists: [(&str, Value); 2] = [("command", query.all("command").collect()), ("ports", ports.collect())];
+    let lists: [(&str, Value); 2] = [("command", query.all("command").collect()), ("ports", ports(query))];
     for (key, list) in
         lists.into_iter().filter(|(_, list)| list.as_array().is_some_and(|list| !list.is_empty()))
     {
         options[key] = list;
     }
     options
+}
+
+/// The ports of a port-forward. The kubelet takes each value as a comma-separated list.
+fn ports(query: &Query) -> Value {
+    query.all("ports").flat_map(|list| list.split(',')).filter_map(|port| port.parse::<u16>().ok()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn admission_sees_every_port() {
+        assert_eq!(ports(&Query::parse(Some("ports=80,443&ports=22"))), json!([80, 443, 22]));
+    }
 }
