@@ -117,7 +117,16 @@ impl Definitions {
 
     async fn event(&mut self, event: &crate::cache::Event) {
         match &event.now {
-            Some(entry) => self.take(entry.object()).await,
+            Some(entry) => {
+                let before = self.known.get(event.key()).map(|known| known.names.clone());
+                self.take(entry.object()).await;
+                // It may have given up a name that another CRD waits for.
+                if let Some(before) = before
+                    && self.known.get(event.key()).is_some_and(|known| known.names != before)
+                {
+                    self.reconsider(before["spec"]["group"].as_str().unwrap_or_default()).await;
+                }
+            }
             None => {
                 let group = self.forget(event.key());
                 // Its names are free again, which may unblock other CRDs.

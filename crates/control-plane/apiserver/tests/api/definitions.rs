@@ -331,3 +331,22 @@ async fn a_stale_apply_to_the_status_conflicts() {
     assert_eq!(caller.get(&uri).await.body["status"]["phase"], "first");
     server.stop();
 }
+
+#[tokio::test]
+async fn a_name_that_an_update_gives_up_goes_to_the_one_that_waits() {
+    let server = server().await;
+    let caller = Caller::new(&server);
+    let mut things = definition(&["v1"], json!({}));
+    things["spec"]["names"]["shortNames"] = json!(["th"]);
+    let uri = define(&caller, &things).await;
+    let mut others = things.clone();
+    others["metadata"]["name"] = "others.example.com".into();
+    others["spec"]["names"] = json!({"plural": "others", "kind": "Other", "shortNames": ["th"]});
+    assert_eq!(caller.post(DEFINITIONS, &others).await.code, 201);
+    let waiting = format!("{DEFINITIONS}/others.example.com");
+    becomes(&caller, &waiting, |body| body["status"]["acceptedNames"]["kind"] == "Other").await;
+    let patch = json!({"spec": {"names": {"shortNames": ["tg"]}}});
+    assert_eq!(caller.patch(&uri, "merge-patch+json", &patch).await.code, 200);
+    established(&caller, "others.example.com").await;
+    server.stop();
+}
