@@ -118,9 +118,9 @@ fn walk(value: &Value, node: Node<'_>, field: Option<Field<'_>>, path: &str, fau
                         ));
                         continue;
                     }
-                    Some((field, ListType::Map)) => match missing_key(field, element, item) {
-                        Some(key) => {
-                            faults.push(format!("{path}: element {index}: associative list with keys has an element that omits key field {key:?} (and doesn't have default value)"));
+                    Some((field, ListType::Map)) => match missing_keys(field, element, item) {
+                        Some(keys) => {
+                            faults.push(format!("{path}: element {index}: associative list with keys has an element that omits all key fields [{keys}] (and doesn't have default values for any key fields)"));
                             continue;
                         }
                         None => Some(item_element(field, element, item)),
@@ -141,11 +141,13 @@ fn walk(value: &Value, node: Node<'_>, field: Option<Field<'_>>, path: &str, fau
     }
 }
 
-/// A key field of the list that the item lacks.
-fn missing_key<'t>(field: Field<'t>, element: Node<'t>, item: &Value) -> Option<&'t str> {
-    field.list_keys().find(|key| {
+/// The quoted key fields of the list, if the item lacks all of them.
+fn missing_keys<'t>(field: Field<'t>, element: Node<'t>, item: &Value) -> Option<String> {
+    let lacks_all = field.list_keys().all(|key| {
         item.get(key).is_none() && element.field(key).is_none_or(|field| field.default().is_none())
-    })
+    });
+    let keys = || field.list_keys().map(|key| format!("{key:?}")).collect::<Vec<_>>().join(" ");
+    lacks_all.then(keys).filter(|keys| !keys.is_empty())
 }
 
 #[cfg(test)]
@@ -162,6 +164,8 @@ mod tests {
                 "ports": [{"containerPort": 80}], "resources": {"limits": {"cpu": "1"}}}]}}}});
         assert_eq!(faults(good), Vec::<String>::new());
         assert_eq!(faults(json!({"spec": {"replicas": "3", "paused": "yes"}})), [""; 0]);
+        let one_key_of_two = json!({"topologySpreadConstraints": [{"topologyKey": "zone"}]});
+        assert_eq!(faults(json!({"spec": {"template": {"spec": one_key_of_two}}})), [""; 0]);
         let container = json!({"name": "a", "mage": "i"});
         for (wrong, want) in [
             (json!({"replicas": ["3"]}), "replicas: expected numeric (int or float), got &{[3]}"),
@@ -196,7 +200,7 @@ mod tests {
             ".metadata.finalizers: duplicate entries for key [=\"a/b\"]",
             ".spac: field not declared in schema",
             ".spec.template.spec.containers[name=\"a\"].mage: field not declared in schema",
-            ".spec.template.spec.containers: element 1: associative list with keys has an element that omits key field \"name\" (and doesn't have default value)",
+            ".spec.template.spec.containers: element 1: associative list with keys has an element that omits all key fields [\"name\"] (and doesn't have default values for any key fields)",
             ".spec.template.spec.containers: duplicate entries for key [name=\"a\"]",
             ".spec.template.spec.tolerations[0].kay: field not declared in schema",
         ];
