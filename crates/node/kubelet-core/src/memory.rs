@@ -154,6 +154,8 @@ pub struct Memory {
     pub start_time: Option<Timestamp>,
     /// The pod is gone from the API, so its containers and sandboxes can be removed too.
     pub purge: bool,
+    /// The node is short of disk space, so the containers and sandboxes of this finished pod are removed.
+    pub reclaim: bool,
     /// The static pod's manifest was removed, or the pod was force-deleted: terminate it as if deleted.
     pub removed: bool,
     /// The node's maximum crash loop back-off; `None` is the default.

@@ -220,10 +220,11 @@ impl Planner<'_, '_> {
     }
 
     /// Removes what neither the status nor `logs --previous` needs: all but the newest exited instance of each
-    /// container, and old sandboxes without containers. Removes everything once the pod is gone from the API.
+    /// container, and old sandboxes without containers. Removes everything once the pod is gone from the API, is
+    /// evicted, or has finished and its disk space is needed. The status keeps what the containers last reported.
     fn remove_dead(&mut self) {
         let observed = self.input.observed;
-        let purge = self.memory.purge && self.out.released;
+        let purge = self.out.released && (self.memory.purge || self.gives_up_storage());
         for c in &observed.containers {
             let newer_dead =
                 observed.containers.iter().any(|o| o.name == c.name && o.attempt > c.attempt && o.exited());
@@ -247,7 +248,18 @@ impl Planner<'_, '_> {
                 self.act_once(Op::RemoveSandbox(s.id.clone()), Action::RemoveSandbox { id: s.id.clone() });
             }
         }
-        self.out.purged = purge && observed.sandboxes.is_empty() && observed.containers.is_empty();
+        self.out.purged =
+            purge && self.memory.purge && observed.sandboxes.is_empty() && observed.containers.is_empty();
+    }
+
+    /// Whether the writable layers and logs go before the pod is deleted. A pod that merely completed needs its
+    /// terminal phase in the API first, since without its containers nothing else says that it has run.
+    fn gives_up_storage(&self) -> bool {
+        let status = self.input.pod.status.as_ref();
+        let terminal = matches!(status.and_then(|s| s.phase.as_deref()), Some("Succeeded" | "Failed"));
+        let was_evicted = status.and_then(|s| s.reason.as_deref()) == Some("Evicted");
+        self.memory.ending.as_ref().is_some_and(|e| e.reason == "Evicted")
+            || (terminal && (was_evicted || self.memory.reclaim))
     }
 
     /// Stops a container, unless a stop with at most this grace period is in progress.

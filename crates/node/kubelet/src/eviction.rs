@@ -61,10 +61,12 @@ pub(crate) async fn run(kubelet: Arc<Kubelet>, changed: Arc<Notify>) {
     }
 }
 
-/// Removes unused images where that helps, and evicts a pod if it was not enough.
+/// Removes the containers of finished pods and unused images where that helps, and evicts a pod if it was not enough.
 async fn relieve_disk(kubelet: Arc<Kubelet>, limit: Threshold, all: Vec<Threshold>) {
     let (mut seen, mut disks) = signals::observe(&kubelet).await;
     if disks == Disks::Shared || is_of_images(limit.signal) {
+        // First, because containers keep their images in use.
+        kubelet.pods.reclaim_finished(CLEANUP).await;
         image_gc::free_all(&kubelet.images).await;
         (seen, disks) = signals::observe(&kubelet).await;
         let same: Vec<_> = all.into_iter().filter(|t| is_of_disk(t.signal.resource())).collect();
@@ -104,7 +106,11 @@ async fn evict_one(kubelet: &Kubelet, limit: &Threshold, seen: &Observations, di
     let uid = chosen.pod.metadata.uid.as_deref().unwrap_or_default();
     let Some(p) = kubelet.pods.get(uid) else { return false };
     end(kubelet, &p, name, text, grace, Some(evict::annotations(resource, chosen)));
-    kubelet.pods.wait_released(&[p], CLEANUP).await;
+    if is_of_disk(resource) {
+        kubelet.pods.wait_reclaimed(&[p], CLEANUP).await;
+    } else {
+        kubelet.pods.wait_released(&[p], CLEANUP).await;
+    }
     true
 }
 

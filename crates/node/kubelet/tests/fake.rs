@@ -4,6 +4,8 @@
 
 #[path = "fake/admission.rs"]
 mod admission;
+#[path = "fake/cleanup.rs"]
+mod cleanup;
 #[path = "fake/credentials.rs"]
 mod credentials;
 #[path = "fake/logind.rs"]
@@ -166,6 +168,15 @@ impl Node {
         }
     }
 
+    async fn until_runtime_is_empty(&self) {
+        self.eventually("runtime is empty", || async {
+            let state = self.fake.0.lock().unwrap();
+            let left = state.sandboxes.len() + state.containers.len();
+            if left == 0 { Ok(()) } else { Err(format!("{:?}", state.calls)) }
+        })
+        .await;
+    }
+
     async fn end(mut self) {
         self.stop.cancel();
         (&mut self.task).await.unwrap().unwrap();
@@ -281,13 +292,7 @@ async fn a_runtime_that_fails() {
     for name in ["none", "with", "users", "again", "thief", "sneak", "there"] {
         node.pods().delete(name, &DeleteParams::default().grace_period(0)).await.unwrap();
     }
-    let fake = node.fake.clone();
-    node.eventually("runtime is empty", || async {
-        let state = fake.0.lock().unwrap();
-        let left = state.sandboxes.len() + state.containers.len();
-        if left == 0 { Ok(()) } else { Err(format!("{:?}", state.calls)) }
-    })
-    .await;
+    node.until_runtime_is_empty().await;
     node.end().await;
 }
 
@@ -374,6 +379,8 @@ async fn resources_are_shared_out() {
     let message = node.pods().get("modest").await.unwrap().status.unwrap().message.unwrap();
     let want = "The node was low on resource: memory. Threshold quantity: 1Ei, available: ";
     assert!(message.starts_with(want), "{message}");
+    node.until("modest", "/status/phase", "Failed").await;
+    node.until_runtime_is_empty().await;
     node.end().await;
 }
 

@@ -44,6 +44,8 @@ pub(crate) struct DesiredState {
     pub(crate) mirror: Option<Arc<Pod>>,
     /// The pod was removed from its source and must be terminated.
     pub(crate) removed: bool,
+    /// The pod has finished, and the disk space of its containers is needed.
+    pub(crate) reclaim: bool,
     /// Why the kubelet itself terminates the pod.
     pub(crate) ending: Option<Ending>,
     /// The runtime reported a change.
@@ -101,6 +103,7 @@ impl PodShared {
                 pod,
                 mirror: None,
                 removed: false,
+                reclaim: false,
                 ending: None,
                 stale: true,
                 refresh: false,
@@ -215,6 +218,22 @@ impl Pods {
     /// Waits up to `limit` until the pods' volumes and cgroups are released. Returns false on timeout.
     pub(crate) async fn wait_released(&self, pods: &[Arc<PodShared>], limit: Duration) -> bool {
         self.wait(pods, limit, |view| view.released).await
+    }
+
+    /// Waits up to `limit` until the pods are released and their containers removed. Returns false on timeout.
+    pub(crate) async fn wait_reclaimed(&self, pods: &[Arc<PodShared>], limit: Duration) -> bool {
+        self.wait(pods, limit, |view| view.released && view.observed.containers.is_empty()).await
+    }
+
+    /// Removes the containers of finished pods, and waits up to `limit` for that.
+    pub(crate) async fn reclaim_finished(&self, limit: Duration) {
+        let mut finished = self.list();
+        finished.retain(|p| is_terminal(&p.pod()));
+        finished.retain(|p| p.view.read().released);
+        for p in &finished {
+            p.change(|d| d.reclaim = true);
+        }
+        self.wait_reclaimed(&finished, limit).await;
     }
 
     /// Waits up to `limit` until the pods' terminal phases are reported to the API server.

@@ -206,6 +206,7 @@ impl Worker {
         self.memory.prepared &= !volumes::lacks_volume(&self.pod, &self.volumes);
         self.memory.removed |= desired.removed;
         self.memory.purge |= desired.removed;
+        self.memory.reclaim |= desired.reclaim;
         if let Some(ending) = desired.ending.take() {
             self.memory.terminate(ending);
         }
