@@ -1,7 +1,7 @@
 //! Static pods: manifests in a directory, watched with inotify.
 //!
 //! A pod's UID is a hash of its manifest, file path and node name, so it is stable across restarts and changes with the
-//! manifest.
+//! manifest. Of several manifests with one pod name the last in path order counts, as upstream.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -15,7 +15,7 @@ use nix::sys::inotify::AddWatchFlags;
 use sha2::{Digest, Sha256};
 
 use crate::kubelet::Kubelet;
-use crate::pods::{CONFIG_HASH, CONFIG_SOURCE, worker};
+use crate::pods::{CONFIG_HASH, CONFIG_SOURCE, name_of, worker};
 use crate::watch_dir::DirWatch;
 
 /// Why a static pod manifest is rejected. Messages are shown in the `InvalidManifest` event.
@@ -45,6 +45,8 @@ enum ManifestError {
     InvalidName { list: &'static str, name: String, problem: String },
     #[error("spec.{list}: name {name:?} is duplicated")]
     DuplicateName { list: &'static str, name: String },
+    #[error("ignored, because pod {name} is also defined in {other}")]
+    DuplicatePod { name: String, other: String },
     /// Decoding warnings, such as a misspelt field, often explain the error.
     #[error("{source} ({warnings})")]
     WithWarnings { source: Box<Self>, warnings: String },
@@ -64,8 +66,8 @@ const SETTLE: std::time::Duration = std::time::Duration::from_millis(50);
 /// The last seen state of the manifest directory.
 #[derive(Default)]
 struct Manifests {
-    /// Pod UIDs by manifest path.
-    pods: BTreeMap<PathBuf, String>,
+    /// Pods and decoding warnings by manifest path.
+    pods: BTreeMap<PathBuf, (Arc<Pod>, Vec<String>)>,
     /// Errors of the invalid manifests, so that each is reported once.
     faults: BTreeMap<PathBuf, String>,
 }
@@ -104,40 +106,59 @@ pub(crate) async fn follow(kubelet: Arc<Kubelet>, dir: PathBuf) {
 
 /// Reconciles the static pods with the directory.
 fn sync(kubelet: &Arc<Kubelet>, dir: &Path, known: &mut Manifests) {
-    let mut found = Manifests::default();
-    for path in manifests(dir) {
-        match read(&path, &kubelet.config.node_name) {
-            Ok((pod, remarks)) => {
-                let uid = pod.metadata.uid.clone().unwrap_or_default();
-                if !known.pods.values().any(|u| *u == uid) {
-                    for remark in remarks {
-                        tracing::warn!(path = %path.display(), "static pod manifest: {remark}");
-                    }
-                    worker::apply(kubelet, Arc::new(pod), true);
-                }
-                found.pods.insert(path, uid);
-            }
-            Err(error) => {
-                let error = error.to_string();
-                if known.faults.get(&path) != Some(&error) {
-                    tracing::warn!(path = %path.display(), %error, "failed to load static pod manifest");
-                    let text = format!("static pod manifest {}: {error}", path.display());
-                    kubelet.node_event(true, "InvalidManifest", text);
-                }
-                // An invalid edit must not stop the running pod.
-                if let Some(uid) = known.pods.get(&path) {
-                    found.pods.insert(path.clone(), uid.clone());
-                }
-                found.faults.insert(path, error);
-            }
+    let found = scan(dir, &kubelet.config.node_name, known);
+    for (path, error) in &found.faults {
+        if known.faults.get(path) != Some(error) {
+            tracing::warn!(path = %path.display(), %error, "failed to load static pod manifest");
+            let text = format!("static pod manifest {}: {error}", path.display());
+            kubelet.node_event(true, "InvalidManifest", text);
         }
     }
-    for uid in known.pods.values() {
-        if !found.pods.values().any(|u| u == uid) {
-            kubelet.pods.remove(uid, None);
+    // Removals come first, because a new pod waits only for namesakes that are marked as removed.
+    for (pod, _) in known.pods.values() {
+        if !found.has(pod) {
+            kubelet.pods.remove(pod.metadata.uid.as_deref().unwrap_or_default(), None);
+        }
+    }
+    for (path, (pod, remarks)) in &found.pods {
+        if !known.has(pod) {
+            for remark in remarks {
+                tracing::warn!(path = %path.display(), "static pod manifest: {remark}");
+            }
+            worker::apply(kubelet, pod.clone(), true);
         }
     }
     *known = found;
+}
+
+impl Manifests {
+    fn has(&self, pod: &Pod) -> bool {
+        self.pods.values().any(|(own, _)| own.metadata.uid == pod.metadata.uid)
+    }
+}
+
+/// Reads the directory, and keeps one pod of each name.
+fn scan(dir: &Path, node: &str, known: &Manifests) -> Manifests {
+    let mut found = Manifests::default();
+    for path in manifests(dir).into_iter().rev() {
+        let entry = match read(&path, node) {
+            Ok((pod, remarks)) => (Arc::new(pod), remarks),
+            Err(error) => {
+                found.faults.insert(path.clone(), error.to_string());
+                // An invalid edit must not stop the running pod.
+                let Some(entry) = known.pods.get(&path) else { continue };
+                entry.clone()
+            }
+        };
+        let name = name_of(&entry.0);
+        if let Some((other, _)) = found.pods.iter().find(|(_, (pod, _))| name_of(pod) == name) {
+            let error = ManifestError::DuplicatePod { name, other: other.display().to_string() };
+            found.faults.insert(path, error.to_string());
+        } else {
+            found.pods.insert(path, entry);
+        }
+    }
+    found
 }
 
 fn manifests(dir: &Path) -> Vec<PathBuf> {
@@ -288,6 +309,24 @@ mod tests {
         assert!(pod(&MANIFEST.replace("web", "../x")).is_err());
         let error = pod(&MANIFEST.replace("spec: {", "spec: {serviceAccountName: a, ")).unwrap_err();
         assert_eq!(error.to_string(), "static pods may not reference serviceaccounts");
+    }
+
+    #[test]
+    fn one_pod_of_a_name_runs() {
+        let dir = tempfile::tempdir().unwrap();
+        let (first, last) = (dir.path().join("web.yaml"), dir.path().join("web.yaml.bak"));
+        fs::write(&first, MANIFEST).unwrap();
+        fs::write(&last, MANIFEST).unwrap();
+        let found = scan(dir.path(), "n1", &Manifests::default());
+        assert_eq!(found.pods.keys().collect::<Vec<_>>(), [&last]);
+        assert!(found.faults[&first].contains("default/web-n1 is also defined in"));
+        fs::write(&last, "kind: Service").unwrap();
+        let found = scan(dir.path(), "n1", &found);
+        assert_eq!(found.pods.keys().collect::<Vec<_>>(), [&last], "an invalid edit changes nothing");
+        fs::remove_file(&last).unwrap();
+        let found = scan(dir.path(), "n1", &found);
+        assert_eq!(found.pods.keys().collect::<Vec<_>>(), [&first]);
+        assert!(found.faults.is_empty());
     }
 
     #[test]
