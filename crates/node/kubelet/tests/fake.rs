@@ -66,6 +66,10 @@ impl Node {
     }
 
     async fn start_with(change: impl FnOnce(&mut Config)) -> Self {
+        Self::start_on(Arc::default(), change).await
+    }
+
+    async fn start_on(fake: Arc<Fake>, change: impl FnOnce(&mut Config)) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let local = [127, 0, 0, 1].into();
         let pki_config = isopod_pki::Config {
@@ -106,7 +110,6 @@ impl Node {
         config.eviction.thresholds.clear();
         change(&mut config);
         let cgroup = config.cgroup_root.trim_start_matches('/').to_owned();
-        let fake = Arc::new(Fake::default());
         let stop = CancellationToken::new();
         let identity = UserInfo::authenticated("system:node:n1", &["system:nodes"]);
         let dependencies = Dependencies {

@@ -1,10 +1,14 @@
 //! Tests what the kubelet cleans up and repairs in the background.
 
+use std::sync::Arc;
+
+use isopod_cri::v1::PodSandboxConfig;
 use isopod_kubelet::thresholds::{Signal, Threshold, Value as Least};
 use nix::mount::{MsFlags, mount};
 use serde_json::json;
 
 use crate::Node;
+use crate::runtime::Fake;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn disk_pressure_removes_finished_containers_and_keeps_their_status() {
@@ -32,5 +36,32 @@ async fn disk_pressure_removes_finished_containers_and_keeps_their_status() {
     node.until_runtime_is_empty().await;
     node.until("done", "/status/containerStatuses/0/state/terminated/reason", "Completed").await;
     assert_eq!(node.fake.count("create_container"), 1);
+    node.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_orphan_keeps_its_directory_until_its_sandbox_is_removed() {
+    let fake = Arc::new(Fake::default());
+    let labels = [("io.kubernetes.pod.uid".to_owned(), "gone".to_owned())].into();
+    let config = PodSandboxConfig { labels, ..PodSandboxConfig::default() };
+    fake.0.lock().unwrap().sandboxes.insert("orphan".into(), (config, true));
+    fake.fail("stop_pod_sandbox", u32::MAX);
+    let prepare = |config: &mut isopod_kubelet::Config| {
+        std::fs::create_dir_all(config.data_dir.join("pods/gone")).unwrap();
+    };
+    let node = Node::start_on(fake, prepare).await;
+    node.eventually("the stop is retried", || async {
+        let stops = node.fake.count("stop_pod_sandbox");
+        if stops >= 3 { Ok(()) } else { Err(format!("{stops} stops")) }
+    })
+    .await;
+    let dir = node.dir.path().join("kubelet/pods/gone");
+    assert!(dir.exists());
+    node.fake.fail("stop_pod_sandbox", 0);
+    node.until_runtime_is_empty().await;
+    node.eventually("the directory is removed", || async {
+        if dir.exists() { Err("it exists".to_owned()) } else { Ok(()) }
+    })
+    .await;
     node.end().await;
 }
