@@ -7,8 +7,8 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use isopod_cri::v1::LinuxContainerSecurityContext;
 use isopod_cri::v1::security_profile::ProfileType;
+use isopod_cri::v1::{LinuxContainerSecurityContext, SecurityProfile};
 
 use crate::Error;
 use crate::error::Context;
@@ -55,7 +55,8 @@ impl AppArmor {
 
     /// The profile of a container; `None` means unconfined.
     pub(crate) fn profile(&self, security: &LinuxContainerSecurityContext) -> Result<Option<String>, Error> {
-        let asked = security.apparmor.as_ref();
+        let asked = requested(security)?;
+        let asked = asked.as_ref();
         let kind = asked.map(|profile| ProfileType::try_from(profile.profile_type).unwrap_or_default());
         match (kind, self.is_on()) {
             (Some(ProfileType::Unconfined), _) => Ok(None),
@@ -100,6 +101,22 @@ impl AppArmor {
     }
 }
 
+/// The profile in the request. Older CRI clients set only the deprecated field.
+#[allow(deprecated, reason = "still part of the CRI")]
+fn requested(security: &LinuxContainerSecurityContext) -> Result<Option<SecurityProfile>, Error> {
+    if security.apparmor.is_some() {
+        return Ok(security.apparmor.clone());
+    }
+    let kind = match security.apparmor_profile.as_str() {
+        // The CRI defines `runtime/default` in this field as equivalent to no profile.
+        "" | "runtime/default" => return Ok(None),
+        "unconfined" => ProfileType::Unconfined,
+        name if name.starts_with("localhost/") => ProfileType::Localhost,
+        name => return Err(Error::Invalid(format!("invalid AppArmor profile {name:?}"))),
+    };
+    Ok(Some(SecurityProfile { profile_type: kind as i32, localhost_ref: security.apparmor_profile.clone() }))
+}
+
 /// Loads or replaces a profile from its text, without caching the compiled form.
 fn run(parser: &Path, profile: &str) -> std::io::Result<std::process::Output> {
     let mut child = Command::new(parser)
@@ -118,7 +135,6 @@ fn run(parser: &Path, profile: &str) -> std::io::Result<std::process::Output> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use isopod_cri::v1::SecurityProfile;
 
     /// A fake `/sys`, and a parser that runs `script`.
     fn machine(enabled: &str, script: Option<&str>) -> (tempfile::TempDir, AppArmor) {
@@ -186,6 +202,23 @@ mod tests {
             1,
             "loaded once"
         );
+    }
+
+    #[test]
+    #[allow(deprecated, reason = "the field under test")]
+    fn the_deprecated_field_counts_if_it_is_alone() {
+        let (_dir, on) = machine("Y\n", Some(WORKS));
+        let profile = |kind, name: &str| {
+            let mut security = asks(kind, "", false);
+            name.clone_into(&mut security.apparmor_profile);
+            on.profile(&security)
+        };
+        assert_eq!(profile(None, "localhost/my profile").unwrap().as_deref(), Some("my profile"));
+        assert_eq!(profile(None, "runtime/default").unwrap().as_deref(), Some(DEFAULT));
+        assert_eq!(profile(None, "unconfined").unwrap(), None);
+        assert_eq!(profile(Some(ProfileType::Unconfined), "localhost/none").unwrap(), None);
+        assert!(matches!(profile(None, "localhost/none"), Err(Error::NotFound(_))));
+        assert!(matches!(profile(None, "other"), Err(Error::Invalid(_))));
     }
 
     #[test]
