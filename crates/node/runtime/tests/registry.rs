@@ -90,6 +90,8 @@ async fn pull_with_credentials() {
     let error = pull(&node, &name(":helm"), "secret").await.unwrap_err();
     assert!(error.message.contains("is not a container image but an artifact of type"), "{error}");
     let id = pull(&node, &name(":1"), "secret").await.unwrap();
+    let digests = status(&node, &name(":1")).await.unwrap().repo_digests;
+    assert_eq!(digests.len(), 1, "only the digest of the index: {digests:?}");
     assert_eq!(pull(&node, &name(":plain"), "secret").await.unwrap(), id);
     let image = status(&node, &name(":1")).await.unwrap();
     assert_eq!(image.id, id);

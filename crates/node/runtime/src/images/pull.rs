@@ -54,7 +54,7 @@ impl ImageStore {
         {
             return Ok(known);
         }
-        let ResolvedImage { digests, manifest } = registry.manifest().await?;
+        let ResolvedImage { digest, manifest } = registry.manifest().await?;
         let descriptor = image_config(&image, &manifest)?;
         let config_bytes = self.pull_config(&registry, descriptor).await?;
         let config = ImageConfig::parse(&config_bytes)?;
@@ -72,7 +72,7 @@ impl ImageStore {
         let layers = manifest.layers.iter().enumerate();
         try_join_all(layers.map(|(i, layer)| self.pull_layer(&pull, i, layer))).await?;
         drop(pull);
-        let digests = digests.iter().map(|digest| format!("{}@{digest}", image.name())).collect();
+        let digests = vec![format!("{}@{digest}", image.name())];
         // The digest identifies the image. A tag next to it may have moved to another image, and stays there.
         let tags = if image.digest.is_none() { vec![image.canonical()] } else { Vec::new() };
         let store = self.clone();

@@ -57,8 +57,8 @@ struct Failure {
 
 /// An image reference, resolved to its manifest.
 pub(super) struct ResolvedImage {
-    /// The digest that the reference resolves to and, if that is an index, those of the manifests selected from it.
-    pub(super) digests: Vec<String>,
+    /// The digest that the reference resolves to, which may be that of an index.
+    pub(super) digest: String,
     pub(super) manifest: Manifest,
 }
 
@@ -105,7 +105,7 @@ impl Registry {
             let manifest = Manifest::parse(&bytes)?;
             digests.push(digest);
             if manifest.manifests.is_empty() {
-                return Ok(ResolvedImage { digests, manifest });
+                return Ok(ResolvedImage { digest: digests.swap_remove(0), manifest });
             }
             wanted = Some(manifest.for_this_machine()?.digest.clone());
         }
