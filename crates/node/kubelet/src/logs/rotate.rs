@@ -30,7 +30,13 @@ pub(crate) async fn run(kubelet: Arc<Kubelet>) {
                     continue;
                 }
                 let path = logs.join(log_path(&c.name, c.attempt));
-                let size = fs::metadata(&path).map_or(0, |m| m.len());
+                let size = match fs::metadata(&path) {
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                        reopen_deleted(&kubelet, &path, &c.id).await;
+                        continue;
+                    }
+                    other => other.map_or(0, |m| m.len()),
+                };
                 if size > kubelet.config.container_log_max_bytes
                     && let Err(error) = rotate(&kubelet, &path, &c.id).await
                 {
@@ -38,6 +44,14 @@ pub(crate) async fn run(kubelet: Arc<Kubelet>) {
                 }
             }
         }
+    }
+}
+
+/// Otherwise the runtime keeps writing to the unlinked file, which can be neither read nor rotated.
+async fn reopen_deleted(kubelet: &Kubelet, path: &Path, id: &str) {
+    let request = v1::ReopenContainerLogRequest { container_id: id.to_owned() };
+    if let Err(error) = kubelet.runtime.reopen_container_log(request).await {
+        tracing::warn!(path = %path.display(), %error, "failed to reopen deleted container log");
     }
 }
 

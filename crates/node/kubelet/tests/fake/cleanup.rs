@@ -65,3 +65,15 @@ async fn an_orphan_keeps_its_directory_until_its_sandbox_is_removed() {
     .await;
     node.end().await;
 }
+
+/// The fake runtime writes no logs, so they look deleted.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deleted_log_is_reopened() {
+    let node = Node::start().await;
+    node.pod("quiet", json!({"containers": [{"name": "a", "image": "public:1"}]})).await;
+    node.eventually("the log is reopened", || async {
+        if node.fake.count("reopen_container_log") > 0 { Ok(()) } else { Err("no call".to_owned()) }
+    })
+    .await;
+    node.end().await;
+}

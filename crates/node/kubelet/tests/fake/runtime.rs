@@ -231,9 +231,10 @@ impl RuntimeService for Fake {
 
     async fn reopen_container_log(
         &self,
-        _: ReopenContainerLogRequest,
+        r: ReopenContainerLogRequest,
     ) -> Result<ReopenContainerLogResponse, Error> {
-        unsupported()
+        drop(self.call("reopen_container_log", &r.container_id)?);
+        Ok(ReopenContainerLogResponse {})
     }
 
     async fn exec_sync(&self, r: ExecSyncRequest) -> Result<ExecSyncResponse, Error> {
