@@ -21,6 +21,7 @@ async fn disk_pressure_removes_finished_containers_and_keeps_their_status() {
         config.eviction.thresholds = vec![Threshold::hard(Signal::NodefsInodesFree, Least::Percent(5.0))];
     })
     .await;
+    node.fake.0.lock().unwrap().image_fs = Some(node.dir.path().join("kubelet").display().to_string());
     node.fake.fail("list_container_stats", u32::MAX);
     let spec = json!({"restartPolicy": "Never", "containers": [{"name": "a", "image": "public:1"}]});
     node.pod("done", spec).await;

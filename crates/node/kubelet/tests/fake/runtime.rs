@@ -18,6 +18,8 @@ pub struct State {
     pub faults: HashMap<&'static str, u32>,
     /// Calls, in order.
     pub calls: Vec<String>,
+    /// The mount point of the image file system, if one is reported.
+    pub image_fs: Option<String>,
     serial: u32,
 }
 
@@ -332,6 +334,12 @@ impl ImageService for Fake {
     }
 
     async fn image_fs_info(&self, _: ImageFsInfoRequest) -> Result<ImageFsInfoResponse, Error> {
-        Ok(ImageFsInfoResponse::default())
+        let fs_id =
+            self.0.lock().unwrap().image_fs.clone().map(|mountpoint| FilesystemIdentifier { mountpoint });
+        let usage = fs_id.is_some().then(|| FilesystemUsage { fs_id, ..FilesystemUsage::default() });
+        Ok(ImageFsInfoResponse {
+            image_filesystems: usage.into_iter().collect(),
+            ..ImageFsInfoResponse::default()
+        })
     }
 }
