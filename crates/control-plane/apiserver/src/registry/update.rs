@@ -125,6 +125,10 @@ impl Write<'_> {
         self.check_revision(&mut new, current.revision)?;
         confine(self, &mut new, old)?;
         self.dedup_owners(&mut new, AFTER_MUTATION);
+        if stored.form.definition().is_none() {
+            // The old object has no empty lists or maps, and one in the new object must not count as a change.
+            isopod_api::codec::settle(&mut new, &stored.form.schema);
+        }
         self.prepare_update(&mut new, old, part)?;
         self.allocate(&mut new, Some(old), rollbacks).await?;
         stored.form.settle(&mut new);

@@ -20,6 +20,7 @@ mod custom_resources;
 mod definitions;
 mod discovery;
 mod egress;
+mod empty_values;
 mod encryption;
 mod fairness;
 mod field_validation;

@@ -7,24 +7,6 @@ use isopod_api::json;
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
 #[tokio::test]
-async fn a_job_without_labels_gets_the_generated_labels_of_its_pods() {
-    let server = server().await;
-    let caller = Caller::new(&server);
-    let pod = json!({"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]});
-    let template = json!({"metadata": {"labels": {"app": "a"}}, "spec": pod});
-    for (name, labels, count) in [("without", json!({}), 5), ("with", json!({"app": "a"}), 1)] {
-        let job = json!({"metadata": {"name": name, "labels": labels}, "spec": {"template": template}});
-        let created = caller.post("/apis/batch/v1/namespaces/default/jobs", &job).await.body;
-        assert_eq!(
-            created["metadata"]["labels"].as_object().map(|labels| labels.len()),
-            Some(count),
-            "{created}"
-        );
-    }
-    server.stop();
-}
-
-#[tokio::test]
 async fn an_object_has_the_name_of_its_path() {
     let server = server().await;
     let caller = Caller::new(&server);
