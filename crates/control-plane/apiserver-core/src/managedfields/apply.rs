@@ -196,7 +196,8 @@ fn pruned(
     // Restores the fields without an owner in the structs that were restored.
     if has_other_versions {
         let Some(left) = versions.convert(&out, version) else { return object };
-        out = without_last(&fields_of(&left, schema.root()));
+        // Conversion may give a removed field its default, which must not bring the old value back.
+        out = merged(&without_last(&fields_of(&left, schema.root())), &left, shape_of_node(schema.root()));
     }
     versions.convert(&out, api_version).unwrap_or(object)
 }
@@ -423,7 +424,8 @@ mod tests {
         let spec = &live["spec"];
         assert_eq!(
             (&spec["maxReplicas"], &spec["targetCPUUtilizationPercentage"]),
-            (&json!(3), &Value::Null)
+            (&json!(3), &json!(80)),
+            "the default replaces the removed target"
         );
     }
 }
