@@ -1,8 +1,8 @@
 //! Differential test of isopod's control plane against upstream's.
 //!
 //! Both get the same seeded scenarios, with a scripted kubelet. After each step the test waits until both have settled
-//! and compares their objects, conditions and event reasons. Differences that `docs/differences.md` lists are masked in
-//! [`snapshot`]; any other fails the test.
+//! and compares their objects, conditions and event reasons. [`snapshot`] masks generated values and what depends on
+//! timing; any other difference fails the test.
 //!
 //! `cargo test --workspace --test differential -- [--seed N] [--scenarios N] [--parallel N]` runs the scenarios with
 //! seeds from N on. A scenario depends on its seed alone, so `--seed N --scenarios 1` repeats a failure.
