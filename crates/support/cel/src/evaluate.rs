@@ -194,6 +194,13 @@ impl<'p, 'v> Evaluator<'p, 'v> {
             StepKey::Node(node) => self.part(node)?,
         };
         let found = match (value, &key) {
+            (Value::Map(map), Value::String(name)) if self.variables.unescapes_keys() => {
+                let unescaped = crate::escape::unescape(name).map(|name| Value::text(name.into_owned()));
+                match unescaped.map(|name| map.get(&name)).transpose()?.flatten() {
+                    None => map.get(&key)?,
+                    found => found,
+                }
+            }
             (Value::Map(map), key) => map.get(key)?,
             (Value::List(list), key) => match place(key)? {
                 at if at < list.len() => Some(list.get(at)?),

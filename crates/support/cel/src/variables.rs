@@ -11,4 +11,8 @@ pub trait Variables {
     fn authorized(&self, _check: &Check) -> Option<Decision> {
         None
     }
+    /// Whether the key `a-b` of a map without a schema can also be selected as `a__dash__b`.
+    fn unescapes_keys(&self) -> bool {
+        false
+    }
 }
