@@ -92,6 +92,10 @@ impl Variables for Binding<'_> {
     fn get(&self, name: &str) -> Option<isopod_cel::Value<'_>> {
         (name == self.0).then(|| self.1.into())
     }
+
+    fn unescapes_keys(&self) -> bool {
+        true
+    }
 }
 
 fn evaluate(program: &Program, binding: &Binding<'_>, budget: &mut Budget) -> Result<Value, ExpressionError> {

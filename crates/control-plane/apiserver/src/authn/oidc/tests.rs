@@ -291,3 +291,21 @@ fn a_changed_file_acts_and_a_broken_one_does_not() {
     assert_eq!(after("jwt: 7"), r#"["https://another"]"#);
     assert_eq!(after(&text("https://third.example")), r#"["https://third.example"]"#);
 }
+
+#[test]
+fn escaped_keys_select_claims_and_extras() {
+    let jwt = json!({
+        "issuer": {"url": "https://login.example", "audiences": ["a"]},
+        "claimMappings": {"username": {"expression": "claims.org__dot__ids[0].user__dash__name"},
+            "extra": [{"key": "example.org/role", "valueExpression": "claims.?custom.a__dash__b.orValue('')"}]},
+        "userValidationRules": [{"expression": "!has(user.extra.example__dot__org__slash__role)", "message": "no"}],
+    });
+    let issuers = issuers(&configuration(jwt));
+    let user = |custom: Value| {
+        let claims = json!({"org.ids": [{"user-name": "ann"}], "custom": custom});
+        issuers.current.load()[0].mapping.user(&claims).map(|user| user.name).ok()
+    };
+    assert_eq!(user(json!({})).as_deref(), Some("ann"));
+    assert_eq!(user(json!({"a-b": "guest"})), None);
+    assert_eq!(user(json!({"a__dash__b": "guest"})), None);
+}
