@@ -217,7 +217,7 @@ fn config(flags: &Flags, address: IpAddr) -> Result<isopod_apiserver::Config> {
         scheduler: here(super::scheduler::PORT),
         controller_manager: here(super::controller_manager::PORT),
     };
-    if let Some(issuers) = flags.oidc.issuers(tokens.issuer())? {
+    if let Some(issuers) = flags.oidc.issuers(&tokens.issuers())? {
         if flags.api.identity.authentication_config.is_some() {
             bail!("authentication-config file and oidc-* flags are mutually exclusive");
         }

@@ -39,8 +39,8 @@ pub(crate) struct OidcFlags {
 }
 
 impl OidcFlags {
-    /// The configured OIDC issuer, if any. `own` is the issuer of service account tokens.
-    pub(crate) fn issuers(&self, own: &str) -> Result<Option<Issuers>> {
+    /// The configured OIDC issuer, if any. `own` are the issuers of service account tokens.
+    pub(crate) fn issuers(&self, own: &[String]) -> Result<Option<Issuers>> {
         let (url, client) = match (&self.oidc_issuer_url, &self.oidc_client_id) {
             (Some(url), Some(client)) => (url, client),
             (None, None) => return Ok(None),
@@ -123,8 +123,10 @@ mod tests {
 
     #[test]
     fn faults_name_the_flag() {
-        assert!(flags(&[]).issuers("").expect("fine").is_some());
-        let told = |flags: OidcFlags, own: &str| format!("{:#}", flags.issuers(own).expect_err("a fault"));
+        assert!(flags(&[]).issuers(&[]).expect("fine").is_some());
+        let told = |flags: OidcFlags, own: &str| {
+            format!("{:#}", flags.issuers(&[own.to_owned()]).expect_err("a fault"))
+        };
         assert!(told(flags(&["--oidc-signing-algs=none"]), "").starts_with("--oidc-signing-algs: \"none\""));
         assert!(told(flags(&["--oidc-required-claim=hd"]), "").starts_with("--oidc-required-claim: \"hd\""));
         assert!(told(flags(&[]), "https://a").starts_with("--oidc-issuer-url: "));

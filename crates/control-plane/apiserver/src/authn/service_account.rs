@@ -118,6 +118,11 @@ impl ServiceAccountTokens {
         &self.issuer
     }
 
+    /// All issuer names whose tokens are accepted.
+    pub fn issuers(&self) -> Vec<String> {
+        std::iter::once(&self.issuer).chain(&self.former).cloned().collect()
+    }
+
     /// Audiences of the API server itself.
     pub fn audiences(&self) -> &[String] {
         &self.audiences

@@ -75,8 +75,8 @@ struct Issuer {
 /// The trusted OIDC issuers.
 pub struct Issuers {
     current: ArcSwap<Vec<Issuer>>,
-    /// The service account issuer, which no OIDC issuer may overlap with.
-    own: String,
+    /// The service account issuers, which no OIDC issuer may overlap with.
+    own: Vec<String>,
     file: Option<WatchedFile>,
 }
 
@@ -97,15 +97,15 @@ fn algorithms() -> [String; ALGORITHMS.len()] {
 }
 
 impl Issuers {
-    /// Loads a static configuration that accepts tokens signed with `algorithms`. `own` is the service account issuer.
+    /// Loads a static configuration that accepts tokens signed with `algorithms`. `own` are the service account issuers.
     ///
     /// # Errors
     /// The configuration is invalid.
-    pub fn new(configuration: &Value, own: &str, algorithms: &[String]) -> Result<Issuers, Error> {
+    pub fn new(configuration: &Value, own: &[String], algorithms: &[String]) -> Result<Issuers, Error> {
         let text = configuration.to_string();
         Ok(Issuers {
             current: ArcSwap::from_pointee(settings::issuers(text.as_bytes(), own, algorithms)?),
-            own: own.to_owned(),
+            own: own.to_vec(),
             file: None,
         })
     }
@@ -114,10 +114,10 @@ impl Issuers {
     ///
     /// # Errors
     /// The configuration is invalid.
-    pub fn from_file(file: &Path, content: &[u8], own: &str) -> Result<Issuers, Error> {
+    pub fn from_file(file: &Path, content: &[u8], own: &[String]) -> Result<Issuers, Error> {
         Ok(Issuers {
             current: ArcSwap::from_pointee(settings::issuers(content, own, &algorithms())?),
-            own: own.to_owned(),
+            own: own.to_vec(),
             file: Some(WatchedFile::new(file)),
         })
     }

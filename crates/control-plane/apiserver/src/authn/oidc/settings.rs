@@ -29,8 +29,8 @@ pub(super) fn anonymous_paths(content: &[u8]) -> Option<Vec<String>> {
     (!all).then(|| anonymous.conditions.into_iter().map(|condition| condition.path).collect())
 }
 
-/// Builds the issuers of a configuration, which accept `algorithms`. `own` is the service account issuer.
-pub(super) fn issuers(content: &[u8], own: &str, algorithms: &[String]) -> Result<Vec<Issuer>, Error> {
+/// Builds the issuers of a configuration, which accept `algorithms`. `own` are the service account issuers.
+pub(super) fn issuers(content: &[u8], own: &[String], algorithms: &[String]) -> Result<Vec<Issuer>, Error> {
     let document: Document = yaml::from_slice(content)?;
     let version = document.api_version.strip_prefix("apiserver.config.k8s.io/");
     if document.kind != "AuthenticationConfiguration" || !version.is_some_and(|v| VERSIONS.contains(&v)) {
@@ -70,7 +70,7 @@ pub(super) fn issuers(content: &[u8], own: &str, algorithms: &[String]) -> Resul
 fn issuer(
     jwt: &Jwt,
     path: &Path,
-    own: &str,
+    own: &[String],
     algorithms: &[String],
     faults: &mut ErrorList,
 ) -> Option<Issuer> {
@@ -89,14 +89,14 @@ fn issuer(
     Some(Issuer { url, audiences, mapping, provider: Arc::new(provider.ok()?) })
 }
 
-fn server(settings: &IssuerSettings, path: &Path, own: &str, faults: &mut ErrorList) {
+fn server(settings: &IssuerSettings, path: &Path, own: &[String], faults: &mut ErrorList) {
     let at = path.child("url");
     if settings.url.is_empty() {
         faults.push(Fault::required(&at, ""));
     } else {
-        if settings.url == own {
-            let why = format!("URL must not overlap with disallowed issuers: [{own}]");
-            faults.push(Fault::invalid(&at, own, why));
+        if own.contains(&settings.url) {
+            let why = format!("URL must not overlap with disallowed issuers: [{}]", own.join(" "));
+            faults.push(Fault::invalid(&at, settings.url.as_str(), why));
         }
         url(&settings.url, &at, faults);
     }

@@ -97,7 +97,7 @@ fn by_claims(server: &Server) -> Value {
 }
 
 fn issuers(configuration: &Value) -> Issuers {
-    Issuers::new(configuration, "https://own", &algorithms()).unwrap()
+    Issuers::new(configuration, &["https://new".into(), "https://own".into()], &algorithms()).unwrap()
 }
 
 fn token(key: &SigningKey, url: &str, more: &Value) -> String {
@@ -226,7 +226,7 @@ fn expressions_say_who_it_is() {
 #[test]
 fn faults_name_their_fields() {
     let told =
-        |jwt: Value| Issuers::new(&configuration(jwt), "https://own", &algorithms()).unwrap_err().to_string();
+        |jwt: Value| Issuers::new(&configuration(jwt), &["https://new".into(), "https://own".into()], &algorithms()).unwrap_err().to_string();
     let name = json!({"username": {"claim": "sub", "prefix": ""}});
     let issuer = json!({"url": "https://login.example", "audiences": ["a"]});
     for (jwt, wanted) in [
@@ -236,7 +236,7 @@ fn faults_name_their_fields() {
         ),
         (
             json!({"issuer": {"url": "https://own", "audiences": ["a"]}, "claimMappings": name}),
-            r#"jwt[0].issuer.url: Invalid value: "https://own": URL must not overlap with disallowed issuers: [https://own]"#,
+            r#"jwt[0].issuer.url: Invalid value: "https://own": URL must not overlap with disallowed issuers: [https://new https://own]"#,
         ),
         (
             json!({"issuer": issuer, "claimMappings": {"username": {"claim": "sub"}}}),
@@ -262,7 +262,7 @@ fn faults_name_their_fields() {
     ] {
         assert_eq!(told(jwt), wanted);
     }
-    let other = Issuers::new(&json!({"apiVersion": "v1", "kind": "Config"}), "", &[]).unwrap_err();
+    let other = Issuers::new(&json!({"apiVersion": "v1", "kind": "Config"}), &[], &[]).unwrap_err();
     assert!(other.to_string().starts_with(r#"it is of kind "Config" and version "v1""#));
 }
 
@@ -279,7 +279,7 @@ fn a_changed_file_acts_and_a_broken_one_does_not() {
     };
     let first = text("https://one");
     std::fs::write(&file, &first).unwrap();
-    let issuers = Issuers::from_file(&file, first.as_bytes(), "").unwrap();
+    let issuers = Issuers::from_file(&file, first.as_bytes(), &[]).unwrap();
     let mut now = Instant::now();
     let mut after = |content: &str| {
         std::fs::write(&file, content).unwrap();
