@@ -9,8 +9,8 @@ use crate::error::{ParseError, SignError};
 use crate::signing::SigningKey;
 use crate::verifying::VerifyingKey;
 
-/// Longer tokens are rejected before they are decoded. A service account token has about 1,000 bytes.
-pub const TOKEN_BYTES_MAX: usize = 16 << 10;
+/// Longer tokens are rejected before they are decoded. An OIDC token may list thousands of groups.
+pub const TOKEN_BYTES_MAX: usize = 1 << 20;
 
 /// A parsed token. Nothing in it can be trusted until [`Jws::verify`] returns true.
 pub struct Jws<'a> {

@@ -225,8 +225,11 @@ fn expressions_say_who_it_is() {
 
 #[test]
 fn faults_name_their_fields() {
-    let told =
-        |jwt: Value| Issuers::new(&configuration(jwt), &["https://new".into(), "https://own".into()], &algorithms()).unwrap_err().to_string();
+    let told = |jwt: Value| {
+        Issuers::new(&configuration(jwt), &["https://new".into(), "https://own".into()], &algorithms())
+            .unwrap_err()
+            .to_string()
+    };
     let name = json!({"username": {"claim": "sub", "prefix": ""}});
     let issuer = json!({"url": "https://login.example", "audiences": ["a"]});
     for (jwt, wanted) in [
@@ -308,4 +311,14 @@ fn escaped_keys_select_claims_and_extras() {
     assert_eq!(user(json!({})).as_deref(), Some("ann"));
     assert_eq!(user(json!({"a-b": "guest"})), None);
     assert_eq!(user(json!({"a__dash__b": "guest"})), None);
+}
+
+#[tokio::test]
+async fn a_token_may_list_many_groups() {
+    let key = key();
+    let server = server(set(&[&key])).await;
+    let roles: Vec<String> = (0..1000).map(|number| format!("{number:036}")).collect();
+    let token = token(&key, &server.url, &json!({"roles": roles}));
+    let user = issuers(&by_claims(&server)).authenticate(&token, now()).await.unwrap().unwrap();
+    assert_eq!(user.groups.len(), 1001);
 }
