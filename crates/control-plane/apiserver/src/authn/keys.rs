@@ -1,4 +1,4 @@
-//! Keys that sign and verify service account tokens: ECDSA P-256 (ES256) and RSA (RS256).
+//! Keys that sign and verify service account tokens: ECDSA P-256 (ES256) and P-384 (ES384), and RSA (RS256).
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -7,6 +7,9 @@ use isopod_jwt::Algorithm;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{PrivateKeyDer, SubjectPublicKeyInfoDer};
 use sha2::{Digest, Sha256};
+
+/// Each type of key has one of these.
+const ALGORITHMS: [Algorithm; 3] = [Algorithm::Es256, Algorithm::Es384, Algorithm::Rs256];
 
 /// A service account key that cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -20,18 +23,15 @@ pub enum KeyError {
     /// The public key is malformed.
     #[error("service account key: public key cannot be parsed")]
     InvalidPublicKey(#[source] isopod_jwt::KeyError),
-    /// The private key is neither a valid P-256 key nor a valid RSA key.
+    /// The private key is not a valid P-256, P-384 or RSA key.
     #[error("service account key: private key cannot be used: {0}")]
     InvalidPrivateKey(isopod_jwt::KeyError),
     /// The public key is on another curve.
-    #[error("service account key: of the elliptic curves only P-256 is supported")]
+    #[error("service account key: of the elliptic curves only P-256 and P-384 are supported")]
     UnsupportedCurve,
     /// The public key is of another type.
     #[error("service account key: neither an elliptic curve nor an RSA key")]
     UnsupportedType,
-    /// The private key is in SEC1 format.
-    #[error("service account key: an elliptic curve key must be PKCS#8 (BEGIN PRIVATE KEY)")]
-    NotPkcs8,
     /// A token could not be signed.
     #[error("service account key: {0}")]
     Sign(isopod_jwt::SignError),
@@ -58,13 +58,19 @@ impl VerifyingKey {
         Self::from_spki(spki.as_ref())
     }
 
-    /// Loads the public and private keys of a PEM text. It must have one that can be used; others are skipped.
+    fn from_certificate(pem: &str) -> Result<Self, KeyError> {
+        let key = isopod_jwt::VerifyingKey::from_pem(pem.as_bytes()).map_err(KeyError::InvalidPublicKey)?;
+        Self::from_spki(&key.to_spki().ok_or(KeyError::UnsupportedType)?)
+    }
+
+    /// Loads the keys and certificates of a PEM text. It must have one that can be used; others are skipped.
     pub(super) fn all_from_pem(pem: &str) -> Result<Vec<Self>, KeyError> {
         const BEGIN: &str = "-----BEGIN ";
         let mut keys = Vec::new();
         for section in pem.split(BEGIN).skip(1) {
             let section = format!("{BEGIN}{section}");
             let key = match Self::from_pem(&section) {
+                Err(_) if section.starts_with("-----BEGIN CERTIFICATE-") => Self::from_certificate(&section),
                 Err(KeyError::NoPublicKey(_)) => SigningKey::from_pem(&section).map(|key| key.public),
                 other => other,
             };
@@ -84,11 +90,7 @@ impl VerifyingKey {
             isopod_jwt::KeyError::UnsupportedType => KeyError::UnsupportedType,
             error => KeyError::InvalidPublicKey(error),
         })?;
-        let algorithm = match [Algorithm::Es256, Algorithm::Rs256].into_iter().find(|a| key.supports(*a)) {
-            Some(algorithm) => algorithm,
-            None if key.supports(Algorithm::Es384) => return Err(KeyError::UnsupportedCurve),
-            None => return Err(KeyError::UnsupportedType),
-        };
+        let algorithm = ALGORITHMS.into_iter().find(|a| key.supports(*a)).ok_or(KeyError::UnsupportedType)?;
         // As upstream, the key ID is the digest of the SubjectPublicKeyInfo.
         let id = URL_SAFE_NO_PAD.encode(Sha256::digest(spki));
         let mut jwk = json!({});
@@ -111,14 +113,13 @@ impl VerifyingKey {
 }
 
 impl SigningKey {
-    /// Loads a PEM private key: PKCS#8, or PKCS#1 for RSA.
+    /// Loads a PEM private key: PKCS#8, SEC1 or PKCS#1.
     pub(super) fn from_pem(pem: &str) -> Result<Self, KeyError> {
         let der = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(KeyError::NoPrivateKey)?;
-        if matches!(der, PrivateKeyDer::Sec1(_)) {
-            return Err(KeyError::NotPkcs8);
-        }
-        let private = isopod_jwt::SigningKey::from_der(Algorithm::Es256, &der)
-            .or_else(|_| isopod_jwt::SigningKey::from_der(Algorithm::Rs256, &der))
+        let load = |algorithm| isopod_jwt::SigningKey::from_der(algorithm, &der);
+        let private = load(Algorithm::Es256)
+            .or_else(|_| load(Algorithm::Es384))
+            .or_else(|_| load(Algorithm::Rs256))
             .map_err(KeyError::InvalidPrivateKey)?;
         let spki = private.verifying_key().to_spki().ok_or(KeyError::UnsupportedType)?;
         Ok(Self { public: VerifyingKey::from_spki(&spki)?, private })
@@ -141,5 +142,22 @@ mod tests {
             VerifyingKey::all_from_pem(&file).unwrap().into_iter().map(|k| k.id).collect();
         assert_eq!(loaded, pairs.map(|pair| SigningKey::from_pem(&pair.serialize_pem()).unwrap().public.id));
         assert!(VerifyingKey::all_from_pem("no key").is_err());
+    }
+
+    #[test]
+    fn sec1_keys_sign_on_both_curves_and_certificates_verify() {
+        // The length of the PKCS#8 header that precedes the SEC1 structure.
+        for (curve, header, name) in
+            [(&rcgen::PKCS_ECDSA_P256_SHA256, 29, "ES256"), (&rcgen::PKCS_ECDSA_P384_SHA384, 27, "ES384")]
+        {
+            let pair = rcgen::KeyPair::generate_for(curve).unwrap();
+            let sec1 = base64::engine::general_purpose::STANDARD.encode(&pair.serialize_der()[header..]);
+            let pem = format!("-----BEGIN EC PRIVATE KEY-----\n{sec1}\n-----END EC PRIVATE KEY-----\n");
+            let token =
+                SigningKey::from_pem(&pem).unwrap().sign(&json!({"alg": name}).to_string(), "{}").unwrap();
+            let certificate = rcgen::CertificateParams::default().self_signed(&pair).unwrap();
+            let keys = VerifyingKey::all_from_pem(&certificate.pem()).unwrap();
+            assert!(keys[0].verifies(&isopod_jwt::Jws::parse(&token).unwrap()), "{name}");
+        }
     }
 }
