@@ -65,6 +65,8 @@ fn check(object: &Value, id: &str, secret: &str, now: Timestamp) -> Option<UserI
         }
         groups.push(group.to_owned());
     }
+    groups.sort_unstable();
+    groups.dedup();
     groups.push(GROUP_AUTHENTICATED.to_owned());
     Some(UserInfo { name: format!("system:bootstrap:{id}"), groups, ..UserInfo::default() })
 }
@@ -94,7 +96,9 @@ mod tests {
             }
             check(&object, "abcdef", "0123456789abcdef", now)
         };
-        let user = token(&[("auth-extra-groups", "system:bootstrappers:workers")]).expect("valid");
+        let user =
+            token(&[("auth-extra-groups", "system:bootstrappers:workers,system:bootstrappers:workers")])
+                .expect("valid");
         assert_eq!(user.name, "system:bootstrap:abcdef");
         assert_eq!(
             user.groups,

@@ -9,6 +9,7 @@ mod bootstrap_token;
 pub(crate) mod console_token;
 mod extended;
 mod foreign_page;
+mod groups;
 mod jwt;
 mod keys;
 mod legacy_token;

@@ -8,9 +8,10 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use http::{HeaderMap, HeaderName};
-use isopod_api::identity::{GROUP_AUTHENTICATED, GROUP_UNAUTHENTICATED, USER_ANONYMOUS, UserInfo};
+use isopod_api::identity::{GROUP_UNAUTHENTICATED, USER_ANONYMOUS, UserInfo};
 use isopod_client::Clock;
 
+use super::groups::with_authenticated_group;
 use super::x509::Verifier;
 use crate::layers::{Authenticated, AuthenticationError, Authenticator, PeerCertificates};
 use crate::request_info::percent_decode;
@@ -97,13 +98,12 @@ impl Authenticator for RequestHeader {
             )));
         }
         let mut groups = all(&parts.headers, &self.headers.group);
-        let implied = if name == USER_ANONYMOUS { GROUP_UNAUTHENTICATED } else { GROUP_AUTHENTICATED };
-        if !groups.iter().any(|group| group == implied) {
-            groups.push(implied.to_owned());
+        if name == USER_ANONYMOUS && !groups.iter().any(|group| group == GROUP_UNAUTHENTICATED) {
+            groups.push(GROUP_UNAUTHENTICATED.to_owned());
         }
         let uid = first(&parts.headers, &self.headers.uid);
         let extra = extra(&parts.headers, &self.headers.extra_prefix);
-        Ok(Some(UserInfo { name, uid, groups, extra }.into()))
+        Ok(Some(with_authenticated_group(UserInfo { name, uid, groups, extra }).into()))
     }
 }
 

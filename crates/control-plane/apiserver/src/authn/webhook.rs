@@ -11,12 +11,13 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
-use isopod_api::identity::{GROUP_AUTHENTICATED, GROUP_UNAUTHENTICATED, USER_ANONYMOUS, UserInfo};
+use isopod_api::identity::UserInfo;
 use isopod_api::json;
 use isopod_api::object::typed;
 use k8s_openapi::api::authentication::v1::TokenReviewStatus;
 use parking_lot::Mutex;
 
+use super::groups::with_authenticated_group;
 use super::service_account::Accepted;
 use crate::body::BoxError;
 use crate::layers::{AuthenticationError, Objects};
@@ -154,7 +155,7 @@ fn read(status: TokenReviewStatus) -> ReviewResult {
         };
     }
     let found = status.user.unwrap_or_default();
-    let mut user = UserInfo {
+    let user = UserInfo {
         name: found.username.unwrap_or_default(),
         uid: found.uid.unwrap_or_default(),
         groups: found.groups.unwrap_or_default(),
@@ -164,11 +165,7 @@ fn read(status: TokenReviewStatus) -> ReviewResult {
     if user.name.is_empty() {
         return Err(ReviewError::NoUsername.into());
     }
-    let is_grouped = user.in_group(GROUP_AUTHENTICATED) || user.in_group(GROUP_UNAUTHENTICATED);
-    if user.name != USER_ANONYMOUS && !is_grouped {
-        user.groups.push(GROUP_AUTHENTICATED.to_owned());
-    }
-    Ok(Some((user, status.audiences.unwrap_or_default())))
+    Ok(Some((with_authenticated_group(user), status.audiences.unwrap_or_default())))
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use isopod_api::identity::{GROUP_AUTHENTICATED, UserInfo};
+use isopod_api::identity::UserInfo;
 use isopod_client::Clock;
 use isopod_pki::tls::ClientTrust;
 use parking_lot::Mutex;
@@ -16,6 +16,7 @@ use sha2::{Digest, Sha256};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::foreign_page;
+use super::groups::with_authenticated_group;
 use crate::layers::{Authenticated, AuthenticationError, Authenticator, PeerCertificates};
 
 /// How long a verified chain is cached; this bounds how late its expiry is noticed.
@@ -145,8 +146,7 @@ impl Authenticator for ClientCertificate {
         if subject.common_name.is_empty() {
             return Ok(None);
         }
-        let mut groups = subject.organizations.clone();
-        groups.push(GROUP_AUTHENTICATED.to_owned());
+        let groups = subject.organizations.clone();
         let credential = format!("{FINGERPRINT}{}", subject.fingerprint);
         let user = UserInfo {
             name: subject.common_name.clone(),
@@ -154,7 +154,7 @@ impl Authenticator for ClientCertificate {
             groups,
             extra: [(CREDENTIAL.to_owned(), vec![credential])].into(),
         };
-        Ok(Some(user.into()))
+        Ok(Some(with_authenticated_group(user).into()))
     }
 }
 

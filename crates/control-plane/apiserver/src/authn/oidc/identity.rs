@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use isopod_api::identity::{GROUP_AUTHENTICATED, UserInfo};
+use isopod_api::identity::UserInfo;
 use isopod_api::{Value, json};
 use isopod_cel::{Budget, Program, Variables, limits};
 
+use crate::authn::groups::with_authenticated_group;
 use crate::authn::x509::CREDENTIAL;
 
 /// The source of a user attribute.
@@ -181,10 +182,7 @@ impl Mapping {
             check_rules(&self.user_rules, &Binding("user", &seen), &mut budget)
                 .map_err(ClaimError::UserValidation)?;
         }
-        if !user.groups.iter().any(|group| group == GROUP_AUTHENTICATED) {
-            user.groups.push(GROUP_AUTHENTICATED.to_owned());
-        }
-        Ok(user)
+        Ok(with_authenticated_group(user))
     }
 
     fn name(&self, claims: &Value, binding: &Binding<'_>, budget: &mut Budget) -> Result<String, ClaimError> {
