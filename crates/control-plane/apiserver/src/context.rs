@@ -15,10 +15,8 @@ use crate::flow::WatchPermit;
 use crate::options::Query;
 use crate::registry::converted::Conversions;
 use crate::request_info::RequestInfo;
+use crate::warnings::Warnings;
 
-/// Maximum number and total length of the warnings in one response, as in upstream.
-const WARNINGS_MAX: usize = 64;
-const WARNINGS_CHARS_MAX: usize = 4096;
 /// The total time that a write may wait for webhooks, as in upstream.
 const ANSWER_AFTER_MAX: Duration = Duration::from_secs(34);
 
@@ -43,7 +41,7 @@ pub struct Ctx {
     pub(crate) watch: Option<WatchPermit>,
     /// What a conversion webhook has converted for field management.
     pub(crate) conversions: Conversions,
-    warnings: Mutex<Vec<String>>,
+    warnings: Mutex<Warnings>,
     /// A warning about a lookalike character that may change the meaning of the request body.
     lookalike: OnceLock<String>,
 }
@@ -88,12 +86,7 @@ impl Ctx {
 
     /// Adds a warning to the response, unless it is a duplicate.
     pub fn warn(&self, text: impl Into<String>) {
-        let text = text.into();
-        let mut warnings = self.warnings.lock();
-        let chars: usize = warnings.iter().map(String::len).sum();
-        if warnings.len() < WARNINGS_MAX && chars < WARNINGS_CHARS_MAX && !warnings.contains(&text) {
-            warnings.push(text);
-        }
+        self.warnings.lock().add(text.into());
     }
 
     /// Records a character that resembles YAML syntax.
@@ -126,7 +119,7 @@ impl Ctx {
 
     /// The warnings collected so far.
     pub fn take_warnings(&self) -> Vec<String> {
-        std::mem::take(&mut *self.warnings.lock())
+        std::mem::take(&mut *self.warnings.lock()).into_texts()
     }
 
     /// Records the request object for the audit log.

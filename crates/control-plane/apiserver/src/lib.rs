@@ -51,6 +51,7 @@ pub mod trust;
 mod tunnel;
 mod usage;
 mod version;
+mod warnings;
 mod webhook;
 mod zpages;
 
