@@ -130,9 +130,12 @@ impl ApiServer {
             namespace: &ctx.info.namespace,
             name: &ctx.info.name,
             dry_run: options.dry_run,
+            now: ctx.now,
+            warning: Default::default(),
         };
         let accept = respond::accept_without_tables(ctx)?;
         let answer = handler.create(&request, object).await?;
+        request.warning.get().into_iter().for_each(|warning| ctx.warn(warning));
         if let (Some(record), Some(id)) = (&ctx.audit, issued_credential_id(&answer)) {
             record.annotate("authentication.kubernetes.io/issued-credential-id", id);
         }

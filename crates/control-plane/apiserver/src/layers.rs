@@ -37,11 +37,13 @@ pub struct Authenticated {
     pub user: UserInfo,
     /// Audit annotations about the credentials.
     pub annotations: Vec<(&'static str, String)>,
+    /// A warning for the client about the credentials.
+    pub warning: Option<&'static str>,
 }
 
 impl From<UserInfo> for Authenticated {
     fn from(user: UserInfo) -> Self {
-        Authenticated { user, annotations: Vec::new() }
+        Authenticated { user, annotations: Vec::new(), warning: None }
     }
 }
 
@@ -232,6 +234,10 @@ pub struct VirtualRequest<'a> {
     pub name: &'a str,
     /// Whether `dryRun=All` was asked for.
     pub dry_run: bool,
+    /// When the request arrived.
+    pub now: jiff::Timestamp,
+    /// A warning for the client, which the handler may set.
+    pub warning: std::sync::OnceLock<String>,
 }
 
 /// The pluggable layers of one server, in the order they run.

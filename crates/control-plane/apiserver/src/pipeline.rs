@@ -163,7 +163,7 @@ impl ApiServer {
         noted: &mut RequestTrace,
     ) -> HandlerResult {
         let record_of = |user| self.audit.as_ref().and_then(|a| a.begin(audit_id, &parts, &info, user));
-        let Authenticated { user, annotations } = match self.authenticate(&parts).await {
+        let Authenticated { user, annotations, warning } = match self.authenticate(&parts).await {
             Ok(authenticated) => authenticated,
             Err(status) => {
                 if let Some(record) = record_of(None) {
@@ -185,6 +185,7 @@ impl ApiServer {
         }
         let mut ctx = Ctx::new(user, info, parts, self.clock.now());
         ctx.audit.clone_from(&noted.record);
+        warning.into_iter().for_each(|warning| ctx.warn(warning));
         ctx.deadline = ctx.deadline.min(Instant::now() + self.config.request_timeout);
         if let Some(wanted) = impersonation::wanted_user(&ctx.parts.headers)? {
             Box::pin(self.impersonate(&mut ctx, wanted)).await?;

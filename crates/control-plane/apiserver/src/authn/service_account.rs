@@ -74,6 +74,23 @@ pub(super) struct Accepted {
     pub(super) audiences: Vec<String>,
     /// Seconds since it should have been replaced.
     pub(super) overdue_seconds: Option<i64>,
+    /// The Secret of a legacy token.
+    pub(super) secret: Option<TokenSecret>,
+}
+
+/// The Secret that holds a legacy token.
+#[derive(Debug)]
+pub(super) struct TokenSecret {
+    pub(super) name: String,
+    /// Whether the service account lists it, as it does those that clusters before v1.24 created.
+    pub(super) is_generated: bool,
+}
+
+impl Accepted {
+    /// A token that is neither overdue nor stored in a Secret.
+    pub(super) fn new(user: UserInfo, audiences: Vec<String>) -> Accepted {
+        Accepted { user, audiences, overdue_seconds: None, secret: None }
+    }
 }
 
 impl ServiceAccountTokens {
@@ -212,7 +229,7 @@ impl ServiceAccountTokens {
             return Err(refused("token audiences are not ours"));
         }
         let user = bound_user(&claims, objects, now).await?;
-        Ok(Some(Accepted { user, audiences: for_us, overdue_seconds: extended::overdue(&claims, now) }))
+        Ok(Some(Accepted { overdue_seconds: extended::overdue(&claims, now), ..Accepted::new(user, for_us) }))
     }
 
     /// The key that signs.
@@ -315,7 +332,7 @@ fn add_extra(user: &mut UserInfo, key: &str, value: String) {
     user.extra.insert(format!("authentication.kubernetes.io/{key}"), vec![value]);
 }
 
-/// Checks that the object exists with the same UID, and is not past its deletion grace period.
+/// Returns the object if it exists with the same UID, and is not past its deletion grace period.
 pub(super) async fn alive(
     objects: &dyn Objects,
     resource: &str,
@@ -323,7 +340,7 @@ pub(super) async fn alive(
     name: &str,
     uid: &str,
     now: Timestamp,
-) -> Result<(), AuthenticationError> {
+) -> Result<Value, AuthenticationError> {
     let failed = |_| refused("what it is bound to cannot be looked up");
     let matches = |object: &Value| {
         let meta = &object["metadata"];
@@ -332,16 +349,12 @@ pub(super) async fn alive(
         meta["uid"].as_str() == Some(uid) && !gone
     };
     let cached = objects.get("", resource, namespace, name).await.map_err(failed)?;
-    if cached.as_ref().is_some_and(matches) {
-        return Ok(());
+    if let Some(cached) = cached.filter(matches) {
+        return Ok(cached);
     }
     // The cache may not yet have an object that was just created.
     let latest = objects.get_latest("", resource, namespace, name).await.map_err(failed)?;
-    if latest.as_ref().is_some_and(matches) {
-        Ok(())
-    } else {
-        Err(refused(&format!("{resource} {name:?} is gone or another")))
-    }
+    latest.filter(matches).ok_or_else(|| refused(&format!("{resource} {name:?} is gone or another")))
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use isopod_api::field::{Error, Path};
 use isopod_api::json;
 use isopod_api::status::Status;
 use isopod_api::{Value, object::split_api_version};
-use isopod_apiserver_core::admission::{node_may_request_token, node_of};
+use isopod_apiserver_core::admission::{TokenDenial, node_may_request_token, node_of};
 use isopod_client::Clock;
 use jiff::Timestamp;
 
@@ -69,8 +69,13 @@ impl TokenRequest {
         if node.is_empty() {
             return Err(refused(format!("could not determine node from user {:?}", request.user.name)));
         }
-        let further = node_may_request_token(node, object, pod.as_ref(), &for_drivers)
-            .map_err(|denial| refused(denial.to_string()))?;
+        let further =
+            node_may_request_token(node, object, pod.as_ref(), &for_drivers).map_err(
+                |denial| match denial {
+                    TokenDenial::PodNotFound(name) => Status::not_found("", "pod", &name),
+                    denial => refused(denial.to_string()),
+                },
+            )?;
         let Some(audience) = further else { return Ok(()) };
         let attributes = Attributes {
             verb: "request-serviceaccounts-token-audience".into(),
@@ -238,7 +243,13 @@ impl VirtualResource for TokenRequest {
             return Err(Status::invalid(GROUP, "TokenRequest", request.name, &errors));
         }
         let seconds = asked.get("expirationSeconds").and_then(Value::as_i64).unwrap_or(DEFAULT_SECONDS);
-        let seconds = seconds.min(self.tokens.max_seconds);
+        let max = self.tokens.max_seconds;
+        if seconds > max {
+            let _ = request
+                .warning
+                .set(format!("requested expiration of {seconds} seconds shortened to {max} seconds"));
+        }
+        let seconds = seconds.min(max);
         let audiences: Vec<String> = asked
             .get("audiences")
             .and_then(Value::as_array)

@@ -6,6 +6,7 @@ use isopod_api::status::Status;
 use isopod_api::{Value, json};
 
 use super::BearerTokens;
+use super::bearer::first_word;
 use super::service_account::Accepted;
 use crate::layers::{VirtualRequest, VirtualResource};
 
@@ -55,19 +56,13 @@ impl VirtualResource for TokenReview {
             .and_then(Value::as_array)
             .map(|list| list.iter().filter_map(Value::as_str).map(str::to_owned).collect())
             .unwrap_or_default();
-        let audiences = if asked.is_empty() { self.0.audiences().to_vec() } else { asked.clone() };
-        object["status"] = match self.0.identify(&token, &audiences).await {
+        let audiences = if asked.is_empty() { self.0.audiences().to_vec() } else { asked };
+        object["status"] = match self.0.identify(first_word(&token), &audiences).await {
             // Do not report a token as valid if it matches none of the requested audiences.
             Ok(Some(Accepted { user, audiences: for_them, .. })) if !for_them.is_empty() => {
-                let mut status = json!({"authenticated": true, "user": user_value(&user)});
-                if !asked.is_empty() {
-                    status["audiences"] = json!(for_them);
-                } else {
-                    status["audiences"] = json!(audiences);
-                }
-                status
+                json!({"authenticated": true, "user": user_value(&user), "audiences": for_them})
             }
-            Ok(_) => json!({"user": {}}),
+            Ok(_) => json!({"user": {}, "error": "invalid bearer token"}),
             // The caller learns that the token is invalid.
             Err(error) => json!({"user": {}, "error": format!("[invalid bearer token, {error}]")}),
         };
@@ -85,6 +80,8 @@ impl VirtualResource for SelfSubjectReview {
     }
 
     async fn create(&self, request: &VirtualRequest<'_>, mut object: Value) -> Result<Value, Status> {
+        object["metadata"] =
+            json!({"creationTimestamp": request.now.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()});
         object["status"] = json!({"userInfo": user_value(request.user)});
         Ok(object)
     }

@@ -104,7 +104,7 @@ impl TokenWebhook {
         let good = if named.is_empty() { ours } else { &named[..] };
         let good: Vec<String> = audiences.iter().filter(|wanted| good.contains(wanted)).cloned().collect();
         let is_for_others = good.is_empty() && !audiences.is_empty();
-        Ok((!is_for_others).then_some(Accepted { user, audiences: good, overdue_seconds: None }))
+        Ok((!is_for_others).then_some(Accepted::new(user, good)))
     }
 
     /// Starts a review, or joins the one in flight.

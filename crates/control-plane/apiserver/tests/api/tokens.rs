@@ -1,11 +1,11 @@
-//! The lifetime of pods' service account tokens.
+//! The lifetime of service account tokens, and their reviews.
 #![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use isopod_api::{Value, json};
 
-use crate::support::{Caller, guarded_server_with};
+use crate::support::{Caller, guarded_server, guarded_server_with};
 
 const NAMESPACE: &str = "/api/v1/namespaces/default";
 
@@ -55,4 +55,45 @@ async fn only_the_tokens_of_old_clients_are_extended() {
         }
         server.stop();
     }
+}
+
+#[tokio::test]
+async fn a_shortened_token_has_a_warning_and_a_review_names_its_audiences() {
+    let server = guarded_server_with(|config| {
+        let key = rcgen::KeyPair::generate().unwrap().serialize_pem();
+        let audiences = ["a".to_owned(), "b".to_owned()];
+        let mut tokens =
+            isopod_apiserver::authn::ServiceAccountTokens::new("i", &audiences, &key, &[]).unwrap();
+        tokens.max_seconds = 3600;
+        config.authentication.service_accounts = Some(tokens.into());
+    })
+    .await;
+    let admin = Caller::new(&server);
+    admin.post(&format!("{NAMESPACE}/serviceaccounts"), &json!({"metadata": {"name": "bot"}})).await;
+    let request = json!({"spec": {"expirationSeconds": 7200, "audiences": ["b"]}});
+    let issued = admin.post(&format!("{NAMESPACE}/serviceaccounts/bot/token"), &request).await;
+    let warning = "299 - \"requested expiration of 7200 seconds shortened to 3600 seconds\"";
+    assert_eq!(issued.headers["warning"], warning);
+    let review = async |token: &str| {
+        let review = json!({"spec": {"token": token}});
+        admin.post("/apis/authentication.k8s.io/v1/tokenreviews", &review).await.body["status"].clone()
+    };
+    // A token that is read from a file often ends with a newline.
+    let status = review(&format!("{}\n", issued.body["status"]["token"].as_str().unwrap())).await;
+    assert_eq!((&status["authenticated"], &status["audiences"]), (&json!(true), &json!(["b"])));
+    assert_eq!(review("unknown").await["error"], "invalid bearer token");
+    server.stop();
+}
+
+#[tokio::test]
+async fn a_self_review_has_only_a_creation_time() {
+    let server = guarded_server().await;
+    let sent = json!({"metadata": {"name": "me"}});
+    let review =
+        Caller::new(&server).post("/apis/authentication.k8s.io/v1/selfsubjectreviews", &sent).await.body;
+    assert!(
+        review["metadata"]["name"].is_null() && review["metadata"]["creationTimestamp"].is_string(),
+        "{review}"
+    );
+    server.stop();
 }

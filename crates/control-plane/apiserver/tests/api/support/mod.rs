@@ -54,7 +54,7 @@ impl Authenticator for AdminAuthenticator {
         _: &PeerCertificates,
     ) -> Result<Option<Authenticated>, AuthenticationError> {
         let user = UserInfo::authenticated("everyone", &["system:masters"]);
-        Ok(Some(Authenticated { user, annotations: vec![NOTED] }))
+        Ok(Some(Authenticated { user, annotations: vec![NOTED], warning: None }))
     }
 }
 
