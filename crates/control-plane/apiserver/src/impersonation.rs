@@ -218,7 +218,7 @@ impl<'a> ModeCheck<'a> {
     async fn require(&self, attributes: Attributes) -> Result<(), Status> {
         match self.layers.authorize(&self.requester, &attributes).await {
             Decision::Allow(_) => Ok(()),
-            Decision::Deny(why) | Decision::NoOpinion(why) => {
+            Decision::Deny(why) | Decision::NoOpinion(why) | Decision::Failed { reason: why, .. } => {
                 Err(forbidden(&self.requester, &attributes, &why))
             }
         }

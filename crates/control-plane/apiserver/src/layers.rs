@@ -97,6 +97,13 @@ pub enum Decision {
     Deny(String),
     /// No opinion; the reason appears in the message if the request is denied.
     NoOpinion(String),
+    /// The authorizer could not decide. Unless a later one does, the request fails with 500, which clients retry.
+    Failed {
+        /// What failed, for the client.
+        reason: String,
+        /// Whether later authorizers are skipped.
+        denies: bool,
+    },
 }
 
 /// Decides whether a user may do something.
@@ -257,6 +264,7 @@ impl Layers {
     /// Runs the authorizers in order until one allows or denies.
     pub async fn authorize(&self, user: &UserInfo, attributes: &Attributes) -> Decision {
         let mut reasons: Vec<String> = Vec::new();
+        let mut failure = None;
         for authorizer in &self.authorizers {
             match authorizer.authorize(user, attributes).await {
                 Decision::NoOpinion(reason) => {
@@ -264,10 +272,11 @@ impl Layers {
                         reasons.push(reason);
                     }
                 }
+                failed @ Decision::Failed { denies: false, .. } => failure = Some(failed),
                 decided => return decided,
             }
         }
-        Decision::NoOpinion(reasons.join(", "))
+        failure.unwrap_or_else(|| Decision::NoOpinion(reasons.join(", ")))
     }
 
     /// Returns the handler of a resource that is not stored.

@@ -293,14 +293,16 @@ impl ApiServer {
         };
         if let Some(record) = &ctx.audit {
             let (word, reason) = match &decision {
-                Decision::Allow(reason) => ("allow", reason),
-                Decision::Deny(reason) | Decision::NoOpinion(reason) => ("forbid", reason),
+                Decision::Allow(reason) => (Some("allow"), reason.as_str()),
+                Decision::Deny(reason) | Decision::NoOpinion(reason) => (Some("forbid"), reason.as_str()),
+                Decision::Failed { .. } => (None, "internal error"),
             };
-            record.annotate("authorization.k8s.io/decision", word);
-            record.annotate("authorization.k8s.io/reason", reason.as_str());
+            word.into_iter().for_each(|word| record.annotate("authorization.k8s.io/decision", word));
+            record.annotate("authorization.k8s.io/reason", reason);
         }
         match decision {
             Decision::Allow(_) => Ok(()),
+            Decision::Failed { reason, .. } => Err(Status::internal(reason)),
             Decision::Deny(reason) | Decision::NoOpinion(reason) => {
                 Err(forbidden(&ctx.user, &attributes, &reason))
             }

@@ -31,7 +31,7 @@ impl ClaimStatus {
         for attributes in alternatives {
             match self.layers.authorize(user, &attributes).await {
                 Decision::Allow(_) => return None,
-                Decision::Deny(reason) | Decision::NoOpinion(reason) => {
+                Decision::Deny(reason) | Decision::NoOpinion(reason) | Decision::Failed { reason, .. } => {
                     first = first.or_else(|| Some(forbidden(user, &attributes, &reason).message));
                 }
             }

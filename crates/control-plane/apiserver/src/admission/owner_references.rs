@@ -38,7 +38,7 @@ impl OwnerReferences {
         match self.layers.authorize(request.user, attributes).await {
             Decision::Allow(_) => Ok(()),
             // Upstream prints the authorizer's reason and error.
-            Decision::Deny(reason) | Decision::NoOpinion(reason) => {
+            Decision::Deny(reason) | Decision::NoOpinion(reason) | Decision::Failed { reason, .. } => {
                 Err(request.forbidden(format!("{otherwise}: {reason}, <nil>")))
             }
         }

@@ -151,6 +151,7 @@ impl Authorizer for AuthorizerChain {
         self.configuration.refresh(Instant::now());
         let entries = self.configuration.current.load_full();
         let mut reasons = Vec::new();
+        let mut failure = None;
         for entry in entries.iter() {
             let decision = match entry {
                 Entry::Builtin(Kind::Node) => self.node.authorize(user, attributes).await,
@@ -160,10 +161,11 @@ impl Authorizer for AuthorizerChain {
             match decision {
                 Decision::NoOpinion(reason) if reason.is_empty() => {}
                 Decision::NoOpinion(reason) => reasons.push(reason),
+                failed @ Decision::Failed { denies: false, .. } => failure = Some(failed),
                 decided => return decided,
             }
         }
-        Decision::NoOpinion(reasons.join(", "))
+        failure.unwrap_or_else(|| Decision::NoOpinion(reasons.join(", ")))
     }
 }
 

@@ -9,6 +9,7 @@ mod configured;
 mod masters;
 mod node;
 mod rbac;
+mod review_selectors;
 mod review_spec;
 mod reviews;
 mod rules_review;

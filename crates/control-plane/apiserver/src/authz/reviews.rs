@@ -6,10 +6,10 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use isopod_api::field::{Error, Path};
 use isopod_api::identity::UserInfo;
-use isopod_api::selector::LabelSelector;
 use isopod_api::status::Status;
 use isopod_api::{Value, json};
 
+use super::review_selectors;
 use crate::layers::{Attributes, Authorizer, Decision, Layers, VirtualRequest, VirtualResource};
 
 const GROUP: &str = "authorization.k8s.io";
@@ -75,21 +75,36 @@ impl AccessReview {
         if self.whose == ReviewScope::Local {
             let own = object.pointer("/metadata/namespace").and_then(Value::as_str).unwrap_or("");
             let asked = spec.pointer("/resourceAttributes/namespace").and_then(Value::as_str).unwrap_or("");
-            if asked != namespace || (!own.is_empty() && own != namespace) {
+            if (resource && asked != namespace) || (!own.is_empty() && own != namespace) {
                 let path = path.child("resourceAttributes").child("namespace");
-                errors.push(Error::invalid(
-                    &path,
-                    asked,
-                    format!("must match metadata.namespace: {namespace}"),
-                ));
+                errors.push(Error::invalid(&path, asked, "must match metadata.namespace"));
             }
             if path_attributes {
-                let path = path.child("nonResourceAttributes");
-                errors.push(Error::invalid(&path, Value::Null, "disallowed on this kind of request"));
+                let (path, value) =
+                    (path.child("nonResourceAttributes"), spec["nonResourceAttributes"].clone());
+                errors.push(Error::invalid(&path, value, "disallowed on this kind of request"));
             }
+        }
+        review_selectors::validate(&spec["resourceAttributes"], &mut errors);
+        if has_metadata(object) {
+            let is_local = self.whose == ReviewScope::Local;
+            let detail = if is_local { "must be empty except for namespace" } else { "must be empty" };
+            errors.push(Error::invalid(&Path::new("metadata"), object["metadata"].clone(), detail));
         }
         errors
     }
+}
+
+/// Whether a review has metadata, apart from what the server sets or clears in every new object.
+fn has_metadata(review: &Value) -> bool {
+    let given =
+        ["name", "generateName", "resourceVersion", "labels", "annotations", "ownerReferences", "finalizers"];
+    given.into_iter().any(|field| match &review["metadata"][field] {
+        Value::String(text) => !text.is_empty(),
+        Value::Array(items) => !items.is_empty(),
+        Value::Object(fields) => !fields.is_empty(),
+        _ => false,
+    })
 }
 
 fn user_of(spec: &Value) -> UserInfo {
@@ -110,17 +125,10 @@ fn user_of(spec: &Value) -> UserInfo {
     }
 }
 
-fn attributes_of(spec: &Value) -> Attributes {
+/// Selectors that are ignored are reported in `errors`.
+fn attributes_of(spec: &Value, errors: &mut Vec<String>) -> Attributes {
     if let Some(asked) = spec.get("resourceAttributes").filter(|asked| !asked.is_null()) {
         let text = |field: &str| asked.get(field).and_then(Value::as_str).unwrap_or("").to_owned();
-        let selector = |field: &str| {
-            asked
-                .get(field)
-                .and_then(|s| s.get("rawSelector"))
-                .and_then(Value::as_str)
-                .unwrap_or("")
-                .to_owned()
-        };
         return Attributes {
             verb: text("verb").as_str().into(),
             group: text("group"),
@@ -130,8 +138,8 @@ fn attributes_of(spec: &Value) -> Attributes {
             namespace: text("namespace"),
             name: text("name"),
             is_resource: true,
-            field_selector: requirements(asked, "fieldSelector").unwrap_or_else(|| selector("fieldSelector")),
-            label_selector: label_requirements(asked).unwrap_or_else(|| selector("labelSelector")),
+            field_selector: review_selectors::fields(asked, errors),
+            label_selector: review_selectors::labels(asked, errors),
             ..Attributes::default()
         };
     }
@@ -142,31 +150,6 @@ fn attributes_of(spec: &Value) -> Attributes {
             .to_owned()
     };
     Attributes { verb: text("verb").as_str().into(), path: text("path"), ..Attributes::default() }
-}
-
-/// Converts field selector requirements to query syntax. Those that cannot be expressed are dropped, which only widens
-/// the access checked.
-fn requirements(asked: &Value, field: &str) -> Option<String> {
-    let list = asked.get(field)?.get("requirements")?.as_array()?;
-    let text = |requirement: &Value| {
-        let key = requirement.get("key")?.as_str()?;
-        let [value] = requirement.get("values")?.as_array()?.as_slice() else { return None };
-        let value = value.as_str()?.replace('\\', "\\\\").replace(',', "\\,").replace('=', "\\=");
-        match requirement.get("operator")?.as_str()? {
-            "In" => Some(format!("{key}={value}")),
-            "NotIn" => Some(format!("{key}!={value}")),
-            _ => None,
-        }
-    };
-    Some(list.iter().filter_map(text).collect::<Vec<_>>().join(","))
-}
-
-/// Converts label selector requirements to query syntax. Those that cannot be expressed are dropped, which only widens
-/// the access checked.
-fn label_requirements(asked: &Value) -> Option<String> {
-    let list = asked.get("labelSelector")?.get("requirements")?.as_array()?;
-    let read = |requirement| LabelSelector::from_value(&json!({"matchExpressions": [requirement]})).ok();
-    Some(list.iter().filter_map(read).map(|one| one.to_string()).collect::<Vec<_>>().join(","))
 }
 
 #[async_trait]
@@ -187,11 +170,20 @@ impl VirtualResource for AccessReview {
             return Err(Status::invalid(GROUP, self.kind(), "", &errors));
         }
         let user = if self.whose == ReviewScope::Own { request.user.clone() } else { user_of(&spec) };
-        object["status"] = match self.layers.authorize(&user, &attributes_of(&spec)).await {
+        let mut errors = Vec::new();
+        let attributes = attributes_of(&spec, &mut errors);
+        object["status"] = match self.layers.authorize(&user, &attributes).await {
             Decision::Allow(reason) => status(true, false, &reason),
             Decision::Deny(reason) => status(false, true, &reason),
             Decision::NoOpinion(reason) => status(false, false, &reason),
+            Decision::Failed { reason, denies } => {
+                errors.insert(0, reason);
+                status(false, denies, "")
+            }
         };
+        if !errors.is_empty() {
+            object["status"]["evaluationError"] = json!(errors.join("; "));
+        }
         Ok(object)
     }
 }
@@ -212,12 +204,48 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_review_asks_about_no_less_than_it_says() {
-        let requirement =
-            |values: &[&str]| json!({"key": "spec.nodeName", "operator": "In", "values": values});
-        let requirements = [requirement(&["a", "b"]), requirement(&["c,d=e"])];
-        let asked =
-            attributes_of(&json!({"resourceAttributes": {"fieldSelector": {"requirements": requirements}}}));
-        assert_eq!((&*asked.version, &*asked.field_selector), ("*", r"spec.nodeName=c\,d\=e"));
+    fn a_review_without_a_version_asks_about_all() {
+        assert_eq!(attributes_of(&json!({"resourceAttributes": {}}), &mut Vec::new()).version, "*");
+    }
+
+    #[test]
+    fn metadata_and_selectors_are_validated() {
+        let invalid = |metadata: Value, attributes: Value| {
+            let review = AccessReview { whose: ReviewScope::Own, layers: Layers::default() };
+            let errors = review.validate(
+                &json!({"metadata": metadata}),
+                &json!({"resourceAttributes": attributes}),
+                "",
+            );
+            isopod_api::field::aggregate(&errors)
+        };
+        let valid = isopod_api::field::aggregate(&[]);
+        assert_eq!(invalid(json!({"name": "", "creationTimestamp": null, "labels": {}}), json!({})), valid);
+        assert!(invalid(json!({"name": "a"}), json!({})).ends_with("must be empty"));
+        let one = |requirement: Value| json!({"requirements": [requirement]});
+        for (field, selector, want) in [
+            ("fieldSelector", json!({}), "requirements or rawSelector is required"),
+            (
+                "fieldSelector",
+                json!({"rawSelector": "a=b", "requirements": [{"key": "a"}]}),
+                "at the same time",
+            ),
+            ("fieldSelector", one(json!({"operator": "Exists"})), "requirements[0].key: Required value"),
+            ("labelSelector", one(json!({"key": "a", "operator": "In"})), "values: Required value"),
+            (
+                "labelSelector",
+                one(json!({"key": "a", "operator": "Exists", "values": ["b"]})),
+                "values: Forbidden",
+            ),
+            ("labelSelector", one(json!({"key": "a b"})), "requirements[0].key: Invalid value"),
+            ("labelSelector", one(json!({"key": "a", "values": ["b c"]})), "values[0]: Invalid value"),
+        ] {
+            let errors = invalid(json!({}), json!({(field): selector}));
+            assert!(errors.contains(want), "{errors}");
+        }
+        assert_eq!(
+            invalid(json!({}), json!({"labelSelector": one(json!({"key": "a", "operator": "New"}))})),
+            valid
+        );
     }
 }

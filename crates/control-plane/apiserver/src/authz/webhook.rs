@@ -82,11 +82,8 @@ fn result(failure: Option<&Failure>) -> &'static str {
 impl Webhook {
     fn failed(&self) -> Decision {
         // The cause is only logged, so that clients do not learn the webhook's address.
-        if self.denies_by_failure {
-            Decision::Deny(String::new())
-        } else {
-            Decision::NoOpinion(String::new())
-        }
+        let reason = format!("failed calling authorization webhook {:?}", self.name);
+        Decision::Failed { reason, denies: self.denies_by_failure }
     }
 
     async fn ask(&self, objects: &dyn Objects, spec: &Value) -> Result<SubjectAccessReviewStatus, Failure> {

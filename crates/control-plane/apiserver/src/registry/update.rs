@@ -81,7 +81,7 @@ impl Write<'_> {
         let attributes = Attributes { verb, ..attributes(self.ctx) };
         match layers.authorize(&self.ctx.user, &attributes).await {
             Decision::Allow(_) => Ok(()),
-            Decision::Deny(reason) | Decision::NoOpinion(reason) => {
+            Decision::Deny(reason) | Decision::NoOpinion(reason) | Decision::Failed { reason, .. } => {
                 Err(forbidden(&self.ctx.user, &attributes, &reason))
             }
         }

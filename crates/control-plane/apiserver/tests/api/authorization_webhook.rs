@@ -95,12 +95,23 @@ async fn conditions_spare_it_questions() {
 #[tokio::test]
 async fn one_that_fails_decides_nothing_or_refuses() {
     let webhook = Reviewer::start(judge).await;
-    for (policy, may) in [("NoOpinion", true), ("Deny", false)] {
+    for (policy, code) in [("NoOpinion", 201), ("Deny", 500)] {
         let server = server(&webhook, json!({"timeout": "100ms", "failurePolicy": policy})).await;
         let bob = Caller::of(&server, "bob", &[]);
         for manner in [MockMode::Hangs, MockMode::Garbage, MockMode::Dies, MockMode::Fails(503)] {
             webhook.manner.send_replace(manner);
-            assert_eq!(may_ask(&bob).await, may, "{policy} {manner:?}");
+            let rules = bob.post(OPEN, &json!({"spec": {"namespace": "default"}})).await;
+            assert_eq!((rules.code, bob.get(MAPS).await.code), (code, 500), "{policy} {manner:?}");
+            let review =
+                json!({"spec": {"user": "bob", "nonResourceAttributes": {"verb": "get", "path": "/x"}}});
+            let review = Caller::new(&server)
+                .post("/apis/authorization.k8s.io/v1/subjectaccessreviews", &review)
+                .await;
+            assert_eq!(
+                review.body["status"]["evaluationError"],
+                "failed calling authorization webhook \"policy\""
+            );
+            assert_eq!(review.body["status"]["denied"] == true, policy == "Deny");
             assert_eq!(Caller::new(&server).get(MAPS).await.code, 200, "an administrator gets in");
             let asked = webhook.take();
             assert!(asked.iter().all(|review| review["spec"]["user"] == "bob"), "{asked:?}");

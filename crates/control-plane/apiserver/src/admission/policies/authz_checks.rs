@@ -75,6 +75,9 @@ impl<'a> AuthzChecks<'a> {
         };
         match self.layers.authorize(account.as_ref().unwrap_or(self.user), &attributes).await {
             Decision::Allow(reason) => CelDecision { allowed: true, reason, error: None },
+            Decision::Failed { reason, .. } => {
+                CelDecision { allowed: false, reason: String::new(), error: Some(reason) }
+            }
             Decision::Deny(reason) | Decision::NoOpinion(reason) => {
                 CelDecision { allowed: false, reason, error: None }
             }
