@@ -42,16 +42,22 @@ pub struct Rejection {
     pub unresolvable: bool,
     /// Whether another attempt may succeed although nothing changes, so that the pod must not wait for an event.
     pub transient: bool,
+    /// Whether the filter failed, which ends the attempt even if other nodes fit (upstream's `Error`).
+    pub aborts: bool,
 }
 
 impl Rejection {
     /// A rejection that preemption could resolve.
     pub fn new(plugin: &'static str, reason: impl Into<Cow<'static, str>>) -> Self {
-        Rejection { plugin, reasons: Reasons::One(reason.into()), unresolvable: false, transient: false }
+        Self::with_reasons(plugin, Reasons::One(reason.into()), false)
     }
     /// A rejection that preemption cannot resolve.
     pub fn unresolvable(plugin: &'static str, reason: impl Into<Cow<'static, str>>) -> Self {
-        Rejection { plugin, reasons: Reasons::One(reason.into()), unresolvable: true, transient: false }
+        Self::with_reasons(plugin, Reasons::One(reason.into()), true)
+    }
+    /// A rejection with any number of reasons.
+    pub fn with_reasons(plugin: &'static str, reasons: Reasons, unresolvable: bool) -> Self {
+        Rejection { plugin, reasons, unresolvable, transient: false, aborts: false }
     }
 }
 

@@ -32,6 +32,8 @@ pub struct FitError {
     pub resolvable: Vec<usize>,
     /// Whether a rejection was [transient](Rejection::transient).
     pub transient: bool,
+    /// Whether a filter [failed](Rejection::aborts). The pod is then retried, and preempts nothing.
+    pub aborted: bool,
 }
 
 /// The filters of all plugins for one pod.
@@ -406,6 +408,11 @@ fn scored(
     refused: Refusals,
     watch: Watch<'_>,
 ) -> Result<Vec<Offer>, FitError> {
+    if let Some((_, failure)) = refused.others.iter().find(|(_, rejection)| rejection.aborts) {
+        let reasons: Vec<&str> = failure.reasons.iter().collect();
+        let message = format!("running {:?} filter plugin: {}", failure.plugin, reasons.join(", "));
+        return Err(FitError { message, aborted: true, ..FitError::default() });
+    }
     if feasible.is_empty() {
         return Err(refused.into_unfit(cache, kind));
     }

@@ -323,7 +323,8 @@ impl Scheduler {
                 return self.prepare_and_bind(pod, node, volumes, began).await;
             }
             Decision::Failed { message } => {
-                return self.report_waiting(&pod, "SchedulerError", &message, None).await;
+                let nominated = state::nominated(&pod.pod).map(|_| "");
+                return self.report_waiting(&pod, "SchedulerError", &message, nominated).await;
             }
             Decision::Wait { message, nominated, victims, outranked, is_held } => {
                 (message, nominated, victims, outranked, is_held)

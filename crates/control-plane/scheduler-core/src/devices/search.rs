@@ -172,7 +172,13 @@ impl<'a> Search<'a, '_> {
                 let first = if (pool, at) == (from.0, from.1) { from.2 } else { 0 };
                 for device in first..slice.ids.len() {
                     let place = DeviceRef { pool, slice, device };
-                    if !self.claims[claim].wants[request][way].means(place, self.node, self.budget)? {
+                    let want = &self.claims[claim].wants[request][way];
+                    // Selectors do not see devices in use, so they cannot fail for one.
+                    if self.is_in_use(claim, want, &slice.ids[device]) {
+                        spend(self.budget, 1)?;
+                        continue;
+                    }
+                    if !want.means(place, self.node, self.budget)? {
                         continue;
                     }
                     match self.try_device(claim, request, number, place, (pool, at, device + 1))? {
@@ -209,17 +215,21 @@ impl<'a> Search<'a, '_> {
         Ok(end)
     }
 
+    /// Whether a request cannot have a device because it is allocated. With admin access, only its own claim counts.
+    fn is_in_use(&self, claim: usize, want: &Subrequest<'a>, id: &'a DeviceId) -> bool {
+        let holders = self.held.get(id);
+        match want.admin_access {
+            true => holders.is_some_and(|holders| holders.contains(&claim)),
+            false => self.devices.taken.has(id) || holders.is_some_and(|holders| !holders.is_empty()),
+        }
+    }
+
     fn take(&mut self, claim: usize, request: usize, place: DeviceRef<'a>) -> Result<bool, AllocatorError> {
         let way = self.claims[claim].chosen[request];
         let want = &self.claims[claim].wants[request][way];
         let (id, device) = (&place.slice.ids[place.device], place.object());
         let is_shared = device.allow_multiple_allocations == Some(true);
-        let holders = self.held.get(id);
-        let in_use = match want.admin_access {
-            true => holders.is_some_and(|holders| holders.contains(&claim)),
-            false => self.devices.taken.has(id) || holders.is_some_and(|holders| !holders.is_empty()),
-        };
-        if in_use || want.is_kept_off(device) {
+        if self.is_in_use(claim, want, id) || want.is_kept_off(device) {
             return Ok(false);
         }
         let used = |name: &str| {

@@ -1,7 +1,7 @@
 //! DynamicResources: places a pod on a node that can provide the devices of its ResourceClaims.
 //! Nodes that have the earlier alternatives of prioritized lists score higher.
 //!
-//! Upstream aborts the scheduling attempt when a selector fails; here the node is rejected with the same message.
+//! A selector that fails on any node ends the attempt, so that a faulty claim is noticed at once.
 
 use crate::devices::{AllocatorError, ClaimError};
 use crate::framework::{ClusterEvent, Demand, Plugin, Rejection, Score, normalize_to_max};
@@ -42,6 +42,8 @@ impl Plugin for DynamicResources {
         let reject = move |error: ClaimError| Rejection {
             // Selector results are cached, so the next attempt gets further.
             transient: matches!(error, ClaimError::Allocator(AllocatorError::TimedOut)),
+            aborts: matches!(&error, ClaimError::Allocator(error)
+                if !matches!(error, AllocatorError::TimedOut | AllocatorError::InvalidPools)),
             ..Rejection::unresolvable(self.name(), error.to_string())
         };
         let needs = cache.devices.needs(pod).map_err(reject)?;

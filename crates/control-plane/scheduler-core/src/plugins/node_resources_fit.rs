@@ -72,13 +72,7 @@ impl Plugin for NodeResourcesFit {
             if reasons.is_empty() {
                 return Ok(());
             }
-            let reasons = Reasons::Some(reasons);
-            Err(Rejection {
-                plugin: self.name(),
-                reasons,
-                unresolvable: hopeless(pod, node, given),
-                transient: false,
-            })
+            Err(Rejection::with_reasons(self.name(), Reasons::Some(reasons), hopeless(pod, node, given)))
         }))
     }
     fn pre_score<'a>(&'a self, pod: &'a PodInfo, _: &'a Cache, _: &[&NodeInfo]) -> Option<Score<'a>> {

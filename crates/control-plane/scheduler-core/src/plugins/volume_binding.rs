@@ -40,9 +40,7 @@ impl Plugin for VolumeBinding {
         }
         Ok(Demand::each(move |node| match needs.on(node) {
             Ok(_) => Ok(()),
-            Err(reasons) => {
-                Err(Rejection { plugin: self.name(), reasons, unresolvable: true, transient: false })
-            }
+            Err(reasons) => Err(Rejection::with_reasons(self.name(), reasons, true)),
         }))
     }
     fn hint(&self, event: &ClusterEvent<'_>, _pod: &PodInfo) -> bool {

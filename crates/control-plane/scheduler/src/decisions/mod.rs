@@ -55,6 +55,7 @@ impl State {
         cache.devices.find_failed(pod, |claim| has_failed(claim, profiles[profile].device_timeout));
         match schedule(&profiles[profile], cache, pod, next_start, random) {
             Outcome::Bind { node } => self.settle(pod, node),
+            Outcome::Unschedulable(unfit) if unfit.aborted => self.failed(pod, unfit.message, now),
             Outcome::Unschedulable(unfit) => {
                 let began = Instant::now();
                 let found = preempt(&profiles[profile], cache, pod, &unfit, random);
@@ -184,8 +185,9 @@ impl State {
         self.pre_binding.get(uid).copied().flatten().map_or(Ok(()), Err)
     }
 
-    /// Requeues a pod after an error.
+    /// Requeues a pod after an error, which also ends its nomination.
     pub(crate) fn failed(&mut self, pod: &PodInfo, message: String, now: Duration) -> Decision {
+        self.cache.nominations.remove(&pod.uid);
         self.queue.refused(&pod.uid, Vec::new(), now);
         Decision::Failed { message }
     }

@@ -188,6 +188,7 @@ impl Scheduler {
         let concerned = self.concerned(pod);
         let offers = self.state.lock().offers(pod);
         let unfit = match offers {
+            Err(unfit) if unfit.aborted => return self.state.lock().failed(pod, unfit.message, self.now()),
             Err(unfit) => unfit,
             Ok(mut nodes) => {
                 let mut refused = HashMap::new();

@@ -39,3 +39,26 @@ fn an_allocation_that_failed_to_bind_is_given_up() {
     assert_eq!(decide(&mut cache, &pod), Err(why.into()));
     assert!(cache.devices.idle(&pod, cache.nodes()).is_some());
 }
+
+#[test]
+fn a_selector_that_fails_on_one_node_ends_the_attempt() {
+    let expression = "device.driver == 'small' || device.attributes['large'].fast";
+    let request = json!({"deviceClassName": "any", "selectors": [{"cel": {"expression": expression}}]});
+    let (mut cache, pod) =
+        with_claim(json!({"devices": {"requests": [{"name": "r", "exactly": request}]}}), json!({}));
+    cache.set_device_class(object(json!({"metadata": {"name": "any"}, "spec": {}})));
+    let Outcome::Unschedulable(unfit) = schedule(&usual(), &mut cache, &pod, &mut 0, &mut |_| 0) else {
+        panic!("the pod was placed");
+    };
+    let why = "running \"DynamicResources\" filter plugin: claim d/c: selector #0: CEL runtime error: no such key: fast";
+    assert_eq!((unfit.message.as_str(), unfit.aborted), (why, true));
+    allocate(&mut cache, "large", "b", "d");
+    assert_eq!(decide(&mut cache, &pod), Ok("a".into()), "a device in use is not evaluated");
+}
+
+/// Adds a claim that holds a device.
+fn allocate(cache: &mut Cache, driver: &str, pool: &str, device: &str) {
+    let result = json!({"request": "r", "driver": driver, "pool": pool, "device": device});
+    cache.devices.set_claim(object(json!({"metadata": {"name": "other", "namespace": "d"}, "spec": {},
+        "status": {"allocation": {"devices": {"results": [result]}}}})));
+}
