@@ -3,15 +3,16 @@
 //!
 //! As upstream, if a node's device plugin provides the resource, the plugin is used and no claim is created.
 
-use super::{Devices, NodeInfo, PodInfo};
+use super::{Devices, NodeInfo, PodInfo, selectors};
 use isopod_api::devices::{BY_CLASS, EXTENDED};
+use isopod_cel::Budget;
 use k8s_openapi::api::core::v1::{Container, ContainerExtendedResourceRequest};
 use k8s_openapi::api::resource::v1::{
     DeviceClaim, DeviceClass, DeviceRequest, ExactDeviceRequest, ResourceClaim, ResourceClaimSpec,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use std::cmp::Reverse;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 /// Classes by the extended resource that they provide. The newest class wins, and then the first by name.
@@ -43,6 +44,30 @@ impl Devices {
     /// Whether an extended resource is provided through DRA on this node.
     pub fn gives(&self, node: &NodeInfo, resource: &str) -> bool {
         node.allocatable.get(resource) == 0 && self.class_of(resource).is_some()
+    }
+    /// How many devices provide an extended resource on a node, and how many of them are allocated. `None` if no
+    /// DeviceClass provides it, or a selector of the class fails.
+    pub fn totals(&self, node: &NodeInfo, resource: &str) -> Option<(i64, i64)> {
+        let class = self.class_of(resource)?;
+        let mut budget = Budget::new(selectors::COST_MAX);
+        let mut compiled = Vec::new();
+        for cel in class.spec.selectors.iter().flatten().filter_map(|selector| selector.cel.as_ref()) {
+            compiled.push(self.selectors.get(&cel.expression, &mut budget).ok()?);
+        }
+        let pools: BTreeSet<_> = self.pools_of(&node.name).collect();
+        let slices = pools.into_iter().flat_map(|pool| self.slices_of(pool));
+        let (mut all, mut allocated) = (0, 0);
+        for slice in slices.filter(|slice| slice.concerns(node)) {
+            for (device, id) in slice.ids.iter().enumerate() {
+                let mut counts = slice.reaches(device, node);
+                for selector in &compiled {
+                    counts = counts && slice.selected(device, selector, &mut budget).ok()?;
+                }
+                all += i64::from(counts);
+                allocated += i64::from(counts && self.taken.is_in_use(id));
+            }
+        }
+        Some((all, allocated))
     }
     /// The pod's extended resource requests that DeviceClasses provide.
     pub(super) fn extended<'a>(&'a self, pod: &'a PodInfo) -> Option<ExtendedRequests<'a>> {

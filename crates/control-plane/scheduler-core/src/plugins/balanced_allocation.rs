@@ -1,6 +1,7 @@
 //! NodeResourcesBalancedAllocation: prefers nodes whose resources the pod would make more evenly utilized.
 
 use super::resource_score::{Resource, ScoringArgsError, checked, usual};
+use crate::devices::Devices;
 use crate::framework::{ClusterEvent, Plugin, SCORE_MAX, Score};
 use crate::{Cache, NodeInfo, PodInfo};
 use serde::Deserialize;
@@ -34,18 +35,17 @@ impl Default for BalancedAllocation {
 
 impl BalancedAllocation {
     /// From 50 to 100, by how much the pod improves the node's balance; 75 if it changes nothing.
-    pub(super) fn score(&self, pod: &PodInfo, node: &NodeInfo) -> i64 {
-        let gain = self.balance(pod, node, true) - self.balance(pod, node, false);
+    pub(super) fn score(&self, pod: &PodInfo, node: &NodeInfo, devices: &Devices) -> i64 {
+        let gain = self.balance(pod, node, devices, true) - self.balance(pod, node, devices, false);
         SCORE_MAX / 2 + (SCORE_MAX / 2 + gain) / 2
     }
 
-    fn balance(&self, pod: &PodInfo, node: &NodeInfo, with_pod: bool) -> i64 {
+    fn balance(&self, pod: &PodInfo, node: &NodeInfo, devices: &Devices, with_pod: bool) -> i64 {
         let part = |resource: &Resource| {
-            let (have, used) = (node.allocatable.get(&resource.name), node.requested.get(&resource.name));
             let asked = pod.requests.get(&resource.name);
+            let (have, used) = resource.on(node, &node.requested, asked, devices)?;
             let used = if with_pod { used + asked } else { used };
-            let common = matches!(resource.name.as_str(), "cpu" | "memory" | "ephemeral-storage");
-            (have > 0 && (common || asked > 0)).then(|| (used as f64 / have as f64).min(1.0))
+            Some((used as f64 / have as f64).min(1.0))
         };
         let parts: Vec<f64> = self.resources.iter().filter_map(part).collect();
         let mean = parts.iter().sum::<f64>() / parts.len().max(1) as f64;
@@ -60,12 +60,12 @@ impl Plugin for BalancedAllocation {
         "NodeResourcesBalancedAllocation"
     }
     fn is_local(&self) -> bool {
-        true
+        !self.resources.iter().any(Resource::is_extended)
     }
-    fn pre_score<'a>(&'a self, pod: &'a PodInfo, _: &'a Cache, _: &[&NodeInfo]) -> Option<Score<'a>> {
+    fn pre_score<'a>(&'a self, pod: &'a PodInfo, cache: &'a Cache, _: &[&NodeInfo]) -> Option<Score<'a>> {
         // A pod without requests does not affect the balance (upstream skips best-effort pods since 1.29).
         let moves = self.resources.iter().any(|resource| pod.requests.get(&resource.name) != 0);
-        moves.then(|| -> Score<'a> { Box::new(|node| self.score(pod, node)) })
+        moves.then(|| -> Score<'a> { Box::new(|node| self.score(pod, node, &cache.devices)) })
     }
     fn hint(&self, _event: &ClusterEvent<'_>, _pod: &PodInfo) -> bool {
         false

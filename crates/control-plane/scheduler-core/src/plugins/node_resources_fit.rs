@@ -63,7 +63,7 @@ impl Plugin for NodeResourcesFit {
         "NodeResourcesFit"
     }
     fn is_local(&self) -> bool {
-        true
+        self.scoring_strategy.is_local()
     }
     fn pre_filter<'a>(&'a self, pod: &'a PodInfo, cache: &'a Cache) -> Result<Demand<'a>, Rejection> {
         Ok(Demand::each(|node| {
@@ -75,8 +75,8 @@ impl Plugin for NodeResourcesFit {
             Err(Rejection::with_reasons(self.name(), Reasons::Some(reasons), hopeless(pod, node, given)))
         }))
     }
-    fn pre_score<'a>(&'a self, pod: &'a PodInfo, _: &'a Cache, _: &[&NodeInfo]) -> Option<Score<'a>> {
-        Some(Box::new(|node| self.scoring_strategy.score(pod, node)))
+    fn pre_score<'a>(&'a self, pod: &'a PodInfo, cache: &'a Cache, _: &[&NodeInfo]) -> Option<Score<'a>> {
+        Some(Box::new(|node| self.scoring_strategy.score(pod, node, &cache.devices)))
     }
     fn hint(&self, event: &ClusterEvent<'_>, pod: &PodInfo) -> bool {
         match event {

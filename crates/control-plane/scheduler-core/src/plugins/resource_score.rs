@@ -1,6 +1,8 @@
 //! Scores a node's resource utilization (`ScoringStrategy` in the plugin arguments).
 
+use crate::devices::Devices;
 use crate::framework::SCORE_MAX;
+use crate::resources::Resources;
 use crate::{NodeInfo, PodInfo};
 use serde::Deserialize;
 
@@ -25,6 +27,30 @@ pub(super) struct Resource {
     /// From 1 to 100; zero stands for 1.
     #[serde(default)]
     pub(super) weight: i64,
+}
+
+impl Resource {
+    /// Whether it is an extended resource. DRA may provide one, and then its use changes while the node does not.
+    pub(super) fn is_extended(&self) -> bool {
+        self.name.contains('/')
+    }
+    /// How much of it a node has, and how much is in use. `None` if the node has none, or if it is a scalar resource
+    /// and the pod asks for none: those affect only the scores of pods that request them.
+    pub(super) fn on(
+        &self,
+        node: &NodeInfo,
+        used: &Resources,
+        asked: i64,
+        devices: &Devices,
+    ) -> Option<(i64, i64)> {
+        if asked == 0 && !matches!(self.name.as_str(), "cpu" | "memory" | "ephemeral-storage") {
+            return None;
+        }
+        match node.allocatable.get(&self.name) {
+            0 => devices.totals(node, &self.name).filter(|(have, _)| *have > 0),
+            have => Some((have, used.get(&self.name))),
+        }
+    }
 }
 
 /// A point of a shape.
@@ -136,21 +162,22 @@ impl Strategy {
             Kind::RequestedToCapacityRatio => on_shape(&self.shape, used * 100 / have),
         }
     }
+    /// Whether its scores depend only on the node.
+    pub(super) fn is_local(&self) -> bool {
+        !self.resources.iter().any(Resource::is_extended)
+    }
     /// The score of a node with the pod added.
-    pub(super) fn score(&self, pod: &PodInfo, node: &NodeInfo) -> i64 {
+    pub(super) fn score(&self, pod: &PodInfo, node: &NodeInfo, devices: &Devices) -> i64 {
         let (mut sum, mut weights) = (0, 0);
-        for Resource { name, weight } in &self.resources {
-            let asked = pod.nonzero_requests.get(name);
-            let have = node.allocatable.get(name);
-            let common = matches!(name.as_str(), "cpu" | "memory" | "ephemeral-storage");
-            // An extended resource affects only the scores of pods that request it.
-            if have == 0 || !common && asked == 0 {
+        for resource in &self.resources {
+            let asked = pod.nonzero_requests.get(&resource.name);
+            let Some((have, used)) = resource.on(node, &node.nonzero_requested, asked, devices) else {
                 continue;
-            }
-            let score = self.part(have, node.nonzero_requested.get(name) + asked);
+            };
+            let score = self.part(have, used + asked);
             if self.kind != Kind::RequestedToCapacityRatio || score > 0 {
-                sum += score * weight;
-                weights += weight;
+                sum += score * resource.weight;
+                weights += resource.weight;
             }
         }
         match self.kind {
@@ -175,7 +202,6 @@ mod tests {
 
     #[test]
     fn the_mean_of_a_shape_is_rounded() {
-        use crate::resources::Resources;
         let shape = vec![Point { utilization: 0, score: 0 }, Point { utilization: 100, score: 10 }];
         let strategy = Strategy { kind: Kind::RequestedToCapacityRatio, resources: usual(), shape };
         let amounts = |milli_cpu, memory| Resources { milli_cpu, memory, ..Resources::default() };
@@ -184,6 +210,6 @@ mod tests {
             nonzero_requested: amounts(10, 11),
             ..NodeInfo::default()
         };
-        assert_eq!(strategy.score(&PodInfo::new(std::sync::Arc::default()), &node), 11);
+        assert_eq!(strategy.score(&PodInfo::new(std::sync::Arc::default()), &node, &Devices::default()), 11);
     }
 }

@@ -62,3 +62,25 @@ fn allocate(cache: &mut Cache, driver: &str, pool: &str, device: &str) {
     cache.devices.set_claim(object(json!({"metadata": {"name": "other", "namespace": "d"}, "spec": {},
         "status": {"allocation": {"devices": {"results": [result]}}}})));
 }
+
+#[test]
+fn extended_resources_from_device_classes_are_scored() {
+    let mut cache = cluster(&[node("a", json!({})), node("b", json!({}))]);
+    let class = json!({"metadata": {"name": "gpu"}, "spec": {"extendedResourceName": "example.com/gpu"}});
+    cache.set_device_class(object(class));
+    for node in ["a", "b"] {
+        let pool = json!({"name": node, "generation": 1, "resourceSliceCount": 1});
+        cache.devices.set_slice(object(json!({"metadata": {"name": node},
+            "spec": {"driver": "gpu", "nodeName": node, "pool": pool, "devices": [{"name": "d0"}, {"name": "d1"}]}})));
+    }
+    let strategy = json!({"type": "MostAllocated", "resources": [{"name": "example.com/gpu"}]});
+    let args = [("NodeResourcesFit".to_owned(), json!({"scoringStrategy": strategy}))].into();
+    let packing = profile(&ProfileOptions { args, ..ProfileOptions::default() }).expect("a profile");
+    let pod =
+        pod(json!({"containers": [{"name": "c", "resources": {"requests": {"example.com/gpu": "1"}}}]}));
+    for fuller in ["b", "a"] {
+        allocate(&mut cache, "gpu", fuller, "d0");
+        let outcome = schedule(&packing, &mut cache, &pod, &mut 0, &mut |_| 0);
+        assert_eq!(outcome, Outcome::Bind { node: fuller.into() });
+    }
+}

@@ -42,7 +42,13 @@ fn balance_scores_the_change() {
     busy["uid"] = "busy".into();
     cache.set_pod("a", Arc::new(pod(busy)));
     let node = cache.node("a").expect("a");
-    let score = |(cpu, memory)| BalancedAllocation::default().score(&pod(asks(cpu, memory)), node);
+    let score = |(cpu, memory)| {
+        BalancedAllocation::default().score(
+            &pod(asks(cpu, memory)),
+            node,
+            &crate::devices::Devices::default(),
+        )
+    };
     assert_eq!([("0", "2Gi"), ("500m", "1Gi"), ("1", "0")].map(score), [87, 75, 62]);
 }
 
