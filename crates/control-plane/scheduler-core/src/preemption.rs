@@ -178,6 +178,10 @@ fn on_node(
         lower.iter().for_each(|other| checks.add(&mut copy, other));
     }
     fits.map_err(|rejection| rejection.reasons.iter().map(str::to_owned).collect::<Vec<_>>())?;
+    if victims.is_empty() {
+        // An extender rejected the node, and nothing says that evictions would change its mind.
+        return Err(vec![format!("expected at least one victim pod on node {:?}", node.name)]);
+    }
     by_importance(&mut victims);
     Ok(Preemption { node: node.name.clone(), victims, overdrawn })
 }
@@ -239,16 +243,16 @@ fn find(
     random: &mut dyn FnMut(usize) -> usize,
 ) -> Result<Vec<(PreemptionCost, Arc<Preemption>)>, PreemptionFailure> {
     let all = cache.known();
-    let hopeless = |mut reasons: BTreeMap<String, usize>| {
-        let others = all.saturating_sub(reasons.values().sum());
+    let hopeless = |mut reasons: BTreeMap<String, usize>, tried: usize| {
+        let others = all.saturating_sub(tried);
         if others > 0 {
             *reasons.entry("Preemption is not helpful for scheduling".into()).or_default() += others;
         }
         PreemptionFailure { text: format!("preemption: {}", summary(all, &reasons)), keeps_nomination: false }
     };
-    let Ok(mut checks) = Checks::new(profile, cache, pod) else { return Err(hopeless(BTreeMap::new())) };
+    let Ok(mut checks) = Checks::new(profile, cache, pod) else { return Err(hopeless(BTreeMap::new(), 0)) };
     if nodes.is_empty() {
-        return Err(hopeless(BTreeMap::new()));
+        return Err(hopeless(BTreeMap::new(), 0));
     }
     let part = nodes.len() * candidates.min_candidate_nodes_percentage / 100;
     let enough = part.max(candidates.min_candidate_nodes_absolute);
@@ -270,5 +274,5 @@ fn find(
             break;
         }
     }
-    if found.is_empty() { Err(hopeless(reasons)) } else { Ok(found) }
+    if found.is_empty() { Err(hopeless(reasons, nodes.len())) } else { Ok(found) }
 }

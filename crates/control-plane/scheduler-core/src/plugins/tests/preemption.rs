@@ -192,3 +192,29 @@ fn a_pod_without_labels_is_in_no_budget() {
     cache.budgets.set(&isopod_api::object::typed(&budget).expect("a budget"));
     assert_eq!(cache.budgets.overdrawn([&asking("plain", "1", 1, json!({}))].into_iter()), [false]);
 }
+
+#[test]
+fn a_node_with_two_reasons_counts_once() {
+    let mut cache = cluster(&[node("a", json!({})), node("b", json!({"spec": {"unschedulable": true}}))]);
+    let large = asks("2", "4Gi");
+    cache.set_pod("a", Arc::new(asking("high", "2", 9, large.clone())));
+    cache.set_pod("a", Arc::new(asking("low", "0", 1, json!({}))));
+    assert_eq!(
+        victims(&mut cache, &asking("new", "2", 5, large)),
+        "preemption: 0/2 nodes are available: 1 Insufficient cpu, 1 Insufficient memory, \
+         1 Preemption is not helpful for scheduling."
+    );
+}
+
+#[test]
+fn a_node_that_only_an_extender_rejects_is_no_candidate() {
+    let mut cache = cluster(&[node("full", json!({})), node("rejected", json!({}))]);
+    cache.set_pod("full", Arc::new(asking("large", "2", 1, json!({}))));
+    cache.set_pod("rejected", Arc::new(asking("small", "100m", 1, json!({}))));
+    let (profile, pod) = (usual(), asking("new", "1", 5, json!({})));
+    let refused =
+        [("rejected".to_owned(), crate::Rejection::new(crate::queue::EXTENDER, "no licence"))].into();
+    let unfit = crate::schedule::unfit_with(&profile, &mut cache, &pod, &refused);
+    let found = preempt(&profile, &mut cache, &pod, &unfit, &mut |_| 0).expect("a node");
+    assert_eq!((found.node.as_str(), found.victims.len()), ("full", 1));
+}
