@@ -3,6 +3,7 @@
 use crate::framework::{Check, Demand, Profile, Rejection};
 use crate::measure::{Point, Watch};
 use crate::memory::{Kind, Memory, SchedulingAttempt, Verdict};
+use crate::queue::EXTENDER;
 use crate::{Cache, NodeInfo, PodInfo};
 use std::collections::{BTreeMap, HashMap};
 use std::convert::Infallible;
@@ -195,11 +196,26 @@ pub fn offers(
     pod: &PodInfo,
     start: &mut usize,
 ) -> Result<Vec<Offer>, FitError> {
+    let nominated = cache.nominated_node(&pod.uid).and_then(|name| cache.place(name));
+    offers_preferring(profile, cache, pod, start, nominated)
+}
+
+/// Like [`offers`], but offers only the node at the index `preferred` if the pod fits there.
+///
+/// # Errors
+/// No node is feasible.
+pub fn offers_preferring(
+    profile: &Profile,
+    cache: &mut Cache,
+    pod: &PodInfo,
+    start: &mut usize,
+    preferred: Option<usize>,
+) -> Result<Vec<Offer>, FitError> {
     let completed = profile.complete(pod, cache);
     let pod = completed.as_ref().unwrap_or(pod);
     cache.prepare(pod);
     let mut memory = std::mem::take(&mut cache.memory);
-    let found = find(profile, cache, &mut memory, pod, start);
+    let found = find(profile, cache, &mut memory, pod, start, preferred);
     cache.memory = memory;
     found
 }
@@ -210,6 +226,7 @@ fn find(
     memory: &mut Memory,
     pod: &PodInfo,
     start: &mut usize,
+    preferred: Option<usize>,
 ) -> Result<Vec<Offer>, FitError> {
     let watch = Watch::new(profile);
     let began = watch.now();
@@ -220,9 +237,7 @@ fn find(
     let filtered = |feasible: &[usize]| {
         watch.point(Point::Filter, feasible.is_empty(), watch.now().saturating_sub(checked));
     };
-    let nominated =
-        cache.nominated_node(&pod.uid).and_then(|name| cache.node(name)).filter(|node| node.known);
-    if let Some(node) = nominated
+    if let Some(node) = preferred.map(|at| &cache.nodes()[at]).filter(|node| node.known)
         && checks.node_with_nominated(node).is_ok()
     {
         return Ok(vec![Offer { place: node.place, score: 0 }]);
@@ -257,16 +272,22 @@ pub fn unfit_with(
     let pod = completed.as_ref().unwrap_or(pod);
     cache.prepare(pod);
     let cache = &*cache;
-    let checks = match Checks::new(profile, cache, pod) {
+    let mut checks = match Checks::new(profile, cache, pod) {
         Ok(checks) => checks,
         Err(rejection) => return unfit_everywhere(cache, &rejection),
     };
     let mut all = Refusals::default();
     for node in cache.nodes().iter().filter(|node| node.known) {
         let own = refused.get(&node.name).cloned();
-        all.others.extend(own.or_else(|| checks.node(node).err()).map(|rejection| (node.place, rejection)));
+        let rejection = own.or_else(|| checks.node_with_nominated(node).err());
+        all.others.extend(rejection.map(|rejection| (node.place, rejection)));
     }
-    all.into_unfit(cache, None)
+    let mut unfit = all.into_unfit(cache, None);
+    // An extender may drop a node without giving a reason.
+    if !unfit.plugins.contains(&EXTENDER) {
+        unfit.plugins.push(EXTENDER);
+    }
+    unfit
 }
 
 fn unfit_everywhere(cache: &Cache, rejection: &Rejection) -> FitError {

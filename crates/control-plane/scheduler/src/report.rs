@@ -44,10 +44,7 @@ impl Scheduler {
                 metrics::failed(pod.scheduler_name(), began.elapsed());
                 match error {
                     Failure::Gone => self.observe(|state, now| state.unassume(&pod.uid, now)),
-                    Failure::Other(error) => {
-                        let message = format!("running Bind plugin \"DefaultBinder\": {error}");
-                        Box::pin(self.give_up(&pod, &message)).await;
-                    }
+                    Failure::Other(message) => Box::pin(self.give_up(&pod, &message)).await,
                 }
             }
         }
@@ -67,7 +64,7 @@ impl Scheduler {
         match self.client.request_text(request).await {
             Ok(_) => Ok(()),
             Err(kube::Error::Api(status)) if status.code == 404 => Err(Failure::Gone),
-            Err(error) => Err(Failure::Other(error.to_string())),
+            Err(error) => Err(Failure::Other(format!("running Bind plugin \"DefaultBinder\": {error}"))),
         }
     }
 

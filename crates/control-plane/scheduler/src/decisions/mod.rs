@@ -5,7 +5,7 @@ use crate::plugin_metrics;
 use crate::state::{Cancelled, Decision, State};
 use isopod_scheduler_core::framework::{ClusterEvent, Profile, Rejection};
 use isopod_scheduler_core::preemption::{Preemption, PreemptionFailure, preempt, preemptions};
-use isopod_scheduler_core::schedule::{FitError, offers, unfit_with};
+use isopod_scheduler_core::schedule::{FitError, offers_preferring, unfit_with};
 use isopod_scheduler_core::{Outcome, PodInfo, schedule};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -68,12 +68,17 @@ impl State {
         }
     }
 
-    /// The feasible nodes and their scores, for extenders.
-    pub(crate) fn offers(&mut self, pod: &PodInfo) -> Result<Vec<(String, i64)>, FitError> {
+    /// The feasible nodes and their scores, for extenders. Only the `preferred` node, if the pod fits there.
+    pub(crate) fn offers(
+        &mut self,
+        pod: &PodInfo,
+        preferred: Option<&str>,
+    ) -> Result<Vec<(String, i64)>, FitError> {
         let profile = self.profile(pod).expect("a pod of ours");
         let State { cache, profiles, next_start, .. } = self;
         cache.devices.find_failed(pod, |claim| has_failed(claim, profiles[profile].device_timeout));
-        let offers = offers(&profiles[profile], cache, pod, next_start)?;
+        let preferred = preferred.and_then(|name| cache.place(name));
+        let offers = offers_preferring(&profiles[profile], cache, pod, next_start, preferred)?;
         Ok(offers.iter().map(|offer| (cache.nodes()[offer.place].name.clone(), offer.score)).collect())
     }
 

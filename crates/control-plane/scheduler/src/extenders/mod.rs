@@ -18,9 +18,9 @@ use isopod_api::{Value, json};
 use isopod_client::Store;
 use isopod_scheduler_core::PodInfo;
 use isopod_scheduler_core::framework::{Rejection, SCORE_MAX};
-use isopod_scheduler_core::preemption::Preemption;
+use isopod_scheduler_core::preemption::{Preemption, PreemptionFailure};
 use isopod_scheduler_core::queue::EXTENDER;
-use isopod_scheduler_core::schedule::Offer;
+use isopod_scheduler_core::schedule::{FitError, Offer};
 use k8s_openapi::api::core::v1::Node;
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -186,73 +186,98 @@ impl Scheduler {
     /// Schedules a pod, calling the extenders.
     pub(crate) async fn decide_with_extenders(&self, pod: &Arc<PodInfo>) -> Decision {
         let concerned = self.concerned(pod);
-        let offers = self.state.lock().offers(pod);
-        let unfit = match offers {
-            Err(unfit) if unfit.aborted => return self.state.lock().failed(pod, unfit.message, self.now()),
-            Err(unfit) => unfit,
-            Ok(mut nodes) => {
-                let mut refused = HashMap::new();
-                for extender in &concerned {
-                    if nodes.is_empty() {
-                        break;
-                    }
-                    nodes = match extender.filter(pod, nodes, &self.nodes, &mut refused).await {
-                        Ok(left) => left,
-                        Err((nodes, error)) if extender.config.ignorable => {
-                            warn!(
-                                extender = extender.config.url_prefix,
-                                %error, "failed to filter nodes with ignorable extender, skipping it"
-                            );
-                            nodes
-                        }
-                        Err((_, error)) => {
-                            return self.state.lock().failed(pod, error.to_string(), self.now());
-                        }
-                    };
+        let mut nominated = self.state.lock().cache.nominated_node(&pod.uid).map(str::to_owned);
+        let mut refused = HashMap::new();
+        let mut nodes = loop {
+            let offers = self.state.lock().offers(pod, nominated.as_deref());
+            let nodes = match offers {
+                Ok(nodes) => nodes,
+                Err(unfit) if unfit.aborted => {
+                    return self.state.lock().failed(pod, unfit.message, self.now());
                 }
-                if nodes.len() > 1 {
-                    for extender in &concerned {
-                        extender.prioritize(pod, &mut nodes, &self.nodes).await;
-                    }
+                Err(unfit) => return self.preempt_with_extenders(pod, unfit).await,
+            };
+            let is_nominated =
+                nominated.take().is_some_and(|name| nodes.iter().all(|(node, _)| *node == name));
+            match self.filter_with_extenders(pod, nodes, &mut refused).await {
+                Ok(left) if !left.is_empty() => break left,
+                // Only the nominated node was offered, and another may pass.
+                _ if is_nominated => {}
+                Ok(_) => {
+                    let unfit = self.state.lock().unfit_with(pod, &refused);
+                    return self.preempt_with_extenders(pod, unfit).await;
                 }
-                if !nodes.is_empty() {
-                    let scores = nodes.iter().enumerate();
-                    let offers: Vec<Offer> =
-                        scores.map(|(place, (_, score))| Offer { place, score: *score }).collect();
-                    let best = isopod_scheduler_core::schedule::best(&offers, &mut crate::random);
-                    return self.state.lock().settle(pod, nodes.swap_remove(best.place).0);
-                }
-                self.state.lock().unfit_with(pod, &refused)
+                Err(error) => return self.state.lock().failed(pod, error.to_string(), self.now()),
             }
         };
-        let mut spares = concerned;
-        spares.retain(|extender| !extender.config.preempt_verb.is_empty());
-        let found = self.state.lock().preemptions(pod, &unfit);
-        let mut found = match found {
-            Ok(found) if !spares.is_empty() => found,
-            found => {
-                let least = found.map(|found| found.into_iter().min_by_key(Preemption::loss).expect("one"));
-                return self.state.lock().refuse(pod, unfit, least, self.now());
+        if nodes.len() > 1 {
+            for extender in &concerned {
+                extender.prioritize(pod, &mut nodes, &self.nodes).await;
             }
-        };
-        for extender in spares {
-            match extender.spare(pod, &found, &self.state).await {
-                Ok(left) => found = left,
+        }
+        let scores = nodes.iter().enumerate();
+        let offers: Vec<Offer> = scores.map(|(place, (_, score))| Offer { place, score: *score }).collect();
+        let best = isopod_scheduler_core::schedule::best(&offers, &mut crate::random);
+        self.state.lock().settle(pod, nodes.swap_remove(best.place).0)
+    }
+
+    /// The nodes that pass all extenders. Their reasons for the others are added to `refused`.
+    async fn filter_with_extenders(
+        &self,
+        pod: &PodInfo,
+        mut nodes: Vec<NodeScore>,
+        refused: &mut HashMap<String, Rejection>,
+    ) -> Result<Vec<NodeScore>, CallError> {
+        for extender in self.concerned(pod) {
+            if nodes.is_empty() {
+                break;
+            }
+            nodes = match extender.filter(pod, nodes, &self.nodes, refused).await {
+                Ok(left) => left,
+                Err((nodes, error)) if extender.config.ignorable => {
+                    warn!(
+                        extender = extender.config.url_prefix,
+                        %error, "failed to filter nodes with ignorable extender, skipping it"
+                    );
+                    nodes
+                }
+                Err((_, error)) => return Err(error),
+            };
+        }
+        Ok(nodes)
+    }
+
+    /// Requeues an unschedulable pod, with the best preemption that the extenders accept.
+    async fn preempt_with_extenders(&self, pod: &Arc<PodInfo>, mut unfit: FitError) -> Decision {
+        let failure =
+            |why: &str| PreemptionFailure { text: format!("preemption: {why}"), keeps_nomination: true };
+        let mut found = self.state.lock().preemptions(pod, &unfit);
+        let mut extenders = self.concerned(pod);
+        extenders.retain(|extender| !extender.config.preempt_verb.is_empty());
+        for extender in extenders {
+            let Some(candidates) = found.as_deref().ok().filter(|found| !found.is_empty()) else { break };
+            let answer = extender.spare(pod, candidates, &self.state).await;
+            match answer {
+                Ok(left) => found = Ok(left),
                 Err(error) if extender.config.ignorable => {
                     warn!(
                         extender = extender.config.url_prefix,
                         %error, "failed to process preemption with ignorable extender, skipping it"
                     );
                 }
-                Err(error) => return self.state.lock().failed(pod, error.to_string(), self.now()),
+                Err(error) => {
+                    unfit.transient = true;
+                    found = Err(failure(&error.to_string()));
+                }
             }
         }
-        let least = found.into_iter().min_by_key(Preemption::loss);
-        let none = || isopod_scheduler_core::preemption::PreemptionFailure {
-            text: String::new(),
-            keeps_nomination: false,
-        };
-        self.state.lock().refuse(pod, unfit, least.ok_or_else(none), self.now())
+        let least = found.and_then(|found| {
+            found
+                .into_iter()
+                .min_by_key(Preemption::loss)
+                .ok_or_else(|| failure("no candidate node for preemption"))
+        });
+        self.state.lock().refuse(pod, unfit, least, self.now())
     }
 
     /// Binds a pod through an extender; `None` if no extender binds it.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use kube::api::PostParams;
+use kube::api::{Patch, PatchParams, PostParams};
 use serde_json::{Value, json};
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
@@ -199,6 +199,51 @@ async fn one_says_who_has_to_leave() {
     let nodes = asked[0].1["NodeNameToMetaVictims"].as_object().unwrap();
     assert_eq!(nodes.keys().collect::<Vec<_>>(), ["a", "b"]);
     assert_eq!(nodes["a"]["Pods"].as_array().unwrap().len(), 1);
+    stop.cancel();
+    cluster.server.stop();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn other_nodes_are_tried_when_one_rejects_the_nominated_node() {
+    let cluster = Cluster::start().await;
+    cluster.node("a", "z").await;
+    cluster.node("b", "z").await;
+    let (url, _) = extender(|_, arguments| {
+        let mut left = names(&arguments["NodeNames"]);
+        left.retain(|name| *name != "a");
+        json!({"NodeNames": left})
+    })
+    .await;
+    cluster.pod("nominee", json!({}), "1").await;
+    let nomination = Patch::Merge(json!({"status": {"nominatedNodeName": "a"}}));
+    cluster.pods().patch_status("nominee", &PatchParams::default(), &nomination).await.unwrap();
+    let stop = cluster.schedule(&format!(
+        "extenders: [{{urlPrefix: '{url}', filterVerb: filter, nodeCacheCapable: true}}]"
+    ));
+    assert_eq!(cluster.node_of("nominee").await, "b");
+    stop.cancel();
+    cluster.server.stop();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_that_prevents_preemption_is_quoted() {
+    let cluster = Cluster::start().await;
+    cluster.node("a", "z").await;
+    let (url, _) = any_extender(None, |_, arguments| match arguments["Pod"]["metadata"]["name"].as_str() {
+        Some("vetoed") => MockResponse::Json(json!({})),
+        _ => MockResponse::Text(500, "broken"),
+    })
+    .await;
+    let stop = cluster.schedule(&format!("extenders: [{{urlPrefix: '{url}', preemptVerb: preempt}}]"));
+    cluster.class("high", 10).await;
+    cluster.brief_pod("low", "").await;
+    cluster.node_of("low").await;
+    for (name, why) in
+        [("vetoed", "no candidate node for preemption"), ("failed", "failed preempt with extender")]
+    {
+        cluster.brief_pod(name, "high").await;
+        cluster.told(name, &format!("preemption: {why}")).await;
+    }
     stop.cancel();
     cluster.server.stop();
 }
