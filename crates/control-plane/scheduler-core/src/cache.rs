@@ -25,6 +25,8 @@ pub struct Cache {
     /// Nodes that have a Node object.
     known: usize,
     by_name: HashMap<String, usize>,
+    /// The indexes of `nodes` in search order; empty after a change, until the next pod is prepared.
+    search_order: Vec<usize>,
     pod_node: HashMap<String, String>,
     namespaces: Namespaces,
     tallies: Tallies,
@@ -54,6 +56,7 @@ impl Cache {
             let node = NodeInfo { name: name.to_owned(), place: self.nodes.len(), ..NodeInfo::default() };
             self.tallies.node_added(&node);
             self.nodes.push(node);
+            self.search_order.clear();
             self.changes += 1;
             self.generations.push(self.changes);
             self.nodes.len() - 1
@@ -107,6 +110,9 @@ impl Cache {
             // An image's score depends on how many nodes have it.
             self.memory.clear();
         }
+        if was.labels != is.labels {
+            self.search_order.clear();
+        }
         if was.known != is.known || was.labels != is.labels || was.taints != is.taints {
             self.tallies.node_changed(&was, is, &self.nodes, &self.namespaces);
         }
@@ -130,6 +136,7 @@ impl Cache {
             return;
         }
         self.nodes.swap_remove(at);
+        self.search_order.clear();
         self.generations.swap_remove(at);
         self.tallies.node_removed(at);
         self.by_name.remove(name);
@@ -220,6 +227,13 @@ impl Cache {
     /// Starts tallies for those of the pod's queries that have none yet.
     pub fn prepare(&mut self, pod: &PodInfo) {
         self.tallies.prepare(pod, &self.nodes, &self.namespaces);
+        if self.search_order.is_empty() {
+            self.search_order = crate::zones::interleaved(&self.nodes);
+        }
+    }
+    /// The indexes of [`Cache::nodes`] with the zones interleaved, as of [`Cache::prepare`].
+    pub(crate) fn search_order(&self) -> &[usize] {
+        &self.search_order
     }
     /// The result of a query of a pod that was passed to [`Cache::prepare`].
     pub fn answer(&self, query: &Query) -> Option<DomainCounts<'_>> {

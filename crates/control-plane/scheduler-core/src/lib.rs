@@ -31,6 +31,7 @@ pub mod storage;
 pub mod tally;
 pub mod topology;
 pub mod workloads;
+mod zones;
 
 pub use cache::Cache;
 pub use framework::{Plugin, Profile, Rejection};

@@ -405,12 +405,16 @@ impl Search<'_, '_> {
     }
     /// Finds up to `wanted` feasible nodes.
     fn enough(&mut self, wanted: usize, start: &mut usize, checks: &mut Checks<'_>) -> Vec<usize> {
-        let nodes = self.asking.cache.nodes().len();
+        let cache = self.asking.cache;
+        let nodes = cache.nodes().len();
+        // The order matters only if the search may stop early.
+        let order = (wanted < cache.known()).then(|| cache.search_order());
         let mut feasible = Vec::new();
         let (mut at, mut seen) = (*start % nodes.max(1), 0);
         while seen < nodes && feasible.len() < wanted {
-            if self.fits(at, checks) {
-                feasible.push(at);
+            let place = order.map_or(at, |order| order[at]);
+            if self.fits(place, checks) {
+                feasible.push(place);
             }
             at = if at + 1 == nodes { 0 } else { at + 1 };
             seen += 1;

@@ -90,3 +90,19 @@ fn an_empty_spread_selector_counts_no_pods() {
     assert_eq!(decide(&mut cache, &new), Ok("a".into()));
     assert!(PodTopologySpread::default().hint(&ClusterEvent::NodeRemoved, &new));
 }
+
+#[test]
+fn a_search_that_stops_early_covers_all_zones() {
+    let in_zone = |n: usize| {
+        node(
+            &format!("n{n}"),
+            json!({"metadata": {"labels": {"topology.kubernetes.io/zone": format!("z{}", n / 200)}}}),
+        )
+    };
+    let mut cache = cluster(&(0..600).map(in_zone).collect::<Vec<_>>());
+    let offers =
+        crate::schedule::offers(&usual(), &mut cache, &pod(asks("1", "1Gi")), &mut 0).expect("nodes");
+    let mut zones = [0; 3];
+    offers.iter().for_each(|offer| zones[offer.place / 200] += 1);
+    assert_eq!(zones, [92; 3]);
+}
