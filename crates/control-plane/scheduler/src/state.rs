@@ -287,6 +287,9 @@ impl State {
             }
         } else if !self.assumed.contains(&uid) {
             self.waiting(change, &uid, now);
+        } else if self.queue.history(&uid).is_some() {
+            // If the binding fails, the next attempt must see this version.
+            self.queue.set(Arc::new(PodInfo::new(pod.clone())), false, now);
         }
     }
 

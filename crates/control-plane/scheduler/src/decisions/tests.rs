@@ -178,3 +178,14 @@ fn a_pod_that_is_deleted_in_pre_bind_releases_its_room_and_its_claim() {
     state.unassume("first", NOW);
     assert!(matches!(attempt(&mut state, second), Decision::Bind { .. }));
 }
+
+#[test]
+fn a_pod_that_changed_while_it_was_assumed_is_retried_as_it_is_now() {
+    let mut state = with_node();
+    let old = large("p", json!({}));
+    attempt(&mut state, old.clone());
+    let new = large("p", json!({"metadata": {"labels": {"app": "web"}}}));
+    state.pod_changed(&Change::Updated { old, new }, NOW);
+    state.unassume("p", NOW);
+    assert_eq!(state.next(Duration::from_secs(1)).expect("retried").labels().len(), 1);
+}
