@@ -8,7 +8,7 @@ use std::time::Duration;
 
 /// A device reports one of its binding failure conditions.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("claim {claim} binding failed: reason={reason}, message={message:?}")]
+#[error("device binding failed: claim={claim}, reason={reason}, message={message:?}")]
 pub(crate) struct BindingFailed {
     claim: String,
     reason: String,
@@ -96,7 +96,7 @@ mod tests {
         let failed = claim(json!([condition("failed", "True")]));
         assert_eq!(
             is_ready(&failed).unwrap_err().to_string(),
-            "claim c binding failed: reason=R, message=\"m\""
+            "device binding failed: claim=c, reason=R, message=\"m\""
         );
     }
 }

@@ -83,8 +83,8 @@ pub enum PvcError {
     #[error("persistentvolumeclaim {0:?} is being deleted")]
     Deleting(String),
     /// The PV of a bound PVC is not in the cache.
-    #[error("node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)")]
-    VolumeNotFound,
+    #[error("persistentvolume {0:?} not found")]
+    VolumeNotFound(String),
     /// A PVC with binding mode `Immediate` is not bound yet.
     #[error("pod has unbound immediate PersistentVolumeClaims")]
     UnboundImmediate,
@@ -317,7 +317,9 @@ impl Storage {
             }
             if is_bound(claim) {
                 // If the PV is not cached yet, its arrival wakes the pod.
-                needs.bound.push(self.volumes.get(volume).ok_or(PvcError::VolumeNotFound)?);
+                needs.bound.push(
+                    self.volumes.get(volume).ok_or_else(|| PvcError::VolumeNotFound(volume.to_owned()))?,
+                );
             } else if volume.is_empty() && self.class(claim).is_some_and(|class| waits_for_pod(class)) {
                 needs.waiting.push(claim);
             } else {

@@ -185,3 +185,17 @@ fn a_binding_ends_as_soon_as_its_outcome_is_known() {
     let reset = Err(BindingError::Reset("on-b".into()));
     assert_eq!(cache.storage.are_bound(&takings, cache.node("b").expect("b")), reset);
 }
+
+#[test]
+fn a_missing_volume_is_named() {
+    let mut cache = cluster(&[node("a", json!({}))]);
+    cache.storage.set_claim(object(json!({"metadata": {"name": "c", "namespace": "d"},
+        "spec": {"volumeName": "gone"}, "status": {"phase": "Bound"}})));
+    let pod = pod(
+        json!({"containers": [], "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]}),
+    );
+    assert_eq!(
+        decide(&mut cache, &pod),
+        Err("0/1 nodes are available: persistentvolume \"gone\" not found.".into())
+    );
+}
