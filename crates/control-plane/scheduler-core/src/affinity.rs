@@ -40,6 +40,10 @@ impl Term {
             || expressions.is_empty() && fields.is_empty();
         Term { labels, name_fields, broken }
     }
+    /// Whether it is empty or has a malformed requirement.
+    pub(crate) fn is_malformed(&self) -> bool {
+        self.broken
+    }
     /// Whether a node of this name and these labels matches.
     pub fn matches(&self, name: &str, labels: &BTreeMap<String, String>) -> bool {
         if self.broken || !self.labels.iter().all(|r| r.matches(labels)) {

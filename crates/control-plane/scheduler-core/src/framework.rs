@@ -202,6 +202,8 @@ pub struct Profile {
     pub percentage_of_nodes_to_score: u32,
     /// Receives plugin latencies, if set.
     pub meter: Option<Box<dyn Meter>>,
+    /// What is probably a mistake in its configuration.
+    pub warnings: Vec<String>,
 }
 
 /// In clusters with fewer nodes, all nodes are evaluated.

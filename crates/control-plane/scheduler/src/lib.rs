@@ -100,7 +100,12 @@ async fn lead(
     shutdown: CancellationToken,
 ) -> Result<(), Error> {
     let mut profiles = config.profiles()?;
-    profiles.iter_mut().for_each(plugin_metrics::measure);
+    for profile in &mut profiles {
+        plugin_metrics::measure(profile);
+        for problem in &profile.warnings {
+            tracing::warn!(profile = profile.scheduler_name, problem, "invalid scheduler configuration");
+        }
+    }
     let extenders = config.extenders.into_iter().map(Extender::new).collect::<Result<_, _>>();
     let (nodes, pods) = (informers.get::<Node>(), informers.get::<Pod>());
     let pod_groups = config.gang_scheduling.then(|| informers.get::<PodGroup>());

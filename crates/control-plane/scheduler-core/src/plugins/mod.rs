@@ -1,5 +1,6 @@
 //! The plugins of the default profile, one file each.
 
+mod args_warnings;
 mod balanced_allocation;
 mod dynamic_resources;
 mod gang_scheduling;
@@ -62,6 +63,14 @@ pub struct Switch {
     pub scores: Option<Weight>,
 }
 
+impl Switch {
+    fn enables(&self) -> bool {
+        self.filters == Some(true)
+            || self.post_filters == Some(true)
+            || self.scores.is_some_and(|weight| weight != Weight::Is(0))
+    }
+}
+
 /// The weight of a score.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Weight {
@@ -122,7 +131,7 @@ impl ProfileOptions {
 /// Builds a profile from upstream's default plugins and weights, in upstream's order.
 ///
 /// # Errors
-/// A plugin is unknown, or its arguments are invalid.
+/// An enabled plugin is unknown, or its arguments are invalid.
 pub fn profile(options: &ProfileOptions) -> Result<Profile, ProfileError> {
     let plugins: Vec<(Box<dyn Plugin>, i64)> = vec![
         (Box::new(NodeUnschedulable), 0),
@@ -149,8 +158,13 @@ pub fn profile(options: &ProfileOptions) -> Result<Profile, ProfileError> {
             || name == PREEMPTION
     };
     let named = options.switches.iter().map(|switch| &switch.plugin).chain(options.args.keys());
-    if let Some(name) = named.filter(|name| *name != "*").find(|name| !known(name)) {
-        return Err(ProfileError::UnknownPlugin(name.clone()));
+    let mut warnings = args_warnings::of(&options.args);
+    // As upstream, a file may disable or configure a plugin that does not exist, such as one that was removed.
+    for name in named.filter(|name| *name != "*" && !known(name)) {
+        if options.switches.iter().any(|switch| switch.plugin == *name && switch.enables()) {
+            return Err(ProfileError::UnknownPlugin(name.clone()));
+        }
+        warnings.push(format!("plugin {name:?} does not exist"));
     }
     let applies = |name: &str| {
         let name = name.to_owned();
@@ -182,6 +196,7 @@ pub fn profile(options: &ProfileOptions) -> Result<Profile, ProfileError> {
         volume_timeout: volumes.timeout(),
         device_timeout: devices.timeout(),
         meter: None,
+        warnings,
         plugins: plugins.into_iter().map(part).filter(|part| part.filters || part.weight > 0).collect(),
     })
 }

@@ -194,7 +194,8 @@ struct PluginRef {
 #[serde(deny_unknown_fields)]
 struct PluginConfig {
     name: String,
-    args: isopod_api::Map,
+    #[serde(default)]
+    args: Option<isopod_api::Map>,
 }
 
 /// The extension points that profiles may name.
@@ -239,6 +240,12 @@ fn switches(plugins: &BTreeMap<String, Point>) -> Vec<Switch> {
             }),
         }));
     };
+    // These switch nothing, but their names are checked.
+    for point in
+        POINTS.iter().filter(|point| !["multiPoint", "filter", "postFilter", "score"].contains(point))
+    {
+        add(point, false, false, false);
+    }
     // A specific extension point overrides `multiPoint`.
     add("multiPoint", true, true, true);
     add("filter", true, false, false);
@@ -254,7 +261,7 @@ fn args(config: Vec<PluginConfig>) -> BTreeMap<String, isopod_api::Value> {
         args.remove("kind");
         isopod_api::Value::Object(args)
     };
-    config.into_iter().map(|plugin| (plugin.name, plain(plugin.args))).collect()
+    config.into_iter().map(|plugin| (plugin.name, plain(plugin.args.unwrap_or_default()))).collect()
 }
 
 impl Config {

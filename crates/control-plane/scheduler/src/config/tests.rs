@@ -67,6 +67,17 @@ fn what_has_no_meaning_is_refused() {
 }
 
 #[test]
+fn an_unknown_plugin_is_only_reported_unless_it_would_filter_or_score() {
+    for profile in [
+        "{plugins: {score: {disabled: [{name: Gone}]}}}",
+        "{plugins: {permit: {enabled: [{name: Gone}]}}}",
+        "{pluginConfig: [{name: Gone, args: {any: 1}}, {name: NodeResourcesFit}]}",
+    ] {
+        assert_eq!(built(profile).warnings, ["plugin \"Gone\" does not exist"], "{profile}");
+    }
+}
+
+#[test]
 fn extenders_and_back_off_are_read_and_checked() {
     let head = "apiVersion: kubescheduler.config.k8s.io/v1\nkind: KubeSchedulerConfiguration\n";
     let read = |rest: &str| Config::from_yaml(&format!("{head}{rest}"));

@@ -33,6 +33,11 @@ const ALLOWED: &[(&str, &str)] = &[
         "certificateAuthority cluster clusters context contexts ignoredResources numaNode password \
          shutdownGracePeriodSeconds tokenFile users",
     ),
+    (
+        "arguments of scheduler plugins",
+        "addedAffinity hardPodAffinityWeight ignoredResourceGroups minCandidateNodesAbsolute \
+         minCandidateNodesPercentage requestedToCapacityRatio scoringStrategy shape",
+    ),
     ("CNI", "cniVersion cniVersions disableCheck disableGC interface msg plugins sandbox supportedVersions"),
     (
         "OCI, CDI",
