@@ -5,7 +5,8 @@
 //! Deliberate differences:
 //! - A Service whose port is taken by another Service stays pending, as it would if a cloud provider rejected it.
 //! - With `externalTrafficPolicy: Local`, only nodes with a ready endpoint are listed, because no external load
-//!   balancer runs health checks against them.
+//!   balancer runs health checks against them. While a Service's selector yields none, all nodes are listed, so that
+//!   it is not pending for lack of pods.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -174,6 +175,8 @@ fn taken_by(service: &Service, other: &Service) -> Option<String> {
 fn addresses(service: &Service, view: &View) -> Vec<IpAddr> {
     let policy = service.spec.as_ref().and_then(|spec| spec.external_traffic_policy.as_deref());
     let with_endpoint = (policy == Some("Local")).then(|| nodes_with_endpoint(&view.slices));
+    let has_selector = service.spec.as_ref().is_some_and(|spec| spec.selector.is_some());
+    let with_endpoint = with_endpoint.filter(|nodes| !nodes.is_empty() || !has_selector);
     let takes = |node: &&Arc<Node>| {
         is_eligible(node) && with_endpoint.as_ref().is_none_or(|nodes| nodes.contains(node.name()))
     };
@@ -295,7 +298,7 @@ mod tests {
         }))
         .unwrap();
         let view = View { nodes: nodes(), slices: vec![Arc::new(slice)], ..View::default() };
-        let empty = View::default();
+        let (empty, without_pods) = (View::default(), View { nodes: nodes(), ..View::default() });
         let all = ["10.0.0.1", "10.0.0.2", "192.0.2.3", "10.0.0.3"];
         let (ensuring, ensured) = ("EnsuringLoadBalancer", "EnsuredLoadBalancer");
         for (what, change, view, wanted, events) in [
@@ -312,6 +315,13 @@ mod tests {
                 json!({"spec": {"externalTrafficPolicy": "Local"}}),
                 &view,
                 Some(&["10.0.0.2"][..]),
+                vec![ensuring, ensured],
+            ),
+            (
+                "policy Local before the first pod",
+                json!({"spec": {"externalTrafficPolicy": "Local", "selector": {"app": "web"}}}),
+                &without_pods,
+                Some(&all[..]),
                 vec![ensuring, ensured],
             ),
             ("no nodes", json!({}), &empty, Some(&[][..]), vec![ensuring, "UnAvailableLoadBalancer"]),
