@@ -69,6 +69,10 @@ pub fn offers(service: &Service, endpoints: &[Endpoint], view: &NodeView) -> Vec
     let mut out = Vec::new();
     for &family in &view.families {
         let of_family = |ip: &&IpAddr| Family::of(**ip) == family;
+        // A single-stack Service leaves its ports in the other family to the node's processes.
+        if !service.cluster_ips.is_empty() && !service.cluster_ips.iter().any(|ip| of_family(&ip)) {
+            continue;
+        }
         for port in &service.ports {
             let rule = PortRule::new(service, port, family, select(endpoints, port, family));
             let cluster = service.cluster_ips.iter().filter(of_family).map(|ip| rule.cluster_ip(*ip));
@@ -185,5 +189,24 @@ mod tests {
         };
         assert_eq!(sources([192, 0, 2, 1]), "Some([192.0.2.0/24, 203.0.113.7/32])");
         assert_eq!(sources([198, 51, 100, 1]), "Some([192.0.2.0/24])");
+    }
+
+    #[test]
+    fn a_single_stack_service_has_no_frontend_in_the_other_family() {
+        let service = Service {
+            cluster_ips: vec![[10, 43, 0, 80].into()],
+            external_ips: vec![[0xfd00; 8].into()],
+            ports: vec![ServicePort {
+                name: String::new(),
+                protocol: Protocol::Tcp,
+                port: 80,
+                node_port: Some(30_080),
+            }],
+            ..Service::default()
+        };
+        let view = NodeView { families: vec![Family::V4, Family::V6], ..NodeView::default() };
+        let families: Vec<Family> =
+            offers(&service, &[], &view).iter().map(|offer| offer.at.family()).collect();
+        assert_eq!(families, [Family::V4; 2]);
     }
 }
