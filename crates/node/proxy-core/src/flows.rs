@@ -54,7 +54,7 @@ impl Flows {
         // Ignore the same port on another machine or on an unrelated container.
         let ours = match &self.node_port_addresses {
             NodePortAddresses::Only(only) => only.contains(&ip),
-            NodePortAddresses::AnyLocal => answered_by != to,
+            NodePortAddresses::AnyLocal | NodePortAddresses::Within(_) => answered_by != to,
         };
         let at = Frontend::NodePort(Port { family: Family::of(ip), protocol, port });
         ours && self.frontends.get(&at).is_some_and(|offer| !leads_on(offer))

@@ -153,6 +153,30 @@ pub enum NodePortAddresses {
     Only(Vec<IpAddr>),
     /// Every local address but loopback.
     AnyLocal,
+    /// Those of them in these CIDRs. As upstream, a family without a CIDR is not restricted.
+    Within(Vec<IpNet>),
+}
+
+impl NodePortAddresses {
+    /// The CIDRs that restrict the local addresses of a family, without overlaps; empty if none does.
+    #[must_use]
+    pub fn ranges(&self, family: Family) -> Vec<IpNet> {
+        let Self::Within(ranges) = self else { return Vec::new() };
+        let ranges = ranges.iter().filter(|range| Family::of(range.addr()) == family).map(IpNet::trunc);
+        let mut ranges = IpNet::aggregate(&ranges.collect());
+        ranges.retain(|range| range.prefix_len() > 0);
+        ranges
+    }
+
+    /// Whether NodePorts are served on an address, given that it is local.
+    #[must_use]
+    pub fn includes(&self, ip: IpAddr) -> bool {
+        if let Self::Only(only) = self {
+            return only.contains(&ip);
+        }
+        let ranges = self.ranges(Family::of(ip));
+        !ip.is_loopback() && (ranges.is_empty() || ranges.iter().any(|range| range.contains(&ip)))
+    }
 }
 
 /// What the rules need to know of the node and of kube-proxy's configuration.

@@ -120,13 +120,7 @@ fn plain_chains(family: Family, view: &NodeView) -> Vec<(&'static str, Vec<Strin
     // single byte.
     let protocol = if family == Family::V4 { "protocol" } else { "nexthdr" };
     let client = format!("{word} daddr . {word} {protocol} . th dport . {word} saddr");
-    let local = match view.node_port_addresses {
-        NodePortAddresses::Only(_) => format!("{word} daddr @nodeport-ips"),
-        NodePortAddresses::AnyLocal if family == Family::V4 => {
-            "fib daddr type local ip daddr != 127.0.0.0/8".to_owned()
-        }
-        NodePortAddresses::AnyLocal => "fib daddr type local ip6 daddr != ::1".to_owned(),
-    };
+    let local = to_node_port_address(family, &view.node_port_addresses);
     let mut unallocated = vec![format!("{word} daddr @cluster-ips goto refuse")];
     for cidr in view.service_cidrs.iter().filter(|n| Family::of(n.addr()) == family) {
         unallocated.push(format!("{word} daddr {cidr} drop"));
@@ -164,6 +158,18 @@ fn plain_chains(family: Family, view: &NodeView) -> Vec<(&'static str, Vec<Strin
         ("unallocated", unallocated),
         ("learn", learn),
     ]
+}
+
+/// The expression that matches packets to an address on which NodePorts are served.
+fn to_node_port_address(family: Family, addresses: &NodePortAddresses) -> String {
+    let word = family.word();
+    if matches!(addresses, NodePortAddresses::Only(_)) {
+        return format!("{word} daddr @nodeport-ips");
+    }
+    let loopback = if family == Family::V4 { "127.0.0.0/8" } else { "::1" };
+    let local = format!("fib daddr type local {word} daddr != {loopback}");
+    let ranges: Vec<String> = addresses.ranges(family).iter().map(ToString::to_string).collect();
+    if ranges.is_empty() { local } else { format!("{word} daddr {{ {} }} {local}", ranges.join(", ")) }
 }
 
 /// The rules that reject a packet. In IPv6, redirects to pods count against the per-host ICMP rate limit and cannot be
@@ -208,4 +214,23 @@ fn postrouting(ip: &str, bit: u32) -> Vec<String> {
         format!("meta mark set meta mark xor {bit:#x}"),
         "masquerade fully-random".into(),
     ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cidrs_restrict_the_node_port_addresses_of_their_family() {
+        let within = |cidrs: &[&str]| {
+            NodePortAddresses::Within(cidrs.iter().map(|cidr| cidr.parse().expect("a CIDR")).collect())
+        };
+        let any = "fib daddr type local ip daddr != 127.0.0.0/8";
+        let private = within(&["10.1.2.3/16", "10.0.0.0/8"]);
+        assert_eq!(to_node_port_address(Family::V4, &private), format!("ip daddr {{ 10.0.0.0/8 }} {any}"));
+        assert_eq!(to_node_port_address(Family::V6, &private), "fib daddr type local ip6 daddr != ::1");
+        assert_eq!(to_node_port_address(Family::V4, &within(&["0.0.0.0/0"])), any);
+        let includes = |ip: &str| private.includes(ip.parse().expect("an IP"));
+        assert_eq!(["10.9.0.1", "192.0.2.1", "fd00::1", "::1"].map(includes), [true, false, true, false]);
+    }
 }

@@ -12,8 +12,8 @@ pub enum NodePortAddresses {
     /// The addresses in the Node object (upstream's `primary`, the default of its nftables mode).
     #[default]
     Primary,
-    /// Every local address but loopback.
-    All,
+    /// The local addresses in these CIDRs, except loopback. A family without a CIDR is not restricted.
+    Within(Vec<IpNet>),
 }
 
 /// How traffic from pods is detected (`detectLocalMode`).

@@ -87,9 +87,9 @@ impl NodeInfo {
             service_cidrs: IpNet::aggregate(&service_cidrs),
             masquerade_all: config.masquerade_all,
             masquerade_bit: config.masquerade_bit,
-            node_port_addresses: match config.node_port_addresses {
+            node_port_addresses: match &config.node_port_addresses {
                 NodePortAddresses::Primary => input::NodePortAddresses::Only(self.addresses.clone()),
-                NodePortAddresses::All => input::NodePortAddresses::AnyLocal,
+                NodePortAddresses::Within(ranges) => input::NodePortAddresses::Within(ranges.clone()),
             },
         }
     }

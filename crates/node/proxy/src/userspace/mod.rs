@@ -39,7 +39,7 @@ use ipnet::IpNet;
 use isopod_l4_forwarder::{Forwarder, ListenerGuard, node_addresses};
 use isopod_netfilter::netlink::Netlink;
 use isopod_proxy_core::chains::FrontendKind;
-use isopod_proxy_core::input::{Endpoint, Family, NodePortAddresses, NodeView, Service};
+use isopod_proxy_core::input::{Endpoint, Family, NodeView, Service};
 use isopod_proxy_core::{Flows, Frontend, FrontendTable, Policy, frontends, switchboard};
 use namespace::Namespace;
 use std::collections::HashMap;
@@ -139,10 +139,7 @@ impl Userspace {
                 vec![ListenAddress { ground, at: SocketAddr::new(tuple.ip, tuple.port) }]
             }
             Frontend::NodePort(port) => {
-                let chosen = |ip: &&IpAddr| match &self.view.node_port_addresses {
-                    NodePortAddresses::Only(only) => only.contains(ip),
-                    NodePortAddresses::AnyLocal => !ip.is_loopback(),
-                };
+                let chosen = |ip: &&IpAddr| self.view.node_port_addresses.includes(**ip);
                 let here = self.addresses.iter().filter(|ip| Family::of(**ip) == port.family).filter(chosen);
                 here.map(|ip| ListenAddress {
                     ground: AddressOwner::Node,
