@@ -148,7 +148,7 @@ pub(crate) async fn run(flags: ParsedFlags<AgentArgs>) -> Result<()> {
             mode: crate::flags::proxy_mode(args.network.proxy_mode.as_deref())?,
             cluster_cidrs: node.cluster_cidrs.clone(),
             service_cidrs: node.service_cidrs.clone(),
-            ..isopod_proxy::Config::new(&joined.node)
+            ..args.network.proxy.config(&joined.node)?
         };
         let informers = isopod_client::Informers::new(client.clone(), shutdown.clone());
         let network =

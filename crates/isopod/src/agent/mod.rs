@@ -253,7 +253,7 @@ pub(crate) async fn start(
         let (node, ranges) = (&config.node_name, &config.cluster_cidrs);
         run_routes(client.clone(), node, ranges, Some(wireguard), &mut plane.parts, shutdown);
     }
-    run_proxy(config, dns.local(), client, plane.informers.clone(), &mut plane.parts, shutdown);
+    run_proxy(config, dns.local(), client, plane.informers.clone(), &mut plane.parts, shutdown)?;
     run_ingress(config, network.clone(), plane, begun, shutdown);
     // DNS writes its Service under its own identity.
     let informers = Informers::new(plane.client("system:kube-dns"), shutdown.clone());
@@ -297,18 +297,19 @@ fn run_proxy(
     informers: Informers,
     parts: &mut JoinSet<Result<()>>,
     shutdown: &CancellationToken,
-) {
+) -> Result<()> {
     let proxy = isopod_proxy::Config {
         mode: config.proxy_mode,
         cluster_cidrs: config.cluster_cidrs.clone(),
         service_cidrs: config.service_cidrs.clone(),
         local_dns: Some(dns),
-        ..isopod_proxy::Config::new(&config.node_name)
+        ..config.flags.network.proxy.config(&config.node_name)?
     };
     let stop = shutdown.clone();
     parts.spawn(async move {
         isopod_proxy::run_shared(proxy, client, &informers, stop).await.context("kube-proxy")
     });
+    Ok(())
 }
 
 /// Serves Ingresses and Gateways on the pod network's gateway address or, with `--ingress=false`, removes the

@@ -12,6 +12,7 @@
 //! | [`TlsFlags`] | those, `kube-scheduler` and `kube-controller-manager` |
 //! | [`NodeFlags`] | `server`, `up`, `check`, `agent`, `kubelet` |
 //! | [`NodeNetworkFlags`], [`LogFlags`] | `server`, `up`, `check`, `agent` |
+//! | [`ProxyFlags`] | those and `kube-proxy` |
 //! | [`WorkerFlags`] | `agent`, `kubelet` |
 //!
 //! The field's type decides how the flag is handled:
@@ -29,6 +30,7 @@ mod identity;
 mod images;
 mod node;
 mod node_network;
+mod proxy;
 mod requests;
 mod server;
 mod service_accounts;
@@ -43,6 +45,7 @@ pub(crate) use api::ApiFlags;
 pub(crate) use directories::{DATA_DIR, Directories, RUN_DIR};
 pub(crate) use node::{NodeFlags, WorkerFlags};
 pub(crate) use node_network::{NodeNetworkFlags, Overlay, proxy_mode};
+pub(crate) use proxy::ProxyFlags;
 pub(crate) use server::ServerArgs;
 pub(crate) use tls::TlsFlags;
 pub(crate) use values::{FlagValues, ParsedFlags};

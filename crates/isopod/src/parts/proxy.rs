@@ -1,12 +1,11 @@
 //! `isopod kube-proxy`.
 
+use crate::flags::ProxyFlags;
 use anyhow::Result;
 use clap::Args;
-use isopod_api::duration;
-use isopod_proxy::{Config, Conntrack, DetectLocal};
-use std::net::SocketAddr;
+use isopod_proxy::{Config, DetectLocal};
+use std::net::{AddrParseError, SocketAddr};
 use std::path::PathBuf;
-use std::time::Duration;
 
 /// Upstream's flags that are supported.
 #[derive(Args, Debug, Clone)]
@@ -42,45 +41,23 @@ pub(crate) struct Flags {
     /// Name prefix of pod interfaces, for --detect-local-mode=InterfaceNamePrefix
     #[arg(long, value_name = "PREFIX", help_heading = "Networking")]
     pod_interface_name_prefix: Option<String>,
-    /// Tracked connections per CPU; 0 leaves the limit unchanged
-    #[arg(long, default_value_t = Conntrack::default().max_per_core, value_name = "N", help_heading = "Conntrack")]
-    conntrack_max_per_core: u32,
-    /// Minimum limit of tracked connections, regardless of the number of CPUs
-    #[arg(long, default_value_t = Conntrack::default().min, value_name = "N", help_heading = "Conntrack")]
-    conntrack_min: u32,
-    /// Accept TCP segments outside the window instead of marking them invalid
-    #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
-    #[arg(default_value_t = false, action = clap::ArgAction::Set)]
-    #[arg(value_name = "BOOL", help_heading = "Conntrack")]
-    conntrack_tcp_be_liberal: bool,
-    /// Timeout of TCP connections in the state CLOSE_WAIT; 0s leaves it unchanged
-    #[arg(long, default_value = "1h", value_parser = duration::parse)]
-    #[arg(value_name = "DURATION", help_heading = "Conntrack")]
-    conntrack_tcp_timeout_close_wait: Duration,
-    /// Idle timeout of established TCP connections; 0s leaves it unchanged
-    #[arg(long, default_value = "24h", value_parser = duration::parse)]
-    #[arg(value_name = "DURATION", help_heading = "Conntrack")]
-    conntrack_tcp_timeout_established: Duration,
-    /// Idle timeout of UDP flows without a reply; 0s leaves it unchanged
-    #[arg(long, default_value = "0s", value_parser = duration::parse)]
-    #[arg(value_name = "DURATION", help_heading = "Conntrack")]
-    conntrack_udp_timeout: Duration,
-    /// Idle timeout of UDP flows in both directions; 0s leaves it unchanged
-    #[arg(long, default_value = "0s", value_parser = duration::parse)]
-    #[arg(value_name = "DURATION", help_heading = "Conntrack")]
-    conntrack_udp_timeout_stream: Duration,
+    /// Bit of the packet mark that selects packets for masquerading
+    #[arg(long, default_value_t = 14, value_name = "BIT", help_heading = "Networking")]
+    iptables_masquerade_bit: u8,
+    #[command(flatten)]
+    proxy: ProxyFlags,
     /// Address to serve /healthz and /livez on
-    #[arg(
-        long,
-        default_value = "0.0.0.0:10256",
-        value_name = "IP:PORT",
-        help_heading = "Health and metrics"
-    )]
+    #[arg(long, default_value = "0.0.0.0:10256", value_parser = |text: &str| address(text, 10256))]
+    #[arg(value_name = "IP[:PORT]", help_heading = "Health and metrics")]
     healthz_bind_address: SocketAddr,
     /// Address to serve /metrics on
-    #[arg(long, default_value = "127.0.0.1:10249")]
-    #[arg(value_name = "IP:PORT", help_heading = "Health and metrics")]
+    #[arg(long, default_value = "127.0.0.1:10249", value_parser = |text: &str| address(text, 10249))]
+    #[arg(value_name = "IP[:PORT]", help_heading = "Health and metrics")]
     metrics_bind_address: SocketAddr,
+}
+
+fn address(text: &str, default_port: u16) -> Result<SocketAddr, AddrParseError> {
+    text.parse().map(|ip| SocketAddr::new(ip, default_port)).or_else(|_| text.parse())
 }
 
 /// Runs the component.
@@ -102,20 +79,12 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
     let config = Config {
         mode,
         detect_local,
-        conntrack: Conntrack {
-            max_per_core: flags.conntrack_max_per_core,
-            min: flags.conntrack_min,
-            tcp_established_timeout: flags.conntrack_tcp_timeout_established,
-            tcp_close_wait_timeout: flags.conntrack_tcp_timeout_close_wait,
-            tcp_be_liberal: flags.conntrack_tcp_be_liberal,
-            udp_timeout: flags.conntrack_udp_timeout,
-            udp_stream_timeout: flags.conntrack_udp_timeout_stream,
-        },
+        masquerade_bit: flags.iptables_masquerade_bit,
         cluster_cidrs: flags.cluster_cidr,
         masquerade_all: flags.masquerade_all,
         healthz_bind_address: Some(flags.healthz_bind_address),
         metrics_bind_address: Some(flags.metrics_bind_address),
-        ..Config::new(node_name)
+        ..flags.proxy.config(&node_name)?
     };
     let client = super::client(&flags.kubeconfig).await?;
     crate::shutdown::until_signal(async |shutdown| {
@@ -126,4 +95,18 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
         Ok(isopod_proxy::run(config, client, shutdown).await?)
     })
     .await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_port_of_an_address_is_optional() {
+        let read = |text: &str| address(text, 10249).map(|at| at.to_string()).unwrap_or_default();
+        assert_eq!(
+            ["0.0.0.0", "::", "[::1]:9", "host"].map(read),
+            ["0.0.0.0:10249", "[::]:10249", "[::1]:9", ""]
+        );
+    }
 }
