@@ -128,7 +128,7 @@ fn collect(kind: &str, path: &str, mapping: &Map, fields: &mut Vec<Field>) {
             Value::Object(inner) if flag.is_none() && !is_pairs(kind, &path, inner) => {
                 collect(kind, &path, inner, fields);
             }
-            _ => fields.extend(text(value).map(|value| Field {
+            _ => fields.extend(field_text(&path, value).map(|value| Field {
                 flag: flag.unwrap_or_else(|| kebab(&path)),
                 path,
                 value,
@@ -167,6 +167,21 @@ fn kebab(path: &str) -> String {
         out.push(letter.to_ascii_lowercase());
     }
     out
+}
+
+/// A field's value in flag syntax; `None` if it counts as unset.
+fn field_text(path: &str, value: &Value) -> Option<String> {
+    match path {
+        // Zero is not their default: it leaves the kernel's setting unchanged.
+        "conntrack.tcpCloseWaitTimeout" | "conntrack.tcpEstablishedTimeout"
+            if value.as_str() == Some("0s") =>
+        {
+            Some("0s".to_owned())
+        }
+        // Generated files have both, and the section of the unused mode must not override the other.
+        "iptables.masqueradeAll" | "nftables.masqueradeAll" => text(value).filter(|text| text != "false"),
+        _ => text(value),
+    }
 }
 
 /// A value in flag syntax; `None` if it is empty.

@@ -289,6 +289,19 @@ mod tests {
         );
     }
 
+    #[test]
+    fn kube_proxy_fields_whose_zero_value_matters() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let file = directory.path().join("config.yaml");
+        let text = "apiVersion: kubeproxy.config.k8s.io/v1alpha1\nkind: KubeProxyConfiguration\n\
+                    conntrack: {tcpCloseWaitTimeout: 0s, tcpEstablishedTimeout: null}\n\
+                    iptables: {masqueradeAll: true}\nnftables: {masqueradeAll: false}\n";
+        std::fs::write(&file, text).expect("written");
+        let config = format!("--config={}", file.display());
+        let (rest, _) = translated("kube-proxy", &[&config]).expect("read");
+        assert_eq!(rest, ["--conntrack-tcp-timeout-close-wait=0s", "--masquerade-all=true", &config]);
+    }
+
     /// Errors found only at kubelet startup also name the file, or the last drop-in that sets the field.
     #[test]
     fn kubelet_fields_that_upstream_has_no_flag_for_take_effect() {
