@@ -154,6 +154,7 @@ pub(crate) async fn run(flags: ParsedFlags<AgentArgs>) -> Result<()> {
         let network =
             super::start_node(node, client.clone(), informers.clone(), &mut parts, &shutdown).await?;
         dns.run(Role::Agent, network.clone(), informers.clone(), &mut parts, &shutdown);
+        network.follow_service_cidrs(&informers, &shutdown);
         let (told, hidden) = watch::channel(None);
         if network.built_in().is_some() {
             let wireguard = Some(super::wireguard(overlay, client.clone(), data_dir, hidden));

@@ -248,6 +248,7 @@ pub(crate) async fn start(
     let wireguard = wireguard(config.overlay, client.clone(), &config.data_dir, hidden);
     let network = start_node(node, client, plane.informers.clone(), &mut plane.parts, shutdown).await?;
     label_control_plane(plane.admin_client(), &config.node_name, &mut plane.parts, shutdown);
+    network.follow_service_cidrs(&plane.informers, shutdown);
     let client = plane.client("system:kube-proxy");
     if network.built_in().is_some() {
         let (node, ranges) = (&config.node_name, &config.cluster_cidrs);

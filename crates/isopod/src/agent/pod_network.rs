@@ -2,7 +2,7 @@
 
 use super::Node;
 use anyhow::{Context, Result};
-use isopod_client::EventRecorder;
+use isopod_client::{EventRecorder, Informers};
 use isopod_cri::{PodNetwork, RuntimeService};
 use isopod_netpolicy::Sandbox;
 use isopod_network::Network;
@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 /// Leases of pod addresses, below the data directory.
@@ -58,6 +59,13 @@ impl NodeNetwork {
     /// The built-in network, unless CNI plugins are used.
     pub(crate) fn built_in(&self) -> Option<&Arc<Network>> {
         if let Self::BuiltIn(network) = self { Some(network) } else { None }
+    }
+
+    /// Keeps the built-in network's Service CIDRs in sync with the cluster's, until `shutdown`.
+    pub(super) fn follow_service_cidrs(&self, informers: &Informers, shutdown: &CancellationToken) {
+        let Self::BuiltIn(network) = self else { return };
+        let (network, objects, stop) = (network.clone(), informers.get(), shutdown.clone());
+        tokio::spawn(async move { stop.run_until_cancelled(network.follow_service_cidrs(objects)).await });
     }
 
     /// Releases the IP addresses of sandboxes that no longer exist.

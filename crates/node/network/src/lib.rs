@@ -35,6 +35,7 @@ mod reached;
 pub mod routes;
 mod ruleless;
 mod rules;
+mod service_cidrs;
 mod sources;
 mod sysctl;
 mod udp;

@@ -41,6 +41,8 @@ pub struct Network {
     addresses: Mutex<Addresses>,
     /// The node's pod CIDRs, at most one per family; empty until known.
     ranges: watch::Sender<Vec<IpNet>>,
+    /// The Service CIDRs beyond the configured ones.
+    pub(crate) added_service_cidrs: parking_lot::Mutex<Vec<IpNet>>,
     /// The fallback for nodes without nftables.
     pub(crate) ruleless: Option<UserspaceFallback>,
     /// The host ports on loopback, which nftables cannot serve.
@@ -89,6 +91,7 @@ impl Network {
                 loopback: LoopbackPorts::new(&config.state_dir),
                 addresses: Mutex::new(addresses),
                 ranges: watch::channel(Vec::new()).0,
+                added_service_cidrs: parking_lot::Mutex::default(),
                 rules: tokio::sync::Mutex::default(),
                 guards_sources: AtomicBool::new(true),
                 bridge: tokio::sync::Mutex::default(),
@@ -253,9 +256,10 @@ impl Network {
         let (script, sources) = {
             let addresses = self.addresses();
             let leases = addresses.leases();
+            let service_cidrs = self.service_cidrs();
             let inputs = rules::Inputs {
                 cluster_cidrs: &self.config.cluster_cidrs,
-                service_cidrs: &self.config.service_cidrs,
+                service_cidrs: &service_cidrs,
                 leases,
             };
             let first = self.saved_ranges().and_then(|ranges| ranges.first().map(|range| gateway(*range)));

@@ -65,6 +65,26 @@ async fn started(dir: &Path) -> std::sync::Arc<Network> {
 }
 
 #[test]
+fn added_service_cidrs_are_routed_and_not_masqueraded() {
+    on_a_node(|| async {
+        let dir = tempfile::tempdir().unwrap();
+        let network = started(dir.path()).await;
+        let routes = || run("ip -4 route") + &run("ip -6 route");
+        let cidrs: Vec<ipnet::IpNet> =
+            ["10.43.0.0/16", "10.96.0.0/24", "fd96::/112"].iter().map(|cidr| cidr.parse().unwrap()).collect();
+        network.set_service_cidrs(&cidrs).await.unwrap();
+        for cidr in ["10.96.0.0/24", "fd96::/112"] {
+            assert!(routes().contains(cidr) && run("nft list ruleset").contains(cidr), "{cidr}");
+        }
+        network.set_service_cidrs(&cidrs[..1]).await.unwrap();
+        assert!(
+            routes().contains("10.43.0.0/16") && !routes().contains("10.96.") && !routes().contains("fd96:")
+        );
+        assert!(!run("nft list ruleset").contains("10.96."));
+    });
+}
+
+#[test]
 fn pods_reach_pods_node_and_outside() {
     on_a_node(|| async {
         let dir = tempfile::tempdir().unwrap();
