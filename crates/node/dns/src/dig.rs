@@ -6,7 +6,7 @@ use crate::resolve::Resolver;
 use crate::server;
 use crate::zone::{Endpoint, Kind, Service, Zone};
 use hickory_proto::op::{Message, ResponseCode};
-use hickory_proto::rr::{RData, Record};
+use hickory_proto::rr::{Name, RData, Record, RecordType};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -188,6 +188,17 @@ async fn length_and_oddities() {
         .check("web.ns.svc.cluster.local", "NOERROR", &["web.ns.svc.cluster.local. 5 IN A 10.43.0.80"])
         .await;
     server.stop.cancel();
+}
+
+#[tokio::test]
+async fn a_server_that_does_not_answer_is_asked_last() {
+    let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let (silent, working) = (socket.local_addr().unwrap(), upstream(Arc::default()).await);
+    let forwarder = Forwarder::to(&[silent, working]);
+    assert_eq!(forwarder.responsive_first(), [silent, working]);
+    let name = Name::from_ascii("example.org.").unwrap();
+    forwarder.ask(&name, RecordType::A, false, false).await.unwrap();
+    assert_eq!(forwarder.responsive_first(), [working, silent]);
 }
 
 #[tokio::test]

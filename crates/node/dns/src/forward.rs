@@ -10,6 +10,7 @@ use crate::resolv_conf;
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
 use parking_lot::Mutex;
+use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -31,6 +32,9 @@ pub(crate) const UDP_PAYLOAD_BYTES: u16 = 1232;
 
 /// How often `resolv.conf` is checked for changes.
 const REREAD: Duration = Duration::from_secs(5);
+
+/// How long a server that did not answer is asked after the others.
+const AVOID: Duration = Duration::from_secs(30);
 
 struct Servers {
     list: Arc<[SocketAddr]>,
@@ -54,6 +58,8 @@ pub(crate) struct Forwarder {
     resolv_conf: PathBuf,
     own: Vec<IpAddr>,
     servers: Mutex<Servers>,
+    /// The servers that did not answer, and until when they are avoided.
+    avoided: Mutex<HashMap<SocketAddr, Instant>>,
     slots: Semaphore,
     cache: Cache,
 }
@@ -67,6 +73,7 @@ impl Forwarder {
             resolv_conf: config.resolv_conf.clone(),
             own: own.map(SocketAddr::ip).chain(config.service_ip).collect(),
             servers: Mutex::new(Servers { list: Arc::from([]), modified: None, looked: None }),
+            avoided: Mutex::default(),
             slots: Semaphore::new(CONCURRENT_MAX),
             cache: Cache::default(),
         }
@@ -80,6 +87,7 @@ impl Forwarder {
             resolv_conf: PathBuf::new(),
             own: vec![],
             servers: Mutex::new(Servers { list: Arc::from(servers), modified: None, looked: Some(forever) }),
+            avoided: Mutex::default(),
             slots: Semaphore::new(CONCURRENT_MAX),
             cache: Cache::default(),
         }
@@ -103,7 +111,7 @@ impl Forwarder {
         stream: bool,
     ) -> Result<Message, ForwardError> {
         let _slot = self.slots.try_acquire().map_err(|_| ForwardError::Busy)?;
-        let servers = self.servers();
+        let servers = self.responsive_first();
         if servers.is_empty() {
             return Err(ForwardError::NoServer);
         }
@@ -127,6 +135,11 @@ impl Forwarder {
             METRICS.forwarded.inc();
             let query = query(name, wanted, dnssec);
             let mut answer = timeout(TRY_TIMEOUT, over_udp(*server, &query)).await.ok().and_then(Result::ok);
+            if answer.is_some() {
+                self.avoided.lock().remove(server);
+            } else {
+                self.avoided.lock().insert(*server, Instant::now() + AVOID);
+            }
             if stream && answer.as_ref().is_some_and(|a| a.metadata.truncation) {
                 let whole = timeout(TRY_TIMEOUT, over_tcp(*server, &query)).await;
                 answer = whole.ok().and_then(Result::ok).or(answer);
@@ -142,6 +155,17 @@ impl Forwarder {
             }
         }
         failure
+    }
+
+    /// The servers in the order in which they are asked, so that a dead one does not delay every query.
+    pub(crate) fn responsive_first(&self) -> Vec<SocketAddr> {
+        let (servers, now) = (self.servers(), Instant::now());
+        let mut avoided = self.avoided.lock();
+        avoided.retain(|_, until| *until > now);
+        let (last, mut first): (Vec<SocketAddr>, Vec<SocketAddr>) =
+            servers.iter().copied().partition(|server| avoided.contains_key(server));
+        first.extend(last);
+        first
     }
 
     fn servers(&self) -> Arc<[SocketAddr]> {
