@@ -58,6 +58,12 @@ impl Cache {
     }
 }
 
+/// Lowers the TTLs of a response to [`KEEP_MAX`], as CoreDNS's `cache 30` does, so that clients cache no longer.
+pub(crate) fn cap_ttls(message: &mut Message) {
+    let max = u32::try_from(KEEP_MAX.as_secs()).unwrap_or(u32::MAX);
+    records_mut(message).for_each(|record| record.ttl = record.ttl.min(max));
+}
+
 fn records_mut(message: &mut Message) -> impl Iterator<Item = &mut Record> {
     message.answers.iter_mut().chain(&mut message.authorities).chain(&mut message.additionals)
 }

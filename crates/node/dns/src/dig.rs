@@ -141,18 +141,18 @@ async fn answers() {
     assert!(text.contains("SOA\tns.dns.cluster.local. hostmaster.cluster.local."), "{text}");
 
     // What is not ours, aliases inside and outside, and one that names itself.
-    server.check("example.org", "NOERROR", &["example.org. 60 IN A 192.0.2.1"]).await;
+    server.check("example.org", "NOERROR", &["example.org. 30 IN A 192.0.2.1"]).await;
     server.check("none.example", "NXDOMAIN", &[]).await;
     let alias = "away.ns.svc.cluster.local. 5 IN CNAME example.org.";
     server.check("away.ns.svc.cluster.local CNAME", "NOERROR", &[alias]).await;
-    server.check("away.ns.svc.cluster.local", "NOERROR", &[alias, "example.org. 60 IN A 192.0.2.1"]).await;
+    server.check("away.ns.svc.cluster.local", "NOERROR", &[alias, "example.org. 30 IN A 192.0.2.1"]).await;
     let inside = "inside.ns.svc.cluster.local. 5 IN CNAME web.ns.svc.cluster.local.";
     server.check("inside.ns.svc.cluster.local", "NOERROR", &[inside, web]).await;
     assert!(server.dig("loop.ns.svc.cluster.local").await.contains("status: SERVFAIL"));
 
     // Only the first question for a name went upstream, in whatever case it was asked.
     let before = server.asked.load(Ordering::SeqCst);
-    server.check("EXAMPLE.org", "NOERROR", &["example.org. 60 IN A 192.0.2.1"]).await;
+    server.check("EXAMPLE.org", "NOERROR", &["example.org. 30 IN A 192.0.2.1"]).await;
     assert_eq!(server.asked.load(Ordering::SeqCst), before);
     server.stop.cancel();
 }

@@ -3,7 +3,7 @@
 //! Each attempt uses its own connected socket, so the source port is random and only that server can respond. A
 //! response must match the query's random ID and its question.
 
-use crate::cache::{Cache, CacheKey};
+use crate::cache::{Cache, CacheKey, cap_ttls};
 use crate::config::Config;
 use crate::metrics::METRICS;
 use crate::resolv_conf;
@@ -116,7 +116,8 @@ impl Forwarder {
             return Err(ForwardError::NoServer);
         }
         let answer = timeout(TOTAL_TIMEOUT, self.try_servers(&servers, name, wanted, dnssec, stream));
-        let answer = answer.await.ok().flatten().ok_or(ForwardError::Unanswered)?;
+        let mut answer = answer.await.ok().flatten().ok_or(ForwardError::Unanswered)?;
+        cap_ttls(&mut answer);
         self.cache.put(question(name, wanted, dnssec), &answer);
         Ok(answer)
     }
