@@ -109,7 +109,7 @@ async fn start(kubelet: &Kubelet, pod: &Pod, l: &Launch) -> Result<String, Launc
         target_id,
     };
     let mut config = container_config::make(kubelet, &request).await?;
-    kubelet.devices.registry.add_to(pod, &c, &mut config).await?;
+    devices::add_to(&kubelet.devices, pod, &c, &mut config).await?;
     let sandbox_config = sandbox_config::make(kubelet, pod, l.sandbox_attempt)?;
     let request = v1::CreateContainerRequest {
         pod_sandbox_id: l.sandbox.clone(),

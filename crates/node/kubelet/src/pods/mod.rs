@@ -313,6 +313,13 @@ impl Pods {
         }
     }
 
+    /// Whether a pod needs its CPUs, memory and devices no more: it has stopped for good, or no longer exists.
+    pub(crate) fn has_ended(&self, uid: &str) -> bool {
+        let Some(pod) = self.get(uid) else { return self.listed.load(Ordering::SeqCst) };
+        let view = pod.view.read();
+        view.over && view.stopped
+    }
+
     /// The pods that hold node resources, except `but`.
     fn holders(&self, but: &str) -> Vec<Arc<PodShared>> {
         let mut list = self.list();
@@ -390,5 +397,13 @@ mod tests {
         assert!(pods.has_turn(&old) && !pods.has_turn(&young));
         old.view.write().queued = false;
         assert!(pods.has_turn(&young));
+    }
+
+    #[test]
+    fn an_unknown_pod_has_ended_once_all_are_listed() {
+        let pods = Pods::new();
+        assert!(!pods.has_ended("u"));
+        pods.set_listed();
+        assert!(pods.has_ended("u"));
     }
 }

@@ -52,6 +52,8 @@ pub(crate) enum CreateSandboxError {
     #[error("failed to get RuntimeClass {name:?}: {source}")]
     GetRuntimeClass { name: String, source: Box<kube::Error> },
     #[error(transparent)]
+    DevicePlugin(devices::Error),
+    #[error(transparent)]
     UserNamespace(#[from] userns::Error),
     #[error(transparent)]
     LogDirectory(#[from] FsError),
@@ -184,6 +186,7 @@ async fn make_sandbox(
 ) -> Result<(), SandboxFailure> {
     devices::prepare(&kubelet.devices, pod).await.map_err(|failure| match failure {
         devices::Failure::Rejected => SandboxFailure::Ending,
+        devices::Failure::Plugin(why) => SandboxFailure::Create(CreateSandboxError::DevicePlugin(why)),
         devices::Failure::Claims(why) => SandboxFailure::Devices(why),
     })?;
     let runtime_handler = runtime_handler(kubelet, pod).await?;

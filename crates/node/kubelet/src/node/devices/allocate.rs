@@ -72,6 +72,10 @@ impl Devices {
         let placement = &cx.placement;
         let _one_at_a_time =
             if placement.nodes().is_some() { Some(placement.turn.lock().await) } else { None };
+        // A pod's own release comes only after its volumes are unmounted, and its replacement may be here by then.
+        for other in placement.pods().iter().filter(|other| *other != uid && cx.pods.has_ended(other)) {
+            placement.release(other);
+        }
         let all = resources::total(pod, |c| {
             asked(pod, c)
                 .map(|(name, count)| (name.clone(), i64::try_from(count).unwrap_or(i64::MAX)))
@@ -107,6 +111,29 @@ impl Devices {
         self.held.lock().pods.get(uid)?.get(container)?.get(name).cloned()
     }
 
+    /// Whether a container asks for devices of a plugin and has none.
+    pub(super) fn lacks_grant(&self, pod: &Pod, container: &Container) -> bool {
+        let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+        asked(pod, container).any(|(name, _)| {
+            let has_plugin = self.resources.lock().contains_key(name);
+            has_plugin && self.granted(uid, &container.name, name).is_none()
+        })
+    }
+
+    /// Checks that a pod's checkpointed devices can still be used. After a reboot they may be missing or not set up.
+    pub(super) fn check_restored(&self, uid: &str) -> Result<(), Error> {
+        let containers = self.held.lock().pods.get(uid).cloned().unwrap_or_default();
+        let resources = self.resources.lock();
+        for (name, grant) in containers.into_values().flatten().filter(|(_, grant)| !grant.is_new) {
+            let listed = resources.get(&name).filter(|r| r.socket.is_some() && !r.devices.is_empty());
+            let Some(resource) = listed else { return Err(Error::PluginNotConnected(name)) };
+            if !grant.devices.iter().all(|id| resource.devices.get(id).is_some_and(|device| device.healthy)) {
+                return Err(Error::NoLongerHealthy(name));
+            }
+        }
+        Ok(())
+    }
+
     /// Allocates devices of one resource to a container and returns their IDs; none if no plugin offers the resource.
     async fn give(
         &self,
@@ -117,13 +144,13 @@ impl Devices {
         reusable: &BTreeSet<String>,
     ) -> Result<Option<Vec<String>>, Error> {
         let AllocationTarget { uid, container, near } = *receiver;
-        if let Some(grant) = self.granted(uid, container, name) {
-            return Ok(Some(grant.devices));
-        }
         let Some(giving) = self.resources.lock().get(name).map(|resource| resource.giving.clone()) else {
             return Ok(None);
         };
         let _one_at_a_time = giving.lock().await;
+        if let Some(grant) = self.granted(uid, container, name) {
+            return Ok(Some(grant.devices));
+        }
         let resource = self.resources.lock().get(name).cloned().unwrap_or_default();
         let free = self.free_devices(cx, uid, name, &resource);
         let available = free.union(reusable).count();
@@ -152,7 +179,7 @@ impl Devices {
         let answer = socket.call::<_, AllocateResponse>(ALLOCATE, &request, ALLOCATION).await;
         let answer = answer?.container_responses.into_iter().next();
         let answer = answer.ok_or_else(|| Error::EmptyAllocation { resource: name.to_owned() })?;
-        let grant = records::Grant { devices: devices.clone(), answer: answer.encode_to_vec() };
+        let grant = records::Grant { devices: devices.clone(), answer: answer.encode_to_vec(), is_new: true };
         let mut held = self.held.lock();
         held.pods
             .entry(uid.to_owned())
@@ -196,13 +223,7 @@ impl Devices {
 
     /// Healthy devices that are not allocated.
     fn free_devices(&self, cx: &Context, uid: &str, name: &str, resource: &Resource) -> BTreeSet<String> {
-        let is_over = |other: &str| {
-            let over = |pod: std::sync::Arc<crate::pods::PodShared>| {
-                let view = pod.view();
-                view.over && view.stopped
-            };
-            other != uid && cx.pods.get(other).is_some_and(over)
-        };
+        let is_over = |other: &str| other != uid && cx.pods.has_ended(other);
         let held = self.held.lock();
         let others = held.pods.iter().filter(|(other, _)| !is_over(other));
         let taken: BTreeSet<&String> = others
@@ -235,7 +256,8 @@ impl Devices {
         let grants = self.held.lock().pods.get(uid).and_then(|containers| containers.get(container)).cloned();
         for (name, grant) in grants.unwrap_or_default() {
             let resource = self.resources.lock().get(&name).cloned().unwrap_or_default();
-            if let Some(socket) = resource.socket.filter(|_| resource.options.pre_start_required) {
+            if resource.options.pre_start_required {
+                let socket = resource.socket.ok_or_else(|| Error::PluginNotConnected(name.clone()))?;
                 let request = DeviceIds { ids: grant.devices.clone() };
                 let started = socket.call::<_, Empty>(PRE_START_CONTAINER, &request, PRE_START).await;
                 started.map_err(Error::PreStart)?;
@@ -298,5 +320,34 @@ mod tests {
         assert_eq!(choose(&set(&["z"]), &free, &list(&["d", "c"]), &none, 2), ["z", "d"]);
         assert_eq!(choose(&set(&["a"]), &free, &list(&["a"]), &none, 2), ["a", "b"]);
         assert_eq!(choose(&none, &free, &[], &set(&["d"]), 2), ["d", "a"]);
+    }
+
+    #[tokio::test]
+    async fn checkpointed_devices_need_their_plugin() {
+        let dir = tempfile::tempdir().unwrap();
+        let devices = Devices::open(dir.path());
+        let pod = isopod_api::json!({"metadata": {"uid": "u"},
+            "spec": {"containers": [{"name": "c", "resources": {"limits": {"x/y": "1"}}}]}});
+        let pod: Pod = isopod_api::object::typed(&pod).unwrap();
+        let container = &spec::main(&pod)[0];
+        assert!(!devices.lacks_grant(&pod, container), "no plugin offers the resource");
+        let mut resource = Resource::default();
+        resource.options.pre_start_required = true;
+        devices.resources.lock().insert("x/y".into(), resource.clone());
+        assert!(devices.lacks_grant(&pod, container));
+
+        let grant = records::Grant { devices: vec!["a".into()], ..records::Grant::default() };
+        let grants = [("x/y".to_owned(), grant)].into();
+        devices.held.lock().pods.insert("u".into(), [("c".to_owned(), grants)].into());
+        assert!(!devices.lacks_grant(&pod, container));
+        assert!(matches!(devices.check_restored("u"), Err(Error::PluginNotConnected(_))));
+        let started = devices.add_allocated(&pod, "c", &mut v1::ContainerConfig::default()).await;
+        assert!(matches!(started, Err(Error::PluginNotConnected(_))), "PreStartContainer is required");
+        resource.socket = Some(isopod_plugin_api::Socket::new(dir.path()));
+        for healthy in [false, true] {
+            resource.devices.entry("a".into()).or_default().healthy = healthy;
+            devices.resources.lock().insert("x/y".into(), resource.clone());
+            assert_eq!(devices.check_restored("u").is_ok(), healthy);
+        }
     }
 }

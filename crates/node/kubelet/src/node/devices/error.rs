@@ -1,5 +1,7 @@
 //! Errors of device plugins and DRA drivers. Messages include their causes, because they are shown in pod events.
 
+use crate::node::placement::Rejection;
+
 /// Why devices could not be allocated, prepared or released.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
@@ -7,6 +9,12 @@ pub(crate) enum Error {
         "requested number of devices unavailable for {resource}. Requested: {requested}, Available: {available}"
     )]
     Unavailable { resource: String, requested: usize, available: usize },
+    #[error("the device plugin of {0} is not connected")]
+    PluginNotConnected(String),
+    #[error("previously allocated devices are no longer healthy; cannot allocate unhealthy devices {0}")]
+    NoLongerHealthy(String),
+    #[error("{}", .0.message)]
+    Allocate(Rejection),
     #[error("no containers return in allocation response for {resource}")]
     EmptyAllocation { resource: String },
     #[error("device plugin PreStartContainer rpc failed with err: {0}")]

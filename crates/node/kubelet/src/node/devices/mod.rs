@@ -13,12 +13,14 @@ mod plugins;
 mod pod_resources;
 mod records;
 mod seen;
+mod takeover;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use isopod_api::devices::{claims_of, extended_claim};
 use isopod_client::{Clock, Informer};
 use isopod_cri::v1;
@@ -74,6 +76,8 @@ pub(crate) struct Devices {
 pub(crate) enum Failure {
     /// Allocation failed, and the pod is rejected.
     Rejected,
+    /// The plugin of its checkpointed devices has not registered yet, and the pod waits for it.
+    Plugin(Error),
     /// Preparing its claims failed, and is retried.
     Claims(Error),
 }
@@ -81,7 +85,10 @@ pub(crate) enum Failure {
 impl Devices {
     /// Restores the state from the checkpoints.
     pub(crate) fn open(data_dir: &Path) -> Self {
-        let held: records::Allocations = records::load(data_dir, records::HELD);
+        let mut held: records::Allocations = records::load(data_dir, records::HELD);
+        takeover::import_allocations(data_dir, &mut held);
+        let mut claims = records::load(data_dir, records::CLAIMS);
+        takeover::import_claims(data_dir, &mut claims);
         // These resources are not allocatable until their plugins register again.
         let resources = held.resources.iter().map(|name| (name.clone(), plugins::Resource::default()));
         Self {
@@ -89,25 +96,35 @@ impl Devices {
             held: Mutex::new(held),
             drivers: RwLock::default(),
             listeners: Mutex::default(),
-            claims: Mutex::new(records::load(data_dir, records::CLAIMS)),
+            claims: Mutex::new(claims),
             asked: watch::Sender::default(),
             changed: Notify::new(),
             dir: data_dir.to_owned(),
         }
     }
+}
 
-    /// Adds a container's devices to its CRI configuration.
-    ///
-    /// # Errors
-    /// The devices are not ready, so the container cannot start.
-    pub(crate) async fn add_to(
-        &self,
-        pod: &Pod,
-        container: &Container,
-        config: &mut v1::ContainerConfig,
-    ) -> Result<(), Error> {
-        self.add_allocated(pod, &container.name, config).await?;
-        self.add_claimed(pod, container, config)
+/// Adds a container's devices to its CRI configuration. Those that no checkpoint had are allocated or prepared first.
+///
+/// # Errors
+/// The devices are not ready, so the container cannot start.
+pub(crate) async fn add_to(
+    cx: &Context,
+    pod: &Pod,
+    container: &Container,
+    config: &mut v1::ContainerConfig,
+) -> Result<(), Error> {
+    let devices = &cx.registry;
+    if devices.lacks_grant(pod, container) {
+        devices.allocate(cx, pod).boxed().await.map_err(Error::Allocate)?;
+    }
+    devices.add_allocated(pod, &container.name, config).await?;
+    match devices.add_claimed(pod, container, config) {
+        Err(Error::ClaimNotPrepared(_)) => {
+            devices.prepare_claims(cx, pod).boxed().await?;
+            devices.add_claimed(pod, container, config)
+        }
+        other => other,
     }
 }
 
@@ -127,10 +144,15 @@ pub(crate) async fn prepare(cx: &Context, pod: &Pod) -> Result<(), Failure> {
     if !concerns(pod) && !cx.placement.is_active() {
         return Ok(());
     }
-    if let Err(Rejection { reason, message }) = cx.registry.allocate(cx, pod).await {
+    let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+    let allocated = match cx.registry.check_restored(uid) {
+        Ok(()) => cx.registry.allocate(cx, pod).await,
+        Err(error @ Error::PluginNotConnected(_)) => return Err(Failure::Plugin(error)),
+        Err(error) => Err(Rejection::unexpected(error)),
+    };
+    if let Err(Rejection { reason, message }) = allocated {
         let message = format!("Pod was rejected: {message}");
         cx.events.pod(pod, None, true, reason, message.clone());
-        let uid = pod.metadata.uid.as_deref().unwrap_or_default();
         if let Some(shared) = cx.pods.get(uid) {
             shared.refuse(reason, message);
         }

@@ -19,6 +19,9 @@ pub(super) struct Grant {
     pub(super) devices: Vec<String>,
     /// The plugin's encoded `Allocate` response.
     pub(super) answer: Vec<u8>,
+    /// It was made since the kubelet started, and not read from a checkpoint.
+    #[serde(skip)]
+    pub(super) is_new: bool,
 }
 
 /// Device plugin allocations.
