@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use isopod_plugin_api::device_plugin::{
     ALLOCATE, AllocateRequest, AllocateResponse, ContainerAllocateResponse, Device, DeviceIds,
-    DevicePluginOptions, DeviceSpec, Empty, GET_PREFERRED_ALLOCATION, HEALTHY, LIST_AND_WATCH,
+    DevicePluginOptions, DeviceSpec, Empty, GET_DEVICE_PLUGIN_OPTIONS, GET_PREFERRED_ALLOCATION, HEALTHY, LIST_AND_WATCH,
     ListAndWatchResponse, PRE_START_CONTAINER, PreferredAllocationRequest, PreferredAllocationResponse,
     REGISTER, RegisterRequest, VERSION,
 };
@@ -38,7 +38,7 @@ pub struct DevicePlugin {
     directory: PathBuf,
     resource: String,
     state: Arc<Plugin>,
-    _server: PluginServer,
+    server: Mutex<Option<PluginServer>>,
 }
 
 struct Plugin {
@@ -58,31 +58,33 @@ impl DevicePlugin {
         let healthy = devices.iter().map(|id| ((*id).to_owned(), true)).collect();
         let state = Arc::new(Plugin { devices: watch::Sender::new(healthy), fails: AtomicBool::new(false) });
         let runtime = Runtime::new()?;
-        let path = directory.join(file_name(resource));
-        let served = state.clone();
-        let answer: isopod_plugin_api::UnaryHandler =
-            Arc::new(move |call, message| Box::pin(std::future::ready(served.answer(&call, &message))));
-        let server = {
-            let _within = runtime.enter();
-            let told = StreamingMethod::new(LIST_AND_WATCH, &state.devices, list);
-            serve_telling_plugin(&path, answer, told)
-                .with_context(|| format!("listen on {}", path.display()))?
-        };
-        let plugin =
-            DevicePlugin { runtime, directory, resource: resource.to_owned(), state, _server: server };
+        let resource = resource.to_owned();
+        let plugin = DevicePlugin { runtime, directory, resource, state, server: Mutex::default() };
         plugin.register()?;
         Ok(plugin)
     }
 
-    /// Registers, as plugins do whenever the kubelet's socket is new.
+    fn listen(&self) -> Result<()> {
+        let path = self.directory.join(file_name(&self.resource));
+        let served = self.state.clone();
+        let answer: isopod_plugin_api::UnaryHandler =
+            Arc::new(move |call, message| Box::pin(std::future::ready(served.answer(&call, &message))));
+        let _within = self.runtime.enter();
+        let told = StreamingMethod::new(LIST_AND_WATCH, &self.state.devices, list);
+        let server =
+            serve_telling_plugin(&path, answer, told).with_context(|| format!("listen on {}", path.display()))?;
+        *self.server.lock().unwrap_or_else(PoisonError::into_inner) = Some(server);
+        Ok(())
+    }
+
+    /// Listens on a new socket and registers, as plugins do whenever the kubelet has restarted.
     pub fn register(&self) -> Result<()> {
-        let options =
-            DevicePluginOptions { pre_start_required: true, get_preferred_allocation_available: true };
+        self.listen()?;
         let request = RegisterRequest {
             version: VERSION.to_owned(),
             endpoint: file_name(&self.resource),
             resource_name: self.resource.clone(),
-            options: Some(options),
+            options: None,
         };
         let kubelet = Socket::new(&self.directory.join("kubelet.sock"));
         self.runtime.block_on(kubelet.call::<_, Empty>(REGISTER, &request, ANSWER))?;
@@ -138,6 +140,11 @@ impl Plugin {
                     DeviceIds { ids: ids.take(usize::try_from(of.allocation_size).unwrap_or(0)).collect() }
                 });
                 Ok(PreferredAllocationResponse { container_responses: prefer.collect() }.encode_to_vec())
+            }
+            GET_DEVICE_PLUGIN_OPTIONS => {
+                let options =
+                    DevicePluginOptions { pre_start_required: true, get_preferred_allocation_available: true };
+                Ok(options.encode_to_vec())
             }
             PRE_START_CONTAINER => Ok(Vec::new()),
             other => Err(Status::unimplemented(other)),

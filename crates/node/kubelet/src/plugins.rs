@@ -27,6 +27,8 @@ use crate::watch_dir::DirWatch;
 pub(crate) enum RegisterError {
     #[error(transparent)]
     Csi(#[from] csi::RegistrationError),
+    #[error(transparent)]
+    DevicePlugin(Box<dyn std::error::Error + Send + Sync>),
     #[error("none of the services that the driver offers ({offered:?}) is one of {supported:?}")]
     UnsupportedDraService { offered: Vec<String>, supported: Vec<&'static str> },
 }

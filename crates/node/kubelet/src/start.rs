@@ -25,7 +25,7 @@ use crate::csi::{self, Csi};
 use crate::events::Events;
 use crate::images::{ImageAccess, Puller};
 use crate::kubelet::Kubelet;
-use crate::node::devices::DraDrivers;
+use crate::node::devices::{DevicePlugins, DraDrivers};
 use crate::objects::{Objects, OnChange};
 use crate::plugins::{Registrar, Registrars};
 use crate::pods::{Pods, orphans, source, static_pods};
@@ -296,7 +296,12 @@ impl Tasks {
 fn registrars(kubelet: &Kubelet) -> Registrars {
     let volumes: Arc<dyn Registrar> = Arc::new(csi::Drivers::new(kubelet.csi.clone()));
     let devices: Arc<dyn Registrar> = Arc::new(DraDrivers(kubelet.devices.clone()));
-    BTreeMap::from([(registration::CSI_PLUGIN, volumes), (registration::DRA_PLUGIN, devices)])
+    let device_plugins: Arc<dyn Registrar> = Arc::new(DevicePlugins(kubelet.devices.clone()));
+    BTreeMap::from([
+        (registration::CSI_PLUGIN, volumes),
+        (registration::DRA_PLUGIN, devices),
+        (registration::DEVICE_PLUGIN, device_plugins),
+    ])
 }
 
 fn background(

@@ -8,6 +8,8 @@ mod admission;
 mod cleanup;
 #[path = "fake/credentials.rs"]
 mod credentials;
+#[path = "fake/devices.rs"]
+mod devices;
 #[path = "fake/logind.rs"]
 mod logind;
 #[path = "fake/runtime.rs"]
@@ -70,6 +72,11 @@ impl Node {
     }
 
     async fn start_on(fake: Arc<Fake>, change: impl FnOnce(&mut Config)) -> Self {
+        Self::start_after(fake, async move |config: &mut Config, _: &Client| change(config)).await
+    }
+
+    /// `prepare` runs once the API server is up, before the kubelet starts.
+    async fn start_after(fake: Arc<Fake>, prepare: impl AsyncFnOnce(&mut Config, &Client)) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let local = [127, 0, 0, 1].into();
         let pki_config = isopod_pki::Config {
@@ -108,7 +115,7 @@ impl Node {
         config.cgroup_root = format!("/isopod-test-{name}");
         // The machine's disk may be full.
         config.eviction.thresholds.clear();
-        change(&mut config);
+        prepare(&mut config, &client).await;
         let cgroup = config.cgroup_root.trim_start_matches('/').to_owned();
         let stop = CancellationToken::new();
         let identity = UserInfo::authenticated("system:node:n1", &["system:nodes"]);

@@ -9,6 +9,7 @@ use std::collections::HashMap;
 pub const VERSION: &str = "v1beta1";
 /// Served by the kubelet.
 pub const REGISTER: &str = "/v1beta1.Registration/Register";
+pub const GET_DEVICE_PLUGIN_OPTIONS: &str = "/v1beta1.DevicePlugin/GetDevicePluginOptions";
 pub const LIST_AND_WATCH: &str = "/v1beta1.DevicePlugin/ListAndWatch";
 pub const GET_PREFERRED_ALLOCATION: &str = "/v1beta1.DevicePlugin/GetPreferredAllocation";
 pub const ALLOCATE: &str = "/v1beta1.DevicePlugin/Allocate";

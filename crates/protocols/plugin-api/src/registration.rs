@@ -7,6 +7,8 @@ pub const NOTIFY: &str = "/pluginregistration.Registration/NotifyRegistrationSta
 
 /// The plugin type of CSI drivers.
 pub const CSI_PLUGIN: &str = "CSIPlugin";
+/// The plugin type of device plugins.
+pub const DEVICE_PLUGIN: &str = "DevicePlugin";
 /// The plugin type of DRA drivers.
 pub const DRA_PLUGIN: &str = "DRAPlugin";
 

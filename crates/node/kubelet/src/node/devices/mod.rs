@@ -37,6 +37,7 @@ use crate::node::placement::{Placement, Rejection};
 use crate::pods::Pods;
 pub(crate) use drivers::DraDrivers;
 pub(crate) use error::Error;
+pub(crate) use plugins::DevicePlugins;
 
 /// The state and dependencies of device plugins, DRA and the PodResources API.
 pub(crate) struct Context {

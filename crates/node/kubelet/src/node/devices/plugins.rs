@@ -1,27 +1,30 @@
-//! Device plugin registration on the kubelet's socket, and their `ListAndWatch` streams.
+//! Device plugin registration, on the kubelet's socket or through the plugin watcher, and `ListAndWatch` streams.
 //!
 //! The devices of a disconnected plugin become unhealthy at once. They are removed only after a grace period, because
 //! the plugin may be restarting.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use isopod_kubelet_core::numa::hints::{Hints, Mask, of_amounts};
 use isopod_plugin_api::device_plugin::{
-    DevicePluginOptions, Empty, HEALTHY, LIST_AND_WATCH, ListAndWatchResponse, REGISTER, RegisterRequest,
+    DevicePluginOptions, Empty, GET_DEVICE_PLUGIN_OPTIONS, HEALTHY, LIST_AND_WATCH, ListAndWatchResponse, REGISTER, RegisterRequest,
     VERSION,
 };
-use isopod_plugin_api::{Socket, Status, UnaryHandler};
+use isopod_plugin_api::{Code, Socket, Status, UnaryHandler};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use prost::Message;
 
 use super::Context;
 use super::{Devices, offer, records};
+use crate::plugins::{Plugin, RegisterError, Registrar};
 
-/// Why the `Register` call of a device plugin is refused.
+/// Why the registration of a device plugin is refused.
 #[derive(Debug, thiserror::Error)]
 enum InvalidRegistration {
     #[error("requested API version {0:?} is not supported by kubelet. Supported version is [{VERSION:?}]")]
@@ -30,10 +33,14 @@ enum InvalidRegistration {
     ResourceName(String),
     #[error("the endpoint {0:?} is not the name of a socket")]
     Endpoint(String),
+    #[error("failed to get device plugin options: {0}")]
+    Options(#[source] isopod_plugin_api::Error),
 }
 
-/// How long a plugin may take to open its `ListAndWatch` stream.
+/// How long a plugin may take to listen, to report its options, and to open its `ListAndWatch` stream.
 const ANSWER: Duration = Duration::from_secs(10);
+/// The delay between attempts to reach a plugin that registers before it listens.
+const REDIAL: Duration = Duration::from_millis(200);
 /// How long the devices of a plugin that is gone still count (upstream's `endpointStopGracePeriod`).
 const GRACE: SignedDuration = SignedDuration::from_secs(300);
 /// The most devices accepted from one plugin, to bound memory if it misbehaves.
@@ -63,7 +70,8 @@ pub(super) struct Resource {
 
 /// Serves registrations until shutdown.
 pub(super) async fn serve(cx: &Arc<Context>) {
-    let path = cx.registry.dir.join("device-plugins/kubelet.sock");
+    let directory = cx.registry.dir.join("device-plugins");
+    remove_sockets(&directory);
     let weak = Arc::downgrade(cx);
     let answer: UnaryHandler = Arc::new(move |call, message| {
         let cx = weak.upgrade();
@@ -74,11 +82,52 @@ pub(super) async fn serve(cx: &Arc<Context>) {
             }
             let request = RegisterRequest::decode(message.as_slice());
             let request = request.map_err(|error| Status::invalid_argument(error.to_string()))?;
-            register(&cx, request).map_err(|error| Status::invalid_argument(error.to_string()))?;
+            register(&cx, request).await.map_err(|error| Status::unknown(error.to_string()))?;
             Ok(Vec::new())
         })
     });
-    offer(&path, &answer).await;
+    offer(&directory.join("kubelet.sock"), &answer).await;
+}
+
+/// Many plugins notice a restart of the kubelet only by the loss of their own socket.
+fn remove_sockets(directory: &Path) {
+    for entry in std::fs::read_dir(directory).into_iter().flatten().filter_map(Result::ok) {
+        if entry.file_type().is_ok_and(|kind| kind.is_socket())
+            && let Err(error) = std::fs::remove_file(entry.path())
+        {
+            tracing::warn!(path = %entry.path().display(), %error, "failed to remove device plugin socket");
+        }
+    }
+}
+
+/// Registers the device plugins that the plugin watcher finds. Their name is that of their resource.
+pub(crate) struct DevicePlugins(pub(crate) Arc<Context>);
+
+#[async_trait]
+impl Registrar for DevicePlugins {
+    async fn register(&self, plugin: &Plugin) -> Result<(), RegisterError> {
+        let connected = if plugin.versions.iter().any(|version| version == VERSION) {
+            let socket = Socket::new(&self.0.config.locate(&plugin.endpoint));
+            connect(&self.0, plugin.name.clone(), socket).await
+        } else {
+            Err(InvalidRegistration::Version(plugin.versions.join(",")))
+        };
+        connected.map_err(|error| RegisterError::DevicePlugin(error.into()))
+    }
+
+    async fn deregister(&self, plugin: &Plugin) {
+        let socket = Socket::new(&self.0.config.locate(&plugin.endpoint));
+        let turn = self.0.registry.resources.lock().get_mut(&plugin.name).and_then(|resource| {
+            // Another instance may have registered with another socket.
+            (resource.socket.as_ref() == Some(&socket)).then(|| {
+                resource.turn += 1;
+                resource.turn
+            })
+        });
+        if let Some(turn) = turn {
+            self.0.registry.lose(&plugin.name, turn, self.0.clock.now());
+        }
+    }
 }
 
 impl Resource {
@@ -122,24 +171,46 @@ fn is_extended(name: &str) -> bool {
         && isopod_api::names::is_qualified_name(name).is_empty()
 }
 
-fn register(cx: &Arc<Context>, request: RegisterRequest) -> Result<(), InvalidRegistration> {
-    let name = request.resource_name;
+async fn register(cx: &Arc<Context>, request: RegisterRequest) -> Result<(), InvalidRegistration> {
     if request.version != VERSION {
         return Err(InvalidRegistration::Version(request.version));
-    }
-    if !is_extended(&name) {
-        return Err(InvalidRegistration::ResourceName(name));
     }
     // Plugin sockets must be in the same directory as the kubelet's.
     let file = Path::new(&request.endpoint).file_name().filter(|file| *file == request.endpoint.as_str());
     let file = file.ok_or_else(|| InvalidRegistration::Endpoint(request.endpoint.clone()))?;
     let socket = Socket::new(&cx.registry.dir.join("device-plugins").join(file));
-    tracing::info!(resource = name, endpoint = request.endpoint, "device plugin registered");
+    connect(cx, request.resource_name, socket).await
+}
+
+/// Asks a plugin for its options. As upstream, those in the `Register` request are not used.
+async fn options_of(socket: &Socket) -> Result<DevicePluginOptions, isopod_plugin_api::Error> {
+    let until = tokio::time::Instant::now() + ANSWER;
+    loop {
+        match socket.call::<_, DevicePluginOptions>(GET_DEVICE_PLUGIN_OPTIONS, &Empty {}, ANSWER).await {
+            Err(error) if error.code == Code::Unavailable && tokio::time::Instant::now() < until => {
+                tokio::time::sleep(REDIAL).await;
+            }
+            other => return other,
+        }
+    }
+}
+
+/// Makes the plugin at `socket` the one of a resource, and follows its devices.
+async fn connect(cx: &Arc<Context>, name: String, socket: Socket) -> Result<(), InvalidRegistration> {
+    if !is_extended(&name) {
+        return Err(InvalidRegistration::ResourceName(name));
+    }
+    let options = options_of(&socket).await.map_err(InvalidRegistration::Options)?;
+    tracing::info!(resource = name, "device plugin registered");
     let turn = {
         let mut resources = cx.registry.resources.lock();
         let resource = resources.entry(name.clone()).or_default();
         resource.socket = Some(socket.clone());
-        resource.options = request.options.unwrap_or_default();
+        resource.options = options;
+        if resource.gone.is_some() {
+            // They were marked unhealthy only because the plugin was gone.
+            resource.devices.clear();
+        }
         (resource.gone, resource.turn) = (None, resource.turn + 1);
         resource.turn
     };
@@ -190,7 +261,7 @@ impl Devices {
         let list: BTreeMap<_, _> = list.devices.into_iter().take(DEVICES_MAX).map(device).collect();
         let mut resources = self.resources.lock();
         let Some(resource) = resources.get_mut(name).filter(|resource| resource.turn == turn) else { return };
-        if resource.devices != list {
+        if resource.devices != list || list.is_empty() {
             resource.devices = list;
             self.changed.notify_one();
         }

@@ -1,0 +1,79 @@
+//! Tests device plugins that register through the plugin watcher.
+
+use isopod_plugin_api::device_plugin::{
+    ALLOCATE, AllocateRequest, AllocateResponse, ContainerAllocateResponse, Device, DevicePluginOptions,
+    GET_DEVICE_PLUGIN_OPTIONS, HEALTHY, LIST_AND_WATCH, ListAndWatchResponse, VERSION,
+};
+use isopod_plugin_api::registration::DEVICE_PLUGIN;
+use isopod_testkit::plugin::{StreamingMethod, UnaryHandler, registrar, serve_plugin, serve_telling_plugin};
+use prost::Message;
+use tokio::sync::watch;
+
+use super::*;
+
+const WIDGET: &str = "example.com/widget";
+
+fn two_devices(_: &()) -> Vec<u8> {
+    let device = |id: &str| Device { id: id.into(), health: HEALTHY.into(), topology: None };
+    ListAndWatchResponse { devices: vec![device("w1"), device("w2")] }.encode_to_vec()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_device_that_upstream_allocated_is_not_allocated_again() {
+    // The pod of the checkpoint must be known before its allocation is checked, so the kubelet starts after it.
+    let node = Node::start_after(Arc::default(), async |config: &mut Config, client: &Client| {
+        let spec = json!({"nodeName": "n1", "automountServiceAccountToken": false,
+            "containers": [{"name": "old", "image": "public:1"}]});
+        let pod: Pod = serde_json::from_value(json!({"metadata": {"name": "old"}, "spec": spec})).unwrap();
+        let pod = Api::namespaced(client.clone(), "default").create(&PostParams::default(), &pod).await.unwrap();
+        let entry = json!({"PodUID": pod.metadata.uid, "ContainerName": "old", "ResourceName": WIDGET,
+            "DeviceIDs": {"-1": ["w1"]}, "AllocResp": ""});
+        let checkpoint = json!({"Data": {"PodDeviceEntries": [entry], "RegisteredDevices": {}}, "Checksum": 1});
+        let directory = config.data_dir.join("device-plugins");
+        std::fs::create_dir_all(&directory).unwrap();
+        std::fs::write(directory.join("kubelet_internal_checkpoint"), checkpoint.to_string()).unwrap();
+        std::os::unix::net::UnixListener::bind(directory.join("old.sock")).unwrap();
+    })
+    .await;
+    let root = node.dir.path().join("kubelet");
+    let calls = Arc::new(std::sync::Mutex::new(Vec::new()));
+    let seen = calls.clone();
+    let answer: UnaryHandler = Arc::new(move |call, message| {
+        let answer = match call.as_str() {
+            GET_DEVICE_PLUGIN_OPTIONS => {
+                DevicePluginOptions { pre_start_required: true, ..DevicePluginOptions::default() }.encode_to_vec()
+            }
+            ALLOCATE => {
+                let request = AllocateRequest::decode(message.as_slice()).unwrap();
+                seen.lock().unwrap().push(request.container_requests[0].ids.join(","));
+                AllocateResponse { container_responses: vec![ContainerAllocateResponse::default()] }.encode_to_vec()
+            }
+            _ => {
+                seen.lock().unwrap().push("pre-start".to_owned());
+                Vec::new()
+            }
+        };
+        Box::pin(std::future::ready(Ok(answer)))
+    });
+    let endpoint = root.join("plugins/widget.sock");
+    let devices = watch::Sender::new(());
+    let list = StreamingMethod::new(LIST_AND_WATCH, &devices, two_devices);
+    let _plugin = serve_telling_plugin(&endpoint, answer, list).unwrap();
+    let info = registrar(DEVICE_PLUGIN, WIDGET, endpoint.to_str().unwrap(), &[VERSION], |_| {});
+    let _registration = serve_plugin(&root.join("plugins_registry/widget.sock"), info).unwrap();
+    node.until("old", "/status/phase", "Running").await;
+    node.eventually("the node has the devices", || async {
+        let found = Api::<NodeObject>::all(node.client.clone()).get("n1").await.unwrap();
+        let count = found.status.and_then(|status| status.allocatable?.remove(WIDGET));
+        if count == Some(Quantity("2".into())) { Ok(()) } else { Err(format!("{count:?}")) }
+    })
+    .await;
+    assert!(!root.join("device-plugins/old.sock").exists());
+
+    let container = json!({"name": "new", "image": "public:1", "resources": {"limits": {WIDGET: "1"}}});
+    node.pod("new", json!({"containers": [container]})).await;
+    node.until("new", "/status/phase", "Running").await;
+    let calls = calls.lock().unwrap().join(" ");
+    assert!(calls.ends_with("w2 pre-start"), "{calls}");
+    node.end().await;
+}
