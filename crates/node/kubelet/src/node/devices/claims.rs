@@ -16,7 +16,7 @@ use tokio::sync::watch;
 
 use super::Context;
 use super::records::{self, ClaimRecord, PreparedDevice};
-use super::{Devices, Error, drivers::Driver};
+use super::{Devices, Error};
 
 /// The timeout of a DRA call (upstream's `defaultClientCallTimeout`).
 const CALL: Duration = Duration::from_secs(45);
@@ -156,11 +156,6 @@ impl Devices {
         Ok(work)
     }
 
-    fn driver(&self, name: &str) -> Result<Driver, Error> {
-        let driver = self.drivers.read().get(name).cloned();
-        driver.ok_or_else(|| Error::DriverNotRegistered(name.to_owned()))
-    }
-
     async fn prepare_by(&self, name: &str, claims: Vec<Claim>) -> Result<(), Error> {
         let driver = self.driver(name)?;
         let request = ClaimsRequest { claims };
@@ -260,6 +255,7 @@ impl Devices {
 
 #[cfg(test)]
 mod tests {
+    use super::super::drivers::Driver;
     use super::*;
     use futures::FutureExt;
     use isopod_api::json;
@@ -270,6 +266,10 @@ mod tests {
     use prost::Message;
     use std::sync::Arc;
     use std::sync::atomic::{AtomicBool, Ordering};
+
+    fn register(devices: &Devices, driver: Driver) {
+        devices.add_instance("x", driver, tokio_util::task::AbortOnDropHandle::new(tokio::spawn(async {})));
+    }
 
     fn objects() -> (Pod, ResourceClaim) {
         let pod = json!({"metadata": {"name": "p", "namespace": "d", "uid": "u"}, "spec": {
@@ -319,7 +319,7 @@ mod tests {
         );
         let (_, prepare, unprepare) = VERSIONS[0];
         let driver = Driver { socket: Socket::new(&socket), prepare, unprepare };
-        devices.drivers.write().insert("x".into(), driver.clone());
+        register(&devices, driver.clone());
         let error = devices.prepare_by("x", claims.clone()).await.unwrap_err().to_string();
         assert!(error.contains("on fire"), "{error}");
         fails.store(false, Ordering::SeqCst);
@@ -327,7 +327,7 @@ mod tests {
 
         // A restarted kubelet reads the checkpoint.
         let devices = Devices::open(dir.path());
-        devices.drivers.write().insert("x".into(), driver);
+        register(&devices, driver);
         assert!(devices.note_claims(&pod, &[claim]).unwrap().is_empty(), "prepared already");
         let seen = |name: &str| {
             let (_, container) = isopod_kubelet_core::spec::find(&pod, name).unwrap();
@@ -373,7 +373,7 @@ mod tests {
         let devices = Devices::open(dir.path());
         let (_, prepare, unprepare) = VERSIONS[0];
         let driver = Driver { socket: Socket::new(&socket), prepare, unprepare };
-        devices.drivers.write().insert("x".into(), driver);
+        register(&devices, driver);
         let (old, claim) = objects();
         let mut new = old.clone();
         new.metadata.uid = Some("new".into());

@@ -93,6 +93,8 @@ impl Reports {
 
 /// Watches a driver's device health until it is dropped.
 pub(super) struct Listener {
+    /// The driver instance that is watched.
+    pub(super) socket: Socket,
     reports: Arc<Mutex<Reports>>,
     _task: AbortOnDropHandle<()>,
 }
@@ -100,12 +102,12 @@ pub(super) struct Listener {
 impl Listener {
     pub(super) fn start(cx: &Arc<Context>, driver: &str, socket: Socket) -> Self {
         let reports = Arc::new(Mutex::new(Reports::default()));
-        let (cx, driver, kept) = (cx.clone(), driver.to_owned(), reports.clone());
+        let (cx, driver, kept, watched) = (cx.clone(), driver.to_owned(), reports.clone(), socket.clone());
         let task = tokio::spawn(async move {
             loop {
                 let end = tokio::select! {
                     () = cx.shutdown.cancelled() => return,
-                    end = listen(&cx, &socket, &kept) => end,
+                    end = listen(&cx, &watched, &kept) => end,
                 };
                 if !std::mem::take(&mut *kept.lock()).0.is_empty() {
                     cx.registry.changed.notify_one();
@@ -120,7 +122,7 @@ impl Listener {
                 tokio::time::sleep(RETRY).await;
             }
         });
-        Self { reports, _task: AbortOnDropHandle::new(task) }
+        Self { socket, reports, _task: AbortOnDropHandle::new(task) }
     }
 
     /// A listener with a fixed report.
@@ -129,7 +131,8 @@ impl Listener {
         let mut reports = Reports::default();
         reports.take(list, Timestamp::UNIX_EPOCH);
         let task = tokio::spawn(std::future::ready(()));
-        Self { reports: Arc::new(Mutex::new(reports)), _task: AbortOnDropHandle::new(task) }
+        let socket = Socket::new(std::path::Path::new(""));
+        Self { socket, reports: Arc::new(Mutex::new(reports)), _task: AbortOnDropHandle::new(task) }
     }
 
     /// The health of a device.

@@ -30,6 +30,7 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::config::Config;
 use crate::events::Events;
@@ -61,8 +62,10 @@ pub(crate) struct Devices {
     resources: Mutex<BTreeMap<String, plugins::Resource>>,
     /// Device plugin allocations.
     held: Mutex<records::Allocations>,
-    /// DRA drivers by name.
-    drivers: RwLock<BTreeMap<String, drivers::Driver>>,
+    /// The instances of DRA drivers by name, the oldest first.
+    drivers: RwLock<BTreeMap<String, Vec<drivers::Instance>>>,
+    /// Pending deletions of ResourceSlices, by driver name.
+    cleanups: Mutex<BTreeMap<String, AbortOnDropHandle<()>>>,
     /// Device health watchers, by driver name.
     listeners: Mutex<BTreeMap<String, driver_health::Listener>>,
     /// The ResourceClaims in use on this node, by UID.
@@ -96,6 +99,7 @@ impl Devices {
             resources: Mutex::new(resources.collect()),
             held: Mutex::new(held),
             drivers: RwLock::default(),
+            cleanups: Mutex::default(),
             listeners: Mutex::default(),
             claims: Mutex::new(claims),
             asked: watch::Sender::default(),
