@@ -20,6 +20,9 @@ use super::{Devices, Error};
 
 /// The timeout of a DRA call (upstream's `defaultClientCallTimeout`).
 const CALL: Duration = Duration::from_secs(45);
+/// The names of the calls, for errors.
+const PREPARE: &str = "NodePrepareResources";
+const UNPREPARE: &str = "NodeUnprepareResources";
 
 /// The claims to prepare or unprepare, by driver.
 type ClaimsByDriver = BTreeMap<String, Vec<Claim>>;
@@ -69,6 +72,10 @@ impl Devices {
 
     /// Calls `NodePrepareResources` for a pod's claims.
     pub(super) async fn prepare_claims(&self, cx: &Context, pod: &Pod) -> Result<(), Error> {
+        self.fetch_and_prepare(cx, pod).await.map_err(|error| Error::Prepare(error.into()))
+    }
+
+    async fn fetch_and_prepare(&self, cx: &Context, pod: &Pod) -> Result<(), Error> {
         let mut claims = Vec::new();
         for entry in claims_of(pod) {
             let Some(name) = claim_name(pod, entry).map_err(|e| Error::ClaimName(e.to_string().into()))?
@@ -92,13 +99,12 @@ impl Devices {
         // Only its driver can release a checkpointed claim, so the pod could never be deleted if that driver is not on
         // this node.
         for driver in claims.iter().flat_map(drivers_of) {
-            self.driver(driver).map_err(|error| Error::FindDriver(error.into()))?;
+            self.driver(driver)?;
         }
         let work = self.note_claims(pod, claims)?;
         for (driver, claims) in work {
             self.prepare_by(&driver, claims)
-                .await
-                .map_err(|error| Error::Prepare { driver, source: error.into() })?;
+.await?;
         }
         Ok(())
     }
@@ -114,16 +120,17 @@ impl Devices {
             (namespace.to_owned(), name.to_owned(), meta.name.clone().unwrap_or_default());
         let claim = match claim {
             Ok(claim) => claim,
-            Err(error) => return Err(Error::GetClaim { namespace, name, pod, source: error.into() }),
+            Err(error) => return Err(Error::GetClaim { name, source: error.into() }),
         };
         if own && !is_made_for(&claim, uid) {
-            return Err(Error::ClaimNotOwned { namespace, name });
+            return Err(Error::ClaimNotOwned { namespace, name, pod });
         }
         if !is_reserved_for(&claim, uid) {
-            return Err(Error::ClaimNotReserved { namespace, name, pod });
+            let (pod_uid, claim_uid) = (uid.to_owned(), claim.metadata.uid.unwrap_or_default());
+            return Err(Error::ClaimNotReserved { pod, pod_uid, name, claim_uid });
         }
         if allocation(&claim).is_none() {
-            return Err(Error::ClaimNotAllocated { namespace, name });
+            return Err(Error::ClaimNotAllocated(name));
         }
         Ok(claim)
     }
@@ -131,9 +138,17 @@ impl Devices {
     /// Checkpoints that the pod uses the claims, and returns those that are not prepared yet.
     fn note_claims(&self, pod: &Pod, claims: &[ResourceClaim]) -> Result<ClaimsByDriver, Error> {
         let mut known = self.claims.lock();
+        let text = |text: &Option<String>| text.clone().unwrap_or_default();
+        // Drivers may name what they prepare after the claim.
+        for meta in claims.iter().map(|claim| &claim.metadata) {
+            let (namespace, name, uid) = (text(&meta.namespace), text(&meta.name), text(&meta.uid));
+            let mut others = known.iter().filter(|(other, _)| **other != uid);
+            if let Some((old, _)) = others.find(|(_, old)| old.namespace == namespace && old.name == name) {
+                return Err(Error::ClaimReplaced { name, old_uid: old.clone() });
+            }
+        }
         let mut work = ClaimsByDriver::new();
         for claim in claims {
-            let text = |text: &Option<String>| text.clone().unwrap_or_default();
             let uid = text(&claim.metadata.uid);
             let claimed = known.entry(uid.clone()).or_default();
             claimed.namespace = text(&claim.metadata.namespace);
@@ -142,7 +157,7 @@ impl Devices {
             for driver in drivers_of(claim) {
                 claimed.drivers.entry(driver.to_owned()).or_default();
             }
-            for driver in claimed.drivers.iter().filter(|(_, done)| done.is_none()).map(|(driver, _)| driver)
+            for driver in claimed.drivers.keys().filter(|driver| !claimed.confirmed.contains(*driver))
             {
                 let claim = Claim {
                     namespace: claimed.namespace.clone(),
@@ -160,15 +175,15 @@ impl Devices {
         let driver = self.driver(name)?;
         let request = ClaimsRequest { claims };
         let answer = driver.socket.call::<_, PrepareResponse>(driver.prepare, &request, CALL).await;
-        let mut answer = answer?;
+        let mut answer = answer.map_err(|source| Error::DriverCall { method: PREPARE, source })?;
         let mut known = self.claims.lock();
         for claim in request.claims {
             let Some(done) = answer.claims.remove(&claim.uid) else {
-                return Err(Error::ClaimSkipped { namespace: claim.namespace, name: claim.name });
+                return Err(Error::ClaimSkipped { method: PREPARE, name: claim.name });
             };
             if !done.error.is_empty() {
                 return Err(Error::ClaimFailed {
-                    namespace: claim.namespace,
+ method: PREPARE,
                     name: claim.name,
                     message: done.error,
                 });
@@ -182,6 +197,7 @@ impl Devices {
             });
             if let Some(claimed) = known.get_mut(&claim.uid) {
                 claimed.drivers.insert(name.to_owned(), Some(prepared.collect()));
+                claimed.confirmed.insert(name.to_owned());
             }
         }
         self.save_claims(&known)
@@ -198,7 +214,7 @@ impl Devices {
         for (driver, claims) in self.note_last(pod)? {
             self.unprepare_by(&driver, claims)
                 .await
-                .map_err(|error| Error::Unprepare { driver, source: error.into() })?;
+                .map_err(|error| Error::Unprepare(error.into()))?;
         }
         let mut known = self.claims.lock();
         let before = known.len();
@@ -217,6 +233,7 @@ impl Devices {
         let mut work = ClaimsByDriver::new();
         let last = |claimed: &ClaimRecord| claimed.pods.len() == 1 && claimed.pods.contains(pod);
         for (uid, claimed) in known.iter_mut().filter(|(_, claimed)| last(claimed)) {
+            claimed.confirmed.clear();
             for (driver, prepared) in &mut claimed.drivers {
                 *prepared = None;
                 let (namespace, name) = (claimed.namespace.clone(), claimed.name.clone());
@@ -233,14 +250,14 @@ impl Devices {
         let driver = self.driver(name)?;
         let request = ClaimsRequest { claims };
         let answer = driver.socket.call::<_, UnprepareResponse>(driver.unprepare, &request, CALL).await;
-        let mut answer = answer?;
+        let mut answer = answer.map_err(|source| Error::DriverCall { method: UNPREPARE, source })?;
         for claim in request.claims {
             let Some(done) = answer.claims.remove(&claim.uid) else {
-                return Err(Error::ClaimSkipped { namespace: claim.namespace, name: claim.name });
+                return Err(Error::ClaimSkipped { method: UNPREPARE, name: claim.name });
             };
             if !done.error.is_empty() {
                 return Err(Error::ClaimFailed {
-                    namespace: claim.namespace,
+ method: UNPREPARE,
                     name: claim.name,
                     message: done.error,
                 });
@@ -328,7 +345,13 @@ mod tests {
         // A restarted kubelet reads the checkpoint.
         let devices = Devices::open(dir.path());
         register(&devices, driver);
-        assert!(devices.note_claims(&pod, &[claim]).unwrap().is_empty(), "prepared already");
+        let work = || devices.note_claims(&pod, std::slice::from_ref(&claim)).unwrap();
+        devices.prepare_by("x", work()["x"].clone()).await.unwrap();
+        assert!(work().is_empty(), "prepared again only once, in case the machine has rebooted");
+        let mut namesake = claim.clone();
+        namesake.metadata.uid = Some("other".into());
+        let error = devices.note_claims(&pod, &[namesake]).unwrap_err().to_string();
+        assert!(error.starts_with("old ResourceClaim with same name c and different UID k still exists"), "{error}");
         let seen = |name: &str| {
             let (_, container) = isopod_kubelet_core::spec::find(&pod, name).unwrap();
             let mut config = v1::ContainerConfig::default();

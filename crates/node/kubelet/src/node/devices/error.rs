@@ -21,31 +21,35 @@ pub(crate) enum Error {
     PreStart(#[source] isopod_plugin_api::Error),
     #[error("failed to decode the checkpointed allocation of {resource}: {source}")]
     DecodeAllocation { resource: String, source: prost::DecodeError },
-    #[error("fetch ResourceClaim {namespace}/{name} referenced by pod {namespace}/{pod}: {source}")]
-    GetClaim { namespace: String, name: String, pod: String, source: Box<kube::Error> },
-    #[error("ResourceClaim {namespace}/{name} was not created for the pod (Pod is not owner)")]
-    ClaimNotOwned { namespace: String, name: String },
-    #[error("pod {namespace}/{pod} is not allowed to use ResourceClaim {namespace}/{name}")]
-    ClaimNotReserved { namespace: String, name: String, pod: String },
-    #[error("ResourceClaim {namespace}/{name} is not allocated")]
-    ClaimNotAllocated { namespace: String, name: String },
+    #[error("fetch ResourceClaim {name}: {source}")]
+    GetClaim { name: String, source: Box<kube::Error> },
+    #[error("ResourceClaim {namespace}/{name} was not created for Pod {namespace}/{pod} (Pod is not owner)")]
+    ClaimNotOwned { namespace: String, name: String, pod: String },
+    #[error("pod {pod} ({pod_uid}) is not allowed to use ResourceClaim {name} ({claim_uid})")]
+    ClaimNotReserved { pod: String, pod_uid: String, name: String, claim_uid: String },
+    #[error("ResourceClaim {0}: not allocated")]
+    ClaimNotAllocated(String),
+    #[error(
+        "old ResourceClaim with same name {name} and different UID {old_uid} still exists (previous pod force-deleted?!)"
+    )]
+    ClaimReplaced { name: String, old_uid: String },
     #[error("the container refers to resource claims that the pod does not have")]
     UnknownClaim,
     #[error("the devices of ResourceClaim {0} are not prepared")]
     ClaimNotPrepared(String),
     #[error("prepare dynamic resources: {0}")]
-    FindDriver(#[source] Box<Self>),
-    #[error("prepare dynamic resources: NodePrepareResources failed for driver {driver}: {source}")]
-    Prepare { driver: String, source: Box<Self> },
-    #[error("unprepare dynamic resources: NodeUnprepareResources failed for driver {driver}: {source}")]
-    Unprepare { driver: String, source: Box<Self> },
+    Prepare(#[source] Box<Self>),
+    #[error("unprepare dynamic resources: {0}")]
+    Unprepare(#[source] Box<Self>),
     #[error("DRA driver {0} is not registered")]
     DriverNotRegistered(String),
-    #[error("claim {namespace}/{name}: no response from the driver")]
-    ClaimSkipped { namespace: String, name: String },
+    #[error("{method}: {source}")]
+    DriverCall { method: &'static str, source: isopod_plugin_api::Error },
+    #[error("{method} skipped ResourceClaim {name}")]
+    ClaimSkipped { method: &'static str, name: String },
     /// The driver reported this error for one claim.
-    #[error("claim {namespace}/{name}: {message}")]
-    ClaimFailed { namespace: String, name: String, message: String },
+    #[error("{method} failed for ResourceClaim {name}: {message}")]
+    ClaimFailed { method: &'static str, name: String, message: String },
     /// The pod status does not name the claim generated from a template yet.
     #[error(transparent)]
     ClaimName(Box<dyn std::error::Error + Send + Sync>),

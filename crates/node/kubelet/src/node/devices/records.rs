@@ -52,6 +52,9 @@ pub(super) struct ClaimRecord {
     pub(super) pods: BTreeSet<String>,
     /// Devices by driver; `None` until that driver has prepared them.
     pub(super) drivers: BTreeMap<String, Option<Vec<PreparedDevice>>>,
+    /// The drivers that have prepared it since the kubelet started. A reboot undoes what they did before.
+    #[serde(skip)]
+    pub(super) confirmed: BTreeSet<String>,
 }
 
 /// Claims by uid.
