@@ -10,9 +10,9 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use isopod_plugin_api::device_plugin::{
     ALLOCATE, AllocateRequest, AllocateResponse, ContainerAllocateResponse, Device, DeviceIds,
-    DevicePluginOptions, DeviceSpec, Empty, GET_DEVICE_PLUGIN_OPTIONS, GET_PREFERRED_ALLOCATION, HEALTHY, LIST_AND_WATCH,
-    ListAndWatchResponse, PRE_START_CONTAINER, PreferredAllocationRequest, PreferredAllocationResponse,
-    REGISTER, RegisterRequest, VERSION,
+    DevicePluginOptions, DeviceSpec, Empty, GET_DEVICE_PLUGIN_OPTIONS, GET_PREFERRED_ALLOCATION, HEALTHY,
+    LIST_AND_WATCH, ListAndWatchResponse, PRE_START_CONTAINER, PreferredAllocationRequest,
+    PreferredAllocationResponse, REGISTER, RegisterRequest, VERSION,
 };
 use isopod_plugin_api::dra::{
     self, ClaimsRequest, PrepareResponse, PrepareResult, UnprepareResponse, UnprepareResult,
@@ -71,8 +71,8 @@ impl DevicePlugin {
             Arc::new(move |call, message| Box::pin(std::future::ready(served.answer(&call, &message))));
         let _within = self.runtime.enter();
         let told = StreamingMethod::new(LIST_AND_WATCH, &self.state.devices, list);
-        let server =
-            serve_telling_plugin(&path, answer, told).with_context(|| format!("listen on {}", path.display()))?;
+        let server = serve_telling_plugin(&path, answer, told)
+            .with_context(|| format!("listen on {}", path.display()))?;
         *self.server.lock().unwrap_or_else(PoisonError::into_inner) = Some(server);
         Ok(())
     }
@@ -142,8 +142,10 @@ impl Plugin {
                 Ok(PreferredAllocationResponse { container_responses: prefer.collect() }.encode_to_vec())
             }
             GET_DEVICE_PLUGIN_OPTIONS => {
-                let options =
-                    DevicePluginOptions { pre_start_required: true, get_preferred_allocation_available: true };
+                let options = DevicePluginOptions {
+                    pre_start_required: true,
+                    get_preferred_allocation_available: true,
+                };
                 Ok(options.encode_to_vec())
             }
             PRE_START_CONTAINER => Ok(Vec::new()),

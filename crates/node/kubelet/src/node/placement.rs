@@ -374,7 +374,7 @@ impl Placement {
     /// All CPUs and memory that can be assigned.
     pub(crate) fn allocatable(&self) -> (CpuSet, Vec<Block>) {
         let state = self.state.lock();
-        let cpus = state.cpus.as_ref().map_or_else(facts::online_cpus, CpuManager::allocatable);
+        let cpus = state.cpus.as_ref().map(CpuManager::allocatable).unwrap_or_default();
         let nodes = state.memory.iter().flat_map(|memory| &memory.nodes);
         let blocks = nodes.flat_map(|(id, node)| {
             let tables = node.memory_map.iter().filter(|(_, table)| table.allocatable > 0);

@@ -25,10 +25,12 @@ async fn a_device_that_upstream_allocated_is_not_allocated_again() {
         let spec = json!({"nodeName": "n1", "automountServiceAccountToken": false,
             "containers": [{"name": "old", "image": "public:1"}]});
         let pod: Pod = serde_json::from_value(json!({"metadata": {"name": "old"}, "spec": spec})).unwrap();
-        let pod = Api::namespaced(client.clone(), "default").create(&PostParams::default(), &pod).await.unwrap();
+        let pod =
+            Api::namespaced(client.clone(), "default").create(&PostParams::default(), &pod).await.unwrap();
         let entry = json!({"PodUID": pod.metadata.uid, "ContainerName": "old", "ResourceName": WIDGET,
             "DeviceIDs": {"-1": ["w1"]}, "AllocResp": ""});
-        let checkpoint = json!({"Data": {"PodDeviceEntries": [entry], "RegisteredDevices": {}}, "Checksum": 1});
+        let checkpoint =
+            json!({"Data": {"PodDeviceEntries": [entry], "RegisteredDevices": {}}, "Checksum": 1});
         let directory = config.data_dir.join("device-plugins");
         std::fs::create_dir_all(&directory).unwrap();
         std::fs::write(directory.join("kubelet_internal_checkpoint"), checkpoint.to_string()).unwrap();
@@ -41,12 +43,14 @@ async fn a_device_that_upstream_allocated_is_not_allocated_again() {
     let answer: UnaryHandler = Arc::new(move |call, message| {
         let answer = match call.as_str() {
             GET_DEVICE_PLUGIN_OPTIONS => {
-                DevicePluginOptions { pre_start_required: true, ..DevicePluginOptions::default() }.encode_to_vec()
+                DevicePluginOptions { pre_start_required: true, ..DevicePluginOptions::default() }
+                    .encode_to_vec()
             }
             ALLOCATE => {
                 let request = AllocateRequest::decode(message.as_slice()).unwrap();
                 seen.lock().unwrap().push(request.container_requests[0].ids.join(","));
-                AllocateResponse { container_responses: vec![ContainerAllocateResponse::default()] }.encode_to_vec()
+                AllocateResponse { container_responses: vec![ContainerAllocateResponse::default()] }
+                    .encode_to_vec()
             }
             _ => {
                 seen.lock().unwrap().push("pre-start".to_owned());

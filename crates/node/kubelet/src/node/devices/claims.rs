@@ -103,8 +103,7 @@ impl Devices {
         }
         let work = self.note_claims(pod, claims)?;
         for (driver, claims) in work {
-            self.prepare_by(&driver, claims)
-.await?;
+            self.prepare_by(&driver, claims).await?;
         }
         Ok(())
     }
@@ -157,8 +156,7 @@ impl Devices {
             for driver in drivers_of(claim) {
                 claimed.drivers.entry(driver.to_owned()).or_default();
             }
-            for driver in claimed.drivers.keys().filter(|driver| !claimed.confirmed.contains(*driver))
-            {
+            for driver in claimed.drivers.keys().filter(|driver| !claimed.confirmed.contains(*driver)) {
                 let claim = Claim {
                     namespace: claimed.namespace.clone(),
                     name: claimed.name.clone(),
@@ -182,11 +180,7 @@ impl Devices {
                 return Err(Error::ClaimSkipped { method: PREPARE, name: claim.name });
             };
             if !done.error.is_empty() {
-                return Err(Error::ClaimFailed {
- method: PREPARE,
-                    name: claim.name,
-                    message: done.error,
-                });
+                return Err(Error::ClaimFailed { method: PREPARE, name: claim.name, message: done.error });
             }
             let prepared = done.devices.into_iter().map(|device| PreparedDevice {
                 requests: device.request_names,
@@ -212,9 +206,7 @@ impl Devices {
         };
         let _turn = self.turn(claims).await;
         for (driver, claims) in self.note_last(pod)? {
-            self.unprepare_by(&driver, claims)
-                .await
-                .map_err(|error| Error::Unprepare(error.into()))?;
+            self.unprepare_by(&driver, claims).await.map_err(|error| Error::Unprepare(error.into()))?;
         }
         let mut known = self.claims.lock();
         let before = known.len();
@@ -256,11 +248,7 @@ impl Devices {
                 return Err(Error::ClaimSkipped { method: UNPREPARE, name: claim.name });
             };
             if !done.error.is_empty() {
-                return Err(Error::ClaimFailed {
- method: UNPREPARE,
-                    name: claim.name,
-                    message: done.error,
-                });
+                return Err(Error::ClaimFailed { method: UNPREPARE, name: claim.name, message: done.error });
             }
             if let Some(claimed) = self.claims.lock().get_mut(&claim.uid) {
                 claimed.drivers.remove(name);
@@ -351,7 +339,10 @@ mod tests {
         let mut namesake = claim.clone();
         namesake.metadata.uid = Some("other".into());
         let error = devices.note_claims(&pod, &[namesake]).unwrap_err().to_string();
-        assert!(error.starts_with("old ResourceClaim with same name c and different UID k still exists"), "{error}");
+        assert!(
+            error.starts_with("old ResourceClaim with same name c and different UID k still exists"),
+            "{error}"
+        );
         let seen = |name: &str| {
             let (_, container) = isopod_kubelet_core::spec::find(&pod, name).unwrap();
             let mut config = v1::ContainerConfig::default();

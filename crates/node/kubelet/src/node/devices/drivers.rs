@@ -50,7 +50,9 @@ impl Devices {
     pub(super) fn driver(&self, name: &str) -> Result<Driver, Error> {
         let drivers = self.drivers.read();
         let newest = drivers.get(name).into_iter().flatten().max_by_key(|instance| instance.is_connected);
-        newest.map(|instance| instance.driver.clone()).ok_or_else(|| Error::DriverNotRegistered(name.to_owned()))
+        newest
+            .map(|instance| instance.driver.clone())
+            .ok_or_else(|| Error::DriverNotRegistered(name.to_owned()))
     }
 
     pub(super) fn add_instance(&self, name: &str, driver: Driver, monitor: AbortOnDropHandle<()>) {

@@ -12,8 +12,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use isopod_kubelet_core::numa::hints::{Hints, Mask, of_amounts};
 use isopod_plugin_api::device_plugin::{
-    DevicePluginOptions, Empty, GET_DEVICE_PLUGIN_OPTIONS, HEALTHY, LIST_AND_WATCH, ListAndWatchResponse, REGISTER, RegisterRequest,
-    VERSION,
+    DevicePluginOptions, Empty, GET_DEVICE_PLUGIN_OPTIONS, HEALTHY, LIST_AND_WATCH, ListAndWatchResponse,
+    REGISTER, RegisterRequest, VERSION,
 };
 use isopod_plugin_api::{Code, Socket, Status, UnaryHandler};
 use jiff::{SignedDuration, Timestamp};

@@ -1,9 +1,10 @@
 //! The PodResources API: which containers of this node have which devices, for monitoring.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use isopod_kubelet_core::numa::memory::Block;
-use isopod_kubelet_core::spec;
+use isopod_kubelet_core::spec::{self, Role};
 use isopod_plugin_api::device_plugin::{CdiDevice, NumaNode, TopologyInfo};
 use isopod_plugin_api::pod_resources::{
     AllocatableResourcesResponse, ClaimResource, ContainerDevices, ContainerMemory, ContainerResources,
@@ -11,7 +12,7 @@ use isopod_plugin_api::pod_resources::{
     ListPodResourcesResponse, PodResources,
 };
 use isopod_plugin_api::{Status, UnaryHandler};
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Container, Pod};
 use prost::Message;
 
 use super::Context;
@@ -72,24 +73,36 @@ fn topology(nodes: impl Iterator<Item = i64>) -> Option<TopologyInfo> {
     (!nodes.is_empty()).then_some(TopologyInfo { nodes })
 }
 
+/// One entry for each NUMA node of a device, or one without topology.
+fn entries(resource: &str, id: &str, nodes: &[i64]) -> Vec<ContainerDevices> {
+    let entry = |node: Option<i64>| ContainerDevices {
+        resource_name: resource.to_owned(),
+        device_ids: vec![id.to_owned()],
+        topology: topology(node.into_iter()),
+    };
+    if nodes.is_empty() { vec![entry(None)] } else { nodes.iter().map(|node| entry(Some(*node))).collect() }
+}
+
+/// The containers that keep their resources: later ones reuse those of init containers.
+fn lasting(pod: &Pod) -> impl Iterator<Item = Cow<'_, Container>> {
+    let all = spec::names(pod).filter_map(|name| spec::find(pod, name));
+    all.filter(|(role, _)| matches!(role, Role::Sidecar | Role::Main)).map(|(_, container)| container)
+}
+
 impl Devices {
     fn usable(&self) -> Vec<ContainerDevices> {
-        let resources = self.resources.lock();
-        let healthy = resources.iter().flat_map(|(name, resource)| {
-            resource.devices.iter().filter(|(_, device)| device.healthy).map(|(id, device)| {
-                ContainerDevices {
-                    resource_name: name.clone(),
-                    device_ids: vec![id.clone()],
-                    topology: topology(device.nodes.iter().copied()),
-                }
-            })
-        });
-        healthy.collect()
+        let mut out = Vec::new();
+        for (name, resource) in self.resources.lock().iter() {
+            for (id, device) in resource.devices.iter().filter(|(_, device)| device.healthy) {
+                out.extend(entries(name, id, &device.nodes));
+            }
+        }
+        out
     }
 
     fn of_pod(&self, pod: &Pod, placement: &Placement) -> PodResources {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-        let containers = spec::names(pod).filter_map(|name| spec::find(pod, name)).map(|(_, container)| {
+        let containers = lasting(pod).map(|container| {
             let mut claims: Vec<DynamicResource> = Vec::new();
             for (claimed, driver, device) in self.seen(pod, &container) {
                 let resource = ClaimResource {
@@ -128,13 +141,31 @@ impl Devices {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
         let grants = self.held.lock().pods.get(uid).and_then(|containers| containers.get(container)).cloned();
         let resources = self.resources.lock();
-        let devices = grants.into_iter().flatten().map(|(name, grant)| {
-            let known = resources.get(&name);
-            let nodes =
-                grant.devices.iter().filter_map(|id| known?.devices.get(id)).flat_map(|d| d.nodes.iter());
-            let topology = topology(nodes.copied());
-            ContainerDevices { resource_name: name, device_ids: grant.devices, topology }
-        });
-        devices.collect()
+        let mut out = Vec::new();
+        for (name, grant) in grants.into_iter().flatten() {
+            for id in &grant.devices {
+                let device = resources.get(&name).and_then(|resource| resource.devices.get(id));
+                out.extend(entries(&name, id, device.map_or(&[][..], |device| &device.nodes[..])));
+            }
+        }
+        out
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lists_lasting_containers_and_a_device_once_per_numa_node() {
+        let spec = "spec: {initContainers: [{name: init}, {name: sidecar, restartPolicy: Always}], \
+                    containers: [{name: main}], ephemeralContainers: [{name: debug}]}";
+        let pod: Pod = isopod_api::yaml::from_slice(spec.as_bytes()).unwrap();
+        assert_eq!(lasting(&pod).map(|c| c.name.clone()).collect::<Vec<_>>(), ["sidecar", "main"]);
+        let nodes = |ids: &[i64]| {
+            let all = entries("x/y", "a", ids).into_iter();
+            all.map(|entry| entry.topology.map(|t| t.nodes[0].id)).collect::<Vec<_>>()
+        };
+        assert_eq!((nodes(&[]), nodes(&[0, 1])), (vec![None], vec![Some(0), Some(1)]));
     }
 }

@@ -157,7 +157,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let entry = json!({"PodUID": "u", "ContainerName": "c", "ResourceName": "x/y",
             "DeviceIDs": {"0": ["b", "a"], "1": ["a"]}, "AllocResp": "AQI="});
-        let data = json!({"PodDeviceEntries": [entry], "RegisteredDevices": {"x/y": ["a", "b"], "x/z": null}});
+        let data =
+            json!({"PodDeviceEntries": [entry], "RegisteredDevices": {"x/y": ["a", "b"], "x/z": null}});
         write_old(dir.path(), DEVICE_MANAGER, &json!({"Data": data, "Checksum": 1}));
         let mut held = Allocations::default();
         import_allocations(dir.path(), &mut held);
