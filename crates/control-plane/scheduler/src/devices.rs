@@ -77,7 +77,8 @@ impl Scheduler {
         let has_special = grants.iter().any(|grant| !grant.mappings.is_empty());
         for grant in grants {
             if grant.mappings.is_empty() {
-                grant_claim(&api, pod, grant).await?;
+                let written = grant_claim(&api, pod, grant).await?;
+                self.state.lock().cache.devices.written(&written);
             } else {
                 self.make_claim(&api, pod, grant).await?;
             }
@@ -138,7 +139,7 @@ impl Scheduler {
         let claim = grant.claim.clone();
         let given =
             match grant_claim(api, pod, grant).await {
-                Ok(()) => self.write_status(pod, json!({"extendedResourceClaimStatus": told})).await.map_err(
+                Ok(_) => self.write_status(pod, json!({"extendedResourceClaimStatus": told})).await.map_err(
                     |error| DeviceError::UpdatePod { pod: key(pod, pod.name()), error: Box::new(error) },
                 ),
                 Err(error) => Err(error),
@@ -232,12 +233,18 @@ impl Scheduler {
     }
 }
 
-/// Allocates a claim and reserves it for the pod.
-async fn grant_claim(api: &Api<ResourceClaim>, pod: &PodInfo, grant: Grant) -> Result<(), DeviceError> {
+/// Allocates a claim and reserves it for the pod. Returns the updated claim.
+async fn grant_claim(
+    api: &Api<ResourceClaim>,
+    pod: &PodInfo,
+    grant: Grant,
+) -> Result<ResourceClaim, DeviceError> {
     let mut claim = grant.claim.as_ref().clone();
     let name = claim.metadata.name.clone().unwrap_or_default();
     let params = PostParams::default();
-    for n in 1.. {
+    let mut tries = 0;
+    loop {
+        tries += 1;
         if claim.metadata.deletion_timestamp.is_some() {
             return Err(DeviceError::Deleted { claim: key(pod, &name) });
         }
@@ -246,8 +253,8 @@ async fn grant_claim(api: &Api<ResourceClaim>, pod: &PodInfo, grant: Grant) -> R
         }
         let written = write(api, &name, claim, pod, grant.allocation.as_ref(), &params).await;
         match written {
-            Ok(()) => return Ok(()),
-            Err(Failure::Api(error)) if is_conflict(&error) && n < TRIES => {}
+            Ok(claim) => return Ok(claim),
+            Err(Failure::Api(error)) if is_conflict(&error) && tries < TRIES => {}
             Err(Failure::Api(error)) => {
                 let what =
                     if grant.allocation.is_some() { "allocation and reservation" } else { "reservation" };
@@ -266,7 +273,15 @@ async fn grant_claim(api: &Api<ResourceClaim>, pod: &PodInfo, grant: Grant) -> R
             .await
             .map_err(|error| DeviceError::GetClaim { claim: key(pod, &name), error: Box::new(error) })?;
     }
-    Ok(())
+}
+
+/// Whether two allocations have the same devices for the same requests.
+fn is_same(one: &AllocationResult, other: &AllocationResult) -> bool {
+    fn devices(of: &AllocationResult) -> impl Iterator<Item = ([&String; 4], &Option<String>)> {
+        let results = of.devices.iter().flat_map(|devices| devices.results.iter().flatten());
+        results.map(|r| ([&r.request, &r.driver, &r.pool, &r.device], &r.share_id))
+    }
+    devices(one).eq(devices(other))
 }
 
 enum Failure {
@@ -287,7 +302,9 @@ async fn write(
     pod: &PodInfo,
     found: Option<&AllocationResult>,
     params: &PostParams,
-) -> Result<(), Failure> {
+) -> Result<ResourceClaim, Failure> {
+    // Another pod of the same PodGroup may have written it.
+    let found = found.filter(|found| !allocation(&claim).is_some_and(|written| is_same(written, found)));
     if found.is_some() {
         if allocation(&claim).is_some() {
             return Err(Failure::Taken);
@@ -314,6 +331,5 @@ async fn write(
         resource: "pods".into(),
         uid: pod.uid.clone(),
     });
-    api.replace_status(name, params, &claim).await?;
-    Ok(())
+    Ok(api.replace_status(name, params, &claim).await?)
 }

@@ -9,6 +9,7 @@ mod error;
 mod extended;
 mod in_use;
 mod pool;
+mod promises;
 mod request;
 mod result;
 mod search;
@@ -20,6 +21,7 @@ mod tests;
 pub use error::{AllocatorError, ClaimError, DeviceRequestError, DeviceSelectorError};
 
 use crate::affinity::Term;
+use crate::gangs::group_of;
 use crate::{NodeInfo, PodInfo};
 use extended::{ExtendedClaim, ExtendedRequests};
 use in_use::DevicesInUse;
@@ -33,6 +35,7 @@ use k8s_openapi::api::resource::v1::{
     AllocationResult, DeviceClass, DeviceRequest, ResourceClaim, ResourceSlice,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
+use promises::Promises;
 use selectors::Selectors;
 use slice::Slice;
 use std::cell::RefCell;
@@ -89,8 +92,7 @@ pub struct Devices {
     /// Pools by the node that has a local slice of them. The empty name holds the pools that are not node-local.
     near: HashMap<String, BTreeMap<PoolId, usize>>,
     taken: DevicesInUse,
-    /// In-flight allocations by claim UID, with the UID of the pod that is being bound.
-    promised: HashMap<String, (String, AllocationResult)>,
+    promised: Promises,
     /// Claims for pods that are about to be bound, by the pod's uid.
     grants: HashMap<String, Vec<Grant>>,
     /// The claims of the pod being scheduled whose devices will never meet their binding conditions, by UID.
@@ -103,8 +105,8 @@ impl Devices {
     pub fn set_claim(&mut self, claim: Arc<ResourceClaim>) {
         if let Some(allocation) = allocated(&claim) {
             self.taken.count(allocation, true);
-            self.break_promise(claim.metadata.uid.as_deref().unwrap_or_default());
         }
+        self.promised.observe(&claim, &mut self.taken);
         if let Some(pod) = pod_of_special(&claim) {
             self.special.insert(pod.to_owned(), key(&claim));
         }
@@ -118,15 +120,10 @@ impl Devices {
         if let Some(pod) = pod_of_special(claim).filter(|pod| self.special.get(*pod) == Some(&key(claim))) {
             self.special.remove(pod);
         }
-        self.break_promise(claim.metadata.uid.as_deref().unwrap_or_default());
+        self.promised.remove(claim, &mut self.taken);
         let was = self.claims.remove(&key(claim));
         if let Some(allocation) = was.as_deref().and_then(allocated) {
             self.taken.count(allocation, false);
-        }
-    }
-    fn break_promise(&mut self, claim: &str) {
-        if let Some((_, allocation)) = self.promised.remove(claim) {
-            self.taken.count(&allocation, false);
         }
     }
     pub(crate) fn set_class(&mut self, class: Arc<DeviceClass>) {
@@ -206,16 +203,17 @@ impl Devices {
                 let pod = format!("{}/{}", pod.namespace(), pod.name());
                 return Err(ClaimError::NotOwner { claim: named(claim), pod });
             }
-            if let Some(allocation) = allocated(claim) {
+            let promised = self.promised.get(claim);
+            if promised.is_some_and(|(_, group)| group.is_none() || group != group_of(&pod.pod)) {
+                return Err(ClaimError::BeingAllocated(named(claim)));
+            }
+            if let Some(allocation) = allocated(claim).or(promised.map(|(allocation, _)| allocation)) {
                 let selector = allocation.node_selector.as_ref();
                 let terms = selector.map(|s| s.node_selector_terms.iter().map(Term::new).collect());
                 // Without terms it reaches no node, which gets it deallocated.
                 let has_failed = claim.metadata.uid.as_ref().is_some_and(|uid| self.failed.contains(uid));
                 needs.bound.push((claim, if has_failed { Some(Vec::new()) } else { terms }));
                 continue;
-            }
-            if self.promised.contains_key(claim.metadata.uid.as_deref().unwrap_or_default()) {
-                return Err(ClaimError::BeingAllocated(named(claim)));
             }
             self.check_classes(claim)?;
             needs.open.push(claim);
@@ -257,8 +255,10 @@ impl Devices {
         let Ok(needs) = self.needs(pod) else { return };
         let Ok(found) = needs.on(node) else { return };
         let kept = needs.bound.iter().filter(|(claim, _)| !is_reserved_for(claim, &pod.uid));
-        let kept =
-            kept.map(|(claim, _)| Grant { claim: (*claim).clone(), allocation: None, mappings: Vec::new() });
+        let kept = kept.map(|(claim, _)| {
+            let allocation = self.promised.get(claim).map(|(allocation, _)| allocation.clone());
+            Grant { claim: (*claim).clone(), allocation, mappings: Vec::new() }
+        });
         let mut grants: Vec<Grant> = kept.collect();
         for mut grant in found {
             grant.allocation.iter_mut().for_each(|allocation| name_shares(allocation, random));
@@ -266,9 +266,8 @@ impl Devices {
         }
         for grant in &grants {
             if let Some(allocation) = &grant.allocation {
-                self.taken.count(allocation, true);
-                let uid = grant.claim.metadata.uid.clone().unwrap_or_default();
-                self.promised.insert(uid, (pod.uid.clone(), allocation.clone()));
+                let user = (pod.uid.as_str(), group_of(&pod.pod));
+                self.promised.add(&grant.claim, allocation, user, &mut self.taken);
             }
         }
         self.grants.insert(pod.uid.clone(), grants);
@@ -279,8 +278,14 @@ impl Devices {
     }
     /// Moves an in-flight allocation to the UID that its claim got on creation.
     pub fn made(&mut self, claim: &str, uid: &str) {
-        if let Some(promise) = self.promised.remove(claim) {
-            self.promised.insert(uid.to_owned(), promise);
+        self.promised.rename(claim, uid);
+    }
+    /// Records the response to writing an allocation. Its devices stay in use until that version is observed, even if
+    /// the pod is not bound.
+    pub fn written(&mut self, claim: &ResourceClaim) {
+        self.promised.set_written(claim);
+        if let Some(known) = self.claims.get(&key(claim)) {
+            self.promised.observe(known, &mut self.taken);
         }
     }
     /// Takes the pending updates of a pod's claims.
@@ -290,9 +295,7 @@ impl Devices {
     /// Releases everything that was reserved for the pod.
     pub fn break_promises(&mut self, pod: &str) {
         self.grants.remove(pod);
-        let broken = self.promised.iter().filter(|(_, (to, _))| to == pod);
-        let broken: Vec<String> = broken.map(|(claim, _)| claim.clone()).collect();
-        broken.iter().for_each(|claim| self.break_promise(claim));
+        self.promised.remove_pod(pod, &mut self.taken);
     }
 
     /// The cached claims of a pod.
@@ -311,7 +314,8 @@ impl Devices {
         let mut bound = needs.bound.iter();
         let hinders = |(claim, terms): &&(&Arc<ResourceClaim>, Option<Vec<Term>>)| {
             let users = claim.status.iter().flat_map(|status| status.reserved_for.iter().flatten());
-            users.into_iter().all(|user| user.uid == pod.uid)
+            allocated(claim).is_some()
+                && users.into_iter().all(|user| user.uid == pod.uid)
                 && nodes.iter().any(|node| node.known && !reaches(terms.as_deref(), node))
         };
         bound.find(hinders).map(|(claim, _)| (*claim).clone())

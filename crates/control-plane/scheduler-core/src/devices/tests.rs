@@ -332,6 +332,62 @@ fn a_promise_holds_until_the_claim_says_so_or_the_pod_gives_up() {
     assert!(fits(&world, &second).is_ok());
 }
 
+/// One device, the unallocated claims `a` and `b` at version 1, and a pod for each name of a claim and of a group.
+fn competing<const N: usize>(pods: [(&str, Option<&str>); N]) -> (World, [PodInfo; N]) {
+    let unallocated = |name: &str| {
+        let mut claim = claim(name, asks(json!({})));
+        claim["metadata"]["resourceVersion"] = json!("1");
+        claim
+    };
+    let slices = vec![slice("s", json!({"devices": [device("d1")]}))];
+    let pods = std::array::from_fn(|n| {
+        let (claim, group) = pods[n];
+        let pod = json!({"metadata": {"namespace": "default", "uid": n.to_string()},
+            "spec": {"containers": [], "schedulingGroup": {"podGroupName": group},
+                "resourceClaims": [{"name": "gpu", "resourceClaimName": claim}]}});
+        PodInfo::new(Arc::new(isopod_api::object::typed(&pod).expect("a pod")))
+    });
+    (world(slices, vec![unallocated("a"), unallocated("b")]), pods)
+}
+
+impl World {
+    fn fits(&self, pod: &PodInfo) -> bool {
+        self.devices.needs(pod).and_then(|needs| needs.on(&self.node)).is_ok()
+    }
+}
+
+#[test]
+fn the_pods_of_a_group_share_an_allocation_in_flight() {
+    let (mut world, [first, second, stranger, rival]) =
+        competing([("a", Some("g")), ("a", Some("g")), ("a", None), ("b", None)]);
+    world.devices.promise(&first, &world.node, &mut |_| 0);
+    assert!(world.fits(&second) && !world.fits(&stranger));
+    world.devices.promise(&second, &world.node, &mut |_| 0);
+    assert!(world.devices.take_grants(&second.uid)[0].allocation.is_some(), "either may write it");
+    world.devices.break_promises(&first.uid);
+    assert!(!world.fits(&rival));
+    world.devices.break_promises(&second.uid);
+    assert!(world.fits(&rival));
+}
+
+#[test]
+fn a_written_allocation_outlasts_its_pod_until_that_version_is_observed() {
+    let (mut world, [first, rival]) = competing([("a", None), ("b", None)]);
+    world.devices.promise(&first, &world.node, &mut |_| 0);
+    let claim = world.devices.take_grants(&first.uid).remove(0).claim;
+    let at = |version: &str| {
+        let mut claim = claim.as_ref().clone();
+        claim.metadata.resource_version = Some(version.to_owned());
+        claim
+    };
+    world.devices.written(&at("3"));
+    world.devices.break_promises(&first.uid);
+    for (version, is_free) in [("2", false), ("4", true)] {
+        world.devices.set_claim(Arc::new(at(version)));
+        assert_eq!(world.fits(&rival), is_free, "{version}");
+    }
+}
+
 #[test]
 fn what_a_pod_lacks_is_told() {
     let world = world(vec![], vec![]);

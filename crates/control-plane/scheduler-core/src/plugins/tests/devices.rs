@@ -50,7 +50,8 @@ fn a_selector_that_fails_on_one_node_ends_the_attempt() {
     let Outcome::Unschedulable(unfit) = schedule(&usual(), &mut cache, &pod, &mut 0, &mut |_| 0) else {
         panic!("the pod was placed");
     };
-    let why = "running \"DynamicResources\" filter plugin: claim d/c: selector #0: CEL runtime error: no such key: fast";
+    let why = "running \"DynamicResources\" filter plugin: \
+               claim d/c: selector #0: CEL runtime error: no such key: fast";
     assert_eq!((unfit.message.as_str(), unfit.aborted), (why, true));
     allocate(&mut cache, "large", "b", "d");
     assert_eq!(decide(&mut cache, &pod), Ok("a".into()), "a device in use is not evaluated");
