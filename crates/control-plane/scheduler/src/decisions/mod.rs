@@ -222,6 +222,8 @@ impl State {
             self.queue.refused(uid, Vec::new(), now);
             self.wake(&ClusterEvent::PodRemoved(&pod), now);
         }
+        // The volumes and devices that were reserved for it are free, although no object has changed.
+        self.wake(&ClusterEvent::StorageChanged, now);
     }
 
     /// Removes an assumed pod from its node, and releases its volumes and devices.

@@ -175,8 +175,10 @@ fn a_pod_that_is_deleted_in_pre_bind_releases_its_room_and_its_claim() {
         (state.check_pre_bind("first"), state.cache.node_of("first")),
         (Err(Cancelled::PodGone), None)
     );
+    assert!(matches!(attempt(&mut state, second), Decision::Wait { .. }));
     state.unassume("first", NOW);
-    assert!(matches!(attempt(&mut state, second), Decision::Bind { .. }));
+    let second = state.next(NOW).expect("woken");
+    assert!(matches!(state.decide(&second, NOW, &mut |_| 0), Decision::Bind { .. }));
 }
 
 #[test]
