@@ -176,8 +176,17 @@ fn peers(pod: &Pod, term: &PodAffinityTerm) -> Peers {
     let nothing = Labels::new();
     let labels = pod.metadata.labels.as_ref().unwrap_or(&nothing);
     let mut selector = LabelSelector::of(term.label_selector.as_ref());
-    add_own(&mut selector, labels, term.match_label_keys.as_ref(), Operator::In);
-    add_own(&mut selector, labels, term.mismatch_label_keys.as_ref(), Operator::NotIn);
+    // The API server adds these requirements at creation, and later changes of the pod's labels do not affect them.
+    // Only a pod that was stored without them gets them here.
+    let unmerged = |keys: &Option<Vec<String>>, is_merged: fn(&Operator) -> bool| -> Vec<String> {
+        let has =
+            |key: &String| selector.requirements.iter().any(|r| r.key == *key && is_merged(&r.operator));
+        keys.iter().flatten().filter(|key| !has(key)).cloned().collect()
+    };
+    let same = unmerged(&term.match_label_keys, |operator| matches!(operator, Operator::In(_)));
+    let other = unmerged(&term.mismatch_label_keys, |operator| matches!(operator, Operator::NotIn(_)));
+    add_own(&mut selector, labels, Some(&same), Operator::In);
+    add_own(&mut selector, labels, Some(&other), Operator::NotIn);
     let mut namespaces: BTreeSet<String> = term.namespaces.iter().flatten().cloned().collect();
     let by_labels = term.namespace_selector.as_ref().map(|s| LabelSelector::of(Some(s)));
     if namespaces.is_empty() && by_labels.is_none() {

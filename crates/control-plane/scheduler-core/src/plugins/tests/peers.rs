@@ -252,3 +252,13 @@ fn counts_follow_every_change() {
         assert_eq!(cache.tallies().written(), fresh.tallies().written(), "step {step}");
     }
 }
+
+#[test]
+fn relabelling_a_pod_does_not_change_the_peers_that_its_label_keys_selected() {
+    let mut cache = cluster(&[node("a", json!({}))]);
+    let merged = json!({"matchExpressions": [{"key": "app", "operator": "In", "values": ["web"]}]});
+    let term = json!({"topologyKey": "name", "labelSelector": merged, "matchLabelKeys": ["app"]});
+    let apart = json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}});
+    place(&mut cache, "a", "old", "quarantined", json!({"affinity": apart}));
+    assert!(decide(&mut cache, &labelled("new", "d", json!({"app": "web"}), json!({}))).is_err());
+}
