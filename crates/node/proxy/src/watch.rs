@@ -207,7 +207,7 @@ pub(crate) async fn run(
         () = sources.wait_synced() => {}
     }
     let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
-    let mut conntrack = (mode == Mode::Nftables).then_some(&config.conntrack);
+    let mut is_first = true;
     let mut checked = Instant::now();
     let mut dns = config.local_dns.as_ref().map(|dns| dns.listening.clone());
     if let Some(dns) = &mut dns {
@@ -219,8 +219,8 @@ pub(crate) async fn run(
         let mut next_try = None;
         match proxier.sync().await {
             Ok(obstacles) => {
-                if let Some(conntrack) = conntrack.take() {
-                    conntrack.apply();
+                if std::mem::take(&mut is_first) {
+                    started_serving(config, mode, recorder);
                 }
                 sources.report(obstacles, recorder);
                 health.synced();
@@ -258,6 +258,18 @@ pub(crate) async fn run(
         sources.hand_over_dns(config, &mut proxier).await;
     }
     Ok(())
+}
+
+/// Runs after the first sync, which has loaded the conntrack module in nftables mode.
+fn started_serving(config: &Config, mode: Mode, recorder: &EventRecorder) {
+    if mode == Mode::Nftables {
+        config.conntrack.apply();
+    }
+    // As in the kubelet's events, the name stands in for the UID, which is how `kubectl describe node` finds them.
+    let mut node = Node::default();
+    node.metadata.name = Some(config.node_name.clone());
+    node.metadata.uid = Some(config.node_name.clone());
+    recorder.action(object_reference(&node), EventType::Normal, "Starting", "StartKubeProxy", "");
 }
 
 /// Waits until the DNS server of this process listens elsewhere; forever if there is none.
