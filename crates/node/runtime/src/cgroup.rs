@@ -491,7 +491,8 @@ fn follow(mount: &Path, init: i32, pid: u32) -> Result<(), Option<io::Error>> {
     Err(reason)
 }
 
-fn field(text: &str, name: &str) -> Option<u64> {
+/// The number on the line that starts with `name`.
+pub(crate) fn field(text: &str, name: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.trim().parse().ok())
 }
 

@@ -332,7 +332,7 @@ impl RuntimeService for Runtime {
         let mut pod_metrics = Vec::new();
         for sandbox in self.inner.filtered_sandboxes("", &Default::default()) {
             if sandbox.is_ready() {
-                pod_metrics.push(self.inner.sandbox_metrics(&sandbox).await?);
+                pod_metrics.push(self.inner.sandbox_metrics(sandbox).await?);
             }
         }
         Ok(ListPodSandboxMetricsResponse { pod_metrics })

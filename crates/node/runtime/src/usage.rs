@@ -84,7 +84,8 @@ impl Inner {
         }
     }
 
-    async fn disk(&self, container: &Arc<Container>) -> Usage {
+    /// The size of a container's writable layer.
+    pub(crate) async fn disk(&self, container: &Arc<Container>) -> Usage {
         let at = now();
         if let Some(sample) = *container.disk.lock()
             && at - sample.at < DISK_NANOS_MAX
@@ -174,14 +175,17 @@ fn network(shim: i32, at: i64) -> NetworkUsage {
     NetworkUsage { timestamp: at, default_interface, interfaces }
 }
 
-/// `name: rx_bytes rx_packets rx_errors … (8 columns) tx_bytes tx_packets tx_errors …`
-fn interface(line: &str) -> Option<NetworkInterfaceUsage> {
+/// The name and the 16 counters in a line of `/proc/net/dev`, except for loopback: `rx_bytes rx_packets rx_errors …`,
+/// and from the ninth on the same for `tx`.
+pub(crate) fn interface_counters(line: &str) -> Option<(&str, Vec<u64>)> {
     let (name, counters) = line.split_once(':')?;
     let name = name.trim();
     let counters: Vec<u64> = counters.split_whitespace().filter_map(|n| n.parse().ok()).collect();
-    if name == "lo" || counters.len() < 16 {
-        return None;
-    }
+    (name != "lo" && counters.len() >= 16).then_some((name, counters))
+}
+
+fn interface(line: &str) -> Option<NetworkInterfaceUsage> {
+    let (name, counters) = interface_counters(line)?;
     Some(NetworkInterfaceUsage {
         name: name.to_owned(),
         rx_bytes: value(counters[0]),

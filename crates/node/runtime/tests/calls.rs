@@ -257,10 +257,15 @@ impl Pod {
             assert_eq!(descriptor.label_keys.len(), metric.label_values.len(), "{metric:?}");
             names.push(metric.name.as_str());
         }
-        for name in ["container_memory_working_set_bytes", "container_fs_usage_bytes", "container_processes"]
-        {
-            assert!(names.contains(&name), "{names:?}");
+        // This pod has no network, and may not have touched a disk.
+        let optional = ["_network_", "_blkio_", "_fs_reads_", "_fs_writes_", "_spec_cpu_quota"];
+        for name in known.iter().map(|known| known.name.as_str()) {
+            assert!(names.contains(&name) || optional.iter().any(|part| name.contains(part)), "{name}");
         }
+        let own = &pods[0].container_metrics[0].metrics;
+        let value = |name: &str| own.iter().find(|metric| metric.name == name).unwrap().value.unwrap().value;
+        assert_eq!(value("container_spec_memory_limit_bytes"), 96 << 20);
+        assert!(value("container_file_descriptors") >= 3 && value("container_fs_limit_bytes") > 0);
     }
 
     /// Calls that came with v1.35 and v1.36.
