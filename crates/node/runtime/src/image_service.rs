@@ -65,7 +65,7 @@ impl ImageService for Runtime {
     async fn remove_image(&self, request: RemoveImageRequest) -> Result<RemoveImageResponse, Error> {
         let name = request.image.unwrap_or_default().image;
         let images = self.inner.images.clone();
-        blocking(move || images.remove(&name)).await?;
+        blocking(move || images.remove_image(&name)).await?;
         Ok(RemoveImageResponse {})
     }
 

@@ -326,6 +326,8 @@ impl Pod {
             self.images.remove_image(RemoveImageRequest { image: image(&name) }).await.unwrap();
             assert_eq!(status(&mut self.images).await, None);
         }
+        let left = self.images.list_images(ListImagesRequest::default()).await.unwrap().into_inner().images;
+        assert!(left.is_empty(), "{left:?}");
     }
 
     /// Stops and removes the pod; each call is idempotent.
@@ -361,8 +363,9 @@ async fn a_client_made_from_the_definitions() {
     pod.processes().await;
     pod.statistics().await;
     pod.streamed_lists().await;
-    pod.images().await;
     pod.end().await;
+    // Only now: the pulled image is the container's under another name, and an image in use is not removed.
+    pod.images().await;
     let mut seen = Vec::new();
     while seen.last() != Some(&ContainerEventType::ContainerDeletedEvent) {
         let event = events.message().await.unwrap().unwrap();

@@ -144,6 +144,11 @@ impl Index {
         }
     }
 
+    /// Removes an image by its ID or any of its names.
+    pub(crate) fn remove_image(&mut self, name: &str) -> bool {
+        self.position(name).map(|position| self.images.remove(position)).is_some()
+    }
+
     /// Removes an image by ID, or one of its names. Removing the last name removes the image.
     pub(crate) fn remove(&mut self, name: &str) -> bool {
         let Some(position) = self.position(name) else { return false };
@@ -399,6 +404,14 @@ mod tests {
         assert!(index.remove("x:1"));
         assert!(index.images.is_empty());
         assert!(!index.remove("x:1"));
+    }
+
+    #[test]
+    fn an_image_is_removed_with_all_its_names() {
+        let mut index = Index::default();
+        index.insert(image('a', &["docker.io/library/x:latest", "example.com/x:1"]));
+        assert!(index.remove_image("x") && index.images.is_empty());
+        assert!(!index.remove_image("x"));
     }
 
     #[test]

@@ -26,6 +26,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub use config::ImageConfig;
+use index::Index;
 pub(crate) use index::remove_tree;
 pub use index::{ImageRecord, LayerRecord};
 use keyed_locks::KeyedLocks;
@@ -137,12 +138,21 @@ impl ImageStore {
     /// Removes the image, or only this name if it has others. Returns whether it existed. An image in use by a
     /// container is kept, since its layers are mounted.
     pub fn remove(&self, name: &str) -> Result<bool, Error> {
+        self.remove_by(name, Index::remove)
+    }
+
+    /// Removes the image with all of its names, as the CRI requires. Otherwise like [`remove`](Self::remove).
+    pub(crate) fn remove_image(&self, name: &str) -> Result<bool, Error> {
+        self.remove_by(name, Index::remove_image)
+    }
+
+    fn remove_by(&self, name: &str, remove: fn(&mut Index, &str) -> bool) -> Result<bool, Error> {
         let removed = self.change(|index| {
             let used: Vec<String> = crate::record::images_in_use(&self.root)?
                 .iter()
                 .filter_map(|used| Some(index.find(used)?.id.clone()))
                 .collect();
-            let removed = index.remove(name);
+            let removed = remove(index, name);
             match used.iter().any(|id| index.find(id).is_none()) {
                 true => Err(Error::Precondition(format!("image {name:?} is used by a container"))),
                 false => Ok(removed),
