@@ -18,11 +18,12 @@ use crate::cdi;
 use crate::client::blocking;
 use crate::clock::now;
 use crate::error::{Context, Error};
+use crate::image_mounts;
 use crate::images::{ImageConfig, ImageRecord, User, remove_tree, resolve_user};
 use crate::record::{ContainerRecord, save, save_container};
 use crate::runtime::{Container, Inner, Sandbox, cgroup_mount_points, new_id};
 use crate::sandboxes::modes;
-use crate::selinux::{self, Labels};
+use crate::selinux;
 use crate::shim::protocol::Start;
 use crate::shim::{BARE_ROOT, BareRoot, STAGED, STAGING};
 use crate::snapshot::{Layers, Snapshot, make_dir_inside};
@@ -41,7 +42,7 @@ impl Inner {
     pub(crate) async fn create_container(
         self: &Arc<Self>,
         sandbox_id: &str,
-        config: ContainerConfig,
+        mut config: ContainerConfig,
     ) -> Result<String, Error> {
         let sandbox = self.sandbox(sandbox_id)?;
         if !sandbox.is_ready() {
@@ -55,6 +56,7 @@ impl Inner {
             .images
             .find(&wanted)?
             .ok_or_else(|| Error::NotFound(format!("image {wanted:?} not found")))?;
+        image_mounts::resolve(&self.images, &mut config)?;
         let id = new_id();
         let dir = self.config.root.join("containers").join(&id);
         let bundle = self.bundle_path(&id);
@@ -130,7 +132,7 @@ impl Inner {
         let snapshot = Snapshot::new(dir);
         snapshot.mount(&layers, &self.images.layer_dirs(image)?, users.as_ref(), labels.as_ref())?;
         let user = user(&snapshot, config, &image_config)?;
-        let image_mounts = self.mount_images(dir, &layers, config, labels.as_ref())?;
+        let image_mounts = image_mounts::mount(&self.images, dir, &layers, config, labels.as_ref())?;
         drop(layers);
         let volumes = crate::volumes::make(
             dir,
@@ -215,34 +217,6 @@ impl Inner {
         save_container(dir, &bundle, config)?;
         save(dir, &record)?;
         Ok(record)
-    }
-
-    /// Mounts image volumes next to the root filesystem.
-    fn mount_images(
-        &self,
-        dir: &Path,
-        store: &Layers,
-        config: &ContainerConfig,
-        labels: Option<&Labels>,
-    ) -> Result<Vec<(String, PathBuf)>, Error> {
-        let mut mounts = Vec::new();
-        for (i, mount) in config.mounts.iter().enumerate() {
-            let Some(wanted) = mount.image.as_ref() else { continue };
-            let image = self
-                .images
-                .find(&wanted.image)?
-                .ok_or_else(|| Error::NotFound(format!("image {:?} not found", wanted.image)))?;
-            let target = dir.join("images").join(i.to_string());
-            std::fs::create_dir_all(&target).what(|| format!("create {}", target.display()))?;
-            let layers = self.images.layer_dirs(&image)?;
-            crate::snapshot::overlay(store, &layers, None, &target, labels)?;
-            let source = match mount.image_sub_path.as_str() {
-                "" => target,
-                path => crate::snapshot::inside(&target, path)?,
-            };
-            mounts.push((mount.container_path.clone(), source));
-        }
-        Ok(mounts)
     }
 
     fn namespaces(&self, sandbox: &Sandbox, config: &ContainerConfig) -> Result<Namespaces, Error> {
@@ -416,7 +390,7 @@ fn still_running(container: &Container, error: Error) -> Result<(), Error> {
 pub(crate) fn unmount_all(dir: &Path) -> Result<(), Error> {
     Snapshot::new(dir).unmount()?;
     crate::snapshot::unmount(&dir.join(LAYERS))?;
-    for entry in std::fs::read_dir(dir.join("images")).into_iter().flatten().flatten() {
+    for entry in std::fs::read_dir(dir.join(image_mounts::IMAGES)).into_iter().flatten().flatten() {
         crate::snapshot::unmount(&entry.path())?;
     }
     Ok(())

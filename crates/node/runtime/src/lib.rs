@@ -16,6 +16,7 @@ mod containers;
 mod copies;
 mod error;
 mod handlers;
+mod image_mounts;
 mod image_service;
 pub mod images;
 mod metrics;

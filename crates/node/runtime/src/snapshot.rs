@@ -188,23 +188,6 @@ pub(crate) fn make_dir_inside(root: &Path, path: &str, users: Option<&Users>) ->
     Ok(())
 }
 
-/// Resolves a path in a mounted image, and checks that it stays inside.
-pub(crate) fn inside(root: &Path, path: &str) -> Result<PathBuf, Error> {
-    let mut out = root.to_owned();
-    for component in Path::new(path).components() {
-        match component {
-            Component::Normal(part) => out.push(part),
-            Component::RootDir | Component::CurDir => {}
-            _ => return Err(Error::Invalid(format!("path {path:?} escapes the image"))),
-        }
-        let metadata = std::fs::symlink_metadata(&out).what(|| format!("read {path:?} in the image"))?;
-        if metadata.file_type().is_symlink() {
-            return Err(Error::Invalid(format!("path {path:?} goes through a symbolic link of the image")));
-        }
-    }
-    Ok(out)
-}
-
 /// Makes the pod's root user the owner of a new directory. No container runs yet that could replace it.
 fn give(parent: &OwnedFd, name: &Path, mapping: &Mapping) -> nix::Result<()> {
     let (uid, gid) = (Uid::from_raw(mapping.uids.first), Gid::from_raw(mapping.gids.first));

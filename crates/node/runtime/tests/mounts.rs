@@ -217,3 +217,28 @@ async fn sysctls_devices_and_bad_requests() {
     let left = std::fs::read_dir(node.config.root.join("sandboxes")).unwrap().count();
     assert_eq!(left, 1);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_image_as_a_volume() {
+    let node = Node::new().await;
+    let sandbox = node.run_sandbox(&node.sandbox("pod")).await;
+    let mut config = container("main", "cat /volume/second");
+    config.mounts = vec![Mount {
+        container_path: "/volume".into(),
+        image: config.image.clone(),
+        image_sub_path: "link/../etc".into(),
+        ..Mount::default()
+    }];
+    let request = CreateContainerRequest {
+        pod_sandbox_id: sandbox.clone(),
+        config: Some(config.clone()),
+        sandbox_config: None,
+    };
+    assert_eq!(node.runtime.create_container(request).await.unwrap_err().code, Code::InvalidArgument);
+    config.mounts[0].readonly = true;
+    let id = node.create(&sandbox, config).await;
+    node.start(&id).await;
+    let status = node.wait_exit(&id).await;
+    assert_eq!(node.log("main.log"), ["stdout F second"]);
+    assert_eq!(status.mounts[0].image.as_ref().unwrap().image_ref, status.image_id);
+}
