@@ -25,7 +25,7 @@ async fn mounts_of_every_kind() {
     let mut config = container("main", "exec sleep 1000");
     config.mounts = vec![
         mount("/data/deep/below", "dir", false),
-        mount("/data/ro", "dir", true),
+        mount("/data/deep/../ro", "dir", true),
         mount("/dev/termination-log", "file", false),
         mount("/etc/hosts", "file", false),
         // Through a symbolic link of the image, absolute as `/var/run` is.

@@ -92,7 +92,8 @@ pub(super) fn mounts(
     for (target, source) in &input.image_mounts {
         // Mapped already, as the layers are.
         let source = own.put(source.clone(), None, false);
-        add(target, bind(target, &source, &["rbind", "rprivate", "ro"]));
+        let target = clean_target(target)?;
+        add(&target, bind(&target, &source, &["rbind", "rprivate", "ro"]));
     }
     for mount in input.container.mounts.iter().filter(|mount| mount.image.is_none()) {
         let target = clean_target(&mount.container_path)?;
@@ -198,9 +199,10 @@ fn clean_target(path: &str) -> Result<String, Error> {
                 clean.push_str(&part.to_string_lossy());
             }
             Component::RootDir | Component::CurDir => {}
-            Component::ParentDir | Component::Prefix(_) => {
-                return Err(Error::Invalid(format!("mount target {path:?} contains ..")));
-            }
+            Component::ParentDir | Component::Prefix(_) => match clean.rfind('/') {
+                Some(parent) => clean.truncate(parent),
+                None => return Err(Error::Invalid(format!("mount target {path:?} is above the root"))),
+            },
         }
     }
     match clean.is_empty() {
