@@ -1,6 +1,6 @@
 //! The process: command, environment, user, capabilities, limits.
 
-use isopod_cri::v1::{LinuxContainerSecurityContext, SupplementalGroupsPolicy};
+use isopod_cri::v1::{ContainerConfig, LinuxContainerSecurityContext, SupplementalGroupsPolicy};
 use serde_json::{Value, json};
 
 use super::{Input, security as rights};
@@ -11,10 +11,11 @@ const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/s
 pub(super) fn process(input: &Input<'_>, security: &LinuxContainerSecurityContext) -> Result<Value, Error> {
     let (container, image) = (input.container, input.image);
     let cwd = [&container.working_dir, &image.working_dir].into_iter().find(|dir| !dir.is_empty());
+    let hostname = if input.namespaces.uts.is_some() { input.sandbox.hostname.as_str() } else { "" };
     let mut process = json!({
         "terminal": container.tty,
         "args": args(&container.command, &container.args, &image.entrypoint, &image.cmd)?,
-        "env": environment(input),
+        "env": environment(container, &image.env, hostname, &input.user.home),
         "cwd": cwd.map_or("/", String::as_str),
         "user": {
             "uid": input.user.uid,
@@ -52,29 +53,29 @@ fn args(
     }
 }
 
-fn environment(input: &Input<'_>) -> Vec<String> {
+fn environment(container: &ContainerConfig, image: &[String], hostname: &str, home: &str) -> Vec<String> {
     let mut env: Vec<(String, String)> = vec![("PATH".to_owned(), DEFAULT_PATH.to_owned())];
     let mut set = |name: &str, value: &str| match env.iter_mut().find(|(known, _)| known == name) {
         Some((_, known)) => value.clone_into(known),
         None => env.push((name.to_owned(), value.to_owned())),
     };
-    for entry in &input.image.env {
+    if !hostname.is_empty() {
+        set("HOSTNAME", hostname);
+    }
+    if container.tty {
+        set("TERM", "xterm");
+    }
+    // As with containerd, the image overrides these: servers such as Next.js listen on `ENV HOSTNAME=0.0.0.0`.
+    for entry in image {
         let (name, value) = entry.split_once('=').unwrap_or((entry, ""));
         set(name, value);
     }
-    let hostname = &input.sandbox.hostname;
-    if !hostname.is_empty() && input.namespaces.uts.is_some() {
-        set("HOSTNAME", hostname);
-    }
-    if input.container.tty {
-        set("TERM", "xterm");
-    }
-    for entry in &input.container.envs {
+    for entry in &container.envs {
         // The OCI spec is JSON, so invalid UTF-8 cannot be passed unchanged.
         set(&entry.key, &String::from_utf8_lossy(&entry.value));
     }
     if !env.iter().any(|(name, _)| name == "HOME") {
-        env.push(("HOME".to_owned(), input.user.home.clone()));
+        env.push(("HOME".to_owned(), home.to_owned()));
     }
     env.into_iter().map(|(name, value)| format!("{name}={value}")).collect()
 }
@@ -102,6 +103,19 @@ fn groups(input: &Input<'_>, security: &LinuxContainerSecurityContext) -> Result
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_image_overrides_defaults_and_the_pod_overrides_the_image() {
+        let mut container = ContainerConfig { tty: true, ..ContainerConfig::default() };
+        let image = ["PATH=/bin", "HOSTNAME=0.0.0.0", "TERM=linux"].map(str::to_owned);
+        let check = |container: &ContainerConfig, image: &[String], expected: &str| {
+            assert_eq!(environment(container, image, "pod", "/root").join(" "), expected);
+        };
+        check(&container, &image[..1], "PATH=/bin HOSTNAME=pod TERM=xterm HOME=/root");
+        check(&container, &image, "PATH=/bin HOSTNAME=0.0.0.0 TERM=linux HOME=/root");
+        container.envs.push(isopod_cri::v1::KeyValue { key: "HOSTNAME".into(), value: b"given".to_vec() });
+        check(&container, &image, "PATH=/bin HOSTNAME=given TERM=linux HOME=/root");
+    }
 
     #[test]
     fn command_and_arguments() {
