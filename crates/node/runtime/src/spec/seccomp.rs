@@ -4,8 +4,8 @@
 //! kernel restricts by namespace or owner. Others are allowed together with the capability that guards them.
 
 use caps::{Capability, CapsHashSet};
-use isopod_cri::v1::LinuxContainerSecurityContext;
 use isopod_cri::v1::security_profile::ProfileType;
+use isopod_cri::v1::{LinuxContainerSecurityContext, SecurityProfile};
 use serde_json::{Value, json};
 
 use super::{Node, seccomp_file, security};
@@ -82,12 +82,17 @@ const ENOSYS: u32 = 38;
 
 /// The filter of a container, if it has one.
 pub(super) fn profile(security: &LinuxContainerSecurityContext, node: &Node) -> Result<Option<Value>, Error> {
-    if security.privileged || !node.seccomp {
+    if security.privileged {
         return Ok(None);
     }
-    let Some(profile) = &security.seccomp else { return Ok(None) };
+    let profile = requested(security)?;
     match ProfileType::try_from(profile.profile_type).unwrap_or_default() {
         ProfileType::Unconfined => Ok(None),
+        // The kubelet asks for the default profile also for pods that name none.
+        ProfileType::RuntimeDefault if !node.seccomp => Ok(None),
+        ProfileType::Localhost if !node.seccomp => {
+            Err(Error::Precondition("seccomp is not supported".to_owned()))
+        }
         ProfileType::RuntimeDefault => Ok(Some(default(&security::effective(security, node)?))),
         ProfileType::Localhost => {
             let path = std::path::Path::new(profile.localhost_ref.trim_start_matches("localhost/"));
@@ -96,6 +101,22 @@ pub(super) fn profile(security: &LinuxContainerSecurityContext, node: &Node) -> 
                 .map(Some)
         }
     }
+}
+
+/// The profile that a container asks for, in `seccomp` or else in the older `seccomp_profile_path`.
+#[allow(deprecated, reason = "CRI clients other than the kubelet may set only the old field")]
+fn requested(security: &LinuxContainerSecurityContext) -> Result<SecurityProfile, Error> {
+    if let Some(profile) = &security.seccomp {
+        return Ok(profile.clone());
+    }
+    let path = &security.seccomp_profile_path;
+    let kind = match path.as_str() {
+        "" | "unconfined" => ProfileType::Unconfined,
+        "runtime/default" | "docker/default" => ProfileType::RuntimeDefault,
+        _ if path.starts_with("localhost/") => ProfileType::Localhost,
+        _ => return Err(Error::Invalid(format!("invalid seccomp profile {path:?}"))),
+    };
+    Ok(SecurityProfile { profile_type: kind as i32, localhost_ref: path.clone() })
 }
 
 fn default(capabilities: &CapsHashSet) -> Value {
@@ -136,6 +157,30 @@ fn default(capabilities: &CapsHashSet) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    #[allow(deprecated, reason = "tests the old field")]
+    fn a_requested_profile_is_applied_or_refused() {
+        let filtered = |path: &str, seccomp| {
+            let node = Node {
+                capabilities: CapsHashSet::new(),
+                swap_accounting: false,
+                cgroup_v2: false,
+                hugetlb: false,
+                seccomp,
+                kernel: (6, 1),
+                oom_score: 0,
+            };
+            let security =
+                LinuxContainerSecurityContext { seccomp_profile_path: path.into(), ..Default::default() };
+            profile(&security, &node).ok().map(|filter| filter.is_some())
+        };
+        assert_eq!(filtered("", true), Some(false));
+        assert_eq!(filtered("runtime/default", true), Some(true));
+        assert_eq!(filtered("/no/prefix.json", true), None);
+        assert_eq!(filtered("runtime/default", false), Some(false));
+        assert_eq!(filtered("localhost//profile.json", false), None);
+    }
 
     #[test]
     fn guarded_calls_follow_capabilities() {
