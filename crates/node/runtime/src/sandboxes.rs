@@ -18,6 +18,7 @@ use crate::selinux::{self, Labels, mount_option};
 use crate::shim::protocol::Setup;
 use crate::shim::protocol::USERNS;
 use crate::snapshot::unmount;
+use crate::sysctls::{self, Sysctls};
 use crate::userns::{Mapping, Users};
 
 /// Shared memory of a pod, as Docker and containerd size it.
@@ -58,6 +59,8 @@ impl Inner {
         let (dir, run_dir) =
             (self.config.root.join("sandboxes").join(&id), self.config.state.join("s").join(&id));
         let netns = (!is_node(modes.network)).then(|| self.netns_path(&id).display().to_string());
+        let asked = config.linux.as_ref().map(|linux| linux.sysctls.clone()).unwrap_or_default();
+        let sysctls = Sysctls::new(&asked, netns.is_some(), !is_node(modes.ipc))?;
         let setup = Setup {
             id: id.clone(),
             dir: run_dir.display().to_string(),
@@ -65,7 +68,7 @@ impl Inner {
             new_ipc: !is_node(modes.ipc),
             hostname: netns.is_some().then(|| hostname(&config, &metadata)),
             shared_pid_namespace: modes.pid == NamespaceMode::Pod as i32,
-            sysctls: sysctls(&config, &modes)?,
+            sysctls: sysctls.at_start,
             cgroup: SHIM_CGROUP.to_owned(),
             users,
         };
@@ -92,7 +95,7 @@ impl Inner {
             changing: tokio::sync::Mutex::default(),
             cpu: Mutex::default(),
         });
-        if let Err(e) = self.start_sandbox(&sandbox, &setup).await {
+        if let Err(e) = self.start_sandbox(&sandbox, &setup, sysctls.network).await {
             if let Err(cleanup) = self.tear_down(&sandbox).await {
                 tracing::warn!(sandbox = id, "failed to clean up sandbox that did not start: {cleanup}");
             }
@@ -129,7 +132,12 @@ impl Inner {
         self.no_user_namespaces.get_or_init(find_out).await.clone()
     }
 
-    async fn start_sandbox(&self, sandbox: &Sandbox, setup: &Setup) -> Result<(), Error> {
+    async fn start_sandbox(
+        &self,
+        sandbox: &Sandbox,
+        setup: &Setup,
+        network_sysctls: Vec<(String, String)>,
+    ) -> Result<(), Error> {
         for dir in [&sandbox.dir, &sandbox.run_dir] {
             std::fs::create_dir(dir).what(|| format!("create {}", dir.display()))?;
         }
@@ -155,6 +163,10 @@ impl Inner {
             ips = self.config.network.attach(request).await.map_err(|e| {
                 Error::Shim(format!("failed to set up the network of sandbox {}: {e}", sandbox.id))
             })?;
+            if !network_sysctls.is_empty() {
+                crate::netns::run_in(Some(netns.clone()), move || sysctls::set_network(&network_sysctls))
+                    .await?;
+            }
         }
         sandbox.update(|record| {
             record.ips = ips.iter().map(ToString::to_string).collect();
@@ -317,33 +329,6 @@ fn hostname(config: &PodSandboxConfig, metadata: &PodSandboxMetadata) -> String 
     const HOSTNAME_BYTES_MAX: usize = 63;
     let name = if config.hostname.is_empty() { &metadata.name } else { &config.hostname };
     name.chars().take(HOSTNAME_BYTES_MAX).collect()
-}
-
-/// The sandbox's sysctls. Only those of its own namespaces are allowed, since others would change the node.
-fn sysctls(config: &PodSandboxConfig, modes: &NamespaceOption) -> Result<Vec<(String, String)>, Error> {
-    let mut sysctls = Vec::new();
-    if !is_node(modes.network) {
-        // Any user may bind low ports and send pings inside a pod, as with containerd's defaults.
-        sysctls.push(("net.ipv4.ip_unprivileged_port_start".to_owned(), "0".to_owned()));
-        sysctls.push(("net.ipv4.ping_group_range".to_owned(), "0 2147483647".to_owned()));
-    }
-    for (name, value) in config.linux.iter().flat_map(|linux| &linux.sysctls) {
-        let name = name.replace('/', ".");
-        let (network, ipc) = (name.starts_with("net."), is_ipc_sysctl(&name));
-        let own = (network && !is_node(modes.network)) || (ipc && !is_node(modes.ipc));
-        if !own {
-            return Err(Error::Invalid(format!(
-                "sysctl {name:?} does not belong to one of the pod's own namespaces"
-            )));
-        }
-        sysctls.push((name, value.clone()));
-    }
-    Ok(sysctls)
-}
-
-fn is_ipc_sysctl(name: &str) -> bool {
-    ["kernel.msg", "kernel.shm", "fs.mqueue."].iter().any(|prefix| name.starts_with(prefix))
-        || name == "kernel.sem"
 }
 
 /// Files that containers get at paths under `/etc`, unless they mount something there themselves.

@@ -15,7 +15,6 @@ use isopod_streaming::{
 };
 use nix::fcntl::OFlag;
 use nix::libc;
-use nix::sched::{CloneFlags, setns};
 use nix::unistd::pipe2;
 use tokio::io::unix::AsyncFd;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -326,14 +325,7 @@ impl Inner {
             return Err(Error::Precondition(format!("sandbox {} is not running", sandbox.id)));
         }
         let (id, netns) = (sandbox.id.clone(), sandbox.record.lock().netns.clone());
-        let (sender, receiver) = tokio::sync::oneshot::channel();
-        // A thread of its own: one that has entered a namespace must do nothing else afterwards.
-        std::thread::Builder::new()
-            .name("port-forward".to_owned())
-            .stack_size(128 * 1024)
-            .spawn(move || drop(sender.send(connect_in(&id, netns.as_deref(), port))))
-            .what(|| "start a thread".to_owned())?;
-        let stream = receiver.await.map_err(|_| Error::Shim("the connecting thread exited".to_owned()))??;
+        let stream = crate::netns::run_in(netns, move || connect_to_loopback(&id, port)).await?;
         tokio::net::TcpStream::from_std(stream).what(|| "set up the connection".to_owned())
     }
 
@@ -345,11 +337,7 @@ impl Inner {
     }
 }
 
-fn connect_in(sandbox: &str, netns: Option<&str>, port: u16) -> Result<std::net::TcpStream, Error> {
-    if let Some(path) = netns {
-        let file = std::fs::File::open(path).what(|| format!("open {path}"))?;
-        setns(file, CloneFlags::CLONE_NEWNET).what(|| format!("enter {path}"))?;
-    }
+fn connect_to_loopback(sandbox: &str, port: u16) -> Result<std::net::TcpStream, Error> {
     let connect = |ip: IpAddr| {
         let address = SocketAddr::new(ip, port);
         std::net::TcpStream::connect_timeout(&address, CONNECT_TIMEOUT)

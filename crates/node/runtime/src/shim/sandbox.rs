@@ -51,7 +51,6 @@ pub(crate) fn prepare(setup: &Setup) -> Result<(), Error> {
         nix::unistd::sethostname(hostname).what(|| format!("set hostname {hostname}"))?;
     }
     for (name, value) in &setup.sysctls {
-        // Names are dotted; a slash stands for a dot inside a component (an interface name).
         let path = format!("/proc/sys/{}", name.replace('.', "/"));
         if name.contains("..") || name.starts_with('/') {
             return Err(Error::Invalid(format!("sysctl name {name:?} is not valid")));
