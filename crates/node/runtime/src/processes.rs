@@ -8,6 +8,7 @@ use nix::fcntl::OFlag;
 use nix::unistd::pipe2;
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe::Receiver;
+use tokio_util::sync::CancellationToken;
 
 use crate::error::{Context, Error};
 use crate::runtime::{Container, Inner};
@@ -25,18 +26,26 @@ pub(crate) fn output_pipe() -> Result<(Receiver, OwnedFd), Error> {
     Ok((receiver, write_end))
 }
 
-async fn collect(mut pipe: Receiver) -> Vec<u8> {
+/// Reads a pipe until its end, or until the command has exited and [`DRAIN_TIMEOUT`] has passed.
+async fn collect(mut pipe: Receiver, exited: &CancellationToken) -> Vec<u8> {
     let mut kept = Vec::new();
-    let mut chunk = vec![0; 16 * 1024];
-    loop {
-        match pipe.read(&mut chunk).await {
-            Ok(0) | Err(_) => return kept,
-            Ok(n) => {
-                let room = OUTPUT_BYTES_MAX - kept.len();
-                kept.extend_from_slice(&chunk[..n.min(room)]);
-            }
+    let read = async {
+        let mut chunk = vec![0; 16 * 1024];
+        while let Ok(n @ 1..) = pipe.read(&mut chunk).await {
+            let room = OUTPUT_BYTES_MAX - kept.len();
+            kept.extend_from_slice(&chunk[..n.min(room)]);
         }
+    };
+    let held_open = async {
+        exited.cancelled().await;
+        tokio::time::sleep(DRAIN_TIMEOUT).await;
+    };
+    tokio::select! {
+        biased;
+        () = read => {}
+        () = held_open => {}
     }
+    kept
 }
 
 impl Inner {
@@ -64,34 +73,28 @@ impl Inner {
             stderr: true,
             kill_on_close: true,
         };
-        let (stdout, stderr) = (tokio::spawn(collect(stdout)), tokio::spawn(collect(stderr)));
         let run = async {
             let fds = [stdout_fd.as_raw_fd(), stderr_fd.as_raw_fd()];
             let mut replies = container.sandbox.shim.exec(exec, &fds).await?;
             drop((stdout_fd, stderr_fd));
             replies.exited().await
         };
-        let exit = match u64::try_from(timeout) {
-            Ok(seconds) if seconds > 0 => {
-                // A timeout closes the connection, which makes the shim kill the process.
-                tokio::time::timeout(Duration::from_secs(seconds), run).await.map_err(|_| {
-                    Error::Timeout(format!("command {args:?} timed out: timeout {seconds}s exceeded"))
-                })?
-            }
-            _ => run.await,
+        let exited = CancellationToken::new();
+        let exit = async {
+            let exit = match u64::try_from(timeout) {
+                Ok(seconds) if seconds > 0 => {
+                    // A timeout closes the connection, which makes the shim kill the process.
+                    tokio::time::timeout(Duration::from_secs(seconds), run).await.map_err(|_| {
+                        Error::Timeout(format!("command {args:?} timed out: timeout {seconds}s exceeded"))
+                    })?
+                }
+                _ => run.await,
+            };
+            exited.cancel();
+            exit.map_err(|e| Error::Shim(format!("failed to exec in container: {e}")))
         };
-        let exit = match exit {
-            Ok(exit) => exit,
-            Err(e) => {
-                stdout.abort();
-                stderr.abort();
-                return Err(Error::Shim(format!("failed to exec in container: {e}")));
-            }
-        };
-        let drained = |task: tokio::task::JoinHandle<Vec<u8>>| async {
-            tokio::time::timeout(DRAIN_TIMEOUT, task).await.ok().and_then(Result::ok).unwrap_or_default()
-        };
-        let (stdout, stderr) = tokio::join!(drained(stdout), drained(stderr));
+        let output = async { Ok(tokio::join!(collect(stdout, &exited), collect(stderr, &exited))) };
+        let (exit, (stdout, stderr)) = tokio::try_join!(exit, output)?;
         Ok(ExecSyncResponse { stdout, stderr, exit_code: exit.code })
     }
 }

@@ -57,6 +57,8 @@ async fn what_a_container_sees() {
         "CapEff:\t00000000a80425fb\nCapEff:\t00000000a80425fb\n"
     );
     assert_eq!(exec("touch /proc/sys/kernel/x 2>/dev/null || echo denied; cat /proc/keys; unshare -n true 2>/dev/null || echo denied").await, "denied\ndenied\n");
+    // A child that holds the pipes open does not cost the output.
+    assert_eq!(exec("sleep 1000 & echo started").await, "started\n");
     let (_, _, code) = node.exec(&id, "kill -9 $$").await;
     assert_eq!(code, 137);
     let request = ExecSyncRequest { container_id: id.clone(), cmd: vec!["nothere".into()], timeout: 10 };
