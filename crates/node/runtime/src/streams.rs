@@ -119,16 +119,22 @@ impl Terminal {
         unsafe { libc::ioctl(self.0.as_raw_fd(), libc::TIOCSWINSZ, &size) };
     }
 
-    /// Forwards the client's input and resize events until its input ends.
-    async fn feed(&self, stdin: Option<Input>, mut sizes: mpsc::Receiver<TerminalSize>) {
+    /// Forwards the client's input and resize events, and cancels `input_ended` at the end of the input.
+    async fn feed(
+        &self,
+        stdin: Option<Input>,
+        mut sizes: mpsc::Receiver<TerminalSize>,
+        input_ended: &CancellationToken,
+    ) {
         let input = async {
             let Some(mut stdin) = stdin else { return };
             let mut buffer = vec![0; CHUNK_BYTES];
-            while let Ok(n) = stdin.read(&mut buffer).await {
-                if n == 0 || self.write_all(&buffer[..n]).await.is_err() {
+            while let Ok(n @ 1..) = stdin.read(&mut buffer).await {
+                if self.write_all(&buffer[..n]).await.is_err() {
                     return;
                 }
             }
+            input_ended.cancel();
         };
         let resizes = async {
             while let Some(size) = sizes.recv().await {
@@ -144,7 +150,7 @@ impl Terminal {
 async fn copy_out(mut from: Receiver, to: Option<Output>, exited: &CancellationToken) {
     let Some(mut to) = to else { return };
     let mut buffer = vec![0; CHUNK_BYTES];
-    while let Some(Ok(n)) = unless_silent(exited, from.read(&mut buffer)).await {
+    while let Some(Ok(n)) = within_drain(exited, from.read(&mut buffer)).await {
         if n == 0 || to.write_all(&buffer[..n]).await.is_err() {
             break;
         }
@@ -152,15 +158,15 @@ async fn copy_out(mut from: Receiver, to: Option<Output>, exited: &CancellationT
     let _ = to.shutdown().await;
 }
 
-/// Reads, but gives up if the process has exited and no data arrives.
-async fn unless_silent<T>(exited: &CancellationToken, read: impl Future<Output = T>) -> Option<T> {
+/// Waits for `work`, but for no more than [`DRAIN_TIMEOUT`] once `ended` is cancelled.
+async fn within_drain<T>(ended: &CancellationToken, work: impl Future<Output = T>) -> Option<T> {
     let silent = async {
-        exited.cancelled().await;
+        ended.cancelled().await;
         tokio::time::sleep(DRAIN_TIMEOUT).await;
     };
     tokio::select! {
         biased;
-        read = read => Some(read),
+        outcome = work => Some(outcome),
         () = silent => None,
     }
 }
@@ -254,14 +260,16 @@ impl Inner {
         let output = async {
             let Some(mut stdout) = streams.stdout else { return };
             let mut buffer = vec![0; CHUNK_BYTES];
-            while let Some(n) = unless_silent(&exited, terminal.read(&mut buffer)).await {
+            while let Some(n) = within_drain(&exited, terminal.read(&mut buffer)).await {
                 if n == 0 || stdout.write_all(&buffer[..n]).await.is_err() {
                     break;
                 }
             }
             let _ = stdout.shutdown().await;
         };
-        until_exit(replies, terminal.feed(streams.stdin, streams.resize), output, &exited).await
+        // The session lasts until the command exits, whatever becomes of its input.
+        let input_ended = CancellationToken::new();
+        until_exit(replies, terminal.feed(streams.stdin, streams.resize, &input_ended), output, &exited).await
     }
 
     async fn attach(&self, command: &Command, streams: Streams) -> Result<(), Error> {
@@ -293,28 +301,33 @@ impl Inner {
             let stderr = OptionFuture::from(stderr.map(|pipe| copy_out(pipe, streams.stderr, &exited)));
             tokio::join!(stdout, stderr);
         };
-        if tty {
-            let terminal = to_container.ok_or_else(|| Error::Shim("the shim sent no terminal".to_owned()))?;
-            let terminal = Terminal::new(terminal)?;
-            let stdin = streams.stdin.filter(|_| command.stdin);
-            until_exit(replies, terminal.feed(stdin, streams.resize), outputs, &exited).await?;
-        } else {
+        // As with containerd, the end of the client's input ends the session if the container's stdin stays open.
+        // The client's TTY flag counts, not the container's: `kubectl run -it` in a script waits for the output.
+        let detaches = {
+            let config = container.config.read();
+            command.stdin && config.stdin && (command.tty || !config.stdin_once)
+        };
+        let input_ended = CancellationToken::new();
+        let session = async {
+            if tty {
+                let terminal =
+                    to_container.ok_or_else(|| Error::Shim("the shim sent no terminal".to_owned()))?;
+                let terminal = Terminal::new(terminal)?;
+                let input = terminal.feed(streams.stdin, streams.resize, &input_ended);
+                return until_exit(replies, input, outputs, &exited).await;
+            }
             let to_stdin = to_container
                 .map(Sender::from_owned_fd)
                 .transpose()
                 .what(|| "set up the container's stdin".to_owned())?;
-            // As with containerd, the end of the client's input ends the session if the container's stdin stays open.
-            let detaches = to_stdin.is_some() && !container.config.read().stdin_once;
-            let detached = CancellationToken::new();
             let input = async {
                 copy_in(streams.stdin, to_stdin).await;
-                if detaches {
-                    tokio::time::sleep(DRAIN_TIMEOUT).await;
-                    detached.cancel();
-                }
+                input_ended.cancel();
             };
-            detached.run_until_cancelled(until_exit(replies, input, outputs, &exited)).await.transpose()?;
-        }
+            until_exit(replies, input, outputs, &exited).await
+        };
+        let outcome = if detaches { within_drain(&input_ended, session).await } else { Some(session.await) };
+        outcome.transpose()?;
         Ok(())
     }
 

@@ -109,17 +109,20 @@ async fn exec_and_attach() {
 async fn the_end_of_input_detaches_from_a_container_whose_stdin_stays_open() {
     let node = Node::new().await;
     let sandbox = node.run_sandbox(&node.sandbox("pod")).await;
-    let mut config = container("main", "cat");
-    config.stdin = true;
-    let id = node.create(&sandbox, config).await;
-    node.start(&id).await;
-    for _ in 0..2 {
-        let request =
-            AttachRequest { container_id: id.clone(), stdin: true, tty: false, stdout: true, stderr: true };
+    let mut ids = Vec::new();
+    for (name, tty) in [("pipes", false), ("terminal", true)] {
+        let mut config = container(name, "cat");
+        (config.stdin, config.tty) = (true, tty);
+        let id = node.create(&sandbox, config).await;
+        node.start(&id).await;
+        ids.extend([(id.clone(), tty), (id, tty)]);
+    }
+    for (container_id, tty) in ids {
+        let request = AttachRequest { container_id, stdin: true, tty, stdout: true, stderr: !tty };
         let url = node.runtime.attach(request).await.unwrap().url;
         let mut ws = connect(&node, &url, "v5.channel.k8s.io").await;
         ws.send(Message::binary(b"\0hello\n".to_vec())).await.unwrap();
-        assert_eq!(read(&mut ws, "hello\n").await[1], "hello\n");
+        assert!(read(&mut ws, "hello").await[1].contains("hello"));
         ws.send(Message::binary(vec![255, 0])).await.unwrap();
         assert!(read(&mut ws, "").await[3].contains("\"Success\""));
     }
@@ -258,4 +261,21 @@ async fn an_attached_client_gets_all_output_of_a_faster_container() {
         }
     }
     assert_eq!(received, BYTES);
+}
+
+/// What `kubectl run -it` does when its own input is not a terminal.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_without_a_terminal_waits_for_the_output_of_a_container_with_one() {
+    let node = Node::new().await;
+    let sandbox = node.run_sandbox(&node.sandbox("pod")).await;
+    let mut config = container("main", "read go; sleep 1; echo done");
+    (config.stdin, config.stdin_once, config.tty) = (true, true, true);
+    let id = node.create(&sandbox, config).await;
+    node.start(&id).await;
+    let request = AttachRequest { container_id: id, stdin: true, tty: false, stdout: true, stderr: true };
+    let url = node.runtime.attach(request).await.unwrap().url;
+    let mut ws = connect(&node, &url, "v5.channel.k8s.io").await;
+    ws.send(Message::binary(b"\0\n".to_vec())).await.unwrap();
+    ws.send(Message::binary(vec![255, 0])).await.unwrap();
+    assert!(read(&mut ws, "").await[1].ends_with("done\r\n"));
 }
