@@ -312,10 +312,17 @@ impl Inner {
             return Ok(());
         }
         let mut ended = container.ended.subscribe();
-        let signal = container.record.lock().stop_signal;
+        let (signal, sent) = {
+            let record = container.record.lock();
+            (record.stop_signal, record.stop_signal_sent)
+        };
         let shim = &container.sandbox.shim;
         if timeout > 0 {
-            shim.signal(&container.id, signal, false).await.or_else(|e| still_running(container, e))?;
+            // A shortened grace period is another call, and many programs abort their shutdown on a second signal.
+            if !sent {
+                shim.signal(&container.id, signal, false).await.or_else(|e| still_running(container, e))?;
+                container.record.lock().stop_signal_sent = true;
+            }
             let limit = Duration::from_secs(u64::try_from(timeout).unwrap_or(0));
             if tokio::time::timeout(limit, ended.wait_for(|ended| *ended)).await.is_ok() {
                 return Ok(());

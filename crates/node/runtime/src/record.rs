@@ -64,6 +64,9 @@ pub(crate) struct ContainerRecord {
     pub(crate) cgroup: String,
     pub(crate) log_path: String,
     pub(crate) stop_signal: i32,
+    /// Whether this process has sent the stop signal.
+    #[serde(skip)]
+    pub(crate) stop_signal_sent: bool,
     pub(crate) uid: u32,
     /// The host UID of that user, if the pod has a user namespace.
     #[serde(default)]

@@ -87,9 +87,15 @@ async fn stop_remove_and_start_errors() {
     node.runtime.stop_container(stop(&id, 60)).await.unwrap();
     assert_eq!(node.status(&id).await.exit_code, 3);
     node.runtime.stop_container(stop(&id, 60)).await.unwrap();
-    let id = trap("kill", "").await;
+    let id = trap("kill", "echo term").await;
+    // The grace period is shortened.
+    tokio::select! {
+        stopped = node.runtime.stop_container(stop(&id, 60)) => panic!("{stopped:?}"),
+        () = node.until("the signal arrives", || node.log("kill.log").len() == 2) => {}
+    }
     node.runtime.stop_container(stop(&id, 1)).await.unwrap();
     assert_eq!(node.status(&id).await.exit_code, 137);
+    assert_eq!(node.log("kill.log"), ["stdout F ready", "stdout F term"]);
     let remove = |id: &str| RemoveContainerRequest { container_id: id.to_owned() };
     node.runtime.remove_container(remove(&id)).await.unwrap();
     node.runtime.remove_container(remove(&id)).await.unwrap();
