@@ -384,6 +384,13 @@ impl Inner {
             merge(linux.resources.get_or_insert_default(), resources);
             config.clone()
         };
+        if container.record.lock().started_at == 0 {
+            let path = container.bundle.join("config.json");
+            let bytes = std::fs::read(&path).what(|| format!("read {}", path.display()))?;
+            let mut spec = serde_json::from_slice(&bytes).map_err(Error::invalid)?;
+            crate::spec::update_resources(&mut spec, &config, &self.node)?;
+            write_json(&path, &spec)?;
+        }
         save_container(&container.dir, &container.bundle, &config)
     }
 }

@@ -117,3 +117,17 @@ async fn stop_remove_and_start_errors() {
         node.runtime.list_containers(ListContainersRequest::default()).await.unwrap().containers.is_empty()
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn limits_that_change_before_the_start_apply() {
+    let node = Node::new().await;
+    let sandbox = node.run_sandbox(&node.sandbox("pod")).await;
+    let id = node.create(&sandbox, container("main", "exec sleep 1000")).await;
+    let linux = Some(LinuxContainerResources { memory_limit_in_bytes: 96 << 20, ..Default::default() });
+    let request = UpdateContainerResourcesRequest { container_id: id.clone(), linux, ..Default::default() };
+    node.runtime.update_container_resources(request).await.unwrap();
+    node.start(&id).await;
+    let cgroups = isopod_runtime::cgroup::Cgroups::detect().unwrap();
+    let stats = cgroups.stats(&format!("{}/pod/{id}", node.cgroup)).unwrap();
+    assert_eq!(stats.memory_limit_bytes, Some(96 << 20));
+}

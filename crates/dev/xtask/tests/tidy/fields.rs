@@ -41,8 +41,8 @@ const ALLOWED: &[(&str, &str)] = &[
     ("CNI", "cniVersion cniVersions disableCheck disableGC interface msg plugins sandbox supportedVersions"),
     (
         "OCI, CDI",
-        "additionalGids apparmorProfile cwd hooks hugetlb mountLabel mounts noNewPrivileges oomScoreAdj process \
-         rootfsPropagation seccomp selinuxLabel User",
+        "additionalGids apparmorProfile cwd hooks hugetlb linux.resources linux.resources.devices mountLabel mounts \
+         noNewPrivileges oomScoreAdj process rootfsPropagation seccomp selinuxLabel User",
     ),
     ("continue tokens, snapshot keys", "form rv v"),
     (

@@ -22,7 +22,7 @@ pub(crate) use devices::Node;
 #[cfg(test)]
 pub(crate) use devices::rules as device_rules;
 pub(crate) use namespaces::{Namespaces, PidNamespace};
-pub(crate) use resources::limits;
+pub(crate) use resources::{limits, update_resources};
 
 use crate::Error;
 use crate::images::{ImageConfig, User};

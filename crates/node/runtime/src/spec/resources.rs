@@ -66,6 +66,19 @@ pub(super) fn resources(
     Ok(Value::Object(out))
 }
 
+/// Replaces the limits in the OCI spec of a container that has not started.
+pub(crate) fn update_resources(
+    spec: &mut Value,
+    container: &ContainerConfig,
+    node: &Node,
+) -> Result<(), Error> {
+    let mut updated = resources(container, &super::security(container), node)?;
+    // The spec also has the devices that CDI added.
+    updated["devices"] = spec["linux"]["resources"]["devices"].take();
+    spec["linux"]["resources"] = updated;
+    Ok(())
+}
+
 /// The limits of an update.
 pub(crate) fn limits(resources: &LinuxContainerResources, swap_accounting: bool) -> Limits {
     Limits {
