@@ -37,6 +37,7 @@ mod status;
 mod streams;
 mod sysctls;
 mod trees;
+mod uninterrupted;
 mod usage;
 mod userns;
 mod volumes;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use futures::StreamExt;
+use futures::{FutureExt, StreamExt};
 use isopod_cri::v1::*;
 use isopod_cri::{Error, EventStream, RuntimeService};
 use isopod_streaming::{Command, Session};
@@ -12,6 +12,7 @@ use tokio_stream::wrappers::BroadcastStream;
 
 use crate::clock::now;
 use crate::runtime::{Inner, Runtime};
+use crate::uninterrupted;
 
 /// Whether all of `wanted` is among `labels`.
 fn has_labels(labels: &BTreeMap<String, String>, wanted: &BTreeMap<String, String>) -> bool {
@@ -83,7 +84,12 @@ impl RuntimeService for Runtime {
 
     async fn run_pod_sandbox(&self, request: RunPodSandboxRequest) -> Result<RunPodSandboxResponse, Error> {
         let config = request.config.ok_or_else(|| Error::invalid_argument("no sandbox config"))?;
-        let pod_sandbox_id = self.inner.run_sandbox(config, request.runtime_handler).await?;
+        let (creator, remover, handler) = (self.inner.clone(), self.inner.clone(), request.runtime_handler);
+        let pod_sandbox_id = uninterrupted::create(
+            async move { creator.run_sandbox(config, handler).await }.boxed(),
+            move |id| async move { remover.remove_sandbox(&id).await }.boxed(),
+        )
+        .await?;
         Ok(RunPodSandboxResponse { pod_sandbox_id })
     }
 
@@ -145,7 +151,18 @@ impl RuntimeService for Runtime {
         request: CreateContainerRequest,
     ) -> Result<CreateContainerResponse, Error> {
         let config = request.config.ok_or_else(|| Error::invalid_argument("no container config"))?;
-        let container_id = self.inner.create_container(&request.pod_sandbox_id, config).await?;
+        let (creator, remover, sandbox) = (self.inner.clone(), self.inner.clone(), request.pod_sandbox_id);
+        let container_id = uninterrupted::create(
+            async move { creator.create_container(&sandbox, config).await }.boxed(),
+            move |id| {
+                let remove = async move {
+                    let container = remover.container(&id)?;
+                    remover.remove_container(&container).await
+                };
+                remove.boxed()
+            },
+        )
+        .await?;
         Ok(CreateContainerResponse { container_id })
     }
 
