@@ -3,8 +3,7 @@
 //!
 //! As upstream, pulls, the event stream and commands without a timeout of their own may take any time.
 //!
-//! Unlike upstream, so may the creation of a container: it relabels volumes and copies those of the image, and the
-//! built-in runtime leaks the mounts of a call that is dropped.
+//! Unlike upstream, so may the creation of a container: it relabels volumes and copies those of the image.
 
 use std::sync::Arc;
 use std::time::Duration;
