@@ -50,17 +50,20 @@ pub(crate) async fn run(
     outcome.map_err(|e| Error::Backend(format!("error {what} container: {e}")))
 }
 
-/// A size on the wire.
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
+/// A size on the wire. Go's decoder ignores case, and the JavaScript client relies on that.
+#[derive(Default, Deserialize)]
+#[serde(default)]
 struct Size {
+    #[serde(alias = "Width")]
     width: u16,
+    #[serde(alias = "Height")]
     height: u16,
 }
 
-/// Parses a message of the resize stream.
+/// Parses a message of the resize stream. Of several sizes, the last counts.
 pub(crate) fn parse_size(bytes: &[u8]) -> Option<TerminalSize> {
-    let size: Size = serde_json::from_slice(bytes).ok()?;
+    let size =
+        serde_json::Deserializer::from_slice(bytes).into_iter::<Size>().map_while(Result::ok).last()?;
     Some(TerminalSize { width: size.width, height: size.height })
 }
 

@@ -185,6 +185,8 @@ enum NegotiationError {
 struct NegotiatedUpgrade {
     upgrade: Upgrade,
     protocol: String,
+    /// Whether the client offered the protocol. A WebSocket client must reject any other (RFC 6455, section 4.1).
+    offered: bool,
     /// The value of `Sec-WebSocket-Accept`.
     accept: Option<String>,
 }
@@ -226,6 +228,7 @@ impl Upgrade {
             (Self::Spdy, false) => (items(headers, &STREAM_PROTOCOL), command::PROTOCOLS),
             (Self::Spdy, true) => (items(headers, &STREAM_PROTOCOL), &[portforward::PROTOCOL][..]),
         };
+        let any_offered = !offered.is_empty();
         let chosen = match offered.iter().find(|offer| known.contains(offer)) {
             Some(offer) => (*offer).to_owned(),
             // Clients that predate protocol versions offer none.
@@ -243,7 +246,7 @@ impl Upgrade {
             }
             Self::Spdy => None,
         };
-        Ok(NegotiatedUpgrade { upgrade: self, protocol: chosen, accept })
+        Ok(NegotiatedUpgrade { upgrade: self, protocol: chosen, offered: any_offered, accept })
     }
 }
 
@@ -255,7 +258,9 @@ impl NegotiatedUpgrade {
             Some(accept) => {
                 headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
                 headers.insert(header::SEC_WEBSOCKET_ACCEPT, value(accept));
-                headers.insert(header::SEC_WEBSOCKET_PROTOCOL, value(&self.protocol));
+                if self.offered {
+                    headers.insert(header::SEC_WEBSOCKET_PROTOCOL, value(&self.protocol));
+                }
             }
             None => {
                 headers.insert(header::UPGRADE, HeaderValue::from_static(SPDY));

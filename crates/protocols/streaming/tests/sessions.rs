@@ -90,10 +90,24 @@ async fn exec_over_websocket_version_5() {
 
 #[tokio::test]
 async fn sizes_of_a_terminal() {
-    let mut ws = websocket(&server(), exec(true), "v5.channel.k8s.io").await;
-    ws.send(Message::binary(b"\x04{\"Width\":80,\"Height\":24}".to_vec())).await.unwrap();
-    ws.send(Message::binary(vec![255, 0])).await.unwrap();
-    assert_eq!(channels(ws).await[0], (1, " 80x24".to_owned()));
+    for size in [
+        r#"{"Width":80,"Height":24}"#,
+        r#"{"height":24,"width":80}"#,
+        r#"{"Width":1,"Height":1} {"Width":80,"Height":24}"#,
+    ] {
+        let mut ws = websocket(&server(), exec(true), "v5.channel.k8s.io").await;
+        ws.send(Message::binary(format!("\x04{size}").into_bytes())).await.unwrap();
+        ws.send(Message::binary(vec![255, 0])).await.unwrap();
+        assert_eq!(channels(ws).await[0], (1, " 80x24".to_owned()), "{size}");
+    }
+}
+
+#[tokio::test]
+async fn a_client_that_offers_no_subprotocol_is_told_none() {
+    let server = server();
+    let (_, head) = upgrade(&server, &server.url(exec(false)).unwrap(), WEBSOCKET).await;
+    assert!(head[0].starts_with("http/1.1 101"), "{head:?}");
+    assert!(!head.iter().any(|line| line.starts_with("sec-websocket-protocol")), "{head:?}");
 }
 
 async fn collect(
