@@ -68,6 +68,8 @@ pub struct ImageFacts {
     pub uid: Option<i64>,
     /// The image's user, if it is a name; otherwise empty.
     pub username: String,
+    /// The resolved references of the image volumes that the container mounts, by volume name.
+    pub volumes: BTreeMap<String, String>,
 }
 
 /// The kubelet's in-memory state for one container name.
@@ -83,6 +85,8 @@ pub struct ContainerMemory {
     pub image: Image,
     /// The image name that `image` and `pull` refer to. Both are reset when it changes.
     pub image_name: String,
+    /// The image of a volume, if the last pull failed for that and not for the container's own.
+    pub failed_volume_image: Option<String>,
     /// Last failure to start.
     pub error: Option<LaunchError>,
     /// The hash of a spec that differs from the running instance's, and when it was first seen.

@@ -279,7 +279,7 @@ fn volume_mount(
     lookup: &impl Fn(&str) -> Option<String>,
     parts: &mut Vec<SubPathMount>,
 ) -> Result<v1::Mount, Error> {
-    if let Some(image) = r.volumes.images.get(&m.name) {
+    if let Some(image) = r.image.volumes.get(&m.name) {
         return Ok(image_mount(m, image, &expanded_sub_path(m, lookup)?));
     }
     let volume = r

@@ -142,7 +142,6 @@ pub fn run(
             });
             let volumes = volumes::Context {
                 csi: csi.clone(),
-                images: images.clone(),
                 config_maps: config_maps.clone(),
                 secrets: secrets.clone(),
                 tokens: tokens.clone(),

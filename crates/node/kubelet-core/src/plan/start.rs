@@ -135,7 +135,8 @@ impl Planner<'_, '_> {
             self.wait(name, fault.reason(), message);
             return;
         }
-        let image = c.image.as_deref().unwrap_or_default();
+        let of_volume = self.memory.container(name).failed_volume_image.clone();
+        let image = of_volume.or_else(|| c.image.clone()).unwrap_or_default();
         let text = format!("Back-off pulling image \"{image}\"");
         if self.memory.container(name).told_until.replace(retry_at) != Some(retry_at) {
             self.notice(false, "BackOff", text.clone(), Some(name));

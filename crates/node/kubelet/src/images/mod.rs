@@ -3,6 +3,7 @@
 mod access;
 mod policy;
 mod records;
+pub(crate) mod volumes;
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -55,6 +56,9 @@ pub(crate) enum PullError {
     RecordIntent { image: String, source: std::io::Error },
     #[error("failed to pull image {image:?}: {source}")]
     Pull { image: String, source: isopod_cri::Error },
+    /// The image of an `image` volume is not available.
+    #[error("{source}")]
+    Volume { image: String, source: Box<Self> },
 }
 
 impl PullError {
@@ -65,6 +69,15 @@ impl PullError {
             Self::Inspect { .. } => ImageFault::Inspect,
             Self::NeverPull(_) => ImageFault::NeverPull,
             Self::NotInSpec | Self::RecordIntent { .. } | Self::Pull { .. } => ImageFault::Pull,
+            Self::Volume { source, .. } => source.fault(),
+        }
+    }
+
+    /// The image that is not available, if it is a volume's.
+    pub(crate) fn volume_image(&self) -> Option<&str> {
+        match self {
+            Self::Volume { image, .. } => Some(image),
+            _ => None,
         }
     }
 }
@@ -122,7 +135,8 @@ pub(crate) async fn look_up(
 }
 
 fn facts(image: v1::Image) -> ImageFacts {
-    ImageFacts { reference: image.id, uid: image.uid.map(|uid| uid.value), username: image.username }
+    let uid = image.uid.map(|uid| uid.value);
+    ImageFacts { reference: image.id, uid, username: image.username, ..ImageFacts::default() }
 }
 
 /// Returns the image if it is present and the pod may use it without a pull. Credentials that were looked up for the
@@ -165,11 +179,7 @@ pub(crate) async fn present(cx: &Context, pod: &Pod, w: ImageRequest<'_>) -> Opt
 }
 
 /// Ensures that an image is on the node, and returns its metadata so that no further lookup is needed.
-pub(crate) async fn ensure(cx: &Context, pod: &Pod, w: ImageRequest<'_>) -> Result<ImageFacts, PullError> {
-    ensure_for(cx, pod, w, &|| None).await
-}
-
-/// As [`ensure`], with the configuration of the pod's sandbox, from which a runtime may choose how to pull.
+/// A runtime may choose how to pull from the configuration of the pod's sandbox.
 pub(crate) async fn ensure_for(
     cx: &Context,
     pod: &Pod,

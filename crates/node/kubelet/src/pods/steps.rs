@@ -14,7 +14,7 @@ use k8s_openapi::api::node::v1::RuntimeClass;
 use tokio_util::sync::CancellationToken;
 
 use crate::fs_error::FsError;
-use crate::images::{self, ImageRequest, PullError};
+use crate::images::{self, PullError};
 use crate::kubelet::Kubelet;
 use crate::node::devices;
 use crate::pods::launch::LaunchFailure;
@@ -245,7 +245,7 @@ pub(crate) async fn pull(kubelet: Arc<Kubelet>, pod: Arc<Pod>, container: String
         Some((_, c)) => {
             // The sandbox may not exist yet, and reports an error in its configuration itself.
             let sandbox = || sandbox_config::make(&kubelet, &pod, 0).ok();
-            let result = images::ensure_for(&kubelet.images, &pod, ImageRequest::of(&c), &sandbox).await;
+            let result = images::volumes::ensure(&kubelet.images, &pod, &c, &sandbox).await;
             (c.image.clone().unwrap_or_default(), result)
         }
         None => (String::new(), Err(PullError::NotInSpec)),
@@ -256,7 +256,7 @@ pub(crate) async fn pull(kubelet: Arc<Kubelet>, pod: Arc<Pod>, container: String
 /// Checks whether an image whose pull failed has appeared on the node.
 pub(crate) async fn look(kubelet: Arc<Kubelet>, pod: Arc<Pod>, container: String) -> StepResult {
     let Some((_, c)) = spec::find(&pod, &container) else { return StepResult::Other(Op::Pull(container)) };
-    match images::present(&kubelet.images, &pod, ImageRequest::of(&c)).await {
+    match images::volumes::present(&kubelet.images, &pod, &c).await {
         Some(image) => StepResult::Pulled(container, c.image.clone().unwrap_or_default(), Ok(image)),
         None => StepResult::Other(Op::Pull(container)),
     }

@@ -10,7 +10,6 @@ use isopod_kubelet_core::volumes::BindingError;
 
 use super::mounts::MountError;
 use crate::fs_error::FsError;
-use crate::images::PullError;
 use crate::objects::ReadError;
 use crate::{csi, downward};
 
@@ -126,8 +125,6 @@ pub(crate) enum Error {
     ApplyFsGroup(io::Error),
     #[error(transparent)]
     TranslateInline(Untranslatable),
-    #[error(transparent)]
-    PullImage(#[from] PullError),
     #[error(transparent)]
     ReadObject(#[from] ReadError),
     #[error(transparent)]

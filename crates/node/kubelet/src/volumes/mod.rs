@@ -39,7 +39,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
 use crate::fs_error::FsError;
-use crate::images::{self, ImageRequest};
 use crate::objects::Objects;
 use crate::pods::Pods;
 use crate::tokens::Tokens;
@@ -52,7 +51,6 @@ pub(crate) use mounted::{ClaimVolume, MountedVolumes};
 /// The dependencies of volume setup and teardown.
 pub(crate) struct Context {
     pub(crate) csi: Arc<csi::Context>,
-    pub(crate) images: Arc<images::Context>,
     pub(crate) config_maps: Arc<Objects<ConfigMap>>,
     pub(crate) secrets: Arc<Objects<Secret>>,
     pub(crate) tokens: Arc<Tokens>,
@@ -68,7 +66,7 @@ pub(crate) struct Context {
 const NFS: &str = "kubernetes.io~nfs";
 
 /// Sets up or refreshes all volumes of the pod concurrently. `ending` cancels steps that only wait. A refresh (`again`)
-/// skips image volumes and ownership changes.
+/// skips ownership changes. Image volumes are pulled with the containers that mount them.
 ///
 /// # Errors
 /// The first volume that failed. Further failures are recorded as pod events.
@@ -82,7 +80,7 @@ pub(crate) async fn set_up(
     let dir = cx.config.pod_dir(uid);
     make_pod_dir(&dir).map_err(|e| SetupError::of("", Error::CreatePodDirectory(e)))?;
     let list = spec::of(pod).volumes.as_deref().unwrap_or_default();
-    let is_wanted = |v: &&Source| is_used(pod, &v.name) && !(again && v.image.is_some());
+    let is_wanted = |v: &&Source| v.image.is_none() && is_used(pod, &v.name);
     let used: Vec<&Source> = list.iter().filter(is_wanted).collect();
     let results = join_all(used.iter().map(|v| one(cx, pod, &dir, v, ending, again))).await;
     for error in results.iter().filter_map(|r| r.as_ref().err()).skip(1).filter(|_| !ending.is_cancelled()) {
@@ -105,7 +103,6 @@ pub(crate) async fn set_up(
                     out.host_types.insert(name(), kind);
                 }
             }
-            Location::Image(image) => drop(out.images.insert(name(), image)),
             Location::Device(path) => drop(out.devices.insert(name(), path)),
         }
         if volume.read_only {
@@ -125,7 +122,8 @@ pub(crate) async fn set_up(
 /// Whether an ephemeral container needs a volume that is not set up, because no other container uses it.
 pub(crate) fn lacks_volume(pod: &Pod, mounted: &MountedVolumes) -> bool {
     let mut volumes = spec::of(pod).volumes.iter().flatten();
-    !spec::ephemeral(pod).is_empty() && volumes.any(|v| !mounted.contains(&v.name) && is_used(pod, &v.name))
+    !spec::ephemeral(pod).is_empty()
+        && volumes.any(|v| v.image.is_none() && !mounted.contains(&v.name) && is_used(pod, &v.name))
 }
 
 /// Whether a container mounts the volume, or takes a variable from it; upstream sets up only those.
@@ -157,7 +155,6 @@ enum Location {
     Path(PathBuf),
     /// A host path with its required type, or an NFS mount. Its files are not relabelled.
     Host(PathBuf, String),
-    Image(String),
     /// A block device.
     Device(PathBuf),
 }
@@ -200,16 +197,6 @@ async fn one(
 ) -> Result<Volume, SetupError> {
     let failed = |error| SetupError::of(&v.name, error);
     let at = |place| Volume { place, ..Volume::default() };
-    if let Some(i) = &v.image {
-        let wanted = ImageRequest {
-            image: i.reference.as_deref().unwrap_or_default(),
-            policy: i.pull_policy.as_deref(),
-            container: None,
-        };
-        let image = ending.run_until_cancelled(images::ensure(&cx.images, pod, wanted)).await;
-        let image = image.ok_or_else(|| failed(Error::PodTerminating))?.map_err(|e| failed(e.into()))?;
-        return Ok(at(Location::Image(image.reference)));
-    }
     if let Some(h) = &v.host_path {
         return host(cx, &h.path, h.type_.as_deref(), ending).await.map(at).map_err(failed);
     }

@@ -12,8 +12,6 @@ pub(crate) struct MountedVolumes {
     pub(crate) paths: BTreeMap<String, PathBuf>,
     /// The `type` by volume name, for `hostPath` volumes that set one.
     pub(crate) host_types: BTreeMap<String, String>,
-    /// Resolved image by volume name, for volumes that the runtime mounts from an image.
-    pub(crate) images: BTreeMap<String, String>,
     /// Device path by volume name, for raw block volumes.
     pub(crate) devices: BTreeMap<String, PathBuf>,
     /// Names of volumes that no container may write.
@@ -31,7 +29,7 @@ pub(crate) struct MountedVolumes {
 impl MountedVolumes {
     /// Whether the named volume is set up.
     pub(super) fn contains(&self, name: &str) -> bool {
-        self.paths.contains_key(name) || self.images.contains_key(name) || self.devices.contains_key(name)
+        self.paths.contains_key(name) || self.devices.contains_key(name)
     }
 }
 

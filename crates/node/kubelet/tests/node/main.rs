@@ -31,7 +31,7 @@ use kube::Api;
 use kube::api::{DeleteParams, ListParams, LogParams};
 use local_volumes::{local_block_devices, local_directories, volume_of_an_ephemeral_container};
 use monitoring::reports_usage_and_probes;
-use mounts::{nested_mounts_survive_updates, recursive_read_only_mounts};
+use mounts::{image_volumes, nested_mounts_survive_updates, recursive_read_only_mounts};
 use resize::{resizes, resizes_whole_pods};
 use serde_json::json;
 use storage::evicts_who_stores_too_much;
@@ -79,6 +79,7 @@ tests![
     volumes_conform,
     nested_mounts_survive_updates,
     recursive_read_only_mounts,
+    image_volumes,
 ];
 
 fn main() -> ExitCode {

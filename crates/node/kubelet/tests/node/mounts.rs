@@ -71,3 +71,16 @@ pub async fn recursive_read_only_mounts(c: &mut Cluster) {
     prints(c, &pod, script, "Disabled\n").await;
     c.delete("read-only", 1).await;
 }
+
+pub async fn image_volumes(c: &mut Cluster) {
+    let container = |name: &str| json!({"name": name, "command": ["sleep", "1000"], "volumeMounts": [{"name": name, "mountPath": "/image"}]});
+    let volume =
+        |name: &str, image: &str| json!({"name": name, "image": {"reference": image, "pullPolicy": "Never"}});
+    let spec = json!({"terminationGracePeriodSeconds": 1, "containers": [container("found"), container("missing")],
+        "volumes": [volume("found", crate::support::IMAGE), volume("missing", "test.local/missing:1")]});
+    c.pod("images", spec).await;
+    c.field("images", "/status/containerStatuses/1/state/waiting/reason", json!("ErrImageNeverPull")).await;
+    let pod = c.field("images", "/status/containerStatuses/0/ready", json!(true)).await;
+    prints(c, &pod, "ls -d /image/bin", "/image/bin\n").await;
+    c.delete("images", 1).await;
+}

@@ -120,7 +120,10 @@ impl Worker {
                 m.pull = BackOff::default();
                 m.image = Image::Present(image);
             }
-            Err(e) => m.image_failed(e.fault(), e.to_string(), now),
+            Err(e) => {
+                m.failed_volume_image = e.volume_image().map(str::to_owned);
+                m.image_failed(e.fault(), e.to_string(), now);
+            }
         }
     }
 
