@@ -59,7 +59,11 @@ fn bind(volume: &Path, sub_path: &str, target: &Path) -> io::Result<()> {
         mounts::unmount_below(target).map_err(io::Error::other)?;
     }
     let found = open(volume, sub_path)?;
-    let is_dir = SFlag::from_bits_truncate(fstat(&found)?.st_mode).contains(SFlag::S_IFDIR);
+    let is_dir = SFlag::from_bits_truncate(fstat(&found)?.st_mode) & SFlag::S_IFMT == SFlag::S_IFDIR;
+    // The container's previous instance may have found another type of file.
+    if fs::symlink_metadata(target).is_ok_and(|old| old.is_dir() != is_dir) {
+        if is_dir { fs::remove_file(target) } else { fs::remove_dir(target) }?;
+    }
     if let Some(parent) = target.parent() {
         fs::create_dir_all(parent)?;
     }
@@ -77,50 +81,54 @@ fn open(volume: &Path, sub_path: &str) -> io::Result<OwnedFd> {
     // Opening a FIFO would block.
     let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
     let root = nix::fcntl::open(volume, flags, Mode::empty())?;
-    match inside::open_below(&root, Path::new(sub_path), OFlag::O_PATH) {
-        Ok(fd) => return Ok(fd),
-        Err(nix::Error::ENOENT) => {}
-        Err(nix::Error::EXDEV) => {
-            let place = linked(volume, sub_path)?;
-            return Ok(inside::open_below(&root, &place, OFlag::O_PATH)?);
-        }
-        Err(e) => return Err(e.into()),
+    match open_or_create(&root, Path::new(sub_path)) {
+        Err(nix::Error::EXDEV) => Ok(open_or_create(&root, &linked(volume, sub_path)?)?),
+        result => Ok(result?),
     }
-    let mode = Mode::from_bits_truncate(fstat(&root)?.st_mode & 0o7777);
+}
+
+fn open_or_create(root: &OwnedFd, path: &Path) -> nix::Result<OwnedFd> {
+    match inside::open_below(root, path, OFlag::O_PATH) {
+        Err(nix::Error::ENOENT) => {}
+        result => return result,
+    }
+    let mode = Mode::from_bits_truncate(fstat(root)?.st_mode & 0o7777);
     let mut done = PathBuf::from(".");
-    for part in Path::new(sub_path).components() {
-        let parent = inside::open_below(&root, &done, OFlag::O_PATH | OFlag::O_DIRECTORY)?;
+    for part in path.components() {
+        let parent = inside::open_below(root, &done, OFlag::O_PATH | OFlag::O_DIRECTORY)?;
         done.push(part);
         match mkdirat(&parent, Path::new(part.as_os_str()), mode) {
             Ok(()) => {
                 // The umask and the kernel's rules for new directories cleared some mode bits.
-                let made = inside::open_below(&root, &done, OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW)?;
+                let made = inside::open_below(root, &done, OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW)?;
                 fchmod(&made, mode)?;
             }
             Err(nix::Error::EEXIST) => {}
-            Err(e) => return Err(e.into()),
+            Err(e) => return Err(e),
         }
     }
-    Ok(inside::open_below(&root, Path::new(sub_path), OFlag::O_PATH)?)
+    inside::open_below(root, path, OFlag::O_PATH)
 }
 
 /// Resolves a sub-path whose symlinks are absolute host paths, as an administrator's are, to a path within the volume.
+/// Its last components need not exist.
 fn linked(volume: &Path, sub_path: &str) -> io::Result<PathBuf> {
-    let (whole, volume) = (fs::canonicalize(volume.join(sub_path))?, fs::canonicalize(volume)?);
-    match whole.strip_prefix(&volume) {
-        Ok(place) if place.as_os_str().is_empty() => Ok(PathBuf::from(".")),
-        Ok(place) => Ok(place.to_owned()),
-        Err(_) => {
-            let why = format!("subPath {sub_path:?} leads out of the volume");
-            Err(io::Error::new(io::ErrorKind::PermissionDenied, why))
-        }
-    }
+    let volume = fs::canonicalize(volume)?;
+    let whole = volume.join(sub_path);
+    let existing = whole.ancestors().find(|path| path.symlink_metadata().is_ok()).unwrap_or(&volume);
+    let resolved = fs::canonicalize(existing)?;
+    let Ok(place) = resolved.strip_prefix(&volume) else {
+        let why = format!("subPath {sub_path:?} leads out of the volume");
+        return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
+    };
+    let missing = whole.components().skip(existing.components().count());
+    Ok([Component::CurDir].into_iter().chain(place.components()).chain(missing).collect())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::os::unix::fs::{MetadataExt, PermissionsExt};
+    use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 
     #[test]
     fn symlinks_stay_inside() {
@@ -133,6 +141,9 @@ mod tests {
         link(&volume.join("real"), "host");
         assert!(open(&volume, "in").is_ok() && open(&volume, "host").is_ok());
         assert!(open(&volume, "new/deep").is_ok() && volume.join("new/deep").is_dir());
+        assert!(open(&volume, "host/new/deep").is_ok() && volume.join("real/new/deep").is_dir());
+        link(&tmp.path().join("absent"), "dangling");
+        assert!(open(&volume, "dangling").is_err() && !tmp.path().join("absent").exists());
         for (to, name) in [("../secret", "out"), ("../", "up"), ("/etc", "abs")] {
             link(Path::new(to), name);
             let refused = open(&volume, name).unwrap_err().to_string();
@@ -158,5 +169,20 @@ mod tests {
             }
             fs::remove_dir_all(&volume).unwrap();
         }
+    }
+
+    /// Needs root, as the kubelet does.
+    #[test]
+    fn the_mount_point_has_the_type_of_the_sub_path() {
+        let tmp = tempfile::tempdir().unwrap();
+        let (volume, target) = (tmp.path().join("vol"), tmp.path().join("target"));
+        fs::create_dir_all(volume.join("directory")).unwrap();
+        let _listener = std::os::unix::net::UnixListener::bind(volume.join("socket")).unwrap();
+        let found = ["socket", "directory", "socket"].map(|name| {
+            let bound = bind(&volume, name, &target).and_then(|()| fs::metadata(&target));
+            bound.map(|found| found.file_type().is_socket()).map_err(|e| e.to_string())
+        });
+        mounts::unmount_below(&target).unwrap();
+        assert_eq!(found, [Ok(true), Ok(false), Ok(true)]);
     }
 }
