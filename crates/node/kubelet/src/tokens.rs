@@ -13,6 +13,8 @@ use parking_lot::Mutex;
 
 /// A token older than this is renewed regardless of its expiry.
 const AGE_MAX: SignedDuration = SignedDuration::from_hours(24);
+/// The least time between two requests for a token.
+const RETRY: SignedDuration = SignedDuration::from_secs(10);
 /// The lifetime of a token whose volume sets no `expirationSeconds`.
 const LIFE_DEFAULT_SECONDS: i64 = 3600;
 
@@ -32,6 +34,14 @@ pub(crate) struct CachedToken {
     /// When to renew it.
     pub(crate) renew_at: Timestamp,
     pub(crate) expires: Timestamp,
+}
+
+impl CachedToken {
+    /// The token to use after its renewal has failed, unless it has expired.
+    fn prolonged(self, now: Timestamp) -> Option<Self> {
+        let renew_at = now.checked_add(RETRY).ok()?;
+        (now < self.expires).then_some(Self { renew_at, ..self })
+    }
 }
 
 /// Tokens of this node's pods.
@@ -56,7 +66,7 @@ impl Tokens {
         self.held(pod, audience, seconds).await.map(|held| (held.token, held.renew_at))
     }
 
-    /// Returns the cached or a new token, including its expiry.
+    /// Returns the cached or a new token, including its expiry. A valid token is kept if its renewal fails.
     pub(crate) async fn held(
         &self,
         pod: &Pod,
@@ -69,7 +79,8 @@ impl Tokens {
         let seconds = seconds.unwrap_or(LIFE_DEFAULT_SECONDS);
         let key = Key { uid: uid.clone(), account: account.clone(), audience: audience.to_owned(), seconds };
         let now = self.clock.now();
-        if let Some(held) = self.held.lock().get(&key).filter(|h| h.renew_at > now) {
+        let cached = self.held.lock().get(&key).cloned();
+        if let Some(held) = cached.as_ref().filter(|h| h.renew_at > now) {
             return Ok(held.clone());
         }
         let namespace = pod.metadata.namespace.as_deref().unwrap_or("default");
@@ -87,7 +98,15 @@ impl Tokens {
             }),
             ..TokenRequest::default()
         };
-        let answer = api.create_token_request(&account, &PostParams::default(), &request).await?;
+        let answer = api.create_token_request(&account, &PostParams::default(), &request).await;
+        let answer = match (answer, cached.and_then(|old| old.prolonged(now))) {
+            (Err(error), Some(old)) => {
+                let pod = pod.metadata.name.as_deref().unwrap_or_default();
+                tracing::warn!(namespace, pod, %error, "failed to renew service account token");
+                return Ok(old);
+            }
+            (answer, _) => answer?,
+        };
         let status = answer.status.unwrap_or_default();
         let expires = status.expiration_timestamp.map_or(now, |t| t.0);
         let renew_at = renew_at(now, expires);
@@ -107,7 +126,7 @@ fn renew_at(now: Timestamp, expires: Timestamp) -> Timestamp {
     let life = expires.duration_since(now);
     let wait = SignedDuration::from_secs(life.as_secs() * 4 / 5).min(AGE_MAX);
     // A token that is already expired when issued must not cause a tight loop.
-    now.checked_add(wait.max(SignedDuration::from_secs(10))).unwrap_or(Timestamp::MAX)
+    now.checked_add(wait.max(RETRY)).unwrap_or(Timestamp::MAX)
 }
 
 #[cfg(test)]
@@ -119,5 +138,13 @@ mod tests {
         let now = Timestamp::UNIX_EPOCH;
         let at = |s: i64| renew_at(now, Timestamp::from_second(s).unwrap()).as_second();
         assert_eq!((at(3600), at(3600 * 24 * 365), at(-5)), (2880, 86400, 10));
+    }
+
+    #[test]
+    fn a_token_outlasts_failed_renewals_until_it_expires() {
+        let at = |s: i64| Timestamp::from_second(s).unwrap();
+        let token = CachedToken { token: "t".into(), renew_at: at(80), expires: at(100) };
+        let check = |now: i64| token.clone().prolonged(at(now)).map(|kept| kept.renew_at.as_second());
+        assert_eq!([check(85), check(100)], [Some(95), None]);
     }
 }
