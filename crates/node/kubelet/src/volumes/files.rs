@@ -4,9 +4,9 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use isopod_kubelet_core::resources;
+use isopod_kubelet_core::{cgroup, resources};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, Pod, Volume as Source};
+use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, Node, Pod, Volume as Source};
 
 use super::atomic::{self, Payload};
 use super::ownership::{self, fs_group};
@@ -25,7 +25,7 @@ pub(super) async fn set_up(
     let fs_group = fs_group(pod);
     if let Some(e) = &v.empty_dir {
         let path = place(dir, "kubernetes.io~empty-dir", &v.name);
-        let size = memory_size(cx, pod, Some(e));
+        let size = memory_size(&cx.node.borrow(), pod, Some(e));
         empty_dir(&path, e, size, pod)?;
         return Ok((path, None));
     }
@@ -52,7 +52,8 @@ pub(super) async fn set_up(
     let path = place(dir, plugin, &v.name);
     fs::create_dir_all(&path).map_err(FsError::prepare(&path))?;
     if on_tmpfs {
-        mounts::tmpfs(&path, memory_size(cx, pod, None))?;
+        let size = memory_size(&cx.node.borrow(), pod, None);
+        mounts::tmpfs(&path, size)?;
     }
     write_payload(&path, on_tmpfs, &made.payload, fs_group, cx.clock.now())?;
     Ok((path, made.renew_at))
@@ -78,10 +79,9 @@ fn write_payload(
 }
 
 /// The size of a memory-backed volume: the smallest of its `sizeLimit`, the pod's memory limit and node allocatable.
-fn memory_size(cx: &Context, pod: &Pod, e: Option<&EmptyDirVolumeSource>) -> Option<u64> {
+fn memory_size(node: &Node, pod: &Pod, e: Option<&EmptyDirVolumeSource>) -> Option<u64> {
     let own = e.and_then(|e| e.size_limit.as_ref()).map(|q| resources::amount("memory", q));
-    let of_pod = resources::pod_limits(pod).get("memory").copied();
-    let node = cx.node.borrow().clone();
+    let of_pod = Some(cgroup::pod_limits(pod).memory_bytes);
     let of_node = node
         .status
         .as_ref()
@@ -117,4 +117,26 @@ fn empty_dir(path: &Path, e: &EmptyDirVolumeSource, size: Option<u64>, pod: &Pod
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use isopod_api::object::typed;
+    use isopod_api::{Value, json};
+
+    #[test]
+    fn memory_is_limited_as_the_pod_cgroup_is() {
+        let node: Node =
+            typed(&json!({"metadata": {}, "status": {"allocatable": {"memory": "8Gi"}}})).unwrap();
+        let limited = json!({"name": "c", "resources": {"limits": {"memory": "2Gi"}}});
+        let check = |init: Value, volume: Value| {
+            let pod = json!({"metadata": {}, "spec": {"containers": [limited], "initContainers": init}});
+            let (pod, volume): (Pod, EmptyDirVolumeSource) = (typed(&pod).unwrap(), typed(&volume).unwrap());
+            memory_size(&node, &pod, Some(&volume)).unwrap() >> 30
+        };
+        assert_eq!(check(json!([]), json!({"sizeLimit": "1Gi"})), 1);
+        assert_eq!(check(json!([]), json!({"sizeLimit": "4Gi"})), 2);
+        assert_eq!(check(json!([{"name": "unlimited"}]), json!({})), 8);
+    }
 }
