@@ -6,6 +6,7 @@ use kube::Api;
 use tokio_util::sync::CancellationToken;
 
 use super::Context;
+use super::error::ClaimError;
 use super::local_mount::LocalMount;
 use super::{Error, Location, SetupError, Volume, host, nfs};
 use crate::csi;
@@ -30,12 +31,31 @@ pub(super) async fn set_up(
     ending: &CancellationToken,
 ) -> Result<Volume, SetupError> {
     let failed = |error| SetupError::of(r.volume, error);
-    let (claim, volume) = find(cx, pod, r).await.map_err(failed)?;
+    let unresolved = |error| SetupError::Unresolved { volume: r.volume.to_owned(), source: Box::new(error) };
+    let (claim, volume) = match find(cx, pod, r).await {
+        Ok(found) => found,
+        // The volume stays mounted whatever happens to its objects, or to the API server.
+        Err(error) if r.again => {
+            tracing::warn!(claim = r.claim, %error, "failed to check a mounted volume for changes");
+            return Ok(Volume {
+                renew_at: cx.clock.now().checked_add(csi::LOOK_AGAIN).ok(),
+                ..Volume::default()
+            });
+        }
+        Err(error) => return Err(unresolved(error)),
+    };
     let nothing = PersistentVolumeSpec::default();
     let spec = volume.spec.as_ref().unwrap_or(&nothing);
     let is_block = spec.volume_mode.as_deref() == Some("Block");
-    check_use(pod, r.volume, is_block).map_err(failed)?;
+    check_use(pod, r.volume, is_block).map_err(unresolved)?;
     let name = volume.metadata.name.as_deref().unwrap_or_default();
+    let is_directory = spec.host_path.is_some() || spec.nfs.is_some();
+    if is_directory && is_block {
+        return Err(SetupError::step("MapVolume.FindMapperPluginBySpec", name, Error::BlockUnsupported));
+    }
+    if is_directory && r.again {
+        return Ok(Volume::default());
+    }
     if !r.again && !volumes::is_accessible(&volume, &cx.node.borrow()) {
         let step = if is_block { "MapVolume.NodeAffinity check" } else { "MountVolume.NodeAffinity check" };
         return Err(SetupError::step(step, name, Error::NodeAffinity));
@@ -55,7 +75,7 @@ pub(super) async fn set_up(
         (out.renew_at, out.keeps_labels) = (ready.look_again_at, !ready.relabel);
         ready.path
     } else if let Some(h) = &spec.host_path {
-        if !r.again && !volumes::mount_options(&volume).is_empty() {
+        if !volumes::mount_options(&volume).is_empty() {
             let step = "MountVolume.MountOptionSupport check";
             return Err(SetupError::step(step, name, Error::MountOptionsUnsupported));
         }
@@ -79,6 +99,10 @@ pub(super) async fn set_up(
     } else {
         return Err(failed(Error::UnsupportedVolume(name.to_owned())));
     };
+    if is_block && !r.again {
+        let text = format!("MapVolume.MapPodDevice succeeded for volume {name:?} globalMapPath {path:?}");
+        cx.csi.events.pod(pod, None, false, "SuccessfulMountVolume", text);
+    }
     out.place = if is_block { Location::Device(path) } else { Location::Path(path) };
     Ok(out)
 }
@@ -99,30 +123,21 @@ async fn find(
     let namespace = pod.metadata.namespace.as_deref().unwrap_or("default");
     let name = &r.claim;
     let claims: Api<PersistentVolumeClaim> = Api::namespaced(cx.client.clone(), namespace);
-    let claim = claims.get(name).await.map_err(|e| Error::GetClaim {
-        namespace: namespace.to_owned(),
-        name: name.clone(),
-        source: e.into(),
-    })?;
+    let failed = |source| Error::Claim { namespace: namespace.to_owned(), name: name.clone(), source };
+    let claim = claims.get(name).await.map_err(|e| failed(ClaimError::GetClaim(e.into())))?;
     let mut owners = claim.metadata.owner_references.iter().flatten();
     if r.own && !owners.any(|o| o.controller == Some(true) && Some(&o.uid) == pod.metadata.uid.as_ref()) {
-        return Err(Error::ClaimNotOwned { namespace: namespace.to_owned(), name: name.clone() });
+        let pod = pod.metadata.name.clone().unwrap_or_default();
+        return Err(Error::ClaimNotOwned { namespace: namespace.to_owned(), name: name.clone(), pod });
     }
     let volume = claim.spec.as_ref().and_then(|s| s.volume_name.as_deref()).filter(|n| !n.is_empty());
     let bound = claim.status.as_ref().and_then(|s| s.phase.as_deref()) == Some("Bound");
-    let volume = volume
-        .filter(|_| bound)
-        .ok_or_else(|| Error::ClaimNotBound { namespace: namespace.to_owned(), name: name.clone() })?;
+    let volume = volume.filter(|_| bound).ok_or_else(|| failed(ClaimError::NotBound))?;
     let volumes: Api<PersistentVolume> = Api::all(cx.client.clone());
-    let found = volumes
-        .get(volume)
-        .await
-        .map_err(|e| Error::GetVolume { name: volume.to_owned(), source: e.into() })?;
-    volumes::check_binding(&claim, &found).map_err(|source| Error::Binding {
-        namespace: namespace.to_owned(),
-        name: name.clone(),
-        source,
-    })?;
+    let found = volumes.get(volume).await;
+    let found =
+        found.map_err(|e| failed(ClaimError::GetVolume { name: volume.to_owned(), source: e.into() }))?;
+    volumes::check_binding(&claim, &found).map_err(|e| failed(ClaimError::Binding(e)))?;
     let found = isopod_csi_translation::translated(&found)
         .map_err(|source| Error::TranslateVolume { name: volume.to_owned(), source })?
         .into_owned();

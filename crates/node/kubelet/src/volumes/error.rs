@@ -16,6 +16,12 @@ use crate::{csi, downward};
 /// A volume that could not be set up, worded as upstream's event.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SetupError {
+    /// It is not known what to mount.
+    #[error(
+        "Unable to attach or mount volumes: unmounted volumes=[{volume}], unattached volumes=[], \
+         failed to process volumes=[{volume}]: {source}"
+    )]
+    Unresolved { volume: String, source: Box<Error> },
     #[error("MountVolume.SetUp failed for volume {volume:?} : {source}")]
     SetUp { volume: String, source: Box<Error> },
     #[error("{step} failed for volume {volume:?} : {source}")]
@@ -46,10 +52,25 @@ impl SetupError {
     pub(crate) fn reason(&self) -> &'static str {
         match self {
             Self::Step { step, .. } if step.starts_with("MapVolume.") => "FailedMapVolume",
-            Self::SetUp { .. } | Self::Step { .. } | Self::ExpandAtMount { .. } => "FailedMount",
+            Self::Unresolved { .. } | Self::SetUp { .. } | Self::Step { .. } | Self::ExpandAtMount { .. } => {
+                "FailedMount"
+            }
             Self::ExpandInUse { .. } => "VolumeResizeFailed",
         }
     }
+}
+
+/// Why a PVC does not lead to a PV.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ClaimError {
+    #[error("failed to fetch PVC from API server: {0}")]
+    GetClaim(#[source] Box<kube::Error>),
+    #[error("PVC is not bound")]
+    NotBound,
+    #[error("failed to fetch PV {name} from API server: {source}")]
+    GetVolume { name: String, source: Box<kube::Error> },
+    #[error(transparent)]
+    Binding(BindingError),
 }
 
 /// Why a volume operation failed.
@@ -61,22 +82,20 @@ pub(crate) enum Error {
     NoPlugin(String),
     #[error("unknown storage medium {0:?}")]
     UnknownMedium(String),
-    #[error("error getting PVC \"{namespace}/{name}\": {source}")]
-    GetClaim { namespace: String, name: String, source: Box<kube::Error> },
-    #[error("PVC {namespace}/{name} was not created for pod")]
-    ClaimNotOwned { namespace: String, name: String },
-    #[error("PVC \"{namespace}/{name}\" is not bound")]
-    ClaimNotBound { namespace: String, name: String },
-    #[error("error getting PV {name:?}: {source}")]
-    GetVolume { name: String, source: Box<kube::Error> },
+    #[error("error processing PVC {namespace}/{name}: {source}")]
+    Claim { namespace: String, name: String, source: ClaimError },
+    #[error("PVC {namespace}/{name} was not created for pod {namespace}/{pod} (pod is not owner)")]
+    ClaimNotOwned { namespace: String, name: String, pod: String },
     #[error("PV {name:?}: {source}")]
     TranslateVolume { name: String, source: Untranslatable },
     #[error("PV {0:?}: no volume plugin of this node can mount it")]
     UnsupportedVolume(String),
     #[error("volume {volume} has volumeMode {mode}, but is specified in {field}")]
     VolumeMode { volume: String, mode: &'static str, field: &'static str },
-    #[error("error processing PVC {namespace}/{name}: {source}")]
-    Binding { namespace: String, name: String, source: BindingError },
+    #[error("this volume type does not support volumeMode Block")]
+    BlockUnsupported,
+    #[error("{0:?} is not a block device")]
+    NotBlockDevice(PathBuf),
     #[error("no matching NodeSelectorTerms")]
     NodeAffinity,
     #[error("mount options are not supported for this volume type")]

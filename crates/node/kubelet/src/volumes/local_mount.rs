@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
@@ -78,6 +78,10 @@ impl LocalMount<'_> {
         let (is_device, has_quota) =
             self.inspect().await.map_err(|e| SetupError::step(step, self.name(), e))?;
         let _one_at_a_time = self.cx.local_locks.lock(self.name()).await;
+        if !self.again {
+            let step = if self.is_block { step } else { "MountVolume.SetUp" };
+            self.enter().map_err(|e| SetupError::step(step, self.name(), e))?;
+        }
         let path = match self.is_block {
             true => PathBuf::from(&self.source.path),
             false => self.mount(is_device, ending).await?,
@@ -91,6 +95,32 @@ impl LocalMount<'_> {
         Ok((path, renew_at.filter(|_| has_quota || is_static && !self.read_only)))
     }
 
+    /// Creates the volume's entry in the pod's directory: a mount point, or a symlink to a raw block device. Refuses a
+    /// `ReadWriteOncePod` volume for which another pod has such an entry.
+    fn enter(&self) -> Result<(), Error> {
+        let kind = if self.is_block { "volumeDevices" } else { "volumes" };
+        let entry = Path::new(kind).join(PLUGIN).join(self.name());
+        let has_entry = |pod_dir: &Path| pod_dir.join(&entry).symlink_metadata().is_ok();
+        let dir = self.cx.config.pod_dir(self.pod.metadata.uid.as_deref().unwrap_or_default());
+        if has_entry(&dir) {
+            return Ok(());
+        }
+        let modes = self.volume.spec.as_ref().and_then(|spec| spec.access_modes.as_deref());
+        if modes.is_some_and(|modes| modes == ["ReadWriteOncePod"]) {
+            let mut pods = fs::read_dir(self.cx.config.data_dir.join("pods")).into_iter().flatten().flatten();
+            if pods.any(|pod| has_entry(&pod.path())) {
+                return Err(csi::Error::InUseByAnotherPod.into());
+            }
+        }
+        let own = dir.join(&entry);
+        let created = match self.is_block {
+            true => fs::create_dir_all(dir.join(kind).join(PLUGIN))
+                .and_then(|()| symlink(&self.source.path, &own)),
+            false => fs::create_dir_all(&own),
+        };
+        Ok(created.map_err(FsError::create(&own))?)
+    }
+
     /// Creates the directory if it is the built-in provisioner's. Returns whether the path is a block device, and
     /// whether a quota limits it.
     async fn inspect(&self) -> Result<(bool, bool), Error> {
@@ -101,9 +131,9 @@ impl LocalMount<'_> {
         blocking::run(move || {
             let has_quota = local::prepare(&root, &path, bytes).map_err(FsError::create(&path))?;
             match fs::metadata(&path).map(|found| found.file_type()) {
-                Ok(kind) if kind.is_block_device() || kind.is_dir() || is_block => {
-                    Ok((kind.is_block_device(), has_quota))
-                }
+                Ok(kind) if kind.is_block_device() => Ok((true, has_quota)),
+                Ok(_) if is_block => Err(Error::NotBlockDevice(path)),
+                Ok(kind) if kind.is_dir() => Ok((false, has_quota)),
                 Ok(_) => Err(Error::LocalPathType),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Err(Error::LocalPathMissing(path)),
                 Err(source) => Err(FsError::Prepare { path, source }.into()),
@@ -123,7 +153,6 @@ impl LocalMount<'_> {
         options.extend(self.read_only.then(|| "ro".to_owned()));
         let mut source = None;
         if !mounts::is_mount_point(&target) {
-            fs::create_dir_all(&target).map_err(|e| failed(FsError::create(&target)(e).into()))?;
             let path = source.insert(PathBuf::from(&self.source.path));
             if is_device {
                 *path = self.device_mount();

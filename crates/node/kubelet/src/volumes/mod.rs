@@ -66,7 +66,8 @@ pub(crate) struct Context {
 const NFS: &str = "kubernetes.io~nfs";
 
 /// Sets up or refreshes all volumes of the pod concurrently. `ending` cancels steps that only wait. A refresh (`again`)
-/// skips ownership changes. Image volumes are pulled with the containers that mount them.
+/// skips ownership changes and the volumes that cannot change.
+/// Image volumes are pulled with the containers that mount them.
 ///
 /// # Errors
 /// The first volume that failed. Further failures are recorded as pod events.
@@ -80,7 +81,7 @@ pub(crate) async fn set_up(
     let dir = cx.config.pod_dir(uid);
     make_pod_dir(&dir).map_err(|e| SetupError::of("", Error::CreatePodDirectory(e)))?;
     let list = spec::of(pod).volumes.as_deref().unwrap_or_default();
-    let is_wanted = |v: &&Source| v.image.is_none() && is_used(pod, &v.name);
+    let is_wanted = |v: &&Source| v.image.is_none() && (!again || can_change(v)) && is_used(pod, &v.name);
     let used: Vec<&Source> = list.iter().filter(is_wanted).collect();
     let results = join_all(used.iter().map(|v| one(cx, pod, &dir, v, ending, again))).await;
     for error in results.iter().filter_map(|r| r.as_ref().err()).skip(1).filter(|_| !ending.is_cancelled()) {
@@ -117,6 +118,11 @@ pub(crate) async fn set_up(
         }
     }
     Ok(out)
+}
+
+/// Whether a volume that is set up needs refreshing.
+fn can_change(v: &Source) -> bool {
+    v.empty_dir.is_none() && v.host_path.is_none() && v.nfs.is_none()
 }
 
 /// Whether an ephemeral container needs a volume that is not set up, because no other container uses it.

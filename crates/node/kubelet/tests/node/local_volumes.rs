@@ -8,7 +8,7 @@ use kube::api::{LogParams, Patch, PatchParams};
 use serde_json::{Value, json};
 
 use crate::claims::{bound_claim, output, status_is, user_of};
-use crate::csi::{patch_volume, read, told, touch};
+use crate::csi::{claim_status, patch_volume, read, told, touch};
 use crate::support::{Cluster, NODE};
 
 fn local(path: &Path, node: &str) -> Value {
@@ -43,11 +43,28 @@ pub async fn local_directories(c: &mut Cluster) {
     c.delete("guest", 1).await;
     assert!(path.join("kept").exists());
 
+    patch_volume(c, "dir", json!({"accessModes": ["ReadWriteOncePod"]})).await;
+    c.pod("sole", user_of(&["dir"])).await;
+    c.phase("sole", "Running").await;
+    c.pod("rival", user_of(&["dir"])).await;
+    let text = "MountVolume.SetUp failed for volume \"pv-dir\" : volume uses the ReadWriteOncePod access mode and is \
+                already in use by another pod";
+    told(c, "FailedMount", text).await;
+    c.delete("sole", 1).await;
+    c.phase("rival", "Running").await;
+    c.delete("rival", 1).await;
+
+    raw_directories(c, &path).await;
+
     // Each volume that cannot be mounted is reported.
     bound_claim(c, "far", json!({}), local(&path, "other")).await;
     bound_claim(c, "file", json!({}), local(&path.join("kept"), NODE)).await;
-    c.pod("refused", user_of(&["far", "file"])).await;
+    bound_claim(c, "lost", json!({}), local(&path, NODE)).await;
+    claim_status(c, "lost", json!({"phase": "Lost"})).await;
+    c.pod("refused", user_of(&["far", "file", "lost"])).await;
     for text in [
+        "Unable to attach or mount volumes: unmounted volumes=[lost], unattached volumes=[], failed to process \
+         volumes=[lost]: error processing PVC default/lost: PVC is not bound",
         "MountVolume.NodeAffinity check failed for volume \"pv-far\" : no matching NodeSelectorTerms",
         "MountVolume.NewMounter initialization failed for volume \"pv-file\" : only directory and block device are \
          supported",
@@ -55,6 +72,27 @@ pub async fn local_directories(c: &mut Cluster) {
         told(c, "FailedMount", text).await;
     }
     c.delete("refused", 1).await;
+}
+
+/// A directory is not passed to a container as a device.
+async fn raw_directories(c: &Cluster, path: &Path) {
+    let names = ["raw-local", "raw-host"];
+    for (name, mut spec) in names.into_iter().zip([local(path, NODE), json!({"hostPath": {"path": path}})]) {
+        spec["volumeMode"] = json!("Block");
+        bound_claim(c, name, json!({}), spec).await;
+    }
+    let mut spec = user_of(&names);
+    spec["containers"][0]["volumeMounts"] = json!([]);
+    spec["containers"][0]["volumeDevices"] =
+        json!(names.map(|name| json!({"name": name, "devicePath": format!("/{name}")})));
+    c.pod("raw", spec).await;
+    let text =
+        format!("MapVolume.SetUpDevice failed for volume \"pv-raw-local\" : {path:?} is not a block device");
+    told(c, "FailedMapVolume", &text).await;
+    let text = "MapVolume.FindMapperPluginBySpec failed for volume \"pv-raw-host\" : this volume type does not support \
+                volumeMode Block";
+    told(c, "FailedMapVolume", text).await;
+    c.delete("raw", 1).await;
 }
 
 /// A loop device on a file of the test.
