@@ -25,7 +25,7 @@ pub struct Driver {
     pub name: String,
     /// Its state directory. `calls` has one line per call. `fail/<Method>` sets the outcome of further calls: `hang`,
     /// `die` (after doing the work), or a gRPC code and message. `unable` lists the numbers of capabilities to remove,
-    /// `able` those to add, and `limit` is the node's volume limit.
+    /// `able` those to add, `limit` is the node's volume limit, and `abnormal` what is wrong with all volumes.
     pub state: PathBuf,
     /// The kubelet's directory, as the driver sees it.
     pub kubelet: PathBuf,
@@ -194,7 +194,9 @@ impl Driver {
                     unit: unit as i32,
                 };
                 let usage = vec![of(Unit::Bytes, 1000), of(Unit::Inodes, 100)];
-                Ok(NodeGetVolumeStatsResponse { usage, volume_condition: None }.encode_to_vec())
+                let fault = fs::read_to_string(self.state.join("abnormal")).ok();
+                let volume_condition = fault.map(|message| VolumeCondition { abnormal: true, message });
+                Ok(NodeGetVolumeStatsResponse { usage, volume_condition }.encode_to_vec())
             }
             other => Err(Status::unimplemented(other)),
         }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use isopod_plugin_api::csi::{
     Capability, NODE_GET_VOLUME_STATS, NodeGetVolumeStatsRequest, NodeGetVolumeStatsResponse, Unit,
+    VolumeCondition,
 };
 
 use super::Context;
@@ -24,8 +25,8 @@ pub(crate) struct Amounts {
 pub(crate) struct Usage {
     pub(crate) bytes: Amounts,
     pub(crate) inodes: Amounts,
-    /// The message of an abnormal volume condition, if the driver reports one.
-    pub(crate) abnormal: Option<String>,
+    /// The volume's health, if the driver monitors it.
+    pub(crate) condition: Option<VolumeCondition>,
 }
 
 /// Calls `NodeGetVolumeStats` for the volume published at `path`. `None` if that is unsupported or fails.
@@ -41,9 +42,13 @@ pub(crate) async fn usage(cx: &Context, driver: &str, handle: &str, path: &std::
             volume_path: driver.path(path),
             staging_target_path: String::new(),
         };
-        driver.call::<_, NodeGetVolumeStatsResponse>(NODE_GET_VOLUME_STATS, &request).await.ok()
+        let answer = driver.call::<_, NodeGetVolumeStatsResponse>(NODE_GET_VOLUME_STATS, &request).await;
+        Some((answer.ok()?, can.has(Capability::VolumeCondition)))
     };
-    let answer = tokio::time::timeout(ANSWER, asking).await.ok()??;
+    let (answer, is_monitored) = tokio::time::timeout(ANSWER, asking).await.ok()??;
+    if answer.usage.is_empty() && !is_monitored {
+        return None;
+    }
     let mut usage = Usage::default();
     let number = |n: i64| u64::try_from(n).unwrap_or(0);
     for u in &answer.usage {
@@ -55,6 +60,6 @@ pub(crate) async fn usage(cx: &Context, driver: &str, handle: &str, path: &std::
             _ => {}
         }
     }
-    usage.abnormal = answer.volume_condition.filter(|c| c.abnormal).map(|c| c.message);
+    usage.condition = is_monitored.then(|| answer.volume_condition.unwrap_or_default());
     Some(usage)
 }

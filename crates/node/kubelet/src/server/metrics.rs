@@ -25,9 +25,9 @@ pub(super) async fn own(kubelet: &Arc<Kubelet>) -> Response<Body> {
     let used = volumes::stats::of_claims(&kubelet.volume_stats, &kubelet.csi).await;
     let mut families: Vec<Family> =
         volumes::stats::METRICS.iter().map(|(n, h)| Family::new(n, "gauge", h)).collect();
-    for volume in &*used {
-        let (labels, values) = volume.metrics();
+    for (labels, values) in volumes::stats::metrics(&used) {
         for ((family, (name, _)), value) in families.iter_mut().zip(volumes::stats::METRICS).zip(values) {
+            let Some(value) = value else { continue };
             #[allow(clippy::cast_precision_loss, reason = "metrics are floats by definition")]
             family.sample(name, &labels, value as f64, None);
         }

@@ -71,6 +71,13 @@ pub(super) async fn set_up(
         let source_of = csi::Source::Persistent(Some(&claim), &volume);
         let wanted = csi::MountRequest { pod, volume: r.volume, read_only, source: source_of };
         let ready = csi::set_up(&cx.csi, &wanted, ending).await?;
+        if r.again
+            && let Some(usage) = csi::usage(&cx.csi, &source.driver, &source.volume_handle, &ready.path).await
+            && let Some(condition) = usage.condition.filter(|condition| condition.abnormal)
+        {
+            let text = format!("Volume {}: {}", r.volume, condition.message);
+            cx.csi.events.pod(pod, None, true, "VolumeConditionAbnormal", text);
+        }
         out.driver = Some((source.driver.clone(), source.volume_handle.clone()));
         (out.renew_at, out.keeps_labels) = (ready.look_again_at, !ready.relabel);
         ready.path

@@ -1,6 +1,8 @@
 //! Usage of volumes, for the stats summary and the volume metrics.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +14,6 @@ use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
 
 use crate::csi::{self, Amounts, Usage};
-use crate::node::facts;
 use crate::pods::PodShared;
 
 /// How long volume stats are cached, as upstream.
@@ -58,30 +59,46 @@ impl VolumeUsage {
             "inodesFree": inodes.available,
             "inodes": inodes.total,
             "inodesUsed": inodes.used,
-            "volumeHealthStats": self.usage.abnormal.as_ref().map(|_| json!({"abnormal": true})),
+            "volumeHealthStats": self.usage.condition.as_ref().map(|c| json!({"abnormal": c.abnormal})),
         })
-    }
-
-    /// The metric labels, and the values in the order of [`METRICS`].
-    pub(crate) fn metrics(&self) -> ([(&str, &str); 2], [u64; 6]) {
-        let (bytes, inodes) = (self.usage.bytes, self.usage.inodes);
-        let labels = [
-            ("namespace", self.namespace.as_str()),
-            ("persistentvolumeclaim", self.claim.as_deref().unwrap_or_default()),
-        ];
-        let values = [bytes.available, bytes.total, bytes.used, inodes.total, inodes.available, inodes.used];
-        (labels, values)
     }
 }
 
+/// The labels of a PVC's metrics.
+type ClaimLabels<'a> = [(&'static str, &'a str); 2];
+
+/// The values of [`METRICS`] for each PVC, once however many pods use it.
+pub(crate) fn metrics(volumes: &[VolumeUsage]) -> BTreeMap<ClaimLabels<'_>, [Option<u64>; 7]> {
+    let mut out = BTreeMap::new();
+    for volume in volumes {
+        let Usage { bytes, inodes, condition } = &volume.usage;
+        let claim = volume.claim.as_deref().unwrap_or_default();
+        let values = [
+            Some(bytes.available),
+            Some(bytes.total),
+            Some(bytes.used),
+            Some(inodes.total),
+            Some(inodes.available),
+            Some(inodes.used),
+            condition.as_ref().map(|condition| u64::from(condition.abnormal)),
+        ];
+        out.insert([("namespace", volume.namespace.as_str()), ("persistentvolumeclaim", claim)], values);
+    }
+    out
+}
+
 /// The names and help texts of the volume metrics.
-pub(crate) const METRICS: [(&str, &str); 6] = [
+pub(crate) const METRICS: [(&str, &str); 7] = [
     ("kubelet_volume_stats_available_bytes", "Number of available bytes in the volume"),
     ("kubelet_volume_stats_capacity_bytes", "Capacity in bytes of the volume"),
     ("kubelet_volume_stats_used_bytes", "Number of used bytes in the volume"),
     ("kubelet_volume_stats_inodes", "Maximum number of inodes in the volume"),
     ("kubelet_volume_stats_inodes_free", "Number of free inodes in the volume"),
     ("kubelet_volume_stats_inodes_used", "Number of used inodes in the volume"),
+    (
+        "kubelet_volume_stats_health_status_abnormal",
+        "1 if the driver reports the volume as unhealthy, else 0",
+    ),
 ];
 
 /// The usage of all PVC-backed volumes on this node.
@@ -89,9 +106,10 @@ pub(crate) async fn of_claims(cache: &UsageCache, cx: &csi::Context) -> Arc<Vec<
     cached(&cache.claims, cx, |pod| claims_of_pod(cx, pod)).await
 }
 
-/// The usage of PVC-backed volumes, and of those whose files are in the pods' directories.
+/// The usage of PVC-backed volumes, of inline CSI volumes, and of those whose files are in the pods' directories.
 pub(crate) async fn of_all(cache: &UsageCache, cx: &csi::Context) -> Vec<VolumeUsage> {
-    let (claims, files) = tokio::join!(of_claims(cache, cx), cached(&cache.files, cx, files_of_pod));
+    let (claims, files) =
+        tokio::join!(of_claims(cache, cx), cached(&cache.files, cx, |pod| files_of_pod(cx, pod)));
     claims.iter().chain(files.iter()).cloned().collect()
 }
 
@@ -115,7 +133,7 @@ async fn cached<F: Future<Output = Vec<VolumeUsage>>>(
     found
 }
 
-async fn files_of_pod(pod: Arc<PodShared>) -> Vec<VolumeUsage> {
+async fn files_of_pod(cx: &csi::Context, pod: Arc<PodShared>) -> Vec<VolumeUsage> {
     let (view, object) = (pod.view(), pod.pod());
     let mut out = Vec::new();
     for v in spec::of(&object).volumes.iter().flatten().filter(|_| !view.over) {
@@ -124,8 +142,16 @@ async fn files_of_pod(pod: Arc<PodShared>) -> Vec<VolumeUsage> {
             || v.secret.is_some()
             || v.downward_api.is_some()
             || v.projected.is_some();
-        let Some(path) = view.volumes.paths.get(&v.name).filter(|_| is_own) else { continue };
-        let Some(usage) = measure(path.clone(), of_directory, ANSWER).await else { continue };
+        let Some(path) = view.volumes.paths.get(&v.name) else { continue };
+        let usage = match &v.csi {
+            Some(inline) => {
+                let handle = isopod_csi_translation::inline_handle(&pod.uid, &v.name);
+                csi::usage(cx, &inline.driver, &handle, path).await
+            }
+            None if is_own => measure(path.clone(), of_directory, ANSWER).await,
+            None => None,
+        };
+        let Some(usage) = usage else { continue };
         let namespace = object.metadata.namespace.clone().unwrap_or_default();
         out.push(VolumeUsage { pod: pod.uid.clone(), namespace, volume: v.name.clone(), claim: None, usage });
     }
@@ -139,7 +165,11 @@ async fn claims_of_pod(cx: &csi::Context, pod: Arc<PodShared>) -> Vec<VolumeUsag
         let path = view.volumes.paths.get(volume).or_else(|| view.volumes.devices.get(volume));
         let usage = match (&claimed.driver, path) {
             (Some((driver, handle)), Some(path)) => csi::usage(cx, driver, handle, path).await,
-            (None, Some(path)) => measure(path.clone(), |path| of_disk(&facts::disk(path)), ANSWER).await,
+            (None, Some(path)) => {
+                let is_raw = view.volumes.devices.contains_key(volume);
+                let read: fn(&Path) -> Usage = if is_raw { of_device } else { of_file_system };
+                measure(path.clone(), read, ANSWER).await
+            }
             _ => None,
         };
         let Some(usage) = usage else { continue };
@@ -173,19 +203,31 @@ async fn measure(
 
 /// What the files below a directory use, and what its file system has.
 fn of_directory(path: &Path) -> Usage {
-    let (mut usage, held) = (of_disk(&facts::disk(path)), super::usage::of(path).unwrap_or_default());
+    let (mut usage, held) = (of_file_system(path), super::usage::of(path).unwrap_or_default());
     (usage.bytes.used, usage.inodes.used) = (held.bytes.unsigned_abs(), held.files.unsigned_abs());
     usage
 }
 
-fn of_disk(disk: &facts::Disk) -> Usage {
-    let amounts =
-        |total: u64, available: u64| Amounts { total, available, used: total.saturating_sub(available) };
+/// Blocks that are reserved for root are neither available nor used.
+fn of_file_system(path: &Path) -> Usage {
+    let Ok(found) = nix::sys::statvfs::statvfs(path) else { return Usage::default() };
+    let bytes = |blocks: u64| blocks * found.fragment_size();
+    let (files, free) = (found.files(), found.files_free());
     Usage {
-        bytes: amounts(disk.capacity, disk.available),
-        inodes: amounts(disk.inodes, disk.inodes_free),
-        abnormal: None,
+        bytes: Amounts {
+            total: bytes(found.blocks()),
+            available: bytes(found.blocks_available()),
+            used: bytes(found.blocks().saturating_sub(found.blocks_free())),
+        },
+        inodes: Amounts { total: files, available: free, used: files.saturating_sub(free) },
+        condition: None,
     }
+}
+
+/// Of a raw block device, only the size is known.
+fn of_device(path: &Path) -> Usage {
+    let total = File::open(path).and_then(|mut device| device.seek(SeekFrom::End(0))).unwrap_or_default();
+    Usage { bytes: Amounts { total, ..Amounts::default() }, ..Usage::default() }
 }
 
 #[cfg(test)]
@@ -201,5 +243,37 @@ mod tests {
         assert_eq!(measure("/hangs".into(), at_once, Duration::MAX).await, None);
         assert!(measure("/other".into(), at_once, Duration::MAX).await.is_some());
         answer.send(Usage::default()).unwrap();
+    }
+
+    #[test]
+    fn a_shared_claim_has_one_sample_of_each_metric() {
+        let of = |pod: &str, claim: &str, abnormal: Option<bool>| {
+            let condition = abnormal
+                .map(|abnormal| isopod_plugin_api::csi::VolumeCondition { abnormal, message: String::new() });
+            let usage = Usage { condition, ..Usage::default() };
+            VolumeUsage {
+                pod: pod.into(),
+                namespace: "d".into(),
+                volume: "v".into(),
+                claim: Some(claim.into()),
+                usage,
+            }
+        };
+        let volumes = [
+            of("p", "a", Some(true)),
+            of("q", "a", Some(true)),
+            of("p", "b", Some(false)),
+            of("p", "c", None),
+        ];
+        let health: Vec<_> = metrics(&volumes).into_values().map(|values| values[6]).collect();
+        assert_eq!(health, [Some(1), Some(0), None]);
+    }
+
+    /// A file has a size as a device does.
+    #[test]
+    fn a_raw_volume_has_the_size_of_its_device() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        file.as_file().set_len(4096).unwrap();
+        assert_eq!(of_device(file.path()).bytes, Amounts { total: 4096, available: 0, used: 0 });
     }
 }

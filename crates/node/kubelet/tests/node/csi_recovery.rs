@@ -6,7 +6,7 @@ use kube::Api;
 use serde_json::json;
 
 use crate::claims::{bound_claim, output, status_is, user_of};
-use crate::csi::{Process, calls_of, claim_status, count, create, patch_volume, touch};
+use crate::csi::{Process, calls_of, claim_status, count, create, patch_volume, told, touch};
 use crate::support::{Cluster, NODE};
 
 const NAME: &str = "twins.example.com";
@@ -40,6 +40,11 @@ pub async fn csi_recovery(c: &mut Cluster) {
     claim_status(c, "left", allocate("5Gi")).await;
     touch(c, "twins", "3").await;
     status_is(c, "left", "/capacity/storage", "5Gi").await;
+    // VOLUME_CONDITION
+    std::fs::write(driver.state.join("able"), "4").unwrap();
+    std::fs::write(driver.state.join("abnormal"), "bad sectors").unwrap();
+    touch(c, "twins", "4").await;
+    told(c, "VolumeConditionAbnormal", "Volume left: bad sectors").await;
     c.delete("twins", 1).await;
     calls_of(c, &driver, "NodeUnstageVolume", "shared", 1).await;
 
