@@ -31,6 +31,9 @@ pub(super) async fn grow(
     in_use: bool,
 ) -> Result<(), Error> {
     let Source::Persistent(Some(claim), volume) = wanted.source else { return Ok(()) };
+    if in_use && state.expands_offline {
+        return Ok(());
+    }
     if state.size_bytes == 0 {
         state.size_bytes = csi::size_known(claim);
     }
@@ -59,12 +62,11 @@ pub(super) async fn grow(
                 report.failed(error.to_string(), infeasible).await?;
             }
             // A driver without online expansion does not keep the pod from using the volume.
-            if code != Code::FailedPrecondition {
-                return Err(error);
-            }
+            state.expands_offline = code == Code::FailedPrecondition;
+            return if state.expands_offline { Ok(()) } else { Err(error) };
         }
     }
-    (state.size_bytes, state.expansion_failed) = (growth.to_bytes, false);
+    (state.size_bytes, state.expansion_failed, state.expands_offline) = (growth.to_bytes, false, false);
     Ok(())
 }
 

@@ -88,6 +88,8 @@ struct State {
     size_bytes: i64,
     /// Its last expansion ended with a final error.
     expansion_failed: bool,
+    /// The driver refused to expand it while it is in use, so it is asked again only when a pod mounts it.
+    expands_offline: bool,
 }
 
 /// A volume in one pod. It serves all of the pod's PVs that have the same volume handle.

@@ -141,7 +141,7 @@ impl<'a> MountRequest<'a> {
             Source::Persistent(Some(claim), volume) => csi::growth(claim, volume, state.size_bytes).is_some(),
             _ => false,
         };
-        state.published.contains_key(self.uid()) && (self.read_only || !grows)
+        state.published.contains_key(self.uid()) && (self.read_only || state.expands_offline || !grows)
     }
 
     fn ready(&self, cx: &Context, record: &Record, state: &State) -> PublishedVolume {

@@ -45,6 +45,23 @@ pub async fn csi_recovery(c: &mut Cluster) {
     std::fs::write(driver.state.join("abnormal"), "bad sectors").unwrap();
     touch(c, "twins", "4").await;
     told(c, "VolumeConditionAbnormal", "Volume left: bad sectors").await;
+
+    // A driver that cannot expand a volume in use is asked again only for the next pod.
+    driver.fail("NodeExpandVolume", Some("9 in use"));
+    claim_status(c, "left", allocate("7Gi")).await;
+    touch(c, "twins", "5").await;
+    status_is(c, "left", "/conditions/0/type", "NodeResizeError").await;
+    driver.fail("NodeExpandVolume", None);
+    let asked = count(&driver, "NodeExpandVolume");
+    for round in ["6", "7"] {
+        let refreshed = count(&driver, "NodeGetVolumeStats") + 2;
+        touch(c, "twins", round).await;
+        calls_of(c, &driver, "NodeGetVolumeStats", "", refreshed).await;
+    }
+    assert_eq!(count(&driver, "NodeExpandVolume"), asked);
+    c.pod("heir", user_of(&["left"])).await;
+    status_is(c, "left", "/capacity/storage", "7Gi").await;
+    c.delete("heir", 1).await;
     c.delete("twins", 1).await;
     calls_of(c, &driver, "NodeUnstageVolume", "shared", 1).await;
 
