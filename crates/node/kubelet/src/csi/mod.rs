@@ -98,6 +98,8 @@ struct Publication {
     name: String,
     /// Its files have SELinux labels that no mount option has set.
     relabel: bool,
+    /// A raw block device is held open, so that its number is not given to another disk while the pod can open it.
+    device: Option<std::fs::File>,
 }
 
 /// The node's registered CSI drivers and their volumes.

@@ -2,6 +2,8 @@
 //! grown.
 
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use isopod_kubelet_core::csi;
@@ -17,6 +19,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::api::storage::v1::CSIDriver;
 use kube::Api;
+use nix::fcntl::OFlag;
 use tokio_util::sync::CancellationToken;
 
 use super::Context;
@@ -245,6 +248,17 @@ fn adopt_publication(record: &mut Record, state: &State, uid: &str) {
     }
 }
 
+/// Opens a published block device. The runtime reports one that is unusable.
+async fn hold_open(path: PathBuf) -> Option<File> {
+    let flags = (OFlag::O_NONBLOCK | OFlag::O_NOCTTY).bits();
+    let opened = tokio::task::spawn_blocking(move || {
+        File::options().read(true).custom_flags(flags).open(&path).inspect_err(|error| {
+            tracing::warn!(device = %path.display(), %error, "failed to open raw block volume");
+        })
+    });
+    opened.await.ok()?.ok()
+}
+
 impl MountOperation<'_> {
     /// Publishes and expands the volume. Once published, it stays with the pod even if later driver calls fail.
     async fn bring(&self, state: &mut State) -> Result<PublishedVolume, SetupError> {
@@ -257,7 +271,9 @@ impl MountOperation<'_> {
             state.holders.insert(uid.to_owned());
             self.publish(&state.staging_path).await.map_err(|e| wanted.failed("MountVolume.SetUp", e))?;
             let relabel = self.context.is_none() && mounts::has_labels(&path);
-            state.published.insert(uid.to_owned(), Publication { name: self.record.name.clone(), relabel });
+            let device = if wanted.is_block() { hold_open(path.clone()).await } else { None };
+            let name = self.record.name.clone();
+            state.published.insert(uid.to_owned(), Publication { name, relabel, device });
         }
         let (handle, driver, can) = (&self.record.handle, &self.driver, &self.can);
         let place = expand::ExpandTarget { handle, path: &path, driver, can };

@@ -1,7 +1,7 @@
 //! On-disk records of CSI volumes in upstream's layout: `vol_data.json` next to the directory that a driver mounts.
 //!
 //! A record is written before the driver is called and removed after the driver has undone its work, so every possible
-//! mount can be found. Unlike upstream, block devices are not held open by a loop device in addition to their links.
+//! mount can be found.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -61,6 +61,13 @@ impl Record {
         } else {
             let directory = pod.join("volumes").join(PLUGIN).join(&self.name);
             (directory.clone(), directory.join("mount"))
+        }
+    }
+
+    /// Removes the per-volume directory above a raw block volume's staging record or target path, once it is empty.
+    pub(super) fn remove_empty_parent(&self, path: &Path) {
+        if let Some(parent) = path.parent().filter(|_| self.block) {
+            let _ = fs::remove_dir(parent);
         }
     }
 

@@ -41,6 +41,8 @@ async fn release_one(
     state: &tokio::sync::Mutex<State>,
 ) -> Result<(), Error> {
     let mut state = state.lock().await;
+    // An open device could not be unmounted.
+    drop(state.published.get_mut(uid).and_then(|publication| publication.device.take()));
     for record in records.iter().filter(|record| record.unique_name() == name) {
         let failed = |e| Error::Unpublish { volume: record.name.clone(), source: Box::new(e) };
         unpublish(cx, uid, record).await.map_err(failed)?;
@@ -60,7 +62,9 @@ async fn unpublish(cx: &Context, uid: &str, record: &Record) -> Result<(), Error
     let request =
         NodeUnpublishVolumeRequest { volume_id: record.handle.clone(), target_path: driver.path(&target) };
     undone(driver.call(NODE_UNPUBLISH_VOLUME, &request).await, &target).await?;
-    records::remove_place(&target).map_err(|source| Error::CleanMountDirectory { path: target, source })?;
+    let cleaned = records::remove_place(&target);
+    record.remove_empty_parent(&target);
+    cleaned.map_err(|source| Error::CleanMountDirectory { path: target, source })?;
     records::remove(&directory).map_err(Error::RemoveDirectory)
 }
 
@@ -109,6 +113,7 @@ pub(super) async fn unstage(cx: &Context, name: &str) -> Result<(), Error> {
         }
         records::remove_place(&staging).map_err(|e| failed(Error::RemoveDirectory(e)))?;
         records::remove(&directory).map_err(|e| failed(Error::RemoveDirectory(e)))?;
+        record.remove_empty_parent(&directory);
     }
     Ok(())
 }

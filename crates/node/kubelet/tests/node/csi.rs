@@ -401,7 +401,13 @@ pub async fn csi_driver_in_a_pod(c: &mut Cluster) {
     );
     let driver = Driver { name: name.into(), state, kubelet: kubelet.into() };
     assert!(last(&driver, "NodePublishVolume").contains("target_path: \"/var/lib/kubelet/"));
+    let published = c.dir.path().join("kubelet/plugins/kubernetes.io/csi/volumeDevices/publish/pv-raw");
+    let open_files = std::fs::read_dir("/proc/self/fd").unwrap().flatten();
+    let mut open_files = open_files.filter_map(|fd| std::fs::read_link(fd.path()).ok());
+    assert!(open_files.any(|path| path.parent().is_some_and(|above| above.ends_with("publish/pv-raw"))));
+    assert!(published.exists());
     c.delete("user", 1).await;
     calls_of(c, &driver, "NodeUnstageVolume", "", 3).await;
+    assert!(!published.exists());
     c.delete("driver", 0).await;
 }
