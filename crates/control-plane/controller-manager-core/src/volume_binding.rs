@@ -89,6 +89,12 @@ pub fn claim(
     if let Some(plan) = hand_over(claim, &[PROVISIONER, PROVISIONER_BETA]) {
         return plan;
     }
+    // Removing the annotation is how an administrator makes a Lost PVC wait for a new PV.
+    if !has(claim, COMPLETED)
+        && claim.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Lost")
+    {
+        return write(set_unbound(claim, "Pending"));
+    }
     let spec = claim.spec.clone().unwrap_or_default();
     let completed = has(claim, COMPLETED);
     let Some(name) = spec.volume_name.filter(|name| !name.is_empty()) else {
@@ -205,11 +211,15 @@ fn lose(claim: &PersistentVolumeClaim, reason: &'static str, text: &str) -> Plan
     if claim.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Lost") {
         return Plan::nothing();
     }
+    write(set_unbound(claim, "Lost").ok_event(Event::warning(reference(claim), reason, text)))
+}
+
+fn set_unbound(claim: &PersistentVolumeClaim, phase: &str) -> Action {
     let mut changed = claim.clone();
     let status = changed.status.get_or_insert_default();
-    status.phase = Some("Lost".into());
+    status.phase = Some(phase.into());
     (status.access_modes, status.capacity, status.current_volume_attributes_class_name) = (None, None, None);
-    write(Action::update_status(&changed).ok_event(Event::warning(reference(claim), reason, text)))
+    Action::update_status(&changed)
 }
 
 fn phase_of(volume: &PersistentVolume) -> &str {

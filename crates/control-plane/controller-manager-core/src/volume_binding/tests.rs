@@ -349,3 +349,37 @@ fn the_migration_annotation_follows_the_provisioner() {
     let drivers: Vec<_> = world.claims.iter().map(|it| it.annotations().get(MIGRATED_TO).cloned()).collect();
     assert_eq!(drivers, [Some("pd.csi.storage.gke.io".to_owned()), None]);
 }
+
+#[test]
+fn a_lost_claim_waits_again_without_its_annotation() {
+    let mut lost = PersistentVolumeClaim::clone(&claim_of("c", json!({"volumeName": "v"})));
+    lost.status.get_or_insert_default().phase = Some("Lost".into());
+    let mut world = World { claims: vec![Arc::new(lost)], ..World::default() };
+    world.settle();
+    assert_eq!(world.shown(), "c=v(Pending,)");
+    world.volumes.push(volume_of("v", json!({})));
+    world.settle();
+    assert_eq!(world.shown(), "c=v(Bound,Bound)");
+}
+
+#[test]
+fn the_in_tree_finalizer_stays_only_while_storage_is_to_be_deleted() {
+    for (provisioner, policy, left) in [
+        ("kubernetes.io/aws-ebs", "Delete", 1),
+        ("kubernetes.io/host-path", "Retain", 1),
+        ("kubernetes.io/host-path", "Delete", 2),
+        ("d.example", "Retain", 2),
+    ] {
+        let mut old =
+            PersistentVolume::clone(&volume_of("v", json!({"persistentVolumeReclaimPolicy": policy})));
+        set_annotation(&mut old.metadata, PROVISIONED_BY, provisioner);
+        old.metadata.finalizers = Some(vec!["other".into(), "kubernetes.io/pv-controller".into()]);
+        let mut world = World { volumes: vec![Arc::new(old)], ..World::default() };
+        world.settle();
+        assert_eq!(
+            world.volumes[0].metadata.finalizers.iter().flatten().count(),
+            left,
+            "{provisioner} {policy}"
+        );
+    }
+}

@@ -9,10 +9,16 @@ use super::{BY_CONTROLLER, IN_TREE, MIGRATED_TO, PROVISIONED_BY, hand_over, has,
 use crate::meta::{Meta, reference};
 use crate::plan::{Action, Event, Guard, Plan, Resource, Target};
 
+/// The finalizer with which upstream's controller manager keeps a PV until an in-tree plugin has deleted its storage.
+const IN_TREE_DELETION: &str = "kubernetes.io/pv-controller";
+
 /// Reconciles one PV. `claim` is the PVC with the name in its `claimRef`.
 pub fn volume(volume: &PersistentVolume, claim: Option<&PersistentVolumeClaim>) -> Plan {
     if let Some(plan) = hand_over(volume, &[PROVISIONED_BY]) {
         return plan;
+    }
+    if let Some(action) = drop_obsolete_finalizer(volume) {
+        return write(action);
     }
     let held = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
     let Some(held) = held.filter(|held| !held.uid.as_deref().unwrap_or_default().is_empty()) else {
@@ -30,6 +36,18 @@ pub fn volume(volume: &PersistentVolume, claim: Option<&PersistentVolumeClaim>) 
         }
         _ => write(unbind(volume)),
     }
+}
+
+/// Removes the in-tree deletion finalizer once a CSI driver deletes the storage, or the storage is to be kept.
+fn drop_obsolete_finalizer(volume: &PersistentVolume) -> Option<Action> {
+    let at = volume.metadata.finalizers.as_ref()?.iter().position(|name| name == IN_TREE_DELETION)?;
+    let is_in_tree = volume.annotations().get(PROVISIONED_BY)?.starts_with(IN_TREE);
+    if !is_in_tree || !has(volume, MIGRATED_TO) && policy(volume) == "Delete" {
+        return None;
+    }
+    let mut changed = volume.clone();
+    changed.metadata.finalizers.get_or_insert_default().remove(at);
+    Some(Action::update(&changed))
 }
 
 /// Confirms the deletion of the PVC in a `claimRef` with a live read: a stale cache would otherwise cause data loss.
