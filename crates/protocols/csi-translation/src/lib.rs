@@ -3,6 +3,7 @@
 mod kinds;
 mod names;
 mod successors;
+mod topology;
 
 pub use names::{attachment, digest, inline_handle, parse_unique_name, unique_name};
 pub use successors::{

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{
     PersistentVolume, PersistentVolumeSpec, SecretReference, Volume,
 };
 
-use crate::kinds;
+use crate::{kinds, topology};
 
 /// Why an in-tree volume cannot be translated to CSI.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -138,6 +138,7 @@ pub fn translated(volume: &PersistentVolume) -> Result<Cow<'_, PersistentVolume>
     let spec = PersistentVolumeSpec {
         csi: Some(source),
         access_modes,
+        node_affinity: topology::node_affinity(volume, old),
         aws_elastic_block_store: None,
         azure_disk: None,
         azure_file: None,
@@ -223,7 +224,8 @@ mod tests {
         let got = &spec["csi"];
         assert_eq!((&got["driver"], &got["volumeHandle"]), (&json!(want.0), &json!(want.1)), "{spec:#}");
         assert_eq!(got["volumeAttributes"], want.2, "{spec:#}");
-        assert_eq!(spec.as_object().unwrap().len(), 2, "nothing is left of the old kind: {spec:#}");
+        let fields = spec.as_object().unwrap().keys().filter(|field| *field != "nodeAffinity");
+        assert_eq!(fields.count(), 2, "nothing is left of the old kind: {spec:#}");
     }
 
     #[test]
