@@ -204,7 +204,8 @@ impl Storage {
     }
     /// Adds or changes a volume.
     pub fn set_volume(&mut self, object: Arc<PersistentVolume>) {
-        let spec = object.spec.as_ref();
+        let migrated = isopod_csi_translation::translated(&object);
+        let spec = migrated.as_deref().unwrap_or(&object).spec.as_ref();
         let required = spec.and_then(|spec| spec.node_affinity.as_ref()?.required.as_ref());
         let reach = required.map(|required| required.node_selector_terms.iter().map(Term::new).collect());
         let name = object.metadata.name.clone().unwrap_or_default();
