@@ -39,26 +39,28 @@ fn resolve(passwd: &str, group: &str, user: &str) -> Result<User, Error> {
     };
     let user = if user.is_empty() { "0" } else { user };
     // name:password:uid:gid:gecos:home:shell
-    let entries = || passwd.lines().map(|line| line.split(':').collect::<Vec<_>>()).filter(|f| f.len() >= 6);
-    let by_name = entries().find(|fields| fields[0] == user);
-    let numeric = parse_id(user);
-    let entry = by_name.or_else(|| {
-        let uid = numeric.as_ref().ok()?.to_string();
-        entries().find(|fields| fields[2] == uid)
+    let entries = || passwd.lines().map(|line| line.split(':').collect::<Vec<_>>()).filter(|f| f.len() >= 4);
+    // A number is never looked up as a name, or the entry `1000:x:0:0` would run `runAsUser: 1000` as root.
+    let numeric = is_number(user).then(|| parse_id(user)).transpose();
+    let numeric =
+        numeric.map_err(|_| Error::Invalid(format!("user id {user} is not between 0 and 4294967294")))?;
+    let entry = entries().find(|fields| match numeric {
+        Some(uid) => parse_id(fields[2]).is_ok_and(|found| found == uid),
+        None => fields[0] == user,
     });
     let (name, uid, gid, home) = match (&entry, numeric) {
-        (Some(fields), _) => (fields[0], parse_id(fields[2])?, parse_id(fields[3])?, fields[5]),
-        (None, Ok(uid)) => ("", uid, 0, "/"),
-        (None, Err(_)) if user.bytes().all(|b| b.is_ascii_digit()) => {
-            return Err(Error::Invalid(format!("user id {user} is not between 0 and 4294967294")));
+        (Some(fields), _) => {
+            let home = fields.get(5).copied().filter(|home| !home.is_empty()).unwrap_or("/");
+            (fields[0], parse_id(fields[2])?, parse_id(fields[3])?, home)
         }
-        (None, Err(_)) => return Err(Error::Invalid(format!("no user {user:?} in the image's /etc/passwd"))),
+        (None, Some(uid)) => ("", uid, 0, "/"),
+        (None, None) => return Err(Error::Invalid(format!("no user {user:?} in the image's /etc/passwd"))),
     };
     let mut resolved = User { uid, gid, groups: Vec::new(), home: home.to_owned() };
     // name:password:gid:members
-    let groups = || group.lines().map(|line| line.split(':').collect::<Vec<_>>()).filter(|f| f.len() >= 4);
+    let groups = || group.lines().map(|line| line.split(':').collect::<Vec<_>>()).filter(|f| f.len() >= 3);
     if let Some(wanted) = wanted_group.filter(|g| !g.is_empty()) {
-        resolved.gid = match groups().find(|fields| fields[0] == wanted) {
+        resolved.gid = match groups().find(|fields| fields[0] == wanted && !is_number(wanted)) {
             Some(fields) => parse_id(fields[2])?,
             None => parse_id(wanted)
                 .map_err(|_| Error::Invalid(format!("no group {wanted:?} in the image's /etc/group")))?,
@@ -66,7 +68,7 @@ fn resolve(passwd: &str, group: &str, user: &str) -> Result<User, Error> {
     }
     if !name.is_empty() {
         for fields in groups() {
-            if fields[3].split(',').any(|member| member == name)
+            if fields.get(3).is_some_and(|members| members.split(',').any(|member| member == name))
                 && let Ok(gid) = parse_id(fields[2])
                 && !resolved.groups.contains(&gid)
             {
@@ -75,6 +77,12 @@ fn resolve(passwd: &str, group: &str, user: &str) -> Result<User, Error> {
         }
     }
     Ok(resolved)
+}
+
+/// Whether a user or group is given as a number, in range or not.
+fn is_number(text: &str) -> bool {
+    let digits = text.strip_prefix(['+', '-']).unwrap_or(text);
+    !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit())
 }
 
 /// Ids are unsigned 32-bit numbers; the largest means "no change" to the kernel and is refused.
@@ -112,6 +120,20 @@ mod tests {
 
     const PASSWD: &str = "root:x:0:0:root:/root:/bin/sh\nweb:x:33:34:web:/var/www:/bin/sh\n";
     const GROUP: &str = "root:x:0:\nwww:x:34:\nlogs:x:4:web,other\n";
+
+    #[test]
+    fn a_number_is_never_a_name() {
+        let passwd = "1000:x:0:0::/:\n4294967296:x:0:0::/:\n-1:x:0:0::/:\n";
+        let ids = |user| resolve(passwd, "2000:x:0:\n", user).ok().map(|user| (user.uid, user.gid));
+        assert_eq!(ids("1000:2000"), Some((1000, 2000)));
+        assert_eq!((ids("4294967296"), ids("-1")), (None, None));
+    }
+
+    #[test]
+    fn trailing_fields_may_be_missing() {
+        let user = resolve("app:x:5:6\n", "staff:x:7\n", "app:staff").unwrap();
+        assert_eq!((user.uid, user.gid, user.home.as_str()), (5, 7, "/"));
+    }
 
     #[test]
     fn table() {
