@@ -41,6 +41,8 @@ fn args(
     entrypoint: &[String],
     cmd: &[String],
 ) -> Result<Vec<String>, Error> {
+    // Images clear an inherited entrypoint with `ENTRYPOINT [""]`.
+    let entrypoint = if entrypoint == [""] { &[] } else { entrypoint };
     let (program, arguments) = match (command.is_empty(), args.is_empty()) {
         (false, _) => (command, args),
         (true, false) => (entrypoint, args),
@@ -129,5 +131,6 @@ mod tests {
         check("c", "", "c");
         check("c", "a", "c a");
         assert!(args(&[], &[], &[], &[]).is_err());
+        assert_eq!(args(&[], &[], &[String::new()], &list("cmd")).unwrap(), ["cmd"]);
     }
 }
