@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer};
 
 use crate::error::Error;
 
@@ -41,7 +41,7 @@ struct Document {
 
 #[derive(Deserialize)]
 struct RootFs {
-    #[serde(default)]
+    #[serde(default, deserialize_with = "empty_if_null")]
     diff_ids: Vec<String>,
 }
 
@@ -56,6 +56,11 @@ struct ExecutionConfig {
     stop_signal: Option<String>,
     labels: Option<BTreeMap<String, String>>,
     volumes: Option<BTreeMap<String, serde_json::Value>>,
+}
+
+/// Go encodes an empty list or map as `null`.
+fn empty_if_null<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(from: D) -> Result<T, D::Error> {
+    Ok(Option::<T>::deserialize(from)?.unwrap_or_default())
 }
 
 impl ImageConfig {
@@ -116,7 +121,7 @@ pub(crate) struct Descriptor {
     pub(crate) size: u64,
     #[serde(default)]
     pub(crate) platform: Option<Platform>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "empty_if_null")]
     pub(crate) annotations: BTreeMap<String, String>,
 }
 
@@ -141,9 +146,9 @@ pub(crate) struct Manifest {
     artifact_type: Option<String>,
     #[serde(default)]
     pub(crate) config: Option<Descriptor>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "empty_if_null")]
     pub(crate) layers: Vec<Descriptor>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "empty_if_null")]
     pub(crate) manifests: Vec<Descriptor>,
 }
 
@@ -250,6 +255,15 @@ mod tests {
         assert_eq!(chosen("aarch64"), Ok(digest('5')));
         assert_eq!(chosen("arm"), Ok(digest('4')));
         assert_eq!(chosen("s390x"), Err("no image for linux/s390x in the index".to_owned()));
+    }
+
+    #[test]
+    fn null_is_an_empty_list() {
+        let config = serde_json::json!({"digest": digest('0'), "annotations": null});
+        let manifest =
+            serde_json::json!({"schemaVersion": 2, "config": config, "layers": null, "manifests": null});
+        assert!(Manifest::parse(manifest.to_string().as_bytes()).unwrap().layers.is_empty());
+        assert!(ImageConfig::parse(br#"{"rootfs": {"diff_ids": null}}"#).unwrap().diff_ids.is_empty());
     }
 
     #[test]
