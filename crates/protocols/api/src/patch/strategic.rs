@@ -1,6 +1,6 @@
 //! Strategic merge patch: a merge patch that uses the schema to merge lists by key.
 //!
-//! Supports upstream's directives: `$patch: replace|delete|merge`, `$deleteFromPrimitiveList/<field>`,
+//! Supports upstream's directives: `$patch: replace|delete`, `$deleteFromPrimitiveList/<field>`,
 //! `$setElementOrder/<field>` and `$retainKeys`. Fields unknown to the schema merge as in RFC 7386. Merged lists are
 //! ordered as upstream orders them: patch items keep the patch's order, other items keep theirs, and a patch item and
 //! another item that both existed before keep their relative order.
@@ -38,7 +38,6 @@ fn merge_map(node: Option<Node<'_>>, mut original: Map, mut patch: Map) -> Resul
         return match directive.as_str() {
             Some("replace") => Ok(patch),
             Some("delete") => Ok(Map::new()),
-            Some("merge") => merge_map(node, original, patch),
             _ => Err(PatchError::Unprocessable(format!("unknown patch type: {directive} in map"))),
         };
     }
@@ -67,7 +66,7 @@ fn merge_map(node: Option<Node<'_>>, mut original: Map, mut patch: Map) -> Resul
                 }
             }
             (Some(Value::Array(old)), Value::Array(new)) => Value::Array(merge_list(field, old, new)?),
-            (_, new) => match without_directives(new) {
+            (_, new) => match without_directives(new, false) {
                 Some(value) => value,
                 None => continue,
             },
@@ -93,11 +92,9 @@ fn retain_keys(original: &mut Map, patch: &mut Map) -> Result<(), PatchError> {
     let Some(names) = names else {
         return malformed("invalid patch format of retain keys".into());
     };
-    let plain = |key: &str| {
-        let key = key.strip_prefix(SET_ORDER).or_else(|| key.strip_prefix(DELETE_FROM)).unwrap_or(key);
-        names.contains(&key)
-    };
-    if let Some((key, _)) = patch.iter().find(|(key, value)| !value.is_null() && !plain(key)) {
+    let is_allowed =
+        |key: &str| key.starts_with(SET_ORDER) || key.starts_with(DELETE_FROM) || names.contains(&key);
+    if let Some((key, _)) = patch.iter().find(|(key, value)| !value.is_null() && !is_allowed(key)) {
         return malformed(format!("{key} is not in the retain keys list"));
     }
     original.retain(|key, _| names.contains(&key.as_str()));
@@ -136,11 +133,13 @@ fn set_order(
         }
         None => None,
     };
-    if let Some(items) = &new {
-        let unordered = items.iter().find(|item| item.get(PATCH).is_none() && !holds(&order, item, key));
-        if unordered.is_some() {
+    if let Some(items) = new.as_ref().filter(|_| !order.is_empty()) {
+        let mut rest = order.iter();
+        let mut plain = items.iter().filter(|item| item.get(PATCH).is_none());
+        if !plain.all(|item| rest.any(|ordered| same(ordered, item, key))) {
+            let (items, order) = (Value::from(&items[..]), Value::from(&order[..]));
             return malformed(format!(
-                "The order in patch list:\n{items:?}\n doesn't match {SET_ORDER}{name} list"
+                "The order in patch list:\n{items}\n doesn't match $setElementOrder list:\n{order}\n"
             ));
         }
     }
@@ -148,7 +147,7 @@ fn set_order(
     let merged = match (old, new) {
         (Some(old), Some(new)) => merge_list(field, old, new)?,
         (Some(old), None) => old,
-        (None, Some(new)) => match without_directives(Value::Array(new)) {
+        (None, Some(new)) => match without_directives(Value::Array(new), false) {
             Some(Value::Array(items)) => items,
             _ => Vec::new(),
         },
@@ -193,7 +192,7 @@ fn merge_list(field: Option<Field<'_>>, old: Vec<Value>, new: Vec<Value>) -> Res
                 let old = if let Value::Object(old) = old { old } else { Map::new() };
                 *slot = Value::Object(merge_map(element, old, item)?);
             }
-            None => merged.extend(without_directives(Value::Object(item))),
+            None => merged.extend(without_directives(Value::Object(item), true)),
         }
     }
     Ok(in_order(merged, &order, &server_order, Some(key)))
@@ -270,12 +269,15 @@ fn in_order(merged: Vec<Value>, order: &[Value], server_order: &[Value], key: Op
     out
 }
 
-/// Strips directives and nulls from a patch value that has no counterpart to merge into. `None` if a directive deletes
-/// it.
-fn without_directives(value: Value) -> Option<Value> {
+/// Strips directives and nulls from a patch value that has no counterpart to merge into. `None` for a map with `$patch`,
+/// which upstream drops whole, except within an item that is added to an existing list (`is_added_item`).
+fn without_directives(value: Value, is_added_item: bool) -> Option<Value> {
+    let inner = |value: Value| without_directives(value, is_added_item);
     match value {
         Value::Object(mut map) => {
-            if map.remove(PATCH).as_ref().and_then(Value::as_str) == Some("delete") {
+            if let Some(directive) = map.remove(PATCH)
+                && (!is_added_item || directive == "delete" || map.is_empty())
+            {
                 return None;
             }
             map.remove(RETAIN_KEYS);
@@ -284,13 +286,13 @@ fn without_directives(value: Value) -> Option<Value> {
                 if value.is_null() || key.starts_with(SET_ORDER) || key.starts_with(DELETE_FROM) {
                     continue;
                 }
-                if let Some(value) = without_directives(value) {
+                if let Some(value) = inner(value) {
                     out.insert(key, value);
                 }
             }
             Some(Value::Object(out))
         }
-        Value::Array(items) => Some(Value::Array(items.into_iter().filter_map(without_directives).collect())),
+        Value::Array(items) => Some(Value::Array(items.into_iter().filter_map(inner).collect())),
         scalar => Some(scalar),
     }
 }
@@ -355,6 +357,15 @@ mod tests {
             pod(json!({"$setElementOrder/containers": order, "containers": [{"name": "c"}]})),
             containers(json!([{"name": "b"}, {"name": "c"}, {"name": "a"}])),
         );
+        let ordered = |order: Value| json!({"metadata": {"$setElementOrder/finalizers": order, "finalizers": ["a", "b"]}});
+        check(json!({"metadata": {}}), ordered(json!([])), json!({"metadata": {"finalizers": ["a", "b"]}}));
+        check(
+            json!({"metadata": {}}),
+            ordered(json!(["b", "a"])),
+            json!(
+                "The order in patch list:\n[\"a\",\"b\"]\n doesn't match $setElementOrder list:\n[\"b\",\"a\"]\n"
+            ),
+        );
     }
 
     #[test]
@@ -391,10 +402,19 @@ mod tests {
         check(
             json!({}),
             containers(
-                json!([{"name": "a", "env": null, "$patch": "merge"}, {"name": "b", "$patch": "delete"}]),
+                json!([{"$patch": "replace"}, {"name": "a", "env": null}, {"name": "b", "$patch": "delete"}]),
             ),
             containers(json!([{"name": "a"}])),
         );
-        check(json!({"a": {}}), json!({"a": {"$patch": "bad"}}), json!("unknown patch type: \"bad\" in map"));
+        check(
+            json!({"a": {}}),
+            json!({"a": {"$patch": "merge"}}),
+            json!("unknown patch type: \"merge\" in map"),
+        );
+        check(
+            json!({"metadata": {"name": "a", "finalizers": ["b"]}}),
+            json!({"metadata": {"$retainKeys": ["name"], "$deleteFromPrimitiveList/finalizers": ["b"]}}),
+            json!({"metadata": {"name": "a"}}),
+        );
     }
 }
