@@ -71,7 +71,7 @@ pub fn is_valid(format: &str, text: &str) -> bool {
         "email" => is_email(text),
         "hexcolor" => pattern!("^#?([0-9a-fA-F]{3}|[0-9a-fA-F]{6})$").is_match(text),
         "hostname" => is_hostname(text),
-        "ipv4" => sloppy_ipv4(text).is_some(),
+        "ipv4" => sloppy_ipv4(text).is_some() || text.contains('.') && text.parse::<Ipv6Addr>().is_ok(),
         "ipv6" => text.parse::<Ipv6Addr>().is_ok(),
         "isbn" => is_isbn10(text) || is_isbn13(text),
         "isbn10" => is_isbn10(text),
@@ -87,7 +87,7 @@ pub fn is_valid(format: &str, text: &str) -> bool {
         .is_match(text),
         "rgbcolor" => is_rgb(text),
         "ssn" => pattern!("^\\d{3}[- ]?\\d{2}[- ]?\\d{4}$").is_match(text),
-        "uri" => is_request_uri(text),
+        "uri" => isopod_cel::is_request_uri(text),
         "uuid" => {
             pattern!("(?i)^[0-9a-f]{8}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{12}$").is_match(text)
         }
@@ -175,14 +175,6 @@ fn is_hostname(text: &str) -> bool {
     others.iter().all(is_label) && last.chars().count() >= 2 && last.chars().all(char::is_alphabetic)
 }
 
-/// An absolute URL or an absolute path.
-fn is_request_uri(text: &str) -> bool {
-    let absolute = pattern!("^[a-zA-Z][a-zA-Z0-9+.-]*:[^\\x00-\\x20\\x7f]+$");
-    let path = pattern!("^/[^\\x00-\\x1f\\x7f]*$");
-    let escapes = pattern!("%($|[^0-9a-fA-F]|[0-9a-fA-F]($|[^0-9a-fA-F]))");
-    (absolute.is_match(text) || path.is_match(text)) && !escapes.is_match(text)
-}
-
 fn is_rgb(text: &str) -> bool {
     let inner = text.strip_prefix("rgb(").and_then(|rest| rest.strip_suffix(')'));
     let parts: Vec<&str> = inner.unwrap_or_default().split(',').map(str::trim).collect();
@@ -243,6 +235,7 @@ mod tests {
             ("hexcolor", "#FFaa00", "#FF"),
             ("hostname", "www.example.com", "-a.example.com"),
             ("ipv4", "010.0.0.1", "10.0.0"),
+            ("ipv4", "::ffff:1.2.3.4", "::1"),
             ("ipv6", "fe80::1", "10.0.0.1"),
             ("isbn", "978-0321751041", "978-0321751042"),
             ("isbn10", "0321751043", "0321751044"),
@@ -251,6 +244,7 @@ mod tests {
             ("mac", "01:23:45:67:89:ab", "01:23"),
             ("rgbcolor", "rgb(1, 2, 3)", "rgb(1,2,256)"),
             ("uri", "https://example.com/a?b=c", "example.com"),
+            ("uri", "https://example.com/a b?c=100%", "https://exa mple.com/"),
             ("uuid4", "a3bb189e-8bf9-4888-9912-ace4e6543002", "a3bb189e-8bf9-3888-9912-ace4e6543002"),
         ] {
             assert!(applies("string", format), "{format}");

@@ -36,7 +36,7 @@ pub use environment::{CompileError, Environment};
 pub use error::EvaluationError;
 pub use escape::{escape, is_identifier};
 pub use estimate::{CostRange, Sizes};
-pub use library::{LibraryValue, SemverError, time::Time};
+pub use library::{LibraryValue, SemverError, is_request_uri, time::Time};
 pub use program::{Budget, Program};
 pub use schema::{Format, Items, Schema, Shape};
 pub use types::{Members, Opaque, Type};

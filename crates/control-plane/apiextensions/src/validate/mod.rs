@@ -3,11 +3,16 @@
 //! Matches `kube-openapi/pkg/validation/validate`, including which `anyOf` branch is reported, and upstream's
 //! validation ratcheting: unchanged invalid values do not block an update.
 
+use std::cmp::Ordering;
+
 use isopod_api::Value;
 use isopod_api::field::{Error, ErrorKind, ErrorList, Path};
 
 use crate::formats;
 use crate::structural::{Additional, Checks, ListType, Structural, Type};
+
+/// The largest integer up to which floats are exact.
+const EXACT_INTEGER_MAX: f64 = 9_007_199_254_740_991.0;
 
 /// Validates a value at the path `at`. `old` is the old value on an update.
 pub fn validate(at: &Path, value: &Value, old: Option<&Value>, schema: &Structural) -> ErrorList {
@@ -94,7 +99,7 @@ fn check_type(schema: &Structural, format: &str, value: &Value, way: &str, outco
         Value::Null => ("null", ""),
         Value::Bool(_) => ("boolean", ""),
         Value::String(_) => ("string", ""),
-        Value::Number(number) if number.is_f64() => ("number", "float64"),
+        Value::Number(number) if number.as_i64().is_none() => ("number", "float64"),
         Value::Number(_) => ("integer", "int64"),
         Value::Array(_) => ("array", ""),
         Value::Object(_) => ("object", ""),
@@ -113,7 +118,8 @@ fn check_type(schema: &Structural, format: &str, value: &Value, way: &str, outco
         return;
     }
     let takes = |ty: Type| wanted.contains(&ty);
-    let is_whole = value.as_f64().is_some_and(|number| number.fract() == 0.0) && takes(Type::Integer);
+    let is_whole = takes(Type::Integer)
+        && value.as_f64().is_some_and(|number| number.fract() == 0.0 && number.abs() <= EXACT_INTEGER_MAX);
     let fits = wanted.iter().any(|ty| ty.name() == found)
         || found == "number" && is_whole
         || found == "integer" && takes(Type::Number);
@@ -254,22 +260,37 @@ fn check_number(
         outcome.faults.push(Fault { way: None, kind: ErrorKind::Invalid, value: Some("".into()), detail });
     }
     let mut fail = |detail: String| outcome.faults.push(invalid(way, number.clone(), &detail));
+    // Floats cannot tell large integers apart.
+    let integers = |bound: f64| {
+        let is_integer = bound.fract() == 0.0 && bound.abs() < i64::MAX as f64;
+        number.as_i64().zip(is_integer.then_some(bound as i64))
+    };
+    let order = |bound: f64| match integers(bound) {
+        Some((value, bound)) => value.cmp(&bound),
+        None => value.partial_cmp(&bound).unwrap_or(Ordering::Equal),
+    };
     if let Some(factor) = checks.multiple_of {
         let times = if factor < 1.0 { value * (1.0 / factor) } else { value / factor };
-        if (times - times.round()).abs() > 1e-9 {
+        let has_rest = match integers(factor) {
+            Some((value, factor)) => value.checked_rem(factor).is_some_and(|rest| rest != 0),
+            None => (times - times.round()).abs() > 1e-9 * times.round().abs(),
+        };
+        if has_rest {
             fail(format!("should be a multiple of {factor}"));
         }
     }
     match checks.minimum {
-        Some(min) if checks.exclusive_minimum && value <= min => {
+        Some(min) if checks.exclusive_minimum && order(min).is_le() => {
             fail(format!("should be greater than {min}"))
         }
-        Some(min) if value < min => fail(format!("should be greater than or equal to {min}")),
+        Some(min) if order(min).is_lt() => fail(format!("should be greater than or equal to {min}")),
         _ => {}
     }
     match checks.maximum {
-        Some(max) if checks.exclusive_maximum && value >= max => fail(format!("should be less than {max}")),
-        Some(max) if value > max => fail(format!("should be less than or equal to {max}")),
+        Some(max) if checks.exclusive_maximum && order(max).is_ge() => {
+            fail(format!("should be less than {max}"))
+        }
+        Some(max) if order(max).is_gt() => fail(format!("should be less than or equal to {max}")),
         _ => {}
     }
     outcome.matches += usize::from(outcome.faults.len() == before);

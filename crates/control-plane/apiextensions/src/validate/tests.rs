@@ -93,6 +93,7 @@ fn values_that_fit() {
         (int_or_string.clone(), json!(1)),
         (int_or_string, json!("50%")),
         (json!({"type": "number"}), json!(1)),
+        (json!({"type": "number", "multipleOf": 0.01}), json!(1_234_567.89)),
         (json!({"type": "integer"}), json!(2.0)),
         (json!({"type": "string", "nullable": true}), json!(null)),
         (json!({"type": "string", "format": "made-up"}), json!("x")),
@@ -136,4 +137,16 @@ fn what_stays_as_it_was_is_not_judged_anew() {
     let new = json!({"b": "bad", "c": "y", "d": [{"k": "0", "v": 1}, {"k": "1", "v": "bad"}]});
     assert_eq!(told(schema.clone(), new.clone(), Some(old)), Vec::<String>::new());
     assert_eq!(told(schema, new, None).len(), 2);
+}
+
+#[test]
+fn large_integers_are_exact() {
+    let odd = (1_i64 << 53) + 1;
+    for (schema, value) in [
+        (json!({"type": "integer", "maximum": odd - 1}), json!(odd)),
+        (json!({"type": "integer", "multipleOf": 2}), json!(odd)),
+        (json!({"type": "integer"}), json!(1e30)),
+    ] {
+        assert_eq!(told(schema, value, None).len(), 1);
+    }
 }

@@ -25,6 +25,7 @@ pub(crate) use opaque::LibraryData;
 pub use opaque::LibraryValue;
 pub use semver::SemverError;
 pub(crate) use strings::{SearchFunction, searching};
+pub use url::is_request_uri;
 
 /// The implementation of a function, which selects the overload by its arguments.
 pub(crate) fn native(name: &str) -> Option<Native> {

@@ -13,6 +13,11 @@ use super::standard::text;
 pub(crate) use parser::{Url, check};
 use parser::{parse, split_port, unescape};
 
+/// Whether a string is an absolute URL or an absolute path, as for Go's `url.ParseRequestURI`.
+pub fn is_request_uri(text: &str) -> bool {
+    check(text).is_ok()
+}
+
 pub(super) fn native(name: &str) -> Option<Native> {
     Some(match name {
         "url" => |work, args| {
