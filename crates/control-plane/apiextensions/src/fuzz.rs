@@ -126,8 +126,8 @@ pub fn schemas(data: &[u8]) {
         assert_eq!(new, once, "defaults of what has them");
     }
     for part in [Part::Object, Part::Status] {
-        version.validate(&new, Some(&old), part, |_| Vec::new());
-        version.validate(&new, None, part, |_| Vec::new());
+        version.validate(&new, Some(&old), part, |_| Vec::new(), &mut Vec::new());
+        version.validate(&new, None, part, |_| Vec::new(), &mut Vec::new());
     }
 }
 

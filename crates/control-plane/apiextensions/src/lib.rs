@@ -4,6 +4,7 @@
 #![warn(missing_docs)]
 
 pub mod conversion;
+mod correlate;
 pub mod default;
 pub mod definition;
 pub mod embedded;

@@ -224,8 +224,16 @@ impl Version {
         self.compiled().rules.is_some()
     }
 
-    /// Validates an object, except its metadata. `old` is the stored object on an update.
-    pub fn validate(&self, new: &Value, old: Option<&Value>, part: Part, meta: MetaRule) -> ErrorList {
+    /// Validates an object, except its metadata. `old` is the stored object on an update. Rules that fail on unchanged
+    /// values add to `warnings`.
+    pub fn validate(
+        &self,
+        new: &Value,
+        old: Option<&Value>,
+        part: Part,
+        meta: MetaRule,
+        warnings: &mut Vec<String>,
+    ) -> ErrorList {
         let Compiled { structural, has_embedded, rules, .. } = self.compiled();
         let mut errors = match part {
             Part::Object => validate::validate(&Path::root(), new, old, structural),
@@ -257,7 +265,7 @@ impl Version {
                               errors to complete validation";
                 errors.push(Error::invalid(&Path::root(), Value::Null, detail));
             } else {
-                errors.extend(rules.validate(structural, new, old));
+                errors.extend(rules.validate(structural, new, old, warnings));
             }
         }
         errors

@@ -4,8 +4,8 @@ use isopod_api::field::{Error, ErrorList, Path};
 use isopod_api::{Map, Value};
 use isopod_cel::{Budget, EvaluationError, Program, Schema, Value as CelValue, Variables, limits};
 
+use crate::correlate::{is_unchanged, same_item};
 use crate::structural::{Additional, Structural, Type};
-use crate::validate::same_item;
 
 use super::schema::Resource;
 use super::{OLD_SELF, Rule, Rules, SELF};
@@ -21,6 +21,7 @@ struct Stop;
 struct Pair<'v> {
     new: &'v Value,
     old: &'v Value,
+    schema: &'v Structural,
     /// Whether it is a whole object.
     is_whole: bool,
 }
@@ -28,9 +29,9 @@ struct Pair<'v> {
 impl Pair<'_> {
     /// Whether rules see no difference between the values. `status` says whether the status of a whole object counts.
     fn is_same(self, status: bool) -> bool {
-        let Pair { new, old, .. } = self;
+        let Pair { new, old, schema, .. } = self;
         let (true, Some(new), Some(old)) = (self.is_whole, new.as_object(), old.as_object()) else {
-            return new == old;
+            return is_unchanged(schema, new, old);
         };
         // Every write changes the metadata, of which rules see two fields. Both objects are in the same version.
         let is_seen =
@@ -54,31 +55,40 @@ pub(super) struct Change<'v> {
 }
 
 impl<'v> Change<'v> {
-    /// Whether a rule's input is unchanged, so that it cannot find a new error and need not be evaluated.
+    /// Whether a rule's input is unchanged, so that it cannot find a new error.
     fn spares(self, rule: &Rule) -> bool {
         let status = rule.reads_status || self.around.is_some();
         !rule.uses_old && self.here.or(self.around).is_some_and(|pair| pair.is_same(status))
     }
 
-    fn below(self, new: &'v Value, old: Option<&'v Value>) -> Change<'v> {
+    fn below(self, schema: &'v Structural, new: &'v Value, old: Option<&'v Value>) -> Change<'v> {
         match self.here {
-            Some(around) => {
-                Change { here: old.map(|old| Pair { new, old, is_whole: false }), around: Some(around) }
-            }
+            Some(around) => Change {
+                here: old.map(|old| Pair { new, old, schema, is_whole: false }),
+                around: Some(around),
+            },
             None => self,
         }
     }
 
-    fn field(self, name: &str, new: &'v Value, old: Option<&'v Value>) -> Change<'v> {
+    fn field(self, name: &str, schema: &'v Structural, new: &'v Value, old: Option<&'v Value>) -> Change<'v> {
         // Both objects are in the same version, whichever they were written in.
         let is_hidden = self.around.is_none() && matches!(name, "apiVersion" | "kind");
-        if self.here.is_some() && is_hidden { Change::default() } else { self.below(new, old) }
+        if self.here.is_some() && is_hidden { Change::default() } else { self.below(schema, new, old) }
     }
 }
 
 struct Run {
     budget: Budget,
     errors: ErrorList,
+    /// Failures of rules on unchanged values.
+    ratcheted: ErrorList,
+}
+
+impl Run {
+    fn new() -> Run {
+        Run { budget: Budget::new(limits::PER_OBJECT), errors: ErrorList::new(), ratcheted: ErrorList::new() }
+    }
 }
 
 struct RuleVariables<'v> {
@@ -97,10 +107,20 @@ impl Variables for RuleVariables<'_> {
 }
 
 impl Rules {
-    /// Validates a whole object. `old` is the stored object on an update.
-    pub(crate) fn validate(&self, schema: &Structural, new: &Value, old: Option<&Value>) -> ErrorList {
-        let change = Change { here: old.map(|old| Pair { new, old, is_whole: true }), around: None };
-        self.run(&Path::root(), schema, new, old, change, true).0
+    /// Validates a whole object. `old` is the stored object on an update. Failures on unchanged values become warnings.
+    pub(crate) fn validate(
+        &self,
+        schema: &Structural,
+        new: &Value,
+        old: Option<&Value>,
+        warnings: &mut Vec<String>,
+    ) -> ErrorList {
+        let change = Change { here: old.map(|old| Pair { new, old, schema, is_whole: true }), around: None };
+        let mut run = Run::new();
+        // The reason for stopping is among the errors.
+        let _ = run.look(self, &Path::root(), schema, new, old, change, true);
+        warnings.extend(run.ratcheted.iter().map(ToString::to_string));
+        run.errors
     }
 
     /// Validates a default, both as a new value and as an unchanged one.
@@ -120,7 +140,7 @@ impl Rules {
         change: Change<'_>,
         is_root: bool,
     ) -> (ErrorList, u64) {
-        let mut run = Run { budget: Budget::new(limits::PER_OBJECT), errors: ErrorList::new() };
+        let mut run = Run::new();
         // The reason for stopping is among the errors.
         let _ = run.look(self, at, schema, new, old, change, is_root);
         (run.errors, limits::PER_OBJECT - run.budget.left())
@@ -156,7 +176,7 @@ impl Run {
                 };
                 for (number, item) in items.iter().enumerate() {
                     let before = old.and_then(|old| same_item(schema, item, old));
-                    let change = change.below(item, before);
+                    let change = change.below(schema_of_items, item, before);
                     self.look(rules, &at.index(number), schema_of_items, item, before, change, false)?;
                 }
             }
@@ -166,7 +186,7 @@ impl Run {
                 {
                     for (key, value) in map {
                         let before = old.and_then(|old| old.get(key));
-                        let change = change.field(key, value, before);
+                        let change = change.field(key, values, value, before);
                         self.look(rules, &at.key(key), values, value, before, change, false)?;
                     }
                 }
@@ -175,7 +195,7 @@ impl Run {
                         continue;
                     };
                     let before = old.and_then(|old| old.get(&**name));
-                    let change = change.field(name, value, before);
+                    let change = change.field(name, property, value, before);
                     self.look(rules, &at.child(name), property, value, before, change, false)?;
                 }
             }
@@ -216,23 +236,22 @@ impl Run {
             });
             match result {
                 Ok(Some(true)) => continue,
-                Err(error) if error == EvaluationError::OverBudget => {
-                    self.failed(rule, at, ty, &error)?;
-                    continue;
-                }
-                _ if change.spares(rule) => continue,
                 Ok(_) => {}
                 Err(error) => {
-                    self.failed(rule, at, ty, &error)?;
+                    if error == EvaluationError::OverBudget || !change.spares(rule) {
+                        self.failed(rule, at, ty, &error)?;
+                    }
                     continue;
                 }
             }
+            let is_ratcheted = change.spares(rule);
             let at = rule.field.as_ref().map_or_else(|| at.clone(), |field| at.child(field));
             let message = match (&rule.compiled.message, &given) {
                 (Some(Ok(program)), Ok((this, old))) => {
                     let given = RuleVariables { this: this.clone(), old: old.clone() };
                     match message(program, &rule.expression, &given, &mut self.budget) {
                         Ok(message) => message,
+                        Err(_) if is_ratcheted => None,
                         Err(why) => {
                             self.errors.push(Error::invalid(&at, ty, why.to_string()));
                             return Err(Stop);
@@ -246,7 +265,8 @@ impl Run {
                 message => message.to_owned(),
             });
             let value = (!matches!(schema.ty, Some(Type::Object | Type::Array))).then(|| new.clone());
-            self.errors.push(match &*rule.reason {
+            let found = if is_ratcheted { &mut self.ratcheted } else { &mut self.errors };
+            found.push(match &*rule.reason {
                 "FieldValueForbidden" => Error::forbidden(&at, detail),
                 "FieldValueRequired" => Error::required(&at, detail),
                 "FieldValueDuplicate" => Error { value, ..Error::duplicate(&at, Value::Null) },

@@ -127,7 +127,7 @@ fn unchanged_values_are_not_judged_anew() {
     let schema = Structural::new(&source);
     let rules = Rules::new(&source, &schema, true).expect("rules");
     let said = |new: Value, old: Option<Value>| -> Vec<String> {
-        rules.validate(&schema, &new, old.as_ref()).iter().map(ToString::to_string).collect()
+        rules.validate(&schema, &new, old.as_ref(), &mut Vec::new()).iter().map(ToString::to_string).collect()
     };
     let bad = isopod_api::json!({"odd": 2, "list": [{"n": 0}], "keyed": [{"k": "a", "n": 1}], "first": 2});
     let all = [
@@ -159,7 +159,7 @@ fn what_was_stored_unchecked_can_be_changed() {
             "status": {"type": "object", "properties": {"a": {"type": "integer"}}}}});
         let schema = Structural::new(&source);
         let rules = Rules::new(&source, &schema, true).expect("rules");
-        rules.validate(&schema, new, old).len()
+        rules.validate(&schema, new, old, &mut Vec::new()).len()
     };
     let object = |revision: &str, spec: Value, status: i64| {
         isopod_api::json!({"apiVersion": "example.com/v1", "kind": "A", "spec": spec, "status": {"a": status},

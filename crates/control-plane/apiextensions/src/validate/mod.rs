@@ -8,8 +8,9 @@ use std::cmp::Ordering;
 use isopod_api::Value;
 use isopod_api::field::{Error, ErrorKind, ErrorList, Path};
 
+use crate::correlate::{is_unchanged, same_item};
 use crate::formats;
-use crate::structural::{Additional, Checks, ListType, Structural, Type};
+use crate::structural::{Additional, Checks, Structural, Type};
 
 /// The largest integer up to which floats are exact.
 const EXACT_INTEGER_MAX: f64 = 9_007_199_254_740_991.0;
@@ -64,7 +65,7 @@ fn check(schema: &Structural, value: &Value, old: Option<&Value>, way: &str) -> 
         }
     } else {
         if let Some(checks) = checks {
-            check_branches(checks, value, old, way, &mut outcome);
+            check_branches(checks, value, way, &mut outcome);
             match value {
                 Value::String(text) => check_text(checks, text, way, &mut outcome),
                 Value::Number(number) => check_number(schema, checks, number, way, &mut outcome),
@@ -82,7 +83,7 @@ fn check(schema: &Structural, value: &Value, old: Option<&Value>, way: &str) -> 
         }
         outcome.matches += 1;
     }
-    if !outcome.faults.is_empty() && old == Some(value) {
+    if !outcome.faults.is_empty() && old.is_some_and(|old| is_unchanged(schema, value, old)) {
         outcome.faults.clear();
     }
     outcome
@@ -135,7 +136,8 @@ fn check_type(schema: &Structural, format: &str, value: &Value, way: &str, outco
     }
 }
 
-fn check_branches(checks: &Checks, value: &Value, old: Option<&Value>, way: &str, outcome: &mut Outcome) {
+/// Nothing is ratcheted within a branch: ignoring an error there would change which branches match.
+fn check_branches(checks: &Checks, value: &Value, way: &str, outcome: &mut Outcome) {
     let shown = way.trim_start_matches('.');
     let blame =
         |detail: String| Fault { way: None, kind: ErrorKind::Invalid, value: Some("".into()), detail };
@@ -148,7 +150,7 @@ fn check_branches(checks: &Checks, value: &Value, old: Option<&Value>, way: &str
         let mut best = None;
         let mut fits = false;
         for schema in &checks.any_of {
-            let result = check(schema, value, old, way);
+            let result = check(schema, value, None, way);
             if result.faults.is_empty() {
                 (fits, best) = (true, Some(result));
                 break;
@@ -163,7 +165,7 @@ fn check_branches(checks: &Checks, value: &Value, old: Option<&Value>, way: &str
     if !checks.one_of.is_empty() {
         let (mut best, mut first, mut fitting) = (None, None, 0);
         for schema in &checks.one_of {
-            let result = check(schema, value, old, way);
+            let result = check(schema, value, None, way);
             if result.faults.is_empty() {
                 fitting += 1;
                 first.get_or_insert(result);
@@ -187,7 +189,7 @@ fn check_branches(checks: &Checks, value: &Value, old: Option<&Value>, way: &str
     if !checks.all_of.is_empty() {
         let mut fitting = 0;
         for schema in &checks.all_of {
-            let result = check(schema, value, old, way);
+            let result = check(schema, value, None, way);
             fitting += usize::from(result.faults.is_empty());
             outcome.merge(result);
         }
@@ -198,7 +200,7 @@ fn check_branches(checks: &Checks, value: &Value, old: Option<&Value>, way: &str
         }
     }
     if let Some(schema) = &checks.not
-        && check(schema, value, old, way).faults.is_empty()
+        && check(schema, value, None, way).faults.is_empty()
     {
         outcome.faults.push(blame(format!("{shown:?} must not validate the schema (not)")));
     }
@@ -341,15 +343,6 @@ fn check_items(schema: &Structural, items: &[Value], old: Option<&Value>, way: &
     outcome.matches += 1;
 }
 
-/// The item of the old list with the same keys, for lists that have keys.
-pub(crate) fn same_item<'o>(schema: &Structural, item: &Value, old: &'o Value) -> Option<&'o Value> {
-    if schema.list_type != ListType::Map {
-        return None;
-    }
-    let same = |other: &&Value| schema.list_keys.iter().all(|key| other.get(&**key) == item.get(&**key));
-    old.as_array()?.iter().find(same)
-}
-
 fn check_fields(
     schema: &Structural,
     map: &isopod_api::Map,
@@ -361,7 +354,6 @@ fn check_fields(
     if let Some(checks) = checks {
         check_size(map.len(), (checks.min_properties, checks.max_properties), "properties", way, outcome);
     }
-    let old = old.filter(|_| !schema.atomic_map);
     for (name, value) in map {
         let before = old.and_then(|old| old.get(name));
         if let Some(property) = schema.properties.get(name.as_str()) {

@@ -150,3 +150,29 @@ fn large_integers_are_exact() {
         assert_eq!(told(schema, value, None).len(), 1);
     }
 }
+
+#[test]
+fn ratcheting_does_not_change_which_branches_match() {
+    let of_type = |ty: &str| json!({"properties": {"type": {"enum": [ty]}}});
+    let old = json!({"type": "A", "size": 1});
+    for (key, branches, count) in [
+        ("oneOf", json!([of_type("A"), of_type("B")]), 0),
+        ("not", of_type("B"), 0),
+        ("allOf", json!([of_type("B")]), 2),
+    ] {
+        let mut schema = json!({"type": "object", "properties": {"type": {"type": "string"}, "size": {"type": "integer"}}});
+        schema[key] = branches;
+        assert_eq!(told(schema, json!({"type": "A", "size": 2}), Some(old.clone())).len(), count, "{key}");
+    }
+}
+
+#[test]
+fn ratcheting_sees_into_atomic_maps_and_ignores_the_order_of_keyed_items() {
+    let atomic = json!({"type": "object", "x-kubernetes-map-type": "atomic", "additionalProperties": {"type": "integer"}});
+    assert_eq!(told(atomic, json!({"b": "bad", "c": 2}), Some(json!({"b": "bad", "c": 1}))), [""; 0]);
+    let keyed = json!({"type": "array", "maxItems": 1, "x-kubernetes-list-type": "map",
+        "x-kubernetes-list-map-keys": ["k"], "items": {"type": "object", "properties": {"k": {"type": "integer"}}}});
+    let old = json!([{"k": 1}, {"k": 2}]);
+    assert_eq!(told(keyed.clone(), json!([{"k": 2}, {"k": 1}]), Some(old.clone())), [""; 0]);
+    assert_eq!(told(keyed, json!([{"k": 2}, {"k": 3}]), Some(old)).len(), 1);
+}

@@ -1,11 +1,12 @@
 //! CustomResourceDefinitions.
 
+use isopod_api::field::ErrorList;
 use isopod_api::object::child_mut;
 use isopod_api::{Value, json};
 use isopod_apiextensions::{definition, formats, names};
 
 use super::columns::{CREATED_AT, NAME, created_at_row};
-use super::{Context, Strategy};
+use super::{Context, Strategy, meta};
 
 pub(super) const STRATEGIES: &[&Strategy] = &[&Strategy {
     group: "apiextensions.k8s.io",
@@ -23,6 +24,15 @@ pub(super) const STRATEGIES: &[&Strategy] = &[&Strategy {
     name_and_age: false,
     ..Strategy::DEFAULT
 }];
+
+/// Validates the metadata of an embedded resource, which needs no name.
+pub fn embedded_metadata(object: &Value) -> ErrorList {
+    let mut named = object.clone();
+    let metadata = child_mut(&mut named, "metadata");
+    let namespaced = metadata.get("namespace").is_some();
+    metadata.get_or_insert_with("name", || "fakename".into());
+    meta::validate(&named, namespaced, meta::path_segment)
+}
 
 fn versions(definition: &Value) -> impl Iterator<Item = &Value> {
     definition["spec"]["versions"].as_array().into_iter().flatten()

@@ -20,7 +20,7 @@ pub mod stored;
 mod strategy;
 
 mod admissionregistration;
-mod apiextensions;
+pub mod apiextensions;
 mod apiserver;
 mod apps;
 mod autoscaling;

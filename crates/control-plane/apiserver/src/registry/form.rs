@@ -13,7 +13,7 @@ use isopod_api::schema::Schema;
 use isopod_api::status::Status;
 use isopod_api::{Text, Value, defaults, json, object, stored};
 use isopod_apiextensions::{Part, Selectable, Version};
-use isopod_apiserver_core::kinds::{AGE, Column, NAME, Strategy, age, meta, strategy};
+use isopod_apiserver_core::kinds::{AGE, Column, NAME, Strategy, age, apiextensions, strategy};
 use isopod_apiserver_core::managedfields::Versions;
 
 use super::conversion::Conversion;
@@ -324,15 +324,15 @@ impl Form {
     }
 
     /// Validates an object against this version of the CRD, except for its metadata.
-    pub fn faults(&self, new: &Value, old: Option<&Value>, part: Part) -> ErrorList {
+    pub fn faults(
+        &self,
+        new: &Value,
+        old: Option<&Value>,
+        part: Part,
+        warnings: &mut Vec<String>,
+    ) -> ErrorList {
         let Some(version) = self.definition() else { return ErrorList::new() };
-        version.validate(new, old, part, |object| {
-            let mut named = object.clone();
-            let metadata = object::child_mut(&mut named, "metadata");
-            let namespaced = metadata.get("namespace").is_some();
-            metadata.get_or_insert_with("name", || "fakename".into());
-            meta::validate(&named, namespaced, meta::path_segment)
-        })
+        version.validate(new, old, part, apiextensions::embedded_metadata, warnings)
     }
 
     /// The object in protobuf, with its envelope.

@@ -243,14 +243,17 @@ impl Write<'_> {
     fn faults(&self, new: &Value, old: Option<&Value>, part: isopod_apiextensions::Part) -> ErrorList {
         let form = &self.resource.form;
         let Some(definition) = form.definition() else { return ErrorList::new() };
-        let find = || {
+        let mut warnings = Vec::new();
+        let mut find = || {
             if self.resource.is_storage_version() {
-                return form.faults(new, old, part);
+                return form.faults(new, old, part, &mut warnings);
             }
             let old = old.map(|old| self.resource.to_version(old.clone()));
-            form.faults(&self.resource.to_version(new.clone()), old.as_ref(), part)
+            form.faults(&self.resource.to_version(new.clone()), old.as_ref(), part, &mut warnings)
         };
-        if definition.has_rules() { expressions::evaluate(find) } else { find() }
+        let errors = if definition.has_rules() { expressions::evaluate(find) } else { find() };
+        warnings.into_iter().for_each(|warning| self.ctx.warn(warning));
+        errors
     }
 
     /// Group and kind by which rules are found.

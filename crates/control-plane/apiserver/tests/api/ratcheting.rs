@@ -136,7 +136,10 @@ async fn what_rules_say() {
         more.pointer_mut(place).unwrap()["other"] = "new".into();
     }
     more["list"].as_array_mut().unwrap().push(json!({"key": "baz", "field": "foo", "other": "new"}));
-    ok(&kind.apply("one", more).await);
+    let kept = kind.apply("one", more).await;
+    ok(&kept);
+    let warnings = kept.headers.get_all("warning").iter().map(|warning| warning.to_str().unwrap());
+    assert_eq!(warnings.filter(|warning| warning.contains("failed rule")).count(), BY_RULE.len());
 
     let kind = Kind::new(&caller, "changed").await;
     ok(&kind.apply("one", everywhere("foo")).await);
