@@ -250,6 +250,7 @@ impl Version {
                 errors.extend(replicas(new, &scale.spec_replicas));
             }
             errors.extend(replicas(new, &scale.status_replicas));
+            errors.extend(scale.selector.as_ref().and_then(|path| selector(new, old, path)));
         }
         if *has_embedded && part == Part::Object {
             errors.extend(embedded::validate(new, structural, meta));
@@ -296,14 +297,22 @@ fn replicas(object: &Value, path: &[String]) -> Option<Error> {
     Some(Error::invalid(&Path::new(&format!(".{}", path.join("."))), value.clone(), why))
 }
 
-/// The printer columns of a version. As in upstream, one invalid path discards them all.
+/// The selector of a scale subresource must be a string, unless the stored object has the same value.
+fn selector(new: &Value, old: Option<&Value>, path: &[String]) -> Option<Error> {
+    let value = at(new, path).filter(|value| !value.is_null() && !value.is_string())?;
+    let field = format!(".{}", path.join("."));
+    let why = format!("{field} accessor error: {value} is not a string");
+    (old.and_then(|old| at(old, path)) != Some(value)).then(|| Error::invalid(&Path::new(&field), "", why))
+}
+
+/// The printer columns of a version. As in upstream, they end at the first invalid path.
 fn columns(columns: &[Value]) -> Vec<Column> {
     if columns.is_empty() {
         return age();
     }
-    let parsed: Option<Vec<Column>> = columns
+    columns
         .iter()
-        .map(|column| {
+        .map_while(|column| {
             let path = text(column, "jsonPath");
             let description = match text(column, "description") {
                 "" => format!("Custom resource definition column (in JSONPath format): {path}"),
@@ -314,8 +323,7 @@ fn columns(columns: &[Value]) -> Vec<Column> {
                 "priority": column.get("priority").and_then(Value::as_i64).unwrap_or(0)});
             Some(Column { definition, path: JsonPath::parse(path)? })
         })
-        .collect();
-    parsed.unwrap_or_else(age)
+        .collect()
 }
 
 /// The default columns of a version.
@@ -338,8 +346,42 @@ impl Column {
                 number.as_i64().or_else(|| number.as_f64().map(|number| number as i64)).into()
             }
             ("number", Value::Number(_)) | ("boolean", Value::Bool(_)) => value.clone(),
+            ("date", Value::String(time)) if !time.is_empty() && time.parse::<jiff::Timestamp>().is_err() => {
+                "<invalid>".into()
+            }
             ("date", Value::String(_)) => age(Some(value)).into(),
             _ => Value::Null,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use isopod_api::json;
+
+    #[test]
+    fn columns_end_at_the_first_invalid_path() {
+        let column = |path: &str| json!({"name": "A", "type": "date", "jsonPath": path});
+        let version = Version::new(
+            &json!({"additionalPrinterColumns": [column(".a"), column(".b"), column(".c["), column(".d")]}),
+        );
+        let object = json!({"a": "2026-01-01T00:00:00Z", "b": "soon"});
+        let cells: Vec<Value> =
+            version.columns().iter().map(|column| column.cell(&object, |_| "1d".to_owned())).collect();
+        assert_eq!(cells, [json!("1d"), json!("<invalid>")]);
+    }
+
+    #[test]
+    fn the_selector_of_a_scale_is_a_string() {
+        let version = Version::new(&json!({"subresources": {"scale": {"specReplicasPath": ".spec.replicas",
+            "statusReplicasPath": ".status.replicas", "labelSelectorPath": ".spec.selector"}}}));
+        let (text, map) = (json!({"spec": {"selector": "a=b"}}), json!({"spec": {"selector": {"a": "b"}}}));
+        for (new, old, count) in
+            [(&text, None, 0), (&map, None, 1), (&map, Some(&text), 1), (&map, Some(&map), 0)]
+        {
+            let errors = version.validate(new, old, Part::Object, |_| Vec::new(), &mut Vec::new());
+            assert_eq!(errors.len(), count, "{new}");
         }
     }
 }
