@@ -55,6 +55,14 @@ pub fn has_defaults(schema: &Structural) -> bool {
         || schema.properties.values().chain(additional).chain(schema.items.as_deref()).any(has_defaults)
 }
 
+/// Whether a default may have unknown fields, because CRD validation does not look for them where it is.
+pub(crate) fn may_need_pruning(schema: &Structural) -> bool {
+    let in_map = matches!(&schema.additional, Some(Additional::Schema(values)) if has_defaults(values));
+    in_map
+        || schema.embedded && has_defaults(schema)
+        || schema.properties.values().chain(schema.items.as_deref()).any(may_need_pruning)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -109,7 +109,7 @@ pub fn schemas(data: &[u8]) {
     let whole = json!({"metadata": {"name": "as.example.com"}, "status": {"storedVersions": ["v1"]},
         "spec": {"group": "example.com", "scope": "Cluster", "versions": [version],
             "names": {"plural": "as", "singular": "a", "kind": "A", "listKind": "AList"}}});
-    let is_accepted = definition::validate(&whole, None).is_empty();
+    let is_accepted = definition::validate(&whole, None, |_| Vec::new()).is_empty();
     let version = Version::new(&version);
     let old = input.value(0);
     let mut new = input.value(0);

@@ -46,6 +46,7 @@ struct Compiled {
     columns: Vec<Column>,
     structural: Structural,
     has_defaults: bool,
+    prunes_defaults: bool,
     has_embedded: bool,
     rules: Option<Rules>,
 }
@@ -57,6 +58,7 @@ impl Compiled {
         Compiled {
             columns: columns(list(version, "additionalPrinterColumns")),
             has_defaults: default::has_defaults(&structural),
+            prunes_defaults: default::may_need_pruning(&structural),
             has_embedded: embedded::occurs(&structural),
             rules: schema.and_then(|schema| Rules::new(schema, &structural, true)),
             structural,
@@ -216,6 +218,9 @@ impl Version {
         let compiled = self.compiled();
         if compiled.has_defaults {
             default::default(object, &compiled.structural);
+        }
+        if compiled.prunes_defaults {
+            self.prune_stored(object);
         }
     }
 
@@ -383,5 +388,15 @@ mod tests {
             let errors = version.validate(new, old, Part::Object, |_| Vec::new(), &mut Vec::new());
             assert_eq!(errors.len(), count, "{new}");
         }
+    }
+
+    #[test]
+    fn unchecked_defaults_are_pruned() {
+        let values =
+            json!({"type": "object", "properties": {"b": {"type": "object", "default": {"unknown": 1}}}});
+        let schema = json!({"type": "object", "properties": {"a": {"type": "object", "additionalProperties": values}}});
+        let mut object = json!({"a": {"key": {}}});
+        Version::new(&json!({"schema": {"openAPIV3Schema": schema}})).default(&mut object);
+        assert_eq!(object, json!({"a": {"key": {"b": {}}}}));
     }
 }

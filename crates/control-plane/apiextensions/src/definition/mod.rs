@@ -14,6 +14,8 @@ mod structure;
 use isopod_api::field::{Error, ErrorList, Path};
 use isopod_api::{Map, Value, names};
 
+use crate::embedded::MetaRule;
+
 pub use selectable::field_path;
 
 /// Finalizer that blocks deletion of a CRD until its custom resources are deleted.
@@ -52,12 +54,13 @@ pub fn is_condition_true(definition: &Value, condition: &str) -> bool {
     conditions.iter().any(|c| text(c, "type") == condition && text(c, "status") == "True")
 }
 
-/// Validates a CRD, except its metadata. `old` is the stored CRD on an update.
-pub fn validate(new: &Value, old: Option<&Value>) -> ErrorList {
-    let mut errors = faults(new);
+/// Validates a CRD, except its metadata. `old` is the stored CRD on an update, and `meta` validates the metadata in
+/// the defaults of embedded resources.
+pub fn validate(new: &Value, old: Option<&Value>, meta: MetaRule) -> ErrorList {
+    let mut errors = faults(new, meta);
     if let Some(old) = old {
         if !errors.is_empty() {
-            let known = faults(old);
+            let known = faults(old, meta);
             errors.retain(|error| !known.iter().any(|known| is_same(known, error)));
         }
         errors.extend(changes(new, old));
@@ -78,7 +81,7 @@ fn is_same(one: &Error, other: &Error) -> bool {
     (one.kind, &one.value, path) == (other.kind, &other.value, others) && details
 }
 
-fn faults(definition: &Value) -> ErrorList {
+fn faults(definition: &Value, meta: MetaRule) -> ErrorList {
     let mut errors = ErrorList::new();
     let spec = definition.get("spec").unwrap_or(&Value::Null);
     let plural = spec.get("names").map_or("", |names| text(names, "plural"));
@@ -87,7 +90,7 @@ fn faults(definition: &Value) -> ErrorList {
         let at = Path::new("metadata").child("name");
         errors.push(Error::invalid(&at, name, "must be spec.names.plural+\".\"+spec.group"));
     }
-    errors.extend(spec_faults(spec));
+    errors.extend(spec_faults(spec, meta));
     if let Some(status) = definition.get("status") {
         errors.extend(stored_versions(spec, status));
     }
@@ -95,7 +98,7 @@ fn faults(definition: &Value) -> ErrorList {
     errors
 }
 
-fn spec_faults(spec: &Value) -> ErrorList {
+fn spec_faults(spec: &Value, meta: MetaRule) -> ErrorList {
     let at = Path::new("spec");
     let mut errors = ErrorList::new();
     let group = text(spec, "group");
@@ -112,7 +115,7 @@ fn spec_faults(spec: &Value) -> ErrorList {
         "Cluster" | "Namespaced" => {}
         other => errors.push(Error::not_supported(&at.child("scope"), other, &["Cluster", "Namespaced"])),
     }
-    errors.extend(versions(spec, &at));
+    errors.extend(versions(spec, &at, meta));
     for key in ["plural", "singular", "kind", "listKind"] {
         if spec.get("names").is_none_or(|names| text(names, key).is_empty()) {
             errors.push(Error::required(&at.child("names").child(key), ""));
@@ -143,7 +146,7 @@ fn place<'v>(versions: &'v [Value], key: &str) -> VersionedField<'v> {
     }
 }
 
-fn versions(spec: &Value, at: &Path) -> ErrorList {
+fn versions(spec: &Value, at: &Path, meta: MetaRule) -> ErrorList {
     let mut errors = ErrorList::new();
     let versions = list(spec, "versions");
     let at_versions = at.child("versions");
@@ -175,7 +178,7 @@ fn versions(spec: &Value, at: &Path) -> ErrorList {
         ("selectableFields", "selectableFields"),
     ] {
         let mut look = |value: &Value, version: &Value, has_status: bool, at: &Path| match key {
-            "schema" => errors.extend(schema::validate(value, has_status, at)),
+            "schema" => errors.extend(schema::validate(value, has_status, at, meta)),
             "subresources" => errors.extend(parts::subresources(value, at)),
             "additionalPrinterColumns" => errors.extend(parts::columns(value, at)),
             _ => errors.extend(selectable::validate(value, version, at)),

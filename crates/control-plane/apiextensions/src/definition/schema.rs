@@ -4,6 +4,7 @@ use isopod_api::Value;
 use isopod_api::field::{Error, ErrorList, Path};
 
 use super::{defaults, list, part, rules, structure, text};
+use crate::embedded::MetaRule;
 use crate::structural::Structural;
 
 const TYPES: [&str; 6] = ["array", "boolean", "integer", "number", "object", "string"];
@@ -37,7 +38,7 @@ const AT_ROOT_SHOWN: &str = "[Description Type Format Title Maximum ExclusiveMax
 const META: [&str; 3] = ["metadata", "kind", "apiVersion"];
 
 /// Validates `versions[].schema`.
-pub(super) fn validate(validation: &Value, has_status: bool, at: &Path) -> ErrorList {
+pub(super) fn validate(validation: &Value, has_status: bool, at: &Path, meta: MetaRule) -> ErrorList {
     let mut errors = ErrorList::new();
     let Some(schema) = part(validation, "openAPIV3Schema") else { return errors };
     let at = at.child("openAPIV3Schema");
@@ -61,7 +62,7 @@ pub(super) fn validate(validation: &Value, has_status: bool, at: &Path) -> Error
     let mut structural = structure::validate(schema, &at);
     let compiled = structural.is_empty().then(|| Structural::new(schema));
     if let Some(compiled) = &compiled {
-        structural = defaults::validate(schema, compiled, &at);
+        structural = defaults::validate(schema, compiled, &at, meta);
     }
     let is_structural = structural.is_empty();
     errors.append(&mut structural);

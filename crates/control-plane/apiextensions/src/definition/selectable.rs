@@ -29,7 +29,10 @@ pub(super) fn validate(fields: &Value, version: &Value, at: &Path) -> ErrorList 
         }
         let names = field_path(path);
         let found = names.as_ref().and_then(|names| {
-            names.iter().try_fold(schema, |schema, name| schema.get("properties")?.get(name))
+            names.iter().try_fold(schema, |schema, name| match schema.get("properties") {
+                Some(properties) => properties.get(name),
+                None => schema.get("additionalProperties"),
+            })
         });
         match (&names, found) {
             (Some(names), _) if names[0] == "metadata" => {
@@ -41,7 +44,12 @@ pub(super) fn validate(fields: &Value, version: &Value, at: &Path) -> ErrorList 
                 errors.push(Error::invalid(&at, path, detail));
             }
             (_, None) => {
-                errors.push(Error::invalid(&at, path, "is an invalid path: does not refer to a valid field"))
+                let why = match path.split(['.', '[']).next().unwrap_or_default() {
+                    "" if path.contains('[') => "array notation is not allowed".to_owned(),
+                    "" => "does not refer to a valid field".to_owned(),
+                    first => format!("expected [ or . but got: {first}"),
+                };
+                errors.push(Error::invalid(&at, path, format!("is an invalid path: {why}")));
             }
         }
         if fields[..number].iter().any(|earlier| text(earlier, "jsonPath") == path) {

@@ -11,7 +11,7 @@ fn definition(schema: Value) -> Value {
 }
 
 fn told(definition: &Value, old: Option<&Value>) -> Vec<String> {
-    validate(definition, old).iter().map(ToString::to_string).collect()
+    validate(definition, old, |_| Vec::new()).iter().map(ToString::to_string).collect()
 }
 
 /// The errors of a schema whose only field is `property`.
@@ -219,4 +219,40 @@ fn a_known_fault_stays_known_when_a_version_is_added() {
         told(&new, Some(&old)),
         ["spec.versions[1].schema.openAPIV3Schema.properties[b].items: Required value: must be specified"]
     );
+}
+
+#[test]
+fn defaults_in_maps_and_embedded_resources() {
+    let embedded = |metadata: Value| json!({"type": "object", "x-kubernetes-embedded-resource": true, "properties": {"metadata": metadata}});
+    let required =
+        json!({"type": "object", "required": ["b"], "default": {}, "properties": {"b": {"type": "string"}}});
+    assert_eq!(of_property(json!({"type": "object", "additionalProperties": required})), [""; 0]);
+    assert_eq!(
+        of_property(embedded(json!({"type": "object", "default": {"name": "n", "other": 1}}))),
+        [""; 0]
+    );
+    let numbered = json!({"type": "object", "properties": {"name": {"type": "integer", "default": 1}}});
+    let want =
+        "@.properties[metadata].properties[name].default: Invalid value: 1: must result in valid metadata: ";
+    assert!(of_property(embedded(numbered))[0].starts_with(want));
+    let mut without_kind = embedded(json!({"type": "object"}));
+    without_kind["default"] = json!({"apiVersion": "v1"});
+    assert_eq!(of_property(without_kind), ["@.default.kind: Required value"]);
+}
+
+#[test]
+fn selectable_fields() {
+    let map = json!({"type": "object", "additionalProperties": {"type": "string"}});
+    let mut definition = definition(json!({"type": "object", "properties": {"map": map}}));
+    for (path, want) in [
+        (".map.key", None),
+        (".map['key']", Some("is an invalid path: array notation is not allowed")),
+        ("map.key", Some("is an invalid path: expected [ or . but got: map")),
+        (".other", Some("is an invalid path: does not refer to a valid field")),
+    ] {
+        definition["spec"]["versions"][0]["selectableFields"] = json!([{"jsonPath": path}]);
+        let want =
+            want.map(|want| format!("spec.selectableFields[0].jsonPath: Invalid value: {path:?}: {want}"));
+        assert_eq!(told(&definition, None), Vec::from_iter(want));
+    }
 }
