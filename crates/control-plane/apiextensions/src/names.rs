@@ -1,14 +1,14 @@
 //! The accepted names of a CRD, and the conditions that report them.
 //!
-//! Matches upstream's naming and establishing controllers (`pkg/controller/status`, `establish`, `apiapproval`): names
-//! are unique within a group, and the first CRD to claim a name keeps it.
+//! Matches upstream's naming and establishing controllers (`pkg/controller/status`, `establish`, `apiapproval`,
+//! `nonstructuralschema`): names are unique within a group, and the first CRD to claim a name keeps it.
 
 use std::collections::BTreeSet;
 
 use isopod_api::object::child_mut;
-use isopod_api::{Value, json};
+use isopod_api::{Value, field, json};
 
-use crate::definition::{ApprovalError, api_approval, is_condition_true, list, text};
+use crate::definition::{ApprovalError, api_approval, is_condition_true, list, non_structural, text};
 
 /// The names that other CRDs of a group have been granted.
 #[derive(Debug, Default)]
@@ -40,7 +40,13 @@ impl<'d> NamesInUse<'d> {
 type Condition = (&'static str, &'static str, &'static str, String);
 
 /// The CRD with its accepted names and the related conditions; `None` if nothing changes. `now` is a JSON timestamp.
-pub fn settle(definition: &Value, taken: &NamesInUse<'_>, now: &Value) -> Option<Value> {
+/// A CRD is not established while the CA bundle of its conversion webhook is invalid.
+pub fn settle(
+    definition: &Value,
+    taken: &NamesInUse<'_>,
+    has_invalid_bundle: bool,
+    now: &Value,
+) -> Option<Value> {
     let wanted = definition.pointer("/spec/names").cloned().unwrap_or_else(|| json!({}));
     let held = definition.pointer("/status/acceptedNames").cloned().unwrap_or_else(|| json!({}));
     let mut accepted = held.clone();
@@ -79,6 +85,9 @@ pub fn settle(definition: &Value, taken: &NamesInUse<'_>, now: &Value) -> Option
     set_condition(&mut new, &names, now);
     if !is_condition_true(definition, "Established") {
         let (status, reason, message) = match is_accepted {
+            true if has_invalid_bundle => {
+                ("False", "InvalidCABundle", "The conversion webhook CABundle is invalid")
+            }
             true => ("True", "InitialNamesAccepted", "the initial names have been accepted"),
             false => ("False", "NotAccepted", "not all names are accepted"),
         };
@@ -94,6 +103,16 @@ pub fn settle(definition: &Value, taken: &NamesInUse<'_>, now: &Value) -> Option
             Err(why @ ApprovalError::Invalid) => ("False", "InvalidAnnotation", why.to_string()),
         };
         set_condition(&mut new, &("KubernetesAPIApprovalPolicyConformant", status, reason, message), now);
+    }
+    let violations = non_structural(definition);
+    if !violations.is_empty() {
+        set_condition(
+            &mut new,
+            &("NonStructuralSchema", "True", "Violations", field::aggregate(&violations)),
+            now,
+        );
+    } else if let Some(conditions) = new.pointer_mut("/status/conditions").and_then(Value::as_array_mut) {
+        conditions.retain(|condition| condition["type"] != "NonStructuralSchema");
     }
     (new != *definition).then_some(new)
 }
@@ -147,7 +166,8 @@ mod tests {
     #[test]
     fn the_first_keeps_a_name() {
         let now = json!("2024-01-01T00:00:00Z");
-        let first = settle(&definition("widgets", "Widget", &["w"]), &NamesInUse::default(), &now).unwrap();
+        let first =
+            settle(&definition("widgets", "Widget", &["w"]), &NamesInUse::default(), false, &now).unwrap();
         assert_eq!(
             conditions(&first),
             [
@@ -155,9 +175,9 @@ mod tests {
                 "Established=True InitialNamesAccepted: the initial names have been accepted"
             ]
         );
-        assert_eq!(settle(&first, &NamesInUse::default(), &json!("later")), None);
+        assert_eq!(settle(&first, &NamesInUse::default(), false, &json!("later")), None);
         let taken = NamesInUse::by([&first].into_iter(), "example.com", "wheels.example.com");
-        let second = settle(&definition("wheels", "Widget", &["w", "wh"]), &taken, &now).unwrap();
+        let second = settle(&definition("wheels", "Widget", &["w", "wh"]), &taken, false, &now).unwrap();
         assert_eq!(
             conditions(&second),
             [
@@ -168,5 +188,27 @@ mod tests {
         assert_eq!(second["status"]["acceptedNames"], json!({"plural": "wheels"}));
         let elsewhere = NamesInUse::by([&first].into_iter(), "example.org", "wheels.example.org");
         assert!(elsewhere.resources.is_empty());
+    }
+
+    #[test]
+    fn an_invalid_bundle_and_a_legacy_schema_are_reported_until_they_are_fixed() {
+        let (none, now) = (NamesInUse::default(), json!("2024-01-01T00:00:00Z"));
+        let mut legacy = definition("widgets", "Widget", &[]);
+        legacy["spec"]["preserveUnknownFields"] = true.into();
+        let mut settled = settle(&legacy, &none, true, &now).unwrap();
+        assert_eq!(
+            conditions(&settled)[1..],
+            [
+                "Established=False InvalidCABundle: The conversion webhook CABundle is invalid",
+                "NonStructuralSchema=True Violations: spec.preserveUnknownFields: Invalid value: true: must be false"
+            ]
+        );
+        settled["spec"]["preserveUnknownFields"] = false.into();
+        let fixed = settle(&settled, &none, false, &now).unwrap();
+        assert_eq!(
+            conditions(&fixed)[1..],
+            ["Established=True InitialNamesAccepted: the initial names have been accepted"]
+        );
+        assert_eq!(settle(&fixed, &none, true, &now), None);
     }
 }

@@ -68,6 +68,26 @@ pub fn validate(new: &Value, old: Option<&Value>, meta: MetaRule) -> ErrorList {
     errors
 }
 
+/// Validates an update of the status of a CRD.
+pub fn validate_status(definition: &Value) -> ErrorList {
+    name_faults(&definition["status"]["acceptedNames"], &Path::new("status").child("acceptedNames"))
+}
+
+/// Why the schemas of a CRD are not structural. Only one that was created through v1beta1 can have such errors.
+pub(crate) fn non_structural(definition: &Value) -> ErrorList {
+    let (spec, at) = (&definition["spec"], Path::new("spec"));
+    if spec["preserveUnknownFields"] != true {
+        return ErrorList::new();
+    }
+    let mut errors = vec![Error::invalid(&at.child("preserveUnknownFields"), true, "must be false")];
+    for (number, version) in list(spec, "versions").iter().enumerate() {
+        let at = at.child("versions").index(number).child("schema").child("openAPIV3Schema");
+        let schema = part(&version["schema"], "openAPIV3Schema");
+        errors.extend(schema.into_iter().flat_map(|schema| structure::validate(schema, &at)));
+    }
+    errors
+}
+
 /// Whether two errors are the same, ignoring the path prefix, which changes in upstream when a version is added.
 fn is_same(one: &Error, other: &Error) -> bool {
     fn place(path: &str) -> &str {
@@ -127,6 +147,10 @@ fn spec_faults(spec: &Value, meta: MetaRule) -> ErrorList {
     if spec.get("preserveUnknownFields") == Some(&Value::Bool(true)) {
         let detail = "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in spec.versions[*].schema instead";
         errors.push(Error::invalid(&at.child("preserveUnknownFields"), true, detail));
+        if spec["conversion"]["strategy"] == "Webhook" {
+            let detail = "must be None if spec.preserveUnknownFields is true";
+            errors.push(Error::invalid(&at.child("conversion").child("strategy"), "Webhook", detail));
+        }
     }
     errors.extend(parts::conversion(spec.get("conversion").unwrap_or(&Value::Null), &at.child("conversion")));
     errors

@@ -88,6 +88,7 @@ pub(super) fn deprecation(version: &Value, at: &Path) -> ErrorList {
     why.into_iter().map(|why| Error::invalid(at, warning, why)).collect()
 }
 
+/// Checks which settings a strategy needs. Their contents are validated like those of admission webhooks, by the caller.
 pub(super) fn conversion(conversion: &Value, at: &Path) -> ErrorList {
     let mut errors = ErrorList::new();
     let at_webhook = at.child("webhookClientConfig");
@@ -97,22 +98,11 @@ pub(super) fn conversion(conversion: &Value, at: &Path) -> ErrorList {
     let versions = webhook.map_or(&[][..], |webhook| list(webhook, "conversionReviewVersions"));
     match text(conversion, "strategy") {
         "Webhook" => {
-            let is = |key: &str| config.is_some_and(|config| part(config, key).is_some());
             if config.is_none() {
                 errors.push(Error::required(&at_webhook, "required when strategy is set to Webhook"));
-            } else if is("url") == is("service") {
-                errors.push(Error::required(&at_webhook, "exactly one of url or service is required"));
-            } else if let Some(url) = config.map(|config| text(config, "url")).filter(|url| !url.is_empty())
-                && !url.starts_with("https://")
-            {
-                let detail = "'https' is the only allowed URL scheme; desired format: https://host[/path]";
-                errors.push(Error::invalid(&at_webhook.child("url"), url, detail));
             }
             if versions.is_empty() {
                 errors.push(Error::required(&at_versions, ""));
-            } else if !versions.iter().any(|version| version == "v1" || version == "v1beta1") {
-                let detail = "must include at least one of v1, v1beta1";
-                errors.push(Error::invalid(&at_versions, Value::from(versions), detail));
             }
         }
         "" if conversion.is_object() => errors.push(Error::required(&at.child("strategy"), "")),

@@ -1,12 +1,14 @@
-//! CustomResourceDefinitions.
+//! CustomResourceDefinitions, and the rules of custom resources that they share with built-in kinds.
 
-use isopod_api::field::ErrorList;
+use isopod_api::field::{Error, ErrorList, Path};
 use isopod_api::object::child_mut;
 use isopod_api::{Value, json};
 use isopod_apiextensions::{definition, formats, names};
 
+use super::admissionregistration::validate::{client, review_versions};
+use super::check::check;
 use super::columns::{CREATED_AT, NAME, created_at_row};
-use super::{Context, Strategy, meta};
+use super::{Context, Strategy, meta, pem};
 
 pub(super) const STRATEGIES: &[&Strategy] = &[&Strategy {
     group: "apiextensions.k8s.io",
@@ -16,14 +18,78 @@ pub(super) const STRATEGIES: &[&Strategy] = &[&Strategy {
     prepare_for_create: |definition, _| note_storage_version(definition),
     prepare_for_update: |new, _, _| note_storage_version(new),
     prepare_for_delete: mark,
-    validate: |new, _| definition::validate(new, None, embedded_metadata),
-    validate_update: |new, old, _| definition::validate(new, Some(old), embedded_metadata),
+    validate: |new, _| validate(new, None),
+    validate_update: |new, old, _| validate(new, Some(old)),
+    validate_status_update: |new, _, _| definition::validate_status(new),
     warnings,
     columns: &[NAME, CREATED_AT],
     row: created_at_row,
     name_and_age: false,
     ..Strategy::DEFAULT
 }];
+
+fn validate(new: &Value, old: Option<&Value>) -> ErrorList {
+    let mut errors = definition::validate(new, old, embedded_metadata);
+    let conversion = &new["spec"]["conversion"];
+    if conversion["strategy"] != "Webhook" {
+        return errors;
+    }
+    let webhook = &conversion["webhook"];
+    // Upstream reports the field names of v1beta1.
+    let renamed = json!({"spec": {"conversion": {"webhookClientConfig": webhook["clientConfig"],
+        "conversionReviewVersions": webhook["conversionReviewVersions"]}}});
+    errors.extend(check(&renamed, |root| {
+        let config = root.field("spec.conversion.webhookClientConfig");
+        if webhook["clientConfig"].is_object() {
+            client(&config);
+        }
+        let versions = root.field("spec.conversion.conversionReviewVersions");
+        if !versions.is_empty() {
+            review_versions(&versions);
+        }
+    }));
+    // Manifests often have a placeholder for a bundle that is injected later. It must not replace a working one.
+    if old.is_some_and(|old| {
+        definition::is_condition_true(old, "Established") && ca_bundle_fault(old).is_none()
+    }) && let Some(why) = ca_bundle_fault(new)
+    {
+        let at = Path::new("spec.conversion.webhookClientConfig.caBundle");
+        let detail = format!("unable to load root certificates: {why}");
+        errors.push(Error::invalid(&at, webhook["clientConfig"]["caBundle"].clone(), detail));
+    }
+    errors
+}
+
+/// Why the `caBundle` of a CRD's conversion webhook is unusable. `None` if it has a certificate, or is not set.
+pub fn ca_bundle_fault(definition: &Value) -> Option<&'static str> {
+    let bundle = definition.pointer("/spec/conversion/webhook/clientConfig/caBundle")?.as_str()?;
+    let text = pem::text_of(bundle);
+    let blocks = pem::blocks(&text);
+    let is_certificate = |(kind, body): &pem::PemBlock<'_>| {
+        pem::chain_fault(&format!("-----BEGIN {kind}-----{body}-----END {kind}-----")).is_none()
+    };
+    if bundle.is_empty() || blocks.iter().any(is_certificate) {
+        None
+    } else if blocks.is_empty() {
+        Some("unable to parse bytes as PEM block")
+    } else {
+        Some("no valid certificate authority data seen")
+    }
+}
+
+/// Warns about new finalizers of a custom resource that a built-in kind would refuse.
+pub fn finalizer_warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
+    let warning = |error: Error| {
+        let name = error.value.unwrap_or_default();
+        let path =
+            if name.as_str().is_some_and(|name| name.contains('.')) { " including a path (/)" } else { "" };
+        format!(
+            "metadata.finalizers: {name}: prefer a domain-qualified finalizer name{path} to avoid accidental \
+             conflicts with other finalizer writers"
+        )
+    };
+    meta::validate_finalizer_domains("", new, old).into_iter().map(warning).collect()
+}
 
 /// Validates the metadata of an embedded resource, which needs no name.
 pub fn embedded_metadata(object: &Value) -> ErrorList {
@@ -69,13 +135,18 @@ fn mark(definition: &mut Value, context: &Context<'_>) {
     );
 }
 
-/// Warnings about schema contents that are not enforced.
+/// Warnings about new schema contents that are not enforced.
 fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
     if old.is_some_and(|old| old["spec"] == new["spec"]) {
         return Vec::new();
     }
+    let known = old.map(unrecognized_formats).unwrap_or_default();
+    unrecognized_formats(new).into_iter().filter(|warning| !known.contains(warning)).collect()
+}
+
+fn unrecognized_formats(definition: &Value) -> Vec<String> {
     let mut warnings = Vec::new();
-    for version in versions(new) {
+    for version in versions(definition) {
         definition::each_schema(&version["schema"]["openAPIV3Schema"], &mut |schema| {
             let text = |key: &str| schema.get(key).and_then(Value::as_str).unwrap_or_default();
             let format = text("format");
@@ -85,4 +156,76 @@ fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
         });
     }
     warnings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn with_schema(schema: Value) -> Value {
+        json!({"metadata": {"name": "as.example.com"}, "spec": {"group": "example.com", "scope": "Cluster",
+            "names": {"plural": "as", "singular": "a", "kind": "A", "listKind": "AList"},
+            "versions": [{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}}]},
+            "status": {"storedVersions": ["v1"], "conditions": [{"type": "Established", "status": "True"}]}})
+    }
+
+    fn with_webhook(config: Value, versions: &[&str]) -> Value {
+        let mut definition = with_schema(json!({"type": "object"}));
+        definition["spec"]["conversion"] = json!({"strategy": "Webhook", "webhook": {"clientConfig": config, "conversionReviewVersions": versions}});
+        definition
+    }
+
+    fn paths(errors: ErrorList) -> Vec<String> {
+        errors.iter().map(|error| error.path.as_str().replace("spec.conversion.", "")).collect()
+    }
+
+    #[test]
+    fn conversion_webhooks() {
+        let url = json!({"url": "https://example.com/convert"});
+        for (config, versions, want) in [
+            (url.clone(), &["v1"][..], None),
+            (url.clone(), &["v1", "v1"], Some("conversionReviewVersions[1]")),
+            (url, &[], Some("conversionReviewVersions")),
+            (Value::Null, &["v1"], Some("webhookClientConfig")),
+            (json!({"url": "https://example.com/?a"}), &["v1"], Some("webhookClientConfig.url")),
+            (
+                json!({"service": {"name": "a", "port": 443}}),
+                &["v1"],
+                Some("webhookClientConfig.service.namespace"),
+            ),
+        ] {
+            assert_eq!(paths(validate(&with_webhook(config, versions), None)), Vec::from_iter(want));
+        }
+    }
+
+    #[test]
+    fn a_placeholder_does_not_replace_a_working_bundle() {
+        let with =
+            |bundle: &str| with_webhook(json!({"url": "https://example.com", "caBundle": bundle}), &["v1"]);
+        assert_eq!(paths(validate(&with("Cg=="), None)), [""; 0]);
+        assert_eq!(paths(validate(&with("Cg=="), Some(&with("eA==")))), [""; 0]);
+        assert_eq!(paths(validate(&with("Cg=="), Some(&with("")))), ["webhookClientConfig.caBundle"]);
+    }
+
+    #[test]
+    fn accepted_names_are_validated() {
+        let definition = json!({"status": {"acceptedNames": {"plural": "Not valid"}}});
+        assert_eq!(paths(definition::validate_status(&definition)), ["status.acceptedNames.plural"]);
+    }
+
+    #[test]
+    fn only_new_formats_and_finalizers_get_warnings() {
+        let text = |format: &str| json!({"type": "string", "format": format});
+        let old = with_schema(json!({"type": "object", "properties": {"a": text("old")}}));
+        let new = with_schema(json!({"type": "object", "properties": {"a": text("old"), "b": text("new")}}));
+        assert_eq!(warnings(&new, Some(&old)), ["unrecognized format \"new\""]);
+        let with = |finalizers: &[&str]| json!({"metadata": {"finalizers": finalizers}});
+        assert_eq!(
+            finalizer_warnings(&with(&["old", "orphan", "a.b/c", "a.b"]), Some(&with(&["old"]))),
+            [
+                "metadata.finalizers: \"a.b\": prefer a domain-qualified finalizer name including a path (/) to avoid \
+                 accidental conflicts with other finalizer writers"
+            ]
+        );
+    }
 }

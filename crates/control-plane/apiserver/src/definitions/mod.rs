@@ -13,6 +13,7 @@ use isopod_api::status::Status;
 use isopod_api::{Value, json};
 use isopod_apiextensions::definition::is_condition_true;
 use isopod_apiextensions::names::{NamesInUse, settle};
+use isopod_apiserver_core::kinds::apiextensions::ca_bundle_fault;
 use isopod_client::clock::Clock;
 use tokio_util::sync::CancellationToken;
 
@@ -178,7 +179,7 @@ impl Definitions {
         let now = timestamp(self.clock.now());
         let group = definition["spec"]["group"].as_str().unwrap_or_default();
         let taken = NamesInUse::by(self.known.values().map(|known| &known.names), group, &name);
-        let settled = settle(&definition, &taken, &now);
+        let settled = settle(&definition, &taken, ca_bundle_fault(&definition).is_some(), &now);
         let current = settled.as_ref().unwrap_or(&definition);
         self.remember(current);
         if is_condition_true(current, "Established") && !kind::overlaps_built_in(&self.registry, current) {

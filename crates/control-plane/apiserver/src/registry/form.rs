@@ -24,6 +24,7 @@ use crate::version::priority;
 static CUSTOM: Strategy = Strategy {
     generation: true,
     unconditional_update: false,
+    warnings: apiextensions::finalizer_warnings,
     prepare_for_status_update: |new, old, _| {
         // Status alone is written, not metadata as with most built-in kinds.
         let managed = new.get("metadata").and_then(|metadata| metadata.get("managedFields")).cloned();

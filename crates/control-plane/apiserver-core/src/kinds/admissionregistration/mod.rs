@@ -3,7 +3,7 @@
 mod bindings;
 mod columns;
 mod policies;
-mod validate;
+pub(super) mod validate;
 
 use isopod_api::Value;
 use isopod_api::field::ErrorList;

@@ -62,7 +62,7 @@ fn one_webhook(webhook: &Cursor<'_>) {
     client(&webhook.field("clientConfig"));
 }
 
-fn review_versions(versions: &Cursor<'_>) {
+pub(in crate::kinds) fn review_versions(versions: &Cursor<'_>) {
     let known = REVIEW_VERSIONS.join(", ");
     if versions.is_empty() {
         return versions.required(&format!("must specify one of {known}"));
@@ -80,7 +80,7 @@ fn review_versions(versions: &Cursor<'_>) {
     }
 }
 
-fn client(config: &Cursor<'_>) {
+pub(in crate::kinds) fn client(config: &Cursor<'_>) {
     let (url, service) = (config.field("url"), config.field("service"));
     if url.is_set() == service.is_set() {
         config.required("exactly one of url or service is required");
