@@ -22,6 +22,8 @@ use crate::registry::writer::Writer;
 /// The delay before rechecking the remaining objects: without a change event, and after one.
 const LOOK_AGAIN: Duration = Duration::from_secs(5);
 const LOOK_SOON: Duration = Duration::from_millis(50);
+/// How long objects may remain before the CRD's condition says so, as in upstream.
+const OVERDUE_AFTER: Duration = Duration::from_secs(60);
 
 /// Whether the custom resources of a CRD must be deleted.
 pub(super) fn is_due(definition: &Value) -> bool {
@@ -37,56 +39,105 @@ pub(super) async fn run(
     clock: Arc<dyn Clock>,
     definition: Value,
 ) {
-    let part =
-        |pointer: &str| definition.pointer(pointer).and_then(Value::as_str).unwrap_or_default().to_owned();
-    let (name, group, plural) = (part("/metadata/name"), part("/spec/group"), part("/spec/names/plural"));
+    let part = |pointer: &str| definition.pointer(pointer).and_then(Value::as_str).unwrap_or_default();
+    let name = part("/metadata/name");
+    let (group, plural) = (part("/spec/group"), part("/spec/names/plural"));
+    let cleanup = Cleanup { registry: &registry, objects: &objects, clock: &*clock, name, group, plural };
     let (reason, message) = if overlaps_built_in(&registry, &definition) {
         ("OverlappingBuiltInResource", "instances overlap with built-in resources in storage")
     } else if is_condition_true(&definition, "Established") {
-        while let Err(error) = empty(&registry, &objects, &group, &plural).await {
+        cleanup.report("InstanceDeletionInProgress", "CustomResource deletion is in progress").await;
+        while let Err(error) = cleanup.empty().await {
             tracing::warn!(%error, name, "failed to delete the custom resources of a deleted CRD");
+            cleanup.report("InstanceDeletionFailed", &error.to_string()).await;
             tokio::time::sleep(LOOK_AGAIN).await;
         }
         ("InstanceDeletionCompleted", "removed all instances")
     } else {
         ("NeverEstablished", "resource was never established")
     };
-    let mut finish = |mut current: Value| {
-        let condition = ("Terminating", "False", reason, message.to_owned());
-        set_condition(&mut current, &condition, &timestamp(clock.now()));
-        if let Some(finalizers) =
-            child_mut(&mut current, "metadata").get_mut("finalizers").and_then(Value::as_array_mut)
-        {
-            finalizers.retain(|finalizer| finalizer != CLEANUP_FINALIZER);
-        }
-        Ok(Some(current))
-    };
-    while let Err(error) = objects.update(DEFINITIONS.0, DEFINITIONS.1, "", &name, &mut finish).await {
-        if error.code == 404 {
-            return;
-        }
+    while let Err(error) = cleanup.write(true, reason, message).await {
         tracing::warn!(%error, name, "failed to remove CustomResourceDefinition finalizer");
         tokio::time::sleep(LOOK_AGAIN).await;
     }
 }
 
-/// Deletes all objects of a resource and returns when there are none.
-async fn empty(registry: &Registry, objects: &Writer, group: &str, plural: &str) -> Result<(), Status> {
-    let mut progress = registry.feed.subscribe();
-    loop {
-        let left = objects.list_latest(group, plural).await?;
-        if left.is_empty() {
-            return Ok(());
-        }
-        for object in left {
-            let metadata = &object["metadata"];
-            if metadata["deletionTimestamp"].is_null() {
-                let text = |key: &str| metadata[key].as_str().unwrap_or_default();
-                objects.delete(group, plural, text("namespace"), text("name")).await?;
+/// Why the custom resources could not be deleted, with upstream's messages.
+#[derive(Debug, thiserror::Error)]
+enum CleanupError {
+    #[error("could not list instances: {}", .0.message)]
+    List(Status),
+    #[error("could not issue all deletes: {}", .0.message)]
+    Delete(Status),
+}
+
+/// The cleanup of one CRD.
+struct Cleanup<'a> {
+    registry: &'a Registry,
+    objects: &'a Writer,
+    clock: &'a dyn Clock,
+    name: &'a str,
+    group: &'a str,
+    plural: &'a str,
+}
+
+impl Cleanup<'_> {
+    /// Deletes all objects and returns when there are none.
+    async fn empty(&self) -> Result<(), CleanupError> {
+        let mut progress = self.registry.feed.subscribe();
+        let mut overdue_at = Some(tokio::time::Instant::now() + OVERDUE_AFTER);
+        loop {
+            let left = self.objects.list_latest(self.group, self.plural).await.map_err(CleanupError::List)?;
+            if left.is_empty() {
+                return Ok(());
             }
+            // An object that cannot be deleted does not keep the others.
+            let mut result = Ok(());
+            for object in left {
+                let metadata = &object["metadata"];
+                if metadata["deletionTimestamp"].is_null() {
+                    let text = |key: &str| metadata[key].as_str().unwrap_or_default();
+                    let deleted =
+                        self.objects.delete(self.group, self.plural, text("namespace"), text("name")).await;
+                    result = result.and(deleted);
+                }
+            }
+            result.map_err(CleanupError::Delete)?;
+            if overdue_at.take_if(|at| *at <= tokio::time::Instant::now()).is_some() {
+                let message = "could not confirm zero CustomResources remaining: context deadline exceeded";
+                self.report("InstanceDeletionCheck", message).await;
+            }
+            // The next change may delete the last object.
+            tokio::time::sleep(LOOK_SOON).await;
+            let _ = tokio::time::timeout(LOOK_AGAIN, progress.changed()).await;
         }
-        // The next change may delete the last object.
-        tokio::time::sleep(LOOK_SOON).await;
-        let _ = tokio::time::timeout(LOOK_AGAIN, progress.changed()).await;
+    }
+
+    /// Reports progress in the `Terminating` condition.
+    async fn report(&self, reason: &'static str, message: &str) {
+        if let Err(error) = self.write(false, reason, message).await {
+            tracing::warn!(%error, name = self.name, "failed to update CustomResourceDefinition status");
+        }
+    }
+
+    /// Sets the `Terminating` condition, unless another server has finished. `is_done` also removes the finalizer.
+    async fn write(&self, is_done: bool, reason: &'static str, message: &str) -> Result<(), Status> {
+        let mut change = |mut current: Value| {
+            if !is_due(&current) {
+                return Ok(None);
+            }
+            let condition =
+                ("Terminating", if is_done { "False" } else { "True" }, reason, message.to_owned());
+            set_condition(&mut current, &condition, &timestamp(self.clock.now()));
+            let finalizers = child_mut(&mut current, "metadata").get_mut("finalizers");
+            if is_done && let Some(finalizers) = finalizers.and_then(Value::as_array_mut) {
+                finalizers.retain(|finalizer| finalizer != CLEANUP_FINALIZER);
+            }
+            Ok(Some(current))
+        };
+        match self.objects.update(DEFINITIONS.0, DEFINITIONS.1, "", self.name, &mut change).await {
+            Err(error) if error.code != 404 => Err(error),
+            _ => Ok(()),
+        }
     }
 }

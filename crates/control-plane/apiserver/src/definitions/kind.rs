@@ -101,6 +101,13 @@ pub(super) fn resources(
         }
     };
     let mut served: Vec<&Arc<Version>> = versions.iter().filter(|version| version.served).collect();
+    // The cleanup must reach the objects without a served version, and without a webhook that may be gone.
+    if is_condition_true(definition, "Terminating")
+        && !storage.served
+        && (served.is_empty() || conversion.is_some())
+    {
+        served.push(storage);
+    }
     served.sort_by_key(|version| !version.storage);
     let resource = |version: &Arc<Version>| {
         let facts = facts(version);

@@ -139,9 +139,10 @@ impl Registry {
         let is_gone = |r: &&Arc<Resource>| {
             r.facts.plural == plural && r.facts.group == group && !served::is_built_in(r)
         };
-        let old = caches(before.resources().iter().filter(is_gone));
+        let all = || before.resources().iter().chain(&before.unserved);
+        let old = caches(all().filter(is_gone));
         let new = caches(added.iter());
-        let kept = before.resources().iter().filter(|resource| !is_gone(resource)).cloned();
+        let kept = all().filter(|resource| !is_gone(resource)).cloned();
         let after = Arc::new(Served::new(before.edition() + 1, kept.chain(added).collect()));
         self.feed.exchange(&old, &new, || self.served.store(after));
         self.changed.notify_waiters();

@@ -17,6 +17,8 @@ pub struct Served {
     resources: NameMap<NameMap<NameMap<Arc<Resource>>>>,
     stored: NameMap<NameMap<Arc<Stored>>>,
     ordered: Vec<Arc<Resource>>,
+    /// Storage versions of CRDs that only the server itself uses.
+    pub(super) unserved: Vec<Arc<Resource>>,
     groups: Vec<Group>,
     edition: u64,
 }
@@ -32,7 +34,10 @@ pub struct Group {
 
 impl Served {
     /// A table of these resources. `edition` is greater than that of the table before.
-    pub(super) fn new(edition: u64, mut ordered: Vec<Arc<Resource>>) -> Served {
+    pub(super) fn new(edition: u64, resources: Vec<Arc<Resource>>) -> Served {
+        let is_served =
+            |resource: &Arc<Resource>| resource.form.definition().is_none_or(|version| version.served);
+        let (mut ordered, unserved): (Vec<_>, Vec<_>) = resources.into_iter().partition(is_served);
         let mut groups: Vec<Group> = Vec::new();
         let mut places: HashMap<Name, usize> = HashMap::new();
         for resource in &ordered {
@@ -62,7 +67,7 @@ impl Served {
         groups.sort_by_cached_key(|group| (rank(&group.name), group.name.clone()));
         let order: HashMap<&Name, usize> = groups.iter().enumerate().map(|(at, g)| (&g.name, at)).collect();
         ordered.sort_by_key(|resource| order[&resource.facts.group]);
-        let mut served = Served { groups, edition, ..Served::default() };
+        let mut served = Served { groups, edition, unserved, ..Served::default() };
         for resource in &ordered {
             let facts = &resource.facts;
             let versions = served.resources.entry(facts.group.clone()).or_default();

@@ -100,13 +100,17 @@ impl InternalWrite<'_> {
 impl Registry {
     /// The resource in its storage version.
     fn storage_resource(&self, group: &str, plural: &str) -> Result<Arc<Resource>, Status> {
+        let is_it = |r: &&Arc<Resource>| r.facts.group == group && r.facts.plural == plural;
+        if let Some(unserved) = self.served().unserved.iter().find(is_it) {
+            return Ok(Arc::clone(unserved));
+        }
         let stored = self.stored(group, plural)?;
         let found = self.resource(stored.group(), &stored.form.version, &stored.plural);
         // A storage version that is not served: any served one will do, objects are converted.
         let any = || {
             let served = self.served();
             let mut resources = served.resources().iter();
-            resources.find(|r| r.facts.group == group && r.facts.plural == plural).cloned()
+            resources.find(is_it).cloned()
         };
         let hidden = || self.hidden(group, plural).cloned();
         found.or_else(any).or_else(hidden).ok_or_else(Status::no_such_resource)

@@ -157,6 +157,8 @@ async fn a_definition_waits_for_finalizers_of_its_objects() {
         }
     };
     tokio::time::timeout(PATIENCE, marked).await.expect("its objects are deleted");
+    let waiting = caller.get(&uri).await.body;
+    assert_eq!(waiting["status"]["conditions"][2]["reason"], "InstanceDeletionInProgress", "{waiting}");
     let refused = [
         caller.post(WIDGETS, &widget("b")).await,
         caller.apply(&format!("{WIDGETS}/b"), "m", &widget("b")).await,

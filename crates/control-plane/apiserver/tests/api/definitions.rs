@@ -350,3 +350,20 @@ async fn a_name_that_an_update_gives_up_goes_to_the_one_that_waits() {
     established(&caller, "others.example.com").await;
     server.stop();
 }
+
+#[tokio::test]
+async fn one_without_a_served_version_is_deleted_with_its_objects() {
+    let server = server().await;
+    let caller = Caller::new(&server);
+    let things = definition(&["v1"], json!({}));
+    let uri = define(&caller, &things).await;
+    assert_eq!(caller.post(THINGS, &thing("one")).await.code, 201);
+    let patch = json!([{"op": "replace", "path": "/spec/versions/0/served", "value": false}]);
+    assert_eq!(caller.patch(&uri, "json-patch+json", &patch).await.code, 200);
+    becomes(&caller, THINGS, |body| body["code"] == 404).await;
+    assert_eq!(caller.delete(&uri, &Value::Null).await.code, 200);
+    becomes(&caller, &uri, |body| body["code"] == 404).await;
+    define(&caller, &things).await;
+    assert_eq!(caller.get(&format!("{THINGS}/one")).await.code, 404);
+    server.stop();
+}
