@@ -76,8 +76,10 @@ impl ApiServer {
         if !fits {
             return Err(Status::method_not_allowed());
         }
-        if !resource.has_verb(verb) {
-            return Err(resource.refusal(verb));
+        // A terminating CRD refuses a create later, when the object's name is known.
+        let creates_custom = *verb == Verb::Create && resource.form.definition().is_some();
+        if !resource.has_verb(verb) && !creates_custom {
+            return Err(Status::method_not_allowed());
         }
         if let Some(handler) = self.layers.virtual_resource(&resource.facts.group, &resource.facts.plural, "")
         {

@@ -57,7 +57,7 @@ impl Write<'_> {
     pub(super) async fn try_create(&self, mut object: Value) -> Result<Created, Status> {
         if !self.resource.has_verb(&Verb::Create) {
             // An apply creates too.
-            return Err(self.resource.refusal(&Verb::Create));
+            return Err(self.resource.create_refusal(name_of(&object)));
         }
         self.clean_metadata(&mut object)?;
         self.dedup_owners(&mut object, "");

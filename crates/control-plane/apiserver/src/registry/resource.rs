@@ -55,14 +55,13 @@ impl Resource {
         self.facts.verbs.contains(&verb.as_str())
     }
 
-    /// The error for a verb that is not served.
-    pub fn refusal(&self, verb: &Verb) -> Status {
-        let mut status = Status::method_not_allowed();
-        if *verb == Verb::Create && self.form.definition().is_some() {
-            "create not allowed while custom resource definition is terminating"
-                .clone_into(&mut status.message);
+    /// The error for creating an object where that is not served.
+    pub fn create_refusal(&self, name: &str) -> Status {
+        if self.form.definition().is_none() {
+            return Status::method_not_allowed();
         }
-        status
+        let why = "create not allowed while custom resource definition is terminating";
+        Status::forbidden(&self.facts.group, &self.facts.plural, name, why)
     }
 
     /// The form that defines its table columns: the storage form for built-in kinds, and each version's own for CRDs.

@@ -164,8 +164,9 @@ async fn a_definition_waits_for_finalizers_of_its_objects() {
         caller.apply(&format!("{WIDGETS}/b"), "m", &widget("b")).await,
     ];
     for refused in refused {
-        let message = "create not allowed while custom resource definition is terminating";
-        assert_eq!((refused.code, &refused.body["message"]), (405, &json!(message)));
+        let message = "widgets.example.com \"b\" is forbidden: create not allowed while custom resource definition is \
+                       terminating";
+        assert_eq!((refused.code, &refused.body["message"]), (403, &json!(message)));
     }
     let free = json!({"metadata": {"finalizers": null}});
     assert_eq!(caller.patch(&format!("{WIDGETS}/held"), "merge-patch+json", &free).await.code, 200);
