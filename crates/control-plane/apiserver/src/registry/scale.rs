@@ -9,24 +9,46 @@ use isopod_apiextensions::at;
 
 use super::Resource;
 
+/// Upstream's replica count in the Scale of a custom resource that has none.
+const UNSET: i64 = i32::MIN as i64;
+
 /// The Scale of an object.
 pub(crate) fn scale_of(resource: &Resource, object: &Value) -> Result<Value, Status> {
+    match missing_replicas(resource, object) {
+        Some(path) => Err(Status::internal(format!("the spec replicas field {path:?} does not exist"))),
+        None => Ok(scale_to_patch(resource, object)),
+    }
+}
+
+/// The path of a custom resource's replica count, if the object has none.
+fn missing_replicas(resource: &Resource, object: &Value) -> Option<String> {
+    let path = &resource.form.definition()?.scale.as_ref()?.spec_replicas;
+    at(object, path).and_then(Value::as_i64).is_none().then(|| format!(".{}", path.join(".")))
+}
+
+/// Refuses a write to `scale` that leaves the object without a replica count.
+pub(crate) fn require_replicas(resource: &Resource, object: &Value) -> Result<(), Status> {
+    match missing_replicas(resource, object) {
+        Some(path) => Err(Status::bad_request(format!("the spec replicas field {path:?} cannot be empty"))),
+        None => Ok(()),
+    }
+}
+
+/// The Scale of an object that may have no replica count yet.
+pub(crate) fn scale_to_patch(resource: &Resource, object: &Value) -> Value {
     let Some(scale) = resource.form.definition().and_then(|version| version.scale.as_ref()) else {
-        return Ok(workload(object));
+        return workload(object);
     };
     let number = |path: &[String]| at(object, path).and_then(Value::as_i64);
-    let Some(wanted) = number(&scale.spec_replicas) else {
-        let path = scale.spec_replicas.join(".");
-        return Err(Status::internal(format!("the spec replicas field \".{path}\" does not exist")));
-    };
+    let wanted = number(&scale.spec_replicas).unwrap_or(UNSET);
     let mut status = json!({"replicas": number(&scale.status_replicas).unwrap_or(0)});
     let selector = scale.selector.as_ref().and_then(|path| at(object, path)?.as_str());
     if let Some(selector) = selector.filter(|selector| !selector.is_empty()) {
         status["selector"] = selector.into();
     }
     let spec = if wanted == 0 { json!({}) } else { json!({"replicas": wanted}) };
-    Ok(json!({"kind": "Scale", "apiVersion": "autoscaling/v1", "metadata": metadata(object), "spec": spec,
-        "status": status}))
+    json!({"kind": "Scale", "apiVersion": "autoscaling/v1", "metadata": metadata(object), "spec": spec,
+        "status": status})
 }
 
 /// Puts a Scale's replicas into its object.
@@ -37,6 +59,9 @@ pub(crate) fn rescaled(
     name: &str,
 ) -> Result<Value, Status> {
     let replicas = scale["spec"]["replicas"].as_i64().unwrap_or(0);
+    if replicas == UNSET {
+        require_replicas(resource, current)?;
+    }
     if replicas < 0 {
         let at = Path::new("spec").child("replicas");
         let error = Error::invalid(&at, replicas, "must be greater than or equal to 0");

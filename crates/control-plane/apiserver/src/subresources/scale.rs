@@ -13,7 +13,7 @@ use crate::options::WriteOptions;
 use crate::registry::Resource;
 use crate::registry::decode::{decode_kind, media, read_body};
 use crate::registry::patch::{Patch, patch_error};
-use crate::registry::scale::{rescaled, scale_of};
+use crate::registry::scale::{require_replicas, rescaled, scale_of, scale_to_patch};
 use crate::registry::write::{Manager, Part};
 use crate::respond::{self, HandlerResult};
 use crate::server::ApiServer;
@@ -70,7 +70,7 @@ pub(super) async fn serve(
     let write = server.write(ctx, resource, &options, &manager);
     let updated = if let Some(sent) = &sent {
         let mut change = |current: &Value| {
-            let mut scale = scale_of(resource, current)?;
+            let mut scale = scale_to_patch(resource, current);
             match sent {
                 Patch::Json(operations) => write.json_patch(&mut scale, operations)?,
                 Patch::Merge(patch) => patch::merge_patch(&mut scale, patch),
@@ -82,7 +82,8 @@ pub(super) async fn serve(
                         codec::decode(document, codec::MediaType::Yaml, schema, options.field_validation)
                             .map_err(|e| Status::bad_request(e.bad_request("Scale", "v1")))?;
                     let config = configuration(resource, &applied.value, &info.name)?;
-                    return crate::apply::applied(&write, Part::Subresource, current, &config);
+                    let object = crate::apply::applied(&write, Part::Subresource, current, &config)?;
+                    return require_replicas(resource, &object).map(|()| object);
                 }
             }
             let scale = codec::normalize(scale, schema, options.field_validation)

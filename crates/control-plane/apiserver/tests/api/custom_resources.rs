@@ -180,6 +180,22 @@ async fn a_definition_waits_for_finalizers_of_its_objects() {
 }
 
 #[tokio::test]
+async fn an_object_without_replicas_can_be_scaled() {
+    let server = server().await;
+    let caller = Caller::new(&server);
+    define(&caller, &definition()).await;
+    assert_eq!(caller.post(WIDGETS, &widget("a")).await.code, 201);
+    let uri = format!("{WIDGETS}/a/scale");
+    assert_eq!(caller.get(&uri).await.code, 500);
+    let refused = caller.patch(&uri, "merge-patch+json", &json!({})).await;
+    let message = "the spec replicas field \".spec.replicas\" cannot be empty";
+    assert_eq!((refused.code, &refused.body["message"]), (400, &json!(message)));
+    let scaled = caller.patch(&uri, "merge-patch+json", &json!({"spec": {"replicas": 2}})).await;
+    assert_eq!((scaled.code, &scaled.body["spec"]["replicas"]), (200, &json!(2)), "{}", scaled.body);
+    server.stop();
+}
+
+#[tokio::test]
 async fn objects_obey_their_schema() {
     let server = server().await;
     let caller = Caller::new(&server);
@@ -254,9 +270,6 @@ async fn every_way_to_change_an_object() {
         (&Value::Null, &json!(4))
     );
 
-    let scaled =
-        caller.patch(&format!("{uri}/scale"), "merge-patch+json", &json!({"spec": {"replicas": 7}})).await;
-    assert_eq!(scaled.code, 500, "there is nothing to scale yet: {}", scaled.body);
     caller.patch(&uri, "merge-patch+json", &json!({"spec": {"replicas": 1}})).await;
     let scaled =
         caller.patch(&format!("{uri}/scale"), "merge-patch+json", &json!({"spec": {"replicas": 7}})).await;
