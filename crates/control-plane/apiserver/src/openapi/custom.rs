@@ -46,17 +46,25 @@ pub(super) fn models(resource: &Resource, flavor: Flavor) -> Map {
     let model = model_name(resource, &resource.form.kind);
     let items = json!({"type": "array", "description": format!("List of {}.", resource.facts.plural),
         "items": reference(&model, flavor)});
-    let list = json!({"type": "object", "required": ["items"], "description": format!("{list_kind} is a list of {}", resource.form.kind),
+    let mut list = json!({"type": "object", "required": ["items"], "description": format!("{list_kind} is a list of {}", resource.form.kind),
         "properties": {"apiVersion": {"type": "string"}, "kind": {"type": "string"}, "items": items,
             "metadata": reference(&format!("{META}ListMeta"), flavor)},
         "x-kubernetes-group-version-kind": [kind_of(resource, list_kind)]});
-    models.insert(model_name(resource, list_kind), list);
     let mut source = version.source();
     let mut schema = source.pointer_mut("/schema/openAPIV3Schema").map(Value::take).unwrap_or_default();
     if !version.prunes() {
         schema = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
     }
-    models.insert(model, shown(resource, schema, flavor));
+    let mut schema = published(schema, flavor);
+    schema["x-kubernetes-group-version-kind"] = json!([kind_of(resource, &resource.form.kind)]);
+    if !version.selectable.is_empty() {
+        let fields: Value =
+            version.selectable.iter().map(|field| json!({"fieldPath": field.label})).collect();
+        list["x-kubernetes-selectable-fields"] = fields.clone();
+        schema["x-kubernetes-selectable-fields"] = fields;
+    }
+    models.insert(model_name(resource, list_kind), list);
+    models.insert(model, schema);
     models
 }
 
@@ -72,22 +80,33 @@ fn kind_of(resource: &Resource, kind: &str) -> Value {
     json!({"group": resource.form.group, "version": resource.form.version, "kind": kind})
 }
 
-fn shown(resource: &Resource, mut schema: Value, flavor: Flavor) -> Value {
-    let keeps = schema["x-kubernetes-preserve-unknown-fields"] == true;
-    let mut schema = match flavor {
+/// A CRD's schema as the documents show it.
+fn published(mut schema: Value, flavor: Flavor) -> Value {
+    match flavor {
         // Listing properties would make kubectl reject all other fields.
-        Flavor::V2 if keeps => json!({"type": "object"}),
-        _ => {
-            if flavor == Flavor::V2 {
-                simplify(&mut schema);
-            }
-            embedded(&mut schema, flavor);
-            own_fields(&mut schema, flavor);
-            schema
+        Flavor::V2 if schema["x-kubernetes-preserve-unknown-fields"] == true => {
+            return json!({"type": "object"});
         }
-    };
-    schema["x-kubernetes-group-version-kind"] = json!([kind_of(resource, &resource.form.kind)]);
+        Flavor::V2 => simplify(&mut schema),
+        Flavor::V3 => unfold(&mut schema),
+    }
+    embedded(&mut schema, flavor);
+    own_fields(&mut schema, flavor);
     schema
+}
+
+/// Spells out `x-kubernetes-int-or-string` for clients that do not know the extension.
+fn unfold(schema: &mut Value) {
+    if schema["x-kubernetes-int-or-string"] == true {
+        let both = json!([{"type": "integer"}, {"type": "string"}]);
+        if schema["anyOf"].is_null() && schema["allOf"][0]["anyOf"] != both {
+            schema["anyOf"] = both;
+        } else if schema["anyOf"] != both && schema["allOf"][0]["anyOf"] != both {
+            let others = schema["allOf"].as_array().cloned().unwrap_or_default();
+            schema["allOf"] = std::iter::once(json!({"anyOf": both})).chain(others).collect();
+        }
+    }
+    each(schema, &mut unfold);
 }
 
 /// Adds the fields that every object has.
@@ -123,14 +142,21 @@ fn embedded(schema: &mut Value, flavor: Flavor) {
         let open = flavor == Flavor::V2 && inner["x-kubernetes-preserve-unknown-fields"] == true;
         if inner.get("x-kubernetes-embedded-resource") == Some(&Value::Bool(true)) && !open {
             own_fields(inner, flavor);
+            let mut required = inner["required"].as_array().cloned().unwrap_or_default();
+            for name in ["kind", "apiVersion"].map(Value::from) {
+                if !required.contains(&name) {
+                    required.push(name);
+                }
+            }
+            inner["required"] = required.into();
         }
     });
 }
 
-/// Removes what OpenAPI v2 cannot express.
+/// Removes what OpenAPI v2 cannot express, and defaults, which upstream publishes only in v3.
 fn simplify(schema: &mut Value) {
     if let Some(map) = schema.as_object_mut() {
-        for key in ["allOf", "oneOf", "anyOf", "not"] {
+        for key in ["allOf", "oneOf", "anyOf", "not", "default"] {
             map.remove(key);
         }
         let is = |map: &Map, key: &str| map.get(key) == Some(&Value::Bool(true));
@@ -140,10 +166,56 @@ fn simplify(schema: &mut Value) {
             map.remove("properties");
         }
         let is_open_list = map.get("type").is_some_and(|ty| ty == "array") && !map.contains_key("items");
-        if nullable || keeps || is_open_list {
+        let is_open_object = keeps && map.get("type").is_some_and(|ty| ty == "object");
+        if nullable || is_open_object || is_open_list {
             map.remove("type");
+        }
+        // To a v2 validator, a field that is null is missing.
+        if let Some(Value::Array(mut required)) = map.remove("required") {
+            let field = |name: &str| {
+                map.get("properties").and_then(|all| all.get(name)).or(map.get("additionalProperties"))
+            };
+            required
+                .retain(|name| name.as_str().and_then(field).is_none_or(|field| field["nullable"] != true));
+            if !required.is_empty() {
+                map.insert("required", required.into());
+            }
         }
         map.remove("nullable");
     }
     each(schema, &mut simplify);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn of_property(property: Value, flavor: Flavor) -> Value {
+        published(json!({"type": "object", "properties": {"a": property}}), flavor)["properties"]["a"].clone()
+    }
+
+    #[test]
+    fn v2_has_no_defaults_and_requires_nothing_nullable() {
+        let properties = json!({"b": {"type": "string", "nullable": true},
+            "default": {"type": "string", "default": "x", "x-kubernetes-preserve-unknown-fields": true}});
+        assert_eq!(
+            of_property(
+                json!({"type": "object", "required": ["b", "default"], "properties": properties}),
+                Flavor::V2
+            ),
+            json!({"type": "object", "required": ["default"],
+                "properties": {"b": {}, "default": {"type": "string", "x-kubernetes-preserve-unknown-fields": true}}})
+        );
+    }
+
+    #[test]
+    fn extensions_are_spelt_out() {
+        let both = json!([{"type": "integer"}, {"type": "string"}]);
+        assert_eq!(of_property(json!({"x-kubernetes-int-or-string": true}), Flavor::V3)["anyOf"], both);
+        let bounded = json!({"x-kubernetes-int-or-string": true, "anyOf": [{"minimum": 1}]});
+        assert_eq!(of_property(bounded, Flavor::V3)["allOf"], json!([{"anyOf": both}]));
+        let embedded =
+            json!({"type": "object", "x-kubernetes-embedded-resource": true, "required": ["kind"]});
+        assert_eq!(of_property(embedded, Flavor::V3)["required"], json!(["kind", "apiVersion"]));
+    }
 }

@@ -511,6 +511,7 @@ async fn clients_find_the_schema() {
     assert_eq!(model["properties"]["spec"]["properties"]["size"], json!({"type": "integer", "minimum": 1}));
     let kind = json!([{"group": "example.com", "version": "v1", "kind": "Widget"}]);
     assert_eq!(model["x-kubernetes-group-version-kind"], kind);
+    assert_eq!(model["x-kubernetes-selectable-fields"], json!([{"fieldPath": "spec.color"}]));
     let patch =
         &document.body["paths"]["/apis/example.com/v1/namespaces/{namespace}/widgets/{name}"]["patch"];
     assert!(patch["requestBody"]["content"]["application/apply-patch+yaml"].is_object(), "{patch}");
