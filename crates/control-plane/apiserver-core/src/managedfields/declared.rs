@@ -7,7 +7,7 @@ use isopod_api::Value;
 use isopod_api::schema::{Field, ListType, Node, Ty};
 
 use super::set::shown;
-use super::walk::{item_element, value_element};
+use super::walk::{item_element, key_default, value_element};
 
 /// The schema errors of a configuration, worded as by structured-merge-diff.
 pub fn undeclared(config: &Value, root: Node<'_>) -> Vec<String> {
@@ -143,9 +143,9 @@ fn walk(value: &Value, node: Node<'_>, field: Option<Field<'_>>, path: &str, fau
 
 /// The quoted key fields of the list, if the item lacks all of them.
 fn missing_keys<'t>(field: Field<'t>, element: Node<'t>, item: &Value) -> Option<String> {
-    let lacks_all = field.list_keys().all(|key| {
-        item.get(key).is_none() && element.field(key).is_none_or(|field| field.default().is_none())
-    });
+    let lacks_all = field
+        .list_keys()
+        .all(|key| item.get(key).is_none() && element.field(key).and_then(key_default).is_none());
     let keys = || field.list_keys().map(|key| format!("{key:?}")).collect::<Vec<_>>().join(" ");
     lacks_all.then(keys).filter(|keys| !keys.is_empty())
 }
@@ -200,7 +200,6 @@ mod tests {
             ".metadata.finalizers: duplicate entries for key [=\"a/b\"]",
             ".spac: field not declared in schema",
             ".spec.template.spec.containers[name=\"a\"].mage: field not declared in schema",
-            ".spec.template.spec.containers: element 1: associative list with keys has an element that omits all key fields [\"name\"] (and doesn't have default values for any key fields)",
             ".spec.template.spec.containers: duplicate entries for key [name=\"a\"]",
             ".spec.template.spec.tolerations[0].kay: field not declared in schema",
         ];

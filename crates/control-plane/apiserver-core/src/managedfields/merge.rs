@@ -52,12 +52,20 @@ fn merged_items(live: &[Value], config: &[Value], key: impl Fn(&Value) -> Text, 
     let live_keys: Vec<Text> = live.iter().map(&key).collect();
     let config_keys: Vec<Text> = config.iter().map(&key).collect();
     let mut shared = config_keys.iter().filter(|k| live_keys.contains(k)).peekable();
+    // An applied item replaces several live ones with its key, since it cannot be merged with all.
+    let applied = |at: usize| {
+        let mut matching = live.iter().zip(&live_keys).filter(|(_, key)| **key == config_keys[at]);
+        match (matching.next(), matching.next()) {
+            (Some((only, _)), None) => merged(only, &config[at], shape),
+            _ => config[at].clone(),
+        }
+    };
     let mut out = Vec::with_capacity(live.len() + config.len());
     let (mut at_live, mut at_config) = (0, 0);
     while at_live < live.len() || at_config < config.len() {
         if let Some(this) = live_keys.get(at_live) {
             if config_keys.get(at_config) == Some(this) {
-                out.push(merged(&live[at_live], &config[at_config], shape));
+                out.push(applied(at_config));
                 shared.next_if_eq(&this);
                 at_live += 1;
                 at_config += 1;
@@ -74,10 +82,8 @@ fn merged_items(live: &[Value], config: &[Value], key: impl Fn(&Value) -> Text, 
                 continue;
             }
         }
-        let Some(item) = config.get(at_config) else { break };
-        let matching = live_keys.iter().position(|k| *k == config_keys[at_config]);
-        out.push(matching.map_or_else(|| item.clone(), |l| merged(&live[l], item, shape)));
-        let this = &config_keys[at_config];
+        let Some(this) = config_keys.get(at_config) else { break };
+        out.push(applied(at_config));
         shared.next_if_eq(&this);
         at_config += 1;
     }
@@ -168,5 +174,15 @@ mod tests {
             let got = merged(&set(live), &set(config), shape_of_node(schema.root()));
             assert_eq!(got, set(want), "{live} + {config} in a set");
         }
+    }
+
+    #[test]
+    fn an_applied_item_replaces_duplicates() {
+        let schema = &isopod_api::facts::builtin().kind("", "v1", "Pod").unwrap().schema;
+        let live =
+            json!({"spec": {"containers": [{"name": "a", "image": "x"}, {"name": "a"}, {"name": "b"}]}});
+        let config = json!({"spec": {"containers": [{"name": "a", "tty": true}]}});
+        let got = merged(&live, &config, shape_of_node(schema.root()));
+        assert_eq!(got["spec"]["containers"], json!([{"name": "a", "tty": true}, {"name": "b"}]));
     }
 }

@@ -1,4 +1,6 @@
 //! Walks over values by schema: which fields a value has, and how two values differ.
+//!
+//! Lists such as `env` may have several items with one key. As in upstream, these are owned together, as one value.
 
 use std::collections::BTreeMap;
 
@@ -72,11 +74,19 @@ fn is_leaf(shape: Shape<'_>, value: &Value) -> bool {
 
 /// The path element of a list item.
 pub(super) fn item_element(field: Field<'_>, element: Node<'_>, item: &Value) -> Text {
-    let key = |key| {
-        let default = || element.field(key)?.default()?.parse().ok();
-        Some((key, item.get(key).cloned().or_else(default)?))
-    };
+    let key = |key| Some((key, item.get(key).cloned().or_else(|| key_default(element.field(key)?))?));
     element_of("k:", &field.list_keys().filter_map(key).collect())
+}
+
+/// The value of a key field that an item omits. Upstream's schemas default required scalars to zero.
+pub(super) fn key_default(key: Field<'_>) -> Option<Value> {
+    match (key.default(), key.node().ty()) {
+        (Some(default), _) => default.parse().ok(),
+        _ if key.is_pointer() || key.is_optional() => None,
+        (None, Ty::String) => Some("".into()),
+        (None, Ty::Int32 | Ty::Int64) => Some(0.into()),
+        _ => None,
+    }
 }
 
 /// The path element of a scalar in a set.
@@ -112,14 +122,12 @@ pub fn fields_of(value: &Value, root: Node<'_>) -> FieldSet {
 pub(super) fn fields(value: &Value, shape: Shape<'_>) -> FieldSet {
     // Unlike map entries and list items, a struct field is not owned as a whole.
     let own = !matches!(shape, Shape::Struct(_));
+    let is_list = value.is_array();
     let mut out = FieldSet::default();
     each_child(value, shape, |element, value, shape| {
         let member = own || is_leaf(shape, value) || is_empty_map(value);
-        let below = fields(value, shape);
-        // Of two items with the same key, the later one wins if it has any fields.
-        if !below.is_empty() || !out.has(&element) {
-            out.insert(element, member, below);
-        }
+        let below = if is_list && out.has(&element) { FieldSet::default() } else { fields(value, shape) };
+        out.insert(element, member, below);
     });
     out
 }
@@ -213,7 +221,14 @@ fn compare_shape(old: &Value, new: &Value, shape: Shape<'_>, out: &mut Compariso
         }
         return;
     }
-    let (mut olds, news) = (children(old, shape), children(new, shape));
+    let (mut olds, mut news) = (children(old, shape), children(new, shape));
+    let has_duplicates = |list: &Value, keys: usize| list.as_array().is_some_and(|items| items.len() > keys);
+    if has_duplicates(old, olds.len()) || has_duplicates(new, news.len()) {
+        for element in compare_duplicates(old, new, shape, out) {
+            olds.remove(&element);
+            news.remove(&element);
+        }
+    }
     for (element, (value, shape)) in news {
         let before = olds.remove(&element).map(|(before, _)| before);
         if before != Some(value) {
@@ -223,6 +238,30 @@ fn compare_shape(old: &Value, new: &Value, shape: Shape<'_>, out: &mut Compariso
     for (element, (value, shape)) in olds {
         out.removed.insert(element, true, all_below(value, shape));
     }
+}
+
+/// Compares the items whose key occurs more than once in either list, and returns their path elements.
+fn compare_duplicates(old: &Value, new: &Value, shape: Shape<'_>, out: &mut Comparison) -> Vec<Text> {
+    let mut groups: BTreeMap<Text, [Vec<&Value>; 2]> = BTreeMap::new();
+    let mut of_items = Shape::Leaf;
+    for (side, list) in [old, new].into_iter().enumerate() {
+        each_child(list, shape, |element, item, shape| {
+            groups.entry(element).or_default()[side].push(item);
+            of_items = shape;
+        });
+    }
+    groups.retain(|_, [olds, news]| olds.len() > 1 || news.len() > 1);
+    for (element, [olds, news]) in &groups {
+        if olds.len() > 1 && news.len() > 1 {
+            out.modified.insert(element.clone(), olds != news, FieldSet::default());
+            continue;
+        }
+        for (items, set) in [(olds, &mut out.removed), (news, &mut out.added)] {
+            let below = if let [only] = &items[..] { all_below(only, of_items) } else { FieldSet::default() };
+            set.insert(element.clone(), !items.is_empty(), below);
+        }
+    }
+    groups.into_keys().collect()
 }
 
 /// Compares a child that differs.
@@ -250,7 +289,11 @@ fn compare_child(
 /// Every path below a child that is on one side only, maps and lists included.
 fn all_below(value: &Value, shape: Shape<'_>) -> FieldSet {
     let mut out = FieldSet::default();
-    each_child(value, shape, |element, value, shape| out.insert(element, true, all_below(value, shape)));
+    let is_list = value.is_array();
+    each_child(value, shape, |element, value, shape| {
+        let below = if is_list && out.has(&element) { FieldSet::default() } else { all_below(value, shape) };
+        out.insert(element, true, below);
+    });
     out
 }
 
@@ -294,5 +337,20 @@ mod tests {
         let image = ".spec.template.spec.containers[name=\"c\"].image".to_owned();
         assert!(compare(&none, &old, root).added.paths().contains(&image));
         assert!(compare(&old, &none, root).removed.paths().contains(&image));
+    }
+
+    #[test]
+    fn items_with_one_key_are_one_value() {
+        let root = isopod_api::facts::builtin().kind("", "v1", "Pod").unwrap().schema.root();
+        let pod = |images: &str| {
+            let item = |image: char| json!({"name": "a", "image": image.to_string()});
+            json!({"spec": {"containers": images.chars().map(item).collect::<Vec<_>>()}})
+        };
+        let item = ".spec.containers[name=\"a\"]";
+        assert_eq!(fields_of(&pod("xy"), root).paths(), [item]);
+        assert_eq!(compare(&pod("xy"), &pod("zy"), root).modified.paths(), [item]);
+        let joined = compare(&pod("xy"), &pod("y"), root);
+        assert_eq!((joined.removed.paths(), joined.added.paths().len()), (vec![item.to_owned()], 3));
+        assert_eq!(compare(&json!({}), &pod("xy"), root).added.paths(), [".spec", ".spec.containers", item]);
     }
 }
