@@ -49,6 +49,16 @@ pub trait Objects: Send + Sync {
     ) -> Result<Option<Value>, Status>;
     /// All objects of a resource, of one namespace unless `namespace` is empty.
     async fn list(&self, group: &str, resource: &str, namespace: &str) -> Result<Vec<Value>, Status>;
+    /// Like [`Objects::list`], in a served version of a custom resource that a webhook converts.
+    async fn list_converted(
+        &self,
+        group: &str,
+        _version: &str,
+        resource: &str,
+        namespace: &str,
+    ) -> Result<Vec<Value>, Status> {
+        self.list(group, resource, namespace).await
+    }
     /// All objects of a resource, never older than the moment of the call.
     async fn list_latest(&self, group: &str, resource: &str) -> Result<Vec<Value>, Status>;
     /// Like [`Objects::get`], but shares the object, for read-only use on the request path.

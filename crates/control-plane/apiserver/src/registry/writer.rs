@@ -169,6 +169,20 @@ impl Objects for Writer {
         Ok(snapshot.list(&prefix)?.map(|e| e.object()).collect())
     }
 
+    async fn list_converted(
+        &self,
+        group: &str,
+        version: &str,
+        resource: &str,
+        namespace: &str,
+    ) -> Result<Vec<Value>, Status> {
+        let prefix = if namespace.is_empty() { String::new() } else { format!("{namespace}/") };
+        let resource =
+            self.registry.resource(group, version, resource).ok_or_else(Status::no_such_resource)?;
+        let snapshot = self.registry.cached(&resource.stored).await?;
+        Ok(snapshot.list(&prefix)?.map(|e| e.object()).collect())
+    }
+
     async fn shared(
         &self,
         group: &str,

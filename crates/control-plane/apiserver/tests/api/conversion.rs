@@ -12,7 +12,7 @@ use isopod_apiserver::ApiServer;
 
 use crate::custom_resources::established;
 use crate::support::extension::{ADDRESS, in_a_network};
-use crate::support::{ApiResponse, Caller, server as api_server};
+use crate::support::{ApiResponse, Caller, guarded_server, server as api_server};
 use crate::webhooks::server::{Hook, Reply};
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
@@ -388,4 +388,27 @@ fn a_service_converts_that_only_knows_v1beta1() {
         assert!(hook.take("/convert").len() >= 2);
         server.stop();
     });
+}
+
+#[tokio::test]
+async fn a_policy_sees_its_parameters_in_the_version_that_it_names() {
+    let (server, hook) = (guarded_server().await, Hook::start(&["127.0.0.1"], behave).await);
+    let caller = Caller::new(&server);
+    created(&caller, DEFINITIONS, &definition(&hook.client("/convert"), "v1")).await;
+    established(&caller, NAME).await;
+    created(&caller, &uri("v1"), &host("v1", "one", json!({"hostPort": "localhost:8080"}))).await;
+    let group = "/apis/admissionregistration.k8s.io/v1";
+    let rule =
+        json!({"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["secrets"]});
+    let policy = json!({"metadata": {"name": "p"}, "spec": {"matchConstraints": {"resourceRules": [rule]},
+        "paramKind": {"apiVersion": "stable.example.com/v2", "kind": "Host"},
+        "validations": [{"expression": "false", "messageExpression": "'port ' + params.port"}]}});
+    created(&caller, &format!("{group}/validatingadmissionpolicies"), &policy).await;
+    let binding = json!({"metadata": {"name": "b"}, "spec": {"policyName": "p", "validationActions": ["Deny"],
+        "paramRef": {"name": "one", "parameterNotFoundAction": "Deny"}}});
+    created(&caller, &format!("{group}/validatingadmissionpolicybindings"), &binding).await;
+    let refused =
+        caller.post("/api/v1/namespaces/default/secrets", &json!({"metadata": {"name": "s"}})).await;
+    assert!(refused.body["message"].as_str().unwrap().ends_with("port 8080"), "{}", refused.body);
+    server.stop();
 }

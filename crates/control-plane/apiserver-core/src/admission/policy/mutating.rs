@@ -1,10 +1,11 @@
 //! Applies one MutatingAdmissionPolicy to an object.
 
-use isopod_api::Value;
 use isopod_api::codec::{FieldValidation, normalize};
+use isopod_api::object::split_api_version;
 use isopod_api::patch::{PatchError, json_patch};
 use isopod_api::schema::Schema;
 use isopod_api::status::Status;
+use isopod_api::{Value, facts};
 use isopod_cel::{Budget, Check, limits};
 
 use super::compiler::{Compiler, Expression, Purpose};
@@ -115,11 +116,18 @@ impl MutatingPolicy {
         match mutation {
             Mutation::Apply(_) => Ok(apply(seen.object, patch, schema)),
             Mutation::JsonPatch(_) => match patched(seen.object, &patch) {
+                // Unknown fields of a custom resource are pruned later, as those of a request are.
+                Ok(object) if is_custom(seen.object) => Ok(Ok(object)),
                 Ok(object) => canonical(object, schema).map(Ok),
                 Err(why) => Ok(Err(why)),
             },
         }
     }
+}
+
+fn is_custom(object: &Value) -> bool {
+    let (group, version) = split_api_version(text(object, "apiVersion"));
+    !group.is_empty() && facts::builtin().kind(group, version, text(object, "kind")).is_none()
 }
 
 fn patched(object: &Value, operations: &Value) -> Result<Value, PolicyError> {

@@ -23,6 +23,8 @@ pub(in crate::admission) struct ParamKind {
     namespaced: bool,
     /// Whether it is a custom resource.
     pub custom: bool,
+    /// Whether a webhook converts it between versions.
+    has_webhook: bool,
 }
 
 impl ParamKind {
@@ -42,6 +44,7 @@ impl ParamKind {
             plural,
             namespaced,
             custom,
+            has_webhook: false,
         };
         if let Some(facts) = builtin().resource_of_kind(group, version, name) {
             return Ok(Ok(Some(found(facts.plural.to_string(), facts.namespaced, false))));
@@ -54,7 +57,9 @@ impl ParamKind {
                 && versions.any(|served| served["name"] == version && served["served"] == true)
             {
                 let namespaced = text(&definition, "/spec/scope") == "Namespaced";
-                return Ok(Ok(Some(found(text(accepted, "/plural").to_owned(), namespaced, true))));
+                let has_webhook = text(&definition, "/spec/conversion/strategy") == "Webhook";
+                let kind = found(text(accepted, "/plural").to_owned(), namespaced, true);
+                return Ok(Ok(Some(ParamKind { has_webhook, ..kind })));
             }
         }
         Ok(Err(UnknownParamKind {
@@ -96,7 +101,19 @@ impl ParamKind {
         Ok(found.into_iter().map(|param| self.shown(param)).collect())
     }
 
+    async fn list(&self, namespace: &str, objects: &dyn Objects) -> Result<Vec<Value>, Status> {
+        match self.has_webhook {
+            true => objects.list_converted(&self.group, &self.version, &self.plural, namespace).await,
+            false => objects.list(&self.group, &self.plural, namespace).await,
+        }
+    }
+
     async fn named(&self, name: &str, namespace: &str, objects: &dyn Objects) -> Result<Vec<Value>, Status> {
+        if self.has_webhook {
+            let mut all = self.list(namespace, objects).await?;
+            all.retain(|param| param["metadata"]["name"] == name);
+            return Ok(all);
+        }
         let found = match objects.get(&self.group, &self.plural, namespace, name).await? {
             // It may be too new to be in the cache.
             None => objects.get_latest(&self.group, &self.plural, namespace, name).await?,
@@ -113,7 +130,7 @@ impl ParamKind {
     ) -> Result<Vec<Value>, PolicyError> {
         let selector =
             LabelSelector::from_value(selector).map_err(|error| PolicyError::ParamSelector(error.into()))?;
-        let all = objects.list(&self.group, &self.plural, namespace).await?;
+        let all = self.list(namespace, objects).await?;
         let all = all.into_iter().map(Object);
         Ok(all.filter(|object| selector.matches(object)).map(|object| object.0).collect())
     }

@@ -148,3 +148,12 @@ fn one_after_the_other() {
     assert_eq!(mutated(&replicas(1), &[more.clone(), ten.clone()]), Ok(canonical(replicas(1010))));
     assert_eq!(mutated(&replicas(1), &[ten, more]), Ok(canonical(replicas(110))));
 }
+
+#[test]
+fn an_unknown_field_of_a_custom_resource_is_left_to_pruning() {
+    let mutation = patch("[JSONPatch{op: 'add', path: '/unknown', value: 1}]");
+    let policy = MutatingPolicy::new(&json!({"spec": {"mutations": [mutation]}}));
+    let mut shown = TestRequest::new(json!({"apiVersion": "example.com/v1", "kind": "Widget"}));
+    let made = shown.to(|seen| Ok(policy.mutate(0, seen, schema())));
+    assert_eq!(made.unwrap().unwrap()["unknown"], 1);
+}
