@@ -48,6 +48,7 @@ pub mod pod_gc;
 pub mod pods;
 pub mod replicaset;
 pub mod resource_claim;
+pub mod selinux_warning;
 pub mod service_account;
 pub mod service_cidr;
 pub mod service_lb;

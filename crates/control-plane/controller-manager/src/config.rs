@@ -201,9 +201,10 @@ impl Config {
 
     /// Whether the controller of this name is to run.
     pub fn enables(&self, name: &str) -> bool {
-        let by_default = !(self.standalone && names::OFF_WHEN_STANDALONE.contains(&name));
+        let is_off =
+            name == names::OFF_BY_DEFAULT || self.standalone && names::OFF_WHEN_STANDALONE.contains(&name);
         names::selection(&self.controllers, name)
-            .unwrap_or_else(|| by_default && self.controllers.iter().any(|entry| entry == "*"))
+            .unwrap_or_else(|| !is_off && self.controllers.iter().any(|entry| entry == "*"))
     }
 }
 
@@ -222,6 +223,8 @@ mod tests {
         assert!(with(&["job-controller"]).enables("job-controller"));
         assert!(!with(&["job-controller"]).enables("cronjob-controller"));
         assert!(!with(&["*", "-job"]).enables("job-controller"));
+        let name = names::OFF_BY_DEFAULT;
+        assert!(!with(&["*"]).enables(name) && with(&["*", name]).enables(name));
         let standalone = |list: &[&str]| Config { standalone: true, ..with(list) };
         for name in names::OFF_WHEN_STANDALONE {
             assert!(with(&["*"]).enables(name) && !standalone(&["*"]).enables(name));

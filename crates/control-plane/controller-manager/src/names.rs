@@ -59,6 +59,9 @@ const NAMES: &[&[&str]] = &[
     &["volumeattributesclass-protection-controller"],
 ];
 
+/// The controller that runs only if it is named.
+pub(crate) const OFF_BY_DEFAULT: &str = "selinux-warning-controller";
+
 /// The controllers that a standalone controller manager runs only if they are named.
 pub(crate) const OFF_WHEN_STANDALONE: [&str; 2] = ["bootstrap-signer-controller", "token-cleaner-controller"];
 

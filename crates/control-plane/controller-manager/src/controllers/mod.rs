@@ -22,6 +22,7 @@ mod pod_gc;
 mod replicaset;
 mod resource_quota;
 mod revisions;
+mod selinux_warning;
 mod service_account;
 mod service_cidr;
 mod service_lb;
@@ -83,6 +84,7 @@ pub(crate) const ALL: &[(&str, Register)] = &[
     ("persistentvolume-attach-detach-controller", attach_detach::register),
     ("persistentvolume-expander-controller", volume_expansion::register),
     ("ephemeral-volume-controller", volumes::register_ephemeral),
+    ("selinux-warning-controller", selinux_warning::register),
     ("local-volume-provisioner", local_volumes::register),
     ("persistentvolumeclaim-protection-controller", storage_protection::register_claims),
     ("persistentvolume-protection-controller", storage_protection::register_volumes),

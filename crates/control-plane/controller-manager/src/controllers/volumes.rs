@@ -17,7 +17,7 @@ const BY_HOLDER: &str = "claimRef";
 /// Index of PVCs by their `volumeName`, which is empty for those that wait for any PV.
 const BY_VOLUME: &str = "volumeName";
 
-fn holder(volume: &PersistentVolume) -> Option<ObjectKey> {
+pub(super) fn holder(volume: &PersistentVolume) -> Option<ObjectKey> {
     let held = volume.spec.as_ref()?.claim_ref.as_ref()?;
     Some(ObjectKey::new(
         held.namespace.as_deref().unwrap_or_default(),

@@ -1,0 +1,92 @@
+//! Runs the SELinux warning controller, and keeps its metric. Keys are pods.
+
+use std::sync::LazyLock;
+
+use isopod_client::{ObjectKey, WorkQueue};
+use isopod_controller_manager_core::attach_detach::Volume as CsiVolume;
+use isopod_controller_manager_core::meta::Meta;
+use isopod_controller_manager_core::selinux_warning::VolumeUsers;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Volume};
+use k8s_openapi::api::storage::v1::CSIDriver;
+use parking_lot::Mutex;
+use prometheus::{IntGaugeVec, Opts};
+
+use super::storage_protection::{BY_CLAIM, index_pods_by_claim};
+use crate::context::Context;
+use crate::control_loop::{ControlLoop, Running};
+
+static CONFLICTS: LazyLock<IntGaugeVec> = LazyLock::new(|| {
+    let options = Opts::new(
+        "selinux_warning_controller_selinux_volume_conflict",
+        "1 for each pair of pods that use a volume with different SELinux labels or change policies.",
+    );
+    let labels = [
+        "property",
+        "pod1_namespace",
+        "pod1_name",
+        "pod1_value",
+        "pod2_namespace",
+        "pod2_name",
+        "pod2_value",
+    ];
+    let metric = IntGaugeVec::new(options, &labels).expect("constants are valid");
+    let _ = prometheus::register(Box::new(metric.clone()));
+    metric
+});
+
+pub(crate) fn register(context: &Context) -> Option<Running> {
+    let informers = &context.informers;
+    let (pods, drivers) = (informers.get::<Pod>(), informers.get::<CSIDriver>());
+    let (claims, volumes) = (informers.get::<PersistentVolumeClaim>(), informers.get::<PersistentVolume>());
+    index_pods_by_claim(&pods);
+    let mut control = ControlLoop::new(context, "selinux_warning", "selinux-warning-controller");
+    control.component("selinux_warning");
+    control.of(&pods);
+    let all = pods.store();
+    let wake_users = move |queue: &WorkQueue<ObjectKey>, claim: &ObjectKey| {
+        for pod in all.by_index(BY_CLAIM, claim.as_str()) {
+            queue.add(ObjectKey::of(pod.as_ref()));
+        }
+    };
+    let wake = wake_users.clone();
+    control.on(&claims, move |queue, change| wake(queue, &change.key()));
+    let wake = wake_users.clone();
+    control.on(&volumes, move |queue, change| {
+        if let Some(claim) = super::volumes::holder(change.object()) {
+            wake(queue, &claim);
+        }
+    });
+    let known = claims.store();
+    control.on(&drivers, move |queue, _| {
+        known.list().iter().for_each(|claim| wake_users(queue, &ObjectKey::of(claim.as_ref())));
+    });
+
+    let (pods, claims, volumes, drivers) = (pods.store(), claims.store(), volumes.store(), drivers.store());
+    let labelled = move |pod: &Pod, volume: &Volume| {
+        let name = match &volume.persistent_volume_claim {
+            Some(source) => source.claim_name.clone(),
+            None => volume.ephemeral.as_ref().map(|_| format!("{}-{}", pod.name(), volume.name))?,
+        };
+        let claim = claims.get(&ObjectKey::new(pod.namespace(), &name))?;
+        let bound = volumes.get(&ObjectKey::new("", claim.spec.as_ref()?.volume_name.as_deref()?))?;
+        let is_held = bound.spec.as_ref()?.claim_ref.as_ref()?.uid.as_deref() == Some(claim.uid());
+        let found = CsiVolume::of(&bound).filter(|_| is_held)?;
+        let driver = drivers.get(&ObjectKey::new("", &found.driver))?;
+        (driver.spec.se_linux_mount == Some(true)).then(|| found.in_status())
+    };
+    // An earlier term as leader may have left conflicts that have ended since.
+    CONFLICTS.reset();
+    let users = Mutex::new(VolumeUsers::default());
+    Some(control.run(move |key, _| {
+        // Held until the metric is updated, because both pods of a conflict may change at once.
+        let mut users = users.lock();
+        let changes = users.reconcile(key.as_str(), pods.get(key).as_deref(), &labelled);
+        for labels in &changes.resolved {
+            let _ = CONFLICTS.remove_label_values(&labels.each_ref().map(String::as_str));
+        }
+        for labels in &changes.found {
+            CONFLICTS.with_label_values(&labels.each_ref().map(String::as_str)).set(1);
+        }
+        changes.plan
+    }))
+}
