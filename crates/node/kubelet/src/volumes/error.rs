@@ -122,6 +122,9 @@ pub(crate) enum Error {
     FetchToken(#[source] Box<kube::Error>),
     #[error("clusterTrustBundle and podCertificate projections are not supported")]
     UnsupportedProjection,
+    /// The errors of several sources of a projected volume.
+    #[error("[{}]", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))]
+    Sources(Vec<Self>),
     #[error("{0} is an invalid volume type")]
     InvalidHostPathType(String),
     #[error("hostPath type check failed: {path} is not {expected}")]

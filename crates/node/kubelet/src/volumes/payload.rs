@@ -6,7 +6,7 @@ use isopod_kubelet_core::spec;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
     ConfigMap, DownwardAPIVolumeFile, KeyToPath, Pod, ProjectedVolumeSource, Secret,
-    ServiceAccountTokenProjection,
+    ServiceAccountTokenProjection, VolumeProjection,
 };
 
 use super::Context;
@@ -152,33 +152,46 @@ impl PayloadBuilder<'_> {
         Ok((source.path.clone(), File { data: token.into_bytes(), mode, uid: user }, renew_at))
     }
 
+    /// # Errors
+    /// Those of all sources that are not available.
     pub(crate) async fn projected(&self, v: &ProjectedVolumeSource) -> Result<ProjectedPayload, Error> {
-        let default_mode = mode(v.default_mode);
         let mut made = ProjectedPayload::default();
-        for s in v.sources.iter().flatten() {
-            if let Some(c) = &s.config_map {
-                let optional = c.optional == Some(true);
-                let part = self.config_map(&c.name, c.items.as_ref(), default_mode, optional).await?;
-                made.payload.extend(part);
-            }
-            if let Some(c) = &s.secret {
-                let optional = c.optional == Some(true);
-                let part = self.secret(&c.name, c.items.as_ref(), default_mode, optional).await?;
-                made.payload.extend(part);
-            }
-            if let Some(d) = &s.downward_api {
-                made.payload.extend(self.downward(d.items.as_deref().unwrap_or_default(), default_mode)?);
-            }
-            if let Some(t) = &s.service_account_token {
-                let (path, file, renew_at) = self.token(t, default_mode).await?;
-                made.payload.insert(path, file);
-                made.renew_at = Some(made.renew_at.map_or(renew_at, |r| r.min(renew_at)));
-            }
-            if s.cluster_trust_bundle.is_some() || s.pod_certificate.is_some() {
-                return Err(Error::UnsupportedProjection);
-            }
+        let mut errors = Vec::new();
+        for source in v.sources.iter().flatten() {
+            errors.extend(self.project(source, mode(v.default_mode), &mut made).await.err());
         }
-        Ok(made)
+        if errors.len() > 1 {
+            return Err(Error::Sources(errors));
+        }
+        errors.pop().map_or(Ok(made), Err)
+    }
+
+    async fn project(
+        &self,
+        s: &VolumeProjection,
+        default_mode: u32,
+        made: &mut ProjectedPayload,
+    ) -> Result<(), Error> {
+        if let Some(c) = &s.config_map {
+            let optional = c.optional == Some(true);
+            made.payload.extend(self.config_map(&c.name, c.items.as_ref(), default_mode, optional).await?);
+        }
+        if let Some(c) = &s.secret {
+            let optional = c.optional == Some(true);
+            made.payload.extend(self.secret(&c.name, c.items.as_ref(), default_mode, optional).await?);
+        }
+        if let Some(d) = &s.downward_api {
+            made.payload.extend(self.downward(d.items.as_deref().unwrap_or_default(), default_mode)?);
+        }
+        if let Some(t) = &s.service_account_token {
+            let (path, file, renew_at) = self.token(t, default_mode).await?;
+            made.payload.insert(path, file);
+            made.renew_at = Some(made.renew_at.map_or(renew_at, |r| r.min(renew_at)));
+        }
+        if s.cluster_trust_bundle.is_some() || s.pod_certificate.is_some() {
+            return Err(Error::UnsupportedProjection);
+        }
+        Ok(())
     }
 }
 

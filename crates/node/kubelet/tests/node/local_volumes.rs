@@ -61,8 +61,12 @@ pub async fn local_directories(c: &mut Cluster) {
     bound_claim(c, "file", json!({}), local(&path.join("kept"), NODE)).await;
     bound_claim(c, "lost", json!({}), local(&path, NODE)).await;
     claim_status(c, "lost", json!({"phase": "Lost"})).await;
-    c.pod("refused", user_of(&["far", "file", "lost"])).await;
+    let mut spec = user_of(&["far", "file", "lost", "parts"]);
+    let sources = json!([{"configMap": {"name": "no-map"}}, {"secret": {"name": "no-secret"}}]);
+    spec["volumes"][3] = json!({"name": "parts", "projected": {"sources": sources}});
+    c.pod("refused", spec).await;
     for text in [
+        "MountVolume.SetUp failed for volume \"parts\" : [configmap \"no-map\" not found, secret \"no-secret\" not found]",
         "Unable to attach or mount volumes: unmounted volumes=[lost], unattached volumes=[], failed to process \
          volumes=[lost]: error processing PVC default/lost: PVC is not bound",
         "MountVolume.NodeAffinity check failed for volume \"pv-far\" : no matching NodeSelectorTerms",
