@@ -92,6 +92,7 @@ fn node(
         cluster_cidrs: settings.cluster_cidr.clone(),
         service_cidrs: settings.service_cluster_ip_range.clone(),
         tls,
+        tls_options: args.worker.tls.options()?,
         port: args.network.kubelet_port,
         manifests: args.worker.pod_manifest_path.clone(),
         cluster_dns: vec![settings.cluster_dns],

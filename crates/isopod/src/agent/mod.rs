@@ -54,6 +54,7 @@ pub(crate) struct Node {
     pub(crate) cluster_cidrs: Vec<IpNet>,
     pub(crate) service_cidrs: Vec<IpNet>,
     pub(crate) tls: isopod_kubelet::Tls,
+    pub(crate) tls_options: isopod_pki::TlsOptions,
     pub(crate) bind_address: IpAddr,
     pub(crate) port: u16,
     pub(crate) manifests: Option<PathBuf>,
@@ -80,6 +81,7 @@ pub(crate) fn kubelet_config(node: &Node) -> Result<isopod_kubelet::Config> {
         run_dir: node.run_dir.clone(),
         bind_address: node.bind_address,
         port: node.port,
+        tls_options: node.tls_options.clone(),
         static_pod_dir: node.manifests.clone(),
         cluster_dns: node.cluster_dns.clone(),
         cluster_domain: node.cluster_domain.clone(),
@@ -228,6 +230,7 @@ pub(crate) async fn start(
             serving: plane.kubelet_serving.clone(),
             clients: Arc::new(ClientTrust::new(plane.pki.client_ca.certificate_pem())?),
         },
+        tls_options: config.flags.api.tls.parse()?,
         bind_address: everywhere(&config.node_ips),
         port: config.flags.network.kubelet_port,
         manifests: Some(

@@ -9,7 +9,7 @@
 //! |---|---|
 //! | [`ServerArgs`] | `server`, `up`, `check` |
 //! | [`ApiFlags`] | those and `kube-apiserver` |
-//! | [`TlsFlags`] | those, `kube-scheduler` and `kube-controller-manager` |
+//! | [`TlsFlags`] | those, `kube-scheduler`, `kube-controller-manager`, `agent` and `kubelet` |
 //! | [`NodeFlags`] | `server`, `up`, `check`, `agent`, `kubelet` |
 //! | [`NodeNetworkFlags`], [`LogFlags`] | `server`, `up`, `check`, `agent` |
 //! | [`ProxyFlags`] | those and `kube-proxy` |

@@ -79,6 +79,8 @@ pub(crate) struct WorkerFlags {
     register_with_taints: Vec<String>,
     #[command(flatten)]
     pub(crate) node: NodeFlags,
+    #[command(flatten)]
+    pub(crate) tls: super::TlsFlags,
 }
 
 impl WorkerFlags {
@@ -86,6 +88,7 @@ impl WorkerFlags {
     pub(crate) fn check(&self) -> Result<()> {
         self.labels()?;
         self.taints()?;
+        self.tls.parse()?;
         self.node.check()
     }
 

@@ -1,4 +1,4 @@
-//! The TLS versions and cipher suites that a control plane component serves, under upstream's names.
+//! The TLS versions and cipher suites that a component serves, under upstream's names.
 
 use anyhow::{Result, anyhow};
 use clap::Args;

@@ -148,6 +148,7 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
         cluster_cidrs: flags.cluster_cidr,
         service_cidrs: flags.service_cluster_ip_range,
         tls: isopod_kubelet::Tls { serving, clients: Arc::new(clients) },
+        tls_options: flags.worker.tls.options()?,
         port: flags.port,
         labels: flags.worker.labels()?,
         taints: flags.worker.taints()?,

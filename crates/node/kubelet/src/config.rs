@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use isopod_kubelet_core::sysctl::Allowlist;
 use isopod_kubelet_core::thresholds::{self, Threshold};
+use isopod_pki::TlsOptions;
 use isopod_pki::tls::{ClientTrust, ServingCertificate};
 use k8s_openapi::api::core::v1::Taint;
 
@@ -162,6 +163,8 @@ pub struct Config {
     pub runtime_request_timeout: Duration,
     /// Access to the node's own logs.
     pub system_logs: SystemLogs,
+    /// The TLS versions and cipher suites of the HTTPS server.
+    pub tls_options: TlsOptions,
 }
 
 /// Upstream's kubelet root directory, which drivers and their manifests assume.
@@ -240,6 +243,7 @@ impl Config {
             max_container_restart_period: Duration::from_secs(300),
             runtime_request_timeout: Duration::from_secs(120),
             system_logs: SystemLogs::default(),
+            tls_options: TlsOptions::default(),
         }
     }
 

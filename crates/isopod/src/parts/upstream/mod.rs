@@ -344,4 +344,15 @@ mod tests {
             assert_eq!(locations.annotate(fault.to_owned()), path(want).display().to_string());
         }
     }
+
+    #[test]
+    fn the_kubelet_takes_its_tls_settings_from_the_file() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let text = "apiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\n\
+                    tlsMinVersion: VersionTLS13\ntlsCipherSuites: [A, B]\n";
+        std::fs::write(file.path(), text).expect("written");
+        let (rest, _) =
+            translated("kubelet", &[&format!("--config={}", file.path().display())]).expect("read");
+        assert_eq!(rest[..2], ["--tls-cipher-suites=A,B", "--tls-min-version=VersionTLS13"]);
+    }
 }

@@ -55,8 +55,13 @@ const HEAD: Duration = Duration::from_secs(30);
 pub(crate) async fn run(kubelet: Arc<Kubelet>, listener: TcpListener) -> Result<(), Error> {
     let tls = &kubelet.config.tls;
     let clients = Clients::Judged(tls.clients.clone());
-    let config = tls::server_config(tls.serving.clone(), &clients, &["h2", "http/1.1"])
-        .map_err(|e| Error::Tls(e.to_string()))?;
+    let config = tls::server_config_with(
+        tls.serving.clone(),
+        &clients,
+        &["h2", "http/1.1"],
+        &kubelet.config.tls_options,
+    )
+    .map_err(|e| Error::Tls(e.to_string()))?;
     let acceptor = TlsAcceptor::from(config);
     let auth = Arc::new(Authenticator::new(kubelet.client.clone(), tls.clients.clone()));
     let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
