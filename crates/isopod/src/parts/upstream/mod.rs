@@ -230,6 +230,14 @@ mod tests {
         let (_, notes) =
             translated("kubelet", &["--feature-gates=NodeSwap=true,EventedPLEG=true"]).expect("taken");
         assert_eq!(notes.len(), 1, "{notes:?}");
+        for (name, flag, count) in [
+            ("kubelet", "--authorization-mode=AlwaysAllow", 1),
+            ("kubelet", "--authorization-mode=Webhook", 0),
+            ("kube-apiserver", "--kubelet-preferred-address-types=Hostname", 1),
+            ("kube-apiserver", "--kubelet-preferred-address-types=InternalIP,ExternalIP,Hostname", 0),
+        ] {
+            assert_eq!(translated(name, &[flag]).expect("taken").1.len(), count, "{flag}");
+        }
         for (words, why) in [
             (
                 &["--authorization-policy-file=/policy"][..],
