@@ -1,5 +1,6 @@
 //! `isopod kube-apiserver`.
 
+use super::certificate_reload::CertificateFiles;
 use crate::flags::ParsedFlags;
 use anyhow::{Context, Result, bail};
 use clap::Args;
@@ -262,7 +263,10 @@ pub(crate) async fn run(flags: ParsedFlags<Flags>) -> Result<()> {
     let hint = format!("{}{}", config.authentication.client_ca_pem, config.authentication.front_proxy_ca_pem);
     let clients = if hint.is_empty() { Clients::Anonymous } else { Clients::Optional { hint_pem: hint } };
     let options = flags.api.tls.options()?;
-    let tls = server_config_with(ServingCertificate::new(&leaf)?, &clients, &["h2", "http/1.1"], &options)?;
+    let shown = ServingCertificate::new(&leaf)?;
+    CertificateFiles::new((flags.tls_cert_file.clone(), flags.tls_private_key_file.clone()))
+        .follow(shown.clone());
+    let tls = server_config_with(shown, &clients, &["h2", "http/1.1"], &options)?;
     let store = super::etcd_client(
         &flags.etcd_servers,
         flags.etcd_cafile.as_deref(),

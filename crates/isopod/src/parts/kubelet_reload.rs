@@ -2,26 +2,22 @@
 //!
 //! A file that cannot be read or is invalid, as it may be while it is replaced, leaves the previous content in use.
 
+use super::certificate_reload::{CertificateFiles, INTERVAL};
 use anyhow::Result;
 use isopod_kubelet::Tls;
 use std::path::PathBuf;
-use std::time::Duration;
-
-/// How often the files are read.
-const INTERVAL: Duration = Duration::from_secs(10);
 
 /// The files, and their content that is in use.
 pub(super) struct TlsFiles {
     client_ca: PathBuf,
     /// The certificate and the key; `None` if they do not come from files.
-    serving: Option<(PathBuf, PathBuf)>,
+    serving: Option<CertificateFiles>,
     loaded_ca: String,
-    loaded_certificate: String,
 }
 
 impl TlsFiles {
     pub(super) fn new(client_ca: PathBuf, serving: Option<(PathBuf, PathBuf)>) -> Self {
-        Self { client_ca, serving, loaded_ca: String::new(), loaded_certificate: String::new() }
+        Self { client_ca, serving: serving.map(CertificateFiles::new), loaded_ca: String::new() }
     }
 
     /// Applies changes until it is dropped.
@@ -48,14 +44,7 @@ impl TlsFiles {
 
     /// Returns whether the certificate was replaced.
     fn reload_serving(&mut self, tls: &Tls) -> Result<bool> {
-        let Some((certificate, key)) = &self.serving else { return Ok(false) };
-        let leaf = super::leaf("tls-cert-file", certificate, "tls-private-key-file", key)?;
-        if leaf.certificate_pem == self.loaded_certificate {
-            return Ok(false);
-        }
-        tls.serving.replace(&leaf)?;
-        self.loaded_certificate.clone_from(&leaf.certificate_pem);
-        Ok(true)
+        self.serving.as_mut().map_or(Ok(false), |files| files.reload(&tls.serving))
     }
 }
 
@@ -66,6 +55,7 @@ mod tests {
     use isopod_pki::tls::{ClientTrust, ServingCertificate};
     use isopod_pki::{Identity, Leaf};
     use std::sync::Arc;
+    use std::time::Duration;
 
     #[test]
     fn changed_files_are_applied_once_and_only_when_they_fit_together() -> Result<()> {

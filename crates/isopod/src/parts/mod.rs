@@ -2,6 +2,7 @@
 
 mod api_server_names;
 pub(crate) mod apiserver;
+mod certificate_reload;
 pub(crate) mod certificate_signer;
 pub(crate) mod controller_manager;
 mod election;

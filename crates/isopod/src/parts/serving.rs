@@ -1,5 +1,6 @@
 //! Flags for a standalone component's health and metrics endpoints, served over TLS and by default on loopback.
 
+use super::certificate_reload::CertificateFiles;
 use anyhow::{Context, Result};
 use clap::Args;
 use isopod_client::{Clock, SystemClock};
@@ -63,8 +64,11 @@ pub(crate) async fn start(
     let trust = ca.map(|pem| ClientTrust::new(&pem)).transpose().context("--client-ca-file")?;
     let delegated = Delegated::new(client, trust.map(Arc::new), Memory::default());
     let clients = Clients::Optional { hint_pem: String::new() };
-    let tls =
-        server_config_with(ServingCertificate::new(&leaf)?, &clients, &["http/1.1"], &flags.tls.options()?)?;
+    let shown = ServingCertificate::new(&leaf)?;
+    if let Some(files) = flags.tls_cert_file.clone().zip(flags.tls_private_key_file.clone()) {
+        CertificateFiles::new(files).follow(shown.clone());
+    }
+    let tls = server_config_with(shown, &clients, &["http/1.1"], &flags.tls.options()?)?;
     let address = SocketAddr::new(flags.bind_address, port);
     let listener = TcpListener::bind(address)
         .await

@@ -187,6 +187,17 @@ fn etcd_apiserver_controllers_and_scheduler_apart() -> Result<()> {
         let metrics = ask(&parts.kubeconfig("admin")?, "/metrics")?;
         ensure!(metrics.ok && metrics.out.contains("# TYPE"), "{metrics:?}");
     }
+    // A renewed serving certificate is served without a restart.
+    let identity = isopod_pki::Identity::server("renewed", ["renewed".to_owned()], []);
+    let now = isopod_client::Clock::now(&isopod_client::SystemClock);
+    let leaf = isopod_pki::Leaf::self_signed(&identity, MINUTE * 60, now)?;
+    std::fs::write(parts.pki("apiserver.crt"), &leaf.certificate_pem)?;
+    std::fs::write(parts.pki("apiserver.key"), &leaf.key_pem)?;
+    eventually("the API server shows the new certificate", MINUTE, || {
+        let mut connect = cluster.host.command("openssl");
+        connect.args(["s_client", "-connect", "127.0.0.1:6443"]);
+        run(&mut connect, Some("")).is_ok_and(|handshake| handshake.out.contains("renewed"))
+    })?;
     // A client of etcd finds what the API server wrote where upstream would have written it.
     let [ca, cert, key] =
         ["etcd/ca.crt", "apiserver-etcd-client.crt", "apiserver-etcd-client.key"].map(|f| parts.pki(f));
