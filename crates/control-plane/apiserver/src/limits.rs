@@ -27,9 +27,8 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 pub const INFLIGHT_READ_MAX: u32 = 400;
 /// Mutating requests in flight, by default (upstream's `--max-mutating-requests-inflight`).
 pub const INFLIGHT_WRITE_MAX: u32 = 200;
-/// How long a request waits for a seat before it is rejected with a retry hint: a quarter of the request timeout,
-/// as in upstream.
-pub const SEAT_WAIT_MAX: Duration = Duration::from_secs(15);
+/// The longest that a request waits for a seat, however long its timeout, as in upstream.
+pub const SEAT_WAIT_MAX: Duration = Duration::from_secs(60);
 /// Watches per user and address. A kubelet needs up to four per pod; more indicates a faulty client.
 pub const WATCHES_PER_CLIENT_MAX: usize = 2_048;
 /// Open connections; a descriptor each, well under the usual limit of open files.

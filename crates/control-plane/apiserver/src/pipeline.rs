@@ -264,7 +264,9 @@ impl ApiServer {
             return Ok(None);
         }
         let kind = Kind { read_only: ctx.info.is_read_only(), watch };
-        self.flow.seat(&schema, flow, kind, |nominal| self.width(ctx, nominal)).await.map(Some)
+        let max = self.config.request_timeout;
+        let timeout = if watch { max } else { time_allowed(ctx.parts.uri.query(), max)? };
+        self.flow.seat(&schema, flow, kind, timeout, |nominal| self.width(ctx, nominal)).await.map(Some)
     }
 
     /// Seats that a request takes: more than one if it reads many objects.

@@ -128,10 +128,13 @@ async fn tell_dangling(objects: &dyn Objects, clock: &dyn Clock) -> Result<(), S
 
 /// The schema with an updated Dangling condition; `None` if it is unchanged.
 fn dangling(mut schema: Value, level: &str, exists: bool, now: &Value) -> Option<Value> {
-    let (status, reason, does) =
-        if exists { ("False", "Found", "exists") } else { ("True", "NotFound", "does not exist") };
+    let (status, reason, does) = if exists {
+        ("False", "Found", "and it exists")
+    } else {
+        ("True", "NotFound", "but there is no such object")
+    };
     let condition = json!({"type": "Dangling", "status": status, "reason": reason, "lastTransitionTime": now,
-        "message": format!("its priority level {level:?} {does}")});
+        "message": format!("This FlowSchema references the PriorityLevelConfiguration object named {level:?} {does}")});
     let conditions = child_mut(&mut schema, "status").get_or_insert_with("conditions", || json!([]));
     let list = conditions.as_array_mut()?;
     match list.iter_mut().find(|c| c["type"] == "Dangling") {

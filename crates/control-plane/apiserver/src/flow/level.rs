@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU32, AtomicUsize, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use isopod_apiserver_core::flowcontrol::level::{Queuing, Seats};
 use isopod_apiserver_core::flowcontrol::queues::{Arrival, Queues, Ticket};
@@ -11,7 +11,6 @@ use tokio::sync::oneshot;
 
 use super::metrics::LevelMetrics;
 use super::{Rejection, Schema};
-use crate::limits;
 
 /// How a request is counted.
 #[derive(Debug, Clone, Copy)]
@@ -143,6 +142,7 @@ impl Level {
         flow: u64,
         width: u32,
         kind: Kind,
+        wait_max: Duration,
     ) -> Result<Seat, Rejection> {
         let level = &schema.level;
         if level.exempt {
@@ -174,7 +174,7 @@ impl Level {
             Arrival::Wait(ticket) => ticket,
         };
         let receiver = receiver.expect("whoever waits has a receiver");
-        wait(schema, ticket, receiver).await
+        wait(schema, ticket, receiver, wait_max).await
     }
 
     /// Releases seats.
@@ -225,11 +225,12 @@ async fn wait(
     schema: &Arc<Schema>,
     ticket: Ticket,
     mut receiver: oneshot::Receiver<Seat>,
+    wait_max: Duration,
 ) -> Result<Seat, Rejection> {
     let started = Instant::now();
     schema.metrics.entered_queue();
     let place = QueueGuard { schema, ticket };
-    let outcome = tokio::time::timeout(limits::SEAT_WAIT_MAX, &mut receiver).await;
+    let outcome = tokio::time::timeout(wait_max, &mut receiver).await;
     drop(place);
     let seat = match outcome {
         Ok(seat) => seat.ok(),

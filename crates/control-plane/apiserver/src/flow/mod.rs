@@ -14,6 +14,7 @@ mod watches;
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
+use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use isopod_apiserver_core::flowcontrol::level::{PriorityLevel, Queuing, Seats, seats};
@@ -30,6 +31,7 @@ use metrics::SchemaMetrics;
 pub(crate) use watches::{WatchPermit, Watches};
 
 use crate::context::Ctx;
+use crate::limits::SEAT_WAIT_MAX;
 
 /// Listed objects per seat, as in upstream.
 const OBJECTS_PER_SEAT: usize = 100;
@@ -162,17 +164,18 @@ impl Flow {
         Some((Arc::clone(schema), flow))
     }
 
-    /// Acquires seats for a request, waiting a bounded time. `width` computes their number from the level's nominal
-    /// seats.
+    /// Acquires seats for a request, waiting for a quarter of its `timeout`. `width` computes their number from the
+    /// level's nominal seats.
     pub(crate) async fn seat(
         &self,
         schema: &Arc<Schema>,
         flow: u64,
         kind: Kind,
+        timeout: Duration,
         width: impl FnOnce(u32) -> u32,
     ) -> Result<Seat, Status> {
         let width = if schema.level.is_exempt() { 1 } else { width(schema.level.nominal()) };
-        match Level::enter(schema, flow, width, kind).await {
+        match Level::enter(schema, flow, width, kind, (timeout / 4).min(SEAT_WAIT_MAX)).await {
             Ok(seat) => Ok(seat),
             Err(refused) => {
                 schema.metrics.rejected(refused.name());
@@ -235,7 +238,7 @@ impl Rejection {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::limits;
+    use crate::limits::REQUEST_TIMEOUT;
     use crate::request_info::RequestInfo;
     use isopod_api::identity::{GROUP_MASTERS, UserInfo};
     use isopod_api::json;
@@ -251,7 +254,7 @@ mod tests {
     async fn enter(flow: &Flow, user: &str, width: u32) -> Result<Seat, Status> {
         let ctx = ctx(&UserInfo::authenticated(user, &[]), "GET", "/api/v1/pods");
         let (schema, hash) = flow.classify(&ctx).unwrap();
-        flow.seat(&schema, hash, READ, |_| width).await
+        flow.seat(&schema, hash, READ, REQUEST_TIMEOUT, |_| width).await
     }
 
     fn level(name: &str, shares: u32, lendable: u32, borrow: Option<u32>, queue: bool) -> PriorityLevel {
@@ -293,7 +296,7 @@ mod tests {
         let admin = ctx(&UserInfo::authenticated("a", &[GROUP_MASTERS]), "GET", "/api/v1/pods");
         let (schema, hash) = flow.classify(&admin).unwrap();
         assert_eq!(schema.rule.name, "exempt");
-        drop(flow.seat(&schema, hash, READ, |_| 1).await.unwrap());
+        drop(flow.seat(&schema, hash, READ, REQUEST_TIMEOUT, |_| 1).await.unwrap());
         // A queued request gets the next free seat.
         let waiting = enter(&flow, "u", 1);
         let free = async {
@@ -310,7 +313,7 @@ mod tests {
         }
         let started = tokio::time::Instant::now();
         assert!(enter(&flow, "u", 1).await.is_err());
-        assert_eq!(started.elapsed(), std::time::Duration::ZERO);
+        assert_eq!(started.elapsed(), Duration::ZERO);
         // Cancelled requests leave the queue, and no seat leaks.
         drop(waiting);
         drop(seats);
@@ -320,6 +323,19 @@ mod tests {
             all.push(enter(&flow, "u", 1).await.unwrap());
         }
         assert!(futures::poll!(Box::pin(enter(&flow, "u", 1))).is_pending());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_queues_for_a_quarter_of_its_timeout() {
+        let flow = small(Some(0));
+        let _all = enter(&flow, "u", 5).await.unwrap();
+        let (schema, hash) =
+            flow.classify(&ctx(&UserInfo::authenticated("u", &[]), "GET", "/api/v1/pods")).unwrap();
+        for (timeout, waited) in [(8, 2), (120, 30), (600, 60)] {
+            let started = tokio::time::Instant::now();
+            assert!(flow.seat(&schema, hash, READ, Duration::from_secs(timeout), |_| 1).await.is_err());
+            assert_eq!(started.elapsed().as_secs(), waited);
+        }
     }
 
     /// A seat granted to a cancelled request passes to the next one.
@@ -352,7 +368,7 @@ mod tests {
         let (schema, hash) = flow.classify(&ctx(&account, "GET", "/api/v1/pods")).unwrap();
         assert_eq!(schema.rule.level, "workload-low");
         for _ in 0..5 {
-            let seat = Box::pin(flow.seat(&schema, hash, READ, |_| 1));
+            let seat = Box::pin(flow.seat(&schema, hash, READ, REQUEST_TIMEOUT, |_| 1));
             let std::task::Poll::Ready(Ok(seat)) = futures::poll!(seat) else { panic!("its own seat") };
             seats.push(seat);
         }
@@ -386,6 +402,5 @@ mod tests {
         {
             assert_eq!(list_width(objects, nominal), width, "{objects} of {nominal}");
         }
-        assert!(limits::SEAT_WAIT_MAX < limits::REQUEST_TIMEOUT);
     }
 }
