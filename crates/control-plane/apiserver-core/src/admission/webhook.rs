@@ -59,6 +59,8 @@ pub struct WebhookResponse<'a> {
 pub enum ResponseError {
     #[error("webhook response was absent")]
     Absent,
+    #[error("response.{0} has the wrong type")]
+    WrongType(&'static str),
     #[error("expected response.uid={expected:?}, got {got:?}")]
     WrongUid { expected: String, got: String },
     #[error("expected webhook response of admission.k8s.io/v1, Kind=AdmissionReview, got {0}")]
@@ -88,6 +90,9 @@ pub fn answer<'a>(
     let text = |of: &'a Value, key: &str| of.get(key).and_then(Value::as_str).unwrap_or_default();
     let response = review.get("response").filter(|response| response.is_object());
     let response = response.ok_or(ResponseError::Absent)?;
+    if let Some(field) = mistyped_field(response) {
+        return Err(ResponseError::WrongType(field));
+    }
     let patch = text(response, "patch");
     let kind = response.get("patchType").filter(|kind| !kind.is_null());
     // Upstream does not apply these checks to v1beta1.
@@ -122,6 +127,21 @@ pub fn answer<'a>(
         patch: if phase == AdmissionPhase::Mutating { patch } else { "" },
         warnings: warnings.filter_map(Value::as_str).collect(),
         annotations: annotations.filter_map(|(key, value)| Some((key.as_str(), value.as_str()?))).collect(),
+    })
+}
+
+/// The first field that upstream cannot decode. A patch sent as a JSON array must not pass for no patch.
+fn mistyped_field(response: &Value) -> Option<&'static str> {
+    let is_text = |value: &Value| value.is_null() || value.is_string();
+    let fields = ["uid", "allowed", "status", "patch", "patchType", "auditAnnotations", "warnings"];
+    fields.into_iter().find(|field| match (*field, &response[*field]) {
+        (_, Value::Null) | ("allowed", Value::Bool(_)) | ("status", Value::Object(_)) => false,
+        ("uid" | "patch" | "patchType", Value::String(_)) => false,
+        ("auditAnnotations", Value::Object(annotations)) => {
+            !annotations.iter().all(|(_, value)| is_text(value))
+        }
+        ("warnings", Value::Array(warnings)) => !warnings.iter().all(is_text),
+        _ => true,
     })
 }
 
@@ -189,6 +209,17 @@ mod tests {
         for (given, phase, want) in [
             (review(patched()), AdmissionPhase::Mutating, "ok"),
             (json!([]), AdmissionPhase::Mutating, "webhook response was absent"),
+            (
+                review(json!({"allowed": "true"})),
+                AdmissionPhase::Mutating,
+                "response.allowed has the wrong type",
+            ),
+            (review(json!({"patch": [{}]})), AdmissionPhase::Mutating, "response.patch has the wrong type"),
+            (
+                review(json!({"warnings": [1]})),
+                AdmissionPhase::Mutating,
+                "response.warnings has the wrong type",
+            ),
             (without("uid"), AdmissionPhase::Mutating, "expected response.uid=\"1\", got \"\""),
             (
                 without("patchType"),
