@@ -89,6 +89,14 @@ impl Ctx {
         self.warnings.lock().add(text.into());
     }
 
+    /// Warns that the requested API is deprecated, and marks the request in the audit log.
+    pub(crate) fn deprecated(&self, warning: impl Into<String>) {
+        self.warn(warning);
+        if let Some(record) = &self.audit {
+            record.annotate("k8s.io/deprecated", "true");
+        }
+    }
+
     /// Records a character that resembles YAML syntax.
     pub(crate) fn suspect(&self, lookalike: Option<String>) {
         lookalike.into_iter().for_each(|found| drop(self.lookalike.set(found)));

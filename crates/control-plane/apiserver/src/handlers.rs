@@ -47,11 +47,11 @@ impl ApiServer {
             None => definitions::awaited(&self.registry, info).await.ok_or_else(Status::no_such_resource)?,
         };
         check_scope(&ctx, &resource)?;
-        resource.form.deprecation().into_iter().for_each(|warning| ctx.warn(warning));
+        resource.form.deprecation().into_iter().for_each(|warning| ctx.deprecated(warning));
         let (group, version, kind) = resource.form.gvk();
         let deprecated = DEPRECATED.iter().find(|(v, k, _)| group.is_empty() && (*v, *k) == (version, kind));
         if let Some((_, _, since)) = deprecated {
-            ctx.warn(format!("{version} {kind} is deprecated in {since}"));
+            ctx.deprecated(format!("{version} {kind} is deprecated in {since}"));
         }
         if info.subresource.is_empty() {
             self.resource(&ctx, &resource, body).await

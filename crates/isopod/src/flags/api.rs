@@ -34,6 +34,12 @@ pub(crate) struct ApiFlags {
     /// Format of the audit log: json or legacy
     #[arg(long, default_value = "json", value_name = "FORMAT", help_heading = "Audit logging")]
     pub(crate) audit_log_format: String,
+    /// Limit the size of the events in the audit log
+    #[arg(long, switch = false, help_heading = "Audit logging")]
+    pub(crate) audit_log_truncate_enabled: bool,
+    /// With truncation, a larger event is written without its bodies, or dropped if it is still too large
+    #[arg(long, default_value_t = 100 << 10, value_name = "BYTES", help_heading = "Audit logging")]
+    pub(crate) audit_log_truncate_max_event_size: usize,
     /// Audit policy file (audit.k8s.io/v1 Policy) [default: Metadata level for everything except the cluster's own
     /// reads and leases]
     #[arg(long, value_name = "FILE", help_heading = "Audit logging")]
@@ -151,6 +157,11 @@ impl ApiFlags {
             "legacy" => audit::log::Format::Legacy,
             other => bail!("--audit-log-format: {other:?} must be json or legacy"),
         };
+        let event_bytes_max =
+            self.audit_log_truncate_enabled.then_some(self.audit_log_truncate_max_event_size);
+        if event_bytes_max == Some(0) {
+            bail!("--audit-log-truncate-max-event-size must be positive");
+        }
         Ok(audit::Config {
             policy,
             webhook: None,
@@ -160,6 +171,7 @@ impl ApiFlags {
                 max_backups: self.audit_log_maxbackup,
                 max_size_mib: self.audit_log_maxsize,
                 format,
+                event_bytes_max,
             }),
         })
     }

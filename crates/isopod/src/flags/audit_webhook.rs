@@ -1,6 +1,7 @@
 //! The flags of the audit webhook, under upstream's names.
 
-use anyhow::{Context, Result, bail};
+use super::Switch;
+use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use isopod_api::duration;
 use isopod_apiserver::audit::webhook::Config;
@@ -31,6 +32,15 @@ pub(crate) struct AuditWebhookFlags {
     #[arg(long, default_value = "10s", value_parser = duration::parse)]
     #[arg(value_name = "DURATION", help_heading = "Audit logging")]
     audit_webhook_initial_backoff: Duration,
+    /// Limit the size of the events and batches that are sent to the webhook
+    #[arg(long, switch = false, help_heading = "Audit logging")]
+    audit_webhook_truncate_enabled: bool,
+    /// With truncation, a larger event is sent without its bodies, or dropped if it is still too large
+    #[arg(long, default_value_t = 100 << 10, value_name = "BYTES", help_heading = "Audit logging")]
+    audit_webhook_truncate_max_event_size: usize,
+    /// With truncation, the maximum size of the events in one request to the webhook
+    #[arg(long, default_value_t = 10 << 20, value_name = "BYTES", help_heading = "Audit logging")]
+    audit_webhook_truncate_max_batch_size: usize,
 }
 
 impl AuditWebhookFlags {
@@ -54,6 +64,15 @@ impl AuditWebhookFlags {
             .context("--audit-webhook-batch-max-size must be positive")?;
         config.batch_wait_max = batch_wait_max;
         config.initial_backoff = self.audit_webhook_initial_backoff;
+        if self.audit_webhook_truncate_enabled {
+            let (event, batch) =
+                (self.audit_webhook_truncate_max_event_size, self.audit_webhook_truncate_max_batch_size);
+            ensure!(
+                (1..=batch).contains(&event),
+                "--audit-webhook-truncate-max-event-size must be positive and at most the batch size"
+            );
+            config.truncate(event, batch);
+        }
         Ok(Some(config))
     }
 }

@@ -61,7 +61,7 @@ pub(super) struct ObjectReference {
 }
 
 /// One event.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Clone, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Event<'a> {
     pub kind: &'static str,

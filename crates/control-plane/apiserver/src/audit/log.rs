@@ -53,6 +53,8 @@ pub struct Config {
     pub max_size_mib: u32,
     /// The audit log format.
     pub format: Format,
+    /// The size above which an event is truncated; `None` writes events whole.
+    pub event_bytes_max: Option<usize>,
 }
 
 impl Default for Config {
@@ -63,6 +65,7 @@ impl Default for Config {
             max_backups: 10,
             max_size_mib: 100,
             format: Format::Json,
+            event_bytes_max: None,
         }
     }
 }

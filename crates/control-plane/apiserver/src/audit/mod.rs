@@ -120,7 +120,9 @@ impl Audit {
     ) -> Result<Audit, Error> {
         let backends = Arc::new(Backends {
             log: config.log.as_ref().map(|log| log::Writer::open(log, Arc::clone(&clock))).transpose()?,
+            log_event_bytes_max: config.log.as_ref().and_then(|log| log.event_bytes_max),
             webhook: config.webhook.as_ref().map(|webhook| webhook::Queue::start(webhook, objects)),
+            webhook_event_bytes_max: config.webhook.as_ref().and_then(|webhook| webhook.event_bytes_max),
         });
         // Export the counter from the start, even while it is zero.
         lost(0);

@@ -42,6 +42,10 @@ pub struct Config {
     pub batch_wait_max: Duration,
     /// The delay before the first retry, which then doubles.
     pub initial_backoff: Duration,
+    /// The size above which an event is truncated.
+    pub(super) event_bytes_max: Option<usize>,
+    /// The size at which a batch takes no more events.
+    batch_bytes: usize,
 }
 
 impl Config {
@@ -61,7 +65,15 @@ impl Config {
             batch_size_max: Self::BATCH_SIZE_MAX,
             batch_wait_max: Duration::from_secs(30),
             initial_backoff: Duration::from_secs(10),
+            event_bytes_max: None,
+            batch_bytes: BATCH_BYTES,
         })
+    }
+
+    /// Truncates events to `event_bytes_max`, and keeps the events of one batch within `batch_bytes_max`.
+    pub fn truncate(&mut self, event_bytes_max: usize, batch_bytes_max: usize) {
+        self.event_bytes_max = Some(event_bytes_max);
+        self.batch_bytes = BATCH_BYTES.min(batch_bytes_max.saturating_sub(event_bytes_max));
     }
 }
 
@@ -134,7 +146,7 @@ async fn run(
                 }
                 Message::Flush(done) => flush = Some(done),
             }
-            if flush.is_none() && batch.len() < config.batch_size_max.get() && bytes < BATCH_BYTES {
+            if flush.is_none() && batch.len() < config.batch_size_max.get() && bytes < config.batch_bytes {
                 next = tokio::time::timeout_at(deadline, messages.recv()).await.ok().flatten();
             }
         }

@@ -174,7 +174,10 @@ impl Endpoint {
                 .header(header::HOST, &self.authority)
                 .header(header::CONTENT_TYPE, "application/json")
                 .header(header::ACCEPT, "application/json, */*")
-                .header(header::USER_AGENT, "kube-apiserver-admission");
+                .header(
+                    header::USER_AGENT,
+                    if self.in_cluster { "kube-apiserver-admission" } else { "kube-apiserver" },
+                );
             if let Some(authorization) = &authorization {
                 request = request.header(header::AUTHORIZATION, authorization);
             }

@@ -41,3 +41,35 @@ async fn events_are_batched_retried_and_flushed() {
     }
     server.stop();
 }
+
+#[tokio::test]
+async fn large_events_are_truncated_and_deprecated_apis_marked() {
+    let backend = Reviewer::start(|_| json!({})).await;
+    let mut webhook = audit::webhook::Config::new(&backend.kubeconfig()).unwrap();
+    webhook.truncate(2000, 2000);
+    let policy = "{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: Request, omitStages: [RequestReceived]}]}";
+    let mut config = config();
+    config.audit = Some(audit::Config {
+        policy: audit::parse_policy(policy).unwrap(),
+        log: None,
+        webhook: Some(webhook),
+    });
+    let server = server_of(config, MemoryStore::new(), |_| {}).await;
+    let (caller, long) = (Caller::new(&server), "x".repeat(2000));
+    let uri = "/api/v1/namespaces/default/endpoints";
+    caller.post(uri, &json!({"metadata": {"name": "small"}})).await;
+    caller.post(uri, &json!({"metadata": {"name": "large", "annotations": {"a": long}}})).await;
+    // Too large even without bodies.
+    caller.get(&format!("{uri}?{long}")).await;
+    server.finish_audit().await;
+    let batches = backend.take();
+    assert!(batches.len() == 2 && batches.iter().all(|list| list["items"][1].is_null()), "{batches:?}");
+    let (small, large) = (&batches[0]["items"][0], &batches[1]["items"][0]);
+    assert_eq!(small["requestObject"]["metadata"]["name"], "small");
+    assert_eq!(small["annotations"]["k8s.io/deprecated"], "true");
+    assert!(
+        large["requestObject"].is_null() && large["annotations"]["audit.k8s.io/truncated"] == "true",
+        "{large}"
+    );
+    server.stop();
+}
