@@ -69,6 +69,8 @@ pub struct Config {
     pub shutdown_delay: Duration,
     /// The probability that an HTTP/2 request makes its client reconnect; zero never does.
     pub goaway_chance: f64,
+    /// The `Strict-Transport-Security` header of all responses, if any.
+    pub strict_transport_security: Option<http::HeaderValue>,
     /// The flags that `/flagz` shows, without secrets.
     pub flags: BTreeMap<String, String>,
 }
@@ -137,6 +139,7 @@ impl Config {
             watch_timeout_min: crate::limits::WATCH_TIMEOUT_MIN,
             shutdown_delay: Duration::ZERO,
             goaway_chance: 0.0,
+            strict_transport_security: None,
             flags: BTreeMap::new(),
         }
     }

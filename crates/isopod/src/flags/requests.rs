@@ -27,6 +27,9 @@ pub(crate) struct RequestFlags {
     /// load balancer; at most 0.02
     #[arg(long, default_value_t = 0.0, value_name = "FRACTION", help_heading = "API server")]
     goaway_chance: f64,
+    /// Directives of the Strict-Transport-Security (HSTS) header, e.g. max-age=31536000,includeSubDomains,preload
+    #[arg(long, value_delimiter = ',', value_name = "LIST", help_heading = "API server")]
+    strict_transport_security_directives: Vec<String>,
 }
 
 impl RequestFlags {
@@ -44,6 +47,18 @@ impl RequestFlags {
         };
         config.shutdown_delay = self.shutdown_delay_duration;
         config.goaway_chance = self.goaway_chance;
+        let directives = &self.strict_transport_security_directives;
+        if directives.iter().any(|directive| !directive.is_empty()) {
+            let is_known = |directive: &String| match directive.strip_prefix("max-age=") {
+                Some(seconds) => seconds.parse::<u64>().is_ok(),
+                None => directive == "includeSubDomains" || directive == "preload",
+            };
+            ensure!(
+                directives.iter().all(is_known),
+                "--strict-transport-security-directives must be max-age=SECONDS, includeSubDomains or preload"
+            );
+            config.strict_transport_security = Some(directives.join("; ").parse()?);
+        }
         Ok(())
     }
 }

@@ -130,7 +130,14 @@ impl ApiServer {
                     let body = TrackedBody { body, left, has_ended: false };
                     body.map_err(|e| -> BoxError { e.into() }).boxed_unsync()
                 });
-                let response = server.handle_beside(request).await;
+                let hsts = server.config.strict_transport_security.clone();
+                let mut response = server.handle_beside(request).await;
+                if let Some(directives) = hsts {
+                    response
+                        .headers_mut()
+                        .entry(http::header::STRICT_TRANSPORT_SECURITY)
+                        .or_insert(directives);
+                }
                 Ok::<_, std::convert::Infallible>(if is_http2 && is_head {
                     without_body(response)
                 } else {
