@@ -143,7 +143,7 @@ impl ApiFlags {
         if let Some(path) = &self.admission_control_config_file {
             config.read_file(path).context("--admission-control-config-file")?;
         }
-        Ok(())
+        Ok(config.check_complete()?)
     }
 
     fn audit(&self, log: Option<&Path>) -> Result<audit::Config> {

@@ -57,6 +57,7 @@ pub const OFF_BY_DEFAULT: &[&str] = &[
     "AlwaysDeny",
     "AlwaysPullImages",
     "ExtendedResourceToleration",
+    "ImagePolicyWebhook",
     "LimitPodHardAntiAffinityTopology",
     "NamespaceAutoProvision",
     "NamespaceExists",
@@ -72,6 +73,8 @@ pub struct Shells<T> {
     pub namespace_auto_provision: T,
     /// The part of NodeRestriction that checks certificate requests.
     pub node_requests: T,
+    /// ImagePolicyWebhook.
+    pub image_policy: T,
     /// EventRateLimit.
     pub event_rate_limit: T,
     /// OwnerReferencesPermissionEnforcement.
@@ -101,6 +104,7 @@ pub fn in_order<T>(pure: impl Fn(&'static Plugin) -> T, shells: Shells<T>) -> Ve
     let Shells {
         namespace_auto_provision,
         node_requests,
+        image_policy,
         event_rate_limit,
         owner_references,
         certificate_approval,
@@ -124,6 +128,7 @@ pub fn in_order<T>(pure: impl Fn(&'static Plugin) -> T, shells: Shells<T>) -> Ve
         node_requests,
         pure(&taint_nodes_by_condition::PLUGIN),
         pure(&always_pull_images::PLUGIN),
+        image_policy,
         pure(&pod_security::PLUGIN),
         pure(&pod_node_selector::PLUGIN),
         pure(&priority::PLUGIN),

@@ -4,19 +4,22 @@
 //! cannot silently disable a policy.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use isopod_api::object::typed;
 use isopod_api::{Value, yaml};
 use isopod_apiserver_core::admission::{
     OFF_BY_DEFAULT, Settings, SettingsError, Shells, decode_versioned, in_order,
 };
 use serde::Deserialize;
 
+use super::image_policy::{self, ImageBackend, ImagePolicySection};
 use crate::webhook::{KubeconfigError, WebhookUsers};
 
 /// Upstream's plugins that would do nothing here: one is empty, and the other needs a feature gate that isopod lacks.
 const INERT: [&str; 2] = ["AlwaysAdmit", "JobValidation"];
 /// Upstream's plugins that can only be disabled.
-const UNSUPPORTED: [&str; 2] = ["ImagePolicyWebhook", "PodGroupProtection"];
+const UNSUPPORTED: [&str; 1] = ["PodGroupProtection"];
 
 /// An unusable configuration of admission.
 #[derive(Debug, thiserror::Error)]
@@ -34,6 +37,8 @@ pub enum ConfigError {
     Parse { path: PathBuf, source: yaml::Error },
     #[error("plugin {name}")]
     Plugin { name: String, source: Box<ConfigError> },
+    #[error("--enable-admission-plugins: {0} needs a section in --admission-control-config-file")]
+    NotConfigured(&'static str),
     #[error("no such plugin")]
     UnknownSection,
     #[error("kubeConfigFile must be an absolute file path")]
@@ -55,6 +60,7 @@ pub struct Config {
     pub settings: Settings,
     pub(super) mutating_users: WebhookUsers,
     pub(super) validating_users: WebhookUsers,
+    pub(super) image_backend: Option<Arc<ImageBackend>>,
 }
 
 #[derive(Default, Deserialize)]
@@ -108,23 +114,37 @@ impl Config {
         Ok(())
     }
 
+    /// Checks that the enabled plugins have the settings that they need.
+    ///
+    /// # Errors
+    /// If ImagePolicyWebhook has no backend.
+    pub fn check_complete(&self) -> Result<(), ConfigError> {
+        if self.is_enabled(image_policy::NAME) && self.image_backend.is_none() {
+            return Err(ConfigError::NotConfigured(image_policy::NAME));
+        }
+        Ok(())
+    }
+
     /// Applies the sections of an `AdmissionConfiguration` for the enabled plugins, and the files that they name.
     ///
     /// # Errors
     /// If a file cannot be read or is invalid.
     pub fn read_file(&mut self, path: &Path) -> Result<(), ConfigError> {
         let document = read(path)?;
-        // PodNodeSelector's own file, which is older than `AdmissionConfiguration`, is accepted in its place.
-        let is_legacy = document["kind"].is_null()
-            && document
-                .as_object()
-                .is_some_and(|fields| fields.keys().any(|key| key.as_str() == "podNodeSelectorPluginConfig"));
-        let mut sections = if is_legacy {
-            vec![PluginSection {
-                name: "PodNodeSelector".to_owned(),
+        // The files of these plugins are older than `AdmissionConfiguration`, and are accepted in its place.
+        let legacy =
+            [("PodNodeSelector", "podNodeSelectorPluginConfig"), (image_policy::NAME, "imagePolicy")];
+        let legacy: Vec<PluginSection> = legacy
+            .into_iter()
+            .filter(|(_, field)| document["kind"].is_null() && document.get(*field).is_some())
+            .map(|(name, field)| PluginSection {
+                name: name.to_owned(),
                 path: String::new(),
-                configuration: document,
-            }]
+                configuration: isopod_api::json!({(field): document[field]}),
+            })
+            .collect();
+        let mut sections = if !legacy.is_empty() {
+            legacy
         } else {
             let versions = ["apiserver.config.k8s.io/v1", "apiserver.k8s.io/v1alpha1"];
             let kinds = versions.map(|version| (version, "AdmissionConfiguration"));
@@ -162,6 +182,11 @@ impl Config {
         match name {
             "MutatingAdmissionWebhook" => self.mutating_users = webhook_users(&document)?,
             "ValidatingAdmissionWebhook" => self.validating_users = webhook_users(&document)?,
+            image_policy::NAME => {
+                let section: ImagePolicySection =
+                    typed(&document["imagePolicy"]).map_err(SettingsError::Decode)?;
+                self.image_backend = Some(Arc::new(ImageBackend::new(&section, section.durations()?)?));
+            }
             _ => self.settings.configure(name, &document)?,
         }
         Ok(())
@@ -195,6 +220,7 @@ fn names() -> Vec<&'static str> {
     let shells = Shells {
         namespace_auto_provision: "NamespaceAutoProvision",
         node_requests: "NodeRestriction",
+        image_policy: image_policy::NAME,
         event_rate_limit: "EventRateLimit",
         owner_references: "OwnerReferencesPermissionEnforcement",
         certificate_approval: "CertificateApproval",
@@ -240,7 +266,7 @@ mod tests {
         assert_eq!(enabled, [true, true, false, false]);
         for (enabled, disabled, why) in [
             ("", "Typo", "--disable-admission-plugins: unknown plugin"),
-            ("ImagePolicyWebhook", "", "is not supported"),
+            ("PodGroupProtection", "", "is not supported"),
             ("Priority", "Priority", "both contain Priority"),
         ] {
             assert!(config(enabled, disabled).validate().expect_err(why).to_string().contains(why));

@@ -8,6 +8,7 @@ mod claim_status;
 mod config;
 mod escalation;
 mod event_rate_limit;
+mod image_policy;
 mod mutating_policy;
 mod namespace_auto_provision;
 mod owner_references;
@@ -37,6 +38,10 @@ pub fn layers(
     let shells: Shells<Arc<dyn Admission>> = Shells {
         namespace_auto_provision: Arc::new(namespace_auto_provision::NamespaceAutoProvision::new(objects)),
         node_requests: Arc::new(certificates::NodeRequests),
+        image_policy: Arc::new(image_policy::ImagePolicy {
+            objects: Arc::clone(objects),
+            backend: config.image_backend.clone(),
+        }),
         event_rate_limit: Arc::new(event_rate_limit::EventRateLimit::new(&settings.event_limits)),
         owner_references: Arc::new(owner_references::OwnerReferences::new(objects, authorizers)),
         certificate_approval: Arc::new(certificates::SignerRight::approval(authorizers)),

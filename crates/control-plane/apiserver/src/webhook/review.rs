@@ -1,4 +1,4 @@
-//! Sends reviews to authentication and authorization webhooks and returns their status.
+//! Sends reviews to authentication, authorization and image policy webhooks and returns their status.
 //!
 //! As in upstream, transient failures are retried with backoff, for up to five attempts.
 
@@ -16,7 +16,7 @@ use crate::objects::Objects;
 const ANSWER_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum attempts per review.
 const ATTEMPTS: u32 = 5;
-/// The delay before the first retry.
+/// The default delay before the first retry.
 const PAUSE: Duration = Duration::from_millis(500);
 /// The backoff factor, as in upstream.
 const PAUSE_FACTOR: f64 = 1.5;
@@ -29,6 +29,8 @@ pub(crate) struct Reviewer {
     kubeconfig: PathBuf,
     /// The timeout per attempt.
     timeout: Duration,
+    /// The delay before the first retry.
+    pub(crate) first_pause: Duration,
     /// Whether the last call failed. Only transitions are logged, so that an outage does not flood the log.
     fails: AtomicBool,
 }
@@ -40,7 +42,13 @@ impl Reviewer {
     /// If the kubeconfig is unusable.
     pub(crate) fn new(kubeconfig: &Path, timeout: Duration) -> Result<Reviewer, KubeconfigError> {
         let endpoint = Endpoint::of_kubeconfig(kubeconfig)?;
-        Ok(Reviewer { endpoint, kubeconfig: kubeconfig.to_owned(), timeout, fails: AtomicBool::new(false) })
+        Ok(Reviewer {
+            endpoint,
+            kubeconfig: kubeconfig.to_owned(),
+            timeout,
+            first_pause: PAUSE,
+            fails: AtomicBool::new(false),
+        })
     }
 
     /// Sends a review and returns its status, giving up at `end`. `each` gets the result of every attempt.
@@ -52,7 +60,7 @@ impl Reviewer {
         mut each: impl FnMut(Duration, Option<&Failure>) + Send,
     ) -> Result<Value, Failure> {
         let body = Bytes::from(review.to_string());
-        let mut pause = PAUSE;
+        let mut pause = self.first_pause;
         let mut attempt = 1;
         loop {
             let started = Instant::now();

@@ -27,6 +27,7 @@ mod field_validation;
 mod full_store;
 mod gates;
 mod health;
+mod image_policy;
 mod impersonation;
 mod issuer_discovery;
 mod kms;
