@@ -41,6 +41,7 @@ mod policies;
 mod scheduling;
 mod security;
 mod servers;
+mod serving;
 mod snapshots;
 mod volumes;
 mod webhooks;
