@@ -7,7 +7,7 @@ use crate::authn::Config;
 use crate::objects::Objects;
 
 const NAMESPACE: &str = "kube-system";
-const NAME: &str = "extension-apiserver-authentication";
+pub(super) const NAME: &str = "extension-apiserver-authentication";
 
 pub(super) async fn ensure(config: &Config, objects: &dyn Objects) -> Result<(), Status> {
     let mut data = json!({});

@@ -34,6 +34,9 @@ const TOKEN_TRACKING: &str = "kube-apiserver-legacy-service-account-token-tracki
 /// Time between attempts to write the built-in objects to a full store.
 const RETRY: Duration = Duration::from_secs(5);
 
+/// How often deleted built-in objects are looked for, in the watch cache.
+const RESTORE_INTERVAL: Duration = Duration::from_secs(10);
+
 /// The parts of the server that bootstrapping needs.
 #[derive(Clone)]
 pub(crate) struct Tools {
@@ -65,6 +68,7 @@ pub(crate) async fn run(tools: Tools) -> Result<(), Status> {
     tokio::spawn(services::repair::run(allocator, Arc::clone(&clock), shutdown.clone()));
     tokio::spawn(flow::configure::keep(flow, objects, clock, shutdown.clone()));
     tokio::spawn(identity_lease::keep(tools.clone()));
+    tokio::spawn(keep_present(tools.clone()));
     tokio::spawn(kubernetes_service::keep(tools));
     tokio::spawn(compact::run(registry, shutdown));
     Ok(())
@@ -85,16 +89,53 @@ async fn ensure_later(tools: Tools) {
     }
 }
 
-async fn ensure(tools: &Tools) -> Result<(), Status> {
-    let Tools { config, clock, objects, flow, .. } = tools;
-    let objects = &**objects;
+/// Recreates deleted objects that the cluster cannot work without, until shutdown.
+async fn keep_present(tools: Tools) {
+    loop {
+        tokio::select! {
+            () = tools.shutdown.cancelled() => return,
+            () = tokio::time::sleep(RESTORE_INTERVAL) => {}
+        }
+        if let Err(status) = restore(&tools).await {
+            tracing::warn!(error = status.message, "failed to recreate a built-in object");
+        }
+    }
+}
+
+async fn restore(tools: &Tools) -> Result<(), Status> {
+    let objects = &*tools.objects;
+    let mut is_complete = objects.get("", "configmaps", "kube-system", TOKEN_TRACKING).await?.is_some();
     for name in NAMESPACES {
-        objects.ensure("", "namespaces", "", json!({"metadata": {"name": name}})).await?;
+        is_complete &= objects.get("", "namespaces", "", name).await?.is_some();
+    }
+    if !is_complete {
+        ensure_namespaces_and_tracking(tools).await?;
+    }
+    if objects.get("", "services", "default", "kubernetes").await?.is_none()
+        || objects.get("networking.k8s.io", "servicecidrs", "", "kubernetes").await?.is_none()
+    {
+        kubernetes_service::create(tools).await?;
+    }
+    if objects.get("", "configmaps", "kube-system", authentication_config::NAME).await?.is_none() {
+        authentication_config::ensure(&tools.config.authentication, objects).await?;
+    }
+    Ok(())
+}
+
+async fn ensure_namespaces_and_tracking(tools: &Tools) -> Result<(), Status> {
+    for name in NAMESPACES {
+        tools.objects.ensure("", "namespaces", "", json!({"metadata": {"name": name}})).await?;
     }
     // Upstream's legacy token cleaner needs to know when tracking began.
-    let since = clock.now().strftime("%Y-%m-%d").to_string();
+    let since = tools.clock.now().strftime("%Y-%m-%d").to_string();
     let tracking = json!({"metadata": {"name": TOKEN_TRACKING}, "data": {"since": since}});
-    objects.ensure("", "configmaps", "kube-system", tracking).await?;
+    tools.objects.ensure("", "configmaps", "kube-system", tracking).await
+}
+
+async fn ensure(tools: &Tools) -> Result<(), Status> {
+    let Tools { config, objects, flow, .. } = tools;
+    let objects = &**objects;
+    ensure_namespaces_and_tracking(tools).await?;
     priority_classes::ensure(objects).await?;
     authentication_config::ensure(&config.authentication, objects).await?;
     tokio::try_join!(rbac::reconcile(objects), flow::configure::ensure(flow, objects))?;

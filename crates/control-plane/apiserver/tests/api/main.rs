@@ -11,6 +11,7 @@ mod apply_schemas;
 mod audit;
 mod audit_webhook;
 mod authorization_webhook;
+mod built_in_objects;
 mod compat;
 mod components;
 mod console;
