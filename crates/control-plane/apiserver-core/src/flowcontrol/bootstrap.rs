@@ -138,6 +138,10 @@ pub fn reconciled(current: &Value, expected: &Value) -> Option<Value> {
     }
     let mut wanted = current.clone();
     wanted["spec"] = expected["spec"].clone();
+    // The shares of the exempt level are the administrator's to set.
+    if expected["spec"]["type"] == "Exempt" && current["spec"]["exempt"].is_object() {
+        wanted["spec"]["exempt"] = current["spec"]["exempt"].clone();
+    }
     // The annotation of a mandatory object has no effect, so a user's value is kept.
     if !mandatory || current["metadata"]["annotations"][AUTO_UPDATE].is_null() {
         wanted["metadata"]["annotations"][AUTO_UPDATE] = json!("true");
@@ -161,6 +165,9 @@ mod tests {
         changed["metadata"]["annotations"] = json!({});
         changed["metadata"]["generation"] = json!(2);
         assert_eq!(reconciled(&changed, expected), None);
+        let mut exempt = priority_levels()[0].clone();
+        exempt["spec"]["exempt"]["nominalConcurrencyShares"] = json!(30);
+        assert_eq!(reconciled(&exempt, &priority_levels()[0]), None);
         let catch_all = &priority_levels()[1];
         let mut changed = catch_all.clone();
         changed["spec"]["limited"]["nominalConcurrencyShares"] = json!(500);
