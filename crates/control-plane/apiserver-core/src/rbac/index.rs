@@ -140,7 +140,7 @@ impl RbacIndex {
             match self.rules("", &binding.role) {
                 Err(error) => missing.push(error.to_string()),
                 Ok(rules) if rules.iter().any(|rule| rule.allows(request)) => {
-                    let role = describe_role(&binding.role, "");
+                    let role = describe_role(&binding.role);
                     let subject = describe_subject(subject);
                     return RbacDecision::Allowed(format!(
                         "RBAC: allowed by ClusterRoleBinding {name:?} of {role} to {subject}"
@@ -158,7 +158,7 @@ impl RbacIndex {
                 Err(error) => missing.push(error.to_string()),
                 // Non-resource URLs can be granted only cluster-wide.
                 Ok(rules) if request.is_resource && rules.iter().any(|rule| rule.allows(request)) => {
-                    let role = describe_role(&binding.role, request.namespace);
+                    let role = describe_role(&binding.role);
                     let (namespace, subject) = (request.namespace, describe_subject(subject));
                     return RbacDecision::Allowed(format!(
                         "RBAC: allowed by RoleBinding \"{name}/{namespace}\" of {role} to {subject}"
@@ -251,10 +251,10 @@ fn parse_binding(binding: &Value, namespace: &str) -> Option<Binding> {
     Some(Binding { role, subjects: subjects.iter().filter_map(subject).collect() })
 }
 
-fn describe_role(role: &RoleRef, namespace: &str) -> String {
+fn describe_role(role: &RoleRef) -> String {
     match role {
         RoleRef::ClusterRole(name) => format!("ClusterRole {name:?}"),
-        RoleRef::Role(name) => format!("Role \"{name}/{namespace}\""),
+        RoleRef::Role(name) => format!("Role {name:?}"),
     }
 }
 
@@ -332,9 +332,7 @@ mod tests {
             "RBAC: allowed by RoleBinding \"read/a\" of ClusterRole \"reader\" to ServiceAccount \"bot/a\"";
         assert_eq!(ask(&index, "system:serviceaccount:a:bot", &[], "get", "a"), bot);
         assert_eq!(ask(&index, "system:serviceaccount:b:bot", &[], "get", "a"), "no ");
-        assert!(
-            ask(&index, "jane", &["devs"], "update", "a").contains("Role \"writer/a\" to Group \"devs\"")
-        );
+        assert!(ask(&index, "jane", &["devs"], "update", "a").contains("Role \"writer\" to Group \"devs\""));
         assert!(ask(&index, "jane", &["ops"], "get", "").contains("ClusterRoleBinding \"all\""));
         assert_eq!(
             ask(&index, "max", &[], "get", "a"),
