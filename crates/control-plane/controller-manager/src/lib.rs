@@ -65,7 +65,7 @@ pub fn run(
             work(shutdown).await;
             return Ok(());
         };
-        match LeaderElector::new(clients(SELF), election).run(shutdown, work).await {
+        match LeaderElector::new(clients(SELF), election).recording(SELF).run(shutdown, work).await {
             ElectionOutcome::Finished(()) | ElectionOutcome::NeverLed => Ok(()),
             ElectionOutcome::Lost => Err(Error::LostLease),
         }

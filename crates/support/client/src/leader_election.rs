@@ -19,8 +19,12 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
 use crate::clock::{Clock, SystemClock};
+use crate::event_recorder::{EventRecorder, EventType, object_reference};
 use crate::failure_log::FailureLog;
 use crate::list_watch::jittered;
+
+/// The least time that an attempt gets, however short the configured timings are.
+const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
 static STATUS: LazyLock<IntGaugeVec> = LazyLock::new(|| {
     register_int_gauge_vec!(
@@ -148,13 +152,21 @@ pub struct LeaderElector {
     /// The lease as last seen, and when it was seen to change.
     observed: Option<(Lease, Instant)>,
     failures: FailureLog,
+    recorder: Option<EventRecorder>,
 }
 
 impl LeaderElector {
     /// A candidate that uses `client`.
     pub fn new(client: kube::Client, config: LeaderElectionConfig) -> Self {
         let api = Api::namespaced(client, &config.namespace);
-        Self { api, config, observed: None, failures: FailureLog::default() }
+        Self { api, config, observed: None, failures: FailureLog::default(), recorder: None }
+    }
+
+    /// Records `LeaderElection` events on the Lease as `component`. Must be called within a tokio runtime.
+    #[must_use]
+    pub fn recording(mut self, component: &str) -> Self {
+        self.recorder = Some(EventRecorder::new(self.api.clone().into_client(), component, ""));
+        self
     }
 
     /// Waits to lead, then runs `work` while the lease can be renewed. The token given to `work` is cancelled when
@@ -172,6 +184,7 @@ impl LeaderElector {
         }
         info!(lease = self.config.name, identity = self.config.identity, "acquired the leader lease");
         status.set(1);
+        self.record("became leader");
         let stop = shutdown.child_token();
         let mut work = std::pin::pin!(work(stop.clone()));
         let ended = tokio::select! {
@@ -180,11 +193,19 @@ impl LeaderElector {
         };
         status.set(0);
         stop.cancel();
+        self.record("stopped leading");
         match &ended {
             ElectionOutcome::Lost => warn!(lease = self.config.name, "lost the leader lease"),
             _ => self.release().await,
         }
         ended
+    }
+
+    fn record(&self, what: &str) {
+        if let (Some(recorder), Some((lease, _))) = (&self.recorder, &self.observed) {
+            let message = format!("{} {what}", self.config.identity);
+            recorder.event(object_reference(lease), EventType::Normal, "LeaderElection", message);
+        }
     }
 
     async fn acquire(&mut self) {
@@ -199,10 +220,11 @@ impl LeaderElector {
     /// Returns when the lease could not be renewed within the deadline.
     async fn renew(&mut self) {
         let mut renewed = Instant::now();
+        let mut attempt = renewed;
         loop {
-            tokio::time::sleep(self.config.retry_period).await;
+            tokio::time::sleep_until(attempt + self.config.retry_period).await;
             let deadline = renewed + self.config.renew_deadline;
-            let attempt = Instant::now();
+            attempt = Instant::now();
             match tokio::time::timeout_at(deadline, self.try_acquire_or_renew()).await {
                 Ok(true) => renewed = attempt,
                 Ok(false) if Instant::now() < deadline => {}
@@ -212,7 +234,10 @@ impl LeaderElector {
     }
 
     async fn try_acquire_or_renew(&mut self) -> bool {
-        match self.attempt().await {
+        // One request that is never answered must not use up the whole renew deadline.
+        let timeout = (self.config.renew_deadline / 2).max(ATTEMPT_TIMEOUT_MIN);
+        let result = tokio::time::timeout(timeout, self.attempt()).await;
+        match result.unwrap_or_else(|elapsed| Err(kube::Error::Service(Box::new(elapsed)))) {
             Ok(held) => {
                 self.failures.connected();
                 self.failures.reset();
@@ -227,6 +252,15 @@ impl LeaderElector {
 
     async fn attempt(&mut self) -> Result<bool, kube::Error> {
         let now = SystemClock.now();
+        // The leader needs no read: the update fails if anyone else has written the Lease.
+        if let Some((known, _)) = self.observed.as_ref().filter(|(known, _)| self.holds(known)) {
+            let spec = Some(self.held_spec(known.spec.as_ref(), now));
+            let lease = Lease { metadata: known.metadata.clone(), spec };
+            if let Ok(renewed) = self.api.replace(&self.config.name, &PostParams::default(), &lease).await {
+                self.observe(renewed);
+                return Ok(true);
+            }
+        }
         let Some(mut lease) = self.api.get_opt(&self.config.name).await? else {
             let lease = Lease {
                 metadata: ObjectMeta {
@@ -250,6 +284,10 @@ impl LeaderElector {
         let replaced = self.api.replace(&self.config.name, &PostParams::default(), &lease).await?;
         self.observe(replaced);
         Ok(true)
+    }
+
+    fn holds(&self, lease: &Lease) -> bool {
+        lease.spec.as_ref().and_then(|spec| spec.holder_identity.as_ref()) == Some(&self.config.identity)
     }
 
     /// Remembers when the lease changed, by this process's monotonic clock.
@@ -285,21 +323,26 @@ impl LeaderElector {
 
     /// Releases the lease, so that another candidate can acquire it immediately.
     async fn release(&mut self) {
-        let now = SystemClock.now();
-        let Some((mut lease, _)) = self.observed.take() else { return };
-        let Some(spec) = &mut lease.spec else { return };
-        if spec.holder_identity.as_ref() != Some(&self.config.identity) {
-            return;
-        }
-        spec.holder_identity = Some(String::new());
-        spec.lease_duration_seconds = Some(1);
-        spec.renew_time = Some(MicroTime(now));
-        spec.acquire_time = Some(MicroTime(now));
-        let params = PostParams::default();
-        let replace = self.api.replace(&self.config.name, &params, &lease);
-        if let Ok(Err(error)) = tokio::time::timeout(self.config.retry_period, replace).await {
+        let release = async {
+            // A renewal that was in flight at shutdown may have changed the resource version.
+            let mut lease = self.api.get(&self.config.name).await?;
+            if !self.holds(&lease) {
+                return Ok(());
+            }
+            let (spec, now) = (lease.spec.get_or_insert_default(), SystemClock.now());
+            spec.holder_identity = Some(String::new());
+            spec.lease_duration_seconds = Some(1);
+            spec.renew_time = Some(MicroTime(now));
+            spec.acquire_time = Some(MicroTime(now));
+            self.api.replace(&self.config.name, &PostParams::default(), &lease).await.map(drop)
+        };
+        let timeout = self.config.retry_period.max(ATTEMPT_TIMEOUT_MIN);
+        if let Ok(Err(error)) = tokio::time::timeout(timeout, release).await {
             let error = &error as &dyn std::error::Error;
             debug!(lease = self.config.name, error, "failed to release the leader lease");
         }
     }
 }
+
+#[cfg(test)]
+mod tests;
