@@ -84,7 +84,7 @@ pub fn run(
         let Some(election) = config.leader_elect.clone() else {
             return lead(config, client, informers, shutdown).await;
         };
-        let elector = LeaderElector::new(client.clone(), election);
+        let elector = LeaderElector::new(client.clone(), election).recording("default-scheduler");
         match elector.run(shutdown, |stop| lead(config, client, informers, stop)).await {
             isopod_client::leader_election::ElectionOutcome::Finished(result) => result,
             isopod_client::leader_election::ElectionOutcome::NeverLed => Ok(()),
