@@ -38,7 +38,7 @@ const WRITES_MAX: usize = 8;
 const TRIES_MAX: u32 = 12;
 const RETRY_MIN: Duration = Duration::from_millis(100);
 const RETRY_MAX: Duration = Duration::from_secs(10);
-/// The API server's limit on an event's message.
+/// The API server's limit on the message of an event with an `eventTime`; other events have none.
 const MESSAGE_BYTES_MAX: usize = 1024;
 
 static DROPPED: LazyLock<IntCounter> = LazyLock::new(|| {
@@ -171,7 +171,7 @@ impl EventRecorder {
             first_timestamp: Some(Time(now)),
             last_timestamp: Some(Time(now)),
             involved_object: object,
-            message: Some(truncated(message)),
+            message: Some(if action.is_some() { truncated(message) } else { message }),
             reason: Some(reason.to_owned()),
             reporting_component: Some(self.component.clone()),
             reporting_instance: Some(self.instance(action.is_some())),
@@ -435,5 +435,19 @@ mod tests {
         let message = truncated("é".repeat(600));
         assert!(message.len() <= MESSAGE_BYTES_MAX && message.ends_with("é..."));
         assert_eq!(truncated("short".into()), "short");
+    }
+
+    #[tokio::test]
+    async fn only_an_event_with_an_action_has_its_message_cut() {
+        let recorder = EventRecorder::new(slow_server(&Arc::default()), "tester", "");
+        let length = |action| {
+            let (long, now) = ("x".repeat(2000), Timestamp::UNIX_EPOCH);
+            recorder
+                .make(about("p"), None, EventType::Warning, "Failed", long, action, now)
+                .message
+                .unwrap()
+                .len()
+        };
+        assert_eq!((length(None), length(Some("Binding"))), (2000, MESSAGE_BYTES_MAX));
     }
 }
