@@ -1,5 +1,5 @@
 //! A client for each controller, authenticated as its own service account in kube-system and so limited to its RBAC
-//! role. Tokens come from the TokenRequest API and are renewed before they expire.
+//! role. Tokens come from the TokenRequest API and are renewed before they expire, or when the API server rejects them.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::ServiceAccount;
 use kube::Api;
 use kube::api::{ObjectMeta, PostParams};
 use kube::client::Body;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
@@ -80,16 +80,18 @@ impl Accounts {
         }
         let (send, receive) = watch::channel(None);
         let (manager, clock, shutdown) = (self.manager.clone(), self.clock.clone(), self.shutdown.clone());
-        let account = name.to_owned();
+        let (account, rejected) = (name.to_owned(), Arc::new(Notify::new()));
+        let renew = rejected.clone();
         tokio::spawn(async move {
             tokio::select! {
                 () = shutdown.cancelled() => {}
-                () = keep_token(manager, &account, &*clock, &send) => {}
+                () = keep_token(manager, &account, &*clock, &send, &renew) => {}
             }
         });
         let bare = self.bare.clone();
-        let service =
-            tower::service_fn(move |request| send_with_token(bare.clone(), receive.clone(), request));
+        let service = tower::service_fn(move |request| {
+            send_with_token(bare.clone(), receive.clone(), rejected.clone(), request)
+        });
         kube::Client::new(service, NAMESPACE)
     }
 }
@@ -97,13 +99,19 @@ impl Accounts {
 async fn send_with_token(
     bare: kube::Client,
     mut token: watch::Receiver<Option<Arc<str>>>,
+    rejected: Arc<Notify>,
     mut request: http::Request<Body>,
 ) -> Result<http::Response<Body>, tower::BoxError> {
     let token = token.wait_for(Option::is_some).await?.clone().unwrap_or_default();
     let mut value = http::HeaderValue::try_from(format!("Bearer {token}"))?;
     value.set_sensitive(true);
     request.headers_mut().insert(http::header::AUTHORIZATION, value);
-    Ok(bare.send(request).await?)
+    let response = bare.send(request).await?;
+    if response.status() == http::StatusCode::UNAUTHORIZED {
+        // The account was deleted, or the signing key replaced.
+        rejected.notify_waiters();
+    }
+    Ok(response)
 }
 
 async fn keep_token(
@@ -111,13 +119,19 @@ async fn keep_token(
     name: &str,
     clock: &dyn Clock,
     send: &watch::Sender<Option<Arc<str>>>,
+    rejected: &Notify,
 ) {
     loop {
         match request_token(&manager, name).await {
             Ok((token, end)) => {
                 send.send_replace(Some(token));
                 let life = Duration::try_from(end.duration_since(clock.now())).unwrap_or(RETRY);
-                tokio::time::sleep(life.mul_f64(REPLACE_AT)).await;
+                let is_rejected = async {
+                    // At most one new token in this time, in case the API server rejects them all.
+                    tokio::time::sleep(RETRY).await;
+                    rejected.notified().await;
+                };
+                let _ = tokio::time::timeout(life.mul_f64(REPLACE_AT), is_rejected).await;
             }
             Err(error) => {
                 warn!(
@@ -182,6 +196,9 @@ mod tests {
                     }
                 },
                 false if request.method() == "POST" => (409, json!({"code": 409, "message": "there"})),
+                false if user == "Bearer t1" && path.ends_with("/late") => {
+                    (401, json!({"code": 401, "message": "no"}))
+                }
                 false => (200, json!({"metadata": {}})),
             };
             let response = Response::builder().status(code).body(body.to_string()).unwrap();
@@ -209,6 +226,18 @@ mod tests {
         let own: Api<ServiceAccount> = Api::namespaced(accounts.client(crate::SELF), "a");
         own.get("x").await.unwrap();
         assert_eq!(manager.lock().last().unwrap(), &format!("- GET {path}"));
+        stop.cancel();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_rejected_token_is_replaced() {
+        let (log, stop) = (Log::default(), CancellationToken::new());
+        let accounts = Accounts::new(api_server(&log), api_server(&log), Arc::new(SystemClock), stop.clone());
+        let api: Api<ServiceAccount> = Api::namespaced(accounts.client("job-controller"), "a");
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        api.get("late").await.unwrap_err();
+        tokio::time::sleep(RETRY).await;
+        api.get("late").await.unwrap();
         stop.cancel();
     }
 }
