@@ -1,7 +1,7 @@
 //! Taint-based eviction: evicts pods that do not tolerate a NoExecute taint, or whose toleration has expired.
 //!
 //! The eviction time derives from the taint's `timeAdded`, so restarting this process does not extend it.
-//! Matches upstream's pkg/controller/tainteviction.
+//! Matches upstream's pkg/controller/tainteviction: a scheduled eviction can be cancelled, but not postponed.
 
 use std::time::Duration;
 
@@ -15,31 +15,32 @@ use crate::meta::{Meta, plus_seconds, reference, time, until};
 use crate::plan::{Action, Event, PatchKind, Plan, Target, Tolerate};
 use crate::pods;
 
+/// The reason of an evicted pod's `DisruptionTarget` condition.
+const REASON: &str = "DeletionByTaintManager";
+
 /// When a pod on a node is to be evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EvictionTime {
     /// Never: all taints are tolerated without limit.
     Never,
+    /// At once: a taint is not tolerated.
+    Now,
     /// At this time.
     At(Timestamp),
 }
 
 /// Matches the node's NoExecute taints against the pod's tolerations. A taint without `timeAdded`, such as one set
-/// manually, counts from `seen`.
-pub fn due(pod: &Pod, node: &Node, seen: Timestamp, now: Timestamp) -> EvictionTime {
+/// manually, counts from now.
+pub fn due(pod: &Pod, node: &Node, now: Timestamp) -> EvictionTime {
     let tolerations = pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default();
     let mut at: Option<Timestamp> = None;
     for taint in taints::of(node).iter().filter(|taint| taint.effect == "NoExecute") {
         // Only the first matching toleration counts.
         let Some(toleration) = tolerations.iter().find(|toleration| tolerates(toleration, taint)) else {
-            return EvictionTime::At(now);
+            return EvictionTime::Now;
         };
         if let Some(seconds) = toleration.toleration_seconds {
-            let mut since = taint.time_added.as_ref().map_or(seen, |time| time.0);
-            if [taints::NOT_READY, taints::UNREACHABLE].contains(&taint.key.as_str()) {
-                // These two replace each other, which must not postpone the eviction from a flapping node.
-                since = since.min(seen);
-            }
+            let since = taint.time_added.as_ref().map_or(now, |time| time.0);
             // A pod that arrived after the taint was added gets its full toleration period.
             let start = bound_at(pod).map_or(since, |bound| bound.max(since));
             let end = plus_seconds(start, seconds.max(0));
@@ -55,44 +56,46 @@ fn bound_at(pod: &Pod) -> Option<Timestamp> {
     scheduled.map(|time| time.0).max(pod.created())
 }
 
-/// Reconciles one pod; `scheduled` is when its eviction was scheduled, if it was.
-pub fn reconcile(pod: &Pod, node: &Node, scheduled: Option<Timestamp>, now: Timestamp) -> Plan {
+/// Reconciles one pod. `scheduled` is the time of its eviction, which the caller keeps between passes.
+pub fn reconcile(pod: &Pod, node: &Node, scheduled: &mut Option<Timestamp>, now: Timestamp) -> Plan {
     let mut plan = Plan::nothing();
-    if pod.deleting() {
-        return plan;
-    }
-    let at = match due(pod, node, scheduled.unwrap_or(now), now) {
+    let at = match due(pod, node, now) {
         EvictionTime::Never => {
-            if scheduled.is_some() {
+            if scheduled.take().is_some_and(|at| at > now) {
                 let text = format!("Cancelling deletion of Pod {}/{}", pod.namespace(), pod.name());
                 plan.note(Event::normal(reference(pod), "TaintManagerEviction", text));
             }
             return plan;
         }
-        EvictionTime::At(at) => at,
+        EvictionTime::Now => *scheduled.insert(now),
+        EvictionTime::At(at) => *scheduled.get_or_insert(at),
     };
     if at > now {
         plan.requeue(until(at, now).max(Duration::from_millis(10)));
         return plan;
     }
+    let marked = pods::condition(pod, "DisruptionTarget").filter(|condition| condition.status == "True");
+    if pod.deleting() && marked.is_some_and(|condition| condition.reason.as_deref() == Some(REASON)) {
+        return plan;
+    }
     let text = format!("Marking for deletion Pod {}/{}", pod.namespace(), pod.name());
     plan.note(Event::normal(reference(pod), "TaintManagerEviction", text));
-    let gone = Tolerate { not_found: true, ..Tolerate::default() };
-    plan.push(disruption(
-        pod,
-        "DeletionByTaintManager",
-        "Taint manager: deleting due to NoExecute taint",
-        now,
-    ));
-    plan.push(Action::delete(pod).tolerating(gone));
+    // A terminating pod gets the condition too, so that a Job's failure policy sees why it never finished.
+    plan.push(disruption(pod, REASON, "Taint manager: deleting due to NoExecute taint", now));
+    if !pod.deleting() {
+        plan.push(Action::delete(pod));
+    }
     plan
 }
 
 /// The patch that adds the `DisruptionTarget` condition to a pod.
 pub(crate) fn disruption(pod: &Pod, reason: &str, message: &str, now: Timestamp) -> Action {
+    let before = pods::condition(pod, "DisruptionTarget").filter(|condition| condition.status == "True");
+    let since =
+        before.and_then(|condition| condition.last_transition_time.clone()).unwrap_or_else(|| time(now));
     let mut condition = json!({
         "type": "DisruptionTarget", "status": "True", "reason": reason, "message": message,
-        "lastTransitionTime": time(now),
+        "lastTransitionTime": since,
     });
     if let Some(generation) = pod.metadata.generation {
         condition["observedGeneration"] = json!(generation);
@@ -131,7 +134,8 @@ mod tests {
             json!([{"key": taints::UNREACHABLE, "operator": "Exists", "effect": "NoExecute",
                 "tolerationSeconds": seconds}])
         };
-        let show = |tolerations| crate::plan::describe(&reconcile(&pod(tolerations), &node(), None, now));
+        let show =
+            |tolerations| crate::plan::describe(&reconcile(&pod(tolerations), &node(), &mut None, now));
         assert_eq!(show(unreachable(json!(300))), "requeue 200s\n");
         assert_eq!(show(unreachable(json!(null))), "");
         assert_eq!(show(json!([{"operator": "Exists"}])), "");
@@ -150,12 +154,49 @@ mod tests {
         .unwrap();
         let pod = pod(json!([{"key": "k", "operator": "Exists", "tolerationSeconds": 5}]));
         let seen = plus_seconds(Timestamp::UNIX_EPOCH, 100);
-        let show = |scheduled, after| {
-            crate::plan::describe(&reconcile(&pod, &node, scheduled, plus_seconds(seen, after)))
+        let mut scheduled = None;
+        let mut show =
+            |after| crate::plan::describe(&reconcile(&pod, &node, &mut scheduled, plus_seconds(seen, after)));
+        assert_eq!(show(0), "requeue 5s\n");
+        assert_eq!(show(3), "requeue 2s\n");
+        assert!(show(5).contains("delete pods/p"));
+        assert!(show(6).contains("delete pods/p"), "a failed deletion is repeated without another wait");
+    }
+
+    #[test]
+    fn a_scheduled_eviction_is_cancelled_or_hastened_but_never_postponed() {
+        let at = |seconds| plus_seconds(Timestamp::UNIX_EPOCH, seconds);
+        for (tolerations, first_line) in [
+            (json!([{"operator": "Exists", "tolerationSeconds": 3600}]), "requeue 200s"),
+            (json!([{"operator": "Exists"}]), "event TaintManagerEviction Cancelling deletion of Pod d/p"),
+            (json!([]), "event TaintManagerEviction Marking for deletion Pod d/p"),
+        ] {
+            let plan = reconcile(&pod(tolerations), &node(), &mut Some(at(300)), at(100));
+            assert_eq!(crate::plan::describe(&plan).lines().next(), Some(first_line));
+        }
+    }
+
+    #[test]
+    fn a_terminating_pod_is_marked_once() {
+        let show = |reason: &str| {
+            let mut pod = pod(json!([]));
+            pod.metadata.deletion_timestamp = Some(time(Timestamp::UNIX_EPOCH));
+            let condition = json!({"type": "DisruptionTarget", "status": "True", "reason": reason,
+                "lastTransitionTime": "1970-01-01T00:00:07Z"});
+            pod.status = isopod_api::object::typed(&json!({"conditions": [condition]})).unwrap();
+            crate::plan::describe(&reconcile(
+                &pod,
+                &node(),
+                &mut None,
+                plus_seconds(Timestamp::UNIX_EPOCH, 100),
+            ))
         };
-        assert_eq!(show(None, 0), "requeue 5s\n");
-        assert_eq!(show(Some(seen), 3), "requeue 2s\n");
-        assert!(show(Some(seen), 5).contains("delete pods/p"));
+        let text = show("EvictionByEvictionAPI");
+        assert!(
+            text.contains(REASON) && text.contains("00:00:07Z") && !text.contains("delete pods"),
+            "{text}"
+        );
+        assert_eq!(show(REASON), "");
     }
 
     #[test]
@@ -163,18 +204,21 @@ mod tests {
         let at = |seconds| plus_seconds(Timestamp::UNIX_EPOCH, seconds);
         let limited = json!({"key": taints::UNREACHABLE, "operator": "Exists", "tolerationSeconds": 300});
         let first_counts = pod(json!([{"operator": "Exists"}, limited]));
-        assert_eq!(due(&first_counts, &node(), at(900), at(900)), EvictionTime::Never);
+        assert_eq!(due(&first_counts, &node(), at(900)), EvictionTime::Never);
 
         let mut newcomer = pod(json!([limited]));
         newcomer.metadata.creation_timestamp = Some(time(at(800)));
-        assert_eq!(due(&newcomer, &node(), at(900), at(900)), EvictionTime::At(at(1100)));
+        assert_eq!(due(&newcomer, &node(), at(900)), EvictionTime::At(at(1100)));
 
         let mut swapped = node();
         swapped.spec.as_mut().unwrap().taints.as_mut().unwrap()[0].time_added = Some(time(at(200)));
-        assert_eq!(due(&pod(json!([limited])), &swapped, at(10), at(200)), EvictionTime::At(at(310)));
+        let plan = reconcile(&pod(json!([limited])), &swapped, &mut Some(at(310)), at(200));
+        assert_eq!(plan.requeue_after, Some(Duration::from_secs(110)));
 
         let mut finished = pod(json!([]));
         finished.status.as_mut().unwrap().phase = Some("Succeeded".to_owned());
-        assert!(crate::plan::describe(&reconcile(&finished, &node(), None, at(1))).contains("delete pods/p"));
+        assert!(
+            crate::plan::describe(&reconcile(&finished, &node(), &mut None, at(1))).contains("delete pods/p")
+        );
     }
 }

@@ -138,10 +138,11 @@ impl Monitor {
         let gone: Vec<String> =
             self.nodes.keys().filter(|name| !present.contains(name.as_str())).cloned().collect();
         for name in gone {
-            self.nodes.remove(&name);
+            let uid = self.nodes.remove(&name).map(|health| health.uid);
             let about = k8s_openapi::api::core::v1::ObjectReference {
                 kind: Some("Node".to_owned()),
                 name: Some(name.clone()),
+                uid,
                 api_version: Some("v1".to_owned()),
                 ..Default::default()
             };

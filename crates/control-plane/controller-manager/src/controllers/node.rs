@@ -184,8 +184,8 @@ pub(crate) fn register_eviction(context: &Context) -> Option<Running> {
     let mut control = ControlLoop::new(context, "noexec_taint_pod", ACCOUNT);
     control.component("taint-eviction-controller");
     let store = nodes.store();
-    // When each pending eviction was scheduled.
-    let scheduled: Arc<Mutex<HashMap<ObjectKey, Timestamp>>> = Arc::default();
+    // The time of each scheduled eviction, with the UID of the pod, since its name can be used again.
+    let scheduled: Arc<Mutex<HashMap<ObjectKey, (String, Timestamp)>>> = Arc::default();
     let announced = scheduled.clone();
     control.on(&pods, move |queue, change| {
         let pod = change.object();
@@ -195,7 +195,7 @@ pub(crate) fn register_eviction(context: &Context) -> Option<Running> {
         }
         if let Change::Updated { old, new } = change {
             let spec = |pod: &Pod| pod.spec.as_ref().and_then(|spec| spec.tolerations.clone());
-            if podview::node(old) == podview::node(new) && spec(old) == spec(new) {
+            if old.uid() == new.uid() && podview::node(old) == podview::node(new) && spec(old) == spec(new) {
                 return;
             }
         }
@@ -222,16 +222,12 @@ pub(crate) fn register_eviction(context: &Context) -> Option<Running> {
     });
     let (nodes, pods, context) = (nodes.store(), pods.store(), context.clone());
     Some(control.run(move |key, _| {
+        let remembered = scheduled.lock().remove(key);
         let Some(pod) = pods.get(key) else { return Plan::nothing() };
         let Some(node) = nodes.find("", podview::node(&pod)) else { return Plan::nothing() };
-        let now = context.now();
-        let since = scheduled.lock().get(key).copied();
-        let plan = eviction::reconcile(&pod, &node, since, now);
-        if plan.requeue_after.is_some() {
-            scheduled.lock().entry(key.clone()).or_insert(now);
-        } else {
-            scheduled.lock().remove(key);
-        }
+        let mut at = remembered.filter(|(uid, _)| uid == pod.uid()).map(|(_, at)| at);
+        let plan = eviction::reconcile(&pod, &node, &mut at, context.now());
+        scheduled.lock().extend(at.map(|at| (key.clone(), (pod.uid().to_owned(), at))));
         plan
     }))
 }
