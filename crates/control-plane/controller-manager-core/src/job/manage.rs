@@ -20,7 +20,7 @@ const BURST: usize = 500;
 const GENERATE_NAME_MAX: usize = 58;
 
 fn count_of(pod: &Pod, annotation: &str) -> i32 {
-    pod.annotations().get(annotation).and_then(|text| text.parse().ok()).unwrap_or(0)
+    pod.annotations().get(annotation).and_then(|text| text.parse().ok()).unwrap_or(0).max(0)
 }
 
 /// The number of earlier failures of the pod's index.
@@ -84,7 +84,14 @@ fn delete(list: &[Arc<Pod>], pass: Pass) -> Plan {
         let owner = pass.original.as_ref();
         plan.steps.push(Step::All(list.iter().map(|pod| pods::delete(owner, pod.as_ref())).collect()));
     }
-    plan.then = Some(Box::new(move |outcome| pass.conclude(0, succeeded(outcome))));
+    let ready: Vec<bool> = list.iter().map(|pod| pods::is_ready(pod)).collect();
+    plan.then = Some(Box::new(move |outcome| {
+        let mut pass = pass;
+        for (ready, result) in ready.into_iter().zip(&outcome.results) {
+            pass.ready -= i32::from(ready && result.is_ok());
+        }
+        pass.conclude(0, succeeded(outcome))
+    }));
     plan
 }
 
@@ -186,7 +193,8 @@ impl Pass {
         }
     }
 
-    /// The lowest indexes that neither run nor are done, and how long the next one must still wait.
+    /// Of the `count` lowest indexes that neither run nor are done, those that may start, and how long the next one must
+    /// still wait. A waiting index keeps its place, so that later ones do not overtake it.
     fn indexes_to_add(&self, count: usize) -> (Vec<i32>, Option<Duration>) {
         let mut taken: BTreeSet<i32> = self.active.iter().filter_map(|pod| self.valid_index(pod)).collect();
         if self.replaces_failed_only() {
@@ -194,14 +202,11 @@ impl Pass {
             taken.extend(leaving.filter_map(|pod| self.valid_index(pod)));
         }
         let (mut out, mut pause): (Vec<i32>, Option<Duration>) = (Vec::new(), None);
-        for index in 0..self.completions() {
-            if out.len() == count {
-                break;
-            }
-            let failed = self.failed_indexes.as_ref().is_some_and(|failed| failed.has(index));
-            if failed || taken.contains(&index) || self.succeeded_indexes.has(index) {
-                continue;
-            }
+        let is_pending = |index: &i32| {
+            let failed = self.failed_indexes.as_ref().is_some_and(|failed| failed.has(*index));
+            !failed && !taken.contains(index) && !self.succeeded_indexes.has(*index)
+        };
+        for index in (0..self.completions()).filter(is_pending).take(count) {
             let wait = self.delayed.get(&index).map_or(Duration::ZERO, |last| self.index_pause(last));
             if wait.is_zero() {
                 out.push(index);

@@ -64,12 +64,14 @@ fn matched(rule: &PodFailurePolicyRule, pod: &Pod) -> Option<String> {
             ))
         });
     }
-    rule.on_pod_conditions.iter().flatten().find_map(|pattern| {
-        let condition = pods::condition(pod, &pattern.type_)?;
-        let wanted = pattern.status.as_deref().unwrap_or("True");
-        (condition.status == wanted)
-            .then(|| format!("Pod {}/{} has condition {}", pod.namespace(), pod.name(), pattern.type_))
-    })
+    let conditions = pod.status.as_ref()?.conditions.as_ref()?;
+    let found = conditions.iter().find(|condition| {
+        rule.on_pod_conditions.iter().flatten().any(|pattern| {
+            pattern.type_ == condition.type_
+                && pattern.status.as_deref().unwrap_or("True") == condition.status
+        })
+    })?;
+    Some(format!("Pod {}/{} has condition {}", pod.namespace(), pod.name(), found.type_))
 }
 
 /// The number of the first success rule that the succeeded indexes meet.
@@ -78,10 +80,8 @@ pub(super) fn success(job: &Job, completions: i32, succeeded: &Indexes) -> Optio
     policy.rules.iter().position(|rule| {
         let of = rule.succeeded_indexes.as_deref().map(|text| Indexes::parse(text, completions));
         let have = of.as_ref().map_or_else(|| succeeded.total(), |of| of.common(succeeded));
-        match (rule.succeeded_count, &of) {
-            (Some(count), _) => have >= count,
-            (None, Some(of)) => have == of.total() && have > 0,
-            (None, None) => false,
-        }
+        // A Job that was scaled down may have fewer of the rule's indexes than its count.
+        let has_all = of.is_some_and(|of| have == of.total());
+        have > 0 && (has_all || rule.succeeded_count.is_some_and(|count| have >= count))
     })
 }

@@ -1,5 +1,7 @@
 //! Tests of complete Jobs against a simulated cluster in which the test decides how pods terminate.
 
+mod edge_cases;
+
 use std::fmt::Write as _;
 
 use expect_test::{Expect, expect};
@@ -357,78 +359,4 @@ fn a_pod_that_somebody_else_deletes_fails_and_delays_the_job() {
     w.pass(10);
     w.settle();
     assert_eq!(w.pods.len(), 1);
-}
-
-#[test]
-fn a_pod_that_keeps_its_finalizer_is_not_deleted() {
-    let mut w = world(json!({"parallelism": 2, "completions": 2}));
-    w.settle();
-    w.job.spec.as_mut().unwrap().suspend = Some(true);
-    let view =
-        View { pods: w.pods.iter().cloned().map(Arc::new).collect(), settled: true, ..View::default() };
-    let plan = reconcile(&Arc::new(w.job), view, &mut w.backoff, w.now);
-    let released = plan.actions().nth(1).unwrap().write.target().clone();
-    let refused = ApiError {
-        code: 500,
-        reason: Default::default(),
-        message: String::new(),
-        namespace_terminating: false,
-    };
-    let outcome = Outcome { failures: vec![refused.clone()], results: vec![Err(refused), Ok(json!({}))] };
-    let next = plan.then.unwrap()(&outcome);
-    assert_eq!(next.actions().map(|action| action.write.target()).collect::<Vec<_>>(), [&released]);
-}
-
-#[test]
-fn a_job_that_is_being_deleted_releases_its_pods() {
-    let mut w = world(json!({}));
-    w.settle();
-    w.job.metadata.deletion_timestamp = Some(time(w.now));
-    w.settle();
-    assert!(!is_tracked(&w.pods[0]));
-    assert_eq!(w.job.status.unwrap().failed, None);
-}
-
-#[test]
-fn a_pod_is_released_only_if_the_api_server_lacks_its_job_too() {
-    let mut w = world(json!({}));
-    w.settle();
-    assert!(release_orphan(&w.pods[0], Some(&w.job)).is_idle());
-    let plan = release_orphan(&w.pods[0], None);
-    assert!(
-        plan.actions().next().unwrap().guard.as_ref().is_some_and(|guard| guard.gone && guard.uid == "ju")
-    );
-}
-
-#[test]
-fn a_long_name_leaves_room_for_the_index() {
-    let mut w = world(json!({"completionMode": "Indexed"}));
-    w.job.metadata.name = Some("j".repeat(60));
-    w.settle();
-    assert_eq!(w.pods[0].metadata.generate_name, Some("j".repeat(55) + "-0-"));
-}
-
-#[test]
-fn surplus_successes_are_reported() {
-    let mut w = world(json!({"parallelism": 2, "completions": 2}));
-    w.settle();
-    w.job.spec.as_mut().unwrap().completions = Some(1);
-    w.end("j-0", "Succeeded", 0);
-    w.end("j-1", "Succeeded", 0);
-    w.settle();
-    assert!(w.log.contains("event TooManySucceededPods"), "{}", w.log);
-}
-
-#[test]
-fn the_later_of_two_failures_of_an_index_sets_its_back_off() {
-    let mut w = world(json!({"completionMode": "Indexed", "backoffLimitPerIndex": 3}));
-    w.settle();
-    let mut twin = w.pods[0].clone();
-    (twin.metadata.name, twin.metadata.uid) = (Some("twin".into()), Some("twin".into()));
-    w.pods.push(twin);
-    w.end("twin", "Failed", 1);
-    w.pass(60);
-    w.end("j-0-0", "Failed", 1);
-    w.settle();
-    assert_eq!(w.made, 1, "{}", w.log);
 }

@@ -68,7 +68,7 @@ impl Pass {
         let mut status = self.job.status.clone().unwrap_or_default();
         uncounted(&mut status);
         status.active = (active != 0).then_some(active);
-        status.ready = Some(self.ready.min(active));
+        status.ready = Some(self.ready);
         status.terminating = Some(self.terminating + removed);
         settle(&mut status, &with_finalizer);
 

@@ -1,0 +1,222 @@
+//! Jobs whose writes fail, whose pods misbehave, or which change while they run.
+
+use super::*;
+
+impl World {
+    fn status(&self) -> k8s_openapi::api::batch::v1::JobStatus {
+        self.job.status.clone().unwrap()
+    }
+
+    fn spec(&mut self) -> &mut JobSpec {
+        self.job.spec.as_mut().unwrap()
+    }
+
+    /// Sets the conditions of a pod, all of them true.
+    fn set_conditions(&mut self, index: usize, kinds: &[&str]) {
+        let all: Vec<Value> = kinds.iter().map(|kind| json!({"type": kind, "status": "True"})).collect();
+        self.pods[index].status.as_mut().unwrap().conditions =
+            isopod_api::object::typed(&json!(all)).unwrap();
+    }
+
+    /// The reason of the Job's terminal condition.
+    fn outcome(&self) -> Option<&str> {
+        finished(&self.job)?.reason.as_deref()
+    }
+}
+
+#[test]
+fn a_pod_that_keeps_its_finalizer_is_not_deleted() {
+    let mut w = world(json!({"parallelism": 2, "completions": 2}));
+    w.settle();
+    w.job.spec.as_mut().unwrap().suspend = Some(true);
+    let view =
+        View { pods: w.pods.iter().cloned().map(Arc::new).collect(), settled: true, ..View::default() };
+    let plan = reconcile(&Arc::new(w.job), view, &mut w.backoff, w.now);
+    let released = plan.actions().nth(1).unwrap().write.target().clone();
+    let refused = ApiError {
+        code: 500,
+        reason: Default::default(),
+        message: String::new(),
+        namespace_terminating: false,
+    };
+    let outcome = Outcome { failures: vec![refused.clone()], results: vec![Err(refused), Ok(json!({}))] };
+    let next = plan.then.unwrap()(&outcome);
+    assert_eq!(next.actions().map(|action| action.write.target()).collect::<Vec<_>>(), [&released]);
+}
+
+#[test]
+fn a_job_that_is_being_deleted_releases_its_pods() {
+    let mut w = world(json!({}));
+    w.settle();
+    w.job.metadata.deletion_timestamp = Some(time(w.now));
+    w.settle();
+    assert!(!is_tracked(&w.pods[0]));
+    assert_eq!(w.job.status.unwrap().failed, None);
+}
+
+#[test]
+fn a_pod_is_released_only_if_the_api_server_lacks_its_job_too() {
+    let mut w = world(json!({}));
+    w.settle();
+    assert!(release_orphan(&w.pods[0], Some(&w.job)).is_idle());
+    let plan = release_orphan(&w.pods[0], None);
+    assert!(
+        plan.actions().next().unwrap().guard.as_ref().is_some_and(|guard| guard.gone && guard.uid == "ju")
+    );
+}
+
+#[test]
+fn a_long_name_leaves_room_for_the_index() {
+    let mut w = world(json!({"completionMode": "Indexed"}));
+    w.job.metadata.name = Some("j".repeat(60));
+    w.settle();
+    assert_eq!(w.pods[0].metadata.generate_name, Some("j".repeat(55) + "-0-"));
+}
+
+#[test]
+fn surplus_successes_are_reported() {
+    let mut w = world(json!({"parallelism": 2, "completions": 2}));
+    w.settle();
+    w.job.spec.as_mut().unwrap().completions = Some(1);
+    w.end("j-0", "Succeeded", 0);
+    w.end("j-1", "Succeeded", 0);
+    w.settle();
+    assert!(w.log.contains("event TooManySucceededPods"), "{}", w.log);
+}
+
+#[test]
+fn the_later_of_two_failures_of_an_index_sets_its_back_off() {
+    let mut w = world(json!({"completionMode": "Indexed", "backoffLimitPerIndex": 3}));
+    w.settle();
+    let mut twin = w.pods[0].clone();
+    (twin.metadata.name, twin.metadata.uid) = (Some("twin".into()), Some("twin".into()));
+    w.pods.push(twin);
+    w.end("twin", "Failed", 1);
+    w.pass(60);
+    w.end("j-0-0", "Failed", 1);
+    w.settle();
+    assert_eq!(w.made, 1, "{}", w.log);
+}
+
+#[test]
+fn an_index_in_back_off_is_not_overtaken() {
+    let mut w = world(json!({"completionMode": "Indexed", "completions": 3, "backoffLimitPerIndex": 1}));
+    w.settle();
+    w.end("j-0-0", "Failed", 1);
+    w.settle();
+    assert_eq!(w.made, 1, "{}", w.log);
+    w.pass(11);
+    w.settle();
+    assert_eq!(w.pods.last().unwrap().name(), "j-0-1");
+}
+
+#[test]
+fn a_negative_failure_count_is_zero() {
+    let mut w = world(json!({"completionMode": "Indexed", "backoffLimitPerIndex": 0}));
+    w.settle();
+    crate::meta::set_annotation(&mut w.pods[0].metadata, FAILURE_COUNT, "-1");
+    w.end("j-0-0", "Failed", 1);
+    w.settle();
+    assert_eq!(w.outcome(), Some("FailedIndexes"));
+}
+
+#[test]
+fn a_removed_ready_pod_no_longer_counts_as_ready() {
+    let mut w = world(json!({"completionMode": "Indexed", "completions": 2, "parallelism": 2}));
+    w.settle();
+    w.set_conditions(1, &["Ready"]);
+    (w.spec().completions, w.spec().parallelism) = (Some(1), Some(1));
+    let view =
+        View { pods: w.pods.iter().cloned().map(Arc::new).collect(), settled: true, ..View::default() };
+    let plan = reconcile(&Arc::new(w.job.clone()), view, &mut w.backoff, w.now);
+    w.apply(plan);
+    assert_eq!((w.status().active, w.status().ready), (Some(1), Some(0)));
+}
+
+#[test]
+fn a_failure_names_the_first_matching_condition_of_the_pod() {
+    let rule = json!({"action": "FailJob", "onPodConditions": [{"type": "B", "status": "True"},
+        {"type": "A", "status": "True"}]});
+    let mut w = world(json!({"podFailurePolicy": {"rules": [rule]}}));
+    w.settle();
+    w.end("j-0", "Failed", 1);
+    w.set_conditions(0, &["A", "B"]);
+    w.settle();
+    assert!(w.log.contains("Pod d/j-0 has condition A matching FailJob rule at index 0"), "{}", w.log);
+}
+
+#[test]
+fn success_rules() {
+    for (rule, succeeded, met) in [
+        (json!({"succeededIndexes": "1-3"}), "0-3", true),
+        (json!({"succeededIndexes": "1-3"}), "1,3", false),
+        (json!({"succeededIndexes": "0-1,4-5", "succeededCount": 2}), "1-4", true),
+        (json!({"succeededIndexes": "0-1,4-5", "succeededCount": 3}), "1-4", false),
+        (json!({"succeededIndexes": "4-9", "succeededCount": 3}), "4,5", true),
+        (json!({"succeededIndexes": "7-9"}), "0-5", false),
+        (json!({"succeededCount": 2}), "0,5", true),
+        (json!({"succeededCount": 2}), "5", false),
+    ] {
+        let w = world(json!({"successPolicy": {"rules": [rule]}}));
+        assert_eq!(
+            policy::success(&w.job, 6, &Indexes::parse(succeeded, 6)).is_some(),
+            met,
+            "{rule} {succeeded}"
+        );
+    }
+}
+
+#[test]
+fn a_failure_in_the_same_pass_beats_the_success_policy() {
+    let mut w =
+        world(json!({"completionMode": "Indexed", "completions": 2, "parallelism": 2, "backoffLimit": 0,
+        "successPolicy": {"rules": [{"succeededCount": 1}]}}));
+    w.settle();
+    w.end("j-0-0", "Succeeded", 0);
+    w.end("j-1-1", "Failed", 1);
+    w.settle();
+    assert_eq!(w.outcome(), Some("BackoffLimitExceeded"));
+}
+
+#[test]
+fn a_work_queue_starts_no_pod_after_a_success_and_waits_for_the_others() {
+    let mut w = world(json!({"completions": null, "parallelism": 2}));
+    w.settle();
+    w.end("j-0", "Succeeded", 0);
+    w.settle();
+    assert_eq!((w.made, w.outcome()), (2, None));
+    w.end("j-1", "Failed", 1);
+    w.settle();
+    assert_eq!((w.made, w.outcome()), (2, Some("CompletionsReached")));
+}
+
+#[test]
+fn an_index_that_was_scaled_away_runs_again() {
+    let mut w = world(json!({"completionMode": "Indexed", "completions": 2, "parallelism": 2}));
+    w.settle();
+    w.end("j-1-1", "Succeeded", 0);
+    for size in [2, 1, 2] {
+        (w.spec().completions, w.spec().parallelism) = (Some(size), Some(size));
+        w.settle();
+    }
+    assert_eq!((w.status().succeeded, w.pods.last().unwrap().name()), (None, "j-1-2"));
+}
+
+#[test]
+fn the_replacement_policy_decides_whether_a_terminating_pod_is_replaced() {
+    for (policy, made) in [("TerminatingOrFailed", 2), ("Failed", 1)] {
+        let mut w = world(json!({"podReplacementPolicy": policy}));
+        w.settle();
+        w.pods[0].metadata.deletion_timestamp = Some(time(w.now));
+        w.pass(11);
+        w.settle();
+        assert_eq!(w.made, made, "{policy}");
+    }
+}
+
+#[test]
+fn a_suspended_job_without_completions_to_make_completes() {
+    let mut w = world(json!({"completions": 0, "suspend": true}));
+    w.settle();
+    assert_eq!((w.made, w.outcome()), (0, Some("CompletionsReached")));
+}
