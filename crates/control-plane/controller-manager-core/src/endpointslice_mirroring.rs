@@ -43,7 +43,7 @@ pub fn reconcile(
     let Some(endpoints) = mirrored else {
         let writes = Writes { deletes: slices.to_vec(), ..Writes::default() };
         let about = slices.first().map(|slice| reference(slice.as_ref())).unwrap_or_default();
-        plan.steps.extend(writes.into_step(&Event::warning(about, "FailedToUpdateEndpointSlices", "")));
+        plan.steps.extend(writes.into_steps(&Event::warning(about, "FailedToUpdateEndpointSlices", "")));
         return plan;
     };
     let mut desired: BTreeMap<&str, DesiredEndpoints> = BTreeMap::new();
@@ -104,7 +104,7 @@ pub fn reconcile(
             endpoints.name()
         ),
     );
-    plan.steps.extend(writes.into_step(&failed));
+    plan.steps.extend(writes.into_steps(&failed));
     plan
 }
 

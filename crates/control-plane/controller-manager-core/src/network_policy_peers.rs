@@ -93,7 +93,7 @@ pub fn reconcile(namespace: &Namespace, view: &View) -> Plan {
         "FailedToUpdateEndpointSlices",
         "Error telling nodes of the namespace's pods, which network policies need: ",
     );
-    plan.steps.extend(writes.into_step(&failed));
+    plan.steps.extend(writes.into_steps(&failed));
     plan
 }
 

@@ -86,8 +86,9 @@ impl Writes {
         self.deletes.extend(other.deletes);
     }
 
-    /// The writes as one step. A deletion and a creation are merged into one update.
-    pub fn into_step(mut self, failed: &Event) -> Option<Step> {
+    /// The writes as steps. A deletion and a creation are merged into one update. Slices are created first and deleted
+    /// last, so that an endpoint that moves is always in one of them, also if a write is refused.
+    pub fn into_steps(mut self, failed: &Event) -> Vec<Step> {
         let mut kept = Vec::new();
         for mut slice in self.creates {
             match self.deletes.iter().position(|old| old.address_type == slice.address_type) {
@@ -104,18 +105,22 @@ impl Writes {
             }
         }
         let failed = failed.clone().tail(Tail::Error);
-        let mut actions: Vec<Action> = Vec::new();
+
         let terminating = Tolerate { terminating: true, ..Tolerate::default() };
-        actions.extend(kept.iter().map(|slice| Action::create(slice).tolerating(terminating)));
-        actions.extend(self.updates.iter().map(Action::update));
-        actions.extend(self.deletes.iter().map(|slice| Action::delete(slice.as_ref())));
+        let creates: Vec<Action> =
+            kept.iter().map(|slice| Action::create(slice).tolerating(terminating)).collect();
+        let updates: Vec<Action> = self.updates.iter().map(Action::update).collect();
+        let mut deletes: Vec<Action> =
+            self.deletes.iter().map(|slice| Action::delete(slice.as_ref())).collect();
         // By version and not by UID, because the deletion of what the owner does not control is not awaited.
-        actions.extend(self.foreign.iter().filter(|slice| !slice.deleting()).map(|slice| {
+        deletes.extend(self.foreign.iter().filter(|slice| !slice.deleting()).map(|slice| {
             Action::delete_at(Target::of(slice.as_ref()), None)
                 .at_version(slice.metadata.resource_version.clone())
         }));
-        let actions: Vec<_> = actions.into_iter().map(|action| action.err_event(failed.clone())).collect();
-        (!actions.is_empty()).then_some(Step::All(actions))
+        let step = |all: Vec<Action>| {
+            Step::All(all.into_iter().map(|action| action.err_event(failed.clone())).collect())
+        };
+        [creates, updates, deletes].into_iter().filter(|all| !all.is_empty()).map(step).collect()
     }
 }
 
@@ -162,7 +167,7 @@ fn keep_placeholder(template: &Template, writes: &mut Writes) {
 fn same_metadata(template: &Template, slice: &EndpointSlice) -> bool {
     let (want, have) = (&template.slice.metadata, &slice.metadata);
     want.labels == have.labels
-        && want.owner_references == have.owner_references
+        && want.owner_references.iter().flatten().all(|owner| slice.owners().contains(owner))
         && (!template.own_annotations || semantically_equal(&want.annotations, &have.annotations))
 }
 
@@ -224,7 +229,12 @@ fn one_port_set(
     for mut slice in changed {
         let annotations = slice.metadata.annotations.take();
         slice.metadata.labels = template.slice.metadata.labels.clone();
-        slice.metadata.owner_references = template.slice.metadata.owner_references.clone();
+        // Owners that others have added stay.
+        let owners = slice.metadata.owner_references.get_or_insert_default();
+        let wanted = template.slice.owners();
+        owners
+            .retain(|owner| owner.controller != Some(true) && wanted.iter().all(|own| own.uid != owner.uid));
+        owners.extend_from_slice(wanted);
         slice.metadata.annotations = if template.own_annotations {
             template.slice.metadata.annotations.clone()
         } else {

@@ -114,7 +114,7 @@ pub fn reconcile(service: &Service, view: &View) -> Plan {
         "FailedToUpdateEndpointSlices",
         format!("Error updating Endpoint Slices for Service {}/{}: ", service.namespace(), service.name()),
     );
-    plan.steps.extend(writes.into_step(&failed));
+    plan.steps.extend(writes.into_steps(&failed));
     plan
 }
 

@@ -173,3 +173,27 @@ fn switching_topology_aware_routing_off_is_an_event() {
         assert_eq!(text.contains("TopologyAwareHintsDisabled"), was_topology_aware);
     }
 }
+
+#[test]
+fn a_slice_is_deleted_only_after_its_replacement_was_created() {
+    let mut service = service(json!({}));
+    let pods = vec![pod(1, true, false)];
+    let slices = stored(run(&service, pods.clone(), vec![]));
+    service.metadata.uid = Some("new".to_owned());
+    let zones = BTreeMap::from([("n".to_owned(), None)]);
+    let plan = reconcile(&service, &View { pods, zones, slices, ..View::default() });
+    assert!(
+        matches!(&plan.steps[..], [Step::All(create), Step::All(_)] if matches!(create[0].write, Write::Create { .. }))
+    );
+}
+
+#[test]
+fn an_additional_owner_of_a_slice_stays() {
+    let service = service(json!({}));
+    let mut slices = stored(run(&service, vec![pod(1, true, false)], vec![]));
+    let other = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "c", "uid": "c"});
+    let owners = Arc::make_mut(&mut slices[0]).metadata.owner_references.as_mut().unwrap();
+    owners.push(isopod_api::object::typed(&other).unwrap());
+    assert!(run(&service, vec![pod(1, true, false)], slices.clone()).is_empty());
+    assert_eq!(run(&service, vec![pod(1, false, false)], slices)[0].1.owners().len(), 2);
+}
