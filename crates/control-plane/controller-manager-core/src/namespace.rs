@@ -19,6 +19,8 @@ use crate::plan::{Action, Plan, Propagation, Resource, Step, Target};
 pub const FINALIZER: &str = "kubernetes";
 /// How long after a deletion an API server that has not seen it yet may still admit objects into the namespace.
 const ADMISSION_LAG_SECONDS: i64 = 5;
+/// How long objects with finalizers are assumed to take, as upstream.
+const FINALIZER_ESTIMATE_SECONDS: i64 = 15;
 /// The longest back-off, so that a namespace goes soon after whatever held it up.
 const RETRY_MAX: Duration = Duration::from_secs(60);
 
@@ -141,6 +143,19 @@ pub fn delete_content(collection: &Target, items: &[ObjectMeta], has_collection:
         _ => Plan::nothing(),
     }));
     plan
+}
+
+/// Seconds until `left`, the objects of a resource that outlived their deletion, should be gone; zero if nothing
+/// explains them. A pod whose grace period is over counts like any other object.
+pub fn estimate_seconds(left: &[ObjectMeta], now: Timestamp) -> i64 {
+    let ends = left.iter().filter_map(|meta| meta.deletion_timestamp.as_ref());
+    match ends.map(|end| end.0).max().filter(|end| *end > now) {
+        Some(end) => end.duration_since(now).as_secs().max(1),
+        None if left.iter().any(|meta| meta.finalizers.as_ref().is_some_and(|all| !all.is_empty())) => {
+            FINALIZER_ESTIMATE_SECONDS
+        }
+        None => 0,
+    }
 }
 
 /// The update that removes this controller's finalizer.
@@ -346,6 +361,17 @@ mod tests {
                 describe(&plan.then.unwrap()(&Outcome { failures: vec![error], ..Outcome::default() })),
                 want
             );
+        }
+    }
+
+    #[test]
+    fn a_pod_is_expected_to_go_only_within_its_grace_period() {
+        let now = plus_seconds(Timestamp::UNIX_EPOCH, 100);
+        for (end, finalizers, want) in [(130, None, 30), (90, Some(vec!["x".to_owned()]), 15), (90, None, 0)]
+        {
+            let deletion_timestamp = Some(time(plus_seconds(Timestamp::UNIX_EPOCH, end)));
+            let pod = ObjectMeta { deletion_timestamp, finalizers, ..ObjectMeta::default() };
+            assert_eq!(estimate_seconds(&[pod], now), want);
         }
     }
 }

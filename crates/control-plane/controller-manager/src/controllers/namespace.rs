@@ -8,7 +8,7 @@ use futures::stream;
 use isopod_client::{Change, ObjectKey};
 use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::namespace::{
-    Report, conclude, delete_content, is_finalized, mark_terminating, order, wants_work,
+    Report, conclude, delete_content, estimate_seconds, is_finalized, mark_terminating, order, wants_work,
 };
 use isopod_controller_manager_core::plan::{Action, Plan, Resource, Target};
 use k8s_openapi::api::core::v1::{Namespace, Pod};
@@ -167,17 +167,8 @@ async fn clear(
     for meta in &left {
         let names: BTreeSet<String> = meta.finalizers.iter().flatten().cloned().collect();
         cleared.finalizers.extend(names);
-        if served.resource.plural == "pods"
-            && let Some(at) = &meta.deletion_timestamp
-        {
-            let seconds = at.0.duration_since(now).as_secs().max(1);
-            cleared.estimate_seconds = cleared.estimate_seconds.max(seconds);
-        }
     }
-    if cleared.finalizers.iter().any(|_| true) && cleared.estimate_seconds == 0 {
-        // Objects with finalizers take as long as their controllers need; upstream assumes 15 seconds.
-        cleared.estimate_seconds = 15;
-    }
+    cleared.estimate_seconds = estimate_seconds(&left, now);
     if cleared.estimate_seconds == 0 && cleared.failure.is_none() {
         let Resource { group, version, plural } = &served.resource;
         cleared.failure = Some(format!(
