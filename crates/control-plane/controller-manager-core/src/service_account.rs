@@ -65,7 +65,7 @@ pub fn root_ca(namespace: &Namespace, current: Option<&ConfigMap>, bundle: &str)
         .data
         .as_ref()
         .is_some_and(|data| data.len() == 1 && data.get(ROOT_CA_KEY).is_some_and(|have| have == bundle));
-    if !same_data || !current.annotations().contains_key(DESCRIPTION) {
+    if !same_data || current.annotations().get(DESCRIPTION).is_none_or(String::is_empty) {
         let mut map = current.clone();
         map.data = Some([(ROOT_CA_KEY.to_owned(), bundle.to_owned())].into());
         set_annotation(&mut map.metadata, DESCRIPTION, DESCRIPTION_TEXT);
@@ -102,5 +102,15 @@ mod tests {
             describe(&root_ca(&namespace("Active"), Some(&map), "PEM")),
             "update configmaps/kube-root-ca.crt\n"
         );
+    }
+
+    #[test]
+    fn only_an_empty_description_is_replaced() {
+        for (description, stays) in [("", false), ("ours", true)] {
+            let map =
+                json!({"metadata": {"annotations": {DESCRIPTION: description}}, "data": {"ca.crt": "PEM"}});
+            let map: ConfigMap = isopod_api::object::typed(&map).unwrap();
+            assert_eq!(root_ca(&namespace("Active"), Some(&map), "PEM").is_idle(), stays);
+        }
     }
 }
