@@ -11,7 +11,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::apimachinery::pkg::runtime::RawExtension;
 
 use crate::meta::{Meta, controller_ref};
-use crate::plan::{Action, Object};
+use crate::plan::{Action, Object, Plan, Step, Tolerate};
 use crate::template::{equal, fnv32a, safe_encode};
 
 /// Label of pods with the hash or name of their revision.
@@ -92,6 +92,19 @@ pub fn make<O: Object>(
         data: Some(typed::<RawExtension>(&data).expect("it holds any JSON")),
         revision: number,
     }
+}
+
+/// Plans the creation of a revision. A name that is taken is a hash collision: `collided` then raises the owner's
+/// collision count, and the next hash avoids it.
+pub fn create(plan: &mut Plan, revision: &ControllerRevision, collided: Action) {
+    let tolerate = Tolerate { terminating: true, already_exists: true, ..Tolerate::default() };
+    plan.push(Action::create(revision).tolerating(tolerate));
+    plan.then = Some(Box::new(move |outcome| match outcome.results.last() {
+        Some(Err(error)) if error.is_already_exists() => {
+            Plan { steps: vec![Step::One(collided)], retry: true, ..Plan::nothing() }
+        }
+        _ => Plan::nothing(),
+    }));
 }
 
 /// Deletions of revisions that no pod uses, oldest first, beyond the limit; a negative one keeps all.

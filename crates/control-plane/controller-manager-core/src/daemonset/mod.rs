@@ -105,14 +105,12 @@ pub fn reconcile(set: &Arc<DaemonSet>, view: View, failures: &mut Failures, now:
         plan.steps.push(step);
         return plan;
     }
-    let current = match revisions::current(set, spec, &history) {
-        Ok(current) => current,
+    let Some(current) = revisions::current(set, spec, &history) else {
         // Pods need the new revision's hash; the informer requeues the set when it arrives.
-        Err(create) if view.settled => {
-            revisions::create(&mut plan, set, *create);
-            return plan;
+        if view.settled {
+            revisions::create(&mut plan, set, spec, &history);
         }
-        Err(_) => return plan,
+        return plan;
     };
     plan.steps.extend(current.update.map(Step::One));
     let mut by_node: BTreeMap<String, Vec<Arc<Pod>>> = BTreeMap::new();

@@ -35,21 +35,16 @@ pub(super) fn claim(
     crate::claim::claim(set, candidates, is_own, None)
 }
 
-/// Finds the current revision, or returns the action that creates it.
+/// The revision with the current template, if there is one.
 pub(super) fn current(
     set: &DaemonSet,
     spec: &DaemonSetSpec,
     revisions: &[Arc<ControllerRevision>],
-) -> Result<CurrentRevision, Box<Action>> {
+) -> Option<CurrentRevision> {
     let data = history::data(&spec.template);
     let matching: Vec<_> = revisions.iter().filter(|revision| history::holds(revision, &data)).collect();
     let highest = history::next_number(revisions) - 1;
-    let Some(found) = matching.iter().max_by_key(|revision| revision.revision) else {
-        let collisions = set.status.as_ref().and_then(|status| status.collision_count);
-        let new = history::make(set, &spec.template, highest + 1, collisions, REVISION_HASH);
-        let tolerate = Tolerate { terminating: true, already_exists: true, ..Tolerate::default() };
-        return Err(Box::new(Action::create(&new).tolerating(tolerate)));
-    };
+    let found = matching.iter().max_by_key(|revision| revision.revision)?;
     let label = found.labels().get(REVISION_HASH).cloned();
     let hash = label.clone().unwrap_or_else(|| {
         history::hash(&data, set.status.as_ref().and_then(|status| status.collision_count))
@@ -63,7 +58,7 @@ pub(super) fn current(
     });
     let twins = matching.iter().filter_map(|revision| revision.labels().get(REVISION_HASH));
     let twins = twins.filter(|other| **other != hash).cloned().collect();
-    Ok(CurrentRevision { hash, update, twins })
+    Some(CurrentRevision { hash, update, twins })
 }
 
 /// Moves a pod from a duplicate revision, which has the same template, to the current one, so that the duplicate can be
@@ -97,20 +92,16 @@ pub(super) fn truncate(
     history::truncate(revisions, |revision| is_current(revision) || is_used(revision), limit.max(0))
 }
 
-/// Plans the creation of a revision. A name that is taken is a collision: the next hash avoids it.
-pub(super) fn create(plan: &mut Plan, set: &Arc<DaemonSet>, create: Action) {
-    plan.push(create);
-    let set = set.clone();
-    plan.then = Some(Box::new(move |outcome| {
-        let mut next = Plan::nothing();
-        let taken = matches!(outcome.results.last(), Some(Err(error)) if error.is_already_exists());
-        if taken {
-            let mut copy = set.as_ref().clone();
-            let status = copy.status.get_or_insert_default();
-            status.collision_count = Some(status.collision_count.unwrap_or(0) + 1);
-            next.push(Action::update_status(&copy));
-            next.retry = true;
-        }
-        next
-    }));
+/// Plans the creation of the revision with the current template.
+pub(super) fn create(
+    plan: &mut Plan,
+    set: &DaemonSet,
+    spec: &DaemonSetSpec,
+    revisions: &[Arc<ControllerRevision>],
+) {
+    let collisions = set.status.as_ref().and_then(|status| status.collision_count);
+    let new = history::make(set, &spec.template, history::next_number(revisions), collisions, REVISION_HASH);
+    let mut collided = set.clone();
+    collided.status.get_or_insert_default().collision_count = Some(collisions.unwrap_or(0) + 1);
+    history::create(plan, &new, Action::update_status(&collided));
 }

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
 use super::pod::revision_of;
 use crate::history;
 use crate::meta::Meta;
-use crate::plan::{Action, Plan, Tolerate};
+use crate::plan::{Action, Plan};
 
 /// Label of revisions with their hash.
 const HASH_LABEL: &str = "controller.kubernetes.io/hash";
@@ -45,20 +45,9 @@ pub(super) fn find(
         }
         let collisions = set.status.as_ref().and_then(|status| status.collision_count);
         let new = history::make(set.as_ref(), &spec.template, highest + 1, collisions, HASH_LABEL);
-        let tolerate = Tolerate { terminating: true, already_exists: true, ..Tolerate::default() };
-        plan.push(Action::create(&new).tolerating(tolerate));
-        let set = set.clone();
-        plan.then = Some(Box::new(move |outcome| {
-            let mut next = Plan::nothing();
-            if matches!(outcome.results.last(), Some(Err(error)) if error.is_already_exists()) {
-                let mut copy = set.as_ref().clone();
-                let status = copy.status.get_or_insert_default();
-                status.collision_count = Some(status.collision_count.unwrap_or(0) + 1);
-                next.push(Action::update_status(&copy));
-                next.retry = true;
-            }
-            next
-        }));
+        let mut collided = set.as_ref().clone();
+        collided.status.get_or_insert_default().collision_count = Some(collisions.unwrap_or(0) + 1);
+        history::create(plan, &new, Action::update_status(&collided));
         return None;
     };
     if update.revision < highest {

@@ -149,3 +149,21 @@ fn nothing_else_happens_until_an_orphan_is_adopted() {
     w.pod(0).metadata.owner_references = None;
     assert_eq!(w.plan(true).actions().count(), 1);
 }
+
+#[test]
+fn a_taken_revision_name_raises_the_collision_count() {
+    let mut w = world(json!({"type": "OnDelete"}));
+    let name = |plan: &Plan| plan.actions().next().unwrap().write.target().name.clone();
+    let plan = w.plan(true);
+    let taken = name(&plan);
+    let exists = crate::plan::ApiError {
+        code: 409,
+        reason: "AlreadyExists".into(),
+        message: String::new(),
+        namespace_terminating: false,
+    };
+    let next = plan.then.unwrap()(&crate::plan::Outcome { failures: Vec::new(), results: vec![Err(exists)] });
+    next.actions().for_each(|action| w.write(&action.write));
+    assert_eq!(w.set.status.as_ref().unwrap().collision_count, Some(1));
+    assert!(next.retry && name(&w.plan(true)) != taken);
+}
