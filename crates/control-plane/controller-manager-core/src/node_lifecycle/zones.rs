@@ -29,7 +29,10 @@ pub fn state(ready: usize, unready: usize, threshold: f64) -> ZoneState {
     }
 }
 
-/// A token bucket of one token, filled at a rate.
+/// The longest interval whose tokens are handed out together: the monitor's default period.
+const BURST_SECONDS_MAX: f64 = 5.0;
+
+/// A token bucket that is filled at a rate. It holds one token, or those of one pass of the monitor if that is more.
 #[derive(Clone, Copy, Debug)]
 pub struct Limiter {
     per_second: f64,
@@ -49,7 +52,10 @@ impl Limiter {
     }
     fn fill(&mut self, now: Timestamp) {
         let elapsed = until(now, self.at).as_secs_f64();
-        self.tokens = (self.tokens + elapsed * self.per_second).min(1.0);
+        if elapsed > 0.0 {
+            let capacity = (elapsed.min(BURST_SECONDS_MAX) * self.per_second).max(1.0);
+            self.tokens = (self.tokens + elapsed * self.per_second).min(capacity);
+        }
         self.at = self.at.max(now);
     }
     /// Takes a token if there is one.
@@ -90,5 +96,14 @@ mod tests {
         assert_eq!(taken, [0, 10, 20]);
         limiter.set_rate(0.0, plus_seconds(Timestamp::UNIX_EPOCH, 20));
         assert!(!limiter.take(plus_seconds(Timestamp::UNIX_EPOCH, 99)));
+    }
+
+    #[test]
+    fn a_high_rate_gives_several_tokens_to_one_pass() {
+        let mut limiter = Limiter::new(1.0, Timestamp::UNIX_EPOCH);
+        let taken = [0, 5, 10, 600].map(|seconds| {
+            (0..20).filter(|_| limiter.take(plus_seconds(Timestamp::UNIX_EPOCH, seconds))).count()
+        });
+        assert_eq!(taken, [1, 5, 5, 5]);
     }
 }

@@ -252,3 +252,13 @@ fn the_deprecated_zone_label_takes_precedence() {
     .unwrap();
     assert_eq!(zone(&node), ":\0:old");
 }
+
+#[test]
+fn the_event_for_a_removed_node_has_its_uid() {
+    let (mut monitor, sources) =
+        (Monitor::new(settings()), Sources { lease: &|_| None, pods: &|_| Vec::new() });
+    monitor.pass(&[node("a", "True")], &sources, START);
+    let plans = monitor.pass(&[], &sources, START);
+    let Step::Note(event) = &plans[0].1.steps[0] else { panic!() };
+    assert_eq!((event.reason, event.regarding.uid.as_deref()), ("RemovingNode", Some("a")));
+}
