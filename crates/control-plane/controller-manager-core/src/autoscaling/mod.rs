@@ -156,7 +156,7 @@ impl Decision {
 
     fn fill(&mut self, current: i32, desired: i32, metrics: Vec<MetricStatus>) {
         let status = self.status();
-        status.current_replicas = Some(current);
+        status.current_replicas = (current != 0).then_some(current);
         status.desired_replicas = desired;
         status.current_metrics = (!metrics.is_empty()).then_some(metrics);
         // Upstream never sets it, and a value that is left behind would look outdated.

@@ -142,7 +142,7 @@ fn the_range_needs_no_metrics() {
         update horizontalpodautoscalers/web/status
         AbleToScale True SucceededGetScale: the HPA controller was able to get the target's current scale
         ScalingActive False ScalingDisabled: scaling is disabled since the replica count of the target is zero
-        0 of 0 null
+        null of 0 null
     "#]],
     );
 }
