@@ -1,6 +1,6 @@
 //! Replica counts: `maxSurge`, `maxUnavailable`, scaling one ReplicaSet, and proportional scaling.
 
-use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 
 use super::Pass;
 use crate::int_or_percent::scaled;
@@ -13,6 +13,11 @@ pub(super) const MAX: &str = "deployment.kubernetes.io/max-replicas";
 fn is_rolling(deployment: &Deployment) -> bool {
     let strategy = deployment.spec.as_ref().and_then(|spec| spec.strategy.as_ref());
     strategy.and_then(|strategy| strategy.type_.as_deref()).is_none_or(|kind| kind == "RollingUpdate")
+}
+
+/// The replica count in an annotation; `None` if it is missing or not a count.
+fn annotated_count(set: &ReplicaSet, annotation: &str) -> Option<i32> {
+    set.annotations().get(annotation)?.parse().ok().filter(|count| *count >= 0)
 }
 
 fn fenceposts(deployment: &Deployment) -> (i32, i32) {
@@ -52,7 +57,7 @@ impl Pass {
     pub(super) fn is_scaling(&self) -> bool {
         let wanted = self.wanted();
         self.sets.iter().filter(|set| set.replicas() > 0).any(|set| {
-            let desired = set.now.annotations().get(DESIRED).and_then(|text| text.parse::<i32>().ok());
+            let desired = annotated_count(&set.now, DESIRED);
             desired.is_some_and(|desired| desired != wanted)
         })
     }
@@ -113,7 +118,7 @@ impl Pass {
     fn is_saturated(&self) -> bool {
         let Some(index) = self.new else { return false };
         let set = &self.sets[index];
-        let desired = set.now.annotations().get(DESIRED).and_then(|text| text.parse::<i32>().ok());
+        let desired = annotated_count(&set.now, DESIRED);
         let wanted = self.wanted();
         desired == Some(wanted) && set.replicas() == wanted && set.available() == wanted
     }
@@ -162,7 +167,7 @@ impl Pass {
             return -set.replicas();
         }
         let max = self.wanted() + max_surge(&self.deployment);
-        let before = set.now.annotations().get(MAX).and_then(|text| text.parse::<i32>().ok()).unwrap_or(0);
+        let before = annotated_count(&set.now, MAX).unwrap_or(0);
         let before = if before != 0 {
             before
         } else {

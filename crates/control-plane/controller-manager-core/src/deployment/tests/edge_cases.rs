@@ -90,3 +90,46 @@ fn a_set_of_the_right_size_keeps_its_annotations() {
     w.settle();
     assert_eq!(w.sets, before);
 }
+
+/// The sizes of a paused Deployment's ReplicaSets, oldest first, after it was scaled to `wanted`. `max` is their
+/// `max-replicas` annotation.
+fn scaled(sizes: &[i32], max: &str, surge: i32, wanted: i32) -> Vec<i32> {
+    let rolling = json!({"maxSurge": surge, "maxUnavailable": 1});
+    let mut w = world(wanted, json!({"type": "RollingUpdate", "rollingUpdate": rolling}));
+    let spec = w.deployment.spec.as_mut().unwrap();
+    (spec.paused, spec.revision_history_limit) = (Some(true), None);
+    w.deployment.status.get_or_insert_default().replicas = Some(sizes.iter().sum());
+    for (index, size) in sizes.iter().enumerate() {
+        let name = format!("web-{index}");
+        let set = json!({
+            "metadata": {"name": name, "namespace": "d", "labels": {"app": "web"},
+                "annotations": {"deployment.kubernetes.io/max-replicas": max},
+                "ownerReferences": [crate::meta::controller_ref(&w.deployment)]},
+            "spec": {"replicas": size, "selector": {},
+                "template": {"spec": {"containers": [{"name": "c", "image": name}]}}},
+        });
+        w.sets.insert(name, isopod_api::object::typed(&set).unwrap());
+    }
+    w.apply(pass(&w));
+    w.sets.values().map(|set| set.spec.as_ref().unwrap().replicas.unwrap()).collect()
+}
+
+#[test]
+fn scaling_keeps_the_proportions() {
+    assert_eq!(scaled(&[3, 2], "5", 0, 10), [6, 4]);
+    assert_eq!(scaled(&[1, 8], "9", 0, 4), [0, 4]);
+    assert_eq!(scaled(&[2, 3, 2], "7", 0, 10), [3, 4, 3]);
+    assert_eq!(scaled(&[3, 8, 2], "13", 0, 8), [2, 5, 1]);
+    assert_eq!(scaled(&[1, 1, 1], "3", 0, 4), [1, 1, 2], "the newest gets what is left over");
+    assert_eq!(scaled(&[1, 1, 1], "3", 0, 2), [0, 1, 1], "the oldest gives what is left over");
+    assert_eq!(scaled(&[1, 2, 3], "6", 0, 0), [0, 0, 0]);
+    assert_eq!(scaled(&[0, 0, 0], "0", 0, 6), [0, 0, 6]);
+    assert_eq!(scaled(&[5, 6], "12", 2, 20), [9, 13]);
+}
+
+#[test]
+fn the_status_stands_in_for_an_unusable_annotation() {
+    for max in ["", "0", "-5", "4294967296"] {
+        assert_eq!(scaled(&[3, 2], max, 0, 10), [6, 4], "{max}");
+    }
+}
