@@ -25,15 +25,24 @@ fn annotation<'a>(pod: &'a Pod, key: &str) -> Option<&'a String> {
 }
 
 /// Whether the mirror pod belongs to this version of the static pod.
+pub(crate) fn is_of(pod: &Pod, mirror: &Pod) -> bool {
+    annotation(mirror, CONFIG_MIRROR) == annotation(pod, CONFIG_HASH)
+}
+
+/// Whether the mirror pod can stay.
 pub(crate) fn fits(pod: &Pod, mirror: &Pod) -> bool {
-    mirror.metadata.deletion_timestamp.is_none()
-        && annotation(mirror, CONFIG_MIRROR) == annotation(pod, CONFIG_HASH)
+    mirror.metadata.deletion_timestamp.is_none() && is_of(pod, mirror)
 }
 
 /// Creates the mirror pod, replacing an outdated one.
 pub(crate) async fn ensure(kubelet: &Kubelet, pod: &Pod, have: Option<&Pod>) {
     if let Some(old) = have {
-        delete(kubelet, old).await;
+        // It may have been gone already, in which case no watch event says so.
+        if delete(kubelet, old).await
+            && let Some(shared) = kubelet.pods.get(pod.metadata.uid.as_deref().unwrap_or_default())
+        {
+            shared.change(|d| d.mirror = d.mirror.take().filter(|m| m.metadata.uid != old.metadata.uid));
+        }
         return;
     }
     let node = kubelet.node();
@@ -70,8 +79,8 @@ pub(crate) async fn ensure(kubelet: &Kubelet, pod: &Pod, have: Option<&Pod>) {
     }
 }
 
-/// Deletes a mirror.
-pub(crate) async fn delete(kubelet: &Kubelet, mirror: &Pod) {
+/// Deletes a mirror pod. Returns false if that failed.
+pub(crate) async fn delete(kubelet: &Kubelet, mirror: &Pod) -> bool {
     let params = DeleteParams {
         grace_period_seconds: Some(0),
         preconditions: Some(Preconditions { uid: mirror.metadata.uid.clone(), resource_version: None }),
@@ -82,19 +91,24 @@ pub(crate) async fn delete(kubelet: &Kubelet, mirror: &Pod) {
         Err(error) if !matches!(&error, kube::Error::Api(s) if s.code == 404 || s.code == 409) => {
             log_api_failure!(&error, pod = name_of(mirror), "failed to delete mirror pod");
             tokio::time::sleep(RETRY).await;
+            false
         }
-        _ => {}
+        _ => true,
     }
 }
 
 /// Deletes a mirror pod whose manifest is gone, or hands it to its static pod if that has appeared meanwhile.
 pub(crate) async fn delete_orphan(kubelet: &Kubelet, mirror: &Pod) {
     tokio::time::sleep(ORPHAN_WAIT).await;
-    let owner = kubelet.pods.list().into_iter().find(|p| p.is_static && name_of(&p.pod()) == name_of(mirror));
-    match owner {
-        Some(owner) => owner.change(|d| {
-            d.mirror.get_or_insert_with(|| std::sync::Arc::new(mirror.clone()));
-        }),
-        None => delete(kubelet, mirror).await,
+    loop {
+        if let Some(owner) = kubelet.pods.static_namesakes(mirror).first() {
+            owner.change(|d| {
+                d.mirror.get_or_insert_with(|| std::sync::Arc::new(mirror.clone()));
+            });
+            return;
+        }
+        if delete(kubelet, mirror).await || kubelet.shutdown.is_cancelled() {
+            return;
+        }
     }
 }

@@ -250,6 +250,31 @@ impl Pods {
         tokio::time::timeout(limit, all).await.is_ok()
     }
 
+    /// The static pods with the name of `pod`. There are several while a changed manifest replaces one.
+    fn static_namesakes(&self, pod: &Pod) -> Vec<Arc<PodShared>> {
+        let mut list = self.list();
+        list.retain(|p| p.is_static && name_of(&p.pod()) == name_of(pod));
+        list
+    }
+
+    /// Waits until the removed static pods of the same name are gone. Returns false as soon as `own` is removed too,
+    /// because its successor waits for it.
+    async fn wait_for_namesakes(&self, own: &PodShared) -> bool {
+        let mut changed = self.subscribe();
+        let is_removed = |p: &PodShared| p.desired.lock().removed;
+        while !is_removed(own) {
+            let namesakes = self.static_namesakes(&own.pod());
+            if !namesakes.iter().any(|p| p.uid != own.uid && is_removed(p)) {
+                return true;
+            }
+            tokio::select! {
+                _ = changed.changed() => {}
+                () = own.wake.notified() => {}
+            }
+        }
+        false
+    }
+
     /// Records that all pods that were bound to the node at the kubelet's start are known.
     pub(crate) fn set_listed(&self) {
         self.listed.store(true, Ordering::SeqCst);
@@ -405,5 +430,26 @@ mod tests {
         assert!(!pods.has_ended("u"));
         pods.set_listed();
         assert!(pods.has_ended("u"));
+    }
+
+    #[tokio::test]
+    async fn static_pods_that_were_replaced_while_waiting_do_not_wait_for_each_other() {
+        use futures::FutureExt;
+        let pods = Pods::new();
+        let add = |uid: &str| {
+            let text = format!("metadata: {{name: web, uid: {uid}}}");
+            pods.upsert(Arc::new(isopod_api::yaml::from_slice(text.as_bytes()).unwrap()), true).unwrap()
+        };
+        let (_running, second, last) = (add("a"), add("b"), add("c"));
+        pods.remove("a", None);
+        let mut second = Box::pin(pods.wait_for_namesakes(&second));
+        assert_eq!(second.as_mut().now_or_never(), None);
+        pods.remove("b", None);
+        assert_eq!(second.now_or_never(), Some(false));
+        let mut last = Box::pin(pods.wait_for_namesakes(&last));
+        pods.forget("b");
+        assert_eq!(last.as_mut().now_or_never(), None);
+        pods.forget("a");
+        assert_eq!(last.now_or_never(), Some(true));
     }
 }

@@ -6,7 +6,7 @@ use isopod_client::{Change, Informer};
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::kubelet::Kubelet;
-use crate::pods::{is_mirror, name_of, worker};
+use crate::pods::{PodShared, is_mirror, worker};
 
 /// Forwards the informer's pod events to the pod workers.
 pub(crate) fn follow(kubelet: &Arc<Kubelet>, pods: &Informer<Pod>) {
@@ -36,21 +36,25 @@ pub(crate) fn follow(kubelet: &Arc<Kubelet>, pods: &Informer<Pod>) {
 
 /// A mirror pod is not run. It is only where the static pod's worker writes the status.
 fn mirror(kubelet: &Arc<Kubelet>, pod: &Arc<Pod>, deleted: bool) {
-    let owner = kubelet.pods.list().into_iter().find(|p| p.is_static && name_of(&p.pod()) == name_of(pod));
-    match owner {
-        Some(owner) => owner.change(|d| {
+    let mut owners = kubelet.pods.static_namesakes(pod);
+    if owners.is_empty() && !deleted {
+        // Its manifest is gone, possibly since before the kubelet started.
+        let (kubelet, pod) = (kubelet.clone(), pod.clone());
+        tokio::spawn(async move { super::mirror::delete_orphan(&kubelet, &pod).await });
+    }
+    let is_origin = |owner: &Arc<PodShared>| super::mirror::is_of(&owner.pod(), pod);
+    if !deleted && owners.iter().any(is_origin) {
+        owners.retain(is_origin);
+    }
+    // Every version of the pod hears of a deletion, or it would keep deleting a mirror pod that is gone.
+    for owner in owners {
+        owner.change(|d| {
             let same = d.mirror.as_ref().is_some_and(|m| m.metadata.uid == pod.metadata.uid);
             if !deleted {
                 d.mirror = Some(pod.clone());
             } else if same {
                 d.mirror = None;
             }
-        }),
-        None if !deleted => {
-            // Its manifest is gone, possibly since before the kubelet started.
-            let (kubelet, pod) = (kubelet.clone(), pod.clone());
-            tokio::spawn(async move { super::mirror::delete_orphan(&kubelet, &pod).await });
-        }
-        None => {}
+        });
     }
 }

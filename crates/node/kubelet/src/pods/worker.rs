@@ -172,17 +172,11 @@ impl Worker {
     }
 
     /// A changed manifest yields a new static pod of the same name, which waits for the old one to terminate.
-    async fn wait_for_namesake(&self) {
-        let mut changed = self.kubelet.pods.subscribe();
-        loop {
-            let other = self.kubelet.pods.list().into_iter().any(|p| {
-                p.uid != self.shared.uid && p.is_static && name_of(&p.pod()) == name_of(&self.pod) && {
-                    p.desired.lock().removed
-                }
-            });
-            if !other || changed.changed().await.is_err() {
-                return;
-            }
+    async fn wait_for_namesake(&mut self) {
+        if !self.kubelet.pods.wait_for_namesakes(&self.shared).await {
+            // If its manifest comes back, a new worker waits again.
+            self.memory.removed = true;
+            self.memory.purge = true;
         }
     }
 

@@ -21,7 +21,9 @@ impl Worker {
         let kubelet = self.kubelet.clone();
         let known = !self.observed.sandboxes.is_empty() || has_started(&self.pod);
         let terminal = is_terminal(&self.pod);
-        let verdict = if known || terminal || self.pod.metadata.deletion_timestamp.is_some() {
+        let verdict = if self.memory.removed {
+            Ok(Vec::new())
+        } else if known || terminal || self.pod.metadata.deletion_timestamp.is_some() {
             self.shared.view.write().admitted = !terminal;
             Ok(Vec::new())
         } else {
