@@ -63,3 +63,18 @@ pub use runtime_config::RuntimeConfig;
 pub use server::{ApiServer, Error};
 pub use version::GIT_VERSION;
 pub use webhook::KubeconfigError;
+
+/// Validates the spec and annotations of a new, defaulted pod. The kubelet checks static pods with it.
+#[must_use]
+pub fn validate_pod(pod: &isopod_api::Value) -> isopod_api::field::ErrorList {
+    let context = isopod_apiserver_core::kinds::Context {
+        now: jiff::Timestamp::UNIX_EPOCH,
+        user: "",
+        groups: &[],
+        user_uid: "",
+        extra: &std::collections::BTreeMap::new(),
+        group: "",
+        subresource: "",
+    };
+    (isopod_apiserver_core::kinds::strategy("", "Pod").validate)(pod, &context)
+}
