@@ -144,7 +144,7 @@ pub(crate) async fn start_node(
     network.release_stale_addresses(&runtime).await?;
     policies.take_over(network.sandboxes(&node.data_dir)?);
     run_policies(policies, &node, client.clone(), informers, parts, shutdown);
-    if let Some(manifests) = &node.manifests {
+    if let Some(manifests) = node.manifests.as_ref().filter(|path| !path.is_file()) {
         isopod_pki::make_directory(manifests)?;
     }
     let services = Arc::new(runtime);
@@ -160,6 +160,7 @@ pub(crate) async fn start_node(
         streaming: services,
         clock: Arc::new(SystemClock),
         on_pod_cidr,
+        validate_pod: isopod_apiserver::validate_pod,
     };
     let stop = shutdown.clone();
     parts.spawn(async move { isopod_kubelet::run(config, dependencies, stop).await.context("kubelet") });

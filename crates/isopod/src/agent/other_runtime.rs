@@ -29,7 +29,7 @@ pub(crate) fn start_on(
     let connect = |flag: &str, endpoint: &str| grpc::connect(endpoint).with_context(|| format!("--{flag}"));
     let runtime = connect("container-runtime-endpoint", endpoint)?;
     let images = image_endpoint.map(|endpoint| connect("image-service-endpoint", endpoint)).transpose()?;
-    if let Some(manifests) = &node.manifests {
+    if let Some(manifests) = node.manifests.as_ref().filter(|path| !path.is_file()) {
         isopod_pki::make_directory(manifests)?;
     }
     let config = kubelet_config(node)?;
@@ -40,6 +40,7 @@ pub(crate) fn start_on(
         streaming: Arc::new(TcpDial),
         clock: Arc::new(SystemClock),
         on_pod_cidr: Arc::new(|_| {}),
+        validate_pod: isopod_apiserver::validate_pod,
     };
     let stop = shutdown.clone();
     parts.spawn(async move { isopod_kubelet::run(config, dependencies, stop).await.context("kubelet") });

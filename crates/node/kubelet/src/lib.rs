@@ -55,5 +55,6 @@ pub use error::Error;
 pub use images::{CredentialVerification, VerificationPolicyError};
 pub use isopod_kubelet_core::{cpuset, numa, reserve, shutdown as shutdown_periods, sysctl, thresholds};
 pub use node::facts::KUBELET_VERSION;
+pub use pods::manifest::PodValidator;
 pub use start::{Dependencies, PodCidrObserver, run};
 pub use volumes::mounts::{MountError, unmount_within};

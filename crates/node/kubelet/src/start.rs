@@ -28,6 +28,7 @@ use crate::kubelet::Kubelet;
 use crate::node::devices::{DevicePlugins, DraDrivers};
 use crate::objects::{Objects, OnChange};
 use crate::plugins::{Registrar, Registrars};
+use crate::pods::manifest::PodValidator;
 use crate::pods::{Pods, orphans, source, static_pods};
 use crate::runtime_timeouts::WithTimeout;
 use crate::tokens::Tokens;
@@ -53,6 +54,8 @@ pub struct Dependencies {
     pub clock: Arc<dyn Clock>,
     /// Receives the node's pod CIDRs.
     pub on_pod_cidr: PodCidrObserver,
+    /// Validates static pods.
+    pub validate_pod: PodValidator,
 }
 
 /// The retry delay while waiting for the runtime at startup.
@@ -70,7 +73,8 @@ pub fn run(
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, Result<(), Error>> {
     Box::pin(async move {
-        let Dependencies { client, runtime, images, streaming, clock, on_pod_cidr } = dependencies;
+        let Dependencies { client, runtime, images, streaming, clock, on_pod_cidr, validate_pod } =
+            dependencies;
         config.validate()?;
         let timeout = config.runtime_request_timeout;
         let runtime: Arc<dyn RuntimeService> = Arc::new(WithTimeout { service: runtime, timeout });
@@ -203,6 +207,9 @@ pub fn run(
         kubelet.node.send_replace(Arc::new(first));
         let mut tasks = Tasks::default();
         let server = tokio::spawn(server::run(kubelet.clone(), listener));
+        if let Some(path) = kubelet.config.static_pod_dir.clone() {
+            tasks.spawn(static_pods::follow(kubelet.clone(), path, validate_pod));
+        }
         background(&kubelet, &informers, on_pod_cidr, &mut tasks);
         if let Some(at) = kubelet.config.healthz {
             tasks.spawn(plain::serve(at, Arc::new(health), Box::new(drop), kubelet.shutdown.clone()));
@@ -329,9 +336,6 @@ fn background(
         };
         tokio::join!(status, clean, csi::ensure_node_info(&k.csi));
     });
-    if let Some(dir) = kubelet.config.static_pod_dir.clone() {
-        tasks.spawn(static_pods::follow(kubelet.clone(), dir));
-    }
     tasks.spawn(plugins::follow(kubelet.config.data_dir.join("plugins_registry"), registrars(kubelet)));
     let own = Scope::fields(&format!("spec.nodeName={}", kubelet.config.node_name));
     let (k, pods, status) = (kubelet.clone(), informers.scoped::<Pod>(own), node_changed.clone());

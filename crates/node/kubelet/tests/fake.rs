@@ -14,6 +14,8 @@ mod devices;
 mod logind;
 #[path = "fake/runtime.rs"]
 mod runtime;
+#[path = "fake/static_pods.rs"]
+mod static_pods;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -126,6 +128,7 @@ impl Node {
             streaming: Arc::new(TcpDial),
             clock: Arc::new(SkewedClock),
             on_pod_cidr: Arc::new(|_| {}),
+            validate_pod: isopod_apiserver::validate_pod,
         };
         let task = tokio::spawn(isopod_kubelet::run(config, dependencies, stop.clone()));
         Self { client, fake, api, stop, task, cgroup, dir }

@@ -5,6 +5,7 @@
 //! In-memory state such as back-off is simply reset by a restart.
 
 pub(crate) mod launch;
+pub(crate) mod manifest;
 pub(crate) mod mirror;
 pub(crate) mod orphans;
 pub(crate) mod publish;

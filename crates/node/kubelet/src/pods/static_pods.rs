@@ -1,67 +1,34 @@
-//! Static pods: manifests in a directory, watched with inotify.
+//! Static pods: manifests in a directory, or one manifest file.
 //!
-//! A pod's UID is a hash of its manifest, file path and node name, so it is stable across restarts and changes with the
-//! manifest. Of several manifests with one pod name the last in path order counts, as upstream.
+//! The path is watched with inotify, and rescanned for what that misses, such as an edit of a symlink's target. Of
+//! several manifests with one pod name the last in path order counts, as upstream.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
+use std::{fs, io};
 
-use isopod_api::Value;
-use isopod_api::codec::{self, Decoded, FieldValidation, MediaType};
-use k8s_openapi::api::core::v1::{Pod, Toleration};
+use k8s_openapi::api::core::v1::Pod;
 use nix::sys::inotify::AddWatchFlags;
-use sha2::{Digest, Sha256};
 
 use crate::kubelet::Kubelet;
-use crate::pods::{CONFIG_HASH, CONFIG_SOURCE, name_of, worker};
+use crate::pods::manifest::{self, ManifestError, ManifestReader, PodValidator};
+use crate::pods::{name_of, worker};
 use crate::watch_dir::DirWatch;
 
-/// Why a static pod manifest is rejected. Messages are shown in the `InvalidManifest` event.
-#[derive(Debug, thiserror::Error)]
-enum ManifestError {
-    #[error("{0} bytes are more than {MANIFEST_MAX}")]
-    TooLarge(u64),
-    #[error("the Pod schema is not available")]
-    NoSchema,
-    #[error("apiVersion and kind are {version:?} and {kind:?}, expected \"v1\" and \"Pod\"")]
-    NotAPod { version: String, kind: String },
-    #[error("line {line}: {source}")]
-    DecodeAt { line: usize, source: codec::DecodeError },
-    #[error("no name")]
-    NoName,
-    #[error("no spec")]
-    NoSpec,
-    #[error("no containers")]
-    NoContainers,
-    #[error("{namespace}/{name}: {problem}")]
-    InvalidPodName { namespace: String, name: String, problem: String },
-    #[error("spec.ephemeralContainers: a static pod may have none")]
-    EphemeralContainers,
-    #[error("static pods may not reference {0}")]
-    ApiReference(&'static str),
-    #[error("spec.{list}: name {name:?}: {problem}")]
-    InvalidName { list: &'static str, name: String, problem: String },
-    #[error("spec.{list}: name {name:?} is duplicated")]
-    DuplicateName { list: &'static str, name: String },
-    #[error("ignored, because pod {name} is also defined in {other}")]
-    DuplicatePod { name: String, other: String },
-    /// Decoding warnings, such as a misspelt field, often explain the error.
-    #[error("{source} ({warnings})")]
-    WithWarnings { source: Box<Self>, warnings: String },
-    #[error(transparent)]
-    Read(#[from] std::io::Error),
-    #[error(transparent)]
-    Decode(#[from] codec::DecodeError),
-    #[error(transparent)]
-    Deserialize(#[from] serde_json::Error),
-}
-
-/// Larger manifests are refused.
-const MANIFEST_MAX: u64 = 1 << 20;
+/// When the kubelet first saw a static pod.
+const CONFIG_SEEN: &str = "kubernetes.io/config.seen";
+/// The time between rescans (upstream's default `fileCheckFrequency`).
+const RESCAN: Duration = Duration::from_secs(20);
+const EVENTS: AddWatchFlags = AddWatchFlags::IN_CLOSE_WRITE
+    .union(AddWatchFlags::IN_CREATE)
+    .union(AddWatchFlags::IN_MOVE)
+    .union(AddWatchFlags::IN_DELETE)
+    .union(AddWatchFlags::IN_MOVE_SELF)
+    .union(AddWatchFlags::IN_DELETE_SELF);
 /// Debounces changes, because editors write in several steps.
-const SETTLE: std::time::Duration = std::time::Duration::from_millis(50);
+const SETTLE: Duration = Duration::from_millis(50);
 
 /// The last seen state of the manifest directory.
 #[derive(Default)]
@@ -72,41 +39,53 @@ struct Manifests {
     faults: BTreeMap<PathBuf, String>,
 }
 
-/// Watches the directory until shutdown.
-pub(crate) async fn follow(kubelet: Arc<Kubelet>, dir: PathBuf) {
-    if let Err(error) = fs::create_dir_all(&dir) {
-        tracing::warn!(dir = %dir.display(), %error, "failed to create static pod directory");
-        return;
+/// Watches the directory or file until shutdown.
+pub(crate) async fn follow(kubelet: Arc<Kubelet>, path: PathBuf, validate: PodValidator) {
+    if !path.exists()
+        && let Err(error) = fs::create_dir_all(&path)
+    {
+        tracing::warn!(path = %path.display(), %error, "failed to create static pod directory");
     }
-    let flags = AddWatchFlags::IN_CLOSE_WRITE
-        | AddWatchFlags::IN_MOVED_TO
-        | AddWatchFlags::IN_MOVED_FROM
-        | AddWatchFlags::IN_DELETE;
-    let mut watch = match DirWatch::new(&dir, flags) {
-        Ok(watch) => watch,
-        Err(error) => {
-            tracing::warn!(dir = %dir.display(), %error, "failed to watch static pod directory");
-            return;
-        }
-    };
+    let pods_dir = kubelet.config.data_dir.join("pods");
+    let reader = ManifestReader { node: &kubelet.config.node_name, pods_dir: &pods_dir, validate };
     let mut known = Manifests::default();
+    let mut watch: Option<DirWatch> = None;
     loop {
-        sync(&kubelet, &dir, &mut known);
-        tokio::select! {
-            changed = watch.changed() => if let Err(error) = changed {
-                tracing::warn!(dir = %dir.display(), %error, "failed to watch static pod directory");
-                return;
-            },
-            () = kubelet.shutdown.cancelled() => return,
+        // The path may lead to another inode by now.
+        let watched = match watch.take() {
+            Some(watch) => watch.add(&path, EVENTS).map(|()| watch),
+            None => DirWatch::new(&path, EVENTS),
+        };
+        match watched {
+            Ok(new) => watch = Some(new),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => {
+                tracing::warn!(path = %path.display(), %error, "failed to watch static pod directory")
+            }
         }
+        match manifests(&path) {
+            Ok(files) => known = sync(&kubelet, scan(files, reader, &known), &known),
+            // The pods keep running.
+            Err(error) => {
+                tracing::warn!(path = %path.display(), %error, "failed to read static pod directory")
+            }
+        }
+        let Some(changes) = &mut watch else {
+            tokio::time::sleep(RESCAN).await;
+            continue;
+        };
+        let changed = tokio::time::timeout(RESCAN, changes.changed()).await;
         tokio::time::sleep(SETTLE).await;
-        watch.drain();
+        changes.drain();
+        if let Ok(Err(error)) = changed {
+            tracing::warn!(path = %path.display(), %error, "failed to watch static pod directory");
+            watch = None;
+        }
     }
 }
 
-/// Reconciles the static pods with the directory.
-fn sync(kubelet: &Arc<Kubelet>, dir: &Path, known: &mut Manifests) {
-    let found = scan(dir, &kubelet.config.node_name, known);
+/// Reconciles the static pods with the manifests that were found, and returns those.
+fn sync(kubelet: &Arc<Kubelet>, found: Manifests, known: &Manifests) -> Manifests {
     for (path, error) in &found.faults {
         if known.faults.get(path) != Some(error) {
             tracing::warn!(path = %path.display(), %error, "failed to load static pod manifest");
@@ -125,10 +104,13 @@ fn sync(kubelet: &Arc<Kubelet>, dir: &Path, known: &mut Manifests) {
             for remark in remarks {
                 tracing::warn!(path = %path.display(), "static pod manifest: {remark}");
             }
-            worker::apply(kubelet, pod.clone(), true);
+            let mut pod = Pod::clone(pod);
+            let seen = format!("{:.9}", kubelet.now());
+            pod.metadata.annotations.get_or_insert_default().insert(CONFIG_SEEN.into(), seen);
+            worker::apply(kubelet, Arc::new(pod), true);
         }
     }
-    *known = found;
+    found
 }
 
 impl Manifests {
@@ -137,11 +119,11 @@ impl Manifests {
     }
 }
 
-/// Reads the directory, and keeps one pod of each name.
-fn scan(dir: &Path, node: &str, known: &Manifests) -> Manifests {
+/// Reads the files, and keeps one pod of each name.
+fn scan(files: Vec<PathBuf>, reader: ManifestReader<'_>, known: &Manifests) -> Manifests {
     let mut found = Manifests::default();
-    for path in manifests(dir).into_iter().rev() {
-        let entry = match read(&path, node) {
+    for path in files.into_iter().rev() {
+        let entry = match manifest::read(&path, reader) {
             Ok((pod, remarks)) => (Arc::new(pod), remarks),
             Err(error) => {
                 found.faults.insert(path.clone(), error.to_string());
@@ -161,154 +143,34 @@ fn scan(dir: &Path, node: &str, known: &Manifests) -> Manifests {
     found
 }
 
-fn manifests(dir: &Path) -> Vec<PathBuf> {
-    let mut out: Vec<PathBuf> = fs::read_dir(dir)
-        .into_iter()
-        .flatten()
-        .filter_map(Result::ok)
-        .map(|e| e.path())
-        .filter(|p| p.is_file() && !p.file_name().is_some_and(|n| n.to_string_lossy().starts_with('.')))
-        .collect();
+/// The manifest files at a path, in order.
+fn manifests(path: &Path) -> io::Result<Vec<PathBuf>> {
+    let entries = match fs::read_dir(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        Err(error) if error.kind() == io::ErrorKind::NotADirectory => return Ok(vec![path.to_owned()]),
+        other => other?,
+    };
+    let mut out = Vec::new();
+    for entry in entries {
+        let entry = entry?;
+        if entry.path().is_file() && !entry.file_name().as_encoded_bytes().starts_with(b".") {
+            out.push(entry.path());
+        }
+    }
     out.sort();
-    out
-}
-
-/// Reads one manifest and applies API defaults. Returns the pod and any warnings.
-fn read(path: &Path, node: &str) -> Result<(Pod, Vec<String>), ManifestError> {
-    let size = fs::metadata(path)?.len();
-    if size > MANIFEST_MAX {
-        return Err(ManifestError::TooLarge(size));
-    }
-    let bytes = fs::read(path)?;
-    parse(&bytes, path, node)
-}
-
-/// Decodes a YAML or JSON manifest, and reports its unknown fields.
-fn decode(manifest: &[u8]) -> Result<Decoded, ManifestError> {
-    let schema = &isopod_api::facts::builtin().kind("", "v1", "Pod").ok_or(ManifestError::NoSchema)?.schema;
-    match codec::peek(manifest, MediaType::Yaml)? {
-        (version, kind) if version == "v1" && kind == "Pod" => {}
-        (version, kind) => {
-            return Err(ManifestError::NotAPod { version, kind });
-        }
-    }
-    codec::decode(manifest, MediaType::Yaml, schema, FieldValidation::Warn).map_err(|error| {
-        match codec::fault_line(manifest, schema) {
-            Some(line) => ManifestError::DecodeAt { line, source: error },
-            None => error.into(),
-        }
-    })
-}
-
-fn parse(manifest: &[u8], path: &Path, node: &str) -> Result<(Pod, Vec<String>), ManifestError> {
-    let Decoded { value, mut warnings, lookalike } = decode(manifest)?;
-    warnings.extend(lookalike);
-    match pod(value, manifest, path, node) {
-        Ok(pod) => Ok((pod, warnings)),
-        Err(error) if warnings.is_empty() => Err(error),
-        // An unknown field is likely a misspelling of the missing one.
-        Err(error) => {
-            Err(ManifestError::WithWarnings { source: Box::new(error), warnings: warnings.join(", ") })
-        }
-    }
-}
-
-/// The pod as it runs on the node.
-fn pod(mut value: Value, manifest: &[u8], path: &Path, node: &str) -> Result<Pod, ManifestError> {
-    isopod_api::defaults::apply("", "v1", "Pod", &mut value);
-    let mut pod: Pod = isopod_api::object::typed(&value)?;
-    let name = pod.metadata.name.clone().filter(|n| !n.is_empty()).ok_or(ManifestError::NoName)?;
-    let mut hash = Sha256::new();
-    for part in [node.as_bytes(), path.as_os_str().as_encoded_bytes(), manifest] {
-        hash.update(part);
-        hash.update([0]);
-    }
-    let hash: String = hash.finalize().iter().take(16).map(|b| format!("{b:02x}")).collect();
-    let name = format!("{name}-{node}");
-    let namespace = pod.metadata.namespace.get_or_insert_with(|| "default".into()).clone();
-    let problems = isopod_api::names::is_dns1123_subdomain(&name);
-    let problems = problems.into_iter().chain(isopod_api::names::is_dns1123_label(&namespace));
-    if let Some(problem) = problems.into_iter().next() {
-        return Err(ManifestError::InvalidPodName { namespace, name, problem: problem.to_string() });
-    }
-    check_names(&pod)?;
-    if let Some(resource) = isopod_kubelet_core::static_pod::api_reference(&pod) {
-        return Err(ManifestError::ApiReference(resource));
-    }
-    pod.metadata.name = Some(name);
-    pod.metadata.uid = Some(hash.clone());
-    pod.metadata.generation = Some(1);
-    let annotations = pod.metadata.annotations.get_or_insert_default();
-    annotations.insert(CONFIG_HASH.into(), hash);
-    annotations.insert(CONFIG_SOURCE.into(), "file".into());
-    let spec = pod.spec.as_mut().ok_or(ManifestError::NoSpec)?;
-    if spec.containers.is_empty() {
-        return Err(ManifestError::NoContainers);
-    }
-    spec.node_name = Some(node.to_owned());
-    // Static pods are not evicted by taints.
-    spec.tolerations.get_or_insert_default().push(Toleration {
-        effect: Some("NoExecute".into()),
-        operator: Some("Exists".into()),
-        ..Toleration::default()
-    });
-    pod.status = None;
-    Ok(pod)
-}
-
-/// Names become directories and labels; the API server checks those of other pods.
-fn check_names(pod: &Pod) -> Result<(), ManifestError> {
-    let Some(spec) = &pod.spec else { return Ok(()) };
-    if spec.ephemeral_containers.as_ref().is_some_and(|list| !list.is_empty()) {
-        return Err(ManifestError::EphemeralContainers);
-    }
-    let containers = spec.containers.iter().map(|c| ("containers", &c.name));
-    let init = spec.init_containers.iter().flatten().map(|c| ("initContainers", &c.name));
-    let volumes = spec.volumes.iter().flatten().map(|v| ("volumes", &v.name));
-    let mut seen = BTreeSet::new();
-    for (list, name) in containers.chain(init).chain(volumes) {
-        if let Some(problem) = isopod_api::names::is_dns1123_label(name).into_iter().next() {
-            return Err(ManifestError::InvalidName {
-                list,
-                name: name.clone(),
-                problem: problem.to_string(),
-            });
-        }
-        // Init and main containers share one namespace of names.
-        if !seen.insert((list == "volumes", name)) {
-            return Err(ManifestError::DuplicateName { list, name: name.clone() });
-        }
-    }
-    Ok(())
+    Ok(out)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use isopod_testkit::saved;
 
     const MANIFEST: &str =
         "apiVersion: v1\nkind: Pod\nmetadata: {name: web}\nspec: {containers: [{name: c, image: x}]}\n";
 
-    fn pod(manifest: &str) -> Result<Pod, ManifestError> {
-        parse(manifest.as_bytes(), Path::new("/m/a.yaml"), "n1").map(|(pod, _)| pod)
-    }
-
-    #[test]
-    fn identity_follows_the_manifest() {
-        let a = pod(MANIFEST).unwrap();
-        assert_eq!(a.metadata.name.as_deref(), Some("web-n1"));
-        assert_eq!(a.spec.as_ref().unwrap().restart_policy.as_deref(), Some("Always"));
-        let again = pod(MANIFEST).unwrap();
-        assert_eq!(a.metadata.uid, again.metadata.uid);
-        let changed = pod(&MANIFEST.replace("image: x", "image: z")).unwrap();
-        assert_ne!(a.metadata.uid, changed.metadata.uid);
-        assert!(
-            pod("kind: Service\napiVersion: v1").unwrap_err().to_string().contains(r#""v1" and "Service""#)
-        );
-        assert!(pod(&MANIFEST.replace("web", "../x")).is_err());
-        let error = pod(&MANIFEST.replace("spec: {", "spec: {serviceAccountName: a, ")).unwrap_err();
-        assert_eq!(error.to_string(), "static pods may not reference serviceaccounts");
+    fn scan(dir: &Path, known: &Manifests) -> Manifests {
+        let reader = ManifestReader { node: "n1", pods_dir: dir, validate: |_| Vec::new() };
+        super::scan(manifests(dir).unwrap(), reader, known)
     }
 
     #[test]
@@ -317,90 +179,24 @@ mod tests {
         let (first, last) = (dir.path().join("web.yaml"), dir.path().join("web.yaml.bak"));
         fs::write(&first, MANIFEST).unwrap();
         fs::write(&last, MANIFEST).unwrap();
-        let found = scan(dir.path(), "n1", &Manifests::default());
+        let found = scan(dir.path(), &Manifests::default());
         assert_eq!(found.pods.keys().collect::<Vec<_>>(), [&last]);
         assert!(found.faults[&first].contains("default/web-n1 is also defined in"));
         fs::write(&last, "kind: Service").unwrap();
-        let found = scan(dir.path(), "n1", &found);
+        let found = scan(dir.path(), &found);
         assert_eq!(found.pods.keys().collect::<Vec<_>>(), [&last], "an invalid edit changes nothing");
         fs::remove_file(&last).unwrap();
-        let found = scan(dir.path(), "n1", &found);
+        let found = scan(dir.path(), &found);
         assert_eq!(found.pods.keys().collect::<Vec<_>>(), [&first]);
         assert!(found.faults.is_empty());
     }
 
     #[test]
-    fn is_read_however_it_was_saved() {
-        let text = "apiVersion: v1\nkind: Pod\nmetadata:\n  name: web\n  annotations:\n    place: Orléans\nspec:\n  \
-                    shareProcessNamespace: yes\n  containers:\n  - name: c\n    image: x\n  volumes:\n  - name: s\n    \
-                    downwardAPI:\n      defaultMode: 0440\n";
-        let read = |manifest: &[u8]| {
-            let (pod, remarks) = parse(manifest, Path::new("/m/a.yaml"), "n1")?;
-            let place = pod.metadata.annotations.and_then(|mut all| all.remove("place"));
-            let spec = pod.spec.ok_or(ManifestError::NoSpec)?;
-            let volume = spec.volumes.and_then(|mut volumes| volumes.remove(0).downward_api);
-            Ok::<_, ManifestError>((
-                place,
-                spec.share_process_namespace,
-                volume.and_then(|volume| volume.default_mode),
-                remarks,
-            ))
-        };
-        let want = (Some("Orléans".to_owned()), Some(true), Some(0o440), Vec::new());
-        for file in saved(text) {
-            file.check(read(&file.bytes).map_err(|error| error.to_string()), &want);
-        }
-        let json = isopod_api::yaml::read(text.as_bytes()).unwrap().value;
-        for json in [format!("{json}"), format!("{json:#}")] {
-            assert_eq!(read(json.as_bytes()).unwrap(), want.clone());
-        }
-    }
-
-    #[test]
-    fn faults_name_line_and_field() {
-        let with = |more: &str| {
-            format!(
-                "apiVersion: v1\nkind: Pod\nmetadata:\n  name: web\nspec:\n  containers:\n  - name: c\n    image: x\n{more}"
-            )
-        };
-        for (more, want) in [
-            (
-                "    ports:\n    - containerPort: '80'\n",
-                "line 10: json: cannot unmarshal string into Go struct field ContainerPort.spec.containers.ports.containerPort of type int32",
-            ),
-            ("   tty: true\n", "line 9: "),
-            ("    image:\u{A0}y\n", "line 9, column 11 has U+00A0, a non-breaking space"),
-            ("    \u{200B}tty: true\n  - image: z\n", "line 9, column 5 has U+200B, a zero-width space"),
-        ] {
-            let error = pod(&with(more)).unwrap_err().to_string();
-            assert!(error.contains(want), "{error}");
-        }
-        let error = parse(b"kind: Pod\n# M\xfcller\n", Path::new("/m/a.yaml"), "n1").unwrap_err().to_string();
-        assert!(error.contains("line 2: byte 0xfc is not UTF-8"), "{error}");
-        let (_, remarks) =
-            parse(with("    imagePullpolicy: Never\n").as_bytes(), Path::new("/m/a.yaml"), "n1").unwrap();
-        assert_eq!(remarks, [r#"unknown field "spec.containers[0].imagePullpolicy""#]);
-    }
-
-    #[test]
-    fn names_that_become_paths_are_checked() {
-        let refused = |spec: &str| {
-            let text = format!("apiVersion: v1\nkind: Pod\nmetadata: {{name: web}}\nspec: {{{spec}}}\n");
-            pod(&text).unwrap_err().to_string()
-        };
-        for name in ["../../x", "..", "a/b", "/etc", "''", "A", "a.b"] {
-            let error = refused(&format!("containers: [{{name: {name}, image: x}}]"));
-            assert!(error.starts_with("spec.containers: name "), "{name}: {error}");
-            let other = "containers: [{name: c, image: x}]";
-            let error = refused(&format!("{other}, initContainers: [{{name: {name}, image: x}}]"));
-            assert!(error.starts_with("spec.initContainers: name "), "{name}: {error}");
-            let error = refused(&format!("{other}, volumes: [{{name: {name}, emptyDir: {{}}}}]"));
-            assert!(error.starts_with("spec.volumes: name "), "{name}: {error}");
-        }
-        let error = refused("containers: [{name: c, image: x}], initContainers: [{name: c, image: x}]");
-        assert_eq!(error, "spec.initContainers: name \"c\" is duplicated");
-        let error =
-            refused("containers: [{name: c, image: x}], ephemeralContainers: [{name: ../e, image: x}]");
-        assert_eq!(error, "spec.ephemeralContainers: a static pod may have none");
+    fn the_path_may_be_a_file_or_missing() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("web.yaml");
+        assert!(manifests(&file).unwrap().is_empty());
+        fs::write(&file, MANIFEST).unwrap();
+        assert_eq!(manifests(&file).unwrap(), [file]);
     }
 }

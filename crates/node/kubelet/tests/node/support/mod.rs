@@ -154,6 +154,7 @@ impl Cluster {
             streaming: services,
             clock: Arc::new(SystemClock),
             on_pod_cidr: Arc::new(|_| {}),
+            validate_pod: isopod_apiserver::validate_pod,
         };
         let task = tokio::spawn(isopod_kubelet::run(config, dependencies, stop.clone()));
         self.kubelet = Some(Running { stop, task, runtime });

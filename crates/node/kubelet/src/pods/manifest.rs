@@ -1,0 +1,338 @@
+//! Decodes and validates a static pod manifest.
+//!
+//! A pod's UID is a hash of the decoded manifest, its file path and the node name, so it is stable across restarts and
+//! cosmetic edits. Unlike upstream, `metadata.uid` in a manifest is not used: every real edit replaces the pod.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+
+use isopod_api::Value;
+use isopod_api::codec::{self, Decoded, FieldValidation, MediaType};
+use isopod_api::field::ErrorList;
+use k8s_openapi::api::core::v1::{Pod, Toleration};
+use sha2::{Digest, Sha256};
+
+use crate::pods::{CONFIG_HASH, CONFIG_SOURCE};
+
+/// Validates a new pod as the API server does.
+pub type PodValidator = fn(&Value) -> ErrorList;
+
+/// The node for which manifests are read.
+#[derive(Clone, Copy)]
+pub(super) struct ManifestReader<'a> {
+    pub(super) node: &'a str,
+    /// The directory that has a subdirectory for each pod, by UID.
+    pub(super) pods_dir: &'a Path,
+    pub(super) validate: PodValidator,
+}
+
+/// Why a static pod manifest is rejected. Messages are shown in the `InvalidManifest` event.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ManifestError {
+    #[error("{0} bytes are more than {MANIFEST_MAX}")]
+    TooLarge(u64),
+    #[error("the Pod schema is not available")]
+    NoSchema,
+    #[error("apiVersion and kind are {version:?} and {kind:?}, expected \"v1\" and \"Pod\"")]
+    NotAPod { version: String, kind: String },
+    #[error("line {line}: {source}")]
+    DecodeAt { line: usize, source: codec::DecodeError },
+    #[error("no name")]
+    NoName,
+    #[error("no spec")]
+    NoSpec,
+    #[error("no containers")]
+    NoContainers,
+    #[error("{namespace}/{name}: {problem}")]
+    InvalidPodName { namespace: String, name: String, problem: String },
+    #[error("spec.ephemeralContainers: a static pod may have none")]
+    EphemeralContainers,
+    #[error("static pods may not reference {0}")]
+    ApiReference(&'static str),
+    #[error("spec.{list}: name {name:?}: {problem}")]
+    InvalidName { list: &'static str, name: String, problem: String },
+    #[error("spec.{list}: name {name:?} is duplicated")]
+    DuplicateName { list: &'static str, name: String },
+    #[error("invalid pod: {0}")]
+    Invalid(String),
+    #[error("ignored, because pod {name} is also defined in {other}")]
+    DuplicatePod { name: String, other: String },
+    /// Decoding warnings, such as a misspelt field, often explain the error.
+    #[error("{source} ({warnings})")]
+    WithWarnings { source: Box<Self>, warnings: String },
+    #[error(transparent)]
+    Read(#[from] std::io::Error),
+    #[error(transparent)]
+    Decode(#[from] codec::DecodeError),
+    #[error(transparent)]
+    Deserialize(#[from] serde_json::Error),
+}
+
+/// Larger manifests are refused.
+const MANIFEST_MAX: u64 = 1 << 20;
+
+/// Reads one manifest and applies API defaults. Returns the pod and any warnings.
+pub(super) fn read(path: &Path, reader: ManifestReader<'_>) -> Result<(Pod, Vec<String>), ManifestError> {
+    let size = fs::metadata(path)?.len();
+    if size > MANIFEST_MAX {
+        return Err(ManifestError::TooLarge(size));
+    }
+    let bytes = fs::read(path)?;
+    parse(&bytes, path, reader)
+}
+
+/// Decodes a YAML or JSON manifest, and reports its unknown fields.
+fn decode(manifest: &[u8]) -> Result<Decoded, ManifestError> {
+    let schema = &isopod_api::facts::builtin().kind("", "v1", "Pod").ok_or(ManifestError::NoSchema)?.schema;
+    match codec::peek(manifest, MediaType::Yaml)? {
+        (version, kind) if version == "v1" && kind == "Pod" => {}
+        (version, kind) => {
+            return Err(ManifestError::NotAPod { version, kind });
+        }
+    }
+    codec::decode(manifest, MediaType::Yaml, schema, FieldValidation::Warn).map_err(|error| {
+        match codec::fault_line(manifest, schema) {
+            Some(line) => ManifestError::DecodeAt { line, source: error },
+            None => error.into(),
+        }
+    })
+}
+
+fn parse(
+    manifest: &[u8],
+    path: &Path,
+    reader: ManifestReader<'_>,
+) -> Result<(Pod, Vec<String>), ManifestError> {
+    let Decoded { value, mut warnings, lookalike } = decode(manifest)?;
+    warnings.extend(lookalike);
+    match pod(value, manifest, path, reader) {
+        Ok(pod) => Ok((pod, warnings)),
+        Err(error) if warnings.is_empty() => Err(error),
+        // An unknown field is likely a misspelling of the missing one.
+        Err(error) => {
+            Err(ManifestError::WithWarnings { source: Box::new(error), warnings: warnings.join(", ") })
+        }
+    }
+}
+
+/// The pod as it runs on the node.
+fn pod(
+    mut value: Value,
+    manifest: &[u8],
+    path: &Path,
+    reader: ManifestReader<'_>,
+) -> Result<Pod, ManifestError> {
+    let node = reader.node;
+    // A pod that an older release started keeps its UID, a hash of the file's bytes, so that an upgrade restarts none.
+    let old_hash = uid(node, path, manifest);
+    let is_inherited = reader.pods_dir.join(&old_hash).exists();
+    // Defaults are left out, since they may change with a release.
+    let hash = if is_inherited { old_hash } else { uid(node, path, value.to_string().as_bytes()) };
+    isopod_api::defaults::apply("", "v1", "Pod", &mut value);
+    let mut pod: Pod = isopod_api::object::typed(&value)?;
+    let name = pod.metadata.name.clone().filter(|n| !n.is_empty()).ok_or(ManifestError::NoName)?;
+    let name = format!("{name}-{node}");
+    pod.metadata.namespace.take_if(|namespace| namespace.is_empty());
+    let namespace = pod.metadata.namespace.get_or_insert_with(|| "default".into()).clone();
+    let problems = isopod_api::names::is_dns1123_subdomain(&name);
+    let problems = problems.into_iter().chain(isopod_api::names::is_dns1123_label(&namespace));
+    if let Some(problem) = problems.into_iter().next() {
+        return Err(ManifestError::InvalidPodName { namespace, name, problem: problem.to_string() });
+    }
+    check_names(&pod)?;
+    if let Some(resource) = isopod_kubelet_core::static_pod::api_reference(&pod) {
+        return Err(ManifestError::ApiReference(resource));
+    }
+    pod.metadata.name = Some(name);
+    pod.metadata.uid = Some(hash.clone());
+    pod.metadata.generation = Some(1);
+    let annotations = pod.metadata.annotations.get_or_insert_default();
+    annotations.insert(CONFIG_HASH.into(), hash);
+    annotations.insert(CONFIG_SOURCE.into(), "file".into());
+    let spec = pod.spec.as_mut().ok_or(ManifestError::NoSpec)?;
+    if spec.containers.is_empty() {
+        return Err(ManifestError::NoContainers);
+    }
+    spec.node_name = Some(node.to_owned());
+    // Static pods are not evicted by taints.
+    let toleration = Toleration {
+        effect: Some("NoExecute".into()),
+        operator: Some("Exists".into()),
+        ..Toleration::default()
+    };
+    let tolerations = spec.tolerations.get_or_insert_default();
+    tolerations.retain(|own| Toleration { toleration_seconds: None, ..own.clone() } != toleration);
+    tolerations.push(toleration);
+    pod.status = None;
+    let errors: Vec<String> = (reader.validate)(&value).iter().map(ToString::to_string).collect();
+    if !errors.is_empty() && !is_inherited {
+        return Err(ManifestError::Invalid(format!("[{}]", errors.join(", "))));
+    }
+    Ok(pod)
+}
+
+fn uid(node: &str, path: &Path, content: &[u8]) -> String {
+    let mut hash = Sha256::new();
+    for part in [node.as_bytes(), path.as_os_str().as_encoded_bytes(), content] {
+        hash.update(part);
+        hash.update([0]);
+    }
+    hash.finalize().iter().take(16).map(|b| format!("{b:02x}")).collect()
+}
+
+/// Names become directories and labels; the API server checks those of other pods.
+fn check_names(pod: &Pod) -> Result<(), ManifestError> {
+    let Some(spec) = &pod.spec else { return Ok(()) };
+    if spec.ephemeral_containers.as_ref().is_some_and(|list| !list.is_empty()) {
+        return Err(ManifestError::EphemeralContainers);
+    }
+    let containers = spec.containers.iter().map(|c| ("containers", &c.name));
+    let init = spec.init_containers.iter().flatten().map(|c| ("initContainers", &c.name));
+    let volumes = spec.volumes.iter().flatten().map(|v| ("volumes", &v.name));
+    let mut seen = BTreeSet::new();
+    for (list, name) in containers.chain(init).chain(volumes) {
+        if let Some(problem) = isopod_api::names::is_dns1123_label(name).into_iter().next() {
+            return Err(ManifestError::InvalidName {
+                list,
+                name: name.clone(),
+                problem: problem.to_string(),
+            });
+        }
+        // Init and main containers share one namespace of names.
+        if !seen.insert((list == "volumes", name)) {
+            return Err(ManifestError::DuplicateName { list, name: name.clone() });
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use isopod_testkit::saved;
+
+    const MANIFEST: &str =
+        "apiVersion: v1\nkind: Pod\nmetadata: {name: web}\nspec: {containers: [{name: c, image: x}]}\n";
+
+    fn reader() -> ManifestReader<'static> {
+        ManifestReader {
+            node: "n1",
+            pods_dir: Path::new("/nonexistent"),
+            validate: isopod_apiserver::validate_pod,
+        }
+    }
+
+    fn pod(manifest: &str) -> Result<Pod, ManifestError> {
+        parse(manifest.as_bytes(), Path::new("/m/a.yaml"), reader()).map(|(pod, _)| pod)
+    }
+
+    #[test]
+    fn identity_follows_the_manifest() {
+        let a = pod(MANIFEST).unwrap();
+        assert_eq!(a.metadata.name.as_deref(), Some("web-n1"));
+        assert_eq!(a.spec.as_ref().unwrap().restart_policy.as_deref(), Some("Always"));
+        let again = pod(&format!("# A comment.\n{MANIFEST}")).unwrap();
+        assert_eq!(a.metadata.uid, again.metadata.uid);
+        let changed = pod(&MANIFEST.replace("image: x", "image: z")).unwrap();
+        assert_ne!(a.metadata.uid, changed.metadata.uid);
+        assert!(
+            pod("kind: Service\napiVersion: v1").unwrap_err().to_string().contains(r#""v1" and "Service""#)
+        );
+        assert!(pod(&MANIFEST.replace("web", "../x")).is_err());
+        let error = pod(&MANIFEST.replace("spec: {", "spec: {serviceAccountName: a, ")).unwrap_err();
+        assert_eq!(error.to_string(), "static pods may not reference serviceaccounts");
+    }
+
+    #[test]
+    fn is_read_however_it_was_saved() {
+        let text = "apiVersion: v1\nkind: Pod\nmetadata:\n  name: web\n  annotations:\n    place: Orléans\nspec:\n  \
+                    shareProcessNamespace: yes\n  containers:\n  - name: c\n    image: x\n  volumes:\n  - name: s\n    \
+                    downwardAPI:\n      defaultMode: 0440\n";
+        let read = |manifest: &[u8]| {
+            let (pod, remarks) = parse(manifest, Path::new("/m/a.yaml"), reader())?;
+            let place = pod.metadata.annotations.and_then(|mut all| all.remove("place"));
+            let spec = pod.spec.ok_or(ManifestError::NoSpec)?;
+            let volume = spec.volumes.and_then(|mut volumes| volumes.remove(0).downward_api);
+            Ok::<_, ManifestError>((
+                place,
+                spec.share_process_namespace,
+                volume.and_then(|volume| volume.default_mode),
+                remarks,
+            ))
+        };
+        let want = (Some("Orléans".to_owned()), Some(true), Some(0o440), Vec::new());
+        for file in saved(text) {
+            file.check(read(&file.bytes).map_err(|error| error.to_string()), &want);
+        }
+        let json = isopod_api::yaml::read(text.as_bytes()).unwrap().value;
+        for json in [format!("{json}"), format!("{json:#}")] {
+            assert_eq!(read(json.as_bytes()).unwrap(), want.clone());
+        }
+    }
+
+    #[test]
+    fn faults_name_line_and_field() {
+        let with = |more: &str| {
+            format!(
+                "apiVersion: v1\nkind: Pod\nmetadata:\n  name: web\nspec:\n  containers:\n  - name: c\n    image: x\n{more}"
+            )
+        };
+        for (more, want) in [
+            (
+                "    ports:\n    - containerPort: '80'\n",
+                "line 10: json: cannot unmarshal string into Go struct field ContainerPort.spec.containers.ports.containerPort of type int32",
+            ),
+            ("   tty: true\n", "line 9: "),
+            ("    image:\u{A0}y\n", "line 9, column 11 has U+00A0, a non-breaking space"),
+            ("    \u{200B}tty: true\n  - image: z\n", "line 9, column 5 has U+200B, a zero-width space"),
+        ] {
+            let error = pod(&with(more)).unwrap_err().to_string();
+            assert!(error.contains(want), "{error}");
+        }
+        let error =
+            parse(b"kind: Pod\n# M\xfcller\n", Path::new("/m/a.yaml"), reader()).unwrap_err().to_string();
+        assert!(error.contains("line 2: byte 0xfc is not UTF-8"), "{error}");
+        let (_, remarks) =
+            parse(with("    imagePullpolicy: Never\n").as_bytes(), Path::new("/m/a.yaml"), reader()).unwrap();
+        assert_eq!(remarks, [r#"unknown field "spec.containers[0].imagePullpolicy""#]);
+    }
+
+    #[test]
+    fn names_that_become_paths_are_checked() {
+        let refused = |spec: &str| {
+            let text = format!("apiVersion: v1\nkind: Pod\nmetadata: {{name: web}}\nspec: {{{spec}}}\n");
+            pod(&text).unwrap_err().to_string()
+        };
+        for name in ["../../x", "..", "a/b", "/etc", "''", "A", "a.b"] {
+            let error = refused(&format!("containers: [{{name: {name}, image: x}}]"));
+            assert!(error.starts_with("spec.containers: name "), "{name}: {error}");
+            let other = "containers: [{name: c, image: x}]";
+            let error = refused(&format!("{other}, initContainers: [{{name: {name}, image: x}}]"));
+            assert!(error.starts_with("spec.initContainers: name "), "{name}: {error}");
+            let error = refused(&format!("{other}, volumes: [{{name: {name}, emptyDir: {{}}}}]"));
+            assert!(error.starts_with("spec.volumes: name "), "{name}: {error}");
+        }
+        let error = refused("containers: [{name: c, image: x}], initContainers: [{name: c, image: x}]");
+        assert_eq!(error, "spec.initContainers: name \"c\" is duplicated");
+        let error =
+            refused("containers: [{name: c, image: x}], ephemeralContainers: [{name: ../e, image: x}]");
+        assert_eq!(error, "spec.ephemeralContainers: a static pod may have none");
+    }
+
+    #[test]
+    fn an_invalid_pod_is_refused_unless_an_older_release_started_it() {
+        let text = MANIFEST.replace("image: x", "image: x, volumeMounts: [{name: v, mountPath: /v}]");
+        let error = pod(&text).unwrap_err().to_string();
+        assert!(
+            error.starts_with("invalid pod: [spec.containers[0].volumeMounts[0].name: Not found"),
+            "{error}"
+        );
+        let (dir, path) = (tempfile::tempdir().unwrap(), Path::new("/m/a.yaml"));
+        let old = uid("n1", path, text.as_bytes());
+        fs::create_dir(dir.path().join(&old)).unwrap();
+        let (pod, _) =
+            parse(text.as_bytes(), path, ManifestReader { pods_dir: dir.path(), ..reader() }).unwrap();
+        assert_eq!(pod.metadata.uid, Some(old));
+    }
+}
