@@ -136,6 +136,8 @@ pub struct Memory {
     pub probes: BTreeMap<String, ProbeResults>,
     /// Steps in progress.
     pub in_flight: BTreeMap<Op, InFlightOp>,
+    /// The longest grace period in seconds that a node shutdown leaves a pod that is already terminating.
+    pub grace_seconds_max: Option<i64>,
     /// Volumes are mounted and the pod's cgroup exists.
     pub prepared: bool,
     /// When preparing may be tried again after a failure.

@@ -47,7 +47,8 @@ fn grace(p: &Planner<'_, '_>) -> i64 {
     let own = spec::grace_seconds(p.input.pod);
     let deletion = p.input.pod.metadata.deletion_timestamp.as_ref().map(|_| own);
     let ending = p.memory.ending.as_ref().and_then(|e| e.grace_seconds);
-    [deletion, ending].into_iter().flatten().min().unwrap_or(own).max(1)
+    let grace = [deletion, ending].into_iter().flatten().min().unwrap_or(own);
+    grace.min(p.memory.grace_seconds_max.unwrap_or(grace)).max(1)
 }
 
 fn stop_containers(p: &mut Planner<'_, '_>, grace: i64, since: Timestamp) {
@@ -94,4 +95,22 @@ fn pre_stop(p: &mut Planner<'_, '_>, sidecar: &Container, c: &observed::Containe
     let message = format!("Stopping container {}", c.name);
     let action = Action::PreStop { id: c.id.clone(), container: c.name.clone(), grace_seconds, message };
     p.act(Op::PreStop(c.id.clone()), grace_seconds, action);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Input, Memory, Observed, Plan};
+
+    #[test]
+    fn a_node_shutdown_shortens_the_grace_period_of_a_deleted_pod() {
+        let text = "{metadata: {deletionTimestamp: '2026-01-01T00:00:00Z', deletionGracePeriodSeconds: 600}, \
+                    spec: {containers: []}}";
+        let pod = isopod_api::yaml::from_slice(text.as_bytes()).unwrap();
+        let input = Input { pod: &pod, observed: &Observed::default(), now: Timestamp::UNIX_EPOCH };
+        for (grace_seconds_max, want) in [(None, 600), (Some(20), 20), (Some(900), 600)] {
+            let memory = &mut Memory { grace_seconds_max, ..Memory::default() };
+            assert_eq!(grace(&Planner { input, memory, out: Plan::default() }), want);
+        }
+    }
 }

@@ -49,6 +49,8 @@ pub(crate) struct DesiredState {
     pub(crate) reclaim: bool,
     /// Why the kubelet itself terminates the pod.
     pub(crate) ending: Option<Ending>,
+    /// The grace period in seconds that a node shutdown leaves the pod, which is already terminating.
+    pub(crate) grace_seconds_max: Option<i64>,
     /// The runtime reported a change.
     pub(crate) stale: bool,
     /// A Secret or ConfigMap of the pod, or its downward API metadata, changed.
@@ -106,6 +108,7 @@ impl PodShared {
                 removed: false,
                 reclaim: false,
                 ending: None,
+                grace_seconds_max: None,
                 stale: true,
                 refresh: false,
             }),

@@ -201,6 +201,7 @@ impl Worker {
         self.memory.removed |= desired.removed;
         self.memory.purge |= desired.removed;
         self.memory.reclaim |= desired.reclaim;
+        self.memory.grace_seconds_max = desired.grace_seconds_max;
         if let Some(ending) = desired.ending.take() {
             self.memory.terminate(ending);
         }
