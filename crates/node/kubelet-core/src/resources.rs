@@ -149,11 +149,18 @@ pub fn pod_limits(pod: &Pod) -> Amounts {
     sum
 }
 
+/// Whether a pod has requests or limits at pod level.
+#[must_use]
+pub fn has_pod_level(pod: &Pod) -> bool {
+    let lists = spec::of(pod).resources.iter().flat_map(|r| [&r.requests, &r.limits]);
+    lists.flatten().any(|list| !list.is_empty())
+}
+
 /// The QoS class: `Guaranteed`, `Burstable` or `BestEffort`.
 #[must_use]
 pub fn qos_class(pod: &Pod) -> &'static str {
     if let Some(r) = &spec::of(pod).resources
-        && (r.requests.is_some() || r.limits.is_some())
+        && has_pod_level(pod)
     {
         return class([r].into_iter());
     }

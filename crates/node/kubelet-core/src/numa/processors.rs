@@ -12,7 +12,7 @@ use super::distribute::{CpuRequest, distributed};
 use super::hints::{Hint, Hints, Mask, of_amounts};
 use super::topology::{Level, Topology};
 use crate::cpuset::CpuSet;
-use crate::{resources, spec};
+use crate::resources;
 
 /// `cpuManagerPolicyOptions`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -67,9 +67,13 @@ impl Options {
                 "prefer-align-cpus-by-uncorecache" => &mut out.prefer_cache,
                 _ => return Err(OptionsError::Unknown(name.to_owned())),
             };
-            *place = text
-                .parse()
-                .map_err(|_| OptionsError::InvalidValue { name: name.to_owned(), value: text.to_owned() })?;
+            *place = match text {
+                "1" | "t" | "T" | "true" | "True" | "TRUE" => true,
+                "0" | "f" | "F" | "false" | "False" | "FALSE" => false,
+                _ => {
+                    return Err(OptionsError::InvalidValue { name: name.to_owned(), value: text.to_owned() });
+                }
+            };
         }
         let exclude = [
             (out.full_cores_only && out.distribute_cores, "full-pcpus-only", "distribute-cpus-across-cores"),
@@ -182,7 +186,7 @@ pub struct CpuManager {
 pub fn wanted(pod: &Pod, container: &Container) -> usize {
     let milli = resources::requests(container).get("cpu").copied().unwrap_or(0);
     // Pods with pod-level resources get no exclusive CPUs.
-    let own = spec::of(pod).resources.is_none() && resources::qos_of(pod) == "Guaranteed";
+    let own = !resources::has_pod_level(pod) && resources::qos_of(pod) == "Guaranteed";
     if own && milli % 1000 == 0 { usize::try_from(milli / 1000).unwrap_or(0) } else { 0 }
 }
 
@@ -410,7 +414,7 @@ mod tests {
                 &json!({"spec": {"containers": [{"name": "c", "resources": resources}]}}),
             )
             .unwrap();
-            wanted(&pod, &spec::main(&pod)[0])
+            wanted(&pod, &crate::spec::main(&pod)[0])
         };
         assert_eq!(
             (count("2", "2"), count("2000m", "2"), count("1500m", "1500m"), count("1", "2")),
@@ -503,5 +507,14 @@ mod tests {
         assert!(Options::parse([("nope", "true")].into_iter()).is_err());
         let both = [("full-pcpus-only", "true"), ("distribute-cpus-across-cores", "true")];
         assert!(Options::parse(both.into_iter()).unwrap_err().to_string().contains("at the same time"));
+    }
+
+    #[test]
+    fn booleans_are_spelt_as_in_go_and_empty_pod_level_resources_do_not_count() {
+        assert!(Options::parse([("full-pcpus-only", "True")].into_iter()).unwrap().full_cores_only);
+        let text = "spec: {resources: {}, containers: [{name: c, resources: \
+                    {requests: {cpu: '2', memory: 1Mi}, limits: {cpu: '2', memory: 1Mi}}}]}";
+        let pod: Pod = isopod_api::yaml::from_slice(text.as_bytes()).unwrap();
+        assert_eq!(wanted(&pod, &crate::spec::main(&pod)[0]), 2);
     }
 }
