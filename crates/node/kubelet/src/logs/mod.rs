@@ -1,27 +1,44 @@
-//! Container logs in the CRI format: `<time> <stdout|stderr> <P|F> <text>`.
+//! Container logs in the CRI format, `<time> <stdout|stderr> <P|F> <text>`, or in Docker's JSON format.
 
 pub(crate) mod read;
 pub(crate) mod rotate;
 
+use std::borrow::Cow;
 use std::fs;
 use std::io::{Read, Seek, SeekFrom};
 use std::path::Path;
 
 use jiff::Timestamp;
+use serde::Deserialize;
 
 /// One line of a log file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Line<'a> {
-    pub(crate) time: &'a str,
+    pub(crate) time: Cow<'a, str>,
     pub(crate) stderr: bool,
     /// A partial line, which continues in the next entry.
     pub(crate) partial: bool,
-    pub(crate) text: &'a [u8],
+    pub(crate) text: Cow<'a, [u8]>,
+}
+
+/// A line of Docker's `json-file` log driver, as cri-dockerd leaves them.
+#[derive(Deserialize)]
+struct DockerLine {
+    #[serde(default)]
+    log: String,
+    stream: String,
+    time: String,
 }
 
 impl<'a> Line<'a> {
     /// Parses a line without its line feed; `None` if it is not of the format.
     pub(crate) fn parse(line: &'a [u8]) -> Option<Self> {
+        if line.starts_with(b"{") {
+            let DockerLine { log, stream, time } = serde_json::from_slice(line).ok()?;
+            let mut text = log.into_bytes();
+            let partial = text.pop_if(|last| *last == b'\n').is_none();
+            return Some(Self { time: time.into(), stderr: stream == "stderr", partial, text: text.into() });
+        }
         let mut parts = line.splitn(4, |b| *b == b' ');
         let time = std::str::from_utf8(parts.next()?).ok()?;
         let stderr = match parts.next()? {
@@ -30,7 +47,19 @@ impl<'a> Line<'a> {
             _ => return None,
         };
         let partial = parts.next()?.split(|b| *b == b':').next()? == b"P";
-        Some(Self { time, stderr, partial, text: parts.next().unwrap_or_default() })
+        Some(Self { time: time.into(), stderr, partial, text: parts.next().unwrap_or_default().into() })
+    }
+
+    /// Appends its time with nine fractional digits, so that the times of all lines sort and align.
+    pub(crate) fn write_time(&self, out: &mut Vec<u8>) {
+        let time = self.time.as_bytes();
+        let (seconds, rest) = time.split_at(time.len().min("2006-01-02T15:04:05".len()));
+        let rest = rest.strip_prefix(b".").unwrap_or(rest);
+        let (fraction, zone) = rest.split_at(rest.iter().take_while(|b| b.is_ascii_digit()).count());
+        out.extend_from_slice(seconds);
+        out.push(b'.');
+        out.extend(fraction.iter().copied().chain(std::iter::repeat(b'0')).take(9));
+        out.extend_from_slice(zone);
     }
 
     /// When it was written.
@@ -53,7 +82,7 @@ pub(crate) fn tail_text(path: &Path, bytes: u64, lines: usize) -> String {
     let mut out: Vec<u8> = Vec::new();
     let all: Vec<Line<'_>> = raw.split(|b| *b == b'\n').filter_map(Line::parse).collect();
     for l in &all[all.len().saturating_sub(lines)..] {
-        out.extend_from_slice(l.text);
+        out.extend_from_slice(&l.text);
         if !l.partial {
             out.push(b'\n');
         }
@@ -69,8 +98,14 @@ mod tests {
     #[test]
     fn lines() {
         let l = Line::parse(b"2026-01-02T03:04:05.6Z stderr P a b").unwrap();
-        assert_eq!((l.stderr, l.partial, l.text), (true, true, &b"a b"[..]));
-        assert_eq!(Line::parse(b"2026-01-02T03:04:05Z stdout F ").unwrap().text, b"");
+        assert_eq!((l.stderr, l.partial, &*l.text), (true, true, &b"a b"[..]));
+        assert!(Line::parse(b"2026-01-02T03:04:05Z stdout F ").unwrap().text.is_empty());
+        let l = Line::parse(br#"{"log":"a\tb\n","stream":"stderr","time":"2026-01-02T03:04:05.6+01:00"}"#)
+            .unwrap();
+        assert_eq!((l.stderr, l.partial, &*l.text), (true, false, &b"a\tb"[..]));
+        let mut time = Vec::new();
+        l.write_time(&mut time);
+        assert_eq!(time, b"2026-01-02T03:04:05.600000000+01:00");
         assert!(Line::parse(b"2026-01-02T03:04:05Z stdout F").is_some());
         assert!(Line::parse(b"nonsense").is_none());
     }

@@ -151,10 +151,10 @@ impl Reader {
         }
         let before = text.len();
         if self.options.timestamps && self.fresh {
-            text.extend_from_slice(line.time.as_bytes());
+            line.write_time(text);
             text.push(b' ');
         }
-        text.extend_from_slice(line.text);
+        text.extend_from_slice(&line.text);
         if !line.partial {
             text.push(b'\n');
         }
@@ -265,7 +265,7 @@ mod tests {
         let since = Some("2026-01-02T00:00:03Z".parse().unwrap());
         assert_eq!(read(LOG, Options { since, ..Options::default() }).await, "three\n");
         let stamped = read(LOG, Options { timestamps: true, tail: Some(2), ..Options::default() }).await;
-        assert_eq!(stamped, "2026-01-02T00:00:02Z two\n2026-01-02T00:00:03Z three\n");
+        assert_eq!(stamped, "2026-01-02T00:00:02.000000000Z two\n2026-01-02T00:00:03.000000000Z three\n");
         let unfinished = format!("{LOG}2026-01-02T00:00:04Z stdout P done\n");
         assert_eq!(read(&unfinished, Options { tail: Some(1), ..Options::default() }).await, "done");
     }

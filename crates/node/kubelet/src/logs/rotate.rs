@@ -66,7 +66,34 @@ async fn rotate(kubelet: &Kubelet, path: &Path, id: &str) -> io::Result<()> {
         fs::rename(&rotated, path)?;
         return Err(io::Error::other(error.message));
     }
+    // After the rotation, so that a full disk does not prevent it.
+    let path = path.to_owned();
+    tokio::task::spawn_blocking(move || compress(&path)).await?
+}
+
+/// Compresses the rotated files but the newest, which log collectors may still be reading.
+fn compress(path: &Path) -> io::Result<()> {
+    let mut list = rotated(path);
+    list.pop();
+    for plain in list.iter().filter(|file| file.extension().is_none_or(|end| end != "gz" && end != "tmp")) {
+        let with = |suffix: &str| {
+            let mut name = plain.as_os_str().to_owned();
+            name.push(suffix);
+            PathBuf::from(name)
+        };
+        let written = gzip(plain, &with(".tmp")).and_then(|()| fs::rename(with(".tmp"), with(".gz")));
+        fs::remove_file(if written.is_ok() { plain.clone() } else { with(".tmp") }).and(written)?;
+    }
     Ok(())
+}
+
+fn gzip(from: &Path, to: &Path) -> io::Result<()> {
+    let mut plain = fs::File::open(from)?;
+    let file = fs::File::create(to)?;
+    file.set_permissions(plain.metadata()?.permissions())?;
+    let mut encoder = flate2::write::GzEncoder::new(file, flate2::Compression::default());
+    io::copy(&mut plain, &mut encoder)?;
+    encoder.finish().map(drop)
 }
 
 fn rotated_name(path: &Path, now: Timestamp) -> PathBuf {
@@ -124,5 +151,18 @@ mod tests {
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
         let name = rotated_name(&path, Timestamp::from_second(0).unwrap());
         assert!(name.ends_with("0.log.19700101-000000"));
+    }
+
+    #[test]
+    fn compresses_all_but_the_newest() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |name: &str| dir.path().join(name);
+        for name in ["0.log", "0.log.1.gz", "0.log.2", "0.log.3"] {
+            fs::write(at(name), name).unwrap();
+        }
+        compress(&at("0.log")).unwrap();
+        assert_eq!(rotated(&at("0.log")), ["0.log.1.gz", "0.log.2.gz", "0.log.3"].map(at));
+        let file = fs::File::open(at("0.log.2.gz")).unwrap();
+        assert_eq!(io::read_to_string(flate2::read::GzDecoder::new(file)).unwrap(), "0.log.2");
     }
 }
