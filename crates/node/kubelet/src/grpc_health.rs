@@ -27,10 +27,10 @@ const SERVING: i32 = 1;
 pub(crate) async fn check(ip: &str, port: i32, service: String, limit: Duration) -> Outcome {
     let host = if ip.contains(':') { format!("[{ip}]") } else { ip.to_owned() };
     let address = format!("{host}:{port}");
+    let within = isopod_api::duration::format(limit);
     let connect_failed = || {
         Outcome::Failure(format!(
-            "timeout: failed to connect service {address:?} within {}s",
-            limit.as_secs()
+            "timeout: failed to connect service {address:?} within {within}: context deadline exceeded"
         ))
     };
     let endpoint = match Endpoint::from_shared(format!("http://{address}")) {
@@ -57,13 +57,17 @@ pub(crate) async fn check(ip: &str, port: i32, service: String, limit: Duration)
             };
             Outcome::Failure(format!("service unhealthy (responded with {status:?})"))
         }
-        Ok(Err(Some(status))) if status.code() == Code::Unimplemented => Outcome::Failure(
-            "error: this server does not implement the grpc health protocol (grpc.health.v1.Health)".into(),
-        ),
-        Ok(Err(Some(status))) => Outcome::Failure(format!("error: health rpc failed: {}", status.message())),
+        Ok(Err(Some(status))) if status.code() == Code::Unimplemented => Outcome::Failure(format!(
+            "error: this server does not implement the grpc health protocol (grpc.health.v1.Health): {}",
+            status.message()
+        )),
+        Ok(Err(Some(status))) if status.code() != Code::DeadlineExceeded => Outcome::Failure(format!(
+            "error: health rpc probe failed: {}",
+            isopod_plugin_api::Error::from(status)
+        )),
         Ok(Err(None)) => connect_failed(),
-        Err(_) => {
-            Outcome::Failure(format!("timeout: health rpc did not complete within {}s", limit.as_secs()))
+        Ok(Err(Some(_))) | Err(_) => {
+            Outcome::Failure(format!("timeout: health rpc did not complete within {within}"))
         }
     }
 }
@@ -111,5 +115,7 @@ mod tests {
         assert_eq!(text, "service unhealthy (responded with \"NOT_SERVING\")");
         let Outcome::Failure(text) = ask(&[], "12").await else { panic!() };
         assert!(text.contains("does not implement the grpc health protocol"), "{text}");
+        let Outcome::Failure(text) = ask(&[], "5").await else { panic!() };
+        assert_eq!(text, "error: health rpc probe failed: rpc error: code = NotFound desc = ");
     }
 }

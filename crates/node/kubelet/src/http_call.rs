@@ -265,8 +265,7 @@ mod tests {
         assert!(matches!(ask(&action(port, "/", &[])).await, Err(Failure::Unclear(_))));
     }
 
-    #[tokio::test]
-    async fn any_certificate_is_taken() {
+    fn server_config(version: &'static rustls::SupportedProtocolVersion) -> rustls::ServerConfig {
         let key = "302e020100300506032b657004220420".to_owned() + &"07".repeat(32);
         let key: Vec<u8> =
             (0..key.len()).step_by(2).map(|i| u8::from_str_radix(&key[i..i + 2], 16).unwrap()).collect();
@@ -276,12 +275,37 @@ mod tests {
         let chain = vec![rustls_pki_types::CertificateDer::from_slice(b"no certificate").into_owned()];
         let certified = rustls::sign::CertifiedKey::new(chain, key);
         let resolver = std::sync::Arc::new(rustls::sign::SingleCertAndKey::from(certified));
+        rustls::ServerConfig::builder_with_provider(provider.into())
+            .with_protocol_versions(&[version])
+            .unwrap()
+            .with_no_client_auth()
+            .with_cert_resolver(resolver)
+    }
+
+    #[tokio::test]
+    async fn a_server_may_speak_only_http2() {
+        let mut config = server_config(&rustls::version::TLS13);
+        config.alpn_protocols = vec![b"h2".to_vec()];
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut action = action(listener.local_addr().unwrap().port(), "/a?b", &[("Host", "web")]);
+        action.scheme = Some("HTTPS".into());
+        tokio::spawn(async move {
+            let (stream, _) = listener.accept().await.unwrap();
+            let acceptor = tokio_rustls::TlsAcceptor::from(std::sync::Arc::new(config));
+            let stream = hyper_util::rt::TokioIo::new(acceptor.accept(stream).await.unwrap());
+            let echo = hyper::service::service_fn(|request: http::Request<hyper::body::Incoming>| {
+                std::future::ready(http::Response::builder().body(request.uri().to_string()))
+            });
+            let server = hyper::server::conn::http2::Builder::new(hyper_util::rt::TokioExecutor::new());
+            let _ = server.serve_connection(stream, echo).await;
+        });
+        assert_eq!(ask(&action).await, Ok(HttpResponse { status: 200, body: "https://web/a?b".into() }));
+    }
+
+    #[tokio::test]
+    async fn any_certificate_is_taken() {
         for version in [&rustls::version::TLS12, &rustls::version::TLS13] {
-            let config = rustls::ServerConfig::builder_with_provider(provider.clone().into())
-                .with_protocol_versions(&[version])
-                .unwrap()
-                .with_no_client_auth()
-                .with_cert_resolver(resolver.clone());
+            let config = server_config(version);
             let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
             let mut action = action(listener.local_addr().unwrap().port(), "/", &[]);
             action.scheme = Some("HTTPS".into());

@@ -5,7 +5,7 @@ use http::header::{ACCEPT, CONNECTION, HOST, HeaderName, LOCATION, REFERER, USER
 use http::{HeaderValue, Request, Response};
 use http_body_util::{BodyExt, Empty};
 use hyper::body::Incoming;
-use hyper_util::rt::TokioIo;
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use isopod_cri::BoxedIo;
 use k8s_openapi::api::core::v1::HTTPHeader;
 use tokio::time::{Instant, timeout_at};
@@ -85,6 +85,9 @@ impl HttpRequest<'_> {
             return over(Box::new(stream), request).await;
         }
         match tls::connect(host.trim_matches(['[', ']']), stream).await {
+            Ok(stream) if stream.get_ref().1.alpn_protocol() == Some(&b"h2"[..]) => {
+                over_http2(Box::new(stream), request, &self.host).await
+            }
             Ok(stream) => over(Box::new(stream), request).await,
             Err(e) if tls::is_plain(&e) => {
                 Err(Failure::Plain("http: server gave HTTP response to HTTPS client".to_owned()))
@@ -105,6 +108,23 @@ async fn over(
         .handshake(TokioIo::new(stream))
         .await
         .map_err(failed)?;
+    let stop = AbortOnDrop(tokio::spawn(connection).abort_handle());
+    Ok((sender.send_request(request).await.map_err(failed)?, stop))
+}
+
+async fn over_http2(
+    stream: BoxedIo,
+    mut request: Request<Empty<Bytes>>,
+    host: &str,
+) -> Result<(Response<Incoming>, AbortOnDrop), Failure> {
+    // HTTP/2 has the host in the URI, and no headers about the connection.
+    let uri = format!("https://{host}{}", request.uri()).parse::<http::Uri>();
+    *request.uri_mut() = uri.map_err(|e| Failure::Unclear(e.to_string()))?;
+    request.headers_mut().remove(HOST);
+    request.headers_mut().remove(CONNECTION);
+    let failed = |e: hyper::Error| Failure::Unanswered(e.to_string());
+    let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
+    let (mut sender, connection) = handshake.await.map_err(failed)?;
     let stop = AbortOnDrop(tokio::spawn(connection).abort_handle());
     Ok((sender.send_request(request).await.map_err(failed)?, stop))
 }
