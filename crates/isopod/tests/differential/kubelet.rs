@@ -54,14 +54,21 @@ impl Nodes<'_> {
     }
 
     /// Registers the nodes, or updates them. A DaemonSet selects the first `selected` of them.
-    pub(crate) async fn register(&self, selected: usize) -> Result<()> {
+    ///
+    /// A lost node is cordoned, because upstream adds and removes its NoSchedule and NoExecute taints in separate writes.
+    /// A pod that is scheduled between them would be evicted in some runs only.
+    pub(crate) async fn register(&self, selected: usize, first_is_lost: bool) -> Result<()> {
         for node in 0..NODES {
             let labels = json!({
                 "kubernetes.io/hostname": self.name(node),
                 "topology.kubernetes.io/zone": self.namespace,
                 "test/selected": (node < selected).to_string(),
             });
-            let object = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": self.name(node), "labels": labels}});
+            let mut object = json!({"apiVersion": "v1", "kind": "Node",
+                "metadata": {"name": self.name(node), "labels": labels}});
+            if first_is_lost && node == 0 {
+                object["spec"] = json!({"unschedulable": true});
+            }
             self.plane.apply(&format!("/api/v1/nodes/{}", self.name(node)), &object).await?;
         }
         Ok(())
@@ -79,6 +86,21 @@ impl Nodes<'_> {
         let object = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": self.name(node)},
             "status": {"capacity": room, "allocatable": room, "conditions": conditions}});
         self.plane.apply(&format!("/api/v1/nodes/{}/status", self.name(node)), &object).await
+    }
+
+    /// Reports the first node as ready, and waits until it no longer evicts pods.
+    pub(crate) async fn recover(&self) -> Result<()> {
+        self.report_ready(0).await?;
+        let path = format!("/api/v1/nodes?labelSelector=kubernetes.io/hostname={}", self.name(0));
+        for _ in 0..600 {
+            let nodes = self.plane.list(&path).await?;
+            let mut taints = nodes.iter().flat_map(|node| items(&node["spec"]["taints"]));
+            if taints.all(|taint| taint["effect"] != "NoExecute") {
+                return Ok(());
+            }
+            tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+        }
+        anyhow::bail!("{}: a ready node keeps its NoExecute taint", self.plane.name)
     }
 
     fn lease_path(&self, node: usize) -> String {

@@ -45,7 +45,7 @@ impl Side<'_> {
         plane.apply("/apis/storage.k8s.io/v1/storageclasses/scripted", &class).await?;
         let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace}});
         plane.apply(&format!("/api/v1/namespaces/{namespace}"), &object).await?;
-        self.nodes.register(now.workload.replicas).await?;
+        self.nodes.register(now.workload.replicas, false).await?;
         for node in 0..NODES {
             self.nodes.report_ready(node).await?;
         }
@@ -80,7 +80,9 @@ impl Side<'_> {
             self.masks.mask_nodes((0..NODES).map(|node| self.nodes.name(node)));
         }
         match step {
-            Step::Scale(nodes) if workload.kind == Kind::DaemonSet => self.nodes.register(nodes).await?,
+            Step::Scale(nodes) if workload.kind == Kind::DaemonSet => {
+                self.nodes.register(nodes, now.node_lost).await?
+            }
             Step::Create | Step::Scale(_) | Step::Update(_) | Step::Suspend(_) => {
                 plane.apply(&workload.path(namespace), &workload.manifest(namespace)).await?;
             }
@@ -95,8 +97,11 @@ impl Side<'_> {
                     return self.act_on_pod(action, pod).await;
                 }
             }
-            Step::LoseNode => {}
-            Step::RecoverNode => self.nodes.report_ready(0).await?,
+            Step::LoseNode => self.nodes.register(workload.replicas, true).await?,
+            Step::RecoverNode => {
+                self.nodes.recover().await?;
+                self.nodes.register(workload.replicas, false).await?;
+            }
             Step::RestartControllers => plane.restart_controllers().await?,
         }
         Ok(None)

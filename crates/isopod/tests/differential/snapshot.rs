@@ -77,7 +77,7 @@ impl Snapshot {
     pub(crate) fn awaited(&self, now: &Situation) -> Option<&'static str> {
         let first = self.all("nodes").first()?;
         let taints = |node: &Value| items(&node["spec"]["taints"]).len();
-        if taints(first) != if now.node_lost { 2 } else { 0 }
+        if taints(first) != if now.node_lost { 3 } else { 0 }
             || self.all("nodes")[1..].iter().any(|n| taints(n) > 0)
         {
             return Some("the nodes' taints");
