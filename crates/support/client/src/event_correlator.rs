@@ -3,7 +3,7 @@
 //!
 //! Pure: the time is passed to each call.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{HashMap, VecDeque};
 use std::hash::Hash;
 
 use jiff::{SignedDuration, Timestamp};
@@ -16,7 +16,7 @@ const RECORDS_MAX: usize = 1024;
 const SIMILAR_MAX: usize = 10;
 /// Similar events further apart are not combined.
 const SIMILAR_WITHIN: SignedDuration = SignedDuration::from_secs(600);
-/// The burst of events that one source may send about one object.
+/// The burst of events of one type that one source may send about one object.
 const BURST: f64 = 25.0;
 /// The refill rate per second: one event in five minutes.
 const PER_SECOND: f64 = 1.0 / 300.0;
@@ -56,7 +56,8 @@ impl<V> BoundedCache<V> {
 }
 
 struct SimilarEvents {
-    messages: HashSet<String>,
+    /// The latest distinct messages, oldest first.
+    messages: VecDeque<String>,
     last: Timestamp,
 }
 
@@ -132,19 +133,22 @@ impl Correlator {
 
     fn combine(&mut self, mut event: Event, now: Timestamp) -> (Event, Key) {
         let group = group_key(&event);
-        let similar = self.similar.get(&group, now, || SimilarEvents { messages: HashSet::new(), last: now });
+        let similar =
+            self.similar.get(&group, now, || SimilarEvents { messages: VecDeque::new(), last: now });
         if now.duration_since(similar.last) > SIMILAR_WITHIN {
             similar.messages.clear();
         }
         similar.last = now;
-        if similar.messages.len() < SIMILAR_MAX {
-            similar.messages.insert(event.message.clone().unwrap_or_default());
+        let message = event.message.clone().unwrap_or_default();
+        if !similar.messages.contains(&message) {
+            similar.messages.push_back(message.clone());
         }
         if similar.messages.len() < SIMILAR_MAX {
             let key = message_key(&event);
             return (event, key);
         }
-        let message = event.message.take().unwrap_or_default();
+        // This makes room, so that a message that goes on repeating gets an Event of its own.
+        similar.messages.pop_front();
         event.message = Some(format!("(combined from similar events): {message}"));
         (event, group)
     }
@@ -182,11 +186,12 @@ fn source_key(event: &Event) -> Key {
         object.name.as_deref(),
         object.uid.as_deref(),
         object.api_version.as_deref(),
+        event.type_.as_deref(),
     ]))
 }
 
 fn group_key(event: &Event) -> Key {
-    Key(source_key(event).0 + &join(&[event.type_.as_deref(), event.reason.as_deref()]))
+    Key(source_key(event).0 + &join(&[event.reason.as_deref()]))
 }
 
 fn message_key(event: &Event) -> Key {
@@ -240,5 +245,19 @@ mod tests {
         assert_eq!(seen[10], "e9 ×2");
         assert_eq!(seen[24], "e9 ×16");
         assert_eq!(seen[25], "drop");
+    }
+
+    #[test]
+    fn a_repeated_message_is_not_combined() {
+        let seen = run(&mut Correlator::default(), (0..12).map(|n| format!("m{}", n.min(9))));
+        assert_eq!(seen[10..], ["create e10 m9", "e10 ×2"]);
+    }
+
+    #[test]
+    fn normal_events_do_not_silence_a_warning() {
+        let mut correlator = Correlator::default();
+        run(&mut correlator, (0..30).map(|n| format!("m{n}")));
+        let warning = Event { type_: Some("Warning".into()), ..event(30, "failed") };
+        assert!(matches!(correlator.correlate(warning, Timestamp::UNIX_EPOCH), Verdict::Create(_)));
     }
 }
