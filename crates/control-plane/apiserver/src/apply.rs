@@ -7,7 +7,7 @@ use isopod_api::schema::{Schema, Ty};
 use isopod_api::status::Reason;
 use isopod_api::status::Status;
 use isopod_apiserver_core::managedfields::{
-    Apply, ManagerIdentity, conflict_status, record_update, undeclared,
+    Apply, ManagerIdentity, Managers, conflict_status, record_update, undeclared,
 };
 
 use crate::context::timestamp;
@@ -145,6 +145,22 @@ impl Write<'_> {
             Part::Subresource if self.subresource == "approval" => matches!(key, "status" | "metadata"),
             _ => key != "status" || !self.resource.has_status(),
         }
+    }
+
+    /// Restores `managedFields` if mutating admission made them invalid, as a webhook does that drops unknown fields.
+    pub(crate) fn repair_managed_fields(&self, object: &mut Value, before: &Value) {
+        if object["metadata"]["managedFields"] == *before || Managers::of(object).is_some() {
+            return;
+        }
+        let metadata = child_mut(object, "metadata");
+        match before {
+            Value::Null => metadata.remove("managedFields"),
+            before => metadata.insert("managedFields", before.clone()),
+        };
+        self.ctx.warn(
+            ".metadata.managedFields was in an invalid state after admission; this could be caused by an outdated \
+             mutating admission controller; please fix your requests",
+        );
     }
 
     /// Records the client's changes in `metadata.managedFields`, before anything else modifies the object.

@@ -39,7 +39,12 @@ impl Write<'_> {
             }
             return Ok(());
         }
+        let managed =
+            (phase == AdmissionPhase::Mutating).then(|| object["metadata"]["managedFields"].clone());
         self.ask(operation, phase, object, old, rollbacks).await?;
+        if let Some(before) = &managed {
+            self.repair_managed_fields(object, before);
+        }
         if phase == AdmissionPhase::Mutating && kind_of(self.resource, self.subresource).is_none() {
             // Fields that a plugin added may have defaults of their own, as limits imply a resize policy. Without them,
             // the next update would add them and be rejected.

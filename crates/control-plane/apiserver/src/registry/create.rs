@@ -130,7 +130,7 @@ impl Write<'_> {
             return Err(Status::failure(500, Reason::Unknown, message));
         }
         let lease = self.writer.lease(stored).await?;
-        Ok(match stored.put(store, object, 0, lease, self.wanted).await? {
+        Ok(match self.put(object, 0, lease).await? {
             Outcome::Done(written) => Created::Done(written),
             Outcome::Conflict(current) => Created::Exists { name, current },
         })

@@ -155,7 +155,7 @@ impl Write<'_> {
         let CurrentObject { object: old, revision, .. } = current;
         // Only a hook needs the old and new objects afterwards.
         let told = self.writer.hook(stored).map(|hook| (hook, old, new.clone()));
-        match stored.put(store, new, revision, lease, self.wanted).await? {
+        match self.put(new, revision, lease).await? {
             Outcome::Done(written) => {
                 if let Some((hook, old, new)) = told {
                     hook.after_store(&old, Some(&new)).await;
@@ -163,6 +163,27 @@ impl Write<'_> {
                 Ok(Step::Done(written))
             }
             Outcome::Conflict(now) => Ok(Step::Again(now)),
+        }
+    }
+
+    /// Stores an object. As in upstream, one that is too large for the store is tried again without its
+    /// `managedFields`, unless it was applied.
+    pub(super) async fn put(
+        &self,
+        mut object: Value,
+        expected: i64,
+        lease: i64,
+    ) -> Result<Outcome<WrittenObject>, Status> {
+        let (store, stored) = (&*self.writer.registry.store, &self.resource.stored);
+        let may_shrink = !self.manager.recorded && object["metadata"].get("managedFields").is_some();
+        let mut spare = may_shrink.then(|| object.clone());
+        loop {
+            let written = stored.put(store, object, expected, lease, self.wanted).await;
+            match spare.take() {
+                Some(again) if written.as_ref().is_err_and(|status| status.code == 413) => object = again,
+                _ => return written,
+            }
+            child_mut(&mut object, "metadata").remove("managedFields");
         }
     }
 

@@ -488,3 +488,16 @@ async fn status_of_a_policy() {
     assert_eq!(caller.put(&format!("{uri}/p/status"), &policy).await.code, 422);
     server.stop();
 }
+
+#[tokio::test]
+async fn managed_fields_that_a_mutation_breaks_are_restored() {
+    let (server, caller) = shop().await;
+    let expression = "[JSONPatch{op: 'remove', path: '/metadata/managedFields/0/fieldsType'}]";
+    let mutations =
+        json!({"mutations": [{"patchType": "JSONPatch", "jsonPatch": {"expression": expression}}]});
+    police(&caller, "mutating", "outdated", ("", "configmaps"), mutations, json!({})).await;
+    let answer = caller.post(MAPS, &json!({"metadata": {"name": "a"}, "data": {"b": "c"}})).await;
+    assert_eq!(answer.body["metadata"]["managedFields"][0]["fieldsType"], "FieldsV1", "{}", answer.body);
+    assert!(warnings(&answer).iter().any(|warning| warning.contains("invalid state after admission")));
+    server.stop();
+}

@@ -166,3 +166,15 @@ async fn an_etcd_with_the_nospace_alarm_takes_deletes() {
     assert_eq!(caller.get("/readyz/etcd-space").await.code, 500);
     assert_eq!(caller.delete(&format!("{MAPS}/a"), &Value::Null).await.code, 200);
 }
+
+#[tokio::test]
+async fn an_object_that_fits_only_without_managed_fields_loses_them() {
+    let server = server_of(config(), embedded(&SimStorage::new(6)), |_| {}).await;
+    let caller = Caller::new(&server);
+    let data: isopod_api::Map = (0..4000).map(|number| (format!("{number:0>250}"), json!("a"))).collect();
+    let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}, "data": data});
+    assert_eq!(caller.apply(&format!("{MAPS}/a"), "m", &map).await.code, 413);
+    let created = caller.post(MAPS, &map).await;
+    assert_eq!((created.code, &created.body["metadata"]["managedFields"]), (201, &Value::Null));
+    server.stop();
+}
