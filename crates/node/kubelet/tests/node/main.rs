@@ -31,7 +31,10 @@ use kube::Api;
 use kube::api::{DeleteParams, ListParams, LogParams};
 use local_volumes::{local_block_devices, local_directories, volume_of_an_ephemeral_container};
 use monitoring::reports_usage_and_probes;
-use mounts::{image_volumes, nested_mounts_survive_updates, recursive_read_only_mounts};
+use mounts::{
+    downward_volumes_follow_a_resize, image_volumes, nested_mounts_survive_updates,
+    recursive_read_only_mounts,
+};
 use resize::{resizes, resizes_whole_pods};
 use serde_json::json;
 use storage::evicts_who_stores_too_much;
@@ -80,6 +83,7 @@ tests![
     nested_mounts_survive_updates,
     recursive_read_only_mounts,
     image_volumes,
+    downward_volumes_follow_a_resize,
 ];
 
 fn main() -> ExitCode {

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use kube::api::{Patch, PatchParams};
 use nix::mount::{MsFlags, mount};
 use serde_json::{Value, json};
 
@@ -83,4 +84,19 @@ pub async fn image_volumes(c: &mut Cluster) {
     let pod = c.field("images", "/status/containerStatuses/0/ready", json!(true)).await;
     prints(c, &pod, "ls -d /image/bin", "/image/bin\n").await;
     c.delete("images", 1).await;
+}
+
+pub async fn downward_volumes_follow_a_resize(c: &mut Cluster) {
+    let sized = |cpu: &str| json!({"requests": {"cpu": cpu}});
+    let item = json!({"path": "cpu", "resourceFieldRef": {"containerName": "c", "resource": "requests.cpu", "divisor": "1m"}});
+    let spec = json!({"terminationGracePeriodSeconds": 1, "volumes": [{"name": "v", "downwardAPI": {"items": [item]}}],
+        "containers": [{"name": "c", "command": ["sleep", "1000"], "resources": sized("10m"),
+            "volumeMounts": [{"name": "v", "mountPath": "/v"}]}]});
+    c.pod("downward", spec).await;
+    let pod = c.phase("downward", "Running").await;
+    prints(c, &pod, "cat /v/cpu", "10").await;
+    let patch = Patch::Strategic(json!({"spec": {"containers": [{"name": "c", "resources": sized("20m")}]}}));
+    c.pods().patch_subresource("resize", "downward", &PatchParams::default(), &patch).await.unwrap();
+    prints(c, &pod, "cat /v/cpu", "20").await;
+    c.delete("downward", 1).await;
 }

@@ -153,6 +153,8 @@ impl Worker {
         self.resources.judged = match verdict {
             Verdict::Fits => {
                 self.resources.under_way = true;
+                // Downward API volumes expose the allocated resources.
+                self.refresh = true;
                 let text = format!("Pod resize started: {}", resize::summary(&self.pod, ""));
                 self.kubelet.event(&self.pod, None, false, "ResizeStarted", text);
                 None
