@@ -218,7 +218,7 @@ fn fresh_dir(dir: &Path, now: Timestamp) -> io::Result<(String, PathBuf)> {
 fn fill(root: &Path, payload: &BTreeMap<String, &File>, gid: Option<u32>) -> io::Result<()> {
     if gid.is_some() {
         chown(root, None, gid)?;
-        fs::set_permissions(root, fs::Permissions::from_mode(0o2775))?;
+        fs::set_permissions(root, fs::Permissions::from_mode(0o2755))?;
     }
     for (path, file) in payload {
         let full = root.join(path);
@@ -230,7 +230,7 @@ fn fill(root: &Path, payload: &BTreeMap<String, &File>, gid: Option<u32>) -> io:
                     fs::set_permissions(&parent, fs::Permissions::from_mode(0o755))?;
                     if gid.is_some() {
                         chown(&parent, None, gid)?;
-                        fs::set_permissions(&parent, fs::Permissions::from_mode(0o2775))?;
+                        fs::set_permissions(&parent, fs::Permissions::from_mode(0o2755))?;
                     }
                 }
                 Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {}
@@ -302,6 +302,16 @@ mod tests {
         assert_eq!(fs::metadata(dir.join("a")).unwrap().permissions().mode() & 0o777, 0o640);
         // One payload directory, `..data`, and the two names.
         assert_eq!(fs::read_dir(dir).unwrap().count(), 4);
+    }
+
+    /// Needs root, as the kubelet does.
+    #[test]
+    fn the_fs_group_may_only_read() {
+        let tmp = tempfile::tempdir().unwrap();
+        write(tmp.path(), &payload(&[("d/b", "")]), Some(2000), Timestamp::UNIX_EPOCH).unwrap();
+        let modes =
+            [DATA, "d", "d/b"].map(|path| fs::metadata(tmp.path().join(path)).unwrap().mode() & 0o7777);
+        assert_eq!(modes, [0o2755, 0o2755, 0o640]);
     }
 
     #[test]
