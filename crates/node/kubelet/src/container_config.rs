@@ -331,10 +331,12 @@ fn expanded_sub_path(m: &VolumeMount, lookup: &impl Fn(&str) -> Option<String>) 
     let Some(text) = m.sub_path_expr.as_deref().filter(|e| !e.is_empty()) else {
         return Ok(m.sub_path.clone().unwrap_or_default());
     };
-    match missing(text, lookup).first() {
-        Some(name) => Err(Error::SubPathVariable { name: name.to_string(), expression: text.to_owned() }),
-        None => Ok(expand(text, lookup)),
+    if let Some(name) = missing(text, lookup).first() {
+        return Err(Error::SubPathVariable { name: name.to_string(), expression: text.to_owned() });
     }
+    let expanded = expand(text, lookup);
+    subpath::check(&expanded)?;
+    Ok(expanded)
 }
 
 /// A mount that the runtime makes from an image; always read-only.

@@ -131,8 +131,10 @@ pub(crate) enum Error {
     HostPathTypeCheck { path: PathBuf, expected: &'static str },
     #[error("failed to prepare subPath for {0}")]
     PrepareSubPath(String),
-    #[error("subPath {0:?} must be relative and without \"..\"")]
-    InvalidSubPath(String),
+    #[error("error SubPath `{0}` must not be an absolute path")]
+    AbsoluteSubPath(String),
+    #[error("unable to provision SubPath `{0}`: must not contain '..'")]
+    SubPathWithParent(String),
     #[error("unable to create nested volume mountpoint {path}: {source}")]
     CreateNestedMountPoint { path: PathBuf, source: io::Error },
     #[error("mount failed: {program}: {source}")]

@@ -46,9 +46,12 @@ pub(crate) async fn bind_all(parts: Vec<SubPathMount>) -> Result<(), Error> {
 
 /// Rejects sub-paths that are absolute or contain `..`.
 pub(crate) fn check(sub_path: &str) -> Result<(), Error> {
-    let down =
-        Path::new(sub_path).components().all(|c| matches!(c, Component::Normal(_) | Component::CurDir));
-    if down { Ok(()) } else { Err(Error::InvalidSubPath(sub_path.to_owned())) }
+    let path = Path::new(sub_path);
+    if path.is_absolute() {
+        return Err(Error::AbsoluteSubPath(sub_path.to_owned()));
+    }
+    let leads_up = path.components().any(|part| part == Component::ParentDir);
+    if leads_up { Err(Error::SubPathWithParent(sub_path.to_owned())) } else { Ok(()) }
 }
 
 /// Bind-mounts `volume/sub_path` at `target`. Missing directories get the volume's mode, as upstream, so that they are
@@ -150,7 +153,10 @@ mod tests {
             assert_eq!(refused, format!("subPath {name:?} leads out of the volume"));
         }
         assert!(open(&volume, "up/new").is_err() && !tmp.path().join("new").exists());
-        assert!(check("a/../b").is_err() && check("/a").is_err() && check("a/b").is_ok());
+        let refusal = |path: &str| check(path).err().map(|e| e.to_string()).unwrap_or_default();
+        assert_eq!(refusal("a/../b"), "unable to provision SubPath `a/../b`: must not contain '..'");
+        assert_eq!(refusal("/a"), "error SubPath `/a` must not be an absolute path");
+        assert_eq!(refusal("./a/..b"), "");
     }
 
     /// Needs root, as the kubelet does.
