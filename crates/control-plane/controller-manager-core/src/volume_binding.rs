@@ -89,12 +89,21 @@ pub fn claim(
     if let Some(plan) = hand_over(claim, &[PROVISIONER, PROVISIONER_BETA]) {
         return plan;
     }
+    let mut plan = next_step(claim, volumes, classes, pods);
     // Removing the annotation is how an administrator makes a Lost PVC wait for a new PV.
-    if !has(claim, COMPLETED)
-        && claim.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Lost")
-    {
-        return write(set_unbound(claim, "Pending"));
+    let phase = claim.status.as_ref().and_then(|status| status.phase.as_deref());
+    if !has(claim, COMPLETED) && matches!(phase, Some("Bound" | "Lost")) && plan.actions().next().is_none() {
+        plan.push(set_unbound(claim, "Pending"));
     }
+    plan
+}
+
+fn next_step(
+    claim: &PersistentVolumeClaim,
+    volumes: &[Arc<PersistentVolume>],
+    classes: &[Arc<StorageClass>],
+    pods: &[Arc<Pod>],
+) -> Plan {
     let spec = claim.spec.clone().unwrap_or_default();
     let completed = has(claim, COMPLETED);
     let Some(name) = spec.volume_name.filter(|name| !name.is_empty()) else {

@@ -351,15 +351,17 @@ fn the_migration_annotation_follows_the_provisioner() {
 }
 
 #[test]
-fn a_lost_claim_waits_again_without_its_annotation() {
-    let mut lost = PersistentVolumeClaim::clone(&claim_of("c", json!({"volumeName": "v"})));
-    lost.status.get_or_insert_default().phase = Some("Lost".into());
-    let mut world = World { claims: vec![Arc::new(lost)], ..World::default() };
-    world.settle();
-    assert_eq!(world.shown(), "c=v(Pending,)");
-    world.volumes.push(volume_of("v", json!({})));
-    world.settle();
-    assert_eq!(world.shown(), "c=v(Bound,Bound)");
+fn a_claim_waits_again_without_its_annotation() {
+    for phase in ["Lost", "Bound"] {
+        let mut lost = PersistentVolumeClaim::clone(&claim_of("c", json!({"volumeName": "v"})));
+        lost.status.get_or_insert_default().phase = Some(phase.into());
+        let mut world = World { claims: vec![Arc::new(lost)], ..World::default() };
+        world.settle();
+        assert_eq!(world.shown(), "c=v(Pending,)");
+        world.volumes.push(volume_of("v", json!({})));
+        world.settle();
+        assert_eq!(world.shown(), "c=v(Bound,Bound)");
+    }
 }
 
 #[test]
@@ -381,5 +383,29 @@ fn the_in_tree_finalizer_stays_only_while_storage_is_to_be_deleted() {
             left,
             "{provisioner} {policy}"
         );
+    }
+}
+
+#[test]
+fn a_named_volume_must_fit_only_until_it_was_bound() {
+    let selector = json!({"volumeName": "v", "selector": {"matchLabels": {"a": "b"}}});
+    let taken = json!({"claimRef": {"namespace": "d", "name": "other"}});
+    for (spec, offered, completed, want) in [
+        (selector, json!({}), false, "c=v(Bound,Bound) "),
+        (json!({"storageClassName": "other"}), json!({}), false, "c=v(Pending,Available) VolumeMismatch"),
+        (json!({}), json!({"capacity": {"storage": "1Mi"}}), false, "c=v(Pending,Available) VolumeMismatch"),
+        (json!({}), json!({"capacity": {"storage": "1Mi"}}), true, "c=v(Bound,Bound) "),
+        (json!({}), taken.clone(), false, "c=v(Pending,Available) FailedBinding"),
+        (json!({}), taken, true, "c=v(Lost,Available) ClaimMisbound"),
+        (json!({}), json!({"claimRef": {"namespace": "d", "name": "c"}}), true, "c=v(Bound,Bound) "),
+    ] {
+        let mut named = json!({"volumeName": "v"});
+        isopod_api::patch::merge_patch(&mut named, &spec);
+        let named = claim_of("c", named);
+        let claims = vec![if completed { annotated(&named, COMPLETED, "yes") } else { named }];
+        let mut world = World { claims, volumes: vec![volume_of("v", offered)], ..World::default() };
+        world.settle();
+        world.told.dedup();
+        assert_eq!(format!("{} {}", world.shown(), world.told.concat()), want);
     }
 }
