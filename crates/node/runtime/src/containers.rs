@@ -159,6 +159,7 @@ impl Inner {
             image: &image_config,
             user: &user,
             node: &self.node,
+            hostname: sandbox.hostname()?,
             rootfs: snapshot.rootfs(),
             cgroup: record.cgroup.clone(),
             namespaces,

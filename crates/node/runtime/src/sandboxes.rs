@@ -276,6 +276,15 @@ impl Sandbox {
         self.run_dir.join(USERNS)
     }
 
+    /// The host name that the pod's containers see: the node's, if they share its network.
+    pub(crate) fn hostname(&self) -> Result<String, Error> {
+        if !is_node(modes(&self.config).network) {
+            return Ok(hostname(&self.config, &self.config.metadata.clone().unwrap_or_default()));
+        }
+        let name = nix::unistd::gethostname().what(|| "read the host name".to_owned())?;
+        Ok(name.to_string_lossy().into_owned())
+    }
+
     /// The pod's user namespace, if it has one.
     pub(crate) fn users(&self) -> Result<Option<Users>, Error> {
         let Some(mapping) = Mapping::of(&modes(&self.config))? else { return Ok(None) };

@@ -157,6 +157,8 @@ async fn the_namespaces_of_the_node() {
         let (inside, _, _) = node.exec(&id, &format!("busybox readlink /proc/self/ns/{kind}")).await;
         assert_eq!(inside.trim(), own.to_str().unwrap(), "{kind}");
     }
+    let variable = format!("HOSTNAME={}\n", nix::unistd::gethostname().unwrap().display());
+    assert!(node.exec(&id, "env").await.0.contains(&variable));
     let request = StopContainerRequest { container_id: id.clone(), timeout: 0 };
     node.runtime.stop_container(request).await.unwrap();
     let cgroups = isopod_runtime::cgroup::Cgroups::detect().unwrap();

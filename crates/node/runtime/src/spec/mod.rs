@@ -35,6 +35,8 @@ pub(crate) struct Input<'a> {
     pub(crate) image: &'a ImageConfig,
     pub(crate) user: &'a User,
     pub(crate) node: &'a Node,
+    /// The host name that the container sees.
+    pub(crate) hostname: String,
     pub(crate) rootfs: PathBuf,
     pub(crate) cgroup: String,
     pub(crate) namespaces: Namespaces,

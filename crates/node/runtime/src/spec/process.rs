@@ -11,11 +11,10 @@ const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/s
 pub(super) fn process(input: &Input<'_>, security: &LinuxContainerSecurityContext) -> Result<Value, Error> {
     let (container, image) = (input.container, input.image);
     let cwd = [&container.working_dir, &image.working_dir].into_iter().find(|dir| !dir.is_empty());
-    let hostname = if input.namespaces.uts.is_some() { input.sandbox.hostname.as_str() } else { "" };
     let mut process = json!({
         "terminal": container.tty,
         "args": args(&container.command, &container.args, &image.entrypoint, &image.cmd)?,
-        "env": environment(container, &image.env, hostname, &input.user.home),
+        "env": environment(container, &image.env, &input.hostname, &input.user.home),
         "cwd": cwd.map_or("/", String::as_str),
         "user": {
             "uid": input.user.uid,
@@ -61,9 +60,7 @@ fn environment(container: &ContainerConfig, image: &[String], hostname: &str, ho
         Some((_, known)) => value.clone_into(known),
         None => env.push((name.to_owned(), value.to_owned())),
     };
-    if !hostname.is_empty() {
-        set("HOSTNAME", hostname);
-    }
+    set("HOSTNAME", hostname);
     if container.tty {
         set("TERM", "xterm");
     }
