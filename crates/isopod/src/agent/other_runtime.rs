@@ -32,7 +32,8 @@ pub(crate) fn start_on(
     if let Some(manifests) = node.manifests.as_ref().filter(|path| !path.is_file()) {
         isopod_pki::make_directory(manifests)?;
     }
-    let config = kubelet_config(node)?;
+    let mut config = kubelet_config(node)?;
+    config.upstream_root_dirs = vec![node.data_dir.clone(), "/var/lib/kubelet".into()];
     let dependencies = isopod_kubelet::Dependencies {
         client,
         images: Arc::new(images.unwrap_or_else(|| runtime.clone())),

@@ -84,6 +84,8 @@ pub struct Config {
     pub node_ips: Vec<IpAddr>,
     /// State of pods: `<data>/kubelet`.
     pub data_dir: PathBuf,
+    /// Where upstream's kubelet may have left the checkpoints of containers that still run.
+    pub upstream_root_dirs: Vec<PathBuf>,
     /// Volatile state.
     pub run_dir: PathBuf,
     /// Container logs: `<data>/log/pods`.
@@ -205,6 +207,7 @@ impl Config {
             node_ips: vec![node_ip],
             pod_log_dir: data_dir.join("log/pods"),
             data_dir: data_dir.join("kubelet"),
+            upstream_root_dirs: Vec::new(),
             run_dir: PathBuf::from("/run/isopod"),
             bind_address: IpAddr::from([0, 0, 0, 0]),
             port: 10250,

@@ -157,7 +157,8 @@ pub fn run(
                 local_locks: volumes::LocalLocks::default(),
             };
             let devices = Arc::new(node::devices::Context {
-                registry: node::devices::Devices::open(&config.data_dir),
+                registry: node::devices::Devices::open(&config.data_dir)
+                    .take_over(&config.upstream_root_dirs),
                 placement: placement.clone(),
                 pods: pods.clone(),
                 config: config.clone(),

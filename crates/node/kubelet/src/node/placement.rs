@@ -97,6 +97,18 @@ fn restore<T>(
     read(&text).map(Some).map_err(|why| unfit(&path, &why.to_string()))
 }
 
+/// The directory whose checkpoint is restored: the kubelet's own, or else one in which upstream's kubelet has left
+/// assignments.
+fn source<'a>(
+    own: &'a Path,
+    upstream: &'a [PathBuf],
+    file: &str,
+    has_assignments: fn(&[u8]) -> bool,
+) -> &'a Path {
+    let counts = |dir: &&PathBuf| std::fs::read(dir.join(file)).is_ok_and(|text| has_assignments(&text));
+    upstream.iter().find(counts).filter(|_| !own.join(file).exists()).map_or(own, PathBuf::as_path)
+}
+
 fn unfit(path: &Path, why: &str) -> Error {
     Error::Config(format!(
         "could not restore state from checkpoint: {why}, please drain this node and delete the file {:?} before restarting Kubelet",
@@ -169,6 +181,8 @@ impl Placement {
         let [kube, system] = config.reserve.amounts();
         let reserved = |name: &str| [&kube, &system].iter().filter_map(|list| list.get(name)).sum::<i64>();
         if let Some(options) = placing.cpus {
+            let is_used = |text: &[u8]| checkpoint::read_cpus(text).is_ok_and(|(_, all)| !all.is_empty());
+            let dir = source(dir, &config.upstream_root_dirs, CPUS, is_used);
             let known = restore(dir, CPUS, checkpoint::read_cpus)?;
             let (cpus, milli) = (config.reserve.cpus.clone(), reserved("cpu"));
             let opened = CpuManager::open(machine.topology, options, cpus, milli, known);
@@ -181,6 +195,8 @@ impl Placement {
                 &machine.memory,
                 reserved("memory") + free.get("memory").copied().unwrap_or(0),
             )?;
+            let is_used = |text: &[u8]| checkpoint::read_memory(text).is_ok_and(|(_, all)| !all.is_empty());
+            let dir = source(dir, &config.upstream_root_dirs, MEMORY, is_used);
             let known = restore(dir, MEMORY, checkpoint::read_memory)?;
             let opened = Memory::open(memory::unused(&machine.memory, apart), known);
             state.memory =
@@ -461,5 +477,22 @@ async fn hold(runtime: &dyn RuntimeService, id: &str, cpus: &str) -> bool {
             tracing::debug!(container = id, cpus, %error, "failed to update container cpuset");
             false
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn upstreams_assignments_count_until_there_are_own_ones() {
+        let [own, theirs] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let upstream = [theirs.path().to_owned()];
+        let chosen = || source(own.path(), &upstream, CPUS, |text| !text.is_empty());
+        assert_eq!(chosen(), own.path());
+        std::fs::write(theirs.path().join(CPUS), "assigned").unwrap();
+        assert_eq!(chosen(), theirs.path());
+        std::fs::write(own.path().join(CPUS), "").unwrap();
+        assert_eq!(chosen(), own.path());
     }
 }

@@ -31,9 +31,12 @@ async fn a_device_that_upstream_allocated_is_not_allocated_again() {
             "DeviceIDs": {"-1": ["w1"]}, "AllocResp": ""});
         let checkpoint =
             json!({"Data": {"PodDeviceEntries": [entry], "RegisteredDevices": {}}, "Checksum": 1});
-        let directory = config.data_dir.join("device-plugins");
+        let upstream = config.data_dir.with_file_name("upstream");
+        let (theirs, directory) = (upstream.join("device-plugins"), config.data_dir.join("device-plugins"));
+        config.upstream_root_dirs = vec![upstream];
+        std::fs::create_dir_all(&theirs).unwrap();
+        std::fs::write(theirs.join("kubelet_internal_checkpoint"), checkpoint.to_string()).unwrap();
         std::fs::create_dir_all(&directory).unwrap();
-        std::fs::write(directory.join("kubelet_internal_checkpoint"), checkpoint.to_string()).unwrap();
         std::os::unix::net::UnixListener::bind(directory.join("old.sock")).unwrap();
     })
     .await;

@@ -89,10 +89,7 @@ pub(crate) enum Failure {
 impl Devices {
     /// Restores the state from the checkpoints.
     pub(crate) fn open(data_dir: &Path) -> Self {
-        let mut held: records::Allocations = records::load(data_dir, records::HELD);
-        takeover::import_allocations(data_dir, &mut held);
-        let mut claims = records::load(data_dir, records::CLAIMS);
-        takeover::import_claims(data_dir, &mut claims);
+        let held: records::Allocations = records::load(data_dir, records::HELD);
         // These resources are not allocatable until their plugins register again.
         let resources = held.resources.iter().map(|name| (name.clone(), plugins::Resource::default()));
         Self {
@@ -101,11 +98,23 @@ impl Devices {
             drivers: RwLock::default(),
             cleanups: Mutex::default(),
             listeners: Mutex::default(),
-            claims: Mutex::new(claims),
+            claims: Mutex::new(records::load(data_dir, records::CLAIMS)),
             asked: watch::Sender::default(),
             changed: Notify::new(),
             dir: data_dir.to_owned(),
         }
+    }
+
+    /// Adds what upstream's kubelet has checkpointed in any of these root directories.
+    pub(crate) fn take_over(mut self, root_dirs: &[PathBuf]) -> Self {
+        for root in root_dirs {
+            takeover::import_allocations(root, &self.dir, self.held.get_mut());
+            takeover::import_claims(root, &self.dir, self.claims.get_mut());
+        }
+        for name in &self.held.get_mut().resources {
+            self.resources.get_mut().entry(name.clone()).or_default();
+        }
+        self
     }
 }
 

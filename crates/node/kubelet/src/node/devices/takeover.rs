@@ -82,14 +82,14 @@ struct DraDevice {
 }
 
 /// Whether `theirs` exists and was written after `ours`.
-fn is_newer(dir: &Path, theirs: &str, ours: &str) -> bool {
-    let modified = |file: &str| std::fs::metadata(dir.join(file)).and_then(|about| about.modified()).ok();
+fn is_newer(theirs: &Path, ours: &Path) -> bool {
+    let modified = |path: &Path| std::fs::metadata(path).and_then(|about| about.modified()).ok();
     modified(theirs) > modified(ours)
 }
 
 /// Adds the allocations of upstream's device manager.
-pub(super) fn import_allocations(dir: &Path, held: &mut Allocations) {
-    if !is_newer(dir, DEVICE_MANAGER, records::HELD) {
+pub(super) fn import_allocations(dir: &Path, own_dir: &Path, held: &mut Allocations) {
+    if !is_newer(&dir.join(DEVICE_MANAGER), &own_dir.join(records::HELD)) {
         return;
     }
     let state = records::load::<Checkpoint<DeviceManagerState>>(dir, DEVICE_MANAGER).data;
@@ -109,8 +109,8 @@ pub(super) fn import_allocations(dir: &Path, held: &mut Allocations) {
 }
 
 /// Adds the claims of upstream's DRA manager.
-pub(super) fn import_claims(dir: &Path, claims: &mut Claims) {
-    if !is_newer(dir, DRA_MANAGER, records::CLAIMS) {
+pub(super) fn import_claims(dir: &Path, own_dir: &Path, claims: &mut Claims) {
+    if !is_newer(&dir.join(DRA_MANAGER), &own_dir.join(records::CLAIMS)) {
         return;
     }
     let text = records::load::<Checkpoint<String>>(dir, DRA_MANAGER).data;
@@ -161,14 +161,14 @@ mod tests {
             json!({"PodDeviceEntries": [entry], "RegisteredDevices": {"x/y": ["a", "b"], "x/z": null}});
         write_old(dir.path(), DEVICE_MANAGER, &json!({"Data": data, "Checksum": 1}));
         let mut held = Allocations::default();
-        import_allocations(dir.path(), &mut held);
+        import_allocations(dir.path(), dir.path(), &mut held);
         let grant = &held.pods["u"]["c"]["x/y"];
         assert_eq!((grant.devices.join(","), grant.answer.clone()), ("a,b".to_owned(), vec![1, 2]));
         assert_eq!(held.resources.iter().collect::<Vec<_>>(), ["x/y", "x/z"]);
 
         held.pods.clear();
         records::save(dir.path(), records::HELD, &held).unwrap();
-        import_allocations(dir.path(), &mut held);
+        import_allocations(dir.path(), dir.path(), &mut held);
         assert!(held.pods.is_empty());
     }
 
@@ -182,7 +182,7 @@ mod tests {
         let data = json!({"kind": "DRACheckpoint", "ClaimInfoStateList": [info]});
         write_old(dir.path(), DRA_MANAGER, &json!({"Data": data.to_string(), "Checksum": 1}));
         let mut claims = Claims::new();
-        import_claims(dir.path(), &mut claims);
+        import_claims(dir.path(), dir.path(), &mut claims);
         let claim = &claims["k"];
         assert!(claim.name == "c" && claim.pods.contains("u") && claim.drivers["pending"].is_none());
         assert_eq!(claim.drivers["done"].as_ref().unwrap()[0].cdi, ["x/y=0"]);
