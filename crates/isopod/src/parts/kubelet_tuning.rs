@@ -23,6 +23,23 @@ pub(crate) struct Tuning {
     /// Longest crash loop back-off, from 1s to 5m; upstream's crashLoopBackOff.maxContainerRestartPeriod [default: 5m]
     #[arg(long, value_parser = isopod_api::duration::parse, value_name = "DURATION", help_heading = "Container runtime")]
     max_container_restart_period: Option<Duration>,
+    /// Enforce CPU limits with CFS quotas [default: true]
+    #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
+    #[arg(value_name = "BOOL", help_heading = "Container runtime")]
+    cpu_cfs_quota: Option<bool>,
+    /// CFS period of CPU limits, from 1ms to 1s [default: 100ms]
+    #[arg(long, value_parser = isopod_api::duration::parse, value_name = "DURATION", help_heading = "Container runtime")]
+    cpu_cfs_quota_period: Option<Duration>,
+    /// Maximum number of pods per CPU, within --max-pods; 0 means no limit [default: 0]
+    #[arg(long, value_name = "N", help_heading = "Node")]
+    pods_per_core: Option<u32>,
+    /// Maximum number of images in the node status; -1 means no limit [default: 50]
+    #[arg(long, allow_negative_numbers = true, value_name = "N", help_heading = "Node")]
+    node_status_max_images: Option<i32>,
+    /// Duration of the node's Lease, which is renewed four times as often; upstream's nodeLeaseDurationSeconds
+    /// [default: 40]
+    #[arg(long, value_name = "SECONDS", help_heading = "Node")]
+    node_lease_duration_seconds: Option<u16>,
     /// Serve the node's logs at /logs/; upstream's enableSystemLogHandler [default: true]
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
     #[arg(value_name = "BOOL", help_heading = "Node")]
@@ -122,6 +139,15 @@ impl Tuning {
         set(&mut config.pod_pids_limit, &self.pod_max_pids);
         set(&mut config.resolv_conf, &self.resolv_conf);
         set(&mut config.seccomp_default, &self.seccomp_default);
+        set(&mut config.pods_per_core, &self.pods_per_core);
+        let images = self.node_status_max_images.map(|count| usize::try_from(count).unwrap_or(usize::MAX));
+        set(&mut config.node_status_max_images, &images);
+        let period = self.cpu_cfs_quota_period.or(config.cpu_quota_period);
+        config.cpu_quota_period = period.filter(|_| self.cpu_cfs_quota != Some(false));
+        if let Some(seconds) = self.node_lease_duration_seconds.filter(|seconds| *seconds > 0) {
+            config.lease_duration_seconds = seconds.into();
+            config.lease_renew = Duration::from_secs(seconds.into()) / 4;
+        }
         if self.serialize_image_pulls == Some(true) && self.max_parallel_image_pulls.is_none() {
             config.parallel_image_pulls = 1;
         }

@@ -61,6 +61,15 @@ pub fn quota_us(milli: i64) -> i64 {
     if milli <= 0 { -1 } else { (milli.saturating_mul(QUOTA_PERIOD_US) / 1000).max(MIN_QUOTA_US) }
 }
 
+/// Converts a quota of [`quota_us`] to the node's CFS period. Returns the quota and the period in microseconds, or
+/// `None` if there is no limit or the node enforces none.
+#[must_use]
+pub fn bandwidth(quota_us: i64, period: Option<std::time::Duration>) -> Option<(i64, i64)> {
+    let period_us = i64::try_from(period?.as_micros()).ok()?;
+    (quota_us > 0)
+        .then(|| ((quota_us.saturating_mul(period_us) / QUOTA_PERIOD_US).max(MIN_QUOTA_US), period_us))
+}
+
 /// Limits of one cgroup; zero or negative means none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Limits {
@@ -238,5 +247,14 @@ mod tests {
         };
         assert_eq!(score("priorityClassName: system-node-critical"), -997);
         assert_eq!(score("priorityClassName: system-cluster-critical, priority: 2000000000"), 1000);
+    }
+
+    #[test]
+    fn quotas_follow_the_nodes_period() {
+        let ms = |ms| Some(std::time::Duration::from_millis(ms));
+        assert_eq!(bandwidth(quota_us(500), ms(100)), Some((50_000, 100_000)));
+        assert_eq!(bandwidth(quota_us(500), ms(10)), Some((5000, 10_000)));
+        assert_eq!(bandwidth(quota_us(50), ms(10)), Some((1000, 10_000)));
+        assert_eq!((bandwidth(quota_us(0), ms(10)), bandwidth(quota_us(500), None)), (None, None));
     }
 }

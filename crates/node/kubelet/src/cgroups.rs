@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use isopod_kubelet_core::cgroup::{self, Limits};
 use isopod_kubelet_core::resources::{self, Amounts};
@@ -35,18 +36,20 @@ pub(crate) struct Cgroups {
     layout: Layout,
     base: String,
     pids: i64,
+    /// See `Config::cpu_quota_period`.
+    cpu_period: Option<Duration>,
 }
 
 impl Cgroups {
     /// Detects the cgroup layout. `base` is the parent of the kubelet's cgroups.
-    pub(crate) fn detect(base: &str, pids: i64) -> Self {
+    pub(crate) fn detect(base: &str, pids: i64, cpu_period: Option<Duration>) -> Self {
         let root = Path::new(ROOT);
         let layout = if root.join("cgroup.controllers").exists() {
             Layout::V2(root.to_owned())
         } else {
             Layout::V1(V1.iter().map(|c| (*c, root.join(c))).filter(|(_, p)| p.is_dir()).collect())
         };
-        Self { layout, base: base.trim_end_matches('/').to_owned(), pids }
+        Self { layout, base: base.trim_end_matches('/').to_owned(), pids, cpu_period }
     }
 
     /// Whether the machine has the unified hierarchy.
@@ -173,13 +176,14 @@ impl Cgroups {
     }
 
     fn write(&self, name: &str, l: &Limits) -> io::Result<()> {
+        let bandwidth = cgroup::bandwidth(l.quota_us, self.cpu_period);
         for (controller, dir) in self.dirs(name) {
             match controller {
                 "cpu" => {
                     put(&dir, "cpu.shares", &l.shares.to_string())?;
-                    if l.quota_us > 0 {
-                        put(&dir, "cpu.cfs_period_us", &cgroup::QUOTA_PERIOD_US.to_string())?;
-                        put(&dir, "cpu.cfs_quota_us", &l.quota_us.to_string())?;
+                    if let Some((quota_us, period_us)) = bandwidth {
+                        put(&dir, "cpu.cfs_period_us", &period_us.to_string())?;
+                        put(&dir, "cpu.cfs_quota_us", &quota_us.to_string())?;
                     }
                 }
                 "memory" if l.memory_bytes > 0 => {
@@ -187,8 +191,8 @@ impl Cgroups {
                 }
                 "unified" => {
                     put(&dir, "cpu.weight", &cgroup::weight(l.shares).to_string())?;
-                    if l.quota_us > 0 {
-                        put(&dir, "cpu.max", &format!("{} {}", l.quota_us, cgroup::QUOTA_PERIOD_US))?;
+                    if let Some((quota_us, period_us)) = bandwidth {
+                        put(&dir, "cpu.max", &format!("{quota_us} {period_us}"))?;
                     }
                     if l.memory_bytes > 0 {
                         put(&dir, "memory.max", &l.memory_bytes.to_string())?;
@@ -390,7 +394,7 @@ mod tests {
     fn processes_are_killed_together_on_version_2_unless_told_otherwise() {
         let root = tempfile::tempdir().unwrap();
         let of = |layout: Layout, single: Option<bool>| {
-            let groups = Cgroups { layout, base: String::new(), pids: 0 };
+            let groups = Cgroups { layout, base: String::new(), pids: 0, cpu_period: None };
             groups.unified(single, 0).get("memory.oom.group").cloned()
         };
         let v2 = || Layout::V2(root.path().to_owned());
@@ -398,8 +402,12 @@ mod tests {
         assert_eq!(of(v2(), None).as_deref(), Some("1"));
         assert_eq!(of(v2(), Some(false)).as_deref(), Some("1"));
         assert_eq!(of(v2(), Some(true)), None);
-        let swap =
-            || Cgroups { layout: v2(), base: String::new(), pids: 0 }.unified(None, 7).get(SWAP).cloned();
+        let swap = || {
+            Cgroups { layout: v2(), base: String::new(), pids: 0, cpu_period: None }
+                .unified(None, 7)
+                .get(SWAP)
+                .cloned()
+        };
         assert_eq!(swap(), None);
         fs::create_dir_all(root.path().join("kubepods")).unwrap();
         fs::write(root.path().join("kubepods").join(SWAP), "max").unwrap();
@@ -423,7 +431,12 @@ mod tests {
         assert_eq!(files("cpuset"), "");
         assert_eq!(files("unified"), "cpu.weight=138 memory.max=4096 pids.max=100");
         let dir = tempfile::tempdir().unwrap();
-        let groups = Cgroups { layout: Layout::V2(dir.path().to_owned()), base: "/b".into(), pids: 0 };
+        let groups = Cgroups {
+            layout: Layout::V2(dir.path().to_owned()),
+            base: "/b".into(),
+            pids: 0,
+            cpu_period: None,
+        };
         let own = dir.path().join("b/kubepods");
         fs::create_dir_all(&own).unwrap();
         let write = |file: &str, text: &str| fs::write(own.join(file), text).unwrap();

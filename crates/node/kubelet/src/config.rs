@@ -151,6 +151,14 @@ pub struct Config {
     pub fail_swap_on: bool,
     /// Cgroup below which `kubepods` is made; empty is the root.
     pub cgroup_root: String,
+    /// The CFS period with which CPU limits are enforced, from 1 ms to 1 s; `None` if they are not enforced.
+    pub cpu_quota_period: Option<Duration>,
+    /// The most pods per CPU, if that is less than `max_pods`; zero means no such limit.
+    pub pods_per_core: u32,
+    /// The most images that the node status lists.
+    pub node_status_max_images: usize,
+    /// How long the node counts as alive after a renewal of its Lease.
+    pub lease_duration_seconds: i32,
     /// How often the Lease is renewed.
     pub lease_renew: Duration,
     /// How often the node status is computed.
@@ -239,6 +247,10 @@ impl Config {
             limited_swap: false,
             fail_swap_on: false,
             cgroup_root: String::new(),
+            cpu_quota_period: Some(Duration::from_millis(100)),
+            pods_per_core: 0,
+            node_status_max_images: 50,
+            lease_duration_seconds: 40,
             lease_renew: Duration::from_secs(10),
             node_status_update: Duration::from_secs(10),
             node_status_report: Duration::from_secs(300),
@@ -276,6 +288,10 @@ impl Config {
         }
         if !(Duration::from_secs(1)..=Duration::from_secs(300)).contains(&self.max_container_restart_period) {
             return bad("crashLoopBackOff.maxContainerRestartPeriod must be set between 1s and 300s");
+        }
+        let periods = Duration::from_millis(1)..=Duration::from_secs(1);
+        if self.cpu_quota_period.is_some_and(|period| !periods.contains(&period)) {
+            return bad("cpuCFSQuotaPeriod must be between 1ms and 1s");
         }
         if self.runtime_request_timeout.is_zero() {
             return bad("runtimeRequestTimeout must be positive");

@@ -164,12 +164,14 @@ pub(crate) fn limits(kubelet: &Kubelet, pod: &Pod, c: &Container) -> v1::LinuxCo
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let (cpuset_cpus, cpuset_mems) = kubelet.placement.sets(uid, &c.name);
     // Containers with exclusive CPUs get no CFS quota.
-    let is_held = l.quota_us > 0 && kubelet.placement.own_cpus(uid, &c.name).is_empty();
+    let period =
+        kubelet.config.cpu_quota_period.filter(|_| kubelet.placement.own_cpus(uid, &c.name).is_empty());
+    let (cpu_quota, cpu_period) = cgroup::bandwidth(l.quota_us, period).unwrap_or_default();
     v1::LinuxContainerResources {
         cpuset_cpus,
         cpuset_mems,
-        cpu_period: if is_held { cgroup::QUOTA_PERIOD_US } else { 0 },
-        cpu_quota: if is_held { l.quota_us } else { 0 },
+        cpu_period,
+        cpu_quota,
         cpu_shares: l.shares,
         memory_limit_in_bytes: l.memory_bytes,
         oom_score_adj: cgroup::oom_score_adj(pod, c, memory),

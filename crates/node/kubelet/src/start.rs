@@ -84,7 +84,7 @@ pub fn run(
             TcpListener::bind(address).await.map_err(|source| Error::Listen { address, source })?;
         config.port = listener.local_addr().map_or(config.port, |a| a.port());
         make_directories(&config)?;
-        let cgroups = Cgroups::detect(&config.cgroup_root, config.pod_pids_limit);
+        let cgroups = Cgroups::detect(&config.cgroup_root, config.pod_pids_limit, config.cpu_quota_period);
         if config.single_process_oom_kill == Some(false) && !cgroups.is_v2() {
             let text = "singleProcessOOMKill must not be explicitly set to false when using cgroup v1";
             return Err(Error::Config(text.to_owned()));

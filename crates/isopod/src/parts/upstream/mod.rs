@@ -268,7 +268,7 @@ mod tests {
         let head = "apiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\n";
         let text = format!(
             "{head}clusterDNS: [10.96.0.10, 10.96.0.11]\nmaxPods: 50\nport: 10260\nsyncFrequency: 0s\n\
-             cpuCFSQuotaPeriod: 50ms\nauthentication: {{x509: {{clientCAFile: /ca}}, anonymous: {{enabled: false}}}}\n\
+             cgroupsPerQOS: false\nauthentication: {{x509: {{clientCAFile: /ca}}, anonymous: {{enabled: false}}}}\n\
              registerWithTaints: [{{key: a, value: b, effect: NoSchedule}}]\nnope: 1\n"
         );
         let (rest, notes) = read(&text, &["--max-pods", "7"]).expect("read");
@@ -284,7 +284,7 @@ mod tests {
         assert_eq!(rest, want);
         let place = file.display();
         let told = [
-            format!("{place}: line 7: cpuCFSQuotaPeriod has no effect: this behavior is fixed"),
+            format!("{place}: line 7: cgroupsPerQOS has no effect: this behavior is fixed"),
             format!("{place}: line 10: nope has no effect: unknown field"),
         ];
         assert_eq!(notes, told);

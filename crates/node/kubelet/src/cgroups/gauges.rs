@@ -153,7 +153,8 @@ mod tests {
     fn files_stay_open_while_somebody_asks() {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path();
-        let groups = Cgroups { layout: Layout::V2(root.to_owned()), base: String::new(), pids: 0 };
+        let groups =
+            Cgroups { layout: Layout::V2(root.to_owned()), base: String::new(), pids: 0, cpu_period: None };
         let gauges = Gauges::default();
         let round = |paths: &[&str]| {
             let mut round = gauges.round(&groups);
@@ -177,7 +178,7 @@ mod tests {
     /// Needs root and cgroups, which every supported machine has.
     #[test]
     fn a_group_that_is_made_anew_is_found_again() {
-        let groups = Cgroups::detect("", 0);
+        let groups = Cgroups::detect("", 0, None);
         let name = format!("/isopod-test-gauges-{}", std::process::id());
         let accounts = |controller: &str| Path::new(super::super::ROOT).join(controller).join(&name[1..]);
         let dirs: Vec<_> = match groups.is_v2() {

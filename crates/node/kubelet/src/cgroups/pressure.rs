@@ -44,7 +44,12 @@ mod tests {
     #[test]
     fn is_read_where_the_kernel_has_it() {
         let root = tempfile::tempdir().unwrap();
-        let groups = Cgroups { layout: Layout::V2(root.path().to_owned()), base: String::new(), pids: 0 };
+        let groups = Cgroups {
+            layout: Layout::V2(root.path().to_owned()),
+            base: String::new(),
+            pids: 0,
+            cpu_period: None,
+        };
         fs::write(root.path().join("cpu.pressure"), "some avg10=1.50 avg60=0.25 avg300=0.00 total=77\n")
             .unwrap();
         let some = Some(PsiData { total: 77, avg10: 1.5, avg60: 0.25, avg300: 0.0 });

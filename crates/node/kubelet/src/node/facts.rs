@@ -107,7 +107,8 @@ pub(crate) fn capacity(config: &Config) -> Amounts {
     out.insert("cpu".to_owned(), number(cpus() * 1000));
     out.insert("memory".to_owned(), number(meminfo("MemTotal").unwrap_or(0)));
     out.insert("ephemeral-storage".to_owned(), number(disk(&config.data_dir).capacity / 1024 * 1024));
-    out.insert("pods".to_owned(), i64::from(config.max_pods));
+    let by_cores = Some(number(cpus()) * i64::from(config.pods_per_core)).filter(|pods| *pods > 0);
+    out.insert("pods".to_owned(), by_cores.unwrap_or(i64::MAX).min(i64::from(config.max_pods)));
     out
 }
 

@@ -1,4 +1,4 @@
-//! The node's heartbeat: its Lease, renewed every ten seconds.
+//! The node's heartbeat: its Lease, renewed four times within its duration.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,8 +11,6 @@ use kube::api::PostParams;
 use crate::kubelet::Kubelet;
 
 const NAMESPACE: &str = "kube-node-lease";
-/// How long the node counts as alive after a renewal.
-const DURATION_SECONDS: i32 = 40;
 const RETRY: Duration = Duration::from_millis(500);
 
 /// Renews the lease until shutdown.
@@ -64,7 +62,7 @@ fn fill(kubelet: &Kubelet, mut lease: Lease) -> Lease {
     }
     let spec = lease.spec.get_or_insert_with(LeaseSpec::default);
     spec.holder_identity = Some(name);
-    spec.lease_duration_seconds = Some(DURATION_SECONDS);
+    spec.lease_duration_seconds = Some(kubelet.config.lease_duration_seconds);
     spec.renew_time = Some(MicroTime(kubelet.now()));
     lease
 }

@@ -21,8 +21,6 @@ use tokio::sync::Notify;
 use super::{facts, register};
 use crate::kubelet::Kubelet;
 
-/// Most images listed, the largest first.
-const IMAGES_MAX: usize = 50;
 /// Most names of one image.
 const IMAGE_NAMES_MAX: usize = 5;
 /// A shorter update interval while the node is not ready, so that it becomes ready sooner.
@@ -134,7 +132,7 @@ pub(crate) async fn status(kubelet: &Kubelet, old: &Node) -> NodeStatus {
         declared_features: Some(declared_features(&kubelet.runtime_version.0)),
         features,
         runtime_handlers,
-        images: Some(images(kubelet).await),
+        images: Some(images(kubelet).await).filter(|list| !list.is_empty()),
         node_info: Some(facts::system(&kubelet.runtime_version)),
         // An empty list is sent only to clear an existing one.
         volumes_in_use: Some(kubelet.csi.registry.in_use())
@@ -221,7 +219,7 @@ async fn images(kubelet: &Kubelet) -> Vec<ContainerImage> {
         .unwrap_or_default();
     list.sort_by(|a, b| b.size.cmp(&a.size).then_with(|| a.id.cmp(&b.id)));
     list.into_iter()
-        .take(IMAGES_MAX)
+        .take(kubelet.config.node_status_max_images)
         .map(|i| {
             let names = i.repo_digests.into_iter().chain(i.repo_tags).take(IMAGE_NAMES_MAX).collect();
             ContainerImage { names: Some(names), size_bytes: i64::try_from(i.size).ok() }

@@ -56,6 +56,11 @@ fn limits(config: &Config) -> Vec<(&'static str, Value)> {
     vec![
         ("allowedUnsafeSysctls", json!(config.unsafe_sysctls.patterns())),
         ("crashLoopBackOff", json!({"maxContainerRestartPeriod": time(config.max_container_restart_period)})),
+        ("cpuCFSQuota", json!(config.cpu_quota_period.is_some())),
+        ("cpuCFSQuotaPeriod", json!(time(config.cpu_quota_period.unwrap_or(Duration::from_millis(100))))),
+        ("nodeLeaseDurationSeconds", json!(config.lease_duration_seconds)),
+        ("nodeStatusMaxImages", json!(i32::try_from(config.node_status_max_images).unwrap_or(-1))),
+        ("podsPerCore", json!(config.pods_per_core)),
         ("enableSystemLogHandler", json!(config.system_logs != SystemLogs::Disabled)),
         ("enableSystemLogQuery", json!(config.system_logs == SystemLogs::Query)),
         ("imageMaximumGCAge", json!(time(config.image_gc.maximum_age))),

@@ -65,3 +65,30 @@ async fn a_cloud_provider_owns_the_addresses_and_the_kubelet_the_platform_labels
     wait_for("/status/addresses", addresses).await;
     node.end().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cpu_limits_may_go_unenforced_and_cores_limit_the_pods() {
+    let node = Node::start_with(|config| {
+        (config.cpu_quota_period, config.node_status_max_images) = (None, 0);
+        (config.pods_per_core, config.max_pods, config.lease_duration_seconds) = (1, 10_000, 80);
+    })
+    .await;
+    let mut spec = plain();
+    spec["containers"][0]["resources"] = json!({"limits": {"cpu": "100m"}});
+    node.pod("limited", spec).await;
+    node.until("limited", "/status/phase", "Running").await;
+    let config = node.fake.0.lock().unwrap().containers.values().next().unwrap().1.clone();
+    assert_eq!(config.linux.unwrap().resources.unwrap().cpu_quota, 0);
+    let status = Api::<NodeObject>::all(node.client.clone()).get("n1").await.unwrap().status.unwrap();
+    let capacity = status.capacity.unwrap();
+    assert_eq!((&capacity["pods"], status.images), (&capacity["cpu"], None));
+    node.eventually("the Lease has the duration", || async {
+        let leases: Api<k8s_openapi::api::coordination::v1::Lease> =
+            Api::namespaced(node.client.clone(), "kube-node-lease");
+        let seconds =
+            leases.get_opt("n1").await.unwrap().and_then(|lease| lease.spec?.lease_duration_seconds);
+        if seconds == Some(80) { Ok(()) } else { Err(format!("{seconds:?}")) }
+    })
+    .await;
+    node.end().await;
+}
