@@ -131,18 +131,39 @@ pub(crate) fn write_pid_file(data_dir: &Path) -> Result<()> {
 /// Notifies systemd of readiness (`Type=notify`), if it is waiting.
 pub(crate) fn say_ready() {
     let Some(name) = std::env::var_os("NOTIFY_SOCKET") else { return };
-    if let Err(error) = notify(name.as_bytes()) {
+    if let Err(error) = notify(name.as_bytes(), b"READY=1") {
         warn!("failed to notify the service manager of readiness: {error}");
     }
 }
 
+/// Sends keep-alive notifications to systemd if the unit has `WatchdogSec`. Never returns in that case.
+pub(crate) async fn feed_watchdog() {
+    let variable = |name| std::env::var(name).ok();
+    let interval =
+        watchdog_interval(variable("WATCHDOG_USEC").as_deref(), variable("WATCHDOG_PID").as_deref());
+    let (Some(name), Some(interval)) = (std::env::var_os("NOTIFY_SOCKET"), interval) else { return };
+    loop {
+        if let Err(error) = notify(name.as_bytes(), b"WATCHDOG=1") {
+            warn!("failed to notify the service manager's watchdog: {error}");
+        }
+        tokio::time::sleep(interval).await;
+    }
+}
+
+/// Half the watchdog's timeout, unless it is meant for another process.
+fn watchdog_interval(micros: Option<&str>, pid: Option<&str>) -> Option<std::time::Duration> {
+    let micros = micros?.parse::<u64>().ok().filter(|micros| *micros > 0)?;
+    pid.is_none_or(|pid| pid.parse() == Ok(std::process::id()))
+        .then(|| std::time::Duration::from_micros(micros / 2))
+}
+
 /// A name that starts with @ is an abstract socket.
-fn notify(name: &[u8]) -> std::io::Result<()> {
+fn notify(name: &[u8], state: &[u8]) -> std::io::Result<()> {
     let address = match name.strip_prefix(b"@") {
         Some(name) => SocketAddr::from_abstract_name(name)?,
         None => SocketAddr::from_pathname(OsStr::from_bytes(name))?,
     };
-    UnixDatagram::unbound()?.send_to_addr(b"READY=1", &address).map(drop)
+    UnixDatagram::unbound()?.send_to_addr(state, &address).map(drop)
 }
 
 /// Removes the pid file.
@@ -177,10 +198,20 @@ mod tests {
             (UnixDatagram::bind_addr(&abstracted), format!("@{hidden}").into_bytes()),
         ] {
             let socket = socket.expect("bound");
-            notify(&name).expect("sent");
+            notify(&name, b"READY=1").expect("sent");
             let mut text = [0; 16];
             let length = socket.recv(&mut text).expect("received");
             assert_eq!(&text[..length], b"READY=1");
         }
+    }
+
+    #[test]
+    fn the_watchdog_is_fed_twice_per_timeout() {
+        let seconds = |micros, pid| watchdog_interval(micros, pid).map(|interval| interval.as_secs());
+        assert_eq!(seconds(Some("30000000"), None), Some(15));
+        assert_eq!(
+            [seconds(None, None), seconds(Some("0"), None), seconds(Some("30000000"), Some("0"))],
+            [None; 3]
+        );
     }
 }

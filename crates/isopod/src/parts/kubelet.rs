@@ -164,6 +164,7 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
     let kubelet_files = node.data_dir.join("kubelet");
     isopod_pki::make_directory(&kubelet_files)?;
     crate::shutdown::until_signal(async |shutdown| {
+        tokio::spawn(crate::process::feed_watchdog());
         if let Some(first) = &flags.bootstrap_kubeconfig {
             let place = || format!("--bootstrap-kubeconfig: {}", first.display());
             let joined = certificates::bootstrap(&flags.kubeconfig, first, &node.name, &kubelet_files);
