@@ -48,7 +48,9 @@ pub fn status(
     out.start_time = previous.start_time.clone().or(memory.start_time.map(Time));
     out.host_ip = host.ips.first().cloned();
     out.host_ips = Some(host.ips.iter().map(|ip| HostIP { ip: ip.clone() }).collect());
-    if let Some(ending) = &memory.ending {
+    // The cause is reported with the terminal phase. A restarted kubelet forgets it, and the pod may then go on.
+    let ending = memory.ending.as_ref().filter(|ending| plan.stopped || ending.rejected);
+    if let Some(ending) = ending {
         out.reason = Some(ending.reason.clone());
         out.message = Some(ending.message.clone());
         if ending.rejected {
@@ -80,7 +82,7 @@ pub fn status(
     let ready = usable_sandbox(pod, input.observed).is_some();
     let old = previous.conditions.as_deref().unwrap_or_default();
     let mut list = conditions::conditions(pod, &all, phase, ready, plan.restarting_all, old, input.now);
-    if let Some(message) = memory.ending.as_ref().and_then(|e| e.disruption.as_deref()) {
+    if let Some(message) = ending.and_then(|e| e.disruption.as_deref()) {
         conditions::set(&mut list, pod, "DisruptionTarget", conditions::BY_KUBELET, message, input.now);
     }
     if plan.stopped {
@@ -180,7 +182,10 @@ impl View<'_> {
             }
             other => other,
         };
-        let Some(o) = latest else { return self.absent(c, old) };
+        let Some(o) = latest else {
+            let status = self.absent(c, old);
+            return if role == Role::Init { self.assume_completed(status) } else { status };
+        };
         let (state, last) = self.states(c, o);
         let running = state.running.is_some();
         let started = running && started(c, o, self.memory);
@@ -280,6 +285,22 @@ impl View<'_> {
             out.state.get_or_insert_with(|| self.waiting(c));
         }
         out
+    }
+
+    /// An init container whose record is gone has succeeded if a main container was created after it.
+    fn assume_completed(&self, mut status: ContainerStatus) -> ContainerStatus {
+        let observed = self.input.observed;
+        let initialized = observed.active_sandbox().is_some_and(|sandbox| {
+            spec::main(self.input.pod).iter().any(|c| observed.latest_in(&sandbox.id, &c.name).is_some())
+        });
+        if initialized && !self.restarting && status.state.as_ref().is_some_and(|s| s.waiting.is_some()) {
+            let message = "Unable to get init container status from container runtime and pod has been initialized, \
+                           treat it as exited normally";
+            let mut state = ended("Completed", message, None);
+            state.terminated.get_or_insert_default().exit_code = 0;
+            (status.state, status.ready) = (Some(state), true);
+        }
+        status
     }
 
     fn waiting(&self, c: &Spec) -> State {

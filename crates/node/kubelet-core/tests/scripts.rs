@@ -349,3 +349,19 @@ fn exited_containers_keep_their_resources_and_share_the_message_limit() {
     let message = status.state.as_ref().and_then(|state| state.terminated.as_ref()?.message.as_ref());
     assert_eq!(message.map(String::len), Some(12 << 10));
 }
+
+#[test]
+fn a_pod_runs_on_when_nothing_is_known_of_its_init_container() {
+    let mut world = World::default();
+    world.run("pod", "spec: {initContainers: [{name: i}], containers: [{name: a}]}");
+    for line in
+        ["ok prepare", "ok sandbox", "ok pull i", "ok launch i", "exit i 0", "ok pull a", "ok launch a"]
+    {
+        world.run(line, "");
+    }
+    // As for a static pod after a restart of the kubelet.
+    world.status = PodStatus::default();
+    world.run("ok remove i1", "");
+    let status = world.run("status", "");
+    assert!(status.starts_with("phase Running") && status.contains("i: terminated Completed 0"), "{status}");
+}

@@ -19,6 +19,14 @@ use crate::pods::PodShared;
 const RETRY_MIN: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(10);
 
+/// Status fields that the control plane writes. The kubelet's copy of them may be stale.
+const FOREIGN: [&str; 4] = [
+    "extendedResourceClaimStatus",
+    "nodeAllocatableResourceClaimStatuses",
+    "nominatedNodeName",
+    "resourceClaimStatuses",
+];
+
 /// A status update for the API server.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Report {
@@ -123,7 +131,7 @@ pub(crate) fn difference(from: &PodStatus, to: &PodStatus) -> Map {
         return Map::new();
     };
     let mut out = Map::new();
-    for (key, value) in &new {
+    for (key, value) in new.iter().filter(|(key, _)| !FOREIGN.contains(&key.as_str())) {
         if old.get(key) == Some(value) {
             continue;
         }
@@ -138,7 +146,7 @@ pub(crate) fn difference(from: &PodStatus, to: &PodStatus) -> Map {
             out.insert(key.clone(), patch);
         }
     }
-    for key in old.keys().filter(|k| !new.contains_key(k)) {
+    for key in old.keys().filter(|k| !new.contains_key(k) && !FOREIGN.contains(&k.as_str())) {
         out.insert(key.clone(), Value::Null);
     }
     out
@@ -218,5 +226,12 @@ mod tests {
             Value::Object(difference(&PodStatus::default(), &with("TerminationByKubelet"))),
             json!({"conditions": [{"type": "DisruptionTarget", "status": "True", "reason": "TerminationByKubelet"}]})
         );
+    }
+
+    #[test]
+    fn claim_statuses_are_left_alone() {
+        let claimed = status(json!({"resourceClaimStatuses": [{"name": "gpu", "resourceClaimName": "c"}]}));
+        assert!(difference(&claimed, &PodStatus::default()).is_empty());
+        assert!(difference(&PodStatus::default(), &claimed).is_empty());
     }
 }
