@@ -85,7 +85,7 @@ fn under_pressure(pod: &Pod, p: Pressure, critical: bool) -> Result<(), Refusal>
     let mut list = vec![];
     let spared = resources::qos_of(pod) != "BestEffort"
         || tolerates(pod, &taint("node.kubernetes.io/memory-pressure", "", "NoSchedule"));
-    if p.memory && !spared {
+    if p.memory && (!spared || p.disk || p.pids) {
         list.push("MemoryPressure");
     }
     if p.disk {
@@ -396,5 +396,12 @@ mod tests {
         let toleration = isopod_api::json!([{"key": "k", "operator": "Gt", "value": "5"}]);
         p.spec.get_or_insert_default().tolerations = isopod_api::object::typed(&toleration).unwrap();
         assert_eq!(check(&p, &tainted, &[]), "ok");
+    }
+
+    #[test]
+    fn a_refusal_names_every_pressure() {
+        let both = Pressure { memory: true, disk: true, pids: false };
+        let refusal = under_pressure(&pod("1", None), both, false).unwrap_err();
+        assert!(refusal.message.ends_with("[MemoryPressure DiskPressure]. "), "{}", refusal.message);
     }
 }

@@ -227,7 +227,11 @@ impl ProbeTask {
             cmd: cmd.clone(),
             timeout: i64::try_from(limit.as_secs()).unwrap_or(1),
         };
-        let text = format!("command {:?} timed out after {}s", cmd.join(" "), limit.as_secs());
+        let text = format!(
+            "command timed out: {:?} timed out after {}",
+            cmd.join(" "),
+            isopod_api::duration::format(limit)
+        );
         // The runtime enforces the timeout. The margin only guards against one that does not.
         let guard = limit + Duration::from_secs(2);
         match tokio::time::timeout(guard, self.kubelet.runtime.exec_sync(request)).await {

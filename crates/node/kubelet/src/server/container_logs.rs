@@ -52,6 +52,8 @@ impl std::fmt::Display for ContainerName {
     }
 }
 
+/// The older name of the parameter `tailLines`.
+const TAIL: &str = "tail";
 /// Log chunks buffered for a slow client.
 const QUEUE: usize = 4;
 
@@ -63,8 +65,11 @@ pub(super) async fn serve(
     query: &Query,
 ) -> Response<Body> {
     let Some(pod) = kubelet.pods.find(namespace, name, None) else {
-        return plain(StatusCode::NOT_FOUND, &format!("pod \"{name}\" not found\n"));
+        return plain(StatusCode::NOT_FOUND, &format!("pod {name:?} does not exist"));
     };
+    if spec::find(&pod.pod(), container).is_none() {
+        return plain(StatusCode::NOT_FOUND, &format!("container {container:?} not found in pod {name:?}"));
+    }
     let options = match options(query, kubelet.now()) {
         Ok(options) => options,
         Err(error) => return plain(StatusCode::UNPROCESSABLE_ENTITY, &error.to_string()),
@@ -102,9 +107,6 @@ fn instance(p: &PodShared, container: &str, previous: bool) -> Result<(String, u
         pod: pod.metadata.name.clone().unwrap_or_default(),
     };
     let view = p.view();
-    if spec::find(&pod, container).is_none() {
-        return Err(InstanceError::NotAvailable(name()));
-    }
     let latest = view.observed.latest(container);
     let lists = [
         &view.status.init_container_statuses,
@@ -166,7 +168,10 @@ fn options(q: &Query, now: Timestamp) -> Result<Options, OptionError> {
     Ok(Options {
         follow: q.flag(&["follow"]),
         timestamps: q.flag(&["timestamps"]),
-        tail: number("tailLines")?,
+        tail: match q.get(TAIL) {
+            Some("all") => None,
+            _ => number(TAIL)?.or(number("tailLines")?),
+        },
         since,
         limit_bytes: number("limitBytes")?,
         stderr,
@@ -181,5 +186,15 @@ mod tests {
     fn only_pull_failures_are_called_so() {
         assert_eq!(waiting_text("ErrImagePull"), "image can't be pulled");
         assert_eq!(waiting_text("CreateContainerConfigError"), "CreateContainerConfigError");
+    }
+
+    #[test]
+    fn tail_overrides_tail_lines() {
+        for (query, want) in
+            [("tailLines=2", Some(2)), ("tail=3&tailLines=2", Some(3)), ("tail=all&tailLines=2", None)]
+        {
+            let request = http::Request::get(format!("/?{query}")).body(()).unwrap();
+            assert_eq!(options(&Query::of(&request), Timestamp::UNIX_EPOCH).unwrap().tail, want, "{query}");
+        }
     }
 }
