@@ -13,6 +13,7 @@ mod pods;
 mod resource;
 mod stats;
 mod streaming;
+mod system_containers;
 mod system_logs;
 
 use std::convert::Infallible;

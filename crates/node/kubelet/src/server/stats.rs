@@ -11,18 +11,13 @@ use isopod_api::{Map, Value, json};
 use isopod_cri::v1;
 use isopod_kubelet_core::stored::StorageUsage;
 use jiff::{SignedDuration, Timestamp};
-use parking_lot::Mutex;
 
-use super::Body;
+use super::{Body, system_containers};
 use crate::kubelet::Kubelet;
 use crate::node::facts;
 use crate::pods::PodShared;
 use crate::{eviction, image_gc, labels, volumes};
 
-/// The last sample of the node's CPU time, for computing the usage rate.
-static LAST_CPU: Mutex<Option<(Timestamp, u64, u64)>> = Mutex::new(None);
-/// Shorter spans give no meaningful rate.
-const SPAN_MIN_MS: i128 = 1000;
 /// How long a pod's measured local storage is reused, as upstream's `volumeStatsAggPeriod`.
 const STORAGE_PERIOD: SignedDuration = SignedDuration::from_secs(60);
 /// How long a request waits for those measurements. One that takes longer appears in a later response.
@@ -41,21 +36,9 @@ pub(super) fn node_use(now: Timestamp) -> NodeUse {
     let cpu_nanos = cpu_nanos();
     let [total, free, available] =
         facts::meminfos(["MemTotal", "MemFree", "MemAvailable"]).map(Option::unwrap_or_default);
-    let mut last = LAST_CPU.lock();
-    let mut rate = last.map_or(0, |(_, _, rate)| rate);
-    match *last {
-        Some((at, nanos, _)) => {
-            let span = now.as_millisecond() - at.as_millisecond();
-            if i128::from(span) >= SPAN_MIN_MS {
-                rate = cpu_nanos.saturating_sub(nanos) * 1000 / span.unsigned_abs().max(1);
-                *last = Some((now, cpu_nanos, rate));
-            }
-        }
-        None => *last = Some((now, cpu_nanos, 0)),
-    }
     NodeUse {
         cpu_nanos,
-        cpu_rate: rate,
+        cpu_rate: system_containers::cpu_rate("node", now, cpu_nanos),
         memory_usage: total.saturating_sub(free),
         memory_available: available,
         working_set: total.saturating_sub(available),
@@ -152,6 +135,8 @@ fn container(c: &v1::ContainerStats, started: Option<String>, now: Timestamp, fs
             "availableBytes": fs.available,
             "capacityBytes": fs.capacity,
             "usedBytes": number(w.used_bytes.as_ref()),
+            "inodesFree": fs.inodes_free,
+            "inodes": fs.inodes,
             "inodesUsed": number(w.inodes_used.as_ref()),
         })
     });
@@ -233,19 +218,12 @@ fn node_network(table: &str, now: Timestamp) -> Value {
     network(&v1::NetworkUsage { timestamp, default_interface: default.into_iter().next(), interfaces })
 }
 
-/// The `pods` system container: all pods together.
-fn all_pods(kubelet: &Kubelet, now: Timestamp) -> Value {
-    let group = kubelet.cgroups.of_pods();
-    let Some((nanos, working_set)) = kubelet.cgroups.usage(&group) else { return Value::Null };
-    let available = kubelet.cgroups.memory_of_pods().map(|(limit, used)| limit.saturating_sub(used));
-    let mut out = json!({
-        "name": "pods",
-        "startTime": boot_time(now),
-        "cpu": {"time": now.to_string(), "usageCoreNanoSeconds": nanos},
-        "memory": {"time": now.to_string(), "availableBytes": available, "workingSetBytes": working_set},
-    });
-    add_pressure(kubelet, &group, now, &mut out);
-    json!([without_nulls(out)])
+fn system_containers(kubelet: &Kubelet, now: Timestamp) -> Vec<Value> {
+    let finish = |(group, mut stats): (String, Value)| {
+        add_pressure(kubelet, &group, now, &mut stats);
+        without_nulls(stats)
+    };
+    system_containers::all(&kubelet.cgroups, &boot_time(now), now).into_iter().map(finish).collect()
 }
 
 /// Drops what `only_cpu_and_memory` leaves out.
@@ -351,7 +329,11 @@ pub(super) async fn summary(kubelet: &Arc<Kubelet>, brief: bool) -> Response<Bod
 
 fn node(kubelet: &Kubelet, now: Timestamp, node_disk: &facts::Disk, image_disk: &facts::Disk) -> Value {
     let usage = node_use(now);
-    let [swap_total, swap_free] = facts::meminfos(["SwapTotal", "SwapFree"]).map(Option::unwrap_or_default);
+    let [swap_total, swap_free, rss] =
+        facts::meminfos(["SwapTotal", "SwapFree", "AnonPages"]).map(Option::unwrap_or_default);
+    let vmstat = fs::read_to_string("/proc/vmstat").unwrap_or_default();
+    let [faults, major_faults] = ["pgfault ", "pgmajfault "]
+        .map(|key| vmstat.lines().find_map(|line| line.strip_prefix(key)?.parse::<u64>().ok()));
     json!({
         "nodeName": kubelet.config.node_name,
         "startTime": boot_time(now),
@@ -365,13 +347,16 @@ fn node(kubelet: &Kubelet, now: Timestamp, node_disk: &facts::Disk, image_disk: 
             "availableBytes": usage.memory_available,
             "usageBytes": usage.memory_usage,
             "workingSetBytes": usage.working_set,
+            "rssBytes": rss,
+            "pageFaults": faults,
+            "majorPageFaults": major_faults,
         },
         "swap": {
             "time": now.to_string(),
             "swapAvailableBytes": swap_free,
             "swapUsageBytes": swap_total.saturating_sub(swap_free),
         },
-        "systemContainers": all_pods(kubelet, now),
+        "systemContainers": system_containers(kubelet, now),
         "network": node_network(&fs::read_to_string("/proc/net/dev").unwrap_or_default(), now),
         "fs": disk(now, node_disk),
         "runtime": {"imageFs": disk(now, image_disk), "containerFs": disk(now, image_disk)},

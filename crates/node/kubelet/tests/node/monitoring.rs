@@ -27,7 +27,11 @@ pub async fn reports_usage_and_probes(c: &mut Cluster) {
     })
     .await;
     let (node, pod) = summary("stats/summary?only_cpu_and_memory=true").await;
-    assert!(node["fs"].is_null() && node["systemContainers"][0]["name"] == "pods", "{node}");
+    let pods = node["systemContainers"].as_array().unwrap().last().unwrap();
+    assert!(
+        node["fs"].is_null() && pods["name"] == "pods" && pods["cpu"]["usageNanoCores"].is_u64(),
+        "{node}"
+    );
     assert!(pod["ephemeral-storage"].is_null() && pod["containers"][0]["memory"].is_object(), "{pod}");
 
     for (path, family, label) in [

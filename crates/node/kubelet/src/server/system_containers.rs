@@ -1,0 +1,75 @@
+//! The system containers of `/stats/summary`, and CPU usage rates of what the runtime does not measure.
+//!
+//! `kubelet` is the cgroup of this process. There is no `runtime` container, as upstream without `--runtime-cgroups`.
+
+use std::collections::BTreeMap;
+
+use isopod_api::{Value, json};
+use jiff::Timestamp;
+use parking_lot::Mutex;
+
+use crate::cgroups::Cgroups;
+
+/// The last samples of CPU time in nanoseconds, each with its rate, by the name of the system container or `node`.
+static SAMPLES: Mutex<BTreeMap<&'static str, (Timestamp, u64, u64)>> = Mutex::new(BTreeMap::new());
+/// Shorter spans give no meaningful rate.
+const SPAN_MIN_MS: i64 = 1000;
+
+/// The CPU usage in nanocores since the previous sample; zero at first.
+pub(super) fn cpu_rate(name: &'static str, now: Timestamp, cpu_nanos: u64) -> u64 {
+    let mut samples = SAMPLES.lock();
+    let (at, nanos, rate) = samples.entry(name).or_insert((now, cpu_nanos, 0));
+    let span = now.as_millisecond() - at.as_millisecond();
+    if span >= SPAN_MIN_MS {
+        *rate = cpu_nanos.saturating_sub(*nanos).saturating_mul(1000) / span.unsigned_abs();
+        (*at, *nanos) = (now, cpu_nanos);
+    }
+    *rate
+}
+
+/// The cgroup that accounts for a process's memory, from its `/proc/PID/cgroup`.
+fn memory_cgroup(table: &str, is_v2: bool) -> Option<&str> {
+    let wanted = if is_v2 { "" } else { "memory" };
+    table.lines().find_map(|line| {
+        let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
+        controllers.split(',').any(|controller| controller == wanted).then_some(path)
+    })
+}
+
+/// The cgroup and the stats of each system container.
+pub(super) fn all(cgroups: &Cgroups, started: &str, now: Timestamp) -> Vec<(String, Value)> {
+    let table = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let own = memory_cgroup(&table, cgroups.is_v2()).map(|path| ("kubelet", path.to_owned(), None));
+    let available = cgroups.memory_of_pods().map(|(limit, used)| limit.saturating_sub(used));
+    let mut out = Vec::new();
+    for (name, group, available) in own.into_iter().chain([("pods", cgroups.of_pods(), available)]) {
+        let Some((nanos, working_set)) = cgroups.usage(&group) else { continue };
+        let (time, rate) = (now.to_string(), cpu_rate(name, now, nanos));
+        let stats = json!({
+            "name": name,
+            "startTime": started,
+            "cpu": {"time": time.as_str(), "usageNanoCores": rate, "usageCoreNanoSeconds": nanos},
+            "memory": {"time": time.as_str(), "availableBytes": available, "workingSetBytes": working_set},
+        });
+        out.push((group, stats));
+    }
+    out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rates_need_a_second_between_samples() {
+        let rate = |ms, nanos| cpu_rate("test", Timestamp::from_millisecond(ms).unwrap(), nanos);
+        assert_eq!([rate(0, 100), rate(500, 200), rate(2000, 700), rate(2500, 9000)], [0, 0, 300, 300]);
+    }
+
+    #[test]
+    fn the_own_cgroup_on_both_versions() {
+        let table = "5:cpu,cpuacct:/a\n4:memory:/system.slice/k.service\n0::/unified\n";
+        assert_eq!(memory_cgroup(table, false), Some("/system.slice/k.service"));
+        assert_eq!(memory_cgroup(table, true), Some("/unified"));
+    }
+}
