@@ -20,3 +20,36 @@ pub fn container(c: &Container) -> u64 {
     // Zero is reserved for "not recorded".
     fnv1a(&bytes).max(1)
 }
+
+/// Whether a container whose hash is `recorded` was made from another spec, by isopod or by upstream's kubelet.
+#[must_use]
+pub fn is_outdated(recorded: u64, c: &Container) -> bool {
+    recorded != 0 && recorded != container(c) && recorded != u64::from(upstream(c))
+}
+
+/// Upstream's hash since v1.31: 32-bit FNV-1a over Go's dump of the bytes of a JSON object.
+fn upstream(c: &Container) -> u32 {
+    let json = isopod_api::json!({"image": c.image.as_deref().unwrap_or_default(), "name": c.name.as_str()});
+    let bytes: Vec<String> = json.to_string().bytes().map(|byte| byte.to_string()).collect();
+    let dump = format!("([]uint8)[{}]", bytes.join(" "));
+    dump.bytes().fold(0x811c_9dc5, |h: u32, b| (h ^ u32::from(b)).wrapping_mul(0x0100_0193))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_container_of_upstreams_kubelet_is_kept_until_its_image_changes() {
+        let spec = |image: &str| Container {
+            name: "test_container".into(),
+            image: Some(image.into()),
+            ..Container::default()
+        };
+        let (old, new) = (spec("foo/image:v1"), spec("foo/image:v2"));
+        for recorded in [0x8e45_cbd0, container(&old)] {
+            assert!(!is_outdated(recorded, &old) && is_outdated(recorded, &new));
+        }
+        assert!(!is_outdated(0, &new));
+    }
+}

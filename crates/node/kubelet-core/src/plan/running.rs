@@ -195,7 +195,7 @@ impl Planner<'_, '_> {
     /// Whether a container's spec has changed and has been stable for [`SETTLE`].
     fn has_settled(&mut self, c: &Spec, o: &Container) -> bool {
         let wanted = hash::container(c);
-        if o.hash == 0 || o.hash == wanted {
+        if !hash::is_outdated(o.hash, c) {
             return false;
         }
         let now = self.input.now;

@@ -89,7 +89,7 @@ impl Planner<'_, '_> {
         }
         m.crash.cap(longest);
         let Some(failed_at) = self.ended_at(&c.name) else { return false };
-        let changed = |o: &Container| o.hash != 0 && o.hash != hash::container(c);
+        let changed = |o: &Container| hash::is_outdated(o.hash, c);
         if self.input.observed.latest(&c.name).is_some_and(changed) {
             // The spec has changed since the crash, so the back-off does not apply.
             self.memory.container(&c.name).crash.reset();
