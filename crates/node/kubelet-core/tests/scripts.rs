@@ -365,3 +365,14 @@ fn a_pod_runs_on_when_nothing_is_known_of_its_init_container() {
     let status = world.run("status", "");
     assert!(status.starts_with("phase Running") && status.contains("i: terminated Completed 0"), "{status}");
 }
+
+#[test]
+fn a_new_image_does_not_interrupt_an_init_container() {
+    let mut world = World::default();
+    world.run("pod", "spec: {initContainers: [{name: i, image: old}], containers: [{name: a}]}");
+    for line in ["ok prepare", "ok sandbox", "ok pull i", "ok launch i"] {
+        world.run(line, "");
+    }
+    world.run("pod", "spec: {initContainers: [{name: i, image: new}], containers: [{name: a}]}");
+    assert_eq!(world.run("tick 5", ""), "");
+}

@@ -171,7 +171,8 @@ impl Planner<'_, '_> {
     fn supervise(&mut self, role: Role, c: &Spec, o: &Container) {
         let probed = self.memory.probed(&o.id);
         let name = &c.name;
-        let (what, probe) = if self.has_settled(c, o) {
+        // As upstream, an init container finishes with the image that it has.
+        let (what, probe) = if role != Role::Init && self.has_settled(c, o) {
             (format!("Container {name} definition changed"), None)
         } else if self.memory.resize_restarts.contains(&o.id) {
             (format!("Container {name} resize requires restart"), None)
