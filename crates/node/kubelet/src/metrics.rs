@@ -90,6 +90,11 @@ pub(crate) fn user_namespaced_pod(started: bool) {
     }
 }
 
+/// Counts a pod with a user namespace whose sandbox started, but one of whose containers did not.
+pub(crate) fn user_namespaced_pod_failed() {
+    USER_NAMESPACED_ERRORS.inc();
+}
+
 /// Counts the containers that have terminated between two statuses of a pod.
 pub(crate) fn terminated_containers(old: &PodStatus, new: &PodStatus) {
     for (kind, old, new) in [

@@ -14,7 +14,7 @@ use crate::kubelet::Kubelet;
 use crate::node::devices;
 use crate::pods::steps;
 use crate::volumes::MountedVolumes;
-use crate::{hooks, sandbox_config, security};
+use crate::{hooks, metrics, sandbox_config, security, userns};
 
 /// A postStart hook has no timeout; this one only bounds a hook that hangs.
 const HOOK_MAX: Duration = Duration::from_secs(24 * 3600);
@@ -81,6 +81,11 @@ pub(crate) async fn launch(kubelet: Arc<Kubelet>, pod: Arc<Pod>, l: Launch) -> R
     let id = match result {
         Ok(id) => id,
         Err(f) => {
+            // Most problems of a user namespace show only when a container is created.
+            let shared = kubelet.pods.get(pod.metadata.uid.as_deref().unwrap_or_default());
+            if l.attempt == 0 && userns::asked_for(&pod) && shared.is_some_and(|p| p.note_failed_start()) {
+                metrics::user_namespaced_pod_failed();
+            }
             kubelet.event(&pod, Some(&l.container), true, "Failed", format!("Error: {f}"));
             return Err(f);
         }

@@ -93,6 +93,8 @@ pub(crate) struct PodShared {
     view: RwLock<View>,
     /// Probe runs by container, probe type and result.
     pub(crate) probe_counts: Mutex<BTreeMap<(String, Kind, &'static str), u32>>,
+    /// One of its containers has failed to start, which metrics count once.
+    start_failed: AtomicBool,
     /// When its local storage was last measured for the summary API, and the result.
     pub(crate) storage: Mutex<(Option<Timestamp>, Option<StorageUsage>)>,
 }
@@ -115,6 +117,7 @@ impl PodShared {
             wake: Notify::new(),
             view: RwLock::default(),
             probe_counts: Mutex::default(),
+            start_failed: false.into(),
             storage: Mutex::default(),
         }
     }
@@ -135,6 +138,11 @@ impl PodShared {
 
     pub(crate) fn view(&self) -> View {
         self.view.read().clone()
+    }
+
+    /// Records that a container has failed to start. Returns true the first time.
+    fn note_failed_start(&self) -> bool {
+        !self.start_failed.swap(true, Ordering::Relaxed)
     }
 
     /// Updates the desired state and wakes the worker.

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::sh;
 use crate::support::{Cluster, NODE};
 
-async fn read(c: &Cluster, path: &str) -> String {
+pub async fn read(c: &Cluster, path: &str) -> String {
     let request = http::Request::get(format!("/api/v1/nodes/{NODE}/proxy/{path}")).body(Vec::new()).unwrap();
     c.client.request_text(request).await.unwrap()
 }

@@ -94,7 +94,21 @@ pub async fn users_of_its_own(c: &mut Cluster) {
     assert_eq!((users(c, &first).await, users(c, &second).await), before);
     let of_third = users(c, &third).await;
     assert!(of_third != before.0 && of_third != before.1);
-    for name in ["first", "second", "third"] {
+
+    let errors = async |c: &Cluster| {
+        let text = crate::monitoring::read(c, "metrics").await;
+        let name = "kubelet_started_user_namespaced_pods_errors_total ";
+        text.lines().find_map(|line| line.strip_prefix(name)?.parse::<u32>().ok()).unwrap_or(0)
+    };
+    let before = errors(c).await;
+    let containers = json!([{"name": "c", "command": ["no-such-program"]}]);
+    c.pod("fails", json!({"hostUsers": false, "restartPolicy": "Never", "containers": containers})).await;
+    c.eventually("the failed start is counted", || async {
+        let now = errors(c).await;
+        if now > before { Ok(()) } else { Err(format!("{now} errors")) }
+    })
+    .await;
+    for name in ["first", "second", "third", "fails"] {
         c.delete(name, 0).await;
     }
 }
