@@ -90,16 +90,10 @@ fn container(pod: &Value, asked: &str) -> Result<String, Status> {
         return match &containers[..] {
             [only] => Ok(only.clone()),
             [] => Err(Status::bad_request(format!("a container name must be specified for pod {name}"))),
-            several => {
-                let mut text = format!(
-                    "a container name must be specified for pod {name}, choose one of: [{}]",
-                    several.join(" ")
-                );
-                if !init.is_empty() {
-                    text.push_str(&format!(" or one of the init containers: [{}]", init.join(" ")));
-                }
-                Err(Status::bad_request(text))
-            }
+            several => Err(Status::bad_request(format!(
+                "a container name must be specified for pod {name}, choose one of: [{}]",
+                [&init[..], several, &ephemeral[..]].concat().join(" ")
+            ))),
         };
     }
     if containers.iter().chain(&init).chain(&ephemeral).any(|c| c == asked) {
@@ -115,23 +109,25 @@ pub(crate) async fn serve(
     resource: &Arc<Resource>,
 ) -> HandlerResult {
     let info = &ctx.info;
+    let sub = info.subresource.as_str();
+    if sub == "log" {
+        check_log_options(ctx)?;
+    }
     let pod = server
         .objects
         .get_latest("", "pods", &info.namespace, &info.name)
         .await?
         .ok_or_else(|| resource.not_found(&info.name))?;
-    let sub = info.subresource.as_str();
+
     let container = match sub {
         "portforward" => String::new(),
         _ => container(&pod, ctx.query.get("container"))?,
     };
-    if sub == "log" {
-        check_log_options(ctx)?;
-    }
+
     let node = pod["spec"]["nodeName"].as_str().unwrap_or_default();
     if node.is_empty() {
         return match sub {
-            "log" => Ok(respond::text(200, "")),
+            "log" => Ok(respond::text(204, "")),
             _ => Err(Status::bad_request(format!("pod {} does not have a host assigned", info.name))),
         };
     }
@@ -195,6 +191,20 @@ fn check_log_options(ctx: &Ctx) -> Result<(), Status> {
     if ctx.query.has("sinceSeconds") && ctx.query.has("sinceTime") {
         let detail = "at most one of `sinceTime` or `sinceSeconds` may be specified";
         errors.push(Error::forbidden(&Path::root(), detail));
+    }
+    if ctx.query.has("stream") {
+        let (stream, known) = (ctx.query.get("stream"), ["Stdout", "Stderr", "All"]);
+        if !known.contains(&stream) {
+            errors.push(Error::not_supported(&Path::new("stream"), stream, &known));
+        }
+        if stream != "All" && ctx.query.has("tailLines") {
+            let detail = "`tailLines` and specific `stream` are mutually exclusive for now";
+            errors.push(Error::forbidden(&Path::root(), detail));
+        }
+    }
+    let since = ctx.query.get("sinceTime");
+    if !since.is_empty() && since.parse::<jiff::Timestamp>().is_err() {
+        return Err(Status::bad_request(format!("sinceTime {since:?} is not an RFC 3339 time")));
     }
     if errors.is_empty() {
         Ok(())
