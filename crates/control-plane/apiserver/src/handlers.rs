@@ -210,11 +210,9 @@ impl ApiServer {
         };
         let may_create = part == Part::Object && resource.stored.form.strategy.create_on_update;
         let mut absent = || {
+            write.check_uid(&object, &Value::Null)?;
             let mut new = object.clone();
             let meta = child_mut(&mut new, "metadata");
-            if meta.get("uid").and_then(Value::as_str).is_some_and(|u| !u.is_empty()) {
-                return Err(resource.not_found(&ctx.info.name));
-            }
             meta.insert("name", ctx.info.name.as_str().into());
             meta.remove("resourceVersion");
             Ok(new)
@@ -271,7 +269,10 @@ impl ApiServer {
         let write = self.write(ctx, resource, &write_options, &manager);
         let facts = &resource.facts;
         match write.delete(&options).await? {
-            Deleted::Marked(object) => respond::object(ctx, resource, 200, ResponseObject::Value(object)),
+            Deleted::Marked(object) => {
+                let code = if options.cascades { 202 } else { 200 };
+                respond::object(ctx, resource, code, ResponseObject::Value(object))
+            }
             Deleted::Gone(object) if returns_object(&resource.form) => {
                 respond::object(ctx, resource, 200, ResponseObject::Value(object))
             }
@@ -365,7 +366,8 @@ fn returns_object(form: &Form) -> bool {
     match &*form.group {
         "" => matches!(
             &*form.kind,
-            "Pod"
+            "Namespace"
+                | "Pod"
                 | "Service"
                 | "ServiceAccount"
                 | "PersistentVolume"

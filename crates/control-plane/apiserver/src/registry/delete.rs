@@ -101,6 +101,9 @@ impl Write<'_> {
     ) -> Result<Step, Status> {
         let stored = &self.resource.stored;
         self.check_preconditions(&current.object, options)?;
+        if self.is_under_way(&current.object, options) {
+            return Ok(Step::Done(Deleted::Marked(current.object.clone())));
+        }
         let mut nothing = Value::Null;
         let judged = Write { deletion: Some(options), ..*self };
         judged
@@ -138,23 +141,43 @@ impl Write<'_> {
         })
     }
 
+    /// Whether an object's deletion has begun and the request cannot hasten it. Such a request changes nothing and
+    /// skips admission: it must not remove a finished pod before the kubelet has released its volumes.
+    fn is_under_way(&self, object: &Value, options: &DeleteOptions) -> bool {
+        let (form, meta) = (&self.resource.stored.form, &object["metadata"]);
+        if !meta["deletionTimestamp"].is_string() {
+            return false;
+        }
+        if form.is_namespace() {
+            return object["spec"]["finalizers"].as_array().is_some_and(|all| !all.is_empty());
+        }
+        let period = meta["deletionGracePeriodSeconds"].as_i64().unwrap_or(0);
+        form.strategy.graceful_seconds.is_some()
+            && period > 0
+            && requested_grace(options).is_none_or(|asked| asked >= period)
+    }
+
     pub(crate) fn check_preconditions(&self, object: &Value, options: &DeleteOptions) -> Result<(), Status> {
         let stored = &self.resource.stored;
-        let meta = |key: &str| object["metadata"][key].as_str().unwrap_or_default();
-        let conflict = |why: &str| Err(Status::conflict(stored.group(), &stored.plural, self.name, why));
-        if let Some(uid) = options.uid.as_deref().filter(|uid| *uid != meta("uid")) {
-            let actual = meta("uid");
-            return conflict(&format!(
-                "Precondition failed: UID in precondition: {uid}, UID in object meta: {actual}"
-            ));
+        for (key, field, asked, cause) in [
+            ("uid", "UID", &options.uid, "deleted and then recreated"),
+            ("resourceVersion", "ResourceVersion", &options.resource_version, "modified"),
+        ] {
+            let actual = object["metadata"][key].as_str().unwrap_or_default();
+            let Some(asked) = asked.as_deref().filter(|asked| *asked != actual) else { continue };
+            if stored.form.is_namespace() {
+                let why = format!(
+                    "Precondition failed: {field} in precondition: {asked}, {field} in object meta: {actual}"
+                );
+                return Err(Status::conflict("", &stored.plural, self.name, &why));
+            }
+            let why = format!(
+                "the {field} in the precondition ({asked}) does not match the {field} in record ({actual}). \
+                 The object might have been {cause}"
+            );
+            return Err(Status::conflict(stored.group(), stored.kind(), self.name, &why));
         }
-        let actual = meta("resourceVersion");
-        match options.resource_version.as_deref().filter(|v| *v != actual) {
-            Some(asked) => conflict(&format!(
-                "Precondition failed: ResourceVersion in precondition: {asked}, ResourceVersion in object meta: {actual}"
-            )),
-            None => Ok(()),
-        }
+        Ok(())
     }
 
     /// Marks an object for deletion if finalizers or a grace period delay it, and returns whether they do.
@@ -172,10 +195,12 @@ impl Write<'_> {
         if marked {
             // A later request may only shorten the grace period, which still counts from the first.
             let before = meta.get("deletionGracePeriodSeconds").and_then(Value::as_i64).unwrap_or(0);
-            if grace < before && (options.grace_seconds.is_some() || grace == 0) {
-                shorten_grace(meta, self.ctx.now, before, grace);
+            if let Some(asked) = requested_grace(options).filter(|asked| *asked < before) {
+                shorten_grace(meta, self.ctx.now, before, asked);
             }
-        } else if held || grace > 0 || stored.form.is_namespace() {
+        } else if stored.form.is_namespace() {
+            meta.insert("deletionTimestamp", timestamp(self.ctx.now));
+        } else if held || grace > 0 {
             set_deletion(meta, self.ctx.now, grace);
             if let Some(generation) = meta.get("generation").and_then(Value::as_i64).filter(|g| *g > 0) {
                 meta.insert("generation", (generation + 1).into());
@@ -215,6 +240,11 @@ impl Write<'_> {
 enum Step {
     Done(Deleted),
     Again(Option<CurrentObject>),
+}
+
+/// A negative grace period means the shortest one that is not a forced deletion.
+fn requested_grace(options: &DeleteOptions) -> Option<i64> {
+    options.grace_seconds.map(|seconds| if seconds < 0 { 1 } else { seconds })
 }
 
 fn set_deletion(meta: &mut Map, now: jiff::Timestamp, grace: i64) {

@@ -15,6 +15,8 @@ pub struct DeleteOptions {
     pub grace_seconds: Option<i64>,
     /// `Orphan`, `Background` or `Foreground`.
     pub propagation: Option<String>,
+    /// Whether the deprecated `orphanDependents` is false, with which an object that stays is answered with 202.
+    pub cascades: bool,
     /// Uid the object must have.
     pub uid: Option<String>,
     /// Revision the object must have.
@@ -75,6 +77,7 @@ impl DeleteOptions {
                 None => query.number("gracePeriodSeconds")?,
             },
             propagation,
+            cascades: orphan == Some(false),
             uid: precondition("uid"),
             resource_version: precondition("resourceVersion"),
             dry_run: !dry_run.is_empty(),

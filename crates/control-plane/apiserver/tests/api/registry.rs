@@ -92,3 +92,64 @@ async fn what_new_objects_start_with() {
     let class = json!({"metadata": {"name": "c"}, "handler": "h"});
     assert_eq!(caller.put("/apis/node.k8s.io/v1/runtimeclasses/c", &class).await.code, 201);
 }
+
+#[tokio::test]
+async fn a_repeated_delete_only_shortens_the_grace_period() {
+    let server = server().await;
+    let caller = Caller::new(&server);
+    let (uri, mut bound) = (format!("{CORE}/pods/p"), pod("p"));
+    bound["spec"]["nodeName"] = "n".into();
+    body(caller.post(&format!("{CORE}/pods"), &bound).await);
+    let refused = caller.delete(&uri, &json!({"preconditions": {"uid": "other"}})).await;
+    assert!(refused.code == 409 && refused.body["details"]["kind"] == "Pod", "{}", refused.body);
+    assert_eq!(caller.delete(&uri, &json!({"orphanDependents": false})).await.code, 202);
+    let finished = json!({"status": {"phase": "Succeeded"}});
+    let stored = body(caller.patch(&format!("{uri}/status"), MERGE, &finished).await);
+    for options in [Value::Null, json!({"gracePeriodSeconds": 30, "propagationPolicy": "Foreground"})] {
+        body(caller.delete(&uri, &options).await);
+        assert_eq!(body(caller.get(&uri).await), stored);
+    }
+    body(caller.delete(&uri, &json!({"gracePeriodSeconds": 20})).await);
+    assert!(body(caller.get(&uri).await)["metadata"]["deletionGracePeriodSeconds"].as_i64() < Some(30));
+    body(caller.delete(&uri, &json!({"gracePeriodSeconds": 0})).await);
+    assert_eq!(caller.get(&uri).await.code, 404);
+}
+
+#[tokio::test]
+async fn a_namespace_has_no_grace_period() {
+    let server = server().await;
+    let caller = Caller::new(&server);
+    body(caller.post("/api/v1/namespaces", &json!({"metadata": {"name": "n"}})).await);
+    let marked = body(caller.delete("/api/v1/namespaces/n", &Value::Null).await);
+    assert!(marked["metadata"]["deletionGracePeriodSeconds"].is_null(), "{marked}");
+    let orphan = json!({"propagationPolicy": "Orphan"});
+    assert!(body(caller.delete("/api/v1/namespaces/n", &orphan).await)["metadata"]["finalizers"].is_null());
+}
+
+#[tokio::test]
+async fn an_update_with_a_uid_does_not_create() {
+    let server = server().await;
+    let endpoints = json!({"metadata": {"name": "e", "uid": "gone"}});
+    assert_eq!(Caller::new(&server).put(&format!("{CORE}/endpoints/e"), &endpoints).await.code, 409);
+}
+
+#[tokio::test]
+async fn log_options_are_checked_before_the_node_is_asked() {
+    let server = server().await;
+    let caller = Caller::new(&server);
+    let mut two = pod("p");
+    two["spec"]["containers"] = json!([{"name": "a", "image": "i"}, {"name": "b", "image": "i"}]);
+    body(caller.post(&format!("{CORE}/pods"), &two).await);
+    let log = format!("{CORE}/pods/p/log");
+    let message = caller.get(&log).await.body["message"].to_string();
+    assert!(message.contains("choose one of: [sidecar a b]"), "{message}");
+    for (query, code) in [
+        ("", 204),
+        ("stream=Stdout", 204),
+        ("stream=x", 422),
+        ("stream=Stderr&tailLines=1", 422),
+        ("sinceTime=x", 400),
+    ] {
+        assert_eq!(caller.get(&format!("{log}?container=a&{query}")).await.code, code, "{query}");
+    }
+}
