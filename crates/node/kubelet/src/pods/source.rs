@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use isopod_client::{Change, Informer};
 use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use crate::kubelet::Kubelet;
 use crate::pods::{PodShared, is_mirror, worker};
@@ -28,7 +29,11 @@ pub(crate) fn follow(kubelet: &Arc<Kubelet>, pods: &Informer<Pod>) {
             }
             Change::Deleted(pod) => {
                 let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-                kubelet.pods.remove(uid, Some(pod.clone()));
+                // The pod's grace period is over or was waived, but its last stored version may not say so.
+                let mut last = Pod::clone(pod);
+                last.metadata.deletion_timestamp.get_or_insert(Time(kubelet.now()));
+                last.metadata.deletion_grace_period_seconds = Some(0);
+                kubelet.pods.remove(uid, Some(Arc::new(last)));
             }
         }
     });

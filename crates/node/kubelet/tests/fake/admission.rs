@@ -18,6 +18,9 @@ async fn a_full_node_makes_room_only_for_critical_pods() {
     node.pods().delete("forced", &DeleteParams::default().grace_period(0)).await.unwrap();
     node.pod("victim", plain()).await;
     node.until("victim", "/status/phase", "Running").await;
+    let calls = node.fake.0.lock().unwrap().calls.clone();
+    let stop = calls.iter().find(|call| call.starts_with("stop_container")).unwrap();
+    assert!(stop.ends_with(" 2"), "a forced deletion leaves the minimum grace period: {stop}");
     node.pod("late", plain()).await;
     node.until("late", "/status/reason", "OutOfpods").await;
 
