@@ -14,6 +14,8 @@ const OTHER_PROXY: &str = "service.kubernetes.io/service-proxy-name";
 const HEADLESS: &str = "service.kubernetes.io/headless";
 /// The label that names an EndpointSlice's Service.
 pub(crate) const SERVICE_NAME: &str = "kubernetes.io/service-name";
+/// The older form of `loadBalancerSourceRanges`, as a comma-separated list.
+const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 /// The zone label of a node.
 const ZONE: &str = "topology.kubernetes.io/zone";
 /// Taint of a node that is about to be removed: load balancers should send it no more traffic.
@@ -136,6 +138,18 @@ pub(crate) fn service(service: &core::Service) -> Option<Service> {
             .filter(|_| external_local && spec.type_.as_deref() == Some("LoadBalancer")),
         ports: spec.ports.iter().flatten().filter_map(service_port).collect(),
     })
+}
+
+/// Applies the source ranges annotation if the node itself is the Service's load balancer. Upstream leaves the
+/// annotation to the load balancer, and the field takes precedence over it.
+pub(crate) fn add_annotated_ranges(service: &mut Service, object: &core::Service, node: &NodeInfo) {
+    let annotation = object.metadata.annotations.as_ref().and_then(|all| all.get(SOURCE_RANGES));
+    if let Some(list) = annotation
+        && service.source_ranges.is_empty()
+        && service.load_balancer_ips.iter().any(|ip| node.addresses.contains(ip))
+    {
+        service.source_ranges = list.split(',').filter_map(|range| range.trim().parse().ok()).collect();
+    }
 }
 
 fn affinity(spec: &core::ServiceSpec) -> Option<u32> {
@@ -289,5 +303,22 @@ mod tests {
         let view = node.view(&config);
         assert_eq!(view.service_cidrs, cidrs(&["10.43.0.0/16", "10.50.0.0/24"]));
         assert_eq!(view.cluster_cidrs, cidrs(&["10.42.1.0/24"]));
+    }
+
+    #[test]
+    fn a_node_that_is_the_load_balancer_honors_the_source_ranges_annotation() {
+        let ranges = |field: Value, balancer: &str| {
+            let object = json!({"metadata": {"annotations": {SOURCE_RANGES: "10.0.0.0/8, 172.16.0.0/12"}},
+                "spec": {"clusterIP": "10.43.0.9", "loadBalancerSourceRanges": field},
+                "status": {"loadBalancer": {"ingress": [{"ip": balancer}]}}});
+            let object: core::Service = serde_json::from_value(object).unwrap();
+            let node = NodeInfo { addresses: vec![[192, 0, 2, 1].into()], ..NodeInfo::default() };
+            let mut converted = service(&object).unwrap();
+            add_annotated_ranges(&mut converted, &object, &node);
+            format!("{:?}", converted.source_ranges)
+        };
+        assert_eq!(ranges(json!([]), "192.0.2.1"), "[10.0.0.0/8, 172.16.0.0/12]");
+        assert_eq!(ranges(json!(["198.51.100.0/24"]), "192.0.2.1"), "[198.51.100.0/24]");
+        assert_eq!(ranges(json!([]), "203.0.113.9"), "[]");
     }
 }

@@ -60,12 +60,14 @@ impl<'a> Proxier<'a> {
         service: Option<&Service>,
         slices: &[Arc<EndpointSlice>],
     ) {
-        let Some((object, service)) = service.and_then(|object| Some((object, convert::service(object)?)))
+        let Some((object, mut service)) =
+            service.and_then(|object| Some((object, convert::service(object)?)))
         else {
             self.backend.remove_service(name);
             self.checks.insert(name.to_owned(), None);
             return;
         };
+        convert::add_annotated_ranges(&mut service, object, &self.node);
         let mut all: Vec<Endpoint> = Vec::new();
         for slice in slices {
             convert::endpoints(slice, &self.config.node_name, &self.node, &mut all);
