@@ -116,7 +116,36 @@ pub(super) fn transformers(text: &str) -> Result<Vec<Arc<Transformer>>, ConfigEr
     let entries = document.resources.into_iter().enumerate();
     let transformers =
         entries.map(|(at, resources)| transformer(&format!("resources[{at}]"), resources, &mut plugins));
-    transformers.map(|made| made.map(Arc::new)).collect()
+    let entries = transformers.map(|made| made.map(Arc::new)).collect::<Result<Vec<_>, _>>()?;
+    Ok(merged(&entries))
+}
+
+/// Precedes the first entry that names a resource with one that also has the providers of the later entries that name
+/// it, so that all of them can decrypt, as in upstream.
+fn merged(entries: &[Arc<Transformer>]) -> Vec<Arc<Transformer>> {
+    let mut all: Vec<Arc<Transformer>> = Vec::new();
+    for (at, entry) in entries.iter().enumerate() {
+        for pattern in &entry.resources {
+            let names = |other: &&Arc<Transformer>| other.resources.contains(pattern);
+            if entries[..at].iter().any(|earlier| names(&earlier)) {
+                continue;
+            }
+            let (plural, group) = pattern.split_once('.').unwrap_or((pattern, ""));
+            if entries[..at].iter().any(|earlier| earlier.covers(group, plural)) {
+                tracing::warn!(
+                    resource = pattern,
+                    "encryption configuration: the resource is masked by an earlier rule"
+                );
+            }
+            if entries[at + 1..].iter().any(|later| names(&later)) {
+                let steps =
+                    entries[at..].iter().filter(names).flat_map(|other| other.steps.clone()).collect();
+                all.push(Arc::new(Transformer { resources: vec![pattern.clone()], steps }));
+            }
+        }
+        all.push(Arc::clone(entry));
+    }
+    all
 }
 
 fn entry(place: &str, why: impl Into<String>) -> ConfigError {
@@ -149,7 +178,7 @@ fn transformer(
     if steps.is_empty() {
         return Err(entry(&format!("{place}.providers"), "at least one is needed"));
     }
-    Ok(Transformer { resources: resources.resources, steps })
+    Ok(Transformer { resources: resources.resources, steps: steps.into_iter().map(Arc::new).collect() })
 }
 
 fn provider_steps(

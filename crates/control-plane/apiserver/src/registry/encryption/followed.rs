@@ -32,11 +32,15 @@ pub struct Encryption {
 
 fn plugins(transformers: &Transformers) -> Vec<Arc<Plugin>> {
     let steps = transformers.iter().flat_map(|transformer| &transformer.steps);
-    let plugin = |step: &Step| match step {
+    let plugin = |step: &Arc<Step>| match &**step {
         Step::Plugin { plugin, .. } => Some(Arc::clone(plugin)),
         _ => None,
     };
-    steps.filter_map(plugin).collect()
+    let mut plugins: Vec<Arc<Plugin>> = steps.filter_map(plugin).collect();
+    // Transformers share the providers of a resource that several entries name.
+    let mut seen = std::collections::HashSet::new();
+    plugins.retain(|plugin| seen.insert(plugin.name.clone()));
+    plugins
 }
 
 /// The errors of all unhealthy KMS plugins.

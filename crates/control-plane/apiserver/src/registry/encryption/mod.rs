@@ -74,7 +74,7 @@ pub struct Transformer {
     /// Resources as the configuration writes them: `secrets`, `deployments.apps`, `*.apps`, `*.`, `*.*`.
     resources: Vec<String>,
     /// In the order of the configuration; never empty.
-    steps: Vec<Step>,
+    steps: Vec<Arc<Step>>,
 }
 
 impl std::fmt::Debug for Transformer {
@@ -95,7 +95,7 @@ impl Transformer {
 
     /// Encrypts a value for storage under a store key.
     pub fn seal(&self, store_key: &str, value: Vec<u8>) -> Result<Vec<u8>, EncryptionError> {
-        match &self.steps[0] {
+        match &*self.steps[0] {
             Step::Identity => Ok(value),
             Step::Key { prefix, cipher } => cipher.seal(prefix, store_key, &value),
             Step::Plugin { prefix, plugin } => plugin.seal(prefix, store_key, &value),
@@ -106,7 +106,7 @@ impl Transformer {
     pub fn open(&self, store_key: &str, stored: &[u8]) -> Result<Option<Vec<u8>>, EncryptionError> {
         let mut result = Err(EncryptionError::UnknownKey);
         for step in self.steps.iter().filter(|step| step.wrote(stored)) {
-            let opened = match step {
+            let opened = match &**step {
                 Step::Identity => return Ok(None),
                 Step::Key { prefix, cipher } => cipher.open(store_key, &stored[prefix.len()..]),
                 Step::Plugin { prefix, plugin } => plugin.open(store_key, &stored[prefix.len()..]),
@@ -127,7 +127,7 @@ impl Transformer {
     }
 
     fn asks_plugin(&self) -> bool {
-        self.steps.iter().any(|step| matches!(step, Step::Plugin { .. }))
+        self.steps.iter().any(|step| matches!(**step, Step::Plugin { .. }))
     }
 
     /// The KMS plugin that encrypted the bytes, if any, with the bytes after its prefix.
@@ -210,6 +210,28 @@ mod tests {
         let off = secrets(&["identity", "aesgcm:a:1"]);
         assert_eq!(off.seal(KEY, b"value".to_vec()), Ok(b"value".to_vec()));
         assert!(off.is_stale(&sealed));
+    }
+
+    #[test]
+    fn a_resource_in_several_entries_has_all_their_providers() {
+        let entry = |resources: &str, name: &str, byte: u8| {
+            format!(
+                "- resources: {resources}\n  providers: [aesgcm: {{keys: [{{name: {name}, secret: {}}}]}}]\n",
+                key(byte)
+            )
+        };
+        let head = "kind: EncryptionConfiguration\napiVersion: apiserver.config.k8s.io/v1\nresources:\n";
+        let text =
+            [head.to_owned(), entry("[secrets, configmaps]", "a", 1), entry("[secrets]", "b", 2)].concat();
+        let encryption = parse(&text).unwrap();
+        let sealed = secrets(&["aesgcm:b:2"]).seal(KEY, b"value".to_vec()).unwrap();
+        let merged = encryption.of("", "secrets").unwrap();
+        assert_eq!(merged.open(KEY, &sealed), Ok(Some(b"value".to_vec())));
+        assert!(merged.is_stale(&sealed));
+        assert_eq!(
+            encryption.of("", "configmaps").unwrap().open(KEY, &sealed),
+            Err(EncryptionError::UnknownKey)
+        );
     }
 
     #[test]
