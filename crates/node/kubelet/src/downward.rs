@@ -89,6 +89,11 @@ fn lines(map: Option<&std::collections::BTreeMap<String, String>>) -> String {
     list.join("\n")
 }
 
+/// Rust and Go escape the same categories of characters, if a combining mark has a letter before it.
+fn is_printable(c: char) -> bool {
+    format!("a{c}").escape_debug().count() == 2
+}
+
 fn quote(text: &str) -> String {
     let mut out = String::from("\"");
     for c in text.chars() {
@@ -98,8 +103,14 @@ fn quote(text: &str) -> String {
             '\n' => out.push_str("\\n"),
             '\r' => out.push_str("\\r"),
             '\t' => out.push_str("\\t"),
+            '\x07' => out.push_str("\\a"),
+            '\x08' => out.push_str("\\b"),
+            '\x0b' => out.push_str("\\v"),
+            '\x0c' => out.push_str("\\f"),
             c if (c as u32) < 0x20 || c as u32 == 0x7f => out.push_str(&format!("\\x{:02x}", c as u32)),
-            c => out.push(c),
+            c if c.is_ascii() || is_printable(c) => out.push(c),
+            c if c <= '\u{ffff}' => out.push_str(&format!("\\u{:04x}", c as u32)),
+            c => out.push_str(&format!("\\U{:08x}", c as u32)),
         }
     }
     out.push('"');
@@ -203,5 +214,11 @@ spec:
         let selector =
             ResourceFieldSelector { resource: "limits.cpu".into(), ..ResourceFieldSelector::default() };
         assert_eq!(resource(&selector, &pod.unwrap(), "c", &Node::default()).unwrap(), "3");
+    }
+
+    #[test]
+    fn invisible_characters_are_escaped_as_in_go() {
+        assert_eq!(quote("\x07\x0c\x1b\u{a0}\u{200b}\u{e0001}"), r#""\a\f\x1b\u00a0\u200b\U000e0001""#);
+        assert_eq!(quote("'é e\u{301}"), "\"'é e\u{301}\"");
     }
 }
