@@ -14,6 +14,9 @@ use crate::respond::partial_metadata;
 pub(crate) fn row(ctx: &Ctx, resource: &Resource, stored: Value, version: &str) -> Value {
     let cells = resource.table_form().cells(&stored, ctx.now);
     let mut row = json!({"cells": cells});
+    if let Some(condition) = (resource.stored.form.strategy.row_condition)(&stored) {
+        row["conditions"] = json!([condition]);
+    }
     match ctx.query.get("includeObject") {
         "None" => {}
         "Object" => row["object"] = resource.to_version(stored),

@@ -60,7 +60,11 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
         validate_update: |new, old, _| {
             check_update(new, old, |new, old| new.field("spec").unchanged(&old.field("spec")))
         },
-        columns: &[NAME, Column::text("Resource", "Resource to migrate.")],
+        columns: &[
+            NAME,
+            Column::text("Resource", "Resource to migrate."),
+            Column::text("Status", "State of the migration."),
+        ],
         row: migration,
         name_and_age: false,
         ..Strategy::DEFAULT
@@ -149,7 +153,11 @@ fn migration(migration: &Value, _: Timestamp) -> Vec<Value> {
     let (resource, group) =
         (str_at(migration, "spec.resource.resource"), str_at(migration, "spec.resource.group"));
     let dot = if group.is_empty() { "" } else { "." };
-    vec![name(migration), format!("{resource}{dot}{group}").into()]
+    let mut conditions = list_at(migration, "status.conditions").iter();
+    let is_state =
+        |c: &&Value| c["status"] == "True" && matches!(str_at(c, "type"), "Running" | "Failed" | "Succeeded");
+    let state = conditions.rfind(is_state).map_or("Unknown", |c| str_at(c, "type"));
+    vec![name(migration), format!("{resource}{dot}{group}").into(), state.into()]
 }
 
 fn component(component: &Value, _: Timestamp) -> Vec<Value> {

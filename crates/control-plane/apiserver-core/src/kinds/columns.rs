@@ -4,7 +4,7 @@ use isopod_api::selector::LabelSelector;
 use isopod_api::{Value, json};
 use jiff::Timestamp;
 
-use super::shared::{at, list_at, str_at};
+use super::shared::{annotation, at, list_at, str_at};
 
 /// One column of a table (`metav1.TableColumnDefinition`).
 #[derive(Debug, Clone, Copy)]
@@ -68,6 +68,15 @@ pub(super) const SELECTOR: Column = Column::text("Selector", "Labels by which po
 /// The object's name as a cell.
 pub(super) fn name(object: &Value) -> Value {
     str_at(object, "metadata.name").into()
+}
+
+/// The name of a class, marked if one of these annotations makes it the default.
+pub(super) fn name_and_default(object: &Value, annotations: &[&str]) -> Value {
+    if annotations.iter().any(|key| annotation(object, key) == Some("true")) {
+        format!("{} (default)", str_at(object, "metadata.name")).into()
+    } else {
+        name(object)
+    }
 }
 
 /// The object's age as a cell.

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use isopod_api::field::Error;
-use isopod_api::names;
+use isopod_api::{Value, names};
 
 use super::Strategy;
 use super::check::{Cursor, check, check_update};
-use super::columns::{AGE, Column, NAME, age_cell, bool_cell, int_cell, name};
-use super::shared::str_at;
+use super::columns::{AGE, Column, NAME, age_cell, bool_cell, int_cell, name, or_none};
+use super::shared::{at, list_at, str_at};
 
 pub(super) const STRATEGIES: &[&Strategy] = &[&PRIORITY_CLASS, &WORKLOAD, &POD_GROUP];
 
@@ -26,6 +26,12 @@ const POD_GROUP: Strategy = Strategy {
     group: "scheduling.k8s.io",
     kind: "PodGroup",
     validate: |group, _| check(group, |group| pod_group_rules(&group)),
+    columns: &[
+        Column::text("Policy", "Whether the pods are scheduled together."),
+        Column::text("Workload", "Workload whose template the group follows."),
+        Column::text("Status", "State of the group in one word."),
+    ],
+    row: |group, _| pod_group_row(group),
     validate_update: |new, old, _| {
         check_update(new, old, |new, old| new.field("spec").unchanged(&old.field("spec")))
     },
@@ -57,6 +63,18 @@ const PRIORITY_CLASS: Strategy = Strategy {
     name_and_age: false,
     ..Strategy::DEFAULT
 };
+
+fn pod_group_row(group: &Value) -> Vec<Value> {
+    let condition = |kind: &str| list_at(group, "status.conditions").iter().find(|c| c["type"] == kind);
+    let status = match (condition("DisruptionTarget"), condition("PodGroupScheduled")) {
+        (Some(disrupted), _) => str_at(disrupted, "reason"),
+        (None, Some(scheduled)) if scheduled["status"] == "True" => "Scheduled",
+        (None, Some(_)) => "Unschedulable",
+        (None, None) => "Pending",
+    };
+    let policy = if at(group, "spec.schedulingPolicy.gang").is_some() { "Gang" } else { "Basic" };
+    vec![policy.into(), or_none(group, "spec.podGroupTemplateRef.workload.workloadName"), status.into()]
+}
 
 const TEMPLATES_MAX: usize = 8;
 const CLAIMS_MAX: usize = 4;
@@ -169,7 +187,7 @@ mod tests {
 
     #[test]
     fn groups() {
-        let of = |policy: isopod_api::Value| {
+        let of = |policy: Value| {
             let template = json!({"name": "t", "schedulingPolicy": policy});
             let workload = json!({"spec": {"podGroupTemplates": [template]}});
             texts(&check(&workload, |workload| workload_rules(&workload)))
@@ -192,7 +210,7 @@ mod tests {
     #[test]
     fn faults() {
         let class = |name: &str, value: i64| json!({"metadata": {"name": name}, "value": value});
-        let create = |object: isopod_api::Value| texts(&check(&object, |class| rules(&class)));
+        let create = |object: Value| texts(&check(&object, |class| rules(&class)));
         assert_eq!(create(class("a", 5)), Vec::<String>::new());
         assert_eq!(create(class("system-node-critical", 2_000_001_000)), Vec::<String>::new());
         let mut with_policy = class("a", 5);

@@ -6,7 +6,7 @@
 //!   `status`, or the name of another subresource, may stand for `update`.
 //!
 //! Edits map dotted paths to values; null removes a field. EXPECTED is `ok`, a part of an error, `warns` and a part of a
-//! warning, `silent`, or a JSON pointer and the value stored there.
+//! warning, `silent`, `row` and a part of the table row, or a JSON pointer and the value stored there.
 
 use isopod_api::Value;
 
@@ -80,6 +80,13 @@ fn run(script: &str) {
             ("ok", _) => errors.is_empty(),
             ("silent", _) => errors.is_empty() && warnings.is_empty(),
             ("warns", part) => errors.is_empty() && warnings.iter().any(|warning| warning.contains(part)),
+            ("row", part) => {
+                let group =
+                    object["apiVersion"].as_str().unwrap().split_once('/').map_or("", |(group, _)| group);
+                let rules = strategy(group, object["kind"].as_str().unwrap());
+                let cells = (rules.row)(&object, jiff::Timestamp::UNIX_EPOCH).into_iter();
+                cells.chain((rules.row_condition)(&object)).collect::<Value>().to_string().contains(part)
+            }
             (pointer, value) if pointer.starts_with('/') => {
                 errors.is_empty()
                     && object.pointer(pointer).unwrap_or_default()
@@ -123,4 +130,14 @@ fn storage() {
 #[test]
 fn cluster() {
     run(include_str!("testdata/cluster.txt"));
+}
+
+#[test]
+fn columns() {
+    run(include_str!("testdata/columns.txt"));
+}
+
+#[test]
+fn warnings() {
+    run(include_str!("testdata/warnings.txt"));
 }

@@ -3,8 +3,8 @@
 use isopod_api::Value;
 
 use super::Strategy;
-use super::columns::Column;
-use super::shared::{annotation, list_at};
+
+use super::shared::annotation;
 
 pub(super) const STRATEGIES: &[&Strategy] = &[&Strategy {
     group: "",
@@ -17,8 +17,7 @@ pub(super) const STRATEGIES: &[&Strategy] = &[&Strategy {
         let advice = "deprecated in v1.32+; prefer separate namespaces to isolate access to mounted secrets";
         Vec::from_iter(is_added.then(|| format!("metadata.annotations[{key}]: {advice}")))
     },
-    columns: &[Column::text("Secrets", "Secrets that pods of the account may use.")],
-    row: |account, _| vec![list_at(account, "secrets").len().into()],
+
     ..Strategy::DEFAULT
 }];
 

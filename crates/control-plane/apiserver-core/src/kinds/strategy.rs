@@ -105,6 +105,8 @@ pub struct Strategy {
     pub columns: &'static [Column],
     /// Cells of one row, for `columns` in order.
     pub row: fn(&Value, jiff::Timestamp) -> Vec<Value>,
+    /// The condition of an object's row, if it has one.
+    pub row_condition: fn(&Value) -> Option<Value>,
     /// Whether tables of this kind begin with Name and end with Age (`false`: `columns` is everything).
     pub name_and_age: bool,
     /// The ascending sort key of table rows, if it is not the name. The sort is stable.
@@ -145,6 +147,7 @@ impl Strategy {
         selectable_absent: &[],
         columns: &[],
         row: |_, _| Vec::new(),
+        row_condition: |_| None,
         name_and_age: true,
         row_order: None,
         orphan_by_default: false,

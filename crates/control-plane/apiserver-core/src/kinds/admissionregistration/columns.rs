@@ -3,7 +3,7 @@
 use isopod_api::Value;
 use jiff::Timestamp;
 
-use crate::kinds::columns::{Column, selector};
+use crate::kinds::columns::{Column, or, selector};
 use crate::kinds::shared::{at, list_at, str_at};
 
 pub(super) const WEBHOOKS: &[Column] = &[Column::integer("Webhooks", "Webhooks of the configuration.")];
@@ -48,8 +48,7 @@ pub(super) fn binding(binding: &Value, _: Timestamp) -> Vec<Value> {
     let (namespace, name) = (str_at(param, "namespace"), str_at(param, "name"));
     let object = match name {
         "" => selector(at(param, "selector")).as_str().unwrap_or_default().to_owned(),
-        name => name.to_owned(),
+        name => format!("{}/{name}", or(namespace, "*")),
     };
-    let object = if namespace.is_empty() { object } else { format!("{namespace}/{object}") };
     vec![str_at(binding, "spec.policyName").into(), object.into()]
 }

@@ -3,7 +3,7 @@
 use isopod_api::Value;
 use jiff::Timestamp;
 
-use crate::kinds::columns::{AGE, Column, NAME, age_cell, human_duration, name, or_none};
+use crate::kinds::columns::{AGE, Column, NAME, age_cell, human_duration, labels, name, or_none};
 use crate::kinds::shared::{at, list_at, str_at};
 
 pub(super) const REQUEST: &[Column] = &[
@@ -50,6 +50,7 @@ pub(super) const POD_REQUEST: &[Column] = &[
     Column::text("NodeName", "The pod's node."),
     Column::text("SignerName", "Signer that is asked."),
     Column::text("State", "State of the request."),
+    Column::text("UnverifiedUserAnnotations", "Annotations that the pod passes to the signer.").wide(),
 ];
 
 pub(super) fn pod_request(request: &Value, _: Timestamp) -> Vec<Value> {
@@ -60,6 +61,7 @@ pub(super) fn pod_request(request: &Value, _: Timestamp) -> Vec<Value> {
             .map(|key| Value::from(at(request, "spec").map_or("", |spec| str_at(spec, key)))),
     );
     cells.push(decided.map_or("Pending", |c| str_at(c, "type")).into());
+    cells.push(labels(at(request, "spec.unverifiedUserAnnotations")));
     cells
 }
 
@@ -75,7 +77,7 @@ mod tests {
         assert_eq!(trust_bundle(&object, now), ["b", "<none>"]);
         let object = json!({"metadata": {"name": "r"}, "spec": {"podName": "p", "serviceAccountName": "sa",
             "nodeName": "n", "signerName": "a/b"}, "status": {"conditions": [{"type": "Issued", "status": "True"}]}});
-        assert_eq!(pod_request(&object, now), ["r", "p", "sa", "n", "a/b", "Issued"]);
+        assert_eq!(pod_request(&object, now), ["r", "p", "sa", "n", "a/b", "Issued", "<none>"]);
     }
 
     #[test]

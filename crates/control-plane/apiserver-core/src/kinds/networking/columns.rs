@@ -3,7 +3,9 @@
 use isopod_api::Value;
 use jiff::Timestamp;
 
-use crate::kinds::columns::{Column, NAME, join_texts, name, or, or_none, selector};
+use crate::kinds::columns::{
+    AGE, Column, NAME, age_cell, join_texts, name, name_and_default, or, or_none, selector,
+};
 use crate::kinds::service::load_balancer;
 use crate::kinds::shared::{at, list_at, str_at};
 
@@ -49,11 +51,13 @@ fn hosts(ingress: &Value) -> String {
 }
 
 pub(super) const INGRESS_CLASS: &[Column] = &[
+    NAME,
     Column::text("Controller", "Controller that serves the class."),
     Column::text("Parameters", "Object with the class's parameters."),
+    AGE,
 ];
 
-pub(super) fn ingress_class(class: &Value, _: Timestamp) -> Vec<Value> {
+pub(super) fn ingress_class(class: &Value, now: Timestamp) -> Vec<Value> {
     let parameters = at(class, "spec.parameters").map_or_else(
         || "<none>".to_owned(),
         |parameters| {
@@ -62,7 +66,8 @@ pub(super) fn ingress_class(class: &Value, _: Timestamp) -> Vec<Value> {
             format!("{}{dot}{group}/{}", str_at(parameters, "kind"), str_at(parameters, "name"))
         },
     );
-    vec![str_at(class, "spec.controller").into(), parameters.into()]
+    let name = name_and_default(class, &["ingressclass.kubernetes.io/is-default-class"]);
+    vec![name, str_at(class, "spec.controller").into(), parameters.into(), age_cell(class, now)]
 }
 
 pub(super) const NETWORK_POLICY: &[Column] =
@@ -115,7 +120,7 @@ mod tests {
         assert_eq!(named(&["", "a", "b", "c"]), "a,b,c");
         assert_eq!(named(&["a", "b", "c", ""]), "a,b,c + 1 more...");
         let object = json!({"spec": {"controller": "x/y", "parameters": {"apiGroup": "k.io", "kind": "P", "name": "n"}}});
-        assert_eq!(ingress_class(&object, now), ["x/y", "P.k.io/n"]);
+        assert_eq!(ingress_class(&object, now), ["", "x/y", "P.k.io/n", "<unknown>"]);
         let parent =
             json!({"group": "", "resource": "services", "namespace": "default", "name": "kubernetes"});
         let object = json!({"metadata": {"name": "10.0.0.1"}, "spec": {"parentRef": parent}});

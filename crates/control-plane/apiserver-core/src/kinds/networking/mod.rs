@@ -26,6 +26,7 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
         validate_update: validate::ingress_class_update,
         columns: columns::INGRESS_CLASS,
         row: columns::ingress_class,
+        name_and_age: false,
         ..networking("IngressClass", true)
     },
     &Strategy {

@@ -34,6 +34,13 @@ pub(super) fn node(node: &Value, now: Timestamp) -> Vec<Value> {
         let info = at(node, "status.nodeInfo").map_or("", |info| str_at(info, key));
         Value::from(or(info, "<unknown>"))
     };
+    let kernel = match str_at(node, "status.nodeInfo.architecture") {
+        "" => info("kernelVersion"),
+        architecture => {
+            format!("{} ({architecture})", or(str_at(node, "status.nodeInfo.kernelVersion"), "<unknown>"))
+                .into()
+        }
+    };
     vec![
         name(node),
         status(node).into(),
@@ -43,7 +50,7 @@ pub(super) fn node(node: &Value, now: Timestamp) -> Vec<Value> {
         address("InternalIP"),
         address("ExternalIP"),
         info("osImage"),
-        info("kernelVersion"),
+        kernel,
         info("containerRuntimeVersion"),
     ]
 }

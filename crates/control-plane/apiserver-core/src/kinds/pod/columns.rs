@@ -90,6 +90,17 @@ pub(super) fn pod(pod: &Value, now: Timestamp) -> Vec<Value> {
     ]
 }
 
+/// Marks the row of a finished pod, which clients may hide.
+pub(super) fn completed(pod: &Value) -> Option<Value> {
+    let phase = str_at(pod, "status.phase");
+    let message = match phase {
+        "Succeeded" => "The pod has completed successfully.",
+        "Failed" => "The pod failed.",
+        _ => return None,
+    };
+    Some(isopod_api::json!({"type": "Completed", "status": "True", "reason": phase, "message": message}))
+}
+
 fn summary(pod: &Value) -> Summary<'_> {
     let phase = str_at(pod, "status.phase");
     let mut reason = or(str_at(pod, "status.reason"), phase);
@@ -167,7 +178,7 @@ fn end_of(terminated: &Value) -> String {
 }
 
 fn containers<'v>(pod: &'v Value, conditions: &[Value], summary: &mut Summary<'v>) {
-    let mut running = false;
+    let (mut running, mut failure) = (false, None);
     // The first container's reason wins.
     for status in list_at(pod, "status.containerStatuses").iter().rev() {
         summary.restarts.add(status);
@@ -176,15 +187,22 @@ fn containers<'v>(pod: &'v Value, conditions: &[Value], summary: &mut Summary<'v
             summary.reason = waiting.to_owned();
         } else if let Some(terminated) = at(status, "state.terminated") {
             summary.reason = end_of(terminated);
+            if int_at(terminated, "exitCode") != 0 {
+                failure = Some(summary.reason.clone());
+            }
         } else if bool_at(status, "ready") && at(status, "state.running").is_some() {
             running = true;
             summary.ready += 1;
         }
     }
-    // Some container still runs beside completed ones.
-    if summary.reason == "Completed" && running {
-        let ready = condition(conditions, "Ready");
-        summary.reason = if ready { "Running" } else { "NotReady" }.to_owned();
+    // A completed first container does not speak for one that runs or has failed.
+    if summary.reason == "Completed" {
+        match failure {
+            _ if running && condition(conditions, "Ready") => summary.reason = "Running".to_owned(),
+            Some(failure) => summary.reason = failure,
+            None if running => summary.reason = "NotReady".to_owned(),
+            None => {}
+        }
     }
 }
 
@@ -213,10 +231,16 @@ mod tests {
             "lastState": {"terminated": {"finishedAt": "2024-01-01T00:55:00Z"}}});
         let running = json!({"name": "a", "ready": true, "restartCount": 2, "state": {"running": {}}});
         let completed = json!({"name": "b", "state": {"terminated": {"exitCode": 0, "reason": "Completed"}}});
+        let killed = json!({"name": "a", "state": {"terminated": {"exitCode": 137, "reason": "OOMKilled"}}});
         let crash =
             json!({"name": "b", "restartCount": 4, "state": {"waiting": {"reason": "CrashLoopBackOff"}}});
         for (metadata, status, want) in [
             (json!({}), json!({"phase": "Pending"}), ["0/3", "Pending", "0"]),
+            (
+                json!({}),
+                json!({"phase": "Failed", "containerStatuses": [completed, killed]}),
+                ["0/3", "OOMKilled", "0"],
+            ),
             (
                 json!({}),
                 json!({"phase": "Pending", "conditions": [{"type": "PodScheduled", "reason": "SchedulingGated"}]}),

@@ -55,6 +55,7 @@ const POD: Strategy = Strategy {
     selectable_absent: &[("spec.hostNetwork", Absent::Text("false"))],
     columns: columns::POD,
     row: columns::pod,
+    row_condition: columns::completed,
     ..Strategy::DEFAULT
 };
 

@@ -3,8 +3,10 @@
 use isopod_api::Value;
 use jiff::Timestamp;
 
-use crate::kinds::columns::{AGE, Column, NAME, age_cell, bool_cell, join_texts, joined, name, or, or_unset};
-use crate::kinds::shared::{at, list_at, str_at};
+use crate::kinds::columns::{
+    AGE, Column, NAME, age_cell, bool_cell, join_texts, joined, name, name_and_default, or, or_unset,
+};
+use crate::kinds::shared::{annotation, at, list_at, str_at};
 
 const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 const DEFAULT_CLASS: [&str; 2] =
@@ -75,10 +77,6 @@ fn phase(object: &Value) -> &str {
     }
 }
 
-fn annotation<'v>(object: &'v Value, key: &str) -> Option<&'v str> {
-    at(object, "metadata.annotations")?.get(key)?.as_str()
-}
-
 fn class(object: &Value) -> &str {
     annotation(object, CLASS_ANNOTATION).unwrap_or(str_at(object, "spec.storageClassName"))
 }
@@ -92,14 +90,6 @@ fn access_modes(modes: &[Value]) -> String {
     ];
     let present = short.iter().filter(|(long, _)| modes.iter().any(|mode| mode == long));
     present.map(|(_, short)| *short).collect::<Vec<_>>().join(",")
-}
-
-fn name_and_default(object: &Value, annotations: &[&str]) -> Value {
-    if annotations.iter().any(|key| annotation(object, key) == Some("true")) {
-        format!("{} (default)", str_at(object, "metadata.name")).into()
-    } else {
-        name(object)
-    }
 }
 
 pub(super) const STORAGE_CLASS: &[Column] = &[
