@@ -10,6 +10,7 @@ mod bounds;
 mod check;
 mod columns;
 mod conditions;
+mod deprecated;
 pub mod gates;
 pub mod inert;
 mod ip;

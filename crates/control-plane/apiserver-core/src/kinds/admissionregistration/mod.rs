@@ -9,7 +9,7 @@ use isopod_api::Value;
 use isopod_api::field::ErrorList;
 
 use super::Strategy;
-use super::shared::keep_metadata;
+use super::shared::{keep_metadata, str_at};
 
 /// The errors of an updated object that the stored one does not have, so that an object that was once accepted can
 /// still be updated and deleted.
@@ -55,6 +55,12 @@ const fn registration(kind: &'static str) -> Strategy {
         generation: true,
         unconditional_update: false,
         prepare_for_status_update: keep_metadata,
+        warnings: |new, _| {
+            let reserved = r#"metadata.name: names ending with ".static.k8s.io" are reserved for static manifest-based configurations and cannot be managed via the API"#;
+            Vec::from_iter(
+                str_at(new, "metadata.name").ends_with(".static.k8s.io").then(|| reserved.to_owned()),
+            )
+        },
         ..Strategy::DEFAULT
     }
 }

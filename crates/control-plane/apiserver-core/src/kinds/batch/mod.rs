@@ -10,7 +10,7 @@ mod validate;
 use isopod_api::object::child_mut;
 use isopod_api::{Value, json};
 
-use super::shared::{at, str_at};
+use super::shared::{at, int_at, str_at};
 use super::{Absent, Context, Strategy, pod};
 
 pub(super) const STRATEGIES: &[&Strategy] = &[
@@ -22,7 +22,7 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
         validate: validate::job,
         validate_update: validate::job_update,
         validate_status_update: status::job_status,
-        warnings: |new, old| pod::workload_warnings(new, old, "spec.template"),
+        warnings: |new, old| job_warnings(new, old, "spec"),
         selectable: &[("status.successful", "status.succeeded")],
         selectable_absent: &[("status.successful", Absent::Text("0"))],
         orphan_by_default: true,
@@ -79,8 +79,19 @@ fn prepare_job(job: &mut Value, _: &Context<'_>) {
     }
 }
 
+/// Warnings about the Job spec at a path.
+fn job_warnings(new: &Value, old: Option<&Value>, path: &str) -> Vec<String> {
+    let mut warnings = pod::workload_warnings(new, old, &format!("{path}.template"));
+    let spec = at(new, path).unwrap_or(&Value::Null);
+    let is_large = int_at(spec, "completions") > 100_000 && int_at(spec, "parallelism") > 10_000;
+    if is_large && spec["completionMode"] == "Indexed" && old.is_none_or(|old| old["spec"] != new["spec"]) {
+        warnings.push(format!("{path}: In Indexed Jobs with a number of completions higher than 10^5 and a parallelism higher than 10^4, Kubernetes might not be able to track completedIndexes when a big number of indexes fail"));
+    }
+    warnings
+}
+
 fn cron_job_warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
-    let mut warnings = pod::workload_warnings(new, old, "spec.jobTemplate.spec.template");
+    let mut warnings = job_warnings(new, old, "spec.jobTemplate.spec");
     // Only a stored schedule can have a time zone.
     if str_at(new, "spec.schedule").contains("TZ") {
         warnings.push("cannot use TZ or CRON_TZ in spec.schedule, use timeZone instead, see https://kubernetes.io/docs/concepts/workloads/controllers/cron-jobs/ for more details".to_owned());

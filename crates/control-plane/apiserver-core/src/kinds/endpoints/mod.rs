@@ -7,7 +7,7 @@ use isopod_api::Value;
 use isopod_api::field::Path;
 
 use super::Strategy;
-use super::ip::item_warnings;
+use super::ip::{ip_warning, item_warnings, list_warnings};
 use super::shared::{count_change, items_mut, list_at, remove};
 
 pub(super) const STRATEGIES: &[&Strategy] = &[
@@ -32,12 +32,7 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
             // Labels assign an EndpointSlice to its Service.
             count_change(new, old, "metadata.labels");
         },
-        warnings: |slice, _| {
-            let is_deprecated = slice["addressType"] == "FQDN";
-            Vec::from_iter(
-                is_deprecated.then(|| "spec.addressType: FQDN endpoints are deprecated".to_owned()),
-            )
-        },
+        warnings: slice_warnings,
         validate: validate::slice,
         validate_update: validate::slice_update,
         columns: columns::ENDPOINT_SLICE,
@@ -65,6 +60,28 @@ fn drop_topology(new: &mut Value, old: &Value) {
         }
         remove(endpoint, "", TOPOLOGY);
     }
+}
+
+fn slice_warnings(slice: &Value, old: Option<&Value>) -> Vec<String> {
+    if slice["addressType"] == "FQDN" {
+        return Vec::from_iter(
+            old.is_none().then(|| "spec.addressType: FQDN endpoints are deprecated".to_owned()),
+        );
+    }
+    // Only a stored address can be unusual, and the controllers write none.
+    let manager = slice["metadata"]["labels"]["endpointslice.kubernetes.io/managed-by"].as_str();
+    if old.is_none()
+        || matches!(
+            manager,
+            Some("endpointslice-controller.k8s.io" | "endpointslicemirroring-controller.k8s.io")
+        )
+    {
+        return Vec::new();
+    }
+    let of_endpoint = |(i, endpoint): (usize, &Value)| {
+        list_warnings(endpoint, "addresses", &Path::new("endpoints").index(i).child("addresses"), ip_warning)
+    };
+    list_at(slice, "endpoints").iter().enumerate().flat_map(of_endpoint).collect()
 }
 
 fn address_warnings(endpoints: &Value) -> Vec<String> {

@@ -6,6 +6,7 @@ mod validate;
 use isopod_api::Value;
 use isopod_api::field::Path;
 
+use super::deprecated::NODE_LABELS;
 use super::ip::{cidr_warning, list_warnings};
 use super::shared::{at, remove, str_at};
 use super::{Absent, Strategy};
@@ -36,6 +37,11 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
         create_on_update: true,
         unconditional_update: false,
         validate: validate::runtime_class,
+        warnings: |class, _| {
+            let selector = &class["scheduling"]["nodeSelector"];
+            let labels = NODE_LABELS.iter().filter(|(key, _)| selector.get(*key).is_some());
+            labels.map(|(_, what)| format!("scheduling.nodeSelector: {what}")).collect()
+        },
         validate_update: validate::runtime_class_update,
         columns: columns::RUNTIME_CLASS,
         row: columns::runtime_class,

@@ -38,6 +38,15 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
         prepare_for_create: date_device_taints,
         prepare_for_update: |new, _, context| date_device_taints(new, context),
         validate: slices::slice,
+        warnings: |slice, _| {
+            let driver = str_at(slice, "spec.driver");
+            let warning = || {
+                format!(
+                    "spec.driver: driver names should be lowercase; {driver:?} contains uppercase characters"
+                )
+            };
+            Vec::from_iter(driver.contains(char::is_uppercase).then(warning))
+        },
         validate_update: slices::slice_update,
         selectable: &[("spec.nodeName", "spec.nodeName"), ("spec.driver", "spec.driver")],
         columns: columns::SLICE,

@@ -4,13 +4,13 @@ mod classes;
 mod columns;
 mod csi;
 mod validate;
+mod warnings;
 
-use isopod_api::field::Path;
 use isopod_api::object::child_mut;
 use isopod_api::{Value, json};
 
-use super::shared::{annotation, at, count_change, keep_metadata, str_at};
-use super::{Context, Strategy, pod};
+use super::shared::{at, count_change, keep_metadata, str_at};
+use super::{Context, Strategy};
 
 pub(super) const STRATEGIES: &[&Strategy] = &[
     &Strategy {
@@ -24,7 +24,7 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
         keep_status_on_create: true,
         validate: validate::volume,
         prepare_for_status_update: date_phase,
-        warnings: volume_warnings,
+        warnings: |volume, _| warnings::volume(volume),
         validate_update: validate::volume_update,
         selectable: &[("spec.storageClassName", "spec.storageClassName"), ("name", "metadata.name")],
         columns: columns::VOLUME,
@@ -46,12 +46,7 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
             }
             mirror_data_source(new);
         },
-        warnings: |claim, _| {
-            class_warning(claim)
-                .into_iter()
-                .chain(pod::claim_warnings(&claim["spec"], &Path::new("spec")))
-                .collect()
-        },
+        warnings: |claim, _| warnings::claim(claim),
         keep_status_on_create: true,
         validate: validate::claim,
         validate_update: validate::claim_update,
@@ -64,6 +59,7 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
     &Strategy {
         unconditional_update: true,
         validate: classes::storage_class,
+        warnings: |class, _| warnings::storage_class(class),
         validate_update: classes::storage_class_update,
         columns: columns::STORAGE_CLASS,
         row: columns::storage_class,
@@ -89,6 +85,7 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
         // As in upstream, the generation counts from 0.
         prepare_for_update: |new, old, _| count_change(new, old, "spec"),
         validate: csi::csi_driver,
+        warnings: warnings::csi_driver,
         validate_update: csi::csi_driver_update,
         columns: columns::CSI_DRIVER,
         row: columns::csi_driver,
@@ -96,6 +93,7 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
     },
     &Strategy {
         validate: csi::capacity,
+        warnings: |capacity, _| warnings::capacity(capacity),
         validate_update: csi::capacity_update,
         columns: columns::CSI_CAPACITY,
         row: columns::csi_capacity,
@@ -142,23 +140,6 @@ fn mirror_data_source(claim: &mut Value) {
         }
         _ => {}
     }
-}
-
-fn volume_warnings(volume: &Value, _: Option<&Value>) -> Vec<String> {
-    let mut warnings = Vec::new();
-    if str_at(volume, "spec.persistentVolumeReclaimPolicy") == "Recycle" {
-        warnings.push("spec.persistentVolumeReclaimPolicy: The Recycle reclaim policy is deprecated. Instead, the recommended approach is to use dynamic provisioning.".to_owned());
-    }
-    warnings.extend(class_warning(volume));
-    warnings
-}
-
-fn class_warning(object: &Value) -> Option<String> {
-    let class = "volume.beta.kubernetes.io/storage-class";
-    annotation(object, class)?;
-    Some(format!(
-        "metadata.annotations[{class}]: deprecated since v1.8; use \"storageClassName\" attribute instead"
-    ))
 }
 
 /// Sets the time of a PV's last phase transition, unless the client chose a new one.
