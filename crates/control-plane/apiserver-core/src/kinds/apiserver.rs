@@ -54,12 +54,14 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
         generation: true,
         validate: |migration, _| {
             check(migration, |migration| {
-                migration.field("spec.resource.resource").needs_text();
+                migration.field("spec.resource.resource").needs(names::is_dns1035_label);
+                migration.field("spec.resource.group").follows(names::is_dns1123_subdomain);
             })
         },
         validate_update: |new, old, _| {
             check_update(new, old, |new, old| new.field("spec").unchanged(&old.field("spec")))
         },
+        validate_status_update: |new, old, _| check_update(new, old, |new, old| migration_status(&new, &old)),
         columns: &[
             NAME,
             Column::text("Resource", "Resource to migrate."),
@@ -83,6 +85,26 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
         ..Strategy::DEFAULT
     },
 ];
+
+/// The revision that a migration starts from, and its outcome, are set once.
+fn migration_status(new: &Cursor<'_>, old: &Cursor<'_>) {
+    let (list, revision) = (new.field("status.conditions"), old.field("status.resourceVersion"));
+    super::conditions::conditions(&list);
+    if !revision.is_empty() {
+        new.field("status.resourceVersion").unchanged(&revision);
+    }
+    let holds = |migration: &Value, kind: &str| {
+        list_at(migration, "status.conditions").iter().any(|c| c["type"] == kind && c["status"] == "True")
+    };
+    if holds(new.value(), "Succeeded") && holds(new.value(), "Failed") {
+        list.invalid("Both success and failed conditions cannot be true at the same time");
+    }
+    for (kind, shown) in [("Succeeded", "Success"), ("Failed", "Failed")] {
+        if holds(old.value(), kind) && !holds(new.value(), kind) {
+            list.invalid(format!("{shown} condition cannot be set to false once it is true"));
+        }
+    }
+}
 
 fn api_service_rules(service: &Cursor<'_>) {
     let spec = service.field("spec");

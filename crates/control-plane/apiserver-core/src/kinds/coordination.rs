@@ -1,5 +1,7 @@
 //! Leases and LeaseCandidates.
 
+use isopod_api::names;
+
 use super::Strategy;
 use super::bounds::positive;
 use super::check::{Cursor, check, check_update};
@@ -23,6 +25,7 @@ const LEASE: Strategy = Strategy {
 const CANDIDATE: Strategy = Strategy {
     group: "coordination.k8s.io",
     kind: "LeaseCandidate",
+    name: |name, _| names::is_config_map_key(name),
     create_on_update: true,
     unconditional_update: false,
     validate: |candidate, _| check(candidate, |candidate| candidate_rules(&candidate)),
@@ -52,13 +55,15 @@ fn rules(lease: &Cursor<'_>) {
     let strategy = spec.field("strategy");
     strategy_rules(&strategy);
     if !spec.field("preferredHolder").is_empty() && strategy.is_empty() {
-        spec.field("preferredHolder").forbidden("may only be specified when `strategy` is defined");
+        spec.field("preferredHolder").forbidden("may only be specified if `strategy` is defined");
     }
 }
 
 /// The strategy must be one of upstream's, or domain-qualified.
 fn strategy_rules(strategy: &Cursor<'_>) {
-    if !strategy.is_empty() && !strategy.str().contains('/') {
+    if strategy.str().contains('/') {
+        strategy.must_follow(names::is_qualified_name);
+    } else if !strategy.is_empty() {
         strategy.one_of(&["OldestEmulationVersion"]);
     }
 }
@@ -75,6 +80,9 @@ fn candidate_rules(candidate: &Cursor<'_>) {
     }
     if !emulated.is_empty() && !binary.is_empty() && semantic(binary.str()) < semantic(emulated.str()) {
         binary.invalid("must be greater than or equal to `emulationVersion`");
+    }
+    if spec.field("strategy").str() == "OldestEmulationVersion" && emulated.is_empty() {
+        emulated.required("must be specified when `strategy` is 'OldestEmulationVersion'");
     }
     if spec.field("strategy").needs_text() {
         strategy_rules(&spec.field("strategy"));

@@ -24,7 +24,6 @@ const ANY_FINALIZER: &[&str] = &[
     "apiextensions.k8s.io",
     "apiregistration.k8s.io",
     "coordination.k8s.io",
-    "events.k8s.io",
     "node.k8s.io",
     "policy",
 ];

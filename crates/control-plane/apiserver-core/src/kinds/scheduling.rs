@@ -32,6 +32,7 @@ const POD_GROUP: Strategy = Strategy {
         Column::text("Status", "State of the group in one word."),
     ],
     row: |group, _| pod_group_row(group),
+    validate_status_update: |group, _, _| check(group, |group| pod_group_status(&group)),
     validate_update: |new, old, _| {
         check_update(new, old, |new, old| new.field("spec").unchanged(&old.field("spec")))
     },
@@ -41,7 +42,8 @@ const POD_GROUP: Strategy = Strategy {
 const PRIORITY_CLASS: Strategy = Strategy {
     group: "scheduling.k8s.io",
     kind: "PriorityClass",
-    generation: true,
+    // Nothing that could count as a spec can change.
+    prepare_for_create: |class, _| class["metadata"]["generation"] = 1.into(),
     validate: |class, _| check(class, |class| rules(&class)),
     validate_update: |new, old, _| check_update(new, old, |new, old| stays(&new, &old)),
     columns: &[
@@ -108,7 +110,23 @@ fn pod_group_rules(group: &Cursor<'_>) {
         template.field("workloadName").needs(names::is_dns1123_subdomain);
         template.field("podGroupTemplateName").needs(names::is_dns1123_label);
     }
+    if spec.field("podGroupTemplateRef").is_set() && !template.is_set() {
+        spec.field("podGroupTemplateRef").invalid("must specify one of: `workload`");
+    }
     group_rules(&spec);
+}
+
+fn pod_group_status(group: &Cursor<'_>) {
+    super::conditions::conditions(&group.field("status.conditions"));
+    let mut seen = BTreeSet::new();
+    for status in group.field("status.resourceClaimStatuses").items() {
+        let name = status.field("name");
+        if !group.field("spec.resourceClaims").list().iter().any(|claim| claim["name"] == name.str()) {
+            name.invalid("must match the name of an entry in `spec.resourceClaims`");
+        }
+        name.unique(&mut seen);
+        status.field("resourceClaimName").follows_if_set(names::is_dns1123_subdomain);
+    }
 }
 
 /// Validation common to pod groups and their templates.
@@ -129,7 +147,19 @@ fn group_rules(group: &Cursor<'_>) {
     if claims.len() > CLAIMS_MAX {
         claims.report(Error::too_many(&claims.path(), claims.len(), CLAIMS_MAX));
     }
-    claims.items().for_each(|claim| claim.field("name").needs(names::is_dns1123_label));
+    let mut seen = BTreeSet::new();
+    for claim in claims.items() {
+        claim.field("name").needs(names::is_dns1123_label);
+        claim.field("name").unique(&mut seen);
+        let sources = ["resourceClaimName", "resourceClaimTemplateName"].map(|field| claim.field(field));
+        sources.iter().for_each(|source| source.follows_if_set(names::is_dns1123_subdomain));
+        if sources[0].is_set() == sources[1].is_set() {
+            claim.invalid("must specify exactly one of: `resourceClaimName`, `resourceClaimTemplateName`");
+        }
+    }
+    let topology = group.field("schedulingConstraints.topology");
+    topology.at_most(1);
+    topology.items().for_each(|constraint| constraint.field("key").needs(names::is_qualified_name));
     group.field("disruptionMode").one_of(&["Pod", "PodGroup"]);
     group.field("priorityClassName").follows(names::is_dns1123_subdomain);
     if group.field("priority").int().is_some_and(|priority| priority > USER_PRIORITY_MAX) {

@@ -233,7 +233,7 @@ impl Write<'_> {
 
     fn plain_finalizers(&self, new: &Value, old: Option<&Value>) -> ErrorList {
         let stored = &self.resource.stored;
-        if stored.form.definition().is_some() {
+        if stored.form.definition().is_some() || stored.kind() == "Event" {
             return ErrorList::new();
         }
         meta::validate_finalizer_domains(stored.group(), new, old)

@@ -153,3 +153,18 @@ async fn log_options_are_checked_before_the_node_is_asked() {
         assert_eq!(caller.get(&format!("{log}?container=a&{query}")).await.code, code, "{query}");
     }
 }
+
+#[tokio::test]
+async fn events_take_any_finalizer_and_priority_classes_stay_at_their_first_generation() {
+    let server = server().await;
+    let caller = Caller::new(&server);
+    body(
+        caller
+            .post(&format!("{CORE}/events"), &json!({"metadata": {"name": "e", "finalizers": ["plain"]}}))
+            .await,
+    );
+    let classes = "/apis/scheduling.k8s.io/v1/priorityclasses";
+    body(caller.post(classes, &json!({"metadata": {"name": "c"}, "value": 1})).await);
+    let described = body(caller.patch(&format!("{classes}/c"), MERGE, &json!({"description": "d"})).await);
+    assert_eq!(described["metadata"]["generation"], 1);
+}

@@ -60,6 +60,7 @@ pub(super) fn mutating(object: &Value, old: Option<&Value>) -> ErrorList {
 /// The status of a ValidatingAdmissionPolicy.
 pub(super) fn status(object: &Value) -> ErrorList {
     check(object, |policy| {
+        crate::kinds::conditions::conditions(&policy.field("status.conditions"));
         for warning in policy.field("status.typeChecking.expressionWarnings").items() {
             warning.field("warning").needs_text();
             if warning.field("fieldRef").str().trim().is_empty() {
@@ -160,7 +161,7 @@ fn variables(spec: &Cursor<'_>, compiler: &mut Compiler) {
         if name.str().trim().is_empty() {
             name.required("name is not specified");
         } else if !is_identifier(name.str()) {
-            name.invalid("name is not a valid CEL identifier");
+            name.invalid("must be a valid CEL identifier");
         }
         if expression.str().trim().is_empty() {
             expression.required("expression is not specified");
@@ -186,8 +187,8 @@ fn validation(validation: &Cursor<'_>, compiler: &Compiler) {
     let message = validation.field("message");
     match (message.str(), message.str().trim()) {
         ("", _) => {}
-        (_, "") => message.invalid("message must be non-empty if specified"),
-        (_, text) if text.contains(['\n', '\r']) => message.invalid("message must not contain line breaks"),
+        (_, "") => message.invalid("must be non-empty if specified"),
+        (_, text) if text.contains(['\n', '\r']) => message.invalid("must not contain line breaks"),
         _ => {}
     }
     validation.field("reason").one_of(&["Forbidden", "Invalid", "RequestEntityTooLarge"]);
@@ -268,7 +269,7 @@ mod tests {
                 with(json!({"validations": [{"expression": " ", "reason": "Conflict", "message": "a\nb"}]})),
                 vec![
                     "spec.validations[0].expression: Required value: expression is not specified",
-                    "spec.validations[0].message: Invalid value: \"a\\nb\": message must not contain line breaks",
+                    "spec.validations[0].message: Invalid value: \"a\\nb\": must not contain line breaks",
                     "spec.validations[0].reason: Unsupported value: \"Conflict\": supported values: \"Forbidden\", \"Invalid\", \"RequestEntityTooLarge\"",
                 ],
             ),
@@ -292,7 +293,7 @@ mod tests {
                     json!({"validations": valid(), "variables": [{"name": "in", "expression": "1"}, {"name": "a"}]}),
                 ),
                 vec![
-                    "spec.variables[0].name: Invalid value: \"in\": name is not a valid CEL identifier",
+                    "spec.variables[0].name: Invalid value: \"in\": must be a valid CEL identifier",
                     "spec.variables[1].expression: Required value: expression is not specified",
                 ],
             ),

@@ -28,6 +28,7 @@ pub(super) const STRATEGIES: &[&Strategy] = &[
         validate_update: validate::daemon_set_update,
         validate_status_update: validate::daemon_set_status,
         prepare_for_create: |new, _| template_generation(new, 1),
+        prepare_for_status_update: |new, old, _| template_generation(new, known_template_generation(old)),
         prepare_for_update: |new, old, _| {
             let changed = at(new, "spec.template") != at(old, "spec.template");
             template_generation(new, known_template_generation(old) + i64::from(changed));

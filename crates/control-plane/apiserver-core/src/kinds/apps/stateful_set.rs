@@ -175,7 +175,7 @@ mod tests {
             (
                 json!({"volumeClaimTemplates": [claim("0")]}),
                 vec![
-                    "spec.volumeClaimTemplates[0].spec.resources.requests[storage]: Invalid value: \"0\": must be greater than zero",
+                    "spec.volumeClaimTemplates[0].spec.resources[storage]: Invalid value: \"0\": must be greater than zero",
                 ],
             ),
         ] {

@@ -200,7 +200,7 @@ fn status(new: &Value, old: &Value, counts: Counts) -> ErrorList {
             count.not_negative();
             for (bound, message) in *bounds {
                 if count.int().unwrap_or(0) > status.field(bound).int().unwrap_or(0) {
-                    count.invalid(*message);
+                    count.invalid_as(count.int().unwrap_or(0), *message);
                 }
             }
         }

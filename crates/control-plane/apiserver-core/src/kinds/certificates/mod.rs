@@ -1,6 +1,7 @@
 //! CertificateSigningRequests.
 
 mod columns;
+mod signers;
 mod validate;
 
 use isopod_api::object::child_mut;
@@ -9,6 +10,8 @@ use isopod_api::{Value, json};
 use super::check::check_update;
 use super::shared::{items_mut, list_at};
 use super::{Context, Strategy, meta};
+
+pub(super) use signers::{bundle_name, pod_certificate_seconds, signer_name, user_annotations};
 
 pub(super) const STRATEGIES: &[&Strategy] = &[&REQUEST, &TRUST_BUNDLE, &POD_REQUEST];
 
@@ -37,7 +40,7 @@ const REQUEST: Strategy = Strategy {
 const TRUST_BUNDLE: Strategy = Strategy {
     group: "certificates.k8s.io",
     kind: "ClusterTrustBundle",
-    name: validate::bundle_name,
+    name: bundle_name,
     validate: validate::trust_bundle,
     validate_update: validate::trust_bundle_update,
     selectable: &[("spec.signerName", "spec.signerName")],

@@ -7,15 +7,13 @@ use std::collections::BTreeSet;
 use isopod_api::field::{Error, ErrorList};
 use isopod_api::{Value, names};
 
+use super::signers::{pod_certificate_seconds, signer_name, user_annotations};
 use crate::kinds::check::{Cursor, check, check_update};
 use crate::kinds::pem::{chain_fault, text_of};
 use crate::kinds::{Context, base64};
 
 /// Minimum `expirationSeconds` of a CSR.
 const SECONDS_MIN: i64 = 600;
-/// Maximum lengths of a signer's domain and of its whole name: domain, namespace, name and separators.
-const SUBDOMAIN_BYTES_MAX: usize = 253;
-const SIGNER_BYTES_MAX: usize = 253 + 1 + 63 + 1 + 253;
 const USAGES: &[&str] = &[
     "any",
     "cert sign",
@@ -55,7 +53,7 @@ pub(super) fn request(object: &Value, _: &Context<'_>) -> ErrorList {
             usage.one_of(USAGES);
             usage.unique(&mut seen);
         }
-        signer(&spec.field("signerName"));
+        signer_name(&spec.field("signerName"));
         if spec.field("signerName").str() == "kubernetes.io/legacy-unknown" {
             spec.field("signerName").invalid("the legacy signerName is not allowed via this API version");
         }
@@ -68,37 +66,6 @@ pub(super) fn request(object: &Value, _: &Context<'_>) -> ErrorList {
         }
         conditions(&request.field("status.conditions"));
     })
-}
-
-fn signer(name: &Cursor<'_>) {
-    if !name.needs_text() {
-        return;
-    }
-    let mut parts = name.str().split('/');
-    let (Some(domain), Some(path), None) = (parts.next(), parts.next(), parts.next()) else {
-        return name
-            .invalid("must be a fully qualified domain and path of the form 'example.com/signer-name'");
-    };
-    if domain.len() > SUBDOMAIN_BYTES_MAX {
-        name.report(Error::too_long(&name.path(), SUBDOMAIN_BYTES_MAX));
-    }
-    // Only the first invalid label is reported.
-    let labels = |part: &str, rule: fn(&str) -> Vec<String>| {
-        let faulty = part.split('.').map(|label| (label, rule(label))).find(|(_, faults)| !faults.is_empty());
-        for (label, fault) in
-            faulty.into_iter().flat_map(|(label, faults)| faults.into_iter().map(move |f| (label, f)))
-        {
-            name.invalid_as(part, format!("validating label {label:?}: {fault}"));
-        }
-    };
-    labels(domain, names::is_dns1123_label);
-    if !domain.contains('.') {
-        name.invalid_as(domain, "should be a domain with at least two segments separated by dots");
-    }
-    labels(path, names::is_dns1123_subdomain);
-    if name.str().len() > SIGNER_BYTES_MAX {
-        name.report(Error::too_long(&name.path(), SIGNER_BYTES_MAX));
-    }
 }
 
 /// The bytes must hold one PEM block of the given type.
@@ -181,18 +148,18 @@ pub(super) fn trust_bundle(object: &Value, _: &Context<'_>) -> ErrorList {
 }
 
 fn bundle_rules(bundle: &Cursor<'_>) {
-    let (name, signer_name) = (bundle.field("metadata.name"), bundle.field("spec.signerName"));
-    if signer_name.is_empty() {
+    let (name, signer) = (bundle.field("metadata.name"), bundle.field("spec.signerName"));
+    if signer.is_empty() {
         if name.str().contains(':') {
             name.invalid("ClusterTrustBundle without signer name must not have \":\" in its name");
         }
     } else {
-        signer(&signer_name);
-        let prefix = format!("{}:", signer_name.str().replace('/', ":"));
+        signer_name(&signer);
+        let prefix = format!("{}:", signer.str().replace('/', ":"));
         if !name.str().starts_with(&prefix) {
             name.invalid(format!(
                 "ClusterTrustBundle for signerName {} must be named with prefix {prefix}",
-                signer_name.str()
+                signer.str()
             ));
         }
     }
@@ -209,15 +176,12 @@ pub(super) fn trust_bundle_update(new: &Value, old: &Value, _: &Context<'_>) -> 
     })
 }
 
-/// Maximum lifetimes of pod certificates: for Kubernetes' own signers, and for others.
-const POD_SECONDS_MAX: [i64; 2] = [24 * 3600, 91 * 24 * 3600];
-const POD_SECONDS_MIN: i64 = 3600;
 const UID_BYTES_MAX: usize = 128;
 
 pub(super) fn pod_request(object: &Value, _: &Context<'_>) -> ErrorList {
     check(object, |request| {
         let spec = request.field("spec");
-        signer(&spec.field("signerName"));
+        signer_name(&spec.field("signerName"));
         for name in ["podName", "serviceAccountName", "nodeName"] {
             spec.field(name).must_follow(names::is_dns1123_subdomain);
         }
@@ -229,12 +193,12 @@ pub(super) fn pod_request(object: &Value, _: &Context<'_>) -> ErrorList {
             }
         }
         let (seconds, signer) = (spec.field("maxExpirationSeconds"), spec.field("signerName"));
-        let domain = signer.str().split('/').next().unwrap_or_default();
-        let most = POD_SECONDS_MAX[usize::from(!domain.ends_with("kubernetes.io"))];
+        let (least, most) = pod_certificate_seconds(signer.str());
+        user_annotations(&spec.field("unverifiedUserAnnotations"));
         match seconds.int() {
             None => seconds.required("must be set"),
-            Some(wanted) if (POD_SECONDS_MIN..=most).contains(&wanted) => {}
-            Some(_) => seconds.invalid(format!("must be in the range [{POD_SECONDS_MIN}, {most}]")),
+            Some(wanted) if (least..=most).contains(&wanted) => {}
+            Some(_) => seconds.invalid(format!("must be in the range [{least}, {most}]")),
         }
     })
 }
@@ -262,11 +226,6 @@ pub(super) fn pod_request_status(new: &Value, old: &Value, _: &Context<'_>) -> E
             status.invalid("immutable after PodCertificateRequest is issued, denied, or failed");
         }
     })
-}
-
-/// A ClusterTrustBundle's name starts with its signer's name, with colons in place of slashes.
-pub(super) fn bundle_name(name: &str, _: bool) -> Vec<String> {
-    name.rsplit(':').next().map(names::is_dns1123_subdomain).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -299,7 +258,7 @@ mod tests {
     #[test]
     fn signers_are_a_domain_and_a_name() {
         let faults =
-            |name: &str| texts(&check(&json!({"s": name}), |object| signer(&object.field("s")))).len();
+            |name: &str| texts(&check(&json!({"s": name}), |object| signer_name(&object.field("s")))).len();
         for (name, count) in
             [("example.com/a", 0), ("", 1), ("a/b", 1), ("a.b", 1), ("a.b/c/d", 1), ("A.b/C", 2)]
         {

@@ -190,6 +190,11 @@ pub(super) fn priority_level(object: &Value, _: &Context<'_>) -> ErrorList {
         if (name == "exempt") != (kind.str() == "Exempt") {
             kind.invalid("must be 'Exempt' if and only if `name` is 'exempt'");
         }
+        let zero_shares = "flowcontrol.k8s.io/v1beta3-preserve-zero-concurrency-shares";
+        let annotations = level.field("metadata.annotations");
+        if annotations.entry(zero_shares).is_set() {
+            annotations.forbidden(format!("annotation '{zero_shares}' is forbidden"));
+        }
         // The other mandatory level, `exempt`, may choose its shares.
         if name == "catch-all" {
             fixed_spec(&spec, name, &bootstrap::priority_levels());

@@ -285,7 +285,9 @@ pub(super) fn service_cidr_update(new: &Value, old: &Value, context: &Context<'_
     errors.extend(check_update(new, old, |new, old| {
         let (now, was) = (new.field("spec.cidrs"), old.field("spec.cidrs"));
         // A CIDR of the second IP family can be added.
-        if !(was.len() == 1 && now.len() == 2 && now.list()[0] == was.list()[0]) {
+        if now.len() == was.len() || (was.len(), now.len()) == (1, 2) {
+            now.items().zip(was.items()).for_each(|(now, was)| now.unchanged(&was));
+        } else {
             now.unchanged(&was);
         }
     }));

@@ -8,7 +8,7 @@ use isopod_api::{Map, Value, names};
 use crate::kinds::Context;
 use crate::kinds::check::{Cursor, check, check_update};
 use crate::kinds::ip::cidr;
-use crate::kinds::podspec::{container_resource, json_annotation, resource_quantity};
+use crate::kinds::podspec::{json_annotation, resource_quantity};
 use crate::kinds::{meta, podspec};
 
 const TAINTS: &str = "scheduler.alpha.kubernetes.io/taints";
@@ -142,14 +142,17 @@ pub(super) fn node_status(new: &Value, _: &Value, _: &Context<'_>) -> ErrorList 
 pub(super) fn runtime_class(object: &Value, _: &Context<'_>) -> ErrorList {
     check(object, |class| {
         class.field("handler").must_follow(names::is_dns1123_label);
-        for (name, amount) in class.field("overhead.podFixed").entries() {
-            container_resource(name, &amount);
-        }
+        podspec::overhead(&class.field("overhead").reading(class.field("overhead.podFixed").value()));
         let selector = class.field("scheduling.nodeSelector");
         class.report_all(meta::validate_labels(Some(selector.value()), &selector.path()));
         let (tolerations, mut seen) = (class.field("scheduling.tolerations"), BTreeSet::new());
         podspec::tolerations(&tolerations);
-        tolerations.items().for_each(|toleration| toleration.unique(&mut seen));
+        for toleration in tolerations.items() {
+            if !seen.insert(["key", "operator", "value", "effect"].map(|field| toleration.field(field).str()))
+            {
+                toleration.duplicate();
+            }
+        }
     })
 }
 

@@ -132,6 +132,9 @@ fn copy_node_affinity(to: &mut Value, from: &Value) {
         // The pod had no affinity before.
         return copy(to, from, "affinity");
     }
+    if node.is_some() {
+        isopod_api::object::child_mut(to, "affinity");
+    }
     let Some(affinity) = to.get_mut("affinity").and_then(Value::as_object_mut) else { return };
     match node {
         Some(node) => affinity.insert("nodeAffinity", node),

@@ -28,6 +28,7 @@ pub(in crate::kinds) fn in_tree_source(kind: &str, source: &Cursor<'_>, name: &s
         "fc" => fibre_channel(source),
         "flexVolume" => flex_options(&source.field("options")),
         "flocker" => flocker(source),
+        "glusterfs" => source.field("endpointsNamespace").follows_if_set(names::is_dns1123_label),
         "iscsi" => iscsi(source, name, persistent),
         "quobyte" => quobyte(source),
         "storageos" => {

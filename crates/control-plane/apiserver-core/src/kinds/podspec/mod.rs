@@ -29,8 +29,8 @@ pub(super) use annotations::{
 pub(super) use handler::port_or_name;
 pub(super) use in_tree::in_tree_source;
 pub(super) use resources::{
-    container_name as container_resource_name, container_resource, is_extended as is_extended_resource,
-    known_name as known_resource, overcommitted, quantity as resource_quantity,
+    container_name as container_resource_name, is_extended as is_extended_resource,
+    known_name as known_resource, overcommitted, overhead, quantity as resource_quantity,
 };
 pub(super) use spread::tolerations;
 pub(super) use volume::{access_modes, claim_spec, host_path, template_metadata};
@@ -104,7 +104,7 @@ pub(super) fn spec_rules(spec: &Cursor<'_>, owner: Owner) {
     spec.field("priorityClassName").follows(names::is_dns1123_subdomain);
     spec.field("runtimeClassName").follows_if_set(names::is_dns1123_subdomain);
     spec.field("preemptionPolicy").one_of(&["Never", "PreemptLowerPriority"]);
-    resources::overhead(&spec.field("overhead"));
+    overhead(&spec.field("overhead"));
     resources::pod_level(spec);
     resource_claims(&spec.field("resourceClaims"));
     scheduling_group(&spec.field("schedulingGroup"));

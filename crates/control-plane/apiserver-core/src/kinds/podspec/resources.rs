@@ -87,7 +87,7 @@ pub(in crate::kinds) fn container_name(name: &str, amount: &Cursor<'_>) {
 }
 
 /// Validates the name and quantity of a container resource.
-pub(in crate::kinds) fn container_resource(name: &str, amount: &Cursor<'_>) {
+fn container_resource(name: &str, amount: &Cursor<'_>) {
     container_name(name, amount);
     quantity(name, amount);
     let size = name.strip_prefix(HUGE_PAGES).and_then(|size| size.parse::<Quantity>().ok());
@@ -136,7 +136,7 @@ pub(in crate::kinds) fn requirements(resources: &Cursor<'_>, pod_claims: &Cursor
 }
 
 /// The overhead follows the rules of a container's limits.
-pub(super) fn overhead(overhead: &Cursor<'_>) {
+pub(in crate::kinds) fn overhead(overhead: &Cursor<'_>) {
     if !overhead.is_empty() {
         bounds(&overhead.reading(&isopod_api::json!({"limits": overhead.value()})));
     }

@@ -223,7 +223,7 @@ pub(super) fn os(spec: &Cursor<'_>) {
         _ => return,
     };
     let forbid = |field: Cursor<'_>| {
-        if field.is_set() && field.value() != false {
+        if field.is_set() {
             field.forbidden(detail);
         }
     };

@@ -6,6 +6,7 @@ use isopod_api::names;
 
 use super::container::{Volumes, descending_path, no_backsteps};
 use super::{Owner, affinity, env, in_tree_source, resources};
+use crate::kinds::certificates::{bundle_name, pod_certificate_seconds, signer_name, user_annotations};
 use crate::kinds::check::Cursor;
 use crate::kinds::meta;
 
@@ -173,7 +174,7 @@ fn projected(projected: &Cursor<'_>) {
                 continue;
             }
             projected_source(kind, &part);
-            projected_paths(kind, &part, &mut paths);
+            projected_paths(projected, kind, &part, &mut paths);
         }
     }
 }
@@ -203,6 +204,15 @@ fn projected_source(kind: &str, part: &Cursor<'_>) {
                 _ => {}
             }
             let selector = part.field("labelSelector");
+            if signer.is_set() {
+                signer_name(&signer);
+            } else if name.is_set() && name.is_empty() {
+                name.required("must be a valid object name");
+            } else if name.is_set() {
+                for why in bundle_name(name.str(), false) {
+                    name.invalid(format!("not a valid clustertrustbundlename: {why}"));
+                }
+            }
             if name.is_set() && selector.is_set() {
                 selector.invalid("labelSelector must be unset if name is specified");
             }
@@ -210,9 +220,7 @@ fn projected_source(kind: &str, part: &Cursor<'_>) {
             file(&part.field("path"));
         }
         _ => {
-            part.field("signerName").needs_text();
-            let keys = ["ECDSAP256", "ECDSAP384", "ECDSAP521", "ED25519", "RSA3072", "RSA4096"];
-            part.field("keyType").needs_one_of(&keys);
+            pod_certificate(part);
             let paths = ["credentialBundlePath", "keyPath", "certificateChainPath"].map(|p| part.field(p));
             if paths.iter().all(Cursor::is_empty) {
                 part.required(
@@ -224,6 +232,30 @@ fn projected_source(kind: &str, part: &Cursor<'_>) {
     }
 }
 
+fn pod_certificate(part: &Cursor<'_>) {
+    let (signer, seconds) = (part.field("signerName"), part.field("maxExpirationSeconds"));
+    signer_name(&signer);
+    user_annotations(&part.field("userAnnotations"));
+    part.field("keyType").needs_one_of(&[
+        "RSA3072",
+        "RSA4096",
+        "ECDSAP256",
+        "ECDSAP384",
+        "ECDSAP521",
+        "ED25519",
+    ]);
+    let (least, most) = pod_certificate_seconds(signer.str());
+    match seconds.int() {
+        Some(n) if n < least => {
+            seconds.invalid(format!("if provided, maxExpirationSeconds must be >= {least}"))
+        }
+        Some(n) if n > most => {
+            seconds.invalid(format!("if provided, maxExpirationSeconds must be <= {most}"))
+        }
+        _ => {}
+    }
+}
+
 fn file(path: &Cursor<'_>) {
     if path.needs_text() {
         file_path(path);
@@ -231,14 +263,15 @@ fn file(path: &Cursor<'_>) {
 }
 
 /// No two sources may write the same file.
-fn projected_paths<'v>(kind: &str, part: &Cursor<'v>, seen: &mut BTreeSet<&'v str>) {
+fn projected_paths<'v>(volume: &Cursor<'_>, kind: &str, part: &Cursor<'v>, seen: &mut BTreeSet<&'v str>) {
     let conflict = "conflicting duplicate paths";
     match kind {
         "secret" | "configMap" | "downwardAPI" => {
             for item in part.field("items").items() {
                 let path = item.field("path");
                 if !path.is_empty() && !seen.insert(path.str()) {
-                    part.invalid_as(part.field("name").str(), conflict);
+                    let shown = if kind == "downwardAPI" { path } else { part.field("name") };
+                    volume.invalid_as(shown.str(), conflict);
                 }
             }
         }
@@ -248,7 +281,7 @@ fn projected_paths<'v>(kind: &str, part: &Cursor<'v>, seen: &mut BTreeSet<&'v st
             for path in ["path", "credentialBundlePath", "keyPath", "certificateChainPath"] {
                 let path = part.field(path);
                 if !path.is_empty() && !seen.insert(path.str()) {
-                    part.invalid_as(path.str(), conflict);
+                    volume.invalid_as(path.str(), conflict);
                 }
             }
         }
@@ -318,7 +351,9 @@ pub(in crate::kinds) fn claim_spec(spec: &Cursor<'_>) {
     let storage = spec.field("resources.requests").entry("storage");
     match storage.quantity() {
         None => spec.field("resources").entry("storage").required(""),
-        Some(amount) if amount.signum() <= 0 => storage.invalid("must be greater than zero"),
+        Some(amount) if amount.signum() <= 0 => {
+            spec.field("resources").entry("storage").invalid_as(storage.str(), "must be greater than zero")
+        }
         Some(_) => resources::quantity("storage", &storage),
     }
     spec.field("storageClassName").follows(names::is_dns1123_subdomain);

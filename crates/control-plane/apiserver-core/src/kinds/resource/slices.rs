@@ -186,6 +186,10 @@ pub(super) fn taint_rule(object: &Value, _: &Context<'_>) -> ErrorList {
         if selector.field("driver").is_set() {
             driver_name(&selector.field("driver"));
         }
+        if selector.field("pool").is_set() {
+            pool_name(&selector.field("pool"));
+        }
+        selector.field("device").follows_if_set(names::is_dns1123_label);
     })
 }
 

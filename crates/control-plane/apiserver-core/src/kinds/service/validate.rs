@@ -169,7 +169,12 @@ fn addresses(spec: &Cursor<'_>) {
     if let Some(primary) = list.first()
         && first.str() != *primary
     {
-        all.invalid("first value must match `clusterIP`");
+        let detail = if first.is_empty() {
+            "must be empty when `clusterIP` is not specified"
+        } else {
+            "first value must match `clusterIP`"
+        };
+        all.invalid(detail);
     }
     if list.is_empty() && !matches!(first.str(), "" | "None") {
         first.must_follow(ip_address);
@@ -193,10 +198,10 @@ fn addresses(spec: &Cursor<'_>) {
         family.unique(&mut seen);
     }
     if policy.str() == "SingleStack" {
-        for (many, what) in [(families.len() > 1, "ipFamilies"), (list.len() > 1, "clusterIPs")] {
+        for (many, what) in [(list.len() > 1, "cluster IPs"), (families.len() > 1, "IP families")] {
             if many {
                 policy.invalid(format!(
-                    "must be RequireDualStack or PreferDualStack when multiple {what} are specified"
+                    "must be 'RequireDualStack' or 'PreferDualStack' when multiple {what} are specified"
                 ));
             }
         }
@@ -274,6 +279,11 @@ pub(super) fn service_update(new: &Value, old: &Value, _: &Context<'_>) -> Error
         }
         if both_have && headless == (false, false) {
             allocation_stays(&spec, &before, "ipFamilies", ("ipFamily", "IP family"));
+        }
+        let families = (spec.field("ipFamilies").len(), before.field("ipFamilies").len());
+        let policy = spec.field("ipFamilyPolicy");
+        if both_have && headless == (true, true) && families == (1, 2) && policy.str() != "SingleStack" {
+            policy.invalid("must be 'SingleStack' to release the secondary IP family");
         }
         class_stays(&spec, &before);
         if needs_health_check_port(new.value()) && needs_health_check_port(old.value()) {

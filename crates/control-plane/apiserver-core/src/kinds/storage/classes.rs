@@ -24,7 +24,7 @@ fn parameters(parameters: &Cursor<'_>) {
     let mut size = 0;
     for (key, value) in parameters.entries() {
         if key.is_empty() {
-            value.invalid_as(key, "field can not be empty.");
+            parameters.invalid_as(key, "field can not be empty.");
         }
         size += key.len() + value.str().len();
     }

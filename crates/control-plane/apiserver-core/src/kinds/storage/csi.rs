@@ -67,6 +67,7 @@ pub(super) fn attachment(object: &Value, _: &Context<'_>) -> ErrorList {
             metadata.report(Error::too_long(&metadata.path(), METADATA_BYTES_MAX));
         }
         for error in ["attachError", "detachError"] {
+            status.field(error).field("errorCode").within(0, i32::MAX.into());
             let message = status.field(error).field("message");
             if message.str().len() > ERROR_BYTES_MAX {
                 message.report(Error::too_long(&message.path(), ERROR_BYTES_MAX));

@@ -4,6 +4,7 @@ use isopod_api::field::{Error, ErrorList, Path};
 use isopod_api::{Map, Value, names};
 
 use super::csi::volume_source;
+use super::warnings::MOUNT_OPTIONS;
 use crate::kinds::Context;
 use crate::kinds::check::{Cursor, IMMUTABLE, check, check_update};
 use crate::kinds::podspec::{
@@ -35,6 +36,23 @@ const SOURCES: &[(&str, &[&str])] = &[
     ("local", &["path"]),
     ("storageos", &[]),
     ("csi", &[]),
+];
+
+/// The volume sources that take the legacy annotation for mount options.
+const WITH_MOUNT_OPTIONS: &[&str] = &[
+    "awsElasticBlockStore",
+    "azureDisk",
+    "azureFile",
+    "cephfs",
+    "cinder",
+    "gcePersistentDisk",
+    "glusterfs",
+    "iscsi",
+    "nfs",
+    "photonPersistentDisk",
+    "quobyte",
+    "rbd",
+    "vsphereVolume",
 ];
 
 pub(super) fn volume(object: &Value, _: &Context<'_>) -> ErrorList {
@@ -77,6 +95,12 @@ fn volume_rules(volume: &Cursor<'_>) {
         }
     }
     source(&spec, volume.field("metadata.name").str());
+    let options = volume.field("metadata.annotations");
+    if options.entry(MOUNT_OPTIONS).is_set()
+        && !WITH_MOUNT_OPTIONS.iter().any(|kind| spec.field(kind).is_set())
+    {
+        options.field(MOUNT_OPTIONS).forbidden("may not specify mount options for this volume type");
+    }
     let host_path = spec.field("hostPath.path").str();
     if host_path.starts_with('/') && host_path.trim_matches('/').is_empty() && policy.str() == "Recycle" {
         policy.forbidden("may not be 'recycle' for a hostPath mount of '/'");
