@@ -58,7 +58,10 @@ fn finalizers(namespace: &Cursor<'_>) {
             && ![FINALIZER_KUBERNETES, meta::FINALIZER_ORPHAN, meta::FINALIZER_FOREGROUND]
                 .contains(&finalizer.str())
         {
-            finalizer.invalid("name is neither a standard finalizer name nor is it fully qualified");
+            namespace.field("spec.finalizers").invalid_as(
+                finalizer.str(),
+                "name is neither a standard finalizer name nor is it fully qualified",
+            );
         }
         finalizer.must_follow(isopod_api::names::is_qualified_name);
     }

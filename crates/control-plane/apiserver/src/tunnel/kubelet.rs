@@ -190,7 +190,7 @@ fn check_log_options(ctx: &Ctx) -> Result<(), Status> {
     }
     if ctx.query.has("sinceSeconds") && ctx.query.has("sinceTime") {
         let detail = "at most one of `sinceTime` or `sinceSeconds` may be specified";
-        errors.push(Error::forbidden(&Path::root(), detail));
+        errors.push(Error::forbidden(&Path::root().key(""), detail));
     }
     if ctx.query.has("stream") {
         let (stream, known) = (ctx.query.get("stream"), ["Stdout", "Stderr", "All"]);
@@ -199,7 +199,7 @@ fn check_log_options(ctx: &Ctx) -> Result<(), Status> {
         }
         if stream != "All" && ctx.query.has("tailLines") {
             let detail = "`tailLines` and specific `stream` are mutually exclusive for now";
-            errors.push(Error::forbidden(&Path::root(), detail));
+            errors.push(Error::forbidden(&Path::root().key(""), detail));
         }
     }
     let since = ctx.query.get("sinceTime");

@@ -87,7 +87,7 @@ pub(super) fn success_policy(spec: &Cursor<'_>) {
     }
     let rules = policy.field("rules");
     if rules.is_empty() {
-        rules.required("at least one rules must be specified when successPolicy is specified");
+        rules.required("at least one rules must be specified when the successPolicy is specified");
     }
     rules.at_most(RULES_MAX);
     for rule in rules.items() {

@@ -64,7 +64,7 @@ fn generated_selector(job: &Cursor<'_>) {
         if !label.is_set() {
             label.required(&format!("must be '{value}'"));
         } else if label.str() != value {
-            labels.invalid(format!("must be '{value}'"));
+            label.invalid_as(labels.value().clone(), format!("must be '{value}'"));
         }
     }
     let selector = job.field("spec.selector");
@@ -355,7 +355,7 @@ mod tests {
             (
                 json!({"spec": {"template": {"metadata": {"labels": {"job-name": "x"}}}}}),
                 vec![
-                    "spec.template.metadata.labels: Invalid value: {\"batch.kubernetes.io/controller-uid\":\"u\",\"batch.kubernetes.io/job-name\":\"j\",\"controller-uid\":\"u\",\"job-name\":\"x\"}: must be 'j'",
+                    "spec.template.metadata.labels[job-name]: Invalid value: {\"batch.kubernetes.io/controller-uid\":\"u\",\"batch.kubernetes.io/job-name\":\"j\",\"controller-uid\":\"u\",\"job-name\":\"x\"}: must be 'j'",
                 ],
             ),
         ] {

@@ -231,7 +231,10 @@ fn shares(level: &Cursor<'_>) {
 
 fn limited_level(limited: &Cursor<'_>) {
     shares(limited);
-    limited.field("borrowingLimitPercent").not_negative();
+    let borrowing = limited.field("borrowingLimitPercent");
+    if borrowing.int().is_some_and(|percent| percent < 0) {
+        borrowing.invalid("if specified, must be a non-negative integer");
+    }
     let response = limited.field("limitResponse");
     let (kind, queuing) = (response.field("type"), response.field("queuing"));
     match kind.str() {

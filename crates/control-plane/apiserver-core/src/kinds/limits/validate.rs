@@ -217,7 +217,11 @@ fn one_limit(limit: &Cursor<'_>, kind: &str) {
                 && l > h
             {
                 let shown = if blamed == low { l } else { h };
-                let detail = format!("{} value {l} is greater than {} value {h}", words(low), words(high));
+                let detail = format!(
+                    "{} value {l} is greater than {} value {h}",
+                    words(low),
+                    if (low, high) == ("defaultRequest", "default") { "default limit" } else { words(high) }
+                );
                 limit.field(blamed).entry(name).invalid_as(shown.to_string(), detail);
             }
         }

@@ -9,14 +9,14 @@ use crate::kinds::Context;
 use crate::kinds::check::{Cursor, check_update};
 use crate::kinds::podspec::MIRROR;
 
-/// Validates the pod that results from a subresource request.
+/// Validates the pod that results from a subresource request. Errors about the whole pod have upstream's path `[]`.
 pub(super) fn validate(new: &Value, old: &Value, context: &Context<'_>) -> ErrorList {
     check_update(new, old, |new, old| match context.subresource {
         "ephemeralcontainers" => {
             super::rules(&new);
             annotations::changes(&new, &old);
             if old.field("metadata.annotations").entry(MIRROR).is_set() {
-                new.field("metadata").forbidden("static pods do not support ephemeral containers");
+                new.entry("").forbidden("static pods do not support ephemeral containers");
             }
         }
         "resize" => {
@@ -33,10 +33,10 @@ const CPU_AND_MEMORY: [&str; 2] = ["cpu", "memory"];
 fn resize(new: &Cursor<'_>, old: &Cursor<'_>) {
     let (spec, was) = (new.field("spec"), old.field("spec"));
     if old.field("metadata.annotations").entry(MIRROR).is_set() {
-        return spec.forbidden("static pods cannot be resized");
+        return new.entry("").forbidden("static pods cannot be resized");
     }
     if spec.field("os.name").str() == "windows" {
-        return spec.forbidden("windows pods cannot be resized");
+        return new.entry("").forbidden("windows pods cannot be resized");
     }
     // Both classes are computed, since the stored one may come from other rules.
     let class = qos_class(new.value());

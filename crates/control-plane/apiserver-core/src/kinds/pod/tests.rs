@@ -113,7 +113,7 @@ fn scheduling() {
             spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms[0].matchExpressions[1].operator: Invalid value: "?": not a valid selector operator
             spec.affinity.podAffinity.preferredDuringSchedulingIgnoredDuringExecution[0].weight: Invalid value: 0: must be in the range 1-100
             spec.tolerations[0].operator: Invalid value: "Equal": operator must be Exists when `key` is empty, which means "match all values and all keys"
-            spec.tolerations[1].operator: Invalid value: {"effect":"E","key":"a","operator":"Exists","value":"x"}: value must be empty when `operator` is 'Exists'
+            spec.tolerations[1].operator: Invalid value: "x": value must be empty when `operator` is 'Exists'
             spec.tolerations[1].effect: Unsupported value: "E": supported values: "NoSchedule", "PreferNoSchedule", "NoExecute"
             spec.topologySpreadConstraints[0].maxSkew: Invalid value: 0: must be greater than zero
             spec.topologySpreadConstraints[0].topologyKey: Required value: can not be empty
@@ -325,7 +325,7 @@ fn pods_are_resized_as_a_whole() {
     mirror["spec"]["nodeName"] = "n".into();
     assert_eq!(
         texts(&subresources::validate(&mirror, &mirror, &context("resize"))),
-        ["spec: Forbidden: static pods cannot be resized"]
+        ["[]: Forbidden: static pods cannot be resized"]
     );
 }
 

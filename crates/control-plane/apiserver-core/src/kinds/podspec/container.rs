@@ -130,7 +130,7 @@ fn container_names(containers: &Cursor<'_>) -> BTreeSet<String> {
 /// Validation common to all types of container.
 fn common(container: &Cursor<'_>, spec: &Cursor<'_>, volumes: &Volumes<'_>) {
     container.field("name").needs(names::is_dns1123_label);
-    container.field("terminationMessagePolicy").needs_one_of(&["FallbackToLogsOnError", "File"]);
+    container.field("terminationMessagePolicy").needs_one_of(&["File", "FallbackToLogsOnError"]);
     ports(&container.field("ports"));
     env::variables(&container.field("env"));
     env::files(&container.field("env"), volumes);

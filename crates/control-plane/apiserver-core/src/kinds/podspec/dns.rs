@@ -12,7 +12,7 @@ const SEARCH_BYTES_MAX: usize = 2048;
 /// Validates `dnsPolicy` and `dnsConfig`.
 pub(super) fn policy_and_config(spec: &Cursor<'_>) {
     let policy = spec.field("dnsPolicy");
-    policy.needs_one_of(&["ClusterFirst", "ClusterFirstWithHostNet", "Default", "None"]);
+    policy.needs_one_of(&["ClusterFirstWithHostNet", "ClusterFirst", "Default", "None"]);
     let config = spec.field("dnsConfig");
     if policy.str() == "None" {
         if !config.is_set() {
@@ -46,7 +46,9 @@ pub(super) fn policy_and_config(spec: &Cursor<'_>) {
         }
     }
     for option in config.field("options").items() {
-        option.field("name").needs_text();
+        if option.field("name").is_empty() {
+            option.required("must not be empty");
+        }
     }
 }
 

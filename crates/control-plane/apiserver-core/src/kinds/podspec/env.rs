@@ -131,7 +131,13 @@ fn field_selector(selector: &Cursor<'_>, allowed: &[&str]) {
         let key = match field {
             "metadata.annotations" => subscript.to_lowercase(),
             "metadata.labels" => subscript.to_owned(),
-            _ => return selector.invalid_as(field, "does not support subscript"),
+            _ => {
+                let detail = format!(
+                    "error converting fieldPath: field label does not support subscript: {}",
+                    path.str()
+                );
+                return path.invalid(detail);
+            }
         };
         names::is_qualified_name(&key).into_iter().for_each(|m| selector.invalid_as(subscript, m));
         return;

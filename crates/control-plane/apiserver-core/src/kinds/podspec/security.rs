@@ -24,8 +24,9 @@ pub(super) fn pod(spec: &Cursor<'_>, owner: Owner) {
     host_network(spec, owner);
     let context = spec.field("securityContext");
     if spec.field("shareProcessNamespace").is_true() && spec.field("hostPID").is_true() {
-        spec.field("shareProcessNamespace")
-            .invalid("ShareProcessNamespace and HostPID cannot both be enabled");
+        context
+            .field("shareProcessNamespace")
+            .invalid_as(true, "ShareProcessNamespace and HostPID cannot both be enabled");
     }
     user_namespace(spec);
     context.field("supplementalGroups").items().for_each(|group| id(&group));
@@ -142,7 +143,7 @@ fn profiles(context: &Cursor<'_>) {
             }
             (true, true) => local.at_most_bytes(APPARMOR_BYTES_MAX),
             (false, true) => local.invalid_as(
-                profile.value().clone(),
+                if field == "seccompProfile" { profile.value() } else { local.value() }.clone(),
                 format!("can only be set when {name} type is Localhost"),
             ),
             _ => {}
@@ -212,7 +213,9 @@ pub(super) fn os(spec: &Cursor<'_>) {
         return;
     }
     let name = os.field("name");
-    name.needs_one_of(&["linux", "windows"]);
+    if name.needs_text() {
+        os.reading(name.value()).one_of(&["linux", "windows"]);
+    }
     let (pod_fields, container_fields, detail): (&[&str], &[&str], _) = match name.str() {
         "windows" => (&NOT_ON_WINDOWS, &CONTAINER_NOT_ON_WINDOWS, "cannot be set for a windows pod"),
         "linux" => (

@@ -32,7 +32,7 @@ pub(in crate::kinds) fn tolerations(tolerations: &Cursor<'_>) {
             }
             "Exists" if !value.is_empty() => {
                 let detail = "value must be empty when `operator` is 'Exists'";
-                operator.invalid_as(toleration.value().clone(), detail);
+                operator.invalid_as(value.str(), detail);
             }
             "Exists" => {}
             // A feature gate decides whether these operators are allowed at all.
