@@ -116,6 +116,20 @@ static ENVIRONMENT: LazyLock<Environment> = LazyLock::new(|| {
     Environment::new().bindings().variable("device", Type::object("kubernetes.DRADevice", fields))
 });
 
+/// The limits that validation sets for the parts of a device.
+struct DeviceSizes;
+
+impl crate::Sizes for DeviceSizes {
+    fn max(&self, path: &[&str]) -> Option<u64> {
+        Some(match path {
+            ["driver"] | [_, "@keys"] => 63,
+            // The number of domains or of names, and the length of a name.
+            [_] | [_, _] | [_, _, "@keys"] => 32,
+            _ => 64,
+        })
+    }
+}
+
 /// A compiled selector.
 #[derive(Clone, Debug)]
 pub struct Selector(Program);
@@ -126,9 +140,21 @@ impl Selector {
     /// # Errors
     /// With upstream's text.
     pub fn new(expression: &str) -> Result<Selector, CompileError> {
+        Ok(Selector(Selector::compile(expression)?.settled()))
+    }
+
+    /// The most that an expression can cost for any valid device.
+    ///
+    /// # Errors
+    /// As [`Selector::new`].
+    pub fn max_cost(expression: &str) -> Result<u64, CompileError> {
+        Ok(Selector::compile(expression)?.cost(&DeviceSizes).max)
+    }
+
+    fn compile(expression: &str) -> Result<Program, CompileError> {
         let program = ENVIRONMENT.compile(expression, &[])?;
         match program.result() {
-            Type::Bool | Type::Dyn => Ok(Selector(program.settled())),
+            Type::Bool | Type::Dyn => Ok(program),
             other => {
                 let found = other.declared_name();
                 Err(CompileError::Result(format!("must evaluate to bool or the unknown type, not {found}")))

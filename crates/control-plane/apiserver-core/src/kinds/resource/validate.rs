@@ -26,6 +26,8 @@ const PARAMETERS_BYTES_MAX: usize = 10 * 1024;
 pub(super) const EFFECTS: &[&str] = &["NoExecute", "NoSchedule", "None"];
 /// Maximum size of a selector's CEL expression, in bytes.
 const EXPRESSION_MAX: usize = 10 * 1024;
+/// Maximum estimated cost of a selector.
+const COST_MAX: u64 = 1_000_000;
 
 pub(super) fn claim(object: &Value, _: &Context<'_>) -> ErrorList {
     check(object, |claim| claim_spec(&claim.field("spec")))
@@ -189,10 +191,12 @@ fn selectors(selectors: &Cursor<'_>) {
             expression.needs_text();
             if expression.str().len() > EXPRESSION_MAX {
                 expression.report(Error::too_long(&expression.path(), EXPRESSION_MAX));
-            } else if !expression.is_empty()
-                && let Err(fault) = Selector::new(expression.str())
-            {
-                expression.invalid(fault.to_string());
+            } else if !expression.is_empty() {
+                match Selector::max_cost(expression.str()) {
+                    Err(fault) => expression.invalid(fault.to_string()),
+                    Ok(cost) if cost > COST_MAX => expression.forbidden("too complex, exceeds cost limit"),
+                    Ok(_) => {}
+                }
             }
         } else {
             selector.field("cel").required("");
