@@ -2,7 +2,8 @@
 //!
 //! The planner is level-triggered: each call examines the whole state and plans what is missing and not in flight. The
 //! order follows upstream: volumes and sandbox (concurrently, for speed), ephemeral containers, init containers and
-//! sidecars in sequence, then main containers concurrently. [`crate::terminate`] handles terminating pods.
+//! sidecars in sequence, then main containers, concurrently unless one has a postStart hook.
+//! [`crate::terminate`] handles terminating pods.
 //!
 //! Unlike upstream, images are inspected or pulled while the sandbox and volumes are still being set up.
 

@@ -376,3 +376,18 @@ fn a_new_image_does_not_interrupt_an_init_container() {
     world.run("pod", "spec: {initContainers: [{name: i, image: new}], containers: [{name: a}]}");
     assert_eq!(world.run("tick 5", ""), "");
 }
+
+#[test]
+fn a_post_start_hook_holds_later_containers_back() {
+    let mut world = World::default();
+    world.run(
+        "pod",
+        "spec: {containers: [{name: a, lifecycle: {postStart: {sleep: {seconds: 1}}}}, {name: b}]}",
+    );
+    for line in ["ok prepare", "ok sandbox"] {
+        world.run(line, "");
+    }
+    assert_eq!(world.run("ok pull b", ""), "");
+    assert_eq!(world.run("ok pull a", ""), "launch a attempt 0 in s0\n");
+    assert_eq!(world.run("ok launch a", ""), "launch b attempt 0 in s0\n");
+}

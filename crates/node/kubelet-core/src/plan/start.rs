@@ -3,7 +3,7 @@
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Container as Spec;
 
-use super::{Action, Planner, usable_sandbox};
+use super::{Action, Planner, has_post_start, usable_sandbox};
 use crate::faults::{ImageFailure, ImageFault};
 use crate::memory::{Image, ImageFacts, Op};
 use crate::observed::Container;
@@ -38,8 +38,31 @@ impl Planner<'_, '_> {
         match m.image.clone() {
             Image::Unknown => self.pull(name),
             Image::Failed(failure) => self.wait_for_image(c, failure),
+            Image::Present(_) if self.waits_for_earlier(c) => {}
             Image::Present(image) => self.launch(name, image),
         }
+    }
+
+    /// Whether a main container waits for the start of one that precedes it. Upstream starts them in order, which pods
+    /// rely on where a postStart hook is involved: a proxy's hook holds the application back until the proxy is ready.
+    fn waits_for_earlier(&self, c: &Spec) -> bool {
+        let all = spec::main(self.input.pod);
+        let index = all.iter().position(|other| other.name == c.name).unwrap_or(0);
+        // Whether any container so far is being started, and whether one with a hook is.
+        let (mut any, mut with_hook) = (false, false);
+        for earlier in &all[..index] {
+            let name = &earlier.name;
+            let is_starting = self.memory.busy(&Op::Launch(name.clone()))
+                || match self.memory.containers.get(name).map(|m| &m.image) {
+                    Some(Image::Unknown) => self.memory.busy(&Op::Pull(name.clone())),
+                    Some(Image::Present(_)) => with_hook || (any && has_post_start(earlier)),
+                    // One whose pull has failed holds nothing back.
+                    Some(Image::Failed(_)) | None => false,
+                };
+            any |= is_starting;
+            with_hook |= is_starting && has_post_start(earlier);
+        }
+        with_hook || (any && has_post_start(c))
     }
 
     fn pull(&mut self, name: &str) {
