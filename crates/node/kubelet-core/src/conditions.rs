@@ -64,7 +64,7 @@ pub fn conditions(
     let containers = containers_ready(pod, statuses, phase);
     let ready = ready(pod, &containers, previous);
     let sandbox = Verdict { status: sandbox_ready, reason: None, message: None };
-    let verdicts = [sandbox, initialized(pod, statuses, phase), ready, containers, Verdict::yes()];
+    let verdicts = [sandbox, initialized(pod, statuses, phase, previous), ready, containers, Verdict::yes()];
     let mut out: Vec<PodCondition> =
         OWNED.iter().zip(verdicts).map(|(type_, v)| condition(pod, type_, v, previous, now)).collect();
     if restart_all::possible(pod) {
@@ -174,7 +174,7 @@ fn ready(pod: &Pod, containers: &Verdict, previous: &[PodCondition]) -> Verdict 
     }
 }
 
-fn initialized(pod: &Pod, statuses: &[ContainerStatus], phase: &str) -> Verdict {
+fn initialized(pod: &Pod, statuses: &[ContainerStatus], phase: &str, previous: &[PodCondition]) -> Verdict {
     let (mut unknown, mut incomplete) = (vec![], vec![]);
     for c in spec::init(pod) {
         match statuses.iter().find(|s| s.name == c.name) {
@@ -190,7 +190,8 @@ fn initialized(pod: &Pod, statuses: &[ContainerStatus], phase: &str) -> Verdict 
     if phase == "Succeeded" && unknown.is_empty() {
         return Verdict { status: true, reason: Some("PodCompleted"), message: None };
     }
-    if any_main_started(pod, statuses) {
+    let was_initialized = previous.iter().any(|c| c.type_ == "Initialized" && c.status == "True");
+    if was_initialized || any_main_started(pod, statuses) {
         return Verdict::yes();
     }
     match join([listing("unknown", &unknown), listing("incomplete", &incomplete)]) {

@@ -79,7 +79,9 @@ pub fn status(
         let early = matches!(phase, "Succeeded" | "Failed") && !plan.stopped;
         if early { before } else { phase }
     };
-    let ready = usable_sandbox(pod, input.observed).is_some();
+    // The sandbox is created while the volumes are set up, which upstream finishes first.
+    let has_volumes = memory.prepared || !input.observed.containers.is_empty();
+    let ready = has_volumes && usable_sandbox(pod, input.observed).is_some();
     let old = previous.conditions.as_deref().unwrap_or_default();
     let mut list = conditions::conditions(pod, &all, phase, ready, plan.restarting_all, old, input.now);
     if let Some(message) = ending.and_then(|e| e.disruption.as_deref()) {

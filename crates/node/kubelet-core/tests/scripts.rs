@@ -391,3 +391,25 @@ fn a_post_start_hook_holds_later_containers_back() {
     assert_eq!(world.run("ok pull a", ""), "launch a attempt 0 in s0\n");
     assert_eq!(world.run("ok launch a", ""), "launch b attempt 0 in s0\n");
 }
+
+#[test]
+fn a_pod_is_not_ready_to_start_without_its_volumes_and_stays_initialized() {
+    let mut world = World::default();
+    world.run("pod", "spec: {initContainers: [{name: i}], containers: [{name: a}]}");
+    world.run("ok sandbox", "");
+    assert!(world.run("status", "").contains("PodReadyToStartContainers=False"));
+    for line in [
+        "ok prepare",
+        "ok pull i",
+        "ok launch i",
+        "exit i 0",
+        "lose-sandbox",
+        "ok sandbox",
+        "ok pull i",
+        "ok launch i",
+    ] {
+        world.run(line, "");
+    }
+    let status = world.run("status", "");
+    assert!(status.contains("i: running") && status.contains("Initialized=True"), "{status}");
+}
