@@ -198,6 +198,29 @@ pub fn changes_swap(allocated: &Pod, desired: &Pod, has_swap: impl Fn(&Pod, &Con
     })
 }
 
+/// Why a Guaranteed pod cannot be resized under the static policies of the CPU and memory managers, if so.
+#[must_use]
+pub fn changes_pinned(
+    allocated: &Pod,
+    desired: &Pod,
+    static_cpus: bool,
+    static_memory: bool,
+) -> Option<String> {
+    let changes = |resource: &str| {
+        let request = |c: &Container| resources::requests(c).get(resource).copied();
+        let mut all = spec::init(desired).iter().chain(spec::main(desired));
+        all.any(|new| spec::find(allocated, &new.name).is_some_and(|(_, old)| request(&old) != request(new)))
+    };
+    let policies = [
+        (static_cpus, "cpu", r#"CPU Manager policy "static""#),
+        (static_memory, "memory", r#"Memory Manager policy "Static""#),
+    ];
+    let (.., policy) =
+        policies.into_iter().find(|(is_static, resource, _)| *is_static && changes(resource))?;
+    (resources::qos_of(desired) == "Guaranteed")
+        .then(|| format!("Resize is infeasible for Guaranteed Pods alongside {policy}"))
+}
+
 /// The limit of memory, in bytes, if it becomes smaller.
 #[must_use]
 pub fn shrinks_to(from: &ResourceRequirements, to: &ResourceRequirements) -> Option<i64> {
@@ -332,5 +355,17 @@ mod tests {
         assert!(!changes_swap(&in_place("1", "1Mi"), &in_place("1", "2Mi"), |_, _| false));
         assert!(!changes_swap(&in_place("1", "1Mi"), &in_place("2", "1Mi"), |_, _| true));
         assert!(!changes_swap(&pod("1", "1Mi"), &pod("1", "2Mi"), |_, _| true));
+    }
+
+    #[test]
+    fn a_static_policy_pins_only_its_own_resource() {
+        let guaranteed = |cpu: &str, memory: &str| {
+            let mut pod = pod(cpu, memory);
+            pod.status.get_or_insert_default().qos_class = Some("Guaranteed".into());
+            pod
+        };
+        let refusal = |new: Pod| changes_pinned(&guaranteed("1", "1Mi"), &new, true, false);
+        assert_eq!((refusal(guaranteed("1", "2Mi")), refusal(pod("2", "1Mi"))), (None, None));
+        assert!(refusal(guaranteed("2", "1Mi")).unwrap().ends_with(r#"CPU Manager policy "static""#));
     }
 }

@@ -239,14 +239,14 @@ impl Cgroups {
     }
 
     /// Changes the limits of a pod's cgroup. Refuses a memory limit below current usage, which would cause an OOM kill.
-    pub(crate) fn resize(&self, pod: &Pod, limits: &Limits) -> io::Result<()> {
+    pub(crate) fn resize(&self, pod: &Pod, limits: &Limits, with_own_cpus: bool) -> io::Result<()> {
         let (name, limit) = (cgroup::of_pod(pod), limits.memory_bytes);
         let used = self.memory_of(pod).unwrap_or(0);
         if limit > 0 && used > limit.unsigned_abs() {
             let text = format!("attempting to set pod memory limit ({limit}) below current usage ({used})");
             return Err(io::Error::new(io::ErrorKind::ResourceBusy, text));
         }
-        self.write(&name, limits)
+        self.write(&name, &Limits { quota_us: if with_own_cpus { -1 } else { limits.quota_us }, ..*limits })
     }
 
     /// Sets the CPU weight of a QoS class's cgroup from the sum of its pods' requests.
@@ -451,12 +451,12 @@ mod tests {
         fs::create_dir_all(own.join("besteffort/pod1")).unwrap();
         write("besteffort/pod1/memory.current", "4000");
         write("besteffort/pod1/memory.stat", "inactive_file 1000\n");
-        groups.resize(&pod, &limits(3000)).unwrap();
+        groups.resize(&pod, &limits(3000), false).unwrap();
         assert_eq!(groups.memory_of(&pod), Some(3000));
         write("besteffort/pod1/hugetlb.2MB.max", "max");
         groups.limit_huge_pages(&pod, &[("2MB".to_owned(), 4 << 20), ("1GB".to_owned(), 0)]).unwrap();
         assert_eq!(fs::read_to_string(own.join("besteffort/pod1/hugetlb.2MB.max")).unwrap(), "4194304");
-        let refused = groups.resize(&pod, &limits(2999)).unwrap_err().to_string();
+        let refused = groups.resize(&pod, &limits(2999), false).unwrap_err().to_string();
         assert_eq!(refused, "attempting to set pod memory limit (2999) below current usage (3000)");
         assert_eq!(fs::read_to_string(own.join("besteffort/pod1/memory.max")).unwrap(), "3000");
         write("memory.current", "5000");

@@ -7,6 +7,7 @@ use std::time::Duration;
 use isopod_client::{Clock, Informer};
 use isopod_cri::{RuntimeService, StreamingDial};
 use isopod_kubelet_core::admit::Pressure;
+use isopod_kubelet_core::cgroup::Limits;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Node, Pod, Secret, Service};
 use parking_lot::RwLock;
@@ -76,6 +77,12 @@ impl Kubelet {
     /// Addresses of a pod as far as they are known.
     pub(crate) fn addresses(&self, uid: &str) -> Addresses {
         Addresses::of(&self.config, &self.pods, uid)
+    }
+
+    /// Changes the limits of a pod's cgroup. A pod with exclusive CPUs stays without a CFS quota.
+    pub(crate) fn resize_cgroup(&self, pod: &Pod, limits: &Limits) -> std::io::Result<()> {
+        let own_cpus = self.placement.has_own_cpus(pod.metadata.uid.as_deref().unwrap_or_default());
+        self.cgroups.resize(pod, limits, own_cpus)
     }
 
     /// Publishes an event about a pod, or about one of its containers.

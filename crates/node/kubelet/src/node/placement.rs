@@ -404,16 +404,14 @@ impl Placement {
     }
 
     /// Why a pod cannot be resized in place, if so.
-    pub(crate) fn refuses_resize(&self, pod: &Pod) -> Option<String> {
+    pub(crate) fn refuses_resize(&self, allocated: &Pod, desired: &Pod) -> Option<String> {
         let state = self.state.lock();
-        let which = match (&state.cpus, &state.memory) {
-            (Some(_), _) => "CPU",
-            (None, Some(_)) => "Memory",
-            (None, None) => return None,
-        };
-        let text =
-            format!("Resize is infeasible for Guaranteed Pods alongside {which} Manager static policy");
-        (resources::qos_of(pod) == "Guaranteed").then_some(text)
+        isopod_kubelet_core::resize::changes_pinned(
+            allocated,
+            desired,
+            state.cpus.is_some(),
+            state.memory.is_some(),
+        )
     }
 }
 

@@ -138,14 +138,14 @@ async fn change_limits(kubelet: &Kubelet, pod: &Pod, r: &Resize) -> Result<(), R
     // The pod's limits must cover those of its containers at all times.
     let widest = r.pod_from.widest(after);
 
-    kubelet.cgroups.resize(pod, &widest).map_err(ResizeError::PodCgroup)?;
+    kubelet.resize_cgroup(pod, &widest).map_err(ResizeError::PodCgroup)?;
     let request = v1::UpdateContainerResourcesRequest {
         container_id: r.id.clone(),
         linux: Some(crate::container_config::limits(kubelet, pod, &r.container)),
         ..v1::UpdateContainerResourcesRequest::default()
     };
     kubelet.runtime.update_container_resources(request).await?;
-    kubelet.cgroups.resize(pod, &after).map_err(ResizeError::PodCgroup)
+    kubelet.resize_cgroup(pod, &after).map_err(ResizeError::PodCgroup)
 }
 
 /// Tells the runtime the pod's new resources, for its plugins and for sandboxes that are virtual machines.

@@ -129,7 +129,7 @@ impl Worker {
         let has_swap = |pod: &Pod, c: &Container| container_config::swap_bytes(&self.kubelet, pod, c) > 0;
         let verdict = if self.shared.is_static {
             Verdict::Infeasible("In-place resize of static-pods is not supported".into())
-        } else if let Some(why) = self.kubelet.placement.refuses_resize(&self.pod) {
+        } else if let Some(why) = self.kubelet.placement.refuses_resize(&allocated, &self.pod) {
             Verdict::Infeasible(why)
         } else if resize::changes_swap(&allocated, &self.pod, has_swap) {
             Verdict::Infeasible("In-place resize of containers with swap is not supported.".into())
@@ -249,7 +249,7 @@ impl Worker {
     fn widen(&mut self) {
         let before = self.pod_limits_with(self.outdated().into_iter().map(|(name, _, has)| (name, has)));
         let widest = before.widest(cgroup::pod_limits(&self.pod));
-        if let Err(error) = self.kubelet.cgroups.resize(&self.pod, &widest) {
+        if let Err(error) = self.kubelet.resize_cgroup(&self.pod, &widest) {
             tracing::warn!(pod = crate::pods::name_of(&self.pod), %error, "failed to update pod cgroup limits");
         }
         self.resources.widened = true;
@@ -263,7 +263,7 @@ impl Worker {
         if early || !(self.resources.widened || changed) {
             return;
         }
-        match self.kubelet.cgroups.resize(&self.pod, &cgroup::pod_limits(&self.pod)) {
+        match self.kubelet.resize_cgroup(&self.pod, &cgroup::pod_limits(&self.pod)) {
             Ok(()) => {
                 self.resources.widened = false;
                 if changed {
