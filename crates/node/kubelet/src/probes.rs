@@ -129,6 +129,9 @@ struct ProbeTask {
 impl ProbeTask {
     async fn run(self, started_at: Timestamp, tell: mpsc::Sender<Verdict>) {
         let mut machine = Machine::new(self.kind, &self.probe);
+        // A readiness probe begins once the startup probe has passed, which is a status change like the start.
+        let eager_since =
+            if self.container.startup_probe.is_some() { self.kubelet.now() } else { started_at };
         let wait = machine.first(started_at).duration_since(self.kubelet.now());
         if let Ok(wait) = Duration::try_from(wait) {
             tokio::time::sleep(wait).await;
@@ -138,6 +141,7 @@ impl ProbeTask {
         timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             timer.tick().await;
+            let age = self.kubelet.now().duration_since(eager_since);
             let outcome = self.tried().await;
             self.report(&outcome);
             if let Some(passed) = machine.record(&outcome) {
@@ -149,7 +153,7 @@ impl ProbeTask {
             if machine.done() {
                 return;
             }
-            if let Some(pause) = machine.early_retry(self.kubelet.now().duration_since(started_at)) {
+            if let Some(pause) = machine.early_retry(age) {
                 timer.reset_after(pause.unsigned_abs());
             }
         }

@@ -12,6 +12,8 @@ mod credentials;
 mod devices;
 #[path = "fake/logind.rs"]
 mod logind;
+#[path = "fake/probes.rs"]
+mod probes;
 #[path = "fake/runtime.rs"]
 mod runtime;
 #[path = "fake/static_pods.rs"]
