@@ -413,3 +413,16 @@ fn a_pod_is_not_ready_to_start_without_its_volumes_and_stays_initialized() {
     let status = world.run("status", "");
     assert!(status.contains("i: running") && status.contains("Initialized=True"), "{status}");
 }
+
+#[test]
+fn an_init_container_in_an_unknown_state_fails_a_pod_that_never_restarts() {
+    let mut world = World::default();
+    world.run("pod", "spec: {restartPolicy: Never, initContainers: [{name: i}], containers: [{name: a}]}");
+    for line in ["ok prepare", "ok sandbox", "ok pull i", "ok launch i"] {
+        world.run(line, "");
+    }
+    world.observed.containers[0].state = ContainerState::Unknown;
+    world.run("plan", "");
+    world.run("ok stop i", "");
+    assert!(world.run("status", "").starts_with("phase Failed"));
+}

@@ -116,7 +116,13 @@ impl Planner<'_, '_> {
         match here {
             Some(o) if o.succeeded() => return true,
             Some(o) if o.running() => self.supervise(Role::Init, c, o),
-            Some(o) if o.state == ContainerState::Unknown => self.stop_unknown(o),
+            Some(o) if o.state == ContainerState::Unknown => {
+                self.stop_unknown(o);
+                if !restart::after_kill(self.input.pod, Role::Init, c) {
+                    // It may have run, and must not run twice.
+                    self.memory.container(&c.name).replace = None;
+                }
+            }
             _ => self.start(c),
         }
         false
