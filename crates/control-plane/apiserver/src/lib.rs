@@ -44,6 +44,7 @@ mod respond;
 mod runtime_config;
 mod server;
 mod services;
+mod signing_requests;
 mod store_space;
 mod subresources;
 mod table;

@@ -20,6 +20,7 @@ use crate::registry::Registry;
 use crate::registry::hooks::Hook;
 use crate::registry::writer::Writer;
 use crate::services::Allocator;
+use crate::signing_requests::SignatureCheck;
 use crate::{authn, authz, bootstrap};
 
 /// Why the server cannot start.
@@ -97,7 +98,8 @@ impl ApiServer {
             let plain = Writer::new(&config, &registry, &clock, Vec::new());
             let allocator = Allocator::new(&config, &registry, Arc::new(plain));
             let events = EventLeases::new(&registry.store, config.event_ttl_seconds);
-            let hooks: Vec<Arc<dyn Hook>> = vec![Arc::new(allocator.clone()), Arc::new(events)];
+            let hooks: Vec<Arc<dyn Hook>> =
+                vec![Arc::new(allocator.clone()), Arc::new(events), Arc::new(SignatureCheck)];
             let writer = Arc::new(Writer::new(&config, &registry, &clock, hooks));
             let objects: Arc<dyn Objects> = Arc::clone(&writer) as Arc<dyn Objects>;
             let audit =

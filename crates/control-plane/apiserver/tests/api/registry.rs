@@ -1,6 +1,8 @@
 //! Rules of built-in kinds that involve the server: subresources, allocation, and the comparison with stored objects.
 #![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use isopod_api::{Value, json};
 
 use crate::support::{ApiResponse, Caller, server};
@@ -167,4 +169,22 @@ async fn events_take_any_finalizer_and_priority_classes_stay_at_their_first_gene
     body(caller.post(classes, &json!({"metadata": {"name": "c"}, "value": 1})).await);
     let described = body(caller.patch(&format!("{classes}/c"), MERGE, &json!({"description": "d"})).await);
     assert_eq!(described["metadata"]["generation"], 1);
+}
+
+#[tokio::test]
+async fn a_certificate_request_must_be_signed_with_its_key() {
+    let server = server().await;
+    let caller = Caller::new(&server);
+    let (pem, _) = isopod_pki::certificate_request(&isopod_pki::Identity::client("a", None)).unwrap();
+    let der = x509_parser::pem::parse_x509_pem(pem.as_bytes()).unwrap().1.contents;
+    let mut forged = der.clone();
+    *forged.last_mut().unwrap() ^= 1;
+    for (der, code) in [(forged, 422), (vec![0; 3], 422), (der, 201)] {
+        let label = "CERTIFICATE REQUEST";
+        let pem = format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", STANDARD.encode(der));
+        let spec = json!({"request": STANDARD.encode(pem), "signerName": "a.b/c", "usages": ["client auth"]});
+        let request = json!({"metadata": {"name": "r"}, "spec": spec});
+        let answer = caller.post("/apis/certificates.k8s.io/v1/certificatesigningrequests", &request).await;
+        assert_eq!(answer.code, code, "{}", answer.body);
+    }
 }
