@@ -1,6 +1,6 @@
 //! `pods/log`, `pods/exec`, `pods/attach` and `pods/portforward`, proxied to the kubelet of the pod's node.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use http::{Request, StatusCode, header};
@@ -58,11 +58,7 @@ impl ApiServer {
             .await?
             .ok_or_else(|| Status::not_found("", "nodes", node))?;
         let addresses = object["status"]["addresses"].as_array().cloned().unwrap_or_default();
-        let address = ["InternalIP", "ExternalIP"].iter().find_map(|kind| {
-            let found = addresses.iter().filter(|a| a["type"] == *kind);
-            found.filter_map(|a| a["address"].as_str()?.parse::<IpAddr>().ok()).next()
-        });
-        let ip = address.ok_or_else(|| {
+        let host = preferred_host(&addresses).ok_or_else(|| {
             Status::failure(
                 500,
                 Reason::Unknown,
@@ -71,10 +67,21 @@ impl ApiServer {
         })?;
         let port = object["status"]["daemonEndpoints"]["kubeletEndpoint"]["Port"].as_u64();
         let port = port.and_then(|p| u16::try_from(p).ok()).filter(|p| *p != 0).unwrap_or(KUBELET_PORT);
-        let tls = Some((tls, ServerName::from(ip)));
+        // An IP address needs no lookup.
+        let mut found = tokio::net::lookup_host((host, port)).await.map_err(dial_error)?;
+        let address = found.next().ok_or_else(|| dial_error(format!("{host} has no address")))?;
+        let tls = Some((tls, ServerName::try_from(host.to_owned()).map_err(dial_error)?));
         let (tunnel, egress) = (self.tunnels.to(node), self.config.egress.clone());
-        Ok(Backend { address: SocketAddr::new(ip, port), tls, tunnel, egress })
+        Ok(Backend { address, tls, tunnel, egress })
     }
+}
+
+/// The address at which a node's kubelet is called: an IP address if the node has one, else a host name.
+fn preferred_host(addresses: &[Value]) -> Option<&str> {
+    ["InternalIP", "ExternalIP", "Hostname", "InternalDNS", "ExternalDNS"].into_iter().find_map(|kind| {
+        let mut hosts = addresses.iter().filter(|a| a["type"] == kind).filter_map(|a| a["address"].as_str());
+        hosts.find(|host| !kind.ends_with("IP") || host.parse::<IpAddr>().is_ok())
+    })
 }
 
 /// The container a request is about: the one named, or the only one.
@@ -278,5 +285,14 @@ mod tests {
     #[test]
     fn encoding() {
         assert_eq!(encode("a b/ü"), "a%20b%2F%C3%BC");
+    }
+
+    #[test]
+    fn a_host_name_is_the_last_resort() {
+        let addresses = [("Hostname", "n"), ("InternalIP", "bad"), ("ExternalIP", "192.0.2.1")]
+            .map(|(kind, address)| isopod_api::json!({"type": kind, "address": address}));
+        assert_eq!(preferred_host(&addresses), Some("192.0.2.1"));
+        assert_eq!(preferred_host(&addresses[..2]), Some("n"));
+        assert_eq!(preferred_host(&[]), None);
     }
 }
