@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -119,19 +120,77 @@ async fn repair(
         ReservationFault::WrongParent => ("ClusterIPNotAllocated", "has a wrong reference; repairing"),
         ReservationFault::WrongLabels => return Ok(()),
     };
-    let (family, uid) = (families::name(ip.is_ipv6()), text(service, "uid"));
+    let family = families::name(ip.is_ipv6());
+    let finding = Finding {
+        reason,
+        subject: family.to_owned(),
+        message: format!("Cluster IP [{family}]: {ip} {what}"),
+    };
+    report(allocator, service, &finding, now).await
+}
+
+/// The content of an Event about a Service's allocations.
+struct Finding {
+    reason: &'static str,
+    /// The IP family or the port.
+    subject: String,
+    message: String,
+}
+
+async fn report(
+    allocator: &Allocator,
+    service: &Value,
+    finding: &Finding,
+    now: jiff::Timestamp,
+) -> Result<(), Status> {
+    let (namespace, name, uid) = (text(service, "namespace"), text(service, "name"), text(service, "uid"));
+    let Finding { reason, subject, message } = finding;
+    let (action, component) = if reason.starts_with("Port") {
+        ("PortAllocation", "portallocator-repair-controller")
+    } else {
+        ("ClusterIPAllocation", "ipallocator-repair-controller")
+    };
     let now = crate::context::timestamp(now);
     // With a fixed name, a lasting fault has one Event at a time, however many servers and rounds find it.
-    let event = json!({"metadata": {"name": format!("{name}.{reason}.{family}.{uid}").to_lowercase()},
+    let event = json!({"metadata": {"name": format!("{name}.{reason}.{subject}.{uid}").to_lowercase()},
         "involvedObject": {"apiVersion": "v1", "kind": "Service", "namespace": namespace, "name": name, "uid": uid},
-        "type": "Warning", "reason": reason, "action": "ClusterIPAllocation",
-        "message": format!("Cluster IP [{family}]: {ip} {what}"),
-        "source": {"component": "ipallocator-repair-controller"},
-        "count": 1, "firstTimestamp": now, "lastTimestamp": now});
+        "type": "Warning", "reason": *reason, "action": action, "message": message.as_str(),
+        "source": {"component": component}, "count": 1, "firstTimestamp": now, "lastTimestamp": now});
     match allocator.objects.create("", "events", namespace, event).await {
         Err(status) if status.reason != Reason::AlreadyExists => Err(status),
         _ => Ok(()),
     }
+}
+
+/// What is wrong with the node ports of Services, given the reserved ones in ascending order.
+fn port_findings<'s>(
+    services: &'s [Value],
+    taken: &[u16],
+    range: &RangeInclusive<u16>,
+) -> Vec<(&'s Value, Finding)> {
+    let (mut seen, mut findings) = (BTreeSet::new(), Vec::new());
+    for service in services {
+        for port in node_ports(service) {
+            let (reason, what) = if !range.contains(&port) {
+                let range = format!("{}-{}", range.start(), range.end());
+                ("PortOutOfRange", format!("is not within the port range {range}; please recreate service"))
+            } else if !seen.insert(port) {
+                (
+                    "PortAlreadyAllocated",
+                    "was assigned to multiple services; please recreate service".to_owned(),
+                )
+            } else if taken.binary_search(&port).is_err() {
+                ("PortNotAllocated", "is not allocated; repairing".to_owned())
+            } else {
+                continue;
+            };
+            findings.push((
+                service,
+                Finding { reason, subject: port.to_string(), message: format!("Port {port} {what}") },
+            ));
+        }
+    }
+    findings
 }
 
 async fn look(allocator: &Allocator, suspects: &mut LeakCounts, now: jiff::Timestamp) -> Result<(), Status> {
@@ -177,6 +236,14 @@ async fn look(allocator: &Allocator, suspects: &mut LeakCounts, now: jiff::Times
         });
         changed.await?;
     }
+    for (service, finding) in port_findings(&services, &taken, &allocator.config.node_ports) {
+        // The list may be older than the bitmap.
+        let latest =
+            allocator.objects.get_latest("", "services", text(service, "namespace"), text(service, "name"));
+        if latest.await?.is_some_and(|latest| node_ports(&latest) == node_ports(service)) {
+            report(allocator, service, &finding, now).await?;
+        }
+    }
     Ok(())
 }
 
@@ -205,6 +272,14 @@ mod tests {
             let (ip, ranges) = ("10.0.0.1".parse().unwrap(), [range.parse().unwrap()]);
             assert_eq!(diagnose(&services[0], ip, address.as_ref(), &services, &ranges), want);
         }
+    }
+
+    #[test]
+    fn faults_of_node_ports() {
+        let services = [10, 10, 11, 30].map(|port| json!({"spec": {"ports": [{"nodePort": port}]}}));
+        let reasons: Vec<&str> =
+            port_findings(&services, &[10], &(10..=20)).iter().map(|(_, f)| f.reason).collect();
+        assert_eq!(reasons, ["PortAlreadyAllocated", "PortNotAllocated", "PortOutOfRange"]);
     }
 
     #[test]
