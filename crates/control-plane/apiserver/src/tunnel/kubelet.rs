@@ -277,7 +277,7 @@ mod tests {
         let text = |r: Result<String, Status>| r.unwrap_err().message;
         assert_eq!(
             text(container(&pod(&["a", "b"]), "")),
-            "a container name must be specified for pod p, choose one of: [a b] or one of the init containers: [i]"
+            "a container name must be specified for pod p, choose one of: [i a b]"
         );
         assert_eq!(text(container(&pod(&["a"]), "x")), "container x is not valid for pod p");
     }
@@ -290,7 +290,7 @@ mod tests {
     #[test]
     fn a_host_name_is_the_last_resort() {
         let addresses = [("Hostname", "n"), ("InternalIP", "bad"), ("ExternalIP", "192.0.2.1")]
-            .map(|(kind, address)| isopod_api::json!({"type": kind, "address": address}));
+            .map(|(kind, address)| json!({"type": kind, "address": address}));
         assert_eq!(preferred_host(&addresses), Some("192.0.2.1"));
         assert_eq!(preferred_host(&addresses[..2]), Some("n"));
         assert_eq!(preferred_host(&[]), None);
