@@ -3,7 +3,8 @@
 //! Only runtimes whose containers are processes on the host kernel are supported, because the shim enters their
 //! namespaces for `exec`.
 
-use std::path::PathBuf;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 
 use isopod_cri::v1::{RuntimeHandler, RuntimeHandlerFeatures};
 
@@ -17,26 +18,36 @@ const PROGRAMS: [(&str, &str); 5] = [
     ("nvidia-legacy", "nvidia-container-runtime.legacy"),
     ("youki", "youki"),
 ];
+/// The name of the directory of custom handlers.
+const CUSTOM: &str = "runtime-handlers";
 /// The handler names of the built-in runtime, which creates the same containers as runc.
 const BUILT_IN: [&str; 2] = ["", "runc"];
 
-/// The directories searched for OCI runtimes.
+/// Where OCI runtimes are found.
 #[derive(Debug, Clone)]
-pub struct Handlers(Vec<PathBuf>);
+pub struct Handlers {
+    /// The directories searched for the programs of the usual handlers.
+    directories: Vec<PathBuf>,
+    /// The administrator's handlers: each file in this directory is an OCI runtime, named after its handler.
+    custom: PathBuf,
+}
 
 impl Default for Handlers {
     /// The install locations of distribution packages and of NVIDIA's operator.
     fn default() -> Self {
         let directories =
             ["/usr/local/nvidia/toolkit", "/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin"];
-        Self(directories.map(PathBuf::from).to_vec())
+        Self {
+            directories: directories.map(PathBuf::from).to_vec(),
+            custom: Path::new("/etc/isopod").join(CUSTOM),
+        }
     }
 }
 
 impl Handlers {
-    /// Searches only `directory`.
+    /// Searches only `directory`, and its `runtime-handlers`.
     pub fn of(directory: PathBuf) -> Self {
-        Self(vec![directory])
+        Self { custom: directory.join(CUSTOM), directories: vec![directory] }
     }
 
     /// The binary of a handler; `None` for the built-in runtime.
@@ -44,9 +55,11 @@ impl Handlers {
         if BUILT_IN.contains(&handler) {
             return Ok(None);
         }
-        let known = PROGRAMS.iter().find(|(name, _)| *name == handler);
-        known
-            .and_then(|(_, program)| self.find(program))
+        let is_label = handler.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-');
+        let custom = Some(self.custom.join(handler)).filter(|path| is_label && path.is_file());
+        let usual = || self.find(PROGRAMS.iter().find(|(name, _)| *name == handler)?.1);
+        custom
+            .or_else(usual)
             .map(Some)
             .ok_or_else(|| Error::NotFound(format!("no runtime for {handler:?} is configured")))
     }
@@ -57,18 +70,43 @@ impl Handlers {
     }
 
     fn find(&self, program: &str) -> Option<PathBuf> {
-        self.0.iter().map(|directory| directory.join(program)).find(|path| path.is_file())
+        self.directories.iter().map(|directory| directory.join(program)).find(|path| path.is_file())
     }
 
     /// All available handlers, as the node's status reports them.
     pub(crate) fn list(&self, user_namespaces: bool) -> Vec<RuntimeHandler> {
         let built_in = BUILT_IN.map(|name| (name, user_namespaces));
-        let found = PROGRAMS.iter().filter(|(_, program)| self.find(program).is_some());
-        let all = built_in.into_iter().chain(found.map(|(name, _)| (*name, false)));
+        let mut names: BTreeSet<String> = PROGRAMS.iter().map(|(name, _)| (*name).to_owned()).collect();
+        let custom = std::fs::read_dir(&self.custom).into_iter().flatten().flatten();
+        names.extend(custom.filter_map(|entry| entry.file_name().into_string().ok()));
+        let found = names.iter().filter(|name| matches!(self.program(name), Ok(Some(_))));
+        let all = built_in.into_iter().chain(found.map(|name| (name.as_str(), false)));
         all.map(|(name, user_namespaces)| RuntimeHandler {
             name: name.to_owned(),
             features: Some(RuntimeHandlerFeatures { recursive_read_only_mounts: true, user_namespaces }),
         })
         .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_in_the_directory_of_custom_handlers_is_a_handler() {
+        let dir = tempfile::tempdir().unwrap();
+        let custom = dir.path().join(CUSTOM);
+        std::fs::create_dir(&custom).unwrap();
+        for path in [dir.path().join("crun"), dir.path().join("sh"), custom.join("wasm"), custom.join("runc")]
+        {
+            std::fs::write(path, "").unwrap();
+        }
+        let handlers = Handlers::of(dir.path().to_owned());
+        assert_eq!(handlers.program("wasm").unwrap(), Some(custom.join("wasm")));
+        assert_eq!(handlers.program("runc").unwrap(), None);
+        assert!(handlers.program("sh").is_err() && handlers.program("../sh").is_err());
+        let names: Vec<String> = handlers.list(true).into_iter().map(|handler| handler.name).collect();
+        assert_eq!(names, ["", "runc", "crun", "wasm"]);
     }
 }
