@@ -110,6 +110,8 @@ fn allowed(step: Step, now: &Situation, earlier: &[Step]) -> bool {
         // A DaemonSet updates its nodes in random order, so it matters which of them is lost or deselected.
         Step::Update(_) if kind == Kind::DaemonSet => !now.node_lost,
         Step::LoseNode | Step::Scale(_) if kind == Kind::DaemonSet => !earlier.iter().any(updates),
+        // The second eviction can fail the Job, which then races with the third to delete the last pod.
+        Step::LoseNode if kind == Kind::Job => !now.workload.evicted_at_once || now.workload.replicas <= 2,
         // Pods that started in the same second are equally fit for removal, and their indexes differ.
         Step::Scale(replicas) if now.workload.fixed["completionMode"] == "Indexed" => {
             replicas == 0 || replicas > now.workload.replicas
