@@ -27,7 +27,7 @@ async fn a_device_that_upstream_allocated_is_not_allocated_again() {
         let pod: Pod = serde_json::from_value(json!({"metadata": {"name": "old"}, "spec": spec})).unwrap();
         let pod =
             Api::namespaced(client.clone(), "default").create(&PostParams::default(), &pod).await.unwrap();
-        let entry = json!({"PodUID": pod.metadata.uid, "ContainerName": "old", "ResourceName": WIDGET,
+        let entry = json!({"PodUID": pod.metadata.uid, "ContainerName": "earlier", "ResourceName": WIDGET,
             "DeviceIDs": {"-1": ["w1"]}, "AllocResp": ""});
         let checkpoint =
             json!({"Data": {"PodDeviceEntries": [entry], "RegisteredDevices": {}}, "Checksum": 1});
