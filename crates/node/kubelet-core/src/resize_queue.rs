@@ -35,6 +35,11 @@ fn rank(allocated: &Pod, desired: &Pod, since: Timestamp) -> (bool, Reverse<i32>
 /// Whether the resize from `allocated` to `desired`, which waits since `since`, fits after those ahead of it.
 #[must_use]
 pub fn judge(allocated: &Pod, desired: &Pod, since: Timestamp, node: &Node, others: &[Entry<'_>]) -> Verdict {
+    // Room that a resize ahead of this one would free is not free yet.
+    let now = resize::judge(desired, node, others.iter().map(|other| other.allocated));
+    if now != Verdict::Fits {
+        return now;
+    }
     let own = rank(allocated, desired, since);
     let mut ahead = Vec::new();
     for (index, other) in others.iter().enumerate() {
@@ -73,5 +78,19 @@ mod tests {
         assert!(!fits("2", 1, 9) && !fits("2", 0, 1));
         assert!(fits("2", 0, 9) && fits("2", -1, 1));
         assert!(fits("3", 1, 1), "a resize that does not fit holds nothing back");
+    }
+
+    #[test]
+    fn a_resize_does_not_count_on_one_that_is_still_pending() {
+        let pod = |cpu: &str| {
+            let text =
+                format!("spec: {{containers: [{{name: c, resources: {{requests: {{cpu: {cpu}}}}}}}]}}");
+            isopod_api::yaml::from_slice::<Pod>(text.as_bytes()).unwrap()
+        };
+        let node: Node = isopod_api::yaml::from_slice(b"status: {allocatable: {cpu: 1000m}}").unwrap();
+        let (half, small, large) = (pod("500m"), pod("100m"), pod("900m"));
+        let shrinking = Entry { allocated: &half, pending: Some((&small, Timestamp::UNIX_EPOCH)) };
+        let verdict = judge(&half, &large, Timestamp::MAX, &node, &[shrinking]);
+        assert!(matches!(verdict, Verdict::Deferred(_)), "{verdict:?}");
     }
 }
