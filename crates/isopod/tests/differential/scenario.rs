@@ -107,6 +107,13 @@ fn allowed(step: Step, now: &Situation, earlier: &[Step]) -> bool {
         Step::Update(_) if matches!(kind, Kind::Job | Kind::ReplicaSet | Kind::ReplicationController) => {
             false
         }
+        // A DaemonSet trims its history only while no creation fails. Upstream's last chance is the pass that deletes
+        // the unscheduled pod, and depends on whether its cache shows that at once.
+        Step::Update(Template::Refused)
+            if kind == Kind::DaemonSet && now.workload.template == Template::Unschedulable =>
+        {
+            false
+        }
         // A DaemonSet updates its nodes in random order, so it matters which of them is lost or deselected.
         Step::Update(_) if kind == Kind::DaemonSet => !now.node_lost,
         Step::LoseNode | Step::Scale(_) if kind == Kind::DaemonSet => !earlier.iter().any(updates),
