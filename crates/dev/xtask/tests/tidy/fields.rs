@@ -30,7 +30,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ),
     (
         "kubeconfig and component configuration",
-        "certificateAuthority cluster clusters context contexts ignoredResources numaNode password \
+        "certificateAuthority cluster clusters context contexts ignoredResources imagePolicy numaNode password \
          shutdownGracePeriodSeconds tokenFile users",
     ),
     (
