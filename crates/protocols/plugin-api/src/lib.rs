@@ -4,6 +4,7 @@
 //! Plugins are servers on Unix sockets. Kubelet plugin calls are unary, except for the device health streams. Messages
 //! contain the published fields that are used here; both ends skip unknown fields.
 
+mod authority;
 pub mod csi;
 pub mod device_plugin;
 pub mod dra;
@@ -15,6 +16,7 @@ pub mod registration;
 mod serve;
 mod socket;
 
+pub use authority::AnyAuthority;
 pub use serve::{UnaryHandler, listen, serve};
 pub use socket::{Bytes, Error, ResponseStream, Socket};
 pub use tonic::{Code, Status};

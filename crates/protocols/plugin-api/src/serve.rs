@@ -13,7 +13,7 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinSet;
 use tonic::Status;
 
-use crate::Bytes;
+use crate::{AnyAuthority, Bytes};
 
 /// Handles a call: takes the method path and the encoded request, and returns the encoded response.
 pub type UnaryHandler = Arc<
@@ -70,5 +70,46 @@ async fn attend(stream: UnixStream, handler: UnaryHandler) {
     });
     let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
     // A client that disconnects mid-call is not a server error.
-    let _ = server.serve_connection(TokioIo::new(stream), service).await;
+    let _ = server.serve_connection(TokioIo::new(AnyAuthority::new(stream)), service).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncWriteExt;
+
+    use super::*;
+    use crate::authority::{END_HEADERS, END_STREAM, HEADERS, PREFACE, frame};
+
+    const DATA: u8 = 0;
+    const SETTINGS: u8 = 4;
+
+    /// The spellings are those of old and new versions of grpc-go, and of the C library.
+    #[tokio::test]
+    async fn a_client_may_give_the_socket_path_as_authority() {
+        for authority in ["/run/kubelet.sock", "%2Frun%2Fkubelet.sock", "run%2Fkubelet.sock"] {
+            let (called, mut calls) = tokio::sync::mpsc::channel(1);
+            let handler: UnaryHandler = Arc::new(move |method, request| {
+                called.try_send((method, request)).unwrap();
+                Box::pin(async { Ok(Vec::new()) })
+            });
+            let (mut client, server) = UnixStream::pair().unwrap();
+            tokio::spawn(attend(server, handler));
+            client.write_all(&[PREFACE, &frame(SETTINGS, 0, 0, &[])].concat()).await.unwrap();
+            let headers = [
+                (":method", "POST"),
+                (":scheme", "http"),
+                (":path", "/v1beta1.Registration/Register"),
+                (":authority", authority),
+                ("content-type", "application/grpc"),
+            ];
+            let mut encoder = loona_hpack::Encoder::new();
+            for stream in [1, 3] {
+                let block = encoder.encode(headers.map(|(name, value)| (name.as_bytes(), value.as_bytes())));
+                client.write_all(&frame(HEADERS, END_HEADERS, stream, &block)).await.unwrap();
+                client.write_all(&frame(DATA, END_STREAM, stream, &[0, 0, 0, 0, 1, 7])).await.unwrap();
+                let call = tokio::time::timeout(std::time::Duration::from_secs(60), calls.recv()).await;
+                assert_eq!(call, Ok(Some((headers[2].1.to_owned(), vec![7]))), "{authority}");
+            }
+        }
+    }
 }

@@ -9,7 +9,7 @@ use std::task::{Context, Poll};
 
 use futures::future::BoxFuture;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
-use isopod_plugin_api::Bytes;
+use isopod_plugin_api::{AnyAuthority, Bytes};
 use tokio::net::UnixListener;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
@@ -59,10 +59,11 @@ where
     R: RuntimeService + ?Sized,
     I: ImageService + ?Sized,
 {
+    let connections = tokio_stream::wrappers::UnixListenerStream::new(listener).map_ok(AnyAuthority::new);
     tonic::transport::Server::builder()
         .add_service(RuntimeServer(runtime))
         .add_service(ImageServer(images))
-        .serve_with_incoming_shutdown(tokio_stream::wrappers::UnixListenerStream::new(listener), shutdown)
+        .serve_with_incoming_shutdown(connections, shutdown)
         .await
         .map_err(|e| Error::unavailable(format!("CRI server: {e}")))
 }
