@@ -257,18 +257,20 @@ fn udp_clients_that_keep_their_port_are_served_in_the_next_mode_too() {
     });
 }
 
-/// The Service gets an event for ports that cannot be opened on the node.
 #[test]
 fn the_start_is_an_event_of_the_node() {
     on_a_node(async |node| {
         let (shutdown, proxy) = node.start(Some(Mode::Userspace));
         let events: kube::Api<Event> = kube::Api::namespaced(node.api.client(), "default");
-        let event = loop {
-            if let Some(event) = events.list(&ListParams::default()).await.unwrap().items.pop() {
-                break event;
+        let first = async {
+            loop {
+                if let Some(event) = events.list(&ListParams::default()).await.unwrap().items.pop() {
+                    break event;
+                }
+                tokio::time::sleep(Duration::from_millis(10)).await;
             }
-            tokio::time::sleep(Duration::from_millis(10)).await;
         };
+        let event = tokio::time::timeout(Duration::from_secs(60), first).await.expect("an event");
         assert_eq!(
             (event.reason.as_deref(), event.involved_object.kind.as_deref()),
             (Some("Starting"), Some("Node"))
@@ -278,6 +280,7 @@ fn the_start_is_an_event_of_the_node() {
     });
 }
 
+/// The Service gets an event for ports that cannot be opened on the node.
 #[test]
 fn a_node_port_in_use_is_an_event() {
     on_a_node(async |node| {
