@@ -15,6 +15,7 @@ mod plugin_metrics;
 mod pre_bind;
 mod preemption;
 mod report;
+mod report_order;
 mod state;
 mod volumes;
 mod workloads;
@@ -33,6 +34,7 @@ use k8s_openapi::api::resource::v1::{DeviceClass, ResourceClaim, ResourceSlice};
 use k8s_openapi::api::scheduling::v1alpha2::PodGroup;
 use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment};
 use parking_lot::Mutex;
+use report_order::{ReportOrder, Turn};
 use state::{Decision, State};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -57,6 +59,7 @@ struct Scheduler {
     /// Notified of every change to a PV, PVC or ResourceClaim, and when a PreBind step is cancelled.
     storage_changed: Notify,
     bindings: Arc<Semaphore>,
+    reports: ReportOrder,
     extenders: Vec<Extender>,
     /// The Node objects sent to extenders.
     nodes: Store<Node>,
@@ -117,6 +120,7 @@ async fn lead(
         wake: Notify::new(),
         storage_changed: Notify::new(),
         bindings: Arc::new(Semaphore::new(BINDINGS_MAX)),
+        reports: ReportOrder::default(),
         extenders: extenders.map_err(|error| Error::Config(ConfigError::Extender(error.into())))?,
         nodes: nodes.store(),
         pod_groups: pod_groups.as_ref().map(Informer::store),
@@ -272,8 +276,9 @@ impl Scheduler {
                             Some(permit) => permit,
                             None => self.permit().await,
                         };
-                        let scheduler = self.clone();
-                        tokio::spawn(scheduler.carry_out(pod, decision, began, permit));
+                        let is_bound = matches!(decision, Decision::Bind { .. });
+                        let turn = (!is_bound).then(|| self.reports.next(&pod.uid));
+                        tokio::spawn(self.clone().carry_out(pod, decision, began, permit, turn));
                     }
                     decided += 1;
                     if decided.is_multiple_of(SIZES_EVERY) {
@@ -305,12 +310,13 @@ impl Scheduler {
         decision: Decision,
         began: Instant,
         permit: OwnedSemaphorePermit,
+        turn: Option<Turn>,
     ) {
         match decision {
             Decision::Bind { node, volumes } if volumes.is_empty() && !self.has_claims(&pod) => {
                 self.bind(pod, node, began).await;
             }
-            decision => Box::pin(self.carry_out_in_steps(pod, decision, began, permit)).await,
+            decision => Box::pin(self.carry_out_in_steps(pod, decision, began, permit, turn)).await,
         }
     }
 
@@ -320,6 +326,7 @@ impl Scheduler {
         decision: Decision,
         began: Instant,
         permit: OwnedSemaphorePermit,
+        turn: Option<Turn>,
     ) {
         let (message, nominated, victims, outranked, is_held) = match decision {
             Decision::Bind { node, volumes } => {
@@ -329,14 +336,14 @@ impl Scheduler {
             }
             Decision::Failed { message } => {
                 let nominated = state::nominated(&pod.pod).map(|_| "");
-                return self.report_waiting(&pod, "SchedulerError", &message, nominated).await;
+                return self.report_waiting(&pod, "SchedulerError", &message, nominated, turn).await;
             }
             Decision::Wait { message, nominated, victims, outranked, is_held } => {
                 (message, nominated, victims, outranked, is_held)
             }
         };
         // Write the nomination before evicting victims, so that it survives a scheduler restart.
-        self.report_waiting(&pod, "Unschedulable", &message, nominated.as_deref()).await;
+        self.report_waiting(&pod, "Unschedulable", &message, nominated.as_deref(), turn).await;
         self.free_devices(&pod).await;
         for other in &outranked {
             self.clear_nomination(other).await;

@@ -1,5 +1,6 @@
 //! Writes scheduling results: bindings, events and the PodScheduled condition.
 
+use crate::report_order::Turn;
 use crate::{Scheduler, metrics, plugin_metrics};
 use isopod_api::json;
 use isopod_client::{Clock, EventType, SystemClock, object_reference};
@@ -71,8 +72,9 @@ impl Scheduler {
     /// Unassumes the pod, requeues it and clears its nominated node.
     pub(crate) async fn give_up(&self, pod: &PodInfo, message: &str) {
         self.return_devices(pod).await;
+        let turn = self.reports.next(&pod.uid);
         self.observe(|state, now| state.unassume(&pod.uid, now));
-        self.report_waiting(pod, "SchedulerError", message, Some("")).await;
+        self.report_waiting(pod, "SchedulerError", message, Some(""), Some(turn)).await;
     }
 
     /// Reports why a pod is unscheduled. `nominated` is its new nominated node; empty clears it.
@@ -82,8 +84,13 @@ impl Scheduler {
         reason: &str,
         message: &str,
         nominated: Option<&str>,
+        turn: Option<Turn>,
     ) {
-        if nominated.is_some() || !has_condition(&pod.pod, reason, message) {
+        let is_stale = match &turn {
+            Some(turn) => turn.wait().await,
+            None => false,
+        };
+        if is_stale || nominated.is_some() || !has_condition(&pod.pod, reason, message) {
             let mut status = json!({"conditions": [{
                 "type": "PodScheduled", "status": "False", "reason": reason, "message": message,
                 "observedGeneration": pod.pod.metadata.generation,
