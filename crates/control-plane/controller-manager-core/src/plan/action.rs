@@ -132,18 +132,21 @@ pub struct Action {
     pub on_err: Vec<Event>,
     /// Failures that count as success.
     pub tolerate: Tolerate,
+    /// Failures that abort the plan but record no event.
+    pub unreported: Tolerate,
     /// A precondition on the owner, checked with a live read.
     pub guard: Option<Guard>,
 }
 
 impl Action {
     fn new(write: Write) -> Self {
-        Self { write, on_ok: Vec::new(), on_err: Vec::new(), tolerate: Tolerate::default(), guard: None }
+        let none = Tolerate::default();
+        Self { write, on_ok: Vec::new(), on_err: Vec::new(), tolerate: none, unreported: none, guard: None }
     }
     /// The events for a failure. A conflict produces none: it means that the cache was stale, and the
     /// write is retried immediately.
     pub fn events_of(&self, error: &ApiError) -> &[Event] {
-        if error.is_conflict() { &[] } else { &self.on_err }
+        if error.is_conflict() || self.unreported.accepts(error) { &[] } else { &self.on_err }
     }
     /// Creates a typed object; the namespace comes from its metadata.
     pub fn create<K: Object>(object: &K) -> Self {

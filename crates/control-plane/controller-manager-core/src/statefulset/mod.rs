@@ -108,7 +108,7 @@ pub fn reconcile(set: &Arc<StatefulSet>, view: View, now: Timestamp) -> Plan {
         plan.then = Some(Box::new(move |outcome| {
             let skipped = !outcome.failures.is_empty() && outcome.results.len() <= writes;
             let steps = observed.filter(|_| skipped).map(Step::Status).into_iter().collect();
-            // A name that is taken is not worth an event, but its release may not wake the set.
+            // The release of a name that is taken may not wake the set.
             let retry =
                 outcome.results.iter().any(|result| result.as_ref().is_err_and(ApiError::is_already_exists));
             Plan { steps, retry, ..Plan::nothing() }

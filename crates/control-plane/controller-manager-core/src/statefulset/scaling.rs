@@ -150,10 +150,12 @@ impl Pass<'_> {
         }
         batch.events.extend(self.conflicts(&pod));
         claims.extend(self.repair_claims(&pod, false));
-        let create = Action::create(&pod)
+        let mut create = Action::create(&pod)
             .ok_event(self.succeeded("Create", "SuccessfulCreate", &pod))
             .err_event(failed(""))
-            .tolerating(Tolerate { terminating: true, already_exists: true, ..Tolerate::default() });
+            .tolerating(Tolerate { terminating: true, ..Tolerate::default() });
+        // A name that is taken is usually a stale cache. It stops the pass, which would count the pod as missing.
+        create.unreported.already_exists = true;
         batch.push(claims, create);
     }
 

@@ -123,6 +123,24 @@ fn parallel_creates_in_growing_batches() {
 }
 
 #[test]
+fn a_pod_name_that_is_taken_stops_the_pass_without_an_event() {
+    let mut w = world(json!({"podManagementPolicy": "Parallel", "replicas": 0}));
+    w.settle();
+    w.set.spec.as_mut().unwrap().replicas = Some(2);
+    let plan = w.plan();
+    let create = plan.actions().find(|action| action.write.target().name == "db-0").unwrap();
+    let error = |code, reason: &str| crate::plan::ApiError {
+        code,
+        reason: reason.into(),
+        message: String::new(),
+        namespace_terminating: false,
+    };
+    let taken = error(409, "AlreadyExists");
+    assert!(!create.tolerate.accepts(&taken) && create.events_of(&taken).is_empty());
+    assert_eq!(create.events_of(&error(403, "Forbidden")).len(), 1);
+}
+
+#[test]
 fn scaling_down_waits_for_a_lower_pod_to_be_available() {
     let mut w = world(json!({"minReadySeconds": 60}));
     w.settle();
