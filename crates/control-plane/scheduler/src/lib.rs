@@ -276,8 +276,7 @@ impl Scheduler {
                             Some(permit) => permit,
                             None => self.permit().await,
                         };
-                        let is_bound = matches!(decision, Decision::Bind { .. });
-                        let turn = (!is_bound).then(|| self.reports.next(&pod.uid));
+                        let turn = self.reports.next(&pod.uid);
                         tokio::spawn(self.clone().carry_out(pod, decision, began, permit, turn));
                     }
                     decided += 1;
@@ -310,10 +309,11 @@ impl Scheduler {
         decision: Decision,
         began: Instant,
         permit: OwnedSemaphorePermit,
-        turn: Option<Turn>,
+        turn: Turn,
     ) {
         match decision {
             Decision::Bind { node, volumes } if volumes.is_empty() && !self.has_claims(&pod) => {
+                turn.pass().await;
                 self.bind(pod, node, began).await;
             }
             decision => Box::pin(self.carry_out_in_steps(pod, decision, began, permit, turn)).await,
@@ -326,12 +326,13 @@ impl Scheduler {
         decision: Decision,
         began: Instant,
         permit: OwnedSemaphorePermit,
-        turn: Option<Turn>,
+        turn: Turn,
     ) {
         let (message, nominated, victims, outranked, is_held) = match decision {
             Decision::Bind { node, volumes } => {
                 // Provisioning may take minutes, and must not block other bindings.
                 drop(permit);
+                turn.pass().await;
                 return self.prepare_and_bind(pod, node, volumes, began).await;
             }
             Decision::Failed { message } => {

@@ -74,7 +74,7 @@ impl Scheduler {
         self.return_devices(pod).await;
         let turn = self.reports.next(&pod.uid);
         self.observe(|state, now| state.unassume(&pod.uid, now));
-        self.report_waiting(pod, "SchedulerError", message, Some(""), Some(turn)).await;
+        self.report_waiting(pod, "SchedulerError", message, Some(""), turn).await;
     }
 
     /// Reports why a pod is unscheduled. `nominated` is its new nominated node; empty clears it.
@@ -84,12 +84,9 @@ impl Scheduler {
         reason: &str,
         message: &str,
         nominated: Option<&str>,
-        turn: Option<Turn>,
+        turn: Turn,
     ) {
-        let is_stale = match &turn {
-            Some(turn) => turn.wait().await,
-            None => false,
-        };
+        let is_stale = turn.wait().await;
         if is_stale || nominated.is_some() || !has_condition(&pod.pod, reason, message) {
             let mut status = json!({"conditions": [{
                 "type": "PodScheduled", "status": "False", "reason": reason, "message": message,

@@ -35,6 +35,11 @@ impl Turn {
         previous.cancelled().await;
         true
     }
+
+    /// Waits for the previous report, which would otherwise mark a bound pod as unscheduled.
+    pub(crate) async fn pass(self) {
+        self.wait().await;
+    }
 }
 
 impl Drop for Turn {
