@@ -29,6 +29,7 @@ mod parts;
 mod process;
 #[cfg(test)]
 mod reference;
+mod restart;
 mod role;
 mod run_dir;
 mod server;
@@ -196,6 +197,7 @@ fn main() -> ExitCode {
         translated.notes.iter().for_each(|note| tracing::warn!("{note}"));
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
         let ran = runtime.block_on(run(command)).and_then(|()| output::finish());
+        restart::execute_if_requested();
         // Remaining tasks are blocked on a disk or a file server, possibly forever.
         runtime.shutdown_timeout(LEFT_OVER_TIME_MAX);
         ran

@@ -1,17 +1,19 @@
 //! Graceful shutdown on SIGTERM and SIGINT.
 
+use crate::restart;
 use anyhow::{Context, Result};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-/// Waits for SIGTERM or SIGINT.
+/// Waits for SIGTERM, SIGINT or a [restart](restart::request).
 pub(crate) async fn stop_signal() -> Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     tokio::select! {
-        _ = terminate.recv() => {}
-        _ = interrupt.recv() => {}
+        _ = terminate.recv() => restart::cancel(),
+        _ = interrupt.recv() => restart::cancel(),
+        () = restart::requested() => {}
     }
     Ok(())
 }

@@ -1,0 +1,146 @@
+//! Restarts a running server or agent in place: the components stop, and the process executes a program.
+//!
+//! The PID, the log and the environment stay, so a service manager notices nothing. Containers keep running, as on any
+//! restart. SIGTERM and SIGINT cancel a pending restart.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::Notify;
+use tracing::{error, warn};
+
+/// The running binary, even if its file has been replaced or removed.
+const RUNNING: &str = "/proc/self/exe";
+/// Flags that only the first start needs. Their token may have expired, and `isopod up` removes its file.
+const JOIN_FLAGS: [&str; 2] = ["--server", "--token"];
+
+struct State {
+    pending: Option<Command>,
+    /// Whether a signal has asked the process to exit.
+    is_exiting: bool,
+    /// Environment variables for the next program.
+    variables: Vec<(&'static str, String)>,
+}
+
+static STATE: Mutex<State> = Mutex::new(State { pending: None, is_exiting: false, variables: Vec::new() });
+static REQUESTED: Notify = Notify::const_new();
+static HAS_JOINED: AtomicBool = AtomicBool::new(false);
+
+fn state() -> MutexGuard<'static, State> {
+    STATE.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The path that this process was started from, which may hold another binary by now.
+pub(crate) fn program() -> PathBuf {
+    let path = std::env::current_exe().unwrap_or_else(|_| RUNNING.into());
+    match path.as_os_str().as_bytes().strip_suffix(b" (deleted)") {
+        Some(replaced) => std::ffi::OsStr::from_bytes(replaced).into(),
+        None => path,
+    }
+}
+
+/// The arguments that start this server or agent again, without the program's name.
+pub(crate) fn arguments() -> Vec<OsString> {
+    let given = std::env::args_os().skip(1).collect();
+    if HAS_JOINED.load(Ordering::Relaxed) { without_join_flags(given) } else { given }
+}
+
+/// The command that starts this server or agent again.
+pub(crate) fn same_command() -> Command {
+    let mut command = Command::new(program());
+    command.args(arguments());
+    command
+}
+
+/// Records that startup has completed, so that the next one does not join again.
+pub(crate) fn mark_joined() {
+    HAS_JOINED.store(true, Ordering::Relaxed);
+}
+
+/// Sets an environment variable for the program that a restart executes.
+pub(crate) fn pass_on(name: &'static str, value: String) {
+    let variables = &mut state().variables;
+    variables.retain(|(other, _)| *other != name);
+    variables.push((name, value));
+}
+
+/// Stops the components as SIGTERM does, and then executes `command`; after `patience` it does so even if some still
+/// run. Does nothing if the process is already stopping. Must be called within the runtime.
+pub(crate) fn request(command: Command, patience: Duration) {
+    let mut state = state();
+    if state.is_exiting || state.pending.is_some() {
+        return;
+    }
+    state.pending = Some(command);
+    let signals = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()));
+    if let (Ok(mut terminate), Ok(mut interrupt)) = signals {
+        tokio::spawn(async move {
+            tokio::select! {
+                _ = terminate.recv() => cancel(),
+                _ = interrupt.recv() => cancel(),
+                () = tokio::time::sleep(patience) => execute_if_requested(),
+            }
+        });
+    }
+    REQUESTED.notify_one();
+}
+
+/// Waits for a [`request`]. Only one caller is woken.
+pub(crate) async fn requested() {
+    REQUESTED.notified().await;
+}
+
+/// Makes the process exit instead of restarting.
+pub(crate) fn cancel() {
+    let mut state = state();
+    (state.pending, state.is_exiting) = (None, true);
+}
+
+/// Executes the requested command or, if that fails, the running binary. Returns only if no restart was requested.
+pub(crate) fn execute_if_requested() {
+    // Held to the end, so that no other thread lets the process exit meanwhile.
+    let mut state = state();
+    let Some(mut command) = state.pending.take() else { return };
+    let error = command.envs(state.variables.clone()).exec();
+    warn!(program = ?command.get_program(), %error, "failed to execute, restarting the running binary");
+    let error = Command::new(RUNNING).arg0(program()).args(arguments()).envs(state.variables.clone()).exec();
+    error!(%error, "failed to restart");
+    std::process::exit(1);
+}
+
+fn without_join_flags(given: Vec<OsString>) -> Vec<OsString> {
+    let mut kept = Vec::new();
+    let mut given = given.into_iter();
+    while let Some(argument) = given.next() {
+        let after_name = |flag: &str| argument.as_bytes().strip_prefix(flag.as_bytes());
+        match JOIN_FLAGS.into_iter().find_map(after_name) {
+            Some([]) => drop(given.next()),
+            Some([b'=', ..]) => {}
+            _ => kept.push(argument),
+        }
+    }
+    kept
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_that_has_joined_restarts_without_the_join_flags() {
+        for (given, kept) in [
+            ("agent --server https://a:6443 --token t --max-pods 7", "agent --max-pods 7"),
+            ("server --token=@/d/join.token --server=https://a:6443", "server"),
+            ("server --token-auth-file f --etcd-servers=u", "server --token-auth-file f --etcd-servers=u"),
+        ] {
+            let found = without_join_flags(given.split(' ').map(OsString::from).collect());
+            assert_eq!(found.join(" ".as_ref()), kept);
+        }
+    }
+}
