@@ -42,6 +42,10 @@ impl Cache {
         Some(message)
     }
 
+    pub(crate) fn clear(&self) {
+        self.0.lock().clear();
+    }
+
     /// Caches a response for its TTL.
     pub(crate) fn put(&self, question: CacheKey, message: &Message) {
         let Some(keep) = lifetime(message) else { return };

@@ -2,7 +2,9 @@
 
 use crate::config::Config;
 use crate::forward::Forwarder;
+use crate::resolv_conf::ResolvConf;
 use crate::resolve::Resolver;
+use crate::rules::{RuleSettings, Rules};
 use crate::server;
 use crate::zone::{Endpoint, Kind, Service, Zone};
 use hickory_proto::op::{Message, ResponseCode};
@@ -66,6 +68,7 @@ fn upstream_answer(request: &[u8], limit: usize) -> Option<Vec<u8>> {
 struct Server {
     at: SocketAddr,
     asked: Arc<AtomicUsize>,
+    resolver: Arc<Resolver>,
     stop: CancellationToken,
 }
 
@@ -88,12 +91,13 @@ impl Server {
         };
         put("many", Kind::Headless((1..=200).map(endpoint).collect()));
         let asked = Arc::new(AtomicUsize::new(0));
-        let forwarder = Forwarder::to(&[upstream(asked.clone()).await]);
+        let forwarder = Forwarder::with(ResolvConf::fixed(&[upstream(asked.clone()).await]));
         let sockets = server::bind(&config).await.unwrap();
         let at = sockets.addresses()[0];
         let stop = CancellationToken::new();
-        tokio::spawn(sockets.serve(Arc::new(Resolver::new(zone, forwarder)), None, stop.clone()));
-        Self { at, asked, stop }
+        let resolver = Arc::new(Resolver::new(zone, forwarder));
+        tokio::spawn(sockets.serve(resolver.clone(), None, stop.clone()));
+        Self { at, asked, resolver, stop }
     }
 
     async fn dig(&self, question: &str) -> String {
@@ -191,14 +195,53 @@ async fn length_and_oddities() {
 }
 
 #[tokio::test]
-async fn a_server_that_does_not_answer_is_asked_last() {
+async fn stub_domains_hosts_and_rewrites() {
+    let server = Server::start().await;
+    let example = "example.org. 30 IN A 192.0.2.1";
+    server.check("example.org", "NOERROR", &[example]).await;
+    let asked_stub = Arc::new(AtomicUsize::new(0));
+    let rewrites = "*.test web.ns.svc.cluster.local\n*.org example.org\n*.example *.x.example";
+    let data = [
+        ("stubDomains".to_owned(), format!("org {}", upstream(asked_stub.clone()).await)),
+        ("hosts".to_owned(), "192.0.2.7 git.test".to_owned()),
+        ("rewrites".to_owned(), rewrites.to_owned()),
+    ];
+    let domain = Name::from_ascii("cluster.local.").unwrap();
+    server.resolver.set_rules(Rules::parse(&data.into(), &RuleSettings { domain, own: vec![], ttl: 5 }).0);
+
+    server.check("www.org", "NOERROR", &["www.org. 5 IN CNAME example.org.", example]).await;
+    assert_eq!(asked_stub.load(Ordering::SeqCst), 1, "the cached answer was another server's");
+    server.check("git.test", "NOERROR", &["git.test. 5 IN A 192.0.2.7"]).await;
+    server.check("git.test AAAA", "NOERROR", &[]).await;
+    server.check("-x 192.0.2.7", "NOERROR", &["7.2.0.192.in-addr.arpa. 5 IN PTR git.test."]).await;
+    let web = ["a.test. 5 IN CNAME web.ns.svc.cluster.local.", "web.ns.svc.cluster.local. 5 IN A 10.43.0.80"];
+    server.check("a.test", "NOERROR", &web).await;
+    server.check("a.example", "NXDOMAIN", &["a.example. 5 IN CNAME a.x.example."]).await;
+    server.stop.cancel();
+}
+
+#[tokio::test]
+async fn a_silent_server_is_probed_and_used_again_once_it_answers() {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-    let (silent, working) = (socket.local_addr().unwrap(), upstream(Arc::default()).await);
-    let forwarder = Forwarder::to(&[silent, working]);
-    assert_eq!(forwarder.responsive_first(), [silent, working]);
+    let asked_second = Arc::new(AtomicUsize::new(0));
+    let servers = [socket.local_addr().unwrap(), upstream(asked_second.clone()).await];
+    let forwarder = Forwarder::with(ResolvConf::fixed(&servers));
     let name = Name::from_ascii("example.org.").unwrap();
-    forwarder.ask(&name, RecordType::A, false, false).await.unwrap();
-    assert_eq!(forwarder.responsive_first(), [working, silent]);
+    let ask = async || {
+        let before = asked_second.load(Ordering::SeqCst);
+        forwarder.ask(None, &name, RecordType::A, false, false).await.unwrap();
+        asked_second.load(Ordering::SeqCst) > before
+    };
+    assert!(ask().await);
+    tokio::spawn(async move {
+        let mut buffer = [0; 4096];
+        while let Ok((length, client)) = socket.recv_from(&mut buffer).await {
+            let _ = socket.send_to(&upstream_answer(&buffer[..length], 512).unwrap(), client).await;
+        }
+    });
+    assert!(ask().await, "a client waited for the silent server");
+    let recovered = async { while ask().await {} };
+    tokio::time::timeout(std::time::Duration::from_secs(60), recovered).await.unwrap();
 }
 
 #[tokio::test]

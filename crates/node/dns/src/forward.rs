@@ -5,16 +5,15 @@
 
 use crate::cache::{Cache, CacheKey, cap_ttls};
 use crate::config::Config;
+use crate::health::Health;
 use crate::metrics::METRICS;
-use crate::resolv_conf;
+use crate::resolv_conf::ResolvConf;
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
 use parking_lot::Mutex;
-use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
@@ -30,22 +29,13 @@ const TOTAL_TIMEOUT: Duration = Duration::from_millis(4500);
 /// The EDNS payload size advertised upstream, which avoids fragmentation nearly everywhere (DNS flag day 2020).
 pub(crate) const UDP_PAYLOAD_BYTES: u16 = 1232;
 
-/// How often `resolv.conf` is checked for changes.
-const REREAD: Duration = Duration::from_secs(5);
-
-/// How long a server that did not answer is asked after the others.
-const AVOID: Duration = Duration::from_secs(30);
-
-struct Servers {
-    list: Arc<[SocketAddr]>,
-    modified: Option<SystemTime>,
-    looked: Option<Instant>,
-}
+/// Timeout for all attempts while every server is down.
+const DOWN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Why a query could not be answered.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ForwardError {
-    #[error("no upstream nameserver: resolv.conf lists only this server")]
+    #[error("no upstream nameserver: resolv.conf lists none, or only this server")]
     NoServer,
     #[error("too many concurrent upstream queries")]
     Busy,
@@ -55,11 +45,8 @@ pub(crate) enum ForwardError {
 
 /// The forwarder.
 pub(crate) struct Forwarder {
-    resolv_conf: PathBuf,
-    own: Vec<IpAddr>,
-    servers: Mutex<Servers>,
-    /// The servers that did not answer, and until when they are avoided.
-    avoided: Mutex<HashMap<SocketAddr, Instant>>,
+    resolv_conf: Mutex<ResolvConf>,
+    health: Arc<Mutex<Health>>,
     slots: Semaphore,
     cache: Cache,
 }
@@ -69,32 +56,30 @@ impl Forwarder {
     pub(crate) fn new(config: &Config, own: &[SocketAddr]) -> Self {
         // On the fallback port, the same address may be that of the host's own resolver.
         let own = own.iter().filter(|address| Some(address.port()) != config.fallback_port);
+        let own = own.map(SocketAddr::ip).chain(config.service_ip).collect();
+        Self::with(ResolvConf::new(config.resolv_conf.clone(), own))
+    }
+
+    pub(crate) fn with(resolv_conf: ResolvConf) -> Self {
         Self {
-            resolv_conf: config.resolv_conf.clone(),
-            own: own.map(SocketAddr::ip).chain(config.service_ip).collect(),
-            servers: Mutex::new(Servers { list: Arc::from([]), modified: None, looked: None }),
-            avoided: Mutex::default(),
+            resolv_conf: Mutex::new(resolv_conf),
+            health: Arc::default(),
             slots: Semaphore::new(CONCURRENT_MAX),
             cache: Cache::default(),
         }
     }
 
-    /// Forwards to fixed servers, for tests.
-    #[cfg(test)]
-    pub(crate) fn to(servers: &[SocketAddr]) -> Self {
-        let forever = Instant::now() + Duration::from_secs(86_400);
-        Self {
-            resolv_conf: PathBuf::new(),
-            own: vec![],
-            servers: Mutex::new(Servers { list: Arc::from(servers), modified: None, looked: Some(forever) }),
-            avoided: Mutex::default(),
-            slots: Semaphore::new(CONCURRENT_MAX),
-            cache: Cache::default(),
-        }
+    /// Forgets all answers and failures, because other servers are responsible from now on.
+    pub(crate) fn reset(&self) {
+        self.cache.clear();
+        *self.health.lock() = Health::default();
     }
 
-    /// An answer from the cache.
+    /// An answer from the cache. Every forwarded query starts here, so this is where `resolv.conf` is refreshed.
     pub(crate) fn cached(&self, name: &Name, wanted: RecordType, dnssec: bool) -> Option<Message> {
+        if self.resolv_conf.lock().refresh() {
+            self.reset();
+        }
         let found = self.cache.get(&question(name, wanted, dnssec));
         if found.is_some() {
             METRICS.cache_hits.inc();
@@ -102,20 +87,30 @@ impl Forwarder {
         found
     }
 
-    /// Queries the upstream servers. `stream`: the client uses TCP and accepts responses of any length.
+    /// Queries the `stub` servers, or else those of `resolv.conf`. `stream`: the client uses TCP and accepts responses of
+    /// any length.
     pub(crate) async fn ask(
         &self,
+        stub: Option<&[SocketAddr]>,
         name: &Name,
         wanted: RecordType,
         dnssec: bool,
         stream: bool,
     ) -> Result<Message, ForwardError> {
         let _slot = self.slots.try_acquire().map_err(|_| ForwardError::Busy)?;
-        let servers = self.responsive_first();
-        if servers.is_empty() {
+        let default = self.resolv_conf.lock().servers();
+        let plan = self.health.lock().plan(stub.unwrap_or(&default), Instant::now());
+        if plan.order.is_empty() {
             return Err(ForwardError::NoServer);
         }
-        let answer = timeout(TOTAL_TIMEOUT, self.try_servers(&servers, name, wanted, dnssec, stream));
+        for server in plan.probes {
+            let (health, query) = (self.health.clone(), query(name, wanted, dnssec));
+            tokio::spawn(async move {
+                attempt(&health, server, &query).await;
+            });
+        }
+        let limit = if plan.all_down { DOWN_TIMEOUT } else { TOTAL_TIMEOUT };
+        let answer = timeout(limit, self.try_servers(&plan.order, name, wanted, dnssec, stream));
         let mut answer = answer.await.ok().flatten().ok_or(ForwardError::Unanswered)?;
         cap_ttls(&mut answer);
         self.cache.put(question(name, wanted, dnssec), &answer);
@@ -133,14 +128,8 @@ impl Forwarder {
     ) -> Option<Message> {
         let mut failure = None;
         for server in servers.iter().chain(servers) {
-            METRICS.forwarded.inc();
             let query = query(name, wanted, dnssec);
-            let mut answer = timeout(TRY_TIMEOUT, over_udp(*server, &query)).await.ok().and_then(Result::ok);
-            if answer.is_some() {
-                self.avoided.lock().remove(server);
-            } else {
-                self.avoided.lock().insert(*server, Instant::now() + AVOID);
-            }
+            let mut answer = attempt(&self.health, *server, &query).await;
             if stream && answer.as_ref().is_some_and(|a| a.metadata.truncation) {
                 let whole = timeout(TRY_TIMEOUT, over_tcp(*server, &query)).await;
                 answer = whole.ok().and_then(Result::ok).or(answer);
@@ -157,40 +146,20 @@ impl Forwarder {
         }
         failure
     }
+}
 
-    /// The servers in the order in which they are asked, so that a dead one does not delay every query.
-    pub(crate) fn responsive_first(&self) -> Vec<SocketAddr> {
-        let (servers, now) = (self.servers(), Instant::now());
-        let mut avoided = self.avoided.lock();
-        avoided.retain(|_, until| *until > now);
-        let (last, mut first): (Vec<SocketAddr>, Vec<SocketAddr>) =
-            servers.iter().copied().partition(|server| avoided.contains_key(server));
-        first.extend(last);
-        first
-    }
-
-    fn servers(&self) -> Arc<[SocketAddr]> {
-        let mut servers = self.servers.lock();
-        let now = Instant::now();
-        if servers.looked.is_some_and(|looked| looked + REREAD > now) {
-            return servers.list.clone();
+/// Sends one query over UDP, and records whether the server responded.
+async fn attempt(health: &Mutex<Health>, server: SocketAddr, query: &Message) -> Option<Message> {
+    METRICS.forwarded.inc();
+    let answer = timeout(TRY_TIMEOUT, over_udp(server, query)).await.ok().and_then(Result::ok);
+    if answer.is_none() {
+        if health.lock().missed(server, Instant::now()) {
+            tracing::warn!(%server, "upstream DNS server does not answer");
         }
-        servers.looked = Some(now);
-        let modified = std::fs::metadata(&self.resolv_conf).and_then(|m| m.modified()).ok();
-        if modified.is_none() || modified != servers.modified {
-            match std::fs::read_to_string(&self.resolv_conf) {
-                Ok(text) => {
-                    servers.list = resolv_conf::servers(&text, &self.own).into();
-                    servers.modified = modified;
-                    tracing::info!(servers = ?servers.list, "using upstream DNS servers");
-                }
-                Err(error) => {
-                    tracing::warn!(file = %self.resolv_conf.display(), error = %error, "failed to read resolv.conf");
-                }
-            }
-        }
-        servers.list.clone()
+    } else if health.lock().answered(server) {
+        tracing::info!(%server, "upstream DNS server answers again");
     }
+    answer
 }
 
 fn question(name: &Name, wanted: RecordType, dnssec: bool) -> CacheKey {

@@ -2,7 +2,7 @@
 //!
 //! The zone ([`zone`], pure) is an index kept current by watches. A query for a cluster name takes a few hash lookups
 //! on the receiving task. Other queries go through a small cache to the nameservers in the node's `resolv.conf`, with
-//! limits on concurrency and time.
+//! limits on concurrency and time. A ConfigMap adds stub domains, hosts and rewrites.
 //!
 //! Every node runs a server, which listens on an address of the node (the pod network's gateway). Pods send queries
 //! to the cluster IP of the Service `kube-system/kube-dns`, and their node's kube-proxy forwards them to the local
@@ -13,12 +13,15 @@
 mod cache;
 mod clients;
 mod config;
+mod config_map;
 mod convert;
 mod forward;
+mod health;
 mod metrics;
 mod publish;
 mod resolv_conf;
 mod resolve;
+mod rules;
 mod server;
 mod watch;
 pub mod zone;
@@ -76,12 +79,17 @@ pub fn run_shared(
         let sockets = server::bind(&config).await?;
         let at = sockets.addresses();
         tracing::info!(addresses = ?at, domain = %config.domain, "cluster DNS is serving");
+        let domain = zone.domain().clone();
         let resolver = Arc::new(resolve::Resolver::new(zone, forward::Forwarder::new(&config, &at)));
+        let client = informers.client();
+        let mut rules = config_map::RuleWatch::new(&config, client, domain, &at, resolver.clone());
+        rules.read_first().await;
         if let Some(listening) = &config.listening {
             listening.send_replace(at.clone());
         }
         tokio::join!(
             sockets.serve(resolver, config.clients.clone(), shutdown.clone()),
+            shutdown.run_until_cancelled(rules.follow()),
             publish::run(&config, informers, &at, &shutdown),
             metrics::serve(config.metrics_bind_address, &shutdown),
         );

@@ -2,9 +2,11 @@
 
 use crate::forward::{Forwarder, UDP_PAYLOAD_BYTES};
 use crate::metrics::METRICS;
+use crate::rules::Rules;
 use crate::zone::{Lookup, Zone};
 use hickory_proto::op::{Edns, Message, MessageType, Metadata, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{DNSClass, Name, Record, RecordType};
+use parking_lot::RwLock;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -18,6 +20,7 @@ const PAYLOAD_BYTES_MIN: u16 = 512;
 pub(crate) struct Resolver {
     zone: Arc<Zone>,
     forwarder: Forwarder,
+    rules: RwLock<Arc<Rules>>,
     turn: AtomicUsize,
 }
 
@@ -38,11 +41,21 @@ pub(crate) struct PendingQuery {
     wanted: RecordType,
     dnssec: bool,
     aliases: usize,
+    /// A query is rewritten at most once, since the target of a wildcard may match that wildcard.
+    rewritten: bool,
 }
 
 impl Resolver {
     pub(crate) fn new(zone: Arc<Zone>, forwarder: Forwarder) -> Self {
-        Self { zone, forwarder, turn: AtomicUsize::new(0) }
+        Self { zone, forwarder, rules: RwLock::default(), turn: AtomicUsize::new(0) }
+    }
+
+    /// Replaces the administrator's rules.
+    pub(crate) fn set_rules(&self, rules: Rules) {
+        if **self.rules.read() != rules {
+            *self.rules.write() = Arc::new(rules);
+            self.forwarder.reset();
+        }
     }
 
     /// Resolves from the zone and the cache; takes microseconds and never blocks. Also returns the size limit of a UDP
@@ -94,16 +107,36 @@ impl Resolver {
             wanted: query.query_type,
             dnssec: request.edns.as_ref().is_some_and(|edns| edns.flags().dnssec_ok),
             aliases: 0,
+            rewritten: false,
         };
         self.advance(pending)
+    }
+
+    /// Looks up the next name in the hosts, the rewrites and the zone, in this order.
+    fn lookup(&self, pending: &mut PendingQuery) -> Lookup {
+        let (rules, name, wanted) = (self.rules.read(), &pending.next, pending.wanted);
+        if let Some(records) = rules.host(name, wanted) {
+            return records;
+        }
+        if !pending.rewritten
+            && let Some(alias) = rules.rewrite(name)
+        {
+            pending.rewritten = true;
+            return alias;
+        }
+        match self.zone.lookup(name, wanted, self.turn.fetch_add(1, Ordering::Relaxed)) {
+            // After the zone, so that a further name for a cluster IP does not replace its PTR record.
+            Lookup::NotOurs => rules.reverse(name, wanted).unwrap_or(Lookup::NotOurs),
+            ours => ours,
+        }
     }
 
     /// Continues until the answer is complete or needs an upstream query.
     fn advance(&self, mut pending: PendingQuery) -> Step {
         loop {
-            let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-            let PendingQuery { answer, next, wanted, .. } = &mut pending;
-            match self.zone.lookup(next, *wanted, turn) {
+            let lookup = self.lookup(&mut pending);
+            let PendingQuery { answer, next, .. } = &mut pending;
+            match lookup {
                 Lookup::NotOurs => break,
                 Lookup::NoName => {
                     answer.metadata.authoritative = true;
@@ -145,7 +178,9 @@ impl Resolver {
 
     /// Completes a request by querying upstream. `stream`: the client uses TCP and accepts responses of any length.
     pub(crate) async fn finish(&self, pending: PendingQuery, stream: bool) -> Message {
-        match self.forwarder.ask(&pending.next, pending.wanted, pending.dnssec, stream).await {
+        let rules = self.rules.read().clone();
+        let stub = rules.stub_servers(&pending.next);
+        match self.forwarder.ask(stub, &pending.next, pending.wanted, pending.dnssec, stream).await {
             Ok(upstream) => merge(pending.answer, upstream),
             Err(error) => {
                 tracing::debug!(name = %pending.next, error = %error, "failed to forward DNS query");

@@ -45,6 +45,11 @@ impl Zone {
         Self { settings, domain, index: RwLock::default() }
     }
 
+    /// The cluster's domain.
+    pub(crate) fn domain(&self) -> &Name {
+        &self.domain
+    }
+
     /// Adds, updates or removes a Service.
     pub fn set_service(&self, namespace: &str, name: &str, service: Option<Service>) {
         self.index.write().set_service(namespace, name, service);
