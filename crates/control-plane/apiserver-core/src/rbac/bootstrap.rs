@@ -287,6 +287,7 @@ fn role_bindings() -> Vec<Value> {
         ),
         // It publishes itself as the Service `kube-dns`.
         system("isopod:cluster-dns", "isopod:cluster-dns", vec![user("system:kube-dns")]),
+        system("isopod:dns-rules", "isopod:dns-rules", vec![user("system:kube-dns"), group("system:nodes")]),
         system("isopod:ingress", "isopod:ingress", vec![user("isopod:ingress")]),
     ]
 }
