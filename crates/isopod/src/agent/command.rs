@@ -152,8 +152,15 @@ pub(crate) async fn run(flags: ParsedFlags<AgentArgs>) -> Result<()> {
             ..args.network.proxy.config(&joined.node)?
         };
         let informers = isopod_client::Informers::new(client.clone(), shutdown.clone());
-        let network =
-            super::start_node(node, client.clone(), informers.clone(), &mut parts, &shutdown).await?;
+        let network = super::start_node(
+            node,
+            Some(dns.local()),
+            client.clone(),
+            informers.clone(),
+            &mut parts,
+            &shutdown,
+        )
+        .await?;
         dns.run(Role::Agent, network.clone(), informers.clone(), &mut parts, &shutdown);
         network.follow_service_cidrs(&informers, &shutdown);
         let (told, hidden) = watch::channel(None);

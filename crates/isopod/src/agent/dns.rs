@@ -2,9 +2,10 @@
 //!
 //! Every node answers its own pods: kube-proxy learns in-process where the DNS server listens. Servers also publish
 //! theirs in the `kube-dns` Service, for nodes that run none. An agent only reads Services, EndpointSlices and
-//! namespaces, which its node identity may read anyway for kube-proxy and network policies.
+//! namespaces, which its node identity may read anyway for kube-proxy and network policies, and the ConfigMap
+//! with the DNS rules.
 
-use super::{Node, NodeNetwork, resolv_conf};
+use super::{Node, NodeNetwork, kubelet_config};
 use anyhow::{Context, Result};
 use ipnet::IpNet;
 use isopod_client::Informers;
@@ -36,18 +37,22 @@ pub(super) struct ClusterDns {
 impl ClusterDns {
     pub(super) fn new(node: &Node, service_ip: IpAddr) -> Self {
         let (sender, listening) = watch::channel(Vec::new());
+        let defaults = isopod_dns::Config::new(&node.name, node.addresses.clone());
+        // The kubelet's file, which is what CoreDNS would inherit. An invalid configuration stops the node's start.
+        let resolv_conf = kubelet_config(node).ok().map(|kubelet| kubelet.resolv_conf);
+        let resolv_conf = resolv_conf.filter(|path| !path.as_os_str().is_empty());
         let config = isopod_dns::Config {
             domain: node.cluster_domain.clone(),
             service_ip: Some(service_ip),
             cluster_cidrs: [&node.cluster_cidrs[..], &node.service_cidrs[..]].concat(),
-            resolv_conf: resolv_conf(),
+            resolv_conf: resolv_conf.unwrap_or_else(|| defaults.resolv_conf.clone()),
             listening: Some(sender),
-            ..isopod_dns::Config::new(&node.name, node.addresses.clone())
+            ..defaults
         };
         Self { config, local: LocalDns { service_ip, listening } }
     }
 
-    /// The local DNS address, for kube-proxy.
+    /// The local DNS address, for kube-proxy and the kubelet.
     pub(super) fn local(&self) -> LocalDns {
         self.local.clone()
     }

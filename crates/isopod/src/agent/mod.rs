@@ -67,13 +67,6 @@ pub(crate) struct Node {
     pub(crate) tuning: Tuning,
 }
 
-/// The resolv.conf with the upstream nameservers: pods cannot reach systemd-resolved's stub on loopback.
-fn resolv_conf() -> PathBuf {
-    let real = Path::new("/run/systemd/resolve/resolv.conf");
-    let text = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
-    if text.contains("127.0.0.53") && real.exists() { real.to_owned() } else { "/etc/resolv.conf".into() }
-}
-
 pub(crate) fn kubelet_config(node: &Node) -> Result<isopod_kubelet::Config> {
     let primary = *node.addresses.first().context("the node has no IP address")?;
     let mut config = isopod_kubelet::Config {
@@ -85,7 +78,6 @@ pub(crate) fn kubelet_config(node: &Node) -> Result<isopod_kubelet::Config> {
         static_pod_dir: node.manifests.clone(),
         cluster_dns: node.cluster_dns.clone(),
         cluster_domain: node.cluster_domain.clone(),
-        resolv_conf: resolv_conf(),
         max_pods: node.max_pods,
         user_namespace_ids_per_pod: node.flags.user_namespace_ids_per_pod,
         image_credentials: node.flags.images.verification()?,
@@ -112,13 +104,15 @@ pub(crate) fn kubelet_config(node: &Node) -> Result<isopod_kubelet::Config> {
 /// Starts the pod network, the runtime, the kubelet and NetworkPolicy enforcement, which uses `informers`.
 pub(crate) async fn start_node(
     node: Node,
+    dns: Option<isopod_proxy::LocalDns>,
     client: kube::Client,
     informers: Informers,
     parts: &mut JoinSet<Result<()>>,
     shutdown: &CancellationToken,
 ) -> Result<NodeNetwork> {
     // Errors in it are reported before anything starts.
-    let config = kubelet_config(&node)?;
+    let mut config = kubelet_config(&node)?;
+    config.node_dns = dns.map(|dns| dns.listening);
     let network = NodeNetwork::start(&node, client.clone()).await?;
     crate::run_dir::claim(&node.data_dir, &node.run_dir)?;
     let policies = Policies::default();
@@ -250,7 +244,9 @@ pub(crate) async fn start(
     // Servers connect to each other directly, so none is behind NAT.
     let (_, hidden) = watch::channel(None);
     let wireguard = wireguard(config.overlay, client.clone(), &config.data_dir, hidden);
-    let network = start_node(node, client, plane.informers.clone(), &mut plane.parts, shutdown).await?;
+    let network =
+        start_node(node, Some(dns.local()), client, plane.informers.clone(), &mut plane.parts, shutdown)
+            .await?;
     label_control_plane(plane.admin_client(), &config.node_name, &mut plane.parts, shutdown);
     network.follow_service_cidrs(&plane.informers, shutdown);
     let client = plane.client("system:kube-proxy");

@@ -196,7 +196,8 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
             start_on(&node, &endpoint, images.as_deref(), client, &mut parts, &shutdown)?;
         } else {
             let informers = isopod_client::Informers::new(client.clone(), shutdown.clone());
-            let network = crate::agent::start_node(node, client, informers, &mut parts, &shutdown).await?;
+            let network =
+                crate::agent::start_node(node, None, client, informers, &mut parts, &shutdown).await?;
             if let Some(network) = network.built_in().filter(|network| network.pod_cidrs().is_empty()) {
                 network.set_pod_cidrs(&flags.pod_cidr).await.context("--pod-cidr")?;
             }

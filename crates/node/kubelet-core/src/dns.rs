@@ -1,6 +1,10 @@
 //! Resolver configuration of a pod, from its DNS policy, its own DNS settings and the node's resolv.conf.
+//!
+//! Unlike upstream, a nameserver that only the node can reach, such as systemd-resolved's on loopback, is not copied into
+//! a pod that has its own network namespace.
 
 use k8s_openapi::api::core::v1::Pod;
+use std::net::IpAddr;
 
 use crate::spec;
 
@@ -49,6 +53,57 @@ impl Resolver {
             }
         }
         out
+    }
+
+    /// What upstream gives pods when `resolvConf` is empty: the local nameserver and no search domain.
+    #[must_use]
+    pub fn local(node_ips: &[IpAddr]) -> Self {
+        let loopback = |ip: &IpAddr| if ip.is_ipv6() { "::1" } else { "127.0.0.1" }.to_owned();
+        let servers = node_ips.iter().map(loopback).collect();
+        Self { servers, searches: vec![".".to_owned()], ..Self::default() }
+    }
+
+    /// The nameservers that can be reached from another network namespace.
+    #[must_use]
+    pub fn reachable_servers(&self) -> Vec<String> {
+        self.servers.iter().filter(|server| !is_node_only(server)).cloned().collect()
+    }
+
+    /// Whether `pod` would inherit nameservers from this resolver of its node that it cannot reach. Without any, libc
+    /// uses loopback.
+    #[must_use]
+    pub fn is_unreachable_for(&self, pod: &Pod) -> bool {
+        spec::of(pod).dns_policy.as_deref() == Some("Default")
+            && !spec::host_network(pod)
+            && (self.servers.is_empty() || self.servers.iter().any(|server| is_node_only(server)))
+    }
+
+    /// Puts `substitutes` in the place of the nameservers that only the node can reach.
+    pub fn substitute(&mut self, substitutes: &[String]) {
+        for server in std::mem::take(&mut self.servers) {
+            let servers = if is_node_only(&server) { substitutes } else { std::slice::from_ref(&server) };
+            extend(&mut self.servers, servers.iter());
+        }
+        if self.servers.is_empty() {
+            self.servers = substitutes.to_vec();
+        }
+    }
+
+    /// Why pods cannot get the whole search line of the node's file at `path`, if they cannot.
+    #[must_use]
+    pub fn exceeded_limit(&self, path: &str, domain: &str) -> Option<String> {
+        // The cluster adds three domains.
+        let count_max = MAX_SEARCHES.0 - if domain.is_empty() { 0 } else { 3 };
+        let excess = if self.searches.len() > count_max {
+            format!("search line consisting of more than {count_max} domains")
+        } else if self.searches.iter().any(|search| search.len() > MAX_DOMAIN) {
+            format!("a search path which length is more than allowed {MAX_DOMAIN} chars")
+        } else if self.searches.join(" ").len() > MAX_SEARCHES.1 {
+            format!("search line which length is more than allowed {} chars", MAX_SEARCHES.1)
+        } else {
+            return None;
+        };
+        Some(format!("Resolv.conf file '{path}' contains {excess}!"))
     }
 
     fn clip(&mut self) {
@@ -107,7 +162,7 @@ fn cluster_first(pod: &Pod, host: &Resolver, cluster: &[String], domain: &str) -
         "" => Vec::new(),
         _ => vec![format!("{namespace}.svc.{domain}"), format!("svc.{domain}"), domain.to_owned()],
     };
-    extend(&mut searches, host.searches.iter());
+    extend(&mut searches, host.searches.iter().filter(|search| *search != "."));
     // The node's options suit its own servers, not the cluster's.
     Resolver {
         servers: cluster.to_vec(),
@@ -115,6 +170,12 @@ fn cluster_first(pod: &Pod, host: &Resolver, cluster: &[String], domain: &str) -
         options: vec!["ndots:5".to_owned()],
         warnings: Vec::new(),
     }
+}
+
+/// Whether a nameserver is on loopback, or names one of the node's interfaces, as `fe80::1%eth0` does.
+fn is_node_only(server: &str) -> bool {
+    let is_local = |ip: IpAddr| ip.to_canonical().is_loopback() || ip.is_unspecified();
+    server.contains('%') || server.parse::<IpAddr>().is_ok_and(is_local)
 }
 
 fn extend<'a>(list: &mut Vec<String>, more: impl Iterator<Item = &'a String>) {
@@ -172,6 +233,46 @@ mod tests {
                 "1.1.1.1|x.y|ndots:1 edns0",
             ]
         );
+    }
+
+    #[test]
+    fn servers_that_only_the_node_reaches_are_substituted() {
+        let mut pod = Pod::default();
+        pod.spec.get_or_insert_default().dns_policy = Some("Default".into());
+        for (servers, unreachable, substituted) in [
+            ("9.9.9.9", false, "9.9.9.9"),
+            ("127.0.0.53", true, "10.42.0.1"),
+            ("::1 127.0.0.1 9.9.9.9", true, "10.42.0.1 9.9.9.9"),
+            ("9.9.9.9 fe80::1%eth0", true, "9.9.9.9 10.42.0.1"),
+            ("", true, "10.42.0.1"),
+        ] {
+            let servers = servers.split_whitespace().map(str::to_owned).collect();
+            let mut host = Resolver { servers, ..Resolver::default() };
+            assert_eq!(host.is_unreachable_for(&pod), unreachable);
+            host.substitute(&["10.42.0.1".to_owned()]);
+            assert_eq!(host.servers.join(" "), substituted);
+        }
+        pod.spec.get_or_insert_default().host_network = Some(true);
+        assert!(!Resolver::default().is_unreachable_for(&pod));
+    }
+
+    #[test]
+    fn without_a_file() {
+        let host = Resolver::local(&[[192, 0, 2, 1].into(), std::net::Ipv6Addr::LOCALHOST.into()]);
+        assert_eq!((host.servers.join(" "), host.searches.join(" ")), ("127.0.0.1 ::1".into(), ".".into()));
+        assert_eq!(resolver(&Pod::default(), &host, &["10.43.0.10".to_owned()], "c").searches.len(), 3);
+    }
+
+    #[test]
+    fn limits_of_the_search_line() {
+        let exceeded = |count: usize, length: usize, domain: &str| {
+            let host = Resolver { searches: vec!["a".repeat(length); count], ..Resolver::default() };
+            host.exceeded_limit("f", domain).unwrap_or_default()
+        };
+        assert_eq!(exceeded(29, 1, "c") + &exceeded(32, 1, ""), "");
+        assert!(exceeded(30, 1, "c").ends_with("more than 29 domains!"));
+        assert!(exceeded(1, 254, "c").ends_with("253 chars!"));
+        assert!(exceeded(9, 253, "c").ends_with("2048 chars!"));
     }
 
     #[test]

@@ -106,6 +106,8 @@ pub struct Config {
     pub cluster_domain: String,
     /// The node's resolver configuration.
     pub resolv_conf: PathBuf,
+    /// Where the node's own DNS server listens, if it has one; empty until it does.
+    pub node_dns: Option<tokio::sync::watch::Receiver<Vec<SocketAddr>>>,
     /// Maximum number of pods.
     pub max_pods: u32,
     /// Extra labels of the node.
@@ -225,6 +227,7 @@ impl Config {
             cluster_dns: Vec::new(),
             cluster_domain: "cluster.local".to_owned(),
             resolv_conf: PathBuf::from("/etc/resolv.conf"),
+            node_dns: None,
             max_pods: 110,
             node_labels: BTreeMap::new(),
             provider_id: None,

@@ -1,6 +1,8 @@
 //! The CRI configuration of a pod's sandbox.
 
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Read};
+use std::path::Path;
+use std::time::Duration;
 
 use isopod_cri::v1;
 use isopod_kubelet_core::dns::{self, Resolver};
@@ -9,6 +11,15 @@ use k8s_openapi::api::core::v1::Pod;
 
 use crate::kubelet::Kubelet;
 use crate::{labels, security, userns};
+
+const DEFAULT_RESOLV_CONF: &str = "/etc/resolv.conf";
+/// The address of systemd-resolved's stub, and the file with the nameservers behind it.
+const RESOLVED_STUB: &str = "127.0.0.53";
+const RESOLVED_UPLINKS: &str = "/run/systemd/resolve/resolv.conf";
+/// How much of a resolv.conf is read, as upstream.
+const RESOLV_CONF_BYTES_MAX: u64 = 10 << 20;
+/// How long a pod waits for the node's DNS server to start. A static pod must also start without an API server.
+const NODE_DNS_WAIT: Duration = Duration::from_secs(10);
 
 /// Why the CRI configuration of a pod sandbox cannot be built.
 #[derive(Debug, thiserror::Error)]
@@ -86,25 +97,79 @@ pub(crate) fn resources(pod: &Pod) -> (v1::LinuxContainerResources, v1::LinuxCon
     (convert(overhead), convert(cgroup::pod_limits(&bare)))
 }
 
-fn resolver(kubelet: &Kubelet, pod: &Pod) -> Result<Resolver, Error> {
-    let config = &kubelet.config;
-    let path = &config.resolv_conf;
-    let host = match std::fs::read(path) {
-        Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
+/// Reads a resolv.conf of the node.
+fn read_resolver(path: &Path) -> Result<Resolver, Error> {
+    let mut bytes = Vec::new();
+    match std::fs::File::open(path).and_then(|file| file.take(RESOLV_CONF_BYTES_MAX).read_to_end(&mut bytes))
+    {
+        Ok(_) => Ok(Resolver::parse(&String::from_utf8_lossy(&bytes))),
         // A machine need not have a resolver, but a file that was configured must exist.
-        Err(e)
-            if e.kind() == ErrorKind::NotFound && matches!(path.to_str(), Some("" | "/etc/resolv.conf")) =>
-        {
-            String::new()
+        Err(e) if e.kind() == ErrorKind::NotFound && path == Path::new(DEFAULT_RESOLV_CONF) => {
+            Ok(Resolver::default())
         }
-        Err(source) => return Err(Error::ResolvConf { path: path.clone(), source }),
-    };
-    let cluster: Vec<String> = config.cluster_dns.iter().map(ToString::to_string).collect();
-    Ok(dns::resolver(pod, &Resolver::parse(&host), &cluster, &config.cluster_domain))
+        Err(source) => Err(Error::ResolvConf { path: path.to_owned(), source }),
+    }
 }
 
-/// Records events for the parts of a pod's DNS configuration that cannot be applied.
-pub(crate) fn warn_about_dns(kubelet: &Kubelet, pod: &Pod) -> Result<(), Error> {
+fn resolver(kubelet: &Kubelet, pod: &Pod) -> Result<Resolver, Error> {
+    let config = &kubelet.config;
+    let cluster: Vec<String> = config.cluster_dns.iter().map(ToString::to_string).collect();
+    let host = if config.resolv_conf.as_os_str().is_empty() {
+        Resolver::local(&config.node_ips)
+    } else {
+        let mut host = read_resolver(&config.resolv_conf)?;
+        if host.is_unreachable_for(pod) {
+            let substitutes = substitutes(kubelet, &host, &cluster);
+            if !substitutes.is_empty() {
+                host.substitute(&substitutes);
+            }
+        }
+        host
+    };
+    Ok(dns::resolver(pod, &host, &cluster, &config.cluster_domain))
+}
+
+/// Nameservers for a pod that cannot reach those of the `host`.
+///
+/// The node's DNS server is best, since it forwards to them. The cluster IP comes last: CoreDNS behind it has
+/// `dnsPolicy: Default` and would forward to itself.
+fn substitutes(kubelet: &Kubelet, host: &Resolver, cluster: &[String]) -> Vec<String> {
+    let listening = kubelet.config.node_dns.as_ref().and_then(|at| at.borrow().first().copied());
+    // resolv.conf cannot name another port.
+    if let Some(at) = listening.filter(|at| at.port() == 53) {
+        return vec![at.ip().to_string()];
+    }
+    // A file that was chosen for pods is taken at its word.
+    if kubelet.config.resolv_conf != Path::new(DEFAULT_RESOLV_CONF) {
+        return Vec::new();
+    }
+    let mut servers = host.reachable_servers();
+    if host.servers.iter().any(|server| server == RESOLVED_STUB) {
+        servers.extend(read_resolver(Path::new(RESOLVED_UPLINKS)).unwrap_or_default().reachable_servers());
+    }
+    if servers.is_empty() { cluster.to_vec() } else { servers }
+}
+
+/// Records an event for the node if its resolv.conf cannot be read or exceeds what a pod can get.
+pub(crate) fn check_resolv_conf(kubelet: &Kubelet) {
+    let path = &kubelet.config.resolv_conf;
+    let problem = match read_resolver(path) {
+        Ok(host) => host.exceeded_limit(&path.to_string_lossy(), &kubelet.config.cluster_domain),
+        Err(error) => (!path.as_os_str().is_empty()).then(|| error.to_string()),
+    };
+    if let Some(text) = problem {
+        kubelet.node_event(true, "CheckLimitsForResolvConf", text);
+    }
+}
+
+/// Waits for the node's DNS server if the pod needs its address, and records events for the parts of the pod's DNS
+/// configuration that cannot be applied.
+pub(crate) async fn prepare_dns(kubelet: &Kubelet, pod: &Pod) -> Result<(), Error> {
+    if let Some(mut listening) = kubelet.config.node_dns.clone()
+        && read_resolver(&kubelet.config.resolv_conf).is_ok_and(|host| host.is_unreachable_for(pod))
+    {
+        let _ = tokio::time::timeout(NODE_DNS_WAIT, listening.wait_for(|at| !at.is_empty())).await;
+    }
     for (reason, mut text) in resolver(kubelet, pod)?.warnings {
         if reason == dns::MISSING_CLUSTER_DNS {
             kubelet.node_event(true, reason, text.clone());

@@ -327,6 +327,7 @@ fn background(
         // Registered first: admission and mirrors need the node.
         node::register::register(&k).await;
         k.node_event(false, "Starting", "Starting kubelet.".to_owned());
+        crate::sandbox_config::check_resolv_conf(&k);
         source::follow(&k, &pods);
         let status = node::report::run(k.clone(), changed);
         let clean = async {

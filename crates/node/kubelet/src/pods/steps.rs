@@ -220,7 +220,7 @@ async fn run_sandbox(
     kubelet.cgroups.create(pod, own_cpus).map_err(CreateSandboxError::Cgroup)?;
     let huge_pages = huge_pages::of_pod(pod, &kubelet.node());
     kubelet.cgroups.limit_huge_pages(pod, &huge_pages).map_err(CreateSandboxError::Cgroup)?;
-    sandbox_config::warn_about_dns(kubelet, pod)?;
+    sandbox_config::prepare_dns(kubelet, pod).await?;
     let config = Some(sandbox_config::make(kubelet, pod, attempt)?);
     let request = v1::RunPodSandboxRequest { config, runtime_handler };
     kubelet.runtime.run_pod_sandbox(request).await?;
