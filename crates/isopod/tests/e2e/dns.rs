@@ -1,5 +1,7 @@
 //! Cluster DNS on every node, and the endpoints of a lost server.
 
+mod upstreams;
+
 use crate::servers::Server;
 use crate::{BUSYBOX, binary, sandbox};
 use anyhow::{Result, ensure};
