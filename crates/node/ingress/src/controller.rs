@@ -50,7 +50,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 pub fn run(mut config: Config, client: Client, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let wake = Arc::new(Wake::default());
-        let proxy = Proxy::new(shutdown.clone(), Limits::default(), config.neighbours.take(), true);
+        let proxy = Proxy::new(shutdown.clone(), Limits::of_process(), config.neighbours.take(), true);
         let mut controller = Controller {
             sources: Sources::new(&client, &shutdown, &wake, proxy.passwords.clone()),
             proxy,

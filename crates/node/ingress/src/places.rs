@@ -35,6 +35,21 @@ impl Default for Limits {
     }
 }
 
+impl Limits {
+    /// The default limits, lowered to fit the open file limit of this process.
+    pub(crate) fn of_process() -> Self {
+        let limit = nix::sys::resource::getrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE);
+        Self::within(limit.ok().and_then(|(soft, _)| usize::try_from(soft).ok()).unwrap_or(usize::MAX))
+    }
+
+    /// A connection takes one descriptor, and a request another. A quarter of them stays free for the API server and
+    /// the other components in the process.
+    fn within(open_files: usize) -> Self {
+        let Self { connections, requests } = Self::default();
+        Self { connections: connections.min(open_files / 2), requests: requests.min(open_files / 4) }
+    }
+}
+
 /// The number of available permits.
 struct PermitPool(AtomicUsize);
 

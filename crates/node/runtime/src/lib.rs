@@ -21,6 +21,7 @@ mod image_service;
 pub mod images;
 mod metrics;
 mod netns;
+pub mod open_files;
 mod processes;
 mod purge;
 mod record;

@@ -71,6 +71,7 @@ impl Inner {
             sysctls: sysctls.at_start,
             cgroup: SHIM_CGROUP.to_owned(),
             users,
+            open_files: crate::open_files::inherited(),
         };
         let record = SandboxRecord {
             id: id.clone(),

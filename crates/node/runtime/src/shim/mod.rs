@@ -62,6 +62,9 @@ fn run(dir: &Path) -> Result<(), ShimError> {
     nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o077));
     // The socket's address is relative: absolute paths may be longer than addresses can be.
     std::env::set_current_dir(dir).failed_to(format_args!("enter {}", dir.display()))?;
+    if let Some(limit) = setup.open_files {
+        limit.set().failed_to("set the open file limit")?;
+    }
     sandbox::prepare(&setup)?;
     let _ = std::fs::remove_file(SOCKET);
     let listener = UnixListener::bind(SOCKET).failed_to("listen on the shim socket")?;

@@ -14,6 +14,7 @@ use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, UnixAddr, 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::open_files::FileLimit;
 use crate::userns::Mapping;
 
 /// Version of the protocol.
@@ -164,6 +165,9 @@ pub(crate) struct Setup {
     /// The ID mapping of the pod's user namespace.
     #[serde(default)]
     pub(crate) users: Option<Mapping>,
+    /// The open file limit of the shim and its containers; none for the server's.
+    #[serde(default)]
+    pub(crate) open_files: Option<FileLimit>,
 }
 
 /// What a shim prints when it is ready.
