@@ -1,8 +1,65 @@
-//! Runs blocking work in a pod's network namespace.
+//! Pods' network namespaces: where they are pinned, and running blocking work in them.
+//!
+//! They are pinned in `/var/run/netns`, as by containerd. CNI plugins that run in a pod, such as Multus, mount only that
+//! directory. It is shared with other programs, so only names that derive from this runtime's sandbox IDs are removed.
 
+use std::path::{Path, PathBuf};
+
+use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, setns};
 
 use crate::error::{Context, Error};
+use crate::snapshot::unmount;
+
+/// The host's directory of named network namespaces.
+const HOST_DIR: &str = "/var/run/netns";
+
+/// Where a sandbox's network namespace is pinned on the host.
+pub(crate) fn host_path(sandbox_id: &str) -> PathBuf {
+    Path::new(HOST_DIR).join(format!("cni-{sandbox_id}"))
+}
+
+/// Creates the host's directory with shared mount propagation, as `ip netns` does, so that pods that mount it see later
+/// namespaces too.
+pub(crate) fn prepare_host_dir() -> Result<(), Error> {
+    std::fs::create_dir_all(HOST_DIR).what(|| format!("create {HOST_DIR}"))?;
+    let dir = std::fs::canonicalize(HOST_DIR).what(|| format!("resolve {HOST_DIR}"))?;
+    nix::unistd::access(&dir, nix::unistd::AccessFlags::W_OK).what(|| format!("write to {HOST_DIR}"))?;
+    let table = std::fs::read("/proc/self/mountinfo").what(|| "read the mount table".to_owned())?;
+    if is_shared(&String::from_utf8_lossy(&table), &dir) {
+        return Ok(());
+    }
+    let share =
+        || mount(None::<&str>, &dir, None::<&str>, MsFlags::MS_SHARED | MsFlags::MS_REC, None::<&str>);
+    let shared = match share() {
+        // It is not a mount point yet.
+        Err(nix::Error::EINVAL) => {
+            mount(Some(&dir), &dir, None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)
+                .and_then(|()| share())
+        }
+        result => result,
+    };
+    shared.what(|| format!("make {HOST_DIR} a shared mount"))
+}
+
+/// Whether the mount that contains a resolved path has shared propagation. Of stacked mounts, the last one is visible.
+fn is_shared(mountinfo: &str, path: &Path) -> bool {
+    let mounts = mountinfo.lines().filter_map(|line| {
+        let mut fields = line.split(' ').skip(4).take_while(|field| *field != "-");
+        let point = fields.next().filter(|point| path.starts_with(point))?;
+        Some((point.len(), fields.any(|field| field.starts_with("shared:"))))
+    });
+    mounts.max_by_key(|(length, _)| *length).is_some_and(|(_, shared)| shared)
+}
+
+/// Unmounts and removes a pinned namespace, if there is one.
+pub(crate) fn unpin(path: &Path) -> Result<(), Error> {
+    if path.symlink_metadata().is_err() {
+        return Ok(());
+    }
+    unmount(path)?;
+    std::fs::remove_file(path).what(|| format!("remove {}", path.display()))
+}
 
 /// Runs `work` in the network namespace that is pinned at `path`, or in the node's.
 pub(crate) async fn run_in<T: Send + 'static>(
@@ -23,4 +80,17 @@ fn enter(path: Option<&str>) -> Result<(), Error> {
     let Some(path) = path else { return Ok(()) };
     let file = std::fs::File::open(path).what(|| format!("open {path}"))?;
     setns(file, CloneFlags::CLONE_NEWNET).what(|| format!("enter {path}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_innermost_mount_decides_propagation() {
+        let table = "1 0 8:1 / / rw shared:1 - ext4 a rw\n2 1 0:5 / /run rw - tmpfs shared:x rw\n\
+                     3 2 0:5 /n /run/n rw - tmpfs t rw\n4 3 0:5 /n /run/n rw shared:2 - tmpfs t rw\n";
+        let shared = ["/var/run/netns", "/run/netns", "/run/n"].map(|path| is_shared(table, Path::new(path)));
+        assert_eq!(shared, [true, false, true]);
+    }
 }

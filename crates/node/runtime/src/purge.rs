@@ -6,6 +6,7 @@ use crate::cgroup::Cgroups;
 use crate::containers::unmount_all;
 use crate::error::Error;
 use crate::images::remove_tree;
+use crate::netns;
 use crate::record::{ContainerRecord, SandboxRecord, bundles, directories, load};
 use crate::shim::protocol::USERNS;
 use crate::shim_process::kill_shims;
@@ -39,6 +40,7 @@ pub fn stop_all(root: &Path, state: &Path) -> Result<(), Error> {
             let loaded = load::<SandboxRecord, isopod_cri::v1::PodSandboxConfig>(&dir);
             if let Ok((record, _)) = loaded {
                 failed = failed.and(cgroups.remove(&format!("/isopod/{}", record.id)));
+                failed = failed.and(netns::unpin(&netns::host_path(&record.id)));
             }
         }
     }
@@ -47,6 +49,8 @@ pub fn stop_all(root: &Path, state: &Path) -> Result<(), Error> {
     }
     if state.join("s").exists() {
         for dir in directories(&state.join("s"))? {
+            let id = dir.file_name().unwrap_or_default().to_string_lossy();
+            failed = failed.and(netns::unpin(&netns::host_path(&id)));
             unmount(&dir.join("shm"))?;
             unmount(&dir.join(USERNS))?;
         }

@@ -140,6 +140,7 @@ impl Inner {
             }
             tracing::warn!(sandbox = id, "stopping shim that has no sandbox record");
             let _ = ShimClient::new(&dir).shutdown().await;
+            crate::netns::unpin(&crate::netns::host_path(&id))?;
             unmount(&dir.join("shm"))?;
             unmount(&dir.join(USERNS))?;
             remove_tree(&dir)?;

@@ -36,6 +36,8 @@ pub struct Config {
     pub state: PathBuf,
     /// Attaches pods to the network.
     pub network: Arc<dyn PodNetwork>,
+    /// Pins network namespaces in the host's `/var/run/netns` instead of below `state`.
+    pub host_netns_dir: bool,
     /// The program to execute as a shim.
     pub shim_exe: PathBuf,
     /// The arguments that run `shim_exe` as a shim; the shim's directory follows them.
@@ -122,7 +124,7 @@ pub(crate) struct Container {
 
 impl Runtime {
     /// Opens the runtime and re-adopts running pods. Must be called on a tokio runtime.
-    pub fn open(config: Config) -> BoxFuture<'static, Result<Self, Error>> {
+    pub fn open(mut config: Config) -> BoxFuture<'static, Result<Self, Error>> {
         Box::pin(async move {
             for dir in ["sandboxes", "containers"] {
                 let dir = config.root.join(dir);
@@ -136,6 +138,12 @@ impl Runtime {
                 let mode = std::os::unix::fs::PermissionsExt::from_mode(0o700);
                 std::fs::set_permissions(dir, mode)
                     .what(|| format!("restrict permissions of {}", dir.display()))?;
+            }
+            if config.host_netns_dir
+                && let Err(error) = crate::netns::prepare_host_dir()
+            {
+                tracing::warn!(%error, "pinning network namespaces in the run directory instead");
+                config.host_netns_dir = false;
             }
             make_bundles(&config.state)?;
             let cgroups = Cgroups::detect()?;
@@ -239,7 +247,10 @@ impl Inner {
     }
 
     pub(crate) fn netns_path(&self, id: &str) -> PathBuf {
-        self.config.state.join("netns").join(id)
+        match self.config.host_netns_dir {
+            true => crate::netns::host_path(id),
+            false => self.config.state.join("netns").join(id),
+        }
     }
 }
 

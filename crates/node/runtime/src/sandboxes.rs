@@ -241,9 +241,7 @@ impl Inner {
             tracing::debug!(sandbox = sandbox.id, shim_pid, "shim has already exited: {e}");
         }
         if let Some(netns) = netns {
-            let path = PathBuf::from(netns);
-            unmount(&path)?;
-            remove_file(&path)?;
+            crate::netns::unpin(Path::new(&netns))?;
         }
         unmount(&sandbox.shm())?;
         unmount(&sandbox.userns())?;
@@ -322,15 +320,6 @@ impl Sandbox {
     fn own_cgroup(&self) -> Option<String> {
         let group = self.cgroup_parent();
         (group == format!("/isopod/{}", self.id)).then_some(group)
-    }
-}
-
-fn remove_file(path: &Path) -> Result<(), Error> {
-    match std::fs::remove_file(path) {
-        Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
-            Err(e).what(|| format!("remove {}", path.display()))
-        }
-        _ => Ok(()),
     }
 }
 

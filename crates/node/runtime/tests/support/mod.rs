@@ -166,6 +166,7 @@ pub(crate) fn config(dir: &Path) -> Config {
         root: dir.join("root"),
         state: dir.join("state"),
         network: Arc::new(NoPodNetwork),
+        host_netns_dir: false,
         shim_exe: PathBuf::from(env!("CARGO_BIN_EXE_isopod-shim")),
         shim_args: Vec::new(),
         handlers: isopod_runtime::Handlers::default(),

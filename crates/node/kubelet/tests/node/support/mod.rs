@@ -412,6 +412,7 @@ fn runtime_config(dir: &Path) -> isopod_runtime::Config {
         root: dir.join("runtime"),
         state: dir.join("state"),
         network: Arc::new(Addresses(AtomicU8::new(2))),
+        host_netns_dir: false,
         shim_exe: std::env::current_exe().unwrap(),
         shim_args: vec!["shim".into()],
         handlers: isopod_runtime::Handlers::default(),
