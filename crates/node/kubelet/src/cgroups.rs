@@ -1,14 +1,20 @@
 //! Pod and QoS class cgroups, on cgroup v1 (one hierarchy per controller) and cgroup v2.
 //!
-//! The runtime manages container cgroups, with the pod's cgroup as their parent.
+//! The runtime manages container cgroups, with the pod's cgroup as their parent. A cgroup has a name, such as
+//! `/kubepods/burstable`, and a path, which differs from it by the cgroup root and with the systemd driver.
 
+pub(crate) mod driver;
 mod gauges;
 mod pressure;
+mod slices;
+mod systemd;
+mod units;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use isopod_kubelet_core::cgroup::{self, Limits};
@@ -17,9 +23,15 @@ use isopod_kubelet_core::{huge_pages, reserve};
 use k8s_openapi::api::core::v1::Pod;
 
 pub(crate) use gauges::{CgroupUsage, Gauges};
+use systemd::{Systemd, UnitChange};
+pub(crate) use units::stop_slices;
 
 const ROOT: &str = "/sys/fs/cgroup";
 const SWAP: &str = "memory.swap.max";
+const CLASSES: [&str; 3] = [cgroup::ROOT, BURSTABLE, BEST_EFFORT];
+const BURSTABLE: &str = "/kubepods/burstable";
+const BEST_EFFORT: &str = "/kubepods/besteffort";
+/// The cgroup v1 controllers in which the kubelet creates cgroups.
 const V1: [&str; 5] = ["cpu", "memory", "pids", "cpuset", "hugetlb"];
 
 /// The machine's cgroup version and mount points.
@@ -38,9 +50,15 @@ pub(crate) struct Cgroups {
     pids: i64,
     /// See `Config::cpu_quota_period`.
     cpu_period: Option<Duration>,
+    /// Set with the systemd driver.
+    systemd: Option<Arc<Systemd>>,
 }
 
 impl Cgroups {
+    fn new(layout: Layout, base: &str) -> Self {
+        Self { layout, base: base.trim_end_matches('/').to_owned(), pids: 0, cpu_period: None, systemd: None }
+    }
+
     /// Detects the cgroup layout. `base` is the parent of the kubelet's cgroups.
     pub(crate) fn detect(base: &str, pids: i64, cpu_period: Option<Duration>) -> Self {
         let root = Path::new(ROOT);
@@ -49,7 +67,7 @@ impl Cgroups {
         } else {
             Layout::V1(V1.iter().map(|c| (*c, root.join(c))).filter(|(_, p)| p.is_dir()).collect())
         };
-        Self { layout, base: base.trim_end_matches('/').to_owned(), pids, cpu_period }
+        Self { pids, cpu_period, ..Self::new(layout, base) }
     }
 
     /// Whether the machine has the unified hierarchy.
@@ -82,11 +100,41 @@ impl Cgroups {
 
     /// The pod's cgroup parent, as passed to the runtime.
     pub(crate) fn name(&self, pod: &Pod) -> String {
-        format!("{}{}", self.base, cgroup::of_pod(pod))
+        self.path(&cgroup::of_pod(pod))
+    }
+
+    /// The cgroup that a runtime of this name gives to a container, by convention.
+    pub(crate) fn of_container(&self, pod_path: &str, runtime: &str, id: &str) -> String {
+        let prefix = match runtime {
+            _ if self.systemd.is_none() => return format!("{pod_path}/{id}"),
+            "containerd" => "cri-containerd",
+            "cri-o" => "crio",
+            other => other,
+        };
+        format!("{pod_path}/{prefix}-{id}.scope")
+    }
+
+    fn path(&self, name: &str) -> String {
+        let path = format!("{}{name}", self.base);
+        if self.systemd.is_some() { slices::path(&path) } else { path }
+    }
+
+    /// A cgroup's directories in all hierarchies. On cgroup v1 the runtime creates those that the kubelet does not, as
+    /// the parents of containers' cgroups.
+    fn all_dirs(&self, name: &str) -> Vec<PathBuf> {
+        let path = self.path(name);
+        let roots: Vec<PathBuf> = match &self.layout {
+            Layout::V1(_) => {
+                let entries = fs::read_dir(ROOT).into_iter().flatten().flatten();
+                entries.filter(|e| e.file_type().is_ok_and(|kind| kind.is_dir())).map(|e| e.path()).collect()
+            }
+            Layout::V2(root) => vec![root.clone()],
+        };
+        roots.iter().map(|root| root.join(path.trim_start_matches('/'))).collect()
     }
 
     fn dirs(&self, name: &str) -> Vec<(&'static str, PathBuf)> {
-        self.paths(&format!("{}{name}", self.base))
+        self.paths(&self.path(name))
     }
 
     /// The directories of a cgroup, which need not be below the kubelet's cgroup root.
@@ -99,32 +147,39 @@ impl Cgroups {
     }
 
     /// Creates the parent cgroups of pods.
-    pub(crate) fn set_up(&self) -> io::Result<()> {
-        for name in [cgroup::ROOT, "/kubepods/burstable", "/kubepods/besteffort"] {
+    pub(crate) async fn set_up(&self) -> io::Result<()> {
+        for name in CLASSES {
+            self.start_slice(name, Vec::new()).await?;
             self.make(name)?;
         }
-        self.write("/kubepods/besteffort", &Limits { shares: cgroup::shares(0), ..Limits::default() })
+        self.update(BEST_EFFORT, &Limits { shares: cgroup::shares(0), ..Limits::default() })
     }
 
     /// Limits the `kubepods` cgroup to these amounts.
     pub(crate) fn hold_pods(&self, amounts: &Amounts) -> io::Result<()> {
-        hold(self.dirs(cgroup::ROOT), amounts)
+        hold(self.dirs(cgroup::ROOT), amounts)?;
+        self.queue(&self.of_pods(), UnitChange::Set(slices::of_amounts(self.is_v2(), amounts)));
+        Ok(())
     }
 
     /// Limits a cgroup that the kubelet does not own to these amounts.
     pub(crate) fn hold_other(&self, path: &str, amounts: &Amounts) -> io::Result<()> {
+        let is_slice = self.systemd.is_some() && slices::unit(path).is_none();
+        let path = &if is_slice { slices::path(path) } else { path.to_owned() };
         let mut dirs = self.paths(path);
         // systemd creates no cgroups in that hierarchy.
         dirs.retain(|(controller, _)| *controller != "hugetlb");
         if dirs.iter().any(|(_, dir)| !dir.is_dir()) {
             return Err(io::Error::new(io::ErrorKind::NotFound, format!("{path:?} cgroup does not exist")));
         }
-        hold(dirs, amounts)
+        hold(dirs, amounts)?;
+        self.queue(path, UnitChange::Set(slices::of_amounts(self.is_v2(), amounts)));
+        Ok(())
     }
 
     /// The memory limit and working set of the `kubepods` cgroup; `None` if it has no limit.
     pub(crate) fn memory_of_pods(&self) -> Option<(u64, u64)> {
-        let dir = self.memory(&format!("{}{}", self.base, cgroup::ROOT))?;
+        let dir = self.memory(&self.of_pods())?;
         // An unlimited cgroup has `max` or a huge number.
         let limit = if self.is_v2() { "memory.max" } else { "memory.limit_in_bytes" };
         let limit = number(&dir, limit).filter(|bytes| *bytes < 1 << 60)?;
@@ -175,8 +230,20 @@ impl Cgroups {
         Ok(())
     }
 
+    /// Changes the limits of an existing cgroup.
+    fn update(&self, name: &str, limits: &Limits) -> io::Result<()> {
+        self.write(name, limits)?;
+        self.queue(
+            &self.path(name),
+            UnitChange::Set(slices::of_limits(self.is_v2(), limits, self.cpu_period)),
+        );
+        Ok(())
+    }
+
     fn write(&self, name: &str, l: &Limits) -> io::Result<()> {
         let bandwidth = cgroup::bandwidth(l.quota_us, self.cpu_period);
+        let bandwidth =
+            if self.systemd.is_some() { bandwidth.map(slices::round_bandwidth) } else { bandwidth };
         for (controller, dir) in self.dirs(name) {
             match controller {
                 "cpu" => {
@@ -205,11 +272,14 @@ impl Cgroups {
     }
 
     /// Creates a pod's cgroup with its limits. A pod `with_own_cpus` (exclusive CPUs) gets no CFS quota.
-    pub(crate) fn create(&self, pod: &Pod, with_own_cpus: bool) -> io::Result<()> {
+    pub(crate) async fn create(&self, pod: &Pod, with_own_cpus: bool) -> io::Result<()> {
         let name = cgroup::of_pod(pod);
-        self.make(&name)?;
         let mut limits = cgroup::pod_limits(pod);
         limits.quota_us = if with_own_cpus { -1 } else { limits.quota_us };
+        let mut properties = slices::of_limits(self.is_v2(), &limits, self.cpu_period);
+        properties.extend((self.pids > 0).then(|| slices::tasks(self.pids)));
+        self.start_slice(&name, properties).await?;
+        self.make(&name)?;
         self.write(&name, &limits)?;
         if self.pids > 0 {
             for (controller, dir) in self.dirs(&name) {
@@ -246,7 +316,7 @@ impl Cgroups {
             let text = format!("attempting to set pod memory limit ({limit}) below current usage ({used})");
             return Err(io::Error::new(io::ErrorKind::ResourceBusy, text));
         }
-        self.write(&name, &Limits { quota_us: if with_own_cpus { -1 } else { limits.quota_us }, ..*limits })
+        self.update(&name, &Limits { quota_us: if with_own_cpus { -1 } else { limits.quota_us }, ..*limits })
     }
 
     /// Sets the CPU weight of a QoS class's cgroup from the sum of its pods' requests.
@@ -256,34 +326,42 @@ impl Cgroups {
             .map(|p| resources::pod_requests(p).get("cpu").copied().unwrap_or(0))
             .sum();
         let limits = Limits { shares: cgroup::shares(milli), ..Limits::default() };
-        if let Err(error) = self.write("/kubepods/burstable", &limits) {
+        if let Err(error) = self.update(BURSTABLE, &limits) {
             tracing::debug!(%error, "failed to set the CPU weight of the burstable cgroup");
         }
     }
 
     /// Removes a pod's cgroup and any child cgroups that the runtime left. Its processes have exited by then.
     pub(crate) fn remove(&self, pod: &Pod) -> io::Result<()> {
-        for (_, dir) in self.dirs(&cgroup::of_pod(pod)) {
-            remove(&dir)?;
-        }
+        self.remove_named(&cgroup::of_pod(pod))
+    }
+
+    fn remove_named(&self, name: &str) -> io::Result<()> {
+        self.all_dirs(name).iter().try_for_each(|dir| remove(dir))?;
+        // Only now that it is known to be empty: stopping a slice kills its processes.
+        self.queue(&self.path(name), UnitChange::Stop);
         Ok(())
     }
 
     /// Removes the cgroups of pods for which `known` is false.
     pub(crate) fn remove_orphans(&self, known: impl Fn(&str) -> bool) {
-        for class in [cgroup::ROOT, "/kubepods/burstable", "/kubepods/besteffort"] {
-            for (_, dir) in self.dirs(class) {
-                for e in fs::read_dir(dir).into_iter().flatten().filter_map(Result::ok) {
-                    let name = e.file_name().to_string_lossy().into_owned();
-                    let Some(uid) = name.strip_prefix("pod") else { continue };
-                    if !known(uid)
-                        && let Err(error) = remove(&e.path())
-                    {
-                        tracing::debug!(uid, %error, "failed to remove orphaned pod cgroup");
-                    }
+        for class in CLASSES {
+            for uid in self.pods_in(class).iter().filter(|uid| !known(uid)) {
+                if let Err(error) = self.remove_named(&format!("{class}/pod{uid}")) {
+                    tracing::debug!(uid, %error, "failed to remove orphaned pod cgroup");
                 }
             }
         }
+    }
+
+    /// The UIDs of the pods that have a cgroup in a QoS class, in any hierarchy.
+    fn pods_in(&self, class: &str) -> BTreeSet<String> {
+        let uid = |name: &str| match self.systemd {
+            Some(_) => slices::pod_uid(name),
+            None => name.strip_prefix("pod").map(str::to_owned),
+        };
+        let entries = self.all_dirs(class).into_iter().flat_map(fs::read_dir).flatten().flatten();
+        entries.filter_map(|entry| uid(entry.file_name().to_str()?)).collect()
     }
 }
 
@@ -394,7 +472,7 @@ mod tests {
     fn processes_are_killed_together_on_version_2_unless_told_otherwise() {
         let root = tempfile::tempdir().unwrap();
         let of = |layout: Layout, single: Option<bool>| {
-            let groups = Cgroups { layout, base: String::new(), pids: 0, cpu_period: None };
+            let groups = Cgroups::new(layout, "");
             groups.unified(single, 0).get("memory.oom.group").cloned()
         };
         let v2 = || Layout::V2(root.path().to_owned());
@@ -402,12 +480,7 @@ mod tests {
         assert_eq!(of(v2(), None).as_deref(), Some("1"));
         assert_eq!(of(v2(), Some(false)).as_deref(), Some("1"));
         assert_eq!(of(v2(), Some(true)), None);
-        let swap = || {
-            Cgroups { layout: v2(), base: String::new(), pids: 0, cpu_period: None }
-                .unified(None, 7)
-                .get(SWAP)
-                .cloned()
-        };
+        let swap = || Cgroups::new(v2(), "").unified(None, 7).get(SWAP).cloned();
         assert_eq!(swap(), None);
         fs::create_dir_all(root.path().join("kubepods")).unwrap();
         fs::write(root.path().join("kubepods").join(SWAP), "max").unwrap();
@@ -431,12 +504,7 @@ mod tests {
         assert_eq!(files("cpuset"), "");
         assert_eq!(files("unified"), "cpu.weight=138 memory.max=4096 pids.max=100");
         let dir = tempfile::tempdir().unwrap();
-        let groups = Cgroups {
-            layout: Layout::V2(dir.path().to_owned()),
-            base: "/b".into(),
-            pids: 0,
-            cpu_period: None,
-        };
+        let groups = Cgroups::new(Layout::V2(dir.path().to_owned()), "/b");
         let own = dir.path().join("b/kubepods");
         fs::create_dir_all(&own).unwrap();
         let write = |file: &str, text: &str| fs::write(own.join(file), text).unwrap();

@@ -2,7 +2,6 @@
 //!
 //! systemd-logind announces the shutdown and delays it meanwhile.
 
-mod bus;
 mod logind;
 
 use std::io;

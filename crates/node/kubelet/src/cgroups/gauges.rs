@@ -153,8 +153,7 @@ mod tests {
     fn files_stay_open_while_somebody_asks() {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path();
-        let groups =
-            Cgroups { layout: Layout::V2(root.to_owned()), base: String::new(), pids: 0, cpu_period: None };
+        let groups = Cgroups::new(Layout::V2(root.to_owned()), "");
         let gauges = Gauges::default();
         let round = |paths: &[&str]| {
             let mut round = gauges.round(&groups);

@@ -19,7 +19,7 @@ impl Cgroups {
 
     /// The parent cgroup of all pods.
     pub(crate) fn of_pods(&self) -> String {
-        format!("{}{}", self.base, isopod_kubelet_core::cgroup::ROOT)
+        self.path(isopod_kubelet_core::cgroup::ROOT)
     }
 }
 
@@ -44,12 +44,7 @@ mod tests {
     #[test]
     fn is_read_where_the_kernel_has_it() {
         let root = tempfile::tempdir().unwrap();
-        let groups = Cgroups {
-            layout: Layout::V2(root.path().to_owned()),
-            base: String::new(),
-            pids: 0,
-            cpu_period: None,
-        };
+        let groups = Cgroups::new(Layout::V2(root.path().to_owned()), "");
         fs::write(root.path().join("cpu.pressure"), "some avg10=1.50 avg60=0.25 avg300=0.00 total=77\n")
             .unwrap();
         let some = Some(PsiData { total: 77, avg10: 1.5, avg60: 0.25, avg300: 0.0 });

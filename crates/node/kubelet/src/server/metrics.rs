@@ -119,7 +119,8 @@ pub(super) async fn cadvisor(kubelet: &Arc<Kubelet>) -> Response<Body> {
                 ("namespace", namespace),
                 ("pod", name),
             ];
-            let group = format!("{}/{}", kubelet.cgroups.name(&pod), attributes.id);
+            let runtime = &kubelet.runtime_version.0;
+            let group = kubelet.cgroups.of_container(&kubelet.cgroups.name(&pod), runtime, &attributes.id);
             for (resource, families) in &mut pressures {
                 let psi = kubelet.cgroups.pressure(&group, resource).unwrap_or_default();
                 for ((family, name), data) in families.iter_mut().zip([psi.full, psi.some]) {

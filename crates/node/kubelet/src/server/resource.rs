@@ -97,7 +97,8 @@ fn measure(kubelet: &Kubelet, pods: &mut [PodUse], (of_pods, of_containers): (bo
     for pod in pods {
         pod.used = of_pods.then(|| round.used(&pod.group)).flatten();
         for container in pod.containers.iter_mut().filter(|_| of_containers) {
-            container.used = round.used(&format!("{}/{}", pod.group, container.id));
+            let group = kubelet.cgroups.of_container(&pod.group, &kubelet.runtime_version.0, &container.id);
+            container.used = round.used(&group);
             all &= container.used.is_some();
         }
     }

@@ -5,7 +5,7 @@ use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::time::Duration;
 
-use super::bus::{Argument, Bus, Message, Target};
+use crate::bus::{Argument, Bus, Message, SYSTEMD, Target};
 
 const MANAGER: &str = "org.freedesktop.login1.Manager";
 const LOGIND: Target<'_> =
@@ -29,15 +29,9 @@ impl Logind {
         std::fs::create_dir_all(config_dir)?;
         let text = format!("# Kubelet logind override\n[Login]\nInhibitDelayMaxSec={}\n", needed.as_secs());
         std::fs::write(config_dir.join(CONFIG), text)?;
-        let name = "org.freedesktop.systemd1";
-        let systemd = Target {
-            service: name,
-            object: "/org/freedesktop/systemd1",
-            interface: "org.freedesktop.systemd1.Manager",
-        };
         // SIGHUP makes logind reload its configuration.
         let unit = [Argument::Text("systemd-logind.service"), Argument::Text("all"), Argument::Number(1)];
-        logind.0.call(systemd, "KillUnit", &unit).await?;
+        logind.0.call(SYSTEMD, "KillUnit", &unit).await?;
         for _ in 0..LOOKS.0 {
             if logind.delay().await? >= needed {
                 return Ok(logind);

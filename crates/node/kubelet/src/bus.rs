@@ -31,39 +31,89 @@ const ERROR: u8 = 3;
 const SIGNAL: u8 = 4;
 
 /// An argument of a call.
-pub(super) enum Argument<'a> {
+#[derive(Clone, Copy)]
+pub(crate) enum Argument<'a> {
     Text(&'a str),
     Number(i32),
+    Boolean(bool),
+    /// `a(sv)`.
+    Properties(&'a [Property]),
+    /// An array of structures with this signature, without elements.
+    EmptyArray(&'static str),
+}
+
+/// The name and value of a property.
+pub(crate) type Property = (&'static str, Variant);
+
+/// The value of a property.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Variant {
+    Boolean(bool),
+    Number(u64),
+}
+
+/// An error reply.
+#[derive(Debug, thiserror::Error)]
+#[error("{member}: {name}: {text}")]
+struct CallError {
+    member: String,
+    name: String,
+    text: String,
+}
+
+/// Whether a call was answered with the error of this name.
+pub(crate) fn is_error(error: &io::Error, name: &str) -> bool {
+    error
+        .get_ref()
+        .and_then(|inner| inner.downcast_ref::<CallError>())
+        .is_some_and(|reply| reply.name == name)
 }
 
 /// The destination of a method call.
 #[derive(Clone, Copy)]
-pub(super) struct Target<'a> {
-    pub(super) service: &'a str,
-    pub(super) object: &'a str,
-    pub(super) interface: &'a str,
+pub(crate) struct Target<'a> {
+    pub(crate) service: &'a str,
+    pub(crate) object: &'a str,
+    pub(crate) interface: &'a str,
 }
+
+/// systemd's manager object.
+pub(crate) const SYSTEMD: Target<'_> = Target {
+    service: "org.freedesktop.systemd1",
+    object: "/org/freedesktop/systemd1",
+    interface: "org.freedesktop.systemd1.Manager",
+};
 
 /// A received message.
 #[derive(Debug, Default)]
-pub(super) struct Message {
+pub(crate) struct Message {
     kind: u8,
     reply_to: u32,
-    pub(super) member: String,
+    pub(crate) member: String,
     /// Name of an error.
     error: String,
     body: Vec<u8>,
-    pub(super) fds: Vec<OwnedFd>,
+    pub(crate) fds: Vec<OwnedFd>,
 }
 
 impl Message {
     /// The `uint32` at an offset in the body.
-    pub(super) fn number(&self, at: usize) -> io::Result<u32> {
+    pub(crate) fn number(&self, at: usize) -> io::Result<u32> {
         word(&self.body, at)
     }
 
+    /// The consecutive strings or object paths from an offset in the body.
+    pub(crate) fn texts(&self, mut at: usize) -> impl Iterator<Item = &str> {
+        std::iter::from_fn(move || {
+            let length = word(&self.body, at).ok()? as usize;
+            let text = self.body.get(at + 4..)?.get(..length)?;
+            at = (at + 4 + length + 1).next_multiple_of(4);
+            std::str::from_utf8(text).ok()
+        })
+    }
+
     /// The value of a variant that holds a `uint64`.
-    pub(super) fn long(&self) -> io::Result<u64> {
+    pub(crate) fn long(&self) -> io::Result<u64> {
         match (self.body.get(..3), self.body.get(8..16).and_then(|bytes| <[u8; 8]>::try_from(bytes).ok())) {
             (Some([1, b't', 0]), Some(bytes)) => Ok(u64::from_le_bytes(bytes)),
             _ => Err(bad("expected a variant with a uint64")),
@@ -102,6 +152,31 @@ fn put_field(out: &mut Vec<u8>, code: u8, text: &str) {
     put_text(out, text);
 }
 
+fn put_properties(out: &mut Vec<u8>, properties: &[Property]) {
+    // Structures are 8-byte aligned, and the padding before the first is not part of the array's length.
+    let mut items = Vec::new();
+    for (name, value) in properties {
+        align(&mut items, 8);
+        put_text(&mut items, name);
+        match value {
+            Variant::Boolean(value) => {
+                items.extend([1, b'b', 0]);
+                align(&mut items, 4);
+                items.extend(u32::from(*value).to_le_bytes());
+            }
+            Variant::Number(value) => {
+                items.extend([1, b't', 0]);
+                align(&mut items, 8);
+                items.extend(value.to_le_bytes());
+            }
+        }
+    }
+    align(out, 4);
+    out.extend(length(items.len()));
+    align(out, 8);
+    out.extend(items);
+}
+
 fn encode(serial: u32, to: Target<'_>, member: &str, arguments: &[Argument<'_>]) -> Vec<u8> {
     let (mut body, mut signature) = (Vec::new(), String::new());
     for argument in arguments {
@@ -114,6 +189,19 @@ fn encode(serial: u32, to: Target<'_>, member: &str, arguments: &[Argument<'_>])
                 align(&mut body, 4);
                 body.extend(number.to_le_bytes());
                 signature.push('i');
+            }
+            Argument::Boolean(value) => {
+                align(&mut body, 4);
+                body.extend(u32::from(*value).to_le_bytes());
+                signature.push('b');
+            }
+            Argument::Properties(properties) => {
+                put_properties(&mut body, properties);
+                signature.push_str("a(sv)");
+            }
+            Argument::EmptyArray(of) => {
+                put_properties(&mut body, &[]);
+                signature.push_str(of);
             }
         }
     }
@@ -200,7 +288,7 @@ fn decode(buffer: &mut Vec<u8>, fds: &mut Vec<OwnedFd>) -> io::Result<Option<Mes
 }
 
 /// A connection to a bus.
-pub(super) struct Bus {
+pub(crate) struct Bus {
     stream: UnixStream,
     buffer: Vec<u8>,
     fds: Vec<OwnedFd>,
@@ -210,18 +298,24 @@ pub(super) struct Bus {
 
 impl Bus {
     /// Connects as the user that this process runs as.
-    pub(super) async fn connect(path: &Path) -> io::Result<Self> {
+    pub(crate) async fn connect(path: &Path) -> io::Result<Self> {
+        let mut bus = Self::connect_peer(path).await?;
+        bus.daemon("Hello", &[]).await?;
+        Ok(bus)
+    }
+
+    /// Connects directly to a service, without a bus daemon in between.
+    pub(crate) async fn connect_peer(path: &Path) -> io::Result<Self> {
         let stream = UnixStream::connect(path).await?;
         let mut bus =
             Self { stream, buffer: Vec::new(), fds: Vec::new(), serial: 0, signals: VecDeque::new() };
         let uid: String =
             nix::unistd::geteuid().to_string().bytes().map(|digit| format!("{digit:02x}")).collect();
-        bus.stream.write_all(format!("\0AUTH EXTERNAL {uid}\r\n").as_bytes()).await?;
+        // In one write, as sd-bus does: systemd overlooks a message that arrives together with `BEGIN`.
+        let greeting = format!("\0AUTH EXTERNAL {uid}\r\nNEGOTIATE_UNIX_FD\r\nBEGIN\r\n");
+        bus.stream.write_all(greeting.as_bytes()).await?;
         bus.expect("OK").await?;
-        bus.stream.write_all(b"NEGOTIATE_UNIX_FD\r\n").await?;
         bus.expect("AGREE_UNIX_FD").await?;
-        bus.stream.write_all(b"BEGIN\r\n").await?;
-        bus.daemon("Hello", &[]).await?;
         Ok(bus)
     }
 
@@ -250,12 +344,12 @@ impl Bus {
     }
 
     /// Subscribes to the signals that match the rule.
-    pub(super) async fn listen(&mut self, rule: &str) -> io::Result<()> {
+    pub(crate) async fn listen(&mut self, rule: &str) -> io::Result<()> {
         self.daemon("AddMatch", &[Argument::Text(rule)]).await.map(drop)
     }
 
     /// Calls a method and waits for the reply.
-    pub(super) async fn call(
+    pub(crate) async fn call(
         &mut self,
         to: Target<'_>,
         member: &str,
@@ -270,7 +364,9 @@ impl Bus {
                 match message.kind {
                     RETURN if message.reply_to == serial => return Ok(message),
                     ERROR if message.reply_to == serial => {
-                        return Err(io::Error::other(format!("{member}: {}", message.error)));
+                        let text = message.texts(0).next().unwrap_or_default().to_owned();
+                        let (member, name) = (member.to_owned(), message.error);
+                        return Err(io::Error::other(CallError { member, name, text }));
                     }
                     SIGNAL => {
                         if self.signals.len() == SIGNALS_MAX {
@@ -286,7 +382,7 @@ impl Bus {
     }
 
     /// Waits for the next signal.
-    pub(super) async fn signal(&mut self) -> io::Result<Message> {
+    pub(crate) async fn signal(&mut self) -> io::Result<Message> {
         loop {
             if let Some(signal) = self.signals.pop_front() {
                 return Ok(signal);
@@ -358,6 +454,20 @@ mod tests {
         let message = decode(&mut bytes, &mut Vec::new()).unwrap().unwrap();
         assert_eq!((message.kind, message.member.as_str(), message.number(8).unwrap()), (CALL, "Do", 1));
         assert!(bytes.is_empty() && message.number(9).is_err() && message.long().is_err());
+    }
+
+    #[test]
+    fn properties_are_aligned() {
+        let mut body = vec![0; 8];
+        put_properties(&mut body, &[("A", Variant::Boolean(true)), ("B", Variant::Number(7))]);
+        assert_eq!(body[8..16], [40, 0, 0, 0, 0, 0, 0, 0]);
+        assert_eq!(body[16..32], [1, 0, 0, 0, b'A', 0, 1, b'b', 0, 0, 0, 0, 1, 0, 0, 0]);
+        assert_eq!(body[48..], [7, 0, 0, 0, 0, 0, 0, 0]);
+        let mut message = Message::default();
+        for text in ["/job/1", "a.slice"] {
+            put_text(&mut message.body, text);
+        }
+        assert_eq!(message.texts(0).collect::<Vec<_>>(), ["/job/1", "a.slice"]);
     }
 
     #[test]
