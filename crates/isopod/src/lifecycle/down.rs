@@ -42,6 +42,9 @@ pub(crate) async fn down(args: DownArgs) -> Result<()> {
         None => println!("{name} is not running"),
     }
     let other_owner = run_dir::other_owner(data_dir, run_dir);
+    if nix::unistd::geteuid().is_root() {
+        isopod_kubelet::stop_pod_slices(data_dir).await?;
+    }
     if let Some(owner) = &other_owner {
         println!(
             "containers, links and rules are left alone: {} belongs to {}",
@@ -50,6 +53,9 @@ pub(crate) async fn down(args: DownArgs) -> Result<()> {
         );
     } else if nix::unistd::geteuid().is_root() {
         agent::stop_everything(data_dir, run_dir, args.purge).await?;
+    }
+    if nix::unistd::geteuid().is_root() {
+        isopod_kubelet::remove_host_paths(data_dir, args.purge)?;
     }
     if !args.purge {
         return Ok(());

@@ -9,6 +9,7 @@
 
 mod api_outage;
 mod blocking;
+mod bus;
 pub mod certificates;
 mod cgroups;
 mod config;
@@ -23,6 +24,7 @@ mod eviction;
 mod fs_error;
 mod grpc_health;
 mod hooks;
+mod host;
 mod http_call;
 mod image_gc;
 mod images;
@@ -36,6 +38,7 @@ mod observe;
 mod plugins;
 mod pods;
 mod probes;
+mod root_links;
 mod runtime_events;
 mod runtime_timeouts;
 mod sandbox_config;
@@ -49,9 +52,13 @@ mod userns;
 mod volumes;
 mod watch_dir;
 
-pub use config::{Config, Eviction, ImageGc, Placing, Reserve, ReservedGroup, Shutdown, SystemLogs, Tls};
+pub use config::{
+    CgroupDriver, Config, Eviction, HostPaths, ImageGc, Placing, Reserve, ReservedGroup, Shutdown,
+    SystemLogs, Tls,
+};
 pub use credentials::{CredentialProviders, ProviderConfigError, ProviderFieldError};
 pub use error::Error;
+pub use host::{HostCleanupError, remove_host_paths, stop_pod_slices};
 pub use images::{CredentialVerification, VerificationPolicyError};
 pub use isopod_kubelet_core::{cpuset, numa, reserve, shutdown as shutdown_periods, sysctl, thresholds};
 pub use node::facts::KUBELET_VERSION;

@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::cgroups::{Cgroups, Gauges};
-use crate::config::Config;
+use crate::config::{CgroupDriver, Config};
 use crate::credentials::Providers;
 use crate::csi::{self, Csi};
 use crate::events::Events;
@@ -84,7 +84,8 @@ pub fn run(
             TcpListener::bind(address).await.map_err(|source| Error::Listen { address, source })?;
         config.port = listener.local_addr().map_or(config.port, |a| a.port());
         make_directories(&config)?;
-        let cgroups = Cgroups::detect(&config.cgroup_root, config.pod_pids_limit, config.cpu_quota_period);
+        let mut cgroups =
+            Cgroups::detect(&config.cgroup_root, config.pod_pids_limit, config.cpu_quota_period);
         if config.single_process_oom_kill == Some(false) && !cgroups.is_v2() {
             let text = "singleProcessOOMKill must not be explicitly set to false when using cgroup v1";
             return Err(Error::Config(text.to_owned()));
@@ -94,8 +95,6 @@ pub fn run(
             let text = "running with swap on is not supported, please disable swap or set --fail-swap-on flag to false";
             return Err(Error::Config(text.to_owned()));
         }
-        cgroups.set_up().map_err(Error::Cgroups)?;
-        node::allocatable::hold_others(&config, &cgroups)?;
         if let Err(error) = volumes::mounts::share(&config.data_dir) {
             tracing::warn!(
                 %error,
@@ -109,7 +108,11 @@ pub fn run(
         );
         let placement = node::placement::Placement::open(&config)?;
         let stop = shutdown.child_token();
-        let Some(runtime_version) = runtime_version(&*runtime, &stop).await else { return Ok(()) };
+        let Some((runtime_version, driver)) = wait_for_runtime(&*runtime, &stop).await else { return Ok(()) };
+        cgroups.use_driver(driver.unwrap_or(config.cgroup_driver), &config).map_err(Error::Cgroups)?;
+        cgroups.set_up().await.map_err(Error::Cgroups)?;
+        node::allocatable::hold_others(&config, &cgroups)?;
+        crate::host::publish(&config, &*runtime).await;
         let image_access = image_access(&config, &*images, &*clock).await?;
         let informers = Informers::new(client.clone(), stop.clone());
         let kubelet = Arc::new_cyclic(|weak: &std::sync::Weak<Kubelet>| {
@@ -201,6 +204,7 @@ pub fn run(
             port = kubelet.config.port,
             runtime = kubelet.runtime_version.0,
             cgroup_v2 = kubelet.cgroups.is_v2(),
+            cgroup_driver = kubelet.cgroups.driver().name(),
             "starting kubelet"
         );
         // Static pods are admitted before the API server has the node.
@@ -271,14 +275,19 @@ async fn image_access(
     Ok(access)
 }
 
-/// Waits for the runtime and returns its name and version; `None` on shutdown.
-async fn runtime_version(
+/// Waits for the runtime and returns its name and version, and its cgroup driver if it reports one; `None` on shutdown.
+async fn wait_for_runtime(
     runtime: &dyn RuntimeService,
     shutdown: &CancellationToken,
-) -> Option<(String, String)> {
+) -> Option<((String, String), Option<CgroupDriver>)> {
     loop {
-        match runtime.version(v1::VersionRequest { version: "0.1.0".into() }).await {
-            Ok(v) => return Some((v.runtime_name, v.runtime_version)),
+        let ask = async {
+            let v = runtime.version(v1::VersionRequest { version: "0.1.0".into() }).await?;
+            let driver = crate::cgroups::driver::of_runtime(runtime).await?;
+            Ok::<_, isopod_cri::Error>(((v.runtime_name, v.runtime_version), driver))
+        };
+        match ask.await {
+            Ok(facts) => return Some(facts),
             Err(error) => tracing::info!(%error, "waiting for the container runtime"),
         }
         tokio::select! {
@@ -344,6 +353,7 @@ fn background(
     tasks.spawn(async move { node::devices::run(&k.devices, &pods, &status).await });
     tasks.spawn(shutdown::run(kubelet.clone(), node_changed.clone()));
     tasks.spawn(eviction::run(kubelet.clone(), node_changed));
+    tasks.spawn(kubelet.cgroups.clone().update_units());
     tasks.spawn(eviction::limits::run(kubelet.clone()));
     tasks.spawn(node::allocatable::hold_pods(kubelet.clone()));
     let k = kubelet.clone();

@@ -1,5 +1,6 @@
 //! Container logs in the CRI format, `<time> <stdout|stderr> <P|F> <text>`, or in Docker's JSON format.
 
+pub(crate) mod layout;
 pub(crate) mod read;
 pub(crate) mod rotate;
 

@@ -49,6 +49,8 @@ pub(crate) async fn run(kubelet: Arc<Kubelet>) {
 
 /// Otherwise the runtime keeps writing to the unlinked file, which can be neither read nor rotated.
 async fn reopen_deleted(kubelet: &Kubelet, path: &Path, id: &str) {
+    // Its directory may have been deleted too. If that cannot be created, reopening fails.
+    let _ = path.parent().map(fs::create_dir_all);
     let request = v1::ReopenContainerLogRequest { container_id: id.to_owned() };
     if let Err(error) = kubelet.runtime.reopen_container_log(request).await {
         tracing::warn!(path = %path.display(), %error, "failed to reopen deleted container log");

@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::container_config::{self, Request};
 use crate::kubelet::Kubelet;
+use crate::logs::layout::{ContainerLog, PodLogs, PodName};
 use crate::node::devices;
 use crate::pods::steps;
 use crate::volumes::MountedVolumes;
@@ -127,6 +128,8 @@ async fn start(kubelet: &Kubelet, pod: &Pod, l: &Launch) -> Result<String, Launc
     let request = v1::StartContainerRequest { container_id: id.clone() };
     let started = kubelet.runtime.start_container(request).await;
     started.map_err(LaunchFailure::Start)?;
+    let log = ContainerLog { pod: PodName::of(pod), container: &l.container, attempt: l.attempt, id: &id };
+    PodLogs::of(&kubelet.config).link(&log);
     kubelet.event(pod, Some(&l.container), false, "Started", STARTED.to_owned());
     if role == Role::Ephemeral {
         tracing::info!(pod = super::name_of(pod), container = l.container, "ephemeral container started");

@@ -10,6 +10,7 @@ use isopod_cri::v1;
 use isopod_kubelet_core::terminate::MIN_GRACE_SECONDS;
 
 use crate::kubelet::Kubelet;
+use crate::logs::layout::PodLogs;
 use crate::{csi, labels, volumes};
 
 /// Stops and removes the sandboxes, cgroups and directories of unknown pods. Failures are retried in the background.
@@ -130,11 +131,11 @@ fn directories(kubelet: &Arc<Kubelet>, is_gone: impl Fn(&str) -> bool) {
         }
     }
     // Log directories end with the uid.
-    for e in std::fs::read_dir(&kubelet.config.pod_log_dir).into_iter().flatten().filter_map(Result::ok) {
-        let name = e.file_name().to_string_lossy().into_owned();
+    let logs = PodLogs::of(&kubelet.config);
+    for name in logs.directories() {
         let uid = name.rsplit('_').next().unwrap_or_default();
         if is_gone(uid)
-            && let Err(error) = isopod_dir_tree::remove(&e.path())
+            && let Err(error) = logs.remove(&name)
         {
             tracing::warn!(uid, %error, "failed to remove orphaned log directory");
         }

@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::fs_error::FsError;
 use crate::kubelet::Kubelet;
+use crate::logs::layout::{PodLogs, PodName};
 use crate::observe::Observer;
 use crate::pods::launch::{self, Launch};
 use crate::pods::publish::{self, Report};
@@ -462,10 +463,10 @@ impl Worker {
     async fn bury(&mut self) {
         let uid = &self.shared.uid;
         let dir = self.kubelet.config.pod_dir(uid);
-        let logs = crate::sandbox_config::log_directory(&self.kubelet, &self.pod);
+        let (config, logs) = (self.kubelet.config.clone(), PodName::of(&self.pod).directory());
         let result = tokio::task::spawn_blocking(move || {
             crate::volumes::remove_pod_dir(&dir)?;
-            isopod_dir_tree::remove(&logs).map_err(FsError::remove(&logs))?;
+            PodLogs::of(&config).remove(&logs).map_err(FsError::remove(logs.as_ref()))?;
             Ok::<_, crate::volumes::Error>(())
         });
         match result.await {

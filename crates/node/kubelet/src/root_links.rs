@@ -1,0 +1,146 @@
+//! Makes the kubelet's directories appear in the host's `/var/lib/kubelet`, where backup tools and drivers expect them.
+//!
+//! Each of upstream's subdirectories is a symlink of its own. A symlink for the whole directory would let a
+//! `kubeadm reset` delete the local volumes, and `isopod down --purge` the files that others keep there. The symlinks
+//! are relative, so that they also work in a pod that mounts the host's root directory.
+//!
+//! Only one kubelet on a host can have these paths. If another one has any of them, nothing is changed.
+
+use std::ffi::OsStr;
+use std::fs;
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, symlink};
+use std::path::{Path, PathBuf};
+
+use crate::config::SHARED_DIRS;
+use crate::fs_error::FsError;
+
+/// Why the symlinks were not created.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LinkError {
+    #[error("{0} belongs to another kubelet; if that is gone, remove it and restart this one")]
+    InUse(PathBuf),
+    #[error(transparent)]
+    Fs(#[from] FsError),
+}
+
+/// Links the subdirectories of `root` to those of `data_dir`.
+pub(crate) fn create(root: &Path, data_dir: &Path) -> Result<(), LinkError> {
+    let mut missing = Vec::new();
+    for name in SHARED_DIRS {
+        let (link, target) = (root.join(name), data_dir.join(name));
+        // A dangling symlink would count as unused.
+        fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o750)
+            .create(&target)
+            .map_err(FsError::create(&target))?;
+        if is_same(&link, &target) {
+            continue;
+        }
+        if !is_unused(&link, name) {
+            return Err(LinkError::InUse(link));
+        }
+        missing.push(name);
+    }
+    fs::DirBuilder::new().recursive(true).mode(0o755).create(root).map_err(FsError::create(root))?;
+    let resolve = |path: &Path| fs::canonicalize(path).map_err(FsError::prepare(path));
+    let to_data = relative(&resolve(root)?, &resolve(data_dir)?);
+    for name in missing {
+        let link = root.join(name);
+        // Neither call removes data. If something stays, creating the symlink fails.
+        let _ = if link.is_symlink() { fs::remove_file(&link) } else { fs::remove_dir(&link) };
+        symlink(to_data.join(name), &link).map_err(FsError::create(&link))?;
+    }
+    Ok(())
+}
+
+/// Removes the symlinks into `data_dir`, and then `root` if nothing else is in it.
+pub(crate) fn remove(root: &Path, data_dir: &Path) -> io::Result<()> {
+    if is_same(root, data_dir) {
+        return Ok(());
+    }
+    for name in SHARED_DIRS {
+        let link = root.join(name);
+        if link.is_symlink() && is_same(&link, &data_dir.join(name)) {
+            fs::remove_file(link)?;
+            // Succeeds after the last entry.
+            let _ = fs::remove_dir(root);
+        }
+    }
+    Ok(())
+}
+
+/// Whether two paths resolve to the same existing path.
+fn is_same(a: &Path, b: &Path) -> bool {
+    fs::canonicalize(a).is_ok_and(|a| fs::canonicalize(b).is_ok_and(|b| a == b))
+}
+
+/// Whether a path is missing, an empty directory, or a symlink into a data directory that was deleted.
+fn is_unused(path: &Path, name: &str) -> bool {
+    match (fs::read_link(path), fs::read_dir(path)) {
+        (Ok(target), Err(error)) => {
+            error.kind() == io::ErrorKind::NotFound && target.ends_with(Path::new("kubelet").join(name))
+        }
+        (Ok(_), Ok(_)) => false,
+        (Err(_), Ok(mut entries)) => entries.next().is_none(),
+        (Err(_), Err(error)) => error.kind() == io::ErrorKind::NotFound,
+    }
+}
+
+/// The relative path from one resolved directory to another.
+fn relative(from: &Path, to: &Path) -> PathBuf {
+    let common = from.iter().zip(to).take_while(|(a, b)| a == b).count();
+    from.iter().skip(common).map(|_| OsStr::new("..")).chain(to.iter().skip(common)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_node_gets_the_paths_until_it_is_removed() {
+        let tmp = tempfile::tempdir().unwrap();
+        let [root, a, b] = ["kubelet", "a/kubelet", "b/kubelet"].map(|path| tmp.path().join(path));
+        let owner = || fs::read_link(root.join("pods")).unwrap();
+        for _ in 0..2 {
+            create(&root, &a).unwrap();
+            assert!(matches!(create(&root, &b), Err(LinkError::InUse(_))));
+            remove(&root, &b).unwrap();
+            assert_eq!(owner(), Path::new("../a/kubelet/pods"));
+        }
+        fs::remove_dir_all(&a).unwrap();
+        create(&root, &b).unwrap();
+        assert_eq!(owner(), Path::new("../b/kubelet/pods"));
+        remove(&root, &b).unwrap();
+        assert!(!root.exists() && b.join("pods").exists());
+    }
+
+    #[test]
+    fn files_of_others_stay() {
+        let tmp = tempfile::tempdir().unwrap();
+        let [root, own] = ["kubelet", "a/kubelet"].map(|path| tmp.path().join(path));
+        fs::create_dir_all(root.join("pods/1")).unwrap();
+        fs::write(root.join("config.yaml"), "").unwrap();
+        assert!(matches!(create(&root, &own), Err(LinkError::InUse(_))));
+        remove(&root, &own).unwrap();
+        assert_eq!(fs::read_dir(&root).unwrap().count(), 2);
+
+        fs::remove_dir(root.join("pods/1")).unwrap();
+        create(&root, &own).unwrap();
+        assert!(root.join("pods").is_symlink());
+        remove(&root, &own).unwrap();
+        assert_eq!(fs::read_dir(&root).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn an_administrators_symlink_stays() {
+        let tmp = tempfile::tempdir().unwrap();
+        let [root, own] = ["kubelet", "a/kubelet"].map(|path| tmp.path().join(path));
+        fs::create_dir_all(&own).unwrap();
+        symlink(&own, &root).unwrap();
+        create(&root, &own).unwrap();
+        remove(&root, &own).unwrap();
+        assert!(root.join("pods").is_dir() && !own.join("pods").is_symlink());
+    }
+}
