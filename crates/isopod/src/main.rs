@@ -117,6 +117,18 @@ fn log_to_stderr(filter: &str) -> Result<()> {
 }
 
 async fn run(command: Command) -> Result<()> {
+    // Not for `up`, whose server would take the raised limit for the one to give to containers.
+    if matches!(
+        command,
+        Command::Server(_)
+            | Command::Agent(_)
+            | Command::Etcd(_)
+            | Command::KubeApiserver(_)
+            | Command::Kubelet(_)
+            | Command::KubeProxy(_)
+    ) {
+        isopod_runtime::open_files::raise();
+    }
     match command {
         Command::Server(args) => server::run(args).await,
         Command::Agent(args) => agent::command::run(args).await,

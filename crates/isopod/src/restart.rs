@@ -107,6 +107,7 @@ pub(crate) fn execute_if_requested() {
     // Held to the end, so that no other thread lets the process exit meanwhile.
     let mut state = state();
     let Some(mut command) = state.pending.take() else { return };
+    isopod_runtime::open_files::restore();
     let error = command.envs(state.variables.clone()).exec();
     warn!(program = ?command.get_program(), %error, "failed to execute, restarting the running binary");
     let error = Command::new(RUNNING).arg0(program()).args(arguments()).envs(state.variables.clone()).exec();

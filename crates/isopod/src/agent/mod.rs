@@ -72,6 +72,7 @@ pub(crate) fn kubelet_config(node: &Node) -> Result<isopod_kubelet::Config> {
     let mut config = isopod_kubelet::Config {
         node_ips: node.addresses.clone(),
         run_dir: node.run_dir.clone(),
+        host_paths: Some(isopod_kubelet::HostPaths::default()),
         bind_address: node.bind_address,
         port: node.port,
         tls_options: node.tls_options.clone(),
@@ -123,6 +124,7 @@ pub(crate) async fn start_node(
         root: node.data_dir.join(RUNTIME),
         state: node.run_dir.join(RUNTIME_STATE),
         network: policies.guard(network.shared()),
+        host_netns_dir: true,
         shim_exe: std::env::current_exe().context("failed to find the isopod binary")?,
         shim_args: vec!["shim".into()],
         handlers: isopod_runtime::Handlers::default(),

@@ -1,5 +1,6 @@
 //! The kubelet's configuration: plain values, checked once.
 
+mod host;
 mod placing;
 mod resources;
 mod shutdown;
@@ -20,6 +21,7 @@ use crate::Error;
 use crate::credentials::CredentialProviders;
 use crate::images::CredentialVerification;
 use crate::userns::UNIT;
+pub use host::{CgroupDriver, HostPaths};
 pub use placing::Placing;
 pub use resources::{Eviction, Reserve, ReservedGroup};
 pub use shutdown::Shutdown;
@@ -88,8 +90,10 @@ pub struct Config {
     pub upstream_root_dirs: Vec<PathBuf>,
     /// Volatile state.
     pub run_dir: PathBuf,
-    /// Container logs: `<data>/log/pods`.
+    /// Container logs, or symlinks to those in `host_paths`: `<data>/log/pods`.
     pub pod_log_dir: PathBuf,
+    /// Where other software expects the kubelet's files; `None` keeps them in the data directory alone.
+    pub host_paths: Option<HostPaths>,
     /// Address that the HTTPS server listens on.
     pub bind_address: IpAddr,
     /// Port of the HTTPS server; zero picks a free one.
@@ -153,6 +157,8 @@ pub struct Config {
     pub fail_swap_on: bool,
     /// Cgroup below which `kubepods` is made; empty is the root.
     pub cgroup_root: String,
+    /// The cgroup driver, if the container runtime does not report its own.
+    pub cgroup_driver: CgroupDriver,
     /// The CFS period with which CPU limits are enforced, from 1 ms to 1 s; `None` if they are not enforced.
     pub cpu_quota_period: Option<Duration>,
     /// The most pods per CPU, if that is less than `max_pods`; zero means no such limit.
@@ -182,7 +188,8 @@ pub struct Config {
 /// Upstream's kubelet root directory, which drivers and their manifests assume.
 pub(crate) const WELL_KNOWN_DIR: &str = "/var/lib/kubelet";
 /// Upstream's subdirectories for pods and plugins.
-const SHARED_DIRS: [&str; 5] = ["device-plugins", "plugins", "plugins_registry", "pod-resources", "pods"];
+pub(crate) const SHARED_DIRS: [&str; 5] =
+    ["device-plugins", "plugins", "plugins_registry", "pod-resources", "pods"];
 
 /// Maps a path below the well-known directory into `data_dir`. Other entries than upstream's are mapped only if they
 /// exist there alone, because pods may store their own data in the well-known directory and expect it on the host.
@@ -217,6 +224,7 @@ impl Config {
             node_ips: vec![node_ip],
             pod_log_dir: data_dir.join("log/pods"),
             data_dir: data_dir.join("kubelet"),
+            host_paths: None,
             upstream_root_dirs: Vec::new(),
             run_dir: PathBuf::from("/run/isopod"),
             bind_address: IpAddr::from([0, 0, 0, 0]),
@@ -250,6 +258,7 @@ impl Config {
             limited_swap: false,
             fail_swap_on: false,
             cgroup_root: String::new(),
+            cgroup_driver: CgroupDriver::default(),
             cpu_quota_period: Some(Duration::from_millis(100)),
             pods_per_core: 0,
             node_status_max_images: 50,

@@ -10,6 +10,7 @@ use isopod_kubelet_core::{cgroup, hosts, resources, spec};
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::kubelet::Kubelet;
+use crate::logs::layout::{PodLogs, PodName};
 use crate::{labels, security, userns};
 
 const DEFAULT_RESOLV_CONF: &str = "/etc/resolv.conf";
@@ -34,14 +35,7 @@ pub(crate) enum Error {
 
 /// The directory of a pod's logs.
 pub(crate) fn log_directory(kubelet: &Kubelet, pod: &Pod) -> std::path::PathBuf {
-    let m = &pod.metadata;
-    let name = format!(
-        "{}_{}_{}",
-        m.namespace.as_deref().unwrap_or_default(),
-        m.name.as_deref().unwrap_or_default(),
-        m.uid.as_deref().unwrap_or_default()
-    );
-    kubelet.config.pod_log_dir.join(name)
+    PodLogs::of(&kubelet.config).path(&PodName::of(pod).directory())
 }
 
 /// The configuration of the sandbox with that attempt.

@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use crate::fs_error::FsError;
 use crate::images::{self, PullError};
 use crate::kubelet::Kubelet;
+use crate::logs::layout::{PodLogs, PodName};
 use crate::node::devices;
 use crate::pods::launch::LaunchFailure;
 use crate::volumes::{self, MountedVolumes, SetupError};
@@ -214,10 +215,10 @@ async fn run_sandbox(
     attempt: u32,
     runtime_handler: String,
 ) -> Result<(), CreateSandboxError> {
-    let logs = sandbox_config::log_directory(kubelet, pod);
-    std::fs::create_dir_all(&logs).map_err(FsError::create(&logs))?;
+    let logs = PodName::of(pod).directory();
+    PodLogs::of(&kubelet.config).create(&logs).map_err(FsError::create(logs.as_ref()))?;
     let own_cpus = kubelet.placement.has_own_cpus(pod.metadata.uid.as_deref().unwrap_or_default());
-    kubelet.cgroups.create(pod, own_cpus).map_err(CreateSandboxError::Cgroup)?;
+    kubelet.cgroups.create(pod, own_cpus).await.map_err(CreateSandboxError::Cgroup)?;
     let huge_pages = huge_pages::of_pod(pod, &kubelet.node());
     kubelet.cgroups.limit_huge_pages(pod, &huge_pages).map_err(CreateSandboxError::Cgroup)?;
     sandbox_config::prepare_dns(kubelet, pod).await?;
@@ -352,6 +353,7 @@ pub(crate) async fn remove_container(kubelet: Arc<Kubelet>, id: String) -> StepR
         }
         _ => {
             if let Some(path) = log.filter(|p| !p.is_empty()) {
+                PodLogs::of(&kubelet.config).unlink(path.as_ref());
                 crate::logs::rotate::remove_all(std::path::Path::new(&path));
             }
         }
