@@ -73,6 +73,8 @@ pub struct Config {
     pub strict_transport_security: Option<http::HeaderValue>,
     /// The flags that `/flagz` shows, without secrets.
     pub flags: BTreeMap<String, String>,
+    /// The directory that is served below `/isopod/upgrade/`, if any.
+    pub upgrade_files: Option<std::path::PathBuf>,
 }
 
 /// Where the scheduler and the controller manager run.
@@ -141,6 +143,7 @@ impl Config {
             goaway_chance: 0.0,
             strict_transport_security: None,
             flags: BTreeMap::new(),
+            upgrade_files: None,
         }
     }
 

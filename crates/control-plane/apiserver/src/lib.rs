@@ -50,6 +50,7 @@ mod subresources;
 mod table;
 pub mod trust;
 mod tunnel;
+mod upgrade_files;
 mod usage;
 mod version;
 mod warnings;

@@ -30,6 +30,7 @@ pub(crate) async fn serve(server: &Arc<ApiServer>, ctx: &Arc<Ctx>) -> HandlerRes
         ["version"] => Ok(respond::json_value(200, &version())),
         ["metrics"] => Ok(exposition(metrics::render(server))),
         ["metrics", "slis"] => Ok(exposition(metrics::slis::render(server.started))),
+        ["isopod", "upgrade", name, part] => crate::upgrade_files::serve(server, name, part).await,
         ["flagz"] => zpages::flagz(server, ctx),
         ["statusz"] => zpages::statusz(server, ctx),
         ["healthz" | "livez" | "readyz", ..] => Ok(health::serve(server, ctx, &segments).await),

@@ -237,6 +237,7 @@ fn cluster_role_bindings(roles: &[Value]) -> Vec<Value> {
         binding("", "isopod:node-proxier", "system:node-proxier", vec![group("system:nodes")]),
         // Every node enforces network policies for its own pods.
         binding("", "isopod:network-policies", "isopod:network-policies", vec![group("system:nodes")]),
+        same("isopod:upgrade", vec![group("system:nodes")]),
         // A kubelet renews its own client certificate.
         binding(
             "",
@@ -285,6 +286,7 @@ fn role_bindings() -> Vec<Value> {
             "isopod:node-settings",
             vec![group("system:nodes"), group(JOINING_NODES)],
         ),
+        system("isopod:upgrade", "isopod:upgrade", vec![group("system:nodes")]),
         // It publishes itself as the Service `kube-dns`.
         system("isopod:cluster-dns", "isopod:cluster-dns", vec![user("system:kube-dns")]),
         system("isopod:dns-rules", "isopod:dns-rules", vec![user("system:kube-dns"), group("system:nodes")]),
