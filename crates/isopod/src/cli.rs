@@ -46,6 +46,8 @@ pub(crate) enum Command {
     User(crate::cluster::user_command::UserArgs),
     /// Save, list, restore and schedule cluster snapshots
     Snapshot(crate::snapshot::command::SnapshotArgs),
+    /// Upgrade all nodes to another isopod binary, one at a time, and roll back if one fails
+    Upgrade(crate::upgrade::UpgradeArgs),
     /// Run etcd as a standalone component
     Etcd(crate::parts::etcd::Flags),
     /// Inspect and restore etcd snapshots, from isopod or upstream etcd

@@ -121,6 +121,7 @@ fn api_config(config: &Config, pki: &Pki, served: &ServedCertificates) -> Result
     api.service_cidrs.clone_from(&config.service_cidrs);
     api.hostname = Some(config.node_name.clone());
     api.flags.clone_from(&config.published_flags);
+    api.upgrade_files = Some(crate::upgrade::served_directory(&config.data_dir));
     api.kubelet_tls = Some(served.to_kubelets.clone());
     api.proxy_client = Some(served.proxy_client.clone());
     api.authentication.client_ca_pem = pki.client_ca.certificate_pem().to_owned();

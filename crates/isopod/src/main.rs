@@ -39,6 +39,7 @@ mod snapshot;
 mod status;
 mod store_status;
 mod top;
+mod upgrade;
 
 use anyhow::{Context, Result};
 use clap::error::ErrorKind;
@@ -145,6 +146,7 @@ async fn run(command: Command) -> Result<()> {
         Command::Token(args) => cluster::token_command::run(args).await,
         Command::User(args) => cluster::user_command::run(args).await,
         Command::Snapshot(args) => snapshot::command::run(args).await,
+        Command::Upgrade(args) => upgrade::run(args).await,
         Command::Etcd(flags) => parts::etcd::run(flags).await,
         Command::Etcdutl(flags) => parts::etcdutl::run(flags),
         Command::KubeApiserver(flags) => parts::apiserver::run(flags).await,

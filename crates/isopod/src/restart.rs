@@ -115,7 +115,8 @@ pub(crate) fn execute_if_requested() {
     std::process::exit(1);
 }
 
-fn without_join_flags(given: Vec<OsString>) -> Vec<OsString> {
+/// The arguments without `--server` and `--token`.
+pub(crate) fn without_join_flags(given: Vec<OsString>) -> Vec<OsString> {
     let mut kept = Vec::new();
     let mut given = given.into_iter();
     while let Some(argument) = given.next() {

@@ -28,6 +28,9 @@ pub(crate) async fn run(flags: ParsedFlags<ServerArgs>) -> Result<()> {
     if config.agent && !nix::unistd::geteuid().is_root() {
         bail!("running containers requires root (--disable-agent runs only the control plane)");
     }
+    let Some(upgrades) = crate::upgrade::prepare(&config.data_dir, &config.flags.upgrade).await? else {
+        return Ok(());
+    };
     config.check_files()?;
     crate::role::check_server(&config)?;
     data_dir::prepare(&config.data_dir)?;
@@ -49,6 +52,7 @@ pub(crate) async fn run(flags: ParsedFlags<ServerArgs>) -> Result<()> {
         }
     };
     crate::role::record_store(&config)?;
+    upgrades.follow(plane.admin_client(), &shutdown);
     process::say_ready();
     let failed = tokio::select! {
         signal = &mut stop => {

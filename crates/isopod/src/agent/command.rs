@@ -38,6 +38,8 @@ pub(crate) struct AgentArgs {
     #[command(flatten)]
     worker: WorkerFlags,
     #[command(flatten)]
+    upgrade: crate::upgrade::RemoteUpgradeFlags,
+    #[command(flatten)]
     pub(crate) log: LogFlags,
 }
 
@@ -114,6 +116,7 @@ pub(crate) async fn run(flags: ParsedFlags<AgentArgs>) -> Result<()> {
     args.worker.check()?;
     let overlay = args.network.overlay()?;
     let data_dir = &args.directories.data_dir;
+    let Some(upgrades) = crate::upgrade::prepare(data_dir, &args.upgrade).await? else { return Ok(()) };
     data_dir::prepare(data_dir)?;
     let _lock = data_dir::lock(data_dir)?;
     let kubelet_dir = data_dir.join("kubelet");
@@ -169,6 +172,7 @@ pub(crate) async fn run(flags: ParsedFlags<AgentArgs>) -> Result<()> {
             let ranges = &settings.cluster_cidr;
             super::run_routes(client.clone(), &joined.node, ranges, wireguard, &mut parts, &shutdown);
         }
+        upgrades.follow(client.clone(), &shutdown);
         let (watched, stop) = (servers.clone(), shutdown.clone());
         parts.spawn(async move {
             watched.watch(stop).await;

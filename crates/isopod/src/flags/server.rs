@@ -93,5 +93,7 @@ pub(crate) struct ServerArgs {
     #[command(flatten)]
     pub(crate) snapshots: SnapshotFlags,
     #[command(flatten)]
+    pub(crate) upgrade: crate::upgrade::RemoteUpgradeFlags,
+    #[command(flatten)]
     pub(crate) node: NodeFlags,
 }
