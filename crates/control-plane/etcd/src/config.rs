@@ -20,6 +20,9 @@ pub struct Config {
     pub client_urls: Vec<String>,
     /// URLs under which other members reach this member.
     pub peer_urls: Vec<String>,
+    /// Whether this member announces its first peer URL when it connects to another, and dials the URLs that others
+    /// announce. A member whose address has changed can then be reached before the member list says so.
+    pub announce_peer_url: bool,
     /// Whether to fsync before responding. Without it, a host crash (but not a process crash) loses the latest writes.
     pub fsync: bool,
     /// Size of keys and values, in bytes, beyond which the store is full; 0 stands for 2 GiB.
@@ -108,6 +111,7 @@ impl Config {
             name: "default".to_owned(),
             client_urls: Vec::new(),
             peer_urls: Vec::new(),
+            announce_peer_url: false,
             fsync: true,
             quota_bytes: 0,
             when_full: WhenFull::Alarm,
@@ -137,6 +141,7 @@ impl Config {
         Config {
             when_full: WhenFull::Restrict { essential_prefixes: KUBERNETES_ESSENTIALS },
             auto_compaction: AutoCompaction::Size,
+            announce_peer_url: true,
             ..Config::new(data_dir)
         }
     }

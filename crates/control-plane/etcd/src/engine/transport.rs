@@ -18,4 +18,8 @@ pub(crate) trait Transport: Send + Sync {
     /// Adds a peer that claims to be a member but is not in the local member list. It may have joined and become the
     /// leader while this member was down, in which case this member cannot catch up without responding to it.
     fn meet(&self, id: u64, urls: Vec<String>);
+
+    /// Dials a peer at the URL that it announced, before those of the member list. A member that has moved cannot have
+    /// the list updated until it gets responses.
+    fn set_announced_url(&self, id: u64, url: &str);
 }

@@ -21,8 +21,8 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::{
-    Address, CLUSTER, FROM, GroupInfo, MEMBERS_PATH, MESSAGES_PATH, PROTOCOL, PROTOCOL_VERSION, TO, URLS,
-    VERSION,
+    ANNOUNCED_URL, Address, CLUSTER, FROM, GroupInfo, MEMBERS_PATH, MESSAGES_PATH, PROTOCOL,
+    PROTOCOL_VERSION, TO, URLS, VERSION,
 };
 use crate::stream::Stream;
 
@@ -120,7 +120,7 @@ pub(super) async fn open(
     url: &str,
     tls: Option<&Arc<rustls::ClientConfig>>,
     cluster: u64,
-    (from, own_urls): (u64, &[String]),
+    (from, own_urls, announced): (u64, &[String], Option<&String>),
     to: u64,
 ) -> Result<Box<dyn Stream>, Failure> {
     let open = async {
@@ -134,6 +134,9 @@ pub(super) async fn open(
         }
         if let Ok(urls) = hyper::header::HeaderValue::try_from(own_urls.join(",")) {
             request.headers_mut().insert(URLS, urls);
+        }
+        if let Some(Ok(url)) = announced.map(hyper::header::HeaderValue::try_from) {
+            request.headers_mut().insert(ANNOUNCED_URL, url);
         }
         let response = sender.send_request(request).await.map_err(io::Error::other)?;
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {

@@ -47,6 +47,8 @@ const CLUSTER: &str = "x-isopod-cluster";
 const VERSION: &str = "x-isopod-peer-version";
 /// The sender's peer URLs, comma-separated, as many as fit.
 const URLS: &str = "x-isopod-peer-urls";
+/// The URL at which the sender listens now, whatever the member list says. Optional.
+const ANNOUNCED_URL: &str = "x-isopod-announced-url";
 
 /// TLS between members.
 #[derive(Clone)]

@@ -49,10 +49,22 @@ pub(super) struct Network {
 
 struct Peer {
     outbox: Arc<Outbox>,
+    /// The URLs to dial, in order.
     urls: watch::Sender<Vec<String>>,
+    listed: Vec<String>,
+    announced: Option<String>,
     task: AbortHandle,
     /// Whether the peer is missing from the local member list.
     unheard_of: bool,
+}
+
+impl Peer {
+    /// Reconnects if the URLs to dial have changed.
+    fn update_urls(&self) {
+        let unlisted = self.announced.iter().filter(|url| !self.listed.contains(url));
+        let wanted: Vec<String> = unlisted.chain(&self.listed).cloned().collect();
+        self.urls.send_if_modified(|urls| std::mem::replace(urls, wanted.clone()) != wanted);
+    }
 }
 
 impl Drop for Peer {
@@ -72,8 +84,8 @@ impl Network {
         network
     }
 
-    fn start(&self, id: u64, urls: Vec<String>, unheard_of: bool) -> Peer {
-        let (urls, urls_seen) = watch::channel(urls);
+    fn start(&self, id: u64, listed: Vec<String>, unheard_of: bool) -> Peer {
+        let (urls, urls_seen) = watch::channel(listed.clone());
         let metrics = metrics::Peer::new(self.shared.member_id, id);
         let outbox = Arc::new(Outbox::new(metrics.clone()));
         let link = Link {
@@ -94,7 +106,7 @@ impl Network {
             }
             outbox.disconnect();
         });
-        Peer { outbox, urls, task: task.abort_handle(), unheard_of }
+        Peer { outbox, urls, listed, announced: None, task: task.abort_handle(), unheard_of }
     }
 }
 
@@ -137,11 +149,8 @@ impl Transport for Network {
             match peers.get_mut(id) {
                 Some(peer) => {
                     peer.unheard_of = false;
-                    peer.urls.send_if_modified(|urls| {
-                        let changed = urls != peer_urls;
-                        urls.clone_from(peer_urls);
-                        changed
-                    });
+                    peer.listed.clone_from(peer_urls);
+                    peer.update_urls();
                 }
                 None => {
                     peers.insert(*id, self.start(*id, peer_urls.clone(), false));
@@ -162,6 +171,13 @@ impl Transport for Network {
             peers.insert(id, self.start(id, urls, true));
         }
     }
+
+    fn set_announced_url(&self, id: u64, url: &str) {
+        if let Some(peer) = self.peers.lock().get_mut(&id) {
+            peer.announced = Some(url.to_owned());
+            peer.update_urls();
+        }
+    }
 }
 
 /// Maintains the connection to one peer.
@@ -179,15 +195,26 @@ impl Link {
     async fn run(mut self) {
         let mut backoff = Backoff::new(BACK_OFF_MIN, BACK_OFF_MAX);
         let mut attempt = 0;
+        let mut urls: Vec<String> = Vec::new();
         let mut silent = false;
         // How many more times to report that the peer's process has exited.
         let mut ended_left = 0;
         loop {
-            let urls = self.urls.borrow_and_update().clone();
+            let current = self.urls.borrow_and_update().clone();
+            if current != urls {
+                (urls, attempt) = (current, 0);
+            }
             let (cluster, own) = (self.shared.cluster_id, self.shared.member_id);
             let opened = match urls.get(attempt % urls.len().max(1)) {
                 Some(url) => {
-                    client::open(url, self.tls.as_ref(), cluster, (own, &self.own_urls()), self.id).await
+                    let (config, own_urls) = (&self.shared.config, self.own_urls());
+                    let announced = config.peer_urls.first().filter(|_| config.announce_peer_url);
+                    let from = (own, own_urls.as_slice(), announced);
+                    tokio::select! {
+                        opened = client::open(url, self.tls.as_ref(), cluster, from, self.id) => opened,
+                        // Dialling an address that the peer has left takes seconds to fail.
+                        Ok(()) = self.urls.changed() => continue,
+                    }
                 }
                 None => Err(Failure::Unreachable(std::io::Error::other("member has no peer URL"))),
             };

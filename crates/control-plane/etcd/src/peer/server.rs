@@ -20,8 +20,8 @@ use tokio_util::sync::CancellationToken;
 use super::client::Body;
 use super::frame::{FrameError, Frames, PROBE};
 use super::{
-    CLUSTER, FROM, GroupInfo, MEMBERS_PATH, MESSAGES_PATH, PROTOCOL, PROTOCOL_VERSION, SNAPSHOT_PATH, TO,
-    URLS, VERSION,
+    ANNOUNCED_URL, Address, CLUSTER, FROM, GroupInfo, MEMBERS_PATH, MESSAGES_PATH, PROTOCOL,
+    PROTOCOL_VERSION, SNAPSHOT_PATH, TO, URLS, VERSION,
 };
 use crate::engine::Engine;
 use crate::error::OpenError;
@@ -206,6 +206,12 @@ impl Server {
                 (header(&request, URLS), self.engine.live().transport.get())
         {
             transport.meet(from, urls.split(',').map(str::to_owned).collect());
+        }
+        if self.engine.config().announce_peer_url
+            && let Some(url) = header(&request, ANNOUNCED_URL).filter(|url| Address::parse(url).is_some())
+            && let Some(transport) = self.engine.live().transport.get()
+        {
+            transport.set_announced_url(from, url);
         }
         tokio::spawn(async move {
             let _slot = slot;
