@@ -1,14 +1,14 @@
 //! Maintains the `kubernetes` Service with its Endpoints and EndpointSlice.
 //!
 //! Each running API server holds a leased key under `masterleases/` and publishes the addresses of all holders, so a
-//! server that is gone is removed within the lease TTL.
+//! server that is gone is removed within the lease TTL. One that returns with another address removes its old key.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use isopod_api::status::Status;
 use isopod_api::{Value, json};
-use isopod_kv::{LeaseGrantRequest, PutRequest, RangeRequest};
+use isopod_kv::{DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest};
 
 use super::Tools;
 use crate::objects::Objects;
@@ -107,19 +107,42 @@ async fn sign_of_life(tools: &Tools, lease: &mut i64) -> Result<(), Status> {
     if *lease != 0 && store.lease_keep_alive(*lease).await.is_err() {
         *lease = 0;
     }
-    if *lease == 0 {
+    let is_new = *lease == 0;
+    if is_new {
         let request = LeaseGrantRequest { ttl: LEASE_SECONDS, ..LeaseGrantRequest::default() };
         *lease = store.lease_grant(request).await.map_err(failed)?.id;
-        let ip = tools.config.advertise_address;
+        remove_former_addresses(tools).await?;
+    }
+    let ip = tools.config.advertise_address.to_string();
+    let mut live = live_addresses(tools).await?;
+    // The key is missing if another API server on this machine took it for its own former one.
+    if live.insert(ip.clone()) || is_new {
+        let hostname = tools.config.hostname.clone().unwrap_or_default();
         let value = json!({"kind": "Endpoints", "apiVersion": "v1", "metadata": {},
-            "subsets": [{"addresses": [{"ip": ip.to_string()}]}]});
+            "subsets": [{"addresses": [{"ip": ip, "nodeName": hostname}]}]});
         let put = PutRequest {
             lease: *lease,
             ..PutRequest::new(format!("{prefix}{ip}"), value.to_string().into_bytes())
         };
         store.put(put).await.map_err(failed)?;
     }
-    reconcile(tools, &live_addresses(tools).await?).await
+    reconcile(tools, &live).await
+}
+
+/// Deletes the keys that this machine wrote for other addresses, so that no client is sent there until they expire.
+async fn remove_former_addresses(tools: &Tools) -> Result<(), Status> {
+    let Some(hostname) = tools.config.hostname.as_deref() else { return Ok(()) };
+    let (store, own) = (&*tools.registry.store, tools.config.advertise_address.to_string());
+    let found = store.range(RangeRequest::prefix(key_prefix(tools))).await.map_err(|e| store_error(&e))?;
+    for kv in &found.kvs {
+        // Upstream's API servers write protobuf.
+        let Ok(value) = serde_json::from_slice::<serde_json::Value>(&kv.value) else { continue };
+        let address = &value["subsets"][0]["addresses"][0];
+        if address["nodeName"] == hostname && address["ip"] != own.as_str() {
+            store.delete_range(DeleteRangeRequest::key(kv.key.clone())).await.map_err(|e| store_error(&e))?;
+        }
+    }
+    Ok(())
 }
 
 /// The addresses of the servers that hold a key.
