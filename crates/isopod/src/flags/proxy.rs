@@ -10,7 +10,8 @@ use std::time::Duration;
 /// Where NodePorts are served, and the kernel's conntrack settings.
 #[derive(Args, Debug, Clone)]
 pub(crate) struct ProxyFlags {
-    /// CIDRs of the local addresses on which NodePorts are served, or primary for the node's IPs [default: primary]
+    /// CIDRs of the local addresses on which NodePorts and health check node ports are served, or primary for the node's
+    /// IPs [default: primary]
     #[arg(long, value_delimiter = ',', value_name = "CIDR", help_heading = "Networking")]
     nodeport_addresses: Vec<String>,
     /// Tracked connections per CPU; 0 leaves the limit unchanged

@@ -1,19 +1,19 @@
 //! Health endpoints: `/healthz` and `/livez` for the proxy, and the `healthCheckNodePort` of Services.
 //!
-//! Load balancers query the health check node port to learn whether the node has local endpoints. Responses match
-//! upstream.
+//! Load balancers query the health check node port to learn whether the node has local endpoints. It is served on
+//! the same addresses as NodePorts. Responses match upstream.
 
 use crate::backend::Mode;
 use crate::config::Config;
 use isopod_client::{Clock, EventRecorder, EventType, SystemClock};
 use isopod_component_server::plain::{self, Handler, PlainResponse, answer};
-use isopod_proxy_core::input::Family;
+use isopod_proxy_core::input::{Family, NodePortAddresses, NodeView};
 use k8s_openapi::api::core::v1::ObjectReference;
 use parking_lot::Mutex;
 use prometheus::Encoder;
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
@@ -29,9 +29,9 @@ struct State {
     waiting_since: Option<jiff::Timestamp>,
     last_updated: Option<jiff::Timestamp>,
     node_eligible: bool,
-    /// By Service: its health check port, and the number of its endpoints here.
-    services: BTreeMap<String, (u16, usize)>,
-    servers: BTreeMap<u16, CancellationToken>,
+    /// The health checks by Service.
+    services: BTreeMap<String, Check>,
+    servers: BTreeMap<SocketAddr, CancellationToken>,
 }
 
 /// The proxy's health state.
@@ -39,8 +39,6 @@ struct State {
 pub(crate) struct Health {
     state: Mutex<State>,
     recorder: Option<EventRecorder>,
-    /// The address on which health check NodePorts are served.
-    everywhere: Option<SocketAddr>,
     /// The configured IP families; empty means IPv4.
     families: Vec<Family>,
 }
@@ -58,13 +56,7 @@ pub(crate) struct Check {
 impl Health {
     /// `recorder` gets events about ports that cannot be opened.
     pub(crate) fn new(config: &Config, recorder: EventRecorder) -> Self {
-        let everywhere = config.listen((Ipv4Addr::UNSPECIFIED, 0).into());
-        Self {
-            recorder: Some(recorder),
-            everywhere: Some(everywhere),
-            families: config.families(),
-            ..Self::default()
-        }
+        Self { recorder: Some(recorder), families: config.families(), ..Self::default() }
     }
 
     /// Records that changes are pending.
@@ -86,49 +78,52 @@ impl Health {
     }
 
     /// The health check port of a Service; `None` when it has none.
-    pub(crate) fn set_service(
-        self: &Arc<Self>,
-        name: &str,
-        check: Option<Check>,
-        parent: &CancellationToken,
-    ) {
-        let mut state = self.state.lock();
-        match &check {
-            Some(check) => state.services.insert(name.to_owned(), (check.port, check.endpoints)),
-            None => state.services.remove(name),
+    pub(crate) fn set_service(&self, name: String, check: Option<Check>) {
+        let services = &mut self.state.lock().services;
+        match check {
+            Some(check) => services.insert(name, check),
+            None => services.remove(&name),
         };
-        let wanted: Vec<u16> = state.services.values().map(|(port, _)| *port).collect();
-        state.servers.retain(|port, stop| {
-            let keep = wanted.contains(port);
+    }
+
+    /// Opens the health check ports of all Services on the node's NodePort addresses, and closes any others.
+    pub(crate) fn listen(self: &Arc<Self>, view: &NodeView, parent: &CancellationToken) {
+        let State { services, servers, .. } = &mut *self.state.lock();
+        let local = if services.is_empty() { Vec::new() } else { isopod_l4_forwarder::node_addresses() };
+        let addresses = listen_addresses(view, local);
+        let mut wanted = BTreeMap::new();
+        for check in services.values() {
+            wanted.extend(addresses.iter().map(|ip| (SocketAddr::new(*ip, check.port), &check.service)));
+        }
+        servers.retain(|at, stop| {
+            let keep = wanted.contains_key(at);
             if !keep {
                 stop.cancel();
             }
             keep
         });
-        if let Some(Check { port, service, .. }) = check {
-            state.servers.entry(port).or_insert_with(|| {
-                let stop = parent.child_token();
-                let health = self.clone();
-                let handler: Handler = Arc::new(move |_| health.service_answer(port));
-                let recorder = self.recorder.clone();
-                let taken = move |error| {
-                    let message =
-                        format!("health check node port {port} cannot be served on this node: {error}");
-                    if let Some(recorder) = recorder {
-                        recorder.event(
-                            service,
-                            EventType::Warning,
-                            "FailedToStartServiceHealthcheck",
-                            message,
-                        );
-                    }
-                };
-                let mut at = self.everywhere.unwrap_or((Ipv4Addr::UNSPECIFIED, 0).into());
-                at.set_port(port);
-                tokio::spawn(plain::serve(at, handler, Box::new(taken), stop.clone()));
-                stop
-            });
+        for (at, service) in wanted {
+            servers.entry(at).or_insert_with(|| self.serve_check(at, service.clone(), parent.child_token()));
         }
+    }
+
+    /// Serves one health check port until `stop`, which it returns.
+    fn serve_check(
+        self: &Arc<Self>,
+        at: SocketAddr,
+        service: ObjectReference,
+        stop: CancellationToken,
+    ) -> CancellationToken {
+        let (health, recorder, port) = (self.clone(), self.recorder.clone(), at.port());
+        let handler: Handler = Arc::new(move |_| health.service_answer(port));
+        let taken = move |error| {
+            let message = format!("health check node port {port} cannot be served on this node: {error}");
+            if let Some(recorder) = recorder {
+                recorder.event(service, EventType::Warning, "FailedToStartServiceHealthcheck", message);
+            }
+        };
+        tokio::spawn(plain::serve(at, handler, Box::new(taken), stop.clone()));
+        stop
     }
 
     fn alive(state: &State) -> bool {
@@ -161,7 +156,9 @@ impl Health {
 
     fn service_answer(&self, port: u16) -> PlainResponse {
         let state = self.state.lock();
-        let Some((name, (_, count))) = state.services.iter().find(|(_, (p, _))| *p == port) else {
+        let Some((name, Check { endpoints: count, .. })) =
+            state.services.iter().find(|(_, check)| check.port == port)
+        else {
             return answer(404, JSON, "{}");
         };
         let (namespace, name) = name.split_once('/').unwrap_or(("", name));
@@ -175,6 +172,22 @@ impl Health {
         answer.headers_mut().insert("X-Load-Balancing-Endpoint-Weight", (*count).into());
         answer
     }
+}
+
+/// Those of the `local` addresses that serve NodePorts, or the wildcard address if all do.
+fn listen_addresses(view: &NodeView, mut local: Vec<IpAddr>) -> Vec<IpAddr> {
+    let chosen = &view.node_port_addresses;
+    let is_unrestricted = |family: &Family| chosen.ranges(*family).is_empty();
+    if !matches!(chosen, NodePortAddresses::Only(_)) && view.families.iter().all(is_unrestricted) {
+        // An IPv6 socket also accepts IPv4.
+        let ipv6 = view.families.contains(&Family::V6);
+        return vec![if ipv6 { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() }];
+    }
+    local.retain(|ip| {
+        let is_link_local = matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
+        !is_link_local && view.families.contains(&Family::of(*ip)) && chosen.includes(*ip)
+    });
+    local
 }
 
 /// Serves health and metrics until `shutdown`.
@@ -215,5 +228,29 @@ fn metrics() -> PlainResponse {
     match encoder.encode(&families, &mut text) {
         Ok(()) => answer(200, encoder.format_type(), text),
         Err(error) => answer(500, "text/plain", error.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn health_checks_are_served_on_the_node_port_addresses() {
+        let local = ["127.0.0.1", "10.0.0.1", "192.0.2.1", "fd00::1", "fe80::1"];
+        let local = local.map(|ip| ip.parse::<IpAddr>().expect("an address")).to_vec();
+        let within = |cidr: &str| NodePortAddresses::Within(vec![cidr.parse().expect("a CIDR")]);
+        let (ipv4, both) = (&[Family::V4][..], &[Family::V4, Family::V6][..]);
+        for (families, node_port_addresses, want) in [
+            (ipv4, NodePortAddresses::Only(vec![local[2]]), "[192.0.2.1]"),
+            (ipv4, NodePortAddresses::Only(Vec::new()), "[]"),
+            (ipv4, within("10.0.0.0/8"), "[10.0.0.1]"),
+            (both, within("10.0.0.0/8"), "[10.0.0.1, fd00::1]"),
+            (ipv4, within("0.0.0.0/0"), "[0.0.0.0]"),
+            (both, within("0.0.0.0/0"), "[::]"),
+        ] {
+            let view = NodeView { families: families.to_vec(), node_port_addresses, ..NodeView::default() };
+            assert_eq!(format!("{:?}", listen_addresses(&view, local.clone())), want);
+        }
     }
 }

@@ -98,8 +98,9 @@ impl<'a> Proxier<'a> {
             }
         };
         for (name, check) in std::mem::take(&mut self.checks) {
-            self.health.set_service(&name, check, &self.shutdown);
+            self.health.set_service(name, check);
         }
+        self.health.listen(&self.node.view(self.config), &self.shutdown);
         if synced.changes == 0 {
             timer.stop_and_discard();
         } else {

@@ -155,12 +155,13 @@ async fn follows_the_api(node: Node, mode: &str) {
     let metrics = get("127.0.0.1:10249", "/metrics");
     assert!(metrics.contains("kubeproxy_sync_proxy_rules_duration_seconds_count"), "{metrics}");
     assert!(!metrics.contains(OTHER), "metrics of other parts of the process: {metrics}");
-    let check = get("127.0.0.1:31000", "/");
+    let check = get("192.0.2.1:31000", "/");
     assert!(check.starts_with("HTTP/1.1 200") && check.contains("\"localEndpoints\":1"), "{check}");
+    assert!(TcpStream::connect("127.0.0.1:31000").is_err(), "only NodePort addresses serve health checks");
 
     put_slice(api, &[]);
     becomes("the refusal", || ask_tcp("10.43.0.80:80") == ProbeResult::Refused).await;
-    becomes("the failed health check", || get("127.0.0.1:31000", "/").starts_with("HTTP/1.1 503")).await;
+    becomes("the failed health check", || get("192.0.2.1:31000", "/").starts_with("HTTP/1.1 503")).await;
     put_slice(api, &["10.42.0.2"]);
     becomes("the endpoint", || ask_tcp("10.43.0.80:80").server().is_some()).await;
     put_labelled_slice(api, &["10.42.0.2"], "service.kubernetes.io/headless");
@@ -176,7 +177,7 @@ async fn follows_the_api(node: Node, mode: &str) {
     put_slice(api, &["10.42.0.2", "10.42.0.3"]);
     becomes("both endpoints", || ask_tcp("10.43.0.80:80").server().is_some()).await;
     put_service(api, "Cluster");
-    becomes("the end of the health check", || TcpStream::connect("127.0.0.1:31000").is_err()).await;
+    becomes("the end of the health check", || TcpStream::connect("192.0.2.1:31000").is_err()).await;
     api.delete(SERVICES, "ns", "web");
     becomes("the end", || ask_tcp("10.43.0.80:80").server().is_none()).await;
 
