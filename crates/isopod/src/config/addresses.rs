@@ -1,9 +1,10 @@
 //! Parses IP addresses and CIDRs from flags, and detects this machine's addresses.
 
 use crate::flags::CommaSeparated;
+use crate::node_ip::select::{HostNetwork, Selection};
 use anyhow::{Context, Result, bail};
 use ipnet::IpNet;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// Parses a flag that takes one value, or one per IP family. Each of `texts` is one occurrence of the flag; the last
 /// value of each family wins, as with single-valued flags.
@@ -44,43 +45,12 @@ pub(crate) fn list<T: ToString>(all: &[T]) -> String {
     all.iter().map(T::to_string).collect::<Vec<_>>().join(",")
 }
 
-/// The node's address of one IP family: the source address of the default route (no packet is sent), else the first
-/// non-loopback address.
-fn address_of(ipv6: bool) -> Option<IpAddr> {
-    let (any, somewhere): (IpAddr, IpAddr) = if ipv6 {
-        (Ipv6Addr::UNSPECIFIED.into(), Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1).into())
-    } else {
-        (Ipv4Addr::UNSPECIFIED.into(), Ipv4Addr::new(192, 0, 2, 1).into())
-    };
-    let usable = |ip: &IpAddr| match ip {
-        IpAddr::V4(ip) => !ip.is_unspecified() && !ip.is_loopback(),
-        IpAddr::V6(ip) => !ip.is_unspecified() && !ip.is_loopback() && !ip.is_unicast_link_local(),
-    };
-    let routed = UdpSocket::bind((any, 0)).and_then(|socket| {
-        socket.connect((somewhere, 9))?;
-        socket.local_addr()
-    });
-    let listed = || {
-        let links = nix::ifaddrs::getifaddrs().into_iter().flatten();
-        let links =
-            links.filter(|link| !link.interface_name.starts_with("isopod")).filter_map(|link| link.address);
-        let mut ips = links.filter_map(|address| match ipv6 {
-            true => Some(IpAddr::V6(address.as_sockaddr_in6()?.ip())),
-            false => Some(IpAddr::V4(address.as_sockaddr_in()?.ip())),
-        });
-        ips.find(usable)
-    };
-    routed.ok().map(|at| at.ip()).filter(usable).or_else(listed)
-}
-
 /// The node's address for each IP family of the cluster CIDRs (IPv4 if there are none), or loopback if it has no
 /// address.
 pub(crate) fn node_addresses(ranges: &[IpNet]) -> Vec<IpAddr> {
-    let mut families: Vec<bool> = ranges.iter().map(|range| range.addr().is_ipv6()).collect();
-    families.extend(ranges.is_empty().then_some(false));
-    let found: Vec<IpAddr> = families.iter().filter_map(|ipv6| address_of(*ipv6)).collect();
+    let found = HostNetwork::read().select(ranges, &Selection::inherited()).ips;
     match &found[..] {
-        [] if families[0] => vec![Ipv6Addr::LOCALHOST.into()],
+        [] if ranges.first().is_some_and(|range| range.addr().is_ipv6()) => vec![Ipv6Addr::LOCALHOST.into()],
         [] => vec![Ipv4Addr::LOCALHOST.into()],
         _ => found,
     }

@@ -84,6 +84,10 @@ pub struct Config {
     pub node_name: String,
     /// Addresses of the node, the primary first; at least one.
     pub node_ips: Vec<IpAddr>,
+    /// Addresses that the Node reports as `ExternalIP`; they need not be on an interface.
+    pub external_ips: Vec<IpAddr>,
+    /// Receives the source address of each request that an API server has authenticated, unless it is full.
+    pub api_server_addresses: Option<tokio::sync::mpsc::Sender<IpAddr>>,
     /// State of pods: `<data>/kubelet`.
     pub data_dir: PathBuf,
     /// Where upstream's kubelet may have left the checkpoints of containers that still run.
@@ -222,6 +226,8 @@ impl Config {
         Self {
             node_name: node_name.to_owned(),
             node_ips: vec![node_ip],
+            external_ips: Vec::new(),
+            api_server_addresses: None,
             pod_log_dir: data_dir.join("log/pods"),
             data_dir: data_dir.join("kubelet"),
             host_paths: None,

@@ -113,6 +113,9 @@ pub(crate) async fn status(kubelet: &Kubelet, old: &Node) -> NodeStatus {
         .iter()
         .map(|ip| NodeAddress { address: ip.to_string(), type_: "InternalIP".into() })
         .collect();
+    for ip in &config.external_ips {
+        addresses.push(NodeAddress { address: ip.to_string(), type_: "ExternalIP".into() });
+    }
     addresses.push(NodeAddress { address: config.node_name.clone(), type_: "Hostname".into() });
     if let Some(known) =
         before.addresses.as_ref().filter(|list| config.external_cloud_provider && !list.is_empty())

@@ -48,6 +48,8 @@ pub(crate) type Body = BoxBody<Bytes, io::Error>;
 
 /// The connection limit, far above what an API server and its log followers need.
 const CONNECTIONS_MAX: usize = 2000;
+/// The user in an API server's client certificate.
+const API_SERVER: &str = "kube-apiserver-kubelet-client";
 /// The timeouts for the TLS handshake and for the request headers.
 const HANDSHAKE: Duration = Duration::from_secs(10);
 const HEAD: Duration = Duration::from_secs(30);
@@ -119,7 +121,7 @@ async fn connection(
         let (kubelet, auth, chain) = (kubelet.clone(), auth.clone(), chain.clone());
         async move {
             let is_head = request.method() == Method::HEAD;
-            let response = serve(&kubelet, &auth, &chain, request).await;
+            let response = serve(&kubelet, &auth, &chain, peer, request).await;
             Ok::<_, Infallible>(if is_head { without_body(response) } else { response })
         }
     });
@@ -144,6 +146,7 @@ async fn serve(
     kubelet: &Arc<Kubelet>,
     auth: &Authenticator,
     chain: &[CertificateDer<'static>],
+    peer: SocketAddr,
     request: Request<Incoming>,
 ) -> Response<Body> {
     let path = request.uri().path().to_owned();
@@ -154,6 +157,12 @@ async fn serve(
             return plain(StatusCode::UNAUTHORIZED, "Unauthorized");
         }
     };
+    // Before authorization, which fails while this node cannot reach an API server.
+    if user.name == API_SERVER
+        && let Some(addresses) = &kubelet.config.api_server_addresses
+    {
+        let _ = addresses.try_send(peer.ip().to_canonical());
+    }
     let node = kubelet.config.node_name.as_str();
     if let Err(error) = auth.authorise(&user, node, request.method(), &path, kubelet.now()).await {
         return plain(StatusCode::FORBIDDEN, &error.to_string());

@@ -1,0 +1,173 @@
+//! Follows changes of the node IP, as with DHCP, by [restarting](crate::restart) the process.
+//!
+//! The address is in certificates, listeners, the etcd member list, the `kubernetes` endpoints and the Node. A start
+//! derives all of these from it anyway and stops no container, so no component has a second path for a change.
+
+pub(crate) mod announce;
+pub(crate) mod check;
+pub(crate) mod external;
+pub(crate) mod select;
+
+use crate::config::{Config, list, node_addresses};
+use crate::control_plane::ControlPlane;
+use crate::flags::NodeFlags;
+use crate::restart;
+use anyhow::{Context, Result};
+use ipnet::IpNet;
+use isopod_membership::NodeSettings;
+use isopod_network::host;
+use select::{HostNetwork, Selection};
+use std::net::IpAddr;
+use std::path::Path;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use tracing::{error, info, warn};
+
+/// Changes within this time are handled together: a DHCP client removes an address, adds one, and then adds routes.
+const SETTLE: Duration = Duration::from_millis(300);
+/// How long the components have to stop. Without their address, those that need other machines would only time out.
+const STOP_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// Compares the machine's addresses with the node IPs in use.
+struct Follower {
+    /// The node IPs that the process started with, without loopback or offline addresses.
+    ips: Vec<IpAddr>,
+    cluster_cidrs: Vec<IpNet>,
+    /// The IP family without which the node waits instead of restarting, as whether it is IPv6.
+    needs_ipv6: Option<bool>,
+}
+
+/// Prepares the node IPs of a server, follows them until `shutdown`, and returns the configuration to start with.
+pub(crate) async fn follow_server(config: &Config, shutdown: &CancellationToken) -> Result<Config> {
+    let mut config = config.clone();
+    let ipv6 = config.service_cidrs[0].addr().is_ipv6();
+    let is_bound = !config.bind_address.is_unspecified() && !config.bind_address.is_loopback();
+    let mut offline = None;
+    if is_bound || !config.flags.node_ip.is_empty() {
+        spawn(shutdown, |changes| report_loss(config.node_ips.clone(), changes));
+    } else {
+        let ips = without_loopback(&config.node_ips);
+        let works_offline = config.agent && !crate::cluster::is_clustered(&config);
+        let needs_ipv6 = (!works_offline).then_some(ipv6);
+        let follower = Follower { ips: ips.clone(), cluster_cidrs: config.cluster_cidrs.clone(), needs_ipv6 };
+        spawn(shutdown, |changes| follower.run(changes));
+        if works_offline && !ips.iter().any(|ip| ip.is_ipv6() == ipv6) {
+            let ip = host::OFFLINE[usize::from(ipv6)];
+            warn!("this machine has no network address: the node IP is {ip} until it gets one");
+            config.node_ips = std::iter::once(ip).chain(ips).collect();
+            offline = Some(ip);
+        } else if ips.is_empty() && isopod_membership::settings_path(&config.data_dir).exists() {
+            warn!("this machine has no network address: waiting for one to reach the other servers");
+            std::future::pending::<()>().await;
+        }
+    }
+    if config.agent {
+        host::set_offline_address(offline).await.context("failed to set up the node IP")?;
+    }
+    Ok(config)
+}
+
+/// Tells the agents where this server is, if its certificate was issued again, as it is for a new address.
+pub(crate) fn announce_server(config: &Config, plane: &ControlPlane, shutdown: &CancellationToken) {
+    let is_issued = |stem: &str| plane.pki.changed.iter().any(|changed| changed == stem);
+    // A cluster whose service account key is new has no nodes.
+    if is_issued("apiserver") && !is_issued("sa") && !host::OFFLINE.contains(&config.node_ip()) {
+        let calls = announce::call_kubelets(plane.admin_client(), config.node_name.clone());
+        tokio::spawn(shutdown.clone().run_until_cancelled_owned(calls));
+    }
+}
+
+/// Returns the node IPs of an agent, whose `--node-ip` is `given`, and follows them until `shutdown`.
+pub(crate) async fn follow_agent(
+    given: &[IpAddr],
+    settings: &NodeSettings,
+    flags: &NodeFlags,
+    data_dir: &Path,
+    shutdown: &CancellationToken,
+) -> Result<Vec<IpAddr>> {
+    check::agent(settings, flags, data_dir).await?;
+    if !given.is_empty() {
+        spawn(shutdown, |changes| report_loss(given.to_vec(), changes));
+        return Ok(given.to_vec());
+    }
+    let addresses = node_addresses(&settings.cluster_cidr);
+    let follower = Follower {
+        ips: without_loopback(&addresses),
+        cluster_cidrs: settings.cluster_cidr.clone(),
+        needs_ipv6: addresses.first().map(IpAddr::is_ipv6),
+    };
+    spawn(shutdown, |changes| follower.run(changes));
+    Ok(addresses)
+}
+
+fn without_loopback(ips: &[IpAddr]) -> Vec<IpAddr> {
+    ips.iter().copied().filter(|ip| !ip.is_loopback()).collect()
+}
+
+/// Runs a task on the changes of the machine's addresses until `shutdown`.
+fn spawn<F>(shutdown: &CancellationToken, task: impl FnOnce(watch::Receiver<()>) -> F)
+where
+    F: Future<Output = ()> + Send + 'static,
+{
+    match host::changes() {
+        Ok(changes) => drop(tokio::spawn(shutdown.clone().run_until_cancelled_owned(task(changes)))),
+        Err(error) => warn!(error = error.report(), "failed to watch for changes of the node IP"),
+    }
+}
+
+/// Waits for the next changes to settle. Returns false if there will be none.
+async fn settled(changes: &mut watch::Receiver<()>) -> bool {
+    let is_open = changes.changed().await.is_ok();
+    tokio::time::sleep(SETTLE).await;
+    changes.mark_unchanged();
+    is_open
+}
+
+/// Logs the loss of a node IP that flags have fixed.
+async fn report_loss(ips: Vec<IpAddr>, mut changes: watch::Receiver<()>) {
+    let mut was_lost = false;
+    while settled(&mut changes).await {
+        let is_lost = check::node_ips(&ips).is_err();
+        if is_lost && !was_lost {
+            error!(
+                node_ips = list(&ips),
+                "this machine has lost its node IP, which --node-ip or --bind-address fixes: restore the address, or \
+                 restart with another"
+            );
+        }
+        was_lost = is_lost;
+    }
+}
+
+impl Follower {
+    async fn run(self, mut changes: watch::Receiver<()>) {
+        let mut last = Selection::inherited();
+        last.ips.clone_from(&self.ips);
+        let mut was_waiting = false;
+        loop {
+            let next = HostNetwork::read().select(&self.cluster_cidrs, &last);
+            let lacks = |ipv6: bool| {
+                let has = |ips: &[IpAddr]| ips.iter().any(|ip| ip.is_ipv6() == ipv6);
+                has(&self.ips) && !has(&next.ips)
+            };
+            let is_waiting = self.needs_ipv6.is_some_and(lacks);
+            if is_waiting {
+                if !was_waiting {
+                    warn!(node_ips = list(&self.ips), "this machine has lost its node IP, waiting for one");
+                }
+            } else {
+                next.pass_on();
+                if next.ips.len() != self.ips.len() || next.ips.iter().any(|ip| !self.ips.contains(ip)) {
+                    info!(from = list(&self.ips), to = list(&next.ips), "the node IP changed, restarting");
+                    return restart::request(restart::same_command(), STOP_TIME_MAX);
+                }
+                last = next;
+            }
+            was_waiting = is_waiting;
+            if !settled(&mut changes).await {
+                return;
+            }
+        }
+    }
+}
