@@ -53,6 +53,7 @@ pub(crate) fn pki_config(config: &Config) -> isopod_pki::Config {
     if !config.bind_address.is_unspecified() {
         addresses.push(config.bind_address);
     }
+    names.extend(config.flags.node.node_external_ip.iter().map(IpAddr::to_string));
     for san in &config.flags.tls_san {
         match san.parse::<IpAddr>() {
             Ok(address) => addresses.push(address),

@@ -25,6 +25,7 @@ mod flags;
 mod image;
 mod lifecycle;
 mod manual;
+mod node_ip;
 mod parts;
 mod process;
 #[cfg(test)]

@@ -14,8 +14,10 @@ use tracing::{info, warn};
 const STOP_TIME_MAX: Duration = Duration::from_secs(15);
 
 async fn start(config: &Config, shutdown: &CancellationToken) -> Result<ControlPlane> {
+    let config = &crate::node_ip::follow_server(config, shutdown).await?;
     crate::cluster::prepare(config).await?;
     let mut plane = ControlPlane::start(config, shutdown).await?;
+    crate::node_ip::announce_server(config, &plane, shutdown);
     if config.agent {
         agent::start(config, &mut plane, shutdown).await?;
     }
@@ -33,6 +35,7 @@ pub(crate) async fn run(flags: ParsedFlags<ServerArgs>) -> Result<()> {
     };
     config.check_files()?;
     crate::role::check_server(&config)?;
+    crate::node_ip::check::server(&config).await?;
     data_dir::prepare(&config.data_dir)?;
     let _lock = data_dir::lock(&config.data_dir)?;
     isopod_snapshot::refuse_unfinished(&config.data_dir)?;

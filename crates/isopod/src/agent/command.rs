@@ -89,6 +89,7 @@ fn node(
         name: joined.node.clone(),
         bind_address: crate::config::everywhere(&addresses),
         addresses,
+        api_server_addresses: None,
         data_dir: args.directories.data_dir.clone(),
         run_dir: args.directories.run_dir.clone(),
         cluster_cidrs: settings.cluster_cidr.clone(),
@@ -114,6 +115,7 @@ pub(crate) async fn run(flags: ParsedFlags<AgentArgs>) -> Result<()> {
         bail!("running containers requires root");
     }
     args.worker.check()?;
+    crate::node_ip::check::node_ips(&args.node_ip)?;
     let overlay = args.network.overlay()?;
     let data_dir = &args.directories.data_dir;
     let Some(upgrades) = crate::upgrade::prepare(data_dir, &args.upgrade).await? else { return Ok(()) };
@@ -128,11 +130,9 @@ pub(crate) async fn run(flags: ParsedFlags<AgentArgs>) -> Result<()> {
         tokio::spawn(crate::server_log::keep_bounded(data_dir.clone(), shutdown.clone()));
         let mut parts = JoinSet::new();
         let settings = &joined.settings;
-        let addresses = if args.node_ip.is_empty() {
-            crate::config::node_addresses(&settings.cluster_cidr)
-        } else {
-            args.node_ip.clone()
-        };
+        let addresses =
+            crate::node_ip::follow_agent(&args.node_ip, settings, &args.worker.node, data_dir, &shutdown)
+                .await?;
         // The first CA of a bundle is the signer; when it changes, the client and serving certificates are renewed.
         let (signer, signers) = watch::channel(settings.ca_bundles());
         let signers = Some(signers);
@@ -144,7 +144,9 @@ pub(crate) async fn run(flags: ParsedFlags<AgentArgs>) -> Result<()> {
         let kept = certificates::Serving { node: &joined.node, addresses: &addresses, given: None, signers };
         let serving = certificates::keep_serving(client.clone(), kept, &kubelet_dir, shutdown.clone())?;
         let tls = isopod_kubelet::Tls { serving, clients: clients.clone() };
-        let node = node(args, &joined, addresses, tls)?;
+        let mut node = node(args, &joined, addresses, tls)?;
+        node.api_server_addresses =
+            Some(crate::node_ip::announce::add_callers(&servers, args.server.as_deref()));
         let bind_address = node.bind_address;
         let dns = ClusterDns::new(&node, settings.cluster_dns);
         let proxy = isopod_proxy::Config {

@@ -49,6 +49,8 @@ const DISK_AVAILABLE_PERCENT_MIN: f32 = 5.0;
 pub(crate) struct Node {
     pub(crate) name: String,
     pub(crate) addresses: Vec<IpAddr>,
+    /// Receives the addresses from which API servers call the kubelet.
+    pub(crate) api_server_addresses: Option<tokio::sync::mpsc::Sender<IpAddr>>,
     pub(crate) data_dir: PathBuf,
     pub(crate) run_dir: PathBuf,
     pub(crate) cluster_cidrs: Vec<IpNet>,
@@ -71,6 +73,8 @@ pub(crate) fn kubelet_config(node: &Node) -> Result<isopod_kubelet::Config> {
     let primary = *node.addresses.first().context("the node has no IP address")?;
     let mut config = isopod_kubelet::Config {
         node_ips: node.addresses.clone(),
+        external_ips: node.flags.node_external_ip.clone(),
+        api_server_addresses: node.api_server_addresses.clone(),
         run_dir: node.run_dir.clone(),
         host_paths: Some(isopod_kubelet::HostPaths::default()),
         bind_address: node.bind_address,
@@ -219,6 +223,7 @@ pub(crate) async fn start(
     let node = Node {
         name: config.node_name.clone(),
         addresses: config.node_ips.clone(),
+        api_server_addresses: None,
         data_dir: config.data_dir.clone(),
         run_dir: config.flags.directories.run_dir.clone(),
         cluster_cidrs: config.cluster_cidrs.clone(),

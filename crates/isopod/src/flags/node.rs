@@ -23,6 +23,9 @@ pub(crate) struct NodeFlags {
     /// Unsafe sysctls that pods may set, as names or patterns ending in *
     #[arg(long, value_delimiter = ',', value_name = "LIST", help_heading = "Node")]
     allowed_unsafe_sysctls: Vec<String>,
+    /// Public IP addresses of this node, reported as its ExternalIP; they need not be on an interface
+    #[arg(long, value_delimiter = ',', value_name = "IP", help_heading = "Node")]
+    pub(crate) node_external_ip: Vec<std::net::IpAddr>,
     /// Set to external to keep pods off the node until a cloud controller manager has initialized it
     #[arg(long, value_parser = ["external", ""], value_name = "NAME", help_heading = "Node")]
     pub(crate) cloud_provider: Option<String>,
@@ -51,6 +54,7 @@ pub(crate) struct NodeFlags {
 impl NodeFlags {
     /// Validates the settings that are only used once the node runs, so that errors are reported before startup.
     pub(crate) fn check(&self) -> Result<()> {
+        crate::node_ip::external::validate(&self.node_external_ip, self.cloud_provider.as_deref())?;
         self.unsafe_sysctls()?;
         self.images.verification()?;
         self.images.credential_providers().map(drop)

@@ -143,6 +143,7 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
         name,
         bind_address: flags.address.unwrap_or_else(|| crate::config::everywhere(&addresses)),
         addresses,
+        api_server_addresses: None,
         data_dir: flags.root_dir,
         run_dir: flags.run_dir,
         cluster_cidrs: flags.cluster_cidr,

@@ -23,6 +23,7 @@ pub mod check;
 pub mod cni;
 mod error;
 mod forward;
+pub mod host;
 pub mod host_ports;
 mod links;
 mod loopback;

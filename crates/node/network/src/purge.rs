@@ -13,6 +13,7 @@ pub fn purge(state_dir: &Path) -> BoxFuture<'_, Result<(), Error>> {
             failures.extend(tables::remove(table).await.err().map(Error::Tables));
         }
         failures.extend(purge_links().await.err());
+        failures.extend(crate::host::set_offline_address(None).await.err());
         failures.extend(removed(std::fs::remove_dir_all(state_dir.join("addresses")), state_dir).err());
         failures.extend(removed(std::fs::remove_file(state_dir.join("pod-cidrs")), state_dir).err());
         for file in [wireguard::KEY_FILE, wireguard::PLACES_FILE] {
