@@ -84,6 +84,13 @@ impl Lan {
         Ok(host)
     }
 
+    /// Cuts a host of [`Lan::host`] off the bridge, or connects it again. Its link stays up, so it notices nothing.
+    pub fn set_connected(&self, host: &Host, connected: bool) -> Result<()> {
+        let port = format!("p{}", host.namespace.rsplit('-').next().unwrap_or_default());
+        let bridge: &[&str] = if connected { &["master", "br0"] } else { &["nomaster"] };
+        ip(&[&["-n", &self.switch, "link", "set", &port][..], bridge].concat()).map(drop)
+    }
+
     fn number(&mut self) -> (u8, String) {
         let number = self.next;
         self.next += 1;

@@ -87,6 +87,18 @@ pub fn run(closure: &str) -> Result<()> {
     Ok(())
 }
 
+/// Runs this program again in a sandbox, with the same arguments and output. For a test without the test harness, when
+/// [`enter`] returns false.
+pub fn run_program() -> Result<()> {
+    ensure!(nix::unistd::geteuid().is_root(), "this test runs containers and needs root");
+    let cgroups = Cgroups::create().context("failed to create the sandbox's cgroups")?;
+    let mut command = Command::new("sh");
+    command.args(["-c", ENTER, "sandbox"]).args(&cgroups.0).arg("--").arg(std::env::current_exe()?);
+    let status = command.args(std::env::args_os().skip(1)).env(INSIDE, "1").stdin(Stdio::null()).status()?;
+    ensure!(status.success(), "the test failed in its sandbox ({status})");
+    Ok(())
+}
+
 /// A mounted cgroup hierarchy.
 struct Hierarchy {
     path: PathBuf,
