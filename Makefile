@@ -69,6 +69,7 @@ test-compat: build
 	@scripts/stage "compat end-to-end tests" $(E2E) compat::
 	@scripts/stage "etcd takeover" $(CARGO) test --workspace --test takeover
 	@scripts/stage "differential test" env ISOPOD=$(or $(ISOPOD),$(abspath $(BIN))) $(CARGO) test --workspace --test differential
+	@scripts/stage "fault test" env ISOPOD=$(or $(ISOPOD),$(abspath $(BIN))) $(CARGO) test --workspace --test faults
 
 deb: deps
 	$(CARGO) build --profile dist --package isopod

@@ -1,0 +1,122 @@
+//! The five nodes and a client on one network, and the faults that concern more than one node.
+
+use crate::PATIENCE;
+use crate::api::Api;
+use crate::node::{TestNode, Tmpfs};
+use crate::plan::{NODES, SERVERS};
+use anyhow::{Context, Result};
+use isopod_testkit::{Lan, busybox, run_ok, until};
+use std::fs::{self, File};
+use std::io::Write;
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+use tempfile::TempDir;
+
+pub(crate) const IMAGE: &str = "test.local/busybox:1";
+
+/// The fields are dropped in this order: processes, mounts, directory.
+pub(crate) struct TestCluster {
+    pub(crate) nodes: Vec<TestNode>,
+    pub(crate) api: Api,
+    /// The binary of the next upgrade.
+    next_binary: PathBuf,
+    address_changes: u32,
+    lan: Lan,
+    root: Tmpfs,
+    _directory: TempDir,
+}
+
+impl TestCluster {
+    /// Returns once all nodes have registered.
+    pub(crate) fn start(binary: &Path, logs: &Path) -> Result<Self> {
+        let directory = tempfile::Builder::new().prefix("isopod-test-").tempdir()?;
+        let root = Tmpfs::mount(directory.path().to_owned(), "mode=755")?;
+        let image = busybox(IMAGE)?.write(root.path())?;
+        let mut lan = Lan::new()?;
+        let mut nodes = Vec::new();
+        for number in 0..NODES {
+            let node = TestNode::new(number, lan.host()?, binary, root.path(), logs)?;
+            run_ok(node.isopod("image").arg("import").arg(&image))?;
+            nodes.push(node);
+        }
+        let servers = nodes[..SERVERS].iter().map(|node| node.host.address).collect();
+        let api = Api::new(lan.host()?, nodes[0].data_dir().join("pki"), servers);
+        let next_binary = root.path().join("isopod-next");
+        fs::copy(binary, &next_binary)?;
+        let mut cluster =
+            Self { nodes, api, next_binary, address_changes: 0, lan, root, _directory: directory };
+        fs::create_dir(cluster.shared())?;
+        for number in 0..NODES {
+            cluster.join(number)?;
+        }
+        Ok(cluster)
+    }
+
+    fn join(&mut self, number: usize) -> Result<()> {
+        if number == 0 {
+            self.nodes[0].launch(&["--cluster-init"])?;
+        } else {
+            let mut create = self.nodes[0].isopod("token");
+            create.arg("create").args((number >= SERVERS).then_some("--node"));
+            let token = until("a token is created", PATIENCE, || run_ok(&mut create))?;
+            let first = format!("https://{}:6443", self.nodes[0].host.address);
+            self.nodes[number].launch(&["--server", &first, "--token", token.trim()])?;
+        }
+        let path = format!("/api/v1/nodes/{}", self.nodes[number].name);
+        until("the node registers", PATIENCE, || {
+            let registered = self.api.get(0, &path).is_ok();
+            match self.check_processes() {
+                Ok(()) if !registered => Err(anyhow::anyhow!("{path} does not exist")),
+                ended => Ok(ended),
+            }
+        })?
+    }
+
+    /// A directory that the pods of all nodes write to.
+    pub(crate) fn shared(&self) -> PathBuf {
+        self.root.path().join("shared")
+    }
+
+    pub(crate) fn check_processes(&mut self) -> Result<()> {
+        self.nodes.iter_mut().try_for_each(TestNode::check_process)
+    }
+
+    pub(crate) fn connect(&self, node: usize, connected: bool) -> Result<()> {
+        self.lan.set_connected(&self.nodes[node].host, connected)
+    }
+
+    /// Replaces the node's address with one that no other host has.
+    pub(crate) fn change_address(&mut self, number: usize) -> Result<()> {
+        // Each node has a block of 40 addresses.
+        let last = 40 * (1 + u32::try_from(number)?) + self.address_changes % 40;
+        self.address_changes += 1;
+        let node = &mut self.nodes[number];
+        let old = node.host.address;
+        let network = old.to_bits() & !0xff;
+        let new = Ipv4Addr::from_bits(network | last);
+        node.ip(&format!("address delete {old}/24 dev eth0"))?;
+        node.ip(&format!("address add {new}/24 dev eth0"))?;
+        node.ip(&format!("route replace default via {}", Ipv4Addr::from_bits(network | 1)))?;
+        node.host.address = new;
+        if number < SERVERS {
+            self.api.set_address(number, new);
+        }
+        Ok(())
+    }
+
+    /// Upgrades all nodes to a binary that differs from theirs by a trailing byte.
+    pub(crate) fn upgrade(&self, server: usize) -> Result<()> {
+        File::options().append(true).open(&self.next_binary)?.write_all(&[0])?;
+        run_ok(self.nodes[server].isopod("upgrade").args(["--min-ready", "1s"]).arg(&self.next_binary))?;
+        let size = fs::metadata(&self.next_binary)?.len();
+        for node in &self.nodes {
+            let pid = node.pid().context("the node does not run")?;
+            until(&format!("{} runs the new binary", node.name), PATIENCE, || {
+                (fs::metadata(format!("/proc/{pid}/exe"))?.len() == size)
+                    .then_some(())
+                    .context("it is the old one")
+            })?;
+        }
+        Ok(())
+    }
+}

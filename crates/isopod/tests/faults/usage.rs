@@ -1,0 +1,83 @@
+//! What the nodes hold of the kernel. Pods move between nodes, so only the totals are comparable.
+
+use crate::cluster::TestCluster;
+use anyhow::{Context, Result, ensure};
+use std::fmt;
+use std::fs;
+use std::path::Path;
+
+/// Connections come and go with the traffic and with the choice of leaders, so their number varies by this much.
+const SOCKETS_SLACK: usize = 20;
+
+/// The names of everything of one kind.
+struct Holdings {
+    kind: &'static str,
+    names: Vec<String>,
+    slack: usize,
+}
+
+pub(crate) struct Usage([Holdings; 5]);
+
+fn add_cgroups(directory: &Path, names: &mut Vec<String>) {
+    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            names.push(entry.path().to_string_lossy().into_owned());
+            add_cgroups(&entry.path(), names);
+        }
+    }
+}
+
+impl Usage {
+    /// Measures the sandbox, which has its own mounts and cgroups.
+    pub(crate) fn measure(cluster: &TestCluster) -> Result<Self> {
+        let table = fs::read_to_string("/proc/self/mountinfo")?;
+        let mounts: Vec<String> =
+            table.lines().filter_map(|line| line.split(' ').nth(4)).map(str::to_owned).collect();
+        let (mut cgroups, mut links, mut files, mut sockets) =
+            (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        add_cgroups(Path::new("/sys/fs/cgroup"), &mut cgroups);
+        for node in &cluster.nodes {
+            for line in node.ip("-brief link")?.lines() {
+                links.push(format!("{} {}", node.name, line.split([' ', '@']).next().unwrap_or_default()));
+            }
+            let pid = node.pid().context("the node does not run")?;
+            for entry in fs::read_dir(format!("/proc/{pid}/fd"))?.flatten() {
+                let Ok(target) = fs::read_link(entry.path()) else { continue };
+                let target = target.to_string_lossy();
+                let list = if target.starts_with("socket:") { &mut sockets } else { &mut files };
+                list.push(format!("{} {target}", node.name));
+            }
+        }
+        let exact = |kind, names| Holdings { kind, names, slack: 0 };
+        Ok(Self([
+            exact("mounts", mounts),
+            exact("cgroups", cgroups),
+            exact("links", links),
+            exact("open files", files),
+            Holdings { kind: "sockets", names: sockets, slack: SOCKETS_SLACK },
+        ]))
+    }
+
+    /// Fails if there is more of anything than at the `start`, and lists what is new.
+    pub(crate) fn check_against(&self, start: &Self) -> Result<()> {
+        for (now, start) in self.0.iter().zip(&start.0) {
+            let (count, before) = (now.names.len(), start.names.len());
+            let mut new = now.names.clone();
+            for name in &start.names {
+                if let Some(at) = new.iter().position(|other| other == name) {
+                    new.remove(at);
+                }
+            }
+            ensure!(count <= before + now.slack, "{before} {} became {count}; new are {new:#?}", now.kind);
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Display for Usage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let counts: Vec<String> =
+            self.0.iter().map(|held| format!("{} {}", held.names.len(), held.kind)).collect();
+        f.write_str(&counts.join(", "))
+    }
+}

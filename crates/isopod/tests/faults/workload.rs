@@ -1,0 +1,118 @@
+//! The objects that run during the faults, and what they look like once the cluster has recovered.
+
+use crate::PATIENCE;
+use crate::cluster::{IMAGE, TestCluster};
+use crate::plan::{NODES, SERVERS};
+use anyhow::{Context, Result, bail, ensure};
+use isopod_testkit::until;
+use serde_json::Value;
+use std::collections::BTreeSet;
+use std::path::Path;
+
+/// Evicted pods remain as objects, as they do upstream.
+const LIVE_PODS: &str = "/api/v1/namespaces/default/pods?fieldSelector=status.phase!=Failed";
+const API_ENDPOINTS: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes";
+
+const ORDINALS: usize = 3;
+const REPLICAS: [(&str, usize); 3] = [("web", 4), ("ledger", ORDINALS), ("client", NODES)];
+
+pub(crate) fn create(cluster: &TestCluster) -> Result<()> {
+    // So that the pods are spread over all of them.
+    until("the nodes are ready", PATIENCE, || nodes_are_ready(cluster))?;
+    let text = include_str!("workload.yaml").replace("IMAGE", IMAGE);
+    for document in text.replace("SHARED", &cluster.shared().to_string_lossy()).split("---\n# ").skip(1) {
+        let (path, body) = document.split_once('\n').context("a document without a path")?;
+        cluster.api.send(0, "POST", path, Some(body))?;
+    }
+    Ok(())
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+fn name(object: &Value) -> &str {
+    text(&object["metadata"]["name"])
+}
+
+/// The types of the object's conditions that are true.
+fn conditions(object: &Value) -> Vec<&str> {
+    let all = items(&object["status"]["conditions"]);
+    all.filter(|condition| condition["status"] == "True").map(|condition| text(&condition["type"])).collect()
+}
+
+fn nodes_are_ready(cluster: &TestCluster) -> Result<()> {
+    let objects = cluster.api.list(0, "/api/v1/nodes")?;
+    ensure!(objects.len() == NODES, "there are {} nodes", objects.len());
+    for node in &cluster.nodes {
+        let object = objects.iter().find(|object| name(object) == node.name).context("a node is missing")?;
+        ensure!(conditions(object) == ["Ready"], "{} has the conditions {:?}", node.name, conditions(object));
+        let taints: Vec<&str> = items(&object["spec"]["taints"]).map(|taint| text(&taint["key"])).collect();
+        ensure!(taints.is_empty(), "{} has the taints {taints:?}", node.name);
+        let address = node.host.address.to_string();
+        let mut addresses = items(&object["status"]["addresses"]);
+        ensure!(addresses.any(|entry| entry["address"] == address), "{} lacks {address}", node.name);
+    }
+    Ok(())
+}
+
+/// Fails with the first thing that is not as it should be.
+pub(crate) fn converged(cluster: &TestCluster) -> Result<()> {
+    nodes_are_ready(cluster)?;
+    let pods = cluster.api.list(1, LIVE_PODS)?;
+    for pod in &pods {
+        let (name, node) = (name(pod), text(&pod["spec"]["nodeName"]));
+        ensure!(pod["metadata"]["deletionTimestamp"].is_null(), "pod {name} on {node:?} is terminating");
+        ensure!(conditions(pod).contains(&"Ready"), "pod {name} on {node:?} is not ready\n{}", pod["status"]);
+    }
+    for (app, replicas) in REPLICAS {
+        let count = pods.iter().filter(|pod| pod["metadata"]["labels"]["app"] == app).count();
+        ensure!(count == replicas, "{app} has {count} of {replicas} pods");
+    }
+    let slice = cluster.api.get(2, API_ENDPOINTS)?;
+    let published: BTreeSet<String> =
+        items(&slice["endpoints"]).map(|endpoint| text(&endpoint["addresses"][0]).to_owned()).collect();
+    let servers: BTreeSet<String> =
+        cluster.nodes[..SERVERS].iter().map(|node| node.host.address.to_string()).collect();
+    ensure!(published == servers, "the Service kubernetes has the endpoints {published:?}");
+    Ok(())
+}
+
+/// Deletes a pod of the StatefulSet and one of the Deployment, if a server accepts that.
+pub(crate) fn delete_pods(cluster: &TestCluster, choice: usize) {
+    let delete = |server: usize| -> Result<()> {
+        let pods = cluster.api.list(server, LIVE_PODS)?;
+        for app in ["ledger", "web"] {
+            let names: Vec<&str> = pods.iter().map(name).filter(|name| name.starts_with(app)).collect();
+            let name = names.get(choice % names.len().max(1)).context("no pod")?;
+            cluster.api.send(server, "DELETE", &format!("/api/v1/namespaces/default/pods/{name}"), None)?;
+        }
+        Ok(())
+    };
+    let _ = (0..SERVERS).any(|next| delete((choice + next) % SERVERS).is_ok());
+}
+
+/// The IDs of all containers.
+pub(crate) fn containers(cluster: &TestCluster) -> Result<BTreeSet<String>> {
+    let pods = cluster.api.list(0, LIVE_PODS)?;
+    let statuses = pods.iter().flat_map(|pod| items(&pod["status"]["containerStatuses"]));
+    Ok(statuses.map(|status| text(&status["containerID"]).to_owned()).collect())
+}
+
+/// Fails if a pod of the StatefulSet wrote to the file of its ordinal after its successor had.
+pub(crate) fn check_ordinals(shared: &Path) -> Result<()> {
+    for ordinal in 0..ORDINALS {
+        let lines = std::fs::read_to_string(shared.join(format!("ledger-{ordinal}")))?;
+        let mut pods: Vec<&str> = lines.lines().collect();
+        pods.dedup();
+        let mut seen = BTreeSet::new();
+        if let Some(pod) = pods.iter().find(|pod| !seen.insert(**pod)) {
+            bail!("pod {pod} ran at the same time as another ledger-{ordinal}");
+        }
+    }
+    Ok(())
+}
