@@ -21,6 +21,7 @@ mod dns;
 mod durability;
 mod etcdutl;
 mod full_store;
+mod host;
 mod images;
 mod ingress;
 mod kubeadm;

@@ -13,6 +13,7 @@ mod apart;
 mod nfs;
 mod package;
 mod placing;
+mod systemd_cgroups;
 
 /// Lines of what the machine printed, by section.
 fn sections(output: &str) -> BTreeMap<&str, Vec<&str>> {
