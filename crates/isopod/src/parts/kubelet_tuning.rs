@@ -1,5 +1,6 @@
 //! Upstream kubelet flags that only `isopod kubelet` has, on top of the common node flags.
 
+use super::kubelet_host::HostFlags;
 use super::kubelet_placing::Placing;
 use super::kubelet_resources::Resources;
 use super::kubelet_shutdown::Shutdown;
@@ -99,6 +100,8 @@ pub(crate) struct Tuning {
     #[arg(value_name = "BOOL", help_heading = "Container runtime")]
     seccomp_default: Option<bool>,
     #[command(flatten)]
+    host: HostFlags,
+    #[command(flatten)]
     placing: Placing,
     #[command(flatten)]
     resources: Resources,
@@ -157,6 +160,7 @@ impl Tuning {
         let port = self.healthz_port.filter(|port| *port != 0);
         let address = self.healthz_bind_address.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
         config.healthz = port.map(|port| SocketAddr::new(address, port));
+        self.host.apply(config)?;
         self.placing.apply(&mut config.placing)?;
         self.shutdown
             .apply(&mut config.shutdown, std::env::var("DBUS_SYSTEM_BUS_ADDRESS").ok().as_deref())?;

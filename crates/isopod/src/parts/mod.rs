@@ -11,6 +11,7 @@ mod etcd_features;
 pub(crate) mod etcdutl;
 pub(crate) mod feature_gates;
 pub(crate) mod kubelet;
+mod kubelet_host;
 mod kubelet_placing;
 mod kubelet_reload;
 mod kubelet_resources;
