@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,6 +10,7 @@ use std::time::Duration;
 use isopod_cri::v1;
 use isopod_kubelet_core::observed::ContainerState;
 use jiff::Timestamp;
+use nix::libc::{O_NOFOLLOW, O_NONBLOCK};
 
 use crate::container_config::log_path;
 use crate::kubelet::Kubelet;
@@ -89,9 +91,12 @@ fn compress(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Follows no symlink, with which a pod that can write to `/var/log` could read or overwrite any file.
 fn gzip(from: &Path, to: &Path) -> io::Result<()> {
-    let mut plain = fs::File::open(from)?;
-    let file = fs::File::create(to)?;
+    let open =
+        |options: &mut fs::OpenOptions, path: &Path| options.custom_flags(O_NOFOLLOW | O_NONBLOCK).open(path);
+    let mut plain = open(fs::File::options().read(true), from)?;
+    let file = open(fs::File::options().write(true).create(true).truncate(true), to)?;
     file.set_permissions(plain.metadata()?.permissions())?;
     let mut encoder = flate2::write::GzEncoder::new(file, flate2::Compression::default());
     io::copy(&mut plain, &mut encoder)?;
@@ -153,6 +158,16 @@ mod tests {
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
         let name = rotated_name(&path, Timestamp::from_second(0).unwrap());
         assert!(name.ends_with("0.log.19700101-000000"));
+    }
+
+    #[test]
+    fn compression_follows_no_symlink() {
+        let dir = tempfile::tempdir().unwrap();
+        let [file, link, other] = ["file", "link", "other"].map(|name| dir.path().join(name));
+        fs::write(&file, "secret").unwrap();
+        std::os::unix::fs::symlink(&file, &link).unwrap();
+        assert!(gzip(&link, &other).is_err() && gzip(&file, &link).is_err());
+        assert_eq!(fs::read_to_string(&file).unwrap(), "secret");
     }
 
     #[test]

@@ -47,7 +47,10 @@ impl Log {
     /// Reopens the file after log rotation.
     pub(crate) fn reopen(&mut self) -> std::io::Result<()> {
         if !self.path.is_empty() {
-            self.file = Some(File::options().create(true).append(true).mode(0o640).open(&self.path)?);
+            let mut options = File::options();
+            // A pod that can write to `/var/log` must not redirect the output to another file.
+            options.create(true).append(true).mode(0o640).custom_flags(nix::libc::O_NOFOLLOW);
+            self.file = Some(options.open(&self.path)?);
         }
         Ok(())
     }
@@ -104,6 +107,14 @@ fn render(out: &mut Vec<u8>, stream: Stream, tag: u8, text: &[u8], now: Timestam
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_symlink_is_not_followed() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, other) = (dir.path().join("0.log"), dir.path().join("other"));
+        std::os::unix::fs::symlink(&other, &path).unwrap();
+        assert!(Log::open(path.to_str().unwrap()).is_err() && !other.exists());
+    }
 
     #[test]
     fn lines_parts_and_rotation() {
