@@ -7,7 +7,9 @@ use base64::engine::general_purpose::STANDARD;
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper::body::Bytes;
 use hyper_util::rt::TokioIo;
+use isopod_pki::Pki;
 use isopod_pki::shared::Bundle;
+use k8s_openapi::api::discovery::v1::EndpointSlice;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::CryptoProvider;
@@ -98,15 +100,6 @@ pub(crate) async fn bundle(join: &Join) -> Result<Bundle, Error> {
 
 /// Fetches an object, authenticating with the token.
 pub(crate) async fn get(join: &Join, path: &str) -> Result<isopod_api::Value, Error> {
-    tokio::time::timeout(TIME_MAX, ask(join, path)).await.context("no response within 30 s")?
-}
-
-async fn ask(join: &Join, path: &str) -> Result<isopod_api::Value, Error> {
-    let url: http::Uri = join.server.parse().context("--server is not a URL like https://HOST:6443")?;
-    let (Some("https"), Some(host)) = (url.scheme_str(), url.host()) else {
-        return Err(refused("--server is not a URL like https://HOST:6443"));
-    };
-    let host = host.trim_matches(['[', ']']);
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let verifier = Arc::new(PinnedCaVerifier { token: join.token.clone(), provider: Arc::clone(&provider) });
     let tls = ClientConfig::builder_with_provider(provider)
@@ -114,17 +107,43 @@ async fn ask(join: &Join, path: &str) -> Result<isopod_api::Value, Error> {
         .dangerous()
         .with_custom_certificate_verifier(verifier)
         .with_no_client_auth();
+    let asked = ask(&join.server, path, Arc::new(tls), Some(&join.token));
+    tokio::time::timeout(TIME_MAX, asked).await.context("no response within 30 s")?
+}
+
+/// The addresses of the cluster's API servers, for a server that already has the cluster's keys.
+pub(crate) async fn api_servers(join: &Join, pki: &Pki) -> Result<Vec<String>, Error> {
+    let tls = isopod_pki::tls::client_config(pki.serving_ca.certificate_pem(), Some(&pki.admin), &[])?;
+    let path = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes";
+    let slice = tokio::time::timeout(TIME_MAX, ask(&join.server, path, tls, None)).await;
+    let slice: EndpointSlice = isopod_api::object::typed(&slice.context("no response within 30 s")??)
+        .context("the response is not an EndpointSlice")?;
+    Ok(slice.endpoints.into_iter().flatten().flat_map(|endpoint| endpoint.addresses).collect())
+}
+
+async fn ask(
+    server: &str,
+    path: &str,
+    tls: Arc<ClientConfig>,
+    token: Option<&Token>,
+) -> Result<isopod_api::Value, Error> {
+    let url: http::Uri = server.parse().context("--server is not a URL like https://HOST:6443")?;
+    let (Some("https"), Some(host)) = (url.scheme_str(), url.host()) else {
+        return Err(refused("--server is not a URL like https://HOST:6443"));
+    };
+    let host = host.trim_matches(['[', ']']);
     let stream = tokio::net::TcpStream::connect((host, url.port_u16().unwrap_or(6443))).await?;
     let name = ServerName::try_from(host.to_owned()).context("--server has no host")?;
-    let stream = tokio_rustls::TlsConnector::from(Arc::new(tls)).connect(name, stream).await?;
+    let stream = tokio_rustls::TlsConnector::from(tls).connect(name, stream).await?;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     let connection = tokio::spawn(connection);
-    let request = http::Request::get(path)
+    let mut request = http::Request::get(path)
         .header(http::header::HOST, host)
-        .header(http::header::ACCEPT, "application/json")
-        .header(http::header::AUTHORIZATION, format!("Bearer {}", join.token.bearer()))
-        .body(Empty::<Bytes>::new())
-        .context(format!("failed to request {path}"))?;
+        .header(http::header::ACCEPT, "application/json");
+    if let Some(token) = token {
+        request = request.header(http::header::AUTHORIZATION, format!("Bearer {}", token.bearer()));
+    }
+    let request = request.body(Empty::<Bytes>::new()).context(format!("failed to request {path}"))?;
     let response = sender.send_request(request).await?;
     let status = response.status();
     let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;

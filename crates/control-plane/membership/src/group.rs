@@ -1,25 +1,26 @@
-//! The client with which a joining server calls the existing etcd members.
+//! The client with which servers and commands call the etcd members.
 
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
 use std::time::Duration;
 
-use isopod_etcd::member::Bootstrap;
-use isopod_kv::grpc::{TlsConfig, channels, method, unary};
+use isopod_kv::grpc::{TlsConfig, channels, connect, method, unary};
 use isopod_kv::{
-    MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
-    MemberPromoteResponse,
+    Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
+    MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, StatusResponse,
 };
 use isopod_pki::Pki;
-use tracing::warn;
 
 use crate::error::{Context, Error};
-use crate::member::CLIENT_PORT;
 
+/// etcd's client port, which requires a client certificate.
+pub(crate) const CLIENT_PORT: u16 = 2379;
 /// Delay between retries of an operation that needs the other members.
 pub(crate) const RETRY: Duration = Duration::from_millis(500);
-/// How long a server waits for others that join at the same time.
-const JOIN_MAX: Duration = Duration::from_secs(300);
+/// A member that does not report its status within this time, which is Raft's election timeout, counts as down.
+const STATUS_TIME_MAX: Duration = Duration::from_secs(1);
 
-fn client_tls(pki: &Pki) -> TlsConfig {
+pub(crate) fn client_tls(pki: &Pki) -> TlsConfig {
     let leaf = &pki.apiserver_etcd_client;
     TlsConfig {
         ca_pem: pki.etcd_ca.certificate_pem().as_bytes().to_vec(),
@@ -28,18 +29,56 @@ fn client_tls(pki: &Pki) -> TlsConfig {
     }
 }
 
-/// The etcd cluster, reached by its members' client URLs.
+/// Like [`client_tls`], from the files of a server's data directory.
+pub(crate) fn read_client_tls(data_dir: &Path) -> Result<TlsConfig, Error> {
+    let read = |name: &str| {
+        let path = data_dir.join("pki").join(name);
+        std::fs::read(&path).context(format!("failed to read {}", path.display()))
+    };
+    Ok(TlsConfig {
+        ca_pem: read("etcd/ca.crt")?,
+        identity: Some((read("apiserver-etcd-client.crt")?, read("apiserver-etcd-client.key")?)),
+        server_name: None,
+    })
+}
+
+/// The host of a URL, without the brackets of an IPv6 address.
+pub(crate) fn host_of(url: &str) -> Option<String> {
+    Some(url.parse::<http::Uri>().ok()?.host()?.trim_matches(['[', ']']).to_owned())
+}
+
+/// The host of a member. Its peer URL is used, since it has no client URL until it has started.
+pub(crate) fn member_host(member: &Member) -> String {
+    member.peer_urls.iter().chain(&member.client_urls).find_map(|url| host_of(url)).unwrap_or_default()
+}
+
+/// The etcd client URL of the server on a host.
+pub(crate) fn client_url(host: &str) -> String {
+    match host.parse::<IpAddr>() {
+        Ok(address) => format!("https://{}", SocketAddr::new(address, CLIENT_PORT)),
+        Err(_) => format!("https://{host}:{CLIENT_PORT}"),
+    }
+}
+
+/// The status of the member on each host, or `None` where none answers.
+pub(crate) async fn statuses(hosts: &[String], tls: &TlsConfig) -> Vec<Option<StatusResponse>> {
+    futures::future::join_all(hosts.iter().map(|host| status(host, tls))).await
+}
+
+async fn status(host: &str, tls: &TlsConfig) -> Option<StatusResponse> {
+    let store = connect(&[client_url(host)], Some(tls.clone())).ok()?;
+    tokio::time::timeout(STATUS_TIME_MAX, store.status()).await.ok()?.ok()
+}
+
+/// The etcd cluster, reached through the first of some members that is available.
 pub(crate) struct Group {
     urls: Vec<String>,
     tls: TlsConfig,
 }
 
 impl Group {
-    /// Connects through the etcd member of the server that is being joined.
-    pub(crate) fn of(server: &str, pki: &Pki) -> Result<Self, Error> {
-        let url: http::Uri = server.parse().context("--server is not a URL")?;
-        let host = url.host().context("--server has no host")?;
-        Ok(Group { urls: vec![format!("https://{host}:{CLIENT_PORT}")], tls: client_tls(pki) })
+    pub(crate) fn new(hosts: &[String], tls: &TlsConfig) -> Self {
+        Group { urls: hosts.iter().map(|host| client_url(host)).collect(), tls: tls.clone() }
     }
 
     async fn call<Q, R>(&self, path: &'static str, request: Q) -> Result<R, isopod_kv::Error>
@@ -50,59 +89,55 @@ impl Group {
         let mut last = isopod_kv::Error::Stopped;
         for channel in channels(&self.urls, Some(&self.tls))? {
             match unary(&channel, path, request.clone()).await {
-                Err(error) if error.is_unavailable() => last = error,
+                // `Unhealthy` is the leader's answer, which every member would pass on.
+                Err(error) if error.is_unavailable() && error != isopod_kv::Error::Unhealthy => last = error,
                 outcome => return outcome,
             }
         }
         Err(last)
     }
 
-    /// Adds this server as a learner, unless an earlier attempt did, and returns its bootstrap settings.
-    pub(crate) async fn enter(&self, peer_urls: &[String]) -> Result<Bootstrap, Error> {
-        let request = MemberListRequest { linearizable: true };
-        let list: MemberListResponse = self.call(method::MEMBER_LIST, request).await?;
-        let mut members = list.members;
-        let mut header = list.header;
-        let mut own = members.iter().find(|member| member.peer_urls == peer_urls).map(|member| member.id);
-        if own.is_none() {
-            let added = self.add_learner(peer_urls).await?;
-            own = added.member.map(|member| member.id);
-            (members, header) = (added.members, added.header);
-        } else {
-            warn!("an etcd member with this server's address already exists, resuming as that member");
-        }
-        Ok(Bootstrap::Join {
-            cluster_id: header.context("the etcd response has no header")?.cluster_id,
-            member_id: own.context("the etcd response does not list the new member")?,
-            members,
-        })
+    /// Lists the members. Only a linearizable list needs quorum.
+    pub(crate) async fn list(&self, linearizable: bool) -> Result<MemberListResponse, isopod_kv::Error> {
+        self.call(method::MEMBER_LIST, MemberListRequest { linearizable }).await
     }
 
-    /// Adds a learner. Waits while another server joins, since etcd allows one learner at a time.
-    async fn add_learner(&self, peer_urls: &[String]) -> Result<MemberAddResponse, isopod_kv::Error> {
-        let until = tokio::time::Instant::now() + JOIN_MAX;
-        let request = MemberAddRequest { peer_urls: peer_urls.to_vec(), is_learner: true };
-        let mut told = false;
-        loop {
-            match self.call(method::MEMBER_ADD, request.clone()).await {
-                Err(error @ (isopod_kv::Error::TooManyLearners | isopod_kv::Error::Unhealthy))
-                    if tokio::time::Instant::now() < until =>
-                {
-                    if error == isopod_kv::Error::Unhealthy && !std::mem::replace(&mut told, true) {
-                        warn!(
-                            "waiting for a server that is down; if it is permanently lost, remove \
-                             it from the etcd members so that this server can join"
-                        );
-                    }
-                    tokio::time::sleep(RETRY).await;
-                }
-                outcome => return outcome,
-            }
-        }
+    pub(crate) async fn add_learner(
+        &self,
+        peer_urls: &[String],
+    ) -> Result<MemberAddResponse, isopod_kv::Error> {
+        self.call(method::MEMBER_ADD, MemberAddRequest { peer_urls: peer_urls.to_vec(), is_learner: true })
+            .await
     }
 
     pub(crate) async fn promote(&self, id: u64) -> Result<(), isopod_kv::Error> {
         let _: MemberPromoteResponse = self.call(method::MEMBER_PROMOTE, MemberPromoteRequest { id }).await?;
         Ok(())
+    }
+
+    /// Removes a member; it may be gone already.
+    pub(crate) async fn remove(&self, id: u64) -> Result<(), isopod_kv::Error> {
+        let removed: Result<MemberRemoveResponse, _> =
+            self.call(method::MEMBER_REMOVE, MemberRemoveRequest { id }).await;
+        match removed {
+            Ok(_) | Err(isopod_kv::Error::MemberNotFound) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_client_url_follows_from_any_url_of_a_server() {
+        for (url, want) in [
+            ("https://192.0.2.1:2380", "https://192.0.2.1:2379"),
+            ("https://[2001:db8::1]:2380", "https://[2001:db8::1]:2379"),
+            ("https://server.example.org", "https://server.example.org:2379"),
+        ] {
+            assert_eq!(client_url(&host_of(url).expect("a host")), want);
+        }
     }
 }

@@ -8,6 +8,7 @@ use futures::future::BoxFuture;
 use isopod_etcd::member::Change;
 use isopod_etcd::{Engine, Listeners, PeerTls};
 use isopod_kv::RangeRequest;
+use isopod_kv::grpc::TlsConfig;
 use isopod_pki::Pki;
 use isopod_pki::tls::{Clients, ServingCertificate};
 use tokio::net::TcpListener;
@@ -16,15 +17,12 @@ use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use crate::error::{Context, Error, refused};
-use crate::group::{Group, RETRY};
+use crate::group::{CLIENT_PORT, Group, RETRY, client_tls, member_host};
+use crate::rejoin::{self, TELL};
 use crate::server::Server;
 
 /// etcd's peer port.
 const PEER_PORT: u16 = 2380;
-/// etcd's client port, which requires a client certificate.
-pub(crate) const CLIENT_PORT: u16 = 2379;
-/// Interval between log messages while waiting.
-const TELL: Duration = Duration::from_secs(10);
 /// How long a learner may take until it has caught up. It receives the whole store meanwhile.
 const CATCH_UP_MAX: Duration = Duration::from_secs(600);
 
@@ -112,9 +110,8 @@ impl Member {
             isopod_etcd::is_member(&directory).context(format!("failed to read {}", directory.display()))?;
         let engine = match (&server.join, known) {
             (Some(join), false) => {
-                let group = Group::of(&join.server, pki)?;
-                let bootstrap =
-                    group.enter(&settings.peer_urls).await.context("failed to join the etcd cluster")?;
+                let entered = rejoin::enter(&server.name, &settings.peer_urls, join, pki).await;
+                let bootstrap = entered.context("failed to join the etcd cluster")?;
                 isopod_etcd::open_member(settings, bootstrap)
             }
             _ => isopod_etcd::open(settings),
@@ -132,7 +129,7 @@ impl Member {
     /// Waits until this member is a voting member of a cluster that has quorum.
     ///
     /// # Errors
-    /// It was removed from the cluster or cannot be promoted, or `shutdown` came first.
+    /// It was removed from the cluster, its data predates a restore, it cannot be promoted, or `shutdown` came first.
     pub fn take_part<'a>(
         &'a self,
         server: &'a Server,
@@ -140,12 +137,19 @@ impl Member {
         shutdown: &'a CancellationToken,
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            self.engine.compared().await.context("initial etcd corruption check failed")?;
-            if let Some(join) = &server.join {
-                self.become_voter(&Group::of(&join.server, pki)?, shutdown).await?;
+            let tls = client_tls(pki);
+            let started = async {
+                self.engine.compared().await.context("initial etcd corruption check failed")?;
+                self.become_voter(&tls, shutdown).await?;
+                self.wait_for_quorum(shutdown).await?;
+                self.tell_peer_url(&url(server.address, PEER_PORT)).await
+            };
+            tokio::select! {
+                biased;
+                () = self.engine.removed().cancelled() => Err(rejoin::removed()),
+                started = started => started,
+                error = rejoin::diagnose(&self.engine, server, &tls) => Err(error),
             }
-            self.wait_for_quorum(shutdown).await?;
-            self.tell_peer_url(&url(server.address, PEER_PORT)).await
         })
     }
 
@@ -165,13 +169,10 @@ impl Member {
         loop {
             match self.engine.range(&RangeRequest::key("health")).await {
                 Ok(_) => return Ok(()),
-                Err(error) if told.elapsed() > TELL => {
+                // Without a leader, `rejoin::diagnose` logs the cause.
+                Err(error) if told.elapsed() > TELL && self.engine.leader() != 0 => {
                     told = tokio::time::Instant::now();
-                    info!(
-                        %error,
-                        "waiting for etcd quorum; if quorum is permanently lost, save a snapshot \
-                         of this member's data with `isopod snapshot save` and restore it"
-                    );
+                    info!(%error, "waiting for etcd");
                 }
                 Err(_) => {}
             }
@@ -188,9 +189,7 @@ impl Member {
     async fn tell_peer_url(&self, peer_url: &str) -> Result<(), Error> {
         let id = self.engine.member_id();
         let Some(mut own) = self.engine.members().into_iter().find(|member| member.id == id) else {
-            return Err(refused(
-                "this server was removed from its cluster: purge its data directory to join again",
-            ));
+            return Err(rejoin::removed());
         };
         if own.peer_urls != [peer_url] {
             own.peer_urls = vec![peer_url.to_owned()];
@@ -203,12 +202,19 @@ impl Member {
     }
 
     /// Promotes this learner to a voting member once it has caught up.
-    async fn become_voter(&self, group: &Group, shutdown: &CancellationToken) -> Result<(), Error> {
+    async fn become_voter(&self, tls: &TlsConfig, shutdown: &CancellationToken) -> Result<(), Error> {
         let id = self.engine.member_id();
         let learns = || self.engine.members().iter().any(|member| member.id == id && member.is_learner);
         let until = tokio::time::Instant::now() + CATCH_UP_MAX;
+        // A learner's list can be empty or outdated while it catches up, so the voters that it started with are kept.
+        let mut voters: Vec<String> = Vec::new();
         while learns() || self.engine.members().is_empty() {
-            match group.promote(id).await {
+            for voter in self.engine.members().iter().filter(|member| !member.is_learner).map(member_host) {
+                if !voter.is_empty() && !voters.contains(&voter) {
+                    voters.push(voter);
+                }
+            }
+            match Group::new(&voters, tls).promote(id).await {
                 Ok(()) => info!("this server is a voting member of the etcd cluster"),
                 Err(error) if tokio::time::Instant::now() > until => {
                     return Err(error).context("failed to promote this server to a voting etcd member");
@@ -260,7 +266,7 @@ impl Member {
         parts.spawn(async move {
             tokio::select! {
                 () = stop.cancelled() => Ok(()),
-                () = member.removed().cancelled() => Err(refused("this server was removed from its cluster")),
+                () = member.removed().cancelled() => Err(rejoin::removed()),
             }
         });
         Ok(())

@@ -45,9 +45,11 @@ impl Server {
                 if authority.exists() {
                     let pem = std::fs::read_to_string(&authority)
                         .context(format!("failed to read {}", authority.display()))?;
-                    let other =
-                        format!("{} belongs to another cluster than --token", self.data_dir.display());
-                    join.token.check_authority(&pem).context(other)?;
+                    join.token.check_authority(&pem).context(format!(
+                        "{} belongs to another cluster than --token: drop --server and --token to stay in it, or \
+                         run `isopod down --purge` to delete it",
+                        self.data_dir.display()
+                    ))?;
                 } else {
                     let bundle =
                         ask::bundle(join).await.context(format!("failed to join {}", join.server))?;

@@ -1,0 +1,194 @@
+//! Removes the etcd member of a server whose Node has been deleted, as k3s does.
+//!
+//! Only the Raft leader decides, shortly after the deletion and only once. A member that was partitioned sees a deletion
+//! late, when the name may already belong to a replacement; and a refused removal that succeeded hours later would stop
+//! a server that its administrator believes to be safe. There is no finalizer, so a deletion never hangs, and a server
+//! without a Node is never removed.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use isopod_client::{Change, EventRecorder, EventType, Informers, object_reference};
+use isopod_etcd::Engine;
+use isopod_kv::Member;
+use k8s_openapi::api::core::v1::Node;
+use kube::Api;
+use kube::api::DeleteParams;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tracing::{info, warn};
+
+use crate::error::{Error, refused};
+use crate::group::{RETRY, member_host, read_client_tls};
+use crate::members::{MemberState, remove_member, survey};
+
+const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
+/// Deletions that are less than this apart count as one, such as those of `kubectl delete nodes --all`.
+const SETTLE: Duration = Duration::from_secs(2);
+/// How long a server waits for the leader to remove a member.
+const REMOVAL_MAX: Duration = Duration::from_secs(10);
+
+/// The deleted Nodes of servers, by member ID.
+type DeletedNodes = BTreeMap<u64, Arc<Node>>;
+
+/// Runs until `stop`. `client` must be allowed to delete Nodes and to record events.
+pub fn remove_members_of_deleted_nodes(
+    engine: Arc<Engine>,
+    data_dir: PathBuf,
+    informers: Informers,
+    client: kube::Client,
+    stop: CancellationToken,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        stop.run_until_cancelled(run(engine, data_dir, informers, client)).await;
+    })
+}
+
+async fn run(engine: Arc<Engine>, data_dir: PathBuf, informers: Informers, client: kube::Client) {
+    let (pending, mut changes) = watch::channel(DeletedNodes::new());
+    let (noted, weak) = (pending.clone(), Arc::downgrade(&engine));
+    informers.get::<Node>().on_change(move |change| {
+        let Change::Deleted(node) = change else { return };
+        let members = weak.upgrade().map(|engine| engine.members()).unwrap_or_default();
+        let own = members.iter().filter(|member| is_node_of(node, member));
+        noted.send_modify(|pending| pending.extend(own.map(|member| (member.id, node.clone()))));
+    });
+    let events = EventRecorder::new(client.clone(), "isopod-membership", &engine.config().name);
+    let nodes = Api::<Node>::all(client);
+    while changes.changed().await.is_ok() {
+        while tokio::time::timeout(SETTLE, changes.changed()).await.is_ok() {}
+        let mut deleted = DeletedNodes::new();
+        pending.send_if_modified(|pending| {
+            deleted = std::mem::take(pending);
+            false
+        });
+        let before = engine.members();
+        if engine.leader() == engine.member_id() {
+            remove_all(&engine, &data_dir, &deleted, &events).await;
+        }
+        let leaving: Vec<Member> = before.into_iter().filter(|m| deleted.contains_key(&m.id)).collect();
+        delete_leftovers(&engine, &nodes, leaving, &changes).await;
+    }
+}
+
+/// Whether a Node is that of a member's server, and not of an agent with the name of a server that runs no node.
+fn is_node_of(node: &Node, member: &Member) -> bool {
+    let is_labelled = node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(CONTROL_PLANE));
+    let host = member_host(member);
+    let mut addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
+    node.metadata.name.as_ref() == Some(&member.name)
+        && (is_labelled || addresses.any(|address| address.address == host))
+}
+
+async fn remove_all(engine: &Engine, data_dir: &Path, deleted: &DeletedNodes, events: &EventRecorder) {
+    let ids: Vec<u64> = deleted.keys().copied().collect();
+    // Members that are down go first, since that can make room for the removal of a running one.
+    for running in [false, true] {
+        for (id, node) in deleted {
+            let name = node.metadata.name.as_deref().unwrap_or_default();
+            match remove_one(engine, data_dir, *id, &ids, running).await {
+                Ok(false) => {}
+                Ok(true) => {
+                    info!(node = name, "removed the etcd member of a deleted Node");
+                    let text = format!("Removed the etcd member {name}");
+                    events.event(object_reference(&**node), EventType::Normal, "MemberRemoved", text);
+                }
+                Err(error) => {
+                    let error = error.report();
+                    warn!(node = name, error, "kept the etcd member of a deleted Node");
+                    let text = format!("Kept the etcd member {name}: {error}");
+                    events.event(object_reference(&**node), EventType::Warning, "MemberNotRemoved", text);
+                }
+            }
+        }
+    }
+}
+
+/// Removes a member if it exists and its health is as `running` says. Returns whether it did.
+async fn remove_one(
+    engine: &Engine,
+    data_dir: &Path,
+    id: u64,
+    ids: &[u64],
+    running: bool,
+) -> Result<bool, Error> {
+    let tls = read_client_tls(data_dir)?;
+    let members = survey(&engine.members(), &tls).await;
+    let Some(target) = members.iter().find(|member| member.id == id && member.is_healthy() == running) else {
+        return Ok(false);
+    };
+    if running && is_bulk_deletion(&members, ids) {
+        return Err(refused(
+            "the Nodes of several running servers were deleted at once: use `isopod member remove` to remove them",
+        ));
+    }
+    remove_member(&members, target, &tls).await?;
+    Ok(true)
+}
+
+fn is_bulk_deletion(members: &[MemberState], deleted: &[u64]) -> bool {
+    members.iter().filter(|member| member.is_healthy() && deleted.contains(&member.id)).count() > 1
+}
+
+/// Deletes the Nodes that kubelets registered again before their servers were removed. Every server does this, because
+/// the leader may have removed itself. It gives up when further Nodes are deleted, which must not wait.
+async fn delete_leftovers(
+    engine: &Engine,
+    nodes: &Api<Node>,
+    mut leaving: Vec<Member>,
+    changes: &watch::Receiver<DeletedNodes>,
+) {
+    let until = Instant::now() + REMOVAL_MAX;
+    while !leaving.is_empty() && Instant::now() < until && !changes.has_changed().unwrap_or(true) {
+        let members = engine.members();
+        let (kept, gone): (Vec<_>, Vec<_>) =
+            leaving.into_iter().partition(|old| members.iter().any(|member| member.name == old.name));
+        leaving = kept;
+        for member in gone {
+            match nodes.delete(&member.name, &DeleteParams::default()).await {
+                Ok(_) => {}
+                Err(kube::Error::Api(status)) if status.code == 404 => {}
+                Err(error) => {
+                    warn!(node = member.name, %error, "failed to delete the Node of a removed server")
+                }
+            }
+        }
+        tokio::time::sleep(RETRY).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::members::tests::cluster;
+    use isopod_api::json;
+    use isopod_api::object::typed;
+
+    #[test]
+    fn a_name_alone_does_not_make_a_node_a_servers() {
+        let peer_urls = vec!["https://192.0.2.1:2380".to_owned()];
+        let member = Member { name: "a".into(), peer_urls, ..Member::default() };
+        for (name, label, address, want) in [
+            ("a", CONTROL_PLANE, "192.0.2.9", true),
+            ("a", "other", "192.0.2.1", true),
+            ("a", "other", "192.0.2.9", false),
+            ("b", CONTROL_PLANE, "192.0.2.1", false),
+        ] {
+            let node: Node = typed(&json!({"metadata": {"name": name, "labels": {label: ""}},
+                "status": {"addresses": [{"type": "InternalIP", "address": address}]}}))
+            .unwrap();
+            assert_eq!(is_node_of(&node, &member), want, "{name} {label} {address}");
+        }
+    }
+
+    #[test]
+    fn only_running_servers_make_a_bulk_deletion() {
+        assert!(is_bulk_deletion(&cluster("uuu"), &[1, 2]));
+        assert!(!is_bulk_deletion(&cluster("uuu"), &[1]));
+        assert!(!is_bulk_deletion(&cluster("uuudd"), &[1, 4, 5]));
+    }
+}

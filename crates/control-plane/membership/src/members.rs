@@ -1,0 +1,244 @@
+//! Lists the etcd members with their health, and removes one without losing quorum.
+//!
+//! The Raft leader refuses an unsafe removal too, but it counts a member that failed a moment ago as healthy, and its
+//! error names neither the cause nor the remedy. So every member is asked for its status first.
+
+use std::path::Path;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use isopod_kv::grpc::TlsConfig;
+use isopod_kv::{Member, StatusResponse};
+
+use crate::error::{Context, Error, refused};
+use crate::group::{Group, member_host, read_client_tls, statuses};
+
+/// Where a server's own member listens.
+pub(crate) const LOCAL_HOST: &str = "127.0.0.1";
+/// Timeout for the member list, which the local member has in memory.
+const LIST_TIME_MAX: Duration = Duration::from_secs(5);
+/// Timeout for a removal.
+const REMOVE_TIME_MAX: Duration = Duration::from_secs(20);
+
+/// What a member reports about itself.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Health {
+    /// It is the Raft leader.
+    Leader,
+    /// It follows a leader.
+    Follower,
+    /// It runs, but knows no leader.
+    NoLeader,
+    /// It does not answer, or another member answers at its address.
+    Unreachable,
+}
+
+/// An etcd member and its health.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MemberState {
+    /// Its ID, which etcd prints in hexadecimal.
+    pub id: u64,
+    /// The name of its server; empty until it has started.
+    pub name: String,
+    /// The address of its server.
+    pub address: String,
+    /// Whether it is still joining, and has no vote.
+    pub is_learner: bool,
+    /// Its health.
+    pub health: Health,
+}
+
+impl MemberState {
+    fn new(member: &Member, status: Option<&StatusResponse>) -> Self {
+        let own = status.filter(|status| status.header.as_ref().is_some_and(|h| h.member_id == member.id));
+        let health = match own.map(|status| status.leader) {
+            None => Health::Unreachable,
+            Some(0) => Health::NoLeader,
+            Some(leader) if leader == member.id => Health::Leader,
+            Some(_) => Health::Follower,
+        };
+        let (name, address) = (member.name.clone(), member_host(member));
+        MemberState { id: member.id, name, address, is_learner: member.is_learner, health }
+    }
+
+    /// Whether it runs and has a leader.
+    pub fn is_healthy(&self) -> bool {
+        matches!(self.health, Health::Leader | Health::Follower)
+    }
+
+    /// Its name, or its ID if it has none yet; `isopod member remove` takes either.
+    pub fn label(&self) -> String {
+        label(&self.name, self.id)
+    }
+}
+
+pub(crate) fn label(name: &str, id: u64) -> String {
+    if name.is_empty() { format!("{id:x}") } else { name.to_owned() }
+}
+
+/// Whether a majority of the voting members is healthy.
+pub fn has_quorum(members: &[MemberState]) -> bool {
+    let voters = || members.iter().filter(|member| !member.is_learner);
+    voters().filter(|voter| voter.is_healthy()).count() > voters().count() / 2
+}
+
+/// Asks all members for their health at once.
+pub(crate) fn survey<'a>(members: &'a [Member], tls: &'a TlsConfig) -> BoxFuture<'a, Vec<MemberState>> {
+    Box::pin(async move {
+        let hosts: Vec<String> = members.iter().map(member_host).collect();
+        let statuses = statuses(&hosts, tls).await;
+        members
+            .iter()
+            .zip(&statuses)
+            .map(|(member, status)| MemberState::new(member, status.as_ref()))
+            .collect()
+    })
+}
+
+/// The members as the running server of a data directory knows them, sorted by name. It needs no quorum.
+///
+/// # Errors
+/// The server's own member does not answer.
+pub fn list(data_dir: &Path) -> BoxFuture<'_, Result<Vec<MemberState>, Error>> {
+    Box::pin(async move {
+        let tls = read_client_tls(data_dir)?;
+        let local = Group::new(&[LOCAL_HOST.to_owned()], &tls);
+        let listed = tokio::time::timeout(LIST_TIME_MAX, local.list(false)).await;
+        let failed = "failed to list the etcd members";
+        let mut members = survey(&listed.context(failed)?.context(failed)?.members, &tls).await;
+        members.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(members)
+    })
+}
+
+/// Removes the member with a name or a hexadecimal ID, and returns its last state.
+///
+/// # Errors
+/// There is no such member, or the cluster would have no quorum without it.
+pub fn remove<'a>(data_dir: &'a Path, name: &'a str) -> BoxFuture<'a, Result<MemberState, Error>> {
+    Box::pin(async move {
+        let members = list(data_dir).await?;
+        let target = find(&members, name)?;
+        remove_member(&members, target, &read_client_tls(data_dir)?).await?;
+        Ok(target.clone())
+    })
+}
+
+/// Removes `target`, which is one of `members`, unless that would lose quorum.
+pub(crate) fn remove_member<'a>(
+    members: &'a [MemberState],
+    target: &'a MemberState,
+    tls: &'a TlsConfig,
+) -> BoxFuture<'a, Result<(), Error>> {
+    Box::pin(async move {
+        check_removal(members, target)?;
+        // The removed member may stop before it answers.
+        let others = members.iter().filter(|m| m.id != target.id && m.is_healthy() && !m.is_learner);
+        let hosts: Vec<String> = others.map(|member| member.address.clone()).collect();
+        let failed = format!("failed to remove the etcd member {}", target.label());
+        let group = Group::new(&hosts, tls);
+        let removed = tokio::time::timeout(REMOVE_TIME_MAX, group.remove(target.id)).await;
+        removed.context(&failed)?.context(&failed)
+    })
+}
+
+fn find<'a>(members: &'a [MemberState], name: &str) -> Result<&'a MemberState, Error> {
+    let id = u64::from_str_radix(name, 16).ok();
+    let found: Vec<_> = members.iter().filter(|m| m.label() == name || Some(m.id) == id).collect();
+    match found[..] {
+        [member] => Ok(member),
+        [] => {
+            let all: Vec<String> = members.iter().map(MemberState::label).collect();
+            Err(refused(format!("there is no member {name:?}: the members are {}", all.join(", "))))
+        }
+        _ => Err(refused(format!("several members are named {name}: pass an ID from `isopod member list`"))),
+    }
+}
+
+fn check_removal(members: &[MemberState], target: &MemberState) -> Result<(), Error> {
+    if !has_quorum(members) {
+        return Err(refused(
+            "the cluster has no quorum, so no member can be removed: start the servers that are down or, if they \
+             are lost, save a snapshot with `isopod snapshot save` and restore it",
+        ));
+    }
+    let rest: Vec<_> = members.iter().filter(|m| m.id != target.id && !m.is_learner).cloned().collect();
+    if rest.is_empty() {
+        return Err(refused(format!("{} is the only voting member and cannot be removed", target.label())));
+    }
+    if has_quorum(&rest) {
+        return Ok(());
+    }
+    let down: Vec<String> = rest.iter().filter(|m| !m.is_healthy()).map(MemberState::label).collect();
+    Err(refused(format!(
+        "the cluster would lose quorum without {}: first start or remove what is down ({})",
+        target.label(),
+        down.join(", ")
+    )))
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use isopod_kv::ResponseHeader;
+
+    /// One member for each letter, with IDs from 1: `u` is up, `d` is down, `l` is a learner that is up.
+    pub(crate) fn cluster(letters: &str) -> Vec<MemberState> {
+        let member = |(id, letter)| MemberState {
+            id,
+            name: format!("n{id}"),
+            address: format!("192.0.2.{id}"),
+            is_learner: letter == 'l',
+            health: if letter == 'd' { Health::Unreachable } else { Health::Follower },
+        };
+        (1_u64..).zip(letters.chars()).map(member).collect()
+    }
+
+    #[test]
+    fn a_removal_keeps_quorum() {
+        for (letters, refusal) in [
+            ("uuu", None),
+            ("uu", None),
+            ("duu", None),
+            ("lu", None),
+            ("uuud", None),
+            ("uuuud", None),
+            ("uud", Some("would lose quorum without n1: first start or remove what is down (n3)")),
+            ("uudl", Some("(n3)")),
+            ("uuudd", Some("(n4, n5)")),
+            ("du", Some("has no quorum")),
+            ("u", Some("only voting member")),
+            ("ul", Some("only voting member")),
+        ] {
+            let members = cluster(letters);
+            match (check_removal(&members, &members[0]), refusal) {
+                (Ok(()), None) => {}
+                (Err(error), Some(want)) => assert!(error.to_string().contains(want), "{letters}: {error}"),
+                (outcome, _) => panic!("{letters}: {outcome:?}"),
+            }
+        }
+    }
+
+    #[test]
+    fn a_member_is_found_by_name_or_id() {
+        let mut members = cluster("uuu");
+        members[2].name = "n2".into();
+        assert_eq!(find(&members, "n1").unwrap().id, 1);
+        assert_eq!(find(&members, "3").unwrap().id, 3);
+        assert!(find(&members, "n2").unwrap_err().to_string().contains("pass an ID"));
+        assert!(find(&members, "").unwrap_err().to_string().contains("the members are n1, n2, n2"));
+    }
+
+    #[test]
+    fn only_a_members_own_answer_counts() {
+        let health = |member_id, leader| {
+            let header = Some(ResponseHeader { member_id, ..Default::default() });
+            let status = StatusResponse { header, leader, ..Default::default() };
+            MemberState::new(&Member { id: 1, ..Member::default() }, Some(&status)).health
+        };
+        assert_eq!(
+            [health(1, 1), health(1, 2), health(1, 0), health(2, 2)],
+            [Health::Leader, Health::Follower, Health::NoLeader, Health::Unreachable]
+        );
+    }
+}

@@ -1,0 +1,241 @@
+//! Enters the etcd cluster, and recognizes a join or restart that can never succeed.
+//!
+//! Raft just waits in these cases, as it does for a slow peer. Each of them is an error that names the remedy.
+
+use std::time::Duration;
+
+use isopod_etcd::Engine;
+use isopod_etcd::member::Bootstrap;
+use isopod_kv::grpc::TlsConfig;
+use isopod_kv::{Member, MemberAddResponse, StatusResponse};
+use isopod_pki::Pki;
+use tokio::time::Instant;
+use tracing::{debug, info, warn};
+
+use crate::ask::{self, Join};
+use crate::error::{Context, Error, refused};
+use crate::group::{Group, RETRY, client_tls, host_of, member_host, statuses};
+use crate::members::{Health, MemberState, survey};
+use crate::server::Server;
+
+/// How long a server waits for others that join at the same time.
+const JOIN_MAX: Duration = Duration::from_secs(300);
+/// How long a joining server waits for a member that is down, which may only be restarting.
+const DOWN_MAX: Duration = Duration::from_secs(10);
+/// Interval at which a member without a leader asks its peers why.
+const ASK_PEERS: Duration = Duration::from_secs(1);
+/// Interval between log messages while waiting.
+pub(crate) const TELL: Duration = Duration::from_secs(10);
+
+/// The error of a server whose member has been removed.
+pub(crate) fn removed() -> Error {
+    refused(
+        "this server was removed from its cluster: to join again, run `isopod down --purge`, then start it with \
+         --server and --token",
+    )
+}
+
+/// Adds this server as a learner, unless an earlier attempt did, and returns its bootstrap settings.
+pub(crate) async fn enter(
+    name: &str,
+    peer_urls: &[String],
+    join: &Join,
+    pki: &Pki,
+) -> Result<Bootstrap, Error> {
+    let tls = client_tls(pki);
+    let group = Group::new(&hosts(join, pki).await?, &tls);
+    let list = group.list(true).await?;
+    let (own, members, header) = match earlier_attempt(&list.members, name, peer_urls)? {
+        Some(id) => {
+            warn!("an etcd member with this server's address already exists, resuming as that member");
+            (Some(id), list.members, list.header)
+        }
+        None => {
+            let added = add_learner(&group, peer_urls, &tls).await?;
+            (added.member.map(|member| member.id), added.members, added.header)
+        }
+    };
+    Ok(Bootstrap::Join {
+        cluster_id: header.context("the etcd response has no header")?.cluster_id,
+        member_id: own.context("the etcd response does not list the new member")?,
+        members,
+    })
+}
+
+/// The hosts on which to look for etcd. `--server` may be a virtual IP or a load balancer, where only the API listens.
+async fn hosts(join: &Join, pki: &Pki) -> Result<Vec<String>, Error> {
+    let named = host_of(&join.server).context("--server is not a URL like https://HOST:6443")?;
+    let mut hosts = ask::api_servers(join, pki).await.unwrap_or_else(|error| {
+        debug!(error = error.report(), "failed to look up the servers' addresses");
+        Vec::new()
+    });
+    match hosts.iter().position(|host| *host == named) {
+        Some(at) => hosts.swap(0, at),
+        None => hosts.push(named),
+    }
+    Ok(hosts)
+}
+
+/// The ID of the member that was added for this server but has never started.
+///
+/// # Errors
+/// A member that has started has this server's address or name. Its votes and log are part of the cluster's state, so a
+/// server without data cannot take its place.
+fn earlier_attempt(members: &[Member], name: &str, peer_urls: &[String]) -> Result<Option<u64>, Error> {
+    if let Some(member) = members.iter().find(|member| member.peer_urls == peer_urls) {
+        let old = &member.name;
+        if old.is_empty() {
+            return Ok(Some(member.id));
+        }
+        return Err(refused(format!(
+            "{old} is already a member at this address, but its data is not here: run `isopod member remove {old}` \
+             on another server, then join again"
+        )));
+    }
+    match members.iter().find(|member| member.name == name) {
+        None => Ok(None),
+        Some(member) => Err(refused(format!(
+            "{name} is already a member at {}: to replace it, run `isopod member remove {name}` on another server \
+             and join again; otherwise choose another --node-name",
+            member_host(member)
+        ))),
+    }
+}
+
+/// Adds a learner. Waits while another server joins, since etcd allows one learner at a time.
+async fn add_learner(
+    group: &Group,
+    peer_urls: &[String],
+    tls: &TlsConfig,
+) -> Result<MemberAddResponse, Error> {
+    let begin = Instant::now();
+    let mut all_up_at = begin;
+    loop {
+        match group.add_learner(peer_urls).await {
+            Err(isopod_kv::Error::TooManyLearners | isopod_kv::Error::Unhealthy)
+                if begin.elapsed() < JOIN_MAX => {}
+            outcome => return Ok(outcome?),
+        }
+        let listed = group.list(false).await.map(|list| list.members).unwrap_or_default();
+        let members = survey(&listed, tls).await;
+        match members.iter().find(|member| member.health == Health::Unreachable).map(MemberState::label) {
+            None => all_up_at = Instant::now(),
+            Some(down) if all_up_at.elapsed() > DOWN_MAX => {
+                return Err(refused(format!(
+                    "no server can join while the member {down} is down: start it, or run `isopod member remove \
+                     {down}` on another server, then join again"
+                )));
+            }
+            Some(_) => {}
+        }
+        tokio::time::sleep(RETRY).await;
+    }
+}
+
+/// Why a member has no leader.
+#[derive(Debug, PartialEq, Eq)]
+enum Obstacle {
+    /// The peer at this index has a leader, which does not reach this member.
+    Isolated(usize),
+    /// The peer at this index has the cluster's CAs but another cluster ID, as it does after a restore.
+    Restored(usize),
+    /// Too few members are running.
+    NoQuorum,
+}
+
+fn obstacle(cluster_id: u64, voters: usize, peers: &[Option<StatusResponse>]) -> Obstacle {
+    let is_own = |status: &StatusResponse| status.header.as_ref().is_some_and(|h| h.cluster_id == cluster_id);
+    let led = |own: bool| {
+        peers
+            .iter()
+            .position(|peer| peer.as_ref().is_some_and(|peer| peer.leader != 0 && is_own(peer) == own))
+    };
+    let running = 1 + peers.iter().flatten().filter(|status| is_own(status)).count();
+    match (led(true), led(false)) {
+        (Some(peer), _) => Obstacle::Isolated(peer),
+        // With a quorum of its own, this member's cluster is about to elect a leader.
+        (None, Some(peer)) if running <= voters / 2 => Obstacle::Restored(peer),
+        (None, _) => Obstacle::NoQuorum,
+    }
+}
+
+/// Logs why a starting member has no leader, and returns once it is certain that it will never have one.
+pub(crate) async fn diagnose(engine: &Engine, server: &Server, tls: &TlsConfig) -> Error {
+    let mut told = Instant::now();
+    loop {
+        tokio::time::sleep(ASK_PEERS).await;
+        if engine.leader() != 0 {
+            continue;
+        }
+        let mut others = engine.members();
+        let voters = others.iter().filter(|member| !member.is_learner).count();
+        others.retain(|member| member.id != engine.member_id());
+        let hosts: Vec<String> = others.iter().map(member_host).collect();
+        let peers = statuses(&hosts, tls).await;
+        match obstacle(engine.cluster_id(), voters, &peers) {
+            Obstacle::Restored(peer) => {
+                return refused(format!(
+                    "the cluster was restored from a snapshot on {}, so this server's data is obsolete: move {} \
+                     away, then start it with --server and --token",
+                    hosts[peer],
+                    server.data_dir.join("etcd").display()
+                ));
+            }
+            _ if told.elapsed() < TELL => continue,
+            Obstacle::Isolated(peer) => warn!(
+                peer = hosts[peer],
+                "the cluster has quorum but does not reach this server: allow port 2380 between the servers, and \
+                 compare this server's address with `isopod member list`"
+            ),
+            Obstacle::NoQuorum => {
+                let silent = hosts.iter().zip(&peers).filter(|(_, status)| status.is_none());
+                info!(
+                    unreachable = ?silent.map(|(host, _)| host).collect::<Vec<_>>(),
+                    "waiting for etcd quorum: start the other servers; only if they are permanently lost, save a \
+                     snapshot of this member's data with `isopod snapshot save` and restore it"
+                );
+            }
+        }
+        told = Instant::now();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use isopod_kv::ResponseHeader;
+
+    #[test]
+    fn a_server_without_data_does_not_replace_a_member() {
+        let urls = |host: u64| vec![format!("https://192.0.2.{host}:2380")];
+        let member =
+            |id, name: &str| Member { id, name: name.into(), peer_urls: urls(id), ..Member::default() };
+        let members = [member(1, "a"), member(2, "")];
+        let attempt = |name, host| earlier_attempt(&members, name, &urls(host));
+        assert_eq!(attempt("c", 3).unwrap(), None);
+        assert_eq!(attempt("b", 2).unwrap(), Some(2));
+        for (name, host) in [("a", 1), ("c", 1), ("a", 3)] {
+            let error = attempt(name, host).unwrap_err().to_string();
+            assert!(error.contains("`isopod member remove a`"), "{error}");
+        }
+    }
+
+    #[test]
+    fn peers_show_why_there_is_no_leader() {
+        let peer = |cluster_id, leader| {
+            let header = Some(ResponseHeader { cluster_id, ..Default::default() });
+            Some(StatusResponse { header, leader, ..Default::default() })
+        };
+        for (peers, want) in [
+            ([None, None], Obstacle::NoQuorum),
+            ([peer(1, 0), None], Obstacle::NoQuorum),
+            ([None, peer(1, 7)], Obstacle::Isolated(1)),
+            ([peer(2, 7), None], Obstacle::Restored(0)),
+            ([peer(2, 0), None], Obstacle::NoQuorum),
+            ([peer(2, 7), peer(1, 0)], Obstacle::NoQuorum),
+            ([peer(2, 7), peer(1, 8)], Obstacle::Isolated(1)),
+        ] {
+            assert_eq!(obstacle(1, 3, &peers), want, "{peers:?}");
+        }
+    }
+}
