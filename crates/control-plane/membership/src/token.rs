@@ -5,13 +5,12 @@
 //! encrypts the join bundle, so that reading Secrets without having the token reveals nothing.
 
 use isopod_pki::tls::certificates;
-use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
-use ring::hkdf::{HKDF_SHA256, Salt};
 use ring::rand::{SecureRandom, SystemRandom};
 use std::fmt;
 use std::str::FromStr;
 
 use crate::error::{Context, Error, refused};
+use crate::seal::SealingKey;
 
 const ID_BYTES: usize = 6;
 const SECRET_BYTES: usize = 16;
@@ -87,39 +86,18 @@ impl Token {
         Ok(())
     }
 
-    fn key(&self) -> Result<LessSafeKey, Error> {
-        let pseudo_random = Salt::new(HKDF_SHA256, b"isopod join bundle").extract(self.secret.as_bytes());
-        let info = [self.id.as_bytes()];
-        let expanded =
-            pseudo_random.expand(&info, &AES_256_GCM).ok().context("failed to derive the bundle key")?;
-        Ok(LessSafeKey::new(UnboundKey::from(expanded)))
+    fn key(&self) -> Result<SealingKey, Error> {
+        SealingKey::new(self.secret.as_bytes(), "isopod join bundle", &self.id)
     }
 
     /// Encrypts data with a key derived from the token.
     pub(crate) fn seal(&self, plain: &[u8]) -> Result<Vec<u8>, Error> {
-        let mut nonce = [0; NONCE_LEN];
-        SystemRandom::new().fill(&mut nonce).ok().context("failed to generate random bytes")?;
-        let mut sealed = plain.to_vec();
-        self.key()?
-            .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut sealed)
-            .ok()
-            .context("failed to encrypt the join bundle")?;
-        Ok([&nonce[..], &sealed].concat())
+        self.key()?.seal(plain)
     }
 
     /// Decrypts data from [`Token::seal`].
     pub(crate) fn open(&self, sealed: &[u8]) -> Result<Vec<u8>, Error> {
-        let (nonce, sealed) =
-            sealed.split_first_chunk::<NONCE_LEN>().context("the join bundle is truncated")?;
-        let mut plain = sealed.to_vec();
-        let length = self
-            .key()?
-            .open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::empty(), &mut plain)
-            .ok()
-            .context("the join bundle is not encrypted with this token")?
-            .len();
-        plain.truncate(length);
-        Ok(plain)
+        self.key()?.open(sealed).context("the join bundle is not encrypted with this token")
     }
 }
 
@@ -184,7 +162,7 @@ mod tests {
         let other = Token { secret: "0123456789abcdeg".into(), ..token() };
         assert!(other.open(&sealed).is_err());
         let mut damaged = sealed.clone();
-        damaged[NONCE_LEN] ^= 1;
+        damaged[ring::aead::NONCE_LEN] ^= 1;
         assert!(token().open(&damaged).is_err());
         assert!(token().open(b"short").is_err());
         assert_ne!(token().seal(b"keys").expect("sealed"), sealed, "a nonce is used once");

@@ -1,14 +1,11 @@
 //! `isopod certificate list|renew|rotate-ca`.
 
+use super::rotate::{self, Step};
 use crate::flags::Directories;
 use crate::process::{Process, pause};
 use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
-use isopod_client::{Clock, SystemClock};
-use isopod_pki::rotation::{self, Stage};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::ConfigMap;
-use kube::Api;
 use std::path::Path;
 use std::time::{Duration, Instant};
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -39,17 +36,6 @@ enum CertificateCommand {
     },
 }
 
-/// A step of CA rotation.
-#[derive(Subcommand, Debug, Clone, Copy)]
-enum Step {
-    /// Step 1: create new CAs and trust them alongside the old ones
-    Add,
-    /// Step 2: sign with the new CAs
-    Switch,
-    /// Step 3: stop trusting the old CAs
-    Remove,
-}
-
 /// Runs the command.
 pub(crate) async fn run(args: CertificateArgs) -> Result<()> {
     let data_dir = &args.directories.data_dir;
@@ -61,7 +47,7 @@ pub(crate) async fn run(args: CertificateArgs) -> Result<()> {
     match args.command {
         CertificateCommand::List => list(&pki),
         CertificateCommand::Renew => renew(data_dir, &pki),
-        CertificateCommand::RotateCa { step } => rotate(data_dir, &pki, step).await,
+        CertificateCommand::RotateCa { step } => rotate::run(data_dir, step).await,
     }
 }
 
@@ -104,54 +90,5 @@ fn renew(data_dir: &Path, pki: &Path) -> Result<()> {
         pause(Duration::from_millis(20));
     }
     println!("certificates renewed and in use");
-    Ok(())
-}
-
-/// Whether the cluster has published all of this server's CAs to its pods and nodes.
-async fn is_published(data_dir: &Path, pki: &Path) -> Result<bool> {
-    let client = crate::admin::admin_client(data_dir).await?;
-    let maps: Api<ConfigMap> = Api::namespaced(client, "kube-system");
-    let map = maps
-        .get("kube-root-ca.crt")
-        .await
-        .context("failed to get the trusted CAs from the running server")?;
-    let told = map.data.unwrap_or_default().remove("ca.crt").unwrap_or_default();
-    let told = isopod_pki::tls::certificates(&told)?;
-    let own = std::fs::read_to_string(pki.join("serving-ca.crt")).context("failed to read the serving CA")?;
-    Ok(isopod_pki::tls::certificates(&own)?.iter().all(|certificate| told.contains(certificate)))
-}
-
-async fn rotate(data_dir: &Path, pki: &Path, step: Step) -> Result<()> {
-    let stage = rotation::stage(pki)?;
-    let next = match (step, stage) {
-        (Step::Add, Stage::Settled | Stage::Added) => {
-            rotation::add(pki, SystemClock.now())?;
-            "new CAs created. Restart every server, then run: isopod certificate rotate-ca switch"
-        }
-        (Step::Switch, Stage::Added) => {
-            if !is_published(data_dir, pki).await? {
-                bail!("the cluster does not trust the new CAs yet: restart every server first");
-            }
-            rotation::switch(pki)?;
-            "switched to the new CAs. Restart every server, then run: isopod certificate rotate-ca remove"
-        }
-        (Step::Remove, Stage::Switched) => {
-            let old = rotation::signed_by_others(pki)?;
-            if !old.is_empty() {
-                bail!("still signed by the old CAs: {}. Restart every server first", old.join(", "));
-            }
-            rotation::remove(pki)?;
-            "old CAs removed. Restart every server to stop trusting them"
-        }
-        (Step::Add, Stage::Switched) => {
-            bail!("a CA rotation is in progress: finish it with rotate-ca remove")
-        }
-        (Step::Switch, _) => bail!("no new CAs are pending: start with rotate-ca add"),
-        (Step::Remove, _) => bail!("no old CAs to remove: run rotate-ca add and rotate-ca switch first"),
-    };
-    println!("{next}");
-    if isopod_membership::settings_path(data_dir).exists() {
-        println!("Before restarting, copy the CAs to the other servers: see docs/certificates.md");
-    }
     Ok(())
 }
