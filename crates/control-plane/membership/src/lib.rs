@@ -3,27 +3,35 @@
 //! In a high availability (HA) control plane, each server runs an etcd member and an API server. The first server is
 //! started, or later restarted, with `--cluster-init`, which gives it a single-member etcd with peer TLS. Further
 //! servers use a [`Token`] to fetch the cluster's CAs ([`Server::prepare`]), join etcd as learners, and are promoted to
-//! voting members once they have caught up ([`Member`]).
+//! voting members once they have caught up ([`Member`]). A server leaves when its member is removed ([`members`]) or its
+//! Node is deleted. The servers pass on the steps of a CA rotation ([`shared_cas`]), and can share a [`VirtualIp`].
 //!
 //! A node also presents a token, and gets a certificate ([`join`]) but none of the cluster's keys. The local user of a
 //! server gets a context in their kubeconfig ([`user_kubeconfig`]); other users get their own kubeconfigs ([`people`]).
 
 mod ask;
+mod deleted_nodes;
 mod error;
 mod follow;
 mod group;
 mod joined;
 mod lost_endpoints;
 mod member;
+pub mod members;
 mod node_settings;
 mod objects;
 pub mod people;
+mod rejoin;
+mod seal;
 mod server;
+pub mod shared_cas;
 mod token;
 pub mod tokens;
 pub mod user_kubeconfig;
+mod vip;
 
 pub use ask::Join;
+pub use deleted_nodes::remove_members_of_deleted_nodes;
 pub use error::Error;
 pub use follow::follow;
 pub use joined::{Joined, join};
@@ -32,3 +40,4 @@ pub use member::{Member, Services};
 pub use node_settings::NodeSettings;
 pub use server::{Server, settings_path};
 pub use token::Token;
+pub use vip::VirtualIp;

@@ -1,0 +1,223 @@
+//! A virtual IP (VIP) for the API, which one server at a time adds to its network interface.
+//!
+//! The holder is elected with a Lease that each server writes through its own API server. A server therefore holds the
+//! address only while it can serve writes, and the election needs no port and no authentication of its own, as VRRP
+//! would. The controllers' leader election is not used, because it takes many seconds to fail over.
+
+mod election;
+mod link;
+mod packets;
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use isopod_client::{Clock, SystemClock, Watch};
+use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
+use kube::Api;
+use kube::api::PostParams;
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, info, warn};
+
+use self::election::{Election, Holder, TAKEOVER};
+use self::link::Link;
+use crate::error::Error;
+
+const NAMESPACE: &str = "kube-system";
+/// How long a server that cannot configure the address leaves it to the others.
+const ABSTAIN: Duration = Duration::from_secs(5);
+/// Timeout for giving up the Lease. Without that, the others wait until it expires.
+const RESIGN_TIME_MAX: Duration = Duration::from_secs(1);
+/// The address is announced with this many first renewals, which outlast it on a holder that has crashed.
+const ANNOUNCE_FIRST: u64 = 8;
+/// After that it is announced with every so many renewals, for hosts that missed the first announcements.
+const ANNOUNCE_EVERY: u64 = 20;
+
+/// A server's part in holding a virtual IP.
+#[derive(Debug, Clone)]
+pub struct VirtualIp {
+    /// The address.
+    pub address: IpAddr,
+    /// The server's name, which identifies it in the Lease.
+    pub node_name: String,
+    /// The server's own address.
+    pub node_ip: IpAddr,
+}
+
+/// The address on this machine. Dropping it removes the address.
+struct Attachment {
+    link: Link,
+    renewals: u64,
+}
+
+impl Drop for Attachment {
+    fn drop(&mut self) {
+        match self.link.remove() {
+            Ok(()) => info!("released the API's virtual IP"),
+            Err(error) => warn!(error = error.report(), "failed to release the API's virtual IP"),
+        }
+    }
+}
+
+impl VirtualIp {
+    /// Checks that this machine can hold the address, and removes it if an earlier process has left it.
+    ///
+    /// # Errors
+    /// It is the machine's own address or in none of its subnets, or the process lacks the privileges.
+    pub fn prepare(&self) -> Result<(), Error> {
+        Link::open(self.address, self.node_ip)?.remove()
+    }
+
+    /// Competes for the address until `stop`, and then hands it over. `client` must reach this server's own API server.
+    pub fn run(self, client: kube::Client, stop: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let leases = Api::namespaced(client.clone(), NAMESPACE);
+            while let Some(error) = stop.run_until_cancelled(self.compete(&client, &leases)).await {
+                warn!(address = %self.address, error = error.report(), "failed to hold the API's virtual IP");
+                self.resign(&leases).await;
+                stop.run_until_cancelled(tokio::time::sleep(ABSTAIN)).await;
+            }
+            self.resign(&leases).await;
+        })
+    }
+
+    /// Each address has its own Lease, so that servers with different addresses do not compete.
+    fn lease_name(&self) -> String {
+        let parts: Vec<String> = match self.address {
+            IpAddr::V4(address) => address.octets().map(|octet| octet.to_string()).into(),
+            IpAddr::V6(address) => address.segments().map(|segment| format!("{segment:x}")).into(),
+        };
+        format!("isopod-api-vip-{}", parts.join("-"))
+    }
+
+    fn holder(&self, lease: Option<&Lease>) -> Holder {
+        match lease.and_then(|lease| lease.spec.as_ref()?.holder_identity.as_deref()) {
+            None | Some("") => Holder::Nobody,
+            Some(name) if name == self.node_name => Holder::ThisServer,
+            Some(_) => Holder::OtherServer,
+        }
+    }
+
+    /// Takes part in the election until the address cannot be configured.
+    async fn compete(&self, client: &kube::Client, leases: &Api<Lease>) -> Error {
+        let mut watch = Watch::<Lease>::object(client.clone(), Some(NAMESPACE), &self.lease_name());
+        // The watch logs its own failures and retries.
+        let mut lease = loop {
+            if let Ok(lease) = watch.state().await {
+                break lease;
+            }
+        };
+        let mut election = Election::new(self.holder(lease.as_ref()), Instant::now());
+        let (mut attachment, mut was_refused) = (None, false);
+        loop {
+            tokio::select! {
+                biased;
+                state = watch.state() => {
+                    if let Ok(new) = state && new != lease {
+                        lease = new;
+                        election.observe(self.holder(lease.as_ref()), Instant::now());
+                    }
+                }
+                () = sleep_until(election.next_write()) => {
+                    let sent = Instant::now();
+                    if !election.holds(sent) {
+                        attachment = None;
+                    }
+                    let written = timeout_at(election.write_deadline(sent), self.claim(leases, lease.clone())).await;
+                    let succeeded = matches!(written, Ok(Ok(())));
+                    election.wrote(sent, succeeded);
+                    match written {
+                        Ok(Ok(())) => was_refused = false,
+                        // Another server was faster.
+                        Ok(Err(kube::Error::Api(status))) if status.code == 409 => {}
+                        Ok(Err(error)) if !was_refused => {
+                            was_refused = true;
+                            warn!(%error, "failed to write the Lease of the API's virtual IP");
+                        }
+                        _ => debug!("failed to write the Lease of the API's virtual IP"),
+                    }
+                    if succeeded && election.holds(Instant::now()) && let Err(error) = self.attach(&mut attachment) {
+                        return error;
+                    }
+                }
+            }
+            if !election.holds(Instant::now()) {
+                attachment = None;
+            }
+        }
+    }
+
+    /// Adds the address, or renews its lifetime.
+    fn attach(&self, attachment: &mut Option<Attachment>) -> Result<(), Error> {
+        let Attachment { link, renewals } = match attachment {
+            Some(attachment) => attachment,
+            None => {
+                let link = Link::open(self.address, self.node_ip)?;
+                info!(address = %self.address, interface = link.name, "taking over the API's virtual IP");
+                attachment.insert(Attachment { link, renewals: 0 })
+            }
+        };
+        link.add()?;
+        if *renewals < ANNOUNCE_FIRST || renewals.is_multiple_of(ANNOUNCE_EVERY) {
+            link.announce()?;
+        }
+        *renewals += 1;
+        Ok(())
+    }
+
+    /// Writes this server into the Lease, unless that has changed since it was `seen`.
+    async fn claim(&self, leases: &Api<Lease>, seen: Option<Lease>) -> Result<(), kube::Error> {
+        let (name, now) = (self.lease_name(), MicroTime(SystemClock.now()));
+        let (exists, is_own) = (seen.is_some(), self.holder(seen.as_ref()) == Holder::ThisServer);
+        let mut lease = seen.unwrap_or_default();
+        lease.metadata.name = Some(name.clone());
+        let spec: &mut LeaseSpec = lease.spec.get_or_insert_default();
+        if !is_own {
+            spec.holder_identity = Some(self.node_name.clone());
+            spec.acquire_time = Some(now.clone());
+            spec.lease_transitions = Some(spec.lease_transitions.map_or(0, |count| count.saturating_add(1)));
+        }
+        spec.lease_duration_seconds = Some(TAKEOVER.as_secs() as i32);
+        spec.renew_time = Some(now);
+        match exists {
+            true => leases.replace(&name, &PostParams::default(), &lease).await.map(drop),
+            false => leases.create(&PostParams::default(), &lease).await.map(drop),
+        }
+    }
+
+    /// Frees the Lease if this server has it, so that another takes over at once.
+    async fn resign(&self, leases: &Api<Lease>) {
+        let name = self.lease_name();
+        let freed = async {
+            // An abandoned renewal may still be applied between the read and the write.
+            for _ in 0..2 {
+                let found = leases.get_opt(&name).await.ok().flatten();
+                let Some(mut lease) = found.filter(|lease| self.holder(Some(lease)) == Holder::ThisServer)
+                else {
+                    return;
+                };
+                lease.spec.get_or_insert_default().holder_identity = None;
+                if leases.replace(&name, &PostParams::default(), &lease).await.is_ok() {
+                    return;
+                }
+            }
+        };
+        let _ = timeout(RESIGN_TIME_MAX, freed).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lease_has_a_valid_name() {
+        for (address, want) in [("192.0.2.9", "192-0-2-9"), ("2001:db8::", "2001-db8-0-0-0-0-0-0")] {
+            let address = address.parse().unwrap();
+            let vip = VirtualIp { address, node_name: "a".into(), node_ip: address };
+            assert_eq!(vip.lease_name(), format!("isopod-api-vip-{want}"));
+        }
+    }
+}
