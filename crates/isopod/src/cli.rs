@@ -42,6 +42,8 @@ pub(crate) enum Command {
     Certificate(crate::certificates::command::CertificateArgs),
     /// Create, list and delete join tokens for agents and servers
     Token(crate::cluster::token_command::TokenArgs),
+    /// List the servers of an HA cluster, and remove one
+    Member(crate::cluster::member_command::MemberArgs),
     /// Create, list and revoke expiring user kubeconfigs
     User(crate::cluster::user_command::UserArgs),
     /// Save, list, restore and schedule cluster snapshots

@@ -49,6 +49,7 @@ pub(crate) struct ControlPlane {
 /// The names and addresses for this machine's certificates.
 pub(crate) fn pki_config(config: &Config) -> isopod_pki::Config {
     let mut names = vec![config.node_name.clone()];
+    names.extend(config.flags.api_vip.map(|address| address.to_string()));
     let mut addresses = config.node_ips.clone();
     if !config.bind_address.is_unspecified() {
         addresses.push(config.bind_address);
@@ -219,10 +220,13 @@ impl ControlPlane {
         };
         certificates::write_kubeconfig(config, &plane.pki)?;
         plane.run_controllers(config, shutdown)?;
+        let (member, admin) = (served.member.as_ref(), plane.admin_client());
+        cluster::spawn_tasks(config, member, &plane.informers, admin, &mut plane.parts, shutdown);
         plane.parts.spawn(served.keep(config.clone(), shutdown.clone()));
         let told = node_settings(config, &plane.pki).publish(plane.admin_client(), shutdown.clone());
         plane.parts.spawn(async move { Ok(told.await?) });
-        let endpoint = SocketAddr::new(config.node_ip(), config.flags.https_port);
+        let endpoint =
+            SocketAddr::new(config.flags.api_vip.unwrap_or(config.node_ip()), config.flags.https_port);
         let info = crate::cluster_info::kubeconfig(endpoint, plane.pki.serving_ca.certificate_pem());
         plane.parts.spawn(crate::cluster_info::publish(plane.admin_client(), info, shutdown.clone()));
         let (informers, client) = (plane.informers.clone(), plane.admin_client());

@@ -145,6 +145,7 @@ async fn run(command: Command) -> Result<()> {
         Command::NodeFiles(args) => parts::node_files::run(args),
         Command::Certificate(args) => certificates::command::run(args).await,
         Command::Token(args) => cluster::token_command::run(args).await,
+        Command::Member(args) => cluster::member_command::run(args).await,
         Command::User(args) => cluster::user_command::run(args).await,
         Command::Snapshot(args) => snapshot::command::run(args).await,
         Command::Upgrade(args) => upgrade::run(args).await,

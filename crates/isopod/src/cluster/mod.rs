@@ -1,12 +1,18 @@
-//! High availability (HA) settings, and the `token` and `user` commands.
+//! High availability (HA) settings and tasks, and the `member`, `token` and `user` commands.
 
+pub(crate) mod member_command;
 pub(crate) mod token_command;
 pub(crate) mod user_command;
 
 use crate::config::{Config, list};
-use anyhow::{Result, bail};
-use isopod_membership::{Server, settings_path};
+use anyhow::{Context, Result, bail};
+use isopod_client::Informers;
+use isopod_membership::{
+    Member, Server, VirtualIp, remove_members_of_deleted_nodes, settings_path, shared_cas,
+};
 use isopod_pki::shared::Settings;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
 
 /// Whether this server is, or is about to become, part of an HA cluster.
 pub(crate) fn is_clustered(config: &Config) -> bool {
@@ -35,6 +41,9 @@ pub(crate) fn server(config: &Config) -> Server {
 
 /// Validates the HA settings and, when joining, fetches the cluster's shared keys. Runs before anything else.
 pub(crate) async fn prepare(config: &Config) -> Result<()> {
+    if let Some(vip) = virtual_ip(config) {
+        check_virtual_ip(config, &vip).with_context(|| format!("--api-vip {}", vip.address))?;
+    }
     if !is_clustered(config) {
         return Ok(());
     }
@@ -44,5 +53,54 @@ pub(crate) async fn prepare(config: &Config) -> Result<()> {
     if config.node_ip().is_loopback() {
         bail!("an HA server needs an IP address that the other servers can reach: pass --node-ip");
     }
+    let store = config.data_dir.join("etcd");
+    let has_data =
+        isopod_etcd::is_member(&store).with_context(|| format!("failed to read {}", store.display()))?;
+    if !has_data && !config.flags.cluster_init && config.join.is_none() {
+        bail!(
+            "this server belongs to an HA cluster, but {} has no data: join again with --server and --token, or \
+             create an empty cluster with --cluster-init",
+            store.display()
+        );
+    }
     Ok(server(config).prepare().await?)
+}
+
+fn virtual_ip(config: &Config) -> Option<VirtualIp> {
+    let address = config.flags.api_vip?;
+    Some(VirtualIp { address, node_name: config.node_name.clone(), node_ip: config.node_ip() })
+}
+
+fn check_virtual_ip(config: &Config, vip: &VirtualIp) -> Result<()> {
+    // An IPv6 socket also accepts IPv4.
+    let bound = config.bind_address;
+    if !bound.is_unspecified() || (bound.is_ipv4() && vip.address.is_ipv6()) {
+        let all = crate::config::everywhere(&[vip.address]);
+        bail!("the API server listens only on {bound}: pass --bind-address {all}");
+    }
+    Ok(vip.prepare()?)
+}
+
+/// Starts the tasks of an etcd member and of the virtual IP, once the API server is ready. `admin` is in-process.
+pub(crate) fn spawn_tasks(
+    config: &Config,
+    member: Option<&Member>,
+    informers: &Informers,
+    admin: kube::Client,
+    parts: &mut JoinSet<Result<()>>,
+    stop: &CancellationToken,
+) {
+    let mut tasks = Vec::new();
+    tasks.extend(virtual_ip(config).map(|vip| vip.run(admin.clone(), stop.clone())));
+    if let Some(Member { engine, .. }) = member {
+        let (data_dir, informers) = (config.data_dir.clone(), informers.clone());
+        tasks.push(shared_cas::receive(engine.clone(), &data_dir, stop.clone()));
+        tasks.push(remove_members_of_deleted_nodes(engine.clone(), data_dir, informers, admin, stop.clone()));
+    }
+    for task in tasks {
+        parts.spawn(async move {
+            task.await;
+            Ok(())
+        });
+    }
 }

@@ -55,6 +55,10 @@ pub(crate) struct ServerArgs {
     /// Join token from `isopod token create`, or @FILE to read it from a file
     #[arg(long, requires = "server", value_name = "TOKEN", help_heading = "High availability")]
     pub(crate) token: Option<String>,
+    /// Virtual IP for the API, which one healthy server at a time holds: an unused address in the servers' subnet, the
+    /// same on every server
+    #[arg(long, value_name = "ADDRESS", help_heading = "High availability")]
+    pub(crate) api_vip: Option<IpAddr>,
     /// Storage quota of the embedded etcd, in bytes or as a quantity such as 4Gi; at least 32Mi [default: 25% of
     /// memory, at most 2Gi]
     #[arg(long, value_name = "SIZE", help_heading = "etcd")]
