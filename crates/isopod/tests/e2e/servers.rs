@@ -1,8 +1,13 @@
 //! High availability: a control plane of three servers survives the loss of any one.
 
+mod ca_rotation;
+mod members;
+mod virtual_ip;
+
 use crate::{BUSYBOX, agents, binary, sandbox};
 use anyhow::{Context, Result, ensure};
-use isopod_testkit::{Cluster, ClusterOptions, Host, busybox, eventually};
+use isopod_testkit::{Cluster, ClusterOptions, Host, busybox, eventually, run_ok, until};
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -19,11 +24,15 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    pub(crate) fn join(cluster: &mut Cluster, name: &'static str, token: &str) -> Result<Self> {
+    fn new(cluster: &mut Cluster, name: &'static str) -> Result<Self> {
         let host = cluster.lan.host()?;
         let directory = cluster.directory.path().join(name);
         std::fs::create_dir(&directory)?;
-        let mut server = Server { name, host, directory, process: None };
+        Ok(Server { name, host, directory, process: None })
+    }
+
+    pub(crate) fn join(cluster: &mut Cluster, name: &'static str, token: &str) -> Result<Self> {
+        let mut server = Server::new(cluster, name)?;
         let archive = busybox(BUSYBOX)?.write(cluster.directory.path())?;
         isopod_testkit::run_ok(server.isopod("image").arg("import").arg(archive))?;
         let first = format!("https://{}:6443", cluster.host.address);
@@ -54,6 +63,50 @@ impl Server {
         isopod_testkit::run_ok(command.arg("--request-timeout=5s").args(arguments))
     }
 
+    fn url(&self) -> String {
+        format!("https://{}:6443", self.host.address)
+    }
+
+    fn token(&self) -> Result<String> {
+        Ok(run_ok(self.isopod("token").arg("create"))?.trim().to_owned())
+    }
+
+    fn wait_ready(&self) -> Result<()> {
+        until("the server is ready", PATIENCE, || self.kubectl(&["get", "--raw", "/readyz"]).map(drop))
+    }
+
+    /// Waits until `isopod member list` shows `NAME=STATUS ...`.
+    fn wait_for_members(&self, want: &str) -> Result<()> {
+        until(want, PATIENCE, || {
+            let table = run_ok(self.isopod("member").arg("list"))?;
+            let rows = table.lines().skip(1).map(|line| line.split_whitespace().collect::<Vec<_>>());
+            let members: Vec<String> = rows.map(|row| format!("{}={}", row[0], row[4..].join(" "))).collect();
+            ensure!(members.join(" ") == want && table.contains(" leader "), "{table}");
+            Ok(())
+        })
+    }
+
+    /// Waits until the process has exited, and returns the last line of its log.
+    fn wait_for_exit(&mut self) -> Result<String> {
+        let process = self.process.as_mut().context("the server does not run")?;
+        until("the server exits", PATIENCE, || process.try_wait()?.context("it runs"))?;
+        self.process = None;
+        let log = std::fs::read_to_string(self.directory.join("log"))?;
+        Ok(log.lines().last().unwrap_or_default().to_owned())
+    }
+
+    /// Starts the server, which must refuse to run, and returns its error.
+    pub(crate) fn refused_start(&mut self, flags: &[&str]) -> Result<String> {
+        self.launch(flags)?;
+        self.wait_for_exit()
+    }
+
+    fn terminate(&mut self) -> Result<()> {
+        let process = self.process.as_ref().context("the server does not run")?;
+        run_ok(Command::new("kill").arg(process.id().to_string()))?;
+        self.wait_for_exit().map(drop)
+    }
+
     pub(crate) fn kill(&mut self) {
         if let Some(mut process) = self.process.take() {
             let _ = process.kill();
@@ -74,6 +127,25 @@ impl Drop for Server {
             eprintln!("purge of a test server failed: {error:#}");
         }
     }
+}
+
+/// Three ready servers with the same flags, in the network of a cluster whose own host runs nothing. The second and
+/// third join through `address`, or else through the first.
+fn three_servers(flags: &[&str], address: Option<IpAddr>) -> Result<(Cluster, [Server; 3])> {
+    let mut cluster = Cluster::prepare(binary(), &ClusterOptions::default())?;
+    let mut new = |name| Server::new(&mut cluster, name);
+    let mut servers = [new("node-1")?, new("node-2")?, new("node-3")?];
+    let [first, others @ ..] = &mut servers;
+    first.launch(&[flags, &["--cluster-init"]].concat())?;
+    first.wait_ready()?;
+    let url = format!("https://{}", SocketAddr::new(address.unwrap_or(first.host.address.into()), 6443));
+    until("the address answers", PATIENCE, || first.kubectl(&["--server", &url, "get", "--raw", "/readyz"]))?;
+    let token = first.token()?;
+    for server in others {
+        server.launch(&[flags, &["--server", &url, "--token", &token]].concat())?;
+    }
+    servers.iter().try_for_each(Server::wait_ready)?;
+    Ok((cluster, servers))
 }
 
 const NODES_READY: &str =

@@ -1,0 +1,73 @@
+//! Servers leave with `isopod member remove` or with their Node, and a rejoin that cannot work is refused.
+
+use super::{PATIENCE, Server, three_servers};
+use crate::sandbox;
+use anyhow::{Result, ensure};
+use isopod_testkit::{run, run_ok, until};
+
+/// Waits for an event that says why the member of a deleted Node was kept.
+pub(super) fn kept_because(server: &Server, reason: &str) -> Result<()> {
+    until("the member is kept", PATIENCE, || {
+        let events = server.kubectl(&["get", "events", "-A", "--field-selector=reason=MemberNotRemoved"])?;
+        ensure!(events.contains(reason), "{events}");
+        Ok(())
+    })
+}
+
+#[test]
+fn servers_are_removed_and_replaced_without_losing_quorum() -> Result<()> {
+    sandbox!();
+    let (_cluster, [mut first, second, mut third]) = three_servers(&[], None)?;
+    for name in ["node/node-1", "node/node-2", "node/node-3"] {
+        until("the Node is registered", PATIENCE, || first.kubectl(&["get", name]))?;
+    }
+    let refusal = |server: &Server, name: &str| -> Result<String> {
+        let finished = run(server.isopod("member").args(["remove", name]), None)?;
+        ensure!(!finished.ok, "{finished:?}");
+        Ok(finished.err)
+    };
+    let said = refusal(&first, "node-9")?;
+    ensure!(said.contains("the members are node-1, node-2, node-3"), "{said}");
+
+    // With one server down, no other may go.
+    third.kill();
+    first.wait_for_members("node-1=healthy node-2=healthy node-3=unreachable")?;
+    let said = refusal(&first, "node-2")?;
+    ensure!(said.contains("would lose quorum") && said.contains("node-3"), "{said}");
+    first.kubectl(&["delete", "node", "node-2"])?;
+
+    // It has lost its data, and must be removed before it joins again.
+    std::fs::remove_dir_all(third.directory.join("data/etcd"))?;
+    let said = third.refused_start(&[])?;
+    ensure!(said.contains("join again with --server and --token"), "{said}");
+    let (url, token) = (first.url(), first.token()?);
+    let join = ["--server", &url, "--token", &token];
+    let said = third.refused_start(&join)?;
+    ensure!(said.contains("run `isopod member remove node-3`") && !said.contains("snapshot"), "{said}");
+    kept_because(&first, "would lose quorum")?;
+    run_ok(second.isopod("member").args(["remove", "node-3"]))?;
+    third.launch(&join)?;
+    third.wait_ready()?;
+    first.wait_for_members("node-1=healthy node-2=healthy node-3=healthy")?;
+
+    // A lost server goes with its Node, and learns of that when it returns.
+    third.kill();
+    second.kubectl(&["delete", "node", "node-3"])?;
+    second.wait_for_members("node-1=healthy node-2=healthy")?;
+    let said = third.refused_start(&[])?;
+    ensure!(
+        said.contains("was removed from its cluster: to join again, run `isopod down --purge`"),
+        "{said}"
+    );
+
+    // So does a running one, even the leader.
+    second.kubectl(&["delete", "node", "node-1"])?;
+    second.wait_for_members("node-2=healthy")?;
+    first.wait_for_exit()?;
+    let said = first.refused_start(&[])?;
+    ensure!(said.contains("was removed from its cluster"), "{said}");
+    second.kubectl(&["create", "configmap", "alone"])?;
+    let said = refusal(&second, "node-2")?;
+    ensure!(said.contains("only voting member"), "{said}");
+    Ok(())
+}

@@ -1,0 +1,103 @@
+//! `--api-vip`: the address moves when its holder is cut off, killed or stopped.
+
+use super::{PATIENCE, Server, three_servers};
+use crate::sandbox;
+use anyhow::{Context, Result, ensure};
+use isopod_testkit::{Host, eventually, run_ok, until};
+use std::net::{IpAddr, SocketAddr};
+use std::time::Instant;
+
+fn ip(host: &Host, arguments: &[&str]) -> Result<String> {
+    run_ok(host.command("ip").args(arguments))
+}
+
+fn holds(server: &Server, vip: IpAddr) -> bool {
+    ip(&server.host, &["-o", "address", "show", "to", &vip.to_string()]).is_ok_and(|found| !found.is_empty())
+}
+
+/// Waits until exactly one server has the address, and a client reaches the API there with a verified certificate.
+fn holder(servers: &[Server], client: &Host, vip: IpAddr) -> Result<usize> {
+    until("one server holds the address", PATIENCE, || {
+        let mut kubectl = client.command("kubectl");
+        let directory = &servers[0].directory;
+        kubectl.env("KUBECONFIG", directory.join("data/admin.kubeconfig")).env("HOME", directory);
+        kubectl.arg(format!("--server=https://{}", SocketAddr::new(vip, 6443)));
+        run_ok(kubectl.args(["--request-timeout=2s", "get", "--raw", "/api/v1/namespaces/default"]))?;
+        let holders: Vec<usize> = (0..servers.len()).filter(|at| holds(&servers[*at], vip)).collect();
+        ensure!(holders.len() == 1, "{holders:?}");
+        Ok(holders[0])
+    })
+}
+
+/// Waits until the client's neighbour cache names another server. The client sends nothing meanwhile, so only an
+/// announcement can do that.
+fn announced(
+    fault: &str,
+    begin: Instant,
+    servers: &[Server],
+    old: usize,
+    client: &Host,
+    vip: IpAddr,
+) -> Result<()> {
+    let mut macs = Vec::new();
+    for (_, server) in servers.iter().enumerate().filter(|(at, _)| *at != old) {
+        let link = ip(&server.host, &["-brief", "link", "show", "eth0"])?;
+        macs.push(link.split_whitespace().nth(2).context("a MAC address")?.to_owned());
+    }
+    eventually("another server announces the address", PATIENCE, || {
+        ip(client, &["neighbour", "show", &vip.to_string()])
+            .is_ok_and(|entry| macs.iter().any(|mac| entry.contains(mac)))
+    })?;
+    println!("{vip} moved {:.2?} after its holder was {fault}", begin.elapsed());
+    eventually("the previous holder lets go", PATIENCE, || !holds(&servers[old], vip))
+}
+
+fn moves(vip: IpAddr) -> Result<()> {
+    let flag = format!("--api-vip={vip}");
+    let flags = [flag.as_str(), "--disable-agent", "--bind-address=::"];
+    // The second and third server join through the virtual IP.
+    let (cluster, mut servers) = three_servers(&flags, Some(vip))?;
+    let client = &cluster.host;
+
+    let old = holder(&servers, client, vip)?;
+    let host = servers[old].host.clone();
+    let cut = "add table inet cut; add chain inet cut in { type filter hook input priority 0; policy drop; }; \
+               add chain inet cut out { type filter hook output priority 0; policy drop; }";
+    run_ok(host.command("nft").arg(cut))?;
+    announced("cut off", Instant::now(), &servers, old, client, vip)?;
+    run_ok(host.command("nft").arg("delete table inet cut"))?;
+    servers[old].wait_ready()?;
+
+    let old = holder(&servers, client, vip)?;
+    servers[old].kill();
+    announced("killed", Instant::now(), &servers, old, client, vip)?;
+    let own = format!("--api-vip={}", servers[old].host.address);
+    for (wrong, want) in [
+        (own.as_str(), "this machine's own address"),
+        ("--api-vip=192.168.200.1", "no subnet of this machine"),
+        ("--bind-address=127.0.0.1", "listens only on 127.0.0.1"),
+    ] {
+        let said = servers[old].refused_start(&[&flags[..], &[wrong]].concat())?;
+        ensure!(said.contains(want), "{said}");
+    }
+    servers[old].launch(&flags)?;
+    servers[old].wait_ready()?;
+
+    let (old, begin) = (holder(&servers, client, vip)?, Instant::now());
+    servers[old].terminate()?;
+    ensure!(!holds(&servers[old], vip), "a server that has stopped still has the address");
+    announced("stopped", begin, &servers, old, client, vip)?;
+    holder(&servers, client, vip).map(drop)
+}
+
+#[test]
+fn an_ipv4_address_follows_the_healthy_servers() -> Result<()> {
+    sandbox!();
+    moves("192.168.77.100".parse()?)
+}
+
+#[test]
+fn an_ipv6_address_follows_the_healthy_servers() -> Result<()> {
+    sandbox!();
+    moves("fd77::100".parse()?)
+}
