@@ -2,6 +2,7 @@
 //!
 //! Each test starts with `sandbox!()` and has a cluster in namespaces of its own, so the tests run in parallel.
 
+mod addresses;
 mod admission_policies;
 mod agents;
 mod aggregation;
