@@ -5,13 +5,17 @@ mod hosts_toml;
 mod registries_yaml;
 
 use std::fmt::Display;
-use std::io::ErrorKind;
+use std::fs::File;
+use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
 use isopod_cri::Reference;
 
 use super::Endpoint;
 use crate::error::{Context, Error};
+
+/// Larger than any real configuration file or certificate. Guards against a wrong path such as /dev/zero.
+const BYTES_MAX: u64 = 4 << 20;
 
 /// The locations of the registry configuration.
 #[derive(Debug, Clone)]
@@ -50,9 +54,18 @@ fn within(place: impl Display, error: impl Display) -> Error {
     Error::Invalid(format!("{place}: {error}"))
 }
 
+fn read_limited(path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    File::open(path)?.take(BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > BYTES_MAX {
+        return Err(io::Error::other(format!("the file is larger than {} MiB", BYTES_MAX >> 20)));
+    }
+    Ok(bytes)
+}
+
 /// Reads a file, if it exists.
 fn read(path: &Path) -> Result<Option<String>, Error> {
-    match std::fs::read_to_string(path) {
+    match read_limited(path).and_then(|bytes| String::from_utf8(bytes).map_err(io::Error::other)) {
         Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
         read => read.map(Some).what(|| format!("read {}", path.display())),
     }
@@ -60,7 +73,7 @@ fn read(path: &Path) -> Result<Option<String>, Error> {
 
 /// Reads a file that must exist.
 fn read_pem(path: &Path) -> Result<Vec<u8>, Error> {
-    std::fs::read(path).what(|| format!("read {}", path.display()))
+    read_limited(path).what(|| format!("read {}", path.display()))
 }
 
 /// A client's certificate and its key, which may be in the same file.
@@ -107,5 +120,8 @@ mod tests {
         assert_eq!(urls(&files, "r.example/x").expect("endpoints"), ["https://r.example/v2"]);
         std::fs::write(&files.file, "mirrors: [").expect("written");
         assert!(urls(&files, "r.example/x").expect_err("no YAML").to_string().contains("registries.yaml: "));
+        files.file = "/dev/zero".into();
+        let error = urls(&files, "r.example/x").expect_err("endless");
+        assert!(format!("{error:?}").contains("the file is larger than 4 MiB"), "{error:?}");
     }
 }
