@@ -102,6 +102,7 @@ async fn once(kubelet: &Kubelet, api: &Api<Node>) -> Result<Node, kube::Error> {
     }
     let name = &kubelet.config.node_name;
     let have = api.get(name).await?;
+    report_unapplied(&kubelet.config, &have);
     let missing = |wanted: BTreeMap<String, String>, have: &Option<BTreeMap<String, String>>| {
         let lacks = |(k, v): &(String, String)| have.as_ref().and_then(|have| have.get(k)) != Some(v);
         wanted.into_iter().filter(lacks).collect::<BTreeMap<String, String>>()
@@ -120,6 +121,23 @@ async fn once(kubelet: &Kubelet, api: &Api<Node>) -> Result<Node, kube::Error> {
     }
     let patch = json!({"metadata": {"labels": labels, "annotations": annotations}});
     api.patch(name, &PatchParams::default(), &Patch::Strategic(patch)).await
+}
+
+/// Logs the configured labels and taints that an existing Node lacks.
+fn report_unapplied(config: &crate::Config, node: &Node) {
+    let label = |key: &str| node.metadata.labels.as_ref()?.get(key);
+    let labels = config.node_labels.iter().filter(|(key, value)| label(key) != Some(*value));
+    let present = node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default();
+    let taints =
+        config.register_with_taints.iter().filter(|taint| present.iter().all(|t| t.key != taint.key));
+    let missing: Vec<&str> =
+        labels.map(|(key, _)| key.as_str()).chain(taints.map(|t| t.key.as_str())).collect();
+    if !missing.is_empty() {
+        tracing::warn!(
+            missing = missing.join(","),
+            "labels and taints are only set when the Node is created: use kubectl label and kubectl taint"
+        );
+    }
 }
 
 /// Restores the OS and architecture labels, on which the placement of pods relies.
