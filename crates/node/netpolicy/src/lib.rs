@@ -54,6 +54,12 @@ impl Policies {
         Arc::new(guard::Guard { network, shared: self.0.clone() })
     }
 
+    /// Takes the IPs of pods from their status, for an external runtime whose pod network cannot be
+    /// [guarded](Self::guard). A pod is then isolated only once the kubelet has reported its IPs.
+    pub fn use_reported_ips(&self) {
+        self.0.uses_reported_ips.store(true, std::sync::atomic::Ordering::Relaxed);
+    }
+
     /// Registers sandboxes that a previous process attached. Call before [`run`](Self::run).
     pub fn take_over(&self, sandboxes: impl IntoIterator<Item = Sandbox>) {
         sandboxes.into_iter().for_each(|sandbox| self.0.attached(sandbox));

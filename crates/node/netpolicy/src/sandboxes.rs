@@ -74,6 +74,8 @@ pub(crate) struct Shared {
     sandboxes: Mutex<BTreeMap<String, Sandbox>>,
     /// The node is forbidden to list policies, so pods must not wait for them.
     refused: AtomicBool,
+    /// No sandboxes are recorded, so the pods' IPs are taken from their status.
+    pub(crate) uses_reported_ips: AtomicBool,
     pub(crate) wake: Notify,
 }
 
@@ -138,6 +140,10 @@ impl Shared {
 
     /// The addresses that a pod has on this node.
     pub(crate) fn addresses(&self, pod: &Pod) -> Vec<IpAddr> {
+        if self.uses_reported_ips.load(Ordering::Relaxed) {
+            let reported = pod.status.iter().flat_map(|status| status.pod_ips.iter().flatten());
+            return reported.filter_map(|reported| reported.ip.parse().ok()).collect();
+        }
         let (namespace, name) = (pod.metadata.namespace.as_deref(), pod.metadata.name.as_deref());
         let sandboxes = self.sandboxes.lock();
         let own = sandboxes.values().filter(|s| (Some(&*s.namespace), Some(&*s.name)) == (namespace, name));
