@@ -60,6 +60,7 @@ mod zpages;
 pub use authz::attributes::forbidden;
 pub use body::{Body, BoxError, RequestBody};
 pub use config::{Config, ConfigError, Controllers};
+pub use isopod_apiserver_core::admission::is_forbidden_node_label;
 pub use isopod_apiserver_core::kinds::gates::{Gate, Gates};
 pub use runtime_config::RuntimeConfig;
 pub use server::{ApiServer, Error};

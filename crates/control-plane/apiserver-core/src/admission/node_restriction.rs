@@ -148,7 +148,9 @@ const ALLOWED: &[&str] = &[
     "topology.kubernetes.io/zone",
 ];
 
-fn is_forbidden(label: &str) -> bool {
+/// Whether a kubelet may not set this label on its node.
+#[must_use]
+pub fn is_forbidden(label: &str) -> bool {
     let Some((domain, _)) = label.split_once('/') else { return false };
     let within = |parent: &str| domain == parent || domain.ends_with(&format!(".{parent}"));
     if within("node-restriction.kubernetes.io") {
