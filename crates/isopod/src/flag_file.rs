@@ -55,6 +55,12 @@ struct SettingLocation {
     location: String,
 }
 
+impl SettingLocation {
+    fn sets(&self, flag: &str) -> bool {
+        self.names.iter().any(|name| name.strip_prefix("--") == Some(flag))
+    }
+}
+
 /// Formats a file, line and field.
 pub(crate) fn location(file: &Path, line: Option<usize>, field: &str) -> String {
     let line = line.map(|line| format!("line {line}: ")).unwrap_or_default();
@@ -69,6 +75,21 @@ impl SettingLocations {
             names.push(field.to_owned());
         }
         self.0.push(SettingLocation { names, location });
+    }
+
+    /// Whether a file sets `flag`.
+    pub(crate) fn has(&self, flag: &str) -> bool {
+        self.0.iter().any(|setting| setting.sets(flag))
+    }
+
+    /// Forgets where `flag` is set.
+    pub(crate) fn remove(&mut self, flag: &str) {
+        self.0.retain(|setting| !setting.sets(flag));
+    }
+
+    /// Adds the locations in another file.
+    pub(crate) fn extend(&mut self, other: Self) {
+        self.0.extend(other.0);
     }
 
     /// Rewrites an error that names a flag to name the file and line that set it, if a file did.

@@ -46,7 +46,7 @@ fn token_file(data_dir: &Path) -> PathBuf {
 
 /// The arguments that start `isopod server` with the same flags, which must already include the configuration file's.
 pub(crate) fn server_arguments(flags: &ParsedFlags<ServerArgs>, token_file: &Path) -> Result<Vec<OsString>> {
-    let mut values = flags.absolute_values()?;
+    let mut values = config_file::without_default(flags.absolute_values()?);
     if let Some(token) = values.0.get_mut("token") {
         let mut reference = OsString::from("@");
         reference.push(token_file);

@@ -88,14 +88,16 @@ fn parse(
     variables: impl Iterator<Item = (OsString, OsString)>,
 ) -> Result<(Cli, TranslatedArguments), clap::Error> {
     let (part, head) = called(&arguments);
-    let arguments = match &part {
+    let mut arguments = match &part {
         Some(part) if part == "etcd" => parts::etcd::with_environment(arguments, variables),
         _ => arguments,
     };
     let mut command = Cli::command().multicall(head == 1);
     let own = part.as_deref().and_then(OsStr::to_str).and_then(|part| command.find_subcommand(part));
     let translated = match own {
-        Some(own) => upstream::translate(own, arguments, head),
+        Some(own) => flags::DefaultFile::default()
+            .add_directories(own, &mut arguments, head)
+            .and_then(|()| upstream::translate(own, arguments, head)),
         None => Ok(TranslatedArguments { arguments, ..TranslatedArguments::default() }),
     };
     let mut translated =
@@ -165,10 +167,14 @@ async fn run(command: Command) -> Result<()> {
     }
 }
 
-/// Reads the server's configuration file before logging starts, since it may set the log level.
-fn with_config_file(command: Command) -> Result<Command> {
+/// Reads the configuration file of a server or agent before logging starts, since it may set the log level.
+fn with_config_file(command: Command, notes: &mut Vec<String>) -> Result<Command> {
+    use flags::config_file::{merge, merge_agent, with_default};
     match command {
-        Command::Server(flags) => flags::config_file::merge(flags).map(Command::Server),
+        Command::Server(flags) => merge(with_default(flags)).map(Command::Server),
+        Command::Agent(flags) => merge_agent(flags, notes).map(Command::Agent),
+        Command::Up(args) => Ok(Command::Up(lifecycle::UpArgs { server: with_default(args.server), ..args })),
+        Command::Check(flags) => Ok(Command::Check(with_default(flags))),
         other => Ok(other),
     }
 }
@@ -205,10 +211,10 @@ fn main() -> ExitCode {
     // With transparent huge pages, which many systems enable by default, the allocator's arenas would take twice the
     // memory.
     let _ = set_thp_disable(true);
-    let (cli, translated) = parse(arguments, std::env::vars_os()).unwrap_or_else(|error| error.exit());
+    let (cli, mut translated) = parse(arguments, std::env::vars_os()).unwrap_or_else(|error| error.exit());
     // TLS clients use the process's default crypto provider.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let started = with_config_file(cli.command).and_then(|command| {
+    let started = with_config_file(cli.command, &mut translated.notes).and_then(|command| {
         log_to_stderr(&log_filter(&command))?;
         translated.notes.iter().for_each(|note| tracing::warn!("{note}"));
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;

@@ -17,10 +17,12 @@ const JOIN: [&str; 2] = ["server", "token"];
 pub(crate) struct SavedFlags(BTreeMap<String, Vec<String>>);
 
 impl SavedFlags {
-    /// The explicitly set flags, with absolute paths.
+    /// The flags of the command line, with absolute paths. A configuration file is read again at the next start.
     pub(crate) fn new<A: Args>(flags: &ParsedFlags<A>) -> Result<Self> {
         let mut saved = BTreeMap::new();
-        for (name, values) in flags.absolute_values()?.0 {
+        for (name, values) in
+            flags.absolute_values()?.0.into_iter().filter(|(name, _)| !flags.locations.has(name))
+        {
             let values: Option<Vec<String>> =
                 values.into_iter().map(|value| value.into_string().ok()).collect();
             let values = values.with_context(|| format!("--{name} is not UTF-8"))?;

@@ -1,66 +1,129 @@
-//! The `--config` file of `isopod server`. Its keys are the flag names, and each flag's declared type decides how its
-//! value is read: `"10"` is accepted as a number and `010` as a string.
+//! The `--config` file of `isopod server` and `isopod agent`. Its keys are the flag names, and each flag's declared type
+//! decides how its value is read: `"10"` is accepted as a number and `010` as a string.
 
 use super::values::{declarations, has_type};
-use super::{CommaSeparated, FlagValues, ParsedFlags, ServerArgs};
+use super::{CommaSeparated, DefaultFile, FlagValues, NodeFlags, ParsedFlags, ServerArgs};
 use crate::flag_file::{self, SettingLocations};
 use anyhow::{Context, Result, anyhow, ensure};
-use clap::{Arg, ArgAction};
+use clap::{Arg, ArgAction, Args, Command};
 use isopod_api::yaml::{self, Document};
 use serde::Deserialize;
 use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 use std::ffi::OsString;
 use std::fmt;
+use std::marker::PhantomData;
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// The flag that names the file, and the only one that is not a key in it.
 const CONFIG: &str = "config";
 
+/// The flags of a command that runs a node.
+pub(crate) trait NodeCommand: Args {
+    fn node(&mut self) -> &mut NodeFlags;
+}
+
+impl NodeCommand for ServerArgs {
+    fn node(&mut self) -> &mut NodeFlags {
+        &mut self.node
+    }
+}
+
+/// Selects the default file for a server, unless `--config` or `--data-dir` rules it out.
+pub(crate) fn with_default(mut flags: ParsedFlags<ServerArgs>) -> ParsedFlags<ServerArgs> {
+    flags.args.config = DefaultFile::default().select(&flags.values);
+    flags
+}
+
+/// Keeps a server that is started with these values from adding those of the default file.
+pub(crate) fn without_default(mut values: FlagValues) -> FlagValues {
+    values.0.insert(CONFIG.to_owned(), vec!["/dev/null".into()]);
+    values
+}
+
 /// Adds the file's values for the flags that are not on the command line. The result has no `--config` flag.
-pub(crate) fn merge(flags: ParsedFlags<ServerArgs>) -> Result<ParsedFlags<ServerArgs>> {
-    let Some(path) = &flags.args.config else { return Ok(flags) };
-    let invalid = || format!("{} is not valid", path.display());
-    let document = Document::parse(&flag_file::bytes(CONFIG, path)?).with_context(invalid)?;
-    let mut values = read(&document).with_context(invalid)?;
+pub(crate) fn merge(mut flags: ParsedFlags<ServerArgs>) -> Result<ParsedFlags<ServerArgs>> {
+    let Some(path) = flags.args.config.take() else { return Ok(flags) };
+    flags.values.0.remove(CONFIG);
+    merge_document(flags.values, &path, &document(&path)?)
+}
+
+/// [`merge`] for an agent, which keeps `--config`. The default file may be shared with servers, so their keys in it only
+/// add warnings to `notes`.
+pub(crate) fn merge_agent<A: NodeCommand>(
+    flags: ParsedFlags<A>,
+    notes: &mut Vec<String>,
+) -> Result<ParsedFlags<A>> {
+    let Some(path) = DefaultFile::default().select(&flags.values) else { return Ok(flags) };
+    let mut document = document(&path)?;
+    if !flags.values.0.contains_key(CONFIG) {
+        let (server, agent) = (declarations::<ServerArgs>(), declarations::<A>());
+        let foreign: Vec<&str> = keys(&server).filter(|key| keys(&agent).all(|own| own != *key)).collect();
+        for (name, line) in document.take(&foreign).names() {
+            let location = flag_file::location(&path, Some(line), name);
+            notes.push(format!("{location} has no effect: it applies only to servers"));
+        }
+    }
+    merge_document(flags.values, &path, &document)
+}
+
+fn keys(command: &Command) -> impl Iterator<Item = &str> {
+    command.get_arguments().filter_map(Arg::get_long)
+}
+
+fn invalid(path: &Path) -> String {
+    format!("{} is not valid", path.display())
+}
+
+fn document(path: &Path) -> Result<Document> {
+    Document::parse(&flag_file::bytes(CONFIG, path)?).with_context(|| invalid(path))
+}
+
+fn merge_document<A: NodeCommand>(
+    given: FlagValues,
+    path: &Path,
+    document: &Document,
+) -> Result<ParsedFlags<A>> {
+    let mut values = read::<A>(document).with_context(|| invalid(path))?;
     let mut locations = SettingLocations::default();
-    for (name, line) in document.names().filter(|(name, _)| !flags.values.0.contains_key(*name)) {
+    for (name, line) in document.names().filter(|(name, _)| !given.0.contains_key(*name)) {
         locations.add(name, name, flag_file::location(path, Some(line), name));
     }
-    values.0.extend(flags.values.0);
-    values.0.remove(CONFIG);
-    match parse_merged(&values) {
+    values.0.extend(given.0);
+    match parse(&values) {
         Ok(merged) => Ok(ParsedFlags { locations, ..merged }),
         Err(error) => Err(anyhow!(locations.annotate(error.to_string()))),
     }
 }
 
-fn parse_merged(values: &FlagValues) -> Result<ParsedFlags<ServerArgs>> {
+/// Parses values that were merged from the command line and from files.
+pub(crate) fn parse<A: NodeCommand>(values: &FlagValues) -> Result<ParsedFlags<A>> {
     // clap would name only the missing flag, which has no line in the file.
     let paired = values.0.contains_key("server") == values.0.contains_key("token");
     ensure!(paired, "--server and --token must be specified together");
-    let mut merged = ParsedFlags::<ServerArgs>::parse(values.arguments())?;
+    let mut merged = ParsedFlags::<A>::parse(values.arguments())?;
     // A list item in the file is one path, even if it contains a comma.
     if let Some(paths) = values.0.get("cni-bin-dir") {
-        merged.args.node.cni_bin_dir = paths.iter().map(PathBuf::from).collect();
+        merged.args.node().cni_bin_dir = paths.iter().map(PathBuf::from).collect();
+        merged.values.0.insert("cni-bin-dir".to_owned(), paths.clone());
     }
     Ok(merged)
 }
 
 /// The values in a file. A key with null or an empty list is unset.
-pub(super) fn read(document: &Document) -> Result<FlagValues, yaml::Error> {
-    document.to().map(|ServerFile(values)| values)
+pub(super) fn read<A: Args>(document: &Document) -> Result<FlagValues, yaml::Error> {
+    document.to().map(|file: FlagFile<A>| file.0)
 }
 
-/// A file whose keys are the flags of [`ServerArgs`].
-struct ServerFile(FlagValues);
+/// A file whose keys are the flags of `A`.
+struct FlagFile<A>(FlagValues, PhantomData<A>);
 
-impl<'de> Deserialize<'de> for ServerFile {
+impl<'de, A: Args> Deserialize<'de> for FlagFile<A> {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        let command = declarations::<ServerArgs>();
+        let command = declarations::<A>();
         let flags: Vec<&Arg> =
             command.get_arguments().filter(|flag| flag.get_long() != Some(CONFIG)).collect();
-        FileSeed(&flags).deserialize(from).map(Self)
+        FileSeed(&flags).deserialize(from).map(|values| Self(values, PhantomData))
     }
 }
 
@@ -97,7 +160,8 @@ impl<'de> Visitor<'de> for FileSeed<'_> {
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<FlagValues, A::Error> {
         let mut values = FlagValues::default();
         while let Some(flag) = entries.next_key_seed(KeySeed(self.0))? {
-            let mut items: Vec<OsString> = if has_type::<CommaSeparated>(flag) {
+            let is_address_list = has_type::<IpAddr>(flag) && flag.get_value_delimiter().is_some();
+            let mut items: Vec<OsString> = if has_type::<CommaSeparated>(flag) || is_address_list {
                 entries.next_value::<StringOrList>()?.0.into_iter().collect()
             } else if matches!(flag.get_action(), ArgAction::Append) {
                 entries.next_value_seed(ListSeed(flag))?
@@ -213,7 +277,8 @@ impl Visitor<'_> for ScalarSeed<'_> {
     }
 }
 
-/// The value of a [`CommaSeparated`] flag. A list is joined, so that it counts as one occurrence of the flag.
+/// The value of a [`CommaSeparated`] flag or a list of IP addresses. A list is joined, so that it counts as one
+/// occurrence of the flag.
 struct StringOrList(Option<OsString>);
 
 impl<'de> Deserialize<'de> for StringOrList {

@@ -106,7 +106,7 @@ fn every_server_flag_works_in_the_file_and_is_passed_on_by_up() {
         line.extend(partner(name).map(|_| "--token=@/join.token".to_owned()));
         for flags in [from_file, overridden] {
             let arguments = server_arguments(&flags, Path::new("/join.token")).expect(name);
-            let server = started::<ServerArgs>("server", arguments);
+            let server = merge(started::<ServerArgs>("server", arguments)).expect(name);
             assert_eq!(debug(&server), debug(&parse::<ServerArgs>(&line)), "--{name} is passed on");
         }
     }
@@ -131,19 +131,42 @@ fn every_agent_flag_is_saved_for_up() {
 }
 
 #[test]
+fn every_agent_flag_works_in_the_file_and_is_not_saved_from_there() -> Result<()> {
+    let file = tempfile::NamedTempFile::new()?;
+    let config = format!("--config={}", file.path().display());
+    let only_config = SavedFlags::new(&parse::<AgentArgs>(&[&config]))?;
+    for flag in declarations::<AgentArgs>().get_arguments().filter(|flag| flag.get_id() != "config") {
+        let name = flag.get_long().expect("a long name");
+        let [value, _] = samples(flag);
+        let is_list = matches!(flag.get_action(), ArgAction::Append) && name != "node-ip";
+        let own = if is_list { format!("{name}: [{value}]\n") } else { format!("{name}: {value}\n") };
+        std::fs::write(
+            &file,
+            own + &partner(name).map(|partner| format!("{partner}: {value}\n")).unwrap_or_default(),
+        )?;
+        let merged = config_file::merge_agent(parse::<AgentArgs>(&[&config]), &mut Vec::new()).expect(name);
+        let line = [command_line(name, &value), vec![config.clone()]].concat();
+        assert_eq!(debug(&merged), debug(&parse::<AgentArgs>(&line)), "{name}");
+        assert_eq!(SavedFlags::new(&merged)?, only_config, "{name}");
+    }
+    Ok(())
+}
+
+#[test]
 fn up_keeps_lists_and_standard_output() {
     let flags =
         with_file("controllers: ['*', -job]\naudit-log-path: '-'", &["--cni-bin-dir=/a,/b"]).expect("valid");
     assert_eq!(
         server_arguments(&flags, Path::new("/join.token")).expect("valid").join(" ".as_ref()),
-        "server --audit-log-path=- --cni-bin-dir=/a --cni-bin-dir=/b --controllers=* --controllers=-job"
+        "server --audit-log-path=- --cni-bin-dir=/a --cni-bin-dir=/b --config=/dev/null \
+         --controllers=* --controllers=-job"
     );
 }
 
 #[test]
 fn files_in_any_encoding_and_their_syntax_errors() {
     let read = |bytes: &[u8]| {
-        let values = Document::parse(bytes).and_then(|document| config_file::read(&document));
+        let values = Document::parse(bytes).and_then(|document| config_file::read::<ServerArgs>(&document));
         values.map(|values| format!("{values:?}")).map_err(|error| error.to_string())
     };
     let text = "node-name: n1\nhttps-port: 16443\ndisable-agent: yes\nnode-ip: 10.0.0.1\ncni-bin-dir:\n- /réel\n\
