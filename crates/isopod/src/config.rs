@@ -2,9 +2,11 @@
 
 mod addresses;
 mod quota;
+mod remembered;
 
 use crate::flag_file;
 use crate::flags::{Overlay, ParsedFlags, ServerArgs, config_file, proxy_mode};
+use crate::parts::kubelet_file::KubeletFile;
 use addresses::{by_family, nth, ranges};
 use anyhow::{Context, Result, anyhow, bail};
 use ipnet::IpNet;
@@ -17,6 +19,7 @@ use std::time::Duration;
 
 pub(crate) use addresses::{everywhere, list, node_addresses};
 pub(crate) use quota::Quota;
+pub(crate) use remembered::Remembered;
 
 /// The configuration of `isopod server`: its flags, and the values that are computed from them.
 ///
@@ -48,6 +51,8 @@ pub(crate) struct Config {
     pub(crate) proxy_mode: Option<isopod_proxy::Mode>,
     pub(crate) overlay: Overlay,
     pub(crate) node_monitor_grace_period: Duration,
+    /// The part of `--kubelet-config` that is not merged into `flags`.
+    pub(crate) kubelet: KubeletFile,
 }
 
 /// The connection settings of an external etcd.
@@ -82,14 +87,20 @@ pub(crate) fn hostname() -> Result<String> {
 impl Config {
     /// Reads the flags and the configuration file. An error names the flag or field that caused it.
     pub(crate) fn load(flags: ParsedFlags<ServerArgs>) -> Result<Self> {
-        let flags = config_file::merge(flags)?;
+        let mut flags = config_file::merge(flags)?;
+        let kubelet = KubeletFile::merge(&mut flags)?;
+        Remembered::recall(&mut flags)?;
         let published = flags.published();
         let ParsedFlags { args, locations, .. } = flags;
-        Self::new(args, published)
+        Self::new(args, published, kubelet)
             .map_err(|error| anyhow!(locations.annotate(crate::output::format_error(&error))))
     }
 
-    fn new(flags: ServerArgs, published_flags: BTreeMap<String, String>) -> Result<Self> {
+    fn new(
+        flags: ServerArgs,
+        published_flags: BTreeMap<String, String>,
+        kubelet: KubeletFile,
+    ) -> Result<Self> {
         let data_dir = flags.directories.data_dir.clone();
         let node_name = flags.node_name.clone().map_or_else(hostname, Ok)?;
         let etcd = (!flags.etcd_servers.is_empty()).then(|| ExternalEtcd {
@@ -127,6 +138,7 @@ impl Config {
             node_name,
             data_dir,
             published_flags,
+            kubelet,
             flags,
         };
         config.validate()?;
@@ -171,6 +183,7 @@ impl Config {
             );
         }
         self.flags.node.check()?;
+        self.flags.node.registration.check_admissible()?;
         if self.flags.snapshots.schedule(&self.data_dir)?.is_some() && self.etcd.is_some() {
             bail!("--snapshot-schedule requires the embedded etcd and cannot be used with --etcd-servers");
         }

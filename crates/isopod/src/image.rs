@@ -47,6 +47,11 @@ fn open(directories: &Directories) -> Result<ImageStore> {
 pub(crate) fn run(args: ImageArgs) -> Result<()> {
     let data_dir = &args.directories.data_dir;
     crate::data_dir::require_entry(data_dir)?;
+    if let Some(endpoint) = crate::agent::external_runtime(data_dir) {
+        bail!(
+            "this node's images are stored by {endpoint}: manage them with that runtime's tools, such as ctr"
+        );
+    }
     if let ImageCommand::Import { .. } = args.command {
         // Images can be imported before the server's first start.
         crate::data_dir::prepare(data_dir)?;

@@ -2,24 +2,33 @@
 
 use super::dns::{ClusterDns, Role};
 use super::saved_flags::SavedFlags;
-use crate::flags::{Directories, LogFlags, NodeNetworkFlags, ParsedFlags, WorkerFlags};
+use crate::flags::config_file::NodeCommand;
+use crate::flags::{
+    ComponentFlags, Directories, LogFlags, NodeFlags, NodeNetworkFlags, ParsedFlags, WorkerFlags,
+};
+use crate::parts::kubelet_file::KubeletFile;
 use crate::{data_dir, process};
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
 use clap::Args;
 use isopod_kubelet::certificates;
 use isopod_membership::{Joined, follow, join};
 use isopod_pki::tls::ClientTrust;
 use std::net::IpAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tracing::info;
+use tracing::{info, warn};
 
 /// Flags of `isopod agent`.
 #[derive(Args, Debug, Clone)]
 pub(crate) struct AgentArgs {
     #[command(flatten)]
     directories: Directories,
+    /// YAML file that sets these flags by name, without the leading dashes; command-line flags take precedence
+    /// [default: /etc/isopod.yaml, with the default data directory]
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
     /// URL of any server of the cluster to join, e.g. https://HOST:6443; --server and --token are only needed on the
     /// first start
     #[arg(long, requires = "token", value_name = "URL", help_heading = "Cluster")]
@@ -40,7 +49,15 @@ pub(crate) struct AgentArgs {
     #[command(flatten)]
     upgrade: crate::upgrade::RemoteUpgradeFlags,
     #[command(flatten)]
+    components: ComponentFlags,
+    #[command(flatten)]
     pub(crate) log: LogFlags,
+}
+
+impl NodeCommand for AgentArgs {
+    fn node(&mut self) -> &mut NodeFlags {
+        &mut self.worker.node
+    }
 }
 
 /// Returns the cluster that this node has already joined, or joins the one that the flags name.
@@ -58,8 +75,16 @@ async fn cluster(args: &AgentArgs, kubelet_dir: &std::path::Path) -> Result<Join
             let other = || format!("{} belongs to a different cluster than --token", data_dir.display());
             target.token.check_authority(&known.settings.serving_ca).with_context(other)?;
         }
-        if args.node_name.as_ref().is_some_and(|name| *name != known.node) {
-            bail!("--node-name: this node already joined as {:?}", known.node);
+        if let Some(name) = args.node_name.as_ref().filter(|name| **name != known.node) {
+            bail!(
+                "--node-name is {name}, but this node already joined as {:?}: use that name, or remove the node \
+                 with `isopod down --purge` and join again",
+                known.node
+            );
+        }
+        // Its Node probably exists, so that they do not keep it from running.
+        if let Err(error) = args.worker.node.registration.check_admissible() {
+            warn!("{error:#}");
         }
         return Ok(known);
     }
@@ -71,6 +96,7 @@ async fn cluster(args: &AgentArgs, kubelet_dir: &std::path::Path) -> Result<Join
     if !faults.is_empty() {
         bail!("--node-name {name:?}: {}", faults.join("; "));
     }
+    args.worker.node.registration.check_admissible()?;
     let joined = join(&target, &name, data_dir, kubelet_dir).await;
     let joined = joined.with_context(|| format!("failed to join {}", target.server))?;
     info!(node = name, server = target.server, "joined the cluster");
@@ -100,17 +126,25 @@ fn node(
         manifests: args.worker.pod_manifest_path.clone(),
         cluster_dns: vec![settings.cluster_dns],
         cluster_domain: settings.cluster_domain.clone(),
-        labels: args.worker.labels()?,
-        taints: args.worker.taints()?,
-        max_pods: args.worker.max_pods,
+        labels: args.worker.node.registration.labels()?,
+        taints: args.worker.node.registration.taints()?,
+        max_pods: args.worker.node.registration.max_pods,
         flags: args.worker.node.clone(),
+        components: args.components.clone(),
         tuning: crate::parts::kubelet_tuning::Tuning::default(),
     })
 }
 
-/// Runs the node until a signal.
-pub(crate) async fn run(flags: ParsedFlags<AgentArgs>) -> Result<()> {
-    let args = &flags.args;
+/// Runs the node until a signal. The flags include those of the configuration file.
+pub(crate) async fn run(mut flags: ParsedFlags<AgentArgs>) -> Result<()> {
+    let saved = SavedFlags::new(&flags)?;
+    let kubelet = KubeletFile::merge(&mut flags)?;
+    crate::parts::upstream::log_config_file(flags.args.config.as_deref());
+    let ended = run_node(&flags.args, &kubelet, saved).await;
+    ended.map_err(|error| anyhow!(flags.locations.annotate(crate::output::format_error(&error))))
+}
+
+async fn run_node(args: &AgentArgs, kubelet: &KubeletFile, saved: SavedFlags) -> Result<()> {
     if !nix::unistd::geteuid().is_root() {
         bail!("running containers requires root");
     }
@@ -125,7 +159,7 @@ pub(crate) async fn run(flags: ParsedFlags<AgentArgs>) -> Result<()> {
     isopod_pki::make_directory(&kubelet_dir)?;
     process::write_pid_file(data_dir)?;
     let joined = cluster(args, &kubelet_dir).await?;
-    SavedFlags::new(&flags)?.save(data_dir)?;
+    saved.save(data_dir)?;
     let ended = crate::shutdown::until_signal(async |shutdown| {
         tokio::spawn(crate::server_log::keep_bounded(data_dir.clone(), shutdown.clone()));
         let mut parts = JoinSet::new();
@@ -144,7 +178,7 @@ pub(crate) async fn run(flags: ParsedFlags<AgentArgs>) -> Result<()> {
         let kept = certificates::Serving { node: &joined.node, addresses: &addresses, given: None, signers };
         let serving = certificates::keep_serving(client.clone(), kept, &kubelet_dir, shutdown.clone())?;
         let tls = isopod_kubelet::Tls { serving, clients: clients.clone() };
-        let mut node = node(args, &joined, addresses, tls)?;
+        let mut node = node(args, &joined, addresses, tls)?.prepare(kubelet)?;
         node.api_server_addresses =
             Some(crate::node_ip::announce::add_callers(&servers, args.server.as_deref()));
         let bind_address = node.bind_address;
@@ -193,10 +227,7 @@ pub(crate) async fn run(flags: ParsedFlags<AgentArgs>) -> Result<()> {
             tunnels.await;
             Ok(())
         });
-        let stop = shutdown.clone();
-        parts.spawn(async move {
-            isopod_proxy::run_shared(proxy, client, &informers, stop).await.context("kube-proxy")
-        });
+        super::replaced::run_proxy(&args.components, proxy, client, informers, &mut parts, &shutdown);
         process::say_ready();
         crate::shutdown::until_one_ends(parts, &shutdown).await
     })

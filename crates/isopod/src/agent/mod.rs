@@ -4,16 +4,19 @@ pub(crate) mod command;
 mod dns;
 mod other_runtime;
 mod pod_network;
+mod replaced;
 pub(crate) mod saved_flags;
 mod tunnels;
 
-pub(crate) use other_runtime::{CRI_SOCKET, start_on};
+pub(crate) use crate::flags::CRI_SOCKET;
+pub(crate) use other_runtime::{recorded as external_runtime, start_on};
 pub(crate) use pod_network::NodeNetwork;
 
 use crate::config::{Config, everywhere};
 use crate::control_plane::ControlPlane;
 use crate::data_dir::RUNTIME;
-use crate::flags::{NodeFlags, Overlay};
+use crate::flags::{ComponentFlags, NodeFlags, Overlay};
+use crate::parts::kubelet_file::KubeletFile;
 use crate::parts::kubelet_tuning::Tuning;
 use anyhow::{Context, Result};
 use dns::{ClusterDns, Role};
@@ -66,7 +69,30 @@ pub(crate) struct Node {
     pub(crate) taints: Vec<k8s_openapi::api::core::v1::Taint>,
     pub(crate) max_pods: u32,
     pub(crate) flags: NodeFlags,
+    pub(crate) components: ComponentFlags,
     pub(crate) tuning: Tuning,
+}
+
+impl Node {
+    /// Applies the `--kubelet-config` of a server or agent, and records its container runtime.
+    fn prepare(mut self, file: &KubeletFile) -> Result<Self> {
+        file.notes.iter().for_each(|note| tracing::warn!("{note}"));
+        if let Some((domain, location)) = &file.cluster_domain {
+            let (given, own) = (domain.trim_matches('.'), &self.cluster_domain);
+            anyhow::ensure!(
+                given == own.as_str(),
+                "{location} is {given}, but the cluster's domain is {own}"
+            );
+        }
+        if !file.cluster_dns.is_empty() {
+            self.cluster_dns.clone_from(&file.cluster_dns);
+        }
+        self.bind_address = file.address.unwrap_or(self.bind_address);
+        self.tls_options = file.tls.clone().unwrap_or(self.tls_options);
+        self.tuning = file.tuning.clone();
+        other_runtime::claim(&self)?;
+        Ok(self)
+    }
 }
 
 pub(crate) fn kubelet_config(node: &Node) -> Result<isopod_kubelet::Config> {
@@ -121,13 +147,25 @@ pub(crate) async fn start_node(
     let network = NodeNetwork::start(&node, client.clone()).await?;
     crate::run_dir::claim(&node.data_dir, &node.run_dir)?;
     let policies = Policies::default();
+    let is_enforced = !node.components.disable_network_policy;
+    if !is_enforced {
+        replaced::remove_policies().await?;
+    }
+    let Some(pod_network) = network.shared() else {
+        let endpoints =
+            node.flags.runtime.external(&node.run_dir).context("the node has no container runtime")?;
+        start_on(&node, config, endpoints, client.clone(), parts, shutdown)?;
+        policies.use_reported_ips();
+        run_policies(policies, &node, client, informers, parts, shutdown);
+        return Ok(network);
+    };
     // For clients of the socket; the kubelet's streams stay in this process.
     let streams =
         TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.context("failed to listen on loopback")?;
     let runtime = Runtime::open(isopod_runtime::Config {
         root: node.data_dir.join(RUNTIME),
         state: node.run_dir.join(RUNTIME_STATE),
-        network: policies.guard(network.shared()),
+        network: if is_enforced { policies.guard(pod_network) } else { pod_network },
         host_netns_dir: true,
         shim_exe: std::env::current_exe().context("failed to find the isopod binary")?,
         shim_args: vec!["shim".into()],
@@ -176,6 +214,9 @@ fn run_policies(
     parts: &mut JoinSet<Result<()>>,
     shutdown: &CancellationToken,
 ) {
+    if node.components.disable_network_policy {
+        return;
+    }
     let config =
         isopod_netpolicy::Config { node_name: node.name.clone(), cluster_cidrs: node.cluster_cidrs.clone() };
     let recorder = EventRecorder::new(client, "network-policy", &node.name);
@@ -240,12 +281,14 @@ pub(crate) async fn start(
         ),
         cluster_dns: vec![config.dns_service_ip()],
         cluster_domain: config.flags.cluster_domain.clone(),
-        labels: BTreeMap::new(),
-        taints: Vec::new(),
-        max_pods: 110,
+        labels: config.flags.node.registration.labels()?,
+        taints: config.flags.node.registration.taints()?,
+        max_pods: config.flags.node.registration.max_pods,
         flags: config.flags.node.clone(),
+        components: config.flags.components.clone(),
         tuning: Tuning::default(),
     };
+    let node = node.prepare(&config.kubelet)?;
     let dns = ClusterDns::new(&node, config.dns_service_ip());
     let client = plane.kubelet_client(&config.node_name);
     // Servers connect to each other directly, so none is behind NAT.
@@ -313,10 +356,7 @@ fn run_proxy(
         local_dns: Some(dns),
         ..config.flags.network.proxy.config(&config.node_name)?
     };
-    let stop = shutdown.clone();
-    parts.spawn(async move {
-        isopod_proxy::run_shared(proxy, client, &informers, stop).await.context("kube-proxy")
-    });
+    replaced::run_proxy(&config.flags.components, proxy, client, informers, parts, shutdown);
     Ok(())
 }
 
@@ -391,6 +431,7 @@ pub(crate) async fn stop_everything(data_dir: &Path, run_dir: &Path, purge: bool
     } else {
         isopod_runtime::stop_all(&root, &state).context("failed to stop containers")?;
     }
+    other_runtime::remove_pods(data_dir).await?;
     remove_pod_groups(data_dir)?;
     for directory in [data_dir, run_dir] {
         isopod_kubelet::unmount_within(directory)?;

@@ -1,38 +1,99 @@
 //! Runs the kubelet on an external container runtime, and exposes the built-in runtime to other CRI clients.
 //!
-//! Both use CRI on a Unix socket. An external runtime sets up pod networking itself with CNI plugins, which are then
-//! also responsible for enforcing NetworkPolicies.
+//! Both use CRI on a Unix socket. An external runtime sets up pod networking itself with CNI plugins.
+//!
+//! A server or agent records its external runtime in the data directory. `isopod down` stops the pods there, and a
+//! start on another runtime is refused until then, since every pod would run twice.
 
-use super::{Node, kubelet_config};
-use anyhow::{Context, Result};
+use super::Node;
+use crate::flags::RuntimeEndpoints;
+use anyhow::{Context, Result, bail};
 use isopod_client::SystemClock;
-use isopod_cri::{TcpDial, grpc};
+use isopod_cri::{RuntimeService, TcpDial, grpc, v1};
 use isopod_runtime::Runtime;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-/// Socket of the built-in runtime, below the run directory.
-pub(crate) const CRI_SOCKET: &str = "cri.sock";
+/// File in the data directory with the endpoint of the external runtime.
+const ENDPOINT_FILE: &str = "runtime-endpoint";
+/// Names the built-in runtime in errors.
+const BUILT_IN: &str = "the built-in runtime";
+/// How long an external runtime may take to remove all pods.
+const REMOVAL_TIME_MAX: Duration = Duration::from_secs(120);
+
+/// The external runtime that the node has used since the last `isopod down`.
+pub(crate) fn recorded(data_dir: &Path) -> Option<String> {
+    std::fs::read_to_string(data_dir.join(ENDPOINT_FILE)).ok()
+}
+
+/// Records the runtime of a server or agent. Fails if the node's pods may still run on another one.
+pub(super) fn claim(node: &Node) -> Result<()> {
+    let endpoint = node.flags.runtime.external(&node.run_dir).map(|endpoints| endpoints.runtime);
+    if endpoint.is_some() && node.flags.cni_conf_dir.is_some() {
+        tracing::warn!("--cni-conf-dir has no effect: an external runtime has its own CNI configuration");
+    }
+    let previous = match (recorded(&node.data_dir), endpoint) {
+        (Some(previous), _) if Some(previous.as_str()) != endpoint => previous,
+        (None, Some(_)) if !super::shim_pids(&node.data_dir, &node.run_dir).is_empty() => BUILT_IN.to_owned(),
+        (None, Some(endpoint)) => {
+            return Ok(isopod_pki::write_private(&node.data_dir.join(ENDPOINT_FILE), endpoint.as_bytes())?);
+        }
+        _ => return Ok(()),
+    };
+    bail!(
+        "--container-runtime-endpoint selects {}, but this node's pods were started on {previous}: select that \
+         runtime, or stop them first with `isopod down`",
+        endpoint.unwrap_or(BUILT_IN)
+    )
+}
+
+/// Removes the node's pods from its external runtime, if it has one. Pods of other kubelets stay.
+pub(super) async fn remove_pods(data_dir: &Path) -> Result<()> {
+    let Some(endpoint) = recorded(data_dir) else { return Ok(()) };
+    let failed = || format!("failed to stop the pods of {endpoint}");
+    let client = grpc::connect(&endpoint).with_context(failed)?;
+    let removal = async {
+        let sandboxes = match client.list_pod_sandbox(v1::ListPodSandboxRequest::default()).await {
+            Ok(list) => list.items,
+            Err(error) => {
+                println!("the pods of {endpoint} are left alone: {error}");
+                Vec::new()
+            }
+        };
+        for sandbox in sandboxes {
+            let uid = sandbox.metadata.unwrap_or_default().uid;
+            if !uid.is_empty() && data_dir.join("kubelet/pods").join(uid).exists() {
+                let pod_sandbox_id = sandbox.id.clone();
+                client.stop_pod_sandbox(v1::StopPodSandboxRequest { pod_sandbox_id }).await?;
+                client.remove_pod_sandbox(v1::RemovePodSandboxRequest { pod_sandbox_id: sandbox.id }).await?;
+            }
+        }
+        anyhow::Ok(())
+    };
+    tokio::time::timeout(REMOVAL_TIME_MAX, removal).await.with_context(failed)?.with_context(failed)?;
+    let file = data_dir.join(ENDPOINT_FILE);
+    std::fs::remove_file(&file).with_context(|| format!("failed to remove {}", file.display()))
+}
 
 /// Starts a kubelet that uses an external CRI runtime.
 pub(crate) fn start_on(
     node: &Node,
-    endpoint: &str,
-    image_endpoint: Option<&str>,
+    mut config: isopod_kubelet::Config,
+    endpoints: RuntimeEndpoints<'_>,
     client: kube::Client,
     parts: &mut JoinSet<Result<()>>,
     shutdown: &CancellationToken,
 ) -> Result<()> {
     let connect = |flag: &str, endpoint: &str| grpc::connect(endpoint).with_context(|| format!("--{flag}"));
-    let runtime = connect("container-runtime-endpoint", endpoint)?;
-    let images = image_endpoint.map(|endpoint| connect("image-service-endpoint", endpoint)).transpose()?;
+    let runtime = connect("container-runtime-endpoint", endpoints.runtime)?;
+    let images = endpoints.images.map(|endpoint| connect("image-service-endpoint", endpoint)).transpose()?;
     if let Some(manifests) = node.manifests.as_ref().filter(|path| !path.is_file()) {
         isopod_pki::make_directory(manifests)?;
     }
-    let mut config = kubelet_config(node)?;
     config.upstream_root_dirs = vec![node.data_dir.clone(), "/var/lib/kubelet".into()];
     let dependencies = isopod_kubelet::Dependencies {
         client,

@@ -26,10 +26,15 @@ const PLUGINS: &str = "cni";
 pub(crate) enum NodeNetwork {
     BuiltIn(Arc<Network>),
     Plugins(Arc<Cni>),
+    /// An external container runtime attaches the pods.
+    External,
 }
 
 impl NodeNetwork {
     pub(super) async fn start(node: &Node, client: kube::Client) -> Result<Self> {
+        if node.flags.runtime.external(&node.run_dir).is_some() {
+            return Ok(Self::External);
+        }
         if let Some(directory) = &node.flags.cni_conf_dir {
             let config = cni::Config {
                 configuration: directory.clone(),
@@ -48,11 +53,12 @@ impl NodeNetwork {
         Ok(Self::BuiltIn(network.await.context("failed to set up the pod network")?))
     }
 
-    /// The network as the runtime's `PodNetwork`.
-    pub(super) fn shared(&self) -> Arc<dyn PodNetwork> {
+    /// The network as the built-in runtime's `PodNetwork`; `None` with an external runtime.
+    pub(super) fn shared(&self) -> Option<Arc<dyn PodNetwork>> {
         match self {
-            Self::BuiltIn(network) => network.clone(),
-            Self::Plugins(plugins) => plugins.clone(),
+            Self::BuiltIn(network) => Some(network.clone()),
+            Self::Plugins(plugins) => Some(plugins.clone()),
+            Self::External => None,
         }
     }
 
@@ -79,6 +85,7 @@ impl NodeNetwork {
                 network.reconcile(&live).await.context("failed to reconcile the pod network")?
             }
             Self::Plugins(plugins) => plugins.reconcile(&live).await,
+            Self::External => {}
         }
         Ok(())
     }
@@ -126,7 +133,7 @@ impl NodeNetwork {
     pub(super) async fn serving_addresses(&self, node: &[IpAddr]) -> Vec<IpAddr> {
         match self {
             Self::BuiltIn(network) => network.wait_ready().await,
-            Self::Plugins(_) => node.to_vec(),
+            Self::Plugins(_) | Self::External => node.to_vec(),
         }
     }
 }

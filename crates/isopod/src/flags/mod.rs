@@ -11,7 +11,7 @@
 //! | [`ApiFlags`] | those and `kube-apiserver` |
 //! | [`TlsFlags`] | those, `kube-scheduler`, `kube-controller-manager`, `agent` and `kubelet` |
 //! | [`NodeFlags`] | `server`, `up`, `check`, `agent`, `kubelet` |
-//! | [`NodeNetworkFlags`], [`LogFlags`] | `server`, `up`, `check`, `agent` |
+//! | [`NodeNetworkFlags`], [`ComponentFlags`], [`LogFlags`] | `server`, `up`, `check`, `agent` |
 //! | [`ProxyFlags`] | those and `kube-proxy` |
 //! | [`WorkerFlags`] | `agent`, `kubelet` |
 //!
@@ -24,13 +24,16 @@
 
 mod api;
 mod audit_webhook;
+mod components;
 pub(crate) mod config_file;
+mod default_file;
 mod directories;
 mod identity;
 mod images;
 mod node;
 mod node_network;
 mod proxy;
+mod registration;
 mod requests;
 mod server;
 mod service_accounts;
@@ -42,6 +45,8 @@ mod values;
 use clap::{Arg, ArgAction, Args};
 
 pub(crate) use api::ApiFlags;
+pub(crate) use components::{CRI_SOCKET, ComponentFlags, RuntimeEndpoints};
+pub(crate) use default_file::DefaultFile;
 pub(crate) use directories::{DATA_DIR, Directories, RUN_DIR};
 pub(crate) use node::{NodeFlags, WorkerFlags};
 pub(crate) use node_network::{NodeNetworkFlags, Overlay, proxy_mode};

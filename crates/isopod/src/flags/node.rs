@@ -1,12 +1,12 @@
 //! Kubelet, runtime and CNI flags, under the names of upstream's kubelet where it has them.
 
 use super::Switch;
+use super::components::RuntimeFlags;
 use super::images::ImageFlags;
-use anyhow::{Context, Result, bail};
+use super::registration::RegistrationFlags;
+use anyhow::{Context, Result};
 use clap::Args;
 use isopod_kubelet::sysctl::Allowlist;
-use k8s_openapi::api::core::v1::Taint;
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 /// Settings of every node: `isopod server`, `isopod agent` and `isopod kubelet`.
@@ -49,6 +49,10 @@ pub(crate) struct NodeFlags {
     pub(crate) cni_bin_dir: Vec<PathBuf>,
     #[command(flatten)]
     pub(crate) images: ImageFlags,
+    #[command(flatten)]
+    pub(crate) registration: RegistrationFlags,
+    #[command(flatten)]
+    pub(crate) runtime: RuntimeFlags,
 }
 
 impl NodeFlags {
@@ -56,6 +60,8 @@ impl NodeFlags {
     pub(crate) fn check(&self) -> Result<()> {
         crate::node_ip::external::validate(&self.node_external_ip, self.cloud_provider.as_deref())?;
         self.unsafe_sysctls()?;
+        self.registration.check()?;
+        self.runtime.check()?;
         self.images.verification()?;
         self.images.credential_providers().map(drop)
     }
@@ -72,15 +78,6 @@ pub(crate) struct WorkerFlags {
     /// Directory of static pod manifests
     #[arg(long, value_name = "DIR", help_heading = "Node")]
     pub(crate) pod_manifest_path: Option<PathBuf>,
-    /// Maximum number of pods on this node
-    #[arg(long, default_value_t = 110, value_name = "N", help_heading = "Node")]
-    pub(crate) max_pods: u32,
-    /// Labels to add when registering the node, as KEY=VALUE
-    #[arg(long, value_delimiter = ',', value_name = "LIST", help_heading = "Node")]
-    node_labels: Vec<String>,
-    /// Taints to add when registering the node, as KEY=VALUE:EFFECT
-    #[arg(long, value_delimiter = ',', value_name = "LIST", help_heading = "Node")]
-    register_with_taints: Vec<String>,
     #[command(flatten)]
     pub(crate) node: NodeFlags,
     #[command(flatten)]
@@ -90,36 +87,7 @@ pub(crate) struct WorkerFlags {
 impl WorkerFlags {
     /// Validates the settings that are only used once the node runs, so that errors are reported before startup.
     pub(crate) fn check(&self) -> Result<()> {
-        self.labels()?;
-        self.taints()?;
         self.tls.parse()?;
         self.node.check()
-    }
-
-    /// The labels by name.
-    pub(crate) fn labels(&self) -> Result<BTreeMap<String, String>> {
-        let mut out = BTreeMap::new();
-        for label in &self.node_labels {
-            let (name, value) = label
-                .split_once('=')
-                .with_context(|| format!("--node-labels: {label:?} is not name=value"))?;
-            out.insert(name.to_owned(), value.to_owned());
-        }
-        Ok(out)
-    }
-
-    /// The taints.
-    pub(crate) fn taints(&self) -> Result<Vec<Taint>> {
-        let mut out = Vec::new();
-        for text in &self.register_with_taints {
-            let bad = || format!("--register-with-taints: {text:?} is not name=value:effect");
-            let (pair, effect) = text.rsplit_once(':').with_context(bad)?;
-            if !["NoSchedule", "PreferNoSchedule", "NoExecute"].contains(&effect) {
-                bail!(bad());
-            }
-            let (key, value) = pair.split_once('=').map_or((pair, None), |(k, v)| (k, Some(v.to_owned())));
-            out.push(Taint { key: key.to_owned(), value, effect: effect.to_owned(), time_added: None });
-        }
-        Ok(out)
     }
 }

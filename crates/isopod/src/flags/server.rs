@@ -12,6 +12,7 @@ pub(crate) struct ServerArgs {
     #[command(flatten)]
     pub(crate) directories: Directories,
     /// YAML file that sets these flags by name, without the leading dashes; command-line flags take precedence
+    /// [default: /etc/isopod.yaml, with the default data directory]
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
     /// IP address on which the API server listens [default: all interfaces]
@@ -20,7 +21,7 @@ pub(crate) struct ServerArgs {
     /// Port on which the API server listens
     #[arg(long, default_value_t = 6443, value_name = "PORT", help_heading = "API server")]
     pub(crate) https_port: u16,
-    /// Name of this node [default: the hostname]
+    /// Name of this node; cannot be changed later [default: the hostname at the first start]
     #[arg(long, value_name = "NAME", help_heading = "Node")]
     pub(crate) node_name: Option<String>,
     /// IP address of this node, or an IPv4 and an IPv6 address for dual-stack [default: for each IP family of the
@@ -100,4 +101,6 @@ pub(crate) struct ServerArgs {
     pub(crate) upgrade: crate::upgrade::RemoteUpgradeFlags,
     #[command(flatten)]
     pub(crate) node: NodeFlags,
+    #[command(flatten)]
+    pub(crate) components: super::ComponentFlags,
 }

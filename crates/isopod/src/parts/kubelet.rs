@@ -2,8 +2,8 @@
 
 use super::kubelet_reload::TlsFiles;
 use super::kubelet_tuning::Tuning;
-use crate::agent::{CRI_SOCKET, start_on};
-use crate::flags::WorkerFlags;
+use crate::agent::start_on;
+use crate::flags::{ComponentFlags, WorkerFlags};
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use isopod_client::{Clock, SystemClock};
@@ -82,14 +82,6 @@ pub(crate) struct Flags {
     #[arg(long, value_delimiter = ',', default_value = "10.43.0.0/16")]
     #[arg(value_name = "CIDR", help_heading = "Networking")]
     service_cluster_ip_range: Vec<ipnet::IpNet>,
-    /// CRI socket of an external container runtime, e.g. unix:///run/containerd/containerd.sock [default: the built-in
-    /// runtime]
-    #[arg(long, value_name = "URL", help_heading = "Container runtime")]
-    container_runtime_endpoint: Option<String>,
-    /// CRI socket of the image service [default: --container-runtime-endpoint]
-    #[arg(long, requires = "container_runtime_endpoint")]
-    #[arg(value_name = "URL", help_heading = "Container runtime")]
-    image_service_endpoint: Option<String>,
     /// Renew the client certificate with a CertificateSigningRequest before it expires; renewed certificates are stored
     /// in <root-dir>/kubelet
     #[arg(long, default_value_t = true, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
@@ -151,15 +143,17 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
         tls: isopod_kubelet::Tls { serving, clients: Arc::new(clients) },
         tls_options: flags.worker.tls.options()?,
         port: flags.port,
-        labels: flags.worker.labels()?,
-        taints: flags.worker.taints()?,
+        labels: flags.worker.node.registration.labels()?,
+        taints: flags.worker.node.registration.taints()?,
         manifests: flags.worker.pod_manifest_path,
         cluster_dns: flags.cluster_dns,
         cluster_domain: flags.cluster_domain,
-        max_pods: flags.worker.max_pods,
+        max_pods: flags.worker.node.registration.max_pods,
         flags: flags.worker.node,
+        components: ComponentFlags::default(),
         tuning: flags.tuning,
     };
+    node.flags.runtime.check()?;
     crate::agent::kubelet_config(&node)?;
     crate::data_dir::prepare(&node.data_dir)?;
     let kubelet_files = node.data_dir.join("kubelet");
@@ -189,12 +183,8 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
             stop.run_until_cancelled(reload).await;
             Ok(())
         });
-        let own = format!("unix://{}", node.run_dir.join(CRI_SOCKET).display());
-        let other =
-            flags.container_runtime_endpoint.filter(|endpoint| !endpoint.is_empty() && *endpoint != own);
-        if let Some(endpoint) = other {
-            let images = flags.image_service_endpoint.filter(|endpoint| !endpoint.is_empty());
-            start_on(&node, &endpoint, images.as_deref(), client, &mut parts, &shutdown)?;
+        if let Some(endpoints) = node.flags.runtime.external(&node.run_dir) {
+            start_on(&node, crate::agent::kubelet_config(&node)?, endpoints, client, &mut parts, &shutdown)?;
         } else {
             let informers = isopod_client::Informers::new(client.clone(), shutdown.clone());
             let network =

@@ -1,4 +1,5 @@
-//! Upstream kubelet flags that only `isopod kubelet` has, on top of the common node flags.
+//! Upstream kubelet flags that only `isopod kubelet` has, on top of the common node flags. A server or agent takes them
+//! from `--kubelet-config`.
 
 use super::kubelet_host::HostFlags;
 use super::kubelet_placing::Placing;

@@ -11,6 +11,7 @@ mod etcd_features;
 pub(crate) mod etcdutl;
 pub(crate) mod feature_gates;
 pub(crate) mod kubelet;
+pub(crate) mod kubelet_file;
 mod kubelet_host;
 mod kubelet_placing;
 mod kubelet_reload;

@@ -1,0 +1,95 @@
+//! Flags that replace built-in node components: the container runtime, kube-proxy and NetworkPolicy enforcement.
+
+use super::Switch;
+use anyhow::{Result, ensure};
+use clap::Args;
+use std::path::{Path, PathBuf};
+
+/// Socket of the built-in runtime, below the run directory.
+pub(crate) const CRI_SOCKET: &str = "cri.sock";
+
+/// Selects the container runtime of any node.
+#[derive(Args, Debug, Clone)]
+pub(crate) struct RuntimeFlags {
+    /// CRI socket of an external container runtime, e.g. unix:///run/containerd/containerd.sock [default: the built-in
+    /// runtime]
+    #[arg(long, value_name = "URL", help_heading = "Container runtime")]
+    container_runtime_endpoint: Option<String>,
+    /// CRI socket of the image service [default: --container-runtime-endpoint]
+    #[arg(long, value_name = "URL", help_heading = "Container runtime")]
+    image_service_endpoint: Option<String>,
+}
+
+/// The sockets of an external container runtime.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct RuntimeEndpoints<'a> {
+    pub(crate) runtime: &'a str,
+    /// `None` if the runtime also serves images.
+    pub(crate) images: Option<&'a str>,
+}
+
+/// The path in an endpoint, whose scheme is optional.
+fn socket(endpoint: &str) -> &Path {
+    Path::new(endpoint.strip_prefix("unix://").unwrap_or(endpoint))
+}
+
+impl RuntimeFlags {
+    /// Checks the syntax of the flags.
+    pub(crate) fn check(&self) -> Result<()> {
+        let (runtime, images) = (&self.container_runtime_endpoint, &self.image_service_endpoint);
+        ensure!(
+            runtime.is_some() || images.is_none(),
+            "--image-service-endpoint needs --container-runtime-endpoint"
+        );
+        for (flag, endpoint) in [("container-runtime-endpoint", runtime), ("image-service-endpoint", images)]
+        {
+            let endpoint = endpoint.as_deref().unwrap_or_default();
+            let is_valid = endpoint.is_empty() || socket(endpoint).is_absolute();
+            ensure!(is_valid, "--{flag}: CRI endpoint {endpoint:?} is not unix:///path");
+        }
+        Ok(())
+    }
+
+    /// The external runtime; `None` for the built-in one, which may also be named by its socket in `run_dir`.
+    pub(crate) fn external(&self, run_dir: &Path) -> Option<RuntimeEndpoints<'_>> {
+        let is_external =
+            |endpoint: &&str| !endpoint.is_empty() && socket(endpoint) != run_dir.join(CRI_SOCKET);
+        let runtime = self.container_runtime_endpoint.as_deref().filter(is_external)?;
+        let images = self.image_service_endpoint.as_deref().filter(|endpoint| !endpoint.is_empty());
+        Some(RuntimeEndpoints { runtime, images })
+    }
+}
+
+/// Configures the node components that `isopod server` and `isopod agent` embed.
+#[derive(Args, Debug, Clone, Default)]
+pub(crate) struct ComponentFlags {
+    /// KubeletConfiguration file; flags take precedence
+    #[arg(long, value_name = "FILE", help_heading = "Node")]
+    pub(crate) kubelet_config: Option<PathBuf>,
+    /// Do not run kube-proxy on this node, and remove its rules; for a CNI plugin that implements Services
+    #[arg(long, switch = false, help_heading = "Networking")]
+    pub(crate) disable_kube_proxy: bool,
+    /// Do not enforce NetworkPolicies on this node, and remove their rules; for a CNI plugin that enforces them
+    #[arg(long, switch = false, help_heading = "Networking")]
+    pub(crate) disable_network_policy: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::flags::tests::parse;
+
+    #[test]
+    fn the_built_in_runtime_is_the_default_and_has_a_socket_too() {
+        let external = |endpoint: &str| {
+            let flags = parse::<RuntimeFlags>(&["--container-runtime-endpoint", endpoint]).args;
+            flags.check().ok().map(|()| flags.external(Path::new("/run/isopod")).is_some())
+        };
+        for built_in in ["", "unix:///run/isopod/cri.sock", "/run/isopod/cri.sock"] {
+            assert_eq!(external(built_in), Some(false), "{built_in}");
+        }
+        assert_eq!(external("unix:///run/containerd/containerd.sock"), Some(true));
+        assert_eq!(external("tcp://localhost:1"), None);
+        assert!(parse::<RuntimeFlags>(&["--image-service-endpoint=/a"]).args.check().is_err());
+    }
+}

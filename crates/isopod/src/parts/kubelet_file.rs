@@ -1,0 +1,227 @@
+//! `--kubelet-config`: a `KubeletConfiguration` for the kubelet within `isopod server` and `isopod agent`.
+//!
+//! The file is translated to flags as for `isopod kubelet`. Those that the command has too are merged into its own,
+//! which take precedence. The others are kept in a [`KubeletFile`]. Every field that has no effect yields a warning.
+
+use super::kubelet_tuning::Tuning;
+use super::upstream;
+use crate::flags::config_file::{self, NodeCommand};
+use crate::flags::{FlagValues, NodeFlags, ParsedFlags, TlsFlags};
+use anyhow::{Result, anyhow};
+use clap::{Arg, Args, Command};
+use isopod_client::{Clock, SystemClock};
+use isopod_pki::tls::{ClientTrust, ServingCertificate};
+use isopod_pki::{Identity, Leaf, TlsOptions};
+use std::ffi::OsString;
+use std::net::{IpAddr, Ipv4Addr};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+const FLAG: &str = "kubelet-config";
+const CERTIFICATES: &str = "isopod issues and renews the kubelet's certificates";
+/// Flags of `isopod kubelet` that do not apply within a server or agent, and why.
+const NOT_APPLICABLE: [(&str, &str); 6] = [
+    ("client-ca-file", "the kubelet trusts the cluster's client CA"),
+    ("pod-cidr", "the control plane allocates pod CIDRs"),
+    ("rotate-certificates", CERTIFICATES),
+    ("rotate-server-certificates", CERTIFICATES),
+    ("tls-cert-file", CERTIFICATES),
+    ("tls-private-key-file", CERTIFICATES),
+];
+/// A server has these flags for the API server too, which the file must not affect.
+const TLS: [&str; 2] = ["tls-min-version", "tls-cipher-suites"];
+
+/// The settings for which a server or agent has no flag, or none for the kubelet alone.
+#[derive(Args, Debug, Clone)]
+struct KubeletOnlyFlags {
+    #[arg(long)]
+    address: Option<IpAddr>,
+    #[arg(long, value_delimiter = ',')]
+    cluster_dns: Vec<IpAddr>,
+    #[arg(long)]
+    cluster_domain: Option<String>,
+    #[command(flatten)]
+    tls: TlsFlags,
+    #[command(flatten)]
+    tuning: Tuning,
+}
+
+/// What `--kubelet-config` sets besides the command's own flags. The default changes nothing.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct KubeletFile {
+    pub(crate) address: Option<IpAddr>,
+    /// Replaces the cluster DNS Service as the pods' nameserver, unless it is empty.
+    pub(crate) cluster_dns: Vec<IpAddr>,
+    /// The domain, and the location of its field. It must be the cluster's.
+    pub(crate) cluster_domain: Option<(String, String)>,
+    pub(crate) tls: Option<TlsOptions>,
+    pub(crate) tuning: Tuning,
+    /// Warnings for fields that have no effect.
+    pub(crate) notes: Vec<String>,
+}
+
+/// The flags to which the file's fields may translate.
+fn kubelet_command() -> Command {
+    let text = |name: &'static str| Arg::new(name).long(name);
+    NodeFlags::augment_args(KubeletOnlyFlags::augment_args(Command::new("kubelet")))
+        .args([
+            text("config"),
+            text("pod-manifest-path"),
+            text("port").value_parser(clap::value_parser!(u16)),
+        ])
+        .args(NOT_APPLICABLE.map(|(name, _)| text(name)))
+}
+
+/// The file's fields as flags of `isopod kubelet`.
+fn translate(path: &Path) -> Result<upstream::TranslatedArguments> {
+    let line: Vec<OsString> = vec!["kubelet".into(), "--config".into(), path.into()];
+    upstream::translate(&kubelet_command(), line, 1).map_err(|error| {
+        let text = crate::output::format_error(&error);
+        match text.strip_prefix("--config") {
+            Some(rest) => anyhow!("--{FLAG}{rest}"),
+            None => anyhow!(text),
+        }
+    })
+}
+
+/// Fails for the settings that the kubelet would refuse, before anything starts.
+fn validate(tuning: &Tuning) -> Result<()> {
+    let loopback = IpAddr::V4(Ipv4Addr::LOCALHOST);
+    let identity = Identity::server("node", ["node".to_owned()], [loopback]);
+    let leaf = Leaf::self_signed(&identity, Duration::from_secs(3600), SystemClock.now())?;
+    let clients = Arc::new(ClientTrust::new(&leaf.certificate_pem)?);
+    let tls = isopod_kubelet::Tls { serving: ServingCertificate::awaited(), clients };
+    let mut config = isopod_kubelet::Config::new("node", loopback, PathBuf::new(), tls);
+    tuning.apply(&mut config)?;
+    Ok(config.validate()?)
+}
+
+impl KubeletFile {
+    /// Reads the file that `flags` name, if any, and adds to them the fields that they have and do not set.
+    pub(crate) fn merge<A: NodeCommand>(flags: &mut ParsedFlags<A>) -> Result<Self> {
+        let Some(path) = flags.values.0.get(FLAG).and_then(|paths| paths.last()) else {
+            return Ok(Self::default());
+        };
+        let upstream::TranslatedArguments { arguments, mut notes, mut locations } =
+            translate(Path::new(path))?;
+        let kubelet_only = KubeletOnlyFlags::augment_args(Command::new("kubelet"));
+        let (mut own, mut shared) = (FlagValues::default(), flags.values.clone());
+        let fields = arguments.iter().filter_map(|word| word.to_str()?.strip_prefix("--")?.split_once('='));
+        for (name, value) in fields {
+            let flag = if name == "port" { "kubelet-port" } else { name };
+            let is_own = kubelet_only.get_arguments().any(|known| known.get_long() == Some(name));
+            if let Some((_, reason)) = NOT_APPLICABLE.iter().find(|(known, _)| *known == name) {
+                if !(name.starts_with("rotate-") && value == "true") {
+                    notes.push(locations.annotate(format!("--{name} has no effect: {reason}")));
+                }
+            } else if flags.values.0.contains_key(flag) && (!is_own || TLS.contains(&name)) {
+                let field = locations.annotate(format!("--{name}"));
+                notes.push(format!("{field} has no effect: --{flag} takes precedence"));
+                locations.remove(name);
+            } else {
+                let values = if is_own { &mut own } else { &mut shared };
+                values.0.insert(flag.to_owned(), vec![value.into()]);
+            }
+        }
+        let cluster_domain = locations.annotate("--cluster-domain".to_owned());
+        let annotate =
+            |error: anyhow::Error| anyhow!(locations.annotate(crate::output::format_error(&error)));
+        let file = Self::new(own, &flags.values, cluster_domain).map_err(annotate)?;
+        flags.args = config_file::parse::<A>(&shared).map_err(annotate)?.args;
+        flags.values = shared;
+        // The command's own flag of this name is not from the file.
+        locations.remove("cluster-domain");
+        flags.locations.extend(locations);
+        Ok(Self { notes, ..file })
+    }
+
+    fn new(mut own: FlagValues, given: &FlagValues, domain_location: String) -> Result<Self> {
+        let has_tls = TLS.iter().any(|name| own.0.contains_key(*name));
+        own.0.extend(TLS.iter().filter_map(|name| Some(((*name).to_owned(), given.0.get(*name)?.clone()))));
+        // Unlike a standalone kubelet, this one opens the port only on request.
+        if !own.0.contains_key("healthz-bind-address") {
+            own.0.entry("healthz-port".to_owned()).or_insert_with(|| vec!["0".into()]);
+        }
+        let flags = ParsedFlags::<KubeletOnlyFlags>::parse(own.arguments())?.args;
+        validate(&flags.tuning)?;
+        Ok(Self {
+            address: flags.address,
+            cluster_dns: flags.cluster_dns,
+            cluster_domain: flags.cluster_domain.map(|domain| (domain, domain_location)),
+            tls: has_tls.then(|| flags.tls.options()).transpose()?,
+            tuning: flags.tuning,
+            notes: Vec::new(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::flags::ServerArgs;
+    use crate::flags::tests::parse;
+
+    /// The merged flags, the rest of the file, and its notes without the file's name.
+    fn merge(fields: &str, line: &[&str]) -> Result<(ServerArgs, KubeletFile)> {
+        let file = tempfile::NamedTempFile::new()?;
+        let head = "apiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\n";
+        std::fs::write(&file, format!("{head}{fields}"))?;
+        let flag = format!("--{FLAG}={}", file.path().display());
+        let mut flags = parse::<ServerArgs>(&[line, &[&flag]].concat());
+        let mut rest = KubeletFile::merge(&mut flags)?;
+        let name = format!("{}: ", file.path().display());
+        rest.notes.iter_mut().for_each(|note| *note = note.replace(&name, ""));
+        Ok((flags.args, rest))
+    }
+
+    #[test]
+    fn fields_become_flags_or_kubelet_settings() -> Result<()> {
+        let fields = "maxPods: 7\nport: 10260\nregisterWithTaints: [{key: a, effect: NoSchedule}]\n\
+                      clusterDNS: [169.254.20.10]\ntlsMinVersion: VersionTLS13\npodPidsLimit: 99\n\
+                      containerRuntimeEndpoint: unix:///run/c.sock\nrotateCertificates: true\n";
+        let (flags, file) = merge(fields, &[])?;
+        assert_eq!((flags.node.registration.max_pods, flags.network.kubelet_port), (7, 10260));
+        assert_eq!(flags.node.registration.taints()?.len(), 1);
+        assert!(flags.node.runtime.external(Path::new("/run")).is_some());
+        assert_eq!(file.cluster_dns, ["169.254.20.10".parse::<IpAddr>()?]);
+        assert!(file.tls.is_some() && file.notes.is_empty(), "{file:?}");
+        assert!(!format!("{:?}", flags.api.tls).contains("TLS13"), "the API server is not affected");
+        let tuning = format!("{:?}", file.tuning);
+        assert!(tuning.contains("pod_max_pids: Some(99)") && tuning.contains("healthz_port: Some(0)"));
+        Ok(())
+    }
+
+    #[test]
+    fn every_field_without_effect_is_reported() -> Result<()> {
+        let fields = "maxPods: 7\ntlsCertFile: /crt\nnope: 1\nreadOnlyPort: 10255\n";
+        let (flags, file) = merge(fields, &["--max-pods=8"])?;
+        assert_eq!(flags.node.registration.max_pods, 8);
+        let want = [
+            "line 5: nope has no effect: unknown field",
+            "line 6: readOnlyPort has no effect: clients always need a certificate or token",
+            "line 3: maxPods has no effect: --max-pods takes precedence",
+            "line 4: tlsCertFile has no effect: isopod issues and renews the kubelet's certificates",
+        ];
+        assert_eq!(file.notes, want);
+        Ok(())
+    }
+
+    #[test]
+    fn errors_name_the_line() {
+        for (fields, want) in [
+            ("kubeReserved: {cpu: x}", ": line 3: kubeReserved: "),
+            ("containerLogMaxFiles: 1", ": line 3: containerLogMaxFiles must be at least 2"),
+            ("staticPodURL: http://a", ": line 3: staticPodURL: \"http://a\" is not supported"),
+            ("port: many", ": line 3: port: "),
+        ] {
+            let error = merge(fields, &[]).expect_err(fields).to_string();
+            assert!(error.contains(want), "{error}");
+        }
+        let error = KubeletFile::merge(&mut parse::<ServerArgs>(&["--kubelet-config=/dev/zero"]));
+        assert_eq!(
+            error.expect_err("endless").to_string(),
+            "--kubelet-config: /dev/zero is larger than 4 MiB"
+        );
+    }
+}
