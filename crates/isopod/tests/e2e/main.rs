@@ -45,6 +45,7 @@ mod security;
 mod servers;
 mod serving;
 mod snapshots;
+mod upgrade;
 mod volumes;
 mod webhooks;
 mod workloads;

@@ -1,5 +1,5 @@
-//! The Debian package: a cluster starts from its systemd unit, survives a server crash and a reboot, and is removed
-//! completely when the package is purged.
+//! The Debian package: a cluster starts from its systemd unit, survives a server crash, an upgrade and a reboot, and is
+//! removed completely when the package is purged.
 
 use super::{binary, boot, expect, kubectl, sections};
 use anyhow::{Context, Result, ensure};
@@ -32,6 +32,7 @@ fn from_its_installation_to_its_removal() -> Result<()> {
     )?;
     is("start", &["active", "deployment.apps/isopod-demo condition met"])?;
     is("crash", &["deployment.apps/isopod-demo condition met", "same"])?;
+    is("upgrade", &["the upgrade was rolled back", "all nodes run the new binary", "active", "same"])?;
     ensure!(!output.contains("Waiting for process"), "containers held the machine up that was to go down");
     is("reboot", &["deployment.apps/isopod-demo condition met", "same"])?;
     is("remove", &["/etc/isopod.yaml", "/var/lib/isopod"])?;

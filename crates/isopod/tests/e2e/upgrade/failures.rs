@@ -1,0 +1,101 @@
+//! Upgrades that are refused or rolled back, and who may upgrade a node.
+
+use super::{Machine, broken_release, contains, copy, next_release};
+use crate::{binary, sandbox};
+use anyhow::{Result, ensure};
+use isopod_testkit::{Lan, run};
+use std::path::{Path, PathBuf};
+
+/// A release that has dropped a flag.
+fn without_flag(directory: &Path, flag: &str) -> Result<PathBuf> {
+    let mut bytes = std::fs::read(binary())?;
+    let found: Vec<usize> = memchr::memmem::find_iter(&bytes, flag).collect();
+    ensure!(!found.is_empty(), "the binary has no flag {flag}");
+    for at in found {
+        bytes[at] = b'x';
+    }
+    let path = directory.join("incompatible");
+    std::fs::write(&path, bytes)?;
+    Ok(path)
+}
+
+fn check_refusals(server: &Machine, crashing: &Path) -> Result<()> {
+    let file = crashing.with_file_name("other");
+    std::fs::write(&file, "#!/bin/sh\necho isopod 9.0.0\n")?;
+    server.failed_upgrade(&file, &[], "is not an ELF executable")?;
+    let mut foreign = std::fs::read(crashing)?;
+    foreign[18] = 243;
+    std::fs::write(&file, foreign)?;
+    server.failed_upgrade(&file, &[], "not for riscv64")?;
+    server.failed_upgrade(Path::new("/bin/true"), &[], "is not an isopod binary")?;
+    server.failed_upgrade(crashing, &["--sha256", &"0".repeat(64)], "is not in --sha256")?;
+    server.failed_upgrade(crashing, &["--skip=node-9"], "has no node node-9")?;
+    Ok(())
+}
+
+/// Nodes may read a server's files, and nobody can write them through the API.
+fn check_access(server: &Machine) -> Result<()> {
+    std::fs::write(server.directory.join("data/upgrade/files/sample"), "content")?;
+    let (path, node) = ("/isopod/upgrade/sample/0", "--as=system:node:node-2 --as-group=system:nodes");
+    contains(&server.kubectl(&format!("get --raw {path} {node}"))?, "content")?;
+    for (line, error) in [
+        (format!("get --raw {path} --as=kube-apiserver-kubelet-client"), "Forbidden"),
+        (format!("create --raw {path} -f /dev/null {node}"), "Forbidden"),
+        (format!("create --raw {path} -f /dev/null"), "MethodNotAllowed"),
+        (format!("create --raw /api/v1/nodes/node-2/proxy{path} -f /dev/null"), "NotFound"),
+        (format!("-n kube-system create configmap isopod-upgrade {node}"), "forbidden"),
+        ("get --raw /isopod/upgrade/..%2F..%2Fadmin.kubeconfig/0".to_owned(), "NotFound"),
+    ] {
+        contains(&run(&mut server.kubectl_command(&line), None)?.err, error)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_failed_upgrade_is_rolled_back() -> Result<()> {
+    sandbox!();
+    let (directory, mut lan) = (tempfile::tempdir()?, Lan::new()?);
+    let directory = directory.path();
+    let old = copy(binary(), directory.join("old"))?;
+    let mut server = Machine::install(&mut lan, &old, "node-1")?;
+    server.start("up", &[])?;
+    let mut agent = Machine::install(&mut lan, &old, "node-2")?;
+    let mut opted_out = Machine::install(&mut lan, &old, "node-3")?;
+    for (machine, flag) in [
+        (&mut agent, "--register-with-taints=a=b:PreferNoSchedule"),
+        (&mut opted_out, "--allow-remote-upgrade=false"),
+    ] {
+        machine.start("agent", &[server.join_flags(&["--node"])?, vec![flag.to_owned()]].concat())?;
+    }
+    server.deploy(3)?;
+    let machines = [&server, &agent, &opted_out];
+    let pids = || machines.iter().map(|machine| machine.pid()).collect::<Result<Vec<_>>>();
+    let before = (server.containers()?, pids()?);
+
+    let crashing = broken_release(directory, "crashing", "raise(SIGKILL)")?;
+    check_refusals(&server, &crashing)?;
+    check_access(&server)?;
+    agent.failed_upgrade(&crashing, &[], "run this command on a server")?;
+
+    server.failed_upgrade(&crashing, &[], "rolled back: node-1: the binary exited (signal: 9")?;
+    let hanging = broken_release(directory, "hanging", "pause()")?;
+    agent.failed_upgrade(&hanging, &["--local", "--timeout=500ms"], "not healthy within 500ms")?;
+
+    // The server passes, and is rolled back because the agent does not.
+    let incompatible = without_flag(directory, "register-with-taints")?;
+    let failed = server.failed_upgrade(&incompatible, &[], "rolled back: node-2: the binary exited")?;
+    contains(&failed.out, "node-1: upgraded")?;
+    contains(&failed.out, "node-1: rolled back")?;
+    for machine in machines {
+        machine.check_runs(&old)?;
+    }
+
+    let new = next_release(directory)?;
+    let output = server.upgrade(&new, &["--skip=node-2"])?;
+    contains(&output, "node-3: not upgraded: it runs with --allow-remote-upgrade=false")?;
+    for (machine, release) in machines.into_iter().zip([&new, &old, &old]) {
+        machine.check_runs(release)?;
+    }
+    ensure!((server.containers()?, pids()?) == before, "a container or a process was replaced");
+    Ok(())
+}
