@@ -242,15 +242,16 @@ impl Inner {
             tracing::info!(sandbox = sandbox.id, "the pod's containers were stopped by a node reboot");
             "the machine was started again"
         };
-        for container in self.containers_of(&sandbox.id) {
-            if container.has_ended() {
-                continue;
-            }
+        let mut containers = self.containers_of(&sandbox.id);
+        containers.retain(|container| !container.has_ended());
+        for container in &containers {
             self.cgroups.kill(&container.record.lock().cgroup);
-            if container.is_running() {
-                let exit = Exit { code: 137, at_nanos: now(), oom_killed: false };
-                self.exited(&container, &exit, told);
-            }
+        }
+        // Before the exits are reported, or the kubelet would restart the containers in this sandbox.
+        sandbox.record.lock().ready = false;
+        for container in containers.iter().filter(|container| container.is_running()) {
+            let exit = Exit { code: 137, at_nanos: now(), oom_killed: false };
+            self.exited(container, &exit, told);
         }
         if let Err(e) = self.tear_down(sandbox).await {
             tracing::error!(sandbox = sandbox.id, "failed to clean up after shim exit: {e}");

@@ -80,17 +80,8 @@ async fn a_dead_shim_is_noticed() {
     kill(shim, Signal::SIGKILL).unwrap();
     let status = node.wait_exit(&id).await;
     assert_eq!((status.exit_code, status.message.as_str()), (137, "the shim of the pod died"));
-    let limit = std::time::Duration::from_secs(20);
-    let not_ready = async {
-        loop {
-            let status = node.runtime.pod_sandbox_status(request.clone()).await.unwrap().status.unwrap();
-            if status.state == PodSandboxState::SandboxNotready as i32 {
-                return;
-            }
-            tokio::time::sleep(std::time::Duration::from_millis(5)).await;
-        }
-    };
-    tokio::time::timeout(limit, not_ready).await.expect("the sandbox is not ready any more");
+    let sandbox = node.runtime.pod_sandbox_status(request.clone()).await.unwrap().status.unwrap();
+    assert_eq!(sandbox.state, PodSandboxState::SandboxNotready as i32);
     node.runtime
         .remove_pod_sandbox(RemovePodSandboxRequest { pod_sandbox_id: request.pod_sandbox_id })
         .await
