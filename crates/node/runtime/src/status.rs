@@ -6,6 +6,7 @@ use isopod_cri::v1::*;
 
 use crate::client::blocking;
 use crate::clock::now;
+use crate::containers::unmount_all;
 use crate::record::ContainerRecord;
 use crate::runtime::{Container, Inner, Sandbox};
 use crate::shim::protocol::{Exit, Reply};
@@ -179,12 +180,16 @@ impl Inner {
         }
     }
 
-    /// Removes the cgroup of an exited container.
+    /// Removes the cgroup and the mounts of an exited container.
     pub(crate) fn clean_up_later(&self, container: &Arc<Container>) {
         let (cgroups, group) = (self.cgroups.clone(), container.record.lock().cgroup.clone());
-        let id = container.id.clone();
+        let (id, dir) = (container.id.clone(), container.dir.clone());
+        let clean_up = move || {
+            cgroups.remove(&group)?;
+            unmount_all(&dir)
+        };
         tokio::spawn(async move {
-            if let Err(e) = blocking(move || cgroups.remove(&group)).await {
+            if let Err(e) = blocking(clean_up).await {
                 tracing::warn!(container = id, "failed to clean up container: {e}");
             }
         });

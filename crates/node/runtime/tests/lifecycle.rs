@@ -82,6 +82,8 @@ async fn a_dead_shim_is_noticed() {
     assert_eq!((status.exit_code, status.message.as_str()), (137, "the shim of the pod died"));
     let sandbox = node.runtime.pod_sandbox_status(request.clone()).await.unwrap().status.unwrap();
     assert_eq!(sandbox.state, PodSandboxState::SandboxNotready as i32);
+    let is_unmounted = || !std::fs::read_to_string("/proc/self/mountinfo").unwrap().contains(&id);
+    node.until("the exited container is unmounted", is_unmounted).await;
     node.runtime
         .remove_pod_sandbox(RemovePodSandboxRequest { pod_sandbox_id: request.pod_sandbox_id })
         .await
