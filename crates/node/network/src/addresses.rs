@@ -12,6 +12,9 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+/// How the sandbox IDs of [traffic tests](crate::check::traffic) begin.
+pub(crate) const PROBE_PREFIX: &str = "traffic-check-";
+
 /// A host port mapping.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeasedPort {
@@ -85,6 +88,11 @@ impl Lease {
             host_ports: request.host_ports.iter().map(LeasedPort::from).collect(),
         }
     }
+
+    /// Whether it belongs to a traffic test instead of a pod.
+    pub(crate) fn is_probe(&self) -> bool {
+        self.sandbox_id.starts_with(PROBE_PREFIX)
+    }
 }
 
 /// The name of the host end of a sandbox's veth pair: `isopod` and nine hex digits, since a link name has at most 15
@@ -153,8 +161,11 @@ impl Addresses {
                 continue;
             }
             self.write(ip, &lease)?;
+            // Frequent tests must not hasten the reuse of pods' addresses.
+            if !lease.is_probe() {
+                self.next.insert(range, (offset + 1) % count);
+            }
             self.leases.insert(ip, lease);
-            self.next.insert(range, (offset + 1) % count);
             return Ok(ip);
         }
         Err(Error::Exhausted(range))

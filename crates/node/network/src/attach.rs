@@ -129,7 +129,9 @@ impl PodNetwork for Network {
             }
             return Err(error.into());
         }
-        if let (Some(ruleless), Some(recorder)) = (&self.ruleless, &self.config.recorder) {
+        if let (Some(ruleless), Some(recorder)) = (&self.ruleless, &self.config.recorder)
+            && !lease.is_probe()
+        {
             ruleless.tell(&lease, &ips, recorder);
         }
         Ok(ips)

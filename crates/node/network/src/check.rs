@@ -1,6 +1,12 @@
 //! Probes the host features that the pod network and kube-proxy need, for `isopod check`.
 //!
-//! Each feature is exercised in a temporary network namespace.
+//! Each feature is exercised in a temporary network namespace. Whether packets get through on a running node is
+//! tested by [`traffic`].
+
+mod explain;
+mod firewalls;
+pub mod socket;
+pub mod traffic;
 
 use crate::{Error, links};
 use futures::future::BoxFuture;
@@ -46,6 +52,11 @@ enum NamespaceError {
 /// Probes the host. Reports a failure if not run as root.
 pub fn check() -> BoxFuture<'static, Vec<Probe>> {
     Box::pin(async move {
+        let (send, receive) = tokio::sync::oneshot::channel();
+        let spawned = std::thread::Builder::new().name("check".into()).spawn(move || {
+            // The receiver is gone if the caller was cancelled.
+            let _ = send.send(in_scratch_namespace());
+        });
         let mut probes = vec![Probe {
             optional: true,
             ..Probe::new(
@@ -56,11 +67,6 @@ pub fn check() -> BoxFuture<'static, Vec<Probe>> {
                 nft::probe().await.err().map(|e| Error::from(e).report()),
             )
         }];
-        let (send, receive) = tokio::sync::oneshot::channel();
-        let spawned = std::thread::Builder::new().name("check".into()).spawn(move || {
-            // The receiver is gone if the caller was cancelled.
-            let _ = send.send(in_scratch_namespace());
-        });
         let scratch = match spawned {
             Ok(_) => receive.await.unwrap_or(Err(NamespaceError::Panicked)),
             Err(error) => Err(error.into()),
@@ -78,7 +84,6 @@ pub fn check() -> BoxFuture<'static, Vec<Probe>> {
             "allow it: sysctl -w net.ipv4.ip_forward=1",
             crate::sysctl::settable("net/ipv4/ip_forward", "1").err().map(|e| e.to_string()),
         ));
-        probes.push(forward_policy().await);
         probes
     })
 }
@@ -111,18 +116,6 @@ async fn probe_links() -> Result<(), Error> {
     links::add_veth(&handle, veth).await
 }
 
-/// Another firewall's default DROP policy for forwarding would cut pods off.
-async fn forward_policy() -> Probe {
-    let listing = nft::run(&["list", "chain", "ip", "filter", "FORWARD"], "").await.unwrap_or_default();
-    let problem = (listing.contains("hook forward") && listing.contains("policy drop"))
-        .then(|| "the chain FORWARD of table ip filter drops by default, which cuts pods off".to_owned());
-    Probe::new(
-        "forwarding not dropped by another firewall",
-        "accept the bridge there: iptables -I FORWARD -i isopod0 -j ACCEPT; iptables -I FORWARD -o isopod0 -j ACCEPT",
-        problem,
-    )
-}
-
 #[cfg(test)]
 mod tests {
     #[tokio::test]
@@ -130,6 +123,6 @@ mod tests {
         let probes = super::check().await;
         let bad: Vec<_> = probes.iter().filter(|p| !p.ok()).collect();
         assert!(bad.is_empty(), "{bad:#?}");
-        assert!(probes.len() >= 4);
+        assert!(probes.len() >= 3);
     }
 }

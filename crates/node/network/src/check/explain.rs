@@ -1,0 +1,189 @@
+//! Turns failed traffic tests into one sentence for each cause, with its remedy. Pure.
+
+use super::firewalls::{self, Frontend, Hook, Suspect, Table, Verdict};
+use super::traffic::{Diagnosis, Outcome, Route};
+use ipnet::IpNet;
+
+/// What is known about the host after a failure.
+pub(super) struct HostState {
+    pub(super) cluster_cidrs: Vec<IpNet>,
+    pub(super) forwards_ipv4: bool,
+    pub(super) forwards_ipv6: bool,
+    pub(super) firewalls: Vec<Table>,
+}
+
+/// The diagnosis for a network to which no pod can be attached.
+pub(super) fn unattached(error: &str) -> Diagnosis {
+    let message =
+        format!("pods cannot be attached to the network ({error}): restart isopod to set it up again");
+    Diagnosis { routes: Vec::new(), message }
+}
+
+/// Groups the failures by their cause.
+pub(super) fn failures(outcomes: &[Outcome], host: &HostState) -> Vec<Diagnosis> {
+    let failed: Vec<&Outcome> = outcomes.iter().filter(|outcome| outcome.failure.is_some()).collect();
+    let mut groups: Vec<(String, Vec<&Outcome>)> = Vec::new();
+    for &outcome in &failed {
+        let cause = cause(outcome, &failed, host);
+        match groups.iter_mut().find(|group| group.0 == cause) {
+            Some(group) => group.1.push(outcome),
+            None => groups.push((cause, vec![outcome])),
+        }
+    }
+    let diagnose = |(cause, outcomes): (String, Vec<&Outcome>)| {
+        let mut routes: Vec<Route> = Vec::new();
+        let mut names = Vec::new();
+        for outcome in outcomes {
+            if outcome.route == Route::PodToOtherNode {
+                names.push(format!("{} at {}", outcome.route.name(), outcome.destination));
+            } else if !routes.contains(&outcome.route) {
+                names.push(outcome.route.name().to_owned());
+            }
+            if !routes.contains(&outcome.route) {
+                routes.push(outcome.route);
+            }
+        }
+        Diagnosis { routes, message: format!("traffic is cut ({}) {cause}", names.join(", ")) }
+    };
+    groups.into_iter().map(diagnose).collect()
+}
+
+/// The end of the sentence: the cause and the remedy.
+fn cause(outcome: &Outcome, failed: &[&Outcome], host: &HostState) -> String {
+    let ipv6 = outcome.destination.is_ipv6();
+    let fails =
+        |route| failed.iter().any(|other| other.route == route && other.destination.is_ipv6() == ipv6);
+    // A Service's endpoint is on this node or behind it, so a simpler route that fails too shows where to look.
+    let hooks: &[Hook] = match outcome.route {
+        Route::PodToNode => &[Hook::Input, Hook::Output],
+        Route::NodeToPod => &[Hook::Output, Hook::Input],
+        Route::PodToService | Route::PodToDns | Route::PodToApi if fails(Route::PodToNode) => {
+            &[Hook::Input, Hook::Output]
+        }
+        _ if fails(Route::PodToPod) => &[Hook::Forward],
+        _ => &[],
+    };
+    if hooks == [Hook::Forward] && !(if ipv6 { host.forwards_ipv6 } else { host.forwards_ipv4 }) {
+        let setting = if ipv6 { "net.ipv6.conf.all.forwarding" } else { "net.ipv4.ip_forward" };
+        return format!(
+            "because IP forwarding is off: run `sysctl -w {setting}=1`, and set it in /etc/sysctl.d"
+        );
+    }
+    let cidr = host.cluster_cidrs.iter().copied().find(|cidr| cidr.addr().is_ipv6() == ipv6);
+    if let Some(cidr) = cidr
+        && let Some(suspect) = firewalls::suspect(&host.firewalls, hooks, cidr)
+    {
+        return firewall(suspect, cidr);
+    }
+    let advice = match outcome.route {
+        _ if !hooks.is_empty() => "look for firewall rules or routes that affect the link isopod0",
+        Route::PodToOtherNode => {
+            "check that the other node is up, and that firewalls let the nodes exchange pod traffic and UDP ports \
+             8472 and 8473"
+        }
+        Route::PodToApi => {
+            "check `kubectl get endpointslices kubernetes`, the firewall's rules for that port, and the log"
+        }
+        _ => {
+            "check `kubectl -n kube-system get endpointslices`, the firewall's rules for port 53, and the log"
+        }
+    };
+    format!("with the error \"{}\": {advice}", outcome.failure.as_deref().unwrap_or_default())
+}
+
+fn firewall(suspect: Suspect<'_>, cidr: IpNet) -> String {
+    let Suspect { table, chain, hook, verdict } = suspect;
+    let ip = if cidr.addr().is_ipv6() { "ip6" } else { "ip" };
+    let iptables = |program: String| {
+        let matches = match hook {
+            Hook::Input => vec!["-i isopod+".to_owned()],
+            Hook::Output => vec!["-o isopod+".to_owned()],
+            Hook::Forward => vec![format!("-s {cidr}"), format!("-d {cidr}")],
+        };
+        let commands: Vec<_> =
+            matches.iter().map(|rule| format!("{program} -I {chain} {rule} -j ACCEPT")).collect();
+        (format!("chain {chain} of {program}"), commands.join("; "))
+    };
+    let (culprit, command) = match table.frontend {
+        Frontend::Iptables => iptables(format!("{ip}tables")),
+        Frontend::IptablesLegacy => iptables(format!("{ip}tables-legacy")),
+        Frontend::Firewalld => {
+            ("firewalld".to_owned(), format!("firewall-cmd --zone=trusted --add-source={cidr}"))
+        }
+        Frontend::Nft => {
+            let matches = match hook {
+                Hook::Input => vec!["iifname \"isopod*\"".to_owned()],
+                Hook::Output => vec!["oifname \"isopod*\"".to_owned()],
+                Hook::Forward => vec![format!("{ip} saddr {cidr}"), format!("{ip} daddr {cidr}")],
+            };
+            let table = format!("{} {}", table.family, table.name);
+            let rules: Vec<_> =
+                matches.iter().map(|rule| format!("insert rule {table} {chain} {rule} accept")).collect();
+            (format!("chain {chain} of the nftables table {table}"), format!("nft '{}'", rules.join("; ")))
+        }
+    };
+    let because = if verdict == Verdict::Drops { "because" } else { "probably because" };
+    format!(
+        "{because} {culprit} blocks it: run `{command}`, and make that permanent in the firewall's configuration"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use expect_test::{Expect, expect};
+
+    fn check(routes: &[Route], forwards_ipv4: bool, firewalls: Vec<Table>, want: Expect) {
+        let destination = [10, 42, 1, 1].into();
+        let failed = |&route: &Route| Outcome { route, destination, failure: Some("timed out".into()) };
+        let outcomes: Vec<Outcome> = routes.iter().map(failed).collect();
+        let cluster_cidrs = vec!["10.42.0.0/16".parse().unwrap()];
+        let host = HostState { cluster_cidrs, forwards_ipv4, forwards_ipv6: false, firewalls };
+        let text: String = failures(&outcomes, &host).into_iter().map(|found| found.message + "\n").collect();
+        want.assert_eq(&text);
+    }
+
+    #[test]
+    fn each_chain_is_named_once() {
+        let ruleset = "table inet host {\nchain in {\ntype filter hook input priority 10; policy drop;\n}\n\
+                       chain through {\ntype filter hook forward priority 10; policy accept;\nreject\n}\n}";
+        check(
+            &[Route::PodToNode, Route::PodToPod, Route::PodToDns],
+            true,
+            firewalls::parse_nft(ruleset),
+            expect![[r#"
+                traffic is cut (pod to node, pod to DNS) because chain in of the nftables table inet host blocks it: run `nft 'insert rule inet host in iifname "isopod*" accept'`, and make that permanent in the firewall's configuration
+                traffic is cut (pod to pod) because chain through of the nftables table inet host blocks it: run `nft 'insert rule inet host through ip saddr 10.42.0.0/16 accept; insert rule inet host through ip daddr 10.42.0.0/16 accept'`, and make that permanent in the firewall's configuration
+            "#]],
+        );
+    }
+
+    #[test]
+    fn the_remedy_fits_the_cause() {
+        let legacy = || vec![firewalls::parse_legacy("ip", ":FORWARD DROP [0:0]")];
+        check(
+            &[Route::PodToPod],
+            true,
+            legacy(),
+            expect![[r#"
+                traffic is cut (pod to pod) because chain FORWARD of iptables-legacy blocks it: run `iptables-legacy -I FORWARD -s 10.42.0.0/16 -j ACCEPT; iptables-legacy -I FORWARD -d 10.42.0.0/16 -j ACCEPT`, and make that permanent in the firewall's configuration
+            "#]],
+        );
+        check(
+            &[Route::PodToPod],
+            false,
+            legacy(),
+            expect![[r#"
+                traffic is cut (pod to pod) because IP forwarding is off: run `sysctl -w net.ipv4.ip_forward=1`, and set it in /etc/sysctl.d
+            "#]],
+        );
+        check(
+            &[Route::PodToOtherNode],
+            true,
+            legacy(),
+            expect![[r#"
+                traffic is cut (pod to other node at 10.42.1.1) with the error "timed out": check that the other node is up, and that firewalls let the nodes exchange pod traffic and UDP ports 8472 and 8473
+            "#]],
+        );
+    }
+}
