@@ -1,13 +1,16 @@
-//! `isopod check`: checks this machine for the requirements and suggests fixes.
+//! `isopod check`: checks this machine for the requirements and suggests fixes. `isopod up` runs the same checks.
+
+pub(crate) mod traffic;
 
 use crate::config::Config;
 use crate::flags::{ParsedFlags, ServerArgs};
 use crate::process::Process;
-use anyhow::{Result, bail};
+use crate::role::Role;
+use anyhow::{Context, Result, bail};
 use std::net::{SocketAddr, TcpListener};
 
 /// Bytes that should be free for data; images need more.
-const FREE_BYTES_MIN: u64 = 1 << 30;
+pub(crate) const FREE_BYTES_MIN: u64 = 1 << 30;
 
 /// The outcome of one check.
 struct Finding {
@@ -21,6 +24,12 @@ struct Finding {
 impl Finding {
     fn new(name: impl Into<String>, problem: Option<String>, hint: impl Into<String>) -> Self {
         Finding { name: name.into(), problem, hint: hint.into(), optional: false }
+    }
+
+    /// The problem and its remedy.
+    fn sentence(&self) -> Option<String> {
+        let separator = if self.hint.is_empty() { "" } else { "; " };
+        Some(format!("{}: {}{separator}{}", self.name, self.problem.as_ref()?, self.hint))
     }
 }
 
@@ -55,7 +64,7 @@ fn free_space(config: &Config) -> Finding {
     )
 }
 
-fn essentials(config: &Config) -> Vec<Finding> {
+fn essentials(config: &Config, is_server: bool) -> Vec<Finding> {
     let mut findings = Vec::new();
     if config.agent {
         let root = nix::unistd::geteuid().is_root();
@@ -65,20 +74,14 @@ fn essentials(config: &Config) -> Vec<Finding> {
             "use sudo, or --disable-agent to run only the control plane",
         ));
     }
-    findings.push(port(config, config.flags.https_port, "https-port"));
+    if is_server {
+        findings.push(port(config, config.flags.https_port, "https-port"));
+    }
     if config.agent {
         findings.push(port(config, config.flags.network.kubelet_port, "kubelet-port"));
     }
     findings.push(free_space(config));
     findings
-}
-
-/// The failed checks that prevent a start, one line each.
-pub(crate) fn faults(config: &Config) -> Vec<String> {
-    essentials(config)
-        .into_iter()
-        .filter_map(|f| Some(format!("- {}: {}; {}", f.name, f.problem?, f.hint)))
-        .collect()
 }
 
 /// The mode that kube-proxy will use. Without nftables it falls back to the slower userspace proxy.
@@ -98,50 +101,91 @@ async fn proxy_mode(config: &Config) -> Finding {
     }
 }
 
-async fn node_findings(config: &Config) -> Vec<Finding> {
+fn has_external_runtime(config: &Config) -> bool {
+    config.flags.node.runtime.external(&config.flags.directories.run_dir).is_some()
+}
+
+/// CNI plugins and external runtimes have requirements of their own.
+pub(crate) fn has_built_in_network(config: &Config) -> bool {
+    config.flags.node.cni_conf_dir.is_none() && !has_external_runtime(config)
+}
+
+/// Runs concurrently, since each group mostly waits for the kernel.
+async fn node_findings(config: &Config) -> Result<Vec<Finding>> {
     use isopod_runtime::Level;
     let root = config.data_dir.join(crate::data_dir::RUNTIME);
-    let mut findings: Vec<Finding> = isopod_runtime::checks(&root)
-        .into_iter()
-        .map(|check| Finding {
+    let runtime = tokio::task::spawn_blocking(move || isopod_runtime::checks(&root));
+    let (runtime, network, proxy) = tokio::join!(runtime, isopod_network::check(), proxy_mode(config));
+    let runtime =
+        runtime.context("failed to check the container runtime")?.into_iter().map(|check| Finding {
             problem: (check.level != Level::Good).then_some(check.found),
             name: check.name.to_owned(),
             hint: check.hint,
-            optional: check.level == Level::Degraded,
-        })
-        .collect();
-    for probe in isopod_network::check().await {
-        findings.push(Finding {
-            optional: probe.optional,
-            ..Finding::new(probe.name, probe.problem, probe.hint)
+            optional: check.level == Level::Degraded || has_external_runtime(config),
         });
+    let network = network.into_iter().map(|probe| Finding {
+        optional: probe.optional || !has_built_in_network(config),
+        ..Finding::new(probe.name, probe.problem, probe.hint)
+    });
+    let proxy = (!config.flags.components.disable_kube_proxy).then_some(proxy);
+    Ok(runtime.chain(network).chain(proxy).collect())
+}
+
+/// Every check that needs no running node.
+async fn machine(config: &Config) -> Result<Vec<Finding>> {
+    let is_server = !matches!(Role::of(&config.data_dir), Ok(Role::Agent(_)));
+    let mut findings = essentials(config, is_server);
+    if is_server {
+        let problem = crate::node_ip::check::server(config).await.err().map(|error| format!("{error:#}"));
+        findings.push(Finding::new("addresses", problem, ""));
     }
-    findings.push(proxy_mode(config).await);
-    findings
+    if config.agent && nix::unistd::geteuid().is_root() {
+        findings.extend(node_findings(config).await?);
+    }
+    Ok(findings)
+}
+
+/// Checks the machine for `isopod up`, and returns the number of checks. Prints warnings; with `enforce`, a missing
+/// requirement is an error.
+pub(crate) async fn before_start(config: &Config, enforce: bool) -> Result<usize> {
+    let findings = machine(config).await?;
+    let mut faults = String::new();
+    for finding in &findings {
+        match finding.sentence() {
+            Some(sentence) if enforce && !finding.optional => faults += &format!("\n- {sentence}"),
+            Some(sentence) => println!("warning: {sentence}"),
+            None => {}
+        }
+    }
+    if !faults.is_empty() {
+        bail!("this machine is not ready for isopod (--ignore-checks starts it anyway):{faults}");
+    }
+    Ok(findings.len())
 }
 
 /// Prints every finding; fails when something that is needed is missing.
 pub(crate) async fn run(flags: ParsedFlags<ServerArgs>) -> Result<()> {
     let config = Config::load(flags)?;
-    let mut findings = essentials(&config);
-    if config.agent && nix::unistd::geteuid().is_root() {
-        findings.extend(node_findings(&config).await);
-    }
-    let mut missing = 0;
+    let findings = machine(&config).await?;
+    let mut failed = 0;
     for finding in &findings {
-        match &finding.problem {
+        match finding.sentence() {
             None => println!("ok       {}", finding.name),
-            Some(problem) if finding.optional => {
-                println!("warning  {}: {problem}\n         {}", finding.name, finding.hint);
-            }
-            Some(problem) => {
-                missing += 1;
-                println!("missing  {}: {problem}\n         {}", finding.name, finding.hint);
+            Some(sentence) if finding.optional => println!("warning  {sentence}"),
+            Some(sentence) => {
+                failed += 1;
+                println!("missing  {sentence}");
             }
         }
     }
-    if missing > 0 {
-        bail!("{missing} of {} checks failed", findings.len());
+    let mut total = findings.len();
+    if config.agent && nix::unistd::geteuid().is_root() {
+        let (passed, cut) = traffic::print(&config.data_dir).await?;
+        total += passed + cut;
+        failed += cut;
+    }
+    if failed > 0 {
+        bail!("{failed} of {total} checks failed");
     }
     Ok(())
 }

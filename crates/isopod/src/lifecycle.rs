@@ -9,7 +9,7 @@ use crate::config::Config;
 use crate::flags::{ParsedFlags, ServerArgs, config_file};
 use crate::process::Process;
 use crate::role::{self, Role};
-use crate::{admin, data_dir, server_log};
+use crate::{admin, check, data_dir, server_log};
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use isopod_membership::user_kubeconfig::{self, Files, LocalCluster};
@@ -34,6 +34,9 @@ pub(crate) struct UpArgs {
     /// Do not add a context to the user's kubeconfig
     #[arg(long, help_heading = "Startup")]
     pub(crate) no_context: bool,
+    /// Start even if a check of the machine fails, and do not test pod traffic
+    #[arg(long, help_heading = "Startup")]
+    pub(crate) ignore_checks: bool,
     /// Seconds to wait for the node to become Ready
     #[arg(long, default_value_t = 60, value_name = "N", help_heading = "Startup")]
     pub(crate) timeout_seconds: u64,
@@ -110,19 +113,21 @@ pub(crate) async fn up(args: UpArgs) -> Result<()> {
     data_dir::require_entry(&config.data_dir)?;
     if let Role::Agent(joined) = Role::of(&config.data_dir)? {
         let timeout = Duration::from_secs(args.timeout_seconds);
-        return up_agent::up(&config.data_dir, &args.server, &joined, timeout).await;
+        if Process::of(&config.data_dir).is_none() {
+            // The agent's saved flags may lift a requirement, so a failed check is only a warning.
+            check_machine(&config, begin, false).await?;
+        }
+        up_agent::up(&config.data_dir, &args.server, &joined, timeout).await?;
+        return if args.ignore_checks { Ok(()) } else { check_traffic(&config, begin, false).await };
     }
-    if let Some(server) = Process::of(&config.data_dir) {
+    let running = Process::of(&config.data_dir);
+    if let Some(server) = running {
         step(begin, &format!("server is already running, pid {}", server.pid));
         wait_ready(&config, begin, args.timeout_seconds, || Ok(())).await?;
     } else {
-        let faults = crate::check::faults(&config);
-        if !faults.is_empty() {
-            bail!("this machine is not ready for isopod:\n{}", faults.join("\n"));
-        }
         config.check_files()?;
         role::check_server(&config)?;
-        step(begin, "machine checked");
+        check_machine(&config, begin, !args.ignore_checks).await?;
         data_dir::prepare(&config.data_dir)?;
         let token = token_file(&config.data_dir);
         if let Some(join) = &config.join {
@@ -142,7 +147,22 @@ pub(crate) async fn up(args: UpArgs) -> Result<()> {
             step(begin, &format!("context \"{}\" is in {}", user_kubeconfig::NAME, file.display()));
         }
     }
+    if config.agent && !args.ignore_checks {
+        check_traffic(&config, begin, running.is_none() && check::has_built_in_network(&config)).await?;
+    }
     println!("kubeconfig: {}", config.kubeconfig.display());
+    Ok(())
+}
+
+async fn check_machine(config: &Config, begin: Instant, enforce: bool) -> Result<()> {
+    let count = check::before_start(config, enforce).await?;
+    step(begin, &format!("machine checked ({count} checks)"));
+    Ok(())
+}
+
+async fn check_traffic(config: &Config, begin: Instant, expected: bool) -> Result<()> {
+    let tested = check::traffic::after_start(&config.data_dir, expected).await?;
+    step(begin, if tested { "pod traffic checked" } else { "pod traffic was not tested" });
     Ok(())
 }
 
