@@ -1,38 +1,68 @@
-//! The store's line of `isopod status`: its size, its quota and the NOSPACE alarm.
+//! The store's part of `isopod status`: its size, its quota and its alarms.
 
-use crate::admin::text_of;
-use anyhow::Result;
+use serde::Serialize;
+use std::fmt;
 
-/// Prints the line; returns false while the store rejects writes for lack of space.
-pub(crate) async fn print(client: &kube::Client) -> Result<bool> {
-    let (metrics, check) = (text_of(client, "/metrics").await?, text_of(client, "/readyz/etcd-space").await?);
-    let alarm = alarm(&check);
-    println!("store       {}", describe(&metrics, alarm));
-    Ok(alarm.is_none())
+/// The state of this server's store. An external etcd has its own metrics endpoint, so its sizes are unknown.
+#[derive(Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct StoreStatus {
+    live_bytes: Option<u64>,
+    /// Live data and history.
+    total_bytes: Option<u64>,
+    quota_bytes: Option<u64>,
+    /// Each ends with its remedy.
+    pub(crate) alarms: Vec<String>,
 }
 
-/// Why the check failed. A server that does not have the check answers 404, which is no alarm.
-fn alarm(check: &str) -> Option<&str> {
-    check.trim().strip_prefix("internal server error: ")
+impl StoreStatus {
+    /// From the texts of `/metrics` and `/readyz/etcd-space`.
+    pub(crate) fn new(metrics: &str, space_check: &str) -> Self {
+        let bytes = |name: &str| {
+            let value: f64 =
+                metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())?;
+            Some(value as u64)
+        };
+        // A server that does not have the check answers 404, which is no alarm.
+        let alarm = space_check.trim().strip_prefix("internal server error: ");
+        Self {
+            live_bytes: bytes("isopod_etcd_live_size_bytes"),
+            total_bytes: bytes("etcd_mvcc_db_total_size_in_bytes"),
+            quota_bytes: bytes("etcd_server_quota_backend_bytes"),
+            alarms: alarm.into_iter().map(str::to_owned).collect(),
+        }
+    }
+
+    /// Adds an alarm of the members' corruption check, in etcd's words.
+    pub(crate) fn add_corruption_alarm(&mut self, alarm: &str) {
+        let remedy = "remove that member with `isopod member remove`, and run `etcdctl alarm disarm`";
+        self.alarms.push(format!("{}: {remedy}", alarm.trim()));
+    }
+
+    /// Whether live data takes more than 80% of the quota.
+    pub(crate) fn is_nearly_full(&self) -> bool {
+        self.live_bytes.zip(self.quota_bytes).is_some_and(|(live, quota)| quota > 0 && live > quota / 5 * 4)
+    }
 }
 
-fn describe(metrics: &str, alarm: Option<&str>) -> String {
-    let mebibytes = |name: &str| {
-        let bytes: f64 =
-            metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())?;
-        Some(bytes / f64::from(1 << 20))
-    };
-    let sizes = || {
-        let live = mebibytes("isopod_etcd_live_size_bytes")?;
-        let quota = mebibytes("etcd_server_quota_backend_bytes")?;
-        let history = (mebibytes("etcd_mvcc_db_total_size_in_bytes")? - live).max(0.0);
-        Some(format!("{live:.1} of {quota:.0} MiB, {history:.1} MiB of history"))
-    };
-    // An external etcd has its own metrics endpoint.
-    let sizes = sizes().unwrap_or_else(|| "size not reported".to_owned());
-    match alarm {
-        None => sizes,
-        Some(alarm) => format!("{sizes}; FULL: {alarm}"),
+impl fmt::Display for StoreStatus {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mebibytes = |bytes: u64| bytes as f64 / f64::from(1 << 20);
+        match (self.live_bytes, self.total_bytes, self.quota_bytes) {
+            (Some(live), Some(total), Some(quota)) => write!(
+                f,
+                "{:.1} of {:.0} MiB, {:.1} MiB of history",
+                mebibytes(live),
+                mebibytes(quota),
+                mebibytes(total.saturating_sub(live))
+            )?,
+            _ => f.write_str("size not reported")?,
+        }
+        f.write_str(match &self.alarms[..] {
+            [] => ", no alarms",
+            alarms if alarms.iter().any(|alarm| alarm.contains("alarm:CORRUPT")) => ", CORRUPT",
+            _ => ", FULL",
+        })
     }
 }
 
@@ -44,9 +74,15 @@ mod tests {
     fn the_line_shows_size_quota_and_alarm() {
         let metrics = "# TYPE isopod_etcd_live_size_bytes gauge\nisopod_etcd_live_size_bytes 1572864\n\
                        etcd_server_quota_backend_bytes 2147483648\netcd_mvcc_db_total_size_in_bytes 2097152\n";
-        assert_eq!(describe(metrics, alarm("ok")), "1.5 of 2048 MiB, 0.5 MiB of history");
-        assert_eq!(alarm("404 page not found\n"), None);
-        let failed = alarm("internal server error: memberID:1 alarm:NOSPACE\n");
-        assert_eq!(describe("", failed), "size not reported; FULL: memberID:1 alarm:NOSPACE");
+        let store = StoreStatus::new(metrics, "ok");
+        assert_eq!(store.to_string(), "1.5 of 2048 MiB, 0.5 MiB of history, no alarms");
+        assert!(!store.is_nearly_full());
+        assert!(StoreStatus::new(&metrics.replace("2147483648", "1600000"), "ok").is_nearly_full());
+        assert!(StoreStatus::new("", "404 page not found\n").alarms.is_empty());
+        let mut full = StoreStatus::new("", "internal server error: memberID:1 alarm:NOSPACE\n");
+        assert_eq!(full.to_string(), "size not reported, FULL");
+        assert_eq!(full.alarms, ["memberID:1 alarm:NOSPACE"]);
+        full.add_corruption_alarm("memberID:2 alarm:CORRUPT ");
+        assert_eq!(full.to_string(), "size not reported, CORRUPT");
     }
 }

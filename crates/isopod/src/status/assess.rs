@@ -1,0 +1,202 @@
+//! Derives problems and warnings from a report. Pure.
+//!
+//! A problem that explains others is reported alone: without quorum, failing health checks are no news.
+
+use super::report::{ProcessRole, Report};
+use crate::check::FREE_BYTES_MIN;
+use jiff::Timestamp;
+
+/// Names that a sentence lists.
+const NAMES_MAX: usize = 5;
+/// Free disk below which the kubelet evicts pods by default.
+const DISK_AVAILABLE_PERCENT_MIN: u64 = 5;
+/// Certificates are renewed before less than one part in this many of their life is left.
+const RENEWAL_OVERDUE_PARTS: i64 = 10;
+
+/// Sets `problems`, `warnings` and `healthy`.
+pub(super) fn assess(report: &mut Report, now: Timestamp) {
+    let (mut problems, mut warnings) = (Vec::new(), Vec::new());
+    match unavailability(report) {
+        Some(problem) => problems.push(problem),
+        None => cluster(report, &mut problems),
+    }
+    if let Some(store) = &report.store {
+        problems.extend(store.alarms.iter().map(|alarm| format!("the store rejects writes: {alarm}")));
+        if store.alarms.is_empty() && store.is_nearly_full() {
+            warnings.push(
+                "the store has used over 80% of its quota: delete objects, or raise --quota-backend-bytes"
+                    .to_owned(),
+            );
+        }
+    }
+    if let Some(disk) = &report.disk
+        && (disk.available_bytes < FREE_BYTES_MIN || disk.available_percent() < DISK_AVAILABLE_PERCENT_MIN)
+    {
+        warnings.push(format!(
+            "the disk of {} is nearly full: free space to avoid evictions",
+            disk.path.display()
+        ));
+    }
+    let (mut expired, mut overdue) = (Vec::new(), Vec::new());
+    for certificate in &report.certificates {
+        let (start, end) = (certificate.not_before.as_second(), certificate.not_after.as_second());
+        if end < now.as_second() {
+            expired.push(certificate.name.as_str());
+        } else if end - now.as_second() < (end - start) / RENEWAL_OVERDUE_PARTS {
+            overdue.push(certificate.name.as_str());
+        }
+    }
+    let remedy = match report.role {
+        ProcessRole::Server => "check the clock, then run `isopod certificate renew`",
+        ProcessRole::Agent => "check the clock and `kubectl get csr`, or join the node again",
+    };
+    problems.extend(names(expired).map(|names| format!("certificates have expired ({names}): {remedy}")));
+    warnings.extend(names(overdue).map(|names| format!("certificates expire soon ({names}): {remedy}")));
+    report.healthy = problems.is_empty();
+    (report.problems, report.warnings) = (problems, warnings);
+}
+
+/// Why nothing else can be judged.
+fn unavailability(report: &Report) -> Option<String> {
+    let role = report.role.name();
+    let Some(process) = &report.process else {
+        return Some(format!("the {role} is not running: start it with `isopod up`"));
+    };
+    if process.suspended {
+        return Some(format!("the {role} is suspended: resume it with `kill -CONT {}`", process.pid));
+    }
+    if report.quorum == Some(false) {
+        let voters = report.members.iter().filter(|member| !member.learner).count();
+        return Some(format!(
+            "the store has no quorum, which takes {} of its {voters} voting members: start the other servers or, if they \
+             are lost, see \"Recover from quorum loss\" in docs/high-availability.md",
+            voters / 2 + 1
+        ));
+    }
+    let error = report.api.error.as_ref()?;
+    Some(match report.role {
+        ProcessRole::Server => format!(
+            "the API server does not answer ({error}): unless it is still starting, read its log and restart it"
+        ),
+        ProcessRole::Agent => format!(
+            "no server returns this node ({error}): check that {} is running and reachable",
+            report.api.servers.join(" or ")
+        ),
+    })
+}
+
+fn cluster(report: &Report, problems: &mut Vec<String>) {
+    let failing = report.api.checks.iter().filter_map(|check| check.strip_prefix("[-]")?.split(' ').next());
+    problems
+        .extend(names(failing.collect()).map(|names| {
+            format!("health checks fail ({names}): `kubectl get --raw /readyz/NAME` shows why")
+        }));
+    let lost = report.members.iter().filter(|member| !member.healthy).map(|member| member.name.as_str());
+    problems.extend(names(lost.collect()).map(|names| {
+        format!(
+            "members of the store are down ({names}): start them, or remove them with `isopod member remove`"
+        )
+    }));
+    let unready = report.nodes.iter().filter(|node| !node.ready).map(|node| node.name.as_str());
+    problems.extend(names(unready.collect()).map(|names| {
+        format!("nodes are not Ready ({names}): run `isopod status` on them, or `kubectl describe node`")
+    }));
+    for (condition, remedy) in [
+        ("DiskPressure", "free disk space"),
+        ("MemoryPressure", "free memory"),
+        ("PIDPressure", "stop processes"),
+    ] {
+        let nodes = report.nodes.iter().filter(|node| node.pressure.iter().any(|has| has == condition));
+        problems.extend(
+            names(nodes.map(|node| node.name.as_str()).collect())
+                .map(|names| format!("nodes have {condition} and evict pods ({names}): {remedy} on them")),
+        );
+    }
+    if let Some(error) = &report.network.error {
+        let role = report.role.name();
+        problems.push(format!(
+            "the {role} does not answer a request to test pod traffic ({error}): unless the machine is overloaded, read \
+             its log and restart it"
+        ));
+    }
+    let diagnoses = report.network.traffic.iter().flat_map(|traffic| &traffic.diagnoses);
+    problems.extend(diagnoses.map(|diagnosis| diagnosis.message.clone()));
+}
+
+/// A list for a sentence; `None` if it is empty.
+fn names(all: Vec<&str>) -> Option<String> {
+    match all.len() {
+        0 => None,
+        1..=NAMES_MAX => Some(all.join(", ")),
+        count => Some(format!("{} and {} more", all[..NAMES_MAX].join(", "), count - NAMES_MAX)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::status::report::{CertificateStatus, DiskStatus, NodeStatus, ProcessStatus};
+
+    /// The findings up to their remedies, at second 1000.
+    fn findings(change: impl FnOnce(&mut Report)) -> String {
+        let mut report = Report { process: Some(ProcessStatus::default()), ..Report::default() };
+        change(&mut report);
+        assess(&mut report, Timestamp::from_second(1000).unwrap());
+        assert_eq!(report.healthy, report.problems.is_empty());
+        let symptom = |text: &String| text.split(": ").next().unwrap().to_owned();
+        let warnings = report.warnings.iter().map(|text| format!("warning {}", symptom(text)));
+        report.problems.iter().map(symptom).chain(warnings).collect::<Vec<_>>().join("; ")
+    }
+
+    #[test]
+    fn a_cause_hides_its_effects() {
+        assert_eq!(findings(|_| {}), "");
+        assert_eq!(findings(|report| report.process = None), "the server is not running");
+        let failing = |report: &mut Report| report.api.checks.push("[-]etcd failed: reason withheld".into());
+        assert_eq!(findings(failing), "health checks fail (etcd)");
+        let without_quorum = findings(|report| {
+            failing(report);
+            (report.quorum, report.api.error) = (Some(false), Some("timed out".into()));
+        });
+        assert!(without_quorum.starts_with("the store has no quorum") && !without_quorum.contains(';'));
+    }
+
+    #[test]
+    fn long_lists_are_cut() {
+        let node = |n| NodeStatus { name: format!("n{n}"), ready: n == 0, pressure: Vec::new() };
+        assert_eq!(
+            findings(|report| report.nodes = (0..8).map(node).collect()),
+            "nodes are not Ready (n1, n2, n3, n4, n5 and 2 more)"
+        );
+    }
+
+    #[test]
+    fn disk_pressure_is_a_problem_and_a_low_disk_a_warning() {
+        let found = findings(|report| {
+            report.nodes.push(NodeStatus {
+                name: "n".into(),
+                ready: true,
+                pressure: vec!["DiskPressure".into()],
+            });
+            report.disk =
+                Some(DiskStatus { path: "/d".into(), available_bytes: 4 << 30, capacity_bytes: 100 << 30 });
+        });
+        assert_eq!(
+            found,
+            "nodes have DiskPressure and evict pods (n); warning the disk of /d is nearly full"
+        );
+    }
+
+    #[test]
+    fn certificates_are_judged_by_the_share_of_their_life() {
+        let certificate = |end| CertificateStatus {
+            name: format!("c{end}"),
+            not_before: Timestamp::UNIX_EPOCH,
+            not_after: Timestamp::from_second(end).unwrap(),
+        };
+        assert_eq!(
+            findings(|report| report.certificates = [999, 1050, 1200].map(certificate).into()),
+            "certificates have expired (c999); warning certificates expire soon (c1050)"
+        );
+    }
+}
