@@ -2,7 +2,7 @@
 
 use crate::{BUSYBOX, binary, sandbox};
 use anyhow::{Result, ensure};
-use isopod_testkit::{Agent, Cluster, ClusterOptions, busybox, eventually, run, run_ok};
+use isopod_testkit::{Agent, Cluster, ClusterOptions, busybox, eventually, run, run_ok, until};
 use std::path::Path;
 use std::time::Duration;
 
@@ -26,7 +26,8 @@ fn up_demo_status_down_and_nothing_is_left() -> Result<()> {
     let context = std::fs::read_to_string(cluster.directory.path().join(".kube/config"))?;
     contains(&context, "current-context: isopod")?;
     contains(&cluster.isopod(&["demo"], &[])?, "requests to the Service's cluster IP")?;
-    let status = cluster.isopod(&["status"], &[])?;
+    let status =
+        until("it is healthy", Duration::from_secs(60), || cluster.isopod(&["status"], &["--verbose"]))?;
     for wanted in ["server      pid", "v1.36", "[+]etcd ok", "node-1  Ready"] {
         contains(&status, wanted)?;
     }
@@ -70,6 +71,8 @@ fn up_starts_a_stopped_agent_as_an_agent() -> Result<()> {
         ensure!(!refused.ok && refused.err.contains(error), "{subcommand}: {refused:?}");
     }
     let up = run_ok(agent.isopod("up").arg("--kubelet-port=10260"))?;
+    contains(&up, "machine checked")?;
+    contains(&up, "pod traffic checked")?;
     contains(&up, "agent started")?;
     contains(&up, "node node-2 is Ready")?;
     eventually("the agent has its old flag and the new one", Duration::from_secs(60), || {
@@ -98,7 +101,7 @@ fn down_leaves_other_directories_alone() -> Result<()> {
     std::fs::create_dir_all(other.join("photos"))?;
     contains(&down()?.err, "is not a data directory of isopod")?;
     ensure!(other.join("photos").exists());
-    contains(&cluster.isopod(&["status"], &[])?, "shims       1,")?;
+    contains(&run(&mut cluster.isopod_command(&["status"], &[]), None)?.out, "shims       1,")?;
     contains(&cluster.kubectl(&["exec", "p", "--", "echo", "alive"])?, "alive")
 }
 

@@ -59,10 +59,10 @@ fn pods_names_services_and_host_ports_without_nftables() -> Result<()> {
         let wanted = "host port TCP/10250: Address already in use";
         contains(&cluster.kubectl(&["describe", "pod", "taken"])?, wanted)
     })?;
-    let status = cluster.isopod(&["status"], &[])?;
+    let status = until("it is healthy", MINUTE, || cluster.isopod(&["status"], &[]))?;
     contains(&status, "kube-proxy  userspace")?;
     contains(&status, "without nftables")?;
-    let check = cluster.isopod(&["check"], &[])?;
+    let check = until("the checks pass", MINUTE, || cluster.isopod(&["check"], &[]))?;
     contains(&check, "warning  nftables: nft refused")?;
     contains(&check, "warning  kube-proxy mode userspace: nftables cannot be used: nft refused")?;
 
