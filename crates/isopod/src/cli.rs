@@ -24,10 +24,12 @@ pub(crate) enum Command {
     Up(crate::lifecycle::UpArgs),
     /// Stop the server and its containers; with --purge, also remove everything it created
     Down(crate::lifecycle::DownArgs),
-    /// Show the components, their health, the version and memory usage
+    /// Show whether the cluster and this node are healthy, and how to fix them
     Status(crate::status::StatusArgs),
     /// Check this machine for the requirements and suggest fixes
     Check(ParsedFlags<ServerArgs>),
+    /// Write logs, status, rules and objects into one archive, without secrets
+    SupportBundle(crate::support_bundle::SupportBundleArgs),
     /// Import, list and remove the node's container images
     Image(crate::image::ImageArgs),
     /// Print or open a web console URL that logs in as the kubeconfig's user

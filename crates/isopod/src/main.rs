@@ -39,6 +39,7 @@ mod shutdown;
 mod snapshot;
 mod status;
 mod store_status;
+mod support_bundle;
 mod top;
 mod upgrade;
 
@@ -140,6 +141,7 @@ async fn run(command: Command) -> Result<()> {
         Command::Down(args) => lifecycle::down(args).await,
         Command::Status(args) => status::run(args).await,
         Command::Check(args) => check::run(args).await,
+        Command::SupportBundle(args) => support_bundle::run(args).await,
         Command::Image(args) => image::run(args),
         Command::Console(args) => console::run(args).await,
         Command::Top(args) => top::run(args).await,

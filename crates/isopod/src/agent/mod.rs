@@ -181,6 +181,14 @@ pub(crate) async fn start_node(
     other_runtime::serve(&runtime, streams, node.run_dir.join(CRI_SOCKET), parts, shutdown);
     network.release_stale_addresses(&runtime).await?;
     policies.take_over(network.sandboxes(&node.data_dir)?);
+    if let Some(network) = network.built_in() {
+        let targets = isopod_network::check::traffic::Targets {
+            services: !node.components.disable_kube_proxy,
+            dns: node.cluster_dns.first().copied(),
+            cluster_domain: node.cluster_domain.clone(),
+        };
+        isopod_network::check::socket::serve(network.clone(), targets, &node.data_dir, shutdown.clone());
+    }
     run_policies(policies, &node, client.clone(), informers, parts, shutdown);
     if let Some(manifests) = node.manifests.as_ref().filter(|path| !path.is_file()) {
         isopod_pki::make_directory(manifests)?;

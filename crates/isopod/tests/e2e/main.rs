@@ -18,6 +18,7 @@ mod csi;
 mod custom_resources;
 mod database;
 mod devices;
+mod diagnosis;
 mod dns;
 mod durability;
 mod etcdutl;
