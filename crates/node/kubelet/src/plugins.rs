@@ -33,7 +33,7 @@ pub(crate) enum RegisterError {
     UnsupportedDraService { offered: Vec<String>, supported: Vec<&'static str> },
 }
 
-/// Why the registration handshake failed. Except after `GetInfo`, the message is sent to the plugin.
+/// Why the registration handshake failed. Unless a call failed, the message is sent to the plugin.
 #[derive(Debug, thiserror::Error)]
 enum HandshakeError {
     #[error("failed to get plugin info using RPC GetInfo: {0}")]
@@ -42,6 +42,8 @@ enum HandshakeError {
     NoHandler { kind: String, socket: PathBuf },
     #[error("plugin registration failed with err: {0}")]
     Register(#[source] RegisterError),
+    #[error("failed to send registration status: {0}")]
+    Notify(#[source] isopod_plugin_api::Error),
 }
 
 /// The timeouts of `GetInfo` and `NotifyRegistrationStatus`.
@@ -214,10 +216,9 @@ async fn introduce(
     let status = RegistrationStatus { plugin_registered: error.is_none(), error: error.unwrap_or_default() };
     let told =
         socket.call::<_, registration::RegistrationStatusResponse>(registration::NOTIFY, &status, ANSWER.1);
-    if let Err(error) = told.await {
-        tracing::warn!(socket = %path.display(), %error, "failed to notify plugin of its registration status");
-    }
-    result
+    // A plugin may wait for the notification before it serves, so a lost one is retried.
+    let told = told.await.map(drop).map_err(HandshakeError::Notify);
+    result.and(told)
 }
 
 #[cfg(test)]
@@ -241,6 +242,21 @@ mod tests {
         async fn deregister(&self, plugin: &Plugin) {
             self.0.send(format!("-{}", plugin.name)).await.unwrap();
         }
+    }
+
+    #[tokio::test]
+    async fn a_registration_whose_notification_fails_is_an_error_to_retry() {
+        let tmp = tempfile::tempdir().unwrap();
+        let path = tmp.path().join("a.sock");
+        let (tell, _told) = mpsc::channel(10);
+        let handler: Arc<dyn Registrar> = Arc::new(RecordingRegistrar(tell, true.into()));
+        let answer = registrar("CSIPlugin", "a", "", &["1.0.0"], drop);
+        let failing = move |call: String, message| {
+            answer(if call == registration::NOTIFY { "/unknown".into() } else { call }, message)
+        };
+        let _plugin = serve_plugin(&path, Arc::new(failing)).unwrap();
+        let result = introduce(&path, &BTreeMap::from([("CSIPlugin", handler)]), &mut None).await;
+        assert!(matches!(result, Err(HandshakeError::Notify(_))), "{result:?}");
     }
 
     #[tokio::test]
