@@ -1,6 +1,11 @@
 //! Runs `nft`, one process per transaction with a timeout, and probes whether nftables is usable.
+//!
+//! `nft` 1.0.2 (Ubuntu 22.04) refuses `numgen` in a concatenation, with which kube-proxy picks an endpoint. For such a
+//! version, scripts are rewritten to pass the number through the packet's priority, which has a data type of the same
+//! size and byte order. Map elements are therefore the same, and only the first packet of a connection is affected.
 
 use std::process::Stdio;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
@@ -10,6 +15,9 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Maximum length of nft's error output that is reported.
 const MESSAGE_BYTES_MAX: usize = 2_000;
+
+/// Whether the installed `nft` has refused `numgen` in a concatenation.
+static NEEDS_TYPED_KEYS: AtomicBool = AtomicBool::new(false);
 
 /// One rule of every sort that the pod network and kube-proxy write.
 const SAMPLE: &str = "\
@@ -60,13 +68,36 @@ impl From<std::io::Error> for NftError {
 pub async fn probe() -> Result<String, NftError> {
     let version = run(&["--version"], "").await?;
     // The kernel validates the whole transaction without committing it.
-    run(&["--check", "-f", "-"], SAMPLE).await?;
+    run_script(&["--check", "-f", "-"], SAMPLE).await?;
     Ok(version.trim().to_owned())
 }
 
 /// Applies `script` as one transaction.
 pub async fn apply(script: &str) -> Result<(), NftError> {
-    run(&["-f", "-"], script).await.map(drop)
+    run_script(&["-f", "-"], script).await
+}
+
+async fn run_script(args: &[&str], script: &str) -> Result<(), NftError> {
+    if !NEEDS_TYPED_KEYS.load(Ordering::Relaxed) {
+        match run(args, script).await {
+            Err(NftError::Refused(message)) if message.contains("variable sized data types (integer)") => {
+                NEEDS_TYPED_KEYS.store(true, Ordering::Relaxed);
+            }
+            other => return other.map(drop),
+        }
+    }
+    run(args, &with_typed_keys(script)).await.map(drop)
+}
+
+/// Replaces `numgen` at the end of a map's key with `meta priority`, which rules set to the number first.
+fn with_typed_keys(script: &str) -> String {
+    let rewrite = |line: &str| {
+        let (before, rest) = line.split_once(" . numgen ")?;
+        let (number, after) = rest.split_at(rest.find(" map @").or_else(|| rest.find(" : "))?);
+        let before = before.replacen(" dnat ", &format!(" meta priority set numgen {number} dnat "), 1);
+        Some(format!("{before} . meta priority{after}"))
+    };
+    script.lines().map(|line| rewrite(line).unwrap_or_else(|| line.to_owned()) + "\n").collect()
 }
 
 /// Runs `nft` with `args` and `input`, and returns its output.
@@ -91,4 +122,26 @@ pub async fn run(args: &[&str], input: &str) -> Result<String, NftError> {
     let mut message = String::from_utf8_lossy(&output.stderr).trim().to_owned();
     message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
     Err(NftError::Refused(format!("{}: {message}", output.status)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use isopod_testkit::netns::isolated;
+
+    /// In a network namespace, which needs root.
+    #[test]
+    fn scripts_for_nft_1_0_2() {
+        let script = "add map ip t m { typeof tcp dport . numgen random mod 2 : ip daddr ; }\n\
+            add rule ip t c dnat ip to tcp dport . numgen random mod 4 offset 9 map @m\n\
+            add rule ip t c accept\n";
+        let wanted = "add map ip t m { typeof tcp dport . meta priority : ip daddr ; }\n\
+            add rule ip t c meta priority set numgen random mod 4 offset 9 dnat ip to tcp dport . meta priority map @m\n\
+            add rule ip t c accept\n";
+        assert_eq!(with_typed_keys(script), wanted);
+        isolated(|| {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+            runtime.block_on(apply(&with_typed_keys(SAMPLE))).unwrap();
+        });
+    }
 }
