@@ -4,7 +4,9 @@
 //! Shared by the components that program NAT on a node: kube-proxy for Services, and the pod network for host ports.
 
 pub mod conntrack;
+pub mod monitor;
 pub mod netlink;
 pub mod nft;
+pub mod ruleset;
 pub mod sets;
 pub mod tables;

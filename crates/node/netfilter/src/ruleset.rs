@@ -1,0 +1,320 @@
+//! Reads the structure of the nftables ruleset over netlink: tables, chains, and the verdict of each rule.
+//!
+//! Unlike `nft list`, this starts no process, skips set elements, and reads what any version of `nft` or iptables-nft
+//! wrote.
+
+use crate::netlink::{Channel, NetlinkError};
+use isopod_proxy_core::wire::{self, DUMP, Message};
+
+// linux/netfilter/nf_tables.h
+const GET_TABLE: u16 = 10 << 8 | 1;
+const GET_CHAIN: u16 = 10 << 8 | 4;
+const GET_RULE: u16 = 10 << 8 | 7;
+/// The table's name, in messages about tables, chains and rules.
+pub(crate) const TABLE_NAME: u16 = 1;
+const TABLE_FLAGS: u16 = 2;
+const TABLE_HANDLE: u16 = 4;
+const TABLE_IS_OWNED: u32 = 2;
+const CHAIN_NAME: u16 = 3;
+const CHAIN_HOOK: u16 = 4;
+const CHAIN_POLICY: u16 = 5;
+const CHAIN_USES: u16 = 6;
+const CHAIN_TYPE: u16 = 7;
+const HOOK_NUMBER: u16 = 1;
+const RULE_CHAIN: u16 = 2;
+const RULE_HANDLE: u16 = 3;
+const RULE_EXPRESSIONS: u16 = 4;
+const RULE_USERDATA: u16 = 7;
+const EXPRESSION_NAME: u16 = 1;
+const EXPRESSION_DATA: u16 = 2;
+const IMMEDIATE_VERDICT: [u16; 2] = [2, 2];
+const VERDICT_CODE: u16 = 1;
+const VERDICT_CHAIN: u16 = 2;
+const EXTENSION_NAME: u16 = 1;
+const EXTENSION_INFO: u16 = 3;
+const META_KEY: u16 = 2;
+const META_L4PROTO: u32 = 16;
+const DROP: u32 = 0;
+
+/// The address family of a table.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+pub enum Family {
+    /// IPv4 and IPv6.
+    Inet = 1,
+    /// IPv4.
+    Ip = 2,
+    /// Bridged frames.
+    Bridge = 7,
+    /// IPv6.
+    Ip6 = 10,
+}
+
+impl Family {
+    /// Its name in the syntax of `nft`.
+    #[must_use]
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Inet => "inet",
+            Self::Ip => "ip",
+            Self::Bridge => "bridge",
+            Self::Ip6 => "ip6",
+        }
+    }
+
+    fn of(message: &Message<'_>) -> Option<Self> {
+        let number = *message.body.first()?;
+        [Self::Inet, Self::Ip, Self::Bridge, Self::Ip6].into_iter().find(|family| *family as u8 == number)
+    }
+}
+
+/// A table.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Table {
+    /// The address family.
+    pub family: Family,
+    /// The name.
+    pub name: String,
+    /// Changes when the table is deleted and created again.
+    pub handle: u64,
+    /// Whether only the process that created it may change it.
+    pub is_owned: bool,
+    /// The chains.
+    pub chains: Vec<Chain>,
+}
+
+/// Where a base chain sees packets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Hook {
+    /// It filters packets for this machine.
+    Input,
+    /// It filters packets that this machine routes.
+    Forward,
+    /// Another hook, or a chain that is not of the type `filter`.
+    Other,
+}
+
+/// A chain.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Chain {
+    /// The name.
+    pub name: String,
+    /// `None` unless it is a base chain.
+    pub hook: Option<Hook>,
+    /// Whether its policy is to drop.
+    pub has_drop_policy: bool,
+    /// Whether it has a rule or is the target of one.
+    pub is_used: bool,
+    /// Empty until [`read_rules`] is called.
+    pub rules: Vec<Rule>,
+}
+
+/// Which packets a rule matches, from most to fewest.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Condition {
+    /// All packets.
+    #[default]
+    Always,
+    /// All packets of a transport protocol.
+    Protocol,
+    /// Anything more specific.
+    Specific,
+}
+
+/// What a rule does with the packets that it matches.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum Verdict {
+    /// No fixed verdict: it counts, logs, or looks the verdict up.
+    #[default]
+    Continue,
+    /// Accepts them.
+    Accept,
+    /// Drops or rejects them.
+    Deny,
+    /// Leaves the chain.
+    Return,
+    /// Calls a chain.
+    Jump(String),
+    /// Continues in a chain without returning.
+    Goto(String),
+}
+
+/// A rule.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Rule {
+    /// Identifies it within its table.
+    pub handle: u64,
+    /// Which packets it matches.
+    pub condition: Condition,
+    /// What it does with them.
+    pub verdict: Verdict,
+    /// Often empty.
+    pub comment: String,
+}
+
+/// Lists the tables with their chains, without rules.
+pub fn tables(channel: &mut Channel) -> Result<Vec<Table>, NetlinkError> {
+    let mut tables = channel.list(&dump(GET_TABLE, None), |message| {
+        let attributes = message.attributes();
+        Family::of(&message).map(|family| Table {
+            family,
+            name: text(attributes, TABLE_NAME),
+            handle: handle(attributes, TABLE_HANDLE),
+            is_owned: number(attributes, TABLE_FLAGS).is_some_and(|flags| flags & TABLE_IS_OWNED != 0),
+            chains: Vec::new(),
+        })
+    })?;
+    let chains = channel.list(&dump(GET_CHAIN, None), |message| {
+        Some((Family::of(&message), text(message.attributes(), TABLE_NAME), chain(message.attributes())))
+    })?;
+    for (family, name, chain) in chains {
+        if let Some(table) = tables.iter_mut().find(|t| Some(t.family) == family && t.name == name) {
+            table.chains.push(chain);
+        }
+    }
+    Ok(tables)
+}
+
+/// Adds their rules to the chains of a table.
+pub fn read_rules(channel: &mut Channel, table: &mut Table) -> Result<(), NetlinkError> {
+    let rules = channel.list(&dump(GET_RULE, Some(table)), |message| {
+        Some((text(message.attributes(), RULE_CHAIN), rule(message.attributes())))
+    })?;
+    // The kernel lists chain by chain, so most rules need no search.
+    let mut at = 0;
+    for (name, rule) in rules {
+        if table.chains.get(at).is_none_or(|chain| chain.name != name) {
+            let Some(found) = table.chains.iter().position(|chain| chain.name == name) else { continue };
+            at = found;
+        }
+        table.chains[at].rules.push(rule);
+    }
+    Ok(())
+}
+
+fn dump(kind: u16, table: Option<&Table>) -> Vec<u8> {
+    let mut out = Vec::new();
+    wire::message(&mut out, (kind, DUMP, 0), (table.map_or(0, |table| table.family as u8), 0), |out| {
+        if let Some(table) = table {
+            wire::attribute(out, TABLE_NAME, |out| out.extend(table.name.bytes().chain([0])));
+        }
+    });
+    out
+}
+
+fn chain(attributes: &[u8]) -> Chain {
+    let is_filter = text(attributes, CHAIN_TYPE) == "filter";
+    Chain {
+        name: text(attributes, CHAIN_NAME),
+        hook: wire::find(attributes, CHAIN_HOOK).map(|hook| match number(hook, HOOK_NUMBER) {
+            Some(1) if is_filter => Hook::Input,
+            Some(2) if is_filter => Hook::Forward,
+            _ => Hook::Other,
+        }),
+        has_drop_policy: number(attributes, CHAIN_POLICY) == Some(DROP),
+        is_used: number(attributes, CHAIN_USES) != Some(0),
+        rules: Vec::new(),
+    }
+}
+
+fn rule(attributes: &[u8]) -> Rule {
+    let mut rule = Rule { handle: handle(attributes, RULE_HANDLE), ..Rule::default() };
+    // User data is a list of type, length and value, in which a comment has the type 0 and comes first.
+    if let Some([0, _, comment @ ..]) = wire::find(attributes, RULE_USERDATA) {
+        rule.comment = until_nul(comment);
+    }
+    for (_, expression) in wire::attributes(wire::find(attributes, RULE_EXPRESSIONS).unwrap_or(&[])) {
+        let data = wire::find(expression, EXPRESSION_DATA).unwrap_or(&[]);
+        match text(expression, EXPRESSION_NAME).as_str() {
+            // A comparison is as specific as the expression that loaded its value.
+            "counter" | "log" | "cmp" => {}
+            "immediate" => {
+                rule.verdict = wire::dig(data, &IMMEDIATE_VERDICT).map(verdict).unwrap_or_default();
+            }
+            "reject" => rule.verdict = Verdict::Deny,
+            "target" if text(data, EXTENSION_NAME) == "REJECT" => rule.verdict = Verdict::Deny,
+            "match" if text(data, EXTENSION_NAME) == "comment" => rule.comment = text(data, EXTENSION_INFO),
+            "meta" if number(data, META_KEY) == Some(META_L4PROTO) => {
+                rule.condition = rule.condition.max(Condition::Protocol);
+            }
+            "payload" if is_ip_protocol(data) => rule.condition = rule.condition.max(Condition::Protocol),
+            _ => rule.condition = Condition::Specific,
+        }
+    }
+    rule
+}
+
+/// Whether a payload expression loads the protocol field of IPv4: base, offset and length.
+fn is_ip_protocol(data: &[u8]) -> bool {
+    [2, 3, 4].map(|kind| number(data, kind)) == [Some(1), Some(9), Some(1)]
+}
+
+fn verdict(data: &[u8]) -> Verdict {
+    match number(data, VERDICT_CODE).map(|code| i32::from_ne_bytes(code.to_ne_bytes())) {
+        Some(0) => Verdict::Deny,
+        Some(1) => Verdict::Accept,
+        Some(-3) => Verdict::Jump(text(data, VERDICT_CHAIN)),
+        Some(-4) => Verdict::Goto(text(data, VERDICT_CHAIN)),
+        Some(-5) => Verdict::Return,
+        _ => Verdict::Continue,
+    }
+}
+
+/// A string attribute; empty if it is missing.
+pub(crate) fn text(attributes: &[u8], kind: u16) -> String {
+    until_nul(wire::find(attributes, kind).unwrap_or(&[]))
+}
+
+fn until_nul(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes.split(|byte| *byte == 0).next().unwrap_or(&[])).into_owned()
+}
+
+fn number(attributes: &[u8], kind: u16) -> Option<u32> {
+    Some(u32::from_be_bytes(wire::find(attributes, kind)?.try_into().ok()?))
+}
+
+fn handle(attributes: &[u8], kind: u16) -> u64 {
+    wire::find(attributes, kind).and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_be_bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::netlink::Netlink;
+    use isopod_testkit::netns::{isolated, run};
+
+    /// In a network namespace, which needs root.
+    #[test]
+    fn reads_what_nft_wrote() {
+        let written = [
+            ("tcp dport 22 accept", Condition::Specific, Verdict::Accept),
+            ("counter jump other", Condition::Always, Verdict::Jump("other".into())),
+            ("meta l4proto tcp reject with tcp reset", Condition::Protocol, Verdict::Deny),
+            ("ip protocol udp goto other", Condition::Protocol, Verdict::Goto("other".into())),
+            ("log", Condition::Always, Verdict::Continue),
+            ("drop", Condition::Always, Verdict::Deny),
+            ("return comment last", Condition::Always, Verdict::Return),
+        ];
+        let table = isolated(|| {
+            run("nft add table ip t");
+            run("nft add chain ip t in { type filter hook input priority 0 ; policy drop ; }");
+            run("nft add chain ip t other");
+            for (rule, ..) in &written {
+                run(&format!("nft add rule ip t in {rule}"));
+            }
+            let read = |channel: &mut Channel| {
+                let mut table = tables(channel)?.remove(0);
+                read_rules(channel, &mut table).map(|()| table)
+            };
+            let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+            runtime.block_on(Netlink::default().with(read)).unwrap()
+        });
+        assert_eq!((table.family, table.name.as_str(), table.is_owned), (Family::Ip, "t", false));
+        let [input, other] = &table.chains[..] else { panic!("{table:?}") };
+        assert_eq!((input.hook, input.has_drop_policy), (Some(Hook::Input), true));
+        assert_eq!((other.hook, other.has_drop_policy, other.rules.len()), (None, false, 0));
+        let read: Vec<_> = input.rules.iter().map(|rule| (rule.condition, rule.verdict.clone())).collect();
+        assert_eq!(read, written.map(|(_, condition, verdict)| (condition, verdict)));
+        assert_eq!(input.rules[6].comment, "last");
+    }
+}
