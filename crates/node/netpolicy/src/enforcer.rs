@@ -3,6 +3,7 @@
 
 use crate::kernel::Kernel;
 use isopod_client::{EventRecorder, EventType, Store, object_reference};
+use isopod_netfilter::monitor::OwnTables;
 use isopod_netfilter::nft::{self, NftError};
 use isopod_netpolicy_core::{Key, Ruleset, TABLE};
 use k8s_openapi::api::core::v1::Pod;
@@ -10,7 +11,7 @@ use std::collections::BTreeSet;
 
 /// How policies are enforced on this node.
 pub(crate) enum Enforcer {
-    Nftables(Kernel),
+    Nftables(Kernel, OwnTables),
     /// Policies are not enforced. Holds the reason, and the pods that already got an event.
     Nobody {
         why: String,
@@ -20,7 +21,9 @@ pub(crate) enum Enforcer {
 
 impl Enforcer {
     pub(crate) async fn find() -> Self {
-        let Err(error) = nft::probe().await else { return Self::Nftables(Kernel::default()) };
+        let Err(error) = nft::probe().await else {
+            return Self::Nftables(Kernel::default(), OwnTables::new(TABLE));
+        };
         tracing::warn!(%error, "nftables is unavailable, network policies are not enforced on this node");
         // If only the `nft` binary is missing, the rules of an earlier run would otherwise stay forever.
         if let Err(error) = crate::purge().await {
@@ -37,7 +40,14 @@ impl Enforcer {
         recorder: &EventRecorder,
     ) -> Result<(), NftError> {
         match self {
-            Self::Nftables(kernel) => kernel.apply(rules).await,
+            Self::Nftables(kernel, tables) => {
+                let had_table = rules.has_table();
+                kernel.apply(rules).await?;
+                if rules.has_table() && !had_table {
+                    tables.record(kernel.netlink()).await;
+                }
+                Ok(())
+            }
             Self::Nobody { why, told } => {
                 let isolated: BTreeSet<Key> = rules.isolated().into_iter().cloned().collect();
                 for key in isolated.difference(told) {
@@ -60,15 +70,12 @@ impl Enforcer {
     }
 
     /// Whether the rules still exist. If not, the next [`sync`](Self::sync) does a full resync.
-    pub(crate) async fn check(&self, rules: &mut Ruleset) -> Result<bool, NftError> {
-        if !matches!(self, Self::Nftables(_)) || !rules.has_table() {
-            return Ok(true);
-        }
-        let tables = nft::run(&["list", "tables"], "").await?;
-        let there = tables.lines().any(|line| line.split(' ').next_back() == Some(TABLE));
+    pub(crate) async fn check(&mut self, rules: &mut Ruleset) -> bool {
+        let Self::Nftables(kernel, tables) = self else { return true };
+        let there = !rules.has_table() || tables.are_intact(kernel.netlink()).await;
         if !there {
             rules.forget();
         }
-        Ok(there)
+        there
     }
 }

@@ -17,6 +17,11 @@ impl Kernel {
         self.change(rules.take_changes()).await.inspect_err(|_| rules.forget())
     }
 
+    /// The netlink socket, for queries.
+    pub(crate) fn netlink(&mut self) -> &mut Netlink {
+        &mut self.netlink
+    }
+
     async fn change(&mut self, changes: Changes) -> Result<(), NftError> {
         let Changes { script, switch, sweep } = changes;
         for Step { text, messages } in [script, switch, sweep] {

@@ -7,7 +7,8 @@ use isopod_backoff::Backoff;
 use isopod_client::{EventRecorder, Informer, Informers, ObjectKey, Scope};
 use isopod_controller_manager_core::endpointslice::MANAGED_BY;
 use isopod_controller_manager_core::network_policy_peers::CONTROLLER;
-use isopod_netpolicy_core::{Key, Pod, Ruleset};
+use isopod_netfilter::monitor::{self, Monitor};
+use isopod_netpolicy_core::{Key, Pod, Ruleset, TABLE};
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
@@ -23,7 +24,7 @@ const REST: Duration = Duration::from_millis(5);
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(30);
 
-/// How often to check that the rules still exist.
+/// How often to check that the rules still exist, besides when the kernel reports a deletion.
 const CHECK_PERIOD: Duration = Duration::from_secs(60);
 
 /// The informers that resolve policy selectors. Started with the first policy.
@@ -143,6 +144,7 @@ pub(crate) async fn run(
     let mut follower = Follower { shared, policies, peers: None, rules };
     let (mut backoff, mut checked) = (Backoff::new(RETRY_MIN, RETRY_MAX), Instant::now());
     let mut waiting: Vec<PodWaiter> = Vec::new();
+    let mut deletions = Monitor::open(monitor::Scope::Deletions(TABLE));
     loop {
         if follower.peers.is_none() && !follower.policies.store().is_empty() {
             follower.peers = Some(Peers::start(config, informers, shared).await);
@@ -176,20 +178,16 @@ pub(crate) async fn run(
                 next = next.min(Instant::now() + pause);
             }
         }
+        let mut is_suspect = false;
         tokio::select! {
+            () = deletions.changed() => is_suspect = true,
             () = shared.wake.notified() => tokio::time::sleep(REST).await,
             () = tokio::time::sleep_until(next) => {}
         }
-        if checked.elapsed() >= CHECK_PERIOD {
+        if is_suspect || checked.elapsed() >= CHECK_PERIOD {
             checked = Instant::now();
-            match enforcer.check(&mut follower.rules).await {
-                Ok(true) => {}
-                Ok(false) => {
-                    tracing::warn!("network policy rules are missing from the kernel, restoring them")
-                }
-                Err(error) => {
-                    tracing::warn!(%error, "failed to check network policy rules")
-                }
+            if !enforcer.check(&mut follower.rules).await {
+                tracing::warn!("network policy rules are missing from the kernel, restoring them");
             }
         }
     }

@@ -12,6 +12,7 @@ use isopod_backoff::Backoff;
 use isopod_client::{
     Change, EventRecorder, EventType, Informer, Informers, ObjectKey, Scope, object_reference,
 };
+use isopod_netfilter::monitor::{self, Monitor};
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::ServiceCIDR;
@@ -209,6 +210,7 @@ pub(crate) async fn run(
     let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
     let mut is_first = true;
     let mut checked = Instant::now();
+    let mut deletions = Monitor::open(monitor::Scope::Deletions(isopod_proxy_core::TABLE));
     let mut dns = config.local_dns.as_ref().map(|dns| dns.listening.clone());
     if let Some(dns) = &mut dns {
         sources.set_dns(&mut proxier, dns.borrow_and_update().clone());
@@ -244,13 +246,11 @@ pub(crate) async fn run(
             () = at(next_try) => {}
             () = at(check_due(config, checked)) => {
                 checked = Instant::now();
-                match proxier.backend.check().await {
-                    Ok(true) => {}
-                    Ok(false) => tracing::warn!(%mode, "Service rules are missing from the kernel, restoring them"),
-                    Err(error) => {
-                        tracing::warn!(error = %error, "failed to check Service rules");
-                    }
-                }
+                check(mode, &mut proxier).await;
+            }
+            // A pending retry is a full resync anyway.
+            () = deletions.changed(), if mode == Mode::Nftables && next_try.is_none() => {
+                check(mode, &mut proxier).await;
             }
         }
     }
@@ -258,6 +258,15 @@ pub(crate) async fn run(
         sources.hand_over_dns(config, &mut proxier).await;
     }
     Ok(())
+}
+
+/// Makes the next sync a full one if the kernel has lost rules.
+async fn check(mode: Mode, proxier: &mut Proxier<'_>) {
+    match proxier.backend.check().await {
+        Ok(true) => {}
+        Ok(false) => tracing::warn!(%mode, "Service rules are missing from the kernel, restoring them"),
+        Err(error) => tracing::warn!(%error, "failed to check Service rules"),
+    }
 }
 
 /// Runs after the first sync, which has loaded the conntrack module in nftables mode.

@@ -11,6 +11,7 @@ pub use kernel::Kernel;
 use crate::backend::{Backend, Failure, SyncOutcome};
 use crate::tracked;
 use futures::future::BoxFuture;
+use isopod_netfilter::monitor::OwnTables;
 use isopod_proxy_core::input::{Endpoint, Family, NodeView, Protocol, Service};
 use isopod_proxy_core::{Flows, Frontend, FrontendTable, Ruleset, Transaction, frontends, plan};
 use own_ports::OwnPorts;
@@ -19,6 +20,7 @@ use own_ports::OwnPorts;
 pub(crate) struct Nftables {
     rules: Ruleset,
     kernel: Kernel,
+    tables: OwnTables,
     own_ports: OwnPorts,
     /// The UDP frontends, for finding stale conntrack entries.
     udp: FrontendTable,
@@ -32,7 +34,8 @@ impl Nftables {
     pub(crate) fn new(view: NodeView) -> Self {
         let (rules, kernel) = (Ruleset::new(view), Kernel::default());
         let (own_ports, udp) = (OwnPorts::new(), FrontendTable::default());
-        Self { rules, kernel, own_ports, udp, needs_full: true, conntrack_told: false }
+        let tables = OwnTables::new(isopod_proxy_core::TABLE);
+        Self { rules, kernel, tables, own_ports, udp, needs_full: true, conntrack_told: false }
     }
 
     async fn apply(&mut self) -> Result<SyncOutcome, Failure> {
@@ -46,6 +49,9 @@ impl Nftables {
             self.needs_full = true;
             self.kernel.apply(&change).await?;
             self.needs_full = false;
+            if change.full {
+                self.tables.record(self.kernel.netlink()).await;
+            }
             changes = change.elements.len().max(1);
         }
         // Also if no rule changed: a terminating endpoint that got no new clients may be gone.
@@ -110,7 +116,7 @@ impl Backend for Nftables {
 
     fn check(&mut self) -> BoxFuture<'_, Result<bool, Failure>> {
         Box::pin(async move {
-            let mut there = true;
+            let mut there = self.tables.are_intact(self.kernel.netlink()).await;
             for family in self.rules.view().families.clone() {
                 there &= self.kernel.has_rules(family).await?;
             }
