@@ -5,9 +5,9 @@ use anyhow::{Context, Result};
 use isopod_client::{EventRecorder, Informers};
 use isopod_cri::{PodNetwork, RuntimeService};
 use isopod_netpolicy::Sandbox;
-use isopod_network::Network;
 use isopod_network::addresses::Addresses;
 use isopod_network::cni::{self, Cni};
+use isopod_network::{Network, firewall};
 use isopod_runtime::Runtime;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -72,6 +72,24 @@ impl NodeNetwork {
         let Self::BuiltIn(network) = self else { return };
         let (network, objects, stop) = (network.clone(), informers.get(), shutdown.clone());
         tokio::spawn(async move { stop.run_until_cancelled(network.follow_service_cidrs(objects)).await });
+    }
+
+    /// Keeps the built-in network's rules, in its own tables and in the host firewall, until `shutdown`.
+    pub(super) fn keep_rules(&self, manage_firewall: bool, data_dir: &Path, shutdown: &CancellationToken) {
+        let (network, state_dir) = (self.built_in().cloned(), data_dir.join(NETWORK));
+        if let Some(network) = network.clone() {
+            let stop = shutdown.clone();
+            tokio::spawn(async move { stop.run_until_cancelled(network.keep_rules()).await });
+        }
+        tokio::spawn(shutdown.clone().run_until_cancelled_owned(async move {
+            let result = match network.filter(|_| manage_firewall) {
+                Some(network) => firewall::maintain(&network).await,
+                None => firewall::remove(&state_dir).await,
+            };
+            if let Err(error) = result {
+                warn!(error = error.report(), "failed to update the host firewall");
+            }
+        }));
     }
 
     /// Releases the IP addresses of sandboxes that no longer exist.

@@ -83,6 +83,9 @@ pub enum Error {
     /// Rules could not be removed.
     #[error("failed to remove the pod network's nftables rules")]
     Tables(#[source] isopod_netfilter::netlink::NetlinkError),
+    /// The host firewall cannot be read or changed.
+    #[error(transparent)]
+    Firewall(crate::firewall::FirewallError),
     /// The node uses CNI plugins, and none are configured.
     #[error("cni plugin not initialized: no network configuration in {0}")]
     NoCniConfig(PathBuf),

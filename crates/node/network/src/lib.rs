@@ -13,7 +13,7 @@
 //! is created idempotently, so a new process adopts what the previous one left, and [`purge`] removes all of it.
 //!
 //! NetworkPolicies use a separate table, owned by `isopod-netpolicy`; no rule here prevents another table from dropping
-//! a packet. For nodes without nftables, see [`ruleless`].
+//! a packet. For nodes without nftables, see [`ruleless`]; for hosts with a firewall, see [`firewall`].
 //!
 //! Calls that enter another network namespace run on a dedicated thread ([`netns`]), never on an async runtime worker.
 
@@ -22,6 +22,7 @@ mod attach;
 pub mod check;
 pub mod cni;
 mod error;
+pub mod firewall;
 mod forward;
 pub mod host;
 pub mod host_ports;

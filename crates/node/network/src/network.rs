@@ -3,10 +3,12 @@
 use crate::addresses::{Addresses, Lease, gateway};
 use crate::loopback::LoopbackPorts;
 use crate::ruleless::UserspaceFallback;
-use crate::{BRIDGE, Error, host_ports, links, rules, sources, sysctl, udp};
+use crate::{BRIDGE, Error, TABLE, host_ports, links, rules, sources, sysctl, udp};
 use futures::future::BoxFuture;
 use ipnet::IpNet;
+use isopod_backoff::Backoff;
 use isopod_client::EventRecorder;
+use isopod_netfilter::monitor::{Monitor, OwnTables, Scope};
 use isopod_netfilter::netlink::Netlink;
 use isopod_netfilter::nft;
 use isopod_netfilter::sets::{self, Element, Verb};
@@ -15,7 +17,12 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use tokio::sync::watch;
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
+
+/// Backoff after a failure to restore the rules.
+const RETRY_MIN: Duration = Duration::from_secs(1);
+const RETRY_MAX: Duration = Duration::from_secs(30);
 
 /// Configuration of the pod network.
 #[derive(Debug, Clone)]
@@ -43,12 +50,14 @@ pub struct Network {
     ranges: watch::Sender<Vec<IpNet>>,
     /// The Service CIDRs beyond the configured ones.
     pub(crate) added_service_cidrs: parking_lot::Mutex<Vec<IpNet>>,
+    /// Wakes the task that maintains the host firewall.
+    pub(crate) service_cidrs_changed: Notify,
     /// The fallback for nodes without nftables.
     pub(crate) ruleless: Option<UserspaceFallback>,
     /// The host ports on loopback, which nftables cannot serve.
     pub(crate) loopback: LoopbackPorts,
     /// Held while rules are written, so that full and incremental updates stay in order.
-    rules: tokio::sync::Mutex<()>,
+    rules: tokio::sync::Mutex<OwnTables>,
     /// Whether the kernel enforces pods' source addresses (anti-spoofing).
     guards_sources: AtomicBool,
     /// Held while the bridge is changed.
@@ -92,7 +101,8 @@ impl Network {
                 addresses: Mutex::new(addresses),
                 ranges: watch::channel(Vec::new()).0,
                 added_service_cidrs: parking_lot::Mutex::default(),
-                rules: tokio::sync::Mutex::default(),
+                service_cidrs_changed: Notify::new(),
+                rules: tokio::sync::Mutex::new(OwnTables::new(TABLE)),
                 guards_sources: AtomicBool::new(true),
                 bridge: tokio::sync::Mutex::default(),
                 netfilter: tokio::sync::Mutex::default(),
@@ -248,11 +258,47 @@ impl Network {
         if self.ruleless.is_some() {
             return Ok(());
         }
-        let _guard = self.rules.lock().await;
-        self.write_rules_locked().await
+        self.write_rules_locked(&mut *self.rules.lock().await).await
     }
 
-    async fn write_rules_locked(&self) -> Result<(), Error> {
+    /// Restores the rules whenever another program deletes or replaces them. Never returns.
+    pub fn keep_rules(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if self.ruleless.is_some() {
+                return std::future::pending().await;
+            }
+            let mut monitor = Monitor::open(Scope::Deletions(TABLE));
+            loop {
+                let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
+                while let Err(error) = self.restore_rules().await {
+                    tracing::warn!(error = error.report(), "failed to restore pod network rules, retrying");
+                    tokio::time::sleep(backoff.next_delay()).await;
+                }
+                monitor.changed().await;
+            }
+        })
+    }
+
+    async fn restore_rules(&self) -> Result<(), Error> {
+        let mut tables = self.rules.lock().await;
+        if tables.are_intact(&mut *self.netfilter.lock().await).await {
+            return Ok(());
+        }
+        tracing::warn!("pod network rules are missing from the kernel, restoring them");
+        self.write_rules_locked(&mut tables).await?;
+        drop(tables);
+        // Flows that began without the rules would bypass host ports for as long as they last.
+        self.end_stale_udp().await;
+        Ok(())
+    }
+
+    async fn write_rules_locked(&self, tables: &mut OwnTables) -> Result<(), Error> {
+        self.create_tables().await?;
+        tables.record(&mut *self.netfilter.lock().await).await;
+        Ok(())
+    }
+
+    async fn create_tables(&self) -> Result<(), Error> {
         let (script, sources) = {
             let addresses = self.addresses();
             let leases = addresses.leases();
@@ -287,11 +333,11 @@ impl Network {
         if self.ruleless.is_some() || !self.guards_sources.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let _guard = self.rules.lock().await;
+        let mut tables = self.rules.lock().await;
         let changed = sets::change(&mut *self.netfilter.lock().await, verb, &elements).await;
         if let Err(error) = changed {
             tracing::warn!(%error, "failed to update anti-spoofing rules, rewriting all of them");
-            self.write_rules_locked().await?;
+            self.write_rules_locked(&mut tables).await?;
         }
         Ok(())
     }
@@ -302,10 +348,10 @@ impl Network {
         if script.is_empty() {
             return Ok(());
         }
-        let _guard = self.rules.lock().await;
+        let mut tables = self.rules.lock().await;
         if let Err(error) = nft::apply(script).await {
             tracing::warn!(error = %error, "failed to update host port rules, rewriting all of them");
-            self.write_rules_locked().await?;
+            self.write_rules_locked(&mut tables).await?;
         }
         Ok(())
     }

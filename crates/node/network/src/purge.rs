@@ -1,22 +1,24 @@
 //! Removing every trace of the pod network.
 
-use crate::{Error, TABLE, links, overlay, ruleless, wireguard};
+use crate::{Error, TABLE, firewall, links, overlay, ruleless, wireguard};
 use futures::future::BoxFuture;
 use isopod_netfilter::tables;
 use std::path::Path;
 
-/// Removes the tables, links, routes and files of the pod network. Continues after errors and returns the first.
+/// Removes the tables, firewall rules, links, routes and files of the pod network. Continues after errors and returns
+/// the first.
 pub fn purge(state_dir: &Path) -> BoxFuture<'_, Result<(), Error>> {
     Box::pin(async move {
         let mut failures = Vec::new();
         for table in [TABLE, overlay::TABLE] {
             failures.extend(tables::remove(table).await.err().map(Error::Tables));
         }
+        failures.extend(firewall::remove(state_dir).await.err());
         failures.extend(purge_links().await.err());
         failures.extend(crate::host::set_offline_address(None).await.err());
         failures.extend(removed(std::fs::remove_dir_all(state_dir.join("addresses")), state_dir).err());
         failures.extend(removed(std::fs::remove_file(state_dir.join("pod-cidrs")), state_dir).err());
-        for file in [wireguard::KEY_FILE, wireguard::PLACES_FILE] {
+        for file in [wireguard::KEY_FILE, wireguard::PLACES_FILE, firewall::RECORD_FILE] {
             failures.extend(removed(std::fs::remove_file(state_dir.join(file)), state_dir).err());
         }
         let records = crate::loopback::records(state_dir);

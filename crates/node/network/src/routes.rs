@@ -14,6 +14,8 @@ use futures::future::BoxFuture;
 use ipnet::IpNet;
 use isopod_backoff::Backoff;
 use isopod_client::{Event, Watch};
+use isopod_netfilter::monitor::{Monitor, OwnTables, Scope};
+use isopod_netfilter::netlink::Netlink;
 use k8s_openapi::api::core::v1::Node;
 use kube::{Client, ResourceExt};
 use rtnetlink::MulticastGroup;
@@ -65,6 +67,7 @@ pub fn run(
         let mut ready = false;
         let mut due = Instant::now() + RESYNC;
         let mut keeper = RouteSyncer::new(handle, config);
+        let mut guard_deletions = Monitor::open(Scope::Deletions(overlay::TABLE));
         loop {
             tokio::select! {
                 () = shutdown.cancelled() => return Ok(()),
@@ -78,6 +81,11 @@ pub fn run(
                     }
                 }
                 () = changed(&mut keeper.wireguard) => due = due.min(Instant::now() + SETTLE),
+                () = guard_deletions.changed() => {
+                    if keeper.has_lost_guard().await {
+                        due = Instant::now();
+                    }
+                }
                 Some((change, _)) = changes.next() => {
                     if !matters(&change.payload) { continue; }
                     due = due.min(Instant::now() + SETTLE);
@@ -133,6 +141,9 @@ struct RouteSyncer {
     unreached: BTreeSet<Key>,
     look: Instant,
     backoff: Backoff,
+    /// The table that guards the VXLAN port, while the overlay exists.
+    guard: Option<OwnTables>,
+    netfilter: Netlink,
 }
 
 impl RouteSyncer {
@@ -145,7 +156,14 @@ impl RouteSyncer {
             unreached: BTreeSet::new(),
             look: Instant::now(),
             backoff: Backoff::new(LOOK_MIN, LOOK_MAX),
+            guard: None,
+            netfilter: Netlink::default(),
         }
+    }
+
+    async fn has_lost_guard(&mut self) -> bool {
+        let Some(guard) = &self.guard else { return false };
+        !guard.are_intact(&mut self.netfilter).await
     }
 
     async fn sync(&mut self, nodes: &BTreeMap<String, Peer>) {
@@ -208,6 +226,7 @@ impl RouteSyncer {
             );
         }
         let Some(node) = own_node else {
+            self.guard = None;
             overlay::remove(&handle).await?;
             return install(&handle, wanted).await;
         };
@@ -222,6 +241,7 @@ impl RouteSyncer {
             }
         };
         if ways.tunnels.is_empty() {
+            self.guard = None;
             overlay::remove(&handle).await?;
         } else {
             let end = overlay::End {
@@ -231,8 +251,10 @@ impl RouteSyncer {
             };
             let all: BTreeSet<IpAddr> =
                 peers.iter().flat_map(|peer| peer.addresses.iter().copied()).collect();
-            let link = overlay::bring(&handle, &end, &ways, &all).await?;
-            through(&mut ways.tunnels.keys().copied(), link);
+            let brought = overlay::bring(&handle, &end, &ways, &all).await;
+            // Also after a failure, or the table's replacement would count as its loss and cause another sync.
+            self.guard.insert(OwnTables::new(overlay::TABLE)).record(&mut self.netfilter).await;
+            through(&mut ways.tunnels.keys().copied(), brought?);
         }
         // A WireGuard failure must not break the other routes.
         match self.seal(node, &ways, &gateways).await {

@@ -72,6 +72,7 @@ impl Network {
             if before == added {
                 return Ok(());
             }
+            self.service_cidrs_changed.notify_one();
             let written = self.write_rules().await;
             if written.is_err() {
                 *self.added_service_cidrs.lock() = before;
