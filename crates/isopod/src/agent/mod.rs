@@ -146,6 +146,7 @@ pub(crate) async fn start_node(
     config.node_dns = dns.map(|dns| dns.listening);
     let network = NodeNetwork::start(&node, client.clone()).await?;
     crate::run_dir::claim(&node.data_dir, &node.run_dir)?;
+    network.keep_rules(node.flags.manage_firewall, &node.data_dir, shutdown);
     let policies = Policies::default();
     let is_enforced = !node.components.disable_network_policy;
     if !is_enforced {

@@ -57,6 +57,9 @@ pub(crate) async fn run(args: TokenArgs) -> Result<()> {
                 false => tokens::create_for_server(&client, data_dir, now, ttl).await?,
             };
             println!("{token}");
+            if let Some(hint) = isopod_network::firewall::other_nodes_hint().await {
+                eprintln!("note: {hint}");
+            }
         }
         TokenCommand::List => {
             let known = tokens::list(&client).await?;

@@ -47,6 +47,9 @@ pub(crate) struct NodeFlags {
         help_heading = "Networking"
     )]
     pub(crate) cni_bin_dir: Vec<PathBuf>,
+    /// Keep rules that accept pod traffic in the host's firewall, such as Docker's, ufw or firewalld
+    #[arg(long, switch = true, help_heading = "Networking")]
+    pub(crate) manage_firewall: bool,
     #[command(flatten)]
     pub(crate) images: ImageFlags,
     #[command(flatten)]

@@ -22,6 +22,7 @@ mod diagnosis;
 mod dns;
 mod durability;
 mod etcdutl;
+mod firewall;
 mod full_store;
 mod host;
 mod images;
