@@ -18,6 +18,7 @@ use crate::cdi;
 use crate::client::blocking;
 use crate::clock::now;
 use crate::error::{Context, Error};
+use crate::handlers::is_gvisor;
 use crate::image_mounts;
 use crate::images::{ImageConfig, ImageRecord, User, remove_tree, resolve_user};
 use crate::record::{ContainerRecord, save, save_container};
@@ -150,6 +151,10 @@ impl Inner {
         }
         let namespaces = self.namespaces(sandbox, config)?;
         record.shared_pids = namespaces.pid != PidNamespace::New;
+        let gvisor = oci_runtime.as_deref().is_some_and(is_gvisor);
+        if gvisor && record.shared_pids {
+            return Err(Error::invalid("a container under gVisor cannot share a PID namespace"));
+        }
         record.stop_signal = stop_signal(config, &image_config);
         (record.uid, record.gid) = (user.uid, user.gid);
         let legacy_shim = oci_runtime.is_none() && !sandbox.record.lock().shim_prepares_rootfs;
@@ -190,6 +195,13 @@ impl Inner {
             legacy_shim,
         };
         let (mut spec, staged) = build(&input)?;
+        if gvisor {
+            // gVisor has its own hostname, and would look for a sandbox to join if it knew that this is part of a pod.
+            spec["hostname"] = json!(input.hostname);
+            if let Some(annotations) = spec["annotations"].as_object_mut() {
+                annotations.remove("io.kubernetes.cri.container-type");
+            }
+        }
         if let Some(hooks) = hooks {
             spec["hooks"] = hooks;
         }
@@ -271,6 +283,7 @@ impl Inner {
             return Err(Error::Precondition(format!("sandbox {} is not running", container.sandbox.id)));
         }
         let start = {
+            let oci_runtime = self.oci_runtime(&container.sandbox)?;
             let config = container.config.read();
             Start {
                 id: container.id.clone(),
@@ -282,7 +295,8 @@ impl Inner {
                 stdin: config.stdin,
                 stdin_once: config.stdin_once,
                 shared_pids: record.shared_pids,
-                oci_runtime: self.oci_runtime(&container.sandbox)?,
+                gvisor: oci_runtime.as_deref().is_some_and(is_gvisor),
+                oci_runtime,
             }
         };
         match container.sandbox.shim.start(start).await {

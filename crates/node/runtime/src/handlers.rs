@@ -1,7 +1,7 @@
 //! RuntimeClass handlers: selects the OCI runtime of a pod, either the built-in one or one installed on the host.
 //!
-//! Only runtimes whose containers are processes on the host kernel are supported, because the shim enters their
-//! namespaces for `exec`.
+//! Apart from gVisor, only runtimes whose containers are processes on the host kernel are supported, because the shim
+//! enters their namespaces for `exec`.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -11,17 +11,25 @@ use isopod_cri::v1::{RuntimeHandler, RuntimeHandlerFeatures};
 use crate::Error;
 
 /// The usual handler names in containerd configurations, and their binaries.
-const PROGRAMS: [(&str, &str); 5] = [
+const PROGRAMS: [(&str, &str); 6] = [
     ("crun", "crun"),
     ("nvidia", "nvidia-container-runtime"),
     ("nvidia-cdi", "nvidia-container-runtime.cdi"),
     ("nvidia-legacy", "nvidia-container-runtime.legacy"),
+    ("runsc", "runsc"),
     ("youki", "youki"),
 ];
 /// The name of the directory of custom handlers.
 const CUSTOM: &str = "runtime-handlers";
 /// The handler names of the built-in runtime, which creates the same containers as runc.
 const BUILT_IN: [&str; 2] = ["", "runc"];
+
+/// Whether a handler's program is gVisor's `runsc`, a link to it, or a script whose name starts like it.
+pub(crate) fn is_gvisor(program: &Path) -> bool {
+    let is_named =
+        |path: &Path| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("runsc"));
+    is_named(program) || program.canonicalize().is_ok_and(|target| is_named(&target))
+}
 
 /// Where OCI runtimes are found.
 #[derive(Debug, Clone)]
@@ -108,5 +116,9 @@ mod tests {
         assert!(handlers.program("sh").is_err() && handlers.program("../sh").is_err());
         let names: Vec<String> = handlers.list(true).into_iter().map(|handler| handler.name).collect();
         assert_eq!(names, ["", "runc", "crun", "wasm"]);
+        std::fs::write(dir.path().join("runsc"), "").unwrap();
+        std::os::unix::fs::symlink(dir.path().join("runsc"), custom.join("gvisor")).unwrap();
+        let is_sandboxed = |handler| is_gvisor(&handlers.program(handler).unwrap().unwrap());
+        assert_eq!(["runsc", "gvisor", "wasm"].map(is_sandboxed), [true, true, false]);
     }
 }

@@ -26,7 +26,7 @@ pub(crate) enum ShimError {
     /// The new process failed before `execve`, and wrote this message to its status pipe.
     #[error("{message}")]
     Exec { message: String },
-    #[error("{} create: {status}; its message is in the container's log", runtime.display())]
+    #[error("{} create: {status}", runtime.display())]
     OciCreate { runtime: PathBuf, status: ExitStatus },
     #[error("{stderr}")]
     OciStart { stderr: String },

@@ -9,6 +9,34 @@ use super::create::{Report, Stdio, report};
 use super::error::{FailedTo, ShimError};
 use super::protocol::{Start, receive};
 
+/// The runtime's state, below the shim's directory.
+const ROOT: &str = "oci";
+
+/// The runtime with its global flags.
+pub(super) fn command(runtime: &Path, start: &Start, dir: &Path) -> Command {
+    let mut command = Command::new(runtime);
+    command.arg("--root").arg(dir.join(ROOT)).args(start.gvisor.then_some("--network=host"));
+    command
+}
+
+/// Removes what a runtime has stored about a container: a directory or files, named after its ID.
+pub(super) fn remove_state(dir: &Path, id: &str) {
+    for entry in std::fs::read_dir(dir.join(ROOT)).into_iter().flatten().flatten() {
+        if entry.file_name().to_string_lossy().contains(id) {
+            let _ = std::fs::remove_dir_all(entry.path()).or_else(|_| std::fs::remove_file(entry.path()));
+        }
+    }
+}
+
+/// Adds to an error what the runtime has written to the container's standard error, a non-blocking pipe.
+pub(super) fn explain(message: String, stderr: Option<&OwnedFd>) -> String {
+    let mut buffer = [0u8; 4096];
+    match stderr.and_then(|pipe| nix::unistd::read(pipe, &mut buffer).ok()) {
+        Some(length @ 1..) => format!("{message}: {}", String::from_utf8_lossy(&buffer[..length]).trim()),
+        _ => message,
+    }
+}
+
 /// Creates and starts the container. The runtime exits, and the shim adopts the container's first process.
 pub(crate) fn create(
     runtime: &Path,
@@ -18,12 +46,12 @@ pub(crate) fn create(
     dir: &Path,
 ) -> Result<(), ShimError> {
     let name = runtime.display();
-    let root = dir.join("oci");
+    let root = dir.join(ROOT);
     std::fs::create_dir_all(&root).failed_to(format_args!("create {}", root.display()))?;
     std::env::set_current_dir(dir).failed_to(format_args!("enter {}", dir.display()))?;
     let pid_file = root.join(format!("{}.pid", start.id));
-    let mut command = Command::new(runtime);
-    command.arg("--root").arg(&root).arg("create").arg("--bundle").arg(&start.bundle);
+    let mut command = command(runtime, start, dir);
+    command.arg("create").arg("--bundle").arg(&start.bundle);
     command.arg("--pid-file").arg(&pid_file);
     let listener = match start.tty {
         true => {
@@ -55,9 +83,7 @@ pub(crate) fn create(
     let pid = std::fs::read_to_string(&pid_file).failed_to(format_args!("read {}", pid_file.display()))?;
     let pid = pid.trim().parse().failed_to(format_args!("read {}", pid_file.display()))?;
     let _ = std::fs::remove_file(&pid_file);
-    let output = Command::new(runtime)
-        .arg("--root")
-        .arg(&root)
+    let output = self::command(runtime, start, dir)
         .arg("start")
         .arg(&start.id)
         .output()

@@ -14,6 +14,7 @@ mod device_filter;
 mod error;
 mod exec;
 mod external;
+mod gvisor;
 mod init;
 mod logs;
 mod process;

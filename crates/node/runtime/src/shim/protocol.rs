@@ -81,6 +81,9 @@ pub(crate) struct Start {
     pub(crate) shared_pids: bool,
     /// An OCI runtime to use instead of the built-in one.
     pub(crate) oci_runtime: Option<PathBuf>,
+    /// That runtime is gVisor's `runsc`.
+    #[serde(default)]
+    pub(crate) gvisor: bool,
 }
 
 /// A process to run in a container. The descriptors of its streams come with the request, in the order

@@ -18,6 +18,8 @@ use super::container::{Container, make_streams, nanos};
 use super::create::{Report, Stdio, create, in_child};
 use super::error::{FailedTo, ShimError};
 use super::exec::{Target, exec};
+use super::external;
+use super::gvisor::Runsc;
 use super::logs::{Log, Stream};
 use super::protocol::{Call, Exec, Exit, Reply, Request, Start, Streams, VERSION, receive};
 use crate::cgroup::{Cgroups, pause};
@@ -212,11 +214,16 @@ impl Shim {
             if let Some(pid) = conn.kill_on_close
                 && self.execs.contains_key(&pid)
             {
+                self.gvisor_containers().for_each(|runsc| runsc.kill_exec(pid));
                 // It leads a process group of its own.
                 let _ = kill(Pid::from_raw(-pid), Signal::SIGKILL);
                 let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
             }
         }
+    }
+
+    fn gvisor_containers(&self) -> impl Iterator<Item = Runsc<'_>> {
+        self.containers.values().filter_map(|container| Runsc::of(&container.start, &self.dir))
     }
 
     fn reply(&mut self, conn: u64, reply: &Reply, fds: Vec<OwnedFd>) {
@@ -255,7 +262,7 @@ impl Shim {
                     return self.fail(conn, format!("container {id} is running"));
                 }
                 self.containers.remove(&id);
-                let _ = std::fs::remove_dir_all(self.dir.join("oci").join(&id));
+                external::remove_state(&self.dir, &id);
                 self.reply(conn, &Reply::Done, Vec::new());
             }
             Call::Shutdown => {
@@ -328,7 +335,7 @@ impl Shim {
         }
         let dir = self.dir.clone();
         let child = in_child(|to| match &start.oci_runtime {
-            Some(runtime) => super::external::create(runtime, &start, theirs, to, &dir),
+            Some(runtime) => external::create(runtime, &start, theirs, to, &dir),
             None => create(&start, theirs, to, &dir),
         });
         match child {
@@ -354,7 +361,11 @@ impl Shim {
         let mut take = |wanted: bool| if wanted { fds.next() } else { None };
         let stdio =
             Stdio { stdin: take(request.stdin), stdout: take(request.stdout), stderr: take(request.stderr) };
-        match in_child(|to| exec(&request, &target, stdio, to)) {
+        let child = in_child(|to| match Runsc::of(&container.start, &self.dir) {
+            Some(runsc) => runsc.exec(&request, stdio, to),
+            None => exec(&request, &target, stdio, to),
+        });
+        match child {
             Ok((reports, pid)) => {
                 self.jobs.push(Job { pid, reports, conn, terminal: None, work: JobKind::Exec { request } });
             }
@@ -411,11 +422,14 @@ impl Shim {
         };
         match report {
             Report::Terminal => job.terminal = fds.pop(),
-            Report::Failed { message } => {
+            Report::Failed { mut message } => {
                 let job = self.jobs.swap_remove(i);
-                if let JobKind::Start { start, .. } = &job.work {
+                if let JobKind::Start { start, ours, .. } = &job.work {
                     self.cgroups.kill(&start.cgroup);
-                    let _ = std::fs::remove_dir_all(self.dir.join("oci").join(&start.id));
+                    if start.oci_runtime.is_some() {
+                        external::remove_state(&self.dir, &start.id);
+                        message = external::explain(message, ours.stderr.as_ref());
+                    }
                 }
                 self.fail(job.conn, message);
             }
@@ -497,6 +511,7 @@ impl Shim {
 
     fn ended(&mut self, pid: i32, mut exit: Exit) {
         if let Some(conn) = self.execs.remove(&pid) {
+            self.gvisor_containers().for_each(|runsc| runsc.forget_exec(pid));
             return self.reply(conn, &Reply::Exited(exit), Vec::new());
         }
         let found = self.containers.iter().find(|(_, c)| c.state.pid == pid && c.state.exit.is_none());
