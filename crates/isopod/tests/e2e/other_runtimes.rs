@@ -202,7 +202,9 @@ impl Drop for Node {
         let mut purge = Command::new(binary());
         purge.args(["down", "--purge", "--data-dir"]).arg(self.directory.join("data"));
         purge.arg("--run-dir").arg(self.directory.join("run")).env("HOME", &self.directory);
-        if let Err(error) = run_ok(&mut purge) {
+        if self.directory.join("data").exists()
+            && let Err(error) = run_ok(&mut purge)
+        {
             eprintln!("purge of a test node failed: {error:#}");
         }
         for containerd in &mut self.running {
@@ -250,5 +252,38 @@ fn pods_live_on_containerd() -> Result<()> {
         let log = || std::fs::read_to_string(node.directory.join("kubelet.log")).unwrap_or_default();
         result.with_context(log).with_context(|| version.to_owned())?;
     }
+    Ok(())
+}
+
+#[test]
+fn a_server_runs_its_pods_on_containerd_until_it_is_taken_down() -> Result<()> {
+    sandbox!();
+    let mut cluster = Cluster::prepare(binary(), &ClusterOptions::default())?;
+    let mut node = Node { directory: cluster.directory.path().join("containerd"), running: Vec::new() };
+    std::fs::create_dir(&node.directory)?;
+    node.containerd(&cluster.host, "containerd-2.1")?;
+    let endpoint = format!("unix://{}", node.socket().display());
+    cluster.add_flag(&format!("--container-runtime-endpoint={endpoint}"));
+    cluster.launch()?;
+    cluster.wait_ready()?;
+    let deny = "{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: deny}, spec: {podSelector: {}}}";
+    cluster.apply(&format!("---\n{deny}"))?;
+    let pod = ["run", "seen", "--image", BUSYBOX, "--", "sleep", "1000"];
+    eventually("the pod is created", MINUTE, || cluster.kubectl(&pod).is_ok())?;
+    cluster.kubectl(&["wait", "--for=condition=Ready", "pod/seen", "--timeout=60s"])?;
+    ensure!(cluster.kubectl(&["exec", "seen", "--", "hostname"])? == "seen\n");
+    let names = || sandboxes(&node.socket(), async |_, sandbox| sandbox.metadata.unwrap_or_default().name);
+    ensure!(names()? == ["seen"]);
+    let ip = cluster.kubectl(&["get", "pod", "seen", "-o", "jsonpath={.status.podIP}"])?;
+    eventually("the pod is isolated", MINUTE, || {
+        let rules = run_ok(cluster.host.command("nft").args(["list", "table", "ip", "isopod-policy"]));
+        rules.is_ok_and(|rules| rules.contains(&ip))
+    })?;
+
+    cluster.terminate()?;
+    let forgotten = run(&mut cluster.isopod_command(&["server"], &[]), None)?;
+    ensure!(!forgotten.ok && forgotten.err.contains(&format!("were started on {endpoint}")), "{forgotten:?}");
+    cluster.isopod(&["down"], &[])?;
+    ensure!(names()?.is_empty());
     Ok(())
 }
