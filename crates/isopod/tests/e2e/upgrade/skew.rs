@@ -137,5 +137,14 @@ fn mixed_versions_work_under_load() -> Result<()> {
     let failed: Vec<&str> = log.lines().skip(earlier).filter(|line| *line != "served").collect();
     println!("{} requests to the Service", log.lines().count() - earlier);
     ensure!(failed.is_empty(), "requests to the Service failed: {failed:?}");
+
+    // With one of three servers down, no other may restart.
+    isopod_testkit::run_ok(&mut machines[1].isopod("down"))?;
+    until("quorum without node-2", PATIENCE, || first.kubectl("get --raw /readyz"))?;
+    first.failed_upgrade(
+        &old,
+        &["--skip=node-2", "--timeout=1s"],
+        "would lose quorum while node-2 is down",
+    )?;
     Ok(())
 }
