@@ -38,6 +38,15 @@ pub(crate) enum ImageCommand {
     },
 }
 
+fn require_built_in_runtime(data_dir: &Path) -> Result<()> {
+    if let Some(endpoint) = crate::agent::external_runtime(data_dir) {
+        bail!(
+            "this node's images are stored by {endpoint}: manage them with that runtime's tools, such as ctr"
+        );
+    }
+    Ok(())
+}
+
 fn open(directories: &Directories) -> Result<ImageStore> {
     let root = directories.data_dir.join(RUNTIME);
     ImageStore::open(&root).with_context(|| format!("failed to open the image store in {}", root.display()))
@@ -47,11 +56,7 @@ fn open(directories: &Directories) -> Result<ImageStore> {
 pub(crate) fn run(args: ImageArgs) -> Result<()> {
     let data_dir = &args.directories.data_dir;
     crate::data_dir::require_entry(data_dir)?;
-    if let Some(endpoint) = crate::agent::external_runtime(data_dir) {
-        bail!(
-            "this node's images are stored by {endpoint}: manage them with that runtime's tools, such as ctr"
-        );
-    }
+    require_built_in_runtime(data_dir)?;
     if let ImageCommand::Import { .. } = args.command {
         // Images can be imported before the server's first start.
         crate::data_dir::prepare(data_dir)?;
@@ -104,6 +109,7 @@ fn list(store: &ImageStore) -> Result<()> {
 
 /// Packs this binary as the demo's image, unless the same is there already.
 pub(crate) fn ensure_demo_image(directories: &Directories) -> Result<()> {
+    require_built_in_runtime(&directories.data_dir).context("the demo needs the built-in runtime")?;
     let store = open(directories)?;
     let exe = std::env::current_exe().context("failed to find the isopod binary")?;
     pack(&store, &exe)
