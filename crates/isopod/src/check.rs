@@ -183,6 +183,9 @@ pub(crate) async fn run(flags: ParsedFlags<ServerArgs>) -> Result<()> {
         let (passed, cut) = traffic::print(&config.data_dir).await?;
         total += passed + cut;
         failed += cut;
+        if let Some(hint) = isopod_network::firewall::other_nodes_hint().await {
+            println!("note     {hint}");
+        }
     }
     if failed > 0 {
         bail!("{failed} of {total} checks failed");
