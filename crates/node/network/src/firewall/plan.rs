@@ -110,7 +110,8 @@ fn begins_default(rule: &Rule) -> bool {
         Verdict::Deny => rule.condition == Condition::Protocol,
         // ufw logs packets as blocked after its user's rules, and firewalld's zones have defaults of their own.
         Verdict::Jump(name) => {
-            name.starts_with("ufw-after-") || name.starts_with("ufw6-after-") || name.ends_with("_ZONES")
+            ["ufw-after-", "ufw6-after-"].iter().any(|start| name.starts_with(start))
+                || ["_ZONES", "_POLICIES"].iter().any(|end| name.ends_with(end))
         }
         _ => false,
     }
