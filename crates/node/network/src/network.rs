@@ -52,6 +52,8 @@ pub struct Network {
     pub(crate) added_service_cidrs: parking_lot::Mutex<Vec<IpNet>>,
     /// Wakes the task that maintains the host firewall.
     pub(crate) service_cidrs_changed: Notify,
+    /// Held while the host firewall is updated.
+    pub(crate) firewall: tokio::sync::Mutex<()>,
     /// The fallback for nodes without nftables.
     pub(crate) ruleless: Option<UserspaceFallback>,
     /// The host ports on loopback, which nftables cannot serve.
@@ -102,6 +104,7 @@ impl Network {
                 ranges: watch::channel(Vec::new()).0,
                 added_service_cidrs: parking_lot::Mutex::default(),
                 service_cidrs_changed: Notify::new(),
+                firewall: tokio::sync::Mutex::default(),
                 rules: tokio::sync::Mutex::new(OwnTables::new(TABLE)),
                 guards_sources: AtomicBool::new(true),
                 bridge: tokio::sync::Mutex::default(),

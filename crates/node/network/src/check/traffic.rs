@@ -181,6 +181,7 @@ pub(super) async fn test(network: &Network, targets: &Targets) -> Report {
         Ok(both) => both,
         Err(error) => return unattached(error.report()),
     };
+    crate::firewall::settled(network).await;
     let attached =
         tokio::join!(network.attach(client.request.clone()), network.attach(server.request.clone()));
     let tested = match attached {

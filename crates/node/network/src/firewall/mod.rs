@@ -99,6 +99,11 @@ pub fn other_nodes_hint() -> BoxFuture<'static, Option<String>> {
     Box::pin(async { HostFirewall::read(&mut Netlink::default()).await.other_nodes_hint() })
 }
 
+/// Waits for an update that is in progress, which takes a second or more if it needs `firewall-cmd`.
+pub(crate) async fn settled(network: &Network) {
+    drop(network.firewall.lock().await);
+}
+
 fn is_own_route(change: &NetlinkPayload<RouteNetlinkMessage>) -> bool {
     use RouteNetlinkMessage::{DelRoute, NewRoute};
     matches!(change, NetlinkPayload::InnerMessage(NewRoute(route) | DelRoute(route))
@@ -121,6 +126,7 @@ impl FirewallSyncer<'_> {
             self.network.wait_ready().await;
             pods = self.network.pod_cidrs();
         }
+        let _updating = self.network.firewall.lock().await;
         let host = HostFirewall::read(&mut self.netlink).await;
         // The routes name the other nodes also if another process maintains them.
         let routes = links::routes(&self.network.handle).await?;
