@@ -34,7 +34,7 @@ impl Api {
         curl
     }
 
-    /// Sends a request, with a body in YAML or JSON, and returns the body of a successful response.
+    /// Sends a request, with a body in YAML, and returns the body of a successful response. PATCH is server-side apply.
     pub(crate) fn send(&self, server: usize, method: &str, path: &str, body: Option<&str>) -> Result<String> {
         let mut curl = self.curl(server, "https", 6443, path);
         for (flag, file) in [("--cacert", "serving-ca.crt"), ("--cert", "admin.crt"), ("--key", "admin.key")]
@@ -43,9 +43,15 @@ impl Api {
         }
         curl.args(["-X", method]);
         if body.is_some() {
-            curl.args(["-H", "Content-Type: application/yaml", "--data-binary", "@-"]);
+            let subtype = if method == "PATCH" { "apply-patch+yaml" } else { "yaml" };
+            curl.args(["-H", &format!("Content-Type: application/{subtype}"), "--data-binary", "@-"]);
         }
         finish(&mut curl, body).with_context(|| format!("{method} {path} at {}", node_name(server)))
+    }
+
+    /// Creates or updates an object. It can be repeated after a timeout.
+    pub(crate) fn apply(&self, server: usize, path: &str, body: &str) -> Result<()> {
+        self.send(server, "PATCH", &format!("{path}?fieldManager=faults"), Some(body)).map(drop)
     }
 
     pub(crate) fn get(&self, server: usize, path: &str) -> Result<Value> {

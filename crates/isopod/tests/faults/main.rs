@@ -2,10 +2,10 @@
 //!
 //! Each [step](plan) injects one fault and heals it. The cluster must then recover within a minute, with every
 //! acknowledged write, and without ever having run two pods of one StatefulSet ordinal. At the end it must hold no more
-//! [mounts, cgroups, links and open files](usage) than at the start.
+//! [mounts, cgroups, links and open files](usage) than at the start. Finally [`sabotage`] tests these checks.
 //!
-//! `cargo test --workspace --test faults -- [--seed N] [--steps N | --duration 1h]`. A seed repeats the faults, but not
-//! the timing of the processes.
+//! `cargo test --workspace --test faults -- [--seed N] [--skip N] [--steps N | --duration 1h]`. A seed repeats the
+//! faults, but not the timing of the processes.
 
 #![allow(clippy::disallowed_methods, reason = "paces real processes, outside any runtime")]
 
@@ -13,6 +13,7 @@ mod api;
 mod cluster;
 mod node;
 mod plan;
+mod sabotage;
 mod traffic;
 mod usage;
 mod workload;
@@ -23,7 +24,6 @@ use cluster::TestCluster;
 use isopod_api::duration;
 use isopod_testkit::{sandbox, until};
 use plan::{Fault, Plan, Step};
-use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 use traffic::Traffic;
@@ -34,7 +34,7 @@ const RECOVERY_MAX: Duration = Duration::from_secs(60);
 /// How long everything must work for that to count.
 const STABLE: Duration = Duration::from_secs(3);
 const POLL: Duration = Duration::from_millis(500);
-/// Limit for what is not a recovery: generous, since the machine may be busy.
+/// Limit for any wait: generous, since the machine may be busy, and so that a slow recovery differs from none.
 const PATIENCE: Duration = Duration::from_secs(180);
 
 #[derive(Parser)]
@@ -45,24 +45,31 @@ struct Options {
     /// Number of faults; the first six are one of each kind
     #[arg(long, default_value_t = 6)]
     steps: usize,
+    /// Leave out this many of the seed's first faults, to get to a later one sooner
+    #[arg(long, default_value_t = 0)]
+    skip: usize,
     /// Inject faults for this long instead, such as 1h
     #[arg(long, value_parser = duration::parse, conflicts_with = "steps")]
     duration: Option<Duration>,
 }
 
-/// Waits until the objects are as they should be and all requests succeed. Returns how long that took, and what was the
-/// last to recover.
-fn recover(cluster: &mut TestCluster, traffic: &Traffic, limit: Duration) -> Result<(Duration, String)> {
+/// Waits until the objects are as they should be after this step and all requests succeed. Returns how long that took,
+/// and what was the last to recover.
+fn recover(cluster: &mut TestCluster, traffic: &Traffic, step: usize) -> Result<(Duration, String)> {
     let healed = Instant::now();
-    let (mut since, mut mark, mut last) = (healed, traffic.mark()?, "nothing".to_owned());
+    until("the API accepts the canaries", PATIENCE, || match cluster.check_processes() {
+        Ok(()) => workload::start_canaries(cluster, step).map(Ok),
+        ended => Ok(ended),
+    })??;
+    let (mut since, mut mark, mut last) = (Instant::now(), traffic.mark()?, "the API".to_owned());
     loop {
         cluster.check_processes()?;
         let stable = since.elapsed() >= STABLE;
-        match workload::converged(cluster).and_then(|()| traffic.succeeds_since(&mark, stable)) {
+        match workload::converged(cluster, step).and_then(|()| traffic.succeeds_since(&mark, stable)) {
             Ok(()) if stable => return Ok((since - healed, last)),
             Ok(()) => {}
-            Err(error) if healed.elapsed() > limit => {
-                return Err(error.context(format!("no recovery within {limit:?}")));
+            Err(error) if healed.elapsed() > PATIENCE => {
+                return Err(error.context(format!("no recovery within {PATIENCE:?}")));
             }
             Err(error) => (since, mark, last) = (Instant::now(), traffic.mark()?, format!("{error:#}")),
         }
@@ -102,53 +109,53 @@ fn inject(cluster: &mut TestCluster, step: &Step) -> Result<()> {
             churn(cluster);
             cluster.nodes[*node].free_disk()?;
         }
-        Fault::Upgrade(server) => {
-            let before = workload::containers(cluster)?;
-            cluster.upgrade(*server)?;
-            let after = until("the pods are listed", PATIENCE, || workload::containers(cluster))?;
-            ensure!(before == after, "the upgrade restarted containers: {before:?} became {after:?}");
-        }
+        Fault::Upgrade(server) => cluster.upgrade(*server)?,
     }
     Ok(())
 }
 
-fn run(options: &Options, logs: &Path) -> Result<()> {
-    let mut cluster = TestCluster::start(isopod_testkit::product(env!("CARGO_BIN_EXE_isopod")), logs)?;
-    workload::create(&cluster)?;
-    let traffic = Traffic::start(&cluster);
-    recover(&mut cluster, &traffic, PATIENCE).context("start the workload")?;
-    let start = Usage::measure(&cluster)?;
+fn run(cluster: &mut TestCluster, options: &Options) -> Result<()> {
+    workload::create(cluster)?;
+    let traffic = Traffic::start(cluster);
+    recover(cluster, &traffic, 0).context("start the workload")?;
+    let start = Usage::measure(cluster)?;
     println!("seed {}, at the start: {start}", options.seed);
 
     let (begun, mut recoveries) = (Instant::now(), Vec::new());
-    for (number, step) in (1..).zip(Plan::new(options.seed)) {
-        if options.duration.map_or(number > options.steps, |duration| begun.elapsed() >= duration) {
+    for (number, step) in (1..).zip(Plan::new(options.seed)).skip(options.skip) {
+        if options.duration.map_or(recoveries.len() >= options.steps, |duration| begun.elapsed() >= duration)
+        {
             break;
         }
         println!("{number}. {:.0} {step}", jiff::Timestamp::now());
-        let mark = traffic.mark()?;
-        inject(&mut cluster, &step)?;
-        let (time, last) = recover(&mut cluster, &traffic, RECOVERY_MAX)?;
+        let (mark, before) = (traffic.mark()?, workload::containers(cluster)?);
+        inject(cluster, &step)?;
+        let (time, last) = recover(cluster, &traffic, recoveries.len() + 1)?;
         println!("   recovered in {time:.1?}, last: {}", last.lines().next().unwrap_or_default());
         println!("   failed requests: {}", traffic.failures_since(&mark)?);
-        traffic.check_writes(&cluster)?;
+        traffic.check_writes(cluster)?;
         workload::check_ordinals(&cluster.shared())?;
+        if matches!(step.fault, Fault::Upgrade(_)) {
+            let after = workload::containers(cluster)?;
+            ensure!(before == after, "the upgrade restarted containers: {before:?} became {after:?}");
+        }
         recoveries.push(time);
     }
 
-    let end = until("nothing has leaked", PATIENCE, || {
-        let now = Usage::measure(&cluster)?;
+    let end = until("nothing has leaked", RECOVERY_MAX, || {
+        let now = Usage::measure(cluster)?;
         now.check_against(&start).map(|()| now)
     })?;
     println!("at the end: {end}");
     recoveries.sort();
+    let (steps, writes) = (recoveries.len(), traffic.writes().len());
+    let replaced = workload::check_ordinals(&cluster.shared())?;
+    println!("{steps} faults, {writes} writes kept, {replaced} containers of the StatefulSet replaced");
     if let Some(longest) = recoveries.last() {
-        let (steps, median, writes) = (recoveries.len(), recoveries[recoveries.len() / 2], traffic.writes());
-        println!(
-            "{steps} faults, {writes} writes kept; recovery: median {median:.1?}, longest {longest:.1?}"
-        );
+        println!("recovery: median {:.1?}, longest {longest:.1?}", recoveries[steps / 2]);
+        ensure!(*longest <= RECOVERY_MAX, "a recovery took more than {RECOVERY_MAX:?}");
     }
-    Ok(())
+    sabotage::run(cluster, &traffic, &end, steps)
 }
 
 fn main() -> Result<()> {
@@ -157,6 +164,9 @@ fn main() -> Result<()> {
         return sandbox::run_program();
     }
     let logs = tempfile::Builder::new().prefix("isopod-faults-").tempdir()?;
-    let result = run(&options, logs.path());
+    let binary = isopod_testkit::product(env!("CARGO_BIN_EXE_isopod"));
+    let result = TestCluster::start(binary, logs.path()).and_then(|mut cluster| {
+        run(&mut cluster, &options).inspect_err(|_| workload::save_objects(&cluster, logs.path()))
+    });
     result.with_context(|| format!("seed {} failed; the logs are in {}", options.seed, logs.keep().display()))
 }

@@ -11,8 +11,13 @@ use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-/// By default a node refuses pods for five minutes after its disk was full.
-const KUBELET_CONFIG: &str = "apiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\nevictionPressureTransitionPeriod: 5s\n";
+/// By default a node refuses pods for five minutes after its disk was full. With a common cgroup root, a kubelet that
+/// starts would remove the cgroups that the others have leaked.
+const KUBELET_CONFIG: &str = "apiVersion: kubelet.config.k8s.io/v1beta1
+kind: KubeletConfiguration
+evictionPressureTransitionPeriod: 5s
+cgroupRoot: /NODE
+";
 
 /// A file system in memory, which is unmounted with all mounts below it when dropped.
 pub(crate) struct Tmpfs(PathBuf);
@@ -54,7 +59,7 @@ impl TestNode {
         let disk = Tmpfs::mount(directory.join("disk"), "size=1g")?;
         // An upgrade replaces this file.
         fs::copy(binary, directory.join("isopod")).context("copy the binary")?;
-        fs::write(directory.join("kubelet.yaml"), KUBELET_CONFIG)?;
+        fs::write(directory.join("kubelet.yaml"), KUBELET_CONFIG.replace("NODE", &name))?;
         let subcommand = if number < SERVERS { "server" } else { "agent" };
         let log = logs.join(format!("{name}.log"));
         Ok(Self { name, host, subcommand, directory, disk, log, process: None })
@@ -108,19 +113,23 @@ impl TestNode {
         }
     }
 
-    /// Kills the shims that have this node's run directory as an argument. The sandbox shows no other test's.
-    pub(crate) fn kill_shims(&self) -> Result<()> {
-        let mut killed = 0;
+    /// The shims that have this node's run directory as an argument. The sandbox shows no other test's.
+    pub(crate) fn shims(&self) -> Result<Vec<Pid>> {
+        let mut shims = Vec::new();
         for process in fs::read_dir("/proc")?.flatten() {
             let line = fs::read_to_string(process.path().join("cmdline")).unwrap_or_default();
             let arguments: Vec<&str> = line.split('\0').collect();
             if arguments.get(1) == Some(&"shim")
                 && arguments.iter().any(|argument| Path::new(argument).starts_with(self.run_dir()))
             {
-                let pid = Pid::from_raw(process.file_name().to_string_lossy().parse()?);
-                killed += usize::from(kill(pid, Signal::SIGKILL).is_ok());
+                shims.push(Pid::from_raw(process.file_name().to_string_lossy().parse()?));
             }
         }
+        Ok(shims)
+    }
+
+    pub(crate) fn kill_shims(&self) -> Result<()> {
+        let killed = self.shims()?.into_iter().filter(|pid| kill(*pid, Signal::SIGKILL).is_ok()).count();
         ensure!(killed > 0, "{} has no shim", self.name);
         Ok(())
     }

@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
+pub(crate) const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// The kinds of streams, and at how many of the first nodes each one runs.
@@ -124,13 +124,14 @@ impl Traffic {
         Ok(KINDS.map(summary).join(", "))
     }
 
-    pub(crate) fn writes(&self) -> usize {
-        self.acknowledged.lock().expect("not poisoned").len()
+    /// The names of the ConfigMaps whose creation was acknowledged.
+    pub(crate) fn writes(&self) -> Vec<String> {
+        self.acknowledged.lock().expect("not poisoned").clone()
     }
 
     /// Fails unless every server has every acknowledged write.
     pub(crate) fn check_writes(&self, cluster: &TestCluster) -> Result<()> {
-        let acknowledged = self.acknowledged.lock().expect("not poisoned").clone();
+        let acknowledged = self.writes();
         for server in 0..SERVERS {
             let list = || cluster.api.list(server, CONFIG_MAPS);
             let objects = isopod_testkit::until("the writes are listed", crate::PATIENCE, list)?;

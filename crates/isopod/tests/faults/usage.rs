@@ -16,7 +16,7 @@ struct Holdings {
     slack: usize,
 }
 
-pub(crate) struct Usage([Holdings; 5]);
+pub(crate) struct Usage([Holdings; 6]);
 
 fn add_cgroups(directory: &Path, names: &mut Vec<String>) {
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
@@ -35,11 +35,13 @@ impl Usage {
             table.lines().filter_map(|line| line.split(' ').nth(4)).map(str::to_owned).collect();
         let (mut cgroups, mut links, mut files, mut sockets) =
             (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        let mut shims = Vec::new();
         add_cgroups(Path::new("/sys/fs/cgroup"), &mut cgroups);
         for node in &cluster.nodes {
             for line in node.ip("-brief link")?.lines() {
                 links.push(format!("{} {}", node.name, line.split([' ', '@']).next().unwrap_or_default()));
             }
+            shims.extend(node.shims()?.iter().map(|pid| format!("{} {pid}", node.name)));
             let pid = node.pid().context("the node does not run")?;
             for entry in fs::read_dir(format!("/proc/{pid}/fd"))?.flatten() {
                 let Ok(target) = fs::read_link(entry.path()) else { continue };
@@ -53,6 +55,7 @@ impl Usage {
             exact("mounts", mounts),
             exact("cgroups", cgroups),
             exact("links", links),
+            exact("shims", shims),
             exact("open files", files),
             Holdings { kind: "sockets", names: sockets, slack: SOCKETS_SLACK },
         ]))
@@ -60,6 +63,7 @@ impl Usage {
 
     /// Fails if there is more of anything than at the `start`, and lists what is new.
     pub(crate) fn check_against(&self, start: &Self) -> Result<()> {
+        let mut leaks = Vec::new();
         for (now, start) in self.0.iter().zip(&start.0) {
             let (count, before) = (now.names.len(), start.names.len());
             let mut new = now.names.clone();
@@ -68,8 +72,11 @@ impl Usage {
                     new.remove(at);
                 }
             }
-            ensure!(count <= before + now.slack, "{before} {} became {count}; new are {new:#?}", now.kind);
+            if count > before + now.slack {
+                leaks.push(format!("{before} {} became {count}; new are {new:#?}", now.kind));
+            }
         }
+        ensure!(leaks.is_empty(), "{}", leaks.join("\n"));
         Ok(())
     }
 }

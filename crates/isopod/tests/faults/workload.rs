@@ -2,7 +2,7 @@
 
 use crate::PATIENCE;
 use crate::cluster::{IMAGE, TestCluster};
-use crate::plan::{NODES, SERVERS};
+use crate::plan::{NODES, SERVERS, node_name};
 use anyhow::{Context, Result, bail, ensure};
 use isopod_testkit::until;
 use serde_json::Value;
@@ -14,17 +14,30 @@ const LIVE_PODS: &str = "/api/v1/namespaces/default/pods?fieldSelector=status.ph
 const API_ENDPOINTS: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes";
 
 const ORDINALS: usize = 3;
-const REPLICAS: [(&str, usize); 3] = [("web", 4), ("ledger", ORDINALS), ("client", NODES)];
+const REPLICAS: [(&str, usize); 4] = [("web", 4), ("ledger", ORDINALS), ("client", NODES), ("canary", NODES)];
+
+fn apply(cluster: &TestCluster, manifest: &str) -> Result<()> {
+    let text = manifest.replace("IMAGE", IMAGE).replace("SHARED", &cluster.shared().to_string_lossy());
+    for document in text.split("---\n# ").skip(1) {
+        let (path, body) = document.split_once('\n').context("a document without a path")?;
+        cluster.api.apply(0, path, body)?;
+    }
+    Ok(())
+}
 
 pub(crate) fn create(cluster: &TestCluster) -> Result<()> {
     // So that the pods are spread over all of them.
     until("the nodes are ready", PATIENCE, || nodes_are_ready(cluster))?;
-    let text = include_str!("workload.yaml").replace("IMAGE", IMAGE);
-    for document in text.replace("SHARED", &cluster.shared().to_string_lossy()).split("---\n# ").skip(1) {
-        let (path, body) = document.split_once('\n').context("a document without a path")?;
-        cluster.api.send(0, "POST", path, Some(body))?;
-    }
-    Ok(())
+    until("the workload is created", PATIENCE, || apply(cluster, include_str!("workload.yaml")))
+}
+
+fn canary(step: usize) -> String {
+    format!("canary-{step}")
+}
+
+/// Creates a Service for this step, and replaces the pod on each node that calls it.
+pub(crate) fn start_canaries(cluster: &TestCluster, step: usize) -> Result<()> {
+    apply(cluster, &include_str!("canary.yaml").replace("CANARY", &canary(step)))
 }
 
 fn items(list: &Value) -> impl Iterator<Item = &Value> {
@@ -60,14 +73,19 @@ fn nodes_are_ready(cluster: &TestCluster) -> Result<()> {
     Ok(())
 }
 
-/// Fails with the first thing that is not as it should be.
-pub(crate) fn converged(cluster: &TestCluster) -> Result<()> {
+/// Fails with the first thing that is not as it should be after this step.
+pub(crate) fn converged(cluster: &TestCluster, step: usize) -> Result<()> {
     nodes_are_ready(cluster)?;
     let pods = cluster.api.list(1, LIVE_PODS)?;
     for pod in &pods {
         let (name, node) = (name(pod), text(&pod["spec"]["nodeName"]));
         ensure!(pod["metadata"]["deletionTimestamp"].is_null(), "pod {name} on {node:?} is terminating");
         ensure!(conditions(pod).contains(&"Ready"), "pod {name} on {node:?} is not ready\n{}", pod["status"]);
+        let service = pod["metadata"]["labels"]["service"].as_str();
+        ensure!(
+            service.is_none_or(|service| service == canary(step)),
+            "pod {name} on {node:?} is not replaced"
+        );
     }
     for (app, replicas) in REPLICAS {
         let count = pods.iter().filter(|pod| pod["metadata"]["labels"]["app"] == app).count();
@@ -96,23 +114,42 @@ pub(crate) fn delete_pods(cluster: &TestCluster, choice: usize) {
     let _ = (0..SERVERS).any(|next| delete((choice + next) % SERVERS).is_ok());
 }
 
-/// The IDs of all containers.
+/// The IDs of all containers but the canaries.
 pub(crate) fn containers(cluster: &TestCluster) -> Result<BTreeSet<String>> {
-    let pods = cluster.api.list(0, LIVE_PODS)?;
-    let statuses = pods.iter().flat_map(|pod| items(&pod["status"]["containerStatuses"]));
+    let pods = until("the pods are listed", PATIENCE, || cluster.api.list(0, LIVE_PODS))?;
+    let lasting = pods.iter().filter(|pod| pod["metadata"]["labels"]["app"] != "canary");
+    let statuses = lasting.flat_map(|pod| items(&pod["status"]["containerStatuses"]));
     Ok(statuses.map(|status| text(&status["containerID"]).to_owned()).collect())
 }
 
-/// Fails if a pod of the StatefulSet wrote to the file of its ordinal after its successor had.
-pub(crate) fn check_ordinals(shared: &Path) -> Result<()> {
+/// Fails if a container of the StatefulSet wrote to the file of its ordinal after its successor had. Returns how many
+/// containers have been succeeded.
+pub(crate) fn check_ordinals(shared: &Path) -> Result<usize> {
+    let mut all = 0;
     for ordinal in 0..ORDINALS {
-        let lines = std::fs::read_to_string(shared.join(format!("ledger-{ordinal}")))?;
-        let mut pods: Vec<&str> = lines.lines().collect();
-        pods.dedup();
+        let path = shared.join(format!("ledger-{ordinal}"));
+        let lines = std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
+        // The last line may be incomplete.
+        let mut writers: Vec<&str> =
+            lines.split_inclusive('\n').filter(|line| line.ends_with('\n')).collect();
+        writers.dedup();
         let mut seen = BTreeSet::new();
-        if let Some(pod) = pods.iter().find(|pod| !seen.insert(**pod)) {
-            bail!("pod {pod} ran at the same time as another ledger-{ordinal}");
+        if let Some(writer) = writers.iter().find(|writer| !seen.insert(**writer)) {
+            bail!("{} ran at the same time as another ledger-{ordinal}", writer.trim());
+        }
+        all += writers.len().saturating_sub(1);
+    }
+    Ok(all)
+}
+
+/// Saves the objects that explain a failure, from each server that responds.
+pub(crate) fn save_objects(cluster: &TestCluster, directory: &Path) {
+    for server in 0..SERVERS {
+        for resource in ["nodes", "pods", "events"] {
+            let Ok(list) = cluster.api.send(server, "GET", &format!("/api/v1/{resource}"), None) else {
+                break;
+            };
+            let _ = std::fs::write(directory.join(format!("{}-{resource}.json", node_name(server))), list);
         }
     }
-    Ok(())
 }

@@ -1,6 +1,6 @@
-# Each document starts with the path at which it is created. The pods of all nodes share one host directory.
+# Each document starts with its path. The pods of all nodes share one host directory.
 ---
-# /apis/apps/v1/namespaces/default/deployments
+# /apis/apps/v1/namespaces/default/deployments/web
 apiVersion: apps/v1
 kind: Deployment
 metadata: {name: web}
@@ -20,7 +20,7 @@ spec:
         command: [sh, -c, "echo $HOSTNAME >/tmp/index.html && exec httpd -f -p 8080 -h /tmp"]
         readinessProbe: {httpGet: {path: /, port: 8080}, periodSeconds: 1}
 ---
-# /api/v1/namespaces/default/services
+# /api/v1/namespaces/default/services/web
 apiVersion: v1
 kind: Service
 metadata: {name: web}
@@ -29,7 +29,7 @@ spec:
   selector: {app: web}
   ports: [{port: 80, targetPort: 8080}]
 ---
-# /apis/networking.k8s.io/v1/namespaces/default/ingresses
+# /apis/networking.k8s.io/v1/namespaces/default/ingresses/web
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata: {name: web}
@@ -37,8 +37,8 @@ spec:
   ingressClassName: isopod
   defaultBackend: {service: {name: web, port: {number: 80}}}
 ---
-# /apis/apps/v1/namespaces/default/statefulsets
-# A pod appends its UID to the file of its ordinal until it is killed, also during its grace period.
+# /apis/apps/v1/namespaces/default/statefulsets/ledger
+# A container appends its pod's UID and a random ID to the file of its ordinal until it is killed, also during its grace period.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: {name: ledger}
@@ -56,12 +56,15 @@ spec:
       containers:
       - name: c
         image: IMAGE
-        command: [sh, -c, "while true; do echo $POD >>/shared/$HOSTNAME; sleep 0.2; done"]
+        command:
+        - sh
+        - -c
+        - read id </proc/sys/kernel/random/uuid; while true; do echo $POD/$id >>/shared/$HOSTNAME; sleep 0.2; done
         env: [{name: POD, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}]
         volumeMounts: [{name: shared, mountPath: /shared}]
       volumes: [{name: shared, hostPath: {path: SHARED}}]
 ---
-# /apis/apps/v1/namespaces/default/daemonsets
+# /apis/apps/v1/namespaces/default/daemonsets/client
 # Each node resolves and calls the Service, and records the results as traffic.rs reads them.
 apiVersion: apps/v1
 kind: DaemonSet
