@@ -8,6 +8,7 @@ export PATH := $(CURDIR)/target/tools/kubectl/usr/bin:$(PATH)
 NEED_ROOT := kubelet runtime dir-tree proxy network netfilter netpolicy l4-forwarder dns
 # End-to-end tests mostly wait, so more of them run at once than there are cores.
 E2E_THREADS ?= $(shell echo $$(($$(nproc) + 2)))
+RELEASE_BUILD = $(CARGO) build --release --package isopod
 E2E = env ISOPOD=$(or $(ISOPOD),$(abspath $(BIN))) $(CARGO) test --workspace --test e2e -- --test-threads=$(E2E_THREADS)
 
 .PHONY: all build deb up down purge check test test-compat test-vm bench audit lint deps clean
@@ -18,7 +19,7 @@ deps:
 	@scripts/install-deps build
 
 build: deps
-	$(CARGO) build --release --package isopod
+	$(RELEASE_BUILD)
 
 up: build
 	$(BIN) check
@@ -58,8 +59,9 @@ test:
 	@scripts/stage "format and clippy" $(MAKE) --no-print-directory lint
 	@scripts/stage licences $(CARGO) deny --log-level error check licenses bans sources
 	@scripts/stage "test build" $(CARGO) test --workspace --no-run
-	@scripts/stage "unit and integration tests" $(CARGO) test --workspace --no-fail-fast -- --skip=compat::
-	@scripts/stage "release build" $(CARGO) build --release --package isopod
+	@scripts/stage "tests and release build" scripts/meanwhile '$(RELEASE_BUILD)' \
+		scripts/stage "unit and integration tests" $(CARGO) test --workspace --no-fail-fast -- --skip=compat::
+	@$(RELEASE_BUILD)
 	@scripts/stage "end-to-end tests" $(E2E) --skip=compat::
 
 # Tests with other projects' files and programs; scripts/install-deps says what is missing.
