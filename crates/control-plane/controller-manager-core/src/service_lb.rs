@@ -4,7 +4,7 @@
 //! The finalizer, events and node selection match upstream's staging/src/k8s.io/cloud-provider/controllers/service.
 //! Deliberate differences:
 //! - A Service whose port is taken by another Service stays pending, as it would if a cloud provider rejected it.
-//! - With `externalTrafficPolicy: Local`, only nodes with a ready endpoint are listed, because no external load
+//! - With `externalTrafficPolicy: Local`, only nodes with a serving endpoint are listed, because no external load
 //!   balancer runs health checks against them. While a Service's selector yields none, all nodes are listed, so that
 //!   it is not pending for lack of pods.
 
@@ -199,12 +199,17 @@ fn node_addresses(node: &Node) -> impl Iterator<Item = IpAddr> {
     of("ExternalIP").chain(of("InternalIP")).filter_map(|address| address.address.parse().ok())
 }
 
+/// The nodes with an endpoint that is ready, or terminating but still serving. kube-proxy stops serving an address as
+/// soon as it is not listed, which would refuse a node's clients during its pod's whole grace period.
 fn nodes_with_endpoint(slices: &[Arc<EndpointSlice>]) -> BTreeSet<&str> {
     let endpoints = slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
-    let ready = endpoints.filter(|endpoint| {
-        endpoint.conditions.as_ref().and_then(|conditions| conditions.ready) != Some(false)
+    let serving = endpoints.filter(|endpoint| {
+        endpoint.conditions.as_ref().is_none_or(|conditions| {
+            let is_draining = conditions.terminating == Some(true) && conditions.serving != Some(false);
+            conditions.ready != Some(false) || is_draining
+        })
     });
-    ready.filter_map(|endpoint| endpoint.node_name.as_deref()).collect()
+    serving.filter_map(|endpoint| endpoint.node_name.as_deref()).collect()
 }
 
 /// Whether a node accepts external traffic: it is ready, not about to be removed, and not excluded by its label.
@@ -342,6 +347,21 @@ mod tests {
             let wanted = wanted.map(|ips| ips.iter().map(ToString::to_string).collect());
             assert_eq!(told(&service(change), view), (wanted, events), "{what}");
         }
+    }
+
+    #[test]
+    fn a_node_stays_listed_while_its_terminating_endpoint_serves() {
+        let endpoint = |node: &str, ready: bool, serving: bool| {
+            let conditions = json!({"ready": ready, "serving": serving, "terminating": !ready});
+            json!({"addresses": ["10.42.0.1"], "nodeName": node, "conditions": conditions})
+        };
+        let endpoints =
+            vec![endpoint("a", false, true), endpoint("b", true, true), endpoint("c", false, false)];
+        let slice = json!({"addressType": "IPv4", "endpoints": endpoints});
+        let slices = vec![Arc::new(isopod_api::object::typed(&slice).unwrap())];
+        let view = View { nodes: nodes(), slices, ..View::default() };
+        let (addresses, _) = told(&service(json!({"spec": {"externalTrafficPolicy": "Local"}})), &view);
+        assert_eq!(addresses.unwrap(), ["10.0.0.1", "10.0.0.2"]);
     }
 
     #[test]
