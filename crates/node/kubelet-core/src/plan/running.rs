@@ -177,15 +177,16 @@ impl Planner<'_, '_> {
     fn supervise(&mut self, role: Role, c: &Spec, o: &Container) {
         let probed = self.memory.probed(&o.id);
         let name = &c.name;
+        let kind = if role == Role::Sidecar { "Init container" } else { "Container" };
         // As upstream, an init container finishes with the image that it has.
         let (what, probe) = if role != Role::Init && self.has_settled(c, o) {
             (format!("Container {name} definition changed"), None)
         } else if self.memory.resize_restarts.contains(&o.id) {
             (format!("Container {name} resize requires restart"), None)
         } else if probed.startup == Some(false) {
-            (format!("Container {name} failed startup probe"), c.startup_probe.as_ref())
+            (format!("{kind} {name} failed startup probe"), c.startup_probe.as_ref())
         } else if probed.liveness == Some(false) {
-            (format!("Container {name} failed liveness probe"), c.liveness_probe.as_ref())
+            (format!("{kind} {name} failed liveness probe"), c.liveness_probe.as_ref())
         } else {
             return;
         };
@@ -196,7 +197,9 @@ impl Planner<'_, '_> {
         let grace = probe
             .and_then(|p| p.termination_grace_period_seconds)
             .unwrap_or_else(|| spec::grace_seconds(self.input.pod));
-        self.stop(o, grace, if again { format!("{what}, will be restarted") } else { what });
+        // Upstream's event for a sidecar's failed probe does not mention the restart.
+        let mentions_restart = again && (role != Role::Sidecar || probe.is_none());
+        self.stop(o, grace, if mentions_restart { format!("{what}, will be restarted") } else { what });
     }
 
     /// Whether a container's spec has changed and has been stable for [`SETTLE`].
