@@ -315,6 +315,7 @@ fn controller_config(config: &Config, pki: &Pki) -> Result<isopod_controller_man
         service_cidrs: config.service_cidrs.clone(),
         root_ca: Some(pki.serving_ca.certificate_pem().to_owned()),
         node_monitor_grace_period: config.node_monitor_grace_period,
+        terminated_pod_gc_threshold: config.flags.terminated_pod_gc_threshold.into(),
         token_signer: Some(Arc::new(signer)),
         certificate_signer: Some(Arc::new(signing_cas)),
         api_server_hosts: names.dns_names.into_iter().chain(addresses).collect(),

@@ -89,6 +89,9 @@ pub(crate) struct ServerArgs {
     /// How long a node may miss heartbeats before it is marked Unknown
     #[arg(long, default_value = "50s", value_name = "DURATION", help_heading = "Controllers")]
     pub(crate) node_monitor_grace_period: String,
+    /// Number of terminated pods to keep before the oldest are garbage collected; 0 keeps all
+    #[arg(long, default_value_t = 12_500, value_name = "N", help_heading = "Controllers")]
+    pub(crate) terminated_pod_gc_threshold: u32,
     /// Controllers to run: * for all, NAME to enable one, -NAME to disable one
     #[arg(long, default_value = "*", value_delimiter = ',', allow_hyphen_values = true)]
     #[arg(value_name = "LIST", help_heading = "Controllers")]
