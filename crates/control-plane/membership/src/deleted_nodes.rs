@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::error::{Error, refused};
-use crate::group::{RETRY, member_host, read_client_tls};
+use crate::group::{RETRY, read_client_tls};
 use crate::members::{MemberState, remove_member, survey};
 
 const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
@@ -75,22 +75,18 @@ async fn run(engine: Arc<Engine>, data_dir: PathBuf, informers: Informers, clien
     }
 }
 
-/// Whether a Node is that of a member's server, and not of an agent with the name of a server that runs no node.
+/// Whether a Node is that of a member's server. An agent can register any name and address, but not this label.
 fn is_node_of(node: &Node, member: &Member) -> bool {
     let is_labelled = node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(CONTROL_PLANE));
-    let host = member_host(member);
-    let mut addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
-    node.metadata.name.as_ref() == Some(&member.name)
-        && (is_labelled || addresses.any(|address| address.address == host))
+    is_labelled && node.metadata.name.as_ref() == Some(&member.name)
 }
 
 async fn remove_all(engine: &Engine, data_dir: &Path, deleted: &DeletedNodes, events: &EventRecorder) {
-    let ids: Vec<u64> = deleted.keys().copied().collect();
     // Members that are down go first, since that can make room for the removal of a running one.
     for running in [false, true] {
         for (id, node) in deleted {
             let name = node.metadata.name.as_deref().unwrap_or_default();
-            match remove_one(engine, data_dir, *id, &ids, running).await {
+            match remove_one(engine, data_dir, *id, deleted, running).await {
                 Ok(false) => {}
                 Ok(true) => {
                     info!(node = name, "removed the etcd member of a deleted Node");
@@ -113,7 +109,7 @@ async fn remove_one(
     engine: &Engine,
     data_dir: &Path,
     id: u64,
-    ids: &[u64],
+    deleted: &DeletedNodes,
     running: bool,
 ) -> Result<bool, Error> {
     let tls = read_client_tls(data_dir)?;
@@ -121,17 +117,28 @@ async fn remove_one(
     let Some(target) = members.iter().find(|member| member.id == id && member.is_healthy() == running) else {
         return Ok(false);
     };
-    if running && is_bulk_deletion(&members, ids) {
-        return Err(refused(
-            "the Nodes of several running servers were deleted at once: use `isopod member remove` to remove them",
-        ));
-    }
+    check_intent(&members, id, deleted)?;
     remove_member(&members, target, &tls).await?;
     Ok(true)
 }
 
-fn is_bulk_deletion(members: &[MemberState], deleted: &[u64]) -> bool {
-    members.iter().filter(|member| member.is_healthy() && deleted.contains(&member.id)).count() > 1
+/// Refuses a deletion that may not be meant to remove the member `id`.
+fn check_intent(members: &[MemberState], id: u64, deleted: &DeletedNodes) -> Result<(), Error> {
+    let running = members.iter().filter(|member| member.is_healthy() && deleted.contains_key(&member.id));
+    if running.count() > 1 {
+        return Err(refused(
+            "the Nodes of several running servers were deleted at once: use `isopod member remove` to remove them",
+        ));
+    }
+    // Whoever may patch Nodes, as many DaemonSets may, can make the garbage collector delete one.
+    let owners = deleted.get(&id).and_then(|node| node.metadata.owner_references.as_ref());
+    if owners.is_some_and(|owners| !owners.is_empty()) {
+        return Err(refused(
+            "its Node had an owner, so the garbage collector may have deleted it: use `isopod member remove` to \
+             remove it",
+        ));
+    }
+    Ok(())
 }
 
 /// Deletes the Nodes that kubelets registered again before their servers were removed. Every server does this, because
@@ -170,25 +177,29 @@ mod tests {
 
     #[test]
     fn a_name_alone_does_not_make_a_node_a_servers() {
-        let peer_urls = vec!["https://192.0.2.1:2380".to_owned()];
-        let member = Member { name: "a".into(), peer_urls, ..Member::default() };
-        for (name, label, address, want) in [
-            ("a", CONTROL_PLANE, "192.0.2.9", true),
-            ("a", "other", "192.0.2.1", true),
-            ("a", "other", "192.0.2.9", false),
-            ("b", CONTROL_PLANE, "192.0.2.1", false),
-        ] {
-            let node: Node = typed(&json!({"metadata": {"name": name, "labels": {label: ""}},
-                "status": {"addresses": [{"type": "InternalIP", "address": address}]}}))
-            .unwrap();
-            assert_eq!(is_node_of(&node, &member), want, "{name} {label} {address}");
+        let member = Member { name: "a".into(), ..Member::default() };
+        for (name, label, want) in
+            [("a", CONTROL_PLANE, true), ("a", "other", false), ("b", CONTROL_PLANE, false)]
+        {
+            let node: Node = typed(&json!({"metadata": {"name": name, "labels": {label: ""}}})).unwrap();
+            assert_eq!(is_node_of(&node, &member), want, "{name} {label}");
         }
     }
 
     #[test]
-    fn only_running_servers_make_a_bulk_deletion() {
-        assert!(is_bulk_deletion(&cluster("uuu"), &[1, 2]));
-        assert!(!is_bulk_deletion(&cluster("uuu"), &[1]));
-        assert!(!is_bulk_deletion(&cluster("uuudd"), &[1, 4, 5]));
+    fn a_bulk_deletion_of_running_servers_removes_no_member() {
+        let is_meant = |letters, ids: &[u64]| {
+            let deleted: DeletedNodes = ids.iter().map(|id| (*id, Arc::default())).collect();
+            check_intent(&cluster(letters), ids[0], &deleted).is_ok()
+        };
+        assert!(is_meant("uuu", &[1]) && is_meant("uuudd", &[1, 4, 5]));
+        assert!(!is_meant("uuu", &[1, 2]) && !is_meant("uud", &[3, 1, 2]));
+    }
+
+    #[test]
+    fn garbage_collection_removes_no_member() {
+        let mut node = Node::default();
+        node.metadata.owner_references = Some(vec![Default::default()]);
+        assert!(check_intent(&cluster("uuu"), 1, &[(1, Arc::new(node))].into()).is_err());
     }
 }

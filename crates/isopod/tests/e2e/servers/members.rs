@@ -14,13 +14,26 @@ pub(super) fn kept_because(server: &Server, reason: &str) -> Result<()> {
     })
 }
 
+/// Waits until a server's Node is registered and has its role.
+fn wait_for_label(server: &Server, node: &str) -> Result<()> {
+    until("the Node has its role", PATIENCE, || {
+        let row = server.kubectl(&["get", node])?;
+        ensure!(row.contains("control-plane"), "{row}");
+        Ok(())
+    })
+}
+
 #[test]
 fn servers_are_removed_and_replaced_without_losing_quorum() -> Result<()> {
     sandbox!();
     let (_cluster, [mut first, second, mut third]) = three_servers(&[], None)?;
     for name in ["node/node-1", "node/node-2", "node/node-3"] {
-        until("the Node is registered", PATIENCE, || first.kubectl(&["get", name]))?;
+        wait_for_label(&first, name)?;
     }
+    // The garbage collector deletes the Node, but the permission to patch one is not enough to remove a member.
+    let owner = r#"{"metadata": {"ownerReferences":
+        [{"apiVersion": "v1", "kind": "Namespace", "name": "gone", "uid": "0"}]}}"#;
+    first.kubectl(&["patch", "node/node-1", "--type=merge", "--patch", owner])?;
     let refusal = |server: &Server, name: &str| -> Result<String> {
         let finished = run(server.isopod("member").args(["remove", name]), None)?;
         ensure!(!finished.ok, "{finished:?}");
@@ -28,6 +41,8 @@ fn servers_are_removed_and_replaced_without_losing_quorum() -> Result<()> {
     };
     let said = refusal(&first, "node-9")?;
     ensure!(said.contains("the members are node-1, node-2, node-3"), "{said}");
+
+    kept_because(&first, "garbage collector")?;
 
     // With one server down, no other may go.
     third.kill();
@@ -61,6 +76,7 @@ fn servers_are_removed_and_replaced_without_losing_quorum() -> Result<()> {
     );
 
     // So does a running one, even the leader.
+    wait_for_label(&second, "node/node-1")?;
     second.kubectl(&["delete", "node", "node-1"])?;
     second.wait_for_members("node-2=healthy")?;
     first.wait_for_exit()?;
