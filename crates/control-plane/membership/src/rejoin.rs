@@ -30,8 +30,8 @@ pub(crate) const TELL: Duration = Duration::from_secs(10);
 /// The error of a server whose member has been removed.
 pub(crate) fn removed() -> Error {
     refused(
-        "this server was removed from its cluster: to join again, run `isopod down --purge`, then start it with \
-         --server and --token",
+        "this server was removed from its cluster: to join again, move `etcd` out of its data directory, then \
+         start it with --server and --token",
     )
 }
 
@@ -43,7 +43,7 @@ pub(crate) async fn enter(
     pki: &Pki,
 ) -> Result<Bootstrap, Error> {
     let tls = client_tls(pki);
-    let group = Group::new(&hosts(join, pki).await?, &tls);
+    let group = Group::new(&hosts(join, pki, peer_urls, &tls).await?, &tls);
     let list = group.list(true).await?;
     let (own, members, header) = match earlier_attempt(&list.members, name, peer_urls)? {
         Some(id) => {
@@ -63,15 +63,23 @@ pub(crate) async fn enter(
 }
 
 /// The hosts on which to look for etcd. `--server` may be a virtual IP or a load balancer, where only the API listens.
-async fn hosts(join: &Join, pki: &Pki) -> Result<Vec<String>, Error> {
+async fn hosts(join: &Join, pki: &Pki, own_urls: &[String], tls: &TlsConfig) -> Result<Vec<String>, Error> {
     let named = host_of(&join.server).context("--server is not a URL like https://HOST:6443")?;
     let mut hosts = ask::api_servers(join, pki).await.unwrap_or_else(|error| {
         debug!(error = error.report(), "failed to look up the servers' addresses");
         Vec::new()
     });
+    // This server is still listed if it has just failed. Its port is open by now, but would never answer.
+    hosts.retain(|host| !own_urls.iter().any(|url| host_of(url).as_ref() == Some(host)));
     match hosts.iter().position(|host| *host == named) {
         Some(at) => hosts.swap(0, at),
         None => hosts.push(named),
+    }
+    let statuses = statuses(&hosts, tls).await;
+    if let Some(at) =
+        statuses.iter().position(|status| status.as_ref().is_some_and(|status| status.leader != 0))
+    {
+        hosts.swap(0, at);
     }
     Ok(hosts)
 }

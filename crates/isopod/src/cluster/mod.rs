@@ -56,11 +56,16 @@ pub(crate) async fn prepare(config: &Config) -> Result<()> {
     let store = config.data_dir.join("etcd");
     let has_data =
         isopod_etcd::is_member(&store).with_context(|| format!("failed to read {}", store.display()))?;
-    if !has_data && !config.flags.cluster_init && config.join.is_none() {
+    // --cluster-init usually stays in the first server's configuration. It must not create a second cluster with the
+    // same CAs, which clients and agents would trust. The kubeconfig shows that an earlier start got as far as the API.
+    let settings = settings_path(&config.data_dir);
+    let has_served = settings.exists() && config.kubeconfig.exists();
+    if !has_data && config.join.is_none() && (has_served || !config.flags.cluster_init) {
         bail!(
-            "this server belongs to an HA cluster, but {} has no data: join again with --server and --token, or \
-             create an empty cluster with --cluster-init",
-            store.display()
+            "this server belongs to an HA cluster, but {} has no data: join again with --server and --token or, to \
+             create an empty cluster, delete {} and pass --cluster-init",
+            store.display(),
+            settings.display()
         );
     }
     Ok(server(config).prepare().await?)

@@ -53,8 +53,10 @@ fn servers_are_removed_and_replaced_without_losing_quorum() -> Result<()> {
 
     // It has lost its data, and must be removed before it joins again.
     std::fs::remove_dir_all(third.directory.join("data/etcd"))?;
-    let said = third.refused_start(&[])?;
-    ensure!(said.contains("join again with --server and --token"), "{said}");
+    for flags in [&[][..], &["--cluster-init"]] {
+        let said = third.refused_start(flags)?;
+        ensure!(said.contains("join again with --server and --token"), "{said}");
+    }
     let (url, token) = (first.url(), first.token()?);
     let join = ["--server", &url, "--token", &token];
     let said = third.refused_start(&join)?;
@@ -70,10 +72,7 @@ fn servers_are_removed_and_replaced_without_losing_quorum() -> Result<()> {
     second.kubectl(&["delete", "node", "node-3"])?;
     second.wait_for_members("node-1=healthy node-2=healthy")?;
     let said = third.refused_start(&[])?;
-    ensure!(
-        said.contains("was removed from its cluster: to join again, run `isopod down --purge`"),
-        "{said}"
-    );
+    ensure!(said.contains("was removed from its cluster: to join again, move `etcd` out"), "{said}");
 
     // So does a running one, even the leader.
     wait_for_label(&second, "node/node-1")?;
