@@ -73,7 +73,12 @@ pub(crate) async fn prepare(config: &Config) -> Result<()> {
 
 fn virtual_ip(config: &Config) -> Option<VirtualIp> {
     let address = config.flags.api_vip?;
-    Some(VirtualIp { address, node_name: config.node_name.clone(), node_ip: config.node_ip() })
+    Some(VirtualIp {
+        address,
+        port: config.flags.https_port,
+        node_name: config.node_name.clone(),
+        node_ip: config.node_ip(),
+    })
 }
 
 fn check_virtual_ip(config: &Config, vip: &VirtualIp) -> Result<()> {

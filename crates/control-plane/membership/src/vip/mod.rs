@@ -8,6 +8,7 @@ mod election;
 mod link;
 mod packets;
 
+use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -17,19 +18,22 @@ use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::Api;
 use kube::api::PostParams;
+use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
 use self::election::{Election, Holder, TAKEOVER};
 use self::link::Link;
-use crate::error::Error;
+use crate::error::{Error, refused};
 
 const NAMESPACE: &str = "kube-system";
 /// How long a server that cannot configure the address leaves it to the others.
 const ABSTAIN: Duration = Duration::from_secs(5);
 /// Timeout for giving up the Lease. Without that, the others wait until it expires.
 const RESIGN_TIME_MAX: Duration = Duration::from_secs(1);
+/// How long another machine on the link has to answer at an address that this cluster has never held.
+const PROBE_TIME_MAX: Duration = Duration::from_millis(300);
 /// The address is announced with this many first renewals, which outlast it on a holder that has crashed.
 const ANNOUNCE_FIRST: u64 = 8;
 /// After that it is announced with every so many renewals, for hosts that missed the first announcements.
@@ -40,6 +44,8 @@ const ANNOUNCE_EVERY: u64 = 20;
 pub struct VirtualIp {
     /// The address.
     pub address: IpAddr,
+    /// The API server's port.
+    pub port: u16,
     /// The server's name, which identifies it in the Lease.
     pub node_name: String,
     /// The server's own address.
@@ -121,6 +127,9 @@ impl VirtualIp {
                     }
                 }
                 () = sleep_until(election.next_write()) => {
+                    if lease.is_none() && self.is_foreign(leases).await {
+                        return refused("another machine uses this address: choose an unused one for --api-vip");
+                    }
                     let sent = Instant::now();
                     if !election.holds(sent) {
                         attachment = None;
@@ -147,6 +156,16 @@ impl VirtualIp {
                 attachment = None;
             }
         }
+    }
+
+    /// Whether a machine answers at the address although no server has the Lease, as the holder of another cluster does.
+    async fn is_foreign(&self, leases: &Api<Lease>) -> bool {
+        let answers = match timeout(PROBE_TIME_MAX, TcpStream::connect((self.address, self.port))).await {
+            Ok(Ok(_)) => true,
+            Ok(Err(error)) => error.kind() == ErrorKind::ConnectionRefused,
+            Err(_) => false,
+        };
+        answers && matches!(leases.get_opt(&self.lease_name()).await, Ok(None))
     }
 
     /// Adds the address, or renews its lifetime.
@@ -216,7 +235,7 @@ mod tests {
     fn the_lease_has_a_valid_name() {
         for (address, want) in [("192.0.2.9", "192-0-2-9"), ("2001:db8::", "2001-db8-0-0-0-0-0-0")] {
             let address = address.parse().unwrap();
-            let vip = VirtualIp { address, node_name: "a".into(), node_ip: address };
+            let vip = VirtualIp { address, port: 6443, node_name: "a".into(), node_ip: address };
             assert_eq!(vip.lease_name(), format!("isopod-api-vip-{want}"));
         }
     }

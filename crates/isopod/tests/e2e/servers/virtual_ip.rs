@@ -87,7 +87,17 @@ fn moves(vip: IpAddr) -> Result<()> {
     servers[old].terminate()?;
     ensure!(!holds(&servers[old], vip), "a server that has stopped still has the address");
     announced("stopped", begin, &servers, old, client, vip)?;
-    holder(&servers, client, vip).map(drop)
+    holder(&servers, client, vip)?;
+
+    // An address that another machine has is left to it.
+    let taken = format!("--api-vip={}", client.address);
+    servers[old].launch(&[&flags[..], &[taken.as_str()]].concat())?;
+    eventually("the server reports the conflict", PATIENCE, || {
+        std::fs::read_to_string(servers[old].directory.join("log"))
+            .is_ok_and(|log| log.contains("another machine uses this address"))
+    })?;
+    ensure!(!holds(&servers[old], client.address.into()), "the server took another machine's address");
+    Ok(())
 }
 
 #[test]
