@@ -80,6 +80,14 @@ impl CaFiles {
         Ok(())
     }
 
+    /// Whether these files already sign with a key that is only pending in `other`.
+    fn is_past(&self, other: &Self) -> bool {
+        STEMS.iter().any(|stem| {
+            let pending = other.0.get(&format!("{stem}.next.key"));
+            pending.is_some() && pending == self.0.get(&format!("{stem}.key"))
+        })
+    }
+
     /// The files after a step, which runs on a copy in `scratch`.
     fn after(&self, step: RotationStep, scratch: &Path) -> Result<Self, Error> {
         let stepped =
@@ -206,6 +214,11 @@ impl Exchange {
         let plain = self.sealing_key()?.open(&step.value);
         let plain = plain.context("pki/sa.key differs from that of the server on which rotate-ca ran")?;
         let files: CaFiles = serde_json::from_slice(&plain).context("the CAs have an unsupported format")?;
+        // A server that ran an older release meanwhile may have been taken further by copying the files.
+        if CaFiles::read(&self.pki)?.is_past(&files) {
+            info!("ignoring a step of the CA rotation that this server has already passed");
+            return Ok(());
+        }
         files.install(&self.pki)?;
         info!("received a step of the CA rotation, which takes effect when this server restarts");
         Ok(())
@@ -319,6 +332,8 @@ mod tests {
             let before = CaFiles::read(&pki).unwrap();
             let after = before.after(step, &scratch).unwrap();
             assert!(CaFiles::read(&pki).unwrap() == before && !scratch.exists(), "the step runs on a copy");
+            assert!(!before.is_past(&after));
+            assert_eq!(after.is_past(&before), stage == Stage::Switched);
             after.install(&pki).unwrap();
             assert!(CaFiles::read(&pki).unwrap() == after);
             assert_eq!(rotation::stage(&pki).unwrap(), stage);

@@ -69,8 +69,8 @@ async fn check_due(data_dir: &Path, step: Step, servers: Option<&Progress>) -> R
     let behind = servers.map(Progress::not_restarted).unwrap_or_default();
     if !behind.is_empty() {
         bail!(
-            "the previous step is not in use on {}: restart every server first, or remove a lost one with `isopod \
-             member remove`",
+            "the previous step is not in use on {}: restart every server first, upgrade one that runs an older \
+             release, or remove a lost one with `isopod member remove`",
             behind.join(", ")
         );
     }
@@ -111,8 +111,8 @@ async fn report_receipts(publisher: &Publisher) -> Result<()> {
         }
         if Instant::now() > until {
             eprintln!(
-                "warning: not received by {}: a server that is down receives the CAs when it starts, and needs one \
-                 more restart",
+                "warning: not received by {}: a server that is down or runs an older release receives the CAs when \
+                 it starts with this release, and needs one more restart",
                 behind.join(", ")
             );
             return Ok(());
