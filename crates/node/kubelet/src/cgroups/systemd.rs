@@ -97,6 +97,12 @@ impl Systemd {
         result.or_else(|error| if bus::is_error(&error, NO_SUCH_UNIT) { Ok(()) } else { Err(error) })
     }
 
+    /// Kills the processes of a unit. Stopping it only sends SIGTERM at first, which a container's init may ignore.
+    pub(super) async fn kill(&self, unit: &str) -> io::Result<()> {
+        let arguments = [Argument::Text(unit), Argument::Text("all"), Argument::Number(nix::libc::SIGKILL)];
+        self.connect().await?.call(SYSTEMD, "KillUnit", &arguments).await.map(drop)
+    }
+
     /// Leaves a change to [`Systemd::run`].
     pub(super) fn queue(&self, unit: &str, change: UnitChange) {
         self.pending.lock().insert(unit.to_owned(), change);

@@ -54,6 +54,8 @@ impl Cgroups {
         let (path, dirs) = (self.path(name), self.all_dirs(name));
         let (Some(systemd), Some(unit)) = (&self.systemd, slices::unit(&path)) else { return Ok(()) };
         if dirs.iter().any(|dir| dir.exists()) {
+            // It fails for a unit that is gone. Stopping reports other causes.
+            let _ = systemd.kill(unit).await;
             systemd.apply(unit, &UnitChange::Stop).await?;
         }
         dirs.iter().try_for_each(|dir| super::remove(dir))
