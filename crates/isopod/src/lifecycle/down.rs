@@ -31,6 +31,7 @@ pub(crate) async fn down(args: DownArgs) -> Result<()> {
     data_dir::require_entry(data_dir)?;
     if args.purge {
         data_dir::require_ours(data_dir)?;
+        isopod_kubelet::require_own_pods(data_dir)?;
     }
     // Damaged files must not keep anything running.
     let name = if matches!(Role::of(data_dir), Ok(Role::Agent(_))) { "agent" } else { "server" };
@@ -42,9 +43,6 @@ pub(crate) async fn down(args: DownArgs) -> Result<()> {
         None => println!("{name} is not running"),
     }
     let other_owner = run_dir::other_owner(data_dir, run_dir);
-    if nix::unistd::geteuid().is_root() {
-        isopod_kubelet::stop_pod_slices(data_dir).await?;
-    }
     if let Some(owner) = &other_owner {
         println!(
             "containers, links and rules are left alone: {} belongs to {}",
@@ -52,10 +50,13 @@ pub(crate) async fn down(args: DownArgs) -> Result<()> {
             owner.display()
         );
     } else if nix::unistd::geteuid().is_root() {
+        // Even if systemd does not respond, the rest is removed.
+        let slices = isopod_kubelet::stop_pod_slices(data_dir).await;
         agent::stop_everything(data_dir, run_dir, args.purge).await?;
+        slices?;
     }
     if nix::unistd::geteuid().is_root() {
-        isopod_kubelet::remove_host_paths(data_dir, args.purge)?;
+        isopod_kubelet::remove_host_paths(data_dir, other_owner.as_deref(), args.purge)?;
     }
     if !args.purge {
         return Ok(());

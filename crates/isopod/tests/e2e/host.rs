@@ -4,7 +4,7 @@ use crate::agents::join;
 use crate::ingress::serve_ingress;
 use crate::{BUSYBOX, binary, sandbox};
 use anyhow::{Context, Result, ensure};
-use isopod_testkit::{Cluster, ClusterOptions, busybox, run_ok, until};
+use isopod_testkit::{Cluster, ClusterOptions, busybox, run, run_ok, until};
 use nix::sched::{CloneFlags, setns};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use std::fs;
@@ -17,6 +17,8 @@ use std::time::Duration;
 const MINUTE: Duration = Duration::from_secs(60);
 /// The log of another kubelet's pod.
 const FOREIGN_LOG: &str = "/var/log/pods/default_foreign_1/c/0.log";
+/// Created by upstream's kubelet at its first start.
+const UPSTREAM_STATE: &str = "/var/lib/kubelet/cpu_manager_state";
 
 /// It mounts only `/var/log`, and receives no later mounts.
 const COLLECTOR: &str = r#"
@@ -92,15 +94,16 @@ fn log_is_collected(cluster: &Cluster, name: &str) -> Result<()> {
 #[test]
 fn other_software_finds_logs_volumes_and_network_namespaces() -> Result<()> {
     sandbox!();
-    // The directory cannot be created, so the first pod's log is in the data directory, as with earlier releases.
-    fs::write("/var/log/pods", "")?;
+    // Beside upstream's kubelet, the first pod's log is in the data directory, as with earlier releases.
+    fs::write(UPSTREAM_STATE, "")?;
     fs::write("/var/lib/kubelet/config.yaml", "")?;
     let mut cluster = Cluster::start(binary(), &ClusterOptions::default())?;
     cluster.import(&busybox(BUSYBOX)?.write(cluster.directory.path())?)?;
     until("the default service account exists", MINUTE, || run_pod(&cluster, "early", "node-1"))?;
     wait_for_pods(&cluster)?;
     cluster.terminate()?;
-    fs::remove_file("/var/log/pods")?;
+    ensure!(!Path::new("/var/log/pods").exists() && !Path::new("/var/lib/kubelet/pods").exists());
+    fs::remove_file(UPSTREAM_STATE)?;
     fs::create_dir_all(Path::new(FOREIGN_LOG).parent().context("directory")?)?;
     fs::write(FOREIGN_LOG, "")?;
     cluster.launch()?;
@@ -129,6 +132,23 @@ fn other_software_finds_logs_volumes_and_network_namespaces() -> Result<()> {
     let volume = field(&cluster, "pvc/data", ".spec.volumeName")?;
     let table = format!("/var/lib/kubelet/pods/{uid}/volumes/kubernetes.io~local-volume/{volume}/table");
     ensure!(fs::read_to_string(&table).context(table)? == "rows\n");
+
+    // A backup of the data directory has the same symlinks to logs.
+    let backup = cluster.directory.path().join("backup");
+    fs::create_dir(&backup)?;
+    let entries = ["log", "run-dir.path"].map(|name| cluster.data_dir().join(name));
+    run_ok(Command::new("cp").arg("-a").args(entries).arg(&backup))?;
+    let mut purge = cluster.host.command(&binary().to_string_lossy());
+    purge.args(["down", "--purge", "--data-dir"]).arg(&backup);
+    run_ok(purge.env("HOME", cluster.directory.path()).env_remove("KUBECONFIG"))?;
+    ensure!(!backup.exists());
+    log_is_collected(&cluster, "database")?;
+
+    // Upstream's kubelet has started since, so its pods are in the data directory too.
+    fs::write(UPSTREAM_STATE, "")?;
+    let refused = run(&mut cluster.isopod_command(&["down"], &["--purge"]), None)?;
+    ensure!(!refused.ok && refused.err.contains(UPSTREAM_STATE), "{refused:?}");
+    fs::remove_file(UPSTREAM_STATE)?;
 
     let (roots, pattern) = (["/var/log", "/sys/fs/cgroup"], format!("*{uid}*"));
     ensure!(find(&roots, &pattern)?.lines().count() >= 2);

@@ -9,6 +9,9 @@ pub enum Error {
     /// More is reserved than the node has.
     #[error("kubelet configuration: {0}")]
     Reservation(isopod_kubelet_core::reserve::CapacityError),
+    /// Another kubelet uses this one's directories.
+    #[error(transparent)]
+    SharedRoot(#[from] crate::SharedRootError),
     /// The HTTPS server's address cannot be bound.
     #[error("listen on {address}")]
     Listen {

@@ -8,8 +8,11 @@ use isopod_cri::{RuntimeService, v1};
 
 use crate::config::{Config, HostPaths};
 use crate::logs::layout::{ContainerLog, PodLogs, PodName};
-use crate::root_links::{self, LinkError};
+use crate::root_links::{self, LinkError, SharedRootError};
 use crate::{cgroups, labels};
+
+/// The log directories of pods or the symlinks to them, in the data directory.
+const POD_LOGS: &str = "log/pods";
 
 /// Why something of a stopped node is left on the host.
 #[derive(Debug, thiserror::Error)]
@@ -26,6 +29,35 @@ pub enum HostCleanupError {
     /// A pod's systemd slice stays.
     #[error("failed to stop the systemd slices of pods")]
     Slices(#[source] io::Error),
+}
+
+/// Keeps away from upstream's kubelet, if one has run on this host and this one is not taking over its runtime.
+pub(crate) fn avoid_other_kubelet(config: &mut Config) -> Result<(), SharedRootError> {
+    let Some(host) = config.host_paths.as_mut().filter(|_| config.upstream_root_dirs.is_empty()) else {
+        return Ok(());
+    };
+    root_links::require_unshared(&host.kubelet_root, &config.data_dir)?;
+    // It deletes the logs of pods that it does not know, every minute.
+    if host.pod_logs == HostPaths::default().pod_logs
+        && let Some(file) = root_links::other_kubelet(&host.kubelet_root, &config.data_dir)
+    {
+        tracing::warn!(
+            "keeping pod logs in the data directory, since another kubelet would delete them from {}; if that is \
+             gone, remove {} and restart this one",
+            host.pod_logs.display(),
+            file.display()
+        );
+        host.pod_logs.clone_from(&config.pod_log_dir);
+    }
+    Ok(())
+}
+
+/// Checks that the pods in this data directory are all its node's.
+///
+/// # Errors
+/// Another kubelet keeps its pods there.
+pub fn require_own_pods(data_dir: &Path) -> Result<(), SharedRootError> {
+    root_links::require_unshared(&HostPaths::default().kubelet_root, &data_dir.join("kubelet"))
 }
 
 /// Makes the kubelet's directories and the logs of existing containers appear at their well-known paths. Pods run
@@ -59,17 +91,22 @@ fn log_of(container: &v1::Container) -> Option<ContainerLog<'_>> {
 }
 
 /// Removes the symlinks and mounts on the host of the stopped node with this data directory. `purge` also removes its
-/// pods' logs.
+/// pods' logs. Those that the data directory `original` has too are left alone: this one is then a copy of it.
 ///
 /// # Errors
 /// Something could not be removed.
-pub fn remove_host_paths(data_dir: &Path, purge: bool) -> Result<(), HostCleanupError> {
-    let (host, own) = (HostPaths::default(), data_dir.join("log/pods"));
+pub fn remove_host_paths(
+    data_dir: &Path,
+    original: Option<&Path>,
+    purge: bool,
+) -> Result<(), HostCleanupError> {
+    let (host, own) = (HostPaths::default(), data_dir.join(POD_LOGS));
     let failed = |path: &Path, source| HostCleanupError::Path { path: path.to_owned(), source };
     root_links::remove(&host.kubelet_root, &data_dir.join("kubelet"))
         .map_err(|e| failed(&host.kubelet_root, e))?;
     let logs = PodLogs { own: &own, host: Some(&host) };
-    for directory in logs.directories() {
+    let is_copied = |name: &str| original.is_some_and(|other| other.join(POD_LOGS).join(name).is_symlink());
+    for directory in logs.directories().into_iter().filter(|name| !is_copied(name)) {
         let removed = if purge { logs.remove(&directory) } else { logs.unmount(&directory) };
         removed.map_err(|e| failed(&logs.path(&directory), e))?;
     }

@@ -58,10 +58,11 @@ pub use config::{
 };
 pub use credentials::{CredentialProviders, ProviderConfigError, ProviderFieldError};
 pub use error::Error;
-pub use host::{HostCleanupError, remove_host_paths, stop_pod_slices};
+pub use host::{HostCleanupError, remove_host_paths, require_own_pods, stop_pod_slices};
 pub use images::{CredentialVerification, VerificationPolicyError};
 pub use isopod_kubelet_core::{cpuset, numa, reserve, shutdown as shutdown_periods, sysctl, thresholds};
 pub use node::facts::KUBELET_VERSION;
 pub use pods::manifest::PodValidator;
+pub use root_links::SharedRootError;
 pub use start::{Dependencies, PodCidrObserver, run};
 pub use volumes::mounts::{MountError, unmount_within};

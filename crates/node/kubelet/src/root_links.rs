@@ -4,7 +4,8 @@
 //! `kubeadm reset` delete the local volumes, and `isopod down --purge` the files that others keep there. The symlinks
 //! are relative, so that they also work in a pod that mounts the host's root directory.
 //!
-//! Only one kubelet on a host can have these paths. If another one has any of them, nothing is changed.
+//! Only one kubelet on a host can have these paths. If another one has any of them, nothing is changed. Upstream's
+//! kubelet makes no such check: if it starts later, it follows the symlinks, and its pods end up among this node's.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -15,6 +16,21 @@ use std::path::{Path, PathBuf};
 use crate::config::SHARED_DIRS;
 use crate::fs_error::FsError;
 
+/// A file that upstream's kubelet creates in its root directory at its first start, whatever its policy.
+const UPSTREAM_STATE: &str = "cpu_manager_state";
+
+/// Upstream's kubelet has followed the symlinks into this node's directories. Cleaning up there would remove the volumes
+/// of its pods.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "another kubelet keeps its pods in {data_dir}, through the symlinks in {root}: stop it and its pods, then remove \
+     {root}/{UPSTREAM_STATE}"
+)]
+pub struct SharedRootError {
+    root: PathBuf,
+    data_dir: PathBuf,
+}
+
 /// Why the symlinks were not created.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LinkError {
@@ -24,8 +40,28 @@ pub(crate) enum LinkError {
     Fs(#[from] FsError),
 }
 
+/// The file that shows that another kubelet has `root` as its root directory.
+pub(crate) fn other_kubelet(root: &Path, data_dir: &Path) -> Option<PathBuf> {
+    Some(root.join(UPSTREAM_STATE)).filter(|file| file.exists() && !is_same(root, data_dir))
+}
+
+/// Fails if another kubelet has started since [`create`].
+pub(crate) fn require_unshared(root: &Path, data_dir: &Path) -> Result<(), SharedRootError> {
+    let link = root.join("pods");
+    // An absolute symlink is an administrator's.
+    let is_linked = fs::read_link(&link).is_ok_and(|target| target.is_relative())
+        && is_same(&link, &data_dir.join("pods"));
+    if is_linked && other_kubelet(root, data_dir).is_some() {
+        return Err(SharedRootError { root: root.to_owned(), data_dir: data_dir.to_owned() });
+    }
+    Ok(())
+}
+
 /// Links the subdirectories of `root` to those of `data_dir`.
 pub(crate) fn create(root: &Path, data_dir: &Path) -> Result<(), LinkError> {
+    if let Some(file) = other_kubelet(root, data_dir) {
+        return Err(LinkError::InUse(file));
+    }
     let mut missing = Vec::new();
     for name in SHARED_DIRS {
         let (link, target) = (root.join(name), data_dir.join(name));
@@ -55,9 +91,10 @@ pub(crate) fn create(root: &Path, data_dir: &Path) -> Result<(), LinkError> {
     Ok(())
 }
 
-/// Removes the symlinks into `data_dir`, and then `root` if nothing else is in it.
+/// Removes the symlinks into `data_dir`, and then `root` if nothing else is in it. They stay if another kubelet uses
+/// them.
 pub(crate) fn remove(root: &Path, data_dir: &Path) -> io::Result<()> {
-    if is_same(root, data_dir) {
+    if is_same(root, data_dir) || require_unshared(root, data_dir).is_err() {
         return Ok(());
     }
     for name in SHARED_DIRS {
@@ -131,6 +168,23 @@ mod tests {
         assert!(root.join("pods").is_symlink());
         remove(&root, &own).unwrap();
         assert_eq!(fs::read_dir(&root).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn upstreams_kubelet_is_noticed_before_and_after() {
+        let tmp = tempfile::tempdir().unwrap();
+        let [root, own] = ["kubelet", "a/kubelet"].map(|path| tmp.path().join(path));
+        let state = root.join(UPSTREAM_STATE);
+        fs::create_dir(&root).unwrap();
+        fs::write(&state, "").unwrap();
+        assert!(matches!(create(&root, &own), Err(LinkError::InUse(_))));
+        require_unshared(&root, &own).unwrap();
+
+        fs::remove_file(&state).unwrap();
+        create(&root, &own).unwrap();
+        fs::write(&state, "").unwrap();
+        remove(&root, &own).unwrap();
+        assert!(require_unshared(&root, &own).is_err());
     }
 
     #[test]

@@ -76,6 +76,7 @@ pub fn run(
         let Dependencies { client, runtime, images, streaming, clock, on_pod_cidr, validate_pod } =
             dependencies;
         config.validate()?;
+        crate::host::avoid_other_kubelet(&mut config)?;
         let timeout = config.runtime_request_timeout;
         let runtime: Arc<dyn RuntimeService> = Arc::new(WithTimeout { service: runtime, timeout });
         let images: Arc<dyn ImageService> = Arc::new(WithTimeout { service: images, timeout });
