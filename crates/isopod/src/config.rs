@@ -19,7 +19,7 @@ use std::time::Duration;
 
 pub(crate) use addresses::{everywhere, list, node_addresses};
 pub(crate) use quota::Quota;
-pub(crate) use remembered::Remembered;
+pub(crate) use remembered::NodeRecord;
 
 /// The configuration of `isopod server`: its flags, and the values that are computed from them.
 ///
@@ -89,7 +89,7 @@ impl Config {
     pub(crate) fn load(flags: ParsedFlags<ServerArgs>) -> Result<Self> {
         let mut flags = config_file::merge(flags)?;
         let kubelet = KubeletFile::merge(&mut flags)?;
-        Remembered::recall(&mut flags)?;
+        NodeRecord::recall(&mut flags)?;
         let published = flags.published();
         let ParsedFlags { args, locations, .. } = flags;
         Self::new(args, published, kubelet)

@@ -1,6 +1,6 @@
 //! `isopod server`: control plane and node in one process.
 
-use crate::config::{Config, Remembered};
+use crate::config::{Config, NodeRecord};
 use crate::control_plane::ControlPlane;
 use crate::flags::{ParsedFlags, ServerArgs};
 use crate::shutdown::stop_signal;
@@ -55,7 +55,7 @@ pub(crate) async fn run(flags: ParsedFlags<ServerArgs>) -> Result<()> {
         }
     };
     crate::role::record_store(&config)?;
-    let remembered = Remembered::new(&config.node_name, &config.cluster_cidrs, &config.service_cidrs);
+    let remembered = NodeRecord::new(&config.node_name, &config.cluster_cidrs, &config.service_cidrs);
     // A full disk must not keep the server from running.
     if let Err(error) = remembered.save(&config.data_dir) {
         warn!(error = format!("{error:#}"), "failed to record the node name and CIDRs");

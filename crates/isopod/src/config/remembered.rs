@@ -21,7 +21,7 @@ const SERVICES: &str = "service-cluster-ip-range";
 /// The values of the last successful start, in the syntax of their flags.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) struct Remembered {
+pub(crate) struct NodeRecord {
     node_name: String,
     cluster_cidr: String,
     service_cluster_ip_range: String,
@@ -38,7 +38,7 @@ fn extends(flag: &str, new: &[IpNet], old: &[IpNet]) -> bool {
     old.iter().all(|old| new.iter().any(|new| covers(new, old)))
 }
 
-impl Remembered {
+impl NodeRecord {
     pub(crate) fn new(node_name: &str, cluster_cidrs: &[IpNet], service_cidrs: &[IpNet]) -> Self {
         Self {
             node_name: node_name.to_owned(),
@@ -133,7 +133,7 @@ mod tests {
         let data_dir = format!("--data-dir={}", directory.path().display());
         let load = |line: &[&str]| {
             let config = Config::load(parse(&[line, &[&data_dir]].concat()))?;
-            anyhow::Ok(Remembered::new(&config.node_name, &config.cluster_cidrs, &config.service_cidrs))
+            anyhow::Ok(NodeRecord::new(&config.node_name, &config.cluster_cidrs, &config.service_cidrs))
         };
         let first =
             load(&["--node-name=a", "--cluster-cidr=10.9.0.0/16", "--service-cluster-ip-range=10.1.1.0/24"])?;
@@ -157,8 +157,8 @@ mod tests {
             );
             assert!(error.starts_with(&want), "{error}");
         }
-        Remembered::after_restore(directory.path())?;
-        assert_eq!(load(&["--node-name=b"])?, Remembered { node_name: "b".into(), ..first });
+        NodeRecord::after_restore(directory.path())?;
+        assert_eq!(load(&["--node-name=b"])?, NodeRecord { node_name: "b".into(), ..first });
         Ok(())
     }
 }

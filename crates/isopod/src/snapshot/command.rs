@@ -332,7 +332,7 @@ async fn put_back(flags: &Restore, data_dir: &Path) -> Result<()> {
         })?)
     });
     let done = restoring.await??;
-    config::Remembered::after_restore(data_dir)?;
+    config::NodeRecord::after_restore(data_dir)?;
     println!("restored {} to {}", flags.snapshot, data_dir.display());
     if let Some(aside) = done.aside {
         println!("the previous data was moved to {}", aside.display());
