@@ -333,19 +333,19 @@ fn label_control_plane(
     parts.spawn(async move {
         let api: kube::Api<NodeObject> = kube::Api::all(client.clone());
         let mut watch = isopod_client::Watch::<NodeObject>::object(client, None, &node);
-        tokio::select! {
-            () = stop.cancelled() => return Ok(()),
-            _ = watch.until(|_| true) => {}
-        }
         let (params, patch) = (kube::api::PatchParams::default(), kube::api::Patch::Merge(label));
-        // A full store or a webhook may refuse it, which is no reason to stop the server.
-        while let Err(error) = api.patch(&node, &params, &patch).await {
-            tracing::warn!(node, %error, "failed to set the control-plane label, retrying");
-            if stop.run_until_cancelled(tokio::time::sleep(LABEL_RETRY)).await.is_none() {
-                break;
+        let mut labelled = None;
+        // The kubelet registers a deleted Node again.
+        while let Some(new) = stop.run_until_cancelled(watch.until(|n| n.metadata.uid != labelled)).await {
+            // A full store or a webhook may refuse it, which is no reason to stop the server.
+            while let Err(error) = api.patch(&node, &params, &patch).await {
+                tracing::warn!(node, %error, "failed to set the control-plane label, retrying");
+                if stop.run_until_cancelled(tokio::time::sleep(LABEL_RETRY)).await.is_none() {
+                    break;
+                }
             }
+            labelled = new.metadata.uid;
         }
-        stop.cancelled().await;
         Ok(())
     });
 }
