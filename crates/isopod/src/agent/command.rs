@@ -47,7 +47,7 @@ pub(crate) struct AgentArgs {
     #[command(flatten)]
     worker: WorkerFlags,
     #[command(flatten)]
-    upgrade: crate::upgrade::RemoteUpgradeFlags,
+    upgrade: crate::flags::RemoteUpgradeFlags,
     #[command(flatten)]
     components: ComponentFlags,
     #[command(flatten)]

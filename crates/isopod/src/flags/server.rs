@@ -101,7 +101,7 @@ pub(crate) struct ServerArgs {
     #[command(flatten)]
     pub(crate) snapshots: SnapshotFlags,
     #[command(flatten)]
-    pub(crate) upgrade: crate::upgrade::RemoteUpgradeFlags,
+    pub(crate) upgrade: super::RemoteUpgradeFlags,
     #[command(flatten)]
     pub(crate) node: NodeFlags,
     #[command(flatten)]

@@ -1,11 +1,11 @@
 //! The part of a server or agent that executes upgrade orders.
 
-use super::RemoteUpgradeFlags;
 use super::binary::{self, BYTES_MAX, Binaries, Binary, Digest, OWN};
 use super::health::{Limits, LocalNode};
 use super::order::{self, Action, Announcement, Order, OrderId, Report};
 use super::switch::Switch;
 use super::trial;
+use crate::flags::RemoteUpgradeFlags;
 use crate::output::format_error;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use isopod_api::json;

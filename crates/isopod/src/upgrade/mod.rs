@@ -24,7 +24,7 @@ mod trial;
 pub(crate) use binary::served_directory;
 pub(crate) use follower::prepare;
 
-use crate::flags::{Directories, Switch as _};
+use crate::flags::Directories;
 use crate::process::Process;
 use anyhow::{Context, Result, bail, ensure};
 use binary::{Binaries, Binary, Digest};
@@ -58,14 +58,6 @@ pub(crate) struct UpgradeArgs {
     /// How long a node must stay healthy with the new binary
     #[arg(long, default_value = "5s", value_parser = duration::parse, value_name = "DURATION")]
     min_ready: Duration,
-}
-
-/// Flags of a server or agent about upgrades.
-#[derive(Args, Debug, Clone)]
-pub(crate) struct RemoteUpgradeFlags {
-    /// Let `isopod upgrade` on a server replace this node's binary
-    #[arg(long, switch = true, help_heading = "Node")]
-    allow_remote_upgrade: bool,
 }
 
 /// Runs the command.
