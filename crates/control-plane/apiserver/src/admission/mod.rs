@@ -11,6 +11,7 @@ mod event_rate_limit;
 mod image_policy;
 mod mutating_policy;
 mod namespace_auto_provision;
+mod node_settings;
 mod owner_references;
 mod policies;
 mod pure;
@@ -67,6 +68,7 @@ pub fn layers(
         pure(&DEVICE_ADMIN_ACCESS),
         Arc::new(claim_status::ClaimStatus::new(authorizers)),
     ];
+    plugins.push(Arc::new(node_settings::NodeSettings::new(authorizers)));
     plugins.extend(in_order(pure, shells).into_iter().filter(|plugin| config.is_enabled(plugin.name())));
     plugins
 }
