@@ -1,13 +1,14 @@
 //! The command's view of the cluster: finds the nodes, checks their health, gives them orders and collects the reports.
 
 use super::binary::served_directory;
-use super::health::{Limits, LocalNode, POLL_INTERVAL, poll};
+use super::health::{Limits, LocalNode, POLL_INTERVAL, poll, read_text};
 use super::order::{self, Action, Announcement, Order, OrderId, Report};
 use super::plan::Rank;
-use super::quorum;
+use super::{quorum, signature};
 use crate::admin::is_ready;
 use anyhow::{Context, Result, bail, ensure};
 use isopod_api::json;
+use isopod_client::{Clock, SystemClock};
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use kube::Api;
 use kube::api::{DeleteParams, ListParams, ObjectMeta, Patch, PatchParams, PostParams};
@@ -16,6 +17,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const CONTROL_PLANE_LABEL: &str = "node-role.kubernetes.io/control-plane";
+/// How long a node may begin to execute an order, by its own clock, which may be wrong by minutes.
+const ORDER_LIFETIME: Duration = Duration::from_secs(60 * 60);
 
 /// A cluster, reached through the server that the command runs on.
 pub(super) struct Coordinator {
@@ -143,10 +146,13 @@ impl Coordinator {
         action: Action,
         limit: Duration,
     ) -> Result<BTreeMap<String, Report>> {
-        let (id, order) = (OrderId::random()?, Order { nodes, action });
+        let id = OrderId::random()?;
+        let order = Order { nodes, action, expires: SystemClock.now() + ORDER_LIFETIME };
+        let key = read_text(&self.local.data_dir.join("pki/serving-ca.key"))?;
+        let signed = signature::sign(&id, &order, &key).context("failed to sign an order")?;
         self.remove_orders();
         let path = served_directory(&self.local.data_dir).join(id.file_name());
-        isopod_pki::write_private(&path, &serde_json::to_vec(&order)?)?;
+        isopod_pki::write_private(&path, signed.as_bytes())?;
         let node = order.nodes.first().filter(|_| order.nodes.len() == 1).cloned();
         let announcement = Announcement { id: id.clone(), server: self.local.name.clone(), node };
         let mut data = json!({});
@@ -179,7 +185,8 @@ impl Coordinator {
             Some(name) => Api::<Node>::all(self.client.clone()).get_opt(name).await?.into_iter().collect(),
             None => list_nodes(&self.client).await?,
         };
-        for node in &nodes {
+        // More users can annotate a Node than can write the ConfigMap, so an annotation never speaks for a server.
+        for node in nodes.iter().filter(|node| self.nodes.get(name_of(node)) == Some(&Rank::Agent)) {
             let text = node.metadata.annotations.as_ref().and_then(|all| all.get(order::REPORT_ANNOTATION));
             reports.extend(
                 text.and_then(|text| Report::parse(text)).map(|report| (name_of(node).to_owned(), report)),

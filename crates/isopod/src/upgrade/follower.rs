@@ -4,13 +4,13 @@ use super::binary::{self, BYTES_MAX, Binaries, Binary, Digest, OWN};
 use super::health::{Limits, LocalNode};
 use super::order::{self, Action, Announcement, Order, OrderId, Report};
 use super::switch::Switch;
-use super::trial;
+use super::{signature, trial};
 use crate::flags::RemoteUpgradeFlags;
 use crate::output::format_error;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use isopod_api::json;
 use isopod_backoff::Backoff;
-use isopod_client::Watch;
+use isopod_client::{Clock, SystemClock, Watch};
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::Api;
@@ -51,7 +51,7 @@ pub(crate) async fn prepare(data_dir: &Path, flags: &RemoteUpgradeFlags) -> Resu
 }
 
 fn own_switch(data_dir: &Path) -> Option<Switch> {
-    Switch::unfinished(data_dir).filter(|switch| switch.pid == std::process::id())
+    Switch::unfinished(data_dir).filter(Switch::is_own)
 }
 
 /// Restarts the running binary, whatever its file has become, which then finds the switch in [`prepare`].
@@ -66,7 +66,7 @@ impl Upgrades {
             return;
         }
         if let Some(mut switch) = Switch::unfinished(&self.data_dir)
-            && switch.pid != std::process::id()
+            && !switch.is_own()
         {
             switch.finish(&self.data_dir, Some("the node was restarted during the upgrade".to_owned()));
         }
@@ -134,6 +134,9 @@ async fn respond(
     let outcome = match order.action {
         Action::Report => Ok(Step::Finished),
         _ if !allowed => Err(anyhow!("the node runs with --allow-remote-upgrade=false")),
+        _ if order.expires < SystemClock.now() => {
+            Err(anyhow!("the order has expired; check the node's clock"))
+        }
         Action::Stage(binaries) => stage(data_dir, &source, &binaries, &running.digest).await,
         Action::Upgrade(target, _) | Action::RollBack(target, _) if target == running.digest => {
             Ok(Step::Finished)
@@ -174,9 +177,12 @@ async fn find_order(node: &LocalNode, client: &kube::Client, id: &OrderId) -> Re
         let name = id.file_name();
         requests.spawn(async move { fetch(&source, &name, 0).await.map(|text| (source, text)) });
     }
+    let ca = node.serving_ca()?;
     while let Some(response) = requests.join_next().await {
-        if let Ok((source, text)) = response? {
-            return Ok((source, serde_json::from_slice(&text).context("invalid order")?));
+        let Ok((source, file)) = response? else { continue };
+        match signature::verify(id, &file, &ca) {
+            Ok(order) => return Ok((source, order)),
+            Err(error) => warn!(error = format_error(&error), "ignoring an upgrade order"),
         }
     }
     bail!("no server has the order")

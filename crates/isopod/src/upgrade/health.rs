@@ -89,19 +89,24 @@ impl LocalNode {
         self.joined.is_none()
     }
 
+    /// The bundle of serving CAs that the node trusts.
+    pub(super) fn serving_ca(&self) -> Result<String> {
+        match &self.joined {
+            Some(joined) => Ok(joined.settings.serving_ca.clone()),
+            None => read_text(&self.data_dir.join("pki/serving-ca.crt")),
+        }
+    }
+
     /// A client with the node's identity for the API server at `url`.
     pub(super) fn client_of(&self, url: &str) -> Result<kube::Client> {
         let read = |name: &str| read_text(&self.data_dir.join(name));
-        let (ca, certificate, key) = match &self.joined {
-            Some(joined) => {
+        let ca = self.serving_ca()?;
+        let (certificate, key) = match &self.joined {
+            Some(_) => {
                 let pem = read(&format!("kubelet/{}", isopod_kubelet::certificates::CLIENT_FILE))?;
-                (joined.settings.serving_ca.clone(), pem.clone(), pem)
+                (pem.clone(), pem)
             }
-            None => (
-                read("pki/serving-ca.crt")?,
-                read("pki/kubelet-client.crt")?,
-                read("pki/kubelet-client.key")?,
-            ),
+            None => (read("pki/kubelet-client.crt")?, read("pki/kubelet-client.key")?),
         };
         let mut config = kube::Config::new(url.parse().with_context(|| format!("{url:?} is not a URL"))?);
         config.root_cert = Some(isopod_pki::tls::certificates(&ca)?.iter().map(|der| der.to_vec()).collect());

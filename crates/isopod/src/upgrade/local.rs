@@ -35,14 +35,9 @@ fn catches(status: &str, signal: Signal) -> bool {
     mask.is_some_and(|mask| mask & (1 << (signal as i32 - 1)) != 0)
 }
 
-fn exists(pid: u32) -> bool {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"));
-    stat.is_ok_and(|stat| stat.rsplit_once(") ").is_some_and(|(_, rest)| !rest.starts_with('Z')))
-}
-
 async fn wait_for_trial(data_dir: &Path, switch: &Switch) -> Result<()> {
     let end = tokio::time::Instant::now() + switch.limits.switch_time_max();
-    while Switch::unfinished(data_dir).is_some() && exists(switch.pid) {
+    while Switch::unfinished(data_dir).is_some() && switch.is_alive() {
         ensure!(tokio::time::Instant::now() < end, "process {} has not finished its upgrade", switch.pid);
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -51,7 +46,7 @@ async fn wait_for_trial(data_dir: &Path, switch: &Switch) -> Result<()> {
 
 /// Waits for the end of a switch that an interrupted command has requested.
 pub(super) async fn wait_for_earlier_switch(data_dir: &Path) -> Result<()> {
-    let Some(switch) = Switch::load(data_dir).filter(|switch| exists(switch.pid)) else { return Ok(()) };
+    let Some(switch) = Switch::load(data_dir).filter(Switch::is_alive) else { return Ok(()) };
     if switch.outcome.is_none() {
         println!("waiting for the upgrade of this node that is in progress");
         // The command may have been killed before it sent the signal. A supervisor ignores it.

@@ -6,7 +6,7 @@
 //! release that has none of this.
 //!
 //! Replacing a binary is root on the node, so no API permission grants it. An order is a file in a server's data
-//! directory, which a node reads from that server over TLS.
+//! directory, which a node reads from that server and executes only with a valid [`signature`].
 
 mod binary;
 mod coordinator;
@@ -18,6 +18,7 @@ mod order;
 mod plan;
 mod quorum;
 mod rollout;
+mod signature;
 mod switch;
 mod trial;
 

@@ -4,12 +4,13 @@
 //! | message | where | who can write it |
 //! |---|---|---|
 //! | [`Announcement`] | the ConfigMap `kube-system/isopod-upgrade` | users of the API, so it only says when to look |
-//! | [`Order`] | a file on the server that runs the command | root on that server |
+//! | [`Order`] | a file on the server that runs the command | whoever has the key of the serving CA, which signs it |
 //! | [`Report`] | an annotation of an agent's Node; for a server, which may have no Node, the ConfigMap | the node |
 
 use super::binary::{Binary, Digest};
 use super::health::Limits;
 use anyhow::{Context, Result, ensure};
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ConfigMap;
 use serde::{Deserialize, Serialize};
 
@@ -70,6 +71,8 @@ impl Announcement {
 pub(super) struct Order {
     pub(super) nodes: Vec<String>,
     pub(super) action: Action,
+    /// Keeps an order that was left behind, or recorded, from installing an outdated binary.
+    pub(super) expires: Timestamp,
 }
 
 /// What the nodes of an order do before they report.
@@ -126,7 +129,8 @@ mod tests {
     fn messages_keep_their_format() {
         let digest = "a".repeat(64);
         let limits = r#"{"timeout":{"secs":120,"nanos":0},"minReady":{"secs":5,"nanos":0}}"#;
-        let text = format!(r#"{{"nodes":["a"],"action":{{"Upgrade":["{digest}",{limits}]}}}}"#);
+        let action = format!(r#"{{"Upgrade":["{digest}",{limits}]}}"#);
+        let text = format!(r#"{{"nodes":["a"],"action":{action},"expires":"2026-01-01T00:00:00Z"}}"#);
         let order: Order = serde_json::from_str(&text).expect("an order");
         assert_eq!(serde_json::to_string(&order).expect("JSON"), text);
         let report = format!(

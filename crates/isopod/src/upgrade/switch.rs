@@ -19,6 +19,8 @@ pub(super) struct Switch {
     pub(super) id: OrderId,
     /// The process to switch, which keeps its PID.
     pub(super) pid: u32,
+    /// When that process started, since its PID may be used again after a reboot.
+    started: String,
     pub(super) previous: Digest,
     pub(super) target: Digest,
     /// The file that the process was started from.
@@ -42,7 +44,26 @@ fn path(data_dir: &Path) -> PathBuf {
     binary::directory(data_dir).join("switch.json")
 }
 
+/// The boot and the ticks after it at which a process started, unless it is gone or a zombie.
+fn started(pid: u32) -> Option<String> {
+    let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
+    fields.next().filter(|state| *state != "Z")?;
+    Some(format!("{} {}", boot.trim(), fields.nth(18)?))
+}
+
 impl Switch {
+    /// Whether the process to switch still exists.
+    pub(super) fn is_alive(&self) -> bool {
+        started(self.pid).as_ref() == Some(&self.started)
+    }
+
+    /// Whether this is the process to switch.
+    pub(super) fn is_own(&self) -> bool {
+        self.pid == std::process::id() && self.is_alive()
+    }
+
     /// Verifies the target and keeps a copy of the binary that the process runs.
     pub(super) fn prepare(
         data_dir: &Path,
@@ -58,7 +79,8 @@ impl Switch {
         store.verify(&target)?;
         let previous = Binary::read(&exe)?.digest;
         store.add(&exe, &previous)?;
-        Ok(Self { id, pid, previous, target, install_path, limits, ready_pods, outcome: None })
+        let started = started(pid).context("the process has exited")?;
+        Ok(Self { id, pid, started, previous, target, install_path, limits, ready_pods, outcome: None })
     }
 
     /// A damaged record counts as none, since it must not keep the node from starting.

@@ -1,9 +1,9 @@
 //! Upgrades that are refused or rolled back, and who may upgrade a node.
 
-use super::{Machine, broken_release, contains, copy, next_release};
+use super::{Machine, PATIENCE, broken_release, contains, copy, next_release};
 use crate::{binary, sandbox};
 use anyhow::{Result, ensure};
-use isopod_testkit::{Lan, run};
+use isopod_testkit::{Lan, run, until};
 use std::path::{Path, PathBuf};
 
 /// A release that has dropped a flag.
@@ -51,6 +51,39 @@ fn check_access(server: &Machine) -> Result<()> {
     Ok(())
 }
 
+/// The CAs that agents trust can be changed only by a cluster administrator.
+fn check_node_settings(server: &Machine) -> Result<()> {
+    server.kubectl("-n kube-system create rolebinding editor --clusterrole=cluster-admin --user=editor")?;
+    server.kubectl("create clusterrolebinding owner --clusterrole=cluster-admin --user=owner")?;
+    let patch = r#"-n kube-system patch configmap isopod-node-settings --dry-run=server -p {"data":{"serving-ca.crt":""}}"#;
+    until("the patch is refused", PATIENCE, || {
+        let refused = run(&mut server.kubectl_command(&format!("{patch} --as=editor")), None)?;
+        contains(&refused.err, "must have cluster-admin privileges")
+    })?;
+    until("the patch is accepted", PATIENCE, || server.kubectl(&format!("{patch} --as=owner"))).map(drop)
+}
+
+/// An order is ignored without the signature, even if it comes from a real server.
+fn check_unsigned_order(server: &Machine, agent: &Machine) -> Result<()> {
+    let id = "0e2c8d0e-5f0a-4b6e-9d53-3f6f1f1f7a10";
+    let order = r#"{"nodes":["node-2"],"action":"Report","expires":"2999-01-01T00:00:00Z"}"#;
+    std::fs::write(
+        server.directory.join(format!("data/upgrade/files/order-{id}")),
+        format!("AAAA\n{order}"),
+    )?;
+    let path = server.directory.join("announcement");
+    std::fs::write(&path, format!(r#"{{"id":"{id}","server":"node-1","node":"node-2"}}"#))?;
+    server
+        .kubectl(&format!("-n kube-system create configmap isopod-upgrade --from-file={}", path.display()))?;
+    until("the agent ignores the order", PATIENCE, || {
+        contains(
+            &std::fs::read_to_string(agent.directory.join("log"))?,
+            "is not signed by the cluster's serving CA",
+        )
+    })?;
+    server.kubectl("-n kube-system delete configmap isopod-upgrade").map(drop)
+}
+
 #[test]
 fn a_failed_upgrade_is_rolled_back() -> Result<()> {
     sandbox!();
@@ -75,6 +108,8 @@ fn a_failed_upgrade_is_rolled_back() -> Result<()> {
     let crashing = broken_release(directory, "crashing", "raise(SIGKILL)")?;
     check_refusals(&server, &crashing)?;
     check_access(&server)?;
+    check_node_settings(&server)?;
+    check_unsigned_order(&server, &agent)?;
     agent.failed_upgrade(&crashing, &[], "run this command on a server")?;
 
     server.failed_upgrade(&crashing, &[], "rolled back: node-1: the binary exited (signal: 9")?;
