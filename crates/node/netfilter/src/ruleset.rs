@@ -33,7 +33,12 @@ const VERDICT_CHAIN: u16 = 2;
 const EXTENSION_NAME: u16 = 1;
 const EXTENSION_INFO: u16 = 3;
 const META_KEY: u16 = 2;
-const META_L4PROTO: u32 = 16;
+/// The names of the incoming and the outgoing interface.
+const META_INTERFACES: [u32; 2] = [6, 7];
+/// The IP family, the transport protocol and the packet type.
+const META_PROTOCOLS: [u32; 3] = [15, 16, 19];
+const LOOKUP_DESTINATION: u16 = 3;
+const VERDICT_REGISTER: u32 = 0;
 const DROP: u32 = 0;
 
 /// The address family of a table.
@@ -115,8 +120,10 @@ pub enum Condition {
     /// All packets.
     #[default]
     Always,
-    /// All packets of a transport protocol.
+    /// All packets of a protocol, or all up to a rate.
     Protocol,
+    /// Those of an interface.
+    Interface,
     /// Anything more specific.
     Specific,
 }
@@ -124,9 +131,11 @@ pub enum Condition {
 /// What a rule does with the packets that it matches.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Verdict {
-    /// No fixed verdict: it counts, logs, or looks the verdict up.
+    /// No verdict: it counts or logs.
     #[default]
     Continue,
+    /// A verdict map, a queue or an extension decides.
+    Unknown,
     /// Accepts them.
     Accept,
     /// Drops or rejects them.
@@ -234,14 +243,26 @@ fn rule(attributes: &[u8]) -> Rule {
             "reject" => rule.verdict = Verdict::Deny,
             "target" if text(data, EXTENSION_NAME) == "REJECT" => rule.verdict = Verdict::Deny,
             "match" if text(data, EXTENSION_NAME) == "comment" => rule.comment = text(data, EXTENSION_INFO),
-            "meta" if number(data, META_KEY) == Some(META_L4PROTO) => {
-                rule.condition = rule.condition.max(Condition::Protocol);
+            "target" if ["LOG", "NFLOG"].contains(&text(data, EXTENSION_NAME).as_str()) => {}
+            "target" | "queue" => rule.verdict = Verdict::Unknown,
+            "lookup" if number(data, LOOKUP_DESTINATION) == Some(VERDICT_REGISTER) => {
+                (rule.condition, rule.verdict) = (Condition::Specific, Verdict::Unknown);
             }
+            "limit" => rule.condition = rule.condition.max(Condition::Protocol),
+            "meta" => rule.condition = rule.condition.max(meta_condition(data)),
             "payload" if is_ip_protocol(data) => rule.condition = rule.condition.max(Condition::Protocol),
             _ => rule.condition = Condition::Specific,
         }
     }
     rule
+}
+
+fn meta_condition(data: &[u8]) -> Condition {
+    match number(data, META_KEY) {
+        Some(key) if META_PROTOCOLS.contains(&key) => Condition::Protocol,
+        Some(key) if META_INTERFACES.contains(&key) => Condition::Interface,
+        _ => Condition::Specific,
+    }
 }
 
 /// Whether a payload expression loads the protocol field of IPv4: base, offset and length.
@@ -291,6 +312,9 @@ mod tests {
             ("counter jump other", Condition::Always, Verdict::Jump("other".into())),
             ("meta l4proto tcp reject with tcp reset", Condition::Protocol, Verdict::Deny),
             ("ip protocol udp goto other", Condition::Protocol, Verdict::Goto("other".into())),
+            ("meta pkttype host limit rate 5/second reject", Condition::Protocol, Verdict::Deny),
+            ("iifname eth0 accept", Condition::Interface, Verdict::Accept),
+            ("ip saddr vmap { 192.0.2.1 : drop }", Condition::Specific, Verdict::Unknown),
             ("log", Condition::Always, Verdict::Continue),
             ("drop", Condition::Always, Verdict::Deny),
             ("return comment last", Condition::Always, Verdict::Return),
@@ -315,6 +339,6 @@ mod tests {
         assert_eq!((other.hook, other.has_drop_policy, other.rules.len()), (None, false, 0));
         let read: Vec<_> = input.rules.iter().map(|rule| (rule.condition, rule.verdict.clone())).collect();
         assert_eq!(read, written.map(|(_, condition, verdict)| (condition, verdict)));
-        assert_eq!(input.rules[6].comment, "last");
+        assert_eq!(input.rules[9].comment, "last");
     }
 }

@@ -93,15 +93,19 @@ fn rule(words: &[&str], chains: &[Chain]) -> Rule {
                     "ACCEPT" => Verdict::Accept,
                     "DROP" | "REJECT" => Verdict::Deny,
                     "RETURN" => Verdict::Return,
+                    "LOG" | "NFLOG" => Verdict::Continue,
                     _ if pair[0] == "-g" => Verdict::Goto(target.to_owned()),
                     _ if is_chain(target) => Verdict::Jump(target.to_owned()),
-                    _ => Verdict::Continue,
+                    _ => Verdict::Unknown,
                 };
                 break;
             }
             ("-m", "comment") => {}
             ("--comment", text) => text.trim_matches('"').clone_into(&mut rule.comment),
-            ("-p", _) => rule.condition = rule.condition.max(Condition::Protocol),
+            ("-p" | "--limit" | "--limit-burst", _) | ("-m", "limit") => {
+                rule.condition = rule.condition.max(Condition::Protocol);
+            }
+            ("-i" | "-o", _) => rule.condition = rule.condition.max(Condition::Interface),
             (option, _) if option.starts_with('-') => rule.condition = Condition::Specific,
             _ => {}
         }
@@ -186,7 +190,7 @@ mod tests {
 "#;
         let table = parse(Family::Ip, saved);
         let read: Vec<_> = table.chains[0].rules.iter().map(|rule| (rule.condition, &rule.verdict)).collect();
-        assert_eq!(read, [(Condition::Always, &Verdict::Deny), (Condition::Specific, &Verdict::Continue)]);
+        assert_eq!(read, [(Condition::Always, &Verdict::Deny), (Condition::Interface, &Verdict::Continue)]);
         assert!(table.chains[0].has_drop_policy);
     }
 }
