@@ -3,6 +3,7 @@
 //! Nothing here admits an outside client to a port of the host. Such a client reaches only what a Service, an Ingress
 //! or a `hostPort` publishes, which is recognized by its DNAT.
 
+use super::ufw::{Match, UserRule};
 use ipnet::IpNet;
 use isopod_netfilter::ruleset::{Family, Hook};
 use std::net::IpAddr;
@@ -24,12 +25,14 @@ pub(super) struct Ranges {
 }
 
 /// A rule of isopod's chains.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Exception {
     /// From local pods, or through a tunnel.
     FromOwnLinks,
-    /// Part of a connection whose first packet was accepted.
-    Established,
+    /// To pods, in a connection whose first packet was accepted.
+    EstablishedToOwnLinks,
+    /// The same for a published connection that is served on another node.
+    EstablishedPublished,
     /// From a source to a destination.
     Between(IpNet, IpNet),
     /// Leaves the chain: cluster IPs are subject to DNAT too, but are not published.
@@ -38,11 +41,15 @@ pub(super) enum Exception {
     PublishedTo(IpNet),
     /// Published by kube-proxy, and served elsewhere, such as by a `hostNetwork` pod.
     PublishedMasqueraded,
+    /// Leaves the chain, so that the firewall's default applies.
+    Skip,
+    /// Another rule, for only some packets.
+    Matching(Vec<Match>, Box<Exception>),
 }
 
 impl Ranges {
     /// The rules for a hook of a table, in order. Empty if the cluster does not use the table's IP family.
-    pub(super) fn exceptions(&self, family: Family, hook: Hook) -> Vec<Exception> {
+    pub(super) fn exceptions(&self, family: Family, hook: Hook, ufw: &[UserRule]) -> Vec<Exception> {
         let fits =
             |range: &IpNet| family == Family::Inet || range.addr().is_ipv6() == (family == Family::Ip6);
         let pods: Vec<IpNet> = self.pods.iter().copied().filter(fits).collect();
@@ -50,7 +57,9 @@ impl Ranges {
             return Vec::new();
         }
         let mut out = vec![Exception::FromOwnLinks];
-        out.extend((hook == Hook::Forward).then_some(Exception::Established));
+        if hook == Hook::Forward {
+            out.extend([Exception::EstablishedToOwnLinks, Exception::EstablishedPublished]);
+        }
         for to in &pods {
             let same_family = |range: &IpNet| range.addr().is_ipv6() == to.addr().is_ipv6();
             let nodes: Vec<IpNet> =
@@ -64,17 +73,29 @@ impl Ranges {
             out.extend(nodes.into_iter().map(|from| Exception::Between(from, *to)));
         }
         out.extend(self.services.iter().copied().filter(fits).map(Exception::SkipClusterIps));
-        out.extend(pods.into_iter().map(Exception::PublishedTo));
-        out.push(Exception::PublishedMasqueraded);
+        let published: Vec<Exception> =
+            pods.into_iter().map(Exception::PublishedTo).chain([Exception::PublishedMasqueraded]).collect();
+        for rule in ufw {
+            let verdicts = if rule.is_allow { published.clone() } else { vec![Exception::Skip] };
+            out.extend(
+                verdicts.into_iter().map(|then| Exception::Matching(rule.matches.clone(), Box::new(then))),
+            );
+        }
+        out.extend(published);
         out
     }
 }
 
 impl Exception {
-    pub(super) fn iptables(self) -> String {
+    pub(super) fn iptables(&self) -> String {
         match self {
             Self::FromOwnLinks => format!("-i {LINK_PREFIX}+ -j ACCEPT"),
-            Self::Established => "-m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT".to_owned(),
+            Self::EstablishedToOwnLinks => {
+                format!("-o {LINK_PREFIX}+ -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT")
+            }
+            Self::EstablishedPublished => {
+                "-m conntrack --ctstate RELATED,ESTABLISHED -m conntrack --ctstate DNAT -j ACCEPT".to_owned()
+            }
             Self::Between(from, to) => format!("-s {from} -d {to} -j ACCEPT"),
             Self::SkipClusterIps(range) => format!("-m conntrack --ctorigdst {range} -j RETURN"),
             Self::PublishedTo(range) => format!("-d {range} -m conntrack --ctstate DNAT -j ACCEPT"),
@@ -83,19 +104,30 @@ impl Exception {
                     "-m mark --mark {MASQUERADE_MARK}/{MASQUERADE_MARK} -m conntrack --ctstate DNAT -j ACCEPT"
                 )
             }
+            Self::Skip => "-j RETURN".to_owned(),
+            Self::Matching(matches, then) => {
+                matches.iter().map(|one| one.iptables() + " ").chain([then.iptables()]).collect()
+            }
         }
     }
 
-    pub(super) fn nft(self) -> String {
-        let ip = |range: IpNet| if range.addr().is_ipv6() { "ip6" } else { "ip" };
+    pub(super) fn nft(&self) -> String {
+        let ip = |range: &IpNet| if range.addr().is_ipv6() { "ip6" } else { "ip" };
         match self {
             Self::FromOwnLinks => format!("iifname \"{LINK_PREFIX}*\" accept"),
-            Self::Established => "ct state established,related accept".to_owned(),
+            Self::EstablishedToOwnLinks => {
+                format!("oifname \"{LINK_PREFIX}*\" ct state established,related accept")
+            }
+            Self::EstablishedPublished => "ct state established,related ct status dnat accept".to_owned(),
             Self::Between(from, to) => format!("{0} saddr {from} {0} daddr {to} accept", ip(to)),
             Self::SkipClusterIps(range) => format!("ct original {} daddr {range} return", ip(range)),
             Self::PublishedTo(range) => format!("{} daddr {range} ct status dnat accept", ip(range)),
             Self::PublishedMasqueraded => {
                 format!("meta mark and {MASQUERADE_MARK} != 0 ct status dnat accept")
+            }
+            Self::Skip => "return".to_owned(),
+            Self::Matching(matches, then) => {
+                matches.iter().map(|one| one.nft() + " ").chain([then.nft()]).collect()
             }
         }
     }
@@ -114,8 +146,8 @@ pub(super) mod tests {
         }
     }
 
-    fn lines(ranges: &Ranges, family: Family, hook: Hook, render: fn(Exception) -> String) -> String {
-        ranges.exceptions(family, hook).into_iter().map(|rule| render(rule) + "\n").collect()
+    fn lines(ranges: &Ranges, family: Family, hook: Hook, render: fn(&Exception) -> String) -> String {
+        ranges.exceptions(family, hook, &[]).iter().map(|rule| render(rule) + "\n").collect()
     }
 
     #[test]
@@ -127,7 +159,7 @@ pub(super) mod tests {
             -m mark --mark 0x4000/0x4000 -m conntrack --ctstate DNAT -j ACCEPT
         "#]]
         .assert_eq(&lines(&ranges(&[]), Family::Ip, Hook::Input, Exception::iptables));
-        assert!(ranges(&[]).exceptions(Family::Ip6, Hook::Input).is_empty());
+        assert!(ranges(&[]).exceptions(Family::Ip6, Hook::Input, &[]).is_empty());
     }
 
     #[test]
@@ -136,7 +168,8 @@ pub(super) mod tests {
         ranges.pods.push("fd42::/48".parse().unwrap());
         expect![[r#"
             iifname "isopod*" accept
-            ct state established,related accept
+            oifname "isopod*" ct state established,related accept
+            ct state established,related ct status dnat accept
             ip saddr 10.42.0.0/16 ip daddr 10.42.0.0/16 accept
             ip saddr 192.0.2.7/32 ip daddr 10.42.0.0/16 accept
             ct original ip daddr 10.43.0.0/16 return

@@ -5,6 +5,7 @@ use super::firewalld::{self, TrustedZone};
 use super::iptables;
 use super::plan::{self, Step};
 use super::program::FirewallError;
+use super::ufw;
 use isopod_netfilter::monitor::OWN_PREFIX;
 use isopod_netfilter::netlink::{Channel, Netlink, NetlinkError};
 use isopod_netfilter::nft;
@@ -86,7 +87,9 @@ fn filter_tables(channel: &mut Channel) -> Result<Vec<Table>, NetlinkError> {
 }
 
 async fn sync_table(backend: Backend, table: &Table, ranges: &Ranges) -> Result<(), FirewallError> {
-    let steps = plan::steps(table, ranges);
+    let variant = if backend == Backend::IptablesLegacy { "legacy" } else { "nft" };
+    let ufw = if ranges.pods.is_empty() { Vec::new() } else { ufw::read(variant, table).await? };
+    let steps = plan::steps(table, ranges, &ufw);
     if steps.is_empty() {
         return Ok(());
     }
@@ -94,7 +97,7 @@ async fn sync_table(backend: Backend, table: &Table, ranges: &Ranges) -> Result<
     if table.is_owned {
         return Err(FirewallError::Owned(name));
     } else if backend == Backend::IptablesLegacy {
-        iptables::apply("legacy", table, &steps).await?;
+        iptables::apply(variant, table, &steps).await?;
     } else if !iptables::is_iptables_nft(table) || !apply_with_iptables(table, &steps).await? {
         nft::apply(&nft_script(&name, &steps)).await?;
     }

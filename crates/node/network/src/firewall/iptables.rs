@@ -40,8 +40,12 @@ pub(super) async fn read_legacy(family: Family) -> Result<Option<Table>, Firewal
     if !names.is_ok_and(|names| names.lines().any(|name| name == "filter")) {
         return Ok(None);
     }
-    let saved = program::run(&format!("{}-legacy-save", program(family)), &["-t", "filter"], "").await?;
-    Ok(Some(parse(family, &saved)))
+    Ok(Some(parse(family, &save("legacy", family).await?)))
+}
+
+/// The filter table as text. `variant` is `legacy` or `nft`.
+pub(super) async fn save(variant: &str, family: Family) -> Result<String, FirewallError> {
+    program::run(&format!("{}-{variant}-save", program(family)), &["-t", "filter"], "").await
 }
 
 /// Parses the filter table in the format of `iptables-save`.
@@ -67,7 +71,7 @@ pub(super) fn parse(family: Family, saved: &str) -> Table {
 }
 
 /// Splits at spaces outside of quotes.
-fn words(line: &str) -> Vec<&str> {
+pub(super) fn words(line: &str) -> Vec<&str> {
     let (mut is_quoted, mut is_escaped) = (false, false);
     let mut out = Vec::new();
     let mut start = 0;

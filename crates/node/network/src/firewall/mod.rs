@@ -12,6 +12,7 @@ mod host;
 mod iptables;
 mod plan;
 mod program;
+mod ufw;
 
 pub(crate) use firewalld::RECORD_FILE;
 pub use program::FirewallError;

@@ -1,9 +1,11 @@
 //! Decides where isopod's chains belong in a firewall's table, and the steps that put them there. Pure.
 //!
-//! Only a base chain that denies by default gets a jump, directly before the rule or policy that does so. Whatever the
-//! administrator denies explicitly therefore stays denied, and a firewall that denies nothing by default is left alone.
+//! A jump goes directly before the rule or policy that denies by default. Whatever the administrator denies explicitly
+//! therefore stays denied, and a firewall that denies nothing by default is left alone.
 
 use super::exceptions::{Exception, Ranges};
+use super::firewalld;
+use super::ufw::UserRule;
 use isopod_netfilter::ruleset::{Chain, Condition, Hook, Rule, Table, Verdict};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -13,7 +15,7 @@ const OWN_CHAINS: [(Hook, &str); 2] = [(Hook::Input, "ISOPOD-INPUT"), (Hook::For
 /// The kernel's limit on nested jumps.
 const DEPTH_MAX: usize = 16;
 
-/// A change to a table. `own` is one of isopod's chains, and `chain` is a base chain.
+/// A change to a table. `own` is one of isopod's chains, and `chain` is one of the firewall's.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Step<'a> {
     /// Creates or replaces a chain. Its last rule has `stamp` as its comment.
@@ -27,27 +29,28 @@ pub(super) enum Step<'a> {
 }
 
 /// The steps that give a table the exceptions for `ranges`. Empty ranges remove all exceptions.
-pub(super) fn steps<'a>(table: &'a Table, ranges: &Ranges) -> Vec<Step<'a>> {
+pub(super) fn steps<'a>(table: &'a Table, ranges: &Ranges, ufw: &[UserRule]) -> Vec<Step<'a>> {
     let mut steps = Vec::new();
     for (hook, own) in OWN_CHAINS {
-        let rules = ranges.exceptions(table.family, hook);
-        let (mut jumps, mut is_needed) = (Vec::new(), false);
-        for base in table.chains.iter().filter(|chain| chain.hook == Some(hook)) {
-            let position = position(table, base).filter(|_| !rules.is_empty());
-            is_needed |= position.is_some();
+        let rules = ranges.exceptions(table.family, hook, ufw);
+        let sites = if rules.is_empty() { Vec::new() } else { sites(table, hook) };
+        let (mut jumps, is_needed) = (Vec::new(), !sites.is_empty());
+        for foreign in &table.chains {
+            let position = sites.iter().find(|(chain, _)| chain.name == foreign.name).map(|(_, at)| *at);
+            let is_jump = |rule: &Rule| is_own_jump(rule) && target(rule) == Some(own);
             let present: Vec<usize> =
-                (0..base.rules.len()).filter(|at| is_own_jump(&base.rules[*at])).collect();
+                (0..foreign.rules.len()).filter(|at| is_jump(&foreign.rules[*at])).collect();
             if present == position.as_slice() {
                 continue;
             }
-            let chain = base.name.as_str();
+            let chain = foreign.name.as_str();
             jumps.extend(present.iter().map(|at| Step::Unlink {
                 own,
                 chain,
-                handle: base.rules[*at].handle,
+                handle: foreign.rules[*at].handle,
             }));
             if let Some(at) = position {
-                let before = foreign_rules(base).get(at).map(|rule| (at, rule.handle));
+                let before = foreign_rules(foreign).get(at).map(|rule| (at, rule.handle));
                 jumps.push(Step::Link { own, chain, before });
             }
         }
@@ -68,7 +71,7 @@ pub(super) fn steps<'a>(table: &'a Table, ranges: &Ranges) -> Vec<Step<'a>> {
 
 /// The first base chain of a hook that denies by default.
 pub(super) fn denying_chain(table: &Table, hook: Hook) -> Option<&Chain> {
-    table.chains.iter().find(|chain| chain.hook == Some(hook) && position(table, chain).is_some())
+    table.chains.iter().find(|chain| chain.hook == Some(hook) && site(table, chain).is_some())
 }
 
 /// Identifies a list of rules, which are too hard to compare once the kernel has compiled them.
@@ -91,30 +94,84 @@ fn foreign_rules(chain: &Chain) -> Vec<&Rule> {
     chain.rules.iter().filter(|rule| !is_own_jump(rule)).collect()
 }
 
-/// The index among the foreign rules at which the jump belongs. `None` if the chain accepts by default.
-fn position(table: &Table, base: &Chain) -> Option<usize> {
-    let rules = foreign_rules(base);
-    let (end, outcome) = default_path(table, &rules, 0);
-    if outcome == Outcome::Accepted || (outcome == Outcome::Undecided && !base.has_drop_policy) {
-        return None;
+/// The chain that a rule continues in.
+fn target(rule: &Rule) -> Option<&str> {
+    match &rule.verdict {
+        Verdict::Jump(name) | Verdict::Goto(name) => Some(name),
+        _ => None,
     }
-    let end = rules[..end].iter().position(|rule| begins_default(rule)).unwrap_or(end);
-    // The rules directly before it count and log what is about to be denied.
-    Some(rules[..end].iter().rposition(|rule| rule.verdict != Verdict::Continue).map_or(0, |at| at + 1))
 }
 
-/// Whether a rule is part of the default although it does not deny everything.
-fn begins_default(rule: &Rule) -> bool {
-    match &rule.verdict {
-        // Such as a TCP reset ahead of the final reject.
-        Verdict::Deny => rule.condition == Condition::Protocol,
-        // ufw logs packets as blocked after its user's rules, and firewalld's zones have defaults of their own.
-        Verdict::Jump(name) => {
-            ["ufw-after-", "ufw6-after-"].iter().any(|start| name.starts_with(start))
-                || ["_ZONES", "_POLICIES"].iter().any(|end| name.ends_with(end))
+/// A chain, and the index among its foreign rules at which a jump belongs.
+type JumpSite<'a> = (&'a Chain, usize);
+
+fn sites(table: &Table, hook: Hook) -> Vec<JumpSite<'_>> {
+    let mut out = Vec::new();
+    for base in table.chains.iter().filter(|chain| chain.hook == Some(hook)) {
+        match zone_ends(table, base) {
+            zones if zones.is_empty() => out.extend(site(table, base)),
+            zones => out.extend(zones),
         }
-        _ => false,
     }
+    out
+}
+
+/// The end of each firewalld zone that an interface is in. Policies and rich rules come before it. A zone that is bound
+/// to sources is left out, since it is an explicit rule about them.
+fn zone_ends<'a>(table: &'a Table, base: &Chain) -> Vec<JumpSite<'a>> {
+    let dispatchers =
+        base.rules.iter().filter_map(target).filter(|name| table.name == firewalld::TABLE && is_zones(name));
+    let rules = dispatchers.filter_map(|name| find(table, name)).flat_map(|chain| &chain.rules);
+    let zones = rules.filter(|rule| rule.condition <= Condition::Interface).filter_map(target);
+    let ends = zones
+        .filter(|name| !name.contains("_policy_"))
+        .filter_map(|name| find(table, &format!("{name}_post")));
+    ends.map(|chain| (chain, foreign_rules(chain).len())).collect()
+}
+
+/// Whether a chain is the one in which firewalld selects a zone.
+fn is_zones(name: &str) -> bool {
+    name.ends_with("_ZONES") || name.ends_with("_POLICIES")
+}
+
+/// Where the jump for a base chain belongs. `None` if the chain accepts by default.
+fn site<'a>(table: &'a Table, base: &'a Chain) -> Option<JumpSite<'a>> {
+    let outcome = default_path(table, &foreign_rules(base), 0).1;
+    let denies = outcome == Outcome::Denied || (outcome == Outcome::Undecided && base.has_drop_policy);
+    denies.then(|| before_default(table, base, 0))
+}
+
+fn before_default<'a>(table: &'a Table, chain: &'a Chain, depth: usize) -> JumpSite<'a> {
+    let rules = foreign_rules(chain);
+    let end = default_path(table, &rules, 0).0;
+    // ufw logs packets as blocked before it denies them, and firewalld's zones have defaults of their own.
+    let begins_default = |name: &str| name.contains("-after-logging-") || is_zones(name);
+    let early = rules.iter().take(end + 1).position(|rule| target(rule).is_some_and(begins_default));
+    // The default may follow explicit rules in another chain. One that several rules share, such as a chain that logs
+    // and drops, also serves explicit rules.
+    if early.is_none()
+        && depth < DEPTH_MAX
+        && let Some(name) = rules.get(end).and_then(|rule| target(rule))
+        && table
+            .chains
+            .iter()
+            .flat_map(|chain| &chain.rules)
+            .filter(|rule| target(rule) == Some(name))
+            .count()
+            == 1
+        && let Some(next) = find(table, name)
+    {
+        let inner = before_default(table, next, depth + 1);
+        if inner.1 > 0 {
+            return inner;
+        }
+    }
+    // The rules directly before it log what is about to be denied, or choose how, such as with a TCP reset.
+    let is_default = |rule: &Rule| {
+        rule.verdict == Verdict::Continue
+            || (rule.verdict == Verdict::Deny && rule.condition == Condition::Protocol)
+    };
+    (chain, rules[..early.unwrap_or(end)].iter().rposition(|rule| !is_default(rule)).map_or(0, |at| at + 1))
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -132,7 +189,7 @@ fn default_path(table: &Table, rules: &[&Rule], depth: usize) -> (usize, Outcome
     };
     for (at, rule) in rules.iter().enumerate().filter(|(_, rule)| rule.condition == Condition::Always) {
         match &rule.verdict {
-            Verdict::Continue => {}
+            Verdict::Continue | Verdict::Unknown => {}
             Verdict::Accept => return (at, Outcome::Accepted),
             Verdict::Deny => return (at, Outcome::Denied),
             Verdict::Return => return (at, Outcome::Undecided),
@@ -157,46 +214,72 @@ mod tests {
     fn table(policy: &str, rules: &str) -> Table {
         let rules: String = rules.split_terminator("; ").map(|rule| format!("-A {rule}\n")).collect();
         let own = if rules.contains("ISOPOD") { ":ISOPOD-FORWARD -\n" } else { "" };
-        parse(Family::Ip, &format!(":FORWARD {policy}\n:sub -\n:ufw-after-forward -\n{own}{rules}"))
+        parse(Family::Ip, &format!(":FORWARD {policy}\n:sub -\n:ufw-after-logging-forward -\n{own}{rules}"))
     }
 
     #[test]
     fn the_jump_goes_before_the_default() {
         for (policy, rules, wanted) in [
-            ("ACCEPT", "", None),
-            ("ACCEPT", "FORWARD -s 192.0.2.1/32 -j DROP", None),
-            ("DROP", "FORWARD -j ACCEPT", None),
-            ("DROP", "", Some(0)),
-            ("DROP", "FORWARD -j sub; FORWARD -d 192.0.2.1/32 -j DROP; sub -j RETURN", Some(2)),
-            ("DROP", "FORWARD -j sub; FORWARD -j ufw-after-forward; FORWARD -j sub", Some(1)),
-            ("DROP", "FORWARD -i a -j ACCEPT; FORWARD -m limit --limit 1/sec -j LOG", Some(1)),
-            ("DROP", "FORWARD -g sub; FORWARD -j ACCEPT", Some(0)),
-            ("ACCEPT", "FORWARD -i a -j DROP; FORWARD -j REJECT --reject-with icmp-host-prohibited", Some(1)),
-            ("ACCEPT", "FORWARD -p tcp -j REJECT --reject-with tcp-reset; FORWARD -j REJECT", Some(0)),
-            ("ACCEPT", "FORWARD -i a -j ACCEPT; FORWARD -j sub; sub -j LOG; sub -j DROP", Some(1)),
-            ("ACCEPT", "FORWARD -j sub; sub -j sub", None),
+            ("ACCEPT", "", ""),
+            ("ACCEPT", "FORWARD -s 192.0.2.1/32 -j DROP", ""),
+            ("DROP", "FORWARD -j ACCEPT", ""),
+            ("DROP", "", "FORWARD 0"),
+            ("DROP", "FORWARD -j sub; FORWARD -d 192.0.2.1/32 -j DROP; sub -j RETURN", "FORWARD 2"),
+            ("DROP", "FORWARD -j sub; FORWARD -j ufw-after-logging-forward; FORWARD -j sub", "FORWARD 1"),
+            ("DROP", "FORWARD -i a -j ACCEPT; FORWARD -m limit --limit 1/sec -j LOG", "FORWARD 1"),
+            ("DROP", "FORWARD -g sub; FORWARD -j ACCEPT", "FORWARD 0"),
+            ("DROP", "FORWARD -j NFQUEUE", "FORWARD 1"),
+            ("DROP", "FORWARD -p icmp -j DROP; FORWARD -d 192.0.2.1/32 -j DROP", "FORWARD 2"),
+            (
+                "ACCEPT",
+                "FORWARD -i a -j DROP; FORWARD -j REJECT --reject-with icmp-host-prohibited",
+                "FORWARD 1",
+            ),
+            ("ACCEPT", "FORWARD -p tcp -j REJECT --reject-with tcp-reset; FORWARD -j REJECT", "FORWARD 0"),
+            ("ACCEPT", "FORWARD -i a -j ACCEPT; FORWARD -j sub; sub -j LOG; sub -j DROP", "FORWARD 1"),
+            ("ACCEPT", "FORWARD -j sub; sub -d 192.0.2.1/32 -j DROP; sub -j DROP", "sub 1"),
+            ("ACCEPT", "FORWARD -i a -j sub; FORWARD -j sub; sub -i b -j DROP; sub -j DROP", "FORWARD 1"),
+            ("ACCEPT", "FORWARD -j sub; sub -j sub", ""),
         ] {
-            let table = table(policy, rules);
-            assert_eq!(position(&table, &table.chains[0]), wanted, "{policy}: {rules}");
+            assert_eq!(listed(&table(policy, rules)), wanted, "{policy}: {rules}");
         }
+    }
+
+    fn listed(table: &Table) -> String {
+        let sites = sites(table, Hook::Forward).into_iter().map(|(chain, at)| format!("{} {at}", chain.name));
+        sites.collect::<Vec<_>>().join(", ")
+    }
+
+    #[test]
+    fn the_jump_ends_each_zone_that_has_an_interface() {
+        let saved = ":FORWARD ACCEPT\n:f_ZONES -\n:f_drop_post -\n:f_work_post -\n:f_public_post -\n\
+            -A FORWARD -j f_ZONES\n-A FORWARD -j REJECT\n-A f_ZONES -s 10.42.1.0/24 -g f_drop\n\
+            -A f_ZONES -i eth0 -g f_work\n-A f_ZONES -g f_public\n-A f_public_post -d 192.0.2.1/32 -j DROP\n";
+        let mut table = parse(Family::Ip, saved);
+        assert_eq!(listed(&table), "FORWARD 0");
+        table.name = firewalld::TABLE.to_owned();
+        assert_eq!(listed(&table), "f_work_post 0, f_public_post 1");
     }
 
     #[test]
     fn only_what_differs_is_changed() {
         let (own, chain, ranges) = ("ISOPOD-FORWARD", "FORWARD", ranges(&[]));
-        let rules = ranges.exceptions(Family::Ip, Hook::Forward);
+        let rules = ranges.exceptions(Family::Ip, Hook::Forward, &[]);
         let fill = || Step::Fill { own, rules: rules.clone(), stamp: stamp(&rules) };
         let mut filled: String = rules.iter().map(|rule| format!("{own} {}; ", rule.iptables())).collect();
         filled += &format!("{own} -m comment --comment {} -j RETURN", stamp(&rules));
         let unlink = || Step::Unlink { own, chain, handle: 0 };
 
-        assert_eq!(steps(&table("ACCEPT", ""), &ranges), []);
-        assert_eq!(steps(&table("DROP", ""), &ranges), [fill(), Step::Link { own, chain, before: None }]);
+        assert_eq!(steps(&table("ACCEPT", ""), &ranges, &[]), []);
+        assert_eq!(
+            steps(&table("DROP", ""), &ranges, &[]),
+            [fill(), Step::Link { own, chain, before: None }]
+        );
         let current = table("DROP", &format!("FORWARD -j {own}; {filled}"));
-        assert_eq!(steps(&current, &ranges), []);
-        assert_eq!(steps(&current, &Ranges::default()), [unlink(), Step::Remove { own }]);
-        assert_eq!(steps(&table("DROP", &format!("FORWARD -j {own}")), &ranges), [fill()]);
+        assert_eq!(steps(&current, &ranges, &[]), []);
+        assert_eq!(steps(&current, &Ranges::default(), &[]), [unlink(), Step::Remove { own }]);
+        assert_eq!(steps(&table("DROP", &format!("FORWARD -j {own}")), &ranges, &[]), [fill()]);
         let hidden = table("ACCEPT", &format!("FORWARD -j DROP; FORWARD -j {own}; {filled}"));
-        assert_eq!(steps(&hidden, &ranges), [unlink(), Step::Link { own, chain, before: Some((0, 0)) }]);
+        assert_eq!(steps(&hidden, &ranges, &[]), [unlink(), Step::Link { own, chain, before: Some((0, 0)) }]);
     }
 }
