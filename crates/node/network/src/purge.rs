@@ -13,12 +13,15 @@ pub fn purge(state_dir: &Path) -> BoxFuture<'_, Result<(), Error>> {
         for table in [TABLE, overlay::TABLE] {
             failures.extend(tables::remove(table).await.err().map(Error::Tables));
         }
-        failures.extend(firewall::remove(state_dir).await.err());
+        // After a failure the record stays, for the next attempt.
+        let record = state_dir.join(firewall::RECORD_FILE);
+        let unlinked = firewall::remove(state_dir).await;
+        failures.extend(unlinked.and_then(|()| removed(std::fs::remove_file(&record), &record)).err());
         failures.extend(purge_links().await.err());
         failures.extend(crate::host::set_offline_address(None).await.err());
         failures.extend(removed(std::fs::remove_dir_all(state_dir.join("addresses")), state_dir).err());
         failures.extend(removed(std::fs::remove_file(state_dir.join("pod-cidrs")), state_dir).err());
-        for file in [wireguard::KEY_FILE, wireguard::PLACES_FILE, firewall::RECORD_FILE] {
+        for file in [wireguard::KEY_FILE, wireguard::PLACES_FILE] {
             failures.extend(removed(std::fs::remove_file(state_dir.join(file)), state_dir).err());
         }
         let records = crate::loopback::records(state_dir);

@@ -37,17 +37,31 @@ impl TrustedZone {
         }
         let zone = firewall_cmd("--list-all").await?;
         let (added, options) = changes(&zone, &recorded, &wanted);
-        // Before the change, so that a crash leaves nothing unrecorded.
-        let record = added.join("\n");
-        isopod_atomic_file::write(&self.record, record, isopod_atomic_file::Options::VOLATILE)
-            .map_err(FirewallError::Record)?;
+        // Until the change is complete, the record names the members of both states.
+        self.write_record(
+            &recorded
+                .lines()
+                .filter(|old| !added.contains(old))
+                .chain(added.iter().copied())
+                .collect::<Vec<_>>(),
+        )?;
         // One call takes only one kind of option.
         for option in options {
-            firewall_cmd(&option).await?;
-            tracing::info!(option, "changed the zone trusted of firewalld");
+            match firewall_cmd(&option).await {
+                Ok(_) => tracing::info!(option, "changed the zone trusted of firewalld"),
+                // The administrator has chosen another zone for it.
+                Err(FirewallError::Refused { message, .. }) if message.contains("ZONE_CONFLICT") => {}
+                Err(error) => return Err(error),
+            }
         }
+        self.write_record(&added)?;
         self.synced = Some((table.clone(), wanted));
         Ok(())
+    }
+
+    fn write_record(&self, members: &[&str]) -> Result<(), FirewallError> {
+        isopod_atomic_file::write(&self.record, members.join("\n"), isopod_atomic_file::Options::VOLATILE)
+            .map_err(FirewallError::Record)
     }
 }
 
