@@ -16,16 +16,19 @@ use anyhow::{Context, Result};
 use ipnet::IpNet;
 use isopod_membership::NodeSettings;
 use isopod_network::host;
-use select::{HostNetwork, Selection};
+use select::{Change, HostNetwork, Selection};
 use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
 /// Changes within this time are handled together: a DHCP client removes an address, adds one, and then adds routes.
 const SETTLE: Duration = Duration::from_millis(300);
+/// How long a lost address may take to return, as after `netplan apply` or a link flap, before the node does without it.
+const GRACE: Duration = Duration::from_secs(5);
 /// How long the components have to stop. Without their address, those that need other machines would only time out.
 const STOP_TIME_MAX: Duration = Duration::from_secs(1);
 
@@ -144,28 +147,36 @@ impl Follower {
     async fn run(self, mut changes: watch::Receiver<()>) {
         let mut last = Selection::inherited();
         last.ips.clone_from(&self.ips);
-        let mut was_waiting = false;
+        let mut grace_end = None;
         loop {
+            let checked = Instant::now();
             let next = HostNetwork::read().select(&self.cluster_cidrs, &last);
-            let lacks = |ipv6: bool| {
-                let has = |ips: &[IpAddr]| ips.iter().any(|ip| ip.is_ipv6() == ipv6);
-                has(&self.ips) && !has(&next.ips)
+            let is_due = match last.change_to(&next, self.needs_ipv6) {
+                Change::Kept => {
+                    next.pass_on();
+                    last.clone_from(&next);
+                    grace_end = None;
+                    false
+                }
+                Change::Replaced => true,
+                change @ (Change::Fallback | Change::Lost) => {
+                    let end = *grace_end.get_or_insert_with(|| {
+                        warn!(node_ips = list(&self.ips), "this machine has lost a node IP, waiting for one");
+                        checked + GRACE
+                    });
+                    change == Change::Fallback && end <= checked
+                }
             };
-            let is_waiting = self.needs_ipv6.is_some_and(lacks);
-            if is_waiting {
-                if !was_waiting {
-                    warn!(node_ips = list(&self.ips), "this machine has lost its node IP, waiting for one");
-                }
-            } else {
+            if is_due {
                 next.pass_on();
-                if next.ips.len() != self.ips.len() || next.ips.iter().any(|ip| !self.ips.contains(ip)) {
-                    info!(from = list(&self.ips), to = list(&next.ips), "the node IP changed, restarting");
-                    return restart::request(restart::same_command(), STOP_TIME_MAX);
-                }
-                last = next;
+                info!(from = list(&self.ips), to = list(&next.ips), "the node IP changed, restarting");
+                return restart::request(restart::same_command(), STOP_TIME_MAX);
             }
-            was_waiting = is_waiting;
-            if !settled(&mut changes).await {
+            let is_open = match grace_end.filter(|end| *end > checked) {
+                Some(end) => tokio::time::timeout_at(end, settled(&mut changes)).await.unwrap_or(true),
+                None => settled(&mut changes).await,
+            };
+            if !is_open {
                 return;
             }
         }

@@ -11,7 +11,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 /// The variable in which a restarting process passes on its [`Selection`], as `LINK IP...`.
 const VARIABLE: &str = "ISOPOD_NODE_IPS";
 /// Name prefixes of the bridges that container and VM managers create. They exist without any network.
-const LOCAL_BRIDGES: [&str; 8] = ["docker", "br-", "podman", "cni", "flannel", "virbr", "lxcbr", "lxdbr"];
+const LOCAL_BRIDGES: [&str; 7] = ["docker", "podman", "cni", "flannel", "virbr", "lxcbr", "lxdbr"];
 
 /// The addresses of a machine.
 #[derive(Debug, Default)]
@@ -30,7 +30,37 @@ pub(crate) struct Selection {
     link: Option<String>,
 }
 
+/// How a selection differs from the one in use.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Change {
+    /// The IPs are the same.
+    Kept,
+    /// The interface has another address, or the node has gained one.
+    Replaced,
+    /// An address is gone, and the node could go on with another interface's or without one.
+    Fallback,
+    /// An address is gone that the node cannot work without.
+    Lost,
+}
+
 impl Selection {
+    /// Compares this selection with the `next`. `needs_ipv6` is the IP family that the node requires, if any.
+    pub(super) fn change_to(&self, next: &Self, needs_ipv6: Option<bool>) -> Change {
+        let lacks = |ipv6: bool| {
+            let has = |ips: &[IpAddr]| ips.iter().any(|ip| ip.is_ipv6() == ipv6);
+            has(&self.ips) && !has(&next.ips)
+        };
+        if self.ips.iter().all(|ip| next.ips.contains(ip)) {
+            if self.ips.len() == next.ips.len() { Change::Kept } else { Change::Replaced }
+        } else if needs_ipv6.is_some_and(lacks) {
+            Change::Lost
+        } else if lacks(false) || lacks(true) || self.link != next.link {
+            Change::Fallback
+        } else {
+            Change::Replaced
+        }
+    }
+
     /// The selection of the process that restarted into this one; empty on any other start.
     pub(crate) fn inherited() -> Self {
         let text = std::env::var(VARIABLE).unwrap_or_default();
@@ -65,7 +95,9 @@ fn is_usable(address: &HostAddress) -> bool {
 }
 
 fn is_local_bridge(link: &str) -> bool {
-    LOCAL_BRIDGES.iter().any(|prefix| link.starts_with(prefix))
+    // Docker's networks have an ID there; `br-ex` and `br-lan` are uplinks.
+    let is_id = |id: &str| id.len() == 12 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
+    LOCAL_BRIDGES.iter().any(|prefix| link.starts_with(prefix)) || link.strip_prefix("br-").is_some_and(is_id)
 }
 
 impl HostNetwork {
@@ -165,6 +197,27 @@ mod tests {
             ("eth0=10.0.0.3/24~ eth0=10.0.0.4/24*", "10.0.0.4"),
             ("wlan0=10.5.0.2/24*", "10.5.0.2"),
         ]);
+        check(&[("br-ex=10.0.0.2/24*", "10.0.0.2"), ("br-ex=10.0.0.2/24 tun0=10.8.0.2/24*", "10.0.0.2")]);
+    }
+
+    #[test]
+    fn only_a_replacement_on_the_same_interface_is_final() {
+        let ranges = ["10.42.0.0/16", "fd42::/48"].map(|range| range.parse().expect("a CIDR"));
+        let (ipv4, both) = ("eth0=10.0.0.2/24*", "eth0=10.0.0.2/24* eth0=fd00::2/64");
+        for (before, after, needs_ipv6, want) in [
+            (ipv4, "eth0=10.0.0.2/24 tun0=10.8.0.2/24*", None, Change::Kept),
+            (ipv4, "eth0=10.0.0.3/24", Some(false), Change::Replaced),
+            (ipv4, both, None, Change::Replaced),
+            ("", ipv4, None, Change::Replaced),
+            (ipv4, "wlan0=10.5.0.2/24*", Some(false), Change::Fallback),
+            (both, ipv4, Some(false), Change::Fallback),
+            (ipv4, "", None, Change::Fallback),
+            (both, "eth0=fd00::2/64", Some(false), Change::Lost),
+        ] {
+            let last = host(before).select(&ranges, &Selection::default());
+            let next = host(after).select(&ranges, &last);
+            assert_eq!(last.change_to(&next, needs_ipv6), want, "{before} to {after}");
+        }
     }
 
     #[test]
