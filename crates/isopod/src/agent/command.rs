@@ -164,9 +164,14 @@ async fn run_node(args: &AgentArgs, kubelet: &KubeletFile, saved: SavedFlags) ->
         tokio::spawn(crate::server_log::keep_bounded(data_dir.clone(), shutdown.clone()));
         let mut parts = JoinSet::new();
         let settings = &joined.settings;
-        let addresses =
-            crate::node_ip::follow_agent(&args.node_ip, settings, &args.worker.node, data_dir, &shutdown)
-                .await?;
+        let addresses = crate::node_ip::follow_agent(
+            &args.node_ip,
+            settings,
+            &args.worker.node,
+            &args.directories,
+            &shutdown,
+        )
+        .await?;
         // The first CA of a bundle is the signer; when it changes, the client and serving certificates are renewed.
         let (signer, signers) = watch::channel(settings.ca_bundles());
         let signers = Some(signers);

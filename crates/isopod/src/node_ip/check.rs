@@ -3,38 +3,58 @@
 //! An overlap is an error only on the first start. Later it is a warning, since the CIDRs can no longer be changed and a
 //! laptop may be in that network for an hour.
 
+use super::select::source_for;
 use crate::config::Config;
-use crate::flags::NodeFlags;
+use crate::flags::{Directories, NodeFlags};
 use anyhow::{Result, bail};
 use ipnet::IpNet;
 use isopod_membership::NodeSettings;
 use isopod_network::host::{self, HostAddress};
 use std::net::IpAddr;
-use std::path::Path;
 
 /// Checks a server's configuration.
 pub(crate) async fn server(config: &Config) -> Result<()> {
-    if !config.flags.node_ip.is_empty() {
+    // A control plane without a node or an etcd peer only advertises the address, which may be behind NAT.
+    if !config.flags.node_ip.is_empty() && (config.agent || crate::cluster::is_clustered(config)) {
         node_ips(&config.node_ips)?;
     }
     if !config.agent {
         return Ok(());
     }
     let is_new = !config.data_dir.join("pki").exists();
-    cidrs(&config.cluster_cidrs, &config.service_cidrs, &config.flags.node, is_new).await
+    let pods = built_in(&config.cluster_cidrs, &config.flags.node, &config.flags.directories);
+    cidrs(pods, &config.service_cidrs, is_new).await
 }
 
 /// Checks the CIDRs of the cluster that an agent has joined.
-pub(super) async fn agent(settings: &NodeSettings, flags: &NodeFlags, data_dir: &Path) -> Result<()> {
+pub(super) async fn agent(
+    settings: &NodeSettings,
+    flags: &NodeFlags,
+    directories: &Directories,
+) -> Result<()> {
+    let data_dir = &directories.data_dir;
     let certificate = data_dir.join("kubelet").join(isopod_kubelet::certificates::SERVING_FILE);
     let is_new = !certificate.exists() && !data_dir.join(crate::run_dir::RUN_DIR_FILE).exists();
-    cidrs(&settings.cluster_cidr, &settings.service_cluster_ip_range, flags, is_new).await
+    cidrs(built_in(&settings.cluster_cidr, flags, directories), &settings.service_cluster_ip_range, is_new)
+        .await
+}
+
+/// The pod CIDRs if the built-in network uses them. CNI plugins, also those of an external runtime, add addresses and
+/// routes in them, and some give pods addresses of the host's subnet.
+fn built_in<'a>(pods: &'a [IpNet], flags: &NodeFlags, directories: &Directories) -> &'a [IpNet] {
+    let has_plugins = flags.cni_conf_dir.is_some() || flags.runtime.external(&directories.run_dir).is_some();
+    if has_plugins { &[] } else { pods }
 }
 
 /// Fails if this machine lacks an address of `--node-ip`.
 pub(crate) fn node_ips(given: &[IpAddr]) -> Result<()> {
+    // A route of type `local` gives the machine addresses that no interface has.
+    let unrouted: Vec<IpAddr> = given.iter().copied().filter(|ip| source_for(*ip) != Some(*ip)).collect();
+    if unrouted.is_empty() {
+        return Ok(());
+    }
     // If they cannot be listed, the flag is trusted.
-    host::addresses().map_or(Ok(()), |addresses| require_local(given, &addresses))
+    host::addresses().map_or(Ok(()), |addresses| require_local(&unrouted, &addresses))
 }
 
 fn require_local(given: &[IpAddr], addresses: &[HostAddress]) -> Result<()> {
@@ -49,10 +69,8 @@ fn require_local(given: &[IpAddr], addresses: &[HostAddress]) -> Result<()> {
     )
 }
 
-async fn cidrs(pods: &[IpNet], services: &[IpNet], flags: &NodeFlags, is_new: bool) -> Result<()> {
+async fn cidrs(pods: &[IpNet], services: &[IpNet], is_new: bool) -> Result<()> {
     let (Ok(addresses), Ok(routes)) = (host::addresses(), host::routes().await) else { return Ok(()) };
-    // CNI plugins add addresses and routes in the pod CIDR, and some give pods addresses of the host's subnet.
-    let pods = if flags.cni_conf_dir.is_some() { &[] } else { pods };
     for (flag, ranges) in [("cluster-cidr", pods), ("service-cluster-ip-range", services)] {
         for range in ranges {
             let Some(other) = overlap(*range, &addresses, &routes) else { continue };

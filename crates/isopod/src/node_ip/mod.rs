@@ -10,7 +10,7 @@ pub(crate) mod select;
 
 use crate::config::{Config, list, node_addresses};
 use crate::control_plane::ControlPlane;
-use crate::flags::NodeFlags;
+use crate::flags::{Directories, NodeFlags};
 use crate::restart;
 use anyhow::{Context, Result};
 use ipnet::IpNet;
@@ -18,7 +18,6 @@ use isopod_membership::NodeSettings;
 use isopod_network::host;
 use select::{Change, HostNetwork, Selection};
 use std::net::IpAddr;
-use std::path::Path;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -86,10 +85,10 @@ pub(crate) async fn follow_agent(
     given: &[IpAddr],
     settings: &NodeSettings,
     flags: &NodeFlags,
-    data_dir: &Path,
+    directories: &Directories,
     shutdown: &CancellationToken,
 ) -> Result<Vec<IpAddr>> {
-    check::agent(settings, flags, data_dir).await?;
+    check::agent(settings, flags, directories).await?;
     if !given.is_empty() {
         spawn(shutdown, |changes| report_loss(given.to_vec(), changes));
         return Ok(given.to_vec());
@@ -129,7 +128,7 @@ async fn settled(changes: &mut watch::Receiver<()>) -> bool {
 
 /// Logs the loss of a node IP that flags have fixed.
 async fn report_loss(ips: Vec<IpAddr>, mut changes: watch::Receiver<()>) {
-    let mut was_lost = false;
+    let mut was_lost = check::node_ips(&ips).is_err();
     while settled(&mut changes).await {
         let is_lost = check::node_ips(&ips).is_err();
         if is_lost && !was_lost {

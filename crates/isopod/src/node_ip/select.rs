@@ -77,13 +77,19 @@ impl Selection {
 
 /// The source address of the default route. No packet is sent.
 fn routed(ipv6: bool) -> Option<IpAddr> {
-    let (any, somewhere): (IpAddr, IpAddr) = if ipv6 {
-        (Ipv6Addr::UNSPECIFIED.into(), Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1).into())
+    if ipv6 {
+        source_for(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1).into())
     } else {
-        (Ipv4Addr::UNSPECIFIED.into(), Ipv4Addr::new(192, 0, 2, 1).into())
-    };
+        source_for(Ipv4Addr::new(192, 0, 2, 1).into())
+    }
+}
+
+/// The source address of packets to `destination`, which is that address itself if it is local. No packet is sent.
+pub(super) fn source_for(destination: IpAddr) -> Option<IpAddr> {
+    let any: IpAddr =
+        if destination.is_ipv6() { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).ok()?;
-    socket.connect((somewhere, 9)).ok()?;
+    socket.connect((destination, 9)).ok()?;
     Some(socket.local_addr().ok()?.ip())
 }
 
