@@ -185,7 +185,7 @@ async fn run_node(args: &AgentArgs, kubelet: &KubeletFile, saved: SavedFlags) ->
         let tls = isopod_kubelet::Tls { serving, clients: clients.clone() };
         let mut node = node(args, &joined, addresses, tls)?.prepare(kubelet)?;
         node.api_server_addresses =
-            Some(crate::node_ip::announce::add_callers(&servers, args.server.as_deref()));
+            Some(crate::node_ip::announce::add_callers(&servers, args.server.as_deref(), data_dir));
         let bind_address = node.bind_address;
         let dns = ClusterDns::new(&node, settings.cluster_dns);
         let proxy = isopod_proxy::Config {

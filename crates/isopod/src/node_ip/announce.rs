@@ -2,16 +2,23 @@
 //!
 //! Agents learn the servers' addresses from the servers, so they would never learn that the only one has moved. The
 //! server therefore calls each kubelet, and an agent adds the source address of a call with the API server's client
-//! certificate to its servers. It uses that address only after the usual verification of the serving certificate.
+//! certificate to its servers. Another node could have relayed the call, and its kubelet's certificate is from the same
+//! CA, so the address must first present a certificate that also has a name reserved for API servers.
 
 use http::Uri;
 use isopod_client::Servers;
+use isopod_membership::Joined;
 use k8s_openapi::api::core::v1::Node;
 use kube::{Api, ResourceExt};
+use rustls::pki_types::ServerName;
+use rustls::server::ParsedCertificate;
 use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
 use std::time::Duration;
+use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
+use tokio_rustls::TlsConnector;
 use tracing::{debug, info};
 
 /// Kubelets that are called at once, to bound the number of connections.
@@ -24,6 +31,10 @@ const RETRY: Duration = Duration::from_secs(10);
 const SERVERS_MAX: usize = 32;
 /// Queued addresses of callers. More are dropped, and servers call again.
 const CALLERS_MAX: usize = 8;
+/// The pause after a caller that is no API server at its source address, as with a second interface or NAT.
+const REJECTED_PAUSE: Duration = Duration::from_secs(1);
+/// A name that no kubelet's serving certificate is approved for.
+const API_SERVER_NAME: &str = "kubernetes.default.svc";
 
 /// Calls the kubelet of every other node until it has responded or its Node is gone.
 pub(super) async fn call_kubelets(client: kube::Client, own: String) {
@@ -62,22 +73,36 @@ async fn call(client: kube::Client, node: String) -> Option<String> {
 
 /// Returns the channel on which the kubelet reports calling API servers, which are added to `servers`. The URL of
 /// `--server` is added at once.
-pub(crate) fn add_callers(servers: &Servers, flag: Option<&str>) -> mpsc::Sender<IpAddr> {
+pub(crate) fn add_callers(servers: &Servers, flag: Option<&str>, data_dir: &Path) -> mpsc::Sender<IpAddr> {
     if let Some(url) = flag.and_then(|url| url.parse().ok()) {
         add(servers, url);
     }
     let (sender, mut callers) = mpsc::channel::<IpAddr>(CALLERS_MAX);
-    let servers = servers.clone();
+    let (servers, data_dir) = (servers.clone(), data_dir.to_owned());
     tokio::spawn(async move {
         while let Some(ip) = callers.recv().await {
-            if let Some(url) = url_of(ip, &servers.urls())
-                && add(&servers, url)
-            {
+            let known = servers.urls();
+            let Some(url) = url_of(ip, &known).filter(|url| !known.contains(url)) else { continue };
+            let at = SocketAddr::new(ip, url.port_u16().unwrap_or(443));
+            if !matches!(tokio::time::timeout(CALL_TIMEOUT, verify(at, &data_dir)).await, Ok(Some(()))) {
+                debug!(%at, "no API server answers at the address of a caller");
+                tokio::time::sleep(REJECTED_PAUSE).await;
+            } else if add(&servers, url) {
                 info!(%ip, "an API server called from a new address");
             }
         }
     });
     sender
+}
+
+/// Succeeds if one certificate, presented `at` this address, is valid for both the address and [`API_SERVER_NAME`].
+async fn verify(at: SocketAddr, data_dir: &Path) -> Option<()> {
+    let joined = Joined::read(data_dir).ok()??;
+    let config = isopod_pki::tls::client_config(&joined.settings.serving_ca, None, &[]).ok()?;
+    let stream = TcpStream::connect(at).await.ok()?;
+    let tls = TlsConnector::from(config).connect(ServerName::from(at.ip()), stream).await.ok()?;
+    let certificate = ParsedCertificate::try_from(tls.get_ref().1.peer_certificates()?.first()?).ok()?;
+    rustls::client::verify_server_name(&certificate, &ServerName::try_from(API_SERVER_NAME).ok()?).ok()
 }
 
 /// The URL of a calling server, with the port of the `known` ones. Calls through a reverse tunnel come from loopback.
