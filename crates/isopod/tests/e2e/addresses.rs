@@ -119,6 +119,15 @@ fn a_server_works_without_a_network_and_follows_one_that_appears() -> Result<()>
     for name in ["192.168.77.50", "203.0.113.7"] {
         curl(&["--cacert", &ca, "--connect-to", "::192.168.77.50:", &format!("https://{name}:6443/readyz")])?;
     }
+    // An address that returns within 5 s causes no restart, unless the test's machine is too slow for that.
+    let begin = Instant::now();
+    ip(&host, "address flush dev eth0")?;
+    until("the loss is noticed", PATIENCE, || {
+        ensure!(std::fs::read_to_string(cluster.log())?.contains("has lost a node IP"));
+        Ok(())
+    })?;
+    lease(&host, "192.168.77.50")?;
+    let was_slow = begin.elapsed() > Duration::from_secs(4);
     // A further address is neither the node IP nor one of --nodeport-addresses.
     ip(&host, "address add 192.168.77.51/32 dev eth0")?;
     for port in [30080, 31000] {
@@ -128,6 +137,8 @@ fn a_server_works_without_a_network_and_follows_one_that_appears() -> Result<()>
 
     ip(&host, "address flush dev eth0")?;
     has_api_servers(&cluster, "192.0.0.8")?;
+    let log = std::fs::read_to_string(cluster.log())?;
+    ensure!(was_slow || log.matches("the node IP changed, restarting").count() == 2, "{log}");
     reaches(&cluster, "node-1", "node-1")?;
     ensure!(cluster.kubectl(&["get", "pods", "-o", CONTAINERS])? == containers, "a container restarted");
     Ok(())
