@@ -110,7 +110,8 @@ pub(super) fn settings(data_dir: &Path) -> Vec<(String, Result<Value>)> {
         flags.iter().flatten().find(|(name, _)| *name == "config").and_then(|(_, path)| path.as_str());
     let named = process.zip(named).map(|(process, path)| process.join("cwd").join(path));
     let default = (data_dir == Path::new(crate::flags::DATA_DIR)).then(|| PathBuf::from(DEFAULT_CONFIG));
-    let file = named.or(default.filter(|path| path.exists())).map(|path| config_file(&path));
+    // Reading a pipe or a terminal could block.
+    let file = named.or(default).filter(|path| path.is_file()).map(|path| config_file(&path));
     let flags = flags.map(Value::Object).context("the process is not running");
     let file = file.map(|file| ("config/file.json".to_owned(), file));
     [("config/flags.json".to_owned(), flags)].into_iter().chain(file).collect()
@@ -147,8 +148,8 @@ mod tests {
 
     #[test]
     fn flags_are_read_in_either_form() {
-        let line = "isopod\0server\0--token\0t\0--cluster-init\0--tls-san=a\0--tls-san\0b\0";
-        let want = serde_json::json!({"token": "t", "cluster-init": "true", "tls-san": "a,b"});
+        let line = "isopod\0server\0--token\0t\0--cluster-init\0--node-label=a\0--node-label\0b\0";
+        let want = serde_json::json!({"token": "t", "cluster-init": "true", "node-label": "a,b"});
         assert_eq!(Value::Object(flags(line)), want);
     }
 }

@@ -127,6 +127,10 @@ impl Redactor {
                     STANDARD.decode(&text).ok().and_then(|bytes| String::from_utf8(bytes).ok())
                 {
                     self.remember(&decoded);
+                    // Such as the credentials of registries.
+                    if let Ok(mut document @ Value::Object(_)) = serde_json::from_str::<Value>(&decoded) {
+                        self.remove(&mut document);
+                    }
                 }
                 self.remember(&text);
             }
@@ -135,12 +139,17 @@ impl Redactor {
         }
     }
 
-    /// Remembers each line and, of a line such as `--password=x` or `password: x`, also the value.
+    /// Remembers each line and, of a line such as `--password=x` or `password: x`, also the value. Logs escape
+    /// quotes and backslashes.
     fn remember(&mut self, text: &str) {
         for line in text.lines() {
             let value = line.split_once('=').or_else(|| line.split_once(": ")).unwrap_or_default().1;
             for part in [line, value] {
-                self.removed.insert(part.trim_matches([' ', '\t', '"', '\'', ',']).to_owned());
+                let part = part.trim_matches([' ', '\t', '"', '\'', ',']);
+                if part.contains(['"', '\\']) {
+                    self.removed.insert(part.replace('\\', "\\\\").replace('"', "\\\""));
+                }
+                self.removed.insert(part.to_owned());
             }
         }
     }
@@ -174,6 +183,16 @@ mod tests {
         for kept in ["\"web\"", "\"api\"", "\"sh\"", "\"A\"", "secretKeyRef", "Unhealthy"] {
             assert!(text.contains(kept), "{kept}: {text}");
         }
+    }
+
+    #[test]
+    fn values_are_found_inside_json_and_when_escaped() {
+        let mut redactor = Redactor::default();
+        let registries = json!({"auths": {"r.example": {"auth": STANDARD.encode("me:opensesame")}}});
+        let data = [registries.to_string(), "with\"quote".to_owned()].map(|text| STANDARD.encode(text));
+        redactor.objects(json!({"data": {"a": data[0], "b": data[1]}}));
+        let log = format!("r.example {} {:?}", STANDARD.encode("me:opensesame"), "with\"quote");
+        assert_eq!(redactor.into_scrubber().unwrap().free_text(&log), "r.example REDACTED \"REDACTED\"");
     }
 
     #[test]

@@ -5,6 +5,7 @@ use regex::Regex;
 use serde_json::Value;
 use std::collections::HashMap;
 use std::net::IpAddr;
+use std::ops::Range;
 
 /// What takes the place of a removed value.
 pub(super) const REDACTED: &str = "REDACTED";
@@ -13,23 +14,23 @@ pub(super) const MESSAGE: &str = "message";
 /// Shorter values are not searched for, since they would match ordinary words.
 const VALUE_BYTES_MIN: usize = 8;
 
-/// Credentials by their form. The first group is what precedes one, and stays.
+/// Credentials by their form. The group that matches is the credential.
 const PATTERNS: [&str; 7] = [
-    r"(?s)()-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(?:-----END [A-Z ]*PRIVATE KEY-----|\z)",
+    r"(?s)(-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(?:-----END [A-Z ]*PRIVATE KEY-----|\z))",
     // JWTs, and bootstrap tokens, in which join tokens end.
-    r"()eyJ[A-Za-z0-9_-]{8,}\.[A-Za-z0-9_.-]+",
-    r"()(?-u:\b)[a-z0-9]{6}\.[a-z0-9]{16}(?-u:\b)",
-    r"((?:Bearer|Basic) )[A-Za-z0-9+/=._~-]{8,}",
-    // The user and the query of a URL.
-    r#"(://)[^ \n/"]+@"#,
-    r#"((?:://|\A/)[^ \n?"]*\?)[^ \n"]+"#,
-    r#"((?i-u:token|secret|password|passwd|passphrase|credentials?|(?:access|api|private|secret)[-_]?key)\\?"?(?:=|: ?)\\?"?)[^ \n"\\,&]+"#,
+    r"(eyJ[A-Za-z0-9_-]{8,}\.[A-Za-z0-9_.-]+)",
+    r"(?-u:\b)([a-z0-9]{6}\.[a-z0-9]{16})(?-u:\b)",
+    r"(?:Bearer|Basic) ([A-Za-z0-9+/=._~-]{8,})",
+    // The user and the query of a URL. A password may have an unescaped slash.
+    r#"://(?:([^ \n/"]+)|([^ \n/":]+:[^ \n"@]+))@"#,
+    r#"(?:://|\A/)[^ \n?"]*\?([^ \n"\\]+)"#,
+    r#"(?i-u:token|secret|password|passwd|passphrase|credentials?|(?:access|api|private|secret)[-_]?key)\\?"?(?:=|: ?)(?:\\"([^\n"\\]+)|"((?:[^\n"\\]|\\.)+)|'([^\n"']+)|([^ \n"\\,&]+))"#,
 ];
 
 /// Finds secrets in text.
 pub(super) struct Scrubber {
     /// Secret values by their first bytes, the longest first.
-    values: HashMap<[u8; VALUE_BYTES_MIN], Vec<String>>,
+    values: HashMap<Vec<u8>, Vec<String>>,
     patterns: Vec<Regex>,
 }
 
@@ -39,7 +40,7 @@ impl Scrubber {
         let mut values: HashMap<_, Vec<String>> = HashMap::new();
         let is_address = |text: &str| text.parse::<IpAddr>().is_ok() || text.parse::<ipnet::IpNet>().is_ok();
         for secret in secrets.filter(|secret| !is_address(secret)) {
-            if let Some(start) = secret.as_bytes().first_chunk::<VALUE_BYTES_MIN>().copied() {
+            if let Some(start) = secret.as_bytes().get(..VALUE_BYTES_MIN).map(<[u8]>::to_vec) {
                 values.entry(start).or_default().push(secret);
             }
         }
@@ -50,33 +51,28 @@ impl Scrubber {
 
     /// Removes what looks like a credential.
     pub(super) fn patterns(&self, text: &str) -> String {
-        let mut text = text.to_owned();
-        for pattern in &self.patterns {
-            let replace = |found: &regex::Captures<'_>| {
-                format!("{}{REDACTED}{}", &found[1], if found[0].ends_with('@') { "@" } else { "" })
-            };
-            text = pattern.replace_all(&text, replace).into_owned();
-        }
-        text
+        replace(text, self.find_patterns(text))
     }
 
     /// Also removes the known values, for logs and messages, which may quote anything.
+    ///
+    /// Both are searched for in the original text: a known value may be what a pattern begins with, such as the first
+    /// line of a key.
     pub(super) fn free_text(&self, text: &str) -> String {
-        let (bytes, mut clean) = (text.as_bytes(), String::new());
-        let (mut copied, mut at) = (0, 0);
-        while let Some(start) = bytes[at..].first_chunk::<VALUE_BYTES_MIN>() {
+        let (bytes, mut found) = (text.as_bytes(), self.find_patterns(text));
+        for (at, start) in bytes.windows(VALUE_BYTES_MIN).enumerate() {
             let mut candidates = self.values.get(start).into_iter().flatten();
-            match candidates.find(|secret| bytes[at..].starts_with(secret.as_bytes())) {
-                Some(secret) => {
-                    clean.extend([&text[copied..at], REDACTED]);
-                    at += secret.len();
-                    copied = at;
-                }
-                None => at += 1,
-            }
+            let secret = candidates.find(|secret| bytes[at..].starts_with(secret.as_bytes()));
+            found.extend(secret.map(|secret| at..at + secret.len()));
         }
-        clean.push_str(&text[copied..]);
-        self.patterns(&clean)
+        replace(text, found)
+    }
+
+    fn find_patterns(&self, text: &str) -> Vec<Range<usize>> {
+        let matches = self.patterns.iter().flat_map(|pattern| pattern.captures_iter(text));
+        matches
+            .filter_map(|groups| groups.iter().skip(1).flatten().next().map(|group| group.range()))
+            .collect()
     }
 
     /// Scrubs every string of a JSON document.
@@ -93,9 +89,36 @@ impl Scrubber {
     }
 }
 
+/// Replaces the ranges, of which those that overlap count as one.
+fn replace(text: &str, mut ranges: Vec<Range<usize>>) -> String {
+    ranges.sort_unstable_by_key(|range| range.start);
+    let (mut clean, mut copied) = (String::new(), 0);
+    for range in ranges {
+        if range.start >= copied {
+            clean.extend([&text[copied..range.start], REDACTED]);
+        }
+        copied = copied.max(range.end);
+    }
+    clean + &text[copied..]
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn one_secret_does_not_hide_another() {
+        let known = ["-----BEGIN PRIVATE KEY-----", "password", "abcdefgh", "efghijkl", "two words"];
+        let scrubber = Scrubber::new(known.into_iter().map(str::to_owned)).unwrap();
+        for (text, want) in [
+            ("-----BEGIN PRIVATE KEY-----\nMHc\n-----END PRIVATE KEY-----", "REDACTED"),
+            ("password=x", "REDACTED=REDACTED"),
+            ("abcdefghijkl", "REDACTED"),
+            ("token=two words", "token=REDACTED"),
+        ] {
+            assert_eq!(scrubber.free_text(text), want);
+        }
+    }
 
     #[test]
     fn credentials_are_found_by_their_form() {
@@ -107,6 +130,9 @@ mod tests {
             ("0123ab.abcdef.0123456789abcdef", "0123ab.REDACTED"),
             ("Authorization: Basic dXNlcjpwYXNz", "Authorization: Basic REDACTED"),
             ("url=\"https://me:p@ss@host/a?sig=1\" x", "url=\"https://REDACTED@host/a?REDACTED\" x"),
+            ("postgres://me:a/b@db/x", "postgres://REDACTED@db/x"),
+            (r#"token="a \" b" secret='c d' e"#, r#"token="REDACTED" secret='REDACTED' e"#),
+            (r#"body="{\"token\":\"a b\"}""#, r#"body="{\"token\":\"REDACTED\"}""#),
             ("/healthz?auth=1", "/healthz?REDACTED"),
             ("DB_PASSWORD=x y, \"apiKey\": \"z\"", "DB_PASSWORD=REDACTED y, \"apiKey\": \"REDACTED\""),
             ("äpässwörterä", "äREDACTEDä"),
