@@ -111,14 +111,14 @@ pub(crate) async fn up(args: UpArgs) -> Result<()> {
     let flags = config_file::merge(args.server.clone())?;
     let config = Config::load(flags.clone())?;
     data_dir::require_entry(&config.data_dir)?;
+    let timeout = Duration::from_secs(args.timeout_seconds);
     if let Role::Agent(joined) = Role::of(&config.data_dir)? {
-        let timeout = Duration::from_secs(args.timeout_seconds);
         if Process::of(&config.data_dir).is_none() {
             // The agent's saved flags may lift a requirement, so a failed check is only a warning.
             check_machine(&config, begin, false).await?;
         }
         up_agent::up(&config.data_dir, &args.server, &joined, timeout).await?;
-        return if args.ignore_checks { Ok(()) } else { check_traffic(&config, begin, false).await };
+        return if args.ignore_checks { Ok(()) } else { check_traffic(&config, begin, false, timeout).await };
     }
     let running = Process::of(&config.data_dir);
     if let Some(server) = running {
@@ -148,7 +148,8 @@ pub(crate) async fn up(args: UpArgs) -> Result<()> {
         }
     }
     if config.agent && !args.ignore_checks {
-        check_traffic(&config, begin, running.is_none() && check::has_built_in_network(&config)).await?;
+        let expected = running.is_none() && check::has_built_in_network(&config);
+        check_traffic(&config, begin, expected, timeout).await?;
     }
     println!("kubeconfig: {}", config.kubeconfig.display());
     Ok(())
@@ -160,8 +161,8 @@ async fn check_machine(config: &Config, begin: Instant, enforce: bool) -> Result
     Ok(())
 }
 
-async fn check_traffic(config: &Config, begin: Instant, expected: bool) -> Result<()> {
-    let tested = check::traffic::after_start(&config.data_dir, expected).await?;
+async fn check_traffic(config: &Config, begin: Instant, expected: bool, timeout: Duration) -> Result<()> {
+    let tested = check::traffic::after_start(&config.data_dir, expected, timeout).await?;
     step(begin, if tested { "pod traffic checked" } else { "pod traffic was not tested" });
     Ok(())
 }
