@@ -1,14 +1,17 @@
 //! Preflight checks: whether this host can run containers, and how to fix what is missing.
 
+use std::fs::File;
+use std::os::fd::AsRawFd;
 use std::path::Path;
 
+use nix::mount::{MsFlags, mount};
 use nix::unistd::geteuid;
 
 use crate::apparmor::AppArmor;
 use crate::cgroup::Cgroups;
 use crate::error::{Context, Error};
 use crate::selinux;
-use crate::snapshot::{Layers, overlay, unmount};
+use crate::snapshot::unmount;
 
 /// The outcome of a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -117,6 +120,12 @@ fn cgroups() -> Check {
     let version = if cgroups.is_v2() { "version 2" } else { "version 1" };
     match missing.is_empty() {
         true => Check::good(name, format!("{version}: {}", controllers.join(" "))),
+        false if missing == ["pids"] => Check::bad(
+            name,
+            Level::Degraded,
+            format!("{version} without pids"),
+            "PID limits are not enforced; use a kernel with CONFIG_CGROUP_PIDS",
+        ),
         false => Check::bad(
             name,
             Level::Missing,
@@ -148,13 +157,17 @@ fn overlayfs(root: &Path) -> Check {
     let base = existing(root);
     let attempt = || -> Result<(), Error> {
         let dir = tempfile::tempdir_in(base).what(|| "create a temporary directory".to_owned())?;
-        for sub in ["l/1", "upper", "work", "rootfs"] {
+        for sub in ["lower", "upper", "work", "rootfs"] {
             let path = dir.path().join(sub);
             std::fs::create_dir_all(&path).what(|| format!("create {}", path.display()))?;
         }
         let target = dir.path().join("rootfs");
-        let layers = Layers::open(&dir.path().join("l"), None)?;
-        overlay(&layers, &[1], Some(dir.path()), &target, None)?;
+        let opened = File::open(dir.path()).what(|| format!("open {}", dir.path().display()))?;
+        let at = format!("/proc/self/fd/{}", opened.as_raw_fd());
+        // Without `volatile`, the unmount would sync the whole filesystem, which takes seconds on a busy machine.
+        let options = format!("lowerdir={at}/lower,upperdir={at}/upper,workdir={at}/work,volatile");
+        mount(Some("overlay"), &target, Some("overlay"), MsFlags::empty(), Some(options.as_str()))
+            .what(|| format!("mount an overlay in {}", base.display()))?;
         unmount(&target)
     };
     match attempt() {
