@@ -37,10 +37,12 @@ pub(super) fn assess(report: &mut Report, now: Timestamp) {
             disk.path.display()
         ));
     }
-    let (mut expired, mut overdue) = (Vec::new(), Vec::new());
+    let (mut early, mut expired, mut overdue) = (Vec::new(), Vec::new(), Vec::new());
     for certificate in &report.certificates {
         let (start, end) = (certificate.not_before.as_second(), certificate.not_after.as_second());
-        if end < now.as_second() {
+        if now.as_second() < start {
+            early.push(certificate.name.as_str());
+        } else if end < now.as_second() {
             expired.push(certificate.name.as_str());
         } else if end - now.as_second() < (end - start) / RENEWAL_OVERDUE_PARTS {
             overdue.push(certificate.name.as_str());
@@ -50,6 +52,8 @@ pub(super) fn assess(report: &mut Report, now: Timestamp) {
         ProcessRole::Server => "check the clock, then run `isopod certificate renew`",
         ProcessRole::Agent => "check the clock and `kubectl get csr`, or join the node again",
     };
+    problems
+        .extend(names(early).map(|names| format!("certificates are not valid yet ({names}): set the clock")));
     problems.extend(names(expired).map(|names| format!("certificates have expired ({names}): {remedy}")));
     warnings.extend(names(overdue).map(|names| format!("certificates expire soon ({names}): {remedy}")));
     report.healthy = problems.is_empty();
@@ -75,6 +79,11 @@ fn unavailability(report: &Report) -> Option<String> {
     }
     let error = report.api.error.as_ref()?;
     Some(match report.role {
+        // Unlike the health checks, the version needs no store.
+        ProcessRole::Server if report.api.version.is_some() => format!(
+            "the API server runs, but requests fail ({error}): check that its store is reachable and that the \
+             machine and its disk are not overloaded"
+        ),
         ProcessRole::Server => format!(
             "the API server does not answer ({error}): unless it is still starting, read its log and restart it"
         ),

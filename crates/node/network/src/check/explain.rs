@@ -14,9 +14,16 @@ pub(super) struct HostState {
 
 /// The diagnosis for a network to which no pod can be attached.
 pub(super) fn unattached(error: &str) -> Diagnosis {
-    let message =
-        format!("pods cannot be attached to the network ({error}): restart isopod to set it up again");
+    let message = format!(
+        "pods cannot be attached to the network ({error}): fix that, or restart isopod to set it up again"
+    );
     Diagnosis { routes: Vec::new(), message }
+}
+
+/// The diagnosis for a node that waits for its pod CIDR.
+pub(super) fn without_pod_cidr() -> Diagnosis {
+    let message = "the node has no pod CIDR: unless it is still starting, look for the reason in `kubectl describe node`";
+    Diagnosis { routes: Vec::new(), message: message.to_owned() }
 }
 
 /// Groups the failures by their cause.

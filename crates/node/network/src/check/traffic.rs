@@ -175,6 +175,9 @@ fn listen(ip: IpAddr) -> io::Result<TcpListener> {
 
 /// Attaches two namespaces, tests every route at once, and detaches them.
 pub(super) async fn test(network: &Network, targets: &Targets) -> Report {
+    if network.pod_cidrs().is_empty() {
+        return Report { outcomes: Vec::new(), diagnoses: vec![explain::without_pod_cidr()] };
+    }
     let unattached =
         |error: String| Report { outcomes: Vec::new(), diagnoses: vec![explain::unattached(&error)] };
     let (client, server) = match tokio::try_join!(Namespace::new(), Namespace::new()) {
