@@ -45,8 +45,7 @@ fn main() -> Result<()> {
     let told: String = told.filter(|line| !line.starts_with('[')).flat_map(|line| [line, "\n"]).collect();
     expect![[r#"
         == labels
-        warning  selinux: the policy does not allow isopod to start labeled containers, so containers run in isopod's own context
-                 install container-selinux, label the binary container_runtime_exec_t with chcon, and restart isopod
+        warning  selinux: the policy does not allow isopod to start labeled containers, so containers run in isopod's own context; install container-selinux, label the binary container_runtime_exec_t with chcon, and restart isopod
         ok       selinux
         system_u:system_r:container_t:s0:own
         system_u:system_r:container_t:s0:own

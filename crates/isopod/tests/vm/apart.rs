@@ -70,7 +70,8 @@ fn machines() -> Result<()> {
         Ok(())
     })?;
     for agent in agents {
-        let status = run_ok(&mut agent?.isopod("status"))?;
+        let agent = agent?;
+        let status = until("the agent is healthy", LIMIT, || run_ok(&mut agent.isopod("status")))?;
         ensure!(status.contains(by_wireguard), "{status}");
     }
     println!("{DONE}");
