@@ -143,6 +143,7 @@ pub(crate) async fn start_node(
 ) -> Result<NodeNetwork> {
     // Errors in it are reported before anything starts.
     let mut config = kubelet_config(&node)?;
+    let dns_service_ip = dns.as_ref().map(|dns| dns.service_ip);
     config.node_dns = dns.map(|dns| dns.listening);
     let network = NodeNetwork::start(&node, client.clone()).await?;
     crate::run_dir::claim(&node.data_dir, &node.run_dir)?;
@@ -185,7 +186,7 @@ pub(crate) async fn start_node(
     if let Some(network) = network.built_in() {
         let targets = isopod_network::check::traffic::Targets {
             services: !node.components.disable_kube_proxy,
-            dns: node.cluster_dns.first().copied(),
+            dns: dns_service_ip,
             cluster_domain: node.cluster_domain.clone(),
         };
         isopod_network::check::socket::serve(network.clone(), targets, &node.data_dir, shutdown.clone());
