@@ -220,10 +220,13 @@ fn main() -> ExitCode {
         log_to_stderr(&log_filter(&command))?;
         translated.notes.iter().for_each(|note| tracing::warn!("{note}"));
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+        // `status` keeps its deadline also if a DNS lookup hangs.
+        let left_over =
+            if matches!(command, Command::Status(_)) { Duration::ZERO } else { LEFT_OVER_TIME_MAX };
         let ran = runtime.block_on(run(command)).and_then(|()| output::finish());
         restart::execute_if_requested();
         // Remaining tasks are blocked on a disk or a file server, possibly forever.
-        runtime.shutdown_timeout(LEFT_OVER_TIME_MAX);
+        runtime.shutdown_timeout(left_over);
         ran
     });
     match started {
