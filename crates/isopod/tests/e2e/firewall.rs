@@ -17,6 +17,7 @@ const DOCKER_AND_UFW: &str = "for ipt in iptables-nft ip6tables-nft; do
     $ipt -N ufw-before-input; $ipt -A INPUT -j ufw-before-input
     $ipt -A ufw-before-input -i lo -j ACCEPT
     $ipt -A ufw-before-input -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT
+    $ipt -N ufw-user-input; $ipt -A ufw-before-input -j ufw-user-input
     $ipt -N DOCKER-USER; $ipt -A DOCKER-USER -j RETURN; $ipt -A FORWARD -j DOCKER-USER
 done
 ip6tables-nft -A ufw-before-input -p icmpv6 -j ACCEPT
@@ -179,7 +180,13 @@ fn pods_work_behind_firewalls_that_stay_closed() -> Result<()> {
         }
     }
 
-    // What the administrator denies explicitly stays denied.
+    // What the administrator denies explicitly stays denied, although ufw's rules miss a connection after NAT.
+    shell(&server, "iptables-nft -A ufw-user-input -p tcp -m multiport --dports 80,8081 -j DROP")?;
+    wait_for_jumps(&server, "iptables-nft -S", "--ctorigdstport", 4)?;
+    for port in [80, 8081] {
+        is_closed(&outside, &format!("{}:{port}", server.address))?;
+    }
+    curl(&outside, &format!("http://{}:30080/", server.address))?;
     shell(&server, &format!("iptables-nft -I DOCKER-USER -d {web} -j REJECT"))?;
     is_closed(&outside, &format!("{}:30080", server.address))?;
 

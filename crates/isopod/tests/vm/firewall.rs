@@ -25,6 +25,7 @@ fn pods_work_behind_docker_ufw_and_firewalld() -> Result<()> {
     for section in ["ufw", "ufw-reload", "firewalld", "firewalld-reload", "firewalld-restart"] {
         is(section, &["works", "API closed"])?;
     }
+    is("ufw-deny", &["denied"])?;
     is("ufw-allow", &["ufw allow from NODE_IP", "works", "API open"])?;
     is("flush", &["works", "API open"])?;
     is("legacy", &["works", "API closed"])?;
