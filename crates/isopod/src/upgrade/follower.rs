@@ -168,6 +168,13 @@ async fn fetch(source: &kube::Client, name: &str, part: u64) -> Result<Vec<u8>> 
 
 /// Asks all API servers for the order, and returns a client of the one that has it.
 async fn find_order(node: &LocalNode, client: &kube::Client, id: &OrderId) -> Result<(kube::Client, Order)> {
+    let ca = node.serving_ca()?;
+    // A server may not listen on its endpoint's address, as with --bind-address=127.0.0.1.
+    if node.is_server()
+        && let Ok(file) = fetch(client, &id.file_name(), 0).await
+    {
+        return Ok((client.clone(), signature::verify(id, &file, &ca)?));
+    }
     let slice = Watch::<EndpointSlice>::object(client.clone(), Some("default"), "kubernetes").state().await?;
     let slice = slice.context("the Service kubernetes has no endpoints")?;
     let port = u16::try_from(slice.ports.iter().flatten().find_map(|port| port.port).unwrap_or(443))?;
@@ -177,7 +184,6 @@ async fn find_order(node: &LocalNode, client: &kube::Client, id: &OrderId) -> Re
         let name = id.file_name();
         requests.spawn(async move { fetch(&source, &name, 0).await.map(|text| (source, text)) });
     }
-    let ca = node.serving_ca()?;
     while let Some(response) = requests.join_next().await {
         let Ok((source, file)) = response? else { continue };
         match signature::verify(id, &file, &ca) {
