@@ -198,9 +198,21 @@ impl Binaries {
 
     /// Refuses another program, or one that cannot run here, before anything is stopped for it.
     pub(super) async fn check_runs(&self, digest: &Digest) -> Result<()> {
+        let version = self.output(digest, "--version").await?;
+        ensure!(version.starts_with("isopod "), "{digest} is not an isopod binary");
+        Ok(())
+    }
+
+    /// Whether the binary is of a release that has `isopod upgrade`, and so serves and executes orders.
+    pub(super) async fn supports_upgrades(&self, digest: &Digest) -> Result<bool> {
+        let help = self.output(digest, "--help").await?;
+        Ok(help.lines().any(|line| line.split_whitespace().next() == Some("upgrade")))
+    }
+
+    async fn output(&self, digest: &Digest, flag: &str) -> Result<String> {
         let mut command = tokio::process::Command::new(self.path(digest));
-        command.arg("--version").stdin(Stdio::null()).kill_on_drop(true);
-        let version = async {
+        command.arg(flag).stdin(Stdio::null()).kill_on_drop(true);
+        let finished = async {
             loop {
                 match command.output().await {
                     // A child that was forked during the download holds the file open until it calls exec.
@@ -211,12 +223,11 @@ impl Binaries {
                 }
             }
         };
-        let failed = || format!("failed to run {} --version", self.path(digest).display());
-        let output = tokio::time::timeout(VERSION_TIME_MAX, version).await.with_context(failed)?;
+        let failed = || format!("failed to run {} {flag}", self.path(digest).display());
+        let output = tokio::time::timeout(VERSION_TIME_MAX, finished).await.with_context(failed)?;
         let output = output.with_context(failed)?;
         ensure!(output.status.success(), "{}: {}", failed(), output.status);
-        ensure!(output.stdout.starts_with(b"isopod "), "{digest} is not an isopod binary");
-        Ok(())
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
     /// Makes `path` this binary, unless it is.

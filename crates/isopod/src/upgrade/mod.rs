@@ -82,6 +82,11 @@ pub(crate) async fn run(args: UpgradeArgs) -> Result<()> {
     let binaries = import(&store, &args)?;
     let target = store.select(&binaries)?.digest.clone();
     store.check_runs(&target).await?;
+    // Once this server ran it, the other nodes could be neither changed nor rolled back.
+    ensure!(
+        args.local || store.supports_upgrades(&target).await?,
+        "{target} is a release without `isopod upgrade`: go back to it with --local on each node, agents first"
+    );
     let running = local::running(data_dir)?;
     if running != target {
         store.prune(binaries.iter().map(|binary| &binary.digest).chain([&running]));

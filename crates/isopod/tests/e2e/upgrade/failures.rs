@@ -28,6 +28,8 @@ fn check_refusals(server: &Machine, crashing: &Path) -> Result<()> {
     std::fs::write(&file, foreign)?;
     server.failed_upgrade(&file, &[], "not for riscv64")?;
     server.failed_upgrade(Path::new("/bin/true"), &[], "is not an isopod binary")?;
+    let earlier = broken_release(&server.directory, "earlier", "{} else return puts(\"isopod 0.0.1\") < 0")?;
+    server.failed_upgrade(&earlier, &[], "is a release without `isopod upgrade`")?;
     server.failed_upgrade(crashing, &["--sha256", &"0".repeat(64)], "is not in --sha256")?;
     server.failed_upgrade(crashing, &["--skip=node-9"], "has no node node-9")?;
     Ok(())

@@ -58,11 +58,11 @@ fn next_release(directory: &Path) -> Result<PathBuf> {
     Ok(path)
 }
 
-/// A program that prints isopod's version line, and as a server or agent executes a C statement.
+/// A program that prints isopod's version line and the command `upgrade`, and as a server or agent executes a C statement.
 fn broken_release(directory: &Path, name: &str, statement: &str) -> Result<PathBuf> {
     let source = format!(
         "#include <signal.h>\n#include <stdio.h>\n#include <unistd.h>\n\
-         int main(int count, char **words) {{ if (count > 2) {statement}; puts(\"isopod 9.0.0\"); }}\n"
+         int main(int count, char **words) {{ if (count > 2) {statement}; puts(\"isopod 9.0.0\\nupgrade\"); }}\n"
     );
     let path = directory.join(name);
     let compiled = run(Command::new("cc").args(["-x", "c", "-", "-o"]).arg(&path), Some(&source))?;
