@@ -8,6 +8,7 @@ use crate::config::Config;
 use crate::health::Health;
 use crate::metrics::METRICS;
 use crate::resolv_conf::ResolvConf;
+use crate::resolved;
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
 use parking_lot::Mutex;
@@ -46,6 +47,8 @@ pub(crate) enum ForwardError {
 /// The forwarder.
 pub(crate) struct Forwarder {
     resolv_conf: Mutex<ResolvConf>,
+    /// The nameservers behind systemd-resolved. Only read while its stub is the first of `resolv_conf`.
+    uplinks: Mutex<ResolvConf>,
     health: Arc<Mutex<Health>>,
     slots: Semaphore,
     cache: Cache,
@@ -62,6 +65,7 @@ impl Forwarder {
 
     pub(crate) fn with(resolv_conf: ResolvConf) -> Self {
         Self {
+            uplinks: Mutex::new(resolv_conf.sibling(resolved::UPLINKS_FILE.into())),
             resolv_conf: Mutex::new(resolv_conf),
             health: Arc::default(),
             slots: Semaphore::new(CONCURRENT_MAX),
@@ -75,9 +79,15 @@ impl Forwarder {
         *self.health.lock() = Health::default();
     }
 
+    fn uses_resolved(&self) -> bool {
+        self.resolv_conf.lock().servers().first() == Some(&resolved::STUB)
+    }
+
     /// An answer from the cache. Every forwarded query starts here, so this is where `resolv.conf` is refreshed.
     pub(crate) fn cached(&self, name: &Name, wanted: RecordType, dnssec: bool) -> Option<Message> {
-        if self.resolv_conf.lock().refresh() {
+        let has_changed = self.resolv_conf.lock().refresh();
+        let has_new_uplinks = self.uses_resolved() && self.uplinks.lock().refresh();
+        if has_changed || has_new_uplinks {
             self.reset();
         }
         let found = self.cache.get(&question(name, wanted, dnssec));
@@ -99,7 +109,32 @@ impl Forwarder {
     ) -> Result<Message, ForwardError> {
         let _slot = self.slots.try_acquire().map_err(|_| ForwardError::Busy)?;
         let default = self.resolv_conf.lock().servers();
-        let plan = self.health.lock().plan(stub.unwrap_or(&default), Instant::now());
+        let uplinks = (stub.is_none() && self.uses_resolved()).then(|| self.uplinks.lock().servers());
+        let uplinks = uplinks.filter(|servers| !servers.is_empty());
+        let direct = uplinks.as_deref().filter(|_| resolved::is_single_label(name));
+        let servers = stub.or(direct).unwrap_or(&default);
+        let mut answer = self.ask_servers(servers, name, wanted, dnssec, stream).await?;
+        if let Some(uplinks) = &uplinks
+            && direct.is_none()
+            && resolved::is_for_host_only(name, &answer)
+        {
+            answer = self.ask_servers(uplinks, name, wanted, dnssec, stream).await?;
+        }
+        cap_ttls(&mut answer);
+        self.cache.put(question(name, wanted, dnssec), &answer);
+        Ok(answer)
+    }
+
+    /// Asks the responsive servers first, and probes the silent ones.
+    async fn ask_servers(
+        &self,
+        servers: &[SocketAddr],
+        name: &Name,
+        wanted: RecordType,
+        dnssec: bool,
+        stream: bool,
+    ) -> Result<Message, ForwardError> {
+        let plan = self.health.lock().plan(servers, Instant::now());
         if plan.order.is_empty() {
             return Err(ForwardError::NoServer);
         }
@@ -111,10 +146,7 @@ impl Forwarder {
         }
         let limit = if plan.all_down { DOWN_TIMEOUT } else { TOTAL_TIMEOUT };
         let answer = timeout(limit, self.try_servers(&plan.order, name, wanted, dnssec, stream));
-        let mut answer = answer.await.ok().flatten().ok_or(ForwardError::Unanswered)?;
-        cap_ttls(&mut answer);
-        self.cache.put(question(name, wanted, dnssec), &answer);
-        Ok(answer)
+        answer.await.ok().flatten().ok_or(ForwardError::Unanswered)
     }
 
     /// Tries each server in turn, in two rounds. An error response is returned only if all fail.

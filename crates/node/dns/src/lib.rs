@@ -21,6 +21,7 @@ mod metrics;
 mod publish;
 mod resolv_conf;
 mod resolve;
+mod resolved;
 mod rules;
 mod server;
 mod watch;

@@ -30,6 +30,11 @@ impl ResolvConf {
         Self { path, own, servers: Arc::from([]), next_read: Instant::now(), unreadable: false }
     }
 
+    /// Another file for the same server.
+    pub(crate) fn sibling(&self, path: PathBuf) -> Self {
+        Self::new(path, self.own.clone())
+    }
+
     /// Fixed servers, which need not be on port 53.
     #[cfg(test)]
     pub(crate) fn fixed(servers: &[SocketAddr]) -> Self {
@@ -63,7 +68,7 @@ impl ResolvConf {
         if servers[..] == self.servers[..] {
             return false;
         }
-        tracing::info!(?servers, "using upstream DNS servers");
+        tracing::info!(file = %self.path.display(), ?servers, "using upstream DNS servers");
         self.servers = servers.into();
         true
     }

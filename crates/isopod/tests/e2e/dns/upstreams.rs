@@ -19,14 +19,17 @@ const PACKAGES: &[&str] = &[
     "libnfnetlink0",
 ];
 
-/// What the public and the corporate nameserver answer for every name below `example`.
+/// What the public and the corporate nameserver answer for every name but those below `test`.
 const PUBLIC: &str = "192.0.2.1";
 const CORPORATE: &str = "192.0.2.2";
 
-/// Runs systemd-resolved from the tree `$0` with a `/run` of its own and the capabilities of its unit. `$1` is its
-/// default nameserver, and `$2` that of `corp.example`, set for one link as a VPN does it.
+/// Runs systemd-resolved from the tree `$0` with the capabilities of its unit, and of `/run` only `/run/systemd`. `$1`
+/// is its default nameserver, and `$2` that of `corp.example`, set for one link as a VPN does it.
 const RESOLVED: &str = r#"
+cd /run/systemd
 mount -t tmpfs tmpfs /run
+mkdir /run/systemd
+mount --no-canonicalize --bind . /run/systemd
 mkdir -p /run/tree /run/systemd/resolved.conf.d /run/systemd/netif/links /run/systemd/resolve
 mount --bind "$0" /run/tree
 chown 65534 /run/systemd/resolve
@@ -54,7 +57,7 @@ impl Drop for Daemon {
 
 fn nameserver(tree: &Path, host: &Host, answer: &str) -> Result<Daemon> {
     let mut command = host.command("sh");
-    command.args(["-ec", DNSMASQ]).arg(tree).arg(format!("--address=/example/{answer}"));
+    command.args(["-ec", DNSMASQ]).arg(tree).args([&format!("--address=/#/{answer}"), "--address=/test/"]);
     Ok(Daemon(command.spawn()?))
 }
 
@@ -100,9 +103,13 @@ fn the_hosts_resolver_is_followed_and_a_config_map_extends_it() -> Result<()> {
     sandbox!();
     let cache = Path::new(env!("CARGO_TARGET_TMPDIR")).join("debian");
     let packages = Packages::unpack(&cache, "resolvers", PACKAGES)?;
-    // The mount exists in the sandbox only.
-    let file = tempfile::NamedTempFile::new()?;
+    // The mounts exist in the sandbox only.
+    let (file, hosts) = (tempfile::NamedTempFile::new()?, tempfile::NamedTempFile::new()?);
     run_ok(Command::new("mount").arg("--bind").arg(file.path()).arg("/etc/resolv.conf"))?;
+    run_ok(Command::new("mount").arg("--bind").arg(hosts.path()).arg("/etc/hosts"))?;
+    run_ok(Command::new("mount").args(["--mkdir", "-t", "tmpfs", "tmpfs", "/run/systemd"]))?;
+    run_ok(Command::new("chmod").arg("644").arg(hosts.path()))?;
+    std::fs::write(&hosts, "127.0.0.1 localhost\n127.0.1.1 node-1.example\n192.0.2.9 nas.example\n")?;
     let searches: String = (0..30).map(|n| format!(" d{n}.test")).collect();
     std::fs::write(&file, format!("nameserver 127.0.0.53\nsearch{searches}\n"))?;
 
@@ -121,6 +128,11 @@ fn the_hosts_resolver_is_followed_and_a_config_map_extends_it() -> Result<()> {
     assert_eq!(nameservers_of(&cluster, "cluster-first", "ClusterFirst", false)?, CLUSTER_DNS);
     assert_eq!(nameservers_of(&cluster, "default", "Default", false)?, "10.42.0.1");
     assert_eq!(nameservers_of(&cluster, "host", "ClusterFirst", true)?, "127.0.0.53");
+    resolves(&server, "nas.example", "192.0.2.9")?;
+    // systemd-resolved refuses the first two, and has a loopback address for the last.
+    for name in ["single", "db.corp.local", "node-1.example"] {
+        resolves(&server, name, PUBLIC)?;
+    }
 
     // DHCP brings other nameservers, of which the first drops all queries.
     let silence = "add table ip t; add chain ip t c { type filter hook input priority 0; policy drop; }";
