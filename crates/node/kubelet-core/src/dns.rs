@@ -70,10 +70,15 @@ impl Resolver {
     }
 
     /// Whether `pod` would inherit nameservers from this resolver of its node that it cannot reach. Without any, libc
-    /// uses loopback.
+    /// uses loopback. `has_cluster_dns` is false if the `ClusterFirst` policies fall back to the node's resolver.
     #[must_use]
-    pub fn is_unreachable_for(&self, pod: &Pod) -> bool {
-        spec::of(pod).dns_policy.as_deref() == Some("Default")
+    pub fn is_unreachable_for(&self, pod: &Pod, has_cluster_dns: bool) -> bool {
+        let inherits = match spec::of(pod).dns_policy.as_deref() {
+            Some("Default") => true,
+            Some("None") => false,
+            _ => !has_cluster_dns,
+        };
+        inherits
             && !spec::host_network(pod)
             && (self.servers.is_empty() || self.servers.iter().any(|server| is_node_only(server)))
     }
@@ -248,12 +253,14 @@ mod tests {
         ] {
             let servers = servers.split_whitespace().map(str::to_owned).collect();
             let mut host = Resolver { servers, ..Resolver::default() };
-            assert_eq!(host.is_unreachable_for(&pod), unreachable);
+            assert_eq!(host.is_unreachable_for(&pod, true), unreachable);
+            assert_eq!(host.is_unreachable_for(&Pod::default(), false), unreachable);
+            assert!(!host.is_unreachable_for(&Pod::default(), true));
             host.substitute(&["10.42.0.1".to_owned()]);
             assert_eq!(host.servers.join(" "), substituted);
         }
         pod.spec.get_or_insert_default().host_network = Some(true);
-        assert!(!Resolver::default().is_unreachable_for(&pod));
+        assert!(!Resolver::default().is_unreachable_for(&pod, true));
     }
 
     #[test]

@@ -112,7 +112,7 @@ fn resolver(kubelet: &Kubelet, pod: &Pod) -> Result<Resolver, Error> {
         Resolver::local(&config.node_ips)
     } else {
         let mut host = read_resolver(&config.resolv_conf)?;
-        if host.is_unreachable_for(pod) {
+        if host.is_unreachable_for(pod, !cluster.is_empty()) {
             let substitutes = substitutes(kubelet, &host, &cluster);
             if !substitutes.is_empty() {
                 host.substitute(&substitutes);
@@ -160,7 +160,8 @@ pub(crate) fn check_resolv_conf(kubelet: &Kubelet) {
 /// configuration that cannot be applied.
 pub(crate) async fn prepare_dns(kubelet: &Kubelet, pod: &Pod) -> Result<(), Error> {
     if let Some(mut listening) = kubelet.config.node_dns.clone()
-        && read_resolver(&kubelet.config.resolv_conf).is_ok_and(|host| host.is_unreachable_for(pod))
+        && read_resolver(&kubelet.config.resolv_conf)
+            .is_ok_and(|host| host.is_unreachable_for(pod, !kubelet.config.cluster_dns.is_empty()))
     {
         let _ = tokio::time::timeout(NODE_DNS_WAIT, listening.wait_for(|at| !at.is_empty())).await;
     }
