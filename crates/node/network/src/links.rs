@@ -22,6 +22,9 @@ use std::os::fd::RawFd;
 /// The MTU to use if the node has no default route.
 pub(crate) const MTU_DEFAULT: u32 = 1500;
 
+/// Held during a dump. Tasks share netlink sockets, and the kernel refuses a second dump on one with `EBUSY`.
+static DUMP: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
 fn code(error: &rtnetlink::Error) -> i32 {
     match error {
         rtnetlink::Error::NetlinkError(message) => message.raw_code().saturating_neg(),
@@ -56,6 +59,7 @@ pub(crate) async fn with_prefix(
     handle: &Handle,
     prefix: &str,
 ) -> Result<Vec<(String, u32, Option<InfoKind>)>, Error> {
+    let _dumping = DUMP.lock().await;
     let fail = || Error::netlink("list links");
     let mut stream = std::pin::pin!(handle.link().get().execute());
     let mut out = Vec::new();
@@ -172,6 +176,7 @@ fn family(ip: IpAddr) -> rtnetlink::packet_route::AddressFamily {
 }
 
 async fn addresses(handle: &Handle, link: u32) -> Result<Vec<IpNet>, Error> {
+    let _dumping = DUMP.lock().await;
     let mut stream = std::pin::pin!(handle.address().get().set_link_index_filter(link).execute());
     let mut out = Vec::new();
     while let Some(message) = stream.try_next().await.map_err(Error::netlink("list addresses"))? {
@@ -186,6 +191,7 @@ async fn addresses(handle: &Handle, link: u32) -> Result<Vec<IpNet>, Error> {
 
 /// All addresses of the node, on whatever link.
 pub(crate) async fn own_addresses(handle: &Handle) -> Result<BTreeSet<IpAddr>, Error> {
+    let _dumping = DUMP.lock().await;
     let mut stream = std::pin::pin!(handle.address().get().execute());
     let mut out = BTreeSet::new();
     while let Some(message) = stream.try_next().await.map_err(Error::netlink("list addresses"))? {
@@ -346,6 +352,7 @@ pub(crate) struct KernelRoute {
 
 /// All unicast routes of the main table, of both families.
 pub(crate) async fn routes(handle: &Handle) -> Result<Vec<KernelRoute>, Error> {
+    let _dumping = DUMP.lock().await;
     let mut out = Vec::new();
     for query in
         [RouteMessageBuilder::<Ipv4Addr>::new().build(), RouteMessageBuilder::<Ipv6Addr>::new().build()]
@@ -385,6 +392,7 @@ fn installed(message: RouteMessage, v6: bool) -> Option<KernelRoute> {
 
 /// The properties of each link that matter for reaching other nodes.
 pub(crate) async fn facts(handle: &Handle) -> Result<BTreeMap<u32, Link>, Error> {
+    let _dumping = DUMP.lock().await;
     let mut stream = std::pin::pin!(handle.link().get().execute());
     let mut out = BTreeMap::new();
     while let Some(link) = stream.try_next().await.map_err(Error::netlink("list links"))? {
