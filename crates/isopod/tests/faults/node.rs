@@ -1,15 +1,19 @@
 //! One server or agent: its process, its own copy of the binary, and its disk.
 
+use crate::PATIENCE;
 use crate::plan::{SERVERS, node_name};
 use anyhow::{Context, Result, bail, ensure};
-use isopod_testkit::{Host, run_ok};
+use isopod_testkit::{Host, run_ok, until};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::signal::{Signal, kill};
+use nix::sys::statvfs::statvfs;
 use nix::unistd::Pid;
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+
+const DISK_BYTES: u64 = 1 << 30;
 
 /// By default a node refuses pods for five minutes after its disk was full. With a common cgroup root, a kubelet that
 /// starts would remove the cgroups that the others have leaked.
@@ -28,6 +32,12 @@ impl Tmpfs {
         mount(Some("tmpfs"), &path, Some("tmpfs"), MsFlags::empty(), Some(options))
             .with_context(|| format!("mount a tmpfs on {}", path.display()))?;
         Ok(Self(path))
+    }
+
+    fn resize(&self, bytes: u64) -> Result<()> {
+        let size = format!("size={bytes}");
+        mount(None::<&str>, &self.0, None::<&str>, MsFlags::MS_REMOUNT, Some(size.as_str()))
+            .with_context(|| format!("resize {}", self.0.display()))
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -56,7 +66,7 @@ impl TestNode {
     pub(crate) fn new(number: usize, host: Host, binary: &Path, root: &Path, logs: &Path) -> Result<Self> {
         let name = node_name(number);
         let directory = root.join(&name);
-        let disk = Tmpfs::mount(directory.join("disk"), "size=1g")?;
+        let disk = Tmpfs::mount(directory.join("disk"), &format!("size={DISK_BYTES}"))?;
         // An upgrade replaces this file.
         fs::copy(binary, directory.join("isopod")).context("copy the binary")?;
         fs::write(directory.join("kubelet.yaml"), KUBELET_CONFIG.replace("NODE", &name))?;
@@ -135,6 +145,11 @@ impl TestNode {
     }
 
     pub(crate) fn fill_disk(&self) -> Result<()> {
+        // Filling all of it would take seconds and a gigabyte of memory. A tmpfs cannot shrink below what is in use.
+        until("the disk shrinks", PATIENCE, || {
+            let disk = statvfs(self.disk.path())?;
+            self.disk.resize((disk.blocks() - disk.blocks_free()) * disk.fragment_size() + (4 << 20))
+        })?;
         let (mut filler, zeros) = (File::create(self.disk.path().join("filler"))?, vec![0; 1 << 20]);
         loop {
             match filler.write_all(&zeros) {
@@ -146,7 +161,8 @@ impl TestNode {
     }
 
     pub(crate) fn free_disk(&self) -> Result<()> {
-        Ok(fs::remove_file(self.disk.path().join("filler"))?)
+        fs::remove_file(self.disk.path().join("filler"))?;
+        self.disk.resize(DISK_BYTES)
     }
 
     /// Runs `ip` with these words on the node's host.
