@@ -17,10 +17,13 @@ const DOCKER_AND_UFW: &str = "for ipt in iptables-nft ip6tables-nft; do
     $ipt -N ufw-before-input; $ipt -A INPUT -j ufw-before-input
     $ipt -A ufw-before-input -i lo -j ACCEPT
     $ipt -A ufw-before-input -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT
+    $ipt -N ufw-not-local; $ipt -A ufw-not-local -m addrtype --dst-type LOCAL -j RETURN
+    $ipt -A ufw-not-local -m addrtype --dst-type MULTICAST -j RETURN; $ipt -A ufw-not-local -j DROP
+    $ipt -A ufw-before-input -j ufw-not-local
     $ipt -N ufw-user-input; $ipt -A ufw-before-input -j ufw-user-input
     $ipt -N DOCKER-USER; $ipt -A DOCKER-USER -j RETURN; $ipt -A FORWARD -j DOCKER-USER
 done
-ip6tables-nft -A ufw-before-input -p icmpv6 -j ACCEPT
+ip6tables-nft -I ufw-before-input -p icmpv6 -j ACCEPT
 iptables-nft -A ufw-before-input -s $PEER -p tcp -m multiport --dports 6443,10250 -j ACCEPT
 for ipt in iptables-nft ip6tables-nft; do $ipt -P INPUT DROP; $ipt -P FORWARD DROP; done";
 

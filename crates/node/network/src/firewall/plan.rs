@@ -184,7 +184,13 @@ enum Outcome {
 /// Where a packet that matches no conditional rule leaves a chain, and with which outcome.
 fn default_path(table: &Table, rules: &[&Rule], depth: usize) -> (usize, Outcome) {
     let enter = |name: &str| match find(table, name) {
-        Some(chain) if depth < DEPTH_MAX => default_path(table, &foreign_rules(chain), depth + 1).1,
+        // A chain that returns some packets and drops the rest, as `ufw-not-local` does, is an explicit rule.
+        Some(chain) if depth < DEPTH_MAX => {
+            let rules = foreign_rules(chain);
+            let (end, outcome) = default_path(table, &rules, depth + 1);
+            let returns = rules[..end].iter().any(|rule| rule.verdict == Verdict::Return);
+            if returns { Outcome::Undecided } else { outcome }
+        }
         _ => Outcome::Undecided,
     };
     for (at, rule) in rules.iter().enumerate().filter(|(_, rule)| rule.condition == Condition::Always) {
@@ -228,6 +234,8 @@ mod tests {
             ("DROP", "FORWARD -j sub; FORWARD -j ufw-after-logging-forward; FORWARD -j sub", "FORWARD 1"),
             ("DROP", "FORWARD -i a -j ACCEPT; FORWARD -m limit --limit 1/sec -j LOG", "FORWARD 1"),
             ("DROP", "FORWARD -g sub; FORWARD -j ACCEPT", "FORWARD 0"),
+            ("DROP", "FORWARD -j sub; sub -m addrtype --dst-type LOCAL -j RETURN; sub -j DROP", "FORWARD 1"),
+            ("ACCEPT", "FORWARD -j sub; sub -m addrtype --dst-type LOCAL -j RETURN; sub -j DROP", ""),
             ("DROP", "FORWARD -j NFQUEUE", "FORWARD 1"),
             ("DROP", "FORWARD -p icmp -j DROP; FORWARD -d 192.0.2.1/32 -j DROP", "FORWARD 2"),
             (
