@@ -35,11 +35,16 @@ pub(super) struct Scrubber {
 }
 
 impl Scrubber {
-    /// Addresses among `secrets` are ignored: logs are of little use without them.
+    /// Addresses, dates and the default cluster domain among `secrets` are ignored: every cluster's ConfigMaps have them,
+    /// and logs are of little use without them.
     pub(super) fn new(secrets: impl Iterator<Item = String>) -> Result<Self> {
         let mut values: HashMap<_, Vec<String>> = HashMap::new();
+        let is_date =
+            |text: &str| text.parse::<jiff::civil::Date>().is_ok_and(|date| date.to_string() == text);
         let is_address = |text: &str| text.parse::<IpAddr>().is_ok() || text.parse::<ipnet::IpNet>().is_ok();
-        for secret in secrets.filter(|secret| !is_address(secret)) {
+        for secret in
+            secrets.filter(|secret| !is_address(secret) && !is_date(secret) && secret != "cluster.local")
+        {
             if let Some(start) = secret.as_bytes().get(..VALUE_BYTES_MIN).map(<[u8]>::to_vec) {
                 values.entry(start).or_default().push(secret);
             }
@@ -122,8 +127,10 @@ mod tests {
 
     #[test]
     fn credentials_are_found_by_their_form() {
-        let scrubber =
-            Scrubber::new(["10.42.0.0/16".to_owned(), "pässwörter".to_owned()].into_iter()).unwrap();
+        let scrubber = Scrubber::new(
+            ["10.42.0.0/16", "2026-01-02", "20260102", "pässwörter"].into_iter().map(str::to_owned),
+        )
+        .unwrap();
         for (text, want) in [
             ("a -----BEGIN EC PRIVATE KEY-----\nMHc\n-----END EC PRIVATE KEY----- b", "a REDACTED b"),
             ("jwt eyJhbGciOiJSUzI1NiJ9.e30.c2ln end", "jwt REDACTED end"),
@@ -135,6 +142,7 @@ mod tests {
             (r#"body="{\"token\":\"a b\"}""#, r#"body="{\"token\":\"REDACTED\"}""#),
             ("/healthz?auth=1", "/healthz?REDACTED"),
             ("DB_PASSWORD=x y, \"apiKey\": \"z\"", "DB_PASSWORD=REDACTED y, \"apiKey\": \"REDACTED\""),
+            ("2026-01-02T03:04:05Z 20260102", "2026-01-02T03:04:05Z REDACTED"),
             ("äpässwörterä", "äREDACTEDä"),
             (
                 "key=default/web 10.42.0.0/16 secret \"tls\" not found",
