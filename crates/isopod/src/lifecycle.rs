@@ -25,6 +25,8 @@ use std::time::{Duration, Instant};
 
 /// Log lines to show when the server exits during startup.
 const LOG_LINES: usize = 15;
+/// How long the API server has to answer, even if `--timeout-seconds` ends before that.
+const LOOK_TIME_MIN: Duration = Duration::from_secs(2);
 
 /// Flags of `isopod up`.
 #[derive(Args, Debug, Clone)]
@@ -120,8 +122,8 @@ pub(crate) async fn up(args: UpArgs) -> Result<()> {
         up_agent::up(&config.data_dir, &args.server, &joined, timeout).await?;
         return if args.ignore_checks { Ok(()) } else { check_traffic(&config, begin, false, timeout).await };
     }
-    let running = Process::of(&config.data_dir);
-    if let Some(server) = running {
+    let mut started = None;
+    if let Some(server) = Process::of(&config.data_dir) {
         step(begin, &format!("server is already running, pid {}", server.pid));
         wait_ready(&config, begin, args.timeout_seconds, || Ok(())).await?;
     } else {
@@ -135,7 +137,7 @@ pub(crate) async fn up(args: UpArgs) -> Result<()> {
                 .context("failed to pass the token to the server")?;
         }
         let arguments = server_arguments(&flags, &token)?;
-        let mut server = Background::start("server", arguments, &config.data_dir, begin)?;
+        let server = started.insert(Background::start("server", arguments, &config.data_dir, begin)?);
         let outcome = wait_ready(&config, begin, args.timeout_seconds, || server.check_running()).await;
         // The server has read the token or has failed.
         let _ = std::fs::remove_file(&token);
@@ -148,8 +150,10 @@ pub(crate) async fn up(args: UpArgs) -> Result<()> {
         }
     }
     if config.agent && !args.ignore_checks {
-        let expected = running.is_none() && check::has_built_in_network(&config);
-        check_traffic(&config, begin, expected, timeout).await?;
+        let expected = started.is_some() && check::has_built_in_network(&config);
+        let checked = check_traffic(&config, begin, expected, timeout).await;
+        started.as_mut().map_or(Ok(()), Background::check_running)?;
+        checked?;
     }
     println!("kubeconfig: {}", config.kubeconfig.display());
     Ok(())
@@ -194,7 +198,11 @@ async fn wait_ready(
     let mut said = 0;
     loop {
         alive()?;
-        let (done, why) = look(config).await;
+        // Without quorum, the server accepts connections and does not answer.
+        let left = until.saturating_duration_since(Instant::now()).max(LOOK_TIME_MIN);
+        let looked = tokio::time::timeout(left, look(config)).await;
+        let (done, why) = looked
+            .unwrap_or_else(|_| (false, "the API server is not responding: run `isopod status`".into()));
         let reached = match (done, why.as_str()) {
             (true, _) => 3,
             (_, "the node is not Ready") => 2,

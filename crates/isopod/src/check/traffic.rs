@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 /// How long `isopod check` waits for a test, which needs about a second at most.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(15);
-/// How long after it is Ready a node may take to update the host's firewalls, or to offer the test.
+/// How long after it is Ready a node may take to update the host's firewalls.
 const FIREWALL_PATIENCE: Duration = Duration::from_secs(5);
 /// The same for the rules and endpoints of Services.
 const SERVICE_PATIENCE: Duration = Duration::from_secs(3);
@@ -75,7 +75,7 @@ pub(crate) async fn after_start(data_dir: &Path, expected: bool, timeout: Durati
             bail!("isopod exited after its start: see {}", crate::server_log::path(data_dir).display());
         }
         match answer? {
-            None if expected && asked < FIREWALL_PATIENCE => {}
+            None if expected && asked < SETUP_PATIENCE => {}
             None => return Ok(false),
             Some(report) if report.diagnoses.iter().any(|found| asked < patience(found)) => {}
             Some(report) => {

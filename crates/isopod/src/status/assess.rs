@@ -88,7 +88,7 @@ fn unavailability(report: &Report) -> Option<String> {
             "the API server does not answer ({error}): unless it is still starting, read its log and restart it"
         ),
         ProcessRole::Agent => format!(
-            "no server returns this node ({error}): check that {} is running and reachable",
+            "no server returns this node ({error}): check that {} is reachable, and run `isopod status` there",
             report.api.servers.join(" or ")
         ),
     })
