@@ -1,5 +1,6 @@
 //! `isopod up`, `check`, `status` and `support-bundle` on machines and clusters that are broken.
 
+use crate::network::PLUGINS;
 use crate::servers::Server;
 use crate::{binary, sandbox};
 use anyhow::{Context, Result, ensure};
@@ -83,6 +84,30 @@ fn cut_pod_traffic_is_diagnosed_and_the_remedy_works() -> Result<()> {
         ensure!(ports.trim().is_empty(), "{ports}");
         Ok(())
     })
+}
+
+#[test]
+fn up_accepts_what_works_with_fewer_features() -> Result<()> {
+    sandbox!();
+    let mut cluster = Cluster::prepare(binary(), &ClusterOptions::default())?;
+    cluster.refuse_netfilter();
+    // Pods cannot reach this API server.
+    let up = cluster.isopod(&["up"], &["--node-name=node-1", "--bind-address=127.0.0.1"])?;
+    for wanted in
+        ["warning: nftables: ", "warning: traffic is cut (", "pod to API server", "pod traffic checked"]
+    {
+        contains(&up, wanted)?;
+    }
+    cluster.isopod(&["down", "--purge"], &[])?;
+
+    let plugins = cluster.directory.path().join("net.d");
+    std::fs::create_dir(&plugins)?;
+    let configuration = r#"{"cniVersion": "1.0.0", "name": "pods", "plugins": [{"type": "bridge"}]}"#;
+    std::fs::write(plugins.join("10-pods.conflist"), configuration)?;
+    let flags =
+        ["--node-name=node-1", "--cni-conf-dir", &plugins.to_string_lossy(), "--cni-bin-dir", PLUGINS];
+    contains(&cluster.isopod(&["up"], &flags)?, "pod traffic was not tested")?;
+    status_shows(cluster.isopod_command(&["status"], &[]), true, "pod traffic not tested").map(drop)
 }
 
 #[test]

@@ -340,7 +340,7 @@ fn a_second_family_for_a_cluster_that_runs() -> Result<()> {
 }
 
 /// Debian's plugins, which `scripts/install-deps` unpacks beside the build.
-const PLUGINS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/tools/cni/usr/lib/cni");
+pub(crate) const PLUGINS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/tools/cni/usr/lib/cni");
 
 #[test]
 fn plugins_instead_of_the_built_in_network() -> Result<()> {
