@@ -73,6 +73,13 @@ impl Server {
 
     fn wait_ready(&self) -> Result<()> {
         until("the server is ready", PATIENCE, || self.kubectl(&["get", "--raw", "/readyz"]).map(drop))
+            .with_context(|| self.log_tail())
+    }
+
+    fn log_tail(&self) -> String {
+        let log = std::fs::read_to_string(self.directory.join("log")).unwrap_or_default();
+        let lines: Vec<&str> = log.lines().collect();
+        format!("--- {}\n{}", self.name, lines[lines.len().saturating_sub(40)..].join("\n"))
     }
 
     /// Waits until `isopod member list` shows `NAME=STATUS ...`.
@@ -118,9 +125,7 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let log = std::fs::read_to_string(self.directory.join("log")).unwrap_or_default();
-            let lines: Vec<&str> = log.lines().collect();
-            eprintln!("--- {}\n{}", self.name, lines[lines.len().saturating_sub(40)..].join("\n"));
+            eprintln!("{}", self.log_tail());
         }
         self.kill();
         if let Err(error) = isopod_testkit::run_ok(self.isopod("down").arg("--purge")) {
