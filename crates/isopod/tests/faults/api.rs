@@ -1,52 +1,78 @@
-//! Requests from a host outside the cluster to each of the servers. Every request is a new connection of curl.
+//! Requests from a host outside the cluster to each of the servers.
+//!
+//! Every request is HTTP/1.0 on a new connection, so that none depends on a connection from before a fault. Running
+//! curl for each would take more CPU time than the cluster does.
 
 use crate::plan::node_name;
 use anyhow::{Context, Result, ensure};
-use isopod_testkit::{Host, run};
+use isopod_testkit::Host;
+use nix::sched::{CloneFlags, setns};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use serde_json::Value;
-use std::net::Ipv4Addr;
+use std::fs::{self, File};
+use std::io::{ErrorKind, Read, Write};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
 use std::path::PathBuf;
-use std::process::Command;
-use std::sync::{Arc, RwLock};
+use std::sync::{Arc, OnceLock, RwLock};
+use std::time::Duration;
+
+const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
+const SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// The administrator's client. Clones share the servers' addresses.
 #[derive(Clone)]
 pub(crate) struct Api {
-    host: Host,
     pki: PathBuf,
+    /// Set once the first server has written its certificates.
+    tls: OnceLock<Arc<ClientConfig>>,
     servers: Arc<RwLock<Vec<Ipv4Addr>>>,
 }
 
 impl Api {
-    pub(crate) fn new(host: Host, pki: PathBuf, servers: Vec<Ipv4Addr>) -> Self {
-        Self { host, pki, servers: Arc::new(RwLock::new(servers)) }
+    /// Moves this thread, and those that it starts later, into the network of `host`.
+    pub(crate) fn new(host: &Host, pki: PathBuf, servers: Vec<Ipv4Addr>) -> Result<Self> {
+        setns(File::open(format!("/run/netns/{}", host.namespace))?, CloneFlags::CLONE_NEWNET)?;
+        Ok(Self { pki, tls: OnceLock::new(), servers: Arc::new(RwLock::new(servers)) })
     }
 
     pub(crate) fn set_address(&self, server: usize, address: Ipv4Addr) {
         self.servers.write().expect("not poisoned")[server] = address;
     }
 
-    fn curl(&self, server: usize, scheme: &str, port: u16, path: &str) -> Command {
-        let address = self.servers.read().expect("not poisoned")[server];
-        let mut curl = self.host.command("curl");
-        curl.args(["-sS", "--fail-with-body", "--noproxy", "*", "--connect-timeout", "2", "--max-time", "5"]);
-        curl.arg(format!("{scheme}://{address}:{port}{path}"));
-        curl
+    fn address(&self, server: usize, port: u16) -> SocketAddr {
+        SocketAddr::new(IpAddr::V4(self.servers.read().expect("not poisoned")[server]), port)
+    }
+
+    fn tls(&self) -> Result<Arc<ClientConfig>> {
+        if let Some(tls) = self.tls.get() {
+            return Ok(tls.clone());
+        }
+        let roots = isopod_pki::tls::roots(&fs::read_to_string(self.pki.join("serving-ca.crt"))?)?;
+        let chain: Result<Vec<_>, _> = CertificateDer::pem_file_iter(self.pki.join("admin.crt"))?.collect();
+        let tls = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+            .with_safe_default_protocol_versions()?
+            .with_root_certificates(roots)
+            .with_client_auth_cert(chain?, PrivateKeyDer::from_pem_file(self.pki.join("admin.key"))?)?;
+        Ok(self.tls.get_or_init(|| Arc::new(tls)).clone())
     }
 
     /// Sends a request, with a body in YAML, and returns the body of a successful response. PATCH is server-side apply.
     pub(crate) fn send(&self, server: usize, method: &str, path: &str, body: Option<&str>) -> Result<String> {
-        let mut curl = self.curl(server, "https", 6443, path);
-        for (flag, file) in [("--cacert", "serving-ca.crt"), ("--cert", "admin.crt"), ("--key", "admin.key")]
-        {
-            curl.arg(flag).arg(self.pki.join(file));
-        }
-        curl.args(["-X", method]);
-        if body.is_some() {
+        let address = self.address(server, 6443);
+        let mut request = format!("{method} {path} HTTP/1.0\r\nHost: {address}\r\n");
+        if let Some(body) = body {
             let subtype = if method == "PATCH" { "apply-patch+yaml" } else { "yaml" };
-            curl.args(["-H", &format!("Content-Type: application/{subtype}"), "--data-binary", "@-"]);
+            request += &format!("Content-Type: application/{subtype}\r\nContent-Length: {}\r\n", body.len());
         }
-        finish(&mut curl, body).with_context(|| format!("{method} {path} at {}", node_name(server)))
+        request += "\r\n";
+        request += body.unwrap_or_default();
+        let send = || -> Result<String> {
+            let tls = ClientConnection::new(self.tls()?, ServerName::IpAddress(address.ip().into()))?;
+            exchange(StreamOwned::new(tls, connect(address)?), &request)
+        };
+        send().with_context(|| format!("{method} {path} at {}", node_name(server)))
     }
 
     /// Creates or updates an object. It can be repeated after a timeout.
@@ -64,12 +90,31 @@ impl Api {
 
     /// The page that the server's Ingress leads to.
     pub(crate) fn ingress(&self, server: usize) -> Result<String> {
-        finish(&mut self.curl(server, "http", 80, "/"), None)
+        let address = self.address(server, 80);
+        exchange(connect(address)?, &format!("GET / HTTP/1.0\r\nHost: {}\r\n\r\n", address.ip()))
     }
 }
 
-fn finish(curl: &mut Command, input: Option<&str>) -> Result<String> {
-    let finished = run(curl, input)?;
-    ensure!(finished.ok, "{} {}", finished.err.trim(), finished.out.trim());
-    Ok(finished.out)
+fn connect(address: SocketAddr) -> Result<TcpStream> {
+    let stream = TcpStream::connect_timeout(&address, CONNECT_TIME_MAX)?;
+    stream.set_nodelay(true)?;
+    stream.set_read_timeout(Some(SILENCE_MAX))?;
+    stream.set_write_timeout(Some(SILENCE_MAX))?;
+    Ok(stream)
+}
+
+fn exchange(mut stream: impl Read + Write, request: &str) -> Result<String> {
+    stream.write_all(request.as_bytes())?;
+    stream.flush()?;
+    let mut response = Vec::new();
+    match stream.read_to_end(&mut response) {
+        // A server may close without a TLS alert. A body that was cut short does not parse.
+        Err(error) if error.kind() != ErrorKind::UnexpectedEof => return Err(error).context("no response"),
+        _ => {}
+    }
+    let response = String::from_utf8(response)?;
+    let (head, body) = response.split_once("\r\n\r\n").context("the connection was closed")?;
+    let code = head.split(' ').nth(1).unwrap_or_default();
+    ensure!(code.starts_with('2'), "{code} {}", body.trim());
+    Ok(body.to_owned())
 }

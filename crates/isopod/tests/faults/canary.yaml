@@ -29,6 +29,6 @@ spec:
         - -c
         - |
           trap exit TERM
-          until get CANARY 80 / | grep -q ^web-; do sleep 0.2; done
+          until get CANARY 80 / | grep -q ^web-; do sleep 0.5; done
           httpd -f -p 8080 -h /tmp & wait
         readinessProbe: {tcpSocket: {port: 8080}, periodSeconds: 1}

@@ -40,7 +40,7 @@ impl TestCluster {
             nodes.push(node);
         }
         let servers = nodes[..SERVERS].iter().map(|node| node.host.address).collect();
-        let api = Api::new(lan.host()?, nodes[0].data_dir().join("pki"), servers);
+        let api = Api::new(&lan.host()?, nodes[0].data_dir().join("pki"), servers)?;
         let next_binary = root.path().join("isopod-next");
         fs::copy(binary, &next_binary)?;
         let mut cluster =

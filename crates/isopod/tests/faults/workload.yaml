@@ -59,7 +59,7 @@ spec:
         command:
         - sh
         - -c
-        - read id </proc/sys/kernel/random/uuid; while true; do echo $POD/$id >>/shared/$HOSTNAME; sleep 0.2; done
+        - read id </proc/sys/kernel/random/uuid; while true; do echo $POD/$id >>/shared/$HOSTNAME; sleep 0.3; done
         env: [{name: POD, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}]
         volumeMounts: [{name: shared, mountPath: /shared}]
       volumes: [{name: shared, hostPath: {path: SHARED}}]
@@ -88,7 +88,7 @@ spec:
             record dns
             get 10.43.0.80 80 / | grep -q ^web-
             record service
-            sleep 0.5
+            sleep 1
           done 2>/dev/null
         env: [{name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}]
         volumeMounts: [{name: shared, mountPath: /shared}]
