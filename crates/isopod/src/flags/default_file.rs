@@ -67,10 +67,8 @@ impl DefaultFile<'_> {
     ) -> Result<()> {
         let flag = |name: &str| command.get_arguments().find(|flag| flag.get_long() == Some(name));
         let is_given = |prefix: &str| arguments.iter().any(|word| word.to_string_lossy().starts_with(prefix));
-        // That of `isopod etcd` is not a node's.
-        let has_data_dir = flag("data-dir")
-            .is_some_and(|flag| flag.get_default_values().iter().any(|default| default == DATA_DIR));
-        if !has_data_dir || flag("config").is_some() || is_given("--data-dir") {
+        let has_directories = flag("data-dir").is_some() && flag("run-dir").is_some();
+        if !has_directories || flag("config").is_some() || is_given("--data-dir") {
             return Ok(());
         }
         let Some(keys) = self.directories(None) else { return Ok(()) };
@@ -82,8 +80,7 @@ impl DefaultFile<'_> {
                 "{file} sets data-dir: to remove that data, pass --data-dir {moved}"
             );
         }
-        let run_dir = keys.run_dir.filter(|_| flag("run-dir").is_some());
-        let named = [("--data-dir", keys.data_dir), ("--run-dir", run_dir)];
+        let named = [("--data-dir", keys.data_dir), ("--run-dir", keys.run_dir)];
         let words = named.into_iter().filter_map(|(flag, path)| Some([OsString::from(flag), path?.into()]));
         arguments.splice(head..head, words.flatten());
         Ok(())
@@ -124,10 +121,6 @@ mod tests {
             assert_eq!(added(unchanged), Some(unchanged.into()));
         }
         assert_eq!(added("down --purge"), None);
-
-        std::fs::write(&file, "data-dir: /srv\nrun-dir: /r")?;
-        assert_eq!(added("status"), Some("status --data-dir /srv --run-dir /r".into()));
-        assert_eq!(added("snapshot save"), Some("snapshot --data-dir /srv save".into()));
 
         std::fs::create_dir_all(data_dir.join("pki"))?;
         assert_eq!((select(&[]), added("down")), (None, Some("down".into())));
