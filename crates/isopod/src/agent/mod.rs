@@ -85,6 +85,14 @@ impl Node {
             );
         }
         if !file.cluster_dns.is_empty() {
+            if !file.cluster_dns.iter().any(|server| self.cluster_dns.contains(server)) {
+                tracing::warn!(
+                    "clusterDNS is {:?}, but cluster DNS is at {:?}: pods resolve no names unless another nameserver \
+                     runs there",
+                    file.cluster_dns,
+                    self.cluster_dns
+                );
+            }
             self.cluster_dns.clone_from(&file.cluster_dns);
         }
         self.bind_address = file.address.unwrap_or(self.bind_address);
