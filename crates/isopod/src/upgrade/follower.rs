@@ -20,6 +20,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::OnceCell;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -115,6 +116,13 @@ enum Step {
     Trial,
 }
 
+/// The binary of this process. Its digest is computed for the first order.
+async fn running() -> Result<Binary> {
+    static RUNNING: OnceCell<Binary> = OnceCell::const_new();
+    let read = || async { spawn_blocking(|| Binary::read(Path::new(OWN))).await? };
+    RUNNING.get_or_try_init(read).await.cloned()
+}
+
 async fn respond(
     data_dir: &Path,
     allowed: bool,
@@ -130,7 +138,7 @@ async fn respond(
     if !order.nodes.contains(&node.name) {
         return Ok(Step::Finished);
     }
-    let running = spawn_blocking(|| Binary::read(Path::new(OWN))).await??;
+    let running = running().await?;
     let outcome = match order.action {
         Action::Report => Ok(Step::Finished),
         _ if !allowed => Err(anyhow!("the node runs with --allow-remote-upgrade=false")),

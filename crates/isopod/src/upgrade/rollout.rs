@@ -15,7 +15,7 @@ use std::time::Duration;
 /// How long all nodes together may take to download the binary.
 const STAGE_TIME_MAX: Duration = Duration::from_secs(30 * 60);
 /// How long a node may take to respond before it counts as one that cannot.
-const REPORT_TIME_MAX: Duration = Duration::from_secs(15);
+const REPORT_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// An upgrade that has not ended.
 #[derive(Debug, Default, Serialize, Deserialize)]
