@@ -50,10 +50,10 @@ pub(crate) async fn down(args: DownArgs) -> Result<()> {
             owner.display()
         );
     } else if nix::unistd::geteuid().is_root() {
-        // Even if systemd does not respond, the rest is removed.
-        let slices = isopod_kubelet::stop_pod_slices(data_dir).await;
-        agent::stop_everything(data_dir, run_dir, args.purge).await?;
-        slices?;
+        // containerd fails to stop a pod whose processes are being killed, so the slices come second.
+        let stopped = agent::stop_everything(data_dir, run_dir, args.purge).await;
+        isopod_kubelet::stop_pod_slices(data_dir).await?;
+        stopped?;
     }
     if nix::unistd::geteuid().is_root() {
         isopod_kubelet::remove_host_paths(data_dir, other_owner.as_deref(), args.purge)?;
