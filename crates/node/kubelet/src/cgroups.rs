@@ -65,7 +65,9 @@ impl Cgroups {
         let layout = if root.join("cgroup.controllers").exists() {
             Layout::V2(root.to_owned())
         } else {
-            Layout::V1(V1.iter().map(|c| (*c, root.join(c))).filter(|(_, p)| p.is_dir()).collect())
+            // systemd leaves an empty directory for a controller that it cannot mount.
+            let is_mounted = |(_, dir): &(&str, PathBuf)| dir.join("cgroup.procs").exists();
+            Layout::V1(V1.iter().map(|c| (*c, root.join(c))).filter(is_mounted).collect())
         };
         Self { pids, cpu_period, ..Self::new(layout, base) }
     }
