@@ -14,8 +14,8 @@ use anyhow::{Result, bail};
 use clap::{Args, ValueEnum};
 use std::time::Duration;
 
-/// How long the components have to answer, so that the command ends within two seconds.
-const ANSWER_TIME_MAX: Duration = Duration::from_millis(1600);
+/// The part of the timeout that is kept for the command's own start and output.
+const RESERVE: Duration = Duration::from_millis(400);
 
 /// Flags of `isopod status`.
 #[derive(Args, Debug, Clone)]
@@ -28,6 +28,9 @@ pub(crate) struct StatusArgs {
     /// Also list every node, member, certificate and health check
     #[arg(long, short)]
     verbose: bool,
+    /// Seconds after which to report what has not answered; raise it on a slow machine
+    #[arg(long, default_value_t = 2, value_name = "N", value_parser = clap::value_parser!(u16).range(2..))]
+    timeout_seconds: u16,
 }
 
 #[derive(ValueEnum, Debug, Clone, Copy)]
@@ -41,7 +44,8 @@ pub(crate) async fn run(args: StatusArgs) -> Result<()> {
     if matches!(args.output, OutputFormat::Text) {
         Process::running(&args.directories.data_dir)?;
     }
-    let report = gather::report(&args.directories, ANSWER_TIME_MAX).await?;
+    let patience = Duration::from_secs(args.timeout_seconds.into()).saturating_sub(RESERVE);
+    let report = gather::report(&args.directories, patience).await?;
     match args.output {
         OutputFormat::Text => print!("{}", text::render(&report, args.verbose)),
         OutputFormat::Json => println!("{}", serde_json::to_string_pretty(&report)?),

@@ -81,11 +81,12 @@ fn unavailability(report: &Report) -> Option<String> {
     Some(match report.role {
         // Unlike the health checks, the version needs no store.
         ProcessRole::Server if report.api.version.is_some() => format!(
-            "the API server runs, but requests fail ({error}): check that its store is reachable and that the \
-             machine and its disk are not overloaded"
+            "the API server runs, but requests fail ({error}): check that its store is reachable or, on a busy \
+             machine, raise --timeout-seconds"
         ),
         ProcessRole::Server => format!(
-            "the API server does not answer ({error}): unless it is still starting, read its log and restart it"
+            "the API server does not answer ({error}): unless it is starting or the machine is busy \
+             (raise --timeout-seconds), read its log and restart it"
         ),
         ProcessRole::Agent => format!(
             "no server returns this node ({error}): check that {} is reachable, and run `isopod status` there",
@@ -124,8 +125,8 @@ fn cluster(report: &Report, problems: &mut Vec<String>) {
     if let Some(error) = &report.network.error {
         let role = report.role.name();
         problems.push(format!(
-            "the {role} does not answer a request to test pod traffic ({error}): unless the machine is overloaded, read \
-             its log and restart it"
+            "the {role} does not answer a request to test pod traffic ({error}): raise --timeout-seconds on \
+             a busy machine, or read its log and restart it"
         ));
     }
     let diagnoses = report.network.traffic.iter().flat_map(|traffic| &traffic.diagnoses);

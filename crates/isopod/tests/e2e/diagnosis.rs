@@ -10,6 +10,8 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 const PATIENCE: Duration = Duration::from_secs(60);
+/// For states in which everything answers, however busy the machine is.
+const UNHURRIED: &str = "--timeout-seconds=30";
 
 /// A firewall that rejects what it does not know.
 const REJECTING_TABLE: &str = "table inet host {
@@ -42,7 +44,7 @@ fn signal(name: &str, pid: u32) -> Result<()> {
 fn cut_pod_traffic_is_diagnosed_and_the_remedy_works() -> Result<()> {
     sandbox!();
     let cluster = Cluster::prepare(binary(), &ClusterOptions::default())?;
-    let status = || cluster.isopod_command(&["status"], &[]);
+    let status = || cluster.isopod_command(&["status"], &[UNHURRIED]);
     let shell = |line: &str| run_ok(cluster.host.command("sh").args(["-c", line]));
 
     // A requirement that only the runtime's checks know stops `up` before it starts anything.
@@ -107,7 +109,7 @@ fn up_accepts_what_works_with_fewer_features() -> Result<()> {
     let flags =
         ["--node-name=node-1", "--cni-conf-dir", &plugins.to_string_lossy(), "--cni-bin-dir", PLUGINS];
     contains(&cluster.isopod(&["up"], &flags)?, "pod traffic was not tested")?;
-    status_shows(cluster.isopod_command(&["status"], &[]), true, "pod traffic not tested").map(drop)
+    status_shows(cluster.isopod_command(&["status"], &[UNHURRIED]), true, "pod traffic not tested").map(drop)
 }
 
 #[test]
@@ -119,10 +121,13 @@ fn status_answers_in_any_state() -> Result<()> {
     let (host, image) = (cluster.lan.host()?, busybox(crate::BUSYBOX)?.write(cluster.directory.path())?);
     let agent = Agent::join(&cluster, host, "node-3", &image)?;
     let status = |arguments: &[&str]| cluster.isopod_command(&["status"], arguments);
-    status_shows(status(&[]), true, "nodes       3 of 3 Ready")?;
-    status_shows(status(&[]), true, "members     2 of 2 healthy, quorum, leader node-")?;
-    status_shows(agent.isopod("status"), true, "pod traffic 8 of 8 tests pass")?;
-    let json: Value = serde_json::from_str(&status_shows(status(&["-o", "json"]), true, "node-2")?.out)?;
+    status_shows(status(&[UNHURRIED]), true, "nodes       3 of 3 Ready")?;
+    status_shows(status(&[UNHURRIED]), true, "members     2 of 2 healthy, quorum, leader node-")?;
+    let mut of_agent = agent.isopod("status");
+    of_agent.arg(UNHURRIED);
+    status_shows(of_agent, true, "pod traffic 8 of 8 tests pass")?;
+    let json: Value =
+        serde_json::from_str(&status_shows(status(&["-o", "json", UNHURRIED]), true, "node-2")?.out)?;
     ensure!(json["healthy"] == true && json["quorum"] == true, "{json:#}");
     ensure!(
         json["store"]["quotaBytes"].is_u64() && json["certificates"][0]["notAfter"].is_string(),

@@ -29,7 +29,7 @@ fn a_full_cluster_restarts_deletes_a_namespace_and_recovers() -> Result<()> {
     cluster.wait_ready()?;
     let refused = cluster.kubectl_try(&["create", "configmap", "small"])?;
     ensure!(refused.err.contains("database space exceeded"), "{refused:?}");
-    let status = run(&mut cluster.isopod_command(&["status"], &[]), None)?;
+    let status = run(&mut cluster.isopod_command(&["status"], &["--timeout-seconds=30"]), None)?;
     ensure!(!status.ok && status.out.contains("of 32 MiB") && status.out.contains("FULL"), "{status:?}");
 
     // The ConfigMaps stay, so the kubelet has to finish this delete while the store is full.

@@ -26,8 +26,9 @@ fn up_demo_status_down_and_nothing_is_left() -> Result<()> {
     let context = std::fs::read_to_string(cluster.directory.path().join(".kube/config"))?;
     contains(&context, "current-context: isopod")?;
     contains(&cluster.isopod(&["demo"], &[])?, "requests to the Service's cluster IP")?;
-    let status =
-        until("it is healthy", Duration::from_secs(60), || cluster.isopod(&["status"], &["--verbose"]))?;
+    let status = until("it is healthy", Duration::from_secs(60), || {
+        cluster.isopod(&["status"], &["--verbose", "--timeout-seconds=30"])
+    })?;
     for wanted in ["server      pid", "v1.36", "[+]etcd ok", "node-1  Ready"] {
         contains(&status, wanted)?;
     }

@@ -30,7 +30,9 @@ fn services_of_every_kind_in_userspace_mode() -> Result<()> {
 /// What clients see is the same in every mode of kube-proxy.
 fn services(mode: &str) -> Result<()> {
     let mut cluster = cluster_with(&["--proxy-mode", mode])?;
-    let status = until("it is healthy", Duration::from_secs(60), || cluster.isopod(&["status"], &[]))?;
+    let status = until("it is healthy", Duration::from_secs(60), || {
+        cluster.isopod(&["status"], &["--timeout-seconds=30"])
+    })?;
     ensure!(status.contains(&format!("kube-proxy  {mode}\n")), "{status}");
     cluster.apply(&include_str!("manifests/services.yaml").replace("BUSYBOX", BUSYBOX))?;
     cluster.kubectl(&["rollout", "status", "deployment/echo", "--timeout=60s"])?;

@@ -59,7 +59,7 @@ fn pods_names_services_and_host_ports_without_nftables() -> Result<()> {
         let wanted = "host port TCP/10250: Address already in use";
         contains(&cluster.kubectl(&["describe", "pod", "taken"])?, wanted)
     })?;
-    let status = until("it is healthy", MINUTE, || cluster.isopod(&["status"], &[]))?;
+    let status = until("it is healthy", MINUTE, || cluster.isopod(&["status"], &["--timeout-seconds=30"]))?;
     contains(&status, "kube-proxy  userspace")?;
     contains(&status, "without nftables")?;
     let check = until("the checks pass", MINUTE, || cluster.isopod(&["check"], &[]))?;

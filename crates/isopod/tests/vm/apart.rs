@@ -65,13 +65,15 @@ fn machines() -> Result<()> {
     }
     let by_wireguard = "of other nodes: 2 by WireGuard";
     until("the server's node has them by WireGuard", LIMIT, || {
-        let status = cluster.isopod(&["status"], &[])?;
+        let status = cluster.isopod(&["status"], &["--timeout-seconds=30"])?;
         ensure!(status.contains(by_wireguard), "{status}");
         Ok(())
     })?;
     for agent in agents {
         let agent = agent?;
-        let status = until("the agent is healthy", LIMIT, || run_ok(&mut agent.isopod("status")))?;
+        let status = until("the agent is healthy", LIMIT, || {
+            run_ok(agent.isopod("status").arg("--timeout-seconds=30"))
+        })?;
         ensure!(status.contains(by_wireguard), "{status}");
     }
     println!("{DONE}");
