@@ -81,6 +81,10 @@ fn cut_pod_traffic_is_diagnosed_and_the_remedy_works() -> Result<()> {
     status_shows(status(), false, "(pod to pod) because IP forwarding is off")?;
     shell("sysctl -w net.ipv4.ip_forward=1; nft insert rule inet host incoming udp dport 53 drop")?;
     status_shows(status(), false, "traffic is cut (pod to DNS)")?;
+    let full = "{apiVersion: v1, kind: Node, metadata: {name: full},
+        status: {conditions: [{type: DiskPressure, status: 'True'}]}}";
+    cluster.apply(full)?;
+    status_shows(status(), false, "nodes have DiskPressure and evict pods (full)")?;
     until("the tests leave no link behind", PATIENCE, || {
         let ports = shell("ip -br link show master isopod0")?;
         ensure!(ports.trim().is_empty(), "{ports}");
