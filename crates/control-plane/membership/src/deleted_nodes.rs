@@ -1,6 +1,6 @@
 //! Removes the etcd member of a server whose Node has been deleted, as k3s does.
 //!
-//! Only the Raft leader decides, shortly after the deletion and only once. A member that was partitioned sees a deletion
+//! Only the Raft leader decides, and only within seconds of the deletion. A member that was partitioned sees it
 //! late, when the name may already belong to a replacement; and a refused removal that succeeded hours later would stop
 //! a server that its administrator believes to be safe. There is no finalizer, so a deletion never hangs, and a server
 //! without a Node is never removed.
@@ -29,6 +29,10 @@ use crate::members::{MemberState, remove_member, survey};
 const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 /// Deletions that are less than this apart count as one, such as those of `kubectl delete nodes --all`.
 const SETTLE: Duration = Duration::from_secs(2);
+/// A busy member may miss one health check, and removing a member that is down can make room for removing a running one.
+const ATTEMPTS: u32 = 4;
+/// How long a deletion waits for a Raft election.
+const ELECTION_MAX: Duration = Duration::from_secs(3);
 /// How long a server waits for the leader to remove a member.
 const REMOVAL_MAX: Duration = Duration::from_secs(10);
 
@@ -67,6 +71,10 @@ async fn run(engine: Arc<Engine>, data_dir: PathBuf, informers: Informers, clien
             false
         });
         let before = engine.members();
+        let until = Instant::now() + ELECTION_MAX;
+        while !deleted.is_empty() && engine.leader() == 0 && Instant::now() < until {
+            tokio::time::sleep(RETRY).await;
+        }
         if engine.leader() == engine.member_id() {
             remove_all(&engine, &data_dir, &deleted, &events).await;
         }
@@ -82,44 +90,42 @@ fn is_node_of(node: &Node, member: &Member) -> bool {
 }
 
 async fn remove_all(engine: &Engine, data_dir: &Path, deleted: &DeletedNodes, events: &EventRecorder) {
-    // Members that are down go first, since that can make room for the removal of a running one.
-    for running in [false, true] {
-        for (id, node) in deleted {
+    let mut left: Vec<u64> = deleted.keys().copied().collect();
+    for attempt in 1..=ATTEMPTS {
+        let mut failed = Vec::new();
+        for id in left {
+            let node = &*deleted[&id];
             let name = node.metadata.name.as_deref().unwrap_or_default();
-            match remove_one(engine, data_dir, *id, deleted, running).await {
-                Ok(false) => {}
-                Ok(true) => {
+            match remove_one(engine, data_dir, id, deleted).await {
+                Ok(()) => {
                     info!(node = name, "removed the etcd member of a deleted Node");
                     let text = format!("Removed the etcd member {name}");
-                    events.event(object_reference(&**node), EventType::Normal, "MemberRemoved", text);
+                    events.event(object_reference(node), EventType::Normal, "MemberRemoved", text);
                 }
+                Err(_) if attempt < ATTEMPTS => failed.push(id),
                 Err(error) => {
                     let error = error.report();
                     warn!(node = name, error, "kept the etcd member of a deleted Node");
                     let text = format!("Kept the etcd member {name}: {error}");
-                    events.event(object_reference(&**node), EventType::Warning, "MemberNotRemoved", text);
+                    events.event(object_reference(node), EventType::Warning, "MemberNotRemoved", text);
                 }
             }
         }
+        if failed.is_empty() {
+            return;
+        }
+        left = failed;
+        tokio::time::sleep(RETRY).await;
     }
 }
 
-/// Removes a member if it exists and its health is as `running` says. Returns whether it did.
-async fn remove_one(
-    engine: &Engine,
-    data_dir: &Path,
-    id: u64,
-    deleted: &DeletedNodes,
-    running: bool,
-) -> Result<bool, Error> {
+/// Removes a member; it may be gone already.
+async fn remove_one(engine: &Engine, data_dir: &Path, id: u64, deleted: &DeletedNodes) -> Result<(), Error> {
     let tls = read_client_tls(data_dir)?;
     let members = survey(&engine.members(), &tls).await;
-    let Some(target) = members.iter().find(|member| member.id == id && member.is_healthy() == running) else {
-        return Ok(false);
-    };
+    let Some(target) = members.iter().find(|member| member.id == id) else { return Ok(()) };
     check_intent(&members, id, deleted)?;
-    remove_member(&members, target, &tls).await?;
-    Ok(true)
+    remove_member(&members, target, &tls).await
 }
 
 /// Refuses a deletion that may not be meant to remove the member `id`.

@@ -2,7 +2,7 @@
 
 use super::{PATIENCE, Server, three_servers};
 use crate::sandbox;
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use isopod_testkit::{run, run_ok, until};
 
 /// Waits for an event that says why the member of a deleted Node was kept.
@@ -77,7 +77,7 @@ fn servers_are_removed_and_replaced_without_losing_quorum() -> Result<()> {
     // So does a running one, even the leader.
     wait_for_label(&second, "node/node-1")?;
     second.kubectl(&["delete", "node", "node-1"])?;
-    second.wait_for_members("node-2=healthy")?;
+    second.wait_for_members("node-2=healthy").with_context(|| first.log_tail())?;
     first.wait_for_exit()?;
     let said = first.refused_start(&[])?;
     ensure!(said.contains("was removed from its cluster"), "{said}");
