@@ -2,7 +2,7 @@
 
 use crate::PATIENCE;
 use crate::api::Api;
-use crate::node::{TestNode, Tmpfs};
+use crate::node::{TestNode, Tmpfs, mount_points};
 use crate::plan::{NODES, SERVERS};
 use anyhow::{Context, Result};
 use isopod_testkit::{Lan, busybox, run_ok, until};
@@ -18,6 +18,8 @@ pub(crate) const IMAGE: &str = "test.local/busybox:1";
 pub(crate) struct TestCluster {
     pub(crate) nodes: Vec<TestNode>,
     pub(crate) api: Api,
+    /// The machine's own mounts. They vanish from the sandbox when their owners remove the mount points.
+    pub(crate) inherited_mounts: Vec<String>,
     /// The binary of the next upgrade.
     next_binary: PathBuf,
     address_changes: u32,
@@ -29,6 +31,7 @@ pub(crate) struct TestCluster {
 impl TestCluster {
     /// Returns once all nodes have registered.
     pub(crate) fn start(binary: &Path, logs: &Path) -> Result<Self> {
+        let inherited_mounts = mount_points()?;
         let directory = tempfile::Builder::new().prefix("isopod-test-").tempdir()?;
         let root = Tmpfs::mount(directory.path().to_owned(), "mode=755")?;
         let image = busybox(IMAGE)?.write(root.path())?;
@@ -43,8 +46,16 @@ impl TestCluster {
         let api = Api::new(&lan.host()?, nodes[0].data_dir().join("pki"), servers)?;
         let next_binary = root.path().join("isopod-next");
         fs::copy(binary, &next_binary)?;
-        let mut cluster =
-            Self { nodes, api, next_binary, address_changes: 0, lan, root, _directory: directory };
+        let mut cluster = Self {
+            nodes,
+            api,
+            inherited_mounts,
+            next_binary,
+            address_changes: 0,
+            lan,
+            root,
+            _directory: directory,
+        };
         fs::create_dir(cluster.shared())?;
         for number in 0..NODES {
             cluster.join(number)?;

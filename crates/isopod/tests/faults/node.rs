@@ -23,6 +23,11 @@ evictionPressureTransitionPeriod: 5s
 cgroupRoot: /NODE
 ";
 
+pub(crate) fn mount_points() -> Result<Vec<String>> {
+    let table = fs::read_to_string("/proc/self/mountinfo")?;
+    Ok(table.lines().filter_map(|line| line.split(' ').nth(4)).map(str::to_owned).collect())
+}
+
 /// A file system in memory, which is unmounted with all mounts below it when dropped.
 pub(crate) struct Tmpfs(PathBuf);
 

@@ -1,6 +1,7 @@
 //! What the nodes hold of the kernel. Pods move between nodes, so only the totals are comparable.
 
 use crate::cluster::TestCluster;
+use crate::node::mount_points;
 use anyhow::{Context, Result, ensure};
 use std::fmt;
 use std::fs;
@@ -30,9 +31,8 @@ fn add_cgroups(directory: &Path, names: &mut Vec<String>) {
 impl Usage {
     /// Measures the sandbox, which has its own mounts and cgroups.
     pub(crate) fn measure(cluster: &TestCluster) -> Result<Self> {
-        let table = fs::read_to_string("/proc/self/mountinfo")?;
-        let mounts: Vec<String> =
-            table.lines().filter_map(|line| line.split(' ').nth(4)).map(str::to_owned).collect();
+        let mut mounts = mount_points()?;
+        mounts.retain(|mount| !cluster.inherited_mounts.contains(mount));
         let (mut cgroups, mut links, mut files, mut sockets) =
             (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         let mut shims = Vec::new();
