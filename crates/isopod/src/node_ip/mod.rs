@@ -8,7 +8,7 @@ pub(crate) mod check;
 pub(crate) mod external;
 pub(crate) mod select;
 
-use crate::config::{Config, list, node_addresses};
+use crate::config::{Config, everywhere, list, node_addresses};
 use crate::control_plane::ControlPlane;
 use crate::flags::{Directories, NodeFlags};
 use crate::restart;
@@ -56,8 +56,10 @@ pub(crate) async fn follow_server(config: &Config, shutdown: &CancellationToken)
         spawn(shutdown, |changes| follower.run(changes));
         if works_offline && !ips.iter().any(|ip| ip.is_ipv6() == ipv6) {
             let ip = host::OFFLINE[usize::from(ipv6)];
-            warn!("this machine has no network address: the node IP is {ip} until it gets one");
+            let family = if ipv6 { "IPv6" } else { "IPv4" };
+            warn!("this machine has no {family} address: the node IP is {ip} until it gets one");
             config.node_ips = std::iter::once(ip).chain(ips).collect();
+            config.bind_address = config.flags.bind_address.unwrap_or_else(|| everywhere(&config.node_ips));
             offline = Some(ip);
         } else if ips.is_empty() && isopod_membership::settings_path(&config.data_dir).exists() {
             warn!("this machine has no network address: waiting for one to reach the other servers");

@@ -145,6 +145,20 @@ fn a_server_works_without_a_network_and_follows_one_that_appears() -> Result<()>
 }
 
 #[test]
+fn an_ipv6_cluster_works_on_a_machine_with_ipv4_only() -> Result<()> {
+    sandbox!();
+    let flags = ["--cluster-cidr=fd42::/48,10.42.0.0/16", "--service-cluster-ip-range=fd43::/112"];
+    let mut cluster = Cluster::prepare(binary(), &ClusterOptions { flags: flags.map(String::from).into() })?;
+    ip(&cluster.host, "-6 address flush dev eth0")?;
+    cluster.launch()?;
+    cluster.wait_ready()?;
+    has_api_servers(&cluster, "100:0:0:1::1")?;
+    until("the kubernetes Service answers", PATIENCE, || {
+        run_ok(cluster.host.command("curl").args(["-sSfk", "-m3", "https://[fd43::1]/readyz"])).map(drop)
+    })
+}
+
+#[test]
 fn agents_and_their_only_server_change_addresses() -> Result<()> {
     sandbox!();
     let mut cluster = Cluster::start(binary(), &ClusterOptions::default())?;
