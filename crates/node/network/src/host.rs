@@ -118,8 +118,8 @@ pub fn routes() -> BoxFuture<'static, Result<Vec<(IpNet, String)>, Error>> {
     })
 }
 
-/// Signals that an address or a default route may have changed, until the receiver is dropped. Must be called within a
-/// runtime.
+/// Signals that an address or a default route may have changed. Must be called within a runtime, and listens for as
+/// long as that runs.
 pub fn changes() -> Result<watch::Receiver<()>, Error> {
     use MulticastGroup::{Ipv4Ifaddr, Ipv4Route, Ipv6Ifaddr, Ipv6Route};
     let (connection, handle, mut messages) =
@@ -130,8 +130,9 @@ pub fn changes() -> Result<watch::Receiver<()>, Error> {
     tokio::spawn(async move {
         let _handle = handle;
         while let Some((message, _)) = messages.next().await {
-            if matters(&message.payload) && sender.send(()).is_err() {
-                return;
+            // Returning when the receiver is gone would make the connection log a warning.
+            if matters(&message.payload) {
+                sender.send_replace(());
             }
         }
     });
