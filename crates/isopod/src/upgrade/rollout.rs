@@ -68,7 +68,7 @@ pub(super) async fn run(
         bail!("{failure}; the rollback is incomplete, run the command again to resume it: {error:#}");
     }
     rollout.end().await?;
-    bail!("the upgrade was rolled back: {failure}")
+    bail!("the upgrade was rolled back: {}", rollout.progress.failure.unwrap_or(failure))
 }
 
 impl Rollout {
@@ -209,7 +209,8 @@ impl Rollout {
         }
     }
 
-    /// Returns the nodes to their previous binaries in reverse order, and stops at the first that fails.
+    /// Returns the nodes to their previous binaries in reverse order, and stops at the first server that fails. An
+    /// agent that fails is left behind, since it must not keep the others on a bad binary.
     async fn roll_back(&mut self) -> Result<()> {
         // A short --timeout may be why the upgrade failed.
         self.cluster.limits.timeout = self.cluster.limits.patience();
@@ -220,8 +221,15 @@ impl Rollout {
                     quorum::wait_until_spare(&self.cluster.local, &node, limits).await?;
                     self.switch(&node, Action::RollBack(previous.clone(), limits)).await
                 };
-                restored.await.with_context(|| format!("{node} (--skip leaves it out)"))?;
-                println!("{node}: rolled back to {previous}");
+                match restored.await {
+                    Ok(()) => println!("{node}: rolled back to {previous}"),
+                    Err(error) if self.cluster.nodes.get(&node) == Some(&Rank::Agent) => {
+                        println!("{node}: not rolled back: {}", format_error(&error));
+                        let failure = self.progress.failure.get_or_insert_default();
+                        failure.push_str(&format!("; {node} may still have the new binary"));
+                    }
+                    Err(error) => return Err(error.context(format!("{node} (--skip leaves it out)"))),
+                }
             }
             self.progress.begun.pop();
             self.save()?;
