@@ -110,8 +110,10 @@ pub fn remove_host_paths(
         let removed = if purge { logs.remove(&directory) } else { logs.unmount(&directory) };
         removed.map_err(|e| failed(&logs.path(&directory), e))?;
     }
-    if purge && own.exists() {
-        // They stay if they have the logs of another kubelet.
+    // Upstream's kubelet creates them only when it starts.
+    let is_shared = root_links::other_kubelet(&host.kubelet_root, &data_dir.join("kubelet")).is_some();
+    if purge && own.exists() && !is_shared {
+        // They stay if they have the logs of another node.
         let _ = [&host.pod_logs, &host.container_logs].map(std::fs::remove_dir);
     }
     Ok(())
