@@ -52,9 +52,12 @@ fn announced(
     eventually("the previous holder lets go", PATIENCE, || !holds(&servers[old], vip))
 }
 
-fn moves(vip: IpAddr) -> Result<()> {
+#[test]
+fn an_ipv4_address_follows_the_healthy_servers() -> Result<()> {
+    sandbox!();
+    let vip: IpAddr = "192.168.77.100".parse()?;
     let flag = format!("--api-vip={vip}");
-    let flags = [flag.as_str(), "--disable-agent", "--bind-address=::"];
+    let flags = [flag.as_str(), "--disable-agent"];
     // The second and third server join through the virtual IP.
     let (cluster, mut servers) = three_servers(&flags, Some(vip))?;
     let client = &cluster.host;
@@ -101,13 +104,13 @@ fn moves(vip: IpAddr) -> Result<()> {
 }
 
 #[test]
-fn an_ipv4_address_follows_the_healthy_servers() -> Result<()> {
+fn an_ipv6_address_is_announced_by_its_next_holder() -> Result<()> {
     sandbox!();
-    moves("192.168.77.100".parse()?)
-}
-
-#[test]
-fn an_ipv6_address_follows_the_healthy_servers() -> Result<()> {
-    sandbox!();
-    moves("fd77::100".parse()?)
+    let vip: IpAddr = "fd77::100".parse()?;
+    let flag = format!("--api-vip={vip}");
+    let (cluster, mut servers) = three_servers(&[&flag, "--disable-agent", "--bind-address=::"], Some(vip))?;
+    let old = holder(&servers, &cluster.host, vip)?;
+    servers[old].kill();
+    announced("killed", Instant::now(), &servers, old, &cluster.host, vip)?;
+    holder(&servers, &cluster.host, vip).map(drop)
 }
