@@ -230,12 +230,18 @@ impl Inner {
             let record = sandbox.record.lock();
             (record.netns.clone(), record.detached, record.shim_pid)
         };
+        // Must work on a full disk, which evicting this pod may free. With an old record, a restart repeats the steps.
+        let update = |change: fn(&mut SandboxRecord)| {
+            if let Err(e) = sandbox.update(change) {
+                tracing::warn!(sandbox = sandbox.id, "failed to save sandbox record: {e}");
+            }
+        };
         if let Some(netns) = netns.as_ref().filter(|_| !detached) {
             let request = network_request(sandbox, netns);
             self.config.network.detach(request).await.map_err(|e| {
                 Error::Shim(format!("failed to tear down the network of sandbox {}: {e}", sandbox.id))
             })?;
-            sandbox.update(|record| record.detached = true)?;
+            update(|record| record.detached = true);
         }
         if let Err(e) = sandbox.shim.shutdown().await {
             tracing::debug!(sandbox = sandbox.id, shim_pid, "shim has already exited: {e}");
@@ -248,7 +254,7 @@ impl Inner {
         let run_dir = sandbox.run_dir.clone();
         blocking(move || crate::images::remove_tree(&run_dir)).await?;
         if sandbox.dir.exists() {
-            sandbox.update(|record| record.ready = false)?;
+            update(|record| record.ready = false);
         }
         Ok(())
     }

@@ -94,6 +94,19 @@ async fn containers_are_known_after_a_restart_of_the_machine() {
     assert_eq!((status.exit_code, status.labels["io.kubernetes.container.name"].as_str()), (3, "main"));
 }
 
+/// On a full disk, only removing a pod frees space.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sandbox_is_removed_although_its_record_cannot_be_saved() {
+    let node = Node::new().await;
+    let id = node.run_sandbox(&node.sandbox("pod")).await;
+    let dir = node.config.root.join("sandboxes").join(&id);
+    std::fs::remove_file(dir.join("record.json")).unwrap();
+    std::fs::create_dir_all(dir.join("record.json/obstacle")).unwrap();
+    node.runtime.remove_pod_sandbox(RemovePodSandboxRequest { pod_sandbox_id: id.clone() }).await.unwrap();
+    assert!(!dir.exists());
+    assert!(!node.config.state.join("s").join(&id).exists());
+}
+
 async fn exec(node: &Node, id: &str) -> Result<String, isopod_cri::Error> {
     let cmd = vec!["/bin/busybox".into(), "pwd".into()];
     let request = ExecSyncRequest { container_id: id.to_owned(), cmd, timeout: 10 };
