@@ -18,7 +18,7 @@ pub(crate) const CLIENT_PORT: u16 = 2379;
 /// Delay between retries of an operation that needs the other members.
 pub(crate) const RETRY: Duration = Duration::from_millis(500);
 /// A member that does not report its status within this time, which is Raft's election timeout, counts as down.
-const STATUS_TIME_MAX: Duration = Duration::from_secs(1);
+pub(crate) const STATUS_TIME_MAX: Duration = Duration::from_secs(1);
 
 pub(crate) fn client_tls(pki: &Pki) -> TlsConfig {
     let leaf = &pki.apiserver_etcd_client;
@@ -61,13 +61,17 @@ pub(crate) fn client_url(host: &str) -> String {
 }
 
 /// The status of the member on each host, or `None` where none answers.
-pub(crate) async fn statuses(hosts: &[String], tls: &TlsConfig) -> Vec<Option<StatusResponse>> {
-    futures::future::join_all(hosts.iter().map(|host| status(host, tls))).await
+pub(crate) async fn statuses(
+    hosts: &[String],
+    tls: &TlsConfig,
+    time_max: Duration,
+) -> Vec<Option<StatusResponse>> {
+    futures::future::join_all(hosts.iter().map(|host| status(host, tls, time_max))).await
 }
 
-async fn status(host: &str, tls: &TlsConfig) -> Option<StatusResponse> {
+async fn status(host: &str, tls: &TlsConfig, time_max: Duration) -> Option<StatusResponse> {
     let store = connect(&[client_url(host)], Some(tls.clone())).ok()?;
-    tokio::time::timeout(STATUS_TIME_MAX, store.status()).await.ok()?.ok()
+    tokio::time::timeout(time_max, store.status()).await.ok()?.ok()
 }
 
 /// The etcd cluster, reached through the first of some members that is available.

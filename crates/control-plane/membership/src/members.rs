@@ -11,12 +11,14 @@ use isopod_kv::grpc::TlsConfig;
 use isopod_kv::{Member, StatusResponse};
 
 use crate::error::{Context, Error, refused};
-use crate::group::{Group, member_host, read_client_tls, statuses};
+use crate::group::{Group, STATUS_TIME_MAX, member_host, read_client_tls, statuses};
 
 /// Where a server's own member listens.
 pub(crate) const LOCAL_HOST: &str = "127.0.0.1";
 /// Timeout for the member list, which the local member has in memory.
 const LIST_TIME_MAX: Duration = Duration::from_secs(5);
+/// How long a removal waits for a member's status, so that a busy member is not taken for one that is down.
+pub(crate) const BUSY_STATUS_TIME_MAX: Duration = Duration::from_secs(4);
 /// Timeout for a removal.
 const REMOVE_TIME_MAX: Duration = Duration::from_secs(20);
 
@@ -83,10 +85,14 @@ pub fn has_quorum(members: &[MemberState]) -> bool {
 }
 
 /// Asks all members for their health at once.
-pub(crate) fn survey<'a>(members: &'a [Member], tls: &'a TlsConfig) -> BoxFuture<'a, Vec<MemberState>> {
+pub(crate) fn survey<'a>(
+    members: &'a [Member],
+    tls: &'a TlsConfig,
+    time_max: Duration,
+) -> BoxFuture<'a, Vec<MemberState>> {
     Box::pin(async move {
         let hosts: Vec<String> = members.iter().map(member_host).collect();
-        let statuses = statuses(&hosts, tls).await;
+        let statuses = statuses(&hosts, tls, time_max).await;
         members
             .iter()
             .zip(&statuses)
@@ -100,12 +106,16 @@ pub(crate) fn survey<'a>(members: &'a [Member], tls: &'a TlsConfig) -> BoxFuture
 /// # Errors
 /// The server's own member does not answer.
 pub fn list(data_dir: &Path) -> BoxFuture<'_, Result<Vec<MemberState>, Error>> {
+    list_within(data_dir, STATUS_TIME_MAX)
+}
+
+fn list_within(data_dir: &Path, time_max: Duration) -> BoxFuture<'_, Result<Vec<MemberState>, Error>> {
     Box::pin(async move {
         let tls = read_client_tls(data_dir)?;
         let local = Group::new(&[LOCAL_HOST.to_owned()], &tls);
         let listed = tokio::time::timeout(LIST_TIME_MAX, local.list(false)).await;
         let failed = "failed to list the etcd members";
-        let mut members = survey(&listed.context(failed)?.context(failed)?.members, &tls).await;
+        let mut members = survey(&listed.context(failed)?.context(failed)?.members, &tls, time_max).await;
         members.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(members)
     })
@@ -117,7 +127,7 @@ pub fn list(data_dir: &Path) -> BoxFuture<'_, Result<Vec<MemberState>, Error>> {
 /// There is no such member, or the cluster would have no quorum without it.
 pub fn remove<'a>(data_dir: &'a Path, name: &'a str) -> BoxFuture<'a, Result<MemberState, Error>> {
     Box::pin(async move {
-        let members = list(data_dir).await?;
+        let members = list_within(data_dir, BUSY_STATUS_TIME_MAX).await?;
         let target = find(&members, name)?;
         remove_member(&members, target, &read_client_tls(data_dir)?).await?;
         Ok(target.clone())

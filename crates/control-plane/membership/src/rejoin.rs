@@ -14,7 +14,7 @@ use tracing::{debug, info, warn};
 
 use crate::ask::{self, Join};
 use crate::error::{Context, Error, refused};
-use crate::group::{Group, RETRY, client_tls, host_of, member_host, statuses};
+use crate::group::{Group, RETRY, STATUS_TIME_MAX, client_tls, host_of, member_host, statuses};
 use crate::members::{Health, MemberState, survey};
 use crate::server::Server;
 
@@ -75,7 +75,7 @@ async fn hosts(join: &Join, pki: &Pki, own_urls: &[String], tls: &TlsConfig) -> 
         Some(at) => hosts.swap(0, at),
         None => hosts.push(named),
     }
-    let statuses = statuses(&hosts, tls).await;
+    let statuses = statuses(&hosts, tls, STATUS_TIME_MAX).await;
     if let Some(at) =
         statuses.iter().position(|status| status.as_ref().is_some_and(|status| status.leader != 0))
     {
@@ -125,7 +125,7 @@ async fn add_learner(
             outcome => return Ok(outcome?),
         }
         let listed = group.list(false).await.map(|list| list.members).unwrap_or_default();
-        let members = survey(&listed, tls).await;
+        let members = survey(&listed, tls, STATUS_TIME_MAX).await;
         match members.iter().find(|member| member.health == Health::Unreachable).map(MemberState::label) {
             None => all_up_at = Instant::now(),
             Some(down) if all_up_at.elapsed() > DOWN_MAX => {
@@ -179,7 +179,7 @@ pub(crate) async fn diagnose(engine: &Engine, server: &Server, tls: &TlsConfig) 
         let voters = others.iter().filter(|member| !member.is_learner).count();
         others.retain(|member| member.id != engine.member_id());
         let hosts: Vec<String> = others.iter().map(member_host).collect();
-        let peers = statuses(&hosts, tls).await;
+        let peers = statuses(&hosts, tls, STATUS_TIME_MAX).await;
         match obstacle(engine.cluster_id(), voters, &peers) {
             Obstacle::Restored(peer) => {
                 return refused(format!(

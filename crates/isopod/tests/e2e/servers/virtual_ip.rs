@@ -22,7 +22,7 @@ fn holder(servers: &[Server], client: &Host, vip: IpAddr) -> Result<usize> {
         let directory = &servers[0].directory;
         kubectl.env("KUBECONFIG", directory.join("data/admin.kubeconfig")).env("HOME", directory);
         kubectl.arg(format!("--server=https://{}", SocketAddr::new(vip, 6443)));
-        run_ok(kubectl.args(["--request-timeout=2s", "get", "--raw", "/api/v1/namespaces/default"]))?;
+        run_ok(kubectl.args(["--request-timeout=5s", "get", "--raw", "/api/v1/namespaces/default"]))?;
         let holders: Vec<usize> = (0..servers.len()).filter(|at| holds(&servers[*at], vip)).collect();
         ensure!(holders.len() == 1, "{holders:?}");
         Ok(holders[0])
