@@ -144,8 +144,8 @@ fn mixed_versions_work_under_load() -> Result<()> {
     isopod_testkit::run_ok(&mut machines[1].isopod("down"))?;
     until("quorum without node-2", PATIENCE, || first.kubectl("get --raw /readyz"))?;
     first.failed_upgrade(
-        &old,
-        &["--skip=node-2", "--timeout=1s"],
+        &directory.path().join("crashing"),
+        &["--local", "--timeout=1s"],
         "would lose quorum while node-2 is down",
     )?;
     Ok(())
