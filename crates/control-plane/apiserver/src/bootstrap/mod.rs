@@ -34,6 +34,10 @@ const TOKEN_TRACKING: &str = "kube-apiserver-legacy-service-account-token-tracki
 /// Time between attempts to write the built-in objects to a full store.
 const RETRY: Duration = Duration::from_secs(5);
 
+/// Attempts at startup while the store is unavailable, as during a leader election, and the time between them.
+const START_ATTEMPTS: u32 = 6;
+const START_RETRY: Duration = Duration::from_secs(1);
+
 /// How often deleted built-in objects are looked for, in the watch cache.
 const RESTORE_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -54,7 +58,7 @@ pub(crate) struct Tools {
 /// Creates and reconciles the built-in objects, then starts the background tasks that run until shutdown.
 pub(crate) async fn run(tools: Tools) -> Result<(), Status> {
     let Tools { clock, registry, objects, allocator, flow, shutdown, .. } = tools.clone();
-    if let Err(status) = ensure(&tools).await {
+    if let Err(status) = retry_while_unavailable(|| ensure(&tools)).await {
         // An existing cluster has to be served while its store is full: deletes are the way out.
         if !is_insufficient_storage(&status)
             || objects.get_latest("", "namespaces", "", "kube-system").await?.is_none()
@@ -72,6 +76,23 @@ pub(crate) async fn run(tools: Tools) -> Result<(), Status> {
     tokio::spawn(kubernetes_service::keep(tools));
     tokio::spawn(compact::run(registry, shutdown));
     Ok(())
+}
+
+async fn retry_while_unavailable<F>(mut attempt: impl FnMut() -> F) -> Result<(), Status>
+where
+    F: Future<Output = Result<(), Status>>,
+{
+    let mut attempts = 1;
+    loop {
+        match attempt().await {
+            Err(status) if status.code == 503 && attempts < START_ATTEMPTS => {
+                tracing::warn!(error = status.message, "failed to reconcile the built-in objects, retrying");
+            }
+            result => return result,
+        }
+        attempts += 1;
+        tokio::time::sleep(START_RETRY).await;
+    }
 }
 
 /// Retries [`ensure`] until it succeeds or the server stops.
@@ -140,4 +161,30 @@ async fn ensure(tools: &Tools) -> Result<(), Status> {
     authentication_config::ensure(&config.authentication, objects).await?;
     tokio::try_join!(rbac::reconcile(objects), flow::configure::ensure(flow, objects))?;
     kubernetes_service::create(tools).await
+}
+
+#[cfg(test)]
+mod tests {
+    use isopod_kv::Error;
+
+    use super::*;
+    use crate::registry::storage::store_error;
+
+    /// Whether the start succeeds, and after how many attempts, if the first `failures` fail with `error`.
+    async fn start(failures: u32, error: Error) -> (bool, u32) {
+        let mut attempts = 0;
+        let result = retry_while_unavailable(|| {
+            attempts += 1;
+            std::future::ready(if attempts > failures { Ok(()) } else { Err(store_error(&error)) })
+        })
+        .await;
+        (result.is_ok(), attempts)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_start_survives_a_store_that_is_briefly_unavailable() {
+        assert_eq!(start(2, Error::Timeout).await, (true, 3));
+        assert_eq!(start(u32::MAX, Error::Timeout).await, (false, START_ATTEMPTS));
+        assert_eq!(start(2, Error::NoSpace).await, (false, 1));
+    }
 }
