@@ -18,7 +18,8 @@ async fn with_own_users(c: &Cluster, name: &str, host: &std::path::Path) -> serd
         json!({
             "hostUsers": false, "terminationGracePeriodSeconds": 0, "securityContext": {"fsGroup": 2000},
             "containers": [{"name": "c", "command": ["sh", "-c", script],
-                "readinessProbe": {"exec": {"command": ["test", "-e", "/empty/f"]}, "periodSeconds": 1},
+                "readinessProbe": {"exec": {"command": ["test", "-e", "/empty/f"]}, "periodSeconds": 1,
+                    "timeoutSeconds": 30},
                 "volumeMounts": [
                     {"name": "cfg", "mountPath": "/cfg"}, {"name": "sec", "mountPath": "/sec"},
                     {"name": "tok", "mountPath": "/tok"}, {"name": "empty", "mountPath": "/empty"},
