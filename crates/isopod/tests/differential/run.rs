@@ -55,6 +55,13 @@ impl Side<'_> {
         Ok(())
     }
 
+    /// Annotates the PodDisruptionBudget, so that its controller syncs it.
+    async fn touch_budget(&self, now: &Situation) -> Result<()> {
+        let [_, (path, mut budget)] = now.workload.companions(self.nodes.namespace);
+        budget["metadata"]["annotations"] = json!({"touched": format!("{:?}", Instant::now())});
+        self.nodes.plane.apply(&path, &budget).await
+    }
+
     /// Acts as the kubelets once, and returns what they saw.
     async fn poll(&mut self, now: &Situation) -> Result<Snapshot> {
         if self.heartbeat <= Instant::now() {
@@ -151,6 +158,10 @@ async fn settle([ours, theirs]: &mut [Side<'_>; 2], now: &Situation) -> Result<(
         }
         if differences.is_empty() && changed.elapsed() >= QUIET {
             return Ok(());
+        }
+        // Upstream does not watch workloads, so its budget is stale until a pod changes. isopod's must not be.
+        if changed.elapsed() >= QUIET && differences.iter().any(|d| d.starts_with("poddisruptionbudgets/")) {
+            theirs.touch_budget(now).await?;
         }
         if changed.elapsed() >= QUIET_IF_UNEQUAL || start.elapsed() >= STEP_MAX {
             let [ours, theirs] = awaited.map(|awaited| awaited.unwrap_or("nothing"));

@@ -241,6 +241,8 @@ fn unrepeatable(resource: &str, object: &mut Value) {
         "jobs" if object["spec"]["suspend"] == true => remove(object, "/status/startTime"),
         // Set only if the sync that last wrote the object saw a pod change.
         "endpoints" | "endpointslices" => remove(object, "/metadata/annotations"),
+        // Set by the test.
+        "poddisruptionbudgets" => remove(object, "/metadata/annotations"),
         "nodes" => {
             *object = json!({"metadata": {"name": object["metadata"]["name"]}, "spec": object["spec"], "conditions": object["status"]["conditions"]})
         }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use isopod_client::{Change, ObjectKey, Store};
+use isopod_client::{Change, Informer, ObjectKey, Store};
 use isopod_controller_manager_core::disruption::{
     ScaleError, Workload, check_pod, needs_workloads, reconcile, stale_at,
 };
@@ -144,6 +144,25 @@ impl Finder {
     }
 }
 
+/// Scaling, orphaning or adopting a workload changes the expected pod count of its PDBs, even if no pod changes.
+fn on_resize<K>(
+    control: &mut ControlLoop,
+    workloads: &Informer<K>,
+    budgets: Store<PodDisruptionBudget>,
+    replicas: fn(&K) -> Option<i32>,
+) where
+    K: kube::Resource + Meta + Send + Sync + 'static,
+{
+    control.on(workloads, move |queue, change| {
+        let Change::Updated { old, new } = change else { return };
+        if replicas(old) != replicas(new) || old.controller() != new.controller() {
+            for budget in budgets.list_namespace(new.namespace()) {
+                queue.add(ObjectKey::of(budget.as_ref()));
+            }
+        }
+    });
+}
+
 pub(crate) fn register(context: &Context) -> Option<Running> {
     let informers = &context.informers;
     let budgets = informers.get::<PodDisruptionBudget>();
@@ -169,20 +188,10 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
             }
         }
     });
-    // Scaling a workload changes the expected pod count of its PDBs.
-    let all = budgets.store();
-    control.on(&deployments, move |queue, change| {
-        let Change::Updated { old, new } = change else { return };
-        let size = |deployment: &Deployment| deployment.spec.as_ref().and_then(|spec| spec.replicas);
-        if size(old) != size(new) {
-            for budget in all.list_namespace(new.namespace()) {
-                queue.add(ObjectKey::of(budget.as_ref()));
-            }
-        }
-    });
-    control.needs(&sets);
-    control.needs(&stateful);
-    control.needs(&controllers);
+    on_resize(&mut control, &deployments, budgets.store(), |w| w.spec.as_ref()?.replicas);
+    on_resize(&mut control, &sets, budgets.store(), |w| w.spec.as_ref()?.replicas);
+    on_resize(&mut control, &stateful, budgets.store(), |w| w.spec.as_ref()?.replicas);
+    on_resize(&mut control, &controllers, budgets.store(), |w| w.spec.as_ref()?.replicas);
     let finder = Arc::new(Finder {
         deployments: deployments.store(),
         sets: sets.store(),

@@ -78,3 +78,29 @@ async fn finished_pods_are_expected_and_a_stale_disruption_is_reset() {
     wait_for(&budgets, "a", |budget| budget["status"]["expectedPods"] == 2).await;
     cluster.end().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_expected_pods_follow_a_workload_whose_pods_do_not_change() {
+    let cluster = Cluster::start(|config| config.controllers = vec!["disruption-controller".into()]).await;
+    cluster.create("serviceaccounts", object("v1", "ServiceAccount", "default", json!({}))).await;
+    let workload = |kind, replicas| {
+        let spec = json!({"replicas": replicas, "selector": {"matchLabels": {"app": "a"}}, "template": template("a")});
+        object("apps/v1", kind, "a", json!({"spec": spec}))
+    };
+    let deployment = cluster.create("deployments", workload("Deployment", 3)).await;
+    let mut set = workload("ReplicaSet", 2);
+    set["metadata"]["ownerReferences"] = json!([controller_ref(&deployment)]);
+    let set = cluster.create("replicasets", set).await;
+    create_guarded(&cluster, "a", controller_ref(&set), 2).await;
+    let budgets = cluster.api("policy/v1", "PodDisruptionBudget", "poddisruptionbudgets", Some("default"));
+    wait_for(&budgets, "a", |budget| budget["status"]["expectedPods"] == 3).await;
+
+    let sets = cluster.api("apps/v1", "ReplicaSet", "replicasets", Some("default"));
+    for (patch, expected) in
+        [(json!({"metadata": {"ownerReferences": null}}), 2), (json!({"spec": {"replicas": 5}}), 5)]
+    {
+        sets.patch("a", &PatchParams::default(), &Patch::Merge(patch)).await.unwrap();
+        wait_for(&budgets, "a", |budget| budget["status"]["expectedPods"] == expected).await;
+    }
+    cluster.end().await;
+}
