@@ -6,8 +6,8 @@
 use crate::control_plane::ControlPlane;
 use crate::kubelet::Nodes;
 use crate::scenario::{PodAction, Scenario, Situation, Step};
-use crate::snapshot::{Masks, NormalForm, Snapshot};
-use crate::workload::{Kind, NODES};
+use crate::snapshot::{Masks, NormalForm, Snapshot, TOUCHED};
+use crate::workload::{Kind, NAME, NODES, collection};
 use anyhow::{Context, Result, bail, ensure};
 use futures::future::try_join;
 use isopod_api::{Value, json};
@@ -55,11 +55,20 @@ impl Side<'_> {
         Ok(())
     }
 
-    /// Annotates the PodDisruptionBudget, so that its controller syncs it.
-    async fn touch_budget(&self, now: &Situation) -> Result<()> {
-        let [_, (path, mut budget)] = now.workload.companions(self.nodes.namespace);
-        budget["metadata"]["annotations"] = json!({"touched": format!("{:?}", Instant::now())});
-        self.nodes.plane.apply(&path, &budget).await
+    /// Annotates the objects that differ and whose status upstream leaves stale, so that their controllers sync them.
+    /// A PodDisruptionBudget misses changes of its workload, and a DaemonSet a `NoSchedule` taint, until a pod changes.
+    async fn touch(&self, snapshot: &Snapshot, differences: &[String]) -> Result<()> {
+        for resource in [("policy/v1", "poddisruptionbudgets"), Kind::DaemonSet.resource()] {
+            let status = format!("{}/{NAME}.status.", resource.1);
+            let differs = differences.iter().any(|difference| difference.starts_with(&status));
+            let Some(mut object) = snapshot.all(resource.1).first().filter(|_| differs).cloned() else {
+                continue;
+            };
+            object["metadata"]["annotations"][TOUCHED] = object["metadata"]["resourceVersion"].clone();
+            let path = format!("{}/{NAME}", collection(resource, self.nodes.namespace));
+            self.nodes.plane.attempt("PUT", &path, &object).await?;
+        }
+        Ok(())
     }
 
     /// Acts as the kubelets once, and returns what they saw.
@@ -159,9 +168,9 @@ async fn settle([ours, theirs]: &mut [Side<'_>; 2], now: &Situation) -> Result<(
         if differences.is_empty() && changed.elapsed() >= QUIET {
             return Ok(());
         }
-        // Upstream does not watch workloads, so its budget is stale until a pod changes. isopod's must not be.
-        if changed.elapsed() >= QUIET && differences.iter().any(|d| d.starts_with("poddisruptionbudgets/")) {
-            theirs.touch_budget(now).await?;
+        // isopod's status must be current without help.
+        if changed.elapsed() >= QUIET {
+            theirs.touch(&other, &differences).await?;
         }
         if changed.elapsed() >= QUIET_IF_UNEQUAL || start.elapsed() >= STEP_MAX {
             let [ours, theirs] = awaited.map(|awaited| awaited.unwrap_or("nothing"));

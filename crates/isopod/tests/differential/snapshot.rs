@@ -31,6 +31,8 @@ const RACY_EVENTS: [&str; 11] = [
     "NoPods",
     "NotDeleted",
 ];
+/// The annotation with which the test makes a controller sync an object.
+pub(crate) const TOUCHED: &str = "touched";
 /// client-go drops an object's events after a burst of 25.
 const EVENT_BURST: i64 = 24;
 
@@ -229,6 +231,11 @@ fn remove(object: &mut Value, pointer: &str) {
 
 /// Removes the fields that differ between two runs of upstream, or between its v1.34 and v1.36.
 fn unrepeatable(resource: &str, object: &mut Value) {
+    // A ControllerRevision copies it from its DaemonSet.
+    remove(object, &format!("/metadata/annotations/{TOUCHED}"));
+    if object["metadata"]["annotations"] == json!({}) {
+        remove(object, "/metadata/annotations");
+    }
     match resource {
         "pods" => {
             let conditions = object.pointer_mut("/status/conditions").and_then(Value::as_array_mut);
@@ -241,8 +248,6 @@ fn unrepeatable(resource: &str, object: &mut Value) {
         "jobs" if object["spec"]["suspend"] == true => remove(object, "/status/startTime"),
         // Set only if the sync that last wrote the object saw a pod change.
         "endpoints" | "endpointslices" => remove(object, "/metadata/annotations"),
-        // Set by the test.
-        "poddisruptionbudgets" => remove(object, "/metadata/annotations"),
         "nodes" => {
             *object = json!({"metadata": {"name": object["metadata"]["name"]}, "spec": object["spec"], "conditions": object["status"]["conditions"]})
         }
