@@ -38,6 +38,13 @@ fn every_seed_keeps_every_promise() {
 }
 
 #[test]
+fn a_member_that_breaks_during_a_replacement_is_removed_first() {
+    for seed in [12_918, 13_348] {
+        assert_well(seed, &run(&options(seed)));
+    }
+}
+
+#[test]
 fn a_seed_is_one_exact_run() {
     for seed in [3, 4, 5] {
         let (first, second) = (run(&options(seed)), run(&options(seed)));

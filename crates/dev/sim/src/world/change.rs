@@ -71,7 +71,11 @@ impl World {
         }
         let next = match new {
             _ if change.old_first && has_old => Change::Remove(change.old),
-            None => Change::Add(info(change.new, true)),
+            // As in etcd, no member can be added while another is down.
+            None => match members.iter().find(|member| self.broken.contains(&member.id)) {
+                Some(broken) => Change::Remove(broken.id),
+                None => Change::Add(info(change.new, true)),
+            },
             Some(new) if new.is_learner => Change::Promote(change.new),
             Some(_) if has_old => Change::Remove(change.old),
             Some(_) => {
