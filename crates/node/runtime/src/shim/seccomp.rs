@@ -28,6 +28,12 @@ const NATIVE: u32 = 0xc000_003e;
 const NATIVE: u32 = 0xc000_00b7;
 /// Calls of the x32 ABI have the architecture of x86-64, and numbers from here on.
 const X32_FIRST: u32 = 0x4000_0000;
+/// `AUDIT_ARCH_ARM`, of 32-bit programs on arm64.
+const ARM: u32 = 0x4000_0028;
+/// ARM's private calls, such as `set_tls`, have numbers from here on.
+const ARM_PRIVATE_FIRST: u32 = 0xf_0000;
+/// From this number on, a call has the same number on all architectures.
+const SHARED_FIRST: u32 = 424;
 
 /// A compiled filter.
 pub(super) struct Filter {
@@ -143,17 +149,26 @@ fn export(context: &ScmpFilterContext) -> std::io::Result<Vec<sock_filter>> {
     Ok(bytes.as_chunks().0.iter().map(instruction).collect())
 }
 
-/// Instructions that fail native calls above `last`, and leave all others to what follows.
+/// Instructions that fail calls above the native call `last`, and leave all others to what follows.
 fn enosys_above(last: u32) -> Vec<sock_filter> {
+    let mut program = enosys_between(NATIVE, last, X32_FIRST);
+    if cfg!(target_arch = "aarch64") && last >= SHARED_FIRST {
+        program.extend(enosys_between(ARM, last, ARM_PRIVATE_FIRST));
+    }
+    program
+}
+
+/// Instructions that fail the calls of one `AUDIT_ARCH_*` above `last` and below `end`.
+fn enosys_between(audit_arch: u32, last: u32, end: u32) -> Vec<sock_filter> {
     // `BPF_LD | BPF_W | BPF_ABS`, `BPF_JMP` with `BPF_JEQ`, `BPF_JGT` and `BPF_JGE`, and `BPF_RET`.
     let (load, if_equal, if_above, if_at_least, ret) = (0x20, 0x15, 0x25, 0x35, 0x06);
     // Offsets in `struct seccomp_data`.
     let (number, architecture) = (0, 4);
     [
         (load, architecture, 0, 0),
-        (if_equal, NATIVE, 0, 4),
+        (if_equal, audit_arch, 0, 4),
         (load, number, 0, 0),
-        (if_at_least, X32_FIRST, 2, 0),
+        (if_at_least, end, 2, 0),
         (if_above, last, 0, 1),
         (ret, libc::SECCOMP_RET_ERRNO | libc::ENOSYS.unsigned_abs(), 0, 0),
     ]

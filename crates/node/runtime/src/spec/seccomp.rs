@@ -51,6 +51,10 @@ const ALLOWED: &str = "accept accept4 access adjtimex alarm arch_prctl bind brk 
     uretprobe utime utimensat utimensat_time64 utimes vfork vmsplice wait4 waitid waitpid write writev \
     process_vm_readv process_vm_writev ptrace";
 
+/// Calls that only 32-bit ARM has. No program of that architecture starts without `set_tls`.
+const ALLOWED_ON_ARM: &str =
+    "arm_fadvise64_64 arm_sync_file_range breakpoint cacheflush set_tls sync_file_range2";
+
 /// System calls that are allowed only with a capability.
 const GUARDED: &[(Capability, &str)] = &[
     (Capability::CAP_DAC_READ_SEARCH, "open_by_handle_at"),
@@ -93,7 +97,9 @@ pub(super) fn profile(security: &LinuxContainerSecurityContext, node: &Node) -> 
         ProfileType::Localhost if !node.seccomp => {
             Err(Error::Precondition("seccomp is not supported".to_owned()))
         }
-        ProfileType::RuntimeDefault => Ok(Some(default(&security::effective(security, node)?))),
+        ProfileType::RuntimeDefault => {
+            Ok(Some(default(&security::effective(security, node)?, std::env::consts::ARCH)))
+        }
         ProfileType::Localhost => {
             let path = std::path::Path::new(profile.localhost_ref.trim_start_matches("localhost/"));
             let capabilities = &security::effective(security, node)?;
@@ -119,8 +125,8 @@ fn requested(security: &LinuxContainerSecurityContext) -> Result<SecurityProfile
     Ok(SecurityProfile { profile_type: kind as i32, localhost_ref: path.clone() })
 }
 
-fn default(capabilities: &CapsHashSet) -> Value {
-    let architectures: &[&str] = match std::env::consts::ARCH {
+fn default(capabilities: &CapsHashSet, machine: &str) -> Value {
+    let architectures: &[&str] = match machine {
         "x86_64" => &["SCMP_ARCH_X86_64", "SCMP_ARCH_X86", "SCMP_ARCH_X32"],
         "aarch64" => &["SCMP_ARCH_AARCH64", "SCMP_ARCH_ARM"],
         _ => &[],
@@ -128,6 +134,9 @@ fn default(capabilities: &CapsHashSet) -> Value {
     let allow =
         |names: Vec<&str>, args: Value| json!({"names": names, "action": "SCMP_ACT_ALLOW", "args": args});
     let mut rules = vec![allow(ALLOWED.split_whitespace().collect(), json!([]))];
+    if architectures.contains(&"SCMP_ARCH_ARM") {
+        rules.push(allow(ALLOWED_ON_ARM.split_whitespace().collect(), json!([])));
+    }
     for (capability, names) in GUARDED {
         if capabilities.contains(capability) {
             rules.push(allow(names.split_whitespace().collect(), json!([])));
@@ -193,7 +202,7 @@ mod tests {
                 .map(|name| name.as_str().unwrap().to_owned())
                 .collect::<std::collections::BTreeSet<_>>()
         };
-        let none = names(&default(&CapsHashSet::new()));
+        let none = names(&default(&CapsHashSet::new(), "x86_64"));
         for call in [
             "mount",
             "unshare",
@@ -207,7 +216,9 @@ mod tests {
         ] {
             assert!(!none.contains(call), "{call}");
         }
-        let admin = names(&default(&CapsHashSet::from([Capability::CAP_SYS_ADMIN])));
+        let admin = names(&default(&CapsHashSet::from([Capability::CAP_SYS_ADMIN]), "x86_64"));
         assert!(admin.contains("mount") && admin.contains("clone3") && !admin.contains("reboot"));
+        let arm = names(&default(&CapsHashSet::new(), "aarch64"));
+        assert!(arm.difference(&none).eq(ALLOWED_ON_ARM.split_whitespace()));
     }
 }
