@@ -190,7 +190,18 @@ impl Manifest {
         // The native platform first, then compatible ones, as in containerd.
         let platforms: &[(&str, &str)] = match machine {
             "x86_64" => &[("amd64", ""), ("amd64", "v1"), ("386", "")],
-            "aarch64" => &[("arm64", ""), ("arm64", "v8"), ("arm", "v8"), ("arm", "v7"), ("arm", "v6")],
+            "aarch64" => &[
+                ("arm64", ""),
+                ("arm64", "v8"),
+                ("arm64", "v8.0"),
+                ("aarch64", ""),
+                ("arm", "v8"),
+                ("arm", "v7"),
+                // Without a variant, it is v7.
+                ("arm", ""),
+                ("arm", "v6"),
+                ("arm", "v5"),
+            ],
             "arm" => &[("arm", "v7"), ("arm", "v6"), ("arm", "")],
             other => &[(other, "")],
         };
@@ -255,6 +266,27 @@ mod tests {
         assert_eq!(chosen("aarch64"), Ok(digest('5')));
         assert_eq!(chosen("arm"), Ok(digest('4')));
         assert_eq!(chosen("s390x"), Err("no image for linux/s390x in the index".to_owned()));
+    }
+
+    #[test]
+    fn arm64_takes_the_newest_variant_that_every_cpu_runs() {
+        let chosen = |platforms: &str| {
+            let entry = |platform: &str| {
+                let (architecture, variant) = platform.split_once('/').unwrap_or((platform, ""));
+                let platform =
+                    serde_json::json!({"os": "linux", "architecture": architecture, "variant": variant});
+                serde_json::json!({"digest": digest('0'), "platform": platform})
+            };
+            let entries: Vec<_> = platforms.split(' ').map(entry).collect();
+            let index = serde_json::json!({"schemaVersion": 2, "manifests": entries});
+            let index = Manifest::parse(index.to_string().as_bytes()).unwrap();
+            let found = index.for_machine("aarch64").ok()?.platform.as_ref()?;
+            Some(format!("{}/{}", found.architecture, found.variant))
+        };
+        assert_eq!(chosen("arm/v7 arm64/v9 arm64/v8.0").as_deref(), Some("arm64/v8.0"));
+        assert_eq!(chosen("amd64 arm/v6 arm").as_deref(), Some("arm/"));
+        assert_eq!(chosen("amd64 arm/v5").as_deref(), Some("arm/v5"));
+        assert_eq!(chosen("amd64 arm64/v9"), None);
     }
 
     #[test]
