@@ -50,7 +50,10 @@ pub(crate) fn read(system: &Path, online: &CpuSet) -> Machine {
         let number = |file: &str| text(dir.join("topology").join(file)).parse().ok();
         let socket: u32 = number("physical_package_id").unwrap_or(0);
         // Core IDs are unique only per socket, so a core is identified by its first thread.
-        let core = *cores.entry((socket, number("core_id").unwrap_or(id))).or_insert(id);
+        let by_core_id = *cores.entry((socket, number("core_id").unwrap_or(id))).or_insert(id);
+        // On ARM they also repeat in each cluster of a socket, as on big.LITTLE.
+        let threads: CpuSet = text(dir.join("topology/thread_siblings_list")).parse().unwrap_or_default();
+        let core = threads.iter().next().unwrap_or(by_core_id);
         let shares: CpuSet = text(dir.join("cache/index3/shared_cpu_list")).parse().unwrap_or_default();
         let cache = shares.iter().next().unwrap_or(socket);
         (id, Cpu { core, socket, node: near.get(&id).copied().unwrap_or(0), cache })
@@ -91,6 +94,18 @@ mod tests {
         assert_eq!(machine.topology.groups(Level::Node, &machine.topology.all())[&1], "1,3".parse().unwrap());
         assert_eq!((machine.memory[&1]["memory"], machine.memory[&0]["hugepages-2Mi"]), (1 << 20, 6 << 20));
         assert_eq!(machine.distances, [[10, 21], [10, 21]]);
+    }
+
+    #[test]
+    fn cores_of_two_arm_clusters_are_not_threads_of_each_other() {
+        let dir = tempfile::tempdir().unwrap();
+        for cpu in 0..4 {
+            let topology = dir.path().join(format!("cpu/cpu{cpu}/topology"));
+            std::fs::create_dir_all(&topology).unwrap();
+            std::fs::write(topology.join("core_id"), format!("{}\n", cpu % 2)).unwrap();
+            std::fs::write(topology.join("thread_siblings_list"), format!("{cpu}\n")).unwrap();
+        }
+        assert_eq!(read(dir.path(), &(0..4).collect()).topology.ids(Level::Core), [0, 1, 2, 3]);
     }
 
     #[test]
