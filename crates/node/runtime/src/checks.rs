@@ -1,5 +1,7 @@
 //! Preflight checks: whether this host can run containers, and how to fix what is missing.
 
+mod boot;
+
 use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::path::Path;
@@ -130,7 +132,7 @@ fn cgroups() -> Check {
             name,
             Level::Missing,
             format!("{version} without {}", missing.join(", ")),
-            "enable the controllers; for memory, boot with cgroup_enable=memory",
+            &boot::hint(&missing, |path| std::fs::read_to_string(path).ok()),
         ),
     }
 }
