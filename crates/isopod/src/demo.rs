@@ -1,5 +1,6 @@
 //! `isopod demo`: a Deployment of three pods behind a Service, using an image built from this binary.
 
+use crate::config::NodeRecord;
 use crate::flags::Directories;
 use anyhow::{Context, Result, bail};
 use clap::Args;
@@ -82,8 +83,9 @@ async fn answer(stream: TcpStream, name: &str) -> std::io::Result<()> {
     stream.shutdown().await
 }
 
-fn deployment() -> isopod_api::Value {
-    json!({
+/// The pods stay on `node`, since no other has the image, and another may have a different architecture.
+fn deployment(node: Option<&str>) -> isopod_api::Value {
+    let mut deployment = json!({
         "apiVersion": "apps/v1", "kind": "Deployment",
         "metadata": {"name": NAME, "namespace": NAMESPACE, "labels": {"app": NAME}},
         "spec": {
@@ -106,7 +108,14 @@ fn deployment() -> isopod_api::Value {
                 },
             },
         },
-    })
+    });
+    if let Some(node) = node {
+        let term = json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]});
+        deployment["spec"]["template"]["spec"]["affinity"] = json!({
+            "nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}},
+        });
+    }
+    deployment
 }
 
 fn service() -> isopod_api::Value {
@@ -157,9 +166,10 @@ pub(crate) async fn run(args: DemoArgs) -> Result<()> {
         return Ok(());
     }
     crate::image::ensure_demo_image(&args.directories)?;
+    let node = NodeRecord::node_name(&args.directories.data_dir)?;
     let params = PatchParams::apply("isopod-demo").force();
     deployments
-        .patch(NAME, &params, &Patch::Apply(deployment()))
+        .patch(NAME, &params, &Patch::Apply(deployment(node.as_deref())))
         .await
         .context("failed to apply the Deployment")?;
     services.patch(NAME, &params, &Patch::Apply(service())).await.context("failed to apply the Service")?;

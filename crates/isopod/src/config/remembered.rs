@@ -66,6 +66,11 @@ impl NodeRecord {
         }
     }
 
+    /// The name of the server's node, if it has started before.
+    pub(crate) fn node_name(data_dir: &Path) -> Result<Option<String>> {
+        Ok(Self::read(data_dir)?.map(|record| record.node_name))
+    }
+
     /// Records the values, unless the directory has them already.
     pub(crate) fn save(&self, data_dir: &Path) -> Result<()> {
         if Self::read(data_dir)?.as_ref() == Some(self) {
