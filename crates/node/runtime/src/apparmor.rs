@@ -32,10 +32,15 @@ impl AppArmor {
         Self { sys: PathBuf::from("/sys"), parser }
     }
 
-    /// Whether AppArmor is enabled.
+    /// Whether containers can be given profiles.
     pub(crate) fn is_on(&self) -> bool {
+        self.is_enabled() && self.profiles().exists() && !isopod_userns::denies_apparmor()
+    }
+
+    /// Whether AppArmor is enabled in the kernel.
+    pub(crate) fn is_enabled(&self) -> bool {
         let enabled = std::fs::read(self.sys.join("module/apparmor/parameters/enabled"));
-        enabled.is_ok_and(|answer| answer.starts_with(b"Y")) && self.profiles().exists()
+        enabled.is_ok_and(|answer| answer.starts_with(b"Y"))
     }
 
     pub(crate) fn has_parser(&self) -> bool {

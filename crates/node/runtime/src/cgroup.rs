@@ -2,16 +2,25 @@
 //! need beyond what the OCI runtime does when it creates a container.
 //!
 //! A cgroup is identified by its path below each controller's mount point (`/kubepods/burstable/pod…/…`).
+//!
+//! In a user namespace only a delegated cgroup v2 subtree is used, and limits that its controllers cannot enforce are
+//! left out. Without one, [`pinned`] finds the processes of a container.
+
+mod pinned;
+mod process_table;
 
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use isopod_userns::{CGROUP_MOUNT, Delegation, may_use_controller};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::error::{Context, Error};
+use pinned::PinnedGroups;
+use process_table::ProcessTable;
 
 /// The cgroup mount points of this host.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,6 +29,8 @@ pub struct Cgroups {
     pub v1: BTreeMap<String, PathBuf>,
     /// The cgroup v2 mount point, which has no controllers on a hybrid host.
     pub v2: Option<PathBuf>,
+    /// What stands in for cgroups if none can be created.
+    pinned: Option<PinnedGroups>,
 }
 
 /// Resource usage of a cgroup.
@@ -69,12 +80,22 @@ pub struct Limits {
 /// Attempts to follow a container's init process into another cgroup.
 const JOIN_ATTEMPTS: u32 = 10;
 
+/// The cgroup for the processes that were in the root of a delegated subtree.
+const INIT: &str = "init";
+/// Attempts to empty that root, whose processes may fork meanwhile.
+const VACATE_ATTEMPTS: u32 = 10;
+
 /// How long a cgroup may stay busy after its processes were killed.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Cgroups {
     /// Finds the mounts in `/proc/self/mountinfo`.
     pub fn detect() -> Result<Self, Error> {
+        // The mount table of a user namespace also lists the host's mounts, even if they are covered.
+        if let Some(namespace) = isopod_userns::current() {
+            let v2 = (namespace.cgroup != Delegation::Unavailable).then(|| CGROUP_MOUNT.into());
+            return Ok(Self { v1: BTreeMap::new(), v2, pinned: None });
+        }
         let path = "/proc/self/mountinfo";
         let mounts = std::fs::read_to_string(path).what(|| format!("read {path}"))?;
         let found = Self::parse(&mounts);
@@ -84,8 +105,57 @@ impl Cgroups {
         Ok(found)
     }
 
+    /// As [`Self::detect`], but finds the containers of the runtime with this state directory also without cgroups.
+    pub(crate) fn of_runtime(state: &Path) -> Result<Self, Error> {
+        let found = Self::detect()?;
+        let pinned = (found.v1.is_empty() && found.v2.is_none()).then(|| PinnedGroups::new(state));
+        Ok(Self { pinned, ..found })
+    }
+
+    /// Moves the processes in the root of a delegated subtree to a child, since a cgroup with processes cannot enable
+    /// controllers. systemd does so too, but other init systems in LXC do not.
+    pub(crate) fn vacate_delegated_root(&self) -> Result<(), Error> {
+        // The host's root cgroup has no type, and may have processes.
+        let is_delegated =
+            |root: &&PathBuf| isopod_userns::current().is_some() && root.join("cgroup.type").exists();
+        let Some(root) = self.v2.as_ref().filter(is_delegated) else { return Ok(()) };
+        let target = root.join(INIT);
+        for _ in 0..VACATE_ATTEMPTS {
+            let listed = std::fs::read_to_string(root.join("cgroup.procs")).unwrap_or_default();
+            if listed.is_empty() {
+                break;
+            }
+            std::fs::create_dir_all(&target).what(|| format!("create {}", target.display()))?;
+            // Processes of other PID namespaces are listed as 0.
+            for pid in listed.lines().filter(|pid| *pid != "0") {
+                match std::fs::write(target.join("cgroup.procs"), pid) {
+                    Err(e) if e.raw_os_error() == Some(nix::libc::ESRCH) => {}
+                    moved => moved.what(|| format!("move process {pid} to {}", target.display()))?,
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The cgroup namespace that a container must join, if that is how its processes are found.
+    pub(crate) fn namespace_of(&self, group: &str) -> Option<PathBuf> {
+        self.pinned.as_ref().map(|pinned| pinned.path(group))
+    }
+
+    /// Creates that namespace, if there is to be one, and moves the calling process into it.
+    pub(crate) fn create_namespace(&self, group: &str) -> Result<(), Error> {
+        self.pinned.as_ref().map_or(Ok(()), |pinned| pinned.create(group))
+    }
+
+    /// Without cgroups, kills all descendants of a shim, including those that left their container's namespace.
+    pub(crate) fn kill_untracked(&self, shim: i32) {
+        if self.pinned.is_some() {
+            pinned::kill_all(|| ProcessTable::read().descendants(shim));
+        }
+    }
+
     fn parse(mountinfo: &str) -> Self {
-        let mut found = Self { v1: BTreeMap::new(), v2: None };
+        let mut found = Self { v1: BTreeMap::new(), v2: None, pinned: None };
         for line in mountinfo.lines() {
             let Some((left, right)) = line.split_once(" - ") else { continue };
             let Some(mount_point) = left.split(' ').nth(4) else { continue };
@@ -205,7 +275,7 @@ impl Cgroups {
                 }
             }
         }
-        let mut pids = Vec::new();
+        let mut pids = self.pinned.as_ref().map_or_else(Vec::new, |pinned| pinned.pids(group));
         if let Some(dir) = self.dir("pids", group).or_else(|| self.dir("memory", group)) {
             collect(&dir, &mut pids);
         }
@@ -214,6 +284,9 @@ impl Cgroups {
 
     /// Sends SIGKILL to every process in the cgroup.
     pub fn kill(&self, group: &str) {
+        if self.pinned.is_some() {
+            return pinned::kill_all(|| self.pids(group));
+        }
         if self.is_v2()
             && let Some(dir) = self.dir("", group)
             && std::fs::write(dir.join("cgroup.kill"), "1").is_ok()
@@ -234,7 +307,10 @@ impl Cgroups {
         // A killed process leaves its cgroup only when its parent reaps it, which can be slow on a busy host.
         let until = std::time::Instant::now() + REMOVE_TIMEOUT;
         for attempt in 0u32.. {
-            let mut busy = None;
+            let mut busy = self
+                .pinned
+                .as_ref()
+                .and_then(|pinned| Some((pinned.path(group), pinned.remove(group).err()?)));
             for dir in self.dirs(group) {
                 if let Err(e) = remove_tree(&dir) {
                     busy = Some((dir, e));
@@ -277,9 +353,17 @@ impl Cgroups {
     /// The resource usage of a cgroup.
     pub fn stats(&self, group: &str) -> Result<Stats, Error> {
         let missing = || Error::NotFound(format!("cgroup {group} not found"));
+        if let Some(pinned) = &self.pinned {
+            return pinned.stats(group).ok_or_else(missing);
+        }
         let memory = self.dir("memory", group).ok_or_else(missing)?;
         if !memory.exists() {
             return Err(missing());
+        }
+        if !may_use_controller("memory") {
+            // CPU time is accounted without a controller.
+            let cpu_nanos = stats_v2(&memory).cpu_nanos;
+            return Ok(Stats { cpu_nanos, ..ProcessTable::recent().usage(&self.pids(group)) });
         }
         Ok(if self.is_v2() { stats_v2(&memory) } else { self.stats_v1(group, &memory) })
     }
@@ -318,6 +402,7 @@ impl Cgroups {
             let at = files.iter().position(|(_, name, _)| name == "memory.limit_in_bytes");
             files.insert(at.map_or(files.len(), |at| if grows { at } else { at + 1 }), both);
         }
+        files.retain(|(_, name, _)| may_use_controller(name));
         for (controller, name, value) in files {
             let Some(dir) = self.dir(controller, group) else {
                 return Err(Error::Precondition(format!("cgroup controller {controller} is not available")));
@@ -528,7 +613,7 @@ mod tests {
         let sleep = || std::process::Command::new("sleep").arg("1000").spawn().unwrap();
         let (mut init, mut plain, mut moved) = (sleep(), sleep(), sleep());
         let place = |pid: u32| std::fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap();
-        let groups = Cgroups { v1: BTreeMap::new(), v2: Some(mount.clone()) };
+        let groups = Cgroups { v1: BTreeMap::new(), v2: Some(mount.clone()), pinned: None };
         let first = i32::try_from(init.id()).unwrap();
 
         groups.join(&container, first, plain.id()).unwrap();

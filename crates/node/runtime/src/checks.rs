@@ -1,6 +1,7 @@
 //! Preflight checks: whether this host can run containers, and how to fix what is missing.
 
 mod boot;
+mod nested;
 
 use std::fs::File;
 use std::os::fd::AsRawFd;
@@ -99,6 +100,9 @@ fn kernel() -> Check {
 }
 
 fn cgroups() -> Check {
+    if let Some(namespace) = isopod_userns::current() {
+        return nested::cgroups(namespace);
+    }
     let name = "cgroups";
     let cgroups = match Cgroups::detect() {
         Ok(cgroups) => cgroups,
@@ -189,6 +193,9 @@ fn existing(root: &Path) -> &Path {
 }
 
 fn user_namespaces(root: &Path) -> Check {
+    if let Some(namespace) = isopod_userns::current() {
+        return nested::user_namespace(namespace);
+    }
     let name = "user namespaces";
     match crate::userns::missing(existing(root)) {
         None => Check::good(name, "pods can use user namespaces (hostUsers: false)"),
@@ -219,6 +226,7 @@ fn seccomp() -> Check {
 fn apparmor() -> Check {
     let (name, machine) = ("apparmor", AppArmor::of_machine());
     match (machine.is_on(), machine.has_parser()) {
+        (false, _) if machine.is_enabled() && isopod_userns::denies_apparmor() => nested::apparmor(),
         (false, _) => Check::good(name, "not enabled in the kernel"),
         (true, true) => Check::good(name, "containers are confined by a profile"),
         (true, false) => Check::bad(

@@ -149,7 +149,7 @@ impl Inner {
                 selinux::relabel(source, &labels.files)?;
             }
         }
-        let namespaces = self.namespaces(sandbox, config)?;
+        let namespaces = self.namespaces(sandbox, config, &record.cgroup)?;
         record.shared_pids = namespaces.pid != PidNamespace::New;
         let gvisor = oci_runtime.as_deref().is_some_and(is_gvisor);
         if gvisor && record.shared_pids {
@@ -232,7 +232,12 @@ impl Inner {
         Ok(record)
     }
 
-    fn namespaces(&self, sandbox: &Sandbox, config: &ContainerConfig) -> Result<Namespaces, Error> {
+    fn namespaces(
+        &self,
+        sandbox: &Sandbox,
+        config: &ContainerConfig,
+        cgroup: &str,
+    ) -> Result<Namespaces, Error> {
         let (shim, pause, netns) = {
             let record = sandbox.record.lock();
             (record.shim_pid, record.pause_pid, record.netns.clone())
@@ -269,6 +274,7 @@ impl Inner {
             network: netns.map(PathBuf::from),
             pid,
             new_cgroup: self.cgroups.is_v2() && !security(config).privileged,
+            cgroup: self.cgroups.namespace_of(cgroup),
         })
     }
 

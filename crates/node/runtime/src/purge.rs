@@ -9,7 +9,7 @@ use crate::images::remove_tree;
 use crate::netns;
 use crate::record::{ContainerRecord, SandboxRecord, bundles, directories, load};
 use crate::shim::protocol::USERNS;
-use crate::shim_process::kill_shims;
+use crate::shim_process::{kill_shims, shim_pids};
 use crate::snapshot::unmount;
 
 /// Kills all containers and shims of the runtime with these directories, unmounts its mounts, and removes its cgroups,
@@ -21,7 +21,7 @@ pub fn purge(root: &Path, state: &Path) -> Result<(), Error> {
 
 /// As [`purge`], but images stay.
 pub fn stop_all(root: &Path, state: &Path) -> Result<(), Error> {
-    let cgroups = Cgroups::detect()?;
+    let cgroups = Cgroups::of_runtime(state)?;
     // A failure to remove one must not stop the removal of the others.
     let mut failed = Ok(());
     if root.join("containers").exists() {
@@ -33,6 +33,7 @@ pub fn stop_all(root: &Path, state: &Path) -> Result<(), Error> {
             unmount_all(&dir)?;
         }
     }
+    shim_pids(root, state).into_iter().for_each(|shim| cgroups.kill_untracked(shim));
     // The shims must exit before their mounts are removed.
     kill_shims(root, state);
     if root.join("sandboxes").exists() {

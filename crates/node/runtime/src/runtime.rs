@@ -146,7 +146,8 @@ impl Runtime {
                 config.host_netns_dir = false;
             }
             make_bundles(&config.state)?;
-            let cgroups = Cgroups::detect()?;
+            let cgroups = Cgroups::of_runtime(&config.state)?;
+            cgroups.vacate_delegated_root()?;
             for (controller, _) in cgroups.v1_dirs("/") {
                 let dir = cgroup_mount_points(&config.state).join(controller);
                 std::fs::create_dir_all(&dir).what(|| format!("create {}", dir.display()))?;

@@ -8,6 +8,9 @@ use std::path::PathBuf;
 
 use crate::error::{Context, Error};
 
+/// The highest group that `ping_group_range` accepts.
+const PING_GROUP_MAX: u32 = 2_147_483_647;
+
 /// The sysctls of a sandbox, by when they are set.
 #[derive(Debug, Default)]
 pub(crate) struct Sysctls {
@@ -28,7 +31,7 @@ impl Sysctls {
         if own_network {
             // Any user may bind low ports and send pings inside a pod, as with containerd's defaults.
             sysctls.at_start.push(("net.ipv4.ip_unprivileged_port_start".to_owned(), "0".to_owned()));
-            sysctls.at_start.push(("net.ipv4.ping_group_range".to_owned(), "0 2147483647".to_owned()));
+            sysctls.at_start.push(("net.ipv4.ping_group_range".to_owned(), ping_groups()));
         }
         for (name, value) in asked {
             let name = dotted(name);
@@ -48,6 +51,13 @@ impl Sysctls {
         }
         Ok(sysctls)
     }
+}
+
+/// All groups, of which a node in a user namespace can name only the mapped ones.
+fn ping_groups() -> String {
+    let mapped = isopod_userns::current().and_then(|namespace| namespace.gids.widest_range());
+    let (first, last) = mapped.unwrap_or((0, PING_GROUP_MAX));
+    format!("{first} {}", last.min(PING_GROUP_MAX))
 }
 
 /// Sets checked sysctls in the network namespace of the calling thread.

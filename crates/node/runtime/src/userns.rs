@@ -166,6 +166,9 @@ impl Drop for Holder {
 /// The step at which the probe for user namespace support failed.
 #[derive(Debug, thiserror::Error)]
 enum ProbeError<'a> {
+    /// Only the root user that mounted a filesystem can idmap it.
+    #[error("the node itself runs in a user namespace")]
+    Nested,
     #[error("failed to create a user namespace: {0}")]
     CreateNamespace(#[source] Error),
     #[error(transparent)]
@@ -188,6 +191,9 @@ pub(crate) fn missing(root: &Path) -> Option<String> {
 }
 
 fn probe(root: &Path) -> Result<(), ProbeError<'_>> {
+    if isopod_userns::current().is_some() {
+        return Err(ProbeError::Nested);
+    }
     // Any range works for this probe.
     let range = Range { first: 1 << 16, count: 1 << 16 };
     let holder = Holder::new(&Mapping { uids: range, gids: range }, CloneFlags::empty())

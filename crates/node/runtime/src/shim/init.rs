@@ -17,6 +17,7 @@ use std::fs::File;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::Path;
 
+use isopod_userns::Delegation;
 use libcgroups::common::{CgroupConfig, CgroupManager, ControllerOpt, create_cgroup_manager};
 use libcontainer::container::{ContainerStatus, State};
 use libcontainer::oci_spec::runtime::{Hook, Hooks, Linux, LinuxNamespaceType, Spec};
@@ -149,6 +150,10 @@ impl Container<'_> {
     }
 
     fn enter_cgroup(&self) -> Result<(), Error> {
+        let nested = isopod_userns::current();
+        if nested.is_some_and(|namespace| namespace.cgroup == Delegation::Unavailable) {
+            return Ok(());
+        }
         let group = &self.start.cgroup;
         let failed =
             |e: &dyn std::error::Error| Error::Shim(format!("failed to set up cgroup {group}: {}", chain(e)));
@@ -163,7 +168,11 @@ impl Container<'_> {
         let limits =
             ControllerOpt { resources, disable_oom_killer: false, oom_score_adj: None, freezer_state: None };
         manager.apply(&limits).map_err(|e| failed(&e))?;
-        // cgroup v2 has no device controller, but takes a BPF program.
+        // cgroup v2 has no device controller, but takes a BPF program. Only the host's root may load one, and only it
+        // can create device nodes.
+        if nested.is_some() {
+            return Ok(());
+        }
         let cgroups = Cgroups::detect()?;
         let rules = resources.devices().as_deref().unwrap_or_default();
         match cgroups.dir("", group).filter(|_| cgroups.is_v2() && !device_filter::allows_all(rules)) {

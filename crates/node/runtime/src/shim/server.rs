@@ -86,11 +86,13 @@ impl Shim {
         mask.thread_block().failed_to("block signals")?;
         let signals = SignalFd::with_flags(&mask, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)
             .failed_to("receive signals")?;
+        // A shim's directory is `s/ID` in the runtime's state directory.
+        let state = dir.ancestors().nth(2).unwrap_or(dir);
         Ok(Self {
             dir: dir.to_owned(),
             listener,
             signals,
-            cgroups: Cgroups::detect()?,
+            cgroups: Cgroups::of_runtime(state)?,
             pause,
             conns: BTreeMap::new(),
             next_conn: 0,
@@ -294,6 +296,7 @@ impl Shim {
             if let Some(pause) = self.pause {
                 let _ = kill(pause, Signal::SIGKILL);
             }
+            self.cgroups.kill_untracked(Pid::this().as_raw());
             loop {
                 match waitpid(None, Some(WaitPidFlag::WNOHANG | WaitPidFlag::__WALL)) {
                     Ok(WaitStatus::StillAlive) if Instant::now() < until => break,
@@ -334,9 +337,12 @@ impl Shim {
             let _ = nix::unistd::fchown(pipe, Some(nix::unistd::Uid::from_raw(start.uid)), None);
         }
         let dir = self.dir.clone();
-        let child = in_child(|to| match &start.oci_runtime {
-            Some(runtime) => external::create(runtime, &start, theirs, to, &dir),
-            None => create(&start, theirs, to, &dir),
+        let child = in_child(|to| {
+            self.cgroups.create_namespace(&start.cgroup)?;
+            match &start.oci_runtime {
+                Some(runtime) => external::create(runtime, &start, theirs, to, &dir),
+                None => create(&start, theirs, to, &dir),
+            }
         });
         match child {
             Ok((reports, pid)) => {

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use caps::{CapSet, CapsHashSet};
 use isopod_cri::v1::{ContainerConfig, LinuxContainerSecurityContext};
+use isopod_userns::UserNamespace;
 use serde_json::{Value, json};
 
 use super::StagedMount;
@@ -32,6 +33,8 @@ pub(crate) struct Node {
     pub(crate) kernel: (u32, u32),
     /// The runtime's own OOM score adjustment.
     pub(crate) oom_score: i32,
+    /// The user namespace that the runtime is root in; `None` if it is root on the host.
+    pub(crate) nested: Option<&'static UserNamespace>,
 }
 
 impl Node {
@@ -64,12 +67,19 @@ impl Node {
             seccomp: Path::new("/proc/sys/kernel/seccomp").exists(),
             kernel: crate::checks::kernel_release().1,
             oom_score: score.trim().parse().unwrap_or(0),
+            nested: isopod_userns::current(),
         })
     }
 
-    /// The OOM score adjustment closest to `wanted` that the runtime may set; lowering it needs CAP_SYS_RESOURCE.
+    /// Whether limits are set for a cgroup controller, given by its name or by that of one of its files.
+    pub(crate) fn may_use_controller(&self, name: &str) -> bool {
+        self.nested.is_none_or(|namespace| namespace.cgroup.has(name))
+    }
+
+    /// The OOM score adjustment closest to `wanted` that the runtime may set; lowering it needs CAP_SYS_RESOURCE on
+    /// the host.
     pub(crate) fn attainable_oom_score(&self, wanted: i64) -> i64 {
-        match self.capabilities.contains(&caps::Capability::CAP_SYS_RESOURCE) {
+        match self.nested.is_none() && self.capabilities.contains(&caps::Capability::CAP_SYS_RESOURCE) {
             true => wanted,
             false => wanted.max(i64::from(self.oom_score)),
         }
@@ -144,10 +154,12 @@ fn devices_below(dir: &Path, target: &str, depth: usize, found: &mut impl FnMut(
         let name = entry.file_name().to_string_lossy().into_owned();
         let Ok(kind) = entry.file_type() else { continue };
         let target = format!("{target}/{name}");
+        // LXC mounts its devices on regular files.
+        let may_be_mounted = kind.is_file() && isopod_userns::current().is_some();
         if SKIPPED.contains(&name.as_str()) {
         } else if kind.is_dir() && depth < DEPTH_MAX {
             devices_below(&entry.path(), &target, depth + 1, found);
-        } else if (kind.is_char_device() || kind.is_block_device())
+        } else if (kind.is_char_device() || kind.is_block_device() || may_be_mounted)
             && let Ok(device) = Device::at(&entry.path(), &target)
         {
             found(device);
@@ -181,6 +193,13 @@ pub(super) fn nodes(
     security: &LinuxContainerSecurityContext,
 ) -> Result<Vec<Value>, Error> {
     Ok(given(container, security)?.iter().map(Device::node).collect())
+}
+
+/// The requested devices that have another path on the node: target and source. In a user namespace the OCI runtime
+/// binds the node's device instead of creating one, and would look for it under the target's path.
+pub(super) fn renamed(container: &ContainerConfig) -> Result<Vec<(String, PathBuf)>, Error> {
+    let paths = wanted(container)?.into_iter().map(|(device, _)| (device.path, device.on_node));
+    Ok(paths.filter(|(target, source)| Path::new(target) != source).collect())
 }
 
 /// Device nodes cannot be created in a user namespace, so the host's are bind-mounted. They keep their owners, so being

@@ -84,6 +84,14 @@ pub(super) fn mounts(
         let source = own.put(source.clone(), None, true);
         add(target, bind(target, &source, &["rbind", "rprivate", access]));
     }
+    if input.node.nested.is_some() {
+        for (target, source) in super::devices::renamed(input.container)? {
+            let target = clean_target(&target)?;
+            if !(dev_is_volume && target.starts_with("/dev/")) {
+                add(&target, bind(&target, &source, &["bind", "private", "rw"]));
+            }
+        }
+    }
     for (target, source) in &input.volumes {
         // Their files belong to the pod's users on disk.
         let source = own.put(source.clone(), None, false);

@@ -16,6 +16,8 @@ pub(crate) struct Namespaces {
     pub(crate) pid: PidNamespace,
     /// Whether to create a cgroup namespace: on cgroup v2, unless privileged.
     pub(crate) new_cgroup: bool,
+    /// The cgroup namespace to join instead, on a node without cgroups.
+    pub(crate) cgroup: Option<PathBuf>,
 }
 
 /// The PID namespace of a container.
@@ -45,6 +47,7 @@ impl Namespaces {
             ("ipc", &self.ipc),
             ("uts", &self.uts),
             ("pid", &pid),
+            ("cgroup", &self.cgroup),
         ] {
             let Some(path) = path else { continue };
             let mut shown = path.clone();
@@ -57,7 +60,7 @@ impl Namespaces {
         if self.pid == PidNamespace::New {
             list.push(json!({"type": "pid"}));
         }
-        if self.new_cgroup {
+        if self.new_cgroup && self.cgroup.is_none() {
             list.push(json!({"type": "cgroup"}));
         }
         (list, staged)

@@ -11,6 +11,11 @@ const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/s
 pub(super) fn process(input: &Input<'_>, security: &LinuxContainerSecurityContext) -> Result<Value, Error> {
     let (container, image) = (input.container, input.image);
     let cwd = [&container.working_dir, &image.working_dir].into_iter().find(|dir| !dir.is_empty());
+    let groups = groups(input, security)?;
+    if let Some(namespace) = input.node.nested {
+        namespace.require_user(input.user.uid).map_err(Error::invalid)?;
+        groups.iter().try_for_each(|gid| namespace.require_group(*gid)).map_err(Error::invalid)?;
+    }
     let mut process = json!({
         "terminal": container.tty,
         "args": args(&container.command, &container.args, &image.entrypoint, &image.cmd)?,
@@ -19,7 +24,7 @@ pub(super) fn process(input: &Input<'_>, security: &LinuxContainerSecurityContex
         "user": {
             "uid": input.user.uid,
             "gid": input.user.gid,
-            "additionalGids": groups(input, security)?,
+            "additionalGids": groups,
             "umask": 0o022,
         },
         "capabilities": rights::capabilities(security, input.node)?,

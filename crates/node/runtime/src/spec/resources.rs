@@ -32,6 +32,9 @@ pub(super) fn resources(
             cpu.insert(name.to_owned(), json!(list));
         }
     }
+    cpu.retain(|name, _| {
+        node.may_use_controller(if name == "cpus" || name == "mems" { "cpuset" } else { "cpu" })
+    });
     if !cpu.is_empty() {
         out.insert("cpu".to_owned(), Value::Object(cpu));
     }
@@ -42,7 +45,7 @@ pub(super) fn resources(
     if resources.memory_swap_limit_in_bytes != 0 && node.swap_accounting {
         memory.insert("swap".to_owned(), json!(resources.memory_swap_limit_in_bytes));
     }
-    if !memory.is_empty() {
+    if !memory.is_empty() && node.may_use_controller("memory") {
         out.insert("memory".to_owned(), Value::Object(memory));
     }
     let huge: Vec<Value> = resources
@@ -60,6 +63,7 @@ pub(super) fn resources(
         // No swap: the OCI runtime would treat the difference, zero, as unset.
         unified.entry("memory.swap.max".to_owned()).or_insert_with(|| "0".to_owned());
     }
+    unified.retain(|name, _| node.may_use_controller(name));
     if !unified.is_empty() {
         out.insert("unified".to_owned(), json!(unified));
     }
@@ -90,5 +94,60 @@ pub(crate) fn limits(resources: &LinuxContainerResources, swap_accounting: bool)
         memory: resources.memory_limit_in_bytes,
         memory_swap: if swap_accounting { resources.memory_swap_limit_in_bytes } else { 0 },
         unified: resources.unified.clone(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use isopod_cri::v1::LinuxContainerConfig;
+    use isopod_userns::{Delegation, IdMap, UserNamespace};
+
+    use super::*;
+
+    fn node(delegated: Option<Delegation>) -> Node {
+        let ids = || IdMap::parse("0 100000 65536");
+        let nested =
+            delegated.map(|cgroup| &*Box::leak(Box::new(UserNamespace { uids: ids(), gids: ids(), cgroup })));
+        Node {
+            capabilities: caps::all(),
+            swap_accounting: true,
+            cgroup_v2: true,
+            hugetlb: false,
+            seccomp: true,
+            kernel: (6, 1),
+            oom_score: 100,
+            nested,
+        }
+    }
+
+    #[test]
+    fn only_a_user_namespace_leaves_out_limits() {
+        let wanted = LinuxContainerResources {
+            cpu_shares: 2,
+            cpuset_cpus: "0".to_owned(),
+            memory_limit_in_bytes: 9,
+            memory_swap_limit_in_bytes: 9,
+            ..Default::default()
+        };
+        let linux = Some(LinuxContainerConfig { resources: Some(wanted), ..Default::default() });
+        let container = ContainerConfig { linux, ..Default::default() };
+        let check = |delegated, expected: Value| {
+            let mut found = resources(&container, &Default::default(), &node(delegated)).unwrap();
+            found.as_object_mut().unwrap().remove("devices");
+            assert_eq!(found, expected);
+        };
+        let only = |controller: &str| Some(Delegation::Subtree(vec![controller.to_owned()]));
+        let (memory, unified) = (json!({"limit": 9, "swap": 9}), json!({"memory.swap.max": "0"}));
+        check(None, json!({"cpu": {"shares": 2, "cpus": "0"}, "memory": memory, "unified": unified}));
+        check(only("memory"), json!({"memory": memory, "unified": unified}));
+        check(only("cpu"), json!({"cpu": {"shares": 2}}));
+        check(Some(Delegation::Unavailable), json!({}));
+    }
+
+    #[test]
+    fn a_user_namespace_cannot_lower_the_oom_score() {
+        let nested = node(Some(Delegation::Unavailable));
+        assert_eq!([-997, 1000].map(|score| nested.attainable_oom_score(score)), [100, 1000]);
+        assert_eq!(node(None).attainable_oom_score(-997), -997);
     }
 }

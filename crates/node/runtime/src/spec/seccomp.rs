@@ -179,6 +179,7 @@ mod tests {
                 seccomp,
                 kernel: (6, 1),
                 oom_score: 0,
+                nested: None,
             };
             let security =
                 LinuxContainerSecurityContext { seccomp_profile_path: path.into(), ..Default::default() };

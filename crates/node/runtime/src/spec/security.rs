@@ -100,6 +100,7 @@ mod tests {
             seccomp: true,
             kernel: (6, 1),
             oom_score: 0,
+            nested: None,
         };
         let check = |add: &[&str], drop: &[&str], count: usize, has: &[Capability]| {
             let list = |names: &[&str]| names.iter().map(|n| (*n).to_owned()).collect::<Vec<_>>();

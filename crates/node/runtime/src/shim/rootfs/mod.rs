@@ -23,6 +23,7 @@
 mod devices;
 mod mounts;
 mod options;
+mod restricted;
 mod root;
 
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -75,11 +76,11 @@ impl<'a> Rootfs<'a> {
         mount(NONE, path, NONE, flags | MsFlags::MS_REC, NONE)
             .what(|| format!("stop mount propagation from {}", path.display()))?;
         let mut root = Root::bind(rootfs.path())?;
-        let mut namespaces = linux.namespaces().iter().flatten();
-        let has_cgroup_namespace = namespaces.any(|namespace| namespace.typ() == LinuxNamespaceType::Cgroup);
+        let namespaces: Vec<LinuxNamespaceType> =
+            linux.namespaces().iter().flatten().map(|namespace| namespace.typ()).collect();
         let mounts = spec.mounts().as_deref().unwrap_or_default();
         for wanted in mounts {
-            mounts::mount(&mut root, wanted, has_cgroup_namespace)?;
+            mounts::mount(&mut root, wanted, &namespaces)?;
         }
         let dev_is_volume = mounts.iter().any(|m| m.destination() == Path::new("/dev") && mounts::is_bind(m));
         devices::create(&root, linux.devices().as_deref().unwrap_or_default(), dev_is_volume)?;

@@ -4,12 +4,13 @@
 use std::os::fd::OwnedFd;
 use std::path::Path;
 
-use libcontainer::oci_spec::runtime::Mount;
+use libcontainer::oci_spec::runtime::{LinuxNamespaceType, Mount};
 use nix::libc;
 use nix::mount::MsFlags;
 use nix::sys::statfs::{PROC_SUPER_MAGIC, fstatfs};
 
 use super::options::Options;
+use super::restricted;
 use super::root::{Kind, Root, is_dir, open_path};
 use crate::error::{Context, Error};
 use crate::trees::{self, Depth};
@@ -41,8 +42,9 @@ fn options_of(mount: &Mount) -> Options<'_> {
     Options::parse(mount.options().as_deref().unwrap_or_default())
 }
 
-/// Makes a mount, and its mount point if that is missing.
-pub(super) fn mount(root: &mut Root, mount: &Mount, has_cgroup_namespace: bool) -> Result<(), Error> {
+/// Makes a mount, and its mount point if that is missing. `namespaces` are those that the container does not share with
+/// the node.
+pub(super) fn mount(root: &mut Root, mount: &Mount, namespaces: &[LinuxNamespaceType]) -> Result<(), Error> {
     let options = options_of(mount);
     let (source, destination) = (mount.source().as_deref().unwrap_or(Path::new("none")), mount.destination());
     let what = || format!("mount {} at {}", source.display(), destination.display());
@@ -53,7 +55,9 @@ pub(super) fn mount(root: &mut Root, mount: &Mount, has_cgroup_namespace: bool) 
     let tree = match (options.bind, filesystem) {
         (Some(depth), _) => bind(source, depth, &options),
         // On cgroup v1 the spec has a bind mount for each controller instead.
-        (None, "cgroup") if has_cgroup_namespace => create("cgroup2", source, &options),
+        (None, "cgroup") if namespaces.contains(&LinuxNamespaceType::Cgroup) => {
+            create("cgroup2", source, &options)
+        }
         (None, "cgroup") => {
             let private = Some(MsFlags::MS_PRIVATE | MsFlags::MS_REC);
             bind(
@@ -62,7 +66,15 @@ pub(super) fn mount(root: &mut Root, mount: &Mount, has_cgroup_namespace: bool) 
                 &Options { propagation: private, ..options_of(mount) },
             )
         }
-        (None, _) => create(filesystem, source, &options),
+        (None, _) => match create(filesystem, source, &options) {
+            Err(nix::Error::EPERM) if isopod_userns::current().is_some() => {
+                let has_pid_namespace = namespaces.contains(&LinuxNamespaceType::Pid);
+                let again =
+                    |attributes| create(filesystem, source, &Options { attributes, ..options_of(mount) });
+                restricted::substitute(filesystem, options.attributes, has_pid_namespace, &again)
+            }
+            created => created,
+        },
     }
     .what(what)?;
     let kind = if is_dir(&tree).what(what)? { Kind::Directory } else { Kind::File };
