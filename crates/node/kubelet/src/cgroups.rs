@@ -20,6 +20,7 @@ use std::time::Duration;
 use isopod_kubelet_core::cgroup::{self, Limits};
 use isopod_kubelet_core::resources::{self, Amounts};
 use isopod_kubelet_core::{huge_pages, reserve};
+use isopod_userns::Delegation;
 use k8s_openapi::api::core::v1::Pod;
 
 pub(crate) use gauges::{CgroupUsage, Gauges};
@@ -40,6 +41,8 @@ enum Layout {
     /// Root directory by controller. Several controllers may share a directory.
     V1(BTreeMap<&'static str, PathBuf>),
     V2(PathBuf),
+    /// The node runs in a user namespace to which no cgroup is delegated.
+    Unavailable,
 }
 
 /// The cgroups that this kubelet manages.
@@ -62,7 +65,9 @@ impl Cgroups {
     /// Detects the cgroup layout. `base` is the parent of the kubelet's cgroups.
     pub(crate) fn detect(base: &str, pids: i64, cpu_period: Option<Duration>) -> Self {
         let root = Path::new(ROOT);
-        let layout = if root.join("cgroup.controllers").exists() {
+        let layout = if isopod_userns::current().is_some_and(|own| own.cgroup == Delegation::Unavailable) {
+            Layout::Unavailable
+        } else if root.join("cgroup.controllers").exists() {
             Layout::V2(root.to_owned())
         } else {
             // systemd leaves an empty directory for a controller that it cannot mount.
@@ -131,6 +136,7 @@ impl Cgroups {
                 entries.filter(|e| e.file_type().is_ok_and(|kind| kind.is_dir())).map(|e| e.path()).collect()
             }
             Layout::V2(root) => vec![root.clone()],
+            Layout::Unavailable => Vec::new(),
         };
         roots.iter().map(|root| root.join(path.trim_start_matches('/'))).collect()
     }
@@ -145,6 +151,7 @@ impl Cgroups {
         match &self.layout {
             Layout::V1(roots) => roots.iter().map(|(c, p)| (*c, p.join(relative))).collect(),
             Layout::V2(root) => vec![("unified", root.join(relative))],
+            Layout::Unavailable => Vec::new(),
         }
     }
 
@@ -413,6 +420,9 @@ fn hold(dirs: Vec<(&'static str, PathBuf)>, amounts: &Amounts) -> io::Result<()>
 }
 
 fn put(dir: &Path, file: &str, value: &str) -> io::Result<()> {
+    if !isopod_userns::may_use_controller(file) {
+        return Ok(());
+    }
     let path = dir.join(file);
     match fs::write(&path, value) {
         // Without the controller the limit is not enforced, but the pod still runs.

@@ -138,10 +138,10 @@ fn apparmor(pod: &Pod, c: &Container) -> Option<v1::SecurityProfile> {
     Some(v1::SecurityProfile { profile_type: kind as i32, localhost_ref })
 }
 
-/// Whether AppArmor is enabled on this machine.
+/// Whether AppArmor is enabled on this machine, and the node may use it.
 pub(crate) fn has_apparmor() -> bool {
     let enabled = std::fs::read("/sys/module/apparmor/parameters/enabled");
-    enabled.is_ok_and(|answer| answer.starts_with(b"Y"))
+    enabled.is_ok_and(|answer| answer.starts_with(b"Y")) && !isopod_userns::denies_apparmor()
 }
 
 fn groups(pod: &Pod) -> (Vec<i64>, i32) {

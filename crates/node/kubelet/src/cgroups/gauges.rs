@@ -49,6 +49,7 @@ impl Gauge {
                 (accounts.join(path.trim_start_matches('/')).join("cpuacct.usage"), "memory.usage_in_bytes")
             }
             Layout::V2(_) => (memory.join("cpu.stat"), "memory.current"),
+            Layout::Unavailable => return None,
         };
         Some(Gauge {
             is_v2,

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use isopod_kubelet_core::reserve::{self, PIDS};
 use isopod_kubelet_core::resources::Amounts;
+use isopod_userns::Delegation;
 
 use super::facts;
 use crate::Error;
@@ -15,10 +16,17 @@ use crate::kubelet::Kubelet;
 /// How often the limits of the `kubepods` cgroup are reconciled.
 const LOOK: Duration = Duration::from_secs(60);
 const FAILED: &str = "FailedNodeAllocatableEnforcement";
+const NOT_ENFORCED: &str = "LimitsNotEnforced";
 const DONE: &str = "NodeAllocatableEnforced";
 
 /// Validates the reservations against the machine's capacity.
 pub(crate) fn check(config: &Config) -> Result<(), Error> {
+    let pins = config.placing.cpus.is_some() || config.placing.memory.is_some();
+    if pins && !isopod_userns::may_use_controller("cpuset") {
+        let text = "the static CPU and memory manager policies need the cpuset cgroup controller, which is not \
+                    delegated to the node's user namespace";
+        return Err(Error::Config(text.to_owned()));
+    }
     let capacity = facts::capacity(config);
     let online = facts::online_cpus();
     if !config.reserve.cpus.is_within(&online) {
@@ -64,6 +72,16 @@ fn for_pods(config: &Config) -> Amounts {
 /// Enforces node allocatable on the `kubepods` cgroup, and follows changes of capacity. If usage is above the limit, it
 /// retries until eviction has reduced it.
 pub(crate) async fn hold_pods(kubelet: Arc<Kubelet>) {
+    if let Some(namespace) = isopod_userns::current() {
+        tracing::info!(users = %namespace.uids, groups = %namespace.gids, "running in a user namespace");
+        if let Some(warning) = namespace.cgroup.warning() {
+            tracing::warn!("{warning}");
+            kubelet.node_event(true, NOT_ENFORCED, warning);
+        }
+        if namespace.cgroup == Delegation::Unavailable {
+            return;
+        }
+    }
     let mut held = None;
     loop {
         let amounts = for_pods(&kubelet.config);

@@ -148,6 +148,8 @@ pub(crate) enum Error {
     #[error(transparent)]
     ApplyFsGroup(io::Error),
     #[error(transparent)]
+    UnmappedId(#[from] isopod_userns::UnmappedId),
+    #[error(transparent)]
     TranslateInline(Untranslatable),
     #[error(transparent)]
     ReadObject(#[from] ReadError),

@@ -49,6 +49,9 @@ pub(super) async fn set_up(
     } else {
         return Err(Error::NoPlugin(v.name.clone()));
     };
+    if let Some(namespace) = isopod_userns::current() {
+        made.payload.values().filter_map(|file| file.uid).try_for_each(|uid| namespace.require_user(uid))?;
+    }
     let path = place(dir, plugin, &v.name);
     fs::create_dir_all(&path).map_err(FsError::prepare(&path))?;
     if on_tmpfs {

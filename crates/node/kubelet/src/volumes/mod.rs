@@ -206,6 +206,9 @@ async fn one(
     if let Some(h) = &v.host_path {
         return host(cx, &h.path, h.type_.as_deref(), ending).await.map(at).map_err(failed);
     }
+    if let Some((namespace, gid)) = isopod_userns::current().zip(ownership::fs_group(pod)) {
+        namespace.require_group(gid).map_err(|error| failed(error.into()))?;
+    }
     if let Some(source) = &v.csi {
         let read_only = source.read_only == Some(true);
         let wanted =
