@@ -29,8 +29,8 @@ fn disk(out: &mut Observations, disk: Disk, [room, files]: [Signal; 2]) {
 pub(super) async fn observe(kubelet: &Kubelet) -> (Observations, Disks) {
     let mut out = Observations::new();
     // Available memory, as the kernel's working set accounting has it.
-    if let (Some(free), Some(all)) = (facts::meminfo("MemAvailable"), facts::meminfo("MemTotal")) {
-        out.insert(Signal::MemoryAvailable, seen(free, all));
+    if let Some(memory) = facts::memory() {
+        out.insert(Signal::MemoryAvailable, seen(memory.available, memory.capacity));
     }
     if let Some((limit, used)) = kubelet.cgroups.memory_of_pods() {
         out.insert(Signal::AllocatableMemoryAvailable, seen(limit.saturating_sub(used), limit));

@@ -10,6 +10,7 @@ use isopod_kubelet_core::resources::Amounts;
 use k8s_openapi::api::core::v1::{DaemonEndpoint, NodeDaemonEndpoints, NodeSwapStatus, NodeSystemInfo};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
+use super::outer_cgroup::OuterCgroup;
 use crate::config::Config;
 
 /// The version that the node reports: the Kubernetes version with an isopod build suffix.
@@ -31,6 +32,41 @@ pub(crate) fn meminfos<const N: usize>(keys: [&str; N]) -> [Option<u64>; N] {
         let line = table.lines().find(|l| l.split(':').next() == Some(key))?;
         let kib: u64 = line.split_whitespace().nth(1)?.parse().ok()?;
         Some(kib * 1024)
+    })
+}
+
+/// The node's memory in bytes: the host's, or that of the node's container if it has a limit.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Memory {
+    pub(crate) capacity: u64,
+    /// What can still be allocated. A host that runs out leaves a container less than its limit.
+    pub(crate) available: u64,
+    /// Memory in use, with page cache.
+    pub(crate) usage: u64,
+    pub(crate) working_set: u64,
+    /// Anonymous memory.
+    pub(crate) rss: u64,
+}
+
+/// `None` if /proc/meminfo cannot be read.
+pub(crate) fn memory() -> Option<Memory> {
+    let [total, available, free, rss] = meminfos(["MemTotal", "MemAvailable", "MemFree", "AnonPages"]);
+    let (total, available) = (total?, available?);
+    Some(match OuterCgroup::of_node().memory(total) {
+        Some(own) => Memory {
+            capacity: own.limit,
+            available: own.limit.saturating_sub(own.working_set).min(available),
+            usage: own.usage,
+            working_set: own.working_set,
+            rss: own.rss,
+        },
+        None => Memory {
+            capacity: total,
+            available,
+            usage: total.saturating_sub(free.unwrap_or(0)),
+            working_set: total.saturating_sub(available),
+            rss: rss.unwrap_or(0),
+        },
     })
 }
 
@@ -57,8 +93,12 @@ pub(crate) fn disk(path: &Path) -> Disk {
     }
 }
 
-/// The online CPUs.
+/// The online CPUs that the node may use.
 pub(crate) fn online_cpus() -> CpuSet {
+    OuterCgroup::of_node().cpus(host_cpus())
+}
+
+fn host_cpus() -> CpuSet {
     let online: CpuSet = text("/sys/devices/system/cpu/online").parse().unwrap_or_default();
     let count = || std::thread::available_parallelism().map_or(1, |n| n.get());
     if online.is_empty() { (0..u32::try_from(count()).unwrap_or(1)).collect() } else { online }
@@ -66,6 +106,17 @@ pub(crate) fn online_cpus() -> CpuSet {
 
 fn cpus() -> u64 {
     online_cpus().len() as u64
+}
+
+/// The node's CPU capacity in millicores.
+fn cpu_milli() -> u64 {
+    OuterCgroup::of_node().cpu_quota_milli().unwrap_or(u64::MAX).min(cpus() * 1000)
+}
+
+/// The cumulative CPU time of the node's container in nanoseconds, if it has less CPU than the host.
+pub(crate) fn limited_cpu_nanos() -> Option<u64> {
+    let is_limited = cpu_milli() < host_cpus().len() as u64 * 1000;
+    is_limited.then(|| OuterCgroup::of_node().cpu_nanos()).flatten()
 }
 
 /// The sysfs directory of the machine's huge pages.
@@ -100,12 +151,12 @@ pub(crate) fn pids_max() -> Option<u64> {
     files.iter().filter_map(|file| text(file).parse().ok()).min()
 }
 
-/// The machine's capacity.
+/// The node's capacity.
 pub(crate) fn capacity(config: &Config) -> Amounts {
     let number = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
     let mut out = huge_pages_of(Path::new(HUGE_PAGES));
-    out.insert("cpu".to_owned(), number(cpus() * 1000));
-    out.insert("memory".to_owned(), number(meminfo("MemTotal").unwrap_or(0)));
+    out.insert("cpu".to_owned(), number(cpu_milli()));
+    out.insert("memory".to_owned(), number(memory().unwrap_or_default().capacity));
     out.insert("ephemeral-storage".to_owned(), number(disk(&config.data_dir).capacity / 1024 * 1024));
     let by_cores = Some(number(cpus()) * i64::from(config.pods_per_core)).filter(|pods| *pods > 0);
     out.insert("pods".to_owned(), by_cores.unwrap_or(i64::MAX).min(i64::from(config.max_pods)));

@@ -30,18 +30,19 @@ pub(super) struct NodeUse {
     pub(super) memory_usage: u64,
     pub(super) memory_available: u64,
     pub(super) working_set: u64,
+    rss: u64,
 }
 
 pub(super) fn node_use(now: Timestamp) -> NodeUse {
-    let cpu_nanos = cpu_nanos();
-    let [total, free, available] =
-        facts::meminfos(["MemTotal", "MemFree", "MemAvailable"]).map(Option::unwrap_or_default);
+    let cpu_nanos = facts::limited_cpu_nanos().unwrap_or_else(cpu_nanos);
+    let memory = facts::memory().unwrap_or_default();
     NodeUse {
         cpu_nanos,
         cpu_rate: system_containers::cpu_rate("node", now, cpu_nanos),
-        memory_usage: total.saturating_sub(free),
-        memory_available: available,
-        working_set: total.saturating_sub(available),
+        memory_usage: memory.usage,
+        memory_available: memory.available,
+        working_set: memory.working_set,
+        rss: memory.rss,
     }
 }
 
@@ -329,8 +330,7 @@ pub(super) async fn summary(kubelet: &Arc<Kubelet>, brief: bool) -> Response<Bod
 
 fn node(kubelet: &Kubelet, now: Timestamp, node_disk: &facts::Disk, image_disk: &facts::Disk) -> Value {
     let usage = node_use(now);
-    let [swap_total, swap_free, rss] =
-        facts::meminfos(["SwapTotal", "SwapFree", "AnonPages"]).map(Option::unwrap_or_default);
+    let [swap_total, swap_free] = facts::meminfos(["SwapTotal", "SwapFree"]).map(Option::unwrap_or_default);
     let vmstat = fs::read_to_string("/proc/vmstat").unwrap_or_default();
     let [faults, major_faults] = ["pgfault ", "pgmajfault "]
         .map(|key| vmstat.lines().find_map(|line| line.strip_prefix(key)?.parse::<u64>().ok()));
@@ -347,7 +347,7 @@ fn node(kubelet: &Kubelet, now: Timestamp, node_disk: &facts::Disk, image_disk: 
             "availableBytes": usage.memory_available,
             "usageBytes": usage.memory_usage,
             "workingSetBytes": usage.working_set,
-            "rssBytes": rss,
+            "rssBytes": usage.rss,
             "pageFaults": faults,
             "majorPageFaults": major_faults,
         },
