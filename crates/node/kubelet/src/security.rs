@@ -141,7 +141,11 @@ fn apparmor(pod: &Pod, c: &Container) -> Option<v1::SecurityProfile> {
 /// Whether AppArmor is enabled on this machine, and the node may use it.
 pub(crate) fn has_apparmor() -> bool {
     let enabled = std::fs::read("/sys/module/apparmor/parameters/enabled");
-    enabled.is_ok_and(|answer| answer.starts_with(b"Y")) && !isopod_userns::denies_apparmor()
+    // A container has no securityfs, without which the runtime applies no profile.
+    let has_securityfs = Path::new("/sys/kernel/security/apparmor").exists();
+    enabled.is_ok_and(|answer| answer.starts_with(b"Y"))
+        && has_securityfs
+        && !isopod_userns::denies_apparmor()
 }
 
 fn groups(pod: &Pod) -> (Vec<i64>, i32) {
