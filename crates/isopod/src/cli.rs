@@ -42,6 +42,8 @@ pub(crate) enum Command {
     NodeFiles(crate::parts::node_files::NodeFilesArgs),
     /// List and renew this server's certificates, and rotate the cluster's CAs
     Certificate(crate::certificates::command::CertificateArgs),
+    /// Print the admin kubeconfig, for use outside this machine or container
+    Kubeconfig(crate::kubeconfig::KubeconfigArgs),
     /// Create, list and delete join tokens for agents and servers
     Token(crate::cluster::token_command::TokenArgs),
     /// List the servers of an HA cluster, and remove one

@@ -17,12 +17,14 @@ mod cluster;
 mod cluster_info;
 mod config;
 mod console;
+mod container;
 mod control_plane;
 mod data_dir;
 mod demo;
 mod flag_file;
 mod flags;
 mod image;
+mod kubeconfig;
 mod lifecycle;
 mod manual;
 mod node_ip;
@@ -148,6 +150,7 @@ async fn run(command: Command) -> Result<()> {
         Command::Demo(args) => demo::run(args).await,
         Command::NodeFiles(args) => parts::node_files::run(args),
         Command::Certificate(args) => certificates::command::run(args).await,
+        Command::Kubeconfig(args) => kubeconfig::run(args).await,
         Command::Token(args) => cluster::token_command::run(args).await,
         Command::Member(args) => cluster::member_command::run(args).await,
         Command::User(args) => cluster::user_command::run(args).await,
@@ -219,6 +222,7 @@ fn main() -> ExitCode {
     let started = with_config_file(cli.command, &mut translated.notes).and_then(|command| {
         log_to_stderr(&log_filter(&command))?;
         translated.notes.iter().for_each(|note| tracing::warn!("{note}"));
+        container::enter(&command)?;
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
         // `status` keeps its deadline also if a DNS lookup hangs.
         let left_over =

@@ -61,6 +61,14 @@ pub(crate) async fn run(flags: ParsedFlags<ServerArgs>) -> Result<()> {
         warn!(error = format!("{error:#}"), "failed to record the node name and CIDRs");
     }
     upgrades.follow(plane.admin_client(), &shutdown);
+    if let Some(file) = config.flags.write_node_token.clone() {
+        crate::cluster::token_file::write_token(
+            file,
+            plane.admin_client(),
+            config.data_dir.clone(),
+            &shutdown,
+        );
+    }
     process::say_ready();
     let failed = tokio::select! {
         signal = &mut stop => {

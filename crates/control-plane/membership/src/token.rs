@@ -20,7 +20,8 @@ const LETTERS: &[u8; 36] = b"abcdefghijklmnopqrstuvwxyz0123456789";
 #[derive(Clone, PartialEq, Eq)]
 pub struct Token {
     authority: [u8; 32],
-    pub(crate) id: String,
+    /// The public part, which names the token.
+    pub id: String,
     secret: String,
 }
 

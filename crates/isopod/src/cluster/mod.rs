@@ -2,6 +2,7 @@
 
 pub(crate) mod member_command;
 pub(crate) mod token_command;
+pub(crate) mod token_file;
 pub(crate) mod user_command;
 
 use crate::config::{Config, list};

@@ -41,6 +41,9 @@ pub(crate) struct ServerArgs {
     /// Path to write the admin kubeconfig to, with mode 0600 [default: <data-dir>/admin.kubeconfig]
     #[arg(long, value_name = "FILE", help_heading = "API server")]
     pub(crate) write_kubeconfig: Option<PathBuf>,
+    /// At each start, write a join token for agents to this file, with mode 0600; the token expires after an hour
+    #[arg(long, value_name = "FILE", help_heading = "API server")]
+    pub(crate) write_node_token: Option<PathBuf>,
     /// Additional hostnames and IP addresses (Subject Alternative Names) for the API server's certificate
     #[arg(long, value_delimiter = ',', value_name = "LIST", help_heading = "API server")]
     pub(crate) tls_san: Vec<String>,

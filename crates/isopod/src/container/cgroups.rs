@@ -1,0 +1,133 @@
+//! Makes the container's cgroup look like the root cgroup of a host.
+//!
+//! Invariant: pods are created below the container's cgroup. They then count against its limits, and several nodes on one
+//! host do not share `/kubepods`.
+
+use super::mount_table::{self, MountEntry};
+use super::mounts::set_propagation;
+use crate::process::pause;
+use anyhow::{Context, Result};
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::sched::{CloneFlags, unshare};
+use nix::unistd::{AccessFlags, access};
+use std::fs;
+use std::io::ErrorKind;
+use std::path::Path;
+use std::time::Duration;
+
+const ROOT: &str = "/sys/fs/cgroup";
+/// The cgroup v2 leaf for the container's own processes. Engines put `docker exec` there too, with PID 1.
+const LEAF: &str = "init";
+/// Attempts to empty the root cgroup, which `docker exec` may enter at any time.
+const MOVE_ATTEMPTS: u32 = 200;
+
+pub(super) fn prepare() -> Result<()> {
+    let own = fs::read_to_string("/proc/self/cgroup").context("failed to read /proc/self/cgroup")?;
+    // Engines use the host's cgroup namespace on cgroup v1, and with --cgroupns=host.
+    if own.lines().any(|line| !line.ends_with(":/")) {
+        unshare(CloneFlags::CLONE_NEWCGROUP).context("failed to create a cgroup namespace")?;
+    }
+    let table = mount_table::read()?;
+    let foreign: Vec<&MountEntry> = table.iter().filter(|entry| needs_remount(entry)).collect();
+    if !foreign.is_empty() {
+        // If these are shared volumes, unmounting would propagate to the host.
+        set_propagation(Path::new("/sys"), MsFlags::MS_PRIVATE)?;
+        set_propagation(Path::new(ROOT), MsFlags::MS_PRIVATE | MsFlags::MS_REC)?;
+    }
+    for entry in foreign {
+        let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
+        let (fs_type, options) = (Some(entry.fs_type.as_str()), hierarchy_options(entry, &own));
+        umount2(&entry.point, MntFlags::MNT_DETACH)
+            .and_then(|()| mount(fs_type, &entry.point, fs_type, flags, Some(options.as_str())))
+            .with_context(|| format!("failed to mount {} again", entry.point.display()))?;
+    }
+    // Only cgroup v2 has the file, and not in the host's root, which may have both processes and controllers.
+    if Path::new(ROOT).join("cgroup.type").exists() {
+        delegate(Path::new(ROOT))?;
+    }
+    Ok(())
+}
+
+/// For a container that was not started from the image, such as LXC without systemd: empties its root cgroup if this process
+/// is in it. Pods could have no limits otherwise.
+pub(super) fn leave_root() {
+    let root = Path::new(ROOT);
+    let is_in_root =
+        || fs::read_to_string("/proc/self/cgroup").is_ok_and(|own| own.lines().any(|line| line == "0::/"));
+    if root.join("cgroup.type").exists()
+        && access(&root.join("cgroup.subtree_control"), AccessFlags::W_OK).is_ok()
+        && is_in_root()
+        && let Err(error) = delegate(root)
+    {
+        tracing::warn!(error = format!("{error:#}"), "failed to move processes out of the root cgroup");
+    }
+}
+
+/// Whether a mount shows another cgroup than the root of the cgroup namespace, or cannot be written.
+fn needs_remount(entry: &MountEntry) -> bool {
+    ["cgroup", "cgroup2"].contains(&entry.fs_type.as_str())
+        && entry.point.starts_with(ROOT)
+        && (entry.root != "/" || entry.is_read_only)
+}
+
+/// The mount options that select the same hierarchy. `own` is the text of `/proc/self/cgroup`.
+fn hierarchy_options(entry: &MountEntry, own: &str) -> String {
+    let is_mounted = |list: &&str| list.split(',').all(|name| entry.options.split(',').any(|o| o == name));
+    match own.lines().filter_map(|line| line.split(':').nth(1)).find(is_mounted) {
+        Some(name) if name.starts_with("name=") => format!("none,{name}"),
+        controllers => controllers.unwrap_or_default().to_owned(),
+    }
+}
+
+/// Moves all processes into a leaf and enables the controllers, which cgroup v2 allows only in a cgroup without processes.
+fn delegate(root: &Path) -> Result<()> {
+    let leaf = root.join(LEAF);
+    fs::create_dir_all(&leaf).with_context(|| format!("failed to create {}", leaf.display()))?;
+    let read =
+        |name: &str| fs::read_to_string(root.join(name)).with_context(|| format!("failed to read {name}"));
+    // In one write: with processes left, `cpu` alone would succeed and make the subtree unusable for `memory`.
+    let controllers: Vec<String> =
+        read("cgroup.controllers")?.split_whitespace().map(|name| format!("+{name}")).collect();
+    let mut attempts = 0;
+    loop {
+        for pid in read("cgroup.procs")?.lines() {
+            // It may have exited. If it stays, the next write fails.
+            let _ = fs::write(leaf.join("cgroup.procs"), pid);
+        }
+        attempts += 1;
+        match fs::write(root.join("cgroup.subtree_control"), controllers.join(" ")) {
+            Err(error) if error.kind() == ErrorKind::ResourceBusy && attempts < MOVE_ATTEMPTS => {
+                pause(Duration::from_millis(10));
+            }
+            written => return written.context("failed to enable the cgroup controllers"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hierarchies_that_show_the_host_are_mounted_again() {
+        let own = "3:name=systemd:/docker/a\n2:cpuset:/docker/a\n1:cpu,cpuacct:/docker/a\n0::/docker/a\n";
+        for (mount, filesystem, wanted) in [
+            ("/ /sys/fs/cgroup rw", "cgroup2 cgroup rw,nsdelegate", None),
+            ("/ /sys/fs/cgroup ro", "cgroup2 cgroup rw,nsdelegate", Some("")),
+            ("/../.. /sys/fs/cgroup rw", "cgroup2 cgroup rw,nsdelegate", Some("")),
+            ("/../.. /host/cgroup rw", "cgroup2 cgroup rw", None),
+            ("/ /sys/fs/cgroup ro", "tmpfs tmpfs ro,mode=755", None),
+            ("/ /sys/fs/cgroup/cpuset rw", "cgroup cgroup rw,cpuset", None),
+            ("/../.. /sys/fs/cgroup/cpu,cpuacct rw", "cgroup cgroup rw,cpu,cpuacct", Some("cpu,cpuacct")),
+            (
+                "/../.. /sys/fs/cgroup/systemd rw",
+                "cgroup cgroup rw,xattr,name=systemd",
+                Some("none,name=systemd"),
+            ),
+        ] {
+            let entry = &mount_table::parse(&format!("2 1 0:1 {mount} - {filesystem}"))[0];
+            let options = needs_remount(entry).then(|| hierarchy_options(entry, own));
+            assert_eq!(options.as_deref(), wanted, "{mount}");
+        }
+    }
+}
