@@ -14,6 +14,7 @@ mod compat;
 mod configuration;
 mod console;
 mod console_views;
+mod container;
 mod control_plane;
 mod csi;
 mod custom_resources;

@@ -10,6 +10,7 @@ use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 
 mod apart;
+mod container;
 mod firewall;
 mod nfs;
 mod package;
