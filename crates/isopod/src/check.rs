@@ -114,7 +114,8 @@ pub(crate) fn has_built_in_network(config: &Config) -> bool {
 async fn node_findings(config: &Config) -> Result<Vec<Finding>> {
     use isopod_runtime::Level;
     let root = config.data_dir.join(crate::data_dir::RUNTIME);
-    let runtime = tokio::task::spawn_blocking(move || isopod_runtime::checks(&root));
+    let snapshotter = config.flags.node.runtime.snapshotter();
+    let runtime = tokio::task::spawn_blocking(move || isopod_runtime::checks(&root, snapshotter));
     let (runtime, network, proxy) = tokio::join!(runtime, isopod_network::check(), proxy_mode(config));
     let runtime =
         runtime.context("failed to check the container runtime")?.into_iter().map(|check| Finding {

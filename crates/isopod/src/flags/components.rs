@@ -3,6 +3,7 @@
 use super::Switch;
 use anyhow::{Result, ensure};
 use clap::Args;
+use isopod_runtime::Snapshotter;
 use std::path::{Path, PathBuf};
 
 /// Socket of the built-in runtime, below the run directory.
@@ -18,6 +19,16 @@ pub(crate) struct RuntimeFlags {
     /// CRI socket of the image service [default: --container-runtime-endpoint]
     #[arg(long, value_name = "URL", help_heading = "Container runtime")]
     image_service_endpoint: Option<String>,
+    /// How the built-in runtime builds root filesystems: overlayfs, native to copy the image for each container, or
+    /// auto for overlayfs if the data directory supports it
+    #[arg(
+        long,
+        default_value = "auto",
+        value_parser = ["auto", "overlayfs", "native"],
+        value_name = "NAME",
+        help_heading = "Container runtime"
+    )]
+    snapshotter: String,
 }
 
 /// The sockets of an external container runtime.
@@ -47,7 +58,22 @@ impl RuntimeFlags {
             let is_valid = endpoint.is_empty() || socket(endpoint).is_absolute();
             ensure!(is_valid, "--{flag}: CRI endpoint {endpoint:?} is not unix:///path");
         }
+        let is_built_in =
+            runtime.as_deref().is_none_or(|url| url.is_empty() || socket(url).ends_with(CRI_SOCKET));
+        ensure!(
+            is_built_in || self.snapshotter() == Snapshotter::Auto,
+            "--snapshotter applies only to the built-in runtime, not to --container-runtime-endpoint"
+        );
         Ok(())
+    }
+
+    /// The snapshotter of the built-in runtime.
+    pub(crate) fn snapshotter(&self) -> Snapshotter {
+        match self.snapshotter.as_str() {
+            "overlayfs" => Snapshotter::Overlayfs,
+            "native" => Snapshotter::Native,
+            _ => Snapshotter::Auto,
+        }
     }
 
     /// The external runtime; `None` for the built-in one, which may also be named by its socket in `run_dir`.
@@ -78,6 +104,18 @@ pub(crate) struct ComponentFlags {
 mod tests {
     use super::*;
     use crate::flags::tests::parse;
+
+    #[test]
+    fn only_the_built_in_runtime_has_a_snapshotter() {
+        let read = |line: &[&str]| {
+            let flags = parse::<RuntimeFlags>(line).args;
+            flags.check().ok().map(|()| flags.snapshotter())
+        };
+        assert_eq!(read(&[]), Some(Snapshotter::Auto));
+        assert_eq!(read(&["--snapshotter=native"]), Some(Snapshotter::Native));
+        assert_eq!(read(&["--snapshotter=overlayfs"]), Some(Snapshotter::Overlayfs));
+        assert_eq!(read(&["--snapshotter=native", "--container-runtime-endpoint=/run/crio.sock"]), None);
+    }
 
     #[test]
     fn the_built_in_runtime_is_the_default_and_has_a_socket_too() {

@@ -80,7 +80,23 @@ pub(crate) fn is_of_file(name: &[u8]) -> bool {
     name.starts_with(b"user.") || name == b"security.capability"
 }
 
-/// Copies the xattrs that [`is_of_file`] allows. User attributes are skipped if the filesystem does not support them.
+/// Sets an xattr of an image's file, unless the filesystem cannot store it, as NFS cannot. The file still works, but a
+/// program without its capabilities may not, so that is logged.
+pub(crate) fn set_if_supported(file: &impl AsRawFd, name: &[u8], value: &[u8]) -> Result<()> {
+    match set(file, name, value) {
+        Err(e) if e.raw_os_error() == Some(libc::ENOTSUP) => {
+            if !name.starts_with(b"user.") {
+                let file =
+                    std::fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd())).unwrap_or_default();
+                tracing::warn!(?file, "dropping file capabilities, which the filesystem cannot store");
+            }
+            Ok(())
+        }
+        other => other,
+    }
+}
+
+/// Copies the xattrs that [`is_of_file`] allows and the filesystem supports.
 pub(crate) fn copy(from: &impl AsRawFd, to: &impl AsRawFd) -> Result<()> {
     let mut names = vec![0u8; BYTES_MAX];
     // SAFETY: the descriptor is open, and the length passed is that of the buffer.
@@ -92,10 +108,7 @@ pub(crate) fn copy(from: &impl AsRawFd, to: &impl AsRawFd) -> Result<()> {
             continue;
         }
         let Some(value) = get_open(from, name)? else { continue };
-        match set(to, name.to_bytes(), &value) {
-            Err(e) if e.raw_os_error() == Some(libc::ENOTSUP) && name.to_bytes().starts_with(b"user.") => {}
-            other => other?,
-        }
+        set_if_supported(to, name.to_bytes(), &value)?;
     }
     Ok(())
 }

@@ -2,19 +2,16 @@
 
 mod boot;
 mod nested;
+mod snapshotter;
 
-use std::fs::File;
-use std::os::fd::AsRawFd;
 use std::path::Path;
 
-use nix::mount::{MsFlags, mount};
 use nix::unistd::geteuid;
 
 use crate::apparmor::AppArmor;
 use crate::cgroup::Cgroups;
-use crate::error::{Context, Error};
 use crate::selinux;
-use crate::snapshot::unmount;
+use crate::snapshotter::Snapshotter;
 
 /// The outcome of a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,13 +48,13 @@ impl Check {
 }
 
 /// Checks the host for a runtime that will store its data in `root`.
-pub fn checks(root: &Path) -> Vec<Check> {
+pub fn checks(root: &Path, wanted: Snapshotter) -> Vec<Check> {
     vec![
         privileges(),
         kernel(),
         cgroups(),
         namespaces(),
-        overlayfs(root),
+        snapshotter::check(root, wanted),
         user_namespaces(root),
         seccomp(),
         apparmor(),
@@ -153,36 +150,6 @@ fn namespaces() -> Check {
             Level::Missing,
             format!("the kernel has no {} namespaces", missing.join(", ")),
             "use a kernel with CONFIG_NAMESPACES and all namespace types enabled",
-        ),
-    }
-}
-
-/// Mounts an overlay in the data directory, since not every filesystem can hold the upper layer.
-fn overlayfs(root: &Path) -> Check {
-    let name = "overlayfs";
-    let base = existing(root);
-    let attempt = || -> Result<(), Error> {
-        let dir = tempfile::tempdir_in(base).what(|| "create a temporary directory".to_owned())?;
-        for sub in ["lower", "upper", "work", "rootfs"] {
-            let path = dir.path().join(sub);
-            std::fs::create_dir_all(&path).what(|| format!("create {}", path.display()))?;
-        }
-        let target = dir.path().join("rootfs");
-        let opened = File::open(dir.path()).what(|| format!("open {}", dir.path().display()))?;
-        let at = format!("/proc/self/fd/{}", opened.as_raw_fd());
-        // Without `volatile`, the unmount would sync the whole filesystem, which takes seconds on a busy machine.
-        let options = format!("lowerdir={at}/lower,upperdir={at}/upper,workdir={at}/work,volatile");
-        mount(Some("overlay"), &target, Some("overlay"), MsFlags::empty(), Some(options.as_str()))
-            .what(|| format!("mount an overlay in {}", base.display()))?;
-        unmount(&target)
-    };
-    match attempt() {
-        Ok(()) => Check::good(name, format!("works in {}", base.display())),
-        Err(e) => Check::bad(
-            name,
-            Level::Missing,
-            e.to_string(),
-            "load the module (modprobe overlay), or put --data-dir on ext4 or xfs",
         ),
     }
 }
@@ -292,7 +259,7 @@ mod tests {
     #[test]
     fn this_machine_can_run_containers() {
         let dir = tempfile::tempdir_in("/var/tmp").unwrap();
-        for check in checks(&dir.path().join("not/yet/there")) {
+        for check in checks(&dir.path().join("not/yet/there"), Snapshotter::Auto) {
             assert_ne!(check.level, Level::Missing, "{check:?}");
             assert_eq!(check.level == Level::Good, check.hint.is_empty());
         }

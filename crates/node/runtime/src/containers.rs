@@ -129,9 +129,9 @@ impl Inner {
         let security = security(config);
         let labels = sandbox.labels(security.selinux_options.as_ref(), security.privileged)?;
         let mapped = users.as_ref().map(|users| (users, dir.join(LAYERS)));
-        let layers = Layers::open(&self.images.layers_root(), mapped)?;
+        let layers = Layers::open(&self.images, self.config.snapshotter, mapped)?;
         let snapshot = Snapshot::new(dir);
-        snapshot.mount(&layers, &self.images.layer_dirs(image)?, users.as_ref(), labels.as_ref())?;
+        snapshot.mount(&layers, image, labels.as_ref())?;
         let user = user(&snapshot, config, &image_config)?;
         let image_mounts = image_mounts::mount(&self.images, dir, &layers, config, labels.as_ref())?;
         drop(layers);

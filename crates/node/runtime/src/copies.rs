@@ -5,6 +5,7 @@
 use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -17,10 +18,15 @@ use nix::sys::stat::{
     mkdirat, mknodat, utimensat,
 };
 use nix::sys::time::TimeSpec;
-use nix::unistd::{Gid, Uid, fchown, fchownat, linkat, symlinkat};
+use nix::unistd::{Gid, Uid, Whence, fchown, fchownat, linkat, lseek, symlinkat};
 
 use crate::attributes;
 use crate::error::{Context, Error};
+use crate::userns::Mapping;
+
+/// The host's owner of a file whose ID a pod's user namespace lacks. The pod sees it as `nobody`, as it does in an
+/// idmapped mount.
+const UNMAPPED_ID: u32 = 65534;
 
 fn kind(stat: &FileStat) -> libc::mode_t {
     stat.st_mode & libc::S_IFMT
@@ -30,16 +36,28 @@ fn mode(stat: &FileStat) -> Mode {
     Mode::from_bits_truncate(stat.st_mode & 0o7777)
 }
 
+/// The owner of a copy. `mapping` shifts it into a pod's ID range.
+fn owner(stat: &FileStat, mapping: Option<&Mapping>) -> (Uid, Gid) {
+    let uid = mapping.map_or(Some(stat.st_uid), |mapping| mapping.uids.on_node(stat.st_uid));
+    let gid = mapping.map_or(Some(stat.st_gid), |mapping| mapping.gids.on_node(stat.st_gid));
+    (Uid::from_raw(uid.unwrap_or(UNMAPPED_ID)), Gid::from_raw(gid.unwrap_or(UNMAPPED_ID)))
+}
+
 fn times(stat: &FileStat) -> (TimeSpec, TimeSpec) {
     (TimeSpec::new(stat.st_atime, stat.st_atime_nsec), TimeSpec::new(stat.st_mtime, stat.st_mtime_nsec))
 }
 
 /// Copies the metadata of an open file or directory. The owner comes first, since `chown` clears the set-ID bits and
 /// capabilities.
-pub(crate) fn copy_metadata(from: &impl AsFd, to: &impl AsFd) -> Result<(), Error> {
+pub(crate) fn copy_metadata(
+    from: &impl AsFd,
+    to: &impl AsFd,
+    mapping: Option<&Mapping>,
+) -> Result<(), Error> {
     let what = || "copy owner, mode and attributes".to_owned();
     let stat = fstat(from).what(what)?;
-    fchown(to, Some(Uid::from_raw(stat.st_uid)), Some(Gid::from_raw(stat.st_gid))).what(what)?;
+    let (uid, gid) = owner(&stat, mapping);
+    fchown(to, Some(uid), Some(gid)).what(what)?;
     fchmod(to, mode(&stat)).what(what)?;
     attributes::copy(&from.as_fd(), &to.as_fd()).what(what)?;
     let (accessed, modified) = times(&stat);
@@ -52,6 +70,7 @@ pub(crate) fn copy_file(
     name: &OsStr,
     to: BorrowedFd<'_>,
     new_name: &OsStr,
+    mapping: Option<&Mapping>,
 ) -> Result<u64, Error> {
     let what = || format!("copy {}", name.display());
     let stat = fstatat(from, name, AtFlags::AT_SYMLINK_NOFOLLOW).what(what)?;
@@ -61,9 +80,9 @@ pub(crate) fn copy_file(
         let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
         let mode = Mode::from_bits_truncate(0o600);
         let mut copy = File::from(openat(to, new_name, flags, mode).what(what)?);
-        let size = std::io::copy(&mut content, &mut copy).what(what)?;
-        copy_metadata(&content, &copy)?;
-        return Ok(size);
+        copy_content(&mut content, &mut copy, &stat).what(what)?;
+        copy_metadata(&content, &copy, mapping)?;
+        return Ok(stat.st_size.unsigned_abs());
     }
     if kind(&stat) == libc::S_IFLNK {
         let target = readlinkat(from, name).what(what)?;
@@ -72,7 +91,7 @@ pub(crate) fn copy_file(
         let kind = SFlag::from_bits_truncate(kind(&stat));
         mknodat(to, new_name, kind, mode(&stat), stat.st_rdev).what(what)?;
     }
-    let (uid, gid) = (Uid::from_raw(stat.st_uid), Gid::from_raw(stat.st_gid));
+    let (uid, gid) = owner(&stat, mapping);
     fchownat(to, new_name, Some(uid), Some(gid), AtFlags::AT_SYMLINK_NOFOLLOW).what(what)?;
     if kind(&stat) != libc::S_IFLNK {
         fchmodat(to, new_name, mode(&stat), FchmodatFlags::FollowSymlink).what(what)?;
@@ -82,8 +101,28 @@ pub(crate) fn copy_file(
     Ok(0)
 }
 
+/// Copies a file's data and keeps its holes. `io::copy` uses `copy_file_range`, which reflinks on XFS and Btrfs, and
+/// copies on the server with NFS 4.2.
+fn copy_content(from: &mut File, to: &mut File, stat: &FileStat) -> io::Result<()> {
+    if stat.st_blocks.saturating_mul(512) >= stat.st_size {
+        return io::copy(from, to).map(drop);
+    }
+    let mut end = 0;
+    while end < stat.st_size {
+        let start = match lseek(&*from, end, Whence::SeekData) {
+            Err(nix::Error::ENXIO) => break,
+            other => other?,
+        };
+        end = lseek(&*from, start, Whence::SeekHole)?.max(start + 1);
+        from.seek(SeekFrom::Start(start.unsigned_abs()))?;
+        to.seek(SeekFrom::Start(start.unsigned_abs()))?;
+        io::copy(&mut (&*from).take(end.abs_diff(start)), to)?;
+    }
+    to.set_len(stat.st_size.unsigned_abs())
+}
+
 /// Opens a directory below `root` for listing.
-fn open_below(root: BorrowedFd<'_>, path: &Path) -> nix::Result<OwnedFd> {
+pub(crate) fn open_below(root: BorrowedFd<'_>, path: &Path) -> nix::Result<OwnedFd> {
     let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
     let how = OpenHow::new()
         .flags(OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC)
@@ -122,13 +161,13 @@ pub(crate) fn copy_tree(from: BorrowedFd<'_>, to: BorrowedFd<'_>) -> Result<(), 
                 }
                 linked.insert((stat.st_dev, stat.st_ino), path);
             }
-            copy_file(source.as_fd(), name, target.as_fd(), name)?;
+            copy_file(source.as_fd(), name, target.as_fd(), name, None)?;
         }
     }
     // Last and deepest first, since adding entries changes a directory's mtime.
     for dir in dirs.iter().rev() {
         let what = || format!("copy {}", dir.display());
-        copy_metadata(&open_below(from, dir).what(what)?, &open_below(to, dir).what(what)?)?;
+        copy_metadata(&open_below(from, dir).what(what)?, &open_below(to, dir).what(what)?, None)?;
     }
     Ok(())
 }
@@ -137,6 +176,21 @@ pub(crate) fn copy_tree(from: BorrowedFd<'_>, to: BorrowedFd<'_>) -> Result<(), 
 mod tests {
     use super::*;
     use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt, chown, symlink};
+
+    #[test]
+    fn holes_stay_holes() {
+        use std::os::unix::fs::FileExt;
+        let tmp = tempfile::tempdir_in("/var/tmp").unwrap();
+        let file = File::create(tmp.path().join("sparse")).unwrap();
+        file.write_all_at(b"one", 5).unwrap();
+        file.write_all_at(b"two", 4 << 20).unwrap();
+        file.set_len(8 << 20).unwrap();
+        let dir = File::open(tmp.path()).unwrap();
+        copy_file(dir.as_fd(), OsStr::new("sparse"), dir.as_fd(), OsStr::new("copy"), None).unwrap();
+        let read = |name: &str| std::fs::read(tmp.path().join(name)).unwrap();
+        assert!(read("copy") == read("sparse"));
+        assert!(std::fs::metadata(tmp.path().join("copy")).unwrap().blocks() < 1024);
+    }
 
     #[test]
     fn everything_is_copied() {

@@ -10,7 +10,7 @@ use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 use crate::error::{Context, Error};
 use crate::images::ImageStore;
 use crate::selinux::Labels;
-use crate::snapshot::{Layers, overlay};
+use crate::snapshot::Layers;
 
 /// The directory of the mount points, in a container's directory.
 pub(crate) const IMAGES: &str = "images";
@@ -35,7 +35,7 @@ pub(crate) fn resolve(images: &ImageStore, config: &mut ContainerConfig) -> Resu
 pub(crate) fn mount(
     images: &ImageStore,
     dir: &Path,
-    layers: &Layers,
+    layers: &Layers<'_>,
     config: &ContainerConfig,
     labels: Option<&Labels>,
 ) -> Result<Vec<(String, PathBuf)>, Error> {
@@ -44,8 +44,7 @@ pub(crate) fn mount(
         let Some(wanted) = &mount.image else { continue };
         let image = images.find(&wanted.image_ref)?.ok_or_else(|| not_found(&wanted.image))?;
         let root = dir.join(IMAGES).join(i.to_string());
-        std::fs::create_dir_all(&root).what(|| format!("create {}", root.display()))?;
-        overlay(layers, &images.layer_dirs(&image)?, None, &root, labels)?;
+        layers.mount_read_only(&image, &root, labels)?;
         let source = match mount.image_sub_path.as_str() {
             "" => root,
             path => sub_path(&root, path)?,

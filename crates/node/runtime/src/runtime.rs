@@ -20,6 +20,7 @@ use crate::handlers::Handlers;
 use crate::images::{ImageStore, Registries};
 use crate::record::{ContainerRecord, SandboxRecord, bundles, make_bundles, save};
 use crate::selinux;
+use crate::snapshotter::Snapshotter;
 use crate::spec::Node;
 use crate::streams::Processes;
 use crate::usage::CpuSample;
@@ -30,8 +31,10 @@ const EVENTS_MAX: usize = 4096;
 /// Runtime configuration.
 #[derive(Clone)]
 pub struct Config {
-    /// Images, root filesystems and records. The filesystem must support overlayfs upper layers.
+    /// Images, root filesystems and records.
     pub root: PathBuf,
+    /// How root filesystems are built.
+    pub snapshotter: Snapshotter,
     /// Sockets, namespaces and mounts that do not survive a reboot, such as `/run/isopod`.
     pub state: PathBuf,
     /// Attaches pods to the network.
@@ -153,7 +156,7 @@ impl Runtime {
                 std::fs::create_dir_all(&dir).what(|| format!("create {}", dir.display()))?;
             }
             let node = Node::detect(&cgroups)?;
-            let images = ImageStore::open(&config.root)?;
+            let images = ImageStore::open_for(&config.root, Some(config.snapshotter))?;
             let inner = Arc::new(Inner {
                 config,
                 images,

@@ -1,18 +1,28 @@
-//! Root filesystems: an overlayfs mount of the image's layers and the container's writable directory.
+//! Root filesystems: an overlayfs mount of the image's layers and the container's writable directory, or a
+//! [copy](native) of the layers.
+//!
+//! A container's directory shows which of the two it has, so containers outlive a change of the snapshotter.
+
+mod native;
 
 use std::fs::File;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::path::{Component, Path, PathBuf};
 
 use nix::fcntl::{AtFlags, OFlag, OpenHow, ResolveFlag, openat2};
+use nix::libc;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::stat::Mode;
 use nix::unistd::{Gid, Uid, fchownat};
 
 use crate::error::{Context, Error};
+use crate::images::{ImageRecord, ImageStore, Usage};
+use crate::layer_format::LayerFormat;
 use crate::selinux::{Labels, mount_option, relabel};
-use crate::trees;
+use crate::snapshotter::Snapshotter;
+use crate::trees::{self, Depth};
 use crate::userns::{Mapping, Users};
+pub(crate) use native::CopyTime;
 
 /// The kernel takes mount options in one page.
 const OPTIONS_BYTES_MAX: usize = 4095;
@@ -34,31 +44,43 @@ impl Snapshot {
         self.dir.join("rootfs")
     }
 
-    /// The container's writable layer.
+    /// The container's writable layer, with overlayfs.
     pub(crate) fn upper(&self) -> PathBuf {
         self.dir.join("upper")
     }
 
-    /// Creates the directories and mounts the overlay. `layers` are directory names in the image store, top first. The
-    /// root directory is owned by the pod's root user.
+    /// When the root filesystem was copied; `None` with overlayfs.
+    pub(crate) fn copy_time(&self) -> Option<CopyTime> {
+        CopyTime::read(&self.dir)
+    }
+
+    /// Disk usage of what the container has written; zero if it cannot be read.
+    pub(crate) fn usage(&self) -> Usage {
+        if let Some(copied) = self.copy_time() {
+            return copied.usage(&self.rootfs()).unwrap_or_default();
+        }
+        let held = isopod_dir_tree::held(&self.upper()).unwrap_or_default();
+        Usage { bytes: held.bytes.unsigned_abs(), inodes: held.files.unsigned_abs() }
+    }
+
+    /// Creates and mounts the root filesystem.
     pub(crate) fn mount(
         &self,
-        store: &Layers,
-        layers: &[u64],
-        users: Option<&Users>,
+        store: &Layers<'_>,
+        image: &ImageRecord,
         labels: Option<&Labels>,
     ) -> Result<(), Error> {
-        for name in ["rootfs", "upper", "work"] {
-            let dir = self.dir.join(name);
-            std::fs::create_dir_all(&dir).what(|| format!("create {}", dir.display()))?;
+        let rootfs = self.rootfs();
+        if store.copies {
+            store.copy(image, &rootfs, labels)?;
+            CopyTime::record(&self.dir)?;
+            return bind(&rootfs, &rootfs, MsFlags::empty());
         }
-        let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
-        std::fs::set_permissions(self.upper(), mode).what(|| "set the mode of the root".to_owned())?;
-        if let Some(Users { mapping, .. }) = users {
-            std::os::unix::fs::chown(self.upper(), Some(mapping.uids.first), Some(mapping.gids.first))
-                .what(|| "set the owner of the root".to_owned())?;
+        for dir in [&rootfs, &self.dir.join("work")] {
+            std::fs::create_dir_all(dir).what(|| format!("create {}", dir.display()))?;
         }
-        overlay(store, layers, Some(&self.dir), &self.rootfs(), labels)
+        store.make_root(&self.upper())?;
+        overlay(store, &store.images.layer_dirs(image)?, Some(&self.dir), &rootfs, labels)
     }
 
     /// Unmounts; succeeds if nothing is mounted.
@@ -69,27 +91,77 @@ impl Snapshot {
 
 /// The image store's layer directories, with the ownership that a container should see.
 #[derive(Debug)]
-pub(crate) struct Layers {
+pub(crate) struct Layers<'a> {
+    images: &'a ImageStore,
+    format: LayerFormat,
+    /// Whether the snapshotter is the native one.
+    copies: bool,
+    mapping: Option<Mapping>,
     root: File,
     mounted_at: Option<PathBuf>,
 }
 
-impl Layers {
-    /// Opens the directory of all layers. With a user namespace, it is idmapped by a single mount, attached at the
-    /// given path until this value is dropped, since overlayfs rejects detached mounts. Overlays created from it stay
-    /// valid afterwards.
-    pub(crate) fn open(root: &Path, mapped: Option<(&Users, PathBuf)>) -> Result<Self, Error> {
+impl<'a> Layers<'a> {
+    /// Opens the directory of all layers. For overlayfs with a user namespace, it is idmapped by a single mount,
+    /// attached at the given path until this value is dropped, since overlayfs rejects detached mounts. Overlays
+    /// created from it stay valid afterwards.
+    pub(crate) fn open(
+        images: &'a ImageStore,
+        snapshotter: Snapshotter,
+        mapped: Option<(&Users, PathBuf)>,
+    ) -> Result<Self, Error> {
+        let (root, format) = (images.layers_root(), images.format()?);
+        let (copies, mapping) = (snapshotter.copies(format), mapped.as_ref().map(|(users, _)| users.mapping));
         // overlayfs needs a lower layer even for an image without layers.
         let empty = root.join("0");
         std::fs::create_dir_all(&empty).what(|| format!("create {}", empty.display()))?;
-        let on_disk = File::open(root).what(|| format!("open {}", root.display()))?;
-        let Some((users, target)) = mapped else { return Ok(Self { root: on_disk, mounted_at: None }) };
+        let on_disk = File::open(&root).what(|| format!("open {}", root.display()))?;
+        let Some((users, target)) = mapped.filter(|_| !copies) else {
+            return Ok(Self { images, format, copies, mapping, root: on_disk, mounted_at: None });
+        };
         let what = || format!("create an idmapped mount of {}", root.display());
         let tree = trees::clone_tree(&on_disk).what(what)?;
         trees::map_ids(&tree, users.namespace.as_fd()).what(what)?;
         std::fs::create_dir_all(&target).what(|| format!("create {}", target.display()))?;
         trees::attach(&tree, &target).what(|| format!("mount {}", target.display()))?;
-        Ok(Self { root: tree.into(), mounted_at: Some(target) })
+        Ok(Self { images, format, copies, mapping, root: tree.into(), mounted_at: Some(target) })
+    }
+
+    /// Creates `target` and mounts an image there, read-only.
+    pub(crate) fn mount_read_only(
+        &self,
+        image: &ImageRecord,
+        target: &Path,
+        labels: Option<&Labels>,
+    ) -> Result<(), Error> {
+        if self.copies {
+            self.copy(image, target, labels)?;
+            return bind(target, target, MsFlags::MS_RDONLY);
+        }
+        std::fs::create_dir_all(target).what(|| format!("create {}", target.display()))?;
+        overlay(self, &self.images.layer_dirs(image)?, None, target, labels)
+    }
+
+    /// Creates `target` as a copy of an image.
+    fn copy(&self, image: &ImageRecord, target: &Path, labels: Option<&Labels>) -> Result<(), Error> {
+        self.make_root(target)?;
+        let layers = self.images.layer_dirs(image)?;
+        native::copy(self.images.merged(&layers, self.format), target, self.mapping.as_ref())?;
+        // Nothing protects the image from removal until the container has a record, and the copy could be incomplete.
+        if self.images.find(&image.id)?.is_none() || self.images.layer_dirs(image)? != layers {
+            return Err(Error::NotFound(format!("image {} was removed while it was copied", image.id)));
+        }
+        labels.map_or(Ok(()), |labels| relabel(target, &labels.files))
+    }
+
+    /// Creates the root directory of a filesystem, owned by the pod's root user.
+    fn make_root(&self, dir: &Path) -> Result<(), Error> {
+        std::fs::create_dir_all(dir).what(|| format!("create {}", dir.display()))?;
+        let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
+        std::fs::set_permissions(dir, mode).what(|| "set the mode of the root".to_owned())?;
+        let Some(mapping) = self.mapping else { return Ok(()) };
+        std::os::unix::fs::chown(dir, Some(mapping.uids.first), Some(mapping.gids.first))
+            .what(|| "set the owner of the root".to_owned())
     }
 
     /// The directory of a layer. Through a descriptor its path is a few bytes however long the data directory's is.
@@ -98,7 +170,7 @@ impl Layers {
     }
 }
 
-impl Drop for Layers {
+impl Drop for Layers<'_> {
     fn drop(&mut self) {
         if let Some(target) = &self.mounted_at {
             // What is left is unmounted and removed with the container.
@@ -108,8 +180,8 @@ impl Drop for Layers {
 }
 
 /// Mounts layers at `target`, writable if there is a directory with `upper` and `work`.
-pub(crate) fn overlay(
-    store: &Layers,
+fn overlay(
+    store: &Layers<'_>,
     layers: &[u64],
     writable: Option<&Path>,
     target: &Path,
@@ -138,15 +210,37 @@ pub(crate) fn overlay(
         options = format!(",upperdir=/proc/self/fd/{number}/upper,workdir=/proc/self/fd/{number}/work");
     } else if let [only] = lower.as_slice() {
         // Without an upper directory overlayfs needs two layers, so a single one is bind-mounted.
-        mount(Some(only.as_str()), target, None::<&str>, MsFlags::MS_BIND, None::<&str>).what(what)?;
-        let flags = MsFlags::MS_BIND | MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY;
-        return mount(None::<&str>, target, None::<&str>, flags, None::<&str>).what(what);
+        return bind(Path::new(only), target, MsFlags::MS_RDONLY);
     }
-    let options = format!("lowerdir={}{options}{}", lower.join(":"), mount_option(labels));
+    let options = format!(
+        "lowerdir={}{options}{}{}",
+        lower.join(":"),
+        store.format.mount_option(),
+        mount_option(labels)
+    );
     if options.len() > OPTIONS_BYTES_MAX {
         return Err(Error::TooLarge(format!("{}: the image has too many layers", what())));
     }
     mount(Some("overlay"), target, Some("overlay"), MsFlags::empty(), Some(options.as_str())).what(what)
+}
+
+/// Bind-mounts a directory with no flags but `flags`, so that `noexec` or `nosuid` on the data directory does not
+/// affect it, as it would not affect an overlay.
+fn bind(source: &Path, target: &Path, flags: MsFlags) -> Result<(), Error> {
+    const NONE: Option<&str> = None;
+    let what = || format!("mount the root filesystem at {}", target.display());
+    mount(Some(source), target, NONE, MsFlags::MS_BIND, NONE).what(what)?;
+    // As a peer of the data directory's mount, it would propagate its submounts to the source.
+    mount(NONE, target, NONE, MsFlags::MS_PRIVATE, NONE).what(what)?;
+    match mount(NONE, target, NONE, MsFlags::MS_BIND | MsFlags::MS_REMOUNT | flags, NONE) {
+        // In a user namespace, the flags of the host's mounts can be added to but not cleared.
+        Err(nix::Error::EPERM) if flags.contains(MsFlags::MS_RDONLY) => {
+            trees::set_attributes(&File::open(target).what(what)?, libc::MOUNT_ATTR_RDONLY, Depth::Top)
+                .what(what)
+        }
+        Err(nix::Error::EPERM) => Ok(()),
+        other => other.what(what),
+    }
 }
 
 /// Unmounts everything at `target`; succeeds if nothing is mounted or it does not exist.

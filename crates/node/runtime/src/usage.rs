@@ -92,10 +92,8 @@ impl Inner {
         {
             return sample.usage;
         }
-        let upper = Snapshot::new(&container.dir).upper();
-        let held = blocking(move || Ok(isopod_dir_tree::held(&upper).unwrap_or_default())).await;
-        let held = held.unwrap_or_default();
-        let usage = Usage { bytes: held.bytes.unsigned_abs(), inodes: held.files.unsigned_abs() };
+        let snapshot = Snapshot::new(&container.dir);
+        let usage = blocking(move || Ok(snapshot.usage())).await.unwrap_or_default();
         *container.disk.lock() = Some(DiskSample { at, usage });
         usage
     }

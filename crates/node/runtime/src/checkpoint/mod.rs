@@ -21,8 +21,10 @@ use tokio::process::Command;
 
 use crate::client::blocking;
 use crate::error::{Context, Error};
+use crate::images::ImageStore;
 use crate::record::ContainerRecord;
 use crate::runtime::{Container, Inner};
+use crate::snapshot::Snapshot;
 
 /// The timeout for CRIU if the caller sets none.
 const TIME_MAX: Duration = Duration::from_secs(600);
@@ -52,7 +54,12 @@ impl Inner {
         dump(&criu, &record, work.path(), limit).await?;
         let (bundle, dir) = (container.bundle.clone(), container.dir.clone());
         let name = container.config.read().metadata.clone().unwrap_or_default().name;
-        blocking(move || pack(&location, &name, &record, work.path(), &bundle, &dir)).await?;
+        let images = self.images.clone();
+        blocking(move || {
+            export_changes(&images, &record, &Snapshot::new(&dir), &work.path().join("rootfs-diff.tar"))?;
+            pack(&location, &name, &record, work.path(), &bundle)
+        })
+        .await?;
         Ok(())
     }
 }
@@ -103,13 +110,29 @@ fn reason(log: &str, status: std::process::ExitStatus) -> String {
     last.map_or_else(|| status.to_string(), str::to_owned)
 }
 
+/// Writes the container's changes to its root filesystem to `target`, as an image layer.
+fn export_changes(
+    images: &ImageStore,
+    record: &ContainerRecord,
+    snapshot: &Snapshot,
+    target: &Path,
+) -> Result<(), Error> {
+    let format = images.format()?;
+    let Some(copied) = snapshot.copy_time() else {
+        return diff::write(&snapshot.upper(), &diff::Source::Upper(format), target);
+    };
+    let image = images.find(&record.image_id)?;
+    let image = image.ok_or_else(|| Error::NotFound(format!("image {} not found", record.image_id)))?;
+    let layers = images.merged(&images.layer_dirs(&image)?, format);
+    diff::write(&snapshot.rootfs(), &diff::Source::Copy(layers, copied), target)
+}
+
 fn pack(
     location: &Path,
     name: &str,
     record: &ContainerRecord,
     work: &Path,
     bundle: &Path,
-    dir: &Path,
 ) -> Result<(), Error> {
     let what = || format!("write {}", location.display());
     let time =
@@ -126,7 +149,6 @@ fn pack(
         "restored": false,
     });
     std::fs::write(work.join("config.dump"), config.to_string()).what(what)?;
-    diff::write(&dir.join("upper"), &work.join("rootfs-diff.tar"))?;
     // The archive appears atomically, and only root can read it.
     let options = Options { mode: 0o600, durability: Durability::ProcessCrash };
     let more = [("spec.dump", bundle.join("config.json")), ("container.log", record.log_path.clone().into())];

@@ -12,6 +12,7 @@ use isopod_cri::Reference;
 
 use super::ImageStore;
 use crate::error::{Context, Error};
+use crate::layer_format::LayerFormat;
 
 /// An image.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,14 +56,24 @@ pub(crate) struct Index {
     pub(crate) images: Vec<ImageRecord>,
     /// By chain id.
     pub(crate) layers: BTreeMap<String, LayerRecord>,
+    /// The format of all layers.
+    #[serde(default)]
+    pub(crate) format: LayerFormat,
 }
 
-const VERSION: u32 = 1;
+const VERSION: u32 = 2;
+/// Releases that know only this version take all layers for [`LayerFormat::Overlay`], so only such stores have it.
+const VERSION_OVERLAY: u32 = 1;
 
 /// How long a partial download is kept for resuming. The kubelet retries at least every five minutes.
 const PARTIAL_SECONDS_MAX: i64 = 3600;
 
 impl Index {
+    /// The format that the store must keep; `None` if it has no layers.
+    pub(crate) fn format_in_use(&self) -> Option<LayerFormat> {
+        (!self.layers.is_empty()).then_some(self.format)
+    }
+
     pub(crate) fn find(&self, name: &str) -> Option<&ImageRecord> {
         let position = self.position(name)?;
         self.images.get(position)
@@ -201,7 +212,7 @@ impl ImageStore {
         lock.lock().what(|| format!("lock {}", lock_path.display()))?;
         let mut index = self.index()?;
         let answer = change(&mut index)?;
-        index.version = VERSION;
+        index.version = if index.format == LayerFormat::Overlay { VERSION_OVERLAY } else { VERSION };
         let bytes = serde_json::to_vec(&index).map_err(Error::invalid)?;
         write_atomically(&dir.join("index.json"), &bytes)?;
         Ok(answer)

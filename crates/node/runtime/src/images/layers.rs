@@ -103,10 +103,10 @@ impl ImageStore {
         if self.has_layer(chain_id)? {
             return Ok(());
         }
-        let lower = self.layer_numbers(below)?;
-        let lower = lower.iter().map(|number| self.layers_root().join(number.to_string())).collect();
+        let lower = self.merged(&self.layer_numbers(below)?, self.format()?);
+        let format = lower.format;
         let (number, dir) = self.new_layer_dir()?;
-        let outcome = self.fill_layer(&dir, diff_id, blob, LowerLayers::new(lower));
+        let outcome = self.fill_layer(&dir, diff_id, blob, lower);
         let usage = match outcome {
             Ok(usage) => usage,
             Err(e) => {
@@ -117,6 +117,11 @@ impl ImageStore {
         let lost_race = self.change(|index| {
             if index.layers.contains_key(chain_id) {
                 return Ok(true);
+            }
+            if index.format != format {
+                return Err(Error::Precondition(
+                    "the snapshotter changed while a layer was unpacked".to_owned(),
+                ));
             }
             let record = LayerRecord { dir: number, bytes: usage.bytes, inodes: usage.inodes };
             index.layers.insert(chain_id.clone(), record);

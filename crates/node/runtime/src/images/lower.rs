@@ -1,30 +1,74 @@
 //! Looks up a path in the lower layers, merged as overlayfs would merge them.
 //!
 //! A layer archive may contain a file without its parent directories, or a hard link without its target. Both are then
-//! found in the lower layers.
+//! found in the lower layers. The native snapshotter copies the merged view.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
 use std::fs::Metadata;
 use std::io::ErrorKind;
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use crate::attributes;
+use nix::fcntl::AT_FDCWD;
 
-/// The xattr that makes a directory opaque, hiding those of the same name in lower layers.
-pub(super) const OPAQUE: &str = "trusted.overlay.opaque";
+use crate::layer_format::LayerFormat;
 
-/// The layers, the top first. Nothing changes them once they are unpacked.
+/// Layers, or the same directory in several of them. Nothing changes them once they are unpacked.
 #[derive(Debug, Default)]
-pub(crate) struct LowerLayers(Vec<PathBuf>);
+pub(crate) struct LowerLayers {
+    /// The top first.
+    dirs: Vec<PathBuf>,
+    pub(crate) format: LayerFormat,
+}
+
+/// A file, link or directory of the merged layers.
+#[derive(Debug)]
+pub(crate) struct LowerEntry {
+    /// Where it is in the highest layer that has it.
+    pub(crate) path: PathBuf,
+    pub(crate) metadata: Metadata,
+    /// Empty unless it is a directory.
+    pub(crate) content: LowerLayers,
+}
 
 impl LowerLayers {
-    pub(crate) fn new(layers: Vec<PathBuf>) -> Self {
-        Self(layers)
+    pub(crate) fn new(dirs: Vec<PathBuf>, format: LayerFormat) -> Self {
+        Self { dirs, format }
+    }
+
+    /// Lists the merged directory, without following links.
+    pub(crate) fn entries(&self) -> std::io::Result<BTreeMap<OsString, LowerEntry>> {
+        let mut entries = BTreeMap::new();
+        // Names to which lower layers add nothing.
+        let mut complete = BTreeSet::new();
+        for dir in &self.dirs {
+            for found in std::fs::read_dir(dir)? {
+                let found = found?;
+                let (name, path) = (found.file_name(), found.path());
+                if complete.contains(&name) {
+                    continue;
+                }
+                let metadata = found.metadata()?;
+                let is_dir = metadata.is_dir();
+                if !is_dir || self.format.is_opaque(&path)? {
+                    complete.insert(name.clone());
+                }
+                if self.is_whiteout(&path, &metadata) {
+                    continue;
+                }
+                let content = Self::new(Vec::new(), self.format);
+                let entry = entries.entry(name).or_insert(LowerEntry { path, metadata, content });
+                if is_dir {
+                    entry.content.dirs.push(found.path());
+                }
+            }
+        }
+        Ok(entries)
     }
 
     /// The file, link or directory at a path, without following links.
     pub(super) fn find(&self, path: &Path) -> std::io::Result<Option<(PathBuf, Metadata)>> {
-        let mut dirs = self.0.clone();
+        let mut dirs = self.dirs.clone();
         let mut found = None;
         for name in path {
             found = None;
@@ -39,7 +83,7 @@ impl LowerLayers {
                 let is_first = merged.is_empty();
                 if !metadata.is_dir() {
                     // A non-directory hides lower layers, and is itself hidden by a directory in a higher one.
-                    if is_first && !is_whiteout(&metadata) {
+                    if is_first && !self.is_whiteout(&path, &metadata) {
                         found = Some((path, metadata));
                     }
                     break;
@@ -47,7 +91,7 @@ impl LowerLayers {
                 if is_first {
                     found = Some((path.clone(), metadata));
                 }
-                let is_opaque = attributes::get(&path, OPAQUE)?.is_some();
+                let is_opaque = self.format.is_opaque(&path)?;
                 merged.push(path);
                 if is_opaque {
                     break;
@@ -57,20 +101,23 @@ impl LowerLayers {
         }
         Ok(found)
     }
-}
 
-/// Whether the file is an overlayfs whiteout.
-pub(super) fn is_whiteout(metadata: &Metadata) -> bool {
-    metadata.file_type().is_char_device() && metadata.rdev() == 0
+    fn is_whiteout(&self, path: &Path, metadata: &Metadata) -> bool {
+        !metadata.is_file() && !metadata.is_dir() && self.format.is_whiteout(AT_FDCWD, path.as_os_str())
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use nix::sys::stat::{Mode, SFlag, mknod};
+    use std::os::fd::AsFd;
 
     #[test]
     fn merged_as_overlayfs_does() {
+        crate::layer_format::FORMATS.into_iter().for_each(check);
+    }
+
+    fn check(format: LayerFormat) {
         let tmp = tempfile::tempdir_in("/var/tmp").unwrap();
         let [top, middle, bottom] = ["top", "middle", "bottom"].map(|name| tmp.path().join(name));
         for (layer, dirs) in
@@ -84,10 +131,10 @@ mod tests {
         std::fs::write(bottom.join("opaque/file"), "").unwrap();
         std::fs::remove_dir(middle.join("gone2")).unwrap();
         for gone in [middle.join("gone"), middle.join("gone2")] {
-            mknod(&gone, SFlag::S_IFCHR, Mode::empty(), 0).unwrap();
+            format.make_whiteout(AT_FDCWD, gone.as_os_str()).unwrap();
         }
-        attributes::set(&std::fs::File::open(middle.join("opaque")).unwrap(), OPAQUE, b"y").unwrap();
-        let lower = LowerLayers::new(vec![top.clone(), middle.clone(), bottom.clone()]);
+        format.make_opaque(std::fs::File::open(middle.join("opaque")).unwrap().as_fd()).unwrap();
+        let lower = LowerLayers::new(vec![top.clone(), middle.clone(), bottom.clone()], format);
         let find = |path: &str| lower.find(Path::new(path)).unwrap().map(|(path, _)| path);
         assert_eq!(find("d"), Some(top.join("d")));
         assert_eq!(find("d/file"), Some(bottom.join("d/file")));
@@ -96,5 +143,9 @@ mod tests {
         for nothing in ["opaque/file", "gone/x", "gone2", "gone2/x", "d/file/x", "none"] {
             assert_eq!(find(nothing), None, "{nothing}");
         }
+        let entries = lower.entries().unwrap();
+        let sizes =
+            entries.iter().map(|(name, e)| (name.to_str().unwrap(), e.content.entries().unwrap().len()));
+        assert_eq!(sizes.collect::<Vec<_>>(), [("d", 1), ("gone", 0), ("opaque", 0)], "{format:?}");
     }
 }

@@ -30,6 +30,7 @@ use index::Index;
 pub(crate) use index::remove_tree;
 pub use index::{ImageRecord, LayerRecord};
 use keyed_locks::KeyedLocks;
+pub(crate) use lower::{LowerEntry, LowerLayers};
 pub use pack::{PackOptions, pack_binary};
 pub use registry::{Credentials, Endpoint, Endpoints, Proxies, Registries};
 pub use registry_files::RegistryFiles;
@@ -38,6 +39,8 @@ pub use users::{User, resolve_user};
 use isopod_cri::Reference;
 
 use crate::error::{Context, Error};
+use crate::layer_format::LayerFormat;
+use crate::snapshotter::{Snapshotter, probe_overlay};
 
 /// Largest manifest, configuration or index document that is read: registries limit manifests to 4 MiB.
 pub(crate) const DOCUMENT_BYTES_MAX: u64 = 4 * 1024 * 1024;
@@ -69,8 +72,15 @@ pub struct Usage {
 }
 
 impl ImageStore {
-    /// Opens the store below `root`, which it creates with mode 0700.
+    /// Opens the store below `root`, which it creates with mode 0700. An existing store keeps its layer format, since
+    /// a node may be using it.
     pub fn open(root: &Path) -> Result<Self, Error> {
+        let is_new = Self::at(root).index()?.version == 0;
+        Self::open_for(root, is_new.then_some(Snapshotter::Auto))
+    }
+
+    /// Like [`open`](Self::open). Given a snapshotter, a store without layers changes to the format for it.
+    pub(crate) fn open_for(root: &Path, snapshotter: Option<Snapshotter>) -> Result<Self, Error> {
         for dir in
             [root.to_owned(), root.join("images/blobs/sha256"), root.join("images/tmp"), root.join("l")]
         {
@@ -81,12 +91,50 @@ impl ImageStore {
             std::fs::set_permissions(&dir, mode)
                 .what(|| format!("restrict permissions of {}", dir.display()))?;
         }
-        let store = Self { root: Arc::new(root.to_owned()), layer_locks: KeyedLocks::default() };
+        let store = Self::at(root);
         if store.index()?.complete_names() {
             store.change(|index| Ok(index.complete_names()))?;
         }
         store.collect_garbage()?;
+        if let Some(snapshotter) = snapshotter {
+            store.select_format(snapshotter)?;
+        }
         Ok(store)
+    }
+
+    /// The store below `root`, for reading; nothing is created.
+    pub(crate) fn at(root: &Path) -> Self {
+        Self { root: Arc::new(root.to_owned()), layer_locks: KeyedLocks::default() }
+    }
+
+    fn select_format(&self, snapshotter: Snapshotter) -> Result<(), Error> {
+        let index = self.index()?;
+        let probe = |format| probe_overlay(&self.root, format);
+        let (format, why) = snapshotter.select(&self.root, index.format_in_use(), &probe)?;
+        if let Some(error) = why {
+            tracing::warn!(%error, "overlayfs does not work in the data directory, using the native snapshotter");
+        }
+        if format == index.format {
+            return Ok(());
+        }
+        self.change(|index| {
+            // Another process may have installed a layer meanwhile.
+            index.format = snapshotter.select(&self.root, index.format_in_use().or(Some(format)), &probe)?.0;
+            Ok(())
+        })
+    }
+
+    /// The format of the layers.
+    pub(crate) fn format(&self) -> Result<LayerFormat, Error> {
+        Ok(self.index()?.format)
+    }
+
+    /// The merged view of layer directories, which are given top first.
+    pub(crate) fn merged(&self, layers: &[u64], format: LayerFormat) -> LowerLayers {
+        LowerLayers::new(
+            layers.iter().map(|layer| self.layers_root().join(layer.to_string())).collect(),
+            format,
+        )
     }
 
     /// All images.

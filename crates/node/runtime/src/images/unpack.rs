@@ -1,9 +1,9 @@
 //! Unpacks a layer into a directory that its entries cannot escape.
 //!
 //! The kernel resolves every name with `RESOLVE_IN_ROOT` relative to a descriptor of the layer's directory, and the
-//! last component is never followed. Whiteouts are converted to overlayfs format: a 0/0 character device, or the
-//! `trusted.overlay.opaque` attribute. Overlayfs attributes in the layer itself are dropped, since they could redirect
-//! lookups.
+//! last component is never followed. Whiteouts are converted to the store's [`LayerFormat`]. Overlayfs attributes in
+//! the layer itself are dropped, since they could redirect lookups. As in containerd, device nodes are skipped in a
+//! user namespace, and an owner outside its ID mapping is an error.
 
 mod directories;
 mod header;
@@ -28,10 +28,11 @@ use super::Usage;
 use super::lower::LowerLayers;
 use crate::copies::copy_file;
 use crate::error::{Context, Error};
+use crate::layer_format::LayerFormat;
 use directories::{Directories, resolve};
 use header::{Header, Kind};
 use meta::{Meta, own, set_attributes, set_owner_and_time};
-use names::{clear, is_dir, is_whiteout, make_opaque, whiteout};
+use names::{clear, is_dir, make_opaque, whiteout};
 use reader::Reader;
 
 /// Limit on the files in a layer, since inodes are a shared resource of the node.
@@ -48,8 +49,9 @@ pub(crate) fn unpack(stream: impl Read, dir: &Path, lower: LowerLayers) -> Resul
 
 fn unpack_within(stream: impl Read, dir: &Path, lower: LowerLayers, bytes_max: u64) -> Result<Usage, Error> {
     let root = File::open(dir).what(|| format!("open {}", dir.display()))?;
+    let format = lower.format;
     let directories = Directories::new(root, lower);
-    let mut unpacker = Unpacker { directories, usage: Usage::default(), bytes_max };
+    let mut unpacker = Unpacker { directories, format, usage: Usage::default(), bytes_max };
     let mut reader = Reader::new(stream);
     while let Some(entry) = reader.next_entry()? {
         unpacker.usage.inodes += 1;
@@ -73,6 +75,7 @@ fn clean(bytes: &[u8]) -> PathBuf {
 
 struct Unpacker {
     directories: Directories,
+    format: LayerFormat,
     usage: Usage,
     bytes_max: u64,
 }
@@ -90,7 +93,7 @@ impl Unpacker {
         let dir = self.directories.get(path.parent().unwrap_or(Path::new("")))?;
         let dir = dir.as_fd();
         if let Some(hidden) = name.as_bytes().strip_prefix(b".wh.") {
-            return whiteout(dir, hidden);
+            return whiteout(dir, hidden, self.format);
         }
         match entry.kind {
             Kind::Directory => self.make_dir(dir, &name, path, entry, &meta),
@@ -107,7 +110,14 @@ impl Unpacker {
             }
             Kind::CharDevice | Kind::BlockDevice | Kind::Fifo => {
                 self.clear(dir, &name)?;
-                make_special(dir, &name, entry, &meta)
+                if make_special(dir, &name, entry, &meta)? {
+                    return Ok(());
+                }
+                // A skipped device still replaces what the lower layers have.
+                match self.directories.lower.find(path).what(|| "read the lower layers".to_owned())? {
+                    Some(_) => whiteout(dir, name.as_bytes(), self.format),
+                    None => Ok(()),
+                }
             }
             other => Err(Error::Invalid(format!("entry type {other:?} is not supported"))),
         }
@@ -133,11 +143,11 @@ impl Unpacker {
             Ok(()) => {}
             Err(nix::Error::EEXIST) if is_dir(dir, name) => {}
             Err(nix::Error::EEXIST) => {
-                let is_hidden = is_whiteout(dir, name);
+                let is_hidden = self.format.is_whiteout(dir, name);
                 self.clear(dir, name)?;
                 mkdirat(dir, name, Mode::from_bits_truncate(0o700)).what(|| "create directory".to_owned())?;
                 if is_hidden {
-                    make_opaque(dir, name)?;
+                    make_opaque(dir, name, self.format)?;
                 }
             }
             Err(e) => return Err(e).what(|| "create directory".to_owned()),
@@ -148,7 +158,7 @@ impl Unpacker {
     fn finish_dir(&mut self, path: &Path, entry: &Header, meta: &Meta) -> Result<(), Error> {
         let fd = self.directories.get(path)?;
         own(&fd, meta)?;
-        set_attributes(&fd, entry)?;
+        set_attributes(&fd, entry, self.format)?;
         self.directories.set_time(path, meta.mtime);
         Ok(())
     }
@@ -175,7 +185,7 @@ impl Unpacker {
         self.usage.bytes += size;
         let fd = OwnedFd::from(file);
         own(&fd, meta)?;
-        set_attributes(&fd, entry)?;
+        set_attributes(&fd, entry, self.format)?;
         nix::sys::stat::futimens(&fd, &meta.mtime, &meta.mtime).what(|| "set times".to_owned())
     }
 
@@ -205,7 +215,7 @@ impl Unpacker {
             return Err(Error::TooLarge(format!("layer has more than {} bytes", self.bytes_max)));
         }
         let from = File::open(source.parent().unwrap_or(Path::new("/"))).what(what)?;
-        self.usage.bytes += copy_file(from.as_fd(), name, dir, name)?;
+        self.usage.bytes += copy_file(from.as_fd(), name, dir, name, None)?;
         self.usage.inodes += 1;
         Ok(true)
     }
@@ -218,7 +228,8 @@ fn link_target(entry: &Header) -> Result<&OsStr, Error> {
     }
 }
 
-fn make_special(dir: BorrowedFd<'_>, name: &OsStr, entry: &Header, meta: &Meta) -> Result<(), Error> {
+/// Creates a device node or FIFO. Returns false for a device that cannot be created here.
+fn make_special(dir: BorrowedFd<'_>, name: &OsStr, entry: &Header, meta: &Meta) -> Result<bool, Error> {
     let kind = match entry.kind {
         Kind::CharDevice => SFlag::S_IFCHR,
         Kind::BlockDevice => SFlag::S_IFBLK,
@@ -233,7 +244,11 @@ fn make_special(dir: BorrowedFd<'_>, name: &OsStr, entry: &Header, meta: &Meta) 
         SFlag::S_IFIFO => 0,
         _ => nix::sys::stat::makedev(number(entry.major)?, number(entry.minor)?),
     };
-    mknodat(dir, name, kind, meta.mode, device).what(|| "create special file".to_owned())?;
+    match mknodat(dir, name, kind, meta.mode, device) {
+        Err(nix::Error::EPERM) if kind != SFlag::S_IFIFO => return Ok(false),
+        other => other.what(|| "create special file".to_owned())?,
+    }
     set_owner_and_time(dir, name, meta)?;
-    fchmodat(dir, name, meta.mode, FchmodatFlags::FollowSymlink).what(|| "set mode".to_owned())
+    fchmodat(dir, name, meta.mode, FchmodatFlags::FollowSymlink).what(|| "set mode".to_owned())?;
+    Ok(true)
 }

@@ -40,7 +40,7 @@ impl Node {
         Self::open(|config| url.clone_into(&mut config.streaming_url)).await
     }
 
-    async fn open(change: impl FnOnce(&mut Config)) -> Self {
+    pub(crate) async fn open(change: impl FnOnce(&mut Config)) -> Self {
         let dir = tempfile::tempdir_in("/var/tmp").unwrap();
         let mut config = config(dir.path());
         change(&mut config);
@@ -164,6 +164,7 @@ pub(crate) fn sandbox_in(dir: &Path, cgroup: &str, name: &str) -> PodSandboxConf
 pub(crate) fn config(dir: &Path) -> Config {
     Config {
         root: dir.join("root"),
+        snapshotter: isopod_runtime::Snapshotter::Auto,
         state: dir.join("state"),
         network: Arc::new(NoPodNetwork),
         host_netns_dir: false,

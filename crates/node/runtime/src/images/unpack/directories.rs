@@ -12,11 +12,10 @@ use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2, readlinkat};
 use nix::sys::stat::{Mode, fchmod, futimens, mkdirat};
 use nix::sys::time::TimeSpec;
 
-use super::names::{clear, is_whiteout};
-use crate::attributes;
+use super::names::clear;
 use crate::copies::copy_metadata;
 use crate::error::{Context, Error};
-use crate::images::lower::{LowerLayers, OPAQUE};
+use crate::images::lower::LowerLayers;
 
 /// Limit on the symlinks followed for one directory, as in Linux, since they may form a loop.
 const LINKS_MAX: u32 = 40;
@@ -53,7 +52,7 @@ impl Directories {
         }
         let fd = match self.open(path) {
             Ok(fd) => fd,
-            // ENOTDIR means that the layer has a whiteout for it.
+            // A whiteout causes either error, depending on the format.
             Err(nix::Error::ENOENT | nix::Error::ENOTDIR) => self.make(path, links)?,
             Err(e) => return Err(e).what(|| format!("open {}", path.display())),
         };
@@ -66,14 +65,15 @@ impl Directories {
         let what = || format!("create directory {}", path.display());
         let (above, name) = (path.parent().unwrap_or(Path::new("")), path.file_name().unwrap_or_default());
         let parent = self.reach(above, links)?;
-        if let Ok(target) = readlinkat(&parent, name) {
+        let format = self.lower.format;
+        let is_hidden = format.is_whiteout(parent.as_fd(), name);
+        if !is_hidden && let Ok(target) = readlinkat(&parent, name) {
             // A symlink in this layer to a directory in a lower one.
             if links == LINKS_MAX {
                 return Err(nix::Error::ELOOP).what(what);
             }
             return self.reach(&resolve(above, Path::new(&target)), links + 1);
         }
-        let is_hidden = is_whiteout(parent.as_fd(), name);
         if is_hidden {
             clear(parent.as_fd(), name)?;
         }
@@ -81,11 +81,12 @@ impl Directories {
         let fd = self.open(path).what(what)?;
         fchmod(&fd, Mode::from_bits_truncate(0o755)).what(what)?;
         if is_hidden {
-            attributes::set(&fd, OPAQUE, b"y").what(what)?;
+            format.make_opaque(fd.as_fd()).what(what)?;
         } else if let Some((below, metadata)) = self.lower.find(path).what(what)?
             && metadata.is_dir()
         {
-            copy_metadata(&File::open(below).what(what)?, &fd)?;
+            copy_metadata(&File::open(below).what(what)?, &fd, None)?;
+            format.remove_copied_mark(fd.as_fd()).what(what)?;
             self.set_time(path, TimeSpec::new(metadata.mtime(), metadata.mtime_nsec()));
         }
         Ok(fd)

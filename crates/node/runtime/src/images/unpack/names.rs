@@ -1,33 +1,32 @@
 //! Operations on the entries of a layer directory, including whiteouts, which mark a file as deleted.
 
 use std::ffi::OsStr;
-use std::os::fd::BorrowedFd;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use nix::fcntl::{AtFlags, OFlag, openat};
 use nix::libc;
-use nix::sys::stat::{Mode, SFlag, mknodat};
+use nix::sys::stat::Mode;
 use nix::unistd::{UnlinkatFlags, unlinkat};
 
-use crate::attributes;
 use crate::error::{Context, Error};
-use crate::images::lower::OPAQUE;
+use crate::layer_format::LayerFormat;
 
 /// `.wh.NAME` hides NAME in the lower layers, and `.wh..wh..opq` the directory's whole content in them.
-pub(super) fn whiteout(dir: BorrowedFd<'_>, hidden: &[u8]) -> Result<(), Error> {
+pub(super) fn whiteout(dir: BorrowedFd<'_>, hidden: &[u8], format: LayerFormat) -> Result<(), Error> {
     if hidden == b".wh..opq" {
-        return attributes::set(&dir, OPAQUE, b"y").what(|| "mark directory as opaque".to_owned());
+        return format.make_opaque(dir).what(|| "mark directory as opaque".to_owned());
     }
     if hidden.starts_with(b".wh.") || hidden.is_empty() || hidden == b"." || hidden == b".." {
         // Bookkeeping of aufs.
         return Ok(());
     }
-    match mknodat(dir, OsStr::from_bytes(hidden), SFlag::S_IFCHR, Mode::empty(), 0) {
+    match format.make_whiteout(dir, OsStr::from_bytes(hidden)) {
         Ok(()) => Ok(()),
         // The layer has the directory itself, which replaces the lower ones.
         Err(nix::Error::EEXIST) if is_dir(dir, OsStr::from_bytes(hidden)) => {
-            make_opaque(dir, OsStr::from_bytes(hidden))
+            make_opaque(dir, OsStr::from_bytes(hidden), format)
         }
         Err(nix::Error::EEXIST) => Ok(()),
         Err(e) => Err(e).what(|| "create whiteout".to_owned()),
@@ -35,16 +34,11 @@ pub(super) fn whiteout(dir: BorrowedFd<'_>, hidden: &[u8]) -> Result<(), Error> 
 }
 
 /// Makes a directory opaque, hiding those of the same name in lower layers.
-pub(super) fn make_opaque(dir: BorrowedFd<'_>, name: &OsStr) -> Result<(), Error> {
+pub(super) fn make_opaque(dir: BorrowedFd<'_>, name: &OsStr, format: LayerFormat) -> Result<(), Error> {
     let what = || "mark directory as opaque".to_owned();
     let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
     let fd = openat(dir, name, flags, Mode::empty()).what(what)?;
-    attributes::set(&fd, OPAQUE, b"y").what(what)
-}
-
-pub(super) fn is_whiteout(dir: BorrowedFd<'_>, name: &OsStr) -> bool {
-    nix::sys::stat::fstatat(dir, name, AtFlags::AT_SYMLINK_NOFOLLOW)
-        .is_ok_and(|stat| stat.st_mode & libc::S_IFMT == libc::S_IFCHR && stat.st_rdev == 0)
+    format.make_opaque(fd.as_fd()).what(what)
 }
 
 pub(super) fn is_dir(dir: BorrowedFd<'_>, name: &OsStr) -> bool {

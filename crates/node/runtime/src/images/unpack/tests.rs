@@ -2,9 +2,11 @@
 
 use super::*;
 use crate::attributes;
-use crate::images::lower::OPAQUE;
+use crate::layer_format::FORMATS;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use tar::EntryType;
+
+const OPAQUE: &str = "trusted.overlay.opaque";
 
 struct Layer(tar::Builder<Vec<u8>>);
 
@@ -34,13 +36,78 @@ impl Layer {
     }
 
     fn unpack_on(self, lower: &[&tempfile::TempDir]) -> (tempfile::TempDir, Result<Usage, Error>) {
+        self.unpack_as(LayerFormat::Overlay, lower)
+    }
+
+    fn unpack_as(
+        self,
+        format: LayerFormat,
+        lower: &[&tempfile::TempDir],
+    ) -> (tempfile::TempDir, Result<Usage, Error>) {
         // Not on a tmpfs, which may have no attributes.
         let outer = tempfile::tempdir_in("/var/tmp").unwrap();
         let dir = outer.path().join("layer");
         std::fs::create_dir(&dir).unwrap();
-        let lower = LowerLayers::new(lower.iter().map(|layer| layer.path().join("layer")).collect());
+        let lower = merged(format, lower);
         let outcome = unpack(self.0.into_inner().unwrap().as_slice(), &dir, lower);
         (outer, outcome)
+    }
+}
+
+fn merged(format: LayerFormat, layers: &[&tempfile::TempDir]) -> LowerLayers {
+    LowerLayers::new(layers.iter().map(|layer| layer.path().join("layer")).collect(), format)
+}
+
+/// All paths of the merged layers, depth first.
+fn paths(layers: &LowerLayers) -> Vec<String> {
+    let mut all = Vec::new();
+    for (name, entry) in layers.entries().unwrap() {
+        all.push(name.display().to_string());
+        all.extend(paths(&entry.content).iter().map(|below| format!("{}/{below}", name.display())));
+    }
+    all
+}
+
+#[test]
+fn every_format_has_the_same_merged_view() {
+    let files = |names: &str| {
+        names.split(' ').fold(Layer::new(), |layer, name| layer.add(EntryType::Regular, name, 0o644, "", b""))
+    };
+    for format in FORMATS {
+        let mut layers = Vec::new();
+        for names in [
+            "a/old b/old c/old d/old e gone",
+            "a/.wh..wh..opq a/.wh..wh..opq a/new .wh.b b/new c/new .wh.c .wh.d .wh.e e .wh.gone",
+            // The parent directories take their metadata from opaque ones, but are not opaque.
+            "a/top b/top d/top",
+        ] {
+            let (dir, outcome) = files(names).unpack_as(format, &layers.iter().collect::<Vec<_>>());
+            outcome.unwrap();
+            layers.insert(0, dir);
+        }
+        let found = paths(&merged(format, &layers.iter().collect::<Vec<_>>())).join(" ");
+        assert_eq!(found, "a a/new a/top b b/new b/top c c/new d d/top e", "{format:?}");
+    }
+}
+
+#[test]
+fn an_image_cannot_set_the_attributes_that_overlayfs_reads() {
+    for (format, space) in [(LayerFormat::Overlay, "trusted"), (LayerFormat::UserOverlay, "user")] {
+        let [opaque, redirect] = ["opaque", "redirect"].map(|name| format!("{space}.overlay.{name}"));
+        let keys =
+            [opaque.as_str(), redirect.as_str(), "user.note"].map(|name| format!("SCHILY.xattr.{name}"));
+        let records = keys.each_ref().map(|key| (key.as_str(), &b"y"[..]));
+        let (dir, outcome) = Layer::new()
+            .pax(&records)
+            .add(EntryType::Directory, "d", 0o755, "", b"")
+            .pax(&records)
+            .add(EntryType::Regular, "f", 0o644, "", b"")
+            .unpack_as(format, &[]);
+        outcome.unwrap();
+        for path in ["layer/d", "layer/f"] {
+            let has = |name: &str| attributes::get(&dir.path().join(path), name).unwrap().is_some();
+            assert_eq!([has(&opaque), has(&redirect), has("user.note")], [false, false, true], "{format:?}");
+        }
     }
 }
 
