@@ -50,6 +50,7 @@ mod security;
 mod servers;
 mod serving;
 mod snapshots;
+mod snapshotters;
 mod upgrade;
 mod volumes;
 mod webhooks;

@@ -9,7 +9,7 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use isopod_cri::RuntimeService;
 use isopod_cri::v1::*;
-use isopod_runtime::Handlers;
+use isopod_runtime::{Handlers, Snapshotter};
 use support::{Node, container};
 
 /// A fake CRIU, which fails if a marker file exists.
@@ -27,10 +27,17 @@ echo "$@" > "$images/asked.img"
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_running_container_becomes_an_archive() {
+    for snapshotter in [Snapshotter::Overlayfs, Snapshotter::Native] {
+        check(snapshotter).await;
+    }
+}
+
+async fn check(snapshotter: Snapshotter) {
     let directory = tempfile::tempdir().unwrap();
-    let node = Node::with_handlers(Handlers::of(directory.path().to_owned())).await;
+    let handlers = Handlers::of(directory.path().to_owned());
+    let node = Node::open(|config| (config.handlers, config.snapshotter) = (handlers, snapshotter)).await;
     let sandbox = node.run_sandbox(&node.sandbox("pod")).await;
-    let script = "echo hello; echo text > /written; rm /etc/group; exec sleep 1000";
+    let script = "echo hello; echo text > /written; echo >> /etc/second; rm /etc/group; exec sleep 1000";
     let id = node.create(&sandbox, container("main", script)).await;
     let location = directory.path().join("checkpoint.tar");
     let checkpoint = async || {
@@ -71,9 +78,14 @@ async fn a_running_container_becomes_an_archive() {
         .map(|entry| entry.unwrap().path().unwrap().display().to_string())
         .collect::<Vec<_>>();
     assert!(
-        ["written", "etc/.wh.group"].iter().all(|name| layer.iter().any(|found| found == name)),
+        ["written", "etc/second", "etc/.wh.group"].iter().all(|name| layer.iter().any(|found| found == name)),
         "{layer:?}"
     );
+    assert!(!layer.iter().any(|found| found == "bin/busybox"), "{layer:?}");
+    let request = ContainerStatsRequest { container_id: id.clone() };
+    let stats = node.runtime.container_stats(request).await.unwrap().stats.unwrap();
+    let used = stats.writable_layer.unwrap().used_bytes.unwrap().value;
+    assert!((1..200_000).contains(&used), "only changes count, not the image: {used}");
     // The container keeps running.
     assert_eq!(node.exec(&id, "cat /written").await.0, "text\n");
 }

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use isopod_cri::RuntimeService;
 use isopod_cri::v1::*;
-use isopod_runtime::Runtime;
+use isopod_runtime::{Runtime, Snapshotter};
 use support::{Node, container};
 
 const FIRST: u32 = 20 << 16;
@@ -64,7 +64,12 @@ async fn exec(runtime: &Runtime, id: &str, script: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn root_of_a_pod_is_nobody_on_the_node() {
-    let node = Node::new().await;
+    for snapshotter in [Snapshotter::Overlayfs, Snapshotter::Native] {
+        check_owners(Node::open(|config| config.snapshotter = snapshotter).await).await;
+    }
+}
+
+async fn check_owners(node: Node) {
     let sandbox = node.run_sandbox(&with_users(node.sandbox("pod"), |_| {})).await;
     let volume = node.dir.path().join("volume");
     fs::create_dir(&volume).unwrap();
@@ -118,8 +123,9 @@ async fn root_of_a_pod_is_nobody_on_the_node() {
     assert_eq!(fs::read_to_string(volume.join("of-root")).unwrap(), "old\n");
 
     // Files in the container's writable layer belong to no host user.
-    let upper = node.config.root.join("containers").join(&id).join("upper/new");
-    assert_eq!(fs::metadata(upper).unwrap().uid(), FIRST);
+    let written = if node.config.snapshotter == Snapshotter::Native { "rootfs/new" } else { "upper/new" };
+    let written = node.config.root.join("containers").join(&id).join(written);
+    assert_eq!(fs::metadata(written).unwrap().uid(), FIRST);
     node.runtime.remove_pod_sandbox(RemovePodSandboxRequest { pod_sandbox_id: sandbox }).await.unwrap();
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
     let dir = node.dir.path().to_str().unwrap();
