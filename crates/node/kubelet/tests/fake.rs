@@ -18,6 +18,8 @@ mod probes;
 mod runtime;
 #[path = "fake/static_pods.rs"]
 mod static_pods;
+#[path = "fake/status.rs"]
+mod status;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -12,6 +12,7 @@ pub(crate) mod publish;
 pub(crate) mod source;
 pub(crate) mod static_pods;
 pub(crate) mod steps;
+mod stored;
 mod worker;
 
 use std::collections::{BTreeMap, HashMap};

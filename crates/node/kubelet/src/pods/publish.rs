@@ -1,5 +1,5 @@
-//! Sends one pod's status to the API server: only the latest, in order, and only what changed. Deletes the pod from the
-//! API once nothing of it is running.
+//! Sends one pod's status to the API server: only the latest, in order, and only what differs from the stored status,
+//! so that it also corrects what others wrote. Deletes the pod from the API once nothing of it is running.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,9 +15,12 @@ use tokio::sync::watch;
 
 use crate::kubelet::Kubelet;
 use crate::pods::PodShared;
+use crate::pods::stored::StoredStatus;
 
 const RETRY_MIN: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(10);
+/// Patches for one report. A writer that keeps changing the status causes a new report through the watch.
+const PATCHES_MAX: usize = 3;
 
 /// Status fields that the control plane writes. The kubelet's copy of them may be stale.
 const FOREIGN: [&str; 4] = [
@@ -26,6 +29,9 @@ const FOREIGN: [&str; 4] = [
     "nominatedNodeName",
     "resourceClaimStatuses",
 ];
+
+/// Status fields that say how a pod ended.
+const OUTCOME: [&str; 3] = ["message", "phase", "reason"];
 
 /// A status update for the API server.
 #[derive(Clone, Debug, Default)]
@@ -41,7 +47,7 @@ pub(crate) async fn run(
     shared: Arc<PodShared>,
     mut reports: watch::Receiver<Option<Report>>,
 ) {
-    let mut writer = Writer { kubelet, shared, base: None };
+    let mut writer = Writer { kubelet, shared, stored: StoredStatus::default() };
     while reports.changed().await.is_ok() {
         let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         loop {
@@ -66,8 +72,7 @@ pub(crate) async fn run(
 struct Writer {
     kubelet: Arc<Kubelet>,
     shared: Arc<PodShared>,
-    /// The UID and last known status of the API object.
-    base: Option<(String, PodStatus)>,
+    stored: StoredStatus,
 }
 
 impl Writer {
@@ -77,32 +82,28 @@ impl Writer {
         let name = pod.metadata.name.clone().unwrap_or_default();
         let namespace = pod.metadata.namespace.as_deref().unwrap_or("default");
         let api: Api<Pod> = Api::namespaced(self.kubelet.client.clone(), namespace);
-        let base = match self.base.take() {
-            Some((whose, base)) if whose == uid => base,
-            _ => pod.status.clone().unwrap_or_default(),
-        };
-        let diff = difference(&base, &report.status);
-        self.base = Some((uid.clone(), base));
-        if !diff.is_empty() {
-            let patch = json!({"metadata": {"uid": uid}, "status": diff});
-            match api.patch_status(&name, &PatchParams::default(), &Patch::Strategic(patch)).await {
-                Ok(_) => {
-                    self.shared.view.write().told.clone_from(&report.status.phase);
-                    self.kubelet.pods.touch();
-                    tracing::debug!(
-                        pod = super::name_of(&pod),
-                        phase = report.status.phase,
-                        "updated pod status"
-                    );
-                    self.base = Some((uid.clone(), report.status.clone()));
-                }
-                Err(error) if gone(&error) => return Ok(()),
-                Err(error) => {
-                    // The status may have changed meanwhile, so the next attempt compares with the API object.
-                    self.base = None;
-                    return Err(error);
-                }
+        self.stored.watched(&pod);
+        // The response may show another writer's change that the watch has not delivered yet.
+        for _ in 0..PATCHES_MAX {
+            let diff = difference(&self.stored.status, &report.status);
+            if diff.is_empty() || diff == self.stored.ineffective {
+                break;
             }
+            let patch = json!({"metadata": {"uid": uid}, "status": diff.clone()});
+            match api.patch_status(&name, &PatchParams::default(), &Patch::Strategic(patch)).await {
+                Ok(written) => self.stored.written(&written),
+                Err(error) if gone(&error) => return Ok(()),
+                Err(error) => return Err(error),
+            }
+            tracing::debug!(pod = super::name_of(&pod), phase = report.status.phase, "updated pod status");
+            let left = difference(&self.stored.status, &report.status);
+            if left.iter().all(|(key, value)| diff.get(key) == Some(value)) {
+                self.stored.ineffective = left;
+            }
+        }
+        if self.shared.view.read().told != self.stored.status.phase {
+            self.shared.view.write().told.clone_from(&self.stored.status.phase);
+            self.kubelet.pods.touch();
         }
         if report.finished {
             let params = DeleteParams {
@@ -130,8 +131,11 @@ pub(crate) fn difference(from: &PodStatus, to: &PodStatus) -> Map {
     let (Value::Object(old), Value::Object(new)) = (value_of(from), value_of(to)) else {
         return Map::new();
     };
+    // A terminal phase is final, whoever set it.
+    let is_final = matches!(from.phase.as_deref(), Some("Succeeded" | "Failed")) && from.phase != to.phase;
+    let is_own = |key: &str| !(FOREIGN.contains(&key) || is_final && OUTCOME.contains(&key));
     let mut out = Map::new();
-    for (key, value) in new.iter().filter(|(key, _)| !FOREIGN.contains(&key.as_str())) {
+    for (key, value) in new.iter().filter(|(key, _)| is_own(key)) {
         if old.get(key) == Some(value) {
             continue;
         }
@@ -146,7 +150,7 @@ pub(crate) fn difference(from: &PodStatus, to: &PodStatus) -> Map {
             out.insert(key.clone(), patch);
         }
     }
-    for key in old.keys().filter(|k| !new.contains_key(k) && !FOREIGN.contains(&k.as_str())) {
+    for key in old.keys().filter(|k| !new.contains_key(k) && is_own(k)) {
         out.insert(key.clone(), Value::Null);
     }
     out
@@ -155,7 +159,9 @@ pub(crate) fn difference(from: &PodStatus, to: &PodStatus) -> Map {
 fn conditions(from: Option<&[PodCondition]>, to: Option<&[PodCondition]>) -> Value {
     let from = from.unwrap_or_default();
     let to = to.unwrap_or_default();
-    let changed = to.iter().filter(|c| is_kubelets(c) && !from.contains(c)).map(|c| {
+    // Compared as JSON, which has times in whole seconds.
+    let is_stored = |c: &PodCondition| from.iter().any(|o| o.type_ == c.type_ && value_of(o) == value_of(c));
+    let changed = to.iter().filter(|c| is_kubelets(c) && !is_stored(c)).map(|c| {
         let mut value = value_of(c);
         // Patches merge, so fields that the condition lost need an explicit `null`.
         if let (Some(old), Value::Object(map)) = (from.iter().find(|o| o.type_ == c.type_), &mut value) {
@@ -226,6 +232,25 @@ mod tests {
             Value::Object(difference(&PodStatus::default(), &with("TerminationByKubelet"))),
             json!({"conditions": [{"type": "DisruptionTarget", "status": "True", "reason": "TerminationByKubelet"}]})
         );
+    }
+
+    #[test]
+    fn a_terminal_phase_is_never_replaced() {
+        let failed = status(json!({"phase": "Failed", "reason": "Orphaned"}));
+        assert!(difference(&failed, &status(json!({"phase": "Running"}))).is_empty());
+    }
+
+    #[test]
+    fn fractions_of_a_second_are_no_difference() {
+        let at = |time: &str| {
+            let ready = json!({"type": "Ready", "status": "True", "lastTransitionTime": time});
+            status(
+                json!({"startTime": time, "conditions": [{"type": "example.com/gate", "status": "True"}, ready]}),
+            )
+        };
+        let mut stored = at("2026-01-01T00:00:00Z");
+        stored.conditions.as_mut().unwrap().remove(0);
+        assert!(difference(&stored, &at("2026-01-01T00:00:00.7Z")).is_empty());
     }
 
     #[test]

@@ -66,7 +66,7 @@ async fn run(kubelet: Arc<Kubelet>, shared: Arc<PodShared>) {
         status: PodStatus::default(),
         reports,
         ending: CancellationToken::new(),
-        mirror_uid: None,
+        stored_version: None,
         mirroring: false,
         seen: kubelet.now(),
         started: false,
@@ -115,7 +115,8 @@ struct Worker {
     reports: watch::Sender<Option<Report>>,
     /// Cancelled once the pod is terminating.
     ending: CancellationToken,
-    mirror_uid: Option<String>,
+    /// The resource version of the API object that the last report was compared with.
+    stored_version: Option<String>,
     mirroring: bool,
     seen: Timestamp,
     started: bool,
@@ -278,12 +279,12 @@ impl Worker {
         self.kubelet.devices.registry.tell_health(pod, &mut status);
         let deleted = self.pod.metadata.deletion_timestamp.is_some();
         let finished = plan.released && deleted && !self.shared.is_static;
-        let mirror = self.shared.mirror().and_then(|m| m.metadata.uid.clone());
-        let new_mirror = mirror.is_some() && mirror != self.mirror_uid;
-        self.mirror_uid = mirror;
+        let version = self.shared.api_pod().and_then(|stored| stored.metadata.resource_version.clone());
+        let is_rewritten = version != self.stored_version;
+        self.stored_version = version;
         let was_finished = self.reports.borrow().as_ref().is_some_and(|r| r.finished);
         let first = self.reports.borrow().is_none();
-        let is_news = first || status != self.status || finished != was_finished || new_mirror;
+        let is_news = first || status != self.status || finished != was_finished || is_rewritten;
         if !self.started && status.phase.as_deref() == Some("Running") {
             self.started = true;
             if let Ok(took) = Duration::try_from(now.duration_since(self.seen)) {

@@ -1,0 +1,76 @@
+//! The newest status of a pod that the kubelet knows to be stored in the API.
+//!
+//! It comes from the pod watch or from the response to the kubelet's own write, whichever is newer. Others write the
+//! status too: the node lifecycle controller marks the pods of an unreachable node as not ready.
+
+use isopod_api::Map;
+use k8s_openapi::api::core::v1::{Pod, PodStatus};
+
+#[derive(Default)]
+pub(super) struct StoredStatus {
+    uid: String,
+    pub(super) status: PodStatus,
+    /// A patch that is known not to change this status, because the API server drops or rewrites what it sets.
+    pub(super) ineffective: Map,
+    version: u64,
+    /// The resource version that the watch delivered last.
+    watched: u64,
+}
+
+impl StoredStatus {
+    /// Takes a pod from the watch, unless the watch is still behind the kubelet's last write. A watch goes backwards only
+    /// when the store was restored from a snapshot.
+    pub(super) fn watched(&mut self, pod: &Pod) {
+        let version = version_of(pod);
+        let is_same_pod = pod.metadata.uid.as_ref() == Some(&self.uid);
+        if !is_same_pod || !(self.watched..=self.version).contains(&version) {
+            self.written(pod);
+        }
+        self.watched = version;
+    }
+
+    /// Takes the response to a write.
+    pub(super) fn written(&mut self, pod: &Pod) {
+        self.uid = pod.metadata.uid.clone().unwrap_or_default();
+        let status = pod.status.clone().unwrap_or_default();
+        if status != self.status {
+            (self.status, self.ineffective) = (status, Map::new());
+        }
+        self.version = version_of(pod);
+    }
+}
+
+fn version_of(pod: &Pod) -> u64 {
+    pod.metadata.resource_version.as_deref().and_then(|version| version.parse().ok()).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use isopod_api::json;
+
+    use super::*;
+
+    fn pod(uid: &str, version: &str, message: &str) -> Pod {
+        let pod =
+            json!({"metadata": {"uid": uid, "resourceVersion": version}, "status": {"message": message}});
+        isopod_api::object::typed(&pod).unwrap()
+    }
+
+    #[test]
+    fn the_newest_status_wins() {
+        let mut stored = StoredStatus::default();
+        stored.watched(&pod("a", "8", "created"));
+        stored.written(&pod("a", "11", "own"));
+        for (uid, version, message, wanted) in [
+            ("a", "8", "created", "own"),
+            ("a", "9", "overwritten", "own"),
+            ("a", "11", "own", "own"),
+            ("a", "12", "foreign", "foreign"),
+            ("a", "9", "restored", "restored"),
+            ("b", "9", "another mirror pod", "another mirror pod"),
+        ] {
+            stored.watched(&pod(uid, version, message));
+            assert_eq!(stored.status.message.as_deref(), Some(wanted), "{uid} {version}");
+        }
+    }
+}
