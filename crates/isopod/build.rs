@@ -1,8 +1,11 @@
-//! Links isopod as one static binary, wherever it is built.
+//! Links isopod as one static binary, wherever it is built, and records its commit.
 //!
 //! In a checkout, `.cargo/config.toml` requests static linking. `cargo install` from elsewhere does not read that file,
 //! and a build script cannot enable the target feature. In that case, the C library names that the compiler would link
 //! dynamically are redirected to their static archives.
+
+#[path = "src/version/commit.rs"]
+mod commit;
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
@@ -41,12 +44,31 @@ fn has_libseccomp() -> bool {
         return true;
     }
     // Of a file that it does not find, the compiler prints the bare name. One that is not there will say so itself.
-    let asked = Command::new("cc").arg(format!("-print-file-name={ARCHIVE}")).output();
+    let linker = env::var_os("RUSTC_LINKER").unwrap_or_else(|| "cc".into());
+    let asked = Command::new(linker).arg(format!("-print-file-name={ARCHIVE}")).output();
     asked.map_or(true, |answer| Path::new(String::from_utf8_lossy(&answer.stdout).trim()).is_absolute())
+}
+
+/// The commit for `isopod version`: `ISOPOD_COMMIT` if it is set, else that of the checkout or source archive.
+fn source_commit() -> Option<String> {
+    println!("cargo::rerun-if-env-changed=ISOPOD_COMMIT");
+    if let Some(given) = env::var("ISOPOD_COMMIT").ok().filter(|given| !given.is_empty()) {
+        return Some(given);
+    }
+    // Otherwise every commit would recompile the debug binary and all tests of this package.
+    if env::var("PROFILE").is_ok_and(|profile| profile == "debug") {
+        return None;
+    }
+    let commit = commit::find(Path::new("../.."))?;
+    for path in &commit.inputs {
+        println!("cargo::rerun-if-changed={}", path.display());
+    }
+    Some(commit.hash)
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=build.rs");
+    println!("cargo::rustc-env=ISOPOD_COMMIT={}", source_commit().as_deref().unwrap_or("unknown"));
     if !has_libseccomp() {
         println!(
             "cargo::error=libseccomp.a is missing; on Debian and Ubuntu: apt-get install libseccomp-dev"
