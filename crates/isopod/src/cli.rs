@@ -70,6 +70,8 @@ pub(crate) enum Command {
     KubeProxy(crate::parts::proxy::Flags),
     /// Print a shell completion script for bash, zsh or fish
     Completion(crate::manual::CompletionArgs),
+    /// Print the release, the commit and the Kubernetes version
+    Version,
     /// Write the man pages
     #[command(hide = true)]
     ManPages(crate::manual::ManPagesArgs),

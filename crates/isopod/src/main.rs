@@ -44,6 +44,7 @@ mod store_status;
 mod support_bundle;
 mod top;
 mod upgrade;
+mod version;
 
 use anyhow::{Context, Result};
 use clap::error::ErrorKind;
@@ -166,6 +167,10 @@ async fn run(command: Command) -> Result<()> {
         Command::DemoServer(flags) => demo::serve(flags).await,
         Command::Completion(args) => {
             manual::completion(&args, Cli::command());
+            Ok(())
+        }
+        Command::Version => {
+            print!("{}", version::text());
             Ok(())
         }
         Command::ManPages(args) => manual::man_pages(&args, Cli::command()),

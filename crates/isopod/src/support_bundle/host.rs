@@ -44,8 +44,7 @@ const FILES: [&str; 8] = [
 
 /// The machine's network, rules and kernel.
 pub(super) async fn state() -> Vec<(String, Result<String>)> {
-    let version =
-        format!("isopod {}\nKubernetes {}\n", env!("CARGO_PKG_VERSION"), isopod_apiserver::GIT_VERSION);
+    let version = crate::version::text();
     let mut entries = vec![("version.txt".to_owned(), Ok(version))];
     for (name, command) in COMMANDS {
         entries.push((name.to_owned(), output(command).await));
