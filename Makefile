@@ -1,8 +1,12 @@
-# What people run: up, down, check, test, bench. Everything else is cargo.
+# What people run: up, down, check, test, bench, release. Everything else is cargo.
 CARGO ?= cargo
 TARGET := $(shell rustc -vV | sed -n 's/^host: //p')
 BIN := $(or $(CARGO_TARGET_DIR),target)/$(TARGET)/release/isopod
 DIST := $(subst /release/isopod,/dist/isopod,$(BIN))
+# The architectures of a release, where its files go, and the binary for an architecture.
+ARCHITECTURES ?= amd64 arm64
+RELEASE_DIR ?= $(or $(CARGO_TARGET_DIR),target)/release-files
+dist_of = $(or $(CARGO_TARGET_DIR),target)/$(subst amd64,x86_64,$(subst arm64,aarch64,$1))-unknown-linux-gnu/dist/isopod
 export PATH := $(CURDIR)/target/tools/kubectl/usr/bin:$(PATH)
 # Crates whose unit tests mount, change owners, or use nftables and other system packages.
 NEED_ROOT := kubelet runtime dir-tree proxy network netfilter netpolicy l4-forwarder dns
@@ -11,7 +15,7 @@ E2E_THREADS ?= $(shell echo $$(($$(nproc) + 2)))
 RELEASE_BUILD = $(CARGO) build --release --package isopod
 E2E = env ISOPOD=$(or $(ISOPOD),$(abspath $(BIN))) $(CARGO) test --workspace --test e2e -- --test-threads=$(E2E_THREADS)
 
-.PHONY: all build deb up down purge check test test-compat test-vm bench audit lint deps clean
+.PHONY: all build deb release sign up down purge check test test-compat test-vm bench audit lint lint-scripts deps clean
 
 all: build
 
@@ -50,6 +54,13 @@ lint:
 	@$(CARGO) clippy --workspace --all-targets -- -D warnings
 	@$(CARGO) clippy --workspace --test '*' -- -D warnings
 
+# actionlint also runs shellcheck on the steps of the workflows.
+lint-scripts: export PATH := $(PATH):$(CURDIR)/target/tools/actionlint/bin
+lint-scripts:
+	@scripts/install-deps lint
+	@shellcheck --severity=warning --external-sources install.sh $$(grep -l '^#!/bin/sh' scripts/* packaging/*) packaging/*.sh
+	@actionlint .github/workflows/*.yml
+
 # A clean build is faster without incremental compilation.
 test test-compat: export CARGO_INCREMENTAL ?= 0
 
@@ -67,22 +78,35 @@ test:
 # Tests with other projects' files and programs; scripts/install-deps says what is missing.
 test-compat: build
 	@scripts/stage "compat install" scripts/install-deps compat
+	@scripts/stage "scripts and workflows" $(MAKE) --no-print-directory lint-scripts
 	@scripts/stage "compat tests" $(CARGO) test --workspace --lib --test api -- compat::
 	@scripts/stage "compat end-to-end tests" $(E2E) compat::
 	@scripts/stage "etcd takeover" $(CARGO) test --workspace --test takeover
 	@scripts/stage "differential test" env ISOPOD=$(or $(ISOPOD),$(abspath $(BIN))) $(CARGO) test --workspace --test differential
 	@scripts/stage "fault test" env ISOPOD=$(or $(ISOPOD),$(abspath $(BIN))) $(CARGO) test --workspace --test faults
 
-deb: deps
-	$(CARGO) build --profile dist --package isopod
-	@stat -c 'the binary has %s bytes' $(DIST)
+deb:
+	@scripts/install-deps deb
+	@scripts/build-dist $$(dpkg --print-architecture)
 	@scripts/deb $(DIST) $(or $(CARGO_TARGET_DIR),target)/debian
 
-# Nodes on cgroup v2, with SELinux and with NFS, and the Debian package under systemd, in virtual machines; and an extension
-# API server that is compiled first.
+# RELEASE_URL is the address at which the files will be published; see CONTRIBUTING.md.
+release:
+	@scripts/install-deps release
+	@for arch in $(ARCHITECTURES); do scripts/stage "build for $$arch" scripts/build-dist $$arch || exit; done
+	@scripts/stage packaging scripts/package $(RELEASE_DIR) $(foreach arch,$(ARCHITECTURES),$(arch)=$(call dist_of,$(arch)))
+
+# The checksums cover every other file. Without COSIGN_FLAGS, cosign signs with the caller's OIDC identity.
+sign:
+	cd $(RELEASE_DIR) && sha256sum --check --quiet SHA256SUMS
+	cosign sign-blob --yes $(COSIGN_FLAGS) --bundle $(RELEASE_DIR)/SHA256SUMS.sigstore.json $(RELEASE_DIR)/SHA256SUMS
+
+# Nodes on cgroup v2, on arm64, with SELinux and with NFS, and the Debian package under systemd, in virtual machines; and an
+# extension API server that is compiled first.
 test-vm:
 	@scripts/install-deps test
 	@scripts/install-deps vm
+	scripts/cross-arm64 $(RELEASE_BUILD) --target aarch64-unknown-linux-gnu
 	$(CARGO) test --release --package isopod --package isopod-network --package isopod-proxy --package isopod-dir-tree --test vm --test selinux --test wireguard --test sctp --test quota --test extension
 
 # Needs to reach the RustSec database.
