@@ -45,6 +45,7 @@ mod parts;
 mod people;
 mod pods;
 mod policies;
+mod release;
 mod scheduling;
 mod security;
 mod servers;

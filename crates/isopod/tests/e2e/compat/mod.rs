@@ -3,3 +3,4 @@
 mod gateway_api;
 mod helm;
 mod manifests;
+mod sbom;
