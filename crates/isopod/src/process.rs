@@ -22,7 +22,8 @@ const PID_FILE: &str = "server.pid";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Process {
     pub(crate) pid: i32,
-    start: u64,
+    /// Ticks after boot.
+    pub(crate) start: u64,
 }
 
 /// Ticks after boot at which a process started, unless it is gone or a zombie.
@@ -48,6 +49,11 @@ fn is_locked(data_dir: &Path) -> bool {
 impl Process {
     fn alive(&self) -> bool {
         start_time(self.pid) == Some(self.start)
+    }
+
+    /// The process that has this PID now.
+    pub(crate) fn with_pid(pid: i32) -> Option<Self> {
+        start_time(pid).map(|start| Self { pid, start })
     }
 
     /// The running server of a data directory.

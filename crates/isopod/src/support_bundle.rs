@@ -27,7 +27,7 @@ const STATUS_TIME_MAX: Duration = Duration::from_secs(5);
 #[derive(Args, Debug, Clone)]
 pub(crate) struct SupportBundleArgs {
     #[command(flatten)]
-    directories: Directories,
+    pub(crate) directories: Directories,
     /// Archive to create [default: isopod-support-HOSTNAME-TIME.tar.gz]
     #[arg(long, short, value_name = "FILE")]
     output: Option<PathBuf>,

@@ -1,0 +1,202 @@
+//! Rootless mode: a server that an ordinary user runs as root of a user namespace.
+//!
+//! A command moves itself into the cluster's namespaces before it starts any thread, and then runs as it does for root.
+//! Three [processes](helper) outlive the server, so that containers keep running and stay reachable while it restarts:
+//!
+//! - the holder, which only keeps the [`namespaces`] alive,
+//! - [`pasta`], which turns the packets that leave them into sockets of the host,
+//! - the forwarder of published [`ports`].
+//!
+//! There is no PID namespace, so the pid file, signals and systemd's notifications work as for any server.
+
+mod cgroup;
+mod defaults;
+mod helper;
+mod ids;
+mod mounts;
+mod namespaces;
+mod pasta;
+mod ports;
+mod resolver;
+mod state;
+
+pub(crate) use defaults::{add_data_dir, with_defaults};
+pub(crate) use helper::SUBCOMMAND as HELPER_SUBCOMMAND;
+
+use crate::cli::Command;
+use crate::flags::{Directories, ServerArgs, is_in_rootless_namespaces};
+use crate::process::Process;
+use anyhow::{Result, anyhow, ensure};
+use helper::HelperKind;
+use ids::IdMapping;
+use namespaces::Holder;
+use state::StateDir;
+use std::ffi::OsString;
+use std::process::ExitCode;
+
+/// The `main` of the holder and of the port forwarder.
+pub(crate) fn helper_main(arguments: &[OsString]) -> ExitCode {
+    let arguments: Vec<&str> = arguments.iter().filter_map(|argument| argument.to_str()).collect();
+    helper::exit(match arguments.split_first() {
+        Some((&namespaces::HOLDER, arguments)) => namespaces::hold(arguments),
+        Some((&ports::FORWARDER, arguments)) => ports::forward(arguments),
+        _ => Err(anyhow!("this command is internal to `isopod up --rootless`")),
+    })
+}
+
+/// What remains to be done when a command ends.
+pub(crate) enum Session {
+    /// Nothing.
+    Passive,
+    /// The helpers stop, unless a server or a pod needs them.
+    Started { state: StateDir, directories: Directories, is_check: bool },
+    /// These helpers stop, if `isopod down` has succeeded.
+    Stopping(Vec<Process>),
+}
+
+/// Enters the namespaces of a rootless cluster if `command` acts on its node. The process must have one thread.
+///
+/// Other commands need only the data directory and the published API server.
+pub(crate) fn enter(command: &Command) -> Result<Session> {
+    if is_in_rootless_namespaces() {
+        return Ok(Session::Passive);
+    }
+    match command {
+        Command::Server(flags) => start(&flags.args, false),
+        Command::Up(args) => start(&args.server.args, false),
+        Command::Check(flags) => start(&flags.args, true),
+        Command::Status(args) => join_if_running(&args.directories),
+        Command::Demo(args) => join_if_running(&args.directories),
+        Command::SupportBundle(args) => join_if_running(&args.directories),
+        Command::Image(args) => join_or_create(&args.directories).map(|_| Session::Passive),
+        Command::Down(args) => join_or_create(&args.directories).map(Session::Stopping),
+        _ => Ok(Session::Passive),
+    }
+}
+
+impl Session {
+    /// Stops the helpers that are no longer needed.
+    pub(crate) fn finish(self, has_succeeded: bool) {
+        match self {
+            Self::Started { state, directories, is_check } => {
+                let _lock = state.lock();
+                let (data_dir, run_dir) = (&directories.data_dir, &directories.run_dir);
+                if Process::of(data_dir).is_none() && crate::agent::shim_pids(data_dir, run_dir).is_empty() {
+                    helper::stop(&state.helpers());
+                    state.remove_if_new(is_check);
+                }
+            }
+            Self::Stopping(helpers) if has_succeeded => helper::stop(&helpers),
+            Self::Stopping(_) | Self::Passive => {}
+        }
+    }
+}
+
+/// Enters the namespaces, and first creates them and starts the helpers as far as they are missing.
+fn start(flags: &ServerArgs, is_check: bool) -> Result<Session> {
+    if !flags.rootless.rootless {
+        return Ok(Session::Passive);
+    }
+    ensure!(!nix::unistd::geteuid().is_root(), "--rootless is for ordinary users: run it without sudo");
+    let state = StateDir::create(&flags.directories.data_dir)?;
+    let _lock = state.lock()?;
+    let resolv_conf = resolver::read_host();
+    match state.member() {
+        Some(member) if is_check => {
+            warn_of_missing_helpers(&state);
+            cgroup::attach(member)?;
+            namespaces::join(member)?;
+            return Ok(Session::Passive);
+        }
+        Some(member) => resume(&state, member, flags, &resolv_conf)?,
+        None => create(&state, flags, &resolv_conf).inspect_err(|_| {
+            helper::stop(&state.helpers());
+            state.remove_if_new(is_check);
+        })?,
+    }
+    if is_check {
+        println!("ok       user namespace with subordinate IDs\nok       pasta\nok       published ports");
+    }
+    Ok(Session::Started { state, directories: flags.directories.clone(), is_check })
+}
+
+fn create(state: &StateDir, flags: &ServerArgs, resolv_conf: &str) -> Result<()> {
+    let (mapping, pasta) = (IdMapping::of_this_user()?, pasta::find()?);
+    // They are attached to namespaces that are gone.
+    helper::stop(&state.helpers());
+    let scope = cgroup::create_scope();
+    let holder = Holder::start(&mapping, scope.is_some())?;
+    let process = holder.process();
+    if let Some(scope) = &scope {
+        scope.move_to_leaf(process)?;
+    }
+    ports::start(state, process, &flags.rootless.ports(flags.https_port))?;
+    pasta::start(&pasta, state, process)?;
+    namespaces::join(process)?;
+    mounts::set_up(state.path(), scope.is_some())?;
+    resolver::install(resolv_conf)?;
+    state.record(HelperKind::Holder, process)?;
+    holder.keep()
+}
+
+fn resume(state: &StateDir, member: Process, flags: &ServerArgs, resolv_conf: &str) -> Result<()> {
+    cgroup::attach(member)?;
+    // The ports are those of the server's latest start.
+    if Process::of(&flags.directories.data_dir).is_none() || state.helper(HelperKind::Ports).is_none() {
+        helper::stop(state.helper(HelperKind::Ports).as_slice());
+        ports::start(state, member, &flags.rootless.ports(flags.https_port))?;
+    }
+    if state.helper(HelperKind::Pasta).is_none() {
+        pasta::start(&pasta::find()?, state, member)?;
+    }
+    namespaces::join(member)?;
+    resolver::install(resolv_conf)
+}
+
+fn warn_of_missing_helpers(state: &StateDir) {
+    for (kind, effect) in [
+        (HelperKind::Pasta, "pasta has exited, so the node has no network"),
+        (HelperKind::Ports, "the port forwarder has exited, so no port is published"),
+    ] {
+        if state.helper(kind).is_none() {
+            eprintln!("warning: {effect}: `isopod up` starts it again");
+        }
+    }
+}
+
+/// The state of the rootless cluster in these directories, if they have one.
+fn existing(directories: &Directories) -> Result<Option<StateDir>> {
+    let state = StateDir::open(&directories.data_dir);
+    // Root would act on the host's links and rules.
+    ensure!(
+        state.is_none() || !nix::unistd::geteuid().is_root(),
+        "{} belongs to a rootless cluster: run this command as its owner",
+        directories.data_dir.display()
+    );
+    Ok(state)
+}
+
+fn join_if_running(directories: &Directories) -> Result<Session> {
+    if let Some(state) = existing(directories)?
+        && let Some(member) = state.member()
+    {
+        warn_of_missing_helpers(&state);
+        namespaces::join(member)?;
+    }
+    Ok(Session::Passive)
+}
+
+/// For commands that handle the files of subordinate IDs, which a stopped cluster has too. Returns the helpers.
+fn join_or_create(directories: &Directories) -> Result<Vec<Process>> {
+    let Some(state) = existing(directories)? else { return Ok(Vec::new()) };
+    let _lock = state.lock()?;
+    if let Some(member) = state.member() {
+        namespaces::join(member)?;
+    } else {
+        // These namespaces end with the command.
+        let holder = Holder::start(&IdMapping::of_this_user()?, false)?;
+        namespaces::join(holder.process())?;
+        mounts::set_up(state.path(), false)?;
+    }
+    Ok(state.helpers())
+}
