@@ -71,7 +71,7 @@ fn essentials(config: &Config, is_server: bool) -> Vec<Finding> {
         findings.push(Finding::new(
             "root",
             (!root).then(|| "not running as root".to_owned()),
-            "use sudo, or --disable-agent to run only the control plane",
+            "use sudo, --rootless, or --disable-agent to run only the control plane",
         ));
     }
     if is_server {

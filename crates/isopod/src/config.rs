@@ -183,6 +183,7 @@ impl Config {
             );
         }
         self.flags.node.check()?;
+        self.flags.rootless.check()?;
         self.flags.node.registration.check_admissible()?;
         if self.flags.snapshots.schedule(&self.data_dir)?.is_some() && self.etcd.is_some() {
             bail!("--snapshot-schedule requires the embedded etcd and cannot be used with --etcd-servers");

@@ -34,6 +34,7 @@ mod process;
 mod reference;
 mod restart;
 mod role;
+mod rootless;
 mod run_dir;
 mod server;
 mod server_log;
@@ -98,6 +99,9 @@ fn parse(
     };
     let mut command = Cli::command().multicall(head == 1);
     let own = part.as_deref().and_then(OsStr::to_str).and_then(|part| command.find_subcommand(part));
+    if let Some(own) = own {
+        rootless::add_data_dir(own, &mut arguments, head);
+    }
     let translated = match own {
         Some(own) => flags::DefaultFile::default()
             .add_directories(own, &mut arguments, head)
@@ -180,7 +184,7 @@ async fn run(command: Command) -> Result<()> {
 /// Reads the configuration file of a server or agent before logging starts, since it may set the log level.
 fn with_config_file(command: Command, notes: &mut Vec<String>) -> Result<Command> {
     use flags::config_file::{merge, merge_agent, with_default};
-    match command {
+    match rootless::with_defaults(command)? {
         Command::Server(flags) => merge(with_default(flags)).map(Command::Server),
         Command::Agent(flags) => merge_agent(flags, notes).map(Command::Agent),
         Command::Up(args) => Ok(Command::Up(lifecycle::UpArgs { server: with_default(args.server), ..args })),
@@ -214,6 +218,9 @@ fn main() -> ExitCode {
         let _ = set_thp_disable(false);
         return isopod_runtime::shim::main(&directory);
     }
+    if arguments.get(1).is_some_and(|a| a == rootless::HELPER_SUBCOMMAND) {
+        return rootless::helper_main(&arguments[2..]);
+    }
     if upstream::asks_version(called(&arguments).0.as_deref(), &arguments) {
         println!("Kubernetes {}", isopod_apiserver::GIT_VERSION);
         return ExitCode::SUCCESS;
@@ -228,6 +235,8 @@ fn main() -> ExitCode {
         log_to_stderr(&log_filter(&command))?;
         translated.notes.iter().for_each(|note| tracing::warn!("{note}"));
         container::enter(&command)?;
+        // Only a process with one thread can enter a user namespace.
+        let session = rootless::enter(&command)?;
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
         // `status` keeps its deadline also if a DNS lookup hangs.
         let left_over =
@@ -236,6 +245,7 @@ fn main() -> ExitCode {
         restart::execute_if_requested();
         // Remaining tasks are blocked on a disk or a file server, possibly forever.
         runtime.shutdown_timeout(left_over);
+        session.finish(ran.is_ok());
         ran
     });
     match started {

@@ -36,6 +36,7 @@ mod proxy;
 mod registration;
 mod remote_upgrade;
 mod requests;
+mod rootless;
 mod server;
 mod service_accounts;
 #[cfg(test)]
@@ -53,6 +54,9 @@ pub(crate) use node::{NodeFlags, WorkerFlags};
 pub(crate) use node_network::{NodeNetworkFlags, Overlay, proxy_mode};
 pub(crate) use proxy::ProxyFlags;
 pub(crate) use remote_upgrade::RemoteUpgradeFlags;
+pub(crate) use rootless::{
+    PublishedPort, ROOTLESS_RUN_DIR, RootlessFlags, Transport, is_in_rootless_namespaces,
+};
 pub(crate) use server::ServerArgs;
 pub(crate) use tls::TlsFlags;
 pub(crate) use values::{FlagValues, ParsedFlags};

@@ -109,4 +109,6 @@ pub(crate) struct ServerArgs {
     pub(crate) node: NodeFlags,
     #[command(flatten)]
     pub(crate) components: super::ComponentFlags,
+    #[command(flatten)]
+    pub(crate) rootless: super::RootlessFlags,
 }
