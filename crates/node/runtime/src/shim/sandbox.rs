@@ -7,10 +7,12 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
+use nix::fcntl::{OFlag, openat};
 use nix::libc;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::signal::{SigHandler, SigSet, Signal, signal};
+use nix::sys::stat::Mode;
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{ForkResult, Pid, Uid, fork, seteuid, setsid};
 
@@ -51,18 +53,32 @@ pub(crate) fn prepare(setup: &Setup) -> Result<(), Error> {
         nix::unistd::sethostname(hostname).what(|| format!("set hostname {hostname}"))?;
     }
     for (name, value) in &setup.sysctls {
-        let path = format!("/proc/sys/{}", name.replace('.', "/"));
+        let path = format!("sys/{}", name.replace('.', "/"));
         if name.contains("..") || name.starts_with('/') {
             return Err(Error::Invalid(format!("sysctl name {name:?} is not valid")));
         }
         // Only root of the owning user namespace may set IPC sysctls, and the host's root is not that.
         let root = setup.users.filter(|_| !name.starts_with("net.")).map(|mapping| mapping.uids.first);
         let root = Uid::from_raw(root.unwrap_or(0));
-        let set = seteuid(root).map_err(std::io::Error::from).and_then(|()| std::fs::write(&path, value));
+        let set = seteuid(root).map_err(std::io::Error::from).and_then(|()| set_sysctl(&path, value));
         seteuid(Uid::from_raw(0)).what(|| "switch back to root".to_owned())?;
         set.what(|| format!("set sysctl {name}={value}"))?;
     }
     Ok(())
+}
+
+/// Writes a file in procfs. LXC mounts most of `/proc/sys` read-only, so there a new procfs is used, as a container has.
+fn set_sysctl(path: &str, value: &str) -> std::io::Result<()> {
+    match std::fs::write(Path::new("/proc").join(path), value) {
+        Err(e)
+            if e.kind() == std::io::ErrorKind::ReadOnlyFilesystem && isopod_userns::current().is_some() =>
+        {
+            let procfs = crate::trees::new_filesystem("proc", &[], 0).map_err(|_| e)?;
+            let file = openat(&procfs, path, OFlag::O_WRONLY | OFlag::O_CLOEXEC, Mode::empty())?;
+            File::from(file).write_all(value.as_bytes())
+        }
+        written => written,
+    }
 }
 
 /// Keeps a namespace alive by bind-mounting it at `path`.
