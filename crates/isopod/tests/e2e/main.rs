@@ -53,6 +53,7 @@ mod serving;
 mod snapshots;
 mod snapshotters;
 mod upgrade;
+mod user_namespace;
 mod volumes;
 mod webhooks;
 mod workloads;

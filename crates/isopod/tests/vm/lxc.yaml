@@ -1,0 +1,36 @@
+apiVersion: v1
+kind: Pod
+metadata: {name: limits}
+spec:
+  terminationGracePeriodSeconds: 1
+  securityContext:
+    sysctls: [{name: kernel.shm_rmid_forced, value: "1"}]
+  containers:
+  - name: main
+    image: test.local/busybox:1
+    command: [sleep, "100000"]
+    resources: {limits: {cpu: 500m, memory: 64Mi}}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: oom}
+spec:
+  restartPolicy: Never
+  containers:
+  - name: main
+    image: test.local/busybox:1
+    command: [dd, if=/dev/zero, of=/dev/null, bs=100M, count=1]
+    resources: {limits: {memory: 32Mi}}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: privileged}
+spec:
+  terminationGracePeriodSeconds: 1
+  hostPID: true
+  hostNetwork: true
+  containers:
+  - name: main
+    image: test.local/busybox:1
+    command: [sleep, "100000"]
+    securityContext: {privileged: true}
