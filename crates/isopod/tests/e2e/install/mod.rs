@@ -1,0 +1,97 @@
+//! `install.sh` on a machine with the real systemd, which downloads from a server on its loopback interface.
+
+mod bad_input;
+mod machine;
+
+use crate::{binary, control_plane, sandbox};
+use anyhow::{Result, ensure};
+use isopod_testkit::Lan;
+use machine::Machine;
+use std::time::Instant;
+
+const MAIN_PID: &str = "systemctl show --property MainPID --value";
+/// The brackets keep the pattern from matching the shell.
+const CONTAINERS: &str = "pgrep -f 'demo-serve[r]'";
+
+#[test]
+fn a_server_from_its_installation_to_its_removal() -> Result<()> {
+    sandbox!();
+    let mut lan = Lan::new()?;
+    let machine = Machine::boot(&lan.host()?)?;
+    machine.publish("first", binary(), 0)?;
+    machine.publish("next", binary(), 8)?;
+    machine.publish_stand_in("broken", "return 3")?;
+    let (empty, main_pid) = (machine.files()?, format!("{MAIN_PID} isopod"));
+
+    let began = Instant::now();
+    machine.prints("curl -fsS $URL/first/install.sh | sh -s -- --base-url $URL/first", "node is Ready")?;
+    println!("downloaded, installed and Ready in {:?}", began.elapsed());
+    machine.prints("systemctl is-enabled isopod && stat -c %a /etc/isopod.yaml", "enabled\n600\n")?;
+    machine.run("echo 'max-pods: 99' >> /etc/isopod.yaml && isopod demo")?;
+    let (installed, pid, containers) = (machine.files()?, machine.run(&main_pid)?, machine.run(CONTAINERS)?);
+    let is_undisturbed = || -> Result<()> {
+        assert_eq!((machine.files()?, machine.run(CONTAINERS)?), (installed.clone(), containers.clone()));
+        machine.run("systemctl is-active isopod").map(drop)
+    };
+
+    // From the script's own directory.
+    machine.prints("sh first/install.sh", "is up to date")?;
+    machine.fails("sh broken/install.sh", "failed to upgrade: the binary exited (exit status: 3)")?;
+    machine.fails("ISOPOD_TOKEN=$TOKEN sh first/install.sh --server https://127.0.0.1:1", "is a server")?;
+    assert_eq!(machine.run(&main_pid)?, pid);
+    is_undisturbed()?;
+
+    // Without a running process there is no trial.
+    machine.run("systemctl stop isopod")?;
+    machine.fails("sh broken/install.sh", "isopod.service failed to start")?;
+    machine.run("systemctl start isopod")?;
+    is_undisturbed()?;
+
+    let pid = machine.run(&main_pid)?;
+    machine.prints("ISOPOD_BASE_URL=$PWD/next sh < first/install.sh", "upgrading isopod.service")?;
+    machine.run(&format!("tar -xzOf next/*.tar.gz isopod | cmp - /proc/{}/exe", pid.trim()))?;
+    machine.run(&format!("cmp /usr/local/bin/isopod /proc/{}/exe", pid.trim()))?;
+    is_undisturbed()?;
+
+    machine
+        .run("isopod-uninstall && test -d /var/lib/isopod/etcd && grep -x 'max-pods: 99' /etc/isopod.yaml")?;
+    machine.run("! pgrep isopod && ! systemctl cat isopod && test ! -e /usr/local/bin/isopod")?;
+    machine.prints("sh first/install.sh --uninstall --purge", "removed /var/lib/isopod")?;
+    assert_eq!(machine.files()?, empty);
+    Ok(())
+}
+
+#[test]
+fn an_agent_joins_and_keeps_no_token() -> Result<()> {
+    sandbox!();
+    let mut cluster = control_plane()?;
+    let machine = Machine::boot(&cluster.lan.host()?)?;
+    machine.publish("first", binary(), 0)?;
+    let (empty, main_pid) = (machine.files()?, format!("{MAIN_PID} isopod-agent"));
+    let token = cluster.isopod(&["token"], &["create", "--node"])?;
+    let (authority, secret) = (&token[..64], token.trim().rsplit('.').next().unwrap_or_default());
+    let server = format!("https://{}:6443", cluster.host.address);
+    std::fs::write(machine.releases().join("token"), &token)?;
+    std::fs::write(machine.releases().join("secret"), secret)?;
+    std::fs::write(machine.releases().join("expired"), format!("{authority}.abcdef.0123456789abcdef"))?;
+
+    let join = format!("sh first/install.sh --server {server} --token-file");
+    machine.fails(&format!("{join} expired"), "the token is unknown to the cluster or has expired")?;
+    assert_eq!(machine.files()?, empty);
+
+    machine.prints(&format!("{join} token"), "is installed as isopod-agent.service")?;
+    cluster.kubectl(&["wait", "--for=condition=Ready", "node/installed", "--timeout=0"])?;
+    let pid = machine.run(&main_pid)?;
+    let again = format!("ISOPOD_SERVER={server} ISOPOD_TOKEN=$(cat token) sh first/install.sh");
+    machine.prints(&again, "is up to date as isopod-agent.service")?;
+    assert_eq!(machine.run(&main_pid)?, pid);
+    let places = "/etc /run /usr/local /proc/[0-9]*/cmdline /proc/[0-9]*/environ";
+    let found =
+        machine.run(&format!("grep -rlsF -f secret {places}; journalctl | grep -F -f secret; true"))?;
+    ensure!(found.is_empty(), "the token is in {found}");
+    machine.run("systemctl restart isopod-agent")?;
+
+    machine.prints("isopod-uninstall --purge", "removed /var/lib/isopod")?;
+    assert_eq!(machine.files()?, empty);
+    Ok(())
+}
