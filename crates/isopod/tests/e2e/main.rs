@@ -30,6 +30,7 @@ mod gvisor;
 mod host;
 mod images;
 mod ingress;
+mod install;
 mod kubeadm;
 mod lifecycle;
 mod logs;

@@ -12,6 +12,7 @@ use std::sync::{Mutex, PoisonError};
 mod apart;
 mod container;
 mod firewall;
+mod install;
 mod lxc;
 mod nfs;
 mod package;
