@@ -47,6 +47,7 @@ mod people;
 mod pods;
 mod policies;
 mod release;
+mod rootless;
 mod scheduling;
 mod security;
 mod servers;

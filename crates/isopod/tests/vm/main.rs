@@ -17,6 +17,7 @@ mod lxc;
 mod nfs;
 mod package;
 mod placing;
+mod rootless;
 mod systemd_cgroups;
 
 /// Lines of what the machine printed, by section.
