@@ -30,6 +30,8 @@ pub struct Image {
     pub user: String,
     /// `WorkingDir`.
     pub working_dir: String,
+    /// `architecture`, if it is not this machine's.
+    pub architecture: Option<&'static str>,
 }
 
 impl Image {
@@ -110,7 +112,7 @@ impl Image {
         let hex =
             |bytes: &[u8]| -> String { Sha256::digest(bytes).iter().map(|b| format!("{b:02x}")).collect() };
         let config = json!({
-            "architecture": if cfg!(target_arch = "x86_64") { "amd64" } else { "arm64" },
+            "architecture": self.architecture.unwrap_or(if cfg!(target_arch = "x86_64") { "amd64" } else { "arm64" }),
             "os": "linux", "created": "2024-01-01T00:00:00Z",
             "config": {"Entrypoint": self.entrypoint, "Cmd": self.cmd, "Env": self.env,
                 "User": self.user, "WorkingDir": self.working_dir},
