@@ -10,6 +10,7 @@ use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 
 mod apart;
+mod arm64;
 mod container;
 mod firewall;
 mod install;
@@ -19,6 +20,9 @@ mod package;
 mod placing;
 mod rootless;
 mod systemd_cgroups;
+
+/// An emulated machine takes all CPUs: two at once would be too slow for each other's deadlines.
+static ALONE: Mutex<()> = Mutex::new(());
 
 /// Lines of what the machine printed, by section.
 fn sections(output: &str) -> BTreeMap<&str, Vec<&str>> {
@@ -45,8 +49,6 @@ fn boot(script: &str, directory: &Path) -> Result<String> {
 
 /// The same, with what the script's environment says of the machine.
 fn boot_with(script: &str, directory: &Path, machine: &[(&str, &str)]) -> Result<String> {
-    // An emulated machine takes all processors there are: two at once would be too slow for each other's deadlines.
-    static ALONE: Mutex<()> = Mutex::new(());
     let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scripts").join(script);
     let ran = Command::new(script)
