@@ -1,0 +1,39 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  workflow_call:
+
+permissions:
+  contents: read
+
+jobs:
+  scripts:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    steps:
+      - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
+        with:
+          persist-credentials: false
+      - name: Install actionlint
+        run: |
+          go install github.com/rhysd/actionlint/cmd/actionlint@v1.7.12
+          echo "$(go env GOPATH)/bin" >> "$GITHUB_PATH"
+      - run: make lint-scripts
+
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    # The tests need root on Debian. They create namespaces and cgroups, and mount overlayfs below /tmp.
+    container:
+      image: rust:1.95.0-bookworm
+      options: --privileged --init --cgroupns=host --volume /tmp
+    steps:
+      - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
+        with:
+          persist-credentials: false
+      - run: rustup component add rustfmt clippy && apt-get update
+      - run: make test
+      - run: make audit
