@@ -16,6 +16,7 @@ mod image;
 pub mod kms;
 mod lan;
 pub mod netns;
+pub mod nft;
 pub mod plugin;
 mod product;
 mod refusals;
